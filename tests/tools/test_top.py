@@ -90,3 +90,10 @@ def test_the_log_says_what_to_do(start_node):
     client.config_set("log-format", "logfmt")
     client.config_set("timeout", 0)
     eventually(lambda: 'message=audit' in node.log and 'command="config set timeout 0"' in node.log, "another form")
+
+
+def test_the_largest_keys_of_replicas_are_listed(cluster):
+    cluster.client().set("hello", "world")
+    eventually(lambda: sum(node.call("DBSIZE") for node in cluster.nodes) == 2, "the replica to have the key")
+    status, output, _ = run_binary("top", "--cluster", cluster.nodes[0].address, "--once", "--keys")
+    assert status == 0 and "MOVED" not in output and output.count("hello") >= 2

@@ -51,7 +51,9 @@ impl DatabaseRules {
             Databases::At(positions) => {
                 self.first_denied(positions.iter().filter_map(|at| db_at(usize::from(*at))))
             }
-            Databases::SelectedAndAt(at) => self.first_denied(selected.into_iter().chain(db_at(at.into()))),
+            Databases::SelectedAndAt(at) => {
+                self.first_denied(selected.into_iter().chain(db_at(at.into())))
+            }
             Databases::SelectedAndAfter(word, from) => {
                 let words = request.argv.iter().enumerate().skip(from.into());
                 let after = words

@@ -60,7 +60,9 @@ impl CommandRules {
     fn allows_first_arg(&self, id: CommandId, argv: Args<'_>) -> bool {
         let Some(first) = argv.get(1) else { return false };
         let mut allowed = self.first_args.iter();
-        allowed.any(|(command_id, word)| *command_id == id && first.eq_ignore_ascii_case(word.as_bytes()))
+        allowed.any(|(command_id, word)| {
+            *command_id == id && first.eq_ignore_ascii_case(word.as_bytes())
+        })
     }
 
     /// Applies a rule. `allow` is true for `+`, and `target` is the text after the sign.

@@ -154,7 +154,9 @@ impl User {
     /// all keys.
     pub fn denied_option(&self, request: &AclRequest<'_>) -> Option<&'static str> {
         let option = request.registry.command(request.id).scope.any_key?(request.argv)?;
-        let allows = |selector: &Permissions| selector.allows_reading_all() && selector.check(request).is_ok();
+        let allows = |selector: &Permissions| {
+            selector.allows_reading_all() && selector.check(request).is_ok()
+        };
         (!self.permissions.iter().any(allows)).then_some(option)
     }
 
@@ -164,7 +166,9 @@ impl User {
         request: &AclRequest<'_>,
         access: slotward_commands::Indirect<'_>,
     ) -> bool {
-        self.permissions.iter().any(|selector| selector.allows_indirect(access) && selector.check(request).is_ok())
+        self.permissions
+            .iter()
+            .any(|selector| selector.allows_indirect(access) && selector.check(request).is_ok())
     }
 
     /// Whether the user may subscribe to a channel or pattern.

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use slotward_resp::info::{field, subfield};
 use slotward_topology::cluster_nodes::{self, NodeLine};
 use slotward_types::Slot;
+use slotward_types::host_port;
 
 use crate::client::{Client, ClientError, TlsOptions, any_bytes};
 
@@ -357,7 +358,7 @@ impl Access {
 /// address, so it is filled in.
 fn parse_nodes_from(address: &str, text: &str) -> Vec<NodeLine> {
     let mut lines = cluster_nodes::parse(text);
-    for line in lines.iter_mut().filter(|line| line.address.starts_with(':')) {
+    for line in lines.iter_mut().filter(|line| host_port::host(&line.address).is_empty()) {
         line.address = address.to_owned();
     }
     lines
@@ -414,6 +415,12 @@ fn group_topology(queried: &str, info: &str) -> anyhow::Result<Topology> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_an_empty_host_is_replaced_by_the_seed() {
+        let lines = parse_nodes_from("h:1", "a :1@2 myself,master -\nb ::1:7001@2 master -");
+        assert_eq!([&lines[0].address, &lines[1].address], ["h:1", "::1:7001"]);
+    }
 
     #[test]
     fn shards_of_a_cluster_and_of_a_group() {

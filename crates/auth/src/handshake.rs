@@ -101,9 +101,9 @@ pub(crate) async fn as_server(
     stream.read_exact(&mut tags).await?;
     match server_tag(keys, &transcript, &tags) {
         Some((key, tag)) => send(stream, &[PROVED], &tag).await.map(|()| Some(key)),
-        None => {
-            send(stream, &[if allows_keyless { TOLERATED } else { REFUSED }], &[]).await.map(|()| None)
-        }
+        None => send(stream, &[if allows_keyless { TOLERATED } else { REFUSED }], &[])
+            .await
+            .map(|()| None),
     }
 }
 

@@ -151,8 +151,9 @@ impl Listener {
                 "it lacks the cluster's masterauth or cluster-secret, or is of an older version",
             );
         }
-        let is_refused =
-            keyring.is_in_protected_mode() && !from.is_loopback() && !self.is_known_host(from).await;
+        let is_refused = keyring.is_in_protected_mode()
+            && !from.is_loopback()
+            && !self.is_known_host(from).await;
         is_refused.then_some(
             "protected mode is on: set masterauth here, or protected-mode no on a trusted network",
         )

@@ -81,7 +81,8 @@ fn sentinel_config(config: Config) -> anyhow::Result<SentinelConfig> {
     let secured = tls.configs().is_some();
     let servers_tls = settings.tls_replication.then(|| tls.clone());
     let to_adopt = lines.monitors.iter().filter(|monitor| monitor.adopt);
-    let monitors = to_adopt.map(|monitor| Monitor::from_settings(monitor, servers_tls.clone())).collect();
+    let monitors =
+        to_adopt.map(|monitor| Monitor::from_settings(monitor, servers_tls.clone())).collect();
     let down_after = lines.monitors.iter().filter_map(|monitor| monitor.down_after_ms).max();
     let configured =
         down_after.is_some() || TIMING_SETTINGS.iter().any(|name| config.is_explicit(name));

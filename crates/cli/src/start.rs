@@ -113,9 +113,9 @@ fn help(role: Role) -> String {
          more of it from the standard input. Environment variables SLOTWARD_OPTION come after the\n\
          file, options after both. docs/reference/configuration.md lists the options.\n\n\
          Examples:\n\
-         \x20 slotward {name} redis.conf --port 7777\n\
-         \x20 slotward {name} --port 7777 --maxmemory 1gb\n\
-         \x20 echo 'maxmemory 128mb' | slotward {name} -"
+         \x20 slotward {name} {name}.conf --port 7777\n\
+         \x20 slotward {name} --port 7777 --loglevel verbose\n\
+         \x20 echo 'port 7777' | slotward {name} -"
     )
 }
 

@@ -187,7 +187,9 @@ impl Op {
             Action::Set(value) => (i128::from(value), true),
             Action::Add(increment) => (i128::from(old) + i128::from(increment), false),
         };
-        let Some(new) = self.field_type.apply_overflow(exact, self.overflow) else { return (None, false) };
+        let Some(new) = self.field_type.apply_overflow(exact, self.overflow) else {
+            return (None, false);
+        };
         self.field_type.write(bytes, self.bit_offset, new);
         (Some(if returns_old { old } else { new }), new != old)
     }
@@ -305,7 +307,8 @@ fn bitfield_ro(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn read_all(call: &mut Call<'_>, key: &Key<'_>, ops: &[Op]) -> Result<(), CmdError> {
-    let read = |bytes: &[u8]| ops.iter().map(|op| op.field_type.read(bytes, op.bit_offset)).collect();
+    let read =
+        |bytes: &[u8]| ops.iter().map(|op| op.field_type.read(bytes, op.bit_offset)).collect();
     let numbers: Vec<i64> = match call.db.string(key)? {
         Some(value) => value.with_bytes(read),
         None => read(&[]),
@@ -354,7 +357,11 @@ mod tests {
         ] {
             let field_type = FieldType::parse(field_type.as_bytes()).unwrap();
             assert_eq!(field_type.apply_overflow(exact, Overflow::Wrap), Some(wrapped), "{why}");
-            assert_eq!(field_type.apply_overflow(exact, Overflow::Saturate), Some(saturated), "{why}");
+            assert_eq!(
+                field_type.apply_overflow(exact, Overflow::Saturate),
+                Some(saturated),
+                "{why}"
+            );
             assert_eq!(field_type.apply_overflow(exact, Overflow::Fail), None, "{why}");
         }
     }

@@ -200,7 +200,9 @@ fn is_bit_unit(call: &Call<'_>, index: usize) -> Result<bool, CmdError> {
 fn bitcount(call: &mut Call<'_>) -> Result<(), CmdError> {
     let bounds = match call.argv.len() {
         2 => BitRange { start: 0, end: -1, in_bits: false },
-        4 | 5 => BitRange { start: call.int(2)?, end: call.int(3)?, in_bits: is_bit_unit(call, 4)? },
+        4 | 5 => {
+            BitRange { start: call.int(2)?, end: call.int(3)?, in_bits: is_bit_unit(call, 4)? }
+        }
         _ => return Err(CmdError::Syntax),
     };
     let key = call.key(1);

@@ -38,7 +38,12 @@ pub struct WaitFor {
 
 impl Call<'_> {
     /// Requests a retry once one of the keys holds a value of this kind.
-    pub(crate) fn wait_for(&mut self, keys: Range<usize>, kind: Kind, deadline: Option<UnixMillis>) {
+    pub(crate) fn wait_for(
+        &mut self,
+        keys: Range<usize>,
+        kind: Kind,
+        deadline: Option<UnixMillis>,
+    ) {
         let wake_mask = WakeMask::of(kind);
         self.effects.wait_for(WaitFor {
             keys,

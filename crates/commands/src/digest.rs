@@ -46,7 +46,9 @@ pub fn digest_slot(db: &mut Db<'_>, slot: Slot) -> Digest {
         cursor = db.scan_slot(slot, cursor, &mut |entry: EntryRef<'_>| {
             let value = match entry.value {
                 // Replicas, and masters that may not write, still store expired fields.
-                ValueRef::Hash(hash) if expiry_cutoff.is_some_and(|now| hash.has_expired_fields(now)) => {
+                ValueRef::Hash(hash)
+                    if expiry_cutoff.is_some_and(|now| hash.has_expired_fields(now)) =>
+                {
                     let mut visible = hash.clone();
                     expiry_cutoff.into_iter().for_each(|now| drop(visible.take_expired(now)));
                     digest_value(ValueRef::Hash(&visible), entry.expires_at)
@@ -153,6 +155,7 @@ fn array_digest(array: &Array) -> Digest {
 /// Covers the set's contents. The search graph is excluded.
 fn vector_set_digest(set: &VectorSet) -> Digest {
     let projection = set.projection().map(|projection| projection.to_bytes()).unwrap_or_default();
+    // The names in the shape's `Debug` output are part of the digest.
     let mut digest = Digest::of(&[format!("vectors {:?}", set.shape()).as_bytes(), &projection]);
     for element in 0..set.len() as u32 {
         let range = set.code_range(element).unwrap_or(0.0).to_le_bytes();

@@ -187,7 +187,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         ],
         summary: "Returns or stores the members within a radius of a member.",
         complexity: SEARCH_COST,
-        deprecated: deprecated_by("`GEOSEARCH` and `GEOSEARCHSTORE` with `BYRADIUS` and `FROMMEMBER`"),
+        deprecated: deprecated_by(
+            "`GEOSEARCH` and `GEOSEARCHSTORE` with `BYRADIUS` and `FROMMEMBER`",
+        ),
         history: &[("6.2.0", "ANY."), ("7.0.0", "Case-insensitive units.")],
         run: Run::Data(search::georadiusbymember),
         script: "> GEOADD g 13.361389 38.115556 Palermo 15.087269 37.502669 Catania\n2\n\
@@ -429,6 +431,10 @@ fn geopos(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 /// Parses a distance or length. The caller rejects negative values.
-fn parse_length(call: &Call<'_>, index: usize, not_a_number: &'static str) -> Result<f64, CmdError> {
+fn parse_length(
+    call: &Call<'_>,
+    index: usize,
+    not_a_number: &'static str,
+) -> Result<f64, CmdError> {
     parse_double(call.arg(index)).ok_or(CmdError::text(not_a_number))
 }

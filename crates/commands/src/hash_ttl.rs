@@ -567,10 +567,13 @@ impl SetOptions {
                     return Err(CONFLICTING_TTL);
                 }
                 index += 1;
-                options.expires_at = Some(option_expiry_time(call, index, expiry_option, "hsetex")?);
+                options.expires_at =
+                    Some(option_expiry_time(call, index, expiry_option, "hsetex")?);
             } else {
                 match word.to_ascii_uppercase().as_slice() {
-                    b"KEEPTTL" if options.keeps_ttl || options.expires_at.is_some() => return Err(CONFLICTING_TTL),
+                    b"KEEPTTL" if options.keeps_ttl || options.expires_at.is_some() => {
+                        return Err(CONFLICTING_TTL);
+                    }
                     b"KEEPTTL" => options.keeps_ttl = true,
                     word @ (b"FNX" | b"FXX") => {
                         if options.fields_exist.replace(word == b"FXX").is_some() {

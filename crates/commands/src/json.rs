@@ -15,8 +15,8 @@ pub(crate) mod scalar;
 mod tests;
 
 use slotward_json::{
-    ChangeError, Changes, Document, FloatOverflow, Location, NumberError, ParseError, Path,
-    PathError, BudgetExceeded, Value, parse,
+    BudgetExceeded, ChangeError, Changes, Document, FloatOverflow, Location, NumberError,
+    ParseError, Path, PathError, Value, parse,
 };
 use slotward_keyspace::{Db, Key};
 use slotward_resp::Args;
@@ -176,7 +176,12 @@ impl<'a> Target<'a> {
     fn map_matches<T>(
         &self,
         call: &mut Call<'a>,
-        mut visit: impl FnMut(&Document, Location, Value<'_>, &mut Changes) -> Result<Option<T>, CmdError>,
+        mut visit: impl FnMut(
+            &Document,
+            Location,
+            Value<'_>,
+            &mut Changes,
+        ) -> Result<Option<T>, CmdError>,
     ) -> Result<(Vec<Option<T>>, Changes), CmdError> {
         let document = find(&mut call.db, &self.key)?.expect("the document exists");
         let mut changes = Changes::with_size_limit(call.settings.string_bytes_max);

@@ -62,7 +62,7 @@ pub use arg::{Arg, ArgKind};
 pub use audit::{AuditLimit, audited_error, audited_text};
 pub use blocking::WaitFor;
 pub use call::{Call, Indirect};
-pub use command::{Arity, ACL_CATEGORIES, Command, Deprecated, Flags, Group, Run};
+pub use command::{ACL_CATEGORIES, Arity, Command, Deprecated, Flags, Group, Run};
 pub use digest::{Digest, digest_slot, digest_value};
 pub use effects::{Effects, Event, EventClass, Expiration, take_expirations};
 pub use error::CmdError;

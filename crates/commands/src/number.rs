@@ -41,7 +41,8 @@ pub fn parse_double(text: &[u8]) -> Option<f64> {
         let mantissa = text.iter().take_while(|byte| !matches!(byte, b'e' | b'E'));
         mantissa.into_iter().any(|byte| (b'1'..=b'9').contains(byte))
     };
-    let out_of_range = number.is_infinite() && !is_explicit_inf || number == 0.0 && has_nonzero_digit();
+    let out_of_range =
+        number.is_infinite() && !is_explicit_inf || number == 0.0 && has_nonzero_digit();
     (!number.is_nan() && !out_of_range).then_some(number)
 }
 

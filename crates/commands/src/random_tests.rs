@@ -3,7 +3,7 @@
 
 use crate::command::Group;
 use crate::random::Random;
-use crate::testing::{Node, CommandGenerator};
+use crate::testing::{CommandGenerator, Node};
 
 /// Runs random commands on a node and its replica. Returns the number that changed data.
 fn run_with_replica(generator: &CommandGenerator, seed: u64) -> usize {
@@ -35,7 +35,8 @@ fn replicas_follow_random_commands() {
 /// No reference server is available for array commands.
 #[test]
 fn replicas_follow_random_commands_on_arrays() {
-    let generator = CommandGenerator::new(|command| command.group == Group::Array || command.name == "copy");
+    let generator =
+        CommandGenerator::new(|command| command.group == Group::Array || command.name == "copy");
     let propagated: usize = (0..30).map(|seed| run_with_replica(&generator, seed)).sum();
     assert!(propagated > 30 * 40, "too few effective writes: {propagated}");
 }

@@ -123,7 +123,11 @@ impl FoldedName {
                 },
             },
         };
-        FoldedName { low: lowercase_ascii(low), high: lowercase_ascii(high), len: len.min(255) as u8 }
+        FoldedName {
+            low: lowercase_ascii(low),
+            high: lowercase_ascii(high),
+            len: len.min(255) as u8,
+        }
     }
 
     #[inline]
@@ -177,7 +181,11 @@ impl Registry {
 
     fn insert_bucket(&mut self, id: CommandId) {
         let name = self.rows[id.index()].command.name.as_bytes();
-        assert!(self.find_top_level(name).is_none(), "two commands are called {}", self.full_name(id));
+        assert!(
+            self.find_top_level(name).is_none(),
+            "two commands are called {}",
+            self.full_name(id)
+        );
         let folded = FoldedName::new(name);
         let mask = self.buckets.len() - 1;
         let mut at = folded.hash() & mask;

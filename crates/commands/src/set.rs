@@ -451,7 +451,8 @@ fn combine<'v>(sets: &[Option<&'v Set>], op: SetOp, visit: &mut dyn FnMut(Item<'
             let mut rest: Vec<&Set> = rest.iter().copied().flatten().collect();
             // Check the largest set first, as it is the most likely to contain a member.
             rest.sort_by_key(|set| std::cmp::Reverse(set.len()));
-            let mut difference = first.iter().filter(|member| !rest.iter().any(|set| has(set, *member)));
+            let mut difference =
+                first.iter().filter(|member| !rest.iter().any(|set| has(set, *member)));
             difference.all(visit);
         }
     }

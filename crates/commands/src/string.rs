@@ -22,7 +22,7 @@ use crate::keys::{Access, Keys};
 use crate::lcs;
 use crate::number::Decimal;
 use crate::settings::delete_command;
-use options::{Condition, Options, CommandKind};
+use options::{CommandKind, Condition, Options};
 
 const READ_FAST: Flags = Flags::READ.and(Flags::FAST);
 const WRITE_OOM: Flags = Flags::WRITE.and(Flags::DENYOOM);

@@ -21,7 +21,7 @@ use crate::random::Random;
 use crate::registry::{CommandId, CommandLookup, Registry};
 use crate::settings::DataSettings;
 
-pub use generator::{RandomBelow, CommandGenerator};
+pub use generator::{CommandGenerator, RandomBelow};
 
 /// One node in memory.
 pub struct Node {
@@ -117,8 +117,9 @@ impl Node {
         );
         let mut keys = Vec::new();
         let _ = self.registry.keys_of(id, argv, &mut keys);
-        let first_key =
-            keys.first().map(|index| self.keyspace.key(argv.get(*index).expect("the key index is in bounds")));
+        let first_key = keys
+            .first()
+            .map(|index| self.keyspace.key(argv.get(*index).expect("the key index is in bounds")));
         let mut call = Call {
             argv,
             db,

@@ -68,7 +68,8 @@ impl Origin {
         };
         let address: IpAddr = address.parse().ok()?;
         let prefix_len: u8 = prefix_len.parse().ok()?;
-        (prefix_len <= if address.is_ipv4() { 32 } else { 128 }).then_some(Origin::Network(address, prefix_len))
+        (prefix_len <= if address.is_ipv4() { 32 } else { 128 })
+            .then_some(Origin::Network(address, prefix_len))
     }
 
     fn contains(self, peer: IpAddr) -> bool {

@@ -191,10 +191,11 @@ impl Loader<'_> {
             let location = format!("Reading the environment variable {key}");
             let words = match variable {
                 Variable::Unknown => vec![setting_name(key), value.to_owned()],
-                Variable::Value(row) => {
-                    [vec![row.name.to_owned()], split_value(row.kind, normalize_bool(row.kind, value))]
-                        .concat()
-                }
+                Variable::Value(row) => [
+                    vec![row.name.to_owned()],
+                    split_value(row.kind, normalize_bool(row.kind, value)),
+                ]
+                .concat(),
                 Variable::InFile(row) => vec![row.name.to_owned(), self.secret(value, &location)?],
             };
             self.directive(&words, &location, &quote_line(&words), 0)?;

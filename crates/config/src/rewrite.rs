@@ -46,7 +46,8 @@ pub fn rewrite_only(text: &str, config: &Config, names: &[&str]) -> String {
 pub fn for_redis(text: &str) -> String {
     // Slotward's own settings are contiguous at the end of the table.
     let slotward_only = SETTINGS.iter().skip_while(|row| row.name != "sentinels");
-    let slotward_only: Vec<&str> = slotward_only.map(|row| row.name).filter(|name| *name != "sentinel").collect();
+    let slotward_only: Vec<&str> =
+        slotward_only.map(|row| row.name).filter(|name| *name != "sentinel").collect();
     let is_slotward_only = |line: &&str| {
         setting_of(line).is_some_and(|(row, words)| {
             let adopts = words.first().is_some_and(|word| word.eq_ignore_ascii_case("adopt"));
@@ -96,8 +97,9 @@ fn rewrite_filtered(
         }
         let is_first = written.insert(row.name);
         if row.kind == Kind::Lines {
-            let unwritten =
-                unwritten.entry(row.name).or_insert_with(|| included.lines_not_included(row, config));
+            let unwritten = unwritten
+                .entry(row.name)
+                .or_insert_with(|| included.lines_not_included(row, config));
             let replacement = unwritten.iter().position(|line| replaces_line(row, line, &words));
             if let Some(replacement) = replacement {
                 write_line(&mut out, row, &unwritten.remove(replacement));

@@ -60,7 +60,7 @@ pub(crate) fn sharable(name: &str) -> Result<&'static Setting, SetError> {
     let row = find(name).ok_or_else(|| SetError::Unknown(name.to_owned()))?;
     match row.mutability {
         Mutability::Live if !row.own => Ok(row),
-        Mutability::Live => Err(refused(name, BadValue::other("each node has its own value"))),
+        Mutability::Live => Err(refused(name, BadValue::other("it cannot be set cluster-wide"))),
         _ => Err(refused(name, BadValue::other("it cannot change while nodes run"))),
     }
 }
@@ -107,14 +107,16 @@ mod tests {
         config.set(&[("timeout", "5")], false).unwrap();
         let get = |config: &Config, name: &str| config.get(&[name])[0].1.clone();
         let names = |rows: Vec<&Setting>| rows.iter().map(|row| row.name).collect::<Vec<_>>();
-        let (changed, problems) = config.apply_shared(&shared(&[("timeout", "9"), ("maxmemory", "1mb")]));
+        let (changed, problems) =
+            config.apply_shared(&shared(&[("timeout", "9"), ("maxmemory", "1mb")]));
         assert_eq!((names(changed), problems.len()), (vec!["timeout", "maxmemory"], 0));
         assert_eq!(get(&config, "timeout"), "9");
         let error = config.set(&[("timeout", "1")], false).unwrap_err().to_string();
         assert!(error.contains("all nodes of the cluster share it"), "{error}");
         config.set(&[("timeout", "9"), ("hz", "20")], false).expect("nothing changes");
         assert_eq!(get(&config.local(), "timeout"), "5", "what a file is to hold");
-        let (changed, problems) = config.apply_shared(&shared(&[("maxmemory", "1mb"), ("hz", "many")]));
+        let (changed, problems) =
+            config.apply_shared(&shared(&[("maxmemory", "1mb"), ("hz", "many")]));
         assert_eq!((names(changed), problems.len()), (vec!["timeout"], 1));
         assert_eq!([get(&config, "timeout"), get(&config, "hz")], ["5", "20"]);
         config.apply_shared(&SharedSettings::default());

@@ -177,7 +177,10 @@ impl Config {
 
     /// Replaces the cluster-wide overrides. Returns the changed settings and the errors for values
     /// that this node cannot apply.
-    pub fn apply_shared(&mut self, shared: &SharedSettings) -> (Vec<&'static Setting>, Vec<SetError>) {
+    pub fn apply_shared(
+        &mut self,
+        shared: &SharedSettings,
+    ) -> (Vec<&'static Setting>, Vec<SetError>) {
         let before = self.settings.clone();
         let mut settings = Settings::clone(&self.local().settings);
         let (mut overridden, mut problems) = (BTreeMap::new(), Vec::new());
@@ -261,7 +264,12 @@ impl Config {
 }
 
 /// Returns a validated copy with one setting changed.
-fn with_value(settings: &Settings, row: &Setting, name: &str, value: &str) -> Result<Settings, SetError> {
+fn with_value(
+    settings: &Settings,
+    row: &Setting,
+    name: &str,
+    value: &str,
+) -> Result<Settings, SetError> {
     let mut changed = Settings::clone(settings);
     (row.update)(&mut changed, &split_value(row.kind, value), true)
         .map_err(|cause| refused(name, cause))?;
@@ -364,11 +372,9 @@ const CHECKS: &[Check] = &[
     ("replicaof", "replicaof directive not allowed in cluster mode", |s| {
         s.replicaof.is_none() || !s.cluster_enabled
     }),
-    (
-        "replicaof",
-        "a node whose sentinels are named gets its master from them, not from replicaof",
-        |s| s.replicaof.is_none() || s.sentinels.is_empty(),
-    ),
+    ("replicaof", "replicaof conflicts with sentinels, which assign the master", |s| {
+        s.replicaof.is_none() || s.sentinels.is_empty()
+    }),
 ];
 
 fn is_plain_name(name: &str) -> bool {

@@ -231,7 +231,9 @@ impl SentinelAddress {
     /// If the address is malformed.
     pub fn parse(text: &str) -> Result<SentinelAddress, BadValue> {
         let bad = |reason: &str| {
-            BadValue::other(format!("'{text}' is not a valid sentinel address (host:port): {reason}"))
+            BadValue::other(format!(
+                "'{text}' is not a valid sentinel address (host:port): {reason}"
+            ))
         };
         let (address, grpc) = match text.split_once('@') {
             Some((address, grpc)) => (address, Some(grpc)),

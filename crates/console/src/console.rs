@@ -116,7 +116,8 @@ impl Console {
                 .unwrap_or_else(crate::fault::ApiError::json_response),
             None => files::serve(name, self.0.assets_dir.as_deref()),
         };
-        let response = response.with_header("content-security-policy", guard::CONTENT_SECURITY_POLICY);
+        let response =
+            response.with_header("content-security-policy", guard::CONTENT_SECURITY_POLICY);
         response.with_header("referrer-policy", "no-referrer")
     }
 
@@ -144,7 +145,8 @@ impl Shared {
     pub(crate) fn redeem_token(&self, token: &str) -> Option<Credentials> {
         let (expected, login) = self.login_link.as_ref()?;
         // Constant-time comparison.
-        let differs = expected.bytes().zip(token.bytes()).fold(0, |differs, (a, b)| differs | (a ^ b));
+        let differs =
+            expected.bytes().zip(token.bytes()).fold(0, |differs, (a, b)| differs | (a ^ b));
         (expected.len() == token.len() && differs == 0).then(|| login.clone())
     }
 

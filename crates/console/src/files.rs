@@ -24,7 +24,8 @@ pub(crate) fn serve(name: &str, folder: Option<&Path>) -> Response {
     let name = if name.is_empty() { "index.html" } else { name };
     let not_found = || Response::text(Status::NOT_FOUND, "the console has no such file");
     let extension = name.rsplit_once('.').map_or("", |(_, extension)| extension);
-    let Some((_, content_type)) = CONTENT_TYPES.iter().find(|(known, _)| *known == extension) else {
+    let Some((_, content_type)) = CONTENT_TYPES.iter().find(|(known, _)| *known == extension)
+    else {
         return not_found();
     };
     if let Some(folder) = folder {

@@ -52,7 +52,10 @@ impl UserClient {
     }
 
     /// Returns the first reachable address, or the errors of all.
-    async fn first_reachable(&self, nodes: &[Address]) -> Result<Result<Address, Vec<String>>, ApiError> {
+    async fn first_reachable(
+        &self,
+        nodes: &[Address],
+    ) -> Result<Result<Address, Vec<String>>, ApiError> {
         let mut failures = Vec::new();
         for address in nodes {
             match self.link(address).await {
@@ -70,8 +73,7 @@ impl UserClient {
     /// Returns the topology, briefly cached.
     pub(crate) async fn cluster(&self) -> Result<Arc<Cluster>, ApiError> {
         let mut cached = self.session.cluster.lock().await;
-        if let Some((_, cluster)) = cached.as_ref().filter(|(at, _)| at.elapsed() < TOPOLOGY_TTL)
-        {
+        if let Some((_, cluster)) = cached.as_ref().filter(|(at, _)| at.elapsed() < TOPOLOGY_TTL) {
             return Ok(Arc::clone(cluster));
         }
         let address = self.connect_any().await?;
@@ -100,7 +102,9 @@ impl UserClient {
         match self.reply(address, &["CLUSTER", "NODES"]).await? {
             Value::Error(text) if text.contains("cluster support disabled") => {}
             Value::Error(text) => return Err(ApiError::from_reply(text)),
-            reply => return Ok(Cluster::from_cluster_nodes(reply.as_str().unwrap_or_default(), address)),
+            reply => {
+                return Ok(Cluster::from_cluster_nodes(reply.as_str().unwrap_or_default(), address));
+            }
         }
         let info = match self.info_at(address, "replication").await {
             // A user without INFO can still work with the keys of this node.

@@ -133,7 +133,11 @@ fn mastered_by(topology: &Topology, member: Member) -> Result<Option<ShardId>, R
 }
 
 /// The shard, if it is still in this epoch.
-fn shard_at_epoch(topology: &mut Topology, id: ShardId, epoch: Epoch) -> Result<&mut Shard, Rejected> {
+fn shard_at_epoch(
+    topology: &mut Topology,
+    id: ShardId,
+    epoch: Epoch,
+) -> Result<&mut Shard, Rejected> {
     let shard = topology.shards.get_mut(&id).ok_or(Rejected::UnknownShard)?;
     if shard.epoch == epoch { Ok(shard) } else { Err(Rejected::StaleEpoch(shard.epoch)) }
 }
@@ -519,7 +523,8 @@ fn promote(
     check_promotion(&before, &topology.shards[&id], basis);
     if from.node != to.node {
         let new_epoch = topology.current_epoch().next();
-        topology.nodes.get_mut(&to.node).expect("new master is registered").config_epoch = new_epoch;
+        topology.nodes.get_mut(&to.node).expect("new master is registered").config_epoch =
+            new_epoch;
     }
     Ok(vec![Change::Epoch { shard: id, from, to, epoch: epoch.next() }])
 }

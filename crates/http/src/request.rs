@@ -62,7 +62,11 @@ impl Request {
     }
 
     /// A request without a body.
-    fn from_head((method, uri): (&Method, &Uri), headers: HeaderMap, peer_info: &PeerInfo) -> Request {
+    fn from_head(
+        (method, uri): (&Method, &Uri),
+        headers: HeaderMap,
+        peer_info: &PeerInfo,
+    ) -> Request {
         let host = uri.host().or_else(|| headers.get(HOST)?.to_str().ok());
         Request {
             method: method.clone(),

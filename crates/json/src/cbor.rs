@@ -111,7 +111,9 @@ impl<'a> Reader<'a> {
             79 => self.integers(bytes, |bytes| i64::from_le_bytes(bytes).into()),
             84 => self.floats(bytes, |bytes| f16_to_f32(u16::from_le_bytes(bytes))),
             85 => self.floats(bytes, f32::from_le_bytes),
-            86 => self.write_array(bytes, |bytes, text| push_double(f64::from_le_bytes(bytes), text)),
+            86 => {
+                self.write_array(bytes, |bytes, text| push_double(f64::from_le_bytes(bytes), text))
+            }
             // Redis's private tag for bfloat16.
             0x1_0000 => self.floats(bytes, |[low, high]| f32::from_le_bytes([0, 0, low, high])),
             _ => None,

@@ -104,7 +104,13 @@ impl Changes {
         }
     }
 
-    fn push_replacement(&mut self, document: &Document, location: Location, begin: usize, depth: usize) {
+    fn push_replacement(
+        &mut self,
+        document: &Document,
+        location: Location,
+        begin: usize,
+        depth: usize,
+    ) {
         self.patches.push(Patch {
             container: if location.is_root() { NO_CONTAINER } else { location.parent },
             at: location.at,

@@ -29,7 +29,7 @@ pub use floats::{FloatKind, FloatOverflow, round_float_arrays};
 pub use merge::{merge, merge_at};
 pub use number::{NumberError, Operation};
 pub use parse::{ParseError, parse};
-pub use path::{Location, InsertTarget, Path, PathError, BudgetExceeded};
+pub use path::{BudgetExceeded, InsertTarget, Location, Path, PathError};
 pub use payload::{TYPE_NAME, VERSION};
 pub use value::{Member, Members, Number, Value, ValueRef};
 pub use write::{Format, write, write_quoted};

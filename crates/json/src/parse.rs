@@ -217,7 +217,8 @@ impl Parser<'_> {
 
     fn widen_all(&mut self) {
         const HEADER_GROWTH: usize = value::WIDE_HEADER - value::NARROW_HEADER;
-        let first = self.open.iter().position(|open| !open.is_wide).expect("an open container is narrow");
+        let first =
+            self.open.iter().position(|open| !open.is_wide).expect("an open container is narrow");
         let mut shift = HEADER_GROWTH * (self.open.len() - first);
         let mut end = self.out.len();
         self.out.resize(end + shift, 0);

@@ -174,7 +174,11 @@ mod tests {
                 let mut text = [b'a'; 20];
                 text[at] = byte;
                 let is_special = byte < 0x20 || byte == b'"' || byte == b'\\';
-                assert_eq!(unescaped_len(&text), if is_special { at } else { 20 }, "{byte} at {at}");
+                assert_eq!(
+                    unescaped_len(&text),
+                    if is_special { at } else { 20 },
+                    "{byte} at {at}"
+                );
             }
         }
     }

@@ -154,7 +154,11 @@ impl<'a> Payload<'a> {
             0
         };
         let expiry = if expires_at.is_some() { SHAPE_EXPIRY } else { 0 };
-        shape::with_length_flags(self.kind() | encoding_override | expiry, key_len, self.inline_len())
+        shape::with_length_flags(
+            self.kind() | encoding_override | expiry,
+            key_len,
+            self.inline_len(),
+        )
     }
 
     fn inline_len(&self) -> usize {
@@ -427,7 +431,9 @@ impl<'a> EntryView<'a> {
             ValueRef::Sketch(sketch) => size_of::<Sketch>() + sketch.heap_bytes(),
             ValueRef::Json(document) => document.heap_bytes(),
             ValueRef::Series(series) => size_of::<Series>() + series.heap_bytes(),
-            ValueRef::Suggestions(suggestions) => size_of::<Suggestions>() + suggestions.heap_bytes(),
+            ValueRef::Suggestions(suggestions) => {
+                size_of::<Suggestions>() + suggestions.heap_bytes()
+            }
         }
     }
 }
@@ -537,7 +543,9 @@ impl Entry {
                 Payload::Sketch(sketch) => view.at::<Box<Sketch>>(offset).write(sketch),
                 Payload::Json(document) => view.at::<Document>(offset).write(document),
                 Payload::Series(series) => view.at::<Box<Series>>(offset).write(series),
-                Payload::Suggestions(suggestions) => view.at::<Box<Suggestions>>(offset).write(suggestions),
+                Payload::Suggestions(suggestions) => {
+                    view.at::<Box<Suggestions>>(offset).write(suggestions)
+                }
             }
         }
     }
@@ -624,7 +632,10 @@ impl Entry {
                 let begin = view.key_offset() + view.key_len();
                 let len = bytes.len();
                 if len != view.inline_len()
-                    && !view.fits_in_place(shape::with_length_flags(view.shape(), view.key_len(), len), len)
+                    && !view.fits_in_place(
+                        shape::with_length_flags(view.shape(), view.key_len(), len),
+                        len,
+                    )
                 {
                     return false;
                 }

@@ -177,7 +177,8 @@ impl FieldExpiry {
         }
         self.with_shard(slot, |hashes| {
             let from: HashDeadline = (slot.get(), i64::MIN, 0, Box::default());
-            let first = hashes.deadlines.range(&from..).next().filter(|first| first.0 == slot.get());
+            let first =
+                hashes.deadlines.range(&from..).next().filter(|first| first.0 == slot.get());
             first.map(|first| UnixMillis(first.1))
         })
     }

@@ -123,7 +123,11 @@ impl MemoryDisk {
     pub fn put(&self, name: &str, bytes: &[u8]) {
         let mut state = self.state();
         let file = state.files.len();
-        state.files.push(Content { bytes: bytes.to_vec(), durable: bytes.to_vec(), sync_failed: false });
+        state.files.push(Content {
+            bytes: bytes.to_vec(),
+            durable: bytes.to_vec(),
+            sync_failed: false,
+        });
         state.names.insert(name.to_owned(), file);
         state.durable_names.insert(name.to_owned(), file);
     }
@@ -154,7 +158,8 @@ impl MemoryDisk {
         for file in &mut state.files {
             let grown = file.bytes.starts_with(&file.durable) && !file.sync_failed;
             if grown {
-                let len = file.durable.len() + random_below(file.bytes.len() - file.durable.len() + 1);
+                let len =
+                    file.durable.len() + random_below(file.bytes.len() - file.durable.len() + 1);
                 // If the length was persisted before the data, the gap reads as zeros.
                 let written = file.durable.len() + random_below(len - file.durable.len() + 1);
                 file.durable = file.bytes[..written].to_vec();

@@ -26,13 +26,15 @@ impl From<&Entry> for wire::Entry {
                 slots: ranges_to_wire(slots),
                 to: id_bytes(*to),
             }),
-            Entry::SetConfigEpoch { node, epoch } => {
-                E::SetConfigEpoch(wire::SetConfigEpoch { node: member_to_wire(*node), epoch: epoch.0 })
-            }
+            Entry::SetConfigEpoch { node, epoch } => E::SetConfigEpoch(wire::SetConfigEpoch {
+                node: member_to_wire(*node),
+                epoch: epoch.0,
+            }),
             Entry::BumpEpoch { node } => E::BumpEpoch((*node).into()),
-            Entry::Replicate { node, master } => {
-                E::Replicate(wire::Replicate { node: member_to_wire(*node), master: id_bytes(*master) })
-            }
+            Entry::Replicate { node, master } => E::Replicate(wire::Replicate {
+                node: member_to_wire(*node),
+                master: id_bytes(*master),
+            }),
             Entry::Reset { node } => E::Reset((*node).into()),
             Entry::Serve { shard, epoch, by } => serve(*shard, *epoch, *by),
             Entry::SetInSync { shard, epoch, version, by, members } => {
@@ -114,7 +116,11 @@ fn release(group: &str, epoch: Epoch) -> wire::entry::Entry {
 }
 
 fn serve(shard: ShardId, epoch: Epoch, by: Member) -> wire::entry::Entry {
-    wire::entry::Entry::Serve(wire::Serve { shard: shard.0, epoch: epoch.0, by: member_to_wire(by) })
+    wire::entry::Entry::Serve(wire::Serve {
+        shard: shard.0,
+        epoch: epoch.0,
+        by: member_to_wire(by),
+    })
 }
 
 impl TryFrom<wire::Entry> for Entry {

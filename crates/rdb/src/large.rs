@@ -4,7 +4,7 @@ use slotward_keyspace::{DbIndex, Frozen, Item, Value};
 use slotward_types::UnixMillis;
 
 use crate::output::Output;
-use crate::values::{write_type_and_key, write_list_node, write_value};
+use crate::values::{write_list_node, write_type_and_key, write_value};
 use crate::wire::kind;
 use crate::writer::{Dialect, Writer};
 

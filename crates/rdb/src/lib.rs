@@ -38,4 +38,4 @@ pub use large::LargeEntry;
 pub use module_data::ModuleData;
 pub use parallel::{RawEntries, RdbItem};
 pub use reader::{Entry, Event, Reader};
-pub use writer::{Dialect, Preamble, RdbOptions, Section, ReplicationAux, Writer};
+pub use writer::{Dialect, Preamble, RdbOptions, ReplicationAux, Section, Writer};

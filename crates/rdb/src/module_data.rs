@@ -8,7 +8,8 @@ use slotward_types::{InvalidParts, ReadParts, WriteParts};
 use crate::error::RdbError;
 use crate::input::{Input, Length};
 use crate::modules::{
-    DOUBLE, END, FLOAT, UNSIGNED, PartWriter, SIGNED, STRING, module_type_id, type_name, type_version,
+    DOUBLE, END, FLOAT, PartWriter, SIGNED, STRING, UNSIGNED, module_type_id, type_name,
+    type_version,
 };
 use crate::output::Output;
 use crate::wire::op;

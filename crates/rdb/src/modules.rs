@@ -23,7 +23,8 @@ pub(crate) const DOUBLE: u64 = 4;
 /// Module opcode: string.
 pub(crate) const STRING: u64 = 5;
 
-const TYPE_NAME_CHARSET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+const TYPE_NAME_CHARSET: &[u8; 64] =
+    b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 const VERSION_BITS: u32 = 10;
 
 /// Encodes a module type ID.

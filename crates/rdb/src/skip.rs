@@ -3,7 +3,7 @@
 //! **Invariant:** the boundaries match the reader's. Anything incomplete, corrupt or not an entry
 //! is left to the reader, which handles it or reports the error.
 
-use crate::modules::{DOUBLE, END, FLOAT, UNSIGNED, SIGNED, STRING};
+use crate::modules::{DOUBLE, END, FLOAT, SIGNED, STRING, UNSIGNED};
 use crate::wire::{kind, kind_in, op};
 
 /// Returns the length of the leading whole entries, stopping once it reaches `target_len`, and

@@ -56,7 +56,9 @@ pub(crate) fn write_value(out: &mut Output, key: &[u8], value: &ValueRef<'_>) {
         ValueRef::Sketch(sketch) => module_values::write_sketch(out, key, sketch),
         ValueRef::Json(document) => module_values::write_json(out, key, document),
         ValueRef::Series(series) => module_values::write_series(out, key, series),
-        ValueRef::Suggestions(suggestions) => module_values::write_suggestions(out, key, suggestions),
+        ValueRef::Suggestions(suggestions) => {
+            module_values::write_suggestions(out, key, suggestions)
+        }
     }
 }
 

@@ -10,7 +10,7 @@ use slotward_keyspace::{
 };
 use slotward_rdb::{
     Dialect, Entry, Event, LargeEntry, Preamble, RdbError, RdbItem, RdbOptions, ReadLimits, Reader,
-    Section, ReplicationAux, Writer,
+    ReplicationAux, Section, Writer,
 };
 use slotward_sketch::{Bloom, TopK};
 use slotward_timeseries::{

@@ -132,7 +132,12 @@ impl Group {
         }
     }
 
-    fn enter_step(&mut self, shared: &mut MonitorShared, step: Step, channel: &'static str) -> bool {
+    fn enter_step(
+        &mut self,
+        shared: &mut MonitorShared,
+        step: Step,
+        channel: &'static str,
+    ) -> bool {
         if let Some(failover) = &mut self.failover {
             (failover.step, failover.since) = (step, shared.now);
         }
@@ -156,7 +161,8 @@ impl Group {
             let timeout = shared.periods.election.min(self.settings.failover_timeout);
             let waited = shared.now.since(since);
             let for_others = |(leader, vote_epoch)| vote_epoch == epoch && leader != shared.me.id;
-            let others_lead = self.sentinels.values().filter_map(|other| other.vote).any(for_others);
+            let others_lead =
+                self.sentinels.values().filter_map(|other| other.vote).any(for_others);
             if !manual || waited <= MANUAL_VOTE_TIMEOUT || others_lead {
                 return waited > timeout && self.abort(shared, "-failover-abort-not-elected");
             }

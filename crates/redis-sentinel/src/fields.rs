@@ -73,7 +73,13 @@ fn join_flags(flags: &[(&str, bool)]) -> String {
 }
 
 /// The leading fields common to all instance types.
-fn instance_fields(name: String, at: &Address, run_id: &str, flags: String, link: &CommandLink) -> Fields {
+fn instance_fields(
+    name: String,
+    at: &Address,
+    run_id: &str,
+    flags: String,
+    link: &CommandLink,
+) -> Fields {
     vec![
         ("name", name),
         ("ip", at.host.clone()),
@@ -85,7 +91,12 @@ fn instance_fields(name: String, at: &Address, run_id: &str, flags: String, link
     ]
 }
 
-fn push_ping_fields(fields: &mut Fields, now: Millis, link: &CommandLink, down: [Option<Millis>; 2]) {
+fn push_ping_fields(
+    fields: &mut Fields,
+    now: Millis,
+    link: &CommandLink,
+    down: [Option<Millis>; 2],
+) {
     fields.extend([
         ("last-ping-sent", age(now, link.ping_pending_since).0.to_string()),
         ("last-ok-ping-reply", now.since(link.last_valid_reply).0.to_string()),
@@ -186,7 +197,8 @@ impl Group {
             ("master_down", other.reports_down),
         ]);
         let run_id = id.to_string();
-        let mut fields = instance_fields(run_id.clone(), &peer.address, &run_id, flags, &peer.commands);
+        let mut fields =
+            instance_fields(run_id.clone(), &peer.address, &run_id, flags, &peer.commands);
         push_ping_fields(&mut fields, now, &peer.commands, [other.down_since, None]);
         let vote = other.vote;
         fields.extend([

@@ -2,7 +2,7 @@
 
 use slotward_types::Millis;
 
-use crate::monitor::{Destination, Effect, LinkId, MonitorShared, RequestKind, LinkOwner};
+use crate::monitor::{Destination, Effect, LinkId, LinkOwner, MonitorShared, RequestKind};
 
 /// Delay before reconnecting.
 const RECONNECT_AFTER: Millis = Millis(250);

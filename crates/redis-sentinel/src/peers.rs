@@ -6,7 +6,7 @@ use crate::Address;
 use crate::group::Group;
 use crate::hello::{CHANNEL, Hello};
 use crate::link::CommandLink;
-use crate::monitor::{Destination, Effect, Monitor, MonitorShared, RequestKind, LinkOwner};
+use crate::monitor::{Destination, Effect, LinkOwner, Monitor, MonitorShared, RequestKind};
 
 /// Maximum number of sentinels tracked per group, since any client that may publish can announce
 /// one.
@@ -53,7 +53,12 @@ impl Monitor {
 
 impl Group {
     /// Adds or updates another sentinel.
-    pub(crate) fn upsert_sentinel(&mut self, shared: &mut MonitorShared, id: NodeId, address: &Address) {
+    pub(crate) fn upsert_sentinel(
+        &mut self,
+        shared: &mut MonitorShared,
+        id: NodeId,
+        address: &Address,
+    ) {
         let now = shared.now;
         if !self.sentinels.contains_key(&id) {
             // A new id at a known address means that the sentinel there lost its old id.

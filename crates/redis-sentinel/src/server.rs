@@ -6,7 +6,7 @@ use crate::Address;
 use crate::group::Settings;
 use crate::info::{Report, Role};
 use crate::link::{CommandLink, Connection};
-use crate::monitor::{Destination, LinkAddresses, MonitorShared, RequestKind, LinkOwner};
+use crate::monitor::{Destination, LinkAddresses, LinkOwner, MonitorShared, RequestKind};
 
 /// Identifies a server within its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -121,7 +121,8 @@ impl Server {
         if is_idle && old_enough {
             self.pubsub.close(shared);
         }
-        self.pubsub.ensure_connected(shared, || (LinkOwner::PubSub(group.to_owned(), id), to(true)));
+        self.pubsub
+            .ensure_connected(shared, || (LinkOwner::PubSub(group.to_owned(), id), to(true)));
         let due = |at: Option<Millis>, period| at.is_none_or(|at| shared.now.since(at) >= period);
         if due(self.info_at, info_period) && due(self.info_requested_at, info_period) {
             self.request_info(shared, settings);

@@ -84,13 +84,16 @@ impl Group {
         let master = &self.servers[&self.master];
         let replicas = self.replicas().map(|(_, server)| server);
         let have_data = replicas.filter(|server| {
-            is_slotward(server) && has_data(server) && server.commands.unresponsive_for(now) <= GONE_AFTER
+            is_slotward(server)
+                && has_data(server)
+                && server.commands.unresponsive_for(now) <= GONE_AFTER
         });
         let down = self.sentinels.values().any(|other| other.reports_down);
         let others = self.sentinels.iter().filter(|(_, other)| other.down_since.is_none());
         // A replica of another master would refuse adoption. It is about to be reconfigured.
         let is_switching = |server: &Server| {
-            self.is_misconfigured(server) && now.since(server.master_changed_at) <= RECONFIGURE_TIMEOUT
+            self.is_misconfigured(server)
+                && now.since(server.master_changed_at) <= RECONFIGURE_TIMEOUT
         };
         Survey {
             master: master.address.clone(),

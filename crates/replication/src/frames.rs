@@ -48,8 +48,11 @@ impl FrameReader {
         self.log.frames(from, FRAMES_PER_READ, &mut self.frames);
         let within_limit = |frame: &Frame| limit.is_none_or(|limit| end_of(frame) <= limit);
         let within_budget = |frame: &Frame| (end_of(frame).0 - from.0) as usize <= bytes_max;
-        let mut count =
-            self.frames.iter().take_while(|frame| within_limit(frame) && within_budget(frame)).count();
+        let mut count = self
+            .frames
+            .iter()
+            .take_while(|frame| within_limit(frame) && within_budget(frame))
+            .count();
         if count == 0 {
             count = self.frames.first().filter(|frame| within_limit(frame)).iter().count();
         }

@@ -27,7 +27,8 @@ impl Freshness {
     /// Records a stamp received at `now`, with the master's clock reading and log end.
     pub fn on_stamp(&mut self, now: Millis, sent: u64, log_end: ReplOffset) {
         let clock_offset = now.0 as i64 - sent as i64;
-        let drifted = self.best_sample.map(|(offset, at)| offset + (now.since(at).0 / DRIFT) as i64);
+        let drifted =
+            self.best_sample.map(|(offset, at)| offset + (now.since(at).0 / DRIFT) as i64);
         self.clock_offset = drifted.map_or(clock_offset, |drifted| drifted.min(clock_offset));
         if self.clock_offset == clock_offset {
             self.best_sample = Some((clock_offset, now));

@@ -341,7 +341,8 @@ impl Log {
     pub fn attach(self: &Arc<Log>, from: Resume) -> Option<LogReader> {
         let mut state = self.state.lock();
         let is_retained = (state.first..=state.end).contains(&from.next.0);
-        if !self.is_active() || !is_retained || !state.history.includes(from, ReplOffset(state.end)) {
+        if !self.is_active() || !is_retained || !state.history.includes(from, ReplOffset(state.end))
+        {
             return None;
         }
         Some(state.attach(self, from.next.0))

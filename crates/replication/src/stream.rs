@@ -9,13 +9,13 @@ use slotward_types::ReplOffset;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum StreamError {
-    #[error("the master's stream is damaged: {0}")]
+    #[error("the command stream is damaged: {0}")]
     Protocol(#[from] ProtocolError),
-    #[error("the master's stream is damaged: byte {0:#04x} where a command begins")]
+    #[error("the command stream is damaged: byte {0:#04x} where a command begins")]
     NoCommand(u8),
     #[error("the master's stream selects database {0}, which this server does not have")]
     BadDatabase(String),
-    #[error("the master's stream is damaged: unexpected {0}")]
+    #[error("the command stream is damaged: unexpected {0}")]
     Misplaced(&'static str),
     #[error("the master's stream has a transaction larger than {0} bytes")]
     TooLong(usize),
@@ -312,7 +312,8 @@ impl StreamParser {
         if args.is_empty() || is("ping") {
             self.is_control = !self.in_transaction;
             let timestamp_s = args.get(1).filter(|_| self.is_control);
-            self.timestamp_s = timestamp_s.and_then(|text| std::str::from_utf8(text).ok()?.parse().ok());
+            self.timestamp_s =
+                timestamp_s.and_then(|text| std::str::from_utf8(text).ok()?.parse().ok());
         } else if is("select") {
             self.db = self.parse_select(args)?;
         } else if is("multi") {
@@ -325,7 +326,8 @@ impl StreamParser {
             }
         } else if is("replconf") {
             self.is_control = !self.in_transaction;
-            self.ack_requested |= args.get(1).is_some_and(|arg| arg.eq_ignore_ascii_case(b"getack"));
+            self.ack_requested |=
+                args.get(1).is_some_and(|arg| arg.eq_ignore_ascii_case(b"getack"));
         } else {
             self.commands.push((self.db, self.spans.len()));
             return Ok(());
@@ -401,7 +403,9 @@ mod tests {
                     if unit.ack_requested {
                         text.push("ack".to_owned());
                     }
-                    text.extend(unit.timestamp_s.map(|timestamp_s| format!("second {timestamp_s}")));
+                    text.extend(
+                        unit.timestamp_s.map(|timestamp_s| format!("second {timestamp_s}")),
+                    );
                     seen.push(text.join(","));
                 }
             }

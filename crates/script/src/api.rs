@@ -182,7 +182,9 @@ unsafe fn collect_args(state: *mut lua_State, shared: *mut Shared) -> Result<(),
 /// Formats a number as Redis does for command arguments.
 pub(crate) fn write_number(text: &mut Vec<u8>, number: f64) {
     const EXACT_INTEGER_LIMIT: f64 = 9_007_199_254_740_992.0;
-    if number.fract() == 0.0 && number.abs() < EXACT_INTEGER_LIMIT && (number != 0.0 || number.is_sign_positive())
+    if number.fract() == 0.0
+        && number.abs() < EXACT_INTEGER_LIMIT
+        && (number != 0.0 || number.is_sign_positive())
     {
         let mut digits = itoa::Buffer::new();
         text.extend_from_slice(digits.format(number as i64).as_bytes());

@@ -338,7 +338,8 @@ unsafe fn execute_pending(state: *mut lua_State, shared: *mut Shared) -> DebugAc
             b"l" | b"list" => {
                 let number_at = |index| argv.get(index).and_then(number);
                 let around = number_at(1).filter(|line| *line > 0).map(|line| line as usize);
-                let context = number_at(2).map_or(5, |context| usize::try_from(context).unwrap_or(0));
+                let context =
+                    number_at(2).map_or(5, |context| usize::try_from(context).unwrap_or(0));
                 debugger.log_source_lines(around.unwrap_or(debugger.line), context);
             }
             b"w" | b"whole" => debugger.log_source_lines(1, usize::MAX),

@@ -98,7 +98,9 @@ impl<'a> Code<'a> {
     fn is_read(&self, index: usize) -> bool {
         match self.before(index) {
             Some(Punct(b"(" | b",")) => {
-                self.is_bracketed[index] || self.initializers.contains(&index) || self.follows_keys(index)
+                self.is_bracketed[index]
+                    || self.initializers.contains(&index)
+                    || self.follows_keys(index)
             }
             Some(Punct(punct)) => !matches!(punct, b")" | b"]" | b"}" | b";" | b"..."),
             Some(Word(word)) => matches!(

@@ -23,7 +23,14 @@ struct MockHost {
 impl MockHost {
     fn new(protocol: Protocol) -> MockHost {
         let reply = Reply::new(Vec::new(), protocol);
-        MockHost { reply, strings: BTreeMap::new(), ticks: 0, pauses: 0, dies_after: 20_000, waits: 0 }
+        MockHost {
+            reply,
+            strings: BTreeMap::new(),
+            ticks: 0,
+            pauses: 0,
+            dies_after: 20_000,
+            waits: 0,
+        }
     }
 }
 
@@ -177,7 +184,8 @@ fn replies_become_values() {
     ] {
         let code = format!("local r = redis.pcall('reply', ARGV[1]) {code}");
         let reply = format!("{reply}\r\n");
-        let got = run_in(&mut machine(), &mut MockHost::new(Protocol::Resp2), &code, &[], &[&reply]);
+        let got =
+            run_in(&mut machine(), &mut MockHost::new(Protocol::Resp2), &code, &[], &[&reply]);
         assert_eq!(got, want, "{reply:?}");
     }
     let got = run_in(
@@ -369,7 +377,8 @@ fn scripts_resume_on_other_threads() {
     );
     let expected = host.reply.as_bytes().to_vec();
 
-    let (mut machine, mut host) = (machine(), MockHost { pauses: 1, ..MockHost::new(Protocol::Resp2) });
+    let (mut machine, mut host) =
+        (machine(), MockHost { pauses: 1, ..MockHost::new(Protocol::Resp2) });
     machine.compile(&script).expect("it compiles");
     let mut step = machine.run(script.sha(), Args::new(&[], &[]), Args::new(&[], &[]), &mut host);
     let mut alone = [0, 0];

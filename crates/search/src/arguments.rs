@@ -71,8 +71,12 @@ impl<'a> Arguments<'a> {
     pub(crate) fn number<N: FromStr>(&mut self, option: &str) -> Result<N, SearchError> {
         let value = self.value(option)?;
         let is_number = || parse::<i128>(value).is_some();
-        let invalid =
-            || SearchError::bad_arguments(option, if is_number() { OUT_OF_BOUNDS } else { INVALID_TYPE });
+        let invalid = || {
+            SearchError::bad_arguments(
+                option,
+                if is_number() { OUT_OF_BOUNDS } else { INVALID_TYPE },
+            )
+        };
         parse(value).ok_or_else(invalid)
     }
 
@@ -87,7 +91,10 @@ impl<'a> Arguments<'a> {
     }
 
     /// Reads the `N` required values of `option`.
-    pub(crate) fn take<const N: usize>(&mut self, option: &str) -> Result<[&'a [u8]; N], SearchError> {
+    pub(crate) fn take<const N: usize>(
+        &mut self,
+        option: &str,
+    ) -> Result<[&'a [u8]; N], SearchError> {
         let missing = || SearchError::new(format!("{option} requires {N} arguments"));
         let (taken, rest) = self.rest.split_first_chunk::<N>().ok_or_else(missing)?;
         self.rest = rest;

@@ -127,8 +127,7 @@ impl Documents {
         }
         let existed = self.added_at.get(&doc).is_none_or(|&added_at| added_at <= pin.seq);
         existed
-            && (alive
-                || self.removed_at.get(&doc).is_some_and(|&removed_at| removed_at > pin.seq))
+            && (alive || self.removed_at.get(&doc).is_some_and(|&removed_at| removed_at > pin.seq))
     }
 
     /// Clears the bits of documents that are invisible to a query. Bit 0 is `base`, a multiple of

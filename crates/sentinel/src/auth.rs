@@ -180,7 +180,10 @@ impl Authenticator {
         let own = self.config.keyring.announcement()?;
         let mut serials: Vec<_> = status.members.keys().map(|id| group.keys_serial(*id)).collect();
         let configured = self.config.peers.len().max(self.config.seeds.len());
-        if own.keys.is_empty() && self.config.embedded.is_none() && status.members.len() < configured {
+        if own.keys.is_empty()
+            && self.config.embedded.is_none()
+            && status.members.len() < configured
+        {
             // Without a password, the missing sentinels could not join later.
             serials.push(None);
         }
@@ -214,8 +217,11 @@ fn credentials(config: &SentinelConfig, settings: &Settings) -> Credentials {
     let monitor_passwords = || lines.monitors.iter().map(|monitor| &monitor.password);
     let server_passwords = monitor_passwords().chain([&settings.masterauth]).collect();
     // Applications know the sentinel's `requirepass`, so it is the last choice.
-    let choices =
-        [vec![&settings.cluster_secret], server_passwords, vec![&lines.password, &settings.requirepass]];
+    let choices = [
+        vec![&settings.cluster_secret],
+        server_passwords,
+        vec![&lines.password, &settings.requirepass],
+    ];
     let passwords =
         choices.into_iter().find(|choice| choice.iter().any(|password| !password.is_empty()));
     // Sentinels that discover each other through a master do not know each other's hosts. Redis
@@ -225,7 +231,8 @@ fn credentials(config: &SentinelConfig, settings: &Settings) -> Credentials {
     Credentials {
         is_restricted: !settings.cluster_secret.is_empty()
             || !settings.masterauth.is_empty() && settings.masteruser.is_empty()
-            || !lines.monitors.is_empty() && monitor_passwords().all(|password| !password.is_empty()),
+            || !lines.monitors.is_empty()
+                && monitor_passwords().all(|password| !password.is_empty()),
         mode: Mode::named(settings.cluster_auth),
         protected_mode: settings.protected_mode
             && passwords.is_none()

@@ -68,7 +68,8 @@ impl RateLimitedLog {
     }
 
     fn should_log(&mut self) -> bool {
-        let should_log = self.last_logged.is_none_or(|last_logged| last_logged.elapsed() >= self.interval);
+        let should_log =
+            self.last_logged.is_none_or(|last_logged| last_logged.elapsed() >= self.interval);
         if should_log {
             self.last_logged = Some(Instant::now());
         }

@@ -82,7 +82,10 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         if node.active_expiry.load(Ordering::Relaxed) {
             replica_expiry::tick(&worker).await;
         }
-        if has_maxmemory && node.expiry_policy() == ExpiryPolicy::Delete && !node.loading.is_active() {
+        if has_maxmemory
+            && node.expiry_policy() == ExpiryPolicy::Delete
+            && !node.loading.is_active()
+        {
             // Finish the eviction that the last write deferred.
             let _barrier_guard = worker.participant.enter();
             eviction::enforce_maxmemory(&worker, &node.live.load());
@@ -134,7 +137,10 @@ fn close_if_idle(client: &Client, timeout: u64) {
     let seconds = i64::try_from(timeout).unwrap_or(i64::MAX / 2000);
     let exempt = [mark::REPLICA, mark::MASTER, mark::BLOCKED, mark::SUBSCRIBED];
     let idle_ms = clock::unix_now().0 - client.last_active.load(Ordering::Relaxed);
-    if timeout > 0 && idle_ms > seconds * 1000 && !exempt.into_iter().any(|one| client.has_flag(one)) {
+    if timeout > 0
+        && idle_ms > seconds * 1000
+        && !exempt.into_iter().any(|one| client.has_flag(one))
+    {
         tracing::debug!(client = client.id, "closing an idle connection");
         client.kill();
     }

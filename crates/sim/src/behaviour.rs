@@ -100,7 +100,10 @@ fn after_a_full_restart_the_node_with_most_data_is_promoted() {
     }
     assert!(world.run_until(8_000, |world| world.master(0).is_some()), "{}", world.dump_state());
     assert!(promoted_by(&world, PromotionBasis::AllRestarted), "{:?}", world.promotions());
-    assert!(world.data_len(world.master(0).expect("the shard has a master")) >= len_before, "data is lost");
+    assert!(
+        world.data_len(world.master(0).expect("the shard has a master")) >= len_before,
+        "data is lost"
+    );
     assert_converges(&mut world);
 }
 

@@ -44,9 +44,8 @@ pub fn scale(shards: usize, clock: RealClock) -> Result<String, String> {
     let (leader, nodes) = (world.leader(), 2 * shards);
     let per_second = |bytes: u64| bytes as f64 / (MEASURE_MS as f64 / 1000.0);
     let cpu_percent = |busy: Duration| busy.as_secs_f64() * 1000.0 / MEASURE_MS as f64 * 100.0;
-    let nodes_cpu_time = |world: &World| -> Duration {
-        world.nodes().filter_map(|node| idle.busy.get(&node)).sum()
-    };
+    let nodes_cpu_time =
+        |world: &World| -> Duration { world.nodes().filter_map(|node| idle.busy.get(&node)).sum() };
     let mut row = String::new();
     let _infallible = write!(
         row,

@@ -46,11 +46,27 @@ const fn with_two_nodes(
 /// All scenarios.
 pub const SCENARIOS: &[Scenario] = &[
     with_three_nodes("volatile_revocation", Plant::RevocationNotDurable, volatile_revocation),
-    with_three_nodes("what_a_sentinel_revoked_it_remembers", Plant::AckRevoked, revoked_and_restarted),
-    with_three_nodes("older_than_revoked_is_revoked", Plant::NotEqualForGreater, older_than_revoked),
+    with_three_nodes(
+        "what_a_sentinel_revoked_it_remembers",
+        Plant::AckRevoked,
+        revoked_and_restarted,
+    ),
+    with_three_nodes(
+        "older_than_revoked_is_revoked",
+        Plant::NotEqualForGreater,
+        older_than_revoked,
+    ),
     with_three_nodes("lease_counted_from_receipt", Plant::LeaseFromReceipt, late_acknowledgement),
-    with_three_nodes("sentinel_restarts_without_waiting", Plant::SentinelStartsFree, sentinel_restarts),
-    with_three_nodes("replica_restarts_without_waiting", Plant::ReplicaStartsFree, replica_restarts),
+    with_three_nodes(
+        "sentinel_restarts_without_waiting",
+        Plant::SentinelStartsFree,
+        sentinel_restarts,
+    ),
+    with_three_nodes(
+        "replica_restarts_without_waiting",
+        Plant::ReplicaStartsFree,
+        replica_restarts,
+    ),
     Scenario {
         name: "voters_change",
         bug: Plant::VotersChangeAtOnce,
@@ -403,7 +419,8 @@ fn longest_is_not_newest(world: &mut World) -> ScenarioResult {
     world.idle = false;
     world.run_for(900);
     world.idle = true;
-    let alone = |world: &World| world.master(0) == Some(b) && !world.is_in_sync(c) && !world.is_in_sync(m);
+    let alone =
+        |world: &World| world.master(0) == Some(b) && !world.is_in_sync(c) && !world.is_in_sync(m);
     expect(world.run_until(8_000, alone), "the reachable one is promoted")?;
     world.idle = false;
     world.run_for(150);

@@ -188,7 +188,8 @@ impl Bloom {
     pub fn for_each_probe(&self, items: &[&[u8]], mut each: impl FnMut(&u8)) {
         const CACHED_BYTES_MAX: usize = 128 << 10;
         const PROBES_PER_ITEM: usize = 16;
-        let Some(last) = self.layers.last().filter(|last| last.data.len() > CACHED_BYTES_MAX) else {
+        let Some(last) = self.layers.last().filter(|last| last.data.len() > CACHED_BYTES_MAX)
+        else {
             return;
         };
         for item in items {

@@ -145,7 +145,11 @@ impl Cuckoo {
             buckets: buckets.checked_next_power_of_two()?,
             bucket_size: params.bucket_size,
             moves_max: params.moves_max,
-            growth: if params.growth == 0 { 0 } else { params.growth.checked_next_power_of_two()? },
+            growth: if params.growth == 0 {
+                0
+            } else {
+                params.growth.checked_next_power_of_two()?
+            },
             items: 0,
             removed: 0,
         };
@@ -433,7 +437,8 @@ impl Cuckoo {
     pub fn load_chunk(&mut self, end: u64, chunk: &[u8]) -> bool {
         let start = end.checked_sub(1).and_then(|end| end.checked_sub(chunk.len() as u64));
         let segments = self.layers.iter().map(|layer| layer.data.len());
-        let position = start.and_then(|start| locate(segments, start)).filter(|_| !chunk.is_empty());
+        let position =
+            start.and_then(|start| locate(segments, start)).filter(|_| !chunk.is_empty());
         position.is_some_and(|(layer, at)| self.layers[layer].data.write(at, chunk))
     }
 }

@@ -248,7 +248,9 @@ impl Suggestions {
         let mut with_prefix =
             self.iter_from(typed).take_while(|(text, _)| text.lower.starts_with(typed)).peekable();
         // Exact matches rank first regardless of their stored score.
-        while let Some((text, stored_score)) = with_prefix.next_if(|(text, _)| *text.lower == *typed) {
+        while let Some((text, stored_score)) =
+            with_prefix.next_if(|(text, _)| *text.lower == *typed)
+        {
             from_prefix_scan.add(text.score(stored_score, typed, 0, request.prefix), text);
             from_score_scan.add(text.score(stored_score, typed, 0, request.prefix), text);
         }

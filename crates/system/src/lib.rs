@@ -22,7 +22,8 @@ pub use log::{LogContext, LogFormat, log_context, log_format, set_log_context, s
 pub use pid_file::PidFile;
 pub use random::{fill_random, random_bytes};
 pub use replace::{
-    is_same_file, make_private, remove_temp_file, replace, replace_private, resolve_symlinks, sync_folder,
+    is_same_file, make_private, remove_temp_file, replace, replace_private, resolve_symlinks,
+    sync_folder,
 };
 
 /// The page size: 4, 16 or 64 KiB, depending on the kernel build.

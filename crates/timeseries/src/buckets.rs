@@ -227,7 +227,10 @@ impl<'a, I: Source> Bucketed<'a, I> {
     fn gap(&self, first: u64, last: u64) -> Option<Gap> {
         let value = if self.buckets.aggregator == Aggregator::Twa {
             let time = first.max(self.query.from);
-            GapValue::Interpolated(self.series.sample_before(time)?, self.series.sample_at_or_after(time)?)
+            GapValue::Interpolated(
+                self.series.sample_before(time)?,
+                self.series.sample_at_or_after(time)?,
+            )
         } else {
             GapValue::Constant(match self.buckets.aggregator {
                 Aggregator::Last => self.value_before_gap,

@@ -95,7 +95,11 @@ impl Chunk {
         of_either!(self, chunk => chunk.append(sample))
     }
 
-    pub(crate) fn upsert(&mut self, sample: Sample, policy: Policy) -> Result<Upserted, DuplicateRejected> {
+    pub(crate) fn upsert(
+        &mut self,
+        sample: Sample,
+        policy: Policy,
+    ) -> Result<Upserted, DuplicateRejected> {
         of_either!(self, chunk => chunk.upsert(sample, policy))
     }
 

@@ -326,11 +326,15 @@ mod tests {
         type Error = InvalidParts;
 
         fn number(&mut self) -> Result<u64, InvalidParts> {
-            self.next(|part| if let SavedField::Number(number) = part { Some(number) } else { None })
+            self.next(
+                |part| if let SavedField::Number(number) = part { Some(number) } else { None },
+            )
         }
 
         fn double(&mut self) -> Result<f64, InvalidParts> {
-            self.next(|part| if let SavedField::Double(number) = part { Some(number) } else { None })
+            self.next(
+                |part| if let SavedField::Double(number) = part { Some(number) } else { None },
+            )
         }
 
         fn string(&mut self) -> Result<Vec<u8>, InvalidParts> {

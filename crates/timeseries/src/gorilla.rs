@@ -191,7 +191,11 @@ impl Gorilla {
     }
 
     /// Inserts or updates a sample by re-encoding the chunk.
-    pub(crate) fn upsert(&mut self, sample: Sample, policy: Policy) -> Result<Upserted, DuplicateRejected> {
+    pub(crate) fn upsert(
+        &mut self,
+        sample: Sample,
+        policy: Policy,
+    ) -> Result<Upserted, DuplicateRejected> {
         let mut new = Gorilla::new(self.size_bytes);
         new.words.reserve_exact(self.words.len() + 2);
         let mut upserted = None;
@@ -334,7 +338,8 @@ impl Gorilla {
             before = Some(sample.time);
         }
         let tail_bits = self.bits % 64;
-        let is_clean = tail_bits == 0 || self.words.last().is_none_or(|word| word >> tail_bits == 0);
+        let is_clean =
+            tail_bits == 0 || self.words.last().is_none_or(|word| word >> tail_bits == 0);
         let has_window = reader.length != 0;
         let window = 64 - reader.length - reader.trailing;
         is_clean

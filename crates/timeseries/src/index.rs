@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use roaring::RoaringBitmap;
 
-use crate::matcher::{Matcher, MatchOp};
+use crate::matcher::{MatchOp, Matcher};
 use crate::series::Label;
 
 /// Maps labels to series keys. Each series has an ID, so posting lists are bitmaps.
@@ -112,7 +112,10 @@ impl LabelIndex {
             MatchOp::Present | MatchOp::Absent => series.all.clone(),
             MatchOp::OneOf(values) | MatchOp::NoneOf(values) => {
                 let mut matched = RoaringBitmap::new();
-                values.iter().filter_map(|v| series.by_value.get(v)).for_each(|with| matched |= with);
+                values
+                    .iter()
+                    .filter_map(|v| series.by_value.get(v))
+                    .for_each(|with| matched |= with);
                 matched
             }
         }

@@ -46,7 +46,11 @@ impl Plain {
     }
 
     /// Inserts or updates a sample.
-    pub(crate) fn upsert(&mut self, sample: Sample, policy: Policy) -> Result<Upserted, DuplicateRejected> {
+    pub(crate) fn upsert(
+        &mut self,
+        sample: Sample,
+        policy: Policy,
+    ) -> Result<Upserted, DuplicateRejected> {
         let at = self.samples.partition_point(|old| old.time < sample.time);
         if let Some(old) = self.samples.get_mut(at).filter(|old| old.time == sample.time) {
             old.value = policy.choose(old.value, sample.value).ok_or(DuplicateRejected)?;
@@ -103,8 +107,9 @@ impl Plain {
             .iter()
             .map(|pair| {
                 let (time, value) = pair.split_at(8);
-                let number =
-                    |bytes: &[u8]| u64::from_le_bytes(bytes.try_into().expect("the slice has 8 bytes"));
+                let number = |bytes: &[u8]| {
+                    u64::from_le_bytes(bytes.try_into().expect("the slice has 8 bytes"))
+                };
                 Sample { time: number(time), value: f64::from_bits(number(value)) }
             })
             .collect();

@@ -114,7 +114,8 @@ impl<'a> Samples<'a> {
             return false;
         }
         loop {
-            let has_more = self.reader.as_mut().is_some_and(|r| r.fill(BATCH_SAMPLES, &mut self.batch));
+            let has_more =
+                self.reader.as_mut().is_some_and(|r| r.fill(BATCH_SAMPLES, &mut self.batch));
             if !has_more {
                 let Some(index) = self.chunks.next() else { return false };
                 self.reader = Some(self.series.chunk(index).reader());

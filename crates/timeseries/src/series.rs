@@ -338,7 +338,11 @@ impl Series {
     ///
     /// # Errors
     /// If the duplicate policy rejects the sample.
-    pub fn add(&mut self, sample: Sample, policy: Policy) -> Result<Vec<CompactedSample>, DuplicateRejected> {
+    pub fn add(
+        &mut self,
+        sample: Sample,
+        policy: Policy,
+    ) -> Result<Vec<CompactedSample>, DuplicateRejected> {
         if !self.is_new(sample.time) {
             self.upsert(sample, policy)?;
             return Ok(self.recompact_late_sample(sample));
@@ -407,7 +411,10 @@ impl Series {
 
     /// Recomputes each rule's bucket after an out-of-order sample. Updates open buckets and returns
     /// new values for closed ones.
-    fn recompact_late_sample(&mut self, Sample { time, value: late }: Sample) -> Vec<CompactedSample> {
+    fn recompact_late_sample(
+        &mut self,
+        Sample { time, value: late }: Sample,
+    ) -> Vec<CompactedSample> {
         let mut rules = std::mem::take(&mut self.rules);
         let mut compacted = Vec::new();
         for rule in &mut rules {
@@ -488,7 +495,12 @@ impl Series {
 
     /// Updates a rule after a range was deleted and returns the effect on its destination. `newest`
     /// is the newest timestamp before the deletion.
-    pub fn recompact_after_delete(&mut self, rule: usize, (from, to): (u64, u64), newest: u64) -> CompactionUpdate {
+    pub fn recompact_after_delete(
+        &mut self,
+        rule: usize,
+        (from, to): (u64, u64),
+        newest: u64,
+    ) -> CompactionUpdate {
         let mut updated_rule = self.rules[rule].clone();
         let revised = updated_rule.recompact_after_delete(self, (from, to), newest);
         self.rules[rule] = updated_rule;
@@ -581,7 +593,12 @@ fn bucket_value(rule: &Rule, series: &Series, from: u64, to: u64) -> Option<f64>
 }
 
 impl Rule {
-    fn recompact_after_delete(&mut self, series: &Series, (from, to): (u64, u64), newest: u64) -> CompactionUpdate {
+    fn recompact_after_delete(
+        &mut self,
+        series: &Series,
+        (from, to): (u64, u64),
+        newest: u64,
+    ) -> CompactionUpdate {
         let mut revised = CompactionUpdate::default();
         let (current, current_end) = self.bucket_bounds(newest);
         let mut is_current_empty = false;

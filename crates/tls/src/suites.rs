@@ -67,10 +67,12 @@ fn tls12(list: &str) -> Vec<CipherSuite> {
             _ => ("", word),
         };
         let matching = || TLS12.iter().filter(|suite| suite.matches(word));
-        let contains = |suites: &[&Suite], one: &Suite| suites.iter().any(|suite| suite.id == one.id);
+        let contains =
+            |suites: &[&Suite], one: &Suite| suites.iter().any(|suite| suite.id == one.id);
         match sign {
             "" => {
-                let new = matching().filter(|suite| !contains(&chosen, suite) && !contains(&banned, suite));
+                let new = matching()
+                    .filter(|suite| !contains(&chosen, suite) && !contains(&banned, suite));
                 let new: Vec<_> = new.collect();
                 chosen.extend(new);
             }

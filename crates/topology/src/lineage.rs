@@ -36,10 +36,9 @@ impl Topology {
         if self.generation() != known.generation() {
             return self.generation() < known.generation();
         }
-        let has_older_shard = known
-            .shards
-            .values()
-            .any(|known| self.shards.get(&known.id).is_some_and(|shard| !shard.is_successor_of(known)));
+        let has_older_shard = known.shards.values().any(|known| {
+            self.shards.get(&known.id).is_some_and(|shard| !shard.is_successor_of(known))
+        });
         let is_older = |kind| self.common(kind).version < known.common(kind).version;
         has_older_shard
             || self.shards_ever < known.shards_ever

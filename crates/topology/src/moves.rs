@@ -82,7 +82,10 @@ impl Moves {
     }
     /// Returns a running move that includes any of `slots`.
     pub fn overlapping(&self, slots: &SlotRanges) -> Option<MoveId> {
-        self.running.iter().find(|(_, slot_move)| slot_move.slots.intersects(slots)).map(|(&id, _)| id)
+        self.running
+            .iter()
+            .find(|(_, slot_move)| slot_move.slots.intersects(slots))
+            .map(|(&id, _)| id)
     }
 
     /// Returns the slots that `shard` received in this move and still owns.

@@ -133,7 +133,8 @@ impl Balancer<'_> {
 
     /// Eligible targets, largest deficit first.
     fn targets(&self) -> Vec<usize> {
-        let is_eligible = |index: &usize| self.owners[*index].can_receive && self.owners[*index].weight > 0.0;
+        let is_eligible =
+            |index: &usize| self.owners[*index].can_receive && self.owners[*index].weight > 0.0;
         let mut targets: Vec<usize> = (0..self.owners.len()).filter(is_eligible).collect();
         targets.sort_by(|a, b| self.surplus[*a].total_cmp(&self.surplus[*b]));
         targets
@@ -150,7 +151,8 @@ impl Balancer<'_> {
         let mut slots = std::mem::take(&mut self.owners[source].slots);
         let mut given = Vec::new();
         // First take single slots that cover most of the amount.
-        let is_near = |slot: &u16, wanted: f64| load(slot) * 2.0 > wanted && load(slot) < 2.0 * wanted;
+        let is_near =
+            |slot: &u16, wanted: f64| load(slot) * 2.0 > wanted && load(slot) < 2.0 * wanted;
         let distance = |slot: &u16, wanted: f64| (load(slot) - wanted).abs();
         while let Some(at) = (0..slots.len())
             .rev()

@@ -12,7 +12,8 @@ pub fn distance(from: (f64, f64), to: (f64, f64)) -> f64 {
     let (from_latitude, to_latitude) = (from.1.to_radians(), to.1.to_radians());
     let sin_longitude = ((to.0 - from.0).to_radians() / 2.0).sin();
     let sin_latitude = ((to_latitude - from_latitude) / 2.0).sin();
-    let square = sin_latitude * sin_latitude + from_latitude.cos() * to_latitude.cos() * sin_longitude * sin_longitude;
+    let square = sin_latitude * sin_latitude
+        + from_latitude.cos() * to_latitude.cos() * sin_longitude * sin_longitude;
     2.0 * EARTH_RADIUS * square.sqrt().min(1.0).asin()
 }
 

@@ -50,7 +50,8 @@ impl Buffers {
         let (access, kind) =
             (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
         // SAFETY: a new anonymous mapping, at an address chosen by the kernel.
-        let mapped = unsafe { libc::mmap(std::ptr::null_mut(), MAPPING_BYTES, access, kind, -1, 0) };
+        let mapped =
+            unsafe { libc::mmap(std::ptr::null_mut(), MAPPING_BYTES, access, kind, -1, 0) };
         let memory = NonNull::new(mapped.cast()).filter(|_| mapped != libc::MAP_FAILED);
         let mut buffers = Buffers { memory: memory.ok_or_else(io::Error::last_os_error)?, tail: 0 };
         (0..COUNT).for_each(|id| buffers.provide(id));

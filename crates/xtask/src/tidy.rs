@@ -193,6 +193,9 @@ mod tests {
         let clock = "//! A.\nlet now = Instant::now();\n#[cfg(test)]\nuse std::fs;\n";
         assert_eq!(check_purity(&text("crates/keyspace/src/a.rs", clock)).len(), 1);
         assert_eq!(check_purity(&text("crates/server/src/a.rs", clock)).len(), 0);
-        assert_eq!(unfinished_markers(&text("a.rs", concat!("// TO", "DO: later\nTODOS\n"))).len(), 1);
+        assert_eq!(
+            unfinished_markers(&text("a.rs", concat!("// TO", "DO: later\nTODOS\n"))).len(),
+            1
+        );
     }
 }

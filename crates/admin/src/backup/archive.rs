@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::encryption::{Keys, ENCRYPTED_SUFFIX};
+use super::encryption::{ENCRYPTED_SUFFIX, Keys};
 use super::store::{Store, Upload};
 
 const JSON_BYTES_MAX: u64 = 256 << 20;

@@ -47,7 +47,7 @@ impl Keys {
                 match (text.parse::<age::x25519::Recipient>(), text.parse::<age::pq::Recipient>()) {
                     (Ok(key), _) => Box::new(key),
                     (_, Ok(key)) => Box::new(key),
-                    _ => bail!("--recipient '{text}' is not a public key of age (age1…)"),
+                    _ => bail!("--recipient '{text}' is not an age public key (age1…)"),
                 },
             );
         }

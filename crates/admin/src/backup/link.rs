@@ -67,8 +67,14 @@ impl NodeStream {
         let now = Instant::now();
         let (received, read_buffer) = (Vec::new(), vec![0; READ_BUFFER_BYTES]);
         let cancelled = cancelled.clone();
-        let mut link =
-            NodeStream { stream, received, read_buffer, last_received: now, last_ack: now, cancelled };
+        let mut link = NodeStream {
+            stream,
+            received,
+            read_buffer,
+            last_received: now,
+            last_ack: now,
+            cancelled,
+        };
         let access = access.refreshed();
         let (user, password) = access.credentials();
         let mut out = Vec::new();

@@ -27,8 +27,11 @@ impl Claim {
     pub(super) fn from_unit(unit: &Unit<'_>, second: i64) -> Option<Claim> {
         let text = str::from_utf8(unit.is_control.then(|| unit.bytes())?).ok()?;
         let mut fields = text.lines().last()?.strip_prefix("slots ")?.split(';');
-        let (version, owned, importing) =
-            (fields.next()?.parse().ok()?, parse_ranges(fields.next()?)?, parse_ranges(fields.next()?)?);
+        let (version, owned, importing) = (
+            fields.next()?.parse().ok()?,
+            parse_ranges(fields.next()?)?,
+            parse_ranges(fields.next()?)?,
+        );
         Some(Claim { offset: unit.end.0, second, version, owned, importing })
     }
 
@@ -113,8 +116,10 @@ mod tests {
         for (seen, want) in
             [((1, 1), (0, None)), ((1, 2), (1, None)), ((2, 2), (1, None)), ((2, 1), (0, Some(20)))]
         {
-            let slot_sources = slot_sources(&[source[..seen.0].to_vec(), target[..seen.1].to_vec()]);
-            let owners = slot_sources.iter().filter(|part| part.owned.includes(&parse_ranges("1").unwrap()));
+            let slot_sources =
+                slot_sources(&[source[..seen.0].to_vec(), target[..seen.1].to_vec()]);
+            let owners =
+                slot_sources.iter().filter(|part| part.owned.includes(&parse_ranges("1").unwrap()));
             assert_eq!(owners.map(|part| (part.shard, part.end)).collect::<Vec<_>>(), [want]);
         }
     }

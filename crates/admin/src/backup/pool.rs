@@ -72,7 +72,11 @@ impl<'a> Pool<'a> {
     }
 
     /// Reports the time of the last backup to the nodes. Returns the `NOPERM` error, if any.
-    pub(super) fn report_backup_time(&mut self, topology: &Topology, second: i64) -> Option<String> {
+    pub(super) fn report_backup_time(
+        &mut self,
+        topology: &Topology,
+        second: i64,
+    ) -> Option<String> {
         let mut refusal = None;
         for node in nodes(topology) {
             // Drops a connection that the node has closed as idle.

@@ -97,7 +97,8 @@ pub(crate) fn run(access: &Access, options: &Options) -> anyhow::Result<()> {
     loop {
         // With count-based retention, a crash-looping master would displace all good backups within
         // minutes.
-        let keep = options.keep.filter(|keep| !has_followed || matches!(keep, Retention::Window(_)));
+        let keep =
+            options.keep.filter(|keep| !has_followed || matches!(keep, Retention::Window(_)));
         let archive = Archive { store, name: &name, keys };
         let (mut attempt, started) =
             (Attempt { access, options, archive, keep, phase: Phase::Preparing }, Instant::now());

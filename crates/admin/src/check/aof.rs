@@ -26,7 +26,7 @@ pub(crate) struct Options {
     /// Truncate everything after this Unix time (with `aof-timestamp-enabled`); needs --fix
     #[arg(long, value_name = "SECONDS", requires = "fix")]
     until: Option<i64>,
-    /// Do not execute the commands, which needs as much memory as the data set
+    /// Only parse the commands; a full replay needs as much memory as the data set
     #[arg(long)]
     syntax_only: bool,
     /// The server's setting `databases` [default: as many as the log selects, at least 16]

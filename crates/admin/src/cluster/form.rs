@@ -103,8 +103,9 @@ impl fmt::Display for FormPlan {
         });
         let joining = self.joining.iter().map(|node| format!("{node} joins the cluster"));
         let following = &self.following;
-        let following =
-            following.iter().map(|ReplicaAssignment { node, master }| format!("{node} follows {master}"));
+        let following = following
+            .iter()
+            .map(|ReplicaAssignment { node, master }| format!("{node} follows {master}"));
         let all: Vec<String> = slots.chain(joining).chain(following).collect();
         f.write_str(if all.is_empty() { "Nothing is missing." } else { "" })?;
         f.write_str(&all.join("\n"))
@@ -291,7 +292,8 @@ impl FormationSpec<'_> {
                 bail!("{id} is missing in the topology");
             };
             // A node that lost its data directory automatically replaces its former identity.
-            let replaces_old_id = lines.iter().any(|old| old.id != *id && old.address == line.address);
+            let replaces_old_id =
+                lines.iter().any(|old| old.id != *id && old.address == line.address);
             let is_idle = line.has_flag("master") && line.slots.is_empty();
             if is_idle && !replaces_old_id && line.replicas(lines).next().is_none() {
                 indexes.push(index);

@@ -253,9 +253,11 @@ impl Rotation<'_> {
         }
         let password_rule = format!(">{}", self.new_password);
         for node in nodes {
-            self.apply_until(node, &["ACL", "SETUSER", self.name, "resetpass", &password_rule], |client| {
-                Ok(self.passwords(client)? == [self.digest()])
-            })?;
+            self.apply_until(
+                node,
+                &["ACL", "SETUSER", self.name, "resetpass", &password_rule],
+                |client| Ok(self.passwords(client)? == [self.digest()]),
+            )?;
             self.save_files(node, &mut self.access.connect(node)?);
             self.progress.done(&format!("{node} accepts no other password"));
         }

@@ -93,7 +93,8 @@ fn try_swap(
     let cost_in = |domain: &FailureDomain, group: usize| domain.overlap(&groups[group]);
     let self_cost = |domain: &FailureDomain| domain.overlap(std::slice::from_ref(domain));
     // Each is in its group and counted there; after the exchange it would not be.
-    let cost_before = cost_in(a, group_a) + cost_in(b, group_b) + 2 * a.overlap(std::slice::from_ref(b));
+    let cost_before =
+        cost_in(a, group_a) + cost_in(b, group_b) + 2 * a.overlap(std::slice::from_ref(b));
     let cost_after = cost_in(a, group_b) + cost_in(b, group_a) + self_cost(a) + self_cost(b);
     let improves = group_a != group_b && cost_after < cost_before;
     if improves {

@@ -79,9 +79,11 @@ impl Instance {
 
     /// Returns a free metrics port, always the same one unless it is taken.
     pub(crate) fn free_http_port(&self) -> Option<u16> {
-        let above = self.port.checked_add(HTTP_PORT_OFFSET).filter(|port| *port < EPHEMERAL_PORT_MIN);
+        let above =
+            self.port.checked_add(HTTP_PORT_OFFSET).filter(|port| *port < EPHEMERAL_PORT_MIN);
         let first = above.unwrap_or(10_000 + self.port % 20_000);
-        (first..EPHEMERAL_PORT_MIN).find(|port| TcpListener::bind((self.host.as_str(), *port)).is_ok())
+        (first..EPHEMERAL_PORT_MIN)
+            .find(|port| TcpListener::bind((self.host.as_str(), *port)).is_ok())
     }
 
     /// Whether any process accepts connections on its port.

@@ -62,6 +62,7 @@ pub(crate) fn up(access: &Access, options: &Up) -> anyhow::Result<()> {
     progress.finish(&match count {
         0 => "The cluster was already running.".to_owned(),
         count if count == all.len() => "The cluster is up.".to_owned(),
+        1 => "The cluster is up; 1 missing process was started.".to_owned(),
         count => format!("The cluster is up; {count} missing processes were started."),
     });
     print_result(layout, source)

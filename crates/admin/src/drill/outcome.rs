@@ -196,7 +196,8 @@ impl Span {
 
     /// Aggregates the results of one shard's writers.
     pub(super) fn shard(&self, name: &str, affected: bool, all: &[WriterOutcome]) -> ShardOutcome {
-        let writers: Vec<&WriterOutcome> = all.iter().filter(|writer| writer.shard == name).collect();
+        let writers: Vec<&WriterOutcome> =
+            all.iter().filter(|writer| writer.shard == name).collect();
         let mut errors = BTreeMap::new();
         for (kind, count) in writers.iter().flat_map(|writer| &writer.log.error_counts) {
             *errors.entry(kind.clone()).or_default() += count;

@@ -15,7 +15,11 @@ pub(super) fn round(outcome: &RoundReport, total: u32) -> String {
     };
     line(
         &mut text,
-        &format!("\nRound {} of {total}: {} {victims}{shard_note}", outcome.round, outcome.fault.name()),
+        &format!(
+            "\nRound {} of {total}: {} {victims}{shard_note}",
+            outcome.round,
+            outcome.fault.name()
+        ),
     );
     let width = outcome.shards.iter().map(|shard| shard.name.len()).max().unwrap_or(0);
     for shard in &outcome.shards {
@@ -87,8 +91,8 @@ fn describe_writes(shard: &ShardOutcome) -> String {
 fn describe_loss(loss: &Loss) -> String {
     let Loss { epoch, taken, end, lost_bytes, exact, .. } = loss;
     match (lost_bytes, exact) {
-        (0, true) => format!("epoch {epoch}: nothing was left behind at {end}"),
-        (0, false) => format!("epoch {epoch}: nothing is known to be left behind at {end}"),
+        (0, true) => format!("epoch {epoch}: no loss at offset {end}"),
+        (0, false) => format!("epoch {epoch}: no known loss at offset {end}"),
         (_, true) => format!("epoch {epoch}: {lost_bytes} bytes left behind, {taken} to {end}"),
         (_, false) => {
             format!("epoch {epoch}: at least {lost_bytes} bytes left behind, {taken} to {end}")
@@ -101,7 +105,7 @@ pub(super) fn summary(summary: &Summary) -> String {
     let Summary { outage_median_ms, outage_max_ms, acknowledged, lost_acknowledged, .. } = summary;
     let stop = summary.stop_max_ms.map_or_else(String::new, |ms| format!(", ended within {ms} ms"));
     format!(
-        "{} rounds of {}: pause of writes median {outage_median_ms} ms, longest {outage_max_ms} ms\
+        "{} rounds of {}: write pause median {outage_median_ms} ms, longest {outage_max_ms} ms\
          {stop}; {acknowledged} writes acknowledged, {lost_acknowledged} of them lost; other shards: \
          longest pause {} ms, {} errors; {} problems",
         summary.rounds.len(),

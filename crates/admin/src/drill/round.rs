@@ -94,7 +94,7 @@ impl Drill {
     /// Runs one round. Violations are part of the report; an error means that the round could not
     /// be run.
     pub(super) fn round(&self, number: u32, progress: &Progress) -> anyhow::Result<RoundReport> {
-        progress.waiting("waiting until every shard could lose its master");
+        progress.waiting("waiting until every shard has a promotable replica");
         let before = self.wait_until_settled(Instant::now() + self.round_timeout)?;
         let mut fault_plan = self.fault_plan(&before, number)?;
         let clock = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -109,7 +109,8 @@ impl Drill {
         progress.waiting(&format!("round {number}: {}", self.fault.name()));
         let stop_outcome = self.inject(&mut fault_plan, &mut event_log);
         let probes = probes.send();
-        let mut recovered = self.wait_for_failover(&load, &fault_plan, &mut event_log, stop_outcome.is_ok());
+        let mut recovered =
+            self.wait_for_failover(&load, &fault_plan, &mut event_log, stop_outcome.is_ok());
         let stop_outcome = stop_outcome.unwrap_or_else(|error| {
             event_log.problems.push(format!("{error:#}"));
             StopOutcome::default()
@@ -120,7 +121,8 @@ impl Drill {
         let after = self.wait_until_settled(Instant::now() + self.round_timeout);
         let recovery_time = after.is_ok().then(|| healed_at.elapsed());
         match &after {
-            Ok(_) => event_log.record("fully recovered".to_owned()),
+            // Scripts select this event from the JSON report by its text.
+            Ok(_) => event_log.record("all is as before".to_owned()),
             Err(error) => {
                 recovered = false;
                 event_log.problems.push(format!("{error:#}"));
@@ -132,8 +134,10 @@ impl Drill {
         let (fault, end) = (event_log.fault_at, Instant::now());
         let writers = load.finish(Instant::now() + self.round_timeout)?;
 
-        let observed = Observations { writers, executed, losses, recovery_time, stop_outcome, recovered };
-        let mut outcome = self.outcome(number, &fault_plan, event_log, Span::new(fault, end), observed);
+        let observed =
+            Observations { writers, executed, losses, recovery_time, stop_outcome, recovered };
+        let mut outcome =
+            self.outcome(number, &fault_plan, event_log, Span::new(fault, end), observed);
         self.check_guarantees(&mut outcome, after.ok().as_ref(), &before);
         Ok(outcome)
     }
@@ -208,8 +212,10 @@ impl Drill {
             };
             last.as_ref().is_some_and(|report| report.is_settled() && all_up(report))
                 && self.sentinels.iter().all(|sentinel| {
-                    let reply =
-                        self.source.with_addresses(std::slice::from_ref(sentinel)).report(STATUS_TIMEOUT);
+                    let reply = self
+                        .source
+                        .with_addresses(std::slice::from_ref(sentinel))
+                        .report(STATUS_TIMEOUT);
                     reply.is_ok_and(|report| all_up(&report))
                 })
         });
@@ -219,7 +225,9 @@ impl Drill {
 
     fn await_writes(&self, load: &Load) -> anyhow::Result<()> {
         let writing = wait_until(Instant::now() + self.round_timeout, || {
-            load.writers.iter().all(|writer| writer.with_log(|observed| observed.acknowledged.len() > 20))
+            load.writers
+                .iter()
+                .all(|writer| writer.with_log(|observed| observed.acknowledged.len() > 20))
         });
         ensure!(writing, "not every shard accepts writes");
         Ok(())
@@ -295,7 +303,8 @@ impl Drill {
             acting.into_iter().map(join).collect()
         });
         for target in &fault_plan.targets {
-            event_log.record_at(event_log.fault_at, format!("{} {}", action.name(), target.address));
+            event_log
+                .record_at(event_log.fault_at, format!("{} {}", action.name(), target.address));
         }
         if action == Action::Stop {
             stop_outcome.took = Some(event_log.fault_at.elapsed());
@@ -337,7 +346,8 @@ impl Drill {
                     event_log.record_at(*at, format!("{node} acknowledges the first write"));
                 }
             }
-            if has_successor && first_ack.is_some() && event_log.fault_at.elapsed() >= min_duration {
+            if has_successor && first_ack.is_some() && event_log.fault_at.elapsed() >= min_duration
+            {
                 event_log.events.sort_by_key(|event| event.at_ms);
                 return true;
             }

@@ -141,7 +141,8 @@ fn signal(pid: u32, signal: Signal) -> anyhow::Result<()> {
 }
 
 fn run_hook(words: &[String], action: Action, address: &str) -> anyhow::Result<Option<i32>> {
-    let substitute = |word: &String| word.replace("{action}", action.name()).replace("{node}", address);
+    let substitute =
+        |word: &String| word.replace("{action}", action.name()).replace("{node}", address);
     // Without placeholders, the action and the address are appended.
     let appended = !words.iter().any(|word| word.contains("{action}") || word.contains("{node}"));
     let mut words: Vec<String> = words.iter().map(substitute).collect();

@@ -56,6 +56,8 @@ pub(super) fn find(access: &Access, address: &str) -> CostlyKeys {
 }
 
 fn largest(node: &mut Client, found: &mut CostlyKeys) -> Result<(), ClientError> {
+    // A cluster replica redirects without it. Other servers may refuse it.
+    let _optional = node.call(&["READONLY"]);
     let mut cursor = "0".to_owned();
     loop {
         let page = node.call(&["SCAN", &cursor, "COUNT", SCAN_COUNT])?;
@@ -87,7 +89,9 @@ fn hottest(node: &mut Client) -> Result<Vec<(String, u64)>, ClientError> {
     let options = ["METRICS", "1", "CPU", "COUNT", "10", "DURATION", SAMPLE_SECONDS];
     match node.call(&[&["HOTKEYS", "START"][..], &options].concat()) {
         Ok(_) => {
-            thread::sleep(Duration::from_secs(SAMPLE_SECONDS.parse().expect("SAMPLE_SECONDS is numeric")));
+            thread::sleep(Duration::from_secs(
+                SAMPLE_SECONDS.parse().expect("SAMPLE_SECONDS is numeric"),
+            ));
             // It may have ended by itself.
             node.call(&["HOTKEYS", "STOP"])?;
         }

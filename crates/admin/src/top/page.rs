@@ -45,7 +45,12 @@ pub(super) const COLUMNS: [Column; 13] = [
         rank: |row| sort_key(row.memory_bytes),
         render: |row| bytes(row.memory_bytes),
     },
-    Column { title: "of limit", key: 'u', rank: memory_fraction, render: |row| percent(memory_fraction(row)) },
+    Column {
+        title: "of limit",
+        key: 'u',
+        rank: memory_fraction,
+        render: |row| percent(memory_fraction(row)),
+    },
     Column {
         title: "keys",
         key: 'k',

@@ -151,7 +151,8 @@ fn format_g17(number: f64) -> String {
         return if number > 0.0 { "inf" } else { "-inf" }.to_owned();
     }
     let scientific = format!("{number:.16e}");
-    let (mantissa, exponent) = scientific.split_once('e').expect("scientific notation has an exponent");
+    let (mantissa, exponent) =
+        scientific.split_once('e').expect("scientific notation has an exponent");
     let exponent: i32 = exponent.parse().expect("the exponent is an integer");
     let without_zeros = |text: &str| match text.contains('.') {
         true => text.trim_end_matches('0').trim_end_matches('.').to_owned(),

@@ -115,8 +115,7 @@ impl<'a> Query<'a> {
     }
 
     fn compile(&self) -> Result<Vec<Predicate<'a>>, CmdError> {
-        let expressions =
-            self.predicates.iter().filter(|p| matches!(p, RawPredicate::Regex(_)));
+        let expressions = self.predicates.iter().filter(|p| matches!(p, RawPredicate::Regex(_)));
         let per_program = PROGRAMS_BYTES_MAX / expressions.count().max(1);
         let program_bytes = per_program.clamp(PROGRAM_BYTES_MIN, PROGRAM_BYTES_MAX);
         let compiled = self.predicates.iter().map(|raw| {

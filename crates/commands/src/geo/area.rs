@@ -259,7 +259,9 @@ impl Area {
         {
             let neighbour = cell.offset(east, north);
             // In a coarse grid, opposite neighbours can wrap around to the same cell.
-            if (steps < 2 || overlaps_neighbour(cell, bounds, east, north)) && !cells.contains(&neighbour) {
+            if (steps < 2 || overlaps_neighbour(cell, bounds, east, north))
+                && !cells.contains(&neighbour)
+            {
                 cells.push(neighbour);
             }
         }

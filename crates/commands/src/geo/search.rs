@@ -4,7 +4,7 @@ use slotward_keyspace::{Key, ScoreBound, SortedSet, Value};
 use slotward_resp::Args;
 
 use super::area::{Area, GeoPoint, Shape};
-use super::{parse_length, point, reply_distance, reply_point, parse_unit};
+use super::{parse_length, parse_unit, point, reply_distance, reply_point};
 use crate::call::Call;
 use crate::effects::EventClass;
 use crate::error::CmdError;
@@ -67,14 +67,29 @@ pub(super) fn georadiusbymember_ro(call: &mut Call<'_>) -> Result<(), CmdError> 
 
 pub(super) fn geosearch(call: &mut Call<'_>) -> Result<(), CmdError> {
     let start = CenterSyntax::Options { store: false };
-    search(call, SearchSyntax { name: "GEOSEARCH", source: 1, options: 2, center_syntax: start, may_store: false })
+    search(
+        call,
+        SearchSyntax {
+            name: "GEOSEARCH",
+            source: 1,
+            options: 2,
+            center_syntax: start,
+            may_store: false,
+        },
+    )
 }
 
 pub(super) fn geosearchstore(call: &mut Call<'_>) -> Result<(), CmdError> {
     let start = CenterSyntax::Options { store: true };
     search(
         call,
-        SearchSyntax { name: "GEOSEARCHSTORE", source: 2, options: 3, center_syntax: start, may_store: false },
+        SearchSyntax {
+            name: "GEOSEARCHSTORE",
+            source: 2,
+            options: 3,
+            center_syntax: start,
+            may_store: false,
+        },
     )
 }
 
@@ -223,10 +238,14 @@ impl Search {
                 self.store_distances = call.is_word(index, "STOREDIST");
                 return Ok(1);
             }
-            b"STOREDIST" if self.syntax.center_syntax == (CenterSyntax::Options { store: true }) => {
+            b"STOREDIST"
+                if self.syntax.center_syntax == (CenterSyntax::Options { store: true }) =>
+            {
                 self.store_distances = true;
             }
-            b"FROMMEMBER" if is_search && left >= 1 && self.accepts_center(CenterSource::Member) => {
+            b"FROMMEMBER"
+                if is_search && left >= 1 && self.accepts_center(CenterSource::Member) =>
+            {
                 self.from = Some(CenterSource::Member);
                 if exists {
                     self.center = Some(member_point(call, source, index + 1)?);

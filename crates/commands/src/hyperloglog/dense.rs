@@ -51,7 +51,7 @@ mod wide {
         _mm256_set1_epi32, _mm256_setr_epi8, _mm256_shuffle_epi8, _mm256_slli_epi32,
     };
 
-    use super::{PACKED_BYTES, GROUP, GROUP_BYTES, Registers};
+    use super::{GROUP, GROUP_BYTES, PACKED_BYTES, Registers};
 
     /// Per group, shuffles every three bytes into a 32-bit lane and unpacks its four values.
     #[target_feature(enable = "avx2")]

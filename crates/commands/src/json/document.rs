@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use slotward_json::{
-    Changes, Document, FloatKind, Location, InsertTarget, Number, Path, ValueRef, merge_at, parse,
+    Changes, Document, FloatKind, InsertTarget, Location, Number, Path, ValueRef, merge_at, parse,
     round_float_arrays,
 };
 use slotward_keyspace::{Key, Value};
@@ -128,7 +128,8 @@ impl Options {
                 options.must_exist = Some(is("XX"));
             } else if is("FPHA") && options.floats.is_none() {
                 let kind = words.next().ok_or(NO_VALUE)?;
-                let matches_kind = |known: &FloatKind| kind.eq_ignore_ascii_case(known.name().as_bytes());
+                let matches_kind =
+                    |known: &FloatKind| kind.eq_ignore_ascii_case(known.name().as_bytes());
                 options.floats =
                     Some(FloatKind::ALL.into_iter().find(matches_kind).ok_or(CmdError::Syntax)?);
             } else if is("FORMAT") {

@@ -5,7 +5,8 @@ use slotward_resp::{Protocol, Reply};
 
 use super::{
     INVALID_INTEGER, KEY, KEY_AND_PATH, NO_KEY, PATH, PEEK_KEY, READ, READ_KEY, VALUE,
-    check_reply_size, find, json_command, path_not_found, path_text, value_with_err_prefix, wrong_path_type,
+    check_reply_size, find, json_command, path_not_found, path_text, value_with_err_prefix,
+    wrong_path_type,
 };
 use crate::arg::Arg;
 use crate::call::Call;

@@ -161,7 +161,9 @@ fn append(call: &mut Call<'_>) -> Result<(), CmdError> {
             let ValueRef::String(old) = value.get() else { return Ok(None) };
             let suffix = match &parsed {
                 Some(suffix) => suffix,
-                None => parsed.insert(Document::from_packed(value_with_err_prefix(text.as_bytes())?)),
+                None => {
+                    parsed.insert(Document::from_packed(value_with_err_prefix(text.as_bytes())?))
+                }
             };
             let ValueRef::String(suffix) = suffix.root().get() else {
                 return Err(wrong_path_type("string", text));

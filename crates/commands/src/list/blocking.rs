@@ -2,7 +2,10 @@
 
 use slotward_keyspace::{End, Kind};
 
-use super::{SIDES, WRITE_OOM, list_command, move_one, parse_pop_many, pop_first_non_empty, pop_one, parse_side};
+use super::{
+    SIDES, WRITE_OOM, list_command, move_one, parse_pop_many, parse_side, pop_first_non_empty,
+    pop_one,
+};
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Deprecated, Flags, Run};

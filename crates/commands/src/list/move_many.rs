@@ -2,7 +2,7 @@
 
 use slotward_keyspace::{End, Kind};
 
-use super::{SIDES, WRITE_OOM, list_command, pop_event, push_event, parse_side};
+use super::{SIDES, WRITE_OOM, list_command, parse_side, pop_event, push_event};
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Run};

@@ -48,7 +48,8 @@ impl Options {
         while at < call.argv.len() {
             let remaining = call.argv.len() - at;
             if remaining >= 3 && block.is_none() && call.is_word(at, "BLOCK") {
-                let until = call.timeout_millis(at + 1).map_err(|_| CmdError::text(INVALID_TIMEOUT))?;
+                let until =
+                    call.timeout_millis(at + 1).map_err(|_| CmdError::text(INVALID_TIMEOUT))?;
                 let message = "ERR TSDB: BLOCK min_count must be a positive integer";
                 block = Some((until, positive(at + 2, message)?));
                 at += 3;

@@ -7,7 +7,7 @@ use super::range::{
     self, AGGREGATION, COUNT, FILTER_BY_TS, FILTER_BY_VALUE, FROM, LATEST, Range, TO,
 };
 use super::read::latest;
-use super::{NO_SUCH_KEY, KEY, READ, WRONG_TYPE, find_keyword, reply, series_command};
+use super::{KEY, NO_SUCH_KEY, READ, WRONG_TYPE, find_keyword, reply, series_command};
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command};
@@ -65,7 +65,8 @@ fn parse(
     keys: usize,
     reverse: bool,
 ) -> Result<(Range, Vec<Vec<Aggregator>>), CmdError> {
-    const COUNT_MISMATCH: &str = "ERR TSDB: the number of AGGREGATION arguments must be equal to numkeys";
+    const COUNT_MISMATCH: &str =
+        "ERR TSDB: the number of AGGREGATION arguments must be equal to numkeys";
     let name = if reverse { "ts.nrevrange" } else { "ts.nrange" };
     if call.argv.len() < keys.saturating_add(4) {
         return Err(CmdError::WrongArgCount(name));

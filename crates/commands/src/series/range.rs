@@ -138,7 +138,8 @@ pub(super) fn aggregators(list: &[u8]) -> Result<Vec<Aggregator>, CmdError> {
 /// Parses the aggregators and bucket duration at `at`.
 pub(super) fn aggregation(argv: Args<'_>, at: usize) -> Result<(Vec<Aggregator>, u64), CmdError> {
     const PARSE_ERROR: CmdError = CmdError::text("ERR TSDB: Couldn't parse AGGREGATION");
-    const ZERO_DURATION: CmdError = CmdError::text("ERR TSDB: bucketDuration must be greater than zero");
+    const ZERO_DURATION: CmdError =
+        CmdError::text("ERR TSDB: bucketDuration must be greater than zero");
     let name = argv.get(at).ok_or(PARSE_ERROR)?;
     let duration = argv.get(at + 1).and_then(parse_integer).ok_or(PARSE_ERROR)?;
     let aggregators = aggregators(name)?;

@@ -6,7 +6,7 @@ use slotward_timeseries::{ChunkInfo, Encoding, Policy, Rows, Sample, Series};
 
 use super::range::{AGGREGATION, COUNT, FILTER_BY_TS, FILTER_BY_VALUE, FROM, LATEST, Range, TO};
 use super::rule_links::{self, NeedsSlots, RuleLinks};
-use super::{NO_SUCH_KEY, KEY, PEEK_KEY, READ, READ_KEY, WRONG_TYPE, reply, series_command};
+use super::{KEY, NO_SUCH_KEY, PEEK_KEY, READ, READ_KEY, WRONG_TYPE, reply, series_command};
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command};

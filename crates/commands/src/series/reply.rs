@@ -71,7 +71,8 @@ fn short_sample(reply: &mut Reply, time: u64, millionths: i64) {
     let out = reply.buffer_mut();
     let start = out.len();
     out.extend_from_slice(&[0; TEXT_BYTES]);
-    let mut text = TextBuffer { bytes: out.last_chunk_mut().expect("the buffer was just extended"), len: 0 };
+    let mut text =
+        TextBuffer { bytes: out.last_chunk_mut().expect("the buffer was just extended"), len: 0 };
     text.put(*b"*2\r\n:", 5);
     text.put_number(time);
     text.put(value_prefix, 3);

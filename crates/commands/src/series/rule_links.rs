@@ -81,8 +81,10 @@ pub(super) fn valid_links(call: &mut Call<'_>, key: &Key<'_>) -> Result<RuleLink
         _ => return Ok(RuleLinks { source: None, dests: Vec::new() }),
     };
     require_slots(call, source.iter().chain(&dests).map(|key| &**key))?;
-    let has_rule_for_key = |series: &Series| series.rules().iter().any(|rule| *rule.dest == *key.bytes);
-    let source = source.filter(|source| with_series(call, source, has_rule_for_key).unwrap_or(false));
+    let has_rule_for_key =
+        |series: &Series| series.rules().iter().any(|rule| *rule.dest == *key.bytes);
+    let source =
+        source.filter(|source| with_series(call, source, has_rule_for_key).unwrap_or(false));
     dests.retain(|dest| has_source(call, dest, key.bytes));
     Ok(RuleLinks { source, dests })
 }

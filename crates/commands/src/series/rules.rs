@@ -85,10 +85,7 @@ fn create(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     let Ok(dest_links) = rule_links::valid_links(call, &dest) else { return Ok(()) };
     fail_if(dest_links.source.is_some(), "ERR TSDB: the destination key already has a src rule")?;
-    fail_if(
-        !dest_links.dests.is_empty(),
-        "ERR TSDB: the destination key already has a dst rule",
-    )?;
+    fail_if(!dest_links.dests.is_empty(), "ERR TSDB: the destination key already has a dst rule")?;
     let dest_series = call.db.series_mut(&dest)?.expect("the series exists");
     dest_links.prune(dest_series);
     dest_series.set_source(Some(source.bytes));

@@ -344,7 +344,8 @@ impl SeriesSearch {
                     begin_series(reply, &series.key, if is_resp3 { 3 } else { 2 });
                     selection.reply(reply, &series.labels);
                     if is_resp3 {
-                        let aggregator_names = range.aggregators.iter().map(|one| one.name().as_bytes());
+                        let aggregator_names =
+                            range.aggregators.iter().map(|one| one.name().as_bytes());
                         names(reply, "aggregators", aggregator_names);
                     }
                     rows(reply, &series.samples, range.aggregators.len());

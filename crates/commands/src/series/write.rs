@@ -9,7 +9,7 @@ use super::options::{
 };
 use super::rule_links::{self, NeedsSlots};
 use super::{
-    NO_SUCH_KEY, ADD_KEY, CHANGE_KEY, KEY, WRITE, WRONG_TYPE, find_keyword, range, sample_time,
+    ADD_KEY, CHANGE_KEY, KEY, NO_SUCH_KEY, WRITE, WRONG_TYPE, find_keyword, range, sample_time,
     sample_value, series_command,
 };
 use crate::arg::Arg;
@@ -115,7 +115,12 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: "O(N) with N samples in the chunks that are touched.",
         script: "> TS.ADD t 1 1\n1\n> TS.ADD t 2 2\n2\n> TS.ADD t 3 3\n3\n> TS.DEL t 1 2\n2\n\
             > TS.RANGE t - +\n1) 1) 3\n   2) 3\n> TS.DEL t x 2\n(error) ERR TSDB: wrong fromTimestamp\n",
-        ..series_command("ts.del", Arity::Exactly(4), Flags::WRITE.and(Flags::FOLLOWS_COMPACTION_RULES), del)
+        ..series_command(
+            "ts.del",
+            Arity::Exactly(4),
+            Flags::WRITE.and(Flags::FOLLOWS_COMPACTION_RULES),
+            del,
+        )
     },
 ];
 
@@ -384,7 +389,8 @@ fn madd(call: &mut Call<'_>) -> Result<(), CmdError> {
         let mut digits = itoa::Buffer::new();
         let time = digits.format(now.0.max(0)).as_bytes();
         let args = argv.iter().enumerate();
-        call.effects.propagate(args.map(|(at, arg)| if is_auto_timestamp(at) { time } else { arg }));
+        call.effects
+            .propagate(args.map(|(at, arg)| if is_auto_timestamp(at) { time } else { arg }));
     }
     added.iter().for_each(|key| call.notify(EventClass::MODULE, "ts.add", key));
     Ok(())

@@ -182,9 +182,10 @@ impl BloomParams {
 
     /// Returns the equivalent `BF.INSERT` options.
     fn to_args(self) -> Vec<String> {
-        let mut words = ["CAPACITY", &self.capacity.to_string(), "ERROR", &self.error_rate.to_string()]
-            .map(str::to_owned)
-            .to_vec();
+        let mut words =
+            ["CAPACITY", &self.capacity.to_string(), "ERROR", &self.error_rate.to_string()]
+                .map(str::to_owned)
+                .to_vec();
         match self.expansion {
             0 => words.push("NONSCALING".to_owned()),
             expansion => words.extend(["EXPANSION".to_owned(), expansion.to_string()]),
@@ -316,7 +317,8 @@ fn insert(call: &mut Call<'_>) -> Result<(), CmdError> {
     let defaults = BloomParams::from_settings(call);
     let (mut error, mut may_create, mut is_nonscaling) = (defaults.error_rate, true, false);
     let mut has_expansion = defaults.expansion > 0;
-    let (mut capacity, mut expansion) = (defaults.capacity as i64, i64::from(defaults.expansion.max(1)));
+    let (mut capacity, mut expansion) =
+        (defaults.capacity as i64, i64::from(defaults.expansion.max(1)));
     let mut index = 2;
     let first = loop {
         // Redis matches options only by their distinguishing letters.
@@ -351,8 +353,11 @@ fn insert(call: &mut Call<'_>) -> Result<(), CmdError> {
     else {
         return Err(CmdError::text("Bad argument received"));
     };
-    let params =
-        BloomParams { error_rate: error, capacity, expansion: if is_nonscaling || !has_expansion { 0 } else { expansion } };
+    let params = BloomParams {
+        error_rate: error,
+        capacity,
+        expansion: if is_nonscaling || !has_expansion { 0 } else { expansion },
+    };
     let outcomes = add_items(call, first, may_create.then_some(params))?;
     reply_outcomes(call, &outcomes);
     Ok(())
@@ -483,7 +488,8 @@ fn debug(call: &mut Call<'_>) -> Result<(), CmdError> {
 /// A number between 0 and 1 as C's `%g` prints it.
 fn format_ratio(number: f64) -> String {
     let scientific = format!("{number:.5e}");
-    let (digits, exponent) = scientific.split_once('e').expect("scientific notation has an exponent");
+    let (digits, exponent) =
+        scientific.split_once('e').expect("scientific notation has an exponent");
     let exponent: i32 = exponent.parse().expect("the exponent is an integer");
     let text = if exponent < -4 {
         let digits = digits.trim_end_matches('0').trim_end_matches('.');

@@ -189,8 +189,11 @@ fn merge(call: &mut Call<'_>) -> Result<(), CmdError> {
     let dest_size = size(sketch(0)?);
     let mut sources = Vec::with_capacity(count);
     for index in 0..count {
-        let weight =
-            if is_weighted { parse_integer(&call.argv[weights_index + 1 + index]) } else { Some(1) };
+        let weight = if is_weighted {
+            parse_integer(&call.argv[weights_index + 1 + index])
+        } else {
+            Some(1)
+        };
         let weight = weight.ok_or(CmdError::text("CMS: invalid weight value"))?;
         let source = sketch(index + 1)?;
         if size(source) != dest_size {

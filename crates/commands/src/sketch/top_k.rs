@@ -163,7 +163,8 @@ fn incr_by(call: &mut Call<'_>) -> Result<(), CmdError> {
         return Err(CmdError::WrongArgCount("topk.incrby"));
     }
     let item = |at: usize| {
-        let increment = parse_integer(&argv[at + 1]).and_then(|increment| u32::try_from(increment).ok());
+        let increment =
+            parse_integer(&argv[at + 1]).and_then(|increment| u32::try_from(increment).ok());
         Some((&argv[at], increment.filter(|increment| *increment <= 100_000)?))
     };
     let items: Vec<_> = (2..argv.len()).step_by(2).map_while(item).collect();

@@ -327,14 +327,8 @@ pub(super) fn xautoclaim(call: &mut Call<'_>) -> Result<(), CmdError> {
     let cursor = call.reply.len();
     let head = call.reply.deferred_array();
     let stream = call.db.stream_mut(&key)?.ok_or(CmdError::NoSuchKey)?;
-    let mut claimer = Claimer {
-        consumer,
-        now,
-        just_id,
-        reply: call.reply,
-        count: 0,
-        changes: &mut changes,
-    };
+    let mut claimer =
+        Claimer { consumer, now, just_id, reply: call.reply, count: 0, changes: &mut changes };
     let outcome = stream.with_group(name, |log, group| {
         let is_new = touch_consumer(group, consumer, now);
         if is_new {

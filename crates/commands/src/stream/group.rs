@@ -2,8 +2,8 @@
 
 use slotward_keyspace::{ExpiryPolicy, Key, Stream, StreamGroup, StreamId};
 
-use super::ids::{parse, parse_bound};
 use super::group_not_found;
+use super::ids::{parse, parse_bound};
 use crate::call::Call;
 use crate::effects::EventClass;
 use crate::error::CmdError;

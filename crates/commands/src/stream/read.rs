@@ -168,8 +168,11 @@ impl Budget {
 }
 
 fn unbalanced_error(is_xreadgroup: bool) -> CmdError {
-    let (name, words) =
-        if is_xreadgroup { ("xreadgroup", "an ID or '>'") } else { ("xread", "an ID, '+', or '$'") };
+    let (name, words) = if is_xreadgroup {
+        ("xreadgroup", "an ID or '>'")
+    } else {
+        ("xread", "an ID, '+', or '$'")
+    };
     let text = format!(
         "ERR Unbalanced '{name}' list of streams: for each stream key {words} must be specified."
     );

@@ -2,7 +2,7 @@
 
 use slotward_keyspace::Key;
 
-use super::options::{Condition, Options, CommandKind};
+use super::options::{CommandKind, Condition, Options};
 use super::{EXPIRY_OPTIONS, KEY_VALUE, WRITE_OOM, string_command};
 use crate::arg::Arg;
 use crate::call::Call;

@@ -83,7 +83,11 @@ impl<'a> Options<'a> {
     ///
     /// # Errors
     /// If an option is unknown, conflicts with another, or lacks its operand.
-    pub(super) fn parse(call: &Call<'a>, first: usize, kind: CommandKind) -> Result<Self, CmdError> {
+    pub(super) fn parse(
+        call: &Call<'a>,
+        first: usize,
+        kind: CommandKind,
+    ) -> Result<Self, CmdError> {
         let mut options = Options::default();
         let mut index = first;
         while index < call.argv.len() {

@@ -5,7 +5,7 @@ use slotward_keyspace::{
 };
 use slotward_resp::Args;
 
-use super::{EF_MAX, INVALID_VECTOR, int_at_least, dimension_mismatch, is_word, parse_vector};
+use super::{EF_MAX, INVALID_VECTOR, dimension_mismatch, int_at_least, is_word, parse_vector};
 use crate::call::Call;
 use crate::error::CmdError;
 

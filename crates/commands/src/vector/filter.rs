@@ -203,7 +203,9 @@ impl Value<'_> {
             return items.iter().any(|item| self.equals(item));
         }
         match (self, other) {
-            (Value::Text(needle), Value::Text(haystack)) => memchr::memmem::find(haystack, needle).is_some(),
+            (Value::Text(needle), Value::Text(haystack)) => {
+                memchr::memmem::find(haystack, needle).is_some()
+            }
             _ => false,
         }
     }
@@ -304,7 +306,8 @@ impl<'t> Parser<'t> {
     }
 
     fn literal(&mut self) -> Result<Value<'static>, SyntaxError<'t>> {
-        for (word, value) in [("null", Value::Null), ("true", bool_value(true)), ("false", bool_value(false))]
+        for (word, value) in
+            [("null", Value::Null), ("true", bool_value(true)), ("false", bool_value(false))]
         {
             if self.consume(word.as_bytes()) {
                 return Ok(value);

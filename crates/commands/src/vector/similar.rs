@@ -4,7 +4,7 @@ use slotward_keyspace::{VectorQuery, VectorSearch, VectorSet};
 use slotward_resp::{Args, Protocol};
 
 use super::filter::{Filter, SyntaxError};
-use super::{int_at_least, dimension_mismatch, is_word, parse_vector, similarity};
+use super::{dimension_mismatch, int_at_least, is_word, parse_vector, similarity};
 use crate::call::Call;
 use crate::error::CmdError;
 use crate::number::parse_double;
@@ -48,7 +48,8 @@ impl Options {
                 // Accepted and ignored: searches never use another thread.
             } else if word("COUNT") && has_value {
                 index += 1;
-                let count = int_at_least(argv, index, 1).ok_or(CmdError::text("ERR invalid COUNT"))?;
+                let count =
+                    int_at_least(argv, index, 1).ok_or(CmdError::text("ERR invalid COUNT"))?;
                 options.count = size(count);
             } else if word("EF") && has_value {
                 index += 1;

@@ -83,8 +83,11 @@ impl Options {
 pub(super) fn zadd(call: &mut Call<'_>) -> Result<(), CmdError> {
     // Fast path: most calls have no options, and no option starts with a digit.
     let plain = call.arg(2).first().is_some_and(u8::is_ascii_digit) && call.argv.len() == 4;
-    let options =
-        if plain { Options { score_index: 2, ..Options::default() } } else { Options::parse(call)? };
+    let options = if plain {
+        Options { score_index: 2, ..Options::default() }
+    } else {
+        Options::parse(call)?
+    };
     add(call, options)
 }
 

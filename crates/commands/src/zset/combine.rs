@@ -9,7 +9,7 @@ use slotward_keyspace::{EncodingLimits, Item, Key, Set, SortedSet, ValueRef};
 use crate::call::Call;
 use crate::error::CmdError;
 use crate::number::{parse_double, parse_integer};
-use crate::zset::bounds::{reply_member, members_header};
+use crate::zset::bounds::{members_header, reply_member};
 use crate::zset::range::store;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -100,7 +100,8 @@ impl Options {
                 index += 1;
             } else if output == OutputMode::Reply && call.is_word(index, "WITHSCORES") {
                 options.with_scores = true;
-            } else if output == OutputMode::Count && remaining >= 1 && call.is_word(index, "LIMIT") {
+            } else if output == OutputMode::Count && remaining >= 1 && call.is_word(index, "LIMIT")
+            {
                 let limit = parse_integer(call.arg(index + 1)).filter(|limit| *limit >= 0);
                 options.limit =
                     limit.ok_or(CmdError::text("ERR LIMIT can't be negative"))? as usize;

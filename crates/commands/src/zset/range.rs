@@ -8,7 +8,9 @@ use crate::call::Call;
 use crate::effects::EventClass;
 use crate::error::CmdError;
 use crate::list::resolve_range;
-use crate::zset::bounds::{delete_if_emptied, lex_bound, reply_member, members_header, score_bound};
+use crate::zset::bounds::{
+    delete_if_emptied, lex_bound, members_header, reply_member, score_bound,
+};
 
 /// The kind of range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -8,7 +8,7 @@ use crate::error::CmdError;
 use crate::list::reply_item;
 use crate::sample::{Sample, distinct};
 use crate::scan::{ScanKind, ScanOptions, cursor, reply_empty_scan, reply_scan_page};
-use crate::zset::bounds::{reply_member, members_header};
+use crate::zset::bounds::{members_header, reply_member};
 
 pub(super) fn zcard(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);

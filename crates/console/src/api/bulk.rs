@@ -64,7 +64,8 @@ impl DeleteScan {
         let (mut cursor, mut reported_at) = (Some(Cursor::start()), Instant::now());
         while let Some(at) = cursor.take() {
             // Abort if a master is unreachable, or the deletion would appear complete.
-            let batch = self.filter.scan_batch(&self.client, &at, SCAN_COUNT).await.map_err(|it| it.0)?;
+            let batch =
+                self.filter.scan_batch(&self.client, &at, SCAN_COUNT).await.map_err(|it| it.0)?;
             let Some(batch) = batch else { break };
             self.scanned = (self.scanned + SCAN_COUNT).min(self.total);
             self.found += batch.keys.len() as u64;

@@ -164,7 +164,8 @@ mod tests {
     fn moves_are_reported_by_their_source() {
         let lines =
             "aa h:1@1 master - 0 0 1 connected 0-99\nbb h:2@2 master - 0 0 1 connected 100-16383\n";
-        let cluster = Cluster::from_cluster_nodes(lines, &Address { host: "h".to_owned(), port: 1 });
+        let cluster =
+            Cluster::from_cluster_nodes(lines, &Address { host: "h".to_owned(), port: 1 });
         let text = |text: &str| Value::Bulk(text.as_bytes().to_vec());
         let reported = |operation: &str, state: &str| {
             let fields = [

@@ -47,7 +47,13 @@ impl Command {
     /// Returns the command's keys, using `COMMAND GETKEYS` if necessary.
     async fn keys(&self, client: &UserClient) -> Result<Vec<Vec<u8>>, ApiError> {
         if !self.classification.info.has_movable_keys {
-            return Ok(self.classification.info.keys(&self.arguments).into_iter().cloned().collect());
+            return Ok(self
+                .classification
+                .info
+                .keys(&self.arguments)
+                .into_iter()
+                .cloned()
+                .collect());
         }
         let words = [&b"COMMAND"[..], b"GETKEYS"];
         let words = words.into_iter().chain(self.arguments.iter().map(Vec::as_slice));

@@ -138,7 +138,8 @@ impl Reader<'_> {
                 let result =
                     self.query(&[b"GETRANGE", key, begin.as_bytes(), last.as_bytes()]).await?;
                 let text = result.as_bytes().unwrap_or_default();
-                let next = (text.len() == STRING_PAGE_BYTES).then(|| (start + text.len()).to_string());
+                let next =
+                    (text.len() == STRING_PAGE_BYTES).then(|| (start + text.len()).to_string());
                 Ok(ValuePage { value: bytes(text), next })
             }
             Paging::List => {
@@ -182,7 +183,9 @@ impl Reader<'_> {
                 Ok(ValuePage { value: entries.iter().map(entry).collect(), next })
             }
             Paging::Json => single_page(reply(&self.query(&[b"JSON.GET", key]).await?)),
-            Paging::Summary => single_page(reply(&self.query(&[kind.length_command.as_bytes(), key]).await?)),
+            Paging::Summary => {
+                single_page(reply(&self.query(&[kind.length_command.as_bytes(), key]).await?))
+            }
         }
     }
 

@@ -75,7 +75,8 @@ impl Cursor {
     ) -> Option<(&'c Node, u16, &str)> {
         let first = |slots: &[(u16, u16)]| slots.first().map(|(first, _)| *first);
         let mut shards = cluster.shards.iter();
-        let shard = shards.find(|it| first(&it.slots).is_some_and(|first| first >= self.first_slot))?;
+        let shard =
+            shards.find(|it| first(&it.slots).is_some_and(|first| first >= self.first_slot))?;
         let mut others = cluster.nodes.iter().filter(|node| !node.is_master && node.is_online);
         let replica = others.find(|node| on_replicas && node.shard.as_ref() == Some(&shard.id));
         let node = replica.or_else(|| cluster.node(&shard.master))?;
@@ -143,7 +144,9 @@ impl KeyFilter {
         let keys = keys.as_array().unwrap_or_default().iter();
         let next = match next.as_str() {
             None | Some("0") => after(),
-            Some(scan) => Some(Cursor { first_slot: from, scan: scan.to_owned(), node_id: node.id.clone() }),
+            Some(scan) => {
+                Some(Cursor { first_slot: from, scan: scan.to_owned(), node_id: node.id.clone() })
+            }
         };
         let keys = keys.filter_map(Value::as_bytes).map(<[u8]>::to_vec).collect();
         Ok(Some(ScanBatch { node: node.clone(), keys, next }))
@@ -258,7 +261,8 @@ mod tests {
     fn scan_covers_all_masters_and_restarts_after_failover() {
         let lines =
             "aa h:1@1 master - 0 0 1 connected 0-99\nbb h:2@2 master - 0 0 1 connected 100-16383\n";
-        let cluster = Cluster::from_cluster_nodes(lines, &Address { host: "h".to_owned(), port: 1 });
+        let cluster =
+            Cluster::from_cluster_nodes(lines, &Address { host: "h".to_owned(), port: 1 });
         let position = |cursor: &Cursor| {
             cursor
                 .position(&cluster, false)

@@ -100,7 +100,8 @@ pub(crate) async fn handle(
         return session::log_in_with_token(console, request).await;
     }
     let method = if request.method == Method::HEAD { &Method::GET } else { &request.method };
-    let endpoint = ENDPOINTS.iter().find(|endpoint| endpoint.name == name && endpoint.method == *method);
+    let endpoint =
+        ENDPOINTS.iter().find(|endpoint| endpoint.name == name && endpoint.method == *method);
     let endpoint =
         endpoint.ok_or_else(|| ApiError::NotFound(format!("there is no {method} api/{name}")))?;
     // Authenticate before reading the body, so that nothing is buffered for unauthenticated

@@ -21,7 +21,8 @@ const CLIENTS_MAX: usize = 1000;
 pub(super) async fn slow_log(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
     let nodes = ctx.client.cluster().await?.nodes.clone();
     // Fetch fewer entries per node in large clusters: arguments may be long.
-    let per_node = (4 * SLOWLOG_ENTRIES_MAX / nodes.len().max(1)).clamp(20, SLOWLOG_ENTRIES_MAX).to_string();
+    let per_node =
+        (4 * SLOWLOG_ENTRIES_MAX / nodes.len().max(1)).clamp(20, SLOWLOG_ENTRIES_MAX).to_string();
     let query = |user_client: UserClient, node: Node| {
         let per_node = per_node.clone();
         async move { user_client.query(&node, &["SLOWLOG", "GET", &per_node]).await }

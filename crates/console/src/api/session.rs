@@ -54,7 +54,10 @@ pub(super) async fn log_in(console: &Arc<Shared>, request: &Request) -> Result<R
 }
 
 /// Starts a session from the login link that the console printed at startup.
-pub(super) async fn log_in_with_token(console: &Arc<Shared>, request: &Request) -> Result<Response, ApiError> {
+pub(super) async fn log_in_with_token(
+    console: &Arc<Shared>,
+    request: &Request,
+) -> Result<Response, ApiError> {
     let login = console.redeem_token(request.query_param("token").unwrap_or_default());
     let login =
         login.ok_or_else(|| ApiError::Unauthorized("this link is no longer valid".to_owned()))?;

@@ -191,8 +191,12 @@ impl ClusterEvent {
     /// Merges `next` into this event if it continues the same transfer: tools reassign slots one at
     /// a time.
     pub fn try_merge(&mut self, next: &ClusterEvent) -> bool {
-        let (Some(transfer), Some(next_transfer)) = (&mut self.moved, &next.moved) else { return false };
-        if (&transfer.from, &transfer.to) != (&next_transfer.from, &next_transfer.to) || self.by != next.by {
+        let (Some(transfer), Some(next_transfer)) = (&mut self.moved, &next.moved) else {
+            return false;
+        };
+        if (&transfer.from, &transfer.to) != (&next_transfer.from, &next_transfer.to)
+            || self.by != next.by
+        {
             return false;
         }
         transfer.slots.extend(&next_transfer.slots);

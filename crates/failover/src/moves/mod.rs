@@ -486,7 +486,8 @@ impl MoveMachine {
     }
 
     fn on_topology(&mut self, now: Millis, topology: Arc<Topology>, effects: &mut Vec<MoveEffect>) {
-        let mut lost_slots = self.mastered_shard().map(|(shard, _)| shard.slots.clone()).unwrap_or_default();
+        let mut lost_slots =
+            self.mastered_shard().map(|(shard, _)| shard.slots.clone()).unwrap_or_default();
         // Keys imported from a removed shard would otherwise remain here, inaccessible.
         let open = self
             .mastered_shard()
@@ -517,7 +518,9 @@ impl MoveMachine {
         let Some(shard) = self.topology.shard_of(self.config.me.node) else { return };
         self.moved.remove(&self.moved.intersection(&shard.slots));
         let running = self.topology.moves.running.values();
-        for slot_move in running.filter(|slot_move| [slot_move.source, slot_move.target].contains(&shard.id)) {
+        for slot_move in
+            running.filter(|slot_move| [slot_move.source, slot_move.target].contains(&shard.id))
+        {
             self.moved.extend(&slot_move.slots);
         }
     }

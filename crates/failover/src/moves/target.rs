@@ -135,8 +135,10 @@ impl Target {
         };
         record(stages, effects, MoveRecord::Piece { key, piece: staged });
         if let Piece::Part(_, Some(_)) | Piece::Final(_) = piece {
-            effects
-                .push(MoveEffect::Flush { id: self.id, needs_snapshot: !matches!(piece, Piece::Final(_)) });
+            effects.push(MoveEffect::Flush {
+                id: self.id,
+                needs_snapshot: !matches!(piece, Piece::Final(_)),
+            });
         }
         true
     }
@@ -160,7 +162,8 @@ impl Target {
     ) {
         let upto = self.upto;
         // The source removes the keys after the commit, and its next snapshot lacks them.
-        let replicated = self.snapshot.is_before(offsets.replicated) && self.snapshot.is_on_disk(offsets.saved);
+        let replicated =
+            self.snapshot.is_before(offsets.replicated) && self.snapshot.is_on_disk(offsets.saved);
         let is_reported = |upto| {
             self.last_report.is_some_and(|(before, was_replicated, at)| {
                 (before, was_replicated) == (upto, replicated) && now.since(at) < config.retry
@@ -200,7 +203,9 @@ impl Target {
             _ if planted(Plant::MoveSetNotAwaited) => true,
             RecordPosition::Appended => !config.in_sync,
             RecordPosition::At(_) if !config.in_sync => true,
-            RecordPosition::At(_) => self.sealed.is_before(offsets.replicated) && self.sealed.is_on_disk(offsets.synced),
+            RecordPosition::At(_) => {
+                self.sealed.is_before(offsets.replicated) && self.sealed.is_on_disk(offsets.synced)
+            }
         }
     }
 }

@@ -379,7 +379,8 @@ impl NodeMachine {
             }
             NodeEvent::HistoryEnded { epoch, end } => {
                 let shard = self.shard().map(|shard| shard.id);
-                self.final_offset = shard.map(|shard| FinalOffset { shard, epoch, end, proposed_at: None });
+                self.final_offset =
+                    shard.map(|shard| FinalOffset { shard, epoch, end, proposed_at: None });
             }
             NodeEvent::LinkUp { epoch } => self.on_link(epoch, LinkState::Up),
             NodeEvent::LinkSyncing { epoch } => self.on_link(epoch, LinkState::Syncing),
@@ -444,8 +445,10 @@ impl NodeMachine {
         let RoleState::Master(master) = &mut self.role_state else { return };
         // Rule 8: count only heartbeats that this incarnation sent, and that were acknowledged, in
         // this epoch.
-        let sent_heartbeats =
-            self.sent_heartbeats.iter().find(|(seq, epoch, _)| *seq == ack.seq && *epoch == master.epoch);
+        let sent_heartbeats = self
+            .sent_heartbeats
+            .iter()
+            .find(|(seq, epoch, _)| *seq == ack.seq && *epoch == master.epoch);
         if let (Some(epoch), Some(&(_, _, sent_heartbeats))) = (ack.lease, sent_heartbeats)
             && epoch == master.epoch
         {
@@ -711,7 +714,12 @@ impl NodeMachine {
         }
     }
 
-    fn enter_role(&mut self, now: Millis, desired_role: DesiredRole, effects: &mut Vec<NodeEffect>) {
+    fn enter_role(
+        &mut self,
+        now: Millis,
+        desired_role: DesiredRole,
+        effects: &mut Vec<NodeEffect>,
+    ) {
         match desired_role {
             DesiredRole::Wait => self.halt(effects),
             DesiredRole::Released => self.leave(now, effects),
@@ -817,7 +825,9 @@ impl NodeMachine {
         if shard.epoch != master.epoch || (self.stopping.is_some() && shard.phase == Phase::New) {
             return;
         }
-        if shard.phase == Phase::New && !master.awaits_replicas(now, shard, self.config.replica_count) {
+        if shard.phase == Phase::New
+            && !master.awaits_replicas(now, shard, self.config.replica_count)
+        {
             let waiting =
                 |(_, at): (ProposalId, Millis)| now.since(at) < topology.timing.down_after;
             if !master.first_serve.is_some_and(waiting) {
@@ -871,7 +881,9 @@ impl NodeMachine {
     }
 
     fn announce_awaited(&mut self, effects: &mut Vec<NodeEffect>) {
-        let (RoleState::Master(master), Some(shard)) = (&self.role_state, self.shard()) else { return };
+        let (RoleState::Master(master), Some(shard)) = (&self.role_state, self.shard()) else {
+            return;
+        };
         if shard.epoch != master.epoch {
             return;
         }
@@ -921,7 +933,8 @@ impl NodeMachine {
         let Some(final_offset) = &self.final_offset else { return };
         let shard = self.shard().filter(|shard| shard.id == final_offset.shard);
         let takeover = shard.and_then(|shard| {
-            let mine = |takeover: &&Takeover| takeover.from == me && takeover.epoch > final_offset.epoch;
+            let mine =
+                |takeover: &&Takeover| takeover.from == me && takeover.epoch > final_offset.epoch;
             shard.takeovers.iter().find(mine)
         });
         let Some(epoch) = takeover.filter(|found| !found.cut.exact).map(|found| found.epoch) else {
@@ -933,7 +946,8 @@ impl NodeMachine {
             return;
         }
         let (shard, end) = (final_offset.shard, final_offset.end);
-        self.final_offset = Some(FinalOffset { proposed_at: Some(now), shard, epoch: final_offset.epoch, end });
+        self.final_offset =
+            Some(FinalOffset { proposed_at: Some(now), shard, epoch: final_offset.epoch, end });
         let id = ProposalId(self.next_id());
         effects.push(NodeEffect::Propose(id, Entry::ReportEnd { shard, epoch, by: me, end }));
     }

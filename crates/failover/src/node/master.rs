@@ -291,8 +291,13 @@ impl Mastership {
         let outcome_unknown = self.pending.is_some();
         let mut members = self.pending.take().map_or_else(BTreeSet::new, |before| before.members);
         members.extend(desired.iter().copied());
-        self.pending =
-            Some(PendingSetChange { version, members, last_id: id, proposed_at: now, outcome_unknown });
+        self.pending = Some(PendingSetChange {
+            version,
+            members,
+            last_id: id,
+            proposed_at: now,
+            outcome_unknown,
+        });
         Some(Entry::SetInSync {
             shard: shard.id,
             epoch: self.epoch,
@@ -355,7 +360,8 @@ impl Mastership {
             if takeover.cut.exact { ack_timeout(topology) } else { Millis(0) }
         };
         let stays = |member: &Member| {
-            let is_registered = topology.nodes.get(&member.node).is_some_and(|n| n.member() == *member);
+            let is_registered =
+                topology.nodes.get(&member.node).is_some_and(|n| n.member() == *member);
             let (last, timeout) = match self.replicas.get(member) {
                 Some(progress) => (progress.last_healthy(in_sync), topology.timing.down_after),
                 None => {

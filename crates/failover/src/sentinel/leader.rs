@@ -276,14 +276,15 @@ impl LeaderState {
             return;
         }
         let is_stuck = |shard| {
-            self.failovers
-                .get(shard)
-                .is_some_and(|failover: &Failover| now.since(failover.started_at) > STUCK_MOVE_TIMEOUT)
+            self.failovers.get(shard).is_some_and(|failover: &Failover| {
+                now.since(failover.started_at) > STUCK_MOVE_TIMEOUT
+            })
         };
         for (&id, slot_move) in &view.topology.moves.running {
             if is_stuck(&slot_move.source) || is_stuck(&slot_move.target) {
                 *last_id += 1;
-                effects.push(SentinelEffect::Propose(ProposalId(*last_id), Entry::CancelMove { id }));
+                effects
+                    .push(SentinelEffect::Propose(ProposalId(*last_id), Entry::CancelMove { id }));
                 self.cancelled_at = now;
             }
         }
@@ -334,9 +335,9 @@ impl LeaderState {
             return;
         }
         let to = request.to.or_else(|| best_replica(now, view, shard));
-        let eligible = to
-            .and_then(|to| view.member_of(to))
-            .filter(|member| member.node != shard.master.node && shard.in_sync.members.contains(member));
+        let eligible = to.and_then(|to| view.member_of(to)).filter(|member| {
+            member.node != shard.master.node && shard.in_sync.members.contains(member)
+        });
         let Some(member) = eligible else {
             let channel = "-failover-abort-no-good-slave";
             publish_master(effects, channel, view.topology, shard, "");
@@ -374,7 +375,8 @@ fn epoch_is_over(now: Millis, view: &LeaderView<'_>, shard: &Shard) -> bool {
         return false;
     }
     let promised = |node: &NodeId| {
-        let Some(member) = view.member_of(*node).filter(|member| view.is_reachable(now, *member)) else {
+        let Some(member) = view.member_of(*node).filter(|member| view.is_reachable(now, *member))
+        else {
             return false;
         };
         let beat = view.nodes.get(&member.node).and_then(|watched| watched.heartbeat.as_ref());
@@ -598,13 +600,15 @@ impl Failover {
             Reason::Down => (timing.down_after + timing.down_after, None),
             _ => return Decision::Wait,
         };
-        let is_eligible =
-            |reply: &&Prepared| named.map_or_else(|| may_be_forced(reply), |to| reply.from.node == to);
+        let is_eligible = |reply: &&Prepared| {
+            named.map_or_else(|| may_be_forced(reply), |to| reply.from.node == to)
+        };
         let candidates: Vec<Prepared> =
             self.valid_replies(view, shard).filter(is_eligible).copied().collect();
         let has_halted =
             self.replies.get(&shard.master.node).is_some_and(|old| old.from == shard.master);
-        let is_fenced = (has_halted || now.since(self.started_at) >= wait) && acks_expired(view, shard);
+        let is_fenced =
+            (has_halted || now.since(self.started_at) >= wait) && acks_expired(view, shard);
         if candidates.is_empty()
             || !is_fenced
             || !view.features.includes(Features::FORCED_PROMOTION)
@@ -625,7 +629,8 @@ impl Failover {
     ) -> bool {
         let (set, replies) = (&shard.in_sync.members, || self.valid_replies(view, shard));
         let is_accounted_for = |member: &Member| {
-            replies().any(|reply| reply.from.node == member.node) || view.is_replaced(now, member.node)
+            replies().any(|reply| reply.from.node == member.node)
+                || view.is_replaced(now, member.node)
         };
         // The AOF omits the pings at the end of the stream.
         let last_write = |reply: &Prepared| {
@@ -661,7 +666,10 @@ impl Failover {
         let is_electable =
             |reply: &&Prepared| view.priority(reply.from.node) > 0 || reply.from == shard.master;
         if shard.phase == Phase::New {
-            return (self.valid_replies(view, shard).filter(is_electable).copied().collect(), false);
+            return (
+                self.valid_replies(view, shard).filter(is_electable).copied().collect(),
+                false,
+            );
         }
         let set = &shard.in_sync.members;
         let mut unrestarted: Vec<Prepared> = self
@@ -681,11 +689,15 @@ impl Failover {
         }
         let replies: Vec<Prepared> = self
             .valid_replies(view, shard)
-            .filter(|reply| is_electable(reply) || set.iter().any(|member| member.node == reply.from.node))
+            .filter(|reply| {
+                is_electable(reply) || set.iter().any(|member| member.node == reply.from.node)
+            })
             .copied()
             .collect();
         let all = set.iter().all(|member| {
-            replies.iter().any(|a| a.from.node == member.node && a.from.incarnation > member.incarnation)
+            replies
+                .iter()
+                .any(|a| a.from.node == member.node && a.from.incarnation > member.incarnation)
         });
         if !all {
             return (Vec::new(), false);
@@ -770,7 +782,8 @@ impl Failover {
         if new.history.epoch > Epoch(0) && new.history.offset == ReplOffset(0) {
             return Some(Cut { taken, end: taken, exact: false });
         }
-        let master_offsets = view.master_offsets.get(&shard.id).filter(|(epoch, _)| *epoch == shard.epoch);
+        let master_offsets =
+            view.master_offsets.get(&shard.id).filter(|(epoch, _)| *epoch == shard.epoch);
         let same_epoch = self.replies.values().filter(|reply| reply.history.epoch == shard.epoch);
         let end = same_epoch
             .map(|reply| reply.history.offset)

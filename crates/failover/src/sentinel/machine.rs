@@ -177,7 +177,9 @@ impl SentinelMachine {
             sdown: watched.is_some_and(|watched| watched.sdown),
             odown: master_of.is_some_and(|shard| self.odown.contains(&shard)),
             failing_over: shard.is_some_and(|shard| {
-                self.leader_state.as_ref().is_some_and(|leader_state| leader_state.is_busy(shard.id))
+                self.leader_state
+                    .as_ref()
+                    .is_some_and(|leader_state| leader_state.is_busy(shard.id))
             }),
         })
     }
@@ -339,7 +341,8 @@ impl SentinelMachine {
                 }
             }
             ToSentinel::Prepared(prepared) => {
-                if let Some(leader_state) = self.leader_state.as_mut().filter(|_| prepared.from.node == node)
+                if let Some(leader_state) =
+                    self.leader_state.as_mut().filter(|_| prepared.from.node == node)
                 {
                     leader_state.on_prepared(prepared);
                 }
@@ -624,8 +627,8 @@ impl SentinelMachine {
         let registered = self.topology.nodes.get(&shard.master.node);
         let incarnation = shard.master.incarnation;
         let Some(watched) = self.nodes.get(&shard.master.node) else { return false };
-        let has_restarted =
-            watched.incarnation > incarnation || registered.is_some_and(|node| node.incarnation > incarnation);
+        let has_restarted = watched.incarnation > incarnation
+            || registered.is_some_and(|node| node.incarnation > incarnation);
         watched.sdown || (has_restarted && restart_ends_term())
     }
 
@@ -719,8 +722,9 @@ impl SentinelMachine {
         let until = known.max(self.unknown_promises_end());
         let watched = self.nodes.get(&shard.master.node);
         let incarnation = shard.master.incarnation;
-        let has_exited =
-            |watched: &WatchedNode| watched.incarnation > incarnation || watched.is_gone(now, timing);
+        let has_exited = |watched: &WatchedNode| {
+            watched.incarnation > incarnation || watched.is_gone(now, timing)
+        };
         Vote {
             shard: shard.id,
             epoch: shard.epoch,
@@ -794,7 +798,8 @@ impl SentinelMachine {
         if now < self.health_at {
             return;
         }
-        let hundreds = (self.topology.nodes.len() as u64).div_ceil(NODES_PER_HEALTH_INTERVAL).max(1);
+        let hundreds =
+            (self.topology.nodes.len() as u64).div_ceil(NODES_PER_HEALTH_INTERVAL).max(1);
         self.health_at = now + Millis(HEALTH_INTERVAL.0 * hundreds);
         let health = Arc::new(self.health());
         for &node in self.streams.values() {

@@ -124,7 +124,12 @@ impl WatchedNode {
 
     /// Whether heartbeats have timed out. `listening_since` is the time this sentinel started or
     /// last resumed from a stall.
-    pub(super) fn is_timed_out(&self, now: Millis, listening_since: Millis, timing: &Timing) -> bool {
+    pub(super) fn is_timed_out(
+        &self,
+        now: Millis,
+        listening_since: Millis,
+        timing: &Timing,
+    ) -> bool {
         now.since(self.last_seen.max(listening_since)) >= timing.down_after
     }
 

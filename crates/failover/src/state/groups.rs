@@ -230,7 +230,9 @@ mod tests {
             "a failover comes late"
         );
         assert_eq!(log.apply(&release(2)), Ok(Vec::new()), "the release is sent to each sentinel");
-        for (why, member) in [("who was away", incarnation_of(3, 1)), ("restarted", incarnation_of(1, 2))] {
+        for (why, member) in
+            [("who was away", incarnation_of(3, 1)), ("restarted", incarnation_of(1, 2))]
+        {
             assert!(log.apply(&register(member)).is_err(), "{why}");
         }
         log.apply(&claim()).unwrap();

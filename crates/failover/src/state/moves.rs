@@ -48,7 +48,8 @@ pub(super) fn begin(
 
 /// Fails if any of the slots is being moved.
 pub(super) fn ensure_not_moving(topology: &Topology, slots: &SlotRanges) -> Result<(), Rejected> {
-    let moving = topology.moves.running.values().find_map(|slot_move| slot_move.slots.first_common(slots));
+    let moving =
+        topology.moves.running.values().find_map(|slot_move| slot_move.slots.first_common(slots));
     moving.map_or(Ok(()), |slot| Err(Rejected::SlotMoving(slot.get())))
 }
 
@@ -76,7 +77,11 @@ pub(super) fn commit(
     topology.moves.running.remove(&id);
     let arrival = Arrival { shard: slot_move.target, slots: slot_move.slots };
     topology.moves.arrived.insert(id, arrival);
-    Ok(vec![Change::MoveCommitted(id), Change::Slots(slot_move.source), Change::Slots(slot_move.target)])
+    Ok(vec![
+        Change::MoveCommitted(id),
+        Change::Slots(slot_move.source),
+        Change::Slots(slot_move.target),
+    ])
 }
 
 /// Whether a move ends with the epoch of either shard (rule 11).
@@ -93,7 +98,9 @@ fn check_epochs(
     if !ends_with_epoch() {
         return Ok(());
     }
-    for (ours, theirs) in [(slot_move.source_epoch, source_epoch), (slot_move.target_epoch, target_epoch)] {
+    for (ours, theirs) in
+        [(slot_move.source_epoch, source_epoch), (slot_move.target_epoch, target_epoch)]
+    {
         if ours != theirs {
             return Err(Rejected::StaleEpoch(ours));
         }
@@ -106,9 +113,12 @@ fn check_epochs(
 /// Returns the move to commit: always `id`, unless a bug is planted.
 fn move_to_commit(topology: &Topology, id: MoveId, by: Member) -> MoveId {
     if planted(Plant::MoveCommitWithoutId) {
-        let is_own_shard = |target| topology.shards.get(target).is_some_and(|shard| shard.master == by);
+        let is_own_shard =
+            |target| topology.shards.get(target).is_some_and(|shard| shard.master == by);
         let mut running = topology.moves.running.iter();
-        return running.find(|(_, slot_move)| is_own_shard(&slot_move.target)).map_or(id, |(&other, _)| other);
+        return running
+            .find(|(_, slot_move)| is_own_shard(&slot_move.target))
+            .map_or(id, |(&other, _)| other);
     }
     id
 }

@@ -3,7 +3,9 @@
 use slotward_topology::{Member, OpenSlot, Phase, SlotRanges, Topology};
 use slotward_types::{NodeId, Slot};
 
-use super::{ApplyResult, mastered_by, moves, refused, registered_node, create_shard_for, shard_mut};
+use super::{
+    ApplyResult, create_shard_for, mastered_by, moves, refused, registered_node, shard_mut,
+};
 use crate::entry::{Change, Rejected};
 
 /// Marks a slot as migrating or importing in the shard of `by`, or as stable.

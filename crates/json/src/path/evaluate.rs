@@ -91,7 +91,9 @@ impl Path<'_> {
         if !self.steps.iter().all(is_single) {
             return Ok(InsertTarget::Ambiguous);
         }
-        let Some((last, steps)) = self.steps.split_last() else { return Ok(InsertTarget::NoParent) };
+        let Some((last, steps)) = self.steps.split_last() else {
+            return Ok(InsertTarget::NoParent);
+        };
         let Select::Name(name) = &last.select else { return Ok(InsertTarget::Element) };
         let found = self.find_from(document, steps)?;
         let object = found.first().filter(|location| document.at(**location).is_object());
@@ -123,7 +125,11 @@ impl<'d> Evaluator<'d> {
     }
 
     /// Collects the matches of `steps`. Recurses only downwards in the document.
-    fn follow(&mut self, mut location: Location, mut steps: &[Step<'_>]) -> Result<(), BudgetExceeded> {
+    fn follow(
+        &mut self,
+        mut location: Location,
+        mut steps: &[Step<'_>],
+    ) -> Result<(), BudgetExceeded> {
         while let Some((step, rest)) = steps.split_first() {
             let value = self.value(location);
             let next = match (&step.select, value.members()) {
@@ -258,7 +264,11 @@ impl<'d> Evaluator<'d> {
         Ok(())
     }
 
-    fn holds(&mut self, condition: &Condition<'_>, value: Value<'d>) -> Result<bool, BudgetExceeded> {
+    fn holds(
+        &mut self,
+        condition: &Condition<'_>,
+        value: Value<'d>,
+    ) -> Result<bool, BudgetExceeded> {
         match condition {
             Condition::Any(any) => {
                 for condition in any {

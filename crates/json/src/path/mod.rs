@@ -14,7 +14,7 @@ use std::borrow::Cow;
 
 use filter::Condition;
 
-pub use evaluate::{Location, InsertTarget, BudgetExceeded};
+pub use evaluate::{BudgetExceeded, InsertTarget, Location};
 
 /// A parsed path. Borrows its member names from the source text.
 #[derive(Debug)]

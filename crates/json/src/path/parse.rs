@@ -259,7 +259,9 @@ impl<'a> Parser<'a> {
     fn condition(&mut self) -> Result<Condition<'a>, PathError> {
         self.depth += 1;
         if self.depth > NESTING_MAX {
-            return Err(PathError(format!("ERR a path has more than {NESTING_MAX} nested filters")));
+            return Err(PathError(format!(
+                "ERR a path has more than {NESTING_MAX} nested filters"
+            )));
         }
         let mut any = vec![self.conjunction()?];
         while self.consume("||") {

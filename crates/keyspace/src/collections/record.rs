@@ -229,7 +229,9 @@ impl FieldRecord {
             let width = write_len(start, field.len());
             write_len(start.add(width), value.len());
             start.add(header_len).copy_from_nonoverlapping(field.as_ptr(), field.len());
-            start.add(header_len + field.len()).copy_from_nonoverlapping(value.as_ptr(), value.len());
+            start
+                .add(header_len + field.len())
+                .copy_from_nonoverlapping(value.as_ptr(), value.len());
         }
         Self(at)
     }

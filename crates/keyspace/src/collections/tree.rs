@@ -473,7 +473,9 @@ mod tests {
     }
 
     fn list(tree: &Tree<Numbered>) -> Vec<(i32, u16)> {
-        tree.iter_from(0).map(|entry| (entry.score as i32, u16::from_be_bytes(*entry.ptr.0))).collect()
+        tree.iter_from(0)
+            .map(|entry| (entry.score as i32, u16::from_be_bytes(*entry.ptr.0)))
+            .collect()
     }
 
     fn compare(tree: &Tree<Numbered>, model: &[(i32, u16)]) {

@@ -42,7 +42,7 @@ macro_rules! by_value {
                 Payload::$kind(self)
             }
 
-            unsafe fn place(payload: NonNull<u8>) -> Option<NonNull<Self>> {
+            unsafe fn downcast(payload: NonNull<u8>) -> Option<NonNull<Self>> {
                 Some(payload.cast())
             }
 

@@ -131,9 +131,7 @@ fn count_keys(
     loop {
         match reader.next_event() {
             Ok(Event::Entry(_)) => report.keys += 1,
-            Ok(Event::Select(db)) => {
-                report.databases = report.databases.max(db.saturating_add(1))
-            }
+            Ok(Event::Select(db)) => report.databases = report.databases.max(db.saturating_add(1)),
             Ok(Event::End) => break,
             Ok(_) => {}
             Err(error) => return Err(error.to_string()),

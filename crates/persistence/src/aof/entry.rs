@@ -25,7 +25,8 @@ pub fn write_entry(out: &mut Vec<u8>, key: &[u8], value: &Value, expires_at: Opt
         Value::ZSet(zset) => {
             elements.begin(b"ZADD", 2);
             for (member, score) in zset.iter() {
-                member.with_bytes(|member| elements.push(&[format_float(score).as_bytes(), member]));
+                member
+                    .with_bytes(|member| elements.push(&[format_float(score).as_bytes(), member]));
             }
         }
         Value::Hash(hash) => {

@@ -139,7 +139,11 @@ fn a_sentinel_votes_once_per_epoch_restarts_included() {
     let (master, now) = (Address::new("s0", 1), world.now);
     let [first, second] = [world.sentinels[1].id(), world.sentinels[2].id()];
     let ask = |world: &mut World, epoch, who| {
-        world.with_monitor(0, |monitor| monitor.is_master_down_by_addr(now, &master, epoch, Some(who))).vote
+        world
+            .with_monitor(0, |monitor| {
+                monitor.is_master_down_by_addr(now, &master, epoch, Some(who))
+            })
+            .vote
     };
     assert_eq!(ask(&mut world, 7, first), Some((first, 7)));
     assert_eq!(ask(&mut world, 7, second), Some((first, 7)));

@@ -174,7 +174,11 @@ impl World {
     }
 
     /// Calls a sentinel's monitor and executes its effects.
-    pub(super) fn with_monitor<T>(&mut self, index: usize, call: impl FnOnce(&mut Monitor) -> T) -> T {
+    pub(super) fn with_monitor<T>(
+        &mut self,
+        index: usize,
+        call: impl FnOnce(&mut Monitor) -> T,
+    ) -> T {
         let monitor = self.sentinels[index].monitor();
         let result = call(monitor);
         for effect in monitor.take_effects() {

@@ -143,7 +143,9 @@ fn pack(stack: Stack<'_>) -> c_int {
                 let number = stack.check_number(argument) as f32;
                 packed.extend(&format.convert_endian(number.to_le_bytes()));
             }
-            b'd' => packed.extend(&format.convert_endian(stack.check_number(argument).to_le_bytes())),
+            b'd' => {
+                packed.extend(&format.convert_endian(stack.check_number(argument).to_le_bytes()))
+            }
             b'c' | b's' => {
                 let bytes = stack.check_bytes(argument);
                 let size = if item.size == 0 { bytes.len() } else { item.size };

@@ -175,9 +175,9 @@ impl<'a> Matcher<'a> {
         }
         self.budget.spend(self.stack, last - at);
         let next_literal = self.literal(end + 1);
-        (at..=last)
-            .rev()
-            .find_map(|next| self.may_match(next, next_literal).then(|| self.rest(next, end + 1))?)
+        (at..=last).rev().find_map(|next| {
+            self.may_match(next, next_literal).then(|| self.rest(next, end + 1))?
+        })
     }
 
     fn match_lazy(&mut self, mut at: usize, item: usize, end: usize) -> Option<usize> {

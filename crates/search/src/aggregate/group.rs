@@ -5,7 +5,7 @@ use std::sync::Arc;
 use foldhash::fast::FixedState;
 use hashbrown::HashTable;
 
-use super::reducer::{Reducer, State, is_same_key, hash};
+use super::reducer::{Reducer, State, hash, is_same_key};
 use super::row::Row;
 use crate::error::SearchError;
 use crate::value::Value;
@@ -135,7 +135,11 @@ impl Grouping {
     }
 
     /// Returns the group index for these keys, creating the group if needed.
-    pub(super) fn group_index<'v>(&mut self, count: usize, key: impl Fn(usize) -> &'v Value) -> usize {
+    pub(super) fn group_index<'v>(
+        &mut self,
+        count: usize,
+        key: impl Fn(usize) -> &'v Value,
+    ) -> usize {
         let key_values = || (0..count).map(&key);
         let hasher = &self.hasher;
         let hash = hash_all(hasher, key_values());
@@ -149,7 +153,8 @@ impl Grouping {
         let keys: Box<[Value]> = key_values().cloned().collect();
         let key_bytes: usize = keys.iter().map(|key| size_of::<Value>() + key.heap_bytes()).sum();
         self.bytes += size_of::<Group>() + key_bytes + self.reducers.len() * size_of::<State>() + 8;
-        let states = self.reducers.iter().map(|reducer| reducer.initial_state(&self.hasher)).collect();
+        let states =
+            self.reducers.iter().map(|reducer| reducer.initial_state(&self.hasher)).collect();
         groups.push(Group { keys, states });
         let number =
             u32::try_from(groups.len() - 1).expect("the memory limit bounds the group count");
@@ -165,7 +170,9 @@ impl Grouping {
         self.emitted += 1;
         let mut values = Vec::with_capacity(self.width);
         values.extend(group.keys);
-        values.extend(self.reducers.iter().zip(group.states).map(|(reducer, state)| reducer.finish(state)));
+        values.extend(
+            self.reducers.iter().zip(group.states).map(|(reducer, state)| reducer.finish(state)),
+        );
         values.resize(self.width, Value::Null);
         Some(Row { locator: None, score: 0.0, values })
     }

@@ -152,10 +152,12 @@ impl Aggregation {
             _ => None,
         });
         grouping.is_none_or(|grouping| {
-            let mut reducers = grouping.reducers.iter().filter(|reducer| reducer.column == source.column);
+            let mut reducers =
+                grouping.reducers.iter().filter(|reducer| reducer.column == source.column);
             grouping.keys.contains(&source.column)
-                || reducers
-                    .any(|reducer| matches!(reducer.kind, ReducerKind::First(_) | ReducerKind::Sample(_)))
+                || reducers.any(|reducer| {
+                    matches!(reducer.kind, ReducerKind::First(_) | ReducerKind::Sample(_))
+                })
         })
     }
 

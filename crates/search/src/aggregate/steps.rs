@@ -235,7 +235,8 @@ impl<'d> Steps<'d> {
         let max = max.map(|max| if max == 0 { DEFAULT_SORT_LIMIT } else { max });
         let last_is_descending = matches!(keys.last(), Some(SortKey::Value(_, true)));
         let null_is_least = self.width.is_some();
-        let order = Order { keys, null_is_smallest: null_is_least, reverse_ties: last_is_descending };
+        let order =
+            Order { keys, null_is_smallest: null_is_least, reverse_ties: last_is_descending };
         let sorter = Sorter::new(order, usize::MAX);
         match self.sort_limit {
             Some(SortLimit { is_sorted: true, .. }) => {
@@ -252,8 +253,7 @@ impl<'d> Steps<'d> {
                 }
             }
             None => {
-                self.sort_limit =
-                    Some(SortLimit { step_index: self.steps.len(), is_sorted: true });
+                self.sort_limit = Some(SortLimit { step_index: self.steps.len(), is_sorted: true });
                 self.steps.push(Step::Sort(sorter));
                 self.steps.push(Step::Limit { skip: 0, remaining: 0 });
                 self.limit(0, max.unwrap_or(DEFAULT_SORT_LIMIT));
@@ -300,7 +300,9 @@ impl<'d> Steps<'d> {
         let mut reducers = Vec::new();
         while arguments.consume("REDUCE") {
             if names.len() > COLUMNS_MAX {
-                return Err(SearchError::new(format!("GROUPBY has more than {COLUMNS_MAX} results")));
+                return Err(SearchError::new(format!(
+                    "GROUPBY has more than {COLUMNS_MAX} results"
+                )));
             }
             let name = arguments.value("REDUCE")?;
             let list = arguments.list(&text(name))?;
@@ -367,7 +369,10 @@ impl<'d> Steps<'d> {
             ReducerKind::First(_) if arguments.consume("BY") => {
                 let by = arguments.next().ok_or_else(missing)?;
                 let by = self.reducer_input(by)?;
-                ReducerKind::First(Some((by, !arguments.consume("ASC") && arguments.consume("DESC"))))
+                ReducerKind::First(Some((
+                    by,
+                    !arguments.consume("ASC") && arguments.consume("DESC"),
+                )))
             }
             kind => kind,
         };
@@ -428,7 +433,10 @@ fn skip_alias(arguments: &mut Arguments<'_>) -> Result<(), SearchError> {
 }
 
 /// Reads a count-prefixed property list.
-fn properties<'a>(arguments: &mut Arguments<'a>, option: &str) -> Result<&'a [&'a [u8]], SearchError> {
+fn properties<'a>(
+    arguments: &mut Arguments<'a>,
+    option: &str,
+) -> Result<&'a [&'a [u8]], SearchError> {
     let list = arguments.list(option)?;
     if list.len() > 3 * COLUMNS_MAX {
         let text = format!("{option} has more than {} arguments", 3 * COLUMNS_MAX);

@@ -192,7 +192,8 @@ impl Definition {
         arguments: &mut Arguments<'_>,
         common: &mut CommonOptions,
     ) -> Result<TextOptions, SearchError> {
-        let text_fields = self.fields.iter().filter(|field| matches!(field.kind, FieldKind::Text(_)));
+        let text_fields =
+            self.fields.iter().filter(|field| matches!(field.kind, FieldKind::Text(_)));
         let bit = u8::try_from(text_fields.count()).expect("there are at most 128 text fields");
         if usize::from(bit) == TEXT_FIELDS_MAX {
             let text = format!("Schema is limited to {TEXT_FIELDS_MAX} TEXT fields");

@@ -124,7 +124,8 @@ impl Highlighter {
 
     /// Renders a field's text for the reply.
     pub fn render<'t>(&self, field: &[u8], text: &'t [u8]) -> Cow<'t, [u8]> {
-        let (Some(excerpt), Some(options)) = (self.excerpts.for_field(field), self.fields.get(field))
+        let (Some(excerpt), Some(options)) =
+            (self.excerpts.for_field(field), self.fields.get(field))
         else {
             return Cow::Borrowed(text);
         };

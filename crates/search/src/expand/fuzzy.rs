@@ -16,7 +16,10 @@ pub(super) fn check_match(word: &str, distance: u8, text: &[u8]) -> MatchResult 
         letter.to_lowercase().for_each(|letter| edits.push(letter));
         if edits.lower_bound() > distance {
             let bytes = at + letter.len_utf8() - 1;
-            return MatchResult::SkipTo { prefix_len: bytes, next_byte: next_byte(word, text.as_bytes()[bytes]) };
+            return MatchResult::SkipTo {
+                prefix_len: bytes,
+                next_byte: next_byte(word, text.as_bytes()[bytes]),
+            };
         }
     }
     if edits.distance() <= distance { MatchResult::Match } else { MatchResult::NoMatch }
@@ -49,7 +52,7 @@ mod tests {
             assert_eq!(verdict == MatchResult::Match, fits, "{word} {text}");
         }
         // After "w", only a letter of the word avoids a second edit.
-        for (text, bytes, then) in
+        for (text, prefix_len, next_byte) in
             [("wall", 1, b'e'), ("wAll", 1, b'E'), ("world", 1, 0x80), ("wäre", 2, 0xa5)]
         {
             assert_eq!(

@@ -56,7 +56,9 @@ impl Pattern {
     /// The longest literal that every match contains.
     pub(super) fn literal(&self) -> &[u8] {
         match self {
-            Pattern::Prefix(literal) | Pattern::Suffix(literal) | Pattern::Infix(literal) => literal,
+            Pattern::Prefix(literal) | Pattern::Suffix(literal) | Pattern::Infix(literal) => {
+                literal
+            }
             Pattern::Wildcard(pattern) => pattern
                 .split(|byte| matches!(byte, b'*' | b'?' | b'\\'))
                 .max_by_key(|literal| literal.len())

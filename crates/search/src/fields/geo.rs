@@ -186,8 +186,11 @@ impl Circle {
         };
         let mut squares = vec![Square { first: 0, depth: 0 }];
         while squares.len() <= COVER_RANGES_MAX / 4 && squares[0].depth < BITS {
-            squares =
-                squares.into_iter().flat_map(Square::quadrants).filter(|one| intersects(one)).collect();
+            squares = squares
+                .into_iter()
+                .flat_map(Square::quadrants)
+                .filter(|one| intersects(one))
+                .collect();
             if squares.is_empty() {
                 break;
             }

@@ -77,7 +77,10 @@ impl NumericField {
     pub(crate) fn matches(&self, doc: u32, range: &Range) -> bool {
         match self.column.get(doc) {
             Some(&value) if range.contains(value) => true,
-            _ => !self.multi_values.is_empty() && self.doc_values(doc).any(|value| range.contains(value)),
+            _ => {
+                !self.multi_values.is_empty()
+                    && self.doc_values(doc).any(|value| range.contains(value))
+            }
         }
     }
 
@@ -139,7 +142,8 @@ impl NumericField {
     /// Heap usage in bytes.
     pub(crate) fn heap_bytes(&self) -> usize {
         // A B-tree node has 11 entries and is about two thirds full.
-        let multi_values = self.multi_values.values().map(|list| size_of_val(&**list) + 36).sum::<usize>();
+        let multi_values =
+            self.multi_values.values().map(|list| size_of_val(&**list) + 36).sum::<usize>();
         self.column.heap_bytes() + self.points.heap_bytes() + multi_values
     }
 }

@@ -42,7 +42,12 @@ struct TagSplitter {
 }
 
 impl TagField {
-    pub(crate) fn new(seed: u64, options: &TagOptions, index_empty: bool, is_json: bool) -> TagField {
+    pub(crate) fn new(
+        seed: u64,
+        options: &TagOptions,
+        index_empty: bool,
+        is_json: bool,
+    ) -> TagField {
         let TagOptions { separator, case_sensitive, suffixes } = *options;
         TagField {
             splitter: TagSplitter { separator, case_sensitive, index_empty, is_json },

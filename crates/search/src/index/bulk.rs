@@ -35,7 +35,9 @@ impl Index {
         let mut analysed: Vec<Option<(ValidatedDocument<'_>, Analysis)>> =
             raws.iter().map(|_| None).collect();
         let (index, chunk_len) = (&*self, documents.len().div_ceil(job_count).max(1));
-        let chunks = analysed.chunks_mut(chunk_len).zip(raws.chunks(chunk_len).zip(documents.chunks(chunk_len)));
+        let chunks = analysed
+            .chunks_mut(chunk_len)
+            .zip(raws.chunks(chunk_len).zip(documents.chunks(chunk_len)));
         let jobs = chunks.map(|(analysed, (raws, documents))| {
             Box::new(move || {
                 for (output, (raw, (_, document))) in
@@ -51,7 +53,8 @@ impl Index {
         threads.run(jobs.collect());
 
         let (mut ids, mut texts, mut values) = (Vec::new(), Vec::new(), Vec::new());
-        for ((analysed, raw), (locator, document)) in analysed.into_iter().zip(&raws).zip(documents) {
+        for ((analysed, raw), (locator, document)) in analysed.into_iter().zip(&raws).zip(documents)
+        {
             ids.push(analysed.map(|(validated, mut analysis)| {
                 let doc = self.add_document(*locator, &validated, &mut analysis);
                 self.set_payload(doc, *document);

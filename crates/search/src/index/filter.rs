@@ -31,7 +31,10 @@ impl Filter {
     ///
     /// # Errors
     /// If the expression is invalid or references another field.
-    pub(crate) fn parse_schema_only(text: &[u8], definition: &Definition) -> Result<Filter, SearchError> {
+    pub(crate) fn parse_schema_only(
+        text: &[u8],
+        definition: &Definition,
+    ) -> Result<Filter, SearchError> {
         Filter::read(text, definition, false)
     }
 
@@ -74,9 +77,7 @@ impl Filter {
         };
         let row: Vec<Value> = self.sources.iter().map(|source| value(source)).collect();
         let has_null = row.iter().any(Value::is_null);
-        self.expression
-            .accepts(&row)
-            .or_else(|error| if has_null { Ok(false) } else { Err(error) })
+        self.expression.accepts(&row).or_else(|error| if has_null { Ok(false) } else { Err(error) })
     }
 }
 

@@ -203,8 +203,9 @@ impl Index {
             existing_id.into_iter().for_each(|existing_id| self.remove(existing_id));
             error
         })?;
-        let doc = match existing_id.filter(|existing_id| self.documents.has_fingerprint(*existing_id, validated.fingerprint))
-        {
+        let doc = match existing_id.filter(|existing_id| {
+            self.documents.has_fingerprint(*existing_id, validated.fingerprint)
+        }) {
             Some(DocId(doc)) => {
                 self.documents.update(doc, locator, validated.score);
                 self.late_synonyms.record_write(doc);
@@ -222,7 +223,8 @@ impl Index {
             }
         };
         self.set_payload(doc, document);
-        for ((field_index, content), raw) in self.fields.iter_mut().zip(&validated.contents).zip(&raw)
+        for ((field_index, content), raw) in
+            self.fields.iter_mut().zip(&validated.contents).zip(&raw)
         {
             field_index.set(doc, content, raw);
         }

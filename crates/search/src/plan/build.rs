@@ -41,7 +41,8 @@ impl<'i> Builder<'i> {
             Kind::Expanded(expansion) => return self.expanded(expansion, fields, weight),
             Kind::Pattern(_) => {
                 let next_terms = self.next_terms().iter();
-                let cursors = next_terms.map(|term| self.term(TermKind::Word, term, fields)).collect();
+                let cursors =
+                    next_terms.map(|term| self.term(TermKind::Word, term, fields)).collect();
                 return Cursor::first_match(cursors, weight);
             }
             Kind::Phrase(nodes) => {
@@ -69,7 +70,9 @@ impl<'i> Builder<'i> {
             }
             Kind::Numeric(..) | Kind::Geo(..) => self.range(&node.kind),
             Kind::Shape(filter) => match self.next_docs().zip(self.columns(&filter.field)) {
-                Some((next_docs, _)) => Cursor::new(CursorKind::Docs(next_docs.iter()), next_docs.len()),
+                Some((next_docs, _)) => {
+                    Cursor::new(CursorKind::Docs(next_docs.iter()), next_docs.len())
+                }
                 None => Cursor::empty(),
             },
             Kind::Tag(name, values) => return self.tags(name, values, weight),
@@ -87,8 +90,10 @@ impl<'i> Builder<'i> {
     /// The union of a word and its expansions.
     fn expanded(&self, expansion: &'i Expansion, fields: u128, weight: f64) -> Cursor<'i> {
         let Expansion { word, stem, groups, phonetic_code: sound } = expansion;
-        let mut cursors = vec![self.term(TermKind::Word, word.as_bytes(), fields).with_weight(weight)];
-        cursors.extend(groups.iter().map(|synonym_group| self.synonym_group(synonym_group, fields)));
+        let mut cursors =
+            vec![self.term(TermKind::Word, word.as_bytes(), fields).with_weight(weight)];
+        cursors
+            .extend(groups.iter().map(|synonym_group| self.synonym_group(synonym_group, fields)));
         if let Some(sound) = sound {
             cursors.push(self.term(TermKind::Phonetic, sound.as_bytes(), fields));
         }
@@ -168,7 +173,9 @@ impl<'i> Builder<'i> {
         let Some(Columns::Tag(field)) = self.columns(name) else { return Cursor::empty() };
         let mut cursors = Vec::new();
         match next_docs {
-            Some(next_docs) => cursors.push(Cursor::new(CursorKind::Docs(next_docs.iter()), next_docs.len())),
+            Some(next_docs) => {
+                cursors.push(Cursor::new(CursorKind::Docs(next_docs.iter()), next_docs.len()))
+            }
             None => cursors.extend(tags.map(|tag| self.tag(field, &field.normalize(tag)))),
         }
         for tag in found.into_iter().flatten() {

@@ -123,7 +123,10 @@ impl<'i> Cursor<'i> {
     }
 
     /// The intersection of `cursors`, with an optional proximity constraint.
-    pub(super) fn intersection(mut cursors: Vec<Cursor<'i>>, slop: Option<(u32, bool)>) -> Cursor<'i> {
+    pub(super) fn intersection(
+        mut cursors: Vec<Cursor<'i>>,
+        slop: Option<(u32, bool)>,
+    ) -> Cursor<'i> {
         if cursors.iter().any(|cursor| matches!(cursor.kind, Kind::Empty)) {
             return Cursor::empty();
         }
@@ -217,9 +220,8 @@ impl<'i> Cursor<'i> {
             Kind::And(cursors, _) => {
                 cursors.iter().fold(false, |union, child| union | child.positions(doc, out))
             }
-            Kind::Or(cursors, heads) => {
-                children_at(cursors, heads, doc).fold(false, |union, child| union | child.positions(doc, out))
-            }
+            Kind::Or(cursors, heads) => children_at(cursors, heads, doc)
+                .fold(false, |union, child| union | child.positions(doc, out)),
             Kind::First(cursors, heads) => {
                 let first_match = first_child_at(cursors, heads, doc);
                 first_match.is_some_and(|cursor| cursor.positions(doc, out))
@@ -250,7 +252,9 @@ impl<'i> Cursor<'i> {
                 reported.for_each(|cursor| cursor.terms(doc, out));
             }
             (Kind::First(cursors, heads), _) => {
-                first_child_at(cursors, heads, doc).iter().for_each(|cursor| cursor.terms(doc, out));
+                first_child_at(cursors, heads, doc)
+                    .iter()
+                    .for_each(|cursor| cursor.terms(doc, out));
             }
             (Kind::Optional(cursor), _) => cursor.terms(doc, out),
             _ => {}

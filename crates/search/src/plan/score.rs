@@ -146,7 +146,13 @@ impl Scoring {
 
     /// `BM25STD`: a term's contribution to the score.
     #[inline]
-    pub(super) fn term_score(&self, frequency: f64, idf: Idf, weight: f64, weights: &Weights) -> f64 {
+    pub(super) fn term_score(
+        &self,
+        frequency: f64,
+        idf: Idf,
+        weight: f64,
+        weights: &Weights,
+    ) -> f64 {
         weight * idf.bm25 * self.saturated(frequency, weights)
     }
 
@@ -175,7 +181,9 @@ impl Scoring {
         };
         let (name, words) = (self.family(), self.words(cursor, doc, weights));
         let mut lines: Vec<String> = Vec::from_iter(divisors.map(|divisors| {
-            format!("Final {name} : words {name} {words:.2} * document score {doc_score:.2}{divisors}")
+            format!(
+                "Final {name} : words {name} {words:.2} * document score {doc_score:.2}{divisors}"
+            )
         }));
         self.explain_node(cursor, (doc, weights), lines.len(), &mut lines);
         lines.join("\n")
@@ -243,7 +251,9 @@ impl Scoring {
                 let children_score = if weight == 0.0 { 0.0 } else { value / weight };
                 match self.scorer {
                     Scorer::DisMax => {
-                        format!("{value:.2} = Weight {weight:.2} * children DISMAX {children_score:.2}")
+                        format!(
+                            "{value:.2} = Weight {weight:.2} * children DISMAX {children_score:.2}"
+                        )
                     }
                     Scorer::Tfidf | Scorer::TfidfDocNorm => {
                         format!("(Weight {weight:.2} * total children TFIDF {children_score:.2})")

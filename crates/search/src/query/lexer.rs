@@ -58,7 +58,8 @@ impl<'q> Lexer<'q> {
 
     /// Returns the next token and its offset.
     pub(super) fn next(&mut self) -> (Token<'q>, usize) {
-        let mut allows_comparison = std::mem::take(&mut self.is_after_field) && !self.is_first_dialect;
+        let mut allows_comparison =
+            std::mem::take(&mut self.is_after_field) && !self.is_first_dialect;
         loop {
             let start = self.at;
             let Some(byte) = self.peek_byte(0) else { return (Token::End, start) };

@@ -47,7 +47,12 @@ impl Query {
         subqueries
     }
 
-    fn add_subqueries<'q>(&'q self, node: &'q Node, depth: usize, subqueries: &mut Vec<Subquery<'q>>) {
+    fn add_subqueries<'q>(
+        &'q self,
+        node: &'q Node,
+        depth: usize,
+        subqueries: &mut Vec<Subquery<'q>>,
+    ) {
         let (kind, term, children) = describe(&node.kind);
         subqueries.push(Subquery { depth, kind, term, whole: self, node: Some(node) });
         for node in children {

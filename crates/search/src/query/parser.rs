@@ -424,7 +424,8 @@ impl<'q> Parser<'q> {
 
     fn phrase(&mut self, quoted: &[u8]) -> Result<Option<Node>, SearchError> {
         let quoted = text(quoted);
-        let (mut words, mut nodes) = (Tokenizer::for_language(&quoted, self.options.language), Vec::new());
+        let (mut words, mut nodes) =
+            (Tokenizer::for_language(&quoted, self.options.language), Vec::new());
         while let Some(word) = words.next() {
             self.count_node()?;
             // Stop words have no positions, so their neighbours are adjacent.

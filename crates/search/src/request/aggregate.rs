@@ -73,7 +73,8 @@ impl AggregateRequest {
         }
         let (query, options) = reader.finish(query_text)?;
         let names: &[&[u8]] = if adds_scores { &[b"__score"] } else { &[] };
-        let mut aggregation = Aggregation::parse_with_columns(names, &steps, definition, &query, seed)?;
+        let mut aggregation =
+            Aggregation::parse_with_columns(names, &steps, definition, &query, seed)?;
         aggregation.limit_rows(settings.aggregate_rows_max)?;
         Ok(AggregateRequest { query: query.into(), options, cursor, aggregation })
     }

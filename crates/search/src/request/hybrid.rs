@@ -103,7 +103,8 @@ impl HybridRequest {
         query.zero_tag_weights();
         let window = tail.fusion.window();
         let (vector, metric) = vsim.request(&reader, definition, window)?;
-        let aggregation = Aggregation::parse_with_columns(&names, &tail.steps, definition, &query, seed)?;
+        let aggregation =
+            Aggregation::parse_with_columns(&names, &tail.steps, definition, &query, seed)?;
         let rows_max =
             if tail.has_limit || aggregation.is_grouped() { usize::MAX } else { DEFAULT_COUNT };
         let text = search(query, options.clone(), window);

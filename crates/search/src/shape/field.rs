@@ -45,7 +45,10 @@ impl ShapeField {
         }
         if let Some(old) = std::mem::replace(self.shapes.entry(doc, || None), shape.cloned()) {
             self.shape_bytes -= size_of_shape(&old);
-            let docs = self.by_box.get_mut(&box_key(&old.bounds)).expect("every shape's bounding box is indexed");
+            let docs = self
+                .by_box
+                .get_mut(&box_key(&old.bounds))
+                .expect("every shape's bounding box is indexed");
             docs.remove(doc);
             if docs.is_empty() {
                 self.by_box.remove(&box_key(&old.bounds));
@@ -116,7 +119,8 @@ impl ShapeSearch {
                 return None;
             }
             let stored = field.get(doc);
-            *budget = budget.saturating_sub(stored.map_or(1, |stored| stored.point_count() + points) as u32);
+            *budget = budget
+                .saturating_sub(stored.map_or(1, |stored| stored.point_count() + points) as u32);
             if stored.is_some_and(|stored| relation.holds(stored, shape)) {
                 found.insert(doc);
             }

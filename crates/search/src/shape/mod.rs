@@ -15,7 +15,7 @@ use smallvec::{SmallVec, smallvec};
 
 pub(crate) use field::{ShapeField, ShapeSearch};
 pub use surface::Surface;
-use surface::{Bounds, Edge, Point, projection, is_same_point};
+use surface::{Bounds, Edge, Point, is_same_point, projection};
 
 /// Maximum number of edges to scan linearly. Larger shapes get an R-tree.
 const LINEAR_SCAN_EDGES_MAX: usize = 32;

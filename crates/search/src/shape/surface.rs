@@ -117,7 +117,8 @@ impl Surface {
 
     /// 1 for a point to the left of the line through an edge, -1 for one to the right, 0 for one on it.
     fn side(self, edge: Edge, point: Point) -> i8 {
-        let (left, tolerance) = (self.signed_distance(edge, point), tolerance(&[edge.0, edge.1, point]));
+        let (left, tolerance) =
+            (self.signed_distance(edge, point), tolerance(&[edge.0, edge.1, point]));
         i8::from(left > tolerance) - i8::from(left < -tolerance)
     }
 

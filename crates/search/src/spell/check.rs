@@ -56,9 +56,9 @@ impl Misspelled {
         let total = shards.iter().map(|(documents, _)| documents).sum::<u64>().max(1) as f64;
         let mut by_word: BTreeMap<usize, Vec<(u64, &Misspelled)>> = BTreeMap::new();
         for (documents, words) in &shards {
-            words
-                .iter()
-                .for_each(|one| by_word.entry(one.words_after).or_default().push((*documents, one)));
+            words.iter().for_each(|one| {
+                by_word.entry(one.words_after).or_default().push((*documents, one))
+            });
         }
         let merge = |reports: Vec<(u64, &Misspelled)>| {
             let mut counts: BTreeMap<&[u8], f64> = BTreeMap::new();
@@ -70,9 +70,14 @@ impl Misspelled {
             let each = counts.into_iter().map(|(word, count)| (count / total, word.into()));
             let mut suggestions = each.collect();
             keep_best(&mut suggestions);
-            Misspelled { suggestions, word: reports[0].1.word.clone(), words_after: reports[0].1.words_after }
+            Misspelled {
+                suggestions,
+                word: reports[0].1.word.clone(),
+                words_after: reports[0].1.words_after,
+            }
         };
-        let misspelled = by_word.into_values().rev().filter(|reports| reports.len() == shards.len());
+        let misspelled =
+            by_word.into_values().rev().filter(|reports| reports.len() == shards.len());
         misspelled.map(merge).collect()
     }
 }
@@ -215,7 +220,11 @@ impl SpellCheck {
                 self.words.pop_front();
                 keep_best(&mut self.suggestions);
                 let suggestions = std::mem::take(&mut self.suggestions);
-                self.misspelled.push(Misspelled { words_after: self.words.len(), word, suggestions });
+                self.misspelled.push(Misspelled {
+                    words_after: self.words.len(),
+                    word,
+                    suggestions,
+                });
             }
         }
         false

@@ -39,7 +39,8 @@ fn bulk_index_matches_sequential_index() {
     bulk.hashes = single.hashes.clone();
     let all: Vec<_> = (0..).map(Locator).zip(single.hashes.iter().map(|(hash, _)| hash)).collect();
     let batches = [&all[..0], &all[..1], &all[1..90], &all[90..]];
-    let numbers = batches.into_iter().flat_map(|some| bulk.index.insert_batch(some, &ReverseRunner));
+    let numbers =
+        batches.into_iter().flat_map(|some| bulk.index.insert_batch(some, &ReverseRunner));
     assert_eq!(numbers.map(|number| number.is_some()).collect::<Vec<_>>(), fits);
     let figures =
         |index: &Index| (index.len(), index.terms(), index.records(), index.sizes().postings);

@@ -89,12 +89,14 @@ fn all_rows(bench: &Bench, mut run: Run) -> Batch {
 #[test]
 fn windows_give_the_same_rows_and_scores() {
     let (bench, _) = filled();
-    for (query, is_partitioned) in QUERIES.iter().flat_map(|query| [(query, false), (query, true)]) {
+    for (query, is_partitioned) in QUERIES.iter().flat_map(|query| [(query, false), (query, true)])
+    {
         let want = all_rows(&bench, begin(&bench, query, &[b"n"], is_partitioned));
         assert!(want.rows.len() > 50, "{query} has too few matches");
         let is_wanted = |(locator, _): &(Locator, f64)| [1, 4].contains(&locator.partition());
         assert_eq!(want.rows.iter().all(is_wanted), is_partitioned);
-        let (mut run, mut batch) = (begin(&bench, query, &[b"n"], is_partitioned), Batch::default());
+        let (mut run, mut batch) =
+            (begin(&bench, query, &[b"n"], is_partitioned), Batch::default());
         // The first time slice ends in the middle of a window.
         let mut budget = 30;
         while run.step(&bench.index, budget, &mut batch) {

@@ -91,8 +91,10 @@ impl Analysis {
 
     /// The document's highest term frequency.
     pub(crate) fn frequency_max(&self, options: IndexOptions) -> u32 {
-        let each =
-            self.occurrences.chunk_by(is_same_term).map(|group| posting(0, group, options).frequency);
+        let each = self
+            .occurrences
+            .chunk_by(is_same_term)
+            .map(|group| posting(0, group, options).frequency);
         each.max().unwrap_or(0)
     }
 

@@ -303,8 +303,8 @@ impl<'i> Reader<'i> {
                 (self.rest, entry.posting.doc, first.compact(field_mask));
             while !rest.is_empty() {
                 let mut before = rest;
-                let compact =
-                    read_short(&mut rest, last, template, field_mask as u8).unwrap_or_else(|| {
+                let compact = read_short(&mut rest, last, template, field_mask as u8)
+                    .unwrap_or_else(|| {
                         read_entry(&mut rest, last, self.first).posting.compact(field_mask)
                     });
                 if compact.doc >= docs.end {
@@ -384,9 +384,11 @@ fn read_short(
 
 fn write_entry(out: &mut Vec<u8>, last: u32, first: Option<Posting>, entry: Entry<'_>) {
     let Entry { posting, positions } = entry;
-    let is_same_as_first = first == Some(Posting { doc: first.map_or(0, |first| first.doc), ..posting });
+    let is_same_as_first =
+        first == Some(Posting { doc: first.map_or(0, |first| first.doc), ..posting });
     let has_one_position = positions.iter().filter(|&byte| byte & 0x80 == 0).count() == 1;
-    let flags = u64::from(is_same_as_first) * SAME_AS_FIRST + u64::from(has_one_position) * ONE_POSITION;
+    let flags =
+        u64::from(is_same_as_first) * SAME_AS_FIRST + u64::from(has_one_position) * ONE_POSITION;
     write_varint(out, u64::from(posting.doc - last) << 2 | flags);
     if !is_same_as_first {
         write_varint(out, u64::from(posting.frequency));

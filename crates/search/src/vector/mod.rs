@@ -182,7 +182,10 @@ impl VectorField {
     }
 
     /// Links a vector unless its placement is stale. Returns whether it was linked.
-    pub(crate) fn link_at(&mut self, PendingLink { placement: place, removals }: &PendingLink) -> bool {
+    pub(crate) fn link_at(
+        &mut self,
+        PendingLink { placement: place, removals }: &PendingLink,
+    ) -> bool {
         let is_unchanged = |near: &Neighbour| {
             self.docs[near.node as usize] != NO_DOC
                 && !self.unlinked.contains(&near.node)

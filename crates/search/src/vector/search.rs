@@ -209,7 +209,9 @@ impl VectorSearch {
                     if visit_budget == 0 {
                         return None;
                     }
-                    if found.len() < beam_width || found.last().is_some_and(|last| last.distance > outer_radius) {
+                    if found.len() < beam_width
+                        || found.last().is_some_and(|last| last.distance > outer_radius)
+                    {
                         found.retain(|near| near.distance <= radius);
                         return Some(found);
                     }

@@ -11,7 +11,10 @@ fn field(graph: bool, metric: Metric) -> VectorField {
     let hnsw = HnswOptions { ef_runtime: 60, ..HnswOptions::default() };
     let algorithm = if graph { VectorAlgorithm::Hnsw(hnsw) } else { VectorAlgorithm::Flat };
     let number = NumberType::Float32;
-    VectorField::new(5, &VectorOptions { algorithm, element_type: number, dimensions: DIMENSIONS, metric })
+    VectorField::new(
+        5,
+        &VectorOptions { algorithm, element_type: number, dimensions: DIMENSIONS, metric },
+    )
 }
 
 /// The `n`th of 64 pseudo-random numbers for a seed, between -0.5 and 0.5.
@@ -190,7 +193,8 @@ fn the_right_one_of_many_clusters_is_found() {
     // Clusters are larger than the insertion beam, so few links leave them.
     let hnsw = HnswOptions { links: 8, ef_construction: 24, ..HnswOptions::default() };
     let (algorithm, number) = (VectorAlgorithm::Hnsw(hnsw), NumberType::Float32);
-    let options = VectorOptions { algorithm, element_type: number, dimensions: 64, metric: Metric::L2 };
+    let options =
+        VectorOptions { algorithm, element_type: number, dimensions: 64, metric: Metric::L2 };
     let point = |doc: u32| -> Vec<u8> {
         let near = |n| (1.5 * noise(doc % CLUSTERS, n) + noise(1000 + doc, n)).to_le_bytes();
         (0..options.dimensions).flat_map(near).collect()
@@ -211,7 +215,8 @@ fn the_right_one_of_many_clusters_is_found() {
 #[test]
 fn f64_cosine_keeps_double_precision() {
     let (algorithm, number) = (VectorAlgorithm::Flat, NumberType::Float64);
-    let options = VectorOptions { algorithm, element_type: number, dimensions: 2, metric: Metric::Cosine };
+    let options =
+        VectorOptions { algorithm, element_type: number, dimensions: 2, metric: Metric::Cosine };
     let mut field = VectorField::new(1, &options);
     field.set(0, Some(&field.encode(&[0.1, 0.2])));
     let wanted = SearchGoal::Nearest { count: 1, candidates: None };

@@ -247,7 +247,11 @@ struct DeltaCache {
 }
 
 impl DeltaCache {
-    fn message_for(&mut self, last_sent: Option<&Topology>, topology: &Arc<Topology>) -> SentinelMessage {
+    fn message_for(
+        &mut self,
+        last_sent: Option<&Topology>,
+        topology: &Arc<Topology>,
+    ) -> SentinelMessage {
         let Some(last_sent) = last_sent.filter(|last_sent| last_sent.version <= topology.version)
         else {
             let whole = ToNode::Topology(Arc::clone(topology));
@@ -463,7 +467,8 @@ impl Task {
             None => Leader::Unknown,
         };
         let (group, control) = (self.context.group.clone(), self.context.control.clone());
-        let Some(events) = self.pending_events.next_batch(clock::now(), leader, || group.history()) else {
+        let Some(events) = self.pending_events.next_batch(clock::now(), leader, || group.history())
+        else {
             return;
         };
         tokio::spawn(async move {

@@ -88,9 +88,9 @@ impl Peers {
     /// Returns the time since a peer's last reply, and whether it is considered down.
     pub(crate) fn liveness_of(&self, id: RaftId) -> (Duration, bool) {
         let liveness = self.liveness.lock().expect("the lock is not poisoned");
-        liveness
-            .get(&id)
-            .map_or((Duration::ZERO, false), |liveness| (liveness.last_reply.elapsed(), liveness.down))
+        liveness.get(&id).map_or((Duration::ZERO, false), |liveness| {
+            (liveness.last_reply.elapsed(), liveness.down)
+        })
     }
 
     /// Pings peers forever, and publishes an event when one goes down or recovers. The leader pings
@@ -120,8 +120,9 @@ impl Peers {
 
     fn is_down(&self, id: RaftId, down_after: Duration) -> bool {
         let mut liveness = self.liveness.lock().expect("the lock is not poisoned");
-        let liveness =
-            liveness.entry(id).or_insert_with(|| Liveness { last_reply: Instant::now(), down: false });
+        let liveness = liveness
+            .entry(id)
+            .or_insert_with(|| Liveness { last_reply: Instant::now(), down: false });
         liveness.last_reply.elapsed() > down_after.max(HELLO_INTERVAL * 3)
     }
 

@@ -168,7 +168,11 @@ mod tests {
         notes.on_proposed(true);
         assert_eq!(texts(notes.next_batch(Millis(10_400), Leader::Me, known)), ["b"]);
         notes.add(Millis(10_500), silent("c"));
-        assert_eq!(notes.next_batch(Millis(11_000), Leader::Me, known), None, "one after the other");
+        assert_eq!(
+            notes.next_batch(Millis(11_000), Leader::Me, known),
+            None,
+            "one after the other"
+        );
         notes.on_proposed(false);
         assert_eq!(notes.next_batch(Millis(11_050), Leader::Me, known), Some(Vec::new()));
         notes.on_proposed(true);

@@ -57,7 +57,9 @@ pub(super) async fn submit(
         let leader = current.leader.and_then(|leader| current.members.get(&leader));
         let result = match leader {
             _ if current.leading => propose_locally(group, entry.clone(), remaining).await,
-            Some(leader) if !forwarded => forward(peers, &leader.grpc, (&entry, by), remaining).await,
+            Some(leader) if !forwarded => {
+                forward(peers, &leader.grpc, (&entry, by), remaining).await
+            }
             _ => None,
         };
         if let Some(reply) = result {

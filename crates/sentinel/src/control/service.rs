@@ -71,8 +71,9 @@ impl ControlService {
             return false;
         };
         tokio::time::sleep(APPLY_WAIT).await;
-        let is_current =
-            |view: SentinelView| leader_version >= node_topology.version && !view.topology.is_behind(node_topology);
+        let is_current = |view: SentinelView| {
+            leader_version >= node_topology.version && !view.topology.is_behind(node_topology)
+        };
         self.group.applied_index() > applied && self.control.view().await.is_some_and(is_current)
     }
 }

@@ -36,7 +36,8 @@ fn stale_nodes(view: &SentinelView) -> Vec<(NodeId, NodeId)> {
         node.is_cluster()
             && !node.met
             && view.topology.shard_of(node.id).is_none()
-            && status.is_some_and(|seen| !seen.connected && seen.since_heartbeat.0 >= GRACE_PERIOD_MS)
+            && status
+                .is_some_and(|seen| !seen.connected && seen.since_heartbeat.0 >= GRACE_PERIOD_MS)
     };
     let other = |node: NodeId| view.topology.nodes.keys().find(|other| **other != node).copied();
     let unassigned = view.topology.nodes.values().filter(is_gone);

@@ -71,7 +71,9 @@ impl Discovery {
         let mut result = Ok(());
         for (address, outcome) in tasks.join_all().await {
             match outcome {
-                Ok(()) => drop(invitations.sent.insert(address, (sentinels.clone(), Instant::now()))),
+                Ok(()) => {
+                    drop(invitations.sent.insert(address, (sentinels.clone(), Instant::now())))
+                }
                 Err(error) => {
                     let (host, port) = address;
                     result = Err(io::Error::other(format!("{host}:{port}: {error}")));
@@ -129,7 +131,8 @@ async fn nodes(
     let uses_tls = monitor.tls.is_some();
     let address_of =
         |node| topology.nodes.get(&node).map(|node| (node.host.clone(), node.port_for(uses_tls)));
-    let mut nodes: Vec<Address> = shard.members.iter().filter_map(|node| address_of(*node)).collect();
+    let mut nodes: Vec<Address> =
+        shard.members.iter().filter_map(|node| address_of(*node)).collect();
     let mut add = |address: Address| {
         if !nodes.contains(&address) {
             nodes.push(address);

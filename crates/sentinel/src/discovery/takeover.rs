@@ -184,7 +184,8 @@ impl Discovery {
         view: &SentinelView,
         state: &TakeoverState,
     ) -> io::Result<()> {
-        let Some(survey) = self.watched.survey(name).filter(|_| Instant::now() >= state.next_claim_at)
+        let Some(survey) =
+            self.watched.survey(name).filter(|_| Instant::now() >= state.next_claim_at)
         else {
             return Ok(());
         };

@@ -108,7 +108,8 @@ impl Group {
         let (features, required) = (self.features(), entry.required_features());
         if !features.includes(required) {
             let (members, announced) = (self.status().members, self.announced());
-            let lacks = |id: RaftId| id != self.raft_id() && !announced.for_member(id).includes(required);
+            let lacks =
+                |id: RaftId| id != self.raft_id() && !announced.for_member(id).includes(required);
             let outdated = members.into_iter().filter(|(id, _)| lacks(*id));
             let outdated = outdated.map(|(_, member)| member.resp).collect::<Vec<_>>().join(", ");
             return Err(Rejected::Refused(format!(

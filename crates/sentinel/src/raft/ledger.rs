@@ -19,7 +19,9 @@ pub(super) fn read(dir: &Path) -> io::Result<Ledger> {
         let path = dir.join(FILE);
         io::Error::new(error.kind(), format!("{}: {error}", path.display()))
     };
-    let Some(bytes) = disk::read(dir, FILE).map_err(with_path)? else { return Ok(Ledger::default()) };
+    let Some(bytes) = disk::read(dir, FILE).map_err(with_path)? else {
+        return Ok(Ledger::default());
+    };
     let body = disk::unseal(MAGIC, &bytes).map_err(with_path)?;
     postcard::from_bytes(body).map_err(io::Error::other).map_err(with_path)
 }

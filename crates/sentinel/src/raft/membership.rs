@@ -280,7 +280,10 @@ impl Group {
         self.raft().change_membership(change, true).await.map(drop).map_err(propose_error)
     }
 
-    async fn change_members(&self, change: ChangeMembers<RaftId, Member>) -> Result<(), ProposeError> {
+    async fn change_members(
+        &self,
+        change: ChangeMembers<RaftId, Member>,
+    ) -> Result<(), ProposeError> {
         self.raft().change_membership(change, false).await.map(drop).map_err(propose_error)
     }
 
@@ -437,7 +440,8 @@ impl Group {
             GroupId::parse(&reply.group) == Some(group) && !self.is_superseded(reply.term)
         };
         let current_replies = || replies.iter().filter(|(_, (_, reply))| is_current(reply));
-        let leaders: BTreeSet<_> = current_replies().map(|(_, (_, reply))| &reply.leader_id).collect();
+        let leaders: BTreeSet<_> =
+            current_replies().map(|(_, (_, reply))| &reply.leader_id).collect();
         let leads = |member: &Member| leaders.contains(&Sentinel::from(member).id);
         let leader = current_replies().find(|(_, (member, _))| leads(member));
         let Some((address, (leader, _))) = leader else { return };
@@ -505,7 +509,10 @@ impl Group {
         }
         // Before forming a group alone, check the rendezvous server for peers.
         let rendezvous_at = self.lock_known_peers().rendezvous_at;
-        if alone && self.inner.has_rendezvous && rendezvous_at.is_none_or(|rendezvous_at| rendezvous_at < round.since) {
+        if alone
+            && self.inner.has_rendezvous
+            && rendezvous_at.is_none_or(|rendezvous_at| rendezvous_at < round.since)
+        {
             round
                 .wait_log
                 .info(|| "waiting for the monitored server to list the other sentinels".to_owned());

@@ -171,7 +171,8 @@ impl Peer {
     }
 
     fn group(&self) -> Result<String, RpcError> {
-        let group = self.network.group.get().ok_or_else(|| network_error("not a member of a group yet"))?;
+        let group =
+            self.network.group.get().ok_or_else(|| network_error("not a member of a group yet"))?;
         Ok(group.to_string())
     }
 

@@ -28,7 +28,8 @@ const TAG_HISTORY: u8 = 3;
 /// Encodes a topology and the cluster history.
 pub(super) fn encode(topology: &Topology, history: &ClusterHistory) -> io::Result<Vec<u8>> {
     let mut bytes = postcard::to_stdvec(topology).map_err(io::Error::other)?;
-    let section = postcard::to_stdvec(&(TAG_UNMANAGED, &topology.unmanaged)).map_err(io::Error::other)?;
+    let section =
+        postcard::to_stdvec(&(TAG_UNMANAGED, &topology.unmanaged)).map_err(io::Error::other)?;
     bytes.extend(section);
     if topology.indexes.version > 0 {
         let section = postcard::to_stdvec(&(TAG_INDEXES, &topology.indexes));

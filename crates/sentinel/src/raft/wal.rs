@@ -248,7 +248,10 @@ impl Wal {
             }
         }
         let path = segment_path(&self.dir, self.active.number);
-        self.file.write_all(&bytes).inspect_err(|_| self.poisoned = true).map_err(io_error(&path))?;
+        self.file
+            .write_all(&bytes)
+            .inspect_err(|_| self.poisoned = true)
+            .map_err(io_error(&path))?;
         self.bytes += bytes.len() as u64;
         Ok(())
     }

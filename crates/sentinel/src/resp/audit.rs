@@ -25,8 +25,7 @@ impl Audit {
 
     /// Logs the number of suppressed lines. Call periodically.
     pub(super) fn tick(&self) {
-        let suppressed =
-            self.0.lock().expect("the lock is not poisoned").take_suppressed(now());
+        let suppressed = self.0.lock().expect("the lock is not poisoned").take_suppressed(now());
         for (id, count) in suppressed {
             let command = TABLE.registry.full_name(id).replace('|', " ");
             tracing::info!(command, count, "audit: more of the same within a minute, left out");

@@ -439,7 +439,8 @@ fn info_server(call: &Call<'_>) -> String {
         ("uptime_in_days", (uptime / 86_400).to_string()),
     ];
     let configs = call.server.tls.as_ref().and_then(|tls| tls.configs());
-    let expiry = configs.map(|configs| ("slotward_tls_certificate_expires", configs.expires.to_string()));
+    let expiry =
+        configs.map(|configs| ("slotward_tls_certificate_expires", configs.expires.to_string()));
     section("Server", &fields.into_iter().chain(expiry).collect::<Vec<_>>())
 }
 

@@ -146,8 +146,10 @@ impl Server {
     /// Closes the oldest unauthenticated connections among those with an id up to `last_id`.
     fn limit_unauthenticated(&self, last_id: u64) {
         let clients = self.clients().into_iter().rev();
-        let unauthenticated = clients.filter(|client| client.id <= last_id && client.info().user.is_none());
-        unauthenticated.skip(UNAUTHENTICATED_MAX.min(self.clients_max / 2))
+        let unauthenticated =
+            clients.filter(|client| client.id <= last_id && client.info().user.is_none());
+        unauthenticated
+            .skip(UNAUTHENTICATED_MAX.min(self.clients_max / 2))
             .for_each(|client| client.killed.notify_one());
     }
 
@@ -265,11 +267,7 @@ impl Connection {
         };
         if connection.serve().await? == Next::Stop {
             let Connection { input, output, .. } = connection;
-            server
-                .shutdown_clients
-                .lock()
-                .expect("the lock is not poisoned")
-                .push((input, output));
+            server.shutdown_clients.lock().expect("the lock is not poisoned").push((input, output));
             server.stop.send_replace(true);
         }
         Ok(())

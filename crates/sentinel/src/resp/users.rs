@@ -47,7 +47,8 @@ pub(super) fn from_settings(settings: &Settings) -> Result<Users, String> {
         .iter()
         .filter_map(|line| line.split_first())
         .map(|(name, rules)| (name.as_slice(), rules.iter().map(Vec::as_slice)));
-    Users::from_rules(registry, Defaults::default(), default, users).map_err(|error| error.to_string())
+    Users::from_rules(registry, Defaults::default(), default, users)
+        .map_err(|error| error.to_string())
 }
 
 /// Whether these settings require clients to authenticate.

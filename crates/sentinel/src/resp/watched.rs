@@ -192,8 +192,10 @@ fn write_config(server: &Server) -> Result<(), String> {
     let changed = server.watched.with(|state| {
         let included: Vec<_> = state.included_users().bytes().collect();
         let included_rules = included.iter().filter_map(|line| line.split_first());
-        let included_rules = included_rules.map(|(name, rules)| (name.as_slice(), rules.iter().map(Vec::as_slice)));
-        let (own, changed) = users.without_included(&TABLE.registry, Defaults::default(), included_rules);
+        let included_rules =
+            included_rules.map(|(name, rules)| (name.as_slice(), rules.iter().map(Vec::as_slice)));
+        let (own, changed) =
+            users.without_included(&TABLE.registry, Defaults::default(), included_rules);
         let lines = own.iter().map(|(name, user)| user.line(name)).map(|line| {
             let line = text_of(&line);
             line.split(' ').skip(1).map(str::to_owned).collect()

@@ -182,7 +182,9 @@ impl Watched {
         let state = self.lock();
         let monitors = state.config.settings().sentinel.monitors.iter();
         let adoptable = monitors.filter(|monitor| state.is_adoptable(&monitor.name));
-        adoptable.map(|monitor| crate::config::Monitor::from_settings(monitor, self.0.tls.clone())).collect()
+        adoptable
+            .map(|monitor| crate::config::Monitor::from_settings(monitor, self.0.tls.clone()))
+            .collect()
     }
 
     /// Whether adoption is enabled for this group.

@@ -104,7 +104,10 @@ pub(crate) async fn query_all<Q: ShardQuery>(
         }
         for reply in replies {
             // Covered slots are never requested again, so none can be reported twice.
-            assert!(uncovered.includes(&reply.slots), "a reply covers slots that were not requested");
+            assert!(
+                uncovered.includes(&reply.slots),
+                "a reply covers slots that were not requested"
+            );
             uncovered.remove(&reply.slots);
             parts.extend(reply.parts);
         }

@@ -220,7 +220,9 @@ impl ExecutionContext<'_> {
         slots: &[Slot],
     ) -> Result<(), CmdError> {
         match *slots {
-            [slot] if !self.node.served_slots.contains(slot) && self.node.open_slots.is_open(slot) => {
+            [slot]
+                if !self.node.served_slots.contains(slot) && self.node.open_slots.is_open(slot) =>
+            {
                 let Some(guard) = self.node.keyspace.try_lock(slot) else { return Ok(()) };
                 let (keys, is_asking) = (self.keys_of(id, argv), self.conn.asking);
                 self.route_keys(keys, flags, is_asking, slot, &mut Locked::from(guard))
@@ -262,7 +264,14 @@ impl ExecutionContext<'_> {
         keys.dedup();
         let (node, admission) = (self.node, self.admission);
         let limits = &admission.live.data.limits;
-        let mut db = Db::new(node.keyspace, locked, self.conn.db, admission.now, admission.expiry_policy, limits);
+        let mut db = Db::new(
+            node.keyspace,
+            locked,
+            self.conn.db,
+            admission.now,
+            admission.expiry_policy,
+            limits,
+        );
         let exists = |key: &&&[u8]| {
             db.expires_at(&node.keyspace.key(key)).is_some()
                 || node.open_slots.in_flight.lock().contains(&(self.conn.db, key.to_vec()))

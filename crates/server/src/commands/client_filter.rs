@@ -50,18 +50,18 @@ const OPTIONS: &[(&str, bool, ParseValue)] = &[
         let is_known = |flag| flag == 'N' || FLAG_LETTERS.iter().any(|(_, known)| *known == flag);
         match flags.chars().all(is_known) {
             true => Ok(Condition::Flags(flags)),
-            false => Err(text_error(format!("ERR Unknown flags found in the provided filter: {flags}"))),
+            false => {
+                Err(text_error(format!("ERR Unknown flags found in the provided filter: {flags}")))
+            }
         }
     }),
     ("DB", true, |call, at| {
         let number = parse_integer(call.arg(at))
             .ok_or(CmdError::text("ERR DB is not an integer or out of range"))?;
         let count = call.node.keyspace.databases();
-        u16::try_from(number)
-            .ok()
-            .filter(|db| *db < count)
-            .map(Condition::Db)
-            .ok_or_else(|| text_error(format!("ERR DB number should be between 0 and {}", count - 1)))
+        u16::try_from(number).ok().filter(|db| *db < count).map(Condition::Db).ok_or_else(|| {
+            text_error(format!("ERR DB number should be between 0 and {}", count - 1))
+        })
     }),
     ("MAXAGE", false, |call, at| seconds(call, at, "maxage").map(Condition::AgeSeconds)),
     ("IDLE", false, |call, at| seconds(call, at, "idle").map(Condition::IdleSeconds)),

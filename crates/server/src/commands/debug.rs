@@ -149,7 +149,8 @@ async fn object(call: &mut NodeCall<'_>) -> CommandResult {
     let db = call.conn.db;
     // An expired key stays visible here until it is accessed.
     let policy = ExpiryPolicy::Ignore;
-    let info = call.in_slot_with_policy(policy, key.slot, db, |view, _| view.object_info(&key)).await;
+    let info =
+        call.in_slot_with_policy(policy, key.slot, db, |view, _| view.object_info(&key)).await;
     let info = info.ok_or(CmdError::text("ERR no such key"))?;
     call.reply.simple(&format!(
         "Value at:0x0 refcount:{} encoding:{} serializedlength:{} lru:{} lru_seconds_idle:{}",

@@ -446,21 +446,25 @@ const PERSISTENCE: &[Field] = &[
     ("loading", |info| u8::from(info.node.loading.is_active()).to_string()),
     ("async_loading", |info| u8::from(info.node.replication.is_syncing()).to_string()),
     ("current_cow_peak", |info| {
-        active_save_field(info, |save| count(&save.progress.ahead_bytes)).unwrap_or_else(|| "0".to_owned())
+        active_save_field(info, |save| count(&save.progress.ahead_bytes))
+            .unwrap_or_else(|| "0".to_owned())
     }),
     ("current_cow_size", |info| {
-        active_save_field(info, |save| count(&save.progress.ahead_bytes)).unwrap_or_else(|| "0".to_owned())
+        active_save_field(info, |save| count(&save.progress.ahead_bytes))
+            .unwrap_or_else(|| "0".to_owned())
     }),
     ("current_cow_size_age", |_| "0".to_owned()),
     ("current_fork_perc", |info| {
-        let done = active_save_field(info, |save| format!("{:.2}", save.progress.fraction_done() * 100.0));
+        let done =
+            active_save_field(info, |save| format!("{:.2}", save.progress.fraction_done() * 100.0));
         done.unwrap_or_else(|| "0.00".to_owned())
     }),
     ("current_save_keys_processed", |info| {
         active_save_field(info, |save| count(&save.progress.keys)).unwrap_or_else(|| "0".to_owned())
     }),
     ("current_save_keys_total", |info| {
-        active_save_field(info, |save| count(&save.progress.keys_total)).unwrap_or_else(|| "0".to_owned())
+        active_save_field(info, |save| count(&save.progress.keys_total))
+            .unwrap_or_else(|| "0".to_owned())
     }),
     ("rdb_changes_since_last_save", |info| {
         info.node.saves.unsaved(info.totals().changes).to_string()
@@ -481,7 +485,9 @@ const PERSISTENCE: &[Field] = &[
     }),
     ("rdb_last_bgsave_time_sec", |info| info.node.saves.state().last_duration_s.to_string()),
     ("rdb_current_bgsave_time_sec", |info| {
-        let since = active_save_field(info, |save| (clock::unix_now().0 / 1000 - save.started_at_s).to_string());
+        let since = active_save_field(info, |save| {
+            (clock::unix_now().0 / 1000 - save.started_at_s).to_string()
+        });
         since.unwrap_or_else(|| "-1".to_owned())
     }),
     ("rdb_saves", |info| info.node.saves.state().count.to_string()),
@@ -502,8 +508,12 @@ const STATS: &[Field] = &[
     }),
     ("total_commands_processed", |info| info.totals().commands.to_string()),
     ("instantaneous_ops_per_sec", |info| format!("{:.0}", info.node.stats.per_second()[0])),
-    ("total_net_input_bytes", |info| (info.totals().bytes_in + info.replication_bytes()[0]).to_string()),
-    ("total_net_output_bytes", |info| (info.totals().bytes_out + info.replication_bytes()[1]).to_string()),
+    ("total_net_input_bytes", |info| {
+        (info.totals().bytes_in + info.replication_bytes()[0]).to_string()
+    }),
+    ("total_net_output_bytes", |info| {
+        (info.totals().bytes_out + info.replication_bytes()[1]).to_string()
+    }),
     ("total_net_repl_input_bytes", |info| info.replication_bytes()[0].to_string()),
     ("total_net_repl_output_bytes", |info| info.replication_bytes()[1].to_string()),
     ("instantaneous_input_kbps", |info| format!("{:.2}", info.node.stats.per_second()[1] / 1024.0)),
@@ -574,8 +584,12 @@ const STATS: &[Field] = &[
     }),
     ("io_threaded_total_prefetch_batches", |info| info.totals().prefetched_groups.to_string()),
     ("io_threaded_total_prefetch_entries", |info| info.totals().prefetched.to_string()),
-    ("client_query_buffer_limit_disconnections", |info| count(&info.node.stats.input_limit_disconnects)),
-    ("client_output_buffer_limit_disconnections", |info| count(&info.node.stats.output_limit_disconnects)),
+    ("client_query_buffer_limit_disconnections", |info| {
+        count(&info.node.stats.input_limit_disconnects)
+    }),
+    ("client_output_buffer_limit_disconnections", |info| {
+        count(&info.node.stats.output_limit_disconnects)
+    }),
     ("reply_buffer_shrinks", |_| "0".to_owned()),
     ("reply_buffer_expands", |_| "0".to_owned()),
     ("eventloop_cycles", |info| info.node.stats.event_loop().count.to_string()),
@@ -677,7 +691,8 @@ fn metrics_fields(info: &InfoSnapshot<'_>, out: &mut String) {
     }
     let now = clock::unix_now();
     let moves = node.moves.reports.all();
-    let began = moves.iter().filter(|report| report.ended_at.is_none()).map(|report| report.started_at.0);
+    let began =
+        moves.iter().filter(|report| report.ended_at.is_none()).map(|report| report.started_at.0);
     let oldest = began.clone().min().unwrap_or(now.0);
     line("slotward_slot_moves", &began.count());
     line("slotward_slot_move_age_seconds", &((now.0 - oldest) / 1000));

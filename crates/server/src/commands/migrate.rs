@@ -139,7 +139,8 @@ fn migrate<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             Ok(millis) if millis > 0 => Duration::from_millis(millis),
             _ => Duration::from_secs(1),
         };
-        let target = Target { host: call.text(1), port, db, timeout, blocking: call.locked.is_some() };
+        let target =
+            Target { host: call.text(1), port, db, timeout, blocking: call.locked.is_some() };
         let has_sent = transfer::run(call, &options, target).await?;
         call.reply.simple(if has_sent { "OK" } else { "NOKEY" });
         Ok(())

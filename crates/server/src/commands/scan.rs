@@ -329,7 +329,11 @@ fn clusterscan<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         if let Some(pattern_slot) = pattern_slot
             && pattern_slot != slot
         {
-            let next = if slot < pattern_slot { ClusterCursor::encode(&own_fingerprint, pattern_slot, 0) } else { "0".into() };
+            let next = if slot < pattern_slot {
+                ClusterCursor::encode(&own_fingerprint, pattern_slot, 0)
+            } else {
+                "0".into()
+            };
             reply_results(call, &next, &empty);
             return Ok(());
         }
@@ -343,7 +347,9 @@ fn clusterscan<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
                 // The slot has moved. The client's next call is redirected.
                 None => break ClusterCursor::encode(&own_fingerprint, slot, 0),
                 Some(0) => {}
-                Some(next_position) => break ClusterCursor::encode(&own_fingerprint, slot, next_position),
+                Some(next_position) => {
+                    break ClusterCursor::encode(&own_fingerprint, slot, next_position);
+                }
             }
             let Some(following) = (if is_single_slot { None } else { next_slot(slot) }) else {
                 break "0".into();

@@ -213,7 +213,8 @@ async fn read_slot(
             *bytes_left = bytes_left.saturating_sub(found.size());
             Some(found)
         };
-        is_served(call.node, slot).then(|| keys.iter().filter_map(|(_, key)| evaluate(key)).collect())
+        is_served(call.node, slot)
+            .then(|| keys.iter().filter_map(|(_, key)| evaluate(key)).collect())
     })
     .await
 }

@@ -41,7 +41,12 @@ fn ranges(call: &NodeCall<'_>, from: usize, to: usize) -> Result<SlotRanges, Cmd
 }
 
 /// Starts moving slots to a node, first making it a master if it is in no shard.
-async fn begin_move(node: &Node, by: &Client, slots: SlotRanges, to: NodeId) -> Result<(), CmdError> {
+async fn begin_move(
+    node: &Node,
+    by: &Client,
+    slots: SlotRanges,
+    to: NodeId,
+) -> Result<(), CmdError> {
     let is_in_shard = || node.slot_map.load().topology().shard_of(to).is_some();
     if !is_in_shard() {
         change_cluster(node, by, ClusterChange::GiveSlots { slots: Vec::new(), to }).await?;
@@ -178,7 +183,9 @@ pub(super) fn migration<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         };
         let is_selected = |report: &Report| {
             !report.is_outgoing
-                && requested_id.as_ref().is_none_or(|requested_id| *requested_id == name_of(report.id))
+                && requested_id
+                    .as_ref()
+                    .is_none_or(|requested_id| *requested_id == name_of(report.id))
         };
         if call.is_word(2, "CANCEL") {
             let count = cancel(call.node, &call.conn.client, is_selected).await;

@@ -64,7 +64,12 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Async(attend),
         ),
         NodeCommand::new(
-            subcommand("rejoin", -6, "Like ATTEND, but fails on a master with its own data.", GROUP_ARGS),
+            subcommand(
+                "rejoin",
+                -6,
+                "Like ATTEND, but fails on a master with its own data.",
+                GROUP_ARGS,
+            ),
             Handler::Async(attend),
         ),
         NodeCommand::new(

@@ -281,7 +281,8 @@ async fn serve_batch(
     unblocked: Option<UnblockReply>,
 ) -> Result<(), CloseReason> {
     let uses_query_buffer = !input.buffer.is_empty();
-    let mut buffer = std::mem::take(if uses_query_buffer { &mut input.buffer } else { &mut scratch.read });
+    let mut buffer =
+        std::mem::take(if uses_query_buffer { &mut input.buffer } else { &mut scratch.read });
     scratch.spans.append(&mut input.spans);
     scratch.reply.set_protocol(conn.protocol);
     conn.client.record_input(buffer.len(), 0);
@@ -334,7 +335,11 @@ async fn serve_batch(
 }
 
 /// Closes a client that exceeds `client-query-buffer-limit`.
-fn check_query_buffer_limit(worker: &Worker, conn: &Conn, input: &QueryBuffer) -> Result<(), CloseReason> {
+fn check_query_buffer_limit(
+    worker: &Worker,
+    conn: &Conn,
+    input: &QueryBuffer,
+) -> Result<(), CloseReason> {
     let bytes = input.buffer.len() as u64;
     if bytes > 0 && bytes > worker.node.live.load().settings.client_query_buffer_limit {
         worker.node.stats.input_limit_disconnects.fetch_add(1, Ordering::Relaxed);

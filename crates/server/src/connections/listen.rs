@@ -308,7 +308,13 @@ async fn accept_from<L: AsFd + AsRawFd>(
             // `CONFIG SET` has closed it.
             Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidInput => return Ok(()),
             Ok(Err(error)) => {
-                if reject_if_out_of_fds(node, &mut spare, listener.get_ref(), &error, MAX_CLIENTS_REPLY) {
+                if reject_if_out_of_fds(
+                    node,
+                    &mut spare,
+                    listener.get_ref(),
+                    &error,
+                    MAX_CLIENTS_REPLY,
+                ) {
                     continue;
                 }
                 tracing::warn!(%error, "cannot accept a connection");

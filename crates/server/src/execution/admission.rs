@@ -58,7 +58,8 @@ pub(crate) const MISCONF: &str = "MISCONF Redis is configured to save RDB snapsh
     details about the RDB error.";
 const STALE: &str =
     "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.";
-const MAX_STALENESS_EXCEEDED: &str = "STALE This replica may be further behind than CLIENT MAX-STALENESS allows";
+const MAX_STALENESS_EXCEEDED: &str =
+    "STALE This replica may be further behind than CLIENT MAX-STALENESS allows";
 pub(crate) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
 impl Admission {
@@ -134,8 +135,9 @@ impl Admission {
     /// must delete it.
     #[inline]
     pub(crate) fn policy_for(&self, flags: Flags) -> ExpiryPolicy {
-        let writes_on_replica =
-            self.expiry_policy == ExpiryPolicy::Hide && flags.has(Flags::WRITE) && !self.role.is_master();
+        let writes_on_replica = self.expiry_policy == ExpiryPolicy::Hide
+            && flags.has(Flags::WRITE)
+            && !self.role.is_master();
         if writes_on_replica { ExpiryPolicy::Delete } else { self.expiry_policy }
     }
 

@@ -80,7 +80,8 @@ impl ApplyError {
 
 fn lock_requirements(node: &Node, commands: &[(DbIndex, Args<'_>)]) -> LockRequirements {
     let table = &node.commands;
-    let mut needs = LockRequirements { slots: Vec::new(), whole_keyspace: false, dynamic_slots: false };
+    let mut needs =
+        LockRequirements { slots: Vec::new(), whole_keyspace: false, dynamic_slots: false };
     let mut indexes = Vec::new();
     for (_, argv) in commands {
         let CommandLookup::Command(id) = table.find_logged(*argv) else { continue };
@@ -180,7 +181,15 @@ impl<'w> Applier<'w> {
     pub(crate) fn new(worker: &'w Rc<Worker>) -> Self {
         let live = worker.node.live.load_full();
         let (now, last_tick) = (clock::unix_now(), Ticks::now());
-        Applier { worker, live, scratch: worker.take_scratch(), now, failure: None, missing_slots: Vec::new(), last_tick }
+        Applier {
+            worker,
+            live,
+            scratch: worker.take_scratch(),
+            now,
+            failure: None,
+            missing_slots: Vec::new(),
+            last_tick,
+        }
     }
 
     /// Checks that all commands applied so far succeeded.

@@ -105,7 +105,8 @@ impl<'b> Batch<'b> {
                     if self.scratch.reply.len() > REPLY_FLUSH_BYTES {
                         self.flush(stream).await?;
                     }
-                    if self.last_tick.since(slice_start) as f64 > TIME_SLICE_MICROS * clock::ticks_per_micro()
+                    if self.last_tick.since(slice_start) as f64
+                        > TIME_SLICE_MICROS * clock::ticks_per_micro()
                         && let Some(permit) = self.worker.yield_permit()
                     {
                         Box::pin(self.yield_turn(permit)).await?;
@@ -293,7 +294,9 @@ impl<'b> Batch<'b> {
         self.admission.limit_staleness(&self.worker.node, self.conn.staleness_max);
         // A large command requires a large input buffer.
         let bytes = self.conn.client.input_bytes.load(Ordering::Relaxed);
-        self.admission.log_thresholds.set(self.admission.log_thresholds.get().for_input(bytes as usize));
+        self.admission
+            .log_thresholds
+            .set(self.admission.log_thresholds.get().for_input(bytes as usize));
     }
 
     /// Writes the replies so far.

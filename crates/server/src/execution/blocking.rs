@@ -171,7 +171,12 @@ impl BlockedCommand {
     fn fail(&self, text: &str, closes: bool) -> bool {
         let mut reply = Reply::new(Vec::new(), self.protocol);
         reply.error(text);
-        self.end(UnblockReply { bytes: reply.into_buffer(), role: None, executed_offset: None, closes })
+        self.end(UnblockReply {
+            bytes: reply.into_buffer(),
+            role: None,
+            executed_offset: None,
+            closes,
+        })
     }
 
     /// The redirect or error reply if one of its slots is no longer served here.
@@ -297,8 +302,7 @@ impl ExecutionContext<'_> {
                 return Ok(());
             };
             after = waiter_id;
-            let wait =
-                waiter.downcast::<BlockedCommand>().expect("the waiter is a BlockedCommand");
+            let wait = waiter.downcast::<BlockedCommand>().expect("the waiter is a BlockedCommand");
             let mut state = wait.state.lock();
             let is_write = node.commands.info(wait.id).flags.has(Flags::WRITE);
             let refused = is_write && self.admission.refusal(Flags::WRITE).is_some();
@@ -362,7 +366,8 @@ impl ExecutionContext<'_> {
         };
         let outcome = context.call_and_propagate(&data, locked);
         let wait_for = if outcome.is_ok() { context.effects.take_wait() } else { None };
-        let stays_blocked = wait_for.is_some_and(|wait_for| !(wait_for.accepts_partial && is_deleted));
+        let stays_blocked =
+            wait_for.is_some_and(|wait_for| !(wait_for.accepts_partial && is_deleted));
         if !stays_blocked {
             context.finish_command(wait.id, 0, outcome, argv);
         }
@@ -557,7 +562,8 @@ pub(crate) async fn sleep(
         }
     }
     if is_disconnected {
-        let no_reply = UnblockReply { bytes: Vec::new(), role: None, executed_offset: None, closes: true };
+        let no_reply =
+            UnblockReply { bytes: Vec::new(), role: None, executed_offset: None, closes: true };
         wait.end(no_reply);
         return Err(CloseReason::Closed);
     }

@@ -183,10 +183,7 @@ impl Conn {
     /// Like `pin_role`, for a single-slot reply. The caller records the log offset it depends on.
     #[inline]
     pub(crate) fn pin_role_in_slot(&mut self, role: RoleWord) {
-        if self
-            .pending_replies
-            .as_ref()
-            .is_none_or(|pending_replies| pending_replies.role != role)
+        if self.pending_replies.as_ref().is_none_or(|pending_replies| pending_replies.role != role)
         {
             self.mark_pending(role);
         }

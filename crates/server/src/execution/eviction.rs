@@ -58,7 +58,8 @@ pub(crate) fn enforce_maxmemory(worker: &Worker, live: &LiveSettings) -> bool {
         // While deletions are not allowed, neither are writes.
         return policy.is_some();
     }
-    let (started_at, time_limit) = (Instant::now(), time_limit(settings.maxmemory_eviction_tenacity));
+    let (started_at, time_limit) =
+        (Instant::now(), time_limit(settings.maxmemory_eviction_tenacity));
     if expiry::reclaim_expired(worker, live, time_limit) == ReclaimOutcome::Reclaimed {
         return true;
     }
@@ -76,7 +77,8 @@ pub(crate) fn enforce_maxmemory(worker: &Worker, live: &LiveSettings) -> bool {
         pool: &mut pool,
         random: &mut random,
     };
-    let can_allocate = evict_until_below_limit(worker, settings, &mut evictor, (started_at, time_limit));
+    let can_allocate =
+        evict_until_below_limit(worker, settings, &mut evictor, (started_at, time_limit));
     node.observe.record_cycle(settings, BackgroundBurst::Eviction, started_at.elapsed());
     can_allocate
 }
@@ -189,10 +191,13 @@ impl Evictor<'_> {
             let has_many = db_view.slot_len(slot) > SAMPLE_KEYS_MAX;
             let random = if has_many { self.random.next_u64() } else { 0 };
             let (order, pool) = (self.policy.order, &mut *self.pool);
-            seen +=
-                db_view.sample(slot, random, SAMPLE_KEYS_MAX, self.policy.volatile, &mut |sampled| {
-                    pool.offer_sampled(order, db, &sampled)
-                });
+            seen += db_view.sample(
+                slot,
+                random,
+                SAMPLE_KEYS_MAX,
+                self.policy.volatile,
+                &mut |sampled| pool.offer_sampled(order, db, &sampled),
+            );
             if seen >= samples {
                 return;
             }
@@ -285,8 +290,9 @@ impl Evictor<'_> {
         }
         let is_removed = db_view.remove(&key);
         if is_removed && self.node.replication.wants_writes() {
-            let command: OwnedArgs =
-                [delete_command(self.live.data.lazy_free.eviction), key.bytes].into_iter().collect();
+            let command: OwnedArgs = [delete_command(self.live.data.lazy_free.eviction), key.bytes]
+                .into_iter()
+                .collect();
             let effect = [(candidate.db, command.as_args())];
             self.node.replication.append(Some(key.slot), &effect);
         }

@@ -122,9 +122,12 @@ impl ExecutionContext<'_> {
                 }
                 self.node_command(id, &info, handler, argv)
             }
-            Exec::Script(invocation) => {
-                self.begin_script((id, &info, invocation), slots_of(prepared, slots), argv, &mut None)
-            }
+            Exec::Script(invocation) => self.begin_script(
+                (id, &info, invocation),
+                slots_of(prepared, slots),
+                argv,
+                &mut None,
+            ),
             Exec::Container => self.reject_container(id, argv),
         }
     }

@@ -231,7 +231,8 @@ impl<'w> Cycle<'w> {
         let cpu_before = clock::thread_cpu_time();
         self.worker.yield_slice().await;
         self.slice_start = Instant::now();
-        self.slice_max = (clock::thread_cpu_time() - cpu_before).clamp(SLICE_MAX, SLICE_MATCHED_MAX);
+        self.slice_max =
+            (clock::thread_cpu_time() - cpu_before).clamp(SLICE_MAX, SLICE_MATCHED_MAX);
         self.debt.grow(&self.worker.node);
     }
 

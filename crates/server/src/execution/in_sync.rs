@@ -233,7 +233,8 @@ pub(crate) async fn wait_confirmed<'r>(
     node.in_sync.waiters.fetch_add(1, Ordering::SeqCst);
     let ticks = node.in_sync.ticks.load(Ordering::SeqCst);
     let verdict = || {
-        if !node.in_sync.is_behind(reply_offset) || reply_role.is_some_and(|role| node.role.load() != role)
+        if !node.in_sync.is_behind(reply_offset)
+            || reply_role.is_some_and(|role| node.role.load() != role)
         {
             return Some(true);
         }

@@ -129,7 +129,10 @@ impl Conn {
             return Err(CloseReason::Dropped);
         }
         if self.client.exceeds_output_limit(&limit) {
-            record_output_latency(worker, self.output_buffer.as_ref().and_then(|output| output.since));
+            record_output_latency(
+                worker,
+                self.output_buffer.as_ref().and_then(|output| output.since),
+            );
             self.client.kill_for_output_limit(&worker.node.stats, "it does not read its replies");
             return Err(CloseReason::Closed);
         }
@@ -212,7 +215,10 @@ async fn drain_until_stalled(
             None => {
                 conn.output_buffer.iter_mut().for_each(|output| output.is_stalled = true);
                 // Record it now: the client may never read.
-                record_output_latency(worker, conn.output_buffer.as_ref().and_then(|output| output.since));
+                record_output_latency(
+                    worker,
+                    conn.output_buffer.as_ref().and_then(|output| output.since),
+                );
                 return conn.check_output_limit(worker);
             }
         }

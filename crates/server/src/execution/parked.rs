@@ -207,7 +207,8 @@ async fn try_exclusive(batch: &mut Batch<'_>, buffer: &[u8], index: usize, id: C
     let start = batch.scratch.reply.len();
     let mut context = batch.context();
     let is_done = node.barrier.try_run(|| {
-        if accesses_data && node.pause.blocks(writes) || node.role.load() != context.admission.role {
+        if accesses_data && node.pause.blocks(writes) || node.role.load() != context.admission.role
+        {
             return false;
         }
         let outcome = run(&mut context.node_call(argv, None));

@@ -1,6 +1,6 @@
 //! Propagates a command's changes to subscribers and the replication log.
 
-use slotward_commands::{EventClass, Flags, Expiration};
+use slotward_commands::{EventClass, Expiration, Flags};
 use slotward_keyspace::{DbEvents, DbIndex};
 use slotward_resp::{Args, OwnedArgs};
 use slotward_types::{ReplOffset, Slot};
@@ -29,7 +29,12 @@ impl ExecutionContext<'_> {
 
     /// Appends the last command's effects: deletions of expired keys, then the rewritten or
     /// original command.
-    pub(crate) fn propagate(&mut self, slot: Option<Slot>, argv: Args<'_>, removed: Vec<Expiration>) {
+    pub(crate) fn propagate(
+        &mut self,
+        slot: Option<Slot>,
+        argv: Args<'_>,
+        removed: Vec<Expiration>,
+    ) {
         let changes = self.effects.changes();
         self.worker.stats.changes.add(changes);
         if !removed.is_empty() {

@@ -8,7 +8,8 @@ use crate::execution::execute::ExecutionContext;
 use crate::platform::clock;
 
 /// The error for writes while the cluster is down but reads are allowed.
-const CLUSTER_DOWN_READ_ONLY: &str = "CLUSTERDOWN The cluster is down and only accepts read commands";
+const CLUSTER_DOWN_READ_ONLY: &str =
+    "CLUSTERDOWN The cluster is down and only accepts read commands";
 
 impl ExecutionContext<'_> {
     /// Slow path for a slot outside the served set. Allows the command, or returns a redirect or

@@ -71,7 +71,13 @@ impl ExecutionContext<'_> {
 
     /// Counts an executed command, and inspects it if it was slow or large.
     #[inline]
-    pub(crate) fn record_stats(&mut self, id: CommandId, start: usize, has_failed: bool, argv: Args<'_>) {
+    pub(crate) fn record_stats(
+        &mut self,
+        id: CommandId,
+        start: usize,
+        has_failed: bool,
+        argv: Args<'_>,
+    ) {
         let stats = &self.worker.stats;
         let counters = stats.command(id.index());
         if has_failed {
@@ -123,7 +129,8 @@ impl ExecutionContext<'_> {
 
     #[cold]
     fn suppress_reply_cold(&mut self, start: usize) {
-        let start = if std::mem::take(&mut self.conn.is_push_reply) { self.reply.len() } else { start };
+        let start =
+            if std::mem::take(&mut self.conn.is_push_reply) { self.reply.len() } else { start };
         match self.conn.reply_mode {
             ReplyMode::On => {}
             ReplyMode::Off => self.reply.truncate(start),

@@ -293,10 +293,16 @@ pub(crate) fn execabort_error(refusal: &str) -> String {
 /// Whether a command with these flags may need the destination slots of compaction rules. Stable
 /// while its keys' slots are locked.
 pub(crate) fn follows_cross_slot_rules(node: &Node, flags: Flags) -> bool {
-    flags.has(Flags::FOLLOWS_COMPACTION_RULES) && node.keyspace.has_cross_slot_rules() && !node.is_cluster()
+    flags.has(Flags::FOLLOWS_COMPACTION_RULES)
+        && node.keyspace.has_cross_slot_rules()
+        && !node.is_cluster()
 }
 
-fn lock_requirements(node: &Node, transaction: &Transaction, watched: &WatchedKeys) -> LockRequirements {
+fn lock_requirements(
+    node: &Node,
+    transaction: &Transaction,
+    watched: &WatchedKeys,
+) -> LockRequirements {
     let registry = node.commands.registry();
     let mut needs = LockRequirements {
         routed: Vec::new(),

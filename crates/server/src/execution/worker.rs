@@ -262,10 +262,6 @@ impl Drop for PooledScratch {
             return;
         }
         scratch.read.clear();
-        // A connection that ended in mid-batch kept the buffer that it read into.
-        if scratch.read.capacity() < READ_BYTES {
-            scratch.read = Vec::with_capacity(READ_BYTES);
-        }
         scratch.spans.clear();
         scratch.group.clear();
         scratch.slots.clear();

@@ -46,7 +46,11 @@ impl Staged {
     /// Starts the command at `input_range`. Returns its slot's lock if staged writes hold it; give
     /// it back with [`Staged::keep_lock`].
     #[inline]
-    pub(crate) fn take_lock(&self, slot: Slot, input_range: (usize, usize)) -> Option<Locked<'static>> {
+    pub(crate) fn take_lock(
+        &self,
+        slot: Slot,
+        input_range: (usize, usize),
+    ) -> Option<Locked<'static>> {
         let writes = &mut *self.0.borrow_mut();
         writes.input_range = input_range;
         let index = writes.held.iter().position(|(held, _)| *held == slot)?;

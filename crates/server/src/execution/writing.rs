@@ -92,7 +92,8 @@ pub(crate) async fn write(
     let replies = match awaited {
         Some(reply_offset) => {
             confirmed =
-                Box::pin(in_sync::wait_confirmed(worker, reply_offset, reply_role, replies)).await?;
+                Box::pin(in_sync::wait_confirmed(worker, reply_offset, reply_role, replies))
+                    .await?;
             &*confirmed
         }
         None => replies,

@@ -11,8 +11,11 @@ pub(super) fn authorize(node: &Node, request: &Request) -> Result<(), AccessDeni
     let settings = &live.settings;
     let account = match &request.credentials {
         Some(credentials) => {
-            let user =
-                if credentials.user.is_empty() { slotward_acl::DEFAULT_USER } else { &credentials.user };
+            let user = if credentials.user.is_empty() {
+                slotward_acl::DEFAULT_USER
+            } else {
+                &credentials.user
+            };
             let login = HttpLogin { from: request.peer, user, password: &credentials.password };
             let account = node.acl.log_in(&login, settings);
             account.ok_or(AccessDenied::Unauthenticated(

@@ -147,7 +147,11 @@ mod tests {
             ("that loads", HealthState { loading, ..MASTER }, [503, 503, 503]),
             ("a replica", REPLICA, [200, 503, 200]),
             ("whose master is gone", HealthState { link_up: false, ..REPLICA }, [200, 503, 503]),
-            ("that is new", HealthState { link_up: false, staleness: None, ..REPLICA }, [503, 503, 503]),
+            (
+                "that is new",
+                HealthState { link_up: false, staleness: None, ..REPLICA },
+                [503, 503, 503],
+            ),
             (
                 "that is not in a shard",
                 HealthState { unassigned: true, link_up: false, staleness: None, ..REPLICA },

@@ -40,7 +40,9 @@ impl Node {
             passwords,
             is_restricted: has_secret || !self.acl.grants_everything(b""),
             mode: Mode::named(settings.cluster_auth),
-            protected_mode: settings.protected_mode && self.acl.is_default_nopass() && !settings.tls_cluster,
+            protected_mode: settings.protected_mode
+                && self.acl.is_default_nopass()
+                && !settings.tls_cluster,
         });
     }
 

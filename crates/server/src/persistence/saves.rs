@@ -151,7 +151,8 @@ impl Saves {
         }
         let progress = Arc::<Progress>::default();
         state.last_try_s = now_s();
-        state.running = Some(ActiveSave { started_at_s: state.last_try_s, progress: progress.clone() });
+        state.running =
+            Some(ActiveSave { started_at_s: state.last_try_s, progress: progress.clone() });
         Ok(progress)
     }
 
@@ -176,7 +177,9 @@ impl Saves {
     fn due_save_point(&self, points: &[SavePoint], changes: u64) -> Option<SavePoint> {
         let unsaved = self.unsaved(changes);
         let state = self.state.lock();
-        if state.running.is_some() || (self.has_failed() && now_s() - state.last_try_s <= RETRY_DELAY_S) {
+        if state.running.is_some()
+            || (self.has_failed() && now_s() - state.last_try_s <= RETRY_DELAY_S)
+        {
             return None;
         }
         due_save_point(points, unsaved, now_s() - state.last_save_s)
@@ -363,7 +366,11 @@ mod tests {
             ("much, lately", 100, 61, Some(60)),
             ("many changes, just saved", 1_000_000, 60, None),
         ] {
-            assert_eq!(due_save_point(&points, changes, seconds).map(|point| point.seconds), want, "{why}");
+            assert_eq!(
+                due_save_point(&points, changes, seconds).map(|point| point.seconds),
+                want,
+                "{why}"
+            );
         }
     }
 
@@ -378,7 +385,11 @@ mod tests {
         saves.reserve().unwrap();
         saves.on_ended(Err(&SaveError::Io(std::io::ErrorKind::StorageFull.into())));
         assert!(saves.refuses_writes(&settings));
-        assert_eq!(saves.due_save_point(&[SavePoint { seconds: 0, changes: 0 }], 1), None, "not at once");
+        assert_eq!(
+            saves.due_save_point(&[SavePoint { seconds: 0, changes: 0 }], 1),
+            None,
+            "not at once"
+        );
         saves.reserve().unwrap();
         saves.on_ended(Ok(7));
         assert!(!saves.refuses_writes(&settings));

@@ -15,7 +15,8 @@ fn raise_limit(settings: &Settings, workers: usize) -> u32 {
     let http_fds = if settings.http_port == 0 { 0 } else { slotward_http::CONNECTIONS_MAX as u64 };
     let reserved = RESERVED_FDS + http_fds + RESERVED_FDS_PER_WORKER * workers as u64;
     let fd_limit = slotward_system::raise_open_files(u64::from(clients) + reserved);
-    u32::try_from(clients_within(fd_limit, reserved)).map_or(clients, |client_limit| client_limit.min(clients))
+    u32::try_from(clients_within(fd_limit, reserved))
+        .map_or(clients, |client_limit| client_limit.min(clients))
 }
 
 /// The reserve is generous, so clients get a quarter of the descriptors even under a very low

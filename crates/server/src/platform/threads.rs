@@ -98,8 +98,9 @@ impl Yielder {
         }
         std::thread::yield_now();
         let resumed_at = Instant::now();
-        self.next_yield_at =
-            resumed_at + ((resumed_at - yielded_at) / RUN_TIME_DIVISOR).clamp(self.run_time_min, BACKGROUND_SLICE);
+        self.next_yield_at = resumed_at
+            + ((resumed_at - yielded_at) / RUN_TIME_DIVISOR)
+                .clamp(self.run_time_min, BACKGROUND_SLICE);
     }
 
     /// Yields after a step of a keyspace walk.

@@ -66,7 +66,11 @@ fn divergence(node: &Node, local: Resume, master: Resume) -> Divergence {
         return Divergence::Whole;
     }
     let common_offset = shard.common_offset(epoch, local.next);
-    if node.replication.last_write_offset() > common_offset { Divergence::Tail(common_offset) } else { Divergence::None }
+    if node.replication.last_write_offset() > common_offset {
+        Divergence::Tail(common_offset)
+    } else {
+        Divergence::None
+    }
 }
 
 /// Copies the commands from `from` on. False if the backlog does not have them, or their database is not known.

@@ -116,7 +116,8 @@ fn is_caught_up(node: &Node, end: ReplOffset, scope: DrainScope) -> bool {
 pub(crate) fn report_lag(node: &Node) {
     let replicas = awaited_replicas(node);
     // Later log entries are not client writes.
-    let end = node.shutdown.catch_up().map_or(node.replication.offset(), |awaited| awaited.target_offset);
+    let end =
+        node.shutdown.catch_up().map_or(node.replication.offset(), |awaited| awaited.target_offset);
     let mut in_sync = 0;
     for replica in &replicas {
         let behind = end.0.saturating_sub(replica.acked().0);

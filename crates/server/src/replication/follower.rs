@@ -351,7 +351,8 @@ impl Follower {
         let outcome = match wire.stream.plain_socket() {
             Some(socket) => {
                 let received = std::mem::take(&mut wire.received);
-                let (mut inbound, rest) = RdbReceiver::new(node.clone(), socket, payload, received)?;
+                let (mut inbound, rest) =
+                    RdbReceiver::new(node.clone(), socket, payload, received)?;
                 let outcome = self.load(move || inbound.next())?;
                 let Ok(rest) = with_keepalive(wire, rest).await? else {
                     return Err(load_error(outcome).await);
@@ -362,7 +363,8 @@ impl Follower {
             // Only the worker can decrypt it.
             None => self.receive(wire, payload).await?,
         };
-        let loaded = with_keepalive(wire, outcome).await?.map_err(|_| LoadError::ThreadExited)??;
+        let loaded =
+            with_keepalive(wire, outcome).await?.map_err(|_| LoadError::ThreadExited)??;
         let keys = loaded.keys;
         let db = loaded.stream_db;
         let functions = Functions::from_rdb(&self.worker, &loaded.functions);

@@ -342,7 +342,8 @@ impl Replication {
     /// capacity.
     pub(crate) fn bytes_beyond_backlog(&self, backlog: u64) -> u64 {
         let log = self.log.status();
-        let unwritten = self.replicas.all().iter().map(|replica| replica.output_bytes()).sum::<u64>();
+        let unwritten =
+            self.replicas.all().iter().map(|replica| replica.output_bytes()).sum::<u64>();
         log.memory_bytes + unwritten - backlog.min(log.end.0 - log.first.0)
     }
 

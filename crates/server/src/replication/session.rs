@@ -876,8 +876,11 @@ impl Session {
         if let Some(sent) = stamp {
             // A replica with a stalled disk lags, and leaves the in-sync set.
             let has_aof = self.replica.durable().is_some();
-            let offset =
-                if has_aof && self.node.in_sync.is_used(&self.node) { effective_offset } else { offset };
+            let offset = if has_aof && self.node.in_sync.is_used(&self.node) {
+                effective_offset
+            } else {
+                offset
+            };
             let ack = LeaseAck { from, epoch, sent: Millis(sent), offset };
             self.node.replication.emit_event(NodeEvent::LeaseAck(ack));
         }

@@ -13,7 +13,9 @@ use slotward_types::{Millis, ReplOffset};
 use smallvec::SmallVec;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use crate::execution::apply::{Applier, ApplyError, PREFETCH_GROUP, ParallelApplier, SingleKeyCommand};
+use crate::execution::apply::{
+    Applier, ApplyError, PREFETCH_GROUP, ParallelApplier, SingleKeyCommand,
+};
 use crate::execution::script;
 use crate::node::Node;
 use crate::platform::clock;
@@ -319,7 +321,9 @@ fn append_unit(node: &Node, unit: &Unit<'_>, target: Target) {
     let log = &node.replication.log;
     let end = match unit.is_control {
         true => {
-            unit.timestamp_s.into_iter().for_each(|second| node.replication.on_master_timestamp(second));
+            unit.timestamp_s
+                .into_iter()
+                .for_each(|second| node.replication.on_master_timestamp(second));
             log.append_verbatim_control(unit.bytes(), unit.db)
         }
         false => log.append_verbatim(unit.bytes(), unit.db, target),

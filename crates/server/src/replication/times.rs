@@ -50,7 +50,8 @@ impl LogTimestamps {
     fn enable_until(&self, until: UnixMillis) {
         self.until.fetch_max(until.0, Ordering::AcqRel);
         // If disabled, make a timestamp due immediately; otherwise keep the schedule.
-        let _other = self.next_due_ms.compare_exchange(NEVER, 0, Ordering::AcqRel, Ordering::Relaxed);
+        let _other =
+            self.next_due_ms.compare_exchange(NEVER, 0, Ordering::AcqRel, Ordering::Relaxed);
     }
 
     /// Whether a timestamp is due.
@@ -87,7 +88,8 @@ impl Replication {
     #[inline]
     pub(crate) fn append_timestamp(&self, now: UnixMillis) {
         if self.timestamps.is_due(now) {
-            self.timestamps.append_if_due(now, |mark| self.append_signal(&[b"PING", mark.as_bytes()]));
+            self.timestamps
+                .append_if_due(now, |mark| self.append_signal(&[b"PING", mark.as_bytes()]));
         }
     }
 
@@ -109,7 +111,8 @@ impl Replication {
     /// Records a timestamp from the master, so that this node continues them if promoted.
     pub(super) fn on_master_timestamp(&self, second: i64) {
         let timestamp_ms = second.saturating_mul(1000);
-        self.timestamps.enable_until(UnixMillis(timestamp_ms.saturating_add_unsigned(PROMOTION_GRACE.0)));
+        self.timestamps
+            .enable_until(UnixMillis(timestamp_ms.saturating_add_unsigned(PROMOTION_GRACE.0)));
         self.timestamps.next_due_ms.store(timestamp_ms.saturating_add(1000), Ordering::Release);
     }
 }

@@ -216,8 +216,10 @@ impl RunningQuery {
             prepare_loads(call, self.loader.pending(), number).await;
             match self.loader.next_slot() {
                 Some(slot) => {
-                    call.in_slot(slot, DbIndex(0), |view, _| self.loader.load_next(Some(view), batch))
-                        .await;
+                    call.in_slot(slot, DbIndex(0), |view, _| {
+                        self.loader.load_next(Some(view), batch)
+                    })
+                    .await;
                 }
                 None => self.loader.load_next(None, batch),
             }

@@ -52,7 +52,11 @@ type DocumentCopies = Vec<(Arc<SearchIndex>, Option<DocumentCopy>)>;
 impl Search {
     /// Indexes keys changed before `until` ([`Search::watermark`]), for one time slice. The caller
     /// is inside the barrier and may hold slots.
-    pub(crate) fn index_pending(&self, mut held: Option<&mut Locked<'static>>, until: u64) -> IndexProgress {
+    pub(crate) fn index_pending(
+        &self,
+        mut held: Option<&mut Locked<'static>>,
+        until: u64,
+    ) -> IndexProgress {
         if !self.inbox.has_pending_before(until) && self.in_flight.try_read().is_some() {
             return IndexProgress::Done;
         }
@@ -173,7 +177,11 @@ pub(crate) fn start(search: Arc<Search>, participant: Participant) -> std::io::R
                     search.cursors.remove_expired();
                     let has_indexes = !search.catalog.read().indexes.is_empty();
                     let was_notified = search.wakeup.wait(has_indexes.then_some(period));
-                    period = if was_notified { POLL_INTERVAL } else { (period * 2).min(POLL_INTERVAL_MAX) };
+                    period = if was_notified {
+                        POLL_INTERVAL
+                    } else {
+                        (period * 2).min(POLL_INTERVAL_MAX)
+                    };
                 }
             }
         }

@@ -182,7 +182,8 @@ impl Content {
                 others.push(document);
             }
         }
-        let numbers = threads.map(|threads| self.index.insert_batch(&new, threads)).unwrap_or_default();
+        let numbers =
+            threads.map(|threads| self.index.insert_batch(&new, threads)).unwrap_or_default();
         for ((locator, document), number) in new.into_iter().zip(numbers) {
             match number {
                 Some(number) => self.keys.set_number(locator, number),

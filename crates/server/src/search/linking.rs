@@ -17,7 +17,10 @@ const VECTORS_MAX: usize = 2048;
 
 /// Links pending vectors if there are enough, until `should_stop` returns true. Returns whether it
 /// ran.
-pub(super) fn link_vector_backlog(index: &SearchIndex, should_stop: impl Fn() -> bool + Sync) -> bool {
+pub(super) fn link_vector_backlog(
+    index: &SearchIndex,
+    should_stop: impl Fn() -> bool + Sync,
+) -> bool {
     let vectors: Vec<_> = index.content.read().index.new_vectors().take(VECTORS_MAX).collect();
     if vectors.len() < VECTORS_MIN {
         return false;

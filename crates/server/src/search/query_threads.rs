@@ -56,8 +56,8 @@ impl QueryThreads {
             }
             let mut pending = Some((work, sender));
             state.jobs.push_back(Box::new(move |participant| {
-                let finished =
-                    pending.take_if(|(work, sender)| sender.is_closed() || !step(work, participant));
+                let finished = pending
+                    .take_if(|(work, sender)| sender.is_closed() || !step(work, participant));
                 finished.map(|(work, sender)| sender.send(work)).is_none()
             }));
         }
@@ -87,7 +87,8 @@ impl QueryThreads {
         let (mut state, mut yielder) = (self.state.lock(), Yielder::low_latency());
         loop {
             let Some(mut job) = state.jobs.pop_front() else {
-                if self.has_jobs.wait_for(&mut state, IDLE_TIMEOUT).timed_out() && state.jobs.is_empty()
+                if self.has_jobs.wait_for(&mut state, IDLE_TIMEOUT).timed_out()
+                    && state.jobs.is_empty()
                 {
                     state.threads -= 1;
                     return;

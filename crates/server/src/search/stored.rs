@@ -756,7 +756,12 @@ fn write_index(out: &mut dyn WriteParts, name: &[u8], definition: &Definition, a
     aliases.iter().for_each(|alias| write_text(out, alias));
 }
 
-fn write_field(out: &mut dyn WriteParts, field: &Field, text_fields: &mut u64, sortable_fields: &mut u64) {
+fn write_field(
+    out: &mut dyn WriteParts,
+    field: &Field,
+    text_fields: &mut u64,
+    sortable_fields: &mut u64,
+) {
     write_text(out, &field.name);
     write_optional_text(out, (field.name != field.source).then_some(&*field.source));
     let is_phonetic = matches!(&field.kind, FieldKind::Text(options) if options.phonetic);

@@ -58,8 +58,9 @@ impl CachedSockets {
     pub(crate) fn take(&self, purpose: Purpose, host: &str, port: u16) -> Option<Wire> {
         let mut idle = self.idle.lock();
         self.remove_expired(&mut idle);
-        let is_match =
-            |socket: &CachedSocket| socket.purpose == purpose && socket.host == host && socket.port == port;
+        let is_match = |socket: &CachedSocket| {
+            socket.purpose == purpose && socket.host == host && socket.port == port
+        };
         let index = idle.iter().position(is_match)?;
         let socket = idle.swap_remove(index);
         self.count.store(idle.len(), Ordering::Relaxed);

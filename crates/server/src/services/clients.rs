@@ -406,7 +406,11 @@ impl Client {
 
     /// The reply to `CLIENT GETREDIR`: -1 without tracking.
     pub(crate) fn redirection(&self) -> i64 {
-        if self.has_flag(mark::TRACKING) { self.redirect.load(Ordering::Relaxed) as i64 } else { -1 }
+        if self.has_flag(mark::TRACKING) {
+            self.redirect.load(Ordering::Relaxed) as i64
+        } else {
+            -1
+        }
     }
 
     /// The client type for `CLIENT LIST TYPE` and `CLIENT KILL TYPE`.
@@ -424,8 +428,11 @@ impl Client {
 
     /// The flag letters of `CLIENT LIST`.
     pub(crate) fn flag_letters(&self) -> String {
-        let letters: String =
-            FLAG_LETTERS.iter().filter(|(bit, _)| self.has_flag(*bit)).map(|(_, letter)| *letter).collect();
+        let letters: String = FLAG_LETTERS
+            .iter()
+            .filter(|(bit, _)| self.has_flag(*bit))
+            .map(|(_, letter)| *letter)
+            .collect();
         if letters.is_empty() { "N".to_owned() } else { letters }
     }
 
@@ -626,8 +633,9 @@ mod tests {
         }
         clients.unregister(4);
         let mut after = 0;
-        let mut batch =
-            || -> Vec<u64> { clients.next_batch(&mut after, 2).iter().map(|client| client.id).collect() };
+        let mut batch = || -> Vec<u64> {
+            clients.next_batch(&mut after, 2).iter().map(|client| client.id).collect()
+        };
         assert_eq!([batch(), batch(), batch()], [vec![1, 2], vec![3, 5], vec![]]);
         assert_eq!(batch(), [1, 2], "and again");
         assert_eq!(clients.totals().clients, 4);
@@ -641,7 +649,8 @@ mod tests {
         client.set_flag(mark::MULTI | mark::READONLY, true);
         client.names.lock().name = "joe".into();
         let line = client.describe(UnixMillis(3500), "client|list");
-        for batch in ["id=1 ", " addr=1.2.3.4:5 ", " name=joe ", " age=2 ", " flags=xr ", " fd=7 "] {
+        for batch in ["id=1 ", " addr=1.2.3.4:5 ", " name=joe ", " age=2 ", " flags=xr ", " fd=7 "]
+        {
             assert!(line.contains(batch), "{batch} in {line}");
         }
         client.set_flag(mark::MULTI | mark::READONLY, false);

@@ -45,7 +45,8 @@ impl Fencing {
     pub(crate) fn admits(&self, topology: &Topology, token: Token) -> bool {
         let Some(shard) = topology.shard_of(token.source) else { return true };
         let mut by_shard = self.newest.lock();
-        let (newest, offered) = (by_shard.entry(shard.id).or_default(), (token.epoch, token.attempt));
+        let (newest, offered) =
+            (by_shard.entry(shard.id).or_default(), (token.epoch, token.attempt));
         *newest = offered.max(*newest).max((shard.epoch, 0));
         *newest == offered
     }

@@ -82,7 +82,12 @@ pub(crate) fn read(settings: &Settings, name: &str, offset: u64) -> io::Result<V
 }
 
 /// The number of oldest files that exceed the retention limits.
-fn excess_count(files: &[RollbackFile], now: UnixMillis, seconds_max: u64, bytes_max: u64) -> usize {
+fn excess_count(
+    files: &[RollbackFile],
+    now: UnixMillis,
+    seconds_max: u64,
+    bytes_max: u64,
+) -> usize {
     let is_old = |file: &&RollbackFile| {
         u64::try_from(now.0 - file.created.0).is_ok_and(|age| age / 1000 >= seconds_max)
     };
@@ -111,7 +116,8 @@ impl Rollbacks {
     /// Applies the retention, and counts what is left.
     pub(crate) fn prune(&self, settings: &Settings, now: UnixMillis) -> io::Result<()> {
         let files = list(settings)?;
-        let excess = excess_count(&files, now, settings.rollback_max_age, settings.rollback_max_size);
+        let excess =
+            excess_count(&files, now, settings.rollback_max_age, settings.rollback_max_size);
         self.count.store((files.len() - excess) as u32, Ordering::Relaxed);
         for file in &files[..excess] {
             tracing::warn!(

@@ -381,7 +381,8 @@ impl Stats {
 
     fn all_durations(&self) -> Vec<(CommandId, Durations)> {
         let count = self.workers.first().map_or(0, |stats| stats.by_command.len());
-        let ids = (0..count).map(|index| CommandId(u16::try_from(index).expect("command IDs fit in a u16")));
+        let ids = (0..count)
+            .map(|index| CommandId(u16::try_from(index).expect("command IDs fit in a u16")));
         // Most commands are never used, and each has hundreds of buckets.
         let is_used = |id: &CommandId| {
             self.workers.iter().any(|w| w.by_command[id.index()].durations.is_used())

@@ -101,7 +101,8 @@ impl Security {
             return Ok(Stream::Tcp(stream));
         }
         let configs = self.tls.configs().ok_or_else(|| io::Error::other("TLS is off"))?;
-        let mut session = Session::client(configs.client.clone(), host).map_err(io::Error::other)?;
+        let mut session =
+            Session::client(configs.client.clone(), host).map_err(io::Error::other)?;
         session.handshake(&stream).await?;
         Ok(Stream::Tls(Box::new(TlsSocket::new(stream, session))))
     }

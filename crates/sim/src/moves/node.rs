@@ -138,7 +138,12 @@ impl Node {
             self.saved = self.log.len();
         }
         let saved = ReplOffset(self.saved as u64);
-        MoveOffsets { end: self.end(), replicated: ReplOffset(replicated as u64), saved, synced: saved }
+        MoveOffsets {
+            end: self.end(),
+            replicated: ReplOffset(replicated as u64),
+            saved,
+            synced: saved,
+        }
     }
 
     /// Appends and applies a record.
@@ -196,7 +201,13 @@ impl Node {
     }
 
     /// Takes a snapshot and starts sending it.
-    pub(super) fn open_stream(&mut self, key: StageKey, attempt: u32, to: usize, slots: SlotRanges) {
+    pub(super) fn open_stream(
+        &mut self,
+        key: StageKey,
+        attempt: u32,
+        to: usize,
+        slots: SlotRanges,
+    ) {
         let inside: Data = self
             .live
             .iter()
@@ -214,7 +225,11 @@ impl Node {
     }
 
     /// Returns a move's next piece, with at most `records_max` log records.
-    pub(super) fn next_piece(&mut self, id: MoveId, records_max: usize) -> Option<(Piece, Arc<Data>)> {
+    pub(super) fn next_piece(
+        &mut self,
+        id: MoveId,
+        records_max: usize,
+    ) -> Option<(Piece, Arc<Data>)> {
         let end = self.log.len();
         let out = self.streams.get_mut(&id)?;
         let offset = |index: usize| ReplOffset(index as u64);

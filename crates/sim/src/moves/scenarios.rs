@@ -428,7 +428,9 @@ fn concurrent_moves_finish_independently() {
         (0..6).for_each(|slot| world.write_through(slot));
         let first = world.begin_one();
         let second = world.begin(&[1], shard(1), shard(2)).expect("a second move can start");
-        let back = world.begin(&[3, 4], shard(2), shard(1)).expect("a move in the opposite direction can start");
+        let back = world
+            .begin(&[3, 4], shard(2), shard(1))
+            .expect("a move in the opposite direction can start");
         assert!(world.begin(&[0, 2], shard(1), shard(2)).is_none(), "slot 0 moves already");
         world.run_rounds(2, &|_| false);
         world.deliver(InFlight::Propose(Entry::CancelMove { id: second }));
@@ -442,7 +444,12 @@ fn concurrent_moves_finish_independently() {
 /// Moves slot 0 under writes. After `steps` steps (a delivery or a node's turn), fails over the
 /// shards in `sides`, crashing their masters if `crashes` is set. Returns whether the move had
 /// already finished.
-fn fail_over_after(steps: u32, sides: &[u64], crashes: bool, in_sync: bool) -> Result<bool, String> {
+fn fail_over_after(
+    steps: u32,
+    sides: &[u64],
+    crashes: bool,
+    in_sync: bool,
+) -> Result<bool, String> {
     let mut had_finished = false;
     catching_panics(|| {
         let mut world = World::new(2, 2, in_sync);

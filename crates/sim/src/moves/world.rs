@@ -189,7 +189,9 @@ impl World {
                 members.insert(node);
             }
             let by = master;
-            world.commit(&Entry::Serve { shard: id, epoch, by }).expect("the proposer is the shard's master");
+            world
+                .commit(&Entry::Serve { shard: id, epoch, by })
+                .expect("the proposer is the shard's master");
             let set = Entry::SetInSync { shard: id, epoch, version: 1, by, members };
             world.commit(&set).expect("all are members of the shard");
         }
@@ -274,10 +276,9 @@ impl World {
     /// promotion transfers the lease immediately.
     pub(super) fn has_lease(&self, index: usize) -> bool {
         let node = &self.nodes[index];
-        self.topology
-            .shards
-            .get(&node.shard)
-            .is_some_and(|shard| node.master_epoch == Some(shard.epoch) && shard.master == node.member)
+        self.topology.shards.get(&node.shard).is_some_and(|shard| {
+            node.master_epoch == Some(shard.epoch) && shard.master == node.member
+        })
     }
 
     /// Feeds an event to a node's state machine. `data` is a piece's payload, and `peer` its
@@ -370,7 +371,8 @@ impl World {
     /// Delivers an event.
     pub(super) fn deliver(&mut self, flight: InFlight) {
         let none = Arc::default();
-        let is_current_run = |world: &World, to: usize, run| world.nodes[to].up && world.nodes[to].run == run;
+        let is_current_run =
+            |world: &World, to: usize, run| world.nodes[to].up && world.nodes[to].run == run;
         match flight {
             InFlight::Propose(entry) => drop(self.commit(&entry)),
             InFlight::Topology { to, run, topology } if is_current_run(self, to, run) => {
@@ -380,7 +382,9 @@ impl World {
                     self.in_flight.push(InFlight::Role { to, run, epoch });
                 }
             }
-            InFlight::Role { to, run, epoch } if is_current_run(self, to, run) => self.apply_role(to, epoch),
+            InFlight::Role { to, run, epoch } if is_current_run(self, to, run) => {
+                self.apply_role(to, epoch)
+            }
             InFlight::Barrier { to, run, id } if is_current_run(self, to, run) => {
                 let end = self.nodes[to].end();
                 self.step(to, MoveEvent::Paused { id, end }, &none, (to, run));
@@ -457,7 +461,8 @@ impl World {
     fn execute(&mut self, index: usize, slot: u16, write: u64, routed: Admission) {
         let current = self.nodes[index].machine.admit(to_slot(slot));
         let admitted = if planted(Plant::MoveOwnerBeforeLock) { routed } else { current };
-        let (Admission::Execute(_), Some(epoch)) = (admitted, self.nodes[index].master_epoch) else {
+        let (Admission::Execute(_), Some(epoch)) = (admitted, self.nodes[index].master_epoch)
+        else {
             return;
         };
         let by_owner = self.owner_of(slot) == self.nodes[index].shard && self.has_lease(index);
@@ -508,7 +513,8 @@ impl World {
     /// A replica acknowledges its position and fetches more records.
     pub(super) fn pull(&mut self, index: usize, records_max: usize) {
         let Some((epoch, master)) = self.nodes[index].following else { return };
-        let linked = self.nodes[master].is_running() && self.nodes[master].master_epoch == Some(epoch);
+        let linked =
+            self.nodes[master].is_running() && self.nodes[master].master_epoch == Some(epoch);
         if !linked || !self.nodes[index].is_running() {
             return;
         }
@@ -597,7 +603,8 @@ impl World {
     pub(super) fn update_in_sync_set(&mut self, shard: ShardId, out: Option<usize>) {
         let master = self.master_of(shard);
         let node = &self.nodes[master];
-        let Some(epoch) = node.master_epoch.filter(|_| node.is_running() && self.has_lease(master)) else {
+        let Some(epoch) = node.master_epoch.filter(|_| node.is_running() && self.has_lease(master))
+        else {
             return;
         };
         let known = &self.topology.shards[&shard];
@@ -654,8 +661,9 @@ impl World {
     pub(super) fn round(&mut self, held_back: &dyn Fn(&InFlight) -> bool) {
         let (delayed, ready) = std::mem::take(&mut self.in_flight).into_iter().partition(held_back);
         self.in_flight = delayed;
-        let (for_frozen, ready): (Vec<InFlight>, Vec<InFlight>) =
-            ready.into_iter().partition(|flight| flight.to().is_some_and(|to| self.nodes[to].frozen));
+        let (for_frozen, ready): (Vec<InFlight>, Vec<InFlight>) = ready
+            .into_iter()
+            .partition(|flight| flight.to().is_some_and(|to| self.nodes[to].frozen));
         self.in_flight.extend(for_frozen);
         for flight in ready {
             self.deliver(flight);

@@ -174,7 +174,10 @@ impl World {
         let (applied_before, committed) = (self.group.applied[sentinel], self.group.versions.len());
         let leader = self.group.leader;
         let reachable = sentinel == leader || self.net.is_connected(sentinel, leader);
-        if applied_before == committed || !reachable || !self.is_running(sentinel) || !self.leads_majority(leader)
+        if applied_before == committed
+            || !reachable
+            || !self.is_running(sentinel)
+            || !self.leads_majority(leader)
         {
             return;
         }

@@ -73,7 +73,8 @@ impl Meter {
                     let bytes = match (last_sent, self.last_topology) {
                         (_, (known, bytes)) if known == versions => bytes,
                         (Some(last_sent), _) => {
-                            let changes = FromSentinel::Patch(Box::new(topology.diff_from(&last_sent)));
+                            let changes =
+                                FromSentinel::Patch(Box::new(topology.diff_from(&last_sent)));
                             size(&control::SentinelMessage::from(&changes))
                         }
                         (None, _) => size_to_node(message),

@@ -266,9 +266,14 @@ impl World {
     }
 
     pub(super) fn role_change_done(&mut self, proc: Proc, number: u64) {
-        assert_eq!(self.procs[proc].plane.running_change, Some(number), "role changes complete in order");
+        assert_eq!(
+            self.procs[proc].plane.running_change,
+            Some(number),
+            "role changes complete in order"
+        );
         self.procs[proc].plane.running_change = None;
-        let change = self.procs[proc].plane.role_changes.pop_front().expect("a role change is in progress");
+        let change =
+            self.procs[proc].plane.role_changes.pop_front().expect("a role change is in progress");
         self.trace_line(|world| {
             format!("{} carries out {}", world.name(proc), world.describe_role_change(&change))
         });
@@ -278,7 +283,8 @@ impl World {
                 self.disconnect_replicas(proc);
                 self.drop_link(proc);
                 let plane = &mut self.procs[proc].plane;
-                plane.identity = Some(LinkMember { node: me.node, incarnation: me.incarnation, epoch });
+                plane.identity =
+                    Some(LinkMember { node: me.node, incarnation: me.incarnation, epoch });
                 plane.following = true;
                 plane.follow = Some(Follow { epoch, master, proc: to });
                 plane.retry_at = 0;
@@ -386,8 +392,12 @@ impl World {
             state: LinkState::Handshaking(Box::new(handshake)),
             last_received: self.now,
         });
-        let session =
-            Session { replica: proc, peer: Peer::default(), writes_sent: None, last_received: self.now };
+        let session = Session {
+            replica: proc,
+            peer: Peer::default(),
+            writes_sent: None,
+            last_received: self.now,
+        };
         self.procs[follow.proc].plane.sessions.insert(conn, session);
         self.send_on(conn, proc, follow.proc, Event::LinkMessage(conn, LinkMessage::Commands(out)));
     }
@@ -690,7 +700,11 @@ impl World {
         self.send_on(conn, proc, to, Event::LinkMessage(conn, copy));
         if part < COPY_PARTS {
             let after = MS + self.random.below(60 * MS);
-            self.schedule_local(after, proc, Event::LinkMessage(conn, LinkMessage::Sending(part + 1, snapshot)));
+            self.schedule_local(
+                after,
+                proc,
+                Event::LinkMessage(conn, LinkMessage::Sending(part + 1, snapshot)),
+            );
         } else {
             self.session(proc, conn).writes_sent = Some(snapshot.len());
             self.feed_replicas(proc);

@@ -35,7 +35,8 @@ impl World {
 
     /// The shard's master according to the topology.
     pub(crate) fn topology_master(&self, shard: usize) -> Proc {
-        let shard = self.topology().shard_named(&World::group_name(shard)).expect("the shard has formed");
+        let shard =
+            self.topology().shard_named(&World::group_name(shard)).expect("the shard has formed");
         self.proc_of(shard.master.node)
     }
 

@@ -70,10 +70,9 @@ impl<'a> Uploader<'a> {
     /// Returns the next increment's segments, once every shard has one and its end is verified.
     fn next_segments(&self) -> Option<(i64, Vec<PendingSegment>)> {
         let mut state = self.queue.state.lock();
-        let until = state
-            .segments
-            .iter()
-            .try_fold(state.end_second, |until, segments| Some(until.min(segments.front()?.until)))?;
+        let until = state.segments.iter().try_fold(state.end_second, |until, segments| {
+            Some(until.min(segments.front()?.until))
+        })?;
         if until > state.verified_until || until <= self.until {
             return None;
         }

@@ -122,7 +122,14 @@ impl<'a> Cluster<'a> {
                 entry.expires_at.map_or(0, |at| at.0).to_string(),
                 dump_for(master.dialect, &entry.value.as_ref()),
             );
-            master.enqueue(&[b"RESTORE", &entry.key, expiry.as_bytes(), &value, b"REPLACE", b"ABSTTL"])
+            master.enqueue(&[
+                b"RESTORE",
+                &entry.key,
+                expiry.as_bytes(),
+                &value,
+                b"REPLACE",
+                b"ABSTTL",
+            ])
         })?;
         for master in &mut self.masters {
             let evicted = master.finish()?;
@@ -181,7 +188,8 @@ impl<'a> Cluster<'a> {
         if settings.is_empty() {
             return Ok(());
         }
-        match call_with_quorum(&mut self.masters[0].client, &build_command("SLOTWARD SETTINGS SET")) {
+        match call_with_quorum(&mut self.masters[0].client, &build_command("SLOTWARD SETTINGS SET"))
+        {
             Err(ClientError::Refused(_, text))
                 if text.contains("has no sentinels") || text.contains("unknown command") =>
             {

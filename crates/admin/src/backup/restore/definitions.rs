@@ -72,9 +72,7 @@ impl Definitions {
             Kind::Users => self.users = kind.commands(&content)?,
             Kind::Settings => {
                 self.settings = kind.commands(&content)?;
-                self.omitted.push(
-                    "secret settings, and those of single nodes (never in a backup)".to_owned(),
-                );
+                self.omitted.push("secret and per-node settings (never in a backup)".to_owned());
             }
         }
         Ok(())

@@ -120,7 +120,8 @@ fn open_scratch(
         &checksum(&serde_json::json!([access.seeds(), format!("{:?}", options.folders)]))[..8];
     let mut interrupted_id = None;
     if options.resume && access.has_seeds() {
-        interrupted_id = Scratch::find_interrupted(parent, source, &Cluster::connect(access, true)?.repl_ids());
+        interrupted_id =
+            Scratch::find_interrupted(parent, source, &Cluster::connect(access, true)?.repl_ids());
         if interrupted_id.is_none() {
             report("No earlier run has written keys to this target.");
         }

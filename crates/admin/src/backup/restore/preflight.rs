@@ -122,7 +122,10 @@ pub(super) fn check(
 
 /// Drops definitions that would lock out the restore or the replicas, or that cluster mode does not
 /// support.
-fn adapt_definitions(cluster: &mut Cluster<'_>, definitions: &mut Definitions) -> anyhow::Result<()> {
+fn adapt_definitions(
+    cluster: &mut Cluster<'_>,
+    definitions: &mut Definitions,
+) -> anyhow::Result<()> {
     if !definitions.users.is_empty() {
         let member = strings(&cluster.masters[0].client.call(&["CONFIG", "GET", "masteruser"])?)
             .pop()

@@ -70,9 +70,11 @@ impl Store for FolderStore {
         let context = || format!("cannot write {}", path.display());
         let folder = path.parent().expect("the path is inside the store");
         make_folder(folder).with_context(context)?;
-        let name = path.file_name().and_then(|name| name.to_str()).with_context(context)?.to_owned();
+        let name =
+            path.file_name().and_then(|name| name.to_str()).with_context(context)?.to_owned();
         let disk: Arc<dyn Disk> = Arc::new(Folder::new(folder));
-        let file = Replacement::begin(disk, &format!("{name}{UNFINISHED_SUFFIX}")).with_context(context)?;
+        let file = Replacement::begin(disk, &format!("{name}{UNFINISHED_SUFFIX}"))
+            .with_context(context)?;
         Ok(Box::new(FolderUpload {
             file,
             unfinished: folder.join(format!("{name}{UNFINISHED_SUFFIX}")),

@@ -161,9 +161,10 @@ impl Executor<'_> {
                     .then(|| format!("no progress for {seconds} s (--stall-timeout-s)"))
             };
             if let Some(why) = why {
-                let why = [vec![why], Vec::from_iter(failing_since.and(last_error)), stall.failures]
-                    .concat()
-                    .join("; ");
+                let why =
+                    [vec![why], Vec::from_iter(failing_since.and(last_error)), stall.failures]
+                        .concat()
+                        .join("; ");
                 bail!("gave up waiting for {what}: {why}. {ADVICE}");
             }
             thread::sleep(POLL_INTERVAL);
@@ -226,7 +227,11 @@ impl Executor<'_> {
     fn move_slots(&self, to: &str, slots: &[u16]) -> anyhow::Result<()> {
         for batch in slots.chunks(SLOTS_PER_BATCH) {
             self.move_batch(to, batch)?;
-            self.progress.done(&format!("slots {}-{} are at {to}", batch[0], batch[batch.len() - 1]));
+            self.progress.done(&format!(
+                "slots {}-{} are at {to}",
+                batch[0],
+                batch[batch.len() - 1]
+            ));
         }
         Ok(())
     }
@@ -296,7 +301,8 @@ impl Executor<'_> {
     fn forget(&mut self, node: &str) -> anyhow::Result<()> {
         let lines = self.access.nodes()?;
         let removed_id = self.find(&lines, node)?.id.clone();
-        let others = lines.iter().filter(|line| line.id != removed_id).map(|line| line.address.clone());
+        let others =
+            lines.iter().filter(|line| line.id != removed_id).map(|line| line.address.clone());
         // A removed node keeps reporting its stale topology.
         self.access = self.access.with_seeds(others.collect());
         let is_done = |lines: &[NodeLine]| Ok(lines.iter().all(|line| line.id != removed_id));
@@ -357,7 +363,7 @@ impl Executor<'_> {
         if moved.is_empty() {
             return Ok(());
         }
-        self.progress.waiting("the keys that were moved to be on disk");
+        self.progress.waiting("waiting for the moved keys to be saved");
         let mut shards = self.access.topology()?.shards;
         shards.retain(|shard| {
             shard.slots.iter().any(|(first, last)| moved.range(first..=last).next().is_some())

@@ -315,8 +315,10 @@ pub(crate) fn reshard(access: &Access, options: &Reshard) -> anyhow::Result<()> 
             let mut sources = owners(&lines);
             sources.retain(|owner| owner.address != to.address);
             if !from.is_empty() {
-                let named =
-                    from.iter().map(|name| find_node(&lines, name)).collect::<Result<Vec<_>, _>>()?;
+                let named = from
+                    .iter()
+                    .map(|name| find_node(&lines, name))
+                    .collect::<Result<Vec<_>, _>>()?;
                 sources.retain(|owner| named.iter().any(|line| line.address == owner.address));
             }
             plan::move_count(&sources, &to.address, *count)?

@@ -120,7 +120,9 @@ pub(super) fn add_replica(
     ensure!(known.is_none_or(|line| line.slots.is_empty()), "{node} has slots: it is a master");
     let new_node = known.cloned().unwrap_or_else(|| NodeLine::new_node(node));
     let current_master = known.and_then(|line| line.master.as_ref());
-    if current_master.is_some_and(|current_master| master.is_none_or(|master| master.id == *current_master)) {
+    if current_master
+        .is_some_and(|current_master| master.is_none_or(|master| master.id == *current_master))
+    {
         return Ok(Vec::new());
     }
     let master = match master {

@@ -97,7 +97,12 @@ impl StallDetector {
     /// Starts tracking a wait.
     pub(super) fn new() -> StallDetector {
         let now = Instant::now();
-        StallDetector { last_progress: now, last_probe: now, baselines: BTreeMap::new(), failures: Vec::new() }
+        StallDetector {
+            last_progress: now,
+            last_probe: now,
+            baselines: BTreeMap::new(),
+            failures: Vec::new(),
+        }
     }
 
     /// Probes the nodes if due. Progress means that all of them reply and that one of them or of
@@ -121,7 +126,8 @@ impl StallDetector {
         for node in required.iter().chain(replicas) {
             match Activity::query(access, node) {
                 Ok(now) => {
-                    has_progressed |= now.progressed_since(self.baselines.entry(node.clone()).or_insert(now))
+                    has_progressed |=
+                        now.progressed_since(self.baselines.entry(node.clone()).or_insert(now))
                 }
                 Err(error) if required.contains(node) => self.failures.push(error.to_string()),
                 Err(_) => {}
@@ -161,7 +167,11 @@ mod tests {
             ("used_memory:99000000\r\n", Value::Null, true),
         ] {
             let mut baseline = Activity { keys_moved: 5, memory: 1000, ..Activity::default() };
-            assert_eq!(Activity::of(info, &moves).progressed_since(&mut baseline), want, "{info} {moves:?}");
+            assert_eq!(
+                Activity::of(info, &moves).progressed_since(&mut baseline),
+                want,
+                "{info} {moves:?}"
+            );
         }
     }
 

@@ -185,8 +185,10 @@ fn query_node(access: &Access, node: &Node, is_cluster: bool) -> Result<Diagnost
     let mut next = || replies.next().unwrap_or(Value::Null);
     reply.info = read_info(next().as_str().unwrap_or_default());
     reply.settings = pairs(&next()).into_iter().filter_map(as_texts).collect();
-    reply.slowlog = next().as_array().into_iter().flatten().filter_map(read_slowlog_entry).collect();
-    reply.latency_events = next().as_array().into_iter().flatten().filter_map(read_latency_event).collect();
+    reply.slowlog =
+        next().as_array().into_iter().flatten().filter_map(read_slowlog_entry).collect();
+    reply.latency_events =
+        next().as_array().into_iter().flatten().filter_map(read_latency_event).collect();
     reply.hot_keys = read_hot_keys(&next());
     reply.open_slots = read_open_slots(next().as_str().unwrap_or_default());
     reply.moves = next().as_array().into_iter().flatten().filter_map(read_move).collect();

@@ -81,7 +81,11 @@ fn print_findings(facts: &Facts, as_json: bool) -> anyhow::Result<usize> {
         let report = Report { nodes: facts.nodes.len(), serious, findings: &findings };
         print_line(&serde_json::to_string(&report)?)?;
     } else {
-        print_line(&render_findings(facts.nodes.len(), &findings, std::io::stdout().is_terminal()))?;
+        print_line(&render_findings(
+            facts.nodes.len(),
+            &findings,
+            std::io::stdout().is_terminal(),
+        ))?;
     }
     Ok(serious)
 }

@@ -209,7 +209,8 @@ fn is_link_up(node: &Node) -> bool {
 }
 
 fn no_replica(facts: &Facts) -> Vec<RuleHit> {
-    let alone = facts.shards().filter(|(_, replicas)| !replicas.iter().any(|node| is_link_up(node)));
+    let alone =
+        facts.shards().filter(|(_, replicas)| !replicas.iter().any(|node| is_link_up(node)));
     // A master that is down is reported separately.
     let alone = alone.filter(|(master, _)| master.diagnostics().is_some());
     let alone: Vec<String> = alone.map(|(master, _)| master.address.clone()).collect();
@@ -257,7 +258,12 @@ fn sentinels(facts: &Facts) -> Vec<RuleHit> {
     }
     let what = "a sentinel does not answer";
     let advice = "Start it with its data directory: failovers need a majority of all sentinels.";
-    all.extend(hit_if_any(Level::Warning, what, down.difference(&empty).cloned().collect(), advice));
+    all.extend(hit_if_any(
+        Level::Warning,
+        what,
+        down.difference(&empty).cloned().collect(),
+        advice,
+    ));
     let what = "a sentinel is in no group: it is new, or has lost its data directory";
     let advice =
         "It joins by itself while a majority of the group is up. If it does not, its log says why.";
@@ -290,7 +296,12 @@ fn disk_full(facts: &Facts) -> Vec<RuleHit> {
 
 fn save_failed(facts: &Facts) -> Vec<RuleHit> {
     let check_status = |field: &'static str, what: &str, advice: &str| {
-        hit_if_any(Level::Serious, what, nodes_matching(facts, |it| it.text(field) == "err"), advice)
+        hit_if_any(
+            Level::Serious,
+            what,
+            nodes_matching(facts, |it| it.text(field) == "err"),
+            advice,
+        )
     };
     let log = FREE_DISK_ADVICE;
     let snapshot_advice = &format!("{log} Then BGSAVE.");
@@ -317,10 +328,18 @@ fn memory_full(facts: &Facts) -> Vec<RuleHit> {
     let full = nodes_matching(facts, |it| refuses(it) && percent(it) >= 95);
     let near = nodes_matching(facts, |it| refuses(it) && (85..95).contains(&percent(it)));
     let advice = "Raise maxmemory, or add masters: slotward cluster add --master.";
-    let full =
-        hit_if_any(Level::Serious, "memory is used up: writes are refused, or will be", full, advice);
-    let near =
-        hit_if_any(Level::Warning, "memory is nearly used up; then writes are refused", near, advice);
+    let full = hit_if_any(
+        Level::Serious,
+        "memory is used up: writes are refused, or will be",
+        full,
+        advice,
+    );
+    let near = hit_if_any(
+        Level::Warning,
+        "memory is nearly used up; then writes are refused",
+        near,
+        advice,
+    );
     full.into_iter().chain(near).collect()
 }
 
@@ -407,7 +426,9 @@ fn masterauth(facts: &Facts) -> Vec<RuleHit> {
     let what = "masterauth is refused: replication stops at the next reconnect or failover";
     let advice =
         "Set the current password on all nodes: slotward cluster config masterauth=PASSWORD.";
-    hit_if_any(Level::Serious, what, facts.ports.refused_replicas.clone(), advice).into_iter().collect()
+    hit_if_any(Level::Serious, what, facts.ports.refused_replicas.clone(), advice)
+        .into_iter()
+        .collect()
 }
 
 fn certificate(facts: &Facts) -> Vec<RuleHit> {
@@ -430,7 +451,12 @@ fn certificate(facts: &Facts) -> Vec<RuleHit> {
                   tls-auto-reload-interval is 0.";
     [
         hit_if_any(Level::Serious, "the TLS certificate has expired", within(i64::MIN..0), advice),
-        hit_if_any(Level::Serious, "the TLS certificate expires within a week", within(0..7), advice),
+        hit_if_any(
+            Level::Serious,
+            "the TLS certificate expires within a week",
+            within(0..7),
+            advice,
+        ),
         hit_if_any(
             Level::Warning,
             "the TLS certificate expires within three weeks",
@@ -492,7 +518,12 @@ fn link_down(facts: &Facts) -> Vec<RuleHit> {
         let reason = reasons.map(|name| reply.text(name)).into_iter().find(|why| !why.is_empty());
         let why = reason.map(|why| format!(": {why}")).unwrap_or_default();
         let what = format!("a replica does not follow its master{why}");
-        hit_if_any(Level::Warning, what, nodes, "Its log says why. See docs/operate/troubleshooting.md.")
+        hit_if_any(
+            Level::Warning,
+            what,
+            nodes,
+            "Its log says why. See docs/operate/troubleshooting.md.",
+        )
     })
     .collect()
 }
@@ -702,8 +733,9 @@ fn slow_commands(facts: &Facts) -> Vec<RuleHit> {
             nodes.insert(node.address.clone());
         }
     }
-    by_command
-        .retain(|command, (.., longest, _)| *longest >= LONG_MICROS && !NON_BLOCKING_COMMANDS.contains(command));
+    by_command.retain(|command, (.., longest, _)| {
+        *longest >= LONG_MICROS && !NON_BLOCKING_COMMANDS.contains(command)
+    });
     let nodes: BTreeSet<String> =
         by_command.values().flat_map(|(.., nodes)| nodes.clone()).collect();
     let mut worst: Vec<_> = by_command.into_iter().collect();
@@ -790,11 +822,16 @@ fn keys_over_threshold(
 /// Reports clock skew beyond the measurement uncertainty and a tolerance.
 fn clocks(facts: &Facts) -> Vec<RuleHit> {
     const SKEW_MS_MAX: i64 = 500;
-    let earliest = facts.reachable().map(|(_, reply)| reply.clock_offset.0 + reply.clock_offset.1).min();
+    let earliest =
+        facts.reachable().map(|(_, reply)| reply.clock_offset.0 + reply.clock_offset.1).min();
     let Some(earliest) = earliest else { return Vec::new() };
-    let ahead =
-        nodes_matching(facts, |reply| reply.clock_offset.0 - reply.clock_offset.1 - earliest > SKEW_MS_MAX);
-    let max_skew = facts.reachable().map(|(_, reply)| reply.clock_offset.0 - reply.clock_offset.1 - earliest).max();
+    let ahead = nodes_matching(facts, |reply| {
+        reply.clock_offset.0 - reply.clock_offset.1 - earliest > SKEW_MS_MAX
+    });
+    let max_skew = facts
+        .reachable()
+        .map(|(_, reply)| reply.clock_offset.0 - reply.clock_offset.1 - earliest)
+        .max();
     let what = format!("clocks differ by {} ms: these are ahead", max_skew.unwrap_or(0));
     let advice = "Synchronise them with NTP or chrony: key expiry and point-in-time restore use \
         each shard's own clock.";
@@ -854,8 +891,10 @@ fn system(facts: &Facts) -> Vec<RuleHit> {
 }
 
 fn missing_permissions(facts: &Facts) -> Vec<RuleHit> {
-    let refused: BTreeSet<&str> =
-        facts.reachable().flat_map(|(_, reply)| reply.permission_errors.iter().map(String::as_str)).collect();
+    let refused: BTreeSet<&str> = facts
+        .reachable()
+        .flat_map(|(_, reply)| reply.permission_errors.iter().map(String::as_str))
+        .collect();
     let nodes = nodes_matching(facts, |reply| !reply.permission_errors.is_empty());
     let what = format!("some checks were not permitted: {}", Vec::from_iter(refused).join("; "));
     let advice = "Use a user with +@read +@fast +info +cluster +config|get +slowlog|get +latency|latest +hotkeys|get.";

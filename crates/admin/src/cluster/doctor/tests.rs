@@ -1,8 +1,8 @@
 //! Each rule detects its own fault and no other; a healthy cluster has no findings.
 
 use super::facts::{Diagnostics, Facts, LatencyEvent, Node, Sentinel, SlowlogEntry};
-use super::rules::{Level, evaluate};
 use super::render_findings;
+use super::rules::{Level, evaluate};
 use crate::cluster::status::{NodeReport, Report, SentinelReport, ShardReport};
 
 const NOW: i64 = 1_800_000_000;
@@ -227,7 +227,8 @@ fn benign_states_are_not_reported() {
         }),
         ("what was slow yesterday", |it| {
             let command = "keys".to_owned();
-            at(it, 1).slowlog = vec![SlowlogEntry { at_s: NOW - 86_400, micros: 9_000_000, command }];
+            at(it, 1).slowlog =
+                vec![SlowlogEntry { at_s: NOW - 86_400, micros: 9_000_000, command }];
         }),
         ("a cluster that was just formed", |it| {
             let command = "cluster".to_owned();

@@ -106,7 +106,8 @@ pub(crate) fn rebuild_if_behind(
         thread::sleep(POLL_INTERVAL);
     };
     let (node, newest) = survey.newest().expect("survey has a topology");
-    let is_unresponsive = |address: &String| survey.topologies.iter().all(|(other, _)| other != address);
+    let is_unresponsive =
+        |address: &String| survey.topologies.iter().all(|(other, _)| other != address);
     let endpoints = newest.nodes.iter().map(|node| node.endpoint(access));
     let unresponsive: Vec<String> = endpoints.filter(is_unresponsive).collect();
     ensure!(

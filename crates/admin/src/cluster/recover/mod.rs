@@ -146,7 +146,8 @@ fn settled_plan(access: &Access) -> anyhow::Result<(Plan, String)> {
     let started = Instant::now();
     loop {
         let survey = Survey::collect(access);
-        let best = survey.topologies.iter().max_by_key(|(_, stored)| (stored.quorum, stored.version));
+        let best =
+            survey.topologies.iter().max_by_key(|(_, stored)| (stored.quorum, stored.version));
         let Some((contact, _)) = best else {
             bail!("no node returns a topology: {}", survey.errors());
         };

@@ -161,7 +161,9 @@ impl Survey {
     pub(super) fn collect(access: &Access) -> Survey {
         let mut survey = Survey::discover(access);
         let mut order: Vec<_> = survey.topologies.iter().collect();
-        order.sort_by_key(|(_, topologies)| std::cmp::Reverse((topologies.quorum, topologies.version)));
+        order.sort_by_key(|(_, topologies)| {
+            std::cmp::Reverse((topologies.quorum, topologies.version))
+        });
         survey.status = status(access, order.iter().take(3).map(|(address, _)| address)).ok();
         survey.probes = survey.status.iter().flat_map(|status| probes(access, status)).collect();
         survey
@@ -216,8 +218,9 @@ impl Survey {
     /// The node with the newest topology, the first on a tie. Versions from a group that restarted
     /// empty do not count.
     pub(super) fn newest(&self) -> Option<&(String, StoredTopology)> {
-        let rank =
-            |topologies: &StoredTopology| (topologies.ahead || self.is_newer(topologies), topologies.version);
+        let rank = |topologies: &StoredTopology| {
+            (topologies.ahead || self.is_newer(topologies), topologies.version)
+        };
         self.topologies.iter().rev().max_by_key(|(_, topologies)| rank(topologies))
     }
 
@@ -243,7 +246,10 @@ pub(crate) fn in_parallel<T: Send>(
     let batch = |batch: &[String]| {
         thread::scope(|scope| {
             let threads: Vec<_> = batch.iter().map(|one| scope.spawn(|| query(one))).collect();
-            threads.into_iter().map(|one| one.join().expect("query thread panicked")).collect::<Vec<_>>()
+            threads
+                .into_iter()
+                .map(|one| one.join().expect("query thread panicked"))
+                .collect::<Vec<_>>()
         })
     };
     addresses.chunks(CONCURRENCY).flat_map(batch).collect()

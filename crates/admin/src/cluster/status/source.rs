@@ -190,7 +190,9 @@ impl Source {
         let (mut results, mut deadline) = (Vec::new(), None::<Instant>);
         // Each thread ends by its own timeouts.
         while let Some((index, reply)) = match deadline {
-            Some(with_addresses) => receiver.recv_timeout(with_addresses.saturating_duration_since(Instant::now())).ok(),
+            Some(with_addresses) => {
+                receiver.recv_timeout(with_addresses.saturating_duration_since(Instant::now())).ok()
+            }
             None => receiver.recv().ok(),
         } {
             if reply.as_ref().is_ok_and(|reply| !reply.report.shards.is_empty()) {

@@ -26,7 +26,9 @@ impl NodeMachine {
         closed: bool,
         effects: &mut Vec<NodeEffect>,
     ) {
-        let RoleState::Replica { epoch, link, host, port, .. } = &mut self.role_state else { return };
+        let RoleState::Replica { epoch, link, host, port, .. } = &mut self.role_state else {
+            return;
+        };
         let was_up = *link == LinkState::Up;
         *link = LinkState::Down;
         if closed && was_up {

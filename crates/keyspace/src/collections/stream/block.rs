@@ -134,7 +134,8 @@ impl<'a> StreamEntry<'a> {
         let (bytes, same_fields) = (self.bytes, self.flags & SAME_FIELDS != 0);
         let (mut field_at, mut value_at) = (self.fields_at, self.data_at);
         (0..self.pairs).map(move |_| {
-            let (field, after) = codec::read_bare(bytes, if same_fields { field_at } else { value_at });
+            let (field, after) =
+                codec::read_bare(bytes, if same_fields { field_at } else { value_at });
             let (value, next) = codec::read_bare(bytes, if same_fields { value_at } else { after });
             (field_at, value_at) = (after, next);
             (field, value)

@@ -88,7 +88,8 @@ impl StreamLog {
 
     /// Sets the reported length to the loaded count. An empty stream always reports 0.
     pub fn set_reported_len(&mut self, reported: u64) {
-        self.length_excess = if self.length == 0 { 0 } else { reported.saturating_sub(self.length) };
+        self.length_excess =
+            if self.length == 0 { 0 } else { reported.saturating_sub(self.length) };
     }
 
     /// Whether the stream has no entries.
@@ -341,7 +342,13 @@ impl StreamLog {
     pub fn range_back(&self, start: StreamId, end: StreamId) -> EntriesBack<'_> {
         let reaches_tail = self.blocks.last_key_value().is_some_and(|(first, _)| *first <= end);
         let last = self.tail.filter(|_| reaches_tail).map(|tail| tail.last_offset);
-        EntriesBack { blocks: self.range(start, end).blocks, current: None, last_offset: last, start, end }
+        EntriesBack {
+            blocks: self.range(start, end).blocks,
+            current: None,
+            last_offset: last,
+            start,
+            end,
+        }
     }
 
     /// The number of entries ever added up to `id`, if it can be determined.

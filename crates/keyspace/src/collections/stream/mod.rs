@@ -181,7 +181,8 @@ impl Stream {
 
     /// Estimated heap usage in bytes.
     pub fn heap_bytes(&self) -> usize {
-        let idempotency = self.idempotency.as_ref().map_or(0, |idempotency| idempotency.heap_bytes());
+        let idempotency =
+            self.idempotency.as_ref().map_or(0, |idempotency| idempotency.heap_bytes());
         self.log.heap_bytes() + self.group_bytes + idempotency
     }
 }

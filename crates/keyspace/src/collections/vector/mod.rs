@@ -139,7 +139,8 @@ impl VectorSet {
             vectors: Vectors::new(shape.dim, shape.quantization),
             nodes: Rows::new(1),
             levels: Rows::new(1),
-            base_links: (shape.links_max <= ROW_LINKS_MAX).then(|| Rows::new(2 * shape.links_max + 1)),
+            base_links: (shape.links_max <= ROW_LINKS_MAX)
+                .then(|| Rows::new(2 * shape.links_max + 1)),
             names: BTreeMap::new(),
             entry_point: None,
             added: 0,
@@ -418,7 +419,12 @@ impl VectorSet {
             self.entry_point = self.entry_point.map(|entry_point| match entry_point {
                 entry_point if entry_point == last => number,
                 // The moved node may now precede the entry point, which must be first on its level.
-                entry_point if number < entry_point && self.level_at(number) == self.level_at(entry_point) => number,
+                entry_point
+                    if number < entry_point
+                        && self.level_at(number) == self.level_at(entry_point) =>
+                {
+                    number
+                }
                 entry_point => entry_point,
             });
         }

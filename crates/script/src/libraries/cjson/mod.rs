@@ -21,7 +21,10 @@ const FUNCTIONS: &[Entry] = &[
         function(|stack| depth_setting(stack, |settings| &mut settings.decode_depth_max)),
     ),
     (c"encode_number_precision", function(encode_number_precision)),
-    (c"encode_keep_buffer", function(|stack| bool_setting(stack, |settings| &mut settings.keep_buffer))),
+    (
+        c"encode_keep_buffer",
+        function(|stack| bool_setting(stack, |settings| &mut settings.keep_buffer)),
+    ),
     (c"encode_invalid_numbers", function(encode_invalid_numbers)),
     (
         c"decode_invalid_numbers",

@@ -597,8 +597,9 @@ impl Agent {
         let known = self.machine.topology().map_or(0, |topology| topology.version);
         let now = Instant::now();
         let is_complete = self.data_plane.is_common_applied();
-        let due =
-            |waiter: &mut Waiter| (waiter.version <= known && is_complete) || waiter.deadline <= now;
+        let due = |waiter: &mut Waiter| {
+            (waiter.version <= known && is_complete) || waiter.deadline <= now
+        };
         for waiter in self.waiters.extract_if(.., due).collect::<Vec<_>>() {
             let Waiter { then_flush, reply, reply_tx: to, .. } = waiter;
             if then_flush && reply.is_ok() {

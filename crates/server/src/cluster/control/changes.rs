@@ -104,8 +104,8 @@ fn del_slots(ctx: &ChangeContext<'_>, slots: SlotRanges) -> Result<Plan, String>
         .next()
         .zip(ctx.topology)
         .and_then(|(first, topology)| topology.owner_of(first));
-    let foreign = owner
-        .filter(|owner| owner.slots.includes(&slots) && !owner.members.contains(&ctx.me.node));
+    let foreign =
+        owner.filter(|owner| owner.slots.includes(&slots) && !owner.members.contains(&ctx.me.node));
     let Some(owner) = foreign else { return propose(Entry::DelSlots { node: ctx.me, slots }) };
     let is_lost = owner.is_lost(&super::health(ctx.node));
     let master_node = ctx.topology.and_then(|topology| topology.nodes.get(&owner.master.node));
@@ -147,7 +147,10 @@ fn open_slot(ctx: &ChangeContext<'_>, slot: Slot, open: Option<OpenSlot>) -> Res
 fn forget(ctx: &ChangeContext<'_>, other: NodeId) -> Result<Plan, String> {
     let imported = ctx.topology.and_then(|topology| {
         let shard = topology.shard_of(other).filter(|shard| shard.master.node == other)?;
-        topology.moves.open_slots_of(shard.id).find(|(_, open)| matches!(open, OpenSlot::Importing(_)))
+        topology
+            .moves
+            .open_slots_of(shard.id)
+            .find(|(_, open)| matches!(open, OpenSlot::Importing(_)))
     });
     match imported {
         Some((slot, _)) if super::health(ctx.node).of(other).liveness != Liveness::Failed => {
@@ -172,8 +175,7 @@ fn flush_slots(ctx: &ChangeContext<'_>) -> Result<Plan, String> {
 
 fn reset(ctx: &ChangeContext<'_>) -> Result<Plan, String> {
     // A just-forgotten replica is in no shard, but its data is still only a copy.
-    let is_forgotten =
-        ctx.role == NodeRole::Unassigned && ctx.node.replication.history().is_some();
+    let is_forgotten = ctx.role == NodeRole::Unassigned && ctx.node.replication.history().is_some();
     if ctx.role != NodeRole::Replica && !is_forgotten && has_keys(ctx.node) {
         return Err(
             "ERR CLUSTER RESET can't be called with master nodes containing keys".to_owned()

@@ -40,7 +40,8 @@ impl EmptyShardTracker {
         me: NodeId,
         topology: &Topology,
     ) -> Option<NodeId> {
-        let grace_elapsed = self.empty_since.is_some_and(|empty_since| now.since(empty_since) >= EMPTY_GRACE);
+        let grace_elapsed =
+            self.empty_since.is_some_and(|empty_since| now.since(empty_since) >= EMPTY_GRACE);
         let shard =
             topology.shard_of(me).filter(|shard| grace_elapsed && shard.master.node == me)?;
         let is_importing = topology.moves.running.values().any(|begun| begun.target == shard.id);

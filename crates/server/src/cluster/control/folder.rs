@@ -219,7 +219,11 @@ mod tests {
         lock.try_lock().unwrap();
         assert_eq!(folder.start(7005), ALL_FILES, "the node runs");
         drop(lock);
-        assert_eq!(folder.start_as("no", 7005), ALL_FILES, "a non-cluster server inspects the data");
+        assert_eq!(
+            folder.start_as("no", 7005),
+            ALL_FILES,
+            "a non-cluster server inspects the data"
+        );
         fs::rename(folder.0.join("dump.rdb"), folder.0.join("dump-7000.rdb")).unwrap();
         let names = folder.start(7005);
         assert!(

@@ -98,7 +98,12 @@ impl SentinelHost {
     /// Creates the manager. `launcher` starts the sentinel when needed.
     pub(crate) fn new(launcher: Option<SentinelLauncher>) -> SentinelHost {
         let voters = watch::Sender::new(None);
-        SentinelHost { launcher, running: Mutex::default(), reserved_port: Mutex::default(), voters }
+        SentinelHost {
+            launcher,
+            running: Mutex::default(),
+            reserved_port: Mutex::default(),
+            voters,
+        }
     }
 
     /// Reserves a port for a future sentinel.
@@ -360,7 +365,8 @@ fn start_sentinel(
     if running.is_some() {
         return Ok(());
     }
-    let start = node.sentinel_host.launcher.as_ref().context("this build has no embedded sentinel")?;
+    let start =
+        node.sentinel_host.launcher.as_ref().context("this build has no embedded sentinel")?;
     let port = settings.own_port();
     let voters = node.sentinel_host.voters.clone();
     let config = EmbeddedSentinelConfig {

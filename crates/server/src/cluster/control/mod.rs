@@ -52,7 +52,9 @@ pub use join::{EmbeddedSentinel, EmbeddedSentinelConfig, GroupCallback, Sentinel
 pub(crate) use join::{SentinelHost, bus, meet, on_meet};
 use local::LocalAuthority;
 use orders::DataPlaneControl;
-pub(crate) use release::{has_release_marker, is_released, leave_sentinels, persist_master, restore_released};
+pub(crate) use release::{
+    has_release_marker, is_released, leave_sentinels, persist_master, restore_released,
+};
 pub(crate) use sentinel_group::{SentinelGroup, SentinelHellos};
 use state_file::StateFile;
 use streams::Sentinel;
@@ -341,7 +343,8 @@ pub(crate) async fn join_sentinels(
         // Keep the replicated data unchanged until a master is assigned.
         node.replication.halt(node).await;
         let (starting, with) = (Arc::clone(node), sentinel_group.clone());
-        let begun = tokio::task::spawn_blocking(move || start_authority(&starting, Some(&with))).await;
+        let begun =
+            tokio::task::spawn_blocking(move || start_authority(&starting, Some(&with))).await;
         begun
             .map_err(anyhow::Error::from)
             .flatten()
@@ -457,7 +460,8 @@ fn connect(
     };
     let node = Arc::clone(node);
     let inbox = (to_agent.clone(), inbox);
-    let params = AgentParams { node, file, topology_path, config, myself, sentinels, health, inbox };
+    let params =
+        AgentParams { node, file, topology_path, config, myself, sentinels, health, inbox };
     std::thread::Builder::new()
         .name("control".to_owned())
         .spawn(move || {

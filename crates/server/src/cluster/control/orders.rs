@@ -106,7 +106,8 @@ impl DataPlaneControl {
     /// Whether all ordered cluster-wide state is in effect.
     pub(super) fn is_common_applied(&self) -> bool {
         let is_applied = |kind| {
-            super::versions::applied_version(&self.node, kind) == self.ordered_versions[kind as usize].get()
+            super::versions::applied_version(&self.node, kind)
+                == self.ordered_versions[kind as usize].get()
         };
         CommonKind::ALL.into_iter().all(is_applied)
     }

@@ -163,7 +163,10 @@ pub(super) fn sentinel_reachable_error(name: &str) -> String {
 ///
 /// # Errors
 /// Returns the error reply.
-pub(crate) async fn leave_sentinels(node: &Node, master: Option<(String, u16)>) -> Result<(), String> {
+pub(crate) async fn leave_sentinels(
+    node: &Node,
+    master: Option<(String, u16)>,
+) -> Result<(), String> {
     if node.is_cluster() {
         return Err("ERR a cluster node cannot be released from its sentinels".to_owned());
     }

@@ -89,7 +89,10 @@ impl SentinelGroup {
             (min_len..=256).contains(&text.len())
                 && text.bytes().all(|b| b.is_ascii_alphanumeric() || bytes.contains(&b))
         };
-        if !is_valid_name(group, 1, b"") || !is_valid_name(name, 1, b"-_.") || !is_valid_name(host, 0, b"-_.:[]%") {
+        if !is_valid_name(group, 1, b"")
+            || !is_valid_name(name, 1, b"-_.")
+            || !is_valid_name(host, 0, b"-_.:[]%")
+        {
             return Err("ERR not a valid group, shard or host name".to_owned());
         }
         if sentinels.is_empty() || sentinels.len() > SENTINELS_MAX {

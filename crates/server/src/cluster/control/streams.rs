@@ -30,7 +30,8 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
 /// Initial and maximum reconnect backoff. The first retry falls within the fast path's reconnect
 /// wait.
-const RECONNECT_BACKOFF: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(500));
+const RECONNECT_BACKOFF: (Duration, Duration) =
+    (Duration::from_millis(10), Duration::from_millis(500));
 /// Being refused for this long indicates a live duplicate process: one that has exited times out
 /// sooner.
 const DUPLICATE_AFTER: Duration = Duration::from_secs(3);
@@ -170,8 +171,8 @@ impl Sentinel {
         let (outbox, outgoing) = mpsc::channel::<NodeMessage>(OUTBOX_CAPACITY);
         outbox.try_send((&FromNode::Open(member)).into()).expect("the outbox is empty");
         let mut client = ControlClient::new(self.channel.clone());
-        let opening =
-            client.attach(ReceiverStream::new(outgoing).map(key_announcer(Arc::clone(&self.keyring))));
+        let opening = client
+            .attach(ReceiverStream::new(outgoing).map(key_announcer(Arc::clone(&self.keyring))));
         let timed_out = |_| tonic::Status::deadline_exceeded("timed out");
         let reply = tokio::time::timeout(OPEN_TIMEOUT, opening).await.map_err(timed_out)??;
         let mut incoming = reply.into_inner();

@@ -189,7 +189,11 @@ impl Commands {
     }
 
     /// Splits a large value into multiple commands. Returns false if the receiver is gone.
-    fn append_large(&mut self, entry: &LargeEntry, send_part: &mut impl FnMut(Vec<u8>) -> bool) -> bool {
+    fn append_large(
+        &mut self,
+        entry: &LargeEntry,
+        send_part: &mut impl FnMut(Vec<u8>) -> bool,
+    ) -> bool {
         let (db, key) = (entry.db, entry.key.as_slice());
         let mut writer = LargeValueWriter { commands: self, send_part, db, key, is_open: true };
         match &entry.value {

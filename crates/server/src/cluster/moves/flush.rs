@@ -25,7 +25,8 @@ fn needs_snapshot(node: &Node) -> bool {
 /// `MoveOffsets::saved` and `MoveOffsets::synced` for a log that ends at `end`.
 pub(super) fn durable_offsets(node: &Node, end: ReplOffset) -> (ReplOffset, ReplOffset) {
     let synced = node.aof.durable().unwrap_or(end);
-    let saved = needs_snapshot(node).then(|| ReplOffset(node.moves.saved_offset.load(Ordering::Acquire)));
+    let saved =
+        needs_snapshot(node).then(|| ReplOffset(node.moves.saved_offset.load(Ordering::Acquire)));
     (saved.unwrap_or(synced), synced)
 }
 

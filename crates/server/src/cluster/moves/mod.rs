@@ -35,7 +35,9 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::cluster::control;
-use crate::execution::apply::{Applier, ApplyError, PREFETCH_GROUP, SingleKeyCommand, slot_of_unit};
+use crate::execution::apply::{
+    Applier, ApplyError, PREFETCH_GROUP, SingleKeyCommand, slot_of_unit,
+};
 use crate::execution::locking::{self, MultiSlotGuard};
 use crate::execution::worker::Worker;
 use crate::node::Node;
@@ -148,7 +150,11 @@ impl Moves {
     }
 
     /// The slots that this shard must not serve, regardless of ownership.
-    pub(crate) fn unservable_slots(&self, topology: &Topology, shard: Option<ShardId>) -> SlotRanges {
+    pub(crate) fn unservable_slots(
+        &self,
+        topology: &Topology,
+        shard: Option<ShardId>,
+    ) -> SlotRanges {
         let unserved = self.unserved.lock();
         let mut unservable = unserved.leaving.clone();
         unservable.extend(&unserved.stranded);
@@ -316,7 +322,8 @@ impl MoveDriver {
             }
             let end = self.node.replication.offset();
             let (saved, synced) = flush::durable_offsets(&self.node, end);
-            let data = MoveOffsets { end, replicated: self.node.in_sync.status(end).0, saved, synced };
+            let data =
+                MoveOffsets { end, replicated: self.node.in_sync.status(end).0, saved, synced };
             let mut effects = Vec::new();
             self.machine.step(clock::boot_now(), data, event, &mut effects);
             for effect in effects {
@@ -354,7 +361,8 @@ impl MoveDriver {
     /// Executes an effect, and returns any resulting event for the state machine.
     async fn perform(&mut self, effect: MoveEffect) -> Option<MoveEvent> {
         match effect {
-            MoveEffect::Propose(Entry::CommitMove { id, .. }) if self.invalidated.contains(&id) => {}
+            MoveEffect::Propose(Entry::CommitMove { id, .. }) if self.invalidated.contains(&id) => {
+            }
             MoveEffect::Propose(entry) => control::propose(&self.node, entry),
             MoveEffect::Append(record) => return self.apply_record(record).await,
             MoveEffect::OpenStream { key, attempt, to, slots } => {
@@ -420,7 +428,9 @@ impl MoveDriver {
 
     async fn apply_record(&mut self, record: MoveRecord) -> Option<MoveEvent> {
         match record {
-            MoveRecord::Begin { key, slots, attempt: _ } => return self.begin_staging(key, slots).await,
+            MoveRecord::Begin { key, slots, attempt: _ } => {
+                return self.begin_staging(key, slots).await;
+            }
             MoveRecord::Discard { slots } => self.discard(&slots),
             MoveRecord::Piece { key, piece } => {
                 let commands = std::mem::take(&mut self.commands);
@@ -556,7 +566,9 @@ fn same_slot_batch<'u>(
     };
     let mut slot_and_db = None;
     let simple = units.iter().skip(from).map_while(simple);
-    simple.take_while(|one| *slot_and_db.get_or_insert(one.slot_and_db()) == one.slot_and_db()).collect()
+    simple
+        .take_while(|one| *slot_and_db.get_or_insert(one.slot_and_db()) == one.slot_and_db())
+        .collect()
 }
 
 /// Executes one command, or one transaction.

@@ -95,7 +95,8 @@ impl Reports {
                 && (begun.source == mine || begun.target == mine)
             {
                 let (slots, is_outgoing) = (begun.slots.clone(), begun.source == mine);
-                let (started_at, ended, is_committed, progress) = (now, None, false, Arc::default());
+                let (started_at, ended, is_committed, progress) =
+                    (now, None, false, Arc::default());
                 let report = Report {
                     id,
                     slots,

@@ -171,7 +171,8 @@ impl Throttle {
         let allowed =
             rate * now.duration_since(std::mem::replace(&mut self.since, now)).as_secs_f64();
         self.excess_bytes = if rate == 0.0 { 0.0 } else { (self.excess_bytes - allowed).max(0.0) };
-        (self.excess_bytes > 0.0).then(|| THROTTLE_SLEEP_MAX.min(Duration::from_secs_f64(self.excess_bytes / rate)))
+        (self.excess_bytes > 0.0)
+            .then(|| THROTTLE_SLEEP_MAX.min(Duration::from_secs_f64(self.excess_bytes / rate)))
     }
 }
 

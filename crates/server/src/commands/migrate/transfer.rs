@@ -128,7 +128,11 @@ impl Transfer<'_> {
         while let Some(key) = keys.pop() {
             let Some(mut dumped) = self.dump(call, locked, key) else { continue };
             keys.extend(
-                dumped.linked.drain(..).filter(|name| names.insert(name.clone())).map(PendingKey::new),
+                dumped
+                    .linked
+                    .drain(..)
+                    .filter(|name| names.insert(name.clone()))
+                    .map(PendingKey::new),
             );
             batch.push(dumped);
         }
@@ -147,7 +151,8 @@ impl Transfer<'_> {
         if batch.is_empty() {
             return Ok(batch);
         }
-        let (replies, mut moved) = (self.target.send(call, self.options, &batch).await?, Vec::new());
+        let (replies, mut moved) =
+            (self.target.send(call, self.options, &batch).await?, Vec::new());
         self.has_sent = true;
         for (dumped, reply) in batch.into_iter().zip(replies) {
             match reply {
@@ -169,8 +174,11 @@ impl Transfer<'_> {
         let (node, db) = (call.node, call.conn.db);
         let hashed_key = node.keyspace.key(&key.name);
         let is_moving = !self.options.copy && node.open_slots.is_open(hashed_key.slot);
-        let watch =
-            node.keyspace.watch(locked.guard(hashed_key.slot).expect("the slot is locked"), db, &hashed_key);
+        let watch = node.keyspace.watch(
+            locked.guard(hashed_key.slot).expect("the slot is locked"),
+            db,
+            &hashed_key,
+        );
         let (now, policy) = (clock::unix_now(), node.expiry_policy());
         let mut view = Db::new(node.keyspace, locked, db, now, policy, &call.live.data.limits);
         let ttl = view.expires_at(&hashed_key).map(|at| at.map_or(0, |at| (at.0 - now.0).max(1)));
@@ -178,7 +186,9 @@ impl Transfer<'_> {
         let (payload, mut linked) = (slotward_rdb::dump(&value, true), Vec::new());
         if let (ValueRef::Series(series), true) = (value, is_moving) {
             let linked_names = series.rules().iter().map(|rule| &*rule.dest).chain(series.source());
-            linked.extend(linked_names.filter(|name| slot_of(name) == hashed_key.slot).map(<[u8]>::to_vec));
+            linked.extend(
+                linked_names.filter(|name| slot_of(name) == hashed_key.slot).map(<[u8]>::to_vec),
+            );
         }
         linked.retain(|name| view.peek_series(&node.keyspace.key(name)).is_some());
         call.propagate_expired(&mut view);
@@ -202,7 +212,11 @@ impl Transfer<'_> {
 }
 
 /// Deletes a key that the target has stored.
-fn remove(call: &mut NodeCall<'_>, locked: &mut Locked<'static>, moved: PendingKey) -> CommandResult {
+fn remove(
+    call: &mut NodeCall<'_>,
+    locked: &mut Locked<'static>,
+    moved: PendingKey,
+) -> CommandResult {
     let (node, db) = (call.node, call.conn.db);
     if node.role.load() != call.role {
         return Err(CmdError::text("UNBLOCKED this node's role changed while the keys were sent"));

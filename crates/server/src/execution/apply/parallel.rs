@@ -103,7 +103,8 @@ impl<'w> ParallelApplier<'w> {
         let [(db, argv)] = commands else { return false };
         let Some(command) = SingleKeyCommand::of(node, *db, *argv) else { return false };
         let row = node.commands.registry().command(command.id);
-        if command.may_need_more_slots(node) || (self.has_restore && row.flags.has(Flags::FOLLOWS_COMPACTION_RULES))
+        if command.may_need_more_slots(node)
+            || (self.has_restore && row.flags.has(Flags::FOLLOWS_COMPACTION_RULES))
         {
             return false;
         }

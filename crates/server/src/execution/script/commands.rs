@@ -325,7 +325,8 @@ fn with_interpreter<R>(
     work: impl FnOnce(&mut Interpreter, &mut NodeCall<'_>) -> Result<R, String>,
 ) -> Result<R, CmdError> {
     let worker = call.worker;
-    let mut interpreter = worker.interpreters.take(worker, true).expect("the pool limit is bypassed");
+    let mut interpreter =
+        worker.interpreters.take(worker, true).expect("the pool limit is bypassed");
     let outcome = work(&mut interpreter, call);
     worker.interpreters.release(call.node, interpreter);
     outcome.map_err(error_reply)
@@ -362,7 +363,9 @@ fn script_flush(call: &mut NodeCall<'_>) -> CommandResult {
     }
     call.node.scripts.flush();
     for worker in 0..call.node.worker_count() {
-        call.node.spawn_on(worker, |worker| async move { worker.interpreters.collect_garbage(&worker.node) });
+        call.node.spawn_on(worker, |worker| async move {
+            worker.interpreters.collect_garbage(&worker.node)
+        });
     }
     call.reply.ok();
     Ok(())
@@ -473,8 +476,12 @@ fn function_list(call: &mut NodeCall<'_>) -> CommandResult {
             glob_match(&pattern.to_ascii_lowercase(), library.name.to_ascii_lowercase().as_bytes())
         })
     };
-    let libraries: Vec<_> =
-        functions.libraries.into_iter().map(|(_, library)| library).filter(matches_pattern).collect();
+    let libraries: Vec<_> = functions
+        .libraries
+        .into_iter()
+        .map(|(_, library)| library)
+        .filter(matches_pattern)
+        .collect();
     call.reply.array(libraries.len());
     for library in libraries {
         write_library(call, library, with_code);

@@ -11,7 +11,7 @@ use slotward_rdb::ReadLimits;
 use slotward_resp::{Args, Reply};
 use slotward_types::{Slot, UnixMillis};
 
-use super::host::{ScriptHost, ScriptWait, CallError};
+use super::host::{CallError, ScriptHost, ScriptWait};
 use crate::execution::call::{CommandInfo, CommandResult, Exec, Handler};
 use crate::execution::data_command::DataHandler;
 use crate::execution::execute::ExecutionContext;
@@ -144,8 +144,8 @@ impl DebugSandbox {
         let limits = &context.admission.live.data.limits;
         // The value is already in memory, so no size limit applies.
         let no_limits = ReadLimits::NONE;
-        let value =
-            slotward_rdb::restore(&dumped.dump, limits, no_limits).expect("a fresh dump can be restored");
+        let value = slotward_rdb::restore(&dumped.dump, limits, no_limits)
+            .expect("a fresh dump can be restored");
         let key = self.keyspace.key(&dumped.key);
         let mut locked = Locked::from(self.keyspace.lock_blocking(key.slot));
         let (db, now, policy) = (context.conn.db, context.admission.now, ExpiryPolicy::Ignore);

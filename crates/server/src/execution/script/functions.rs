@@ -218,7 +218,11 @@ impl Host for Loader {
 }
 
 /// Runs a library's code and returns the functions it registers.
-fn load(machine: &mut Machine, code: &[u8], has_timeout: bool) -> Result<Vec<LoadedFunction>, String> {
+fn load(
+    machine: &mut Machine,
+    code: &[u8],
+    has_timeout: bool,
+) -> Result<Vec<LoadedFunction>, String> {
     let deadline = has_timeout.then(|| Instant::now() + LOAD_TIMEOUT);
     let mut loader = Loader { reply: Reply::default(), deadline };
     let step = machine.load(code, &mut loader);
@@ -229,18 +233,25 @@ fn load(machine: &mut Machine, code: &[u8], has_timeout: bool) -> Result<Vec<Loa
         ScriptOutcome::Failed { text, .. } => {
             machine.release_functions(&functions);
             // The hook's own error message refers to scripts.
-            Err(if has_timeout && loader.deadline.is_some_and(|deadline| Instant::now() > deadline) {
-                "ERR FUNCTION LOAD timeout".into()
-            } else {
-                text
-            })
+            Err(
+                if has_timeout && loader.deadline.is_some_and(|deadline| Instant::now() > deadline)
+                {
+                    "ERR FUNCTION LOAD timeout".into()
+                } else {
+                    text
+                },
+            )
         }
     }
 }
 
 impl Interpreter {
     /// Builds a library from source. `has_timeout` applies the load timeout.
-    pub(super) fn new_library(&mut self, text: &[u8], has_timeout: bool) -> Result<Library, String> {
+    pub(super) fn new_library(
+        &mut self,
+        text: &[u8],
+        has_timeout: bool,
+    ) -> Result<Library, String> {
         let (name, code_offset) = library_name(text).map_err(|text| format!("ERR {text}"))?;
         let loaded = load(&mut self.machine, &text[code_offset..], has_timeout)?;
         if loaded.is_empty() {
@@ -292,7 +303,8 @@ impl ExecutionContext<'_> {
         interpreter.prune_libraries(&functions);
         if !interpreter.machine.has_library(library.id) {
             // Loading succeeded before, but may be nondeterministic.
-            let loaded = load(&mut interpreter.machine, &library.text[library.code_offset..], false)?;
+            let loaded =
+                load(&mut interpreter.machine, &library.text[library.code_offset..], false)?;
             interpreter.machine.insert_library(library.id, loaded);
         }
         let function = &library.functions[*index];
@@ -311,8 +323,10 @@ pub(crate) fn reload_functions(
     (flush, merge): (bool, bool),
 ) -> Result<(), String> {
     let scripts = &worker.node.scripts;
-    let known = if flush { Functions::empty() } else { Functions::clone(&scripts.functions.load()) };
-    let mut interpreter = worker.interpreters.take(worker, true).expect("the pool limit is bypassed");
+    let known =
+        if flush { Functions::empty() } else { Functions::clone(&scripts.functions.load()) };
+    let mut interpreter =
+        worker.interpreters.take(worker, true).expect("the pool limit is bypassed");
     let functions = known.with_all(&mut interpreter, sources, (merge, false));
     worker.interpreters.release(&worker.node, interpreter);
     scripts.install_loaded(Arc::new(functions?));
@@ -351,7 +365,8 @@ impl Functions {
     /// # Errors
     /// If any library fails to load, since the data set would be incomplete.
     pub(crate) fn from_rdb(worker: &Worker, sources: &[Vec<u8>]) -> Result<Functions, String> {
-        let mut interpreter = worker.interpreters.take(worker, true).expect("the pool limit is bypassed");
+        let mut interpreter =
+            worker.interpreters.take(worker, true).expect("the pool limit is bypassed");
         let functions = Functions::empty().with_all(&mut interpreter, sources, (false, false));
         worker.interpreters.release(&worker.node, interpreter);
         functions
@@ -361,7 +376,8 @@ impl Functions {
     /// store it.
     fn from_cluster(worker: &Worker, sources: &[Vec<u8>]) -> Functions {
         let mut functions = Functions::empty();
-        let mut interpreter = worker.interpreters.take(worker, true).expect("the pool limit is bypassed");
+        let mut interpreter =
+            worker.interpreters.take(worker, true).expect("the pool limit is bypassed");
         for text in sources {
             let library = interpreter.new_library(text, false);
             match library.and_then(|library| functions.with(library, false)) {

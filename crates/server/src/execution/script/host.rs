@@ -134,8 +134,10 @@ impl Session {
     pub(super) fn publish_locks(&self) {
         if let Some(handle) = &self.handle {
             let has_multi_slot = !matches!(self.locks.multi_slot, MultiSlotGuard::None);
-            *handle.locks.lock() =
-                HeldLocks { slots: self.locks.locked.slots().collect(), multi_slot: has_multi_slot };
+            *handle.locks.lock() = HeldLocks {
+                slots: self.locks.locked.slots().collect(),
+                multi_slot: has_multi_slot,
+            };
         }
     }
 }
@@ -270,7 +272,8 @@ impl ScriptHost<'_, '_> {
         if !info.arity.accepts(argv.len()) || matches!(info.exec, Exec::Container) {
             return Err("ERR Wrong number of args calling Redis command from script".into());
         }
-        if (flags.has(Flags::NOSCRIPT) && !context.node.scripts.allows_noscript.load(Ordering::Relaxed))
+        if (flags.has(Flags::NOSCRIPT)
+            && !context.node.scripts.allows_noscript.load(Ordering::Relaxed))
             || matches!(info.exec, Exec::Script(_))
         {
             return Err("ERR This Redis command is not allowed from script".into());
@@ -355,8 +358,14 @@ impl ScriptHost<'_, '_> {
         let (node, admission, known) =
             (context.node, context.admission, session.local_keys.get_or_insert_default());
         let (locked, limits) = (&mut session.locks.locked, &admission.live.data.limits);
-        let mut db =
-            Db::new(node.keyspace, locked, context.conn.db, admission.now, ExpiryPolicy::Hide, limits);
+        let mut db = Db::new(
+            node.keyspace,
+            locked,
+            context.conn.db,
+            admission.now,
+            ExpiryPolicy::Hide,
+            limits,
+        );
         for name in context.keys_of(id, argv) {
             let key = node.keyspace.key(name);
             if node.served_slots.contains(key.slot) || known.iter().any(|known| known == name) {

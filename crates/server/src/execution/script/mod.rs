@@ -41,7 +41,9 @@ pub(crate) use machines::InterpreterPool;
 pub(crate) use registry::Scripts;
 pub(crate) use replay::{cache_scripts, is_script, replay};
 pub(crate) use running::RunningScript;
-pub(crate) use start::{ParkReason, flags_of, acquire_locks, locked, or_busy, run_parked, run_queued};
+pub(crate) use start::{
+    ParkReason, acquire_locks, flags_of, locked, or_busy, run_parked, run_queued,
+};
 
 /// The kind of script invocation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

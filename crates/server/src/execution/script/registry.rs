@@ -204,7 +204,8 @@ impl Scripts {
         }
         let mut matching: Vec<&Arc<ScriptHandle>> = matching.collect();
         matching.sort_by_key(|handle| handle.started_at);
-        let killed = matching.iter().find(|handle| handle.try_set_state(KILLED)).ok_or(UNKILLABLE)?;
+        let killed =
+            matching.iter().find(|handle| handle.try_set_state(KILLED)).ok_or(UNKILLABLE)?;
         killed.kill_notify.notify_one();
         Ok(())
     }
@@ -243,7 +244,12 @@ pub(super) struct HeldLocks {
 }
 
 impl ScriptHandle {
-    pub(super) fn new(name: String, command: OwnedArgs, is_function: bool, started_at: Instant) -> Self {
+    pub(super) fn new(
+        name: String,
+        command: OwnedArgs,
+        is_function: bool,
+        started_at: Instant,
+    ) -> Self {
         ScriptHandle {
             name,
             command,

@@ -7,7 +7,7 @@ use slotward_commands::CommandLookup;
 use slotward_keyspace::DbIndex;
 use slotward_resp::Args;
 
-use super::start::{add_script, acquire_locks, is_missing, run_queued};
+use super::start::{acquire_locks, add_script, is_missing, run_queued};
 use crate::execution::admission::Admission;
 use crate::execution::apply::ApplyError;
 use crate::execution::batch::Batch;
@@ -31,7 +31,8 @@ pub(crate) fn cache_scripts(worker: &Worker, texts: &[Vec<u8>]) {
     if texts.is_empty() {
         return;
     }
-    let mut interpreter = worker.interpreters.take(worker, true).expect("the pool limit is bypassed");
+    let mut interpreter =
+        worker.interpreters.take(worker, true).expect("the pool limit is bypassed");
     for text in texts {
         let added = add_script(&worker.node, &mut interpreter, text, true, clock::unix_now());
         if let Err(error) = added {

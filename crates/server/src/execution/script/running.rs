@@ -76,7 +76,11 @@ impl RunningScript {
     }
 
     /// Registers the script as long-running, on its first suspension.
-    pub(super) fn register(mut self, context: &ExecutionContext<'_>, argv: Args<'_>) -> RunningScript {
+    pub(super) fn register(
+        mut self,
+        context: &ExecutionContext<'_>,
+        argv: Args<'_>,
+    ) -> RunningScript {
         if self.session.sandbox.is_none() {
             self.session.locks.long_guard.get_or_insert_with(|| context.node.barrier.long_guard());
         }
@@ -99,7 +103,15 @@ impl ExecutionContext<'_> {
     /// Finishes a script: appends its effects, replies, and serves clients blocked on its keys.
     /// Returns its locks.
     pub(super) fn end_script(&mut self, running: RunningScript, argv: Args<'_>) -> ScriptLocks {
-        let RunningScript { mut interpreter, mut session, id, saved, started, reply_start: start, .. } = running;
+        let RunningScript {
+            mut interpreter,
+            mut session,
+            id,
+            saved,
+            started,
+            reply_start: start,
+            ..
+        } = running;
         let script_outcome = interpreter.machine.take_outcome();
         self.conn.db = saved.db;
         self.effects.set_scripted(false);

@@ -74,8 +74,8 @@ impl ExecutionContext<'_> {
         };
         let start = self.reply.len();
         let split = split_args(invocation, argv);
-        let callee =
-            split.and_then(|split| Ok((split, self.find_script(&mut interpreter, invocation, argv)?)));
+        let callee = split
+            .and_then(|split| Ok((split, self.find_script(&mut interpreter, invocation, argv)?)));
         let ((key_args, args), callee) = match callee {
             Ok(found) => found,
             Err(text) => {
@@ -86,20 +86,21 @@ impl ExecutionContext<'_> {
             }
         };
         let flags = effective_flags(info.flags, callee.flags);
-        let admitted = self.admit_script(id, flags, &callee, invocation, keys).and_then(|is_out_of_memory| {
-            if locks.is_none() {
-                *locks = Some(self.try_lock_script(keys, &callee)?);
-            }
-            // A transaction has already done these checks.
-            if !in_transaction {
-                if self.admission.is_outdated(self.node) {
-                    return Err(Flow::Outdated);
+        let admitted =
+            self.admit_script(id, flags, &callee, invocation, keys).and_then(|is_out_of_memory| {
+                if locks.is_none() {
+                    *locks = Some(self.try_lock_script(keys, &callee)?);
                 }
-                self.route_script((id, argv, info.flags), keys, locks)
-                    .map_err(|error| self.reject(id, &error.to_string()))?;
-            }
-            Ok(is_out_of_memory)
-        });
+                // A transaction has already done these checks.
+                if !in_transaction {
+                    if self.admission.is_outdated(self.node) {
+                        return Err(Flow::Outdated);
+                    }
+                    self.route_script((id, argv, info.flags), keys, locks)
+                        .map_err(|error| self.reject(id, &error.to_string()))?;
+                }
+                Ok(is_out_of_memory)
+            });
         // A script rejected because of its declared flags is still shown to monitors.
         let is_refused = matches!(admitted, Err(Flow::Next)) && callee.flags.is_some();
         if admitted.is_ok() || is_refused {
@@ -112,13 +113,15 @@ impl ExecutionContext<'_> {
                 return flow;
             }
         };
-        let mut session = Session::new(locks.take().expect("the locks were acquired above"), *self.last_tick);
+        let mut session =
+            Session::new(locks.take().expect("the locks were acquired above"), *self.last_tick);
         session.sandbox = sandbox;
         session.flags = callee.flags;
         session.is_out_of_memory = is_out_of_memory;
-        session.read_only =
-            invocation.read_only || callee.flags.is_some_and(|flags| flags.has(ScriptFlags::NO_WRITES));
-        let (running, step) = self.start(id, interpreter, &callee.target, (key_args, args), session);
+        session.read_only = invocation.read_only
+            || callee.flags.is_some_and(|flags| flags.has(ScriptFlags::NO_WRITES));
+        let (running, step) =
+            self.start(id, interpreter, &callee.target, (key_args, args), session);
         if step == Step::Done {
             *locks = Some(self.end_script(running, argv));
             return Flow::Next;
@@ -159,7 +162,8 @@ impl ExecutionContext<'_> {
         mut session: Session,
     ) -> (RunningScript, Step) {
         let (started, start) = (session.slice_start, self.reply.len());
-        let is_open = |slot| !self.node.served_slots.contains(slot) && self.node.open_slots.is_open(slot);
+        let is_open =
+            |slot| !self.node.served_slots.contains(slot) && self.node.open_slots.is_open(slot);
         if session.locks.locked.slots().any(is_open) {
             session.local_keys = Some(keys.iter().map(<[u8]>::to_vec).collect());
         }
@@ -175,7 +179,18 @@ impl ExecutionContext<'_> {
             }
         };
         let is_function = matches!(target, CalleeId::Function(_));
-        (RunningScript { interpreter, session, id, is_function, saved, started, reply_start: start }, step)
+        (
+            RunningScript {
+                interpreter,
+                session,
+                id,
+                is_function,
+                saved,
+                started,
+                reply_start: start,
+            },
+            step,
+        )
     }
 
     /// Checks that the script may run now. Returns whether `maxmemory` is exceeded.
@@ -250,7 +265,11 @@ impl ExecutionContext<'_> {
             ScriptSource::Function => {
                 let function = self.find_function(interpreter, &argv[1])?;
                 let flags = Some(function.flags);
-                Ok(Callee { target: CalleeId::Function(function), flags, uses_declared_keys: false })
+                Ok(Callee {
+                    target: CalleeId::Function(function),
+                    flags,
+                    uses_declared_keys: false,
+                })
             }
             ScriptSource::Digest => {
                 let sha = Sha::parse(&argv[1]).ok_or(NO_SCRIPT)?;
@@ -315,7 +334,10 @@ fn compile(interpreter: &mut Interpreter, script: &Arc<Script>) -> Result<(), St
 }
 
 /// The keys and the other arguments.
-fn split_args(invocation: ScriptInvocation, argv: Args<'_>) -> Result<(Args<'_>, Args<'_>), String> {
+fn split_args(
+    invocation: ScriptInvocation,
+    argv: Args<'_>,
+) -> Result<(Args<'_>, Args<'_>), String> {
     let count = parse_integer(&argv[2]).ok_or(match invocation.source {
         ScriptSource::Function => "ERR Bad number of keys provided",
         _ => "ERR value is not an integer or out of range",
@@ -459,7 +481,8 @@ pub(crate) async fn run_parked(
             }
         };
         batch.refresh_admission()?;
-        let flow = batch.context().begin_script((id, &info, invocation), keys, argv, &mut Some(locks));
+        let flow =
+            batch.context().begin_script((id, &info, invocation), keys, argv, &mut Some(locks));
         drop(inside);
         match flow {
             Flow::Next => return Ok(true),

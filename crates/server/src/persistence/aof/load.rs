@@ -188,7 +188,10 @@ async fn load(
     stats.base_bytes.store(base, Ordering::Relaxed);
     stats.other_bytes.store(total - last.map_or(0, |(_, len)| *len), Ordering::Relaxed);
     node.saves.mark_saved(node.stats.changes());
-    tracing::info!("DB loaded from append only file: {:.3} seconds", started.elapsed().as_secs_f64());
+    tracing::info!(
+        "DB loaded from append only file: {:.3} seconds",
+        started.elapsed().as_secs_f64()
+    );
     Ok(position)
 }
 
@@ -261,8 +264,8 @@ impl Loader<'_> {
             (self.current_load.clone(), self.bytes_before, name.to_owned());
         self.node.spawn_on_applier(move |worker| async move {
             // The receiver is gone if the process is shutting down.
-            let _sent =
-                sender.send(replay(worker, file, &file_name, tail_limit, &current_load, before).await);
+            let _sent = sender
+                .send(replay(worker, file, &file_name, tail_limit, &current_load, before).await);
         });
         let end = self
             .current_load

@@ -31,7 +31,11 @@ pub(super) fn pos_line(id: ReplId, offset: ReplOffset) -> String {
 
 fn parse_pos(mark: &[u8], db: u16) -> Option<ReplicationAux> {
     let (id, offset) = std::str::from_utf8(mark).ok()?.trim_end().split_once(':')?;
-    Some(ReplicationAux { id: id.parse().ok()?, offset: ReplOffset(offset.parse().ok()?), db: Some(db) })
+    Some(ReplicationAux {
+        id: id.parse().ok()?,
+        offset: ReplOffset(offset.parse().ok()?),
+        db: Some(db),
+    })
 }
 
 /// Tracks the stream position while a file is read.

@@ -42,7 +42,9 @@ impl Aof {
             self.on_arrival();
         }
         node.held_replies
-            .wait_for(&worker.reply_waiters, || self.check_release(node, reply_offset, last_write.0))
+            .wait_for(&worker.reply_waiters, || {
+                self.check_release(node, reply_offset, last_write.0)
+            })
             .await
     }
 

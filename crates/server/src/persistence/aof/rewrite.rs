@@ -319,7 +319,9 @@ async fn remove(node: &Arc<Node>, parts: Vec<AofPart>) -> anyhow::Result<()> {
         Ok(parts)
     })
     .await??;
-    node.aof.call_writer(node, move |w| w.journal()?.prune_history(&parts).map_err(Into::into)).await?
+    node.aof
+        .call_writer(node, move |w| w.journal()?.prune_history(&parts).map_err(Into::into))
+        .await?
 }
 
 /// Removes obsolete files, in case `aof-disable-auto-gc` was turned off.

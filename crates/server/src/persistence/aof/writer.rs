@@ -15,7 +15,7 @@ use slotward_topology::ShardId;
 use slotward_types::{Epoch, Millis, ReplId, ReplOffset, UnixMillis};
 
 use super::group_commit::GroupCommit;
-use super::position::{UNKNOWN_POS_LINE, epoch_line, at_line, pos_line};
+use super::position::{UNKNOWN_POS_LINE, at_line, epoch_line, pos_line};
 use super::{LAG_BYTES_MAX, Phase, RELEASE_ALL, managed_history, open_journal, os_error_text};
 use crate::node::Node;
 use crate::platform::clock;
@@ -209,7 +209,8 @@ impl Writer {
             self.pending.extend_from_slice(self.timestamps.line(now).as_bytes());
         }
         // Load these before the bytes: if the data set is replaced in between, the read fails.
-        let (history, (id, _)) = (managed_history(&self.node), self.node.replication.id_and_offset());
+        let (history, (id, _)) =
+            (managed_history(&self.node), self.node.replication.id_and_offset());
         let is_new_epoch = unread > 0 && history != self.history;
         if is_new_epoch {
             (self.history, self.file_position) = (history, None);
@@ -242,7 +243,8 @@ impl Writer {
         for (first, end) in self.signals.iter().rev() {
             let index = |offset: &ReplOffset| start + (offset.0 - from.0) as usize;
             let annotation = id.filter(|_| *end < self.pending_end).map(|id| pos_line(id, *end));
-            self.pending.splice(index(first)..index(end), annotation.unwrap_or_default().into_bytes());
+            self.pending
+                .splice(index(first)..index(end), annotation.unwrap_or_default().into_bytes());
         }
     }
 

@@ -16,7 +16,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use slotward_config::Settings;
 use slotward_keyspace::{DbIndex, EntryRef, SnapshotId, SnapshotSink, WalkCursor, WalkStep};
-use slotward_rdb::{Dialect, LargeEntry, Preamble, RdbOptions, Section, ReplicationAux, Writer};
+use slotward_rdb::{Dialect, LargeEntry, Preamble, RdbOptions, ReplicationAux, Section, Writer};
 use slotward_replication::StreamPoint;
 use slotward_topology::ShardId;
 use slotward_types::{Epoch, Slot, slot_of};
@@ -105,7 +105,14 @@ impl PreparedSnapshot {
             ..RdbOptions::default()
         };
         let participant = node.barrier.participant();
-        PreparedSnapshot { node: node.clone(), participant, preamble, options, progress, slots: None }
+        PreparedSnapshot {
+            node: node.clone(),
+            participant,
+            preamble,
+            options,
+            progress,
+            slots: None,
+        }
     }
 
     /// Sets the RDB dialect used for hashes with field TTLs.
@@ -121,7 +128,8 @@ impl PreparedSnapshot {
     /// Returns a complete RDB with no keys, optionally with functions. Call inside a barrier
     /// action; `point` is the log position.
     pub(crate) fn without_keys(&mut self, point: StreamPoint, with_functions: bool) -> Vec<u8> {
-        self.preamble.replication = Some(ReplicationAux { id: point.id, offset: point.offset, db: point.db });
+        self.preamble.replication =
+            Some(ReplicationAux { id: point.id, offset: point.offset, db: point.db });
         let mut writer = Writer::new(&self.preamble, self.options);
         if with_functions {
             self.node.scripts.functions.load().sources().for_each(|text| writer.function(text));
@@ -227,7 +235,8 @@ impl SnapshotSink for Sink {
 
 impl Drop for Sink {
     fn drop(&mut self) {
-        let (buffers, full_buffers) = (self.side_buffers.iter_mut().map(Mutex::get_mut), self.full_buffers.get_mut());
+        let (buffers, full_buffers) =
+            (self.side_buffers.iter_mut().map(Mutex::get_mut), self.full_buffers.get_mut());
         self.pressure.sub(buffers.chain(full_buffers).map(|section| section.len() as u64).sum());
     }
 }

@@ -112,11 +112,12 @@ pub(crate) async fn begin_save_slots<T>(
         // The disk thread inherits this priority and affinity.
         lower_priority();
         pin_to_cpus(&cpus);
-        let written =
-            write(snapshot, &target, &temporary).map_err(|error| match thread_progress.is_stopped() {
+        let written = write(snapshot, &target, &temporary).map_err(|error| {
+            match thread_progress.is_stopped() {
                 true => SaveError::Stopped,
                 false => SaveError::Io(error),
-            });
+            }
+        });
         // The receiver is gone if the save was cancelled.
         let _sent = result_tx.send(written);
     })?;

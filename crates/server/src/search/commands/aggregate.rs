@@ -56,7 +56,10 @@ impl Pipeline {
     }
 
     /// Returns all rows. On timeout, they are computed from the documents found so far.
-    pub(super) async fn all_rows(&mut self, call: &mut NodeCall<'_>) -> Result<Vec<ReplyRow>, CmdError> {
+    pub(super) async fn all_rows(
+        &mut self,
+        call: &mut NodeCall<'_>,
+    ) -> Result<Vec<ReplyRow>, CmdError> {
         self.fill(call, usize::MAX).await?;
         self.running = None;
         self.next_rows(call, usize::MAX).await
@@ -200,7 +203,9 @@ async fn aggregate_locally(
         for row in rows {
             if let Some(locator) = row.locator.filter(|_| loads_all) {
                 // The document may have been deleted meanwhile.
-                let Some(fields) = load_fields(call, index, locator, dialect).await else { continue };
+                let Some(fields) = load_fields(call, index, locator, dialect).await else {
+                    continue;
+                };
                 let each = fields.iter().map(|(name, text)| name.len() + text.len() + 8);
                 field_bytes += each.sum::<usize>();
                 partial.fields.push(fields);
@@ -251,7 +256,10 @@ pub(super) async fn run(
     } else {
         profiler = is_profiled.then(|| Profiler::new(started, &request.query, &request.options));
         let running = Some(start_query(call, &index, &request, None).await);
-        Pipeline { running, ..Pipeline::new(Some(request.aggregation.sort_by_distance()), reply_rows) }
+        Pipeline {
+            running,
+            ..Pipeline::new(Some(request.aggregation.sort_by_distance()), reply_rows)
+        }
     };
     if let Some(options) = cursor {
         return cursors::open(call, &index, pipeline, options).await;

@@ -107,8 +107,14 @@ pub(super) async fn collect<C: Collector>(
     collector: C,
 ) -> Result<(RunningQuery, C), CmdError> {
     let (search, batch) = (call.node.search.clone(), Batch::default());
-    let mut collection =
-        Collection { search, running, batch, collector, should_continue: Ok(true), lock_failures: 0 };
+    let mut collection = Collection {
+        search,
+        running,
+        batch,
+        collector,
+        should_continue: Ok(true),
+        lock_failures: 0,
+    };
     let mut detector = LongQueryDetector::new(Instant::now());
     // Let the collector indicate up front whether it needs rows at all.
     collection.flush_batch();

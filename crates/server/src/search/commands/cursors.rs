@@ -44,7 +44,8 @@ impl Cursors {
     /// Removes cursors past their idle timeout, since they pin old documents in their indexes.
     /// Returns the number removed.
     pub(crate) fn remove_expired(&self) -> usize {
-        let is_expired = |_: &u64, cursor: &mut Cursor| cursor.read_at.elapsed() >= cursor.idle_timeout;
+        let is_expired =
+            |_: &u64, cursor: &mut Cursor| cursor.read_at.elapsed() >= cursor.idle_timeout;
         let expired: Vec<_> = self.0.lock().cursors.extract_if(.., is_expired).collect();
         expired.len()
     }

@@ -13,7 +13,7 @@ use slotward_topology::SlotRanges;
 
 use super::super::SearchIndex;
 use super::super::execution::{command_error, read};
-use super::super::projection::{visible_fields, source_of, value_at};
+use super::super::projection::{source_of, value_at, visible_fields};
 use super::aggregate::Pipeline;
 use super::fan_out::{self, IndexRequest, PartialResult};
 use super::lines::{self, ReplyRow, ReplyRows};
@@ -46,7 +46,8 @@ fn parse(
 
 /// `FT.HYBRID name SEARCH query VSIM @field $vector …`
 pub(super) async fn hybrid(call: &mut NodeCall<'_>) -> CommandResult {
-    let (started, index, words) = (Instant::now(), find_index(call, call.arg(1))?, call.argv.from(2));
+    let (started, index, words) =
+        (Instant::now(), find_index(call, call.arg(1))?, call.argv.from(2));
     let mut request = parse(call, &index.definition(), words)?;
     let mut results = HybridHits::default();
     if call.live.settings.cluster_enabled {
@@ -148,8 +149,8 @@ async fn load(
         };
         let sources = request.steps.aggregation.sources();
         let values = sources.iter().map(|source| value(&source.field)).collect();
-        let fields =
-            lines::loads_all(&request.steps).then(|| visible_fields(&document, definition, dialect));
+        let fields = lines::loads_all(&request.steps)
+            .then(|| visible_fields(&document, definition, dialect));
         let fields = fields.into_iter().flatten().map(|(name, text)| (name.into_vec(), text));
         Some((values, fields.collect()))
     })

@@ -111,8 +111,10 @@ impl IndexStats {
         all.sort_by(|one, other| one.node.cmp(&other.node));
         all.dedup_by(|one, other| one.node == other.node);
         let unscanned: f64 = all.iter().map(|one| 1.0 - one.share).sum();
-        let mut sum =
-            IndexStats { share: 1.0 - unscanned / all.len().max(1) as f64, ..IndexStats::default() };
+        let mut sum = IndexStats {
+            share: 1.0 - unscanned / all.len().max(1) as f64,
+            ..IndexStats::default()
+        };
         for one in all {
             sum.documents += one.documents;
             sum.terms += one.terms;

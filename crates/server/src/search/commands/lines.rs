@@ -11,7 +11,7 @@ use slotward_search::{
 
 use super::super::SearchIndex;
 use super::super::execution::read;
-use super::super::projection::{visible_fields, reply_expanded};
+use super::super::projection::{reply_expanded, visible_fields};
 use super::search::format_name;
 use super::warnings::Warnings;
 use crate::execution::call::{CommandResult, NodeCall};

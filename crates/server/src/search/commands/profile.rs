@@ -51,7 +51,12 @@ pub(super) struct Profiler {
 impl Profiler {
     /// Creates a profiler for a query that was parsed between `started` and now.
     pub(super) fn new(started: Instant, query: &Arc<Query>, options: &RequestOptions) -> Profiler {
-        Profiler { started, parsing: started.elapsed(), query: query.clone(), options: options.clone() }
+        Profiler {
+            started,
+            parsing: started.elapsed(),
+            query: query.clone(),
+            options: options.clone(),
+        }
     }
 
     /// Reruns the subqueries after the query has finished. They share one timeout, equal to the
@@ -71,7 +76,8 @@ impl Profiler {
             let run = index.read(|content| Run::new(&content.index, part.query(), &[], None));
             let running = RunningQuery::new(index.clone(), run, &[], query_options, slots);
             let (running, hits) = collect(call, running, Hits::by_score(0, 0)).await?;
-            let (kind, time, documents) = (part.kind.to_owned(), running.timings.index, hits.total());
+            let (kind, time, documents) =
+                (part.kind.to_owned(), running.timings.index, hits.total());
             profile.parts.push(SubqueryProfile {
                 depth: part.depth,
                 kind,

@@ -17,7 +17,7 @@ use super::super::SearchIndex;
 use super::super::execution::{
     QueryTimings, RunningQuery, catch_up, command_error, prepare_loads, read,
 };
-use super::super::projection::{ReplyField, visible_fields, field_at, reply_expanded};
+use super::super::projection::{ReplyField, field_at, reply_expanded, visible_fields};
 use super::collect::collect;
 use super::fan_out::{self, IndexRequest, PartialResult};
 use super::profile::{self, Profile, Profiler};
@@ -175,7 +175,8 @@ pub(super) async fn search_local(
         SearchHits { total: hits.total(), warnings: running.warnings(), ..SearchHits::default() };
     let rows = hits.finish();
     let sorted_at = Instant::now();
-    found.hits = load(call, index, (definition, request), rows, highlighter, &mut found.total).await?;
+    found.hits =
+        load(call, index, (definition, request), rows, highlighter, &mut found.total).await?;
     if request.options.explain_scores {
         explain(call, index, request, &mut found).await?;
     }

@@ -44,7 +44,8 @@ pub(super) async fn check_spelling(call: &mut NodeCall<'_>) -> CommandResult {
     let partials = fan_out::query_shards::<SpellCheckResult>(call, &index, words, false).await?;
     let documents = partials.iter().map(|partial| partial.documents).sum();
     let word = |(number, word, suggestions)| Misspelled { words_after: number, word, suggestions };
-    let partial = |one: SpellCheckResult| (one.documents, one.words.into_iter().map(word).collect());
+    let partial =
+        |one: SpellCheckResult| (one.documents, one.words.into_iter().map(word).collect());
     let found = Misspelled::merge_shards(partials.into_iter().map(partial).collect());
     reply(call.reply, found, check.counts_documents.then_some(documents));
     Ok(())
@@ -60,12 +61,13 @@ impl PartialResult for SpellCheckResult {
     ) -> Result<SpellCheckResult, CmdError> {
         catch_up(call, index).await;
         let (mut check, search) = (parse(call, index, words)?, call.node.search.clone());
-        while search
-            .with_dictionaries(|all| index.read(|content| check.step(&content.index, all, TERMS_PER_SLICE)))
-        {
+        while search.with_dictionaries(|all| {
+            index.read(|content| check.step(&content.index, all, TERMS_PER_SLICE))
+        }) {
             yield_to_clients(call).await;
         }
-        let words = check.finish().into_iter().map(|one| (one.words_after, one.word, one.suggestions));
+        let words =
+            check.finish().into_iter().map(|one| (one.words_after, one.word, one.suggestions));
         let documents = index.read(|content| content.index.len() as u64);
         Ok(SpellCheckResult { documents, words: words.collect() })
     }

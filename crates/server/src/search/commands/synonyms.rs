@@ -26,12 +26,17 @@ pub(super) fn update(call: &mut NodeCall<'_>) -> CommandResult {
         // long queue is treated as written later.
         let search = &call.node.search;
         for _ in 0..SLICES_MAX {
-            if search.index_pending(call.locked.as_deref_mut(), search.watermark()) != IndexProgress::More {
+            if search.index_pending(call.locked.as_deref_mut(), search.watermark())
+                != IndexProgress::More
+            {
                 break;
             }
         }
     }
-    change(call, &Change::Synonyms { name: &index.name, group: &argv[2], words: &words, include_existing })?;
+    change(
+        call,
+        &Change::Synonyms { name: &index.name, group: &argv[2], words: &words, include_existing },
+    )?;
     call.reply.ok();
     Ok(())
 }

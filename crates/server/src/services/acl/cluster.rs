@@ -118,7 +118,8 @@ pub(crate) async fn apply_recovery_password(node: Arc<Node>) {
         Ok(())
     };
     while let Err(error) =
-        change_for(&node, (0, "the setting recovery-password".to_owned()), false, grant_access).await
+        change_for(&node, (0, "the setting recovery-password".to_owned()), false, grant_access)
+            .await
     {
         tracing::warn!(%error, "the recovery password is not valid yet");
         tokio::time::sleep(RETRY_INTERVAL).await;

@@ -2,7 +2,7 @@
 
 use slotward_acl::{AclRequest, LogEntry, Permissions, User, valid_name};
 use slotward_commands::{
-    Arg, ACL_CATEGORIES, CmdError, Command, CommandLookup, Group, Secrets, category,
+    ACL_CATEGORIES, Arg, CmdError, Command, CommandLookup, Group, Secrets, category,
 };
 use slotward_resp::Reply;
 use slotward_types::UnixMillis;
@@ -166,8 +166,9 @@ fn cat(call: &mut NodeCall<'_>) -> CommandResult {
             ACL_CATEGORIES.iter().for_each(|name| call.reply.bulk(name.as_bytes()));
         }
         3 => {
-            let category = category(call.arg(2))
-                .ok_or_else(|| error_reply(format!("ERR Unknown category '{:.128}'", call.text(2))))?;
+            let category = category(call.arg(2)).ok_or_else(|| {
+                error_reply(format!("ERR Unknown category '{:.128}'", call.text(2)))
+            })?;
             let ids = registry.ids().filter(|id| registry.is_in_category(*id, category));
             let ids: Vec<_> = ids.collect();
             call.reply.array(ids.len());

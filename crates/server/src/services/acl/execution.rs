@@ -42,7 +42,8 @@ impl AclDenial<'_> {
             object: truncated(self.object),
             user: truncated(self.user),
         };
-        let client = self.client.describe(self.now, self.node.commands.registry().full_name(last_command));
+        let client =
+            self.client.describe(self.now, self.node.commands.registry().full_name(last_command));
         let entries_max = self.node.live.load().settings.acllog_max_len;
         let entries_max = usize::try_from(entries_max).unwrap_or(usize::MAX);
         acl.log.lock().record(self.now, event, client, entries_max);
@@ -215,7 +216,8 @@ impl ExecutionContext<'_> {
             return false;
         }
         let last_command = CommandId(self.conn.last_command);
-        let Some(text) = self.denial(id, argv, Context::Multi, last_command, Recipient::Exec) else {
+        let Some(text) = self.denial(id, argv, Context::Multi, last_command, Recipient::Exec)
+        else {
             return false;
         };
         self.worker.stats.command(id.index()).rejected.add(1);

@@ -92,7 +92,8 @@ pub(crate) fn lines(
     }
     let defaults = defaults(settings);
     let included: Vec<_> = included.bytes().collect();
-    let (users, changed) = acl.users().without_included(registry, defaults, split_user_lines(&included));
+    let (users, changed) =
+        acl.users().without_included(registry, defaults, split_user_lines(&included));
     let base_default = base_default_user(registry, settings);
     if users.iter().len() == 1 && users.get(DEFAULT_USER) == Some(&base_default) {
         return (Vec::new(), changed);
@@ -105,7 +106,9 @@ pub(crate) fn lines(
 }
 
 /// Splits the configuration's `user` lines into names and rules.
-fn split_user_lines(lines: &[Vec<Vec<u8>>]) -> impl Iterator<Item = (&[u8], impl Iterator<Item = &[u8]>)> {
+fn split_user_lines(
+    lines: &[Vec<Vec<u8>>],
+) -> impl Iterator<Item = (&[u8], impl Iterator<Item = &[u8]>)> {
     lines.iter().filter_map(|line| {
         let (name, rules) = line.split_first()?;
         Some((name.as_slice(), rules.iter().map(Vec::as_slice)))

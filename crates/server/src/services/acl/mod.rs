@@ -27,7 +27,9 @@ use slotward_config::Settings;
 
 use crate::services::clients::{Client, Clients};
 
-pub(crate) use cluster::{apply_cluster_users, apply_recovery_password, remove_cached_users, propagate_password};
+pub(crate) use cluster::{
+    apply_cluster_users, apply_recovery_password, propagate_password, remove_cached_users,
+};
 pub(crate) use commands::COMMANDS;
 use draft::Changes;
 pub(crate) use execution::authenticate_user;
@@ -137,10 +139,13 @@ impl Acl {
         has_sentinels: bool,
     ) -> anyhow::Result<Acl> {
         let cached = has_sentinels.then(|| files::load_cached(registry, settings)).flatten();
-        let pending_password = cached.as_ref().and_then(|_| requirepass::PendingPassword::read(settings));
+        let pending_password =
+            cached.as_ref().and_then(|_| requirepass::PendingPassword::read(settings));
         let users = match cached {
             Some(mut users) => {
-                pending_password.iter().for_each(|pending_password| pending_password.apply(registry, &mut users));
+                pending_password
+                    .iter()
+                    .for_each(|pending_password| pending_password.apply(registry, &mut users));
                 users
             }
             None => files::load_initial(registry, settings)?,

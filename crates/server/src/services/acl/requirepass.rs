@@ -35,7 +35,8 @@ fn path(settings: &Settings) -> PathBuf {
 /// The ACL rules that give a user exactly the passwords of this one.
 pub(super) fn password_rules(user: &User) -> String {
     let description = String::from_utf8_lossy(&user.describe()).into_owned();
-    let passwords = description.split(' ').filter(|rule| rule.starts_with('#') || *rule == "nopass");
+    let passwords =
+        description.split(' ').filter(|rule| rule.starts_with('#') || *rule == "nopass");
     ["resetpass"].into_iter().chain(passwords).collect::<Vec<_>>().join(" ")
 }
 
@@ -48,8 +49,9 @@ impl PendingPassword {
 
     pub(super) fn apply(&self, registry: &Registry, users: &mut Users) {
         let rules = self.rules.split(' ').map(str::as_bytes);
-        if let Some(Ok(user)) =
-            users.get(DEFAULT_USER).map(|user| user.with_rules(registry, Defaults::default(), rules))
+        if let Some(Ok(user)) = users
+            .get(DEFAULT_USER)
+            .map(|user| user.with_rules(registry, Defaults::default(), rules))
         {
             users.insert(DEFAULT_USER, user);
         }
@@ -93,8 +95,11 @@ impl Acl {
         shared: &mut Users,
     ) {
         let rules = shared.get(DEFAULT_USER).map(password_rules).unwrap_or_default();
-        if let Some(pending) =
-            self.pending_password.lock().as_ref().filter(|pending| pending.replaced.contains(&rules))
+        if let Some(pending) = self
+            .pending_password
+            .lock()
+            .as_ref()
+            .filter(|pending| pending.replaced.contains(&rules))
         {
             return pending.apply(registry, shared);
         }
@@ -108,6 +113,9 @@ impl Acl {
     }
 
     pub(super) fn is_password_due(&self) -> bool {
-        self.pending_password.lock().as_ref().is_some_and(|pending| pending.since.elapsed() > PROPAGATION_DELAY)
+        self.pending_password
+            .lock()
+            .as_ref()
+            .is_some_and(|pending| pending.since.elapsed() > PROPAGATION_DELAY)
     }
 }

@@ -380,7 +380,9 @@ fn latency_histogram(call: &mut NodeCall<'_>) -> CommandResult {
     let is_requested = |name: &str| {
         let container = name.split_once('|').map(|(container, _)| container);
         requested.is_empty()
-            || requested.iter().any(|requested| requested == name || Some(requested.as_str()) == container)
+            || requested
+                .iter()
+                .any(|requested| requested == name || Some(requested.as_str()) == container)
     };
     let mut durations = call.node.stats.durations();
     durations.retain(|(id, _)| is_requested(registry.full_name(*id)));
@@ -479,7 +481,8 @@ fn parse_hotkeys_config(call: &NodeCall<'_>) -> Result<HotKeysConfig, CmdError> 
             }
             b"DURATION" => {
                 let upper_bound = i64::from(u32::MAX);
-                let seconds = options.number(0, upper_bound, "ERR DURATION must be non-negative")? as u64;
+                let seconds =
+                    options.number(0, upper_bound, "ERR DURATION must be non-negative")? as u64;
                 config.duration = (seconds > 0).then_some(Millis(seconds * 1000));
             }
             b"SAMPLE" => {

@@ -5,9 +5,9 @@ use slotward_config::Settings;
 use slotward_resp::Args;
 use slotward_types::slot_of;
 
-use super::slot_stats_enabled;
 use super::logs::{LogLimits, Sender};
 use super::slot_costs::Costs;
+use super::slot_stats_enabled;
 use crate::execution::execute::ExecutionContext;
 use crate::platform::clock;
 use crate::services::clients::mark;

@@ -130,13 +130,19 @@ impl Session {
     /// Whether the session has stopped or reached its duration.
     pub(crate) fn is_over(&self, now: UnixMillis) -> bool {
         self.stopped_at.is_some()
-            || self.config.duration.is_some_and(|duration| now.0 - self.started_at.0 >= duration.0 as i64)
+            || self
+                .config
+                .duration
+                .is_some_and(|duration| now.0 - self.started_at.0 >= duration.0 as i64)
     }
 
     /// Stops the session and keeps its results.
     pub(crate) fn stop(&mut self, now: UnixMillis, cpu_time: [f64; 2]) {
         if self.stopped_at.is_none() {
-            let end = self.config.duration.map_or(now.0, |duration| self.started_at.0 + duration.0 as i64);
+            let end = self
+                .config
+                .duration
+                .map_or(now.0, |duration| self.started_at.0 + duration.0 as i64);
             self.stopped_at = Some(UnixMillis(end.min(now.0)));
             self.cpu_time = std::array::from_fn(|at| cpu_time[at] - self.cpu_time[at]);
         }

@@ -146,7 +146,12 @@ impl Observe {
 
     /// Records a background cycle that occupied a worker for `elapsed`. It counts both on its own
     /// and towards the current second's total, because in a burst each cycle is short.
-    pub(crate) fn record_cycle(&self, settings: &Settings, burst: BackgroundBurst, elapsed: Duration) {
+    pub(crate) fn record_cycle(
+        &self,
+        settings: &Settings,
+        burst: BackgroundBurst,
+        elapsed: Duration,
+    ) {
         self.record_latency(settings, burst.cycle_event(), elapsed.as_millis() as u64);
         self.burst_micros[burst as usize].fetch_add(elapsed.as_micros() as u64, Ordering::Relaxed);
     }

@@ -242,7 +242,9 @@ fn confirm(call: &mut NodeCall<'_>, kind: &[u8], scope: Scope, name: Option<&[u8
     let mailbox = &call.conn.mailbox;
     let count = match scope {
         Scope::Shard => mailbox.subscription_count(scope),
-        _ => mailbox.subscription_count(Scope::Channel) + mailbox.subscription_count(Scope::Pattern),
+        _ => {
+            mailbox.subscription_count(Scope::Channel) + mailbox.subscription_count(Scope::Pattern)
+        }
     };
     // A push is not a reply, so it is sent even with `CLIENT REPLY OFF`.
     call.conn.is_push_reply = true;

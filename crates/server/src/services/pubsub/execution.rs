@@ -20,7 +20,12 @@ const DELIVERIES_PER_TURN: usize = 1024;
 impl Worker {
     fn receiver(&self) -> Receiver<'_> {
         let limit = self.node.live.load().settings.client_output_buffer_limit.pubsub;
-        Receiver { index: self.index, push_queue: &self.push_queue, local: &self.subscribers, limit }
+        Receiver {
+            index: self.index,
+            push_queue: &self.push_queue,
+            local: &self.subscribers,
+            limit,
+        }
     }
 }
 
@@ -72,7 +77,8 @@ fn unsubscribe_moved_slots(worker: &Worker) {
             for mailbox in removed.values() {
                 none_left = by_worker.remove(worker.index);
                 mailbox.remove_subscription(Scope::Shard, &name);
-                let body = message::shard_channel_moved(&name, mailbox.subscription_count(Scope::Shard));
+                let body =
+                    message::shard_channel_moved(&name, mailbox.subscription_count(Scope::Shard));
                 mailbox.put(&body, &receiver.limit);
             }
             if none_left {

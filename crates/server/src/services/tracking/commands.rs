@@ -12,7 +12,8 @@ use crate::node::Node;
 use crate::services::clients::mark;
 
 /// All client flags related to tracking.
-const TRACKING_FLAGS: u32 = mark::TRACKING | mark::BROADCAST | mark::NO_LOOP | mark::REDIRECT_BROKEN;
+const TRACKING_FLAGS: u32 =
+    mark::TRACKING | mark::BROADCAST | mark::NO_LOOP | mark::REDIRECT_BROKEN;
 
 const BCAST_SWITCH_ERROR: CmdError = CmdError::text(
     "ERR You can't switch BCAST mode on/off before disabling tracking for this client, and then \

@@ -241,8 +241,8 @@ impl Tracking {
             let keys: Keys = Some(Arc::new([key]));
             for client in readers.iter().filter_map(|reader| self.connections.get(*reader)) {
                 // A client that switched to `BCAST` must not be notified twice.
-                let skip =
-                    client.has_flag(mark::BROADCAST) || (client.has_flag(mark::NO_LOOP) && client.id == actor);
+                let skip = client.has_flag(mark::BROADCAST)
+                    || (client.has_flag(mark::NO_LOOP) && client.id == actor);
                 if !skip {
                     self.send_invalidation(&client, keys.clone());
                 }

@@ -91,7 +91,10 @@ impl CredentialCache {
 
     fn load(&self, agent: &Agent) -> anyhow::Result<(Option<Credentials>, Option<i64>)> {
         let access = S3Config::resolve(&self.options)?;
-        let host = BlockingIo { agent: agent.clone(), bypass_proxy: self.options.s3_credentials.is_some() };
+        let host = BlockingIo {
+            agent: agent.clone(),
+            bypass_proxy: self.options.s3_credentials.is_some(),
+        };
         let context = Context::new()
             .with_env(OsEnv)
             .with_file_read(host.clone())

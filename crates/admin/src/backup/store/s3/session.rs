@@ -151,8 +151,12 @@ impl Session {
         credentials: CredentialCache,
         bucket_name: &str,
     ) -> anyhow::Result<Session> {
-        let location =
-            BucketLocation::new(&access, bucket_name, access.endpoint.clone(), access.region.clone())?;
+        let location = BucketLocation::new(
+            &access,
+            bucket_name,
+            access.endpoint.clone(),
+            access.region.clone(),
+        )?;
         let agent = agent(&access)?;
         credentials.get(&agent)?;
         let (bucket_name, location) = (bucket_name.to_owned(), Mutex::new(location));
@@ -206,7 +210,9 @@ impl Session {
                 Ok(value) => return Ok(value),
                 Err(refusal) => refusal,
             };
-            if redirects < REDIRECTS_MAX && (self.follow_redirect(&refusal) || self.renew_if_rejected(&refusal)) {
+            if redirects < REDIRECTS_MAX
+                && (self.follow_redirect(&refusal) || self.renew_if_rejected(&refusal))
+            {
                 redirects += 1;
                 continue;
             }

@@ -160,7 +160,10 @@ fn a_slot_that_was_half_moved_goes_to_its_target() {
     let mut survey = lost();
     add_probe(&mut survey, "a:1", "new", true);
     survey.status.as_mut().unwrap().shards[2].importing = vec![0, 150];
-    assert_eq!(new_owners(&only_recreation(&survey)), [("new", vec![(1, 99)]), ("y", vec![(0, 0)])]);
+    assert_eq!(
+        new_owners(&only_recreation(&survey)),
+        [("new", vec![(1, 99)]), ("y", vec![(0, 0)])]
+    );
 }
 
 #[test]

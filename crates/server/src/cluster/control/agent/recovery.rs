@@ -85,15 +85,16 @@ impl Agent {
             return drop(reply_tx.send(Err("ERR this node has no topology".to_owned())));
         };
         let settings = self.node.live.load().settings.clone();
-        let own =
-            settings.bus_port().filter(|_| self.node.sentinel_host.is_running()).and_then(|grpc_port| {
+        let own = settings.bus_port().filter(|_| self.node.sentinel_host.is_running()).and_then(
+            |grpc_port| {
                 let address = SentinelAddress {
                     host: self.myself.host.clone(),
                     port: self.myself.port,
                     grpc_port,
                 };
                 Sentinel::new(&address, self.node.security.connector(&settings)).ok()
-            });
+            },
+        );
         let sentinels: Vec<Sentinel> =
             own.into_iter().chain(self.sentinels_connected_first()).collect();
         tokio::task::spawn_local(async move {
