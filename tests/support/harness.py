@@ -78,7 +78,7 @@ def free_port():
     while True:
         with _port_lock:
             port = _next_port = _next_port + 1 if _next_port < 21000 else 11000
-        if port % 1000 * _workers // 1000 == _worker and _is_free(port) and _is_free(port + 1000):
+        if port % 1000 * _workers // 1000 == _worker % _workers and _is_free(port) and _is_free(port + 1000):
             return port
 
 
