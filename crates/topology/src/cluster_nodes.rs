@@ -1,5 +1,7 @@
 //! Parser for `CLUSTER NODES`.
 
+use slotward_types::host_port;
+
 /// One line of `CLUSTER NODES`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NodeLine {
@@ -7,6 +9,8 @@ pub struct NodeLine {
     pub id: String,
     /// The node's client address: host and port.
     pub address: String,
+    /// The announced hostname, or empty.
+    pub hostname: String,
     /// The node's flags.
     pub flags: Vec<String>,
     /// The ID of its master.
@@ -22,6 +26,13 @@ pub struct NodeLine {
 }
 
 impl NodeLine {
+    /// Whether `address` names this node, by its IP address or its announced hostname.
+    pub fn has_address(&self, address: &str) -> bool {
+        host_port::parse(address).zip(host_port::parse(&self.address)).is_some_and(
+            |((host, port), own)| port == own.1 && (host == own.0 || host == self.hostname),
+        )
+    }
+
     /// A node that is not in the cluster yet: only its address is known.
     pub fn new_node(address: &str) -> NodeLine {
         NodeLine { address: address.to_owned(), ..NodeLine::default() }
@@ -46,7 +57,9 @@ pub fn parse(text: &str) -> Vec<NodeLine> {
 fn parse_line(line: &str) -> Option<NodeLine> {
     let mut words = line.split(' ');
     let id = words.next()?.to_owned();
-    let address = words.next()?.split(['@', ',']).next()?.to_owned();
+    let endpoint = words.next()?;
+    let hostname = endpoint.split(',').nth(1).unwrap_or_default().to_owned();
+    let address = endpoint.split(['@', ',']).next()?.to_owned();
     let flags = words.next()?.split(',').map(str::to_owned).collect();
     let master = words.next().filter(|&id| id != "-").map(str::to_owned);
     // Ping and pong times come before the epoch, and the link state after it.
@@ -58,7 +71,7 @@ fn parse_line(line: &str) -> Option<NodeLine> {
     };
     let (migrating, importing) = (open("->-"), open("-<-"));
     let slots = words.filter_map(parse_range).collect();
-    Some(NodeLine { id, address, flags, master, slots, epoch, migrating, importing })
+    Some(NodeLine { id, address, hostname, flags, master, slots, epoch, migrating, importing })
 }
 
 fn parse_range(word: &str) -> Option<(u16, u16)> {
@@ -77,6 +90,8 @@ mod tests {
                     nonsense\n";
         let nodes = parse(text);
         assert_eq!(nodes.len(), 2);
+        assert!(nodes[0].has_address("host:7000") && !nodes[0].has_address("host:7001"));
+        assert!(parse("a ::1:7@8 master -")[0].has_address("[::1]:7"));
         assert_eq!(
             (nodes[0].epoch, &nodes[0].migrating, &nodes[0].importing),
             (1, &vec![5], &vec![7])

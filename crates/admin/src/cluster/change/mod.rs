@@ -211,7 +211,7 @@ impl From<Vec<Step>> for Plan {
 
 /// Finds a node by address or ID prefix.
 fn find_node<'l>(lines: &'l [NodeLine], name: &str) -> anyhow::Result<&'l NodeLine> {
-    let mut named = lines.iter().filter(|line| line.address == name || line.id.starts_with(name));
+    let mut named = lines.iter().filter(|line| line.has_address(name) || line.id.starts_with(name));
     match (named.next(), named.next()) {
         (Some(line), None) if !name.is_empty() => Ok(line),
         (Some(_), Some(_)) => bail!("'{name}' matches several nodes"),
@@ -223,7 +223,7 @@ fn find_node<'l>(lines: &'l [NodeLine], name: &str) -> anyhow::Result<&'l NodeLi
 fn is_gone(lines: &[NodeLine], name: &str) -> bool {
     let is_id = name.len() == 40 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
     let is_full_name = is_id || name.parse::<NodeAddress>().is_ok();
-    is_full_name && lines.iter().all(|line| line.address != name && line.id != name)
+    is_full_name && lines.iter().all(|line| !line.has_address(name) && line.id != name)
 }
 
 fn owners(lines: &[NodeLine]) -> Vec<Owner> {
