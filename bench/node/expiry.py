@@ -109,7 +109,7 @@ def main() -> None:
     lasting = batches(0, NAMES, tag, chosen.together)
     print(f"{'':24}{'keys/s':>10}{'ended: most':>13}{'mean':>7}{'median ms':>11}{'p99':>8}{'p99.9':>8}")
     for name, process in cpu.in_turn(chosen.servers, "--io-threads", str(chosen.workers)):
-        rounds = {"with an end": [], "new, lasting": [], "overwritten": []}
+        rounds: dict[str, list[Figures]] = {"with an end": [], "new, lasting": [], "overwritten": []}
         for _ in range(chosen.rounds):
             rounds["with an end"].append(measure(process, chosen, chosen.rate, ending, chosen.live))
             rate = rounds["with an end"][-1][0]

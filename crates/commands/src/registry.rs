@@ -59,7 +59,7 @@ struct Row {
     command: &'static Command,
     full_name: Box<str>,
     shape: KeyShape,
-    /// ACL category bitmap, indexed like [`CATEGORIES`].
+    /// ACL category bitmap, indexed like [`ACL_CATEGORIES`].
     categories: u32,
     subcommands: Vec<CommandId>,
 }
@@ -297,7 +297,7 @@ impl Registry {
         matches!(command.run, Run::Data(_)) && command.keys.iter().any(unknown)
     }
 
-    /// Whether the command is in the ACL category at this index of [`CATEGORIES`].
+    /// Whether the command is in the ACL category at this index of [`ACL_CATEGORIES`].
     pub fn is_in_category(&self, id: CommandId, category: usize) -> bool {
         self.rows[id.index()].categories & 1 << category != 0
     }
@@ -415,7 +415,7 @@ impl Registry {
     }
 }
 
-/// Returns an ACL category's index in [`CATEGORIES`]. The name is case-insensitive and has no `@`.
+/// Returns an ACL category's index in [`ACL_CATEGORIES`]. The name is case-insensitive and has no `@`.
 pub fn category(name: &[u8]) -> Option<usize> {
     ACL_CATEGORIES.iter().position(|known| known.as_bytes().eq_ignore_ascii_case(name))
 }

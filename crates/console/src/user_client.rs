@@ -103,7 +103,10 @@ impl UserClient {
             Value::Error(text) if text.contains("cluster support disabled") => {}
             Value::Error(text) => return Err(ApiError::from_reply(text)),
             reply => {
-                return Ok(Cluster::from_cluster_nodes(reply.as_str().unwrap_or_default(), address));
+                return Ok(Cluster::from_cluster_nodes(
+                    reply.as_str().unwrap_or_default(),
+                    address,
+                ));
             }
         }
         let info = match self.info_at(address, "replication").await {

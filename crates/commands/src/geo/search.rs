@@ -18,7 +18,7 @@ struct SearchSyntax {
     source: usize,
     /// Index of the first option.
     options: usize,
-    center_syntax: CenterSyntax,
+    center: CenterSyntax,
     /// Whether `STORE` and `STOREDIST` are options.
     may_store: bool,
 }
@@ -38,14 +38,14 @@ const RADIUS: SearchSyntax = SearchSyntax {
     name: "GEORADIUS",
     source: 1,
     options: 6,
-    center_syntax: CenterSyntax::Point,
+    center: CenterSyntax::Point,
     may_store: true,
 };
 const BY_MEMBER: SearchSyntax = SearchSyntax {
     name: "GEORADIUSBYMEMBER",
     source: 1,
     options: 5,
-    center_syntax: CenterSyntax::Member,
+    center: CenterSyntax::Member,
     may_store: true,
 };
 
@@ -69,13 +69,7 @@ pub(super) fn geosearch(call: &mut Call<'_>) -> Result<(), CmdError> {
     let start = CenterSyntax::Options { store: false };
     search(
         call,
-        SearchSyntax {
-            name: "GEOSEARCH",
-            source: 1,
-            options: 2,
-            center_syntax: start,
-            may_store: false,
-        },
+        SearchSyntax { name: "GEOSEARCH", source: 1, options: 2, center: start, may_store: false },
     )
 }
 
@@ -87,7 +81,7 @@ pub(super) fn geosearchstore(call: &mut Call<'_>) -> Result<(), CmdError> {
             name: "GEOSEARCHSTORE",
             source: 2,
             options: 3,
-            center_syntax: start,
+            center: start,
             may_store: false,
         },
     )
@@ -177,7 +171,7 @@ impl Search {
             order: None,
             count: None,
             any: false,
-            store: (syntax.center_syntax == CenterSyntax::Options { store: true }).then_some(1),
+            store: (syntax.center == CenterSyntax::Options { store: true }).then_some(1),
             store_distances: false,
         }
     }
@@ -189,7 +183,7 @@ impl Search {
     ) -> Result<Search, CmdError> {
         let exists = call.db.zset(source)?.is_some();
         let mut search = Search::new(syntax);
-        match syntax.center_syntax {
+        match syntax.center {
             CenterSyntax::Point => {
                 search.center = Some(point(call, 2)?);
                 search.set_circle(call, 4)?;
@@ -219,7 +213,7 @@ impl Search {
         exists: bool,
     ) -> Result<usize, CmdError> {
         let left = call.argv.len() - index - 1;
-        let is_search = matches!(self.syntax.center_syntax, CenterSyntax::Options { .. });
+        let is_search = matches!(self.syntax.center, CenterSyntax::Options { .. });
         match call.arg(index).to_ascii_uppercase().as_slice() {
             b"WITHDIST" => self.with_distance = true,
             b"WITHHASH" => self.with_hash = true,
@@ -238,9 +232,7 @@ impl Search {
                 self.store_distances = call.is_word(index, "STOREDIST");
                 return Ok(1);
             }
-            b"STOREDIST"
-                if self.syntax.center_syntax == (CenterSyntax::Options { store: true }) =>
-            {
+            b"STOREDIST" if self.syntax.center == (CenterSyntax::Options { store: true }) => {
                 self.store_distances = true;
             }
             b"FROMMEMBER"
@@ -331,7 +323,7 @@ impl Search {
     fn check(&self) -> Result<(), CmdError> {
         let name = self.syntax.name;
         let has_with_option = self.with_distance || self.with_hash || self.with_coordinates;
-        let is_search = matches!(self.syntax.center_syntax, CenterSyntax::Options { .. });
+        let is_search = matches!(self.syntax.center, CenterSyntax::Options { .. });
         let is_polygon = self.shape.as_ref().is_some_and(Shape::is_polygon);
         let text = if self.store.is_some() && has_with_option {
             let what = if is_search { name } else { "STORE option in GEORADIUS" };
@@ -421,7 +413,7 @@ impl Search {
         } else {
             call.db.insert(&target, Value::ZSet(set), None);
             call.effects.changed(found.len() as u64);
-            let is_search = matches!(self.syntax.center_syntax, CenterSyntax::Options { .. });
+            let is_search = matches!(self.syntax.center, CenterSyntax::Options { .. });
             let event = if is_search { "geosearchstore" } else { "georadiusstore" };
             call.notify(EventClass::ZSET, event, target.bytes);
         }

@@ -248,17 +248,15 @@ impl Scoring {
             }
             _ if parts.is_empty() => format!("({name} {value:.2} for a node without terms)"),
             _ => {
-                let children_score = if weight == 0.0 { 0.0 } else { value / weight };
+                let subtotal = if weight == 0.0 { 0.0 } else { value / weight };
                 match self.scorer {
                     Scorer::DisMax => {
-                        format!(
-                            "{value:.2} = Weight {weight:.2} * children DISMAX {children_score:.2}"
-                        )
+                        format!("{value:.2} = Weight {weight:.2} * children DISMAX {subtotal:.2}")
                     }
                     Scorer::Tfidf | Scorer::TfidfDocNorm => {
-                        format!("(Weight {weight:.2} * total children TFIDF {children_score:.2})")
+                        format!("(Weight {weight:.2} * total children TFIDF {subtotal:.2})")
                     }
-                    _ => format!("(Weight {weight:.2} * children BM25 {children_score:.2})"),
+                    _ => format!("(Weight {weight:.2} * children BM25 {subtotal:.2})"),
                 }
             }
         };

@@ -341,8 +341,6 @@ impl Follower {
         self.link().received.store(0, Ordering::Relaxed);
         if let Some((identity, _)) = self.target.members {
             replication.emit_event(NodeEvent::LinkSyncing { epoch: identity.epoch });
-        }
-        if self.target.members.is_some() {
             let saving =
                 super::divergence::save(node, slotward_replication::Resume { id, next: offset });
             with_keepalive(wire, saving).await?.map_err(LinkError::Rollback)?;

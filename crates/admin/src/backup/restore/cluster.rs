@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use slotward_rdb::{Dialect, dump_for};
+use slotward_rdb::{Dialect, Entry, dump_for};
 use slotward_resp::encode_command;
 use slotward_resp::info::field;
 use slotward_types::{Slot, slot_of};
@@ -114,22 +114,7 @@ impl<'a> Cluster<'a> {
         }
         let keys = dataset.scan("restoring", |db, entry| {
             let owner = self.owner(&entry.key);
-            let master = &mut self.masters[owner];
-            if std::mem::replace(&mut master.db, db) != db {
-                master.enqueue(&[b"SELECT", db.to_string().as_bytes()])?;
-            }
-            let (expiry, value) = (
-                entry.expires_at.map_or(0, |at| at.0).to_string(),
-                dump_for(master.dialect, &entry.value.as_ref()),
-            );
-            master.enqueue(&[
-                b"RESTORE",
-                &entry.key,
-                expiry.as_bytes(),
-                &value,
-                b"REPLACE",
-                b"ABSTTL",
-            ])
+            self.masters[owner].restore_key(db, entry)
         })?;
         for master in &mut self.masters {
             let evicted = master.finish()?;
@@ -317,6 +302,15 @@ impl Master {
     /// A number in `info`; 0 if it is missing.
     pub(super) fn info_number(&self, name: &str) -> u64 {
         field(&self.info, name).and_then(|text| text.parse().ok()).unwrap_or(0)
+    }
+
+    fn restore_key(&mut self, db: u16, entry: &Entry) -> anyhow::Result<()> {
+        if std::mem::replace(&mut self.db, db) != db {
+            self.enqueue(&[b"SELECT", db.to_string().as_bytes()])?;
+        }
+        let expiry = entry.expires_at.map_or(0, |at| at.0).to_string();
+        let value = dump_for(self.dialect, &entry.value.as_ref());
+        self.enqueue(&[b"RESTORE", &entry.key, expiry.as_bytes(), &value, b"REPLACE", b"ABSTTL"])
     }
 
     fn enqueue(&mut self, words: &[&[u8]]) -> anyhow::Result<()> {

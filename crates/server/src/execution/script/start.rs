@@ -64,8 +64,7 @@ impl ExecutionContext<'_> {
         argv: Args<'_>,
         locks: &mut Option<ScriptLocks>,
     ) -> Flow {
-        let worker = self.worker;
-        let in_transaction = self.conn.pending_effects.is_some();
+        let (worker, in_transaction) = (self.worker, self.conn.pending_effects.is_some());
         if !in_transaction && let Some(flow) = self.start_debugging(id, invocation, argv) {
             return flow;
         }
@@ -73,8 +72,7 @@ impl ExecutionContext<'_> {
             return Flow::Wait(Wait::Script(ParkReason::Interpreter));
         };
         let start = self.reply.len();
-        let split = split_args(invocation, argv);
-        let callee = split
+        let callee = split_args(invocation, argv)
             .and_then(|split| Ok((split, self.find_script(&mut interpreter, invocation, argv)?)));
         let ((key_args, args), callee) = match callee {
             Ok(found) => found,
@@ -86,38 +84,36 @@ impl ExecutionContext<'_> {
             }
         };
         let flags = effective_flags(info.flags, callee.flags);
-        let admitted =
-            self.admit_script(id, flags, &callee, invocation, keys).and_then(|is_out_of_memory| {
-                if locks.is_none() {
-                    *locks = Some(self.try_lock_script(keys, &callee)?);
+        let admitted = self.admit_script(id, flags, &callee, invocation, keys).and_then(|is_oom| {
+            if locks.is_none() {
+                *locks = Some(self.try_lock_script(keys, &callee)?);
+            }
+            // A transaction has already done these checks.
+            if !in_transaction {
+                if self.admission.is_outdated(self.node) {
+                    return Err(Flow::Outdated);
                 }
-                // A transaction has already done these checks.
-                if !in_transaction {
-                    if self.admission.is_outdated(self.node) {
-                        return Err(Flow::Outdated);
-                    }
-                    self.route_script((id, argv, info.flags), keys, locks)
-                        .map_err(|error| self.reject(id, &error.to_string()))?;
-                }
-                Ok(is_out_of_memory)
-            });
+                self.route_script((id, argv, info.flags), keys, locks)
+                    .map_err(|error| self.reject(id, &error.to_string()))?;
+            }
+            Ok(is_oom)
+        });
         // A script rejected because of its declared flags is still shown to monitors.
         let is_refused = matches!(admitted, Err(Flow::Next)) && callee.flags.is_some();
         if admitted.is_ok() || is_refused {
             self.feed_script_to_monitors(id, argv);
         }
-        let is_out_of_memory = match admitted {
+        let is_oom = match admitted {
             Ok(admitted) => admitted,
             Err(flow) => {
                 worker.interpreters.release(self.node, interpreter);
                 return flow;
             }
         };
-        let mut session =
-            Session::new(locks.take().expect("the locks were acquired above"), *self.last_tick);
+        let mut session = Session::new(locks.take().expect("locked above"), *self.last_tick);
         session.sandbox = sandbox;
         session.flags = callee.flags;
-        session.is_out_of_memory = is_out_of_memory;
+        session.is_out_of_memory = is_oom;
         session.read_only = invocation.read_only
             || callee.flags.is_some_and(|flags| flags.has(ScriptFlags::NO_WRITES));
         let (running, step) =
@@ -214,11 +210,11 @@ impl ExecutionContext<'_> {
             }
         }
         let may_be_stale = self.admission.is_stale() && flags.has(Flags::STALE);
-        let is_out_of_memory = self.admission.limits_memory
+        let is_oom = self.admission.limits_memory
             && !eviction::enforce_maxmemory(self.worker, &self.admission.live);
         let refusal = match self.admission.refusal(flags) {
             Some(refusal) if !may_be_stale => Some(refusal),
-            _ if is_out_of_memory && flags.has(Flags::DENYOOM) => Some(OUT_OF_MEMORY),
+            _ if is_oom && flags.has(Flags::DENYOOM) => Some(OUT_OF_MEMORY),
             _ => None,
         };
         if let Some(refusal) = refusal {
@@ -237,7 +233,7 @@ impl ExecutionContext<'_> {
         match Self::pause_wait(self.node.pause.data_mode(), flags) {
             // A transaction has already waited out the pause.
             Some(wait) if self.conn.pending_effects.is_none() => Err(Flow::Wait(wait)),
-            _ => Ok(is_out_of_memory),
+            _ => Ok(is_oom),
         }
     }
 
