@@ -15,9 +15,9 @@ fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     println!("cargo::rerun-if-env-changed={COMMIT_ENV_VAR}");
     let version = env::var("CARGO_PKG_VERSION").unwrap_or_default();
-    let given = env::var(COMMIT_ENV_VAR).ok().filter(|commit| !commit.is_empty());
+    let from_env = env::var(COMMIT_ENV_VAR).ok().filter(|commit| !commit.is_empty());
     let is_optimised = env::var("PROFILE").is_ok_and(|profile| profile == "release");
-    let commit = given.or_else(|| is_optimised.then(commit_from_git).flatten());
+    let commit = from_env.or_else(|| is_optimised.then(commit_from_git).flatten());
     let commit = commit.map(|commit| format!(" ({commit})")).unwrap_or_default();
     println!("cargo::rustc-env=VERSION_AND_COMMIT={version}{commit}");
 }
@@ -37,9 +37,9 @@ fn commit_from_git() -> Option<String> {
     }
     // The reflog grows with every commit and branch switch. Watch it only if it exists: a missing
     // file makes cargo rebuild every time.
-    let log = root.join(git(&["rev-parse", "--git-path", "logs/HEAD"])?);
-    if log.exists() {
-        println!("cargo::rerun-if-changed={}", log.display());
+    let reflog = root.join(git(&["rev-parse", "--git-path", "logs/HEAD"])?);
+    if reflog.exists() {
+        println!("cargo::rerun-if-changed={}", reflog.display());
     }
     git(&["log", "-1", "--abbrev=12", "--format=%h %cs"])
 }

@@ -21,7 +21,7 @@ impl ChannelRules {
         if pattern.iter().copied().any(is_space) {
             return Err(RuleError::Syntax);
         }
-        if !patterns.iter().any(|known| known.text() == pattern) {
+        if !patterns.iter().any(|existing| existing.text() == pattern) {
             patterns.push(Pattern::new(pattern));
         }
         Ok(())

@@ -80,12 +80,12 @@ impl DatabaseRules {
 
 fn accesses_data(registry: &Registry, id: CommandId) -> bool {
     let command = registry.command(id);
-    command.flags.has(Flags::READ)
-        || command.flags.has(Flags::WRITE)
-        || command.keys.iter().any(|keys| !keys.access.has(slotward_commands::Access::NOT_KEY))
+    command.flags.contains(Flags::READ)
+        || command.flags.contains(Flags::WRITE)
+        || command.keys.iter().any(|keys| !keys.access.contains(slotward_commands::Access::NOT_KEY))
 }
 
-/// Parses an argument as a database index. The command itself rejects invalid ones.
+/// Parses an argument as a database index. The command itself rejects invalid indexes.
 fn number(argv: Args<'_>, index: usize) -> Option<u16> {
     argv.get(index).and_then(parse_integer).and_then(|number| u16::try_from(number).ok())
 }

@@ -1,6 +1,6 @@
 //! ACL rule errors.
 
-/// Why a rule was refused.
+/// An error in an ACL rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RuleError {
     /// Malformed rule.
@@ -30,7 +30,7 @@ pub enum RuleError {
          characters"
     )]
     BadHash,
-    /// `+config|get|appendonly`.
+    /// A first-argument rule on a subcommand, such as `+config|get|appendonly`.
     #[error("Allowing first-arg of a subcommand is not supported")]
     ArgOfSubcommand,
     /// The database index is out of range.
@@ -38,7 +38,7 @@ pub enum RuleError {
     DatabaseOutOfRange,
 }
 
-/// Why a list of users was refused.
+/// An error in a list of user definitions.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum UsersError {
     /// Unmatched `(`. Holds the start of the selector.
@@ -55,7 +55,7 @@ pub enum UsersError {
     /// The name is empty or contains whitespace.
     #[error("Usernames can't contain spaces or null characters")]
     InvalidName,
-    /// Two lines for one user.
+    /// A user is defined twice.
     #[error("Duplicate user '{0}' found. A user can only be defined once in config files")]
     Duplicate(String),
 }

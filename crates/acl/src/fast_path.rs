@@ -48,11 +48,11 @@ impl KeyPositions {
 
     #[inline]
     fn all(self, argv: Args<'_>, allows: impl Fn(&[u8]) -> bool) -> bool {
-        let after = match usize::try_from(self.last) {
+        let end = match usize::try_from(self.last) {
             Ok(last) => last + 1,
             Err(_) => (argv.len() + 1).saturating_sub(self.last.unsigned_abs().into()),
         };
-        let mut positions = (usize::from(self.first)..after).step_by(self.step.into());
+        let mut positions = (usize::from(self.first)..end).step_by(self.step.into());
         positions.all(|at| argv.get(at).is_some_and(&allows))
     }
 }
@@ -61,9 +61,9 @@ impl AclFastPath {
     /// Precomputes the verdicts for a user's selectors.
     pub(crate) fn new(registry: &Registry, permissions: &[Permissions]) -> AclFastPath {
         match permissions {
-            [only] => AclFastPath {
-                verdicts: registry.ids().map(|id| verdict(registry, only, id)).collect(),
-                keys: only.keys.clone(),
+            [selector] => AclFastPath {
+                verdicts: registry.ids().map(|id| verdict(registry, selector, id)).collect(),
+                keys: selector.keys.clone(),
             },
             // With several selectors, the one that applies depends on the arguments.
             _ => AclFastPath { verdicts: Box::default(), keys: KeyRules::NONE },
@@ -88,16 +88,21 @@ fn verdict(registry: &Registry, permissions: &Permissions, id: CommandId) -> Ver
     let needs_full_check = command.scope.channels != Channels::None
         || command.scope.any_key.is_some()
         || permissions.databases != DatabaseRules::All;
-    if needs_full_check || !(command.flags.has(Flags::NO_AUTH) || permissions.commands.has(id)) {
+    if needs_full_check
+        || !(command.flags.contains(Flags::NO_AUTH) || permissions.commands.allows_any_args(id))
+    {
         return Verdict::Unknown;
     }
     match (registry.key_shape(id), command.keys) {
         _ if permissions.keys == KeyRules::All => Verdict::Allowed,
         (KeyShape::None, []) => Verdict::Allowed,
-        (shape, [keys]) if !keys.access.has(Access::NOT_KEY) => {
-            let varies = keys.access.has(Access::VARIABLE);
-            let needed =
-                if varies { KeyPermissions::ALL } else { KeyPermissions::for_access(keys.access) };
+        (shape, [keys]) if !keys.access.contains(Access::NOT_KEY) => {
+            let is_variable = keys.access.contains(Access::VARIABLE);
+            let needed = if is_variable {
+                KeyPermissions::ALL
+            } else {
+                KeyPermissions::for_access(keys.access)
+            };
             KeyPositions::of(shape)
                 .map_or(Verdict::Unknown, |positions| Verdict::OnKeys(positions, needed))
         }

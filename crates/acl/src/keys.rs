@@ -20,9 +20,9 @@ impl KeyPermissions {
     /// Returns the permissions that `access` requires. Any permission suffices to read metadata
     /// such as the length.
     pub(crate) fn for_access(access: Access) -> KeyPermissions {
-        let reads = access.has(Access::ACCESS);
+        let reads = access.contains(Access::ACCESS);
         let writes = [Access::INSERT, Access::DELETE, Access::UPDATE];
-        let writes = writes.into_iter().any(|change| access.has(change));
+        let writes = writes.into_iter().any(|change| access.contains(change));
         KeyPermissions(u8::from(reads) | u8::from(writes) << 1)
     }
 
@@ -53,8 +53,8 @@ impl KeyRules {
         if pattern.iter().copied().any(is_space) {
             return Err(RuleError::Syntax);
         }
-        match patterns.iter_mut().find(|(_, known)| known.text() == pattern) {
-            Some((known, _)) => known.0 |= permissions.0,
+        match patterns.iter_mut().find(|(_, existing)| existing.text() == pattern) {
+            Some((existing, _)) => existing.0 |= permissions.0,
             None => patterns.push((permissions, Pattern::new(pattern))),
         }
         Ok(())

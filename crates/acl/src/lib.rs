@@ -28,7 +28,7 @@ pub use log::{Context, Event, Log, LogEntry};
 pub use password::PasswordHash;
 pub use permissions::Permissions;
 pub use user::{Defaults, User};
-pub use users::{DEFAULT_USER, Users, merge_selector_args, valid_name};
+pub use users::{DEFAULT_USER, Users, is_valid_name, merge_selector_args};
 
 use slotward_commands::{CommandId, Registry};
 use slotward_resp::Args;

@@ -54,9 +54,9 @@ pub struct LogEntry {
     /// Unique entry ID.
     pub id: u64,
     /// Time of the first occurrence.
-    pub created: UnixMillis,
+    pub created_at: UnixMillis,
     /// Time of the latest occurrence.
-    pub updated: UnixMillis,
+    pub updated_at: UnixMillis,
     /// Client of the latest occurrence.
     pub client: String,
 }
@@ -71,15 +71,17 @@ pub struct Log {
 impl Log {
     /// Records a denial and truncates the log to `entries_max` entries.
     pub fn record(&mut self, now: UnixMillis, event: Event, client: String, entries_max: usize) {
-        let duplicate = self.entries.iter().take(GROUPING_LOOKBACK).position(|known| {
-            known.event == event && (now.0 - known.updated.0).abs() <= GROUPING_WINDOW_MS
+        let duplicate = self.entries.iter().take(GROUPING_LOOKBACK).position(|existing| {
+            existing.event == event && (now.0 - existing.updated_at.0).abs() <= GROUPING_WINDOW_MS
         });
         let entry = match duplicate.and_then(|at| self.entries.remove(at)) {
-            Some(known) => LogEntry { count: known.count + 1, updated: now, client, ..known },
+            Some(existing) => {
+                LogEntry { count: existing.count + 1, updated_at: now, client, ..existing }
+            }
             None => {
                 let id = self.next_id;
                 self.next_id += 1;
-                LogEntry { event, count: 1, id, created: now, updated: now, client }
+                LogEntry { event, count: 1, id, created_at: now, updated_at: now, client }
             }
         };
         self.entries.push_front(entry);

@@ -1,6 +1,6 @@
-//! One set of permissions: commands, keys, channels and databases that go together.
+//! An ACL selector: rules for commands, keys, channels and databases that apply together.
 
-use slotward_commands::{Access, Channels, Flags, Indirect, KeyShape, Registry};
+use slotward_commands::{Access, Channels, Flags, IndirectAccess, KeyShape, Registry};
 
 use crate::channels::ChannelRules;
 use crate::databases::DatabaseRules;
@@ -55,14 +55,16 @@ impl Permissions {
         self.keys == KeyRules::All
             && self.channels == ChannelRules::All
             && self.databases == DatabaseRules::All
-            && self.commands.is_all(registry)
+            && self.commands.allows_all(registry)
     }
 
     /// Whether a command is allowed with its arguments.
     pub(crate) fn check(&self, request: &AclRequest<'_>) -> Result<(), Denied> {
         let command = request.registry.command(request.id);
         // Authentication commands are always allowed; otherwise a client could never log in.
-        if !command.flags.has(Flags::NO_AUTH) && !self.commands.allows(request.id, request.argv) {
+        if !command.flags.contains(Flags::NO_AUTH)
+            && !self.commands.allows(request.id, request.argv)
+        {
             return Err(Denied::Command);
         }
         if !matches!(self.databases, DatabaseRules::All)
@@ -83,7 +85,7 @@ impl Permissions {
         let AclRequest { registry, id, argv, .. } = *request;
         // Fast path: most commands have one key at a fixed index.
         if let (KeyShape::One(index), [keys]) = (registry.key_shape(id), registry.command(id).keys)
-            && !keys.access.has(Access::NOT_KEY)
+            && !keys.access.contains(Access::NOT_KEY)
         {
             let index = usize::from(index);
             let needed = KeyPermissions::for_access(registry.access_of(id, keys, argv));
@@ -91,7 +93,7 @@ impl Permissions {
             return if allowed { Ok(()) } else { Err(Denied::Key(index)) };
         }
         for keys in registry.command(id).keys {
-            if keys.access.has(Access::NOT_KEY) {
+            if keys.access.contains(Access::NOT_KEY) {
                 continue;
             }
             let needed = KeyPermissions::for_access(registry.access_of(id, keys, argv));
@@ -122,13 +124,17 @@ impl Permissions {
         denied.map_or(Ok(()), |index| Err(Denied::Channel(index)))
     }
 
-    /// Whether keys that no argument names may be accessed.
-    pub(crate) fn allows_indirect(&self, access: Indirect<'_>) -> bool {
+    /// Whether the selector allows access to keys that are not among the command's arguments.
+    pub(crate) fn allows_indirect(&self, access: IndirectAccess<'_>) -> bool {
         match access {
-            Indirect::Read(key) => self.keys.allows(key, KeyPermissions::READ),
-            Indirect::Write(key) => self.keys.allows(key, KeyPermissions::WRITE),
-            Indirect::ReadPrefix(prefix) => self.keys.allows_prefix(prefix, KeyPermissions::READ),
-            Indirect::WritePrefix(prefix) => self.keys.allows_prefix(prefix, KeyPermissions::WRITE),
+            IndirectAccess::Read(key) => self.keys.allows(key, KeyPermissions::READ),
+            IndirectAccess::Write(key) => self.keys.allows(key, KeyPermissions::WRITE),
+            IndirectAccess::ReadPrefix(prefix) => {
+                self.keys.allows_prefix(prefix, KeyPermissions::READ)
+            }
+            IndirectAccess::WritePrefix(prefix) => {
+                self.keys.allows_prefix(prefix, KeyPermissions::WRITE)
+            }
         }
     }
 

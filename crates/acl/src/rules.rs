@@ -13,7 +13,7 @@ pub(crate) struct CommandRules {
     /// Whether the rules start from `+@all` rather than `-@all`.
     starts_from_all: bool,
     /// Subsequent rules in order: allow or deny, and a lowercase command or `@category`.
-    applied: Vec<(bool, Box<str>)>,
+    rules: Vec<(bool, Box<str>)>,
     /// Commands that are allowed with these first arguments only.
     first_args: Vec<(CommandId, Box<str>)>,
 }
@@ -25,7 +25,7 @@ impl CommandRules {
         let mut rules = CommandRules {
             allowed: vec![0; words].into(),
             starts_from_all: all,
-            applied: Vec::new(),
+            rules: Vec::new(),
             first_args: Vec::new(),
         };
         if all {
@@ -36,7 +36,7 @@ impl CommandRules {
 
     /// Whether a command is allowed with any arguments.
     #[inline]
-    pub(crate) fn has(&self, id: CommandId) -> bool {
+    pub(crate) fn allows_any_args(&self, id: CommandId) -> bool {
         self.allowed[id.index() / 64] & 1 << (id.index() % 64) != 0
     }
 
@@ -47,14 +47,14 @@ impl CommandRules {
     }
 
     /// Whether every command is allowed.
-    pub(crate) fn is_all(&self, registry: &Registry) -> bool {
-        registry.ids().all(|id| self.has(id))
+    pub(crate) fn allows_all(&self, registry: &Registry) -> bool {
+        registry.ids().all(|id| self.allows_any_args(id))
     }
 
     /// Whether a command is allowed with these arguments.
     #[inline]
     pub(crate) fn allows(&self, id: CommandId, argv: Args<'_>) -> bool {
-        self.has(id) || (!self.first_args.is_empty() && self.allows_first_arg(id, argv))
+        self.allows_any_args(id) || (!self.first_args.is_empty() && self.allows_first_arg(id, argv))
     }
 
     fn allows_first_arg(&self, id: CommandId, argv: Args<'_>) -> bool {
@@ -115,7 +115,11 @@ impl CommandRules {
         if arg.is_empty() || arg.ends_with(')') {
             return Err(RuleError::Syntax);
         }
-        if !self.first_args.iter().any(|(command_id, known)| *command_id == id && **known == *arg) {
+        if !self
+            .first_args
+            .iter()
+            .any(|(command_id, existing)| *command_id == id && **existing == *arg)
+        {
             self.first_args.push((id, arg.into()));
             // Sort so that equality does not depend on rule order.
             self.first_args.sort_unstable();
@@ -139,17 +143,17 @@ impl CommandRules {
 
     /// Records a rule, replacing earlier rules for the same target or its subcommands.
     fn record(&mut self, allow: bool, target: String) {
-        self.applied.retain(|(_, known)| {
-            let rest = known.strip_prefix(target.as_str());
+        self.rules.retain(|(_, existing)| {
+            let rest = existing.strip_prefix(target.as_str());
             !rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('|'))
         });
-        self.applied.push((allow, target.into()));
+        self.rules.push((allow, target.into()));
     }
 
     /// Appends the rules, separated by spaces.
     pub(crate) fn describe(&self, out: &mut Vec<u8>) {
         out.extend(if self.starts_from_all { b"+@all" } else { b"-@all" });
-        for (allow, target) in &self.applied {
+        for (allow, target) in &self.rules {
             out.extend(if *allow { b" +" } else { b" -" });
             out.extend(target.as_bytes());
         }

@@ -34,7 +34,7 @@ static ROWS: &[Command] = &[
         ..NODE
     },
     Command { name: "debug", flags: Flags::ADMIN, ..NODE },
-    Command { name: "auth", flags: Flags::NO_AUTH.and(Flags::FAST), ..NODE },
+    Command { name: "auth", flags: Flags::NO_AUTH.union(Flags::FAST), ..NODE },
     Command { name: "select", scope: AccessScope::databases(Databases::At(&[1])), ..NODE },
     Command { name: "flushall", scope: AccessScope::databases(Databases::All), ..NODE },
     Command { name: "publish", scope: AccessScope::channels(Channels::At(1)), ..NODE },
@@ -194,7 +194,7 @@ fn descriptions_match_redis() {
 }
 
 #[test]
-fn bad_rules_are_named() {
+fn errors_name_the_invalid_rule() {
     let registry = registry();
     for (rules, want) in [
         ("what", "Syntax error"),
@@ -240,7 +240,7 @@ fn passwords_authenticate() {
 }
 
 #[test]
-fn files_hold_users() {
+fn acl_files_are_parsed() {
     let registry = registry();
     let default = User::unlimited(&registry);
     let read = |text: &str| {
@@ -249,7 +249,7 @@ fn files_hold_users() {
     let text = "# who\nuser bob on nopass ~a resetchannels -@all +get\n\n  # what\n user  eve  on ( ~b  +set ) \r\n";
     let users = read(text).unwrap();
     assert_eq!(users.iter().len(), 3, "and the default user");
-    assert_eq!(read(std::str::from_utf8(&users.text()).unwrap()).unwrap(), users);
+    assert_eq!(read(std::str::from_utf8(&users.to_acl_file()).unwrap()).unwrap(), users);
     let newer = "user bob on nopass ~a +get +unheard\nuser eve on nopass +get what\n";
     let (known, left_out) = Users::parse_lenient(&registry, default.clone(), newer.as_bytes());
     assert_eq!((known.iter().len(), left_out), (3, 1));
@@ -278,7 +278,7 @@ fn identical_denials_are_grouped() {
         log.record(UnixMillis(now), event(object), String::new(), 3);
     }
     let seen: Vec<_> =
-        log.entries().map(|entry| (entry.id, entry.count, entry.created.0)).collect();
+        log.entries().map(|entry| (entry.id, entry.count, entry.created_at.0)).collect();
     assert_eq!(seen, [(2, 1, 90_000), (0, 2, 0), (1, 1, 10)]);
     log.record(UnixMillis(90_001), event("c"), String::new(), 3);
     assert_eq!(log.entries().len(), 3);
@@ -388,7 +388,7 @@ proptest! {
         prop_assert!(merge_selector_args(words.clone()).is_ok());
         let again = User::new(&registry, defaults).with_rules(&registry, defaults, words);
         prop_assert_eq!(again.as_ref(), Ok(&user), "{}", String::from_utf8_lossy(&text));
-        let line = user.line(b"bob");
+        let line = user.to_acl_line(b"bob");
         let read = Users::parse(&registry, defaults, user.clone(), &line, "").unwrap();
         prop_assert_eq!(read.into_iter().next(), Some((b"bob".as_slice().into(), user)));
     }

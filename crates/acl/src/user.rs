@@ -27,7 +27,7 @@ pub struct User {
     passwords: Vec<PasswordHash>,
     /// Never empty. The first is the root selector, changed by rules outside parentheses.
     permissions: Vec<Permissions>,
-    /// Whether one of the permissions allows everything.
+    /// Whether any selector allows everything.
     unlimited: bool,
 }
 
@@ -74,14 +74,14 @@ impl User {
             b"clearselectors" => self.permissions.truncate(1),
             b"reset" => *self = User::new(registry, defaults),
             [b'>' | b'#', ..] => {
-                let password = password_of(rule)?;
+                let password = parse_password(rule)?;
                 if !self.passwords.contains(&password) {
                     self.passwords.push(password);
                 }
                 self.nopass = false;
             }
             [b'<' | b'!', ..] => {
-                let password = password_of(rule)?;
+                let password = parse_password(rule)?;
                 let known = self.passwords.iter().position(|known| *known == password);
                 self.passwords.remove(known.ok_or(RuleError::NoSuchPassword)?);
             }
@@ -101,17 +101,17 @@ impl User {
         self.nopass = nopass;
     }
 
-    /// Whether it is `on`.
+    /// Whether the user is enabled (`on`).
     pub fn is_enabled(&self) -> bool {
         self.enabled
     }
 
-    /// Whether it is `nopass`.
+    /// Whether the user accepts any password (`nopass`).
     pub fn is_nopass(&self) -> bool {
         self.nopass
     }
 
-    /// Whether it may do everything, so that no command has to be checked.
+    /// Whether the user has all permissions, so that ACL checks can be skipped.
     pub fn is_unlimited(&self) -> bool {
         self.unlimited
     }
@@ -135,14 +135,14 @@ impl User {
         if self.unlimited {
             return Ok(());
         }
-        let mut closest = Denied::Command;
+        let mut most_specific = Denied::Command;
         for permissions in &self.permissions {
             match permissions.check(request) {
                 Ok(()) => return Ok(()),
-                Err(denied) => closest = closest.max(denied),
+                Err(denied) => most_specific = most_specific.max(denied),
             }
         }
-        Err(closest)
+        Err(most_specific)
     }
 
     /// Precomputes the user's authorization fast path.
@@ -150,8 +150,8 @@ impl User {
         AclFastPath::new(registry, &self.permissions)
     }
 
-    /// The option by which this command would read keys that no argument names, if the user may not read
-    /// all keys.
+    /// Returns the option, if any, that makes the command read undeclared keys, unless the user may
+    /// read all keys.
     pub fn denied_option(&self, request: &AclRequest<'_>) -> Option<&'static str> {
         let option = request.registry.command(request.id).scope.any_key?(request.argv)?;
         let allows = |selector: &Permissions| {
@@ -160,11 +160,11 @@ impl User {
         (!self.permissions.iter().any(allows)).then_some(option)
     }
 
-    /// Whether one selector allows both the command and its access to keys that no argument names.
+    /// Whether a single selector allows both the command and its access to undeclared keys.
     pub fn allows_indirect(
         &self,
         request: &AclRequest<'_>,
-        access: slotward_commands::Indirect<'_>,
+        access: slotward_commands::IndirectAccess<'_>,
     ) -> bool {
         self.permissions
             .iter()
@@ -184,7 +184,7 @@ impl User {
         [Some(enabled), self.nopass.then_some("nopass"), Some(payloads)].into_iter().flatten()
     }
 
-    /// The hashes of its passwords.
+    /// The user's password hashes.
     pub fn passwords(&self) -> &[PasswordHash] {
         &self.passwords
     }
@@ -220,7 +220,7 @@ impl User {
 }
 
 /// Parses the text after the sign: a password for `>` and `<`, a hash for `#` and `!`.
-fn password_of(rule: &[u8]) -> Result<PasswordHash, RuleError> {
+fn parse_password(rule: &[u8]) -> Result<PasswordHash, RuleError> {
     match rule {
         [b'>' | b'<', cleartext @ ..] => Ok(PasswordHash::of(cleartext)),
         _ => PasswordHash::from_hex(&rule[1..]).ok_or(RuleError::BadHash),

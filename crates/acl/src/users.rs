@@ -9,12 +9,12 @@ use crate::{Defaults, RuleError, User, UsersError, is_space};
 /// The user of a connection before it authenticates.
 pub const DEFAULT_USER: &[u8] = b"default";
 
-/// Users by name. There always is one called `default`.
+/// Users by name. Always contains `default`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Users(BTreeMap<Box<[u8]>, User>);
 
 /// Whether `name` is a valid username.
-pub fn valid_name(name: &[u8]) -> bool {
+pub fn is_valid_name(name: &[u8]) -> bool {
     !name.is_empty() && !name.iter().copied().any(is_space)
 }
 
@@ -101,7 +101,7 @@ impl Users {
     {
         let mut found = BTreeMap::new();
         for (name, words) in users {
-            if !valid_name(name) {
+            if !is_valid_name(name) {
                 return Err(UsersError::InvalidName);
             }
             let user = User::new(registry, defaults).with_rules(registry, defaults, words)?;
@@ -125,15 +125,15 @@ impl Users {
     where
         W: IntoIterator<Item = &'a [u8]>,
     {
-        let (mut others, mut changed) = (self.clone(), Vec::new());
+        let (mut remaining, mut changed) = (self.clone(), Vec::new());
         for (name, words) in included {
             let declared = User::new(registry, defaults).with_rules(registry, defaults, words);
             if declared.ok().as_ref() != self.0.get(name) {
                 changed.push(lossy_string(name));
             }
-            others.0.remove(name);
+            remaining.0.remove(name);
         }
-        (others, changed)
+        (remaining, changed)
     }
 
     /// Parses an ACL file: `user NAME RULES` lines and `#` comments. Adds `default` unless it is
@@ -145,12 +145,12 @@ impl Users {
         registry: &Registry,
         defaults: Defaults,
         default: User,
-        text: &[u8],
+        to_acl_file: &[u8],
         file: &str,
     ) -> Result<Users, String> {
         let mut found = BTreeMap::new();
         let mut errors = String::new();
-        for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
+        for (index, line) in to_acl_file.split(|byte| *byte == b'\n').enumerate() {
             let number = index + 1;
             let mut words = line.split(|byte| is_space(*byte)).filter(|word| !word.is_empty());
             let Some(first) = words.next().filter(|word| !word.starts_with(b"#")) else { continue };
@@ -181,11 +181,11 @@ impl Users {
 
     /// Parses text written by another version, skipping rules for unknown commands. A user with any
     /// other error is `off`. Also returns the number of skipped rules.
-    pub fn parse_lenient(registry: &Registry, default: User, text: &[u8]) -> (Users, usize) {
+    pub fn parse_lenient(registry: &Registry, default: User, to_acl_file: &[u8]) -> (Users, usize) {
         let defaults = Defaults::default();
         let mut users = BTreeMap::from([(DEFAULT_USER.into(), default)]);
         let mut skipped = 0;
-        for line in text.split(|byte| *byte == b'\n') {
+        for line in to_acl_file.split(|byte| *byte == b'\n') {
             let mut words = line.split(|byte| *byte == b' ').skip(1);
             let Some(name) = words.next() else { continue };
             let mut user = User::new(registry, defaults);
@@ -204,7 +204,7 @@ impl Users {
         (Users(users), skipped)
     }
 
-    /// The user of this name.
+    /// Looks up a user by name.
     pub fn get(&self, name: &[u8]) -> Option<&User> {
         self.0.get(name)
     }
@@ -224,20 +224,20 @@ impl Users {
         self.0.iter().map(|(name, user)| (&**name, user))
     }
 
-    /// All users, each with its name.
+    /// Consumes the list, yielding each name and user.
     #[allow(clippy::should_implement_trait)] // Only this one module takes them apart.
     pub fn into_iter(self) -> impl Iterator<Item = (Box<[u8]>, User)> {
         self.0.into_iter()
     }
 
     /// Serializes the users as an ACL file.
-    pub fn text(&self) -> Vec<u8> {
-        let mut text = Vec::new();
+    pub fn to_acl_file(&self) -> Vec<u8> {
+        let mut to_acl_file = Vec::new();
         for (name, user) in self.iter() {
-            text.extend(user.line(name));
-            text.push(b'\n');
+            to_acl_file.extend(user.to_acl_line(name));
+            to_acl_file.push(b'\n');
         }
-        text
+        to_acl_file
     }
 }
 
@@ -246,14 +246,14 @@ impl FromIterator<(Box<[u8]>, User)> for Users {
     /// When the default user is not among them.
     fn from_iter<I: IntoIterator<Item = (Box<[u8]>, User)>>(users: I) -> Users {
         let users: BTreeMap<_, _> = users.into_iter().collect();
-        assert!(users.contains_key(DEFAULT_USER), "there always is a default user");
+        assert!(users.contains_key(DEFAULT_USER), "the default user must exist");
         Users(users)
     }
 }
 
 impl User {
     /// Returns the ACL file line for this user under `name`.
-    pub fn line(&self, name: &[u8]) -> Vec<u8> {
+    pub fn to_acl_line(&self, name: &[u8]) -> Vec<u8> {
         [b"user ", name, b" ", &self.describe()].concat()
     }
 }

@@ -109,7 +109,7 @@ impl Topology {
 /// Reads a file that holds only a secret.
 pub(crate) fn read_secret(path: &Path) -> anyhow::Result<String> {
     let read = || {
-        anyhow::Ok(slotward_config::text_of(slotward_config::secret_in_file(&std::fs::read(
+        anyhow::Ok(slotward_config::text_of(slotward_config::parse_secret_file(&std::fs::read(
             path,
         )?)?))
     };
@@ -203,8 +203,8 @@ impl Access {
         let outcome = self.refreshed().send_password(client);
         let Some(fallback) = &self.fallback else { return outcome };
         match outcome.and_then(|()| client.call(&["PING"])) {
-            Err(ClientError::Refused(_, text)) if text.starts_with("NOPERM") => Ok(()),
-            Err(refusal @ ClientError::Refused(..)) => {
+            Err(ClientError::ErrorReply(_, text)) if text.starts_with("NOPERM") => Ok(()),
+            Err(refusal @ ClientError::ErrorReply(..)) => {
                 self.with_password(Some(fallback)).send_password(client).or(Err(refusal))
             }
             outcome => outcome.map(drop),
@@ -219,7 +219,9 @@ impl Access {
         };
         match reply {
             // The environment variable may hold a password meant for other servers.
-            Err(ClientError::Refused(_, text)) if text.contains("without any password") => Ok(()),
+            Err(ClientError::ErrorReply(_, text)) if text.contains("without any password") => {
+                Ok(())
+            }
             reply => reply.map(drop),
         }
     }
@@ -311,7 +313,7 @@ impl Access {
                 }));
                 Ok(cluster)
             }
-            Err(ClientError::Refused(_, text)) if text.contains("cluster support disabled") => {
+            Err(ClientError::ErrorReply(_, text)) if text.contains("cluster support disabled") => {
                 let info = client.text(&["INFO", "replication"])?;
                 let mut group = group_topology(&address, &info)?;
                 // A node that starts while its group has no master either has no upstream or no

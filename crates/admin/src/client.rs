@@ -8,11 +8,11 @@ use std::time::Duration;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 pub(crate) use slotward_client::blocking::{Client, ClientError, Stream, connect_tcp};
 use slotward_config::text_of;
-use slotward_tls::Tool;
+use slotward_tls::TlsClient;
 use slotward_types::host_port;
 
 /// The process-wide TLS client, if TLS is enabled. Set once from the command-line options.
-static TLS_CLIENT: OnceLock<Tool> = OnceLock::new();
+static TLS_CLIENT: OnceLock<TlsClient> = OnceLock::new();
 
 /// Parses an option that may contain arbitrary bytes, such as a password, using [`text_of`].
 pub(crate) fn any_bytes() -> impl TypedValueParser<Value = String> {
@@ -55,9 +55,9 @@ impl TlsOptions {
     pub(crate) fn apply(&self) -> anyhow::Result<()> {
         let text = |option: &Option<String>| option.clone().unwrap_or_default();
         if self.tls {
-            let tool = Tool::new(&slotward_tls::ToolOptions {
-                trusted_file: &text(&self.cacert),
-                trusted_folder: &text(&self.cacertdir),
+            let tool = TlsClient::new(&slotward_tls::TlsClientOptions {
+                ca_file: &text(&self.cacert),
+                ca_dir: &text(&self.cacertdir),
                 certificate: &text(&self.cert),
                 key: &text(&self.key),
                 insecure: self.insecure,
@@ -80,18 +80,24 @@ pub(crate) fn security() -> slotward_console::Security {
 pub(crate) fn wrap_tls(address: &str, stream: TcpStream) -> std::io::Result<Box<dyn Stream>> {
     let host = host_port::host(address);
     Ok(match TLS_CLIENT.get() {
-        Some(tool) => Box::new(tool.secure(host, stream)?),
+        Some(tool) => Box::new(tool.handshake(host, stream)?),
         None => Box::new(stream),
     })
 }
 
 /// Returns the expiry time of the certificate served at this address, in Unix seconds.
 pub(crate) fn certificate_expiry(address: &str, timeout: Duration) -> Option<u64> {
-    let anonymous =
-        || Tool::new(&slotward_tls::ToolOptions { insecure: true, ..Default::default() }).ok();
+    let anonymous = || {
+        TlsClient::new(&slotward_tls::TlsClientOptions { insecure: true, ..Default::default() })
+            .ok()
+    };
     let stream = connect_tcp(address, timeout).ok()?;
     stream.set_read_timeout(Some(timeout)).ok()?;
-    TLS_CLIENT.get().cloned().or_else(anonymous)?.served_expiry(host_port::host(address), stream)
+    TLS_CLIENT
+        .get()
+        .cloned()
+        .or_else(anonymous)?
+        .server_cert_expiry(host_port::host(address), stream)
 }
 
 /// Connects. `timeout` also applies to reads and writes.

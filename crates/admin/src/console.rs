@@ -64,7 +64,7 @@ fn login(access: &Access) -> Option<Credentials> {
 fn serve(access: &Access, options: &Options) -> anyhow::Result<()> {
     let seeds = match access.seeds() {
         [] => DEFAULT_SEEDS.map(str::to_owned).to_vec(),
-        named => named.to_vec(),
+        configured => configured.to_vec(),
     };
     let password = options.sentinel_pass.as_deref().unwrap_or_default();
     let console = Console::new(slotward_console::Options {
@@ -77,9 +77,9 @@ fn serve(access: &Access, options: &Options) -> anyhow::Result<()> {
     });
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        let listening = tokio::net::TcpListener::bind(&options.listen).await;
-        let listener =
-            listening.with_context(|| format!("cannot listen on {} (--listen)", options.listen))?;
+        let bind_result = tokio::net::TcpListener::bind(&options.listen).await;
+        let listener = bind_result
+            .with_context(|| format!("cannot listen on {} (--listen)", options.listen))?;
         let address = listener.local_addr()?;
         let url = format!("http://{address}{}", slotward_console::PATH);
         print_line(&format!("The console is at {url}"))?;

@@ -35,8 +35,8 @@ enum Persistence {
 /// The result of persisting a set of shards.
 #[derive(Debug, Default)]
 pub(crate) struct PersistReport {
-    /// Nodes that have everything on disk.
-    nodes: usize,
+    /// Number of nodes that persisted all their data.
+    persisted_count: usize,
     /// Nodes with persistence disabled.
     without_persistence: Vec<String>,
     /// Warnings about nodes whose disk may hold older data.
@@ -45,10 +45,13 @@ pub(crate) struct PersistReport {
 
 impl fmt::Display for PersistReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let nodes =
-            if self.nodes == 1 { "1 node".to_owned() } else { format!("{} nodes", self.nodes) };
+        let nodes = if self.persisted_count == 1 {
+            "1 node".to_owned()
+        } else {
+            format!("{} nodes", self.persisted_count)
+        };
         let mut lines = Vec::new();
-        if self.nodes > 0 {
+        if self.persisted_count > 0 {
             lines.push(format!("The data are on disk at {nodes}."));
         }
         if !self.without_persistence.is_empty() {
@@ -71,35 +74,35 @@ pub(crate) fn persist(access: &Access, shards: &[Shard]) -> anyhow::Result<Persi
     persist_until(access, shards, None)
 }
 
-/// Like `persist`, but a node that is still writing at the deadline has failed.
+/// Like `persist`, but treats a save that is unfinished at the deadline as failed.
 pub(crate) fn persist_until(
     access: &Access,
     shards: &[Shard],
     deadline: Option<Instant>,
 ) -> anyhow::Result<PersistReport> {
-    let (mut report, mut started) = (PersistReport::default(), Vec::new());
+    let (mut report, mut saving_nodes) = (PersistReport::default(), Vec::new());
     for shard in shards {
         let mut master = Node::connect(access, &shard.master)?;
         let offset = master.offset()?;
         let outcome = master.start_save(deadline);
-        started.extend(report.record(true, master, outcome)?);
+        saving_nodes.extend(report.record(true, master, outcome)?);
         for replica in &shard.replicas {
             match Node::connect(access, replica) {
                 Ok(mut replica) => {
                     let outcome =
                         replica.wait_for_offset(offset).and_then(|()| replica.start_save(deadline));
-                    started.extend(report.record(false, replica, outcome)?);
+                    saving_nodes.extend(report.record(false, replica, outcome)?);
                 }
                 Err(error) => report.warnings.push(not_persisted_warning(replica, &error)),
             }
         }
     }
-    for (is_master, mut node) in started {
+    for (is_master, mut node) in saving_nodes {
         let outcome = node.wait_for_save(deadline);
         if let Some((_, node)) = report.record(is_master, node, outcome)? {
             match node.persistence {
                 Persistence::Disabled => report.without_persistence.push(node.address),
-                Persistence::Aof | Persistence::Snapshot => report.nodes += 1,
+                Persistence::Aof | Persistence::Snapshot => report.persisted_count += 1,
             }
         }
     }
@@ -119,10 +122,10 @@ impl PersistReport {
         outcome: anyhow::Result<()>,
     ) -> anyhow::Result<Option<(bool, Node)>> {
         let Err(error) = outcome else { return Ok(Some((is_master, node))) };
-        let is_refusal = matches!(error.downcast_ref(), Some(ClientError::Refused(..)));
-        let what = not_persisted_warning(&node.address, &error);
-        ensure!(!is_master || is_refusal, what);
-        self.warnings.push(what);
+        let is_refusal = matches!(error.downcast_ref(), Some(ClientError::ErrorReply(..)));
+        let warning = not_persisted_warning(&node.address, &error);
+        ensure!(!is_master || is_refusal, warning);
+        self.warnings.push(warning);
         Ok(None)
     }
 }
@@ -158,8 +161,8 @@ impl Node {
         Ok(())
     }
 
-    /// Starts a save. One already in progress may predate the data, so this retries until a new one
-    /// starts.
+    /// Starts a save. A save already in progress may predate the data, so this retries until a new
+    /// save starts.
     fn start_save(&mut self, deadline: Option<Instant>) -> anyhow::Result<()> {
         self.persistence = persistence(&mut self.client)?;
         let command = match self.persistence {
@@ -170,7 +173,7 @@ impl Node {
         loop {
             match self.client.call(&[command]) {
                 Ok(_) => return Ok(()),
-                Err(ClientError::Refused(_, text)) if is_busy(&text) => {
+                Err(ClientError::ErrorReply(_, text)) if is_busy(&text) => {
                     thread::sleep(POLL_INTERVAL)
                 }
                 Err(error) => return Err(error.into()),

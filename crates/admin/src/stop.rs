@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use tokio::signal::unix::{SignalKind, signal};
 
-static STOPPED: AtomicBool = AtomicBool::new(false);
+static STOP_REQUESTED: AtomicBool = AtomicBool::new(false);
 
 /// The process received `SIGINT` or `SIGTERM`.
 #[derive(Debug, thiserror::Error)]
@@ -18,15 +18,15 @@ pub(crate) struct Interrupted;
 pub(crate) fn listen() -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
     let (mut interrupt, mut terminate) = {
-        let _inside = runtime.enter();
+        let _guard = runtime.enter();
         (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?)
     };
     // The thread runs until the process exits.
     std::thread::spawn(move || {
         runtime.block_on(async {
             tokio::select! { _ = interrupt.recv() => {}, _ = terminate.recv() => {} }
-            STOPPED.store(true, Ordering::Relaxed);
-            // A second Ctrl-C ends a process that hangs. Wrappers may deliver the first one twice.
+            STOP_REQUESTED.store(true, Ordering::Relaxed);
+            // A second Ctrl-C forces an exit. Wrapper processes may deliver the first signal twice.
             let first = Instant::now();
             while interrupt.recv().await.is_some() {
                 if first.elapsed() > Duration::from_secs(1) {
@@ -39,7 +39,7 @@ pub(crate) fn listen() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// As [`listen`], and exits if the process still runs `timeout` after the signal.
+/// Like [`listen`], but forces an exit `timeout` after the signal.
 pub(crate) fn listen_with_timeout(timeout: Duration) -> anyhow::Result<()> {
     std::thread::spawn(move || {
         sleep(Duration::MAX);
@@ -56,7 +56,7 @@ pub(crate) fn listen_with_timeout(timeout: Duration) -> anyhow::Result<()> {
 
 /// Whether shutdown was requested.
 pub(crate) fn is_requested() -> bool {
-    STOPPED.load(Ordering::Relaxed)
+    STOP_REQUESTED.load(Ordering::Relaxed)
 }
 
 /// Fails if shutdown was requested.

@@ -42,7 +42,7 @@ impl Connector {
         let binding = wire.channel_binding()?;
         let outcome =
             timeout(HANDSHAKE_TIMEOUT, handshake::as_client(&mut wire, &keys, &binding)).await??;
-        let why = match (outcome, self.keyring.is_enforced()) {
+        let reason = match (outcome, self.keyring.is_enforced()) {
             (Outcome::Mutual, _) | (Outcome::Tolerated, false) => return Ok(wire),
             (Outcome::Unsupported, false) => {
                 return slotward_tls::connect(self.tls.as_deref(), host, port).await;
@@ -59,7 +59,7 @@ impl Connector {
         };
         Err(io::Error::new(
             io::ErrorKind::PermissionDenied,
-            format!("authentication failed: {why}"),
+            format!("authentication failed: {reason}"),
         ))
     }
 }
@@ -73,11 +73,11 @@ impl Service<Uri> for Connector {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, to: Uri) -> Self::Future {
+    fn call(&mut self, uri: Uri) -> Self::Future {
         let connector = self.clone();
         Box::pin(async move {
-            let port = to.port_u16().ok_or(io::ErrorKind::InvalidInput)?;
-            Ok(TokioIo::new(connector.connect(to.host().unwrap_or_default(), port).await?))
+            let port = uri.port_u16().ok_or(io::ErrorKind::InvalidInput)?;
+            Ok(TokioIo::new(connector.connect(uri.host().unwrap_or_default(), port).await?))
         })
     }
 }

@@ -28,14 +28,15 @@ pub struct GroupKeys {
     pub(crate) cluster: Vec<Key>,
     /// Derived from the passwords that the nodes have now.
     pub(crate) passwords: Vec<Key>,
-    /// Derived from former passwords, newest first. They are refused even if a sentinel's settings still have them.
+    /// Derived from former passwords, newest first. Rejected even if a sentinel is still configured
+    /// with the old password.
     pub(crate) retired: Vec<Key>,
 }
 
 /// The leader's view of all nodes and sentinels.
 #[derive(Debug, Clone, Default)]
-pub struct Members {
-    /// For each member, the serial that it has stored. `None` if it is unreachable or of an older version.
+pub struct MemberKeyStatus {
+    /// Each member's stored serial. `None` if the member is unreachable or runs an older version.
     pub serials: Vec<Option<u64>>,
     /// Whether the deployment has a password.
     pub have_secret: bool,
@@ -43,7 +44,7 @@ pub struct Members {
     pub passwords: BTreeSet<Key>,
     /// Keys that all running nodes have announced for a while. Only this makes a retired key valid
     /// again.
-    pub unanimous: BTreeSet<Key>,
+    pub unanimous_keys: BTreeSet<Key>,
     /// Whether a node of every shard has announced its keys.
     pub cover_all_shards: bool,
 }
@@ -62,7 +63,7 @@ impl GroupKeys {
     /// Computes the next key set for the log. Keys are distributed first, and enforced once every
     /// member has stored them.
     #[must_use]
-    pub fn next(&self, members: &Members, now_ms: u64) -> GroupKeys {
+    pub fn next(&self, members: &MemberKeyStatus, now_ms: u64) -> GroupKeys {
         let mut next = self.clone();
         if self.is_empty() {
             if !members.have_secret || members.serials.contains(&None) {
@@ -74,15 +75,16 @@ impl GroupKeys {
             next.enforced = true;
             next.cluster.truncate(1);
         }
-        // A node that has missed a rotation announces the old password when it returns.
-        let is_current = |key: &Key| !self.retired.contains(key) || members.unanimous.contains(key);
+        // A node that missed a rotation announces the old password on rejoining.
+        let is_current =
+            |key: &Key| !self.retired.contains(key) || members.unanimous_keys.contains(key);
         let (current, stale): (Vec<Key>, Vec<Key>) =
             members.passwords.iter().copied().partition(is_current);
         let is_complete = members.cover_all_shards && (stale.is_empty() || !current.is_empty());
         let is_unused = |key: &mut Key| is_complete && !current.contains(key);
         let unused: Vec<Key> = next.passwords.extract_if(.., is_unused).collect();
         if !unused.is_empty() {
-            // The old password was enough to fetch the old cluster key.
+            // Rotate the cluster key too, since the old password gave access to it.
             next.cluster.insert(0, Key(random()));
             next.retired.splice(..0, unused);
         }
@@ -135,14 +137,14 @@ mod tests {
     const OLD: Key = Key([1; 32]);
     const NEW: Key = Key([2; 32]);
 
-    fn members(keys: &GroupKeys, other: Option<u64>, password: Key) -> Members {
+    fn members(keys: &GroupKeys, other: Option<u64>, password: Key) -> MemberKeyStatus {
         let serials = vec![Some(keys.serial), other];
-        Members {
+        MemberKeyStatus {
             serials,
             have_secret: true,
             passwords: [password].into(),
             cover_all_shards: true,
-            ..Members::default()
+            ..MemberKeyStatus::default()
         }
     }
 
@@ -155,14 +157,17 @@ mod tests {
     }
 
     #[test]
-    fn enforcement_waits_for_every_member_and_then_stays() {
+    fn enforcement_needs_all_members_and_is_permanent() {
         assert!(step(&GroupKeys::default(), None, OLD).is_empty());
         let distributed = step(&GroupKeys::default(), Some(0), OLD);
         assert!(!distributed.enforced);
         assert_eq!(step(&distributed, Some(0), OLD), distributed);
         let keys = enforced();
         assert!(keys.enforced);
-        assert_eq!(keys.next(&Members { serials: vec![None], ..Members::default() }, 9), keys);
+        assert_eq!(
+            keys.next(&MemberKeyStatus { serials: vec![None], ..MemberKeyStatus::default() }, 9),
+            keys
+        );
     }
 
     #[test]
@@ -175,22 +180,23 @@ mod tests {
     }
 
     #[test]
-    fn a_returning_member_does_not_bring_the_old_password_back() {
+    fn rejoining_member_cannot_restore_retired_password() {
         let rotated = step(&enforced(), None, NEW);
         assert_eq!(step(&rotated, None, OLD), rotated);
-        let agreed = Members { unanimous: [OLD].into(), ..members(&rotated, None, OLD) };
+        let agreed =
+            MemberKeyStatus { unanimous_keys: [OLD].into(), ..members(&rotated, None, OLD) };
         assert_eq!(rotated.next(&agreed, 0).passwords, [OLD]);
     }
 
     #[test]
     fn an_unreachable_shard_keeps_its_password() {
         let keys = enforced();
-        let some = Members { cover_all_shards: false, ..members(&keys, None, NEW) };
+        let some = MemberKeyStatus { cover_all_shards: false, ..members(&keys, None, NEW) };
         assert_eq!(keys.next(&some, 0).passwords, [OLD, NEW]);
     }
 
     #[test]
-    fn a_restored_log_overtakes_what_members_have_stored() {
+    fn restored_log_advances_past_member_serials() {
         assert_eq!(step(&enforced(), Some(70), OLD).serial, 71);
     }
 

@@ -7,8 +7,9 @@
 //! server → PROVED HMAC(key, "server" nonces binding)  |  TOLERATED  |  REFUSED
 //! ```
 //!
-//! The client proves first, so connecting to the port yields nothing to guess passwords against. Under TLS `binding` is
-//! the session's exporter value (RFC 9266), so a proof cannot be relayed to another session.
+//! The client sends its proof first, so connecting to the port yields no material for offline
+//! password guessing. Under TLS `binding` is the session's exporter value (RFC 9266), so a proof
+//! cannot be relayed to another session.
 
 use std::io;
 
@@ -107,7 +108,7 @@ pub(crate) async fn as_server(
     }
 }
 
-/// Authenticates a node on its client port before it is sent a password or data.
+/// Authenticates a node on the client port, before any password or data is sent to that node.
 ///
 /// The proof covers the node's id, so a process that took over its address cannot relay the
 /// challenge to another node.
@@ -135,9 +136,9 @@ impl Challenge {
 }
 
 /// Returns the response to a [`Challenge`], if a member issued it for this node.
-pub fn answer_challenge(keyring: &Keyring, own_id: &[u8], request: &[u8]) -> Option<Vec<u8>> {
+pub fn answer_challenge(keyring: &Keyring, node_id: &[u8], request: &[u8]) -> Option<Vec<u8>> {
     let (nonce, tags) = request.split_at_checked(KEY_BYTES)?;
-    server_tag(&keyring.keys(), &[b"node", nonce, own_id].concat(), tags).map(|(_, tag)| tag)
+    server_tag(&keyring.keys(), &[b"node", nonce, node_id].concat(), tags).map(|(_, tag)| tag)
 }
 
 #[cfg(test)]
@@ -145,7 +146,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_a_common_key_in_the_same_session_counts() {
+    async fn handshake_requires_shared_key_and_session() {
         let [a, b, c] = [1, 2, 3].map(|byte| Key([byte; KEY_BYTES]));
         for (why, keys, binding, allows_keyless, want) in [
             ("one key in common", [c, b], b"1", false, (Outcome::Mutual, Some(b))),

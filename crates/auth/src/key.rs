@@ -29,7 +29,8 @@ impl Key {
         hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.0), message).as_ref().to_vec()
     }
 
-    /// Whether one of the concatenated tags is this key's. Each is compared in constant time.
+    /// Whether any of the concatenated tags is valid for this key and message. Comparisons are
+    /// constant-time.
     pub(crate) fn verify_any(&self, message: &[u8], tags: &[u8]) -> bool {
         let key = hmac::Key::new(hmac::HMAC_SHA256, &self.0);
         tags.chunks_exact(KEY_BYTES).any(|tag| hmac::verify(&key, message, tag).is_ok())

@@ -23,7 +23,7 @@ pub enum Mode {
 
 impl Mode {
     /// Parses a value of the setting.
-    pub fn named(name: &str) -> Mode {
+    pub fn from_name(name: &str) -> Mode {
         match name {
             "required" => Mode::Required,
             "optional" => Mode::Optional,
@@ -50,7 +50,7 @@ pub struct Credentials {
 pub struct Announcement {
     /// The serial of the group's keys on the node's disk.
     pub serial: u64,
-    /// As in [`Credentials`].
+    /// See [`Credentials::is_restricted`].
     pub is_restricted: bool,
     /// The keys derived from the node's passwords.
     pub keys: Vec<Key>,
@@ -80,7 +80,7 @@ impl DerivedKeys {
 
 #[derive(Clone, Default)]
 struct State {
-    own: Arc<DerivedKeys>,
+    local: Arc<DerivedKeys>,
     invitation: Arc<DerivedKeys>,
     group: Arc<GroupKeys>,
     stored_serial: u64,
@@ -95,23 +95,24 @@ pub struct Keyring {
 }
 
 impl Keyring {
-    /// Reads the group's keys from this file, and stores them there from now on.
+    /// Loads the group's keys from `path`, which is also used to persist later updates.
     ///
     /// # Errors
     /// If the file exists but cannot be read: continuing without it would disable authentication.
     pub fn load(&self, path: PathBuf) -> io::Result<()> {
-        let unusable = |why: &dyn fmt::Display| {
+        let read_error = |reason: &dyn fmt::Display| {
             let advice = "restore it, or delete it and join again with the cluster's password";
-            io::Error::other(format!("cannot read {} ({why}): {advice}", path.display()))
+            io::Error::other(format!("cannot read {} ({reason}): {advice}", path.display()))
         };
         match fs::read(&path) {
             Ok(bytes) => {
-                let group = GroupKeys::decode(&bytes).ok_or_else(|| unusable(&"it is damaged"))?;
+                let group =
+                    GroupKeys::decode(&bytes).ok_or_else(|| read_error(&"it is damaged"))?;
                 let mut state = self.state.lock();
                 (state.stored_serial, state.group) = (group.serial, Arc::new(group));
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(unusable(&error)),
+            Err(error) => return Err(read_error(&error)),
         }
         *self.path.lock() = Some(path);
         Ok(())
@@ -119,7 +120,7 @@ impl Keyring {
 
     /// Applies the settings.
     pub fn configure(&self, credentials: Credentials) {
-        self.state.lock().own.update(credentials);
+        self.state.lock().local.update(credentials);
     }
 
     /// Adds the password of a sentinel that is about to adopt this node.
@@ -146,7 +147,8 @@ impl Keyring {
     /// a runtime.
     pub fn maintain(self: &Arc<Self>) {
         let state = self.snapshot();
-        let needs_store = state.own.1.get().is_none() || state.stored_serial != state.group.serial;
+        let needs_store =
+            state.local.1.get().is_none() || state.stored_serial != state.group.serial;
         if needs_store && !self.path.is_locked() {
             let keyring = Arc::clone(self);
             drop(tokio::task::spawn_blocking(move || keyring.store()));
@@ -155,8 +157,8 @@ impl Keyring {
 
     fn store(&self) {
         let path = self.path.lock();
-        let State { own, group, stored_serial, .. } = self.snapshot();
-        own.keys();
+        let State { local, group, stored_serial, .. } = self.snapshot();
+        local.keys();
         let Some(path) = path.as_ref().filter(|_| stored_serial != group.serial) else { return };
         match slotward_system::replace_private(path, &group.encode()) {
             Ok(()) => self.state.lock().stored_serial = group.serial,
@@ -180,26 +182,27 @@ impl Keyring {
 
     /// Returns the key state to report, or `None` while new keys are being derived.
     pub fn announcement(&self) -> Option<Announcement> {
-        let State { own, stored_serial, .. } = self.snapshot();
-        let keys = own.1.get()?.clone();
-        Some(Announcement { serial: stored_serial, is_restricted: own.0.is_restricted, keys })
+        let State { local, stored_serial, .. } = self.snapshot();
+        let keys = local.1.get()?.clone();
+        Some(Announcement { serial: stored_serial, is_restricted: local.0.is_restricted, keys })
     }
 
     /// Whether peers that do not authenticate are refused.
     pub fn is_enforced(&self) -> bool {
         let state = self.state.lock();
-        state.own.0.mode == Mode::Required || state.own.0.mode == Mode::Auto && state.group.enforced
+        state.local.0.mode == Mode::Required
+            || state.local.0.mode == Mode::Auto && state.group.enforced
     }
 
-    /// As in [`Credentials`].
+    /// See [`Credentials::protected_mode`].
     pub fn is_in_protected_mode(&self) -> bool {
-        self.state.lock().own.0.protected_mode
+        self.state.lock().local.0.protected_mode
     }
 
     /// All keys that prove membership, the preferred one first.
     pub(crate) fn keys(&self) -> Vec<Key> {
-        let State { own, invitation, group, .. } = self.snapshot();
-        let configured = own.keys().iter().chain(invitation.keys());
+        let State { local, invitation, group, .. } = self.snapshot();
+        let configured = local.keys().iter().chain(invitation.keys());
         let local_only =
             configured.filter(|key| !group.retired.contains(key) && !group.passwords.contains(key));
         group.cluster.iter().chain(&group.passwords).chain(local_only).copied().collect()

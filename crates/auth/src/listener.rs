@@ -77,23 +77,23 @@ impl Listener {
         self: Arc<Self>,
         socket: TcpListener,
     ) -> ReceiverStream<io::Result<Connection>> {
-        let (admitted, connections) = mpsc::channel(1);
+        let (sender, connections) = mpsc::channel(1);
         tokio::spawn(async move {
             let mut handshakes = Handshakes::default();
             loop {
                 handshakes.wait_for_capacity().await;
                 let accepted = tokio::select! {
                     accepted = socket.accept() => accepted,
-                    () = admitted.closed() => return,
+                    () = sender.closed() => return,
                 };
                 let Ok((stream, from)) = accepted.inspect_err(|error| self.warn(error)) else {
                     tokio::time::sleep(Duration::from_millis(50)).await;
                     continue;
                 };
-                let (this, admitted) = (Arc::clone(&self), admitted.clone());
+                let (this, sender) = (Arc::clone(&self), sender.clone());
                 let task = tokio::spawn(async move {
                     match timeout(HANDSHAKE_TIMEOUT, this.admit(stream, from)).await {
-                        Ok(Ok(connection)) => drop(admitted.send(Ok(connection)).await),
+                        Ok(Ok(connection)) => drop(sender.send(Ok(connection)).await),
                         Ok(Err(error)) if error.kind() == io::ErrorKind::PermissionDenied => {
                             this.warn(&error)
                         }
@@ -115,8 +115,9 @@ impl Listener {
     }
 
     async fn admit(&self, stream: TcpStream, from: SocketAddr) -> io::Result<Connection> {
-        let denied =
-            |why: &str| io::Error::new(io::ErrorKind::PermissionDenied, format!("{from}: {why}"));
+        let denied = |reason: &str| {
+            io::Error::new(io::ErrorKind::PermissionDenied, format!("{from}: {reason}"))
+        };
         stream.set_nodelay(true)?;
         let mut wire =
             match &self.security.tls {
@@ -130,18 +131,18 @@ impl Listener {
             };
         let head = handshake::receive(&mut wire).await?;
         let refusal = self.refusal_without_key(from.ip().to_canonical()).await;
-        let (mut key, mut unread) = (None, head.to_vec());
+        let (mut key, mut buffered_preface) = (None, head.to_vec());
         if head == MAGIC {
             let (keys, binding) = (self.security.keyring.keys(), wire.channel_binding()?);
             key = handshake::as_server(&mut wire, &keys, &binding, refusal.is_none()).await?;
-            unread.clear();
+            buffered_preface.clear();
         }
-        if let (None, Some(why)) = (key, refusal) {
-            return Err(denied(why));
+        if let (None, Some(reason)) = (key, refusal) {
+            return Err(denied(reason));
         }
         let peer = Arc::new(Peer { key, read_waker: Mutex::new(Some(Waker::noop().clone())) });
         self.peers.lock().push(Arc::downgrade(&peer));
-        Ok(Connection { wire, unread, peer })
+        Ok(Connection { wire, buffered_preface, peer })
     }
 
     async fn refusal_without_key(&self, from: IpAddr) -> Option<&'static str> {
@@ -180,7 +181,7 @@ impl Listener {
 pub struct Connection {
     wire: Wire,
     /// The start of the HTTP/2 preface, if received instead of a handshake.
-    unread: Vec<u8>,
+    buffered_preface: Vec<u8>,
     peer: Arc<Peer>,
 }
 
@@ -202,11 +203,11 @@ impl AsyncRead for Connection {
             Some(waker) => waker.clone_from(context.waker()),
             None => return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into())),
         }
-        if self.unread.is_empty() {
+        if self.buffered_preface.is_empty() {
             return Pin::new(&mut self.wire).poll_read(context, buffer);
         }
-        let count = self.unread.len().min(buffer.remaining());
-        buffer.put_slice(self.unread.drain(..count).as_slice());
+        let count = self.buffered_preface.len().min(buffer.remaining());
+        buffer.put_slice(self.buffered_preface.drain(..count).as_slice());
         Poll::Ready(Ok(()))
     }
 }

@@ -22,9 +22,8 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 /// Environment variable that overrides the host to connect to.
 const HOST_ENV_VAR: &str = "HEALTHCHECK_HOST";
 
-/// Error codes that count as healthy. A server that demands authentication has processed the
-/// request, and one that is loading, has lost its master or is running a long script is still
-/// alive.
+/// Error codes that count as healthy. An authentication error shows that the request was processed.
+/// A server that is loading, has lost its master or is running a long script is still alive.
 const HEALTHY_ERRORS: &[&str] = &["NOAUTH", "NOPERM", "LOADING", "MASTERDOWN", "BUSY"];
 
 /// The options of `health`.
@@ -51,11 +50,11 @@ fn check(pid: Option<u32>) -> anyhow::Result<()> {
     let (role, arguments) = find_process(pid).context("neither a node nor a sentinel runs here")?;
     let settings = settings_of(role, &arguments)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let probing = async { tokio::time::timeout(CHECK_TIMEOUT, probe(&settings)).await };
-    runtime.block_on(probing).context("timed out waiting for a reply")?
+    let timed_probe = async { tokio::time::timeout(CHECK_TIMEOUT, probe(&settings)).await };
+    runtime.block_on(timed_probe).context("timed out waiting for a reply")?
 }
 
-/// Returns the role and arguments of this process, or of the first Slotward process: in a
+/// Returns the role and arguments of process `pid`, or else of the first Slotward process: in a
 /// container, PID 1 may be an init process.
 fn find_process(pid: Option<u32>) -> Option<(Role, Vec<String>)> {
     let mut pids: Vec<u32> = match pid {
@@ -68,26 +67,26 @@ fn find_process(pid: Option<u32>) -> Option<(Role, Vec<String>)> {
     pids.sort_unstable();
     pids.into_iter().find_map(|pid| {
         let command = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-        let words = command.split(|byte| *byte == 0);
-        let mut words: Vec<String> = words.map(text_of).collect();
+        let argv = command.split(|byte| *byte == 0);
+        let mut argv: Vec<String> = argv.map(text_of).collect();
         // Each argument is NUL-terminated.
-        words.pop();
-        role_of(&words)
+        argv.pop();
+        role_of(&argv)
     })
 }
 
 /// Finds the program in a command line, and returns its role and arguments.
-fn role_of(words: &[String]) -> Option<(Role, Vec<String>)> {
-    words.iter().enumerate().find_map(|(at, word)| {
+fn role_of(argv: &[String]) -> Option<(Role, Vec<String>)> {
+    argv.iter().enumerate().find_map(|(at, word)| {
         let name = Path::new(word).file_name()?.to_str()?;
-        let (role, first_arg) = match (name, words.get(at + 1).map(String::as_str)) {
+        let (role, first_arg) = match (name, argv.get(at + 1).map(String::as_str)) {
             ("redis-server", _) => (Role::Server, at + 1),
             ("redis-sentinel", _) => (Role::Sentinel, at + 1),
             ("slotward", Some("server")) => (Role::Server, at + 2),
             ("slotward", Some("sentinel")) => (Role::Sentinel, at + 2),
             _ => return None,
         };
-        Some((role, words[first_arg..].to_vec()))
+        Some((role, argv[first_arg..].to_vec()))
     })
 }
 
@@ -96,8 +95,8 @@ fn settings_of(role: Role, arguments: &[String]) -> anyhow::Result<Settings> {
     match parse_command_line(arguments).map_err(anyhow::Error::msg)? {
         CommandLine::Start { file, sentinel, mut directives, .. } => {
             let role = if sentinel { Role::Sentinel } else { role };
-            directives.retain(|words| {
-                let row = words.first().and_then(|name| slotward_config::find(name));
+            directives.retain(|argv| {
+                let row = argv.first().and_then(|name| slotward_config::find(name));
                 row.is_none_or(|row| !row.secret)
             });
             let config = start::settings(role, file.as_deref(), false, &directives)?;
@@ -152,7 +151,7 @@ fn host_of(bind: &[String]) -> String {
 
 async fn ping(stream: impl AsyncRead + AsyncWrite + Unpin) -> anyhow::Result<()> {
     match RespClient::new(stream, CHECK_TIMEOUT).request(&["PING"]).await? {
-        Value::Error(text) if !HEALTHY_ERRORS.iter().any(|alive| text.starts_with(alive)) => {
+        Value::Error(text) if !HEALTHY_ERRORS.iter().any(|code| text.starts_with(code)) => {
             bail!("unexpected reply: {text}")
         }
         _ => Ok(()),
@@ -176,8 +175,8 @@ mod tests {
             ),
             ("slotward server --port 0 --tls-port 7001 --user (hidden) (hidden)", 7001),
         ] {
-            let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
-            let (role, arguments) = role_of(&words).expect(line);
+            let argv: Vec<String> = line.split(' ').map(str::to_owned).collect();
+            let (role, arguments) = role_of(&argv).expect(line);
             assert_eq!(settings_of(role, &arguments).expect(line).own_port(), port, "{line}");
         }
         assert!(role_of(&["slotward".to_owned(), "health".to_owned()]).is_none());

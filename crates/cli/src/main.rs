@@ -22,7 +22,8 @@ use clap::{CommandFactory, Parser, Subcommand};
 use slotward_admin as admin;
 use slotward_config::Role;
 
-/// `INFO memory` reads its statistics; its size classes fit our entries (docs/internals/crates.md).
+/// `INFO memory` reads this allocator's statistics, and its size classes fit keyspace entries
+/// (docs/internals/crates.md).
 #[cfg(not(feature = "asan"))]
 #[global_allocator]
 static ALLOCATOR: slotward_server::Allocator = slotward_server::Allocator;

@@ -34,8 +34,8 @@ pub(crate) fn completions(mut program: clap::Command, options: &Completions) -> 
 
 /// Writes a page for the program and for each of its commands.
 pub(crate) fn man_pages(program: clap::Command, options: &ManPages) -> ExitCode {
-    let written = clap_mangen::generate_to(program, &options.folder);
-    report(written.with_context(|| format!("{} cannot be written to", options.folder.display())))
+    let result = clap_mangen::generate_to(program, &options.folder);
+    report(result.with_context(|| format!("{} cannot be written to", options.folder.display())))
 }
 
 fn report(result: anyhow::Result<()>) -> ExitCode {

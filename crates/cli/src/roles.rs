@@ -59,7 +59,7 @@ fn start_embedded_sentinel(
         embedded: Some(if seeds.is_empty() { EmbeddedMode::Bootstrap } else { EmbeddedMode::Join }),
         seeds: seeds.iter().map(address).collect(),
         announce: Some(announced),
-        security: connector.tls.map(|tls| Security { tls, port: 0, links: true }),
+        security: connector.tls.map(|tls| Security { tls, port: 0, secures_links: true }),
         keyring: connector.keyring,
         raft_heartbeat_ms: settings.raft_heartbeat_ms,
         raft_election_ms: (settings.raft_election_min_ms, settings.raft_election_max_ms),
@@ -67,8 +67,8 @@ fn start_embedded_sentinel(
         ..SentinelConfig::default()
     };
     let sentinel = slotward_sentinel::Embedded::start(config, on_group)?;
-    let introduce = Box::new(sentinel.introducer());
-    Ok(EmbeddedSentinel { introduce, stop: Box::new(move || sentinel.stop()) })
+    let introduce = Box::new(sentinel.peer_hint_callback());
+    Ok(EmbeddedSentinel { add_peer_hint: introduce, stop: Box::new(move || sentinel.stop()) })
 }
 
 /// Converts the settings to a `SentinelConfig`.
@@ -78,13 +78,13 @@ fn sentinel_config(config: Config) -> anyhow::Result<SentinelConfig> {
     let lines = &settings.sentinel;
     let seeds = settings.seeds.iter().chain(&lines.known_sentinels).map(address).collect();
     let tls = Tls::new(settings)?;
-    let secured = tls.configs().is_some();
+    let has_tls = tls.configs().is_some();
     let servers_tls = settings.tls_replication.then(|| tls.clone());
     let to_adopt = lines.monitors.iter().filter(|monitor| monitor.adopt);
     let monitors =
         to_adopt.map(|monitor| Monitor::from_settings(monitor, servers_tls.clone())).collect();
     let down_after = lines.monitors.iter().filter_map(|monitor| monitor.down_after_ms).max();
-    let configured =
+    let has_timing =
         down_after.is_some() || TIMING_SETTINGS.iter().any(|name| config.is_explicit(name));
     Ok(SentinelConfig {
         bind: bound_addresses(&settings.bind)?,
@@ -99,15 +99,15 @@ fn sentinel_config(config: Config) -> anyhow::Result<SentinelConfig> {
         seeds,
         monitors,
         announce_hostnames: lines.announce_hostnames,
-        security: secured.then(|| Security {
+        security: has_tls.then(|| Security {
             tls: tls.clone(),
             port: settings.tls_port,
-            links: settings.tls_cluster,
+            secures_links: settings.tls_cluster,
         }),
         clients_max: settings.maxclients as usize,
         raft_heartbeat_ms: settings.raft_heartbeat_ms,
         raft_election_ms: (settings.raft_election_min_ms, settings.raft_election_max_ms),
-        timing: configured.then(|| slotward_sentinel::timing(settings, down_after)),
+        timing: has_timing.then(|| slotward_sentinel::timing(settings, down_after)),
         settings: config,
         file: None,
         servers_tls,

@@ -1,7 +1,8 @@
 //! Hides passwords in the command line, which every local user can read.
 //!
-//! A process that was given one re-executes itself under the same PID with placeholders instead.
-//! The real arguments are passed in a memfd, which is truncated as soon as it has been read.
+//! A process started with a password argument re-executes itself under the same PID with
+//! placeholders instead. The real arguments are passed in a memfd, which is truncated as soon as it
+//! has been read.
 
 use std::convert::Infallible;
 use std::ffi::{OsStr, OsString};
@@ -16,7 +17,7 @@ use std::process::Command;
 use rustix::fs::{MemfdFlags, memfd_create};
 
 /// The placeholder for a password.
-const HIDDEN: &str = "(hidden)";
+const PLACEHOLDER: &str = "(hidden)";
 /// Environment variable that locates the real arguments: `PID:DESCRIPTOR`.
 const ARGUMENTS_ENV_VAR: &str = "_SLOTWARD_ARGUMENTS";
 /// The memfd's name in `/proc`.
@@ -27,16 +28,16 @@ const MEMFD_NAME: &str = "slotward-arguments";
 /// # Errors
 /// Fails if the real arguments cannot be read back after the re-exec.
 pub(crate) fn arguments() -> io::Result<Vec<OsString>> {
-    let given: Vec<OsString> = std::env::args_os().collect();
+    let original: Vec<OsString> = std::env::args_os().collect();
     if let Some(descriptor) = inherited_descriptor() {
         return read_inherited(&descriptor);
     }
-    if let Some(redacted) = redact(&given) {
-        let Err(error) = reexec(&given, &redacted);
+    if let Some(redacted) = redact(&original) {
+        let Err(error) = reexec(&original, &redacted);
         // There is nowhere to report a failure to write to stderr.
         let _ = writeln!(io::stderr(), "a password in the arguments stays visible: {error}");
     }
-    Ok(given)
+    Ok(original)
 }
 
 /// Returns the path of the descriptor with this process's arguments. Checks the PID, because
@@ -56,7 +57,7 @@ fn read_inherited(descriptor: &str) -> io::Result<Vec<OsString>> {
     file.read_to_end(&mut bytes)?;
     // The descriptor stays open and is inherited by child processes.
     file.set_len(0)?;
-    let arguments = bytes.split(|byte| *byte == 0).map(|word| OsString::from_vec(word.to_vec()));
+    let arguments = bytes.split(|byte| *byte == 0).map(|arg| OsString::from_vec(arg.to_vec()));
     let arguments: Vec<OsString> = arguments.collect();
     // The kernel named the process after the executable, which may have been invoked by another
     // name.
@@ -84,11 +85,11 @@ fn redact(arguments: &[OsString]) -> Option<Vec<OsString>> {
     // The number of following arguments that are secret, and whether the next one is a value even
     // if it looks like an option.
     let (mut secrets_left, mut is_value) = (0, false);
-    for word in redacted.iter_mut().skip(1) {
-        let text = word.to_string_lossy().into_owned();
+    for arg in redacted.iter_mut().skip(1) {
+        let text = arg.to_string_lossy().into_owned();
         let Some(option) = text.strip_prefix("--").filter(|_| !is_value) else {
             if secrets_left > 0 {
-                *word = HIDDEN.into();
+                *arg = PLACEHOLDER.into();
                 has_secrets = true;
                 secrets_left -= 1;
             }
@@ -109,7 +110,7 @@ fn redact(arguments: &[OsString]) -> Option<Vec<OsString>> {
         // A bare `--sentinel` is a flag, not a setting.
         is_value = is_secret && value.is_empty() && name != "sentinel";
         if is_secret && !value.is_empty() {
-            *word = format!("--{name}{}{HIDDEN}", &value[..1]).into();
+            *arg = format!("--{name}{}{PLACEHOLDER}", &value[..1]).into();
             has_secrets = true;
         }
     }
@@ -119,8 +120,9 @@ fn redact(arguments: &[OsString]) -> Option<Vec<OsString>> {
 /// Whether the arguments are those of a node or a sentinel, whose options are settings.
 fn is_server(arguments: &[OsString]) -> bool {
     let name = arguments.first().and_then(|name| Path::new(name).file_name());
-    let named = name.is_some_and(|name| name == "redis-server" || name == "redis-sentinel");
-    named || arguments.get(1).is_some_and(|role| role == "server" || role == "sentinel")
+    let has_redis_name =
+        name.is_some_and(|name| name == "redis-server" || name == "redis-sentinel");
+    has_redis_name || arguments.get(1).is_some_and(|role| role == "server" || role == "sentinel")
 }
 
 #[cfg(test)]
@@ -155,10 +157,10 @@ mod tests {
             ("slotward cluster status", None),
         ] {
             // `_` is a space within an argument.
-            let words = line.split(' ').map(|word| OsString::from(word.replace('_', " ")));
+            let words = line.split(' ').map(|arg| OsString::from(arg.replace('_', " ")));
             let redacted = redact(&words.collect::<Vec<_>>()).map(|redacted| {
-                let words = redacted.iter().map(|word| word.to_string_lossy().replace(' ', "_"));
-                words.collect::<Vec<_>>().join(" ").replace(HIDDEN, "#")
+                let words = redacted.iter().map(|arg| arg.to_string_lossy().replace(' ', "_"));
+                words.collect::<Vec<_>>().join(" ").replace(PLACEHOLDER, "#")
             });
             assert_eq!(redacted.as_deref(), want, "{line}");
         }

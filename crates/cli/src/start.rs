@@ -59,7 +59,7 @@ fn try_run(role: Role, arguments: &[String]) -> anyhow::Result<()> {
     let config = resolve_gateways(prepare_folder(role, config)?)?;
     let settings = Arc::clone(config.settings());
     log::init(&settings)?;
-    // Version 0.2 wrote passwords to it without changing its mode.
+    // Restrict the config file's permissions: version 0.2 wrote passwords to it without doing so.
     if fs::metadata(&file).is_ok_and(|file| file.is_file())
         && read_file(&file)
             .is_ok_and(|text| slotward_config::was_rewritten_with_secrets(&text_of(&text), &config))
@@ -75,7 +75,7 @@ fn try_run(role: Role, arguments: &[String]) -> anyhow::Result<()> {
     for warning in config.warnings() {
         tracing::warn!("{warning}");
     }
-    for name in config.without_effect() {
+    for name in config.ignored_settings() {
         tracing::warn!("the option '{name}' is accepted and kept, but has no effect yet");
     }
     tracing::info!(
@@ -126,11 +126,11 @@ pub(crate) fn settings(
     stdin: bool,
     directives: &[Vec<String>],
 ) -> anyhow::Result<Config> {
-    let mut piped = Vec::new();
+    let mut stdin_bytes = Vec::new();
     if stdin {
         let standard_input = std::io::stdin().take(FILE_BYTES_MAX);
         std::io::BufReader::new(standard_input)
-            .read_to_end(&mut piped)
+            .read_to_end(&mut stdin_bytes)
             .context("reading options from the standard input")?;
     }
     let environment: Vec<(String, String)> = std::env::vars_os()
@@ -138,7 +138,7 @@ pub(crate) fn settings(
         .collect();
     let sources = Sources {
         file,
-        stdin: stdin.then_some(piped.as_slice()),
+        stdin: stdin.then_some(stdin_bytes.as_slice()),
         environment: &environment,
         directives,
         read: &mut read_files,

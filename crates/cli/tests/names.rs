@@ -7,7 +7,7 @@ use std::process::{Command, Output};
 /// Runs the binary under another name.
 fn run_as(name: &str, arguments: &[&str]) -> Output {
     let link = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
-    // It may be there from an earlier run.
+    // The link may be left over from an earlier run.
     let _there = symlink(env!("CARGO_BIN_EXE_slotward"), &link);
     Command::new(link).args(arguments).output().expect("the binary is there")
 }

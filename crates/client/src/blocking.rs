@@ -15,13 +15,13 @@ pub enum ClientError {
     Unreachable(String, std::io::Error),
     /// The connection broke, or no reply came in time.
     #[error("{0} did not answer: {1}")]
-    Broken(String, std::io::Error),
+    Io(String, std::io::Error),
     /// The peer does not speak RESP.
     #[error("{0} does not speak the Redis protocol")]
     NotRedis(String),
     /// The server returned an error reply.
     #[error("{0} answered: {1}")]
-    Refused(String, String),
+    ErrorReply(String, String),
 }
 
 /// Maximum size of a reply.
@@ -58,7 +58,7 @@ impl Client {
         Client { address: address.to_owned(), stream, decoder }
     }
 
-    /// Sends a command and returns its reply; an error reply is an error. Arguments pass through
+    /// Sends a command and returns its reply; an error reply becomes `Err`. Arguments pass through
     /// [`bytes_of`], so a password can hold any bytes.
     pub fn call(&mut self, arguments: &[&str]) -> Result<Value, ClientError> {
         self.call_bytes(&arguments.iter().map(|argument| bytes_of(argument)).collect::<Vec<_>>())
@@ -75,15 +75,15 @@ impl Client {
     /// Sends encoded commands. The caller must [receive](Client::receive) each reply.
     pub fn send(&mut self, commands: &[u8]) -> Result<(), ClientError> {
         let sent = self.stream.write_all(commands);
-        sent.map_err(|error| ClientError::Broken(self.address.clone(), error))
+        sent.map_err(|error| ClientError::Io(self.address.clone(), error))
     }
 
-    /// The next reply; an error reply is an error.
+    /// Reads the next reply; an error reply becomes `Err`.
     pub fn receive(&mut self) -> Result<Value, ClientError> {
         loop {
             match self.decoder.decode() {
                 Ok(Some(Value::Error(text))) => {
-                    return Err(ClientError::Refused(self.address.clone(), text));
+                    return Err(ClientError::ErrorReply(self.address.clone(), text));
                 }
                 Ok(Some(value)) => return Ok(value),
                 Ok(None) => self.read_more()?,
@@ -100,11 +100,11 @@ impl Client {
     }
 
     fn read_more(&mut self) -> Result<(), ClientError> {
-        let broken = |error| ClientError::Broken(self.address.clone(), error);
+        let io_error = |error| ClientError::Io(self.address.clone(), error);
         let mut chunk = [0; 16 << 10];
         let read = loop {
             match self.stream.read(&mut chunk) {
-                // Interrupted by a signal, which its handler deals with.
+                // Retry on `EINTR`.
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 read => break read,
             }
@@ -114,8 +114,8 @@ impl Client {
             ErrorKind::WouldBlock => ErrorKind::TimedOut.into(),
             _ => error,
         };
-        match read.map_err(map_timeout).map_err(broken)? {
-            0 => Err(broken(ErrorKind::UnexpectedEof.into())),
+        match read.map_err(map_timeout).map_err(io_error)? {
+            0 => Err(io_error(ErrorKind::UnexpectedEof.into())),
             count => {
                 self.decoder.buffer_mut().extend_from_slice(&chunk[..count]);
                 Ok(())

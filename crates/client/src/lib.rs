@@ -1,6 +1,7 @@
 //! RESP clients: an async one for nodes and sentinels, and a [`blocking`] one for tools.
 //!
-//! Both work over any stream. The async one can return its stream, for example to a slot move.
+//! Both work over any stream. The async client can hand its stream back, for example for a slot
+//! move.
 //!
 //! **Invariant:** an unresponsive server or an oversized reply results in an error.
 
@@ -74,10 +75,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespClient<S> {
         if password.is_empty() {
             return Ok(None);
         }
-        let words = [b"AUTH".as_slice(), user, password];
+        let argv = [b"AUTH".as_slice(), user, password];
         let reply = match user.is_empty() {
-            true => self.request(&[words[0], password]).await?,
-            false => self.request(&words).await?,
+            true => self.request(&[argv[0], password]).await?,
+            false => self.request(&argv).await?,
         };
         Ok(if let Value::Error(text) = reply { Some(text) } else { None })
     }
@@ -86,9 +87,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespClient<S> {
     ///
     /// # Errors
     /// If the write fails or times out.
-    pub async fn send<T: AsRef<[u8]>>(&mut self, words: &[T]) -> io::Result<()> {
+    pub async fn send<T: AsRef<[u8]>>(&mut self, argv: &[T]) -> io::Result<()> {
         let mut bytes = Vec::new();
-        encode_command(&mut bytes, words.iter().map(AsRef::as_ref));
+        encode_command(&mut bytes, argv.iter().map(AsRef::as_ref));
         let writing = async {
             self.stream.write_all(&bytes).await?;
             self.stream.flush().await
@@ -100,8 +101,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespClient<S> {
     ///
     /// # Errors
     /// On an I/O error or timeout. An error reply is returned as [`Value::Error`].
-    pub async fn request<T: AsRef<[u8]>>(&mut self, words: &[T]) -> io::Result<Value> {
-        self.send(words).await?;
+    pub async fn request<T: AsRef<[u8]>>(&mut self, argv: &[T]) -> io::Result<Value> {
+        self.send(argv).await?;
         timeout(self.io_timeout, self.read()).await?
     }
 
@@ -109,8 +110,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespClient<S> {
     ///
     /// # Errors
     /// As [`RespClient::request`], and on an error reply.
-    pub async fn request_text<T: AsRef<[u8]>>(&mut self, words: &[T]) -> io::Result<String> {
-        match self.request(words).await? {
+    pub async fn request_text<T: AsRef<[u8]>>(&mut self, argv: &[T]) -> io::Result<String> {
+        match self.request(argv).await? {
             Value::Error(text) => Err(io::Error::other(text)),
             reply => reply
                 .as_str()
@@ -215,7 +216,7 @@ mod tests {
     #[test]
     fn large_pipeline_does_not_deadlock() {
         run(async {
-            // Neither side's buffer holds all of it.
+            // The pipeline exceeds both sides' buffers.
             let (stream, server) = duplex(64);
             let (mut reader, mut writer) = tokio::io::split(server);
             let mut client = RespClient::new(stream, TIMEOUT);

@@ -8,13 +8,13 @@ use crate::keys::Access;
 /// Accesses not described by a command's flags and key specifications.
 #[derive(Debug, Clone, Copy)]
 pub struct AccessScope {
-    /// The channels that it publishes or subscribes to.
+    /// The channels that the command publishes or subscribes to.
     pub channels: Channels,
-    /// The databases that it accesses.
+    /// The databases that the command accesses.
     pub databases: Databases,
     /// Computes key access flags that depend on the arguments ([`Access::VARIABLE`]).
     pub access: Option<fn(Args<'_>) -> Access>,
-    /// Returns the option, if present, that makes it read undeclared keys.
+    /// Returns the option, if present, that makes the command read undeclared keys.
     pub any_key: Option<fn(Args<'_>) -> Option<&'static str>>,
 }
 
@@ -23,7 +23,7 @@ pub struct AccessScope {
 pub enum Channels {
     /// No channels.
     None,
-    /// One, at this index.
+    /// A single channel at this index.
     At(u16),
     /// From this index to the last argument.
     From(u16),
@@ -47,7 +47,7 @@ pub enum Databases {
 }
 
 impl AccessScope {
-    /// Nothing beyond keys, in the connection's database.
+    /// Only the declared keys, in the selected database.
     pub const KEYS: AccessScope = AccessScope {
         channels: Channels::None,
         databases: Databases::Selected,
@@ -55,12 +55,12 @@ impl AccessScope {
         any_key: None,
     };
 
-    /// These channels.
+    /// Creates a scope that also covers `channels`.
     pub const fn channels(channels: Channels) -> AccessScope {
         AccessScope { channels, ..AccessScope::KEYS }
     }
 
-    /// These databases.
+    /// Creates a scope that covers `databases`.
     pub const fn databases(databases: Databases) -> AccessScope {
         AccessScope { databases, ..AccessScope::KEYS }
     }

@@ -9,17 +9,17 @@ pub struct Arg {
     pub kind: ArgKind,
     /// The token that precedes the argument, or the argument itself for [`ArgKind::Token`].
     pub token: Option<&'static str>,
-    /// The version that introduced it, if later than the command.
+    /// The version that introduced the argument, if later than the command.
     pub since: Option<&'static str>,
-    /// Whether it may be left out.
+    /// Whether the argument may be omitted.
     pub optional: bool,
-    /// Whether it may be repeated.
+    /// Whether the argument may be repeated.
     pub multiple: bool,
     /// Whether the token is repeated with each value.
     pub multiple_token: bool,
-    /// Index of its key specification, if it is a key or refers to keys.
+    /// Index of the key specification, for arguments that refer to keys.
     pub key_spec: u8,
-    /// The members, if it is a group.
+    /// The nested arguments of a group.
     pub args: &'static [Arg],
 }
 
@@ -35,9 +35,9 @@ pub enum ArgKind {
     UnixTime,
     /// A literal token.
     Token,
-    /// One of its members.
+    /// Exactly one of the nested arguments.
     OneOf,
-    /// All of its members in order.
+    /// All nested arguments, in order.
     Block,
 }
 
@@ -73,12 +73,12 @@ impl Arg {
         }
     }
 
-    /// A key, of the command's first key specification.
+    /// A key that uses the command's first key specification.
     pub const fn key(name: &'static str) -> Arg {
         Arg::new(name, ArgKind::Key, &[])
     }
 
-    /// Any bytes.
+    /// A binary-safe string.
     pub const fn string(name: &'static str) -> Arg {
         Arg::new(name, ArgKind::String, &[])
     }
@@ -155,16 +155,16 @@ impl Arg {
     }
 
     /// Minimum number of arguments that this takes on the wire.
-    pub fn len_min(&self) -> usize {
+    pub fn min_len(&self) -> usize {
         if self.optional {
             return 0;
         }
-        let own = match self.kind {
+        let value_len = match self.kind {
             ArgKind::Token => return 1,
-            ArgKind::OneOf => self.args.iter().map(Arg::len_min).min().unwrap_or(0),
-            ArgKind::Block => self.args.iter().map(Arg::len_min).sum(),
+            ArgKind::OneOf => self.args.iter().map(Arg::min_len).min().unwrap_or(0),
+            ArgKind::Block => self.args.iter().map(Arg::min_len).sum(),
             _ => 1,
         };
-        own + usize::from(self.token.is_some_and(|token| !token.is_empty()))
+        value_len + usize::from(self.token.is_some_and(|token| !token.is_empty()))
     }
 }

@@ -38,12 +38,12 @@ fn parse_index(text: &[u8]) -> Result<u64, CmdError> {
 }
 
 impl Call<'_> {
-    /// The argument at `at` as an index of an array.
+    /// Parses the argument at `at` as an array index.
     fn index(&self, at: usize) -> Result<u64, CmdError> {
         parse_index(self.arg(at))
     }
 
-    /// The arguments from `at` on as indexes of an array.
+    /// Parses the arguments starting at `at` as array indexes.
     fn indexes(&self, at: usize) -> Result<Vec<u64>, CmdError> {
         self.argv.from(at).iter().map(parse_index).collect()
     }

@@ -32,7 +32,7 @@ struct RateWindow {
 
 impl RateWindow {
     /// The window also ends if the clock goes backwards.
-    fn is_over(&self, now: UnixMillis) -> bool {
+    fn is_expired(&self, now: UnixMillis) -> bool {
         !(0..MINUTE_MS).contains(&(now.0 - self.started_at.0))
     }
 }
@@ -42,7 +42,7 @@ impl AuditLimit {
     pub fn should_log(&mut self, id: CommandId, now: UnixMillis) -> bool {
         let new = RateWindow { started_at: now, lines: 0, suppressed: 0 };
         let window = self.0.entry(id).or_insert(new);
-        if window.is_over(now) {
+        if window.is_expired(now) {
             (window.started_at, window.lines) = (now, 0);
         }
         let within_limit = window.lines < LINES_PER_MINUTE;
@@ -58,18 +58,18 @@ impl AuditLimit {
     pub fn take_suppressed(&mut self, now: UnixMillis) -> Vec<(CommandId, u64)> {
         let mut suppressed = Vec::new();
         self.0.retain(|id, window| {
-            let is_over = window.is_over(now);
-            if is_over && window.suppressed > 0 {
+            let is_expired = window.is_expired(now);
+            if is_expired && window.suppressed > 0 {
                 suppressed.push((*id, window.suppressed));
             }
-            !is_over
+            !is_expired
         });
         suppressed
     }
 }
 
 /// Formats a command for the audit log: under its canonical name, redacted and truncated.
-pub fn audited_text(registry: &Registry, id: CommandId, argv: Args<'_>) -> String {
+pub fn format_audit_command(registry: &Registry, id: CommandId, argv: Args<'_>) -> String {
     let name = registry.full_name(id);
     let words = name.split('|').count();
     let mut text = name.replace('|', " ");
@@ -88,7 +88,12 @@ pub fn audited_text(registry: &Registry, id: CommandId, argv: Args<'_>) -> Strin
 }
 
 /// Formats an error for the audit log. Errors quote arguments, which may be secret.
-pub fn audited_error(registry: &Registry, id: CommandId, argv: Args<'_>, error: &str) -> String {
+pub fn format_audit_error(
+    registry: &Registry,
+    id: CommandId,
+    argv: Args<'_>,
+    error: &str,
+) -> String {
     match (error.split_once('\''), error.rsplit_once('\'')) {
         (Some((before, rest)), Some((_, after)))
             if rest != after && !registry.command(id).secrets.secret_indexes(argv).is_empty() =>
@@ -162,7 +167,7 @@ mod tests {
         ] {
             let id = registry.ids().find(|id| registry.full_name(*id) == command).unwrap();
             let args: OwnedArgs = line.split(' ').map(str::as_bytes).collect();
-            assert_eq!(audited_text(&registry, id, args.as_args()), want);
+            assert_eq!(format_audit_command(&registry, id, args.as_args()), want);
         }
     }
 }

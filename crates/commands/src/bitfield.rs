@@ -1,4 +1,4 @@
-//! `BITFIELD`: integers of any width at any bit of a string.
+//! `BITFIELD`: integers of arbitrary width at arbitrary bit offsets in a string.
 
 use slotward_keyspace::Key;
 use slotward_resp::Args;
@@ -9,7 +9,7 @@ use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Group, Run};
 use crate::effects::EventClass;
 use crate::error::CmdError;
-use crate::keys::{Access, Keys};
+use crate::keys::{Access, KeySpec};
 use crate::number::parse_integer;
 
 const GET: Arg =
@@ -43,9 +43,9 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "bitfield",
         arity: Arity::AtLeast(2),
-        flags: Flags::WRITE.and(Flags::DENYOOM),
+        flags: Flags::WRITE.union(Flags::DENYOOM),
         group: Group::Bitmap,
-        keys: &[Keys::at(1, Access::READ_UPDATE.and(Access::VARIABLE))],
+        keys: &[KeySpec::at(1, Access::READ_UPDATE.union(Access::VARIABLE))],
         scope: AccessScope::access(access_of_bitfield),
         args: &[
             Arg::key("key"),
@@ -67,9 +67,9 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "bitfield_ro",
         arity: Arity::AtLeast(2),
-        flags: Flags::READ.and(Flags::FAST),
+        flags: Flags::READ.union(Flags::FAST),
         group: Group::Bitmap,
-        keys: &[Keys::at(1, Access::READ)],
+        keys: &[KeySpec::at(1, Access::READ)],
         args: &[Arg::key("key"), GET.optional().multiple_token()],
         since: "6.0.0",
         summary: "Reads integers of any width within a string.",
@@ -200,7 +200,7 @@ impl Op {
     }
 }
 
-fn offset(call: &Call<'_>, index: usize, field_type: FieldType) -> Result<usize, CmdError> {
+fn parse_offset(call: &Call<'_>, index: usize, field_type: FieldType) -> Result<usize, CmdError> {
     let text = call.arg(index);
     let (digits, step) = match text.split_first() {
         Some((b'#', digits)) => (digits, field_type.bits),
@@ -229,20 +229,20 @@ fn parse(call: &Call<'_>) -> Result<Vec<Op>, CmdError> {
     let (argc, mut index, mut mode) = (call.argv.len(), 2, Overflow::Wrap);
     let mut ops = Vec::new();
     while index < argc {
-        let left = argc - index - 1;
-        if call.is_word(index, "OVERFLOW") && left >= 1 {
+        let remaining = argc - index - 1;
+        if call.is_keyword(index, "OVERFLOW") && remaining >= 1 {
             mode = overflow(call.arg(index + 1))?;
             index += 2;
             continue;
         }
-        let (is_set, is_add) = (call.is_word(index, "SET"), call.is_word(index, "INCRBY"));
-        let is_write = (is_set || is_add) && left >= 3;
-        let is_get = call.is_word(index, "GET") && left >= 2;
+        let (is_set, is_add) = (call.is_keyword(index, "SET"), call.is_keyword(index, "INCRBY"));
+        let is_write = (is_set || is_add) && remaining >= 3;
+        let is_get = call.is_keyword(index, "GET") && remaining >= 2;
         if !is_write && !is_get {
             return Err(CmdError::Syntax);
         }
         let field_type = FieldType::parse(call.arg(index + 1)).ok_or(BAD_FIELD_TYPE)?;
-        let at = offset(call, index + 2, field_type)?;
+        let at = parse_offset(call, index + 2, field_type)?;
         let action = match is_write {
             false => Action::Get,
             true if is_set => Action::Set(call.int(index + 3)?),
@@ -273,18 +273,19 @@ fn bitfield(call: &mut Call<'_>) -> Result<(), CmdError> {
     if ops.iter().all(|op| op.action == Action::Get) {
         return read_all(call, &key, &ops);
     }
-    let writing = ops.iter().filter(|op| op.action != Action::Get);
-    let needed = writing.map(Op::bytes_needed).max().unwrap_or(0);
+    let writes = ops.iter().filter(|op| op.action != Action::Get);
+    let needed = writes.map(Op::bytes_needed).max().unwrap_or(0);
     let (replies, changes) = call.db.string_edit(&key, |bytes| {
         let grows = bytes.len() < needed;
         bytes.resize(bytes.len().max(needed), 0);
-        let done: Vec<_> = ops.iter().map(|op| op.apply(bytes)).collect();
-        // A string that only grew has changed too, even if every operation failed.
-        let changes = done.iter().filter(|(_, changed)| *changed).count().max(usize::from(grows));
-        (done, changes)
+        let results: Vec<_> = ops.iter().map(|op| op.apply(bytes)).collect();
+        // Growing the string counts as a change, even if every operation failed.
+        let changes =
+            results.iter().filter(|(_, changed)| *changed).count().max(usize::from(grows));
+        (results, changes)
     })?;
     if changes > 0 {
-        call.effects.changed(changes as u64);
+        call.effects.add_changes(changes as u64);
         call.notify(EventClass::STRING, "setbit", key.bytes);
     }
     call.reply.array(replies.len());

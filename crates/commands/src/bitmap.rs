@@ -10,7 +10,7 @@ use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Group, Run};
 use crate::effects::EventClass;
 use crate::error::CmdError;
-use crate::keys::{Access, Keys};
+use crate::keys::{Access, KeySpec};
 use crate::number::parse_integer;
 use crate::string::{byte_range, clamped_range};
 
@@ -25,7 +25,7 @@ const fn bitmap_command(name: &'static str, arity: Arity, flags: Flags) -> Comma
 /// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
-        keys: &[Keys::at(1, Access::READ_UPDATE)],
+        keys: &[KeySpec::at(1, Access::READ_UPDATE)],
         args: &[Arg::key("key"), Arg::integer("offset"), Arg::integer("value")],
         since: "2.2.0",
         summary: "Sets or clears one bit and returns its previous value.",
@@ -33,20 +33,20 @@ pub(crate) const COMMANDS: &[Command] = &[
         script: "> SETBIT k 7 1\n0\n> SETBIT k 7 0\n1\n> SETBIT k 100 1\n0\n> STRLEN k\n13\n\
             > SETBIT k -1 1\n(error) ERR bit offset is not an integer or out of range\n\
             > SETBIT k 1 2\n(error) ERR bit is not an integer or out of range\n",
-        ..bitmap_command("setbit", Arity::Exactly(4), Flags::WRITE.and(Flags::DENYOOM))
+        ..bitmap_command("setbit", Arity::Exactly(4), Flags::WRITE.union(Flags::DENYOOM))
     },
     Command {
-        keys: &[Keys::at(1, Access::READ)],
+        keys: &[KeySpec::at(1, Access::READ)],
         args: &[Arg::key("key"), Arg::integer("offset")],
         since: "2.2.0",
         summary: "Returns one bit. Bits past the end of the string are 0.",
         run: Run::Data(getbit),
         script: "> SET k a\nOK\n> GETBIT k 0\n0\n> GETBIT k 1\n1\n> GETBIT k 99\n0\n\
             > GETBIT absent 0\n0\n> SET n 1\nOK\n> GETBIT n 7\n1\n",
-        ..bitmap_command("getbit", Arity::Exactly(3), Flags::READ.and(Flags::FAST))
+        ..bitmap_command("getbit", Arity::Exactly(3), Flags::READ.union(Flags::FAST))
     },
     Command {
-        keys: &[Keys::at(1, Access::READ)],
+        keys: &[KeySpec::at(1, Access::READ)],
         args: &[
             Arg::key("key"),
             Arg::block("range", &[Arg::integer("start"), Arg::integer("end"), UNIT]).optional(),
@@ -62,7 +62,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..bitmap_command("bitcount", Arity::AtLeast(2), Flags::READ)
     },
     Command {
-        keys: &[Keys::at(1, Access::READ)],
+        keys: &[KeySpec::at(1, Access::READ)],
         args: &[
             Arg::key("key"),
             Arg::integer("bit"),
@@ -87,7 +87,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..bitmap_command("bitpos", Arity::AtLeast(3), Flags::READ)
     },
     Command {
-        keys: &[Keys::at(2, Access::OVERWRITE), Keys::from(3, Access::READ)],
+        keys: &[KeySpec::at(2, Access::OVERWRITE), KeySpec::from(3, Access::READ)],
         args: &[
             Arg::one_of(
                 "operation",
@@ -116,7 +116,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             (error) ERR BITOP NOT must be called with a single source key.\n\
             > BITOP DIFF d a b\n3\n> GET d\n\\x00\\x00\\x03\n> BITOP ONE d a b\n3\n\
             > GET d\n\\x00\\x00\\x07\n",
-        ..bitmap_command("bitop", Arity::AtLeast(4), Flags::WRITE.and(Flags::DENYOOM))
+        ..bitmap_command("bitop", Arity::AtLeast(4), Flags::WRITE.union(Flags::DENYOOM))
     },
 ];
 
@@ -150,7 +150,7 @@ fn setbit(call: &mut Call<'_>) -> Result<(), CmdError> {
         bytes[byte] = if on { bytes[byte] | mask } else { bytes[byte] & !mask };
         was_on
     })?;
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     call.reply.integer(i64::from(was_on));
     call.notify(EventClass::STRING, "setbit", key.bytes);
     Ok(())
@@ -220,7 +220,7 @@ fn bitcount(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 /// The byte at `index` with the bits outside `first..=last` cleared.
-fn masked(bytes: &[u8], index: usize, first: usize, last: usize) -> u8 {
+fn masked_byte(bytes: &[u8], index: usize, first: usize, last: usize) -> u8 {
     let mut byte = bytes[index];
     if index == first / 8 {
         byte &= 0xff >> (first % 8);
@@ -233,12 +233,12 @@ fn masked(bytes: &[u8], index: usize, first: usize, last: usize) -> u8 {
 
 fn count_ones(bytes: &[u8], first: usize, last: usize) -> usize {
     let (from, to) = (first / 8, last / 8);
-    let edge = |index: usize| masked(bytes, index, first, last).count_ones() as usize;
+    let edge = |index: usize| masked_byte(bytes, index, first, last).count_ones() as usize;
     if from == to { edge(from) } else { edge(from) + edge(to) + bits::count(&bytes[from + 1..to]) }
 }
 
 fn bitpos(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let wanted = match call.int(2)? {
+    let target_bit = match call.int(2)? {
         0 => false,
         1 => true,
         _ => return Err(CmdError::BitArgument),
@@ -253,15 +253,15 @@ fn bitpos(call: &mut Call<'_>) -> Result<(), CmdError> {
     let bounds = BitRange { start, end, in_bits };
     let key = call.key(1);
     let position = match call.db.string(&key)? {
-        None if wanted => -1,
+        None if target_bit => -1,
         None => 0,
         Some(value) => value.with_bytes(|bytes| {
             let range = clamped_range(bounds.start, bounds.end, bounds.units(bytes.len()));
             let Some((first, last)) = range.map(|range| bounds.bits(range)) else { return -1 };
-            match first_bit(bytes, wanted, first, last) {
+            match first_bit(bytes, target_bit, first, last) {
                 Some(position) => position as i64,
-                // Without an end the string counts as followed by zeros.
-                None if !wanted && argc <= 4 => bytes.len() as i64 * 8,
+                // Without an explicit end, the string is treated as zero-padded.
+                None if !target_bit && argc <= 4 => bytes.len() as i64 * 8,
                 None => -1,
             }
         }),
@@ -270,9 +270,9 @@ fn bitpos(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-fn first_bit(bytes: &[u8], wanted: bool, first: usize, last: usize) -> Option<usize> {
+fn first_bit(bytes: &[u8], target_bit: bool, first: usize, last: usize) -> Option<usize> {
     // Flip so that matching bits are 1, then mask off the bits outside the range.
-    let flip = if wanted { 0x00 } else { 0xff };
+    let flip = if target_bit { 0x00 } else { 0xff };
     let (from, to) = (first / 8, last / 8);
     let mut edge = bytes[from] ^ flip;
     edge &= 0xff >> (first % 8);
@@ -292,20 +292,20 @@ fn first_bit(bytes: &[u8], wanted: bool, first: usize, last: usize) -> Option<us
     }
 }
 
-/// How `BITOP` combines the first string with the others.
+/// A `BITOP` operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum BitOp {
     And,
     Or,
     Xor,
     Not,
-    /// Set in the first and in no other.
+    /// Bits set in the first source only.
     Diff,
-    /// Set in another, not in the first.
+    /// Bits set in any other source but not in the first.
     Diff1,
-    /// Set in the first and in another.
+    /// Bits set in the first source and in at least one other.
     AndOr,
-    /// Set in exactly one.
+    /// Bits set in exactly one source.
     One,
 }
 
@@ -352,12 +352,12 @@ struct BitOpAccumulator {
     first: Option<Vec<u8>>,
     result: Option<Vec<u8>>,
     /// Bits set in more than one source, for `ONE`.
-    twice: Vec<u8>,
+    repeated_bits: Vec<u8>,
 }
 
 impl BitOpAccumulator {
     fn new(op: BitOp) -> BitOpAccumulator {
-        BitOpAccumulator { op, first: None, result: None, twice: Vec::new() }
+        BitOpAccumulator { op, first: None, result: None, repeated_bits: Vec::new() }
     }
 
     fn add(&mut self, bytes: &[u8]) {
@@ -379,8 +379,8 @@ impl BitOpAccumulator {
             }
             BitOp::Xor => bits::xor(result, bytes),
             BitOp::One => {
-                self.twice.resize(result.len(), 0);
-                bits::or_both(&mut self.twice, result, bytes);
+                self.repeated_bits.resize(result.len(), 0);
+                bits::or_both(&mut self.repeated_bits, result, bytes);
                 bits::or(result, bytes);
             }
             BitOp::Or | BitOp::Not | BitOp::Diff | BitOp::Diff1 | BitOp::AndOr => {
@@ -396,7 +396,7 @@ impl BitOpAccumulator {
         match self.op {
             BitOp::And | BitOp::Or | BitOp::Xor => {}
             BitOp::Not => bits::invert(&mut result),
-            BitOp::One => bits::clear(&mut result, &self.twice),
+            BitOp::One => bits::clear(&mut result, &self.repeated_bits),
             BitOp::Diff1 => bits::clear(&mut result, &first),
             BitOp::Diff => {
                 bits::clear(&mut first, &result);
@@ -429,12 +429,12 @@ fn bitop(call: &mut Call<'_>) -> Result<(), CmdError> {
     let target = call.key(2);
     if result.is_empty() {
         if call.db.remove(&target) {
-            call.effects.changed(1);
+            call.effects.add_changes(1);
             call.notify(EventClass::GENERIC, "del", target.bytes);
         }
     } else {
         call.db.set_raw_string(&target, result, SetExpiry::Clear);
-        call.effects.changed(1);
+        call.effects.add_changes(1);
         call.notify(EventClass::STRING, "set", target.bytes);
     }
     call.reply.integer(len as i64);
@@ -452,15 +452,15 @@ mod tests {
             bytes in prop::collection::vec(any::<u8>(), 1..40),
             a in 0usize..320,
             b in 0usize..320,
-            wanted: bool,
+            target_bit: bool,
         ) {
             let bits = bytes.len() * 8;
             let (first, last) = ((a % bits).min(b % bits), (a % bits).max(b % bits));
             let is_on = |bit: usize| bytes[bit / 8] & (0x80 >> (bit % 8)) != 0;
             let slow = (first..=last).filter(|bit| is_on(*bit)).count();
             prop_assert_eq!(count_ones(&bytes, first, last), slow);
-            let slow = (first..=last).find(|bit| is_on(*bit) == wanted);
-            prop_assert_eq!(first_bit(&bytes, wanted, first, last), slow);
+            let slow = (first..=last).find(|bit| is_on(*bit) == target_bit);
+            prop_assert_eq!(first_bit(&bytes, target_bit, first, last), slow);
         }
 
         #[test]

@@ -7,8 +7,9 @@
 //! command sees the change. On timeout, the client gets a null array or [a partial
 //! result](WaitFor::accepts_partial).
 //!
-//! On a retry, only the slots of possibly ready keys and of keys not blocked on are locked (see
-//! [`Call::is_held`]). Changes are propagated as non-blocking commands.
+//! On a retry, the server locks only the slots of keys that may be ready and of keys that the
+//! client is not blocked on (see [`Call::is_locked`]). Changes are propagated as non-blocking
+//! commands.
 
 use std::ops::Range;
 
@@ -25,7 +26,7 @@ use crate::number::{parse_double, parse_integer};
 pub struct WaitFor {
     /// Argument indexes of the keys.
     pub keys: Range<usize>,
-    /// The value that makes a key ready.
+    /// The value types that make a key ready.
     pub wake_mask: WakeMask,
     /// The deadline; `None` blocks forever.
     pub deadline: Option<UnixMillis>,
@@ -57,7 +58,7 @@ impl Call<'_> {
     /// Whether the key's slot is locked. Can be false only on a retry for a client blocked on
     /// several keys.
     #[inline]
-    pub(crate) fn is_held(&self, key: &Key<'_>) -> bool {
+    pub(crate) fn is_locked(&self, key: &Key<'_>) -> bool {
         self.db.holds(key.slot)
     }
 
@@ -74,7 +75,7 @@ impl Call<'_> {
         if millis >= i64::MAX as f64 {
             return Err(CmdError::text("ERR timeout is out of range"));
         }
-        self.timeout_after(millis as i64)
+        self.deadline_after(millis as i64)
     }
 
     /// Parses a timeout in milliseconds and returns the deadline. Zero means no deadline.
@@ -84,10 +85,10 @@ impl Call<'_> {
     pub(crate) fn timeout_millis(&self, index: usize) -> Result<Option<UnixMillis>, CmdError> {
         let millis = parse_integer(self.arg(index))
             .ok_or(CmdError::text("ERR timeout is not an integer or out of range"))?;
-        self.timeout_after(millis)
+        self.deadline_after(millis)
     }
 
-    fn timeout_after(&self, millis: i64) -> Result<Option<UnixMillis>, CmdError> {
+    fn deadline_after(&self, millis: i64) -> Result<Option<UnixMillis>, CmdError> {
         if millis < 0 {
             return Err(CmdError::text("ERR timeout is negative"));
         }
@@ -105,7 +106,7 @@ impl Call<'_> {
 fn parse_hexadecimal(text: &[u8]) -> Option<f64> {
     let digits = text.strip_prefix(b"0x").or_else(|| text.strip_prefix(b"0X"))?;
     let digits = std::str::from_utf8(digits).ok()?;
-    // `from_str_radix` takes a sign.
+    // `from_str_radix` would accept a sign.
     if digits.starts_with(['+', '-']) {
         return None;
     }
@@ -114,7 +115,7 @@ fn parse_hexadecimal(text: &[u8]) -> Option<f64> {
 
 #[cfg(test)]
 mod tests {
-    use crate::testing::{Node, check_stream};
+    use crate::testing::{Node, assert_propagation};
 
     #[test]
     fn timeouts_are_checked_before_anything_else() {
@@ -164,7 +165,7 @@ mod tests {
             "ZPOPMAX z",
             "ZPOPMAX z 1",
         ];
-        check_stream("each in its plain form", &all, &want);
-        check_stream("nothing happened", &["BLPOP none 0", "BLMOVE none x LEFT LEFT 0"], &[]);
+        assert_propagation("each in its plain form", &all, &want);
+        assert_propagation("nothing happened", &["BLPOP none 0", "BLMOVE none x LEFT LEFT 0"], &[]);
     }
 }

@@ -13,13 +13,14 @@ use crate::settings::DataSettings;
 
 /// One execution of a data command: its arguments, the locked slots, and where results go.
 pub struct Call<'a> {
-    /// The arguments, the command's name first. Their number fits the command's arity.
+    /// The arguments, starting with the command name. The arity has been checked.
     pub argv: Args<'a>,
     /// The database, with the slots of the command's keys locked.
     pub db: Db<'a>,
-    /// Where the reply is written.
+    /// The reply buffer.
     pub reply: &'a mut Reply,
-    /// Randomness; a handler that uses it propagates its result, not itself.
+    /// The random number generator. A handler that uses it must propagate the result instead of the
+    /// command.
     pub random: &'a mut Random,
     /// The current settings.
     pub settings: &'a DataSettings,
@@ -30,12 +31,12 @@ pub struct Call<'a> {
     /// The first key, if its slot and hash are known already (from prefetching).
     pub first_key: Option<Key<'a>>,
     /// Checks the permissions of the client's user. `None` for replayed commands.
-    pub allows: Option<&'a dyn Fn(Indirect<'_>) -> bool>,
+    pub acl_check: Option<&'a dyn Fn(IndirectAccess<'_>) -> bool>,
 }
 
 /// An access to keys that the key specifications of a command do not cover.
 #[derive(Debug, Clone, Copy)]
-pub enum Indirect<'a> {
+pub enum IndirectAccess<'a> {
     /// Reads this key.
     Read(&'a [u8]),
     /// Changes this key.
@@ -48,8 +49,8 @@ pub enum Indirect<'a> {
 
 impl<'a> Call<'a> {
     /// Fails unless the client's user has permission for this access.
-    pub(crate) fn check_access(&self, access: Indirect<'_>) -> Result<(), CmdError> {
-        let is_allowed = self.allows.is_none_or(|allows| allows(access));
+    pub(crate) fn check_access(&self, access: IndirectAccess<'_>) -> Result<(), CmdError> {
+        let is_allowed = self.acl_check.is_none_or(|acl_check| acl_check(access));
         if is_allowed {
             Ok(())
         } else {
@@ -104,7 +105,7 @@ impl<'a> Call<'a> {
 
     /// Whether the argument at `index` equals the uppercase keyword `word`, ignoring case.
     #[inline]
-    pub fn is_word(&self, index: usize, word: &str) -> bool {
+    pub fn is_keyword(&self, index: usize, word: &str) -> bool {
         self.arg(index).eq_ignore_ascii_case(word.as_bytes())
     }
 

@@ -4,7 +4,7 @@ use crate::access_scope::AccessScope;
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::error::CmdError;
-use crate::keys::{Access, Keys};
+use crate::keys::{Access, KeySpec};
 use crate::secrets::Secrets;
 
 /// The metadata and handler of a command or subcommand.
@@ -16,7 +16,7 @@ pub struct Command {
     pub name: &'static str,
     /// Number of arguments, including the command and subcommand names.
     pub arity: Arity,
-    /// Flags that control when and where it may run.
+    /// Flags that control when and where the command may run.
     pub flags: Flags,
     /// The command group.
     pub group: Group,
@@ -24,14 +24,14 @@ pub struct Command {
     /// `-` removes a category.
     pub categories: &'static [&'static str],
     /// Key specifications.
-    pub keys: &'static [Keys],
-    /// Other resources that it accesses, such as channels and databases.
+    pub keys: &'static [KeySpec],
+    /// Other resources that the command accesses, such as channels and databases.
     pub scope: AccessScope,
     /// Arguments to redact.
     pub secrets: Secrets,
     /// Argument descriptions for documentation and completion.
     pub args: &'static [Arg],
-    /// The Redis version that introduced it.
+    /// The Redis version that introduced the command.
     pub since: &'static str,
     /// One-sentence description.
     pub summary: &'static str,
@@ -84,26 +84,26 @@ impl Command {
     /// Marks the command for audit logging.
     #[must_use]
     pub const fn audited(self) -> Command {
-        Command { flags: self.flags.and(Flags::AUDITED), ..self }
+        Command { flags: self.flags.union(Flags::AUDITED), ..self }
     }
 
-    /// Whether it may change data.
+    /// Whether the command may modify data.
     #[inline]
     pub const fn is_write(&self) -> bool {
-        self.flags.has(Flags::WRITE)
+        self.flags.contains(Flags::WRITE)
     }
 
-    /// Whether any of its key specifications allows a write.
+    /// Whether any key specification allows a write.
     pub fn writes_a_key(&self) -> bool {
         self.keys
             .iter()
-            .any(|keys| !keys.access.has(Access::RO) && !keys.access.has(Access::NOT_KEY))
+            .any(|keys| !keys.access.contains(Access::RO) && !keys.access.contains(Access::NOT_KEY))
     }
 
     /// The command's ACL categories in Redis's order, without `@`.
     pub fn acl_categories(&self) -> Vec<&'static str> {
         let container = matches!(self.run, Run::Container);
-        let flag = |flag, name| self.flags.has(flag).then_some(name);
+        let flag = |flag, name| self.flags.contains(flag).then_some(name);
         let mut found: Vec<&'static str> = [
             flag(Flags::WRITE, "write"),
             // `@read` must not grant scripting, even for read-only scripts.
@@ -113,7 +113,7 @@ impl Command {
             flag(Flags::ADMIN, "dangerous"),
             flag(Flags::PUBSUB, "pubsub"),
             flag(Flags::BLOCKING, "blocking"),
-            Some(if self.flags.has(Flags::FAST) { "fast" } else { "slow" }),
+            Some(if self.flags.contains(Flags::FAST) { "fast" } else { "slow" }),
         ]
         .into_iter()
         .flatten()
@@ -165,9 +165,9 @@ pub const ACL_CATEGORIES: &[&str] = &[
 /// Number of arguments of a command, including its name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Arity {
-    /// This many.
+    /// An exact count.
     Exactly(u16),
-    /// This many or more.
+    /// A minimum count.
     AtLeast(u16),
 }
 
@@ -206,7 +206,7 @@ macro_rules! flags {
         impl Flags {
             $($(#[$doc])* pub const $name: Flags = Flags(1 << $bit);)*
 
-            /// The names that `COMMAND INFO` gives, in its order.
+            /// Flag names, in `COMMAND INFO` order.
             const NAMED: &'static [(Flags, &'static str)] = &[$((Flags::$name, $text)),*];
         }
     };
@@ -227,7 +227,7 @@ flags! {
     NOSCRIPT = 5, "noscript";
     /// May block the client.
     BLOCKING = 6, "blocking";
-    /// Allowed while a data set is loaded.
+    /// Allowed while the data set is loading.
     LOADING = 7, "loading";
     /// Allowed on a replica that lost its master and must not serve stale data.
     STALE = 8, "stale";
@@ -237,13 +237,13 @@ flags! {
     SKIP_SLOWLOG = 10, "skip_slowlog";
     /// Works on an importing slot without `ASKING`.
     ASKING = 11, "asking";
-    /// Constant or logarithmic time; never delays others.
+    /// Runs in constant or logarithmic time.
     FAST = 12, "fast";
     /// Allowed before authentication.
     NO_AUTH = 13, "no_auth";
     /// The command's key specifications may find no key at all.
     NO_MANDATORY_KEYS = 15, "no_mandatory_keys";
-    /// Allowed while a script has run for too long.
+    /// Allowed while a script is running past its time limit.
     ALLOW_BUSY = 16, "allow_busy";
     /// Not allowed while a replica loads a new data set beside the old one.
     NO_ASYNC_LOADING = 17, "no_async_loading";
@@ -259,7 +259,7 @@ impl Flags {
     /// The empty set.
     pub const NONE: Flags = Flags(0);
     /// Allowed in any state of the data set: `LOADING` and `STALE`.
-    pub const ANYTIME: Flags = Flags::LOADING.and(Flags::STALE);
+    pub const ANYTIME: Flags = Flags::LOADING.union(Flags::STALE);
     /// Sent by replicas over the replication link (`REPLCONF`). Has no name on the wire.
     pub const REPLICA_LINK: Flags = Flags(1 << 24);
     /// Changes whole databases at once (`FLUSHALL`, `SWAPDB`). Has no name on the wire.
@@ -285,7 +285,7 @@ impl Flags {
 
     /// Returns the union.
     #[must_use]
-    pub const fn and(self, other: Flags) -> Flags {
+    pub const fn union(self, other: Flags) -> Flags {
         Flags(self.0 | other.0)
     }
 
@@ -303,19 +303,19 @@ impl Flags {
 
     /// Whether all of `other` are in the set.
     #[inline]
-    pub const fn has(self, other: Flags) -> bool {
+    pub const fn contains(self, other: Flags) -> bool {
         self.0 & other.0 == other.0
     }
 
     /// Whether the command reads or writes data.
     #[inline]
     pub const fn accesses_data(self) -> bool {
-        self.has(Flags::READ) || self.has(Flags::WRITE)
+        self.contains(Flags::READ) || self.contains(Flags::WRITE)
     }
 
     /// The names on the wire, in `COMMAND INFO`'s order.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
-        Flags::NAMED.iter().filter(move |(flag, _)| self.has(*flag)).map(|(_, name)| *name)
+        Flags::NAMED.iter().filter(move |(flag, _)| self.contains(*flag)).map(|(_, name)| *name)
     }
 }
 

@@ -1,5 +1,5 @@
-//! A fingerprint of data: the same for the same keys, values and expiries, in any order and
-//! encoding. For `DEBUG DIGEST`, and for tests that compare a master with its replica.
+//! Data set digests, which depend on keys, values and expiry times but not on order or encoding.
+//! Used by `DEBUG DIGEST` and by tests that compare a master with its replica.
 
 use sha1::{Digest as _, Sha1};
 use slotward_keyspace::{
@@ -8,7 +8,7 @@ use slotward_keyspace::{
 use slotward_resp::format_double;
 use slotward_types::{Slot, UnixMillis};
 
-/// The XOR of the hashes of its contents. All zeros when empty.
+/// The XOR of the hashes of all items. All zeros when empty.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Digest([u8; 20]);
 
@@ -68,7 +68,7 @@ pub fn digest_value(value: ValueRef<'_>, expires_at: Option<UnixMillis>) -> Dige
     let mut digest = match value {
         ValueRef::String(string) => string.with_bytes(|bytes| Digest::of(&[b"string", bytes])),
         ValueRef::List(list) => {
-            // The only type with an order: each element is hashed with all before it.
+            // Order matters, so chain the element hashes.
             let mut chain = Digest::of(&[b"list"]);
             for item in list.iter() {
                 chain = item.with_bytes(|bytes| Digest::of(&[&chain.0, bytes]));
@@ -106,8 +106,8 @@ pub fn digest_value(value: ValueRef<'_>, expires_at: Option<UnixMillis>) -> Dige
         ValueRef::Json(document) => Digest::of(&[b"json", &document.to_text()]),
         // Equal sketches have equal dumps.
         ValueRef::Sketch(_) => Digest::of(&[b"sketch", &slotward_rdb::dump(&value, false)]),
-        // So do equal series, because chunking is deterministic. Compaction rule links are
-        // excluded, since they do not move with the key.
+        // Equal series have equal dumps, because chunking is deterministic. Compaction rule links
+        // are excluded, since they do not move with the key.
         ValueRef::Series(_) => {
             Digest::of(&[b"series", &slotward_rdb::dump_detached(&value, false)])
         }

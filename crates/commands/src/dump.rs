@@ -9,7 +9,7 @@ use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Run};
 use crate::effects::EventClass;
 use crate::error::CmdError;
-use crate::keys::{Access, Keys};
+use crate::keys::{Access, KeySpec};
 use crate::settings::delete_command;
 
 const RESTORE_ARGS: &[Arg] = &[
@@ -25,9 +25,9 @@ const RESTORE_ARGS: &[Arg] = &[
 const RESTORE: Command = Command {
     name: "restore",
     arity: Arity::AtLeast(4),
-    flags: Flags::WRITE.and(Flags::DENYOOM),
+    flags: Flags::WRITE.union(Flags::DENYOOM),
     categories: &["dangerous"],
-    keys: &[Keys::at(1, Access::OVERWRITE)],
+    keys: &[KeySpec::at(1, Access::OVERWRITE)],
     args: RESTORE_ARGS,
     since: "2.6.0",
     summary: "Creates a key from a `DUMP` payload.",
@@ -49,7 +49,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "dump",
         arity: Arity::Exactly(2),
         flags: Flags::READ,
-        keys: &[Keys::at(1, Access::READ)],
+        keys: &[KeySpec::at(1, Access::READ)],
         args: &[Arg::key("key")],
         since: "2.6.0",
         summary: "Serializes the key's value for `RESTORE`.",
@@ -63,7 +63,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     RESTORE,
     Command {
         name: "restore-asking",
-        flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::ASKING),
+        flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::ASKING),
         since: "3.0.0",
         summary: "Like `RESTORE`, for a slot that is being imported.",
         script: "> RESTORE-ASKING k 0 \"\\x00\\xc0\\n\\n\\x00n\\x9fWE\\x0e\\xaec\\xbb\"\nOK\n",
@@ -94,18 +94,20 @@ impl Options {
         let mut index = 4;
         while index < call.argv.len() {
             let has_value = index + 1 < call.argv.len();
-            if call.is_word(index, "REPLACE") {
+            if call.is_keyword(index, "REPLACE") {
                 options.replace = true;
-            } else if call.is_word(index, "ABSTTL") {
+            } else if call.is_keyword(index, "ABSTTL") {
                 options.is_absolute_ttl = true;
-            } else if call.is_word(index, "IDLETIME") && has_value && options.frequency.is_none() {
+            } else if call.is_keyword(index, "IDLETIME") && has_value && options.frequency.is_none()
+            {
                 index += 1;
                 let seconds = u64::try_from(call.int(index)?);
                 options.idle_seconds = Some(
                     seconds
                         .map_err(|_| CmdError::text("ERR Invalid IDLETIME value, must be >= 0"))?,
                 );
-            } else if call.is_word(index, "FREQ") && has_value && options.idle_seconds.is_none() {
+            } else if call.is_keyword(index, "FREQ") && has_value && options.idle_seconds.is_none()
+            {
                 index += 1;
                 let frequency = u8::try_from(call.int(index)?);
                 options.frequency = Some(frequency.map_err(|_| {
@@ -150,7 +152,7 @@ fn restore(call: &mut Call<'_>) -> Result<(), CmdError> {
     if is_expired && call.db.policy() == ExpiryPolicy::Delete {
         // The new value has already expired, but the old one must still be deleted.
         if call.db.remove(&key) {
-            call.effects.changed(1);
+            call.effects.add_changes(1);
             call.effects.propagate([delete_command(call.settings.lazy_free.server_del), key.bytes]);
             call.notify(EventClass::GENERIC, "del", key.bytes);
         }
@@ -162,7 +164,7 @@ fn restore(call: &mut Call<'_>) -> Result<(), CmdError> {
         let idle = options.idle_seconds.map(|idle| u32::try_from(idle).unwrap_or(u32::MAX));
         call.db.restore_access(&key, idle, options.frequency);
     }
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     if let Some(at) = expires_at
         && !options.is_absolute_ttl
     {
@@ -179,15 +181,15 @@ fn restore(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 #[cfg(test)]
 mod tests {
-    use crate::testing::check_stream;
+    use crate::testing::assert_propagation;
 
     #[test]
     fn ttl_propagates_as_absolute_time() {
         const VALUE: &str = "\"\\x00\\xc0\\n\\n\\x00n\\x9fWE\\x0e\\xaec\\xbb\"";
         let restore = |rest: &str| format!("RESTORE k 5 {VALUE}{rest}");
         let over = format!("RESTORE k 5 {VALUE} ABSTTL REPLACE");
-        check_stream("what is over removes", &["SET k v", &over], &["SET k v", "DEL k"]);
-        check_stream("what was not there neither", &[&over], &[]);
+        assert_propagation("what is over removes", &["SET k v", &over], &["SET k v", "DEL k"]);
+        assert_propagation("what was not there neither", &[&over], &[]);
         let mut node = crate::testing::Node::new(1, 1_700_000_000_000);
         node.run(&restore(" IDLETIME 100"));
         let sent = node.stream[0].1.as_args();

@@ -127,7 +127,7 @@ impl Effects {
     /// Records `count` changes (Redis's `dirty`). The command is propagated verbatim unless
     /// [`Effects::propagate`] is also called.
     #[inline]
-    pub fn changed(&mut self, count: u64) {
+    pub fn add_changes(&mut self, count: u64) {
         self.changes += count;
     }
 
@@ -180,13 +180,13 @@ pub struct Expiration {
     /// The command to propagate.
     pub command: OwnedArgs,
     events: &'static [(EventClass, &'static str)],
-    fields: usize,
+    field_count: usize,
 }
 
 impl Expiration {
     /// Number of expired hash fields; 0 if the key itself expired.
-    pub fn fields(&self) -> usize {
-        self.fields
+    pub fn field_count(&self) -> usize {
+        self.field_count
     }
 
     /// The key.
@@ -215,18 +215,18 @@ fn take_expirations_slow(db: &mut Db<'_>, lazy: bool) -> Vec<Expiration> {
         &[(EventClass::HASH, "hexpired"), (EventClass::GENERIC, "del")];
     let keys = db.take_expired();
     let fields = db.take_expired_fields();
-    let of_key = |(db, key): (DbIndex, Box<[u8]>)| {
+    let key_expiration = |(db, key): (DbIndex, Box<[u8]>)| {
         let command = [delete_command(lazy), &key].into_iter().collect();
-        Expiration { db, command, events: KEY, fields: 0 }
+        Expiration { db, command, events: KEY, field_count: 0 }
     };
-    let of_fields = |expired: ExpiredFields| {
+    let field_expiration = |expired: ExpiredFields| {
         let head = [b"HDEL".as_slice(), &expired.key];
         let fields = expired.fields.iter().map(|field| &**field);
         let command = head.into_iter().chain(fields).collect();
-        let events = if expired.emptied { ALL_FIELDS } else { FIELDS };
-        Expiration { db: expired.db, command, events, fields: expired.fields.len() }
+        let events = if expired.key_deleted { ALL_FIELDS } else { FIELDS };
+        Expiration { db: expired.db, command, events, field_count: expired.fields.len() }
     };
-    keys.into_iter().map(of_key).chain(fields.into_iter().map(of_fields)).collect()
+    keys.into_iter().map(key_expiration).chain(fields.into_iter().map(field_expiration)).collect()
 }
 
 /// Classes of keyspace events, as `notify-keyspace-events` selects them.
@@ -284,15 +284,15 @@ impl EventClass {
     pub const NONE: EventClass = EventClass(0);
     /// Events that the keyspace records on lookup and replacement, independent of the command.
     pub const IMPLICIT: EventClass = EventClass::KEY_MISS
-        .and(EventClass::NEW)
-        .and(EventClass::OVERWRITTEN)
-        .and(EventClass::TYPE_CHANGED);
+        .union(EventClass::NEW)
+        .union(EventClass::OVERWRITTEN)
+        .union(EventClass::TYPE_CHANGED);
     /// The alias `A`: every class except misses, new keys and overwrites.
-    pub const ALL: EventClass = EventClass(0x3ff).and(EventClass::ARRAY);
+    pub const ALL: EventClass = EventClass(0x3ff).union(EventClass::ARRAY);
 
     /// Returns the union.
     #[must_use]
-    pub const fn and(self, other: EventClass) -> EventClass {
+    pub const fn union(self, other: EventClass) -> EventClass {
         EventClass(self.0 | other.0)
     }
 
@@ -307,7 +307,7 @@ impl EventClass {
         EventClass::LETTERS.iter().map(|(_, letter)| *letter)
     }
 
-    /// Whether it is the empty set.
+    /// Whether no class is selected.
     #[inline]
     pub const fn is_none(self) -> bool {
         self.0 == 0
@@ -321,7 +321,7 @@ impl EventClass {
             } else {
                 EventClass::LETTERS.iter().find(|(_, known)| *known == letter)?.0
             };
-            Some(classes.and(class))
+            Some(classes.union(class))
         })
     }
 
@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn unwanted_events_are_dropped() {
+    fn disabled_event_classes_are_dropped() {
         let mut effects = Effects::new(EventClass::STRING);
         effects.notify(EventClass::GENERIC, "del", DbIndex(0), b"k");
         effects.notify(EventClass::STRING, "set", DbIndex(0), b"k");

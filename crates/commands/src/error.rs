@@ -73,7 +73,7 @@ pub enum CmdError {
     NotHyperLogLog,
     #[error("INVALIDOBJ Corrupted HLL object detected")]
     CorruptHyperLogLog,
-    /// Any other text, with its prefix.
+    /// Any other message, including the error code.
     #[error("{0}")]
     Other(Cow<'static, str>),
 }

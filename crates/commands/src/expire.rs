@@ -8,7 +8,7 @@ use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Group, Run};
 use crate::effects::EventClass;
 use crate::error::CmdError;
-use crate::keys::{Access, Keys};
+use crate::keys::{Access, KeySpec};
 use crate::number::parse_integer;
 use crate::settings::delete_command;
 
@@ -51,8 +51,8 @@ const CONDITION: Arg = Arg::one_of(
 
 const HISTORY: &[(&str, &str)] = &[("7.0.0", "NX, XX, GT and LT.")];
 
-const CHANGED_KEY: &[Keys] = &[Keys::at(1, Access::CHANGE)];
-const READ_KEY: &[Keys] = &[Keys::at(1, Access::READ)];
+const CHANGED_KEY: &[KeySpec] = &[KeySpec::at(1, Access::CHANGE)];
+const READ_KEY: &[KeySpec] = &[KeySpec::at(1, Access::READ)];
 const ONE_KEY: &[Arg] = &[Arg::key("key")];
 
 const fn setter(
@@ -66,7 +66,7 @@ const fn setter(
     Command {
         name,
         arity: Arity::AtLeast(3),
-        flags: Flags::WRITE.and(Flags::FAST),
+        flags: Flags::WRITE.union(Flags::FAST),
         keys: CHANGED_KEY,
         args,
         since,
@@ -89,7 +89,7 @@ const fn getter(
     Command {
         name,
         arity: Arity::Exactly(2),
-        flags: Flags::READ.and(Flags::FAST),
+        flags: Flags::READ.union(Flags::FAST),
         keys: READ_KEY,
         args: ONE_KEY,
         since,
@@ -182,8 +182,8 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "persist",
         arity: Arity::Exactly(2),
-        flags: Flags::WRITE.and(Flags::FAST),
-        keys: &[Keys::at(1, Access::CHANGE)],
+        flags: Flags::WRITE.union(Flags::FAST),
+        keys: &[KeySpec::at(1, Access::CHANGE)],
         args: &[Arg::key("key")],
         since: "2.2.0",
         summary: "Removes the key's TTL.",
@@ -216,8 +216,8 @@ fn pexpireat(call: &mut Call<'_>) -> Result<(), CmdError> {
 /// The `NX`, `XX`, `GT` and `LT` conditions.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct Conditions {
-    if_none: bool,
-    if_some: bool,
+    if_no_ttl: bool,
+    if_has_ttl: bool,
     if_later: bool,
     if_earlier: bool,
 }
@@ -227,8 +227,8 @@ impl Conditions {
         let mut conditions = Conditions::default();
         for index in 3..call.argv.len() {
             let flag = match call.arg(index).to_ascii_uppercase().as_slice() {
-                b"NX" => &mut conditions.if_none,
-                b"XX" => &mut conditions.if_some,
+                b"NX" => &mut conditions.if_no_ttl,
+                b"XX" => &mut conditions.if_has_ttl,
                 b"GT" => &mut conditions.if_later,
                 b"LT" => &mut conditions.if_earlier,
                 _ => {
@@ -238,8 +238,8 @@ impl Conditions {
             };
             *flag = true;
         }
-        if conditions.if_none
-            && (conditions.if_some || conditions.if_later || conditions.if_earlier)
+        if conditions.if_no_ttl
+            && (conditions.if_has_ttl || conditions.if_later || conditions.if_earlier)
         {
             return Err(CmdError::text(
                 "ERR NX and XX, GT or LT options at the same time are not compatible",
@@ -257,8 +257,8 @@ impl Conditions {
     pub(crate) fn from_keyword(word: &[u8]) -> Option<Conditions> {
         let mut conditions = Conditions::default();
         let flag = match word.to_ascii_uppercase().as_slice() {
-            b"NX" => &mut conditions.if_none,
-            b"XX" => &mut conditions.if_some,
+            b"NX" => &mut conditions.if_no_ttl,
+            b"XX" => &mut conditions.if_has_ttl,
             b"GT" => &mut conditions.if_later,
             b"LT" => &mut conditions.if_earlier,
             _ => return None,
@@ -269,8 +269,8 @@ impl Conditions {
 
     /// A key without a TTL is treated as having an infinite one.
     pub(crate) fn allows(self, old: Option<UnixMillis>, new: UnixMillis) -> bool {
-        !(self.if_none && old.is_some()
-            || self.if_some && old.is_none()
+        !(self.if_no_ttl && old.is_some()
+            || self.if_has_ttl && old.is_none()
             || self.if_later && old.is_none_or(|old| new <= old)
             || self.if_earlier && old.is_some_and(|old| new >= old))
     }
@@ -285,19 +285,19 @@ fn set_expiry(
     let conditions = Conditions::parse(call)?;
     let at = parse_expiry_time(call.arg(2), unit, base, false, name)?;
     let key = call.key(1);
-    let changes = match call.db.expires_at(&key) {
+    let applies = match call.db.expires_at(&key) {
         Some(old) => conditions.allows(old, at),
         None => false,
     };
-    if changes {
+    if applies {
         apply_expiry(call, &key, at);
     }
-    call.reply.integer(i64::from(changes));
+    call.reply.integer(i64::from(applies));
     Ok(())
 }
 
 fn apply_expiry(call: &mut Call<'_>, key: &Key<'_>, at: UnixMillis) {
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     // Only a master deletes expired keys. Replicas wait for the propagated deletion.
     if at <= call.now() && matches!(call.db.policy(), ExpiryPolicy::Delete) {
         call.db.remove(key);
@@ -311,14 +311,14 @@ fn apply_expiry(call: &mut Call<'_>, key: &Key<'_>, at: UnixMillis) {
     call.notify(EventClass::GENERIC, "expire", key.bytes);
 }
 
-/// Replies with `show(expiry time, now)`, -1 if there is no TTL, or -2 if there is no key.
-fn reply_expiry(call: &mut Call<'_>, show: impl Fn(i64, i64) -> i64) -> Result<(), CmdError> {
+/// Replies with `convert(expiry time, now)`, -1 if there is no TTL, or -2 if there is no key.
+fn reply_expiry(call: &mut Call<'_>, convert: impl Fn(i64, i64) -> i64) -> Result<(), CmdError> {
     let key = call.key(1);
     let now = call.now().0;
     let number = match call.db.expires_at(&key) {
         None => -2,
         Some(None) => -1,
-        Some(Some(at)) => show(at.0, now),
+        Some(Some(at)) => convert(at.0, now),
     };
     call.reply.integer(number);
     Ok(())
@@ -345,7 +345,7 @@ fn persist(call: &mut Call<'_>) -> Result<(), CmdError> {
     let had_expiry = matches!(call.db.expires_at(&key), Some(Some(_)));
     if had_expiry {
         call.db.set_expires_at(&key, None);
-        call.effects.changed(1);
+        call.effects.add_changes(1);
         call.notify(EventClass::GENERIC, "persist", key.bytes);
     }
     call.reply.integer(i64::from(had_expiry));

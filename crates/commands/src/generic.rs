@@ -9,7 +9,7 @@ use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Run};
 use crate::effects::EventClass;
 use crate::error::CmdError;
-use crate::keys::{Access, Keys};
+use crate::keys::{Access, KeySpec};
 use crate::series::rule_links;
 
 const KEYS_ARG: &[Arg] = &[Arg::key("key").multiple()];
@@ -23,7 +23,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "del",
         arity: Arity::AtLeast(2),
         flags: Flags::WRITE,
-        keys: &[Keys::from(1, Access::REMOVE)],
+        keys: &[KeySpec::from(1, Access::REMOVE)],
         args: KEYS_ARG,
         since: "1.0.0",
         summary: "Removes keys and returns the number removed.",
@@ -36,8 +36,8 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "unlink",
         arity: Arity::AtLeast(2),
-        flags: Flags::WRITE.and(Flags::FAST),
-        keys: &[Keys::from(1, Access::REMOVE)],
+        flags: Flags::WRITE.union(Flags::FAST),
+        keys: &[KeySpec::from(1, Access::REMOVE)],
         args: KEYS_ARG,
         since: "4.0.0",
         summary: "Removes keys; large values are freed in the background.",
@@ -50,8 +50,8 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "exists",
         arity: Arity::AtLeast(2),
-        flags: Flags::READ.and(Flags::FAST),
-        keys: &[Keys::from(1, Access::PEEK)],
+        flags: Flags::READ.union(Flags::FAST),
+        keys: &[KeySpec::from(1, Access::PEEK)],
         args: KEYS_ARG,
         since: "1.0.0",
         summary: "Counts the given keys that exist; a key named twice counts twice.",
@@ -65,8 +65,8 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "touch",
         arity: Arity::AtLeast(2),
-        flags: Flags::READ.and(Flags::FAST),
-        keys: &[Keys::from(1, Access::PEEK)],
+        flags: Flags::READ.union(Flags::FAST),
+        keys: &[KeySpec::from(1, Access::PEEK)],
         args: KEYS_ARG,
         since: "3.2.1",
         summary: "Updates the access time of keys and returns the number that exist.",
@@ -79,8 +79,8 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "type",
         arity: Arity::Exactly(2),
-        flags: Flags::READ.and(Flags::FAST),
-        keys: &[Keys::at(1, Access::PEEK)],
+        flags: Flags::READ.union(Flags::FAST),
+        keys: &[KeySpec::at(1, Access::PEEK)],
         args: ONE_KEY,
         since: "1.0.0",
         summary: "Returns the type of the key's value.",
@@ -91,8 +91,8 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "rename",
         arity: Arity::Exactly(3),
-        flags: Flags::WRITE.and(Flags::FOLLOWS_COMPACTION_RULES),
-        keys: &[Keys::at(1, Access::POP), Keys::at(2, Access::OVERWRITE)],
+        flags: Flags::WRITE.union(Flags::FOLLOWS_COMPACTION_RULES),
+        keys: &[KeySpec::at(1, Access::POP), KeySpec::at(2, Access::OVERWRITE)],
         args: &[Arg::key("key"), Arg::key("newkey").key_spec(1)],
         since: "1.0.0",
         summary: "Renames a key, replacing any key with the new name.",
@@ -104,8 +104,8 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "renamenx",
         arity: Arity::Exactly(3),
-        flags: Flags::WRITE.and(Flags::FAST).and(Flags::FOLLOWS_COMPACTION_RULES),
-        keys: &[Keys::at(1, Access::POP), Keys::at(2, Access::OW.and(Access::INSERT))],
+        flags: Flags::WRITE.union(Flags::FAST).union(Flags::FOLLOWS_COMPACTION_RULES),
+        keys: &[KeySpec::at(1, Access::POP), KeySpec::at(2, Access::OW.union(Access::INSERT))],
         args: &[Arg::key("key"), Arg::key("newkey").key_spec(1)],
         since: "1.0.0",
         summary: "Renames a key unless the new name is in use.",
@@ -116,8 +116,8 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "copy",
         arity: Arity::AtLeast(3),
-        flags: Flags::WRITE.and(Flags::DENYOOM),
-        keys: &[Keys::at(1, Access::READ), Keys::at(2, Access::OVERWRITE)],
+        flags: Flags::WRITE.union(Flags::DENYOOM),
+        keys: &[KeySpec::at(1, Access::READ), KeySpec::at(2, Access::OVERWRITE)],
         scope: AccessScope::databases(Databases::SelectedAndAfter("DB", 3)),
         args: &[
             Arg::key("source"),
@@ -138,8 +138,8 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "move",
         arity: Arity::Exactly(3),
-        flags: Flags::WRITE.and(Flags::FAST),
-        keys: &[Keys::at(1, Access::READ_UPDATE)],
+        flags: Flags::WRITE.union(Flags::FAST),
+        keys: &[KeySpec::at(1, Access::READ_UPDATE)],
         scope: AccessScope::databases(Databases::SelectedAndAt(2)),
         args: &[Arg::key("key"), Arg::integer("db")],
         since: "1.0.0",
@@ -163,7 +163,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
 ];
 
-const OBJECT_KEY: &[Keys] = &[Keys::at(2, Access::PEEK)];
+const OBJECT_KEY: &[KeySpec] = &[KeySpec::at(2, Access::PEEK)];
 
 const fn object(
     name: &'static str,
@@ -237,7 +237,7 @@ fn del(call: &mut Call<'_>) -> Result<(), CmdError> {
             removed += 1;
         }
     }
-    call.effects.changed(removed);
+    call.effects.add_changes(removed);
     call.reply.integer(removed as i64);
     Ok(())
 }
@@ -302,9 +302,10 @@ fn rename_to(call: &mut Call<'_>, replace: bool) -> Result<bool, CmdError> {
         return Ok(false);
     }
     let has_override = call.db.has_encoding_override(&from);
-    let (value, expires_at) = call.db.take(&from).expect("it existed under the same lock");
+    let (value, expires_at) =
+        call.db.take(&from).expect("the source key was checked under this lock");
     put(call, &to, value, expires_at, has_override);
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     call.notify(EventClass::GENERIC, "rename_from", from.bytes);
     call.notify(EventClass::GENERIC, "rename_to", to.bytes);
     Ok(true)
@@ -339,9 +340,9 @@ fn copy(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (mut target_db, mut replace) = (source_db, false);
     let mut index = 3;
     while index < call.argv.len() {
-        if call.is_word(index, "REPLACE") {
+        if call.is_keyword(index, "REPLACE") {
             replace = true;
-        } else if call.is_word(index, "DB") && index + 1 < call.argv.len() {
+        } else if call.is_keyword(index, "DB") && index + 1 < call.argv.len() {
             target_db = db_argument(call, index + 1)?;
             index += 1;
         } else {
@@ -364,7 +365,7 @@ fn copy(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// Copies, and leaves `target_db` selected if the source exists.
+/// Copies the key. Leaves `target_db` selected if the source exists.
 fn copy_to(
     call: &mut Call<'_>,
     from: &Key<'_>,
@@ -383,7 +384,7 @@ fn copy_to(
         return false;
     }
     put(call, to, value, expires_at, has_override);
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     call.notify(EventClass::GENERIC, "copy_to", to.bytes);
     true
 }
@@ -404,7 +405,7 @@ fn move_(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// Moves, and leaves either database selected.
+/// Moves the key. May leave either database selected.
 fn move_to(call: &mut Call<'_>, key: &Key<'_>, source_db: DbIndex, target_db: DbIndex) -> bool {
     call.db.select(target_db);
     if call.db.exists(key) {
@@ -417,7 +418,7 @@ fn move_to(call: &mut Call<'_>, key: &Key<'_>, source_db: DbIndex, target_db: Db
     call.db.select(target_db);
     put(call, key, value, expires_at, has_override);
     call.notify(EventClass::GENERIC, "move_to", key.bytes);
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     true
 }
 

@@ -8,30 +8,30 @@ use crate::command::{Arity, Command, Deprecated, Flags, Group, Run};
 use crate::effects::EventClass;
 use crate::error::CmdError;
 use crate::geo::area::GeoPoint;
-use crate::keys::{Access, Keys};
+use crate::keys::{Access, KeySpec};
 use crate::number::parse_double;
 
 mod area;
 mod search;
 
 const READ: Flags = Flags::READ;
-const WRITE_OOM: Flags = Flags::WRITE.and(Flags::DENYOOM);
-const READ_KEY: &[Keys] = &[Keys::at(1, Access::READ)];
-const RADIUS_KEYS: &[Keys] = &[
-    Keys::at(1, Access::READ),
-    Keys::computed_as(search::radius_store_key, Access::OVERWRITE, &store_key_specs(6)),
+const WRITE_OOM: Flags = Flags::WRITE.union(Flags::DENYOOM);
+const READ_KEY: &[KeySpec] = &[KeySpec::at(1, Access::READ)];
+const RADIUS_KEYS: &[KeySpec] = &[
+    KeySpec::at(1, Access::READ),
+    KeySpec::computed_as(search::radius_store_key, Access::OVERWRITE, &store_key_specs(6)),
 ];
-const MEMBER_KEYS: &[Keys] = &[
-    Keys::at(1, Access::READ),
-    Keys::computed_as(search::member_store_key, Access::OVERWRITE, &store_key_specs(5)),
+const MEMBER_KEYS: &[KeySpec] = &[
+    KeySpec::at(1, Access::READ),
+    KeySpec::computed_as(search::member_store_key, Access::OVERWRITE, &store_key_specs(5)),
 ];
 
 /// The destination key specifications reported to clients. They are approximate: a member or key
 /// may have the same name as the keyword.
-const fn store_key_specs(from: i16) -> [Keys; 2] {
+const fn store_key_specs(from: i16) -> [KeySpec; 2] {
     [
-        Keys::after("STORE", from, Access::OVERWRITE),
-        Keys::after("STOREDIST", from, Access::OVERWRITE),
+        KeySpec::after("STORE", from, Access::OVERWRITE),
+        KeySpec::after("STOREDIST", from, Access::OVERWRITE),
     ]
 }
 
@@ -94,7 +94,7 @@ const fn deprecated_by(by: &'static str) -> Option<Deprecated> {
 /// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
-        keys: &[Keys::at(1, Access::CHANGE)],
+        keys: &[KeySpec::at(1, Access::CHANGE)],
         args: &[
             Arg::key("key"),
             Arg::one_of("condition", &[Arg::word("nx", "NX"), Arg::word("xx", "XX")])
@@ -262,7 +262,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..row("geosearch", Arity::AtLeast(7), READ)
     },
     Command {
-        keys: &[Keys::at(1, Access::OVERWRITE), Keys::at(2, Access::READ)],
+        keys: &[KeySpec::at(1, Access::OVERWRITE), KeySpec::at(2, Access::READ)],
         args: &[
             Arg::key("destination"),
             Arg::key("source").key_spec(1),
@@ -360,7 +360,7 @@ fn geoadd(call: &mut Call<'_>) -> Result<(), CmdError> {
     if added + updated == 0 {
         call.db.mark_unchanged();
     } else {
-        call.effects.changed(added + updated);
+        call.effects.add_changes(added + updated);
         propagate_as_zadd(call, first, &points);
         call.notify(EventClass::ZSET, "zadd", key.bytes);
     }
@@ -386,8 +386,8 @@ fn member_points(
 ) -> Result<Vec<Option<GeoPoint>>, CmdError> {
     let key = call.key(1);
     let set = call.db.zset(&key)?;
-    let point = |member: &&[u8]| set.and_then(|set| set.score(member)).map(GeoPoint::from_score);
-    Ok(members.iter().map(point).collect())
+    let lookup = |member: &&[u8]| set.and_then(|set| set.score(member)).map(GeoPoint::from_score);
+    Ok(members.iter().map(lookup).collect())
 }
 
 fn geodist(call: &mut Call<'_>) -> Result<(), CmdError> {

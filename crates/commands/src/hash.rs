@@ -10,17 +10,17 @@ use crate::call::Call;
 use crate::command::{Arity, Command, Deprecated, Flags, Group, Run};
 use crate::effects::EventClass;
 use crate::error::CmdError;
-use crate::keys::{Access, Keys};
+use crate::keys::{Access, KeySpec};
 use crate::list::reply_item;
 use crate::number::Decimal;
 use crate::sample::{Sample, distinct};
 use crate::scan::{ScanKind, ScanOptions, cursor, reply_empty_scan, reply_scan_page};
 
 const READ: Flags = Flags::READ;
-const READ_FAST: Flags = Flags::READ.and(Flags::FAST);
-const WRITE_FAST: Flags = Flags::WRITE.and(Flags::FAST);
-const WRITE_OOM: Flags = Flags::WRITE.and(Flags::DENYOOM);
-const WRITE_OOM_FAST: Flags = WRITE_FAST.and(Flags::DENYOOM);
+const READ_FAST: Flags = Flags::READ.union(Flags::FAST);
+const WRITE_FAST: Flags = Flags::WRITE.union(Flags::FAST);
+const WRITE_OOM: Flags = Flags::WRITE.union(Flags::DENYOOM);
+const WRITE_OOM_FAST: Flags = WRITE_FAST.union(Flags::DENYOOM);
 
 const KEY: &[Arg] = &[Arg::key("key")];
 const KEY_FIELD: &[Arg] = &[Arg::key("key"), Arg::string("field")];
@@ -39,7 +39,7 @@ const fn hash_command(name: &'static str, arity: Arity, flags: Flags) -> Command
 /// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
-        keys: &[Keys::at(1, Access::CHANGE)],
+        keys: &[KeySpec::at(1, Access::CHANGE)],
         args: KEY_DATA,
         summary: "Sets fields of a hash and returns the number added.",
         complexity: PER_FIELD,
@@ -51,7 +51,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..hash_command("hset", Arity::AtLeast(4), WRITE_OOM_FAST)
     },
     Command {
-        keys: &[Keys::at(1, Access::CHANGE)],
+        keys: &[KeySpec::at(1, Access::CHANGE)],
         args: KEY_DATA,
         summary: "Sets fields of a hash.",
         complexity: PER_FIELD,
@@ -61,7 +61,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..hash_command("hmset", Arity::AtLeast(4), WRITE_OOM_FAST)
     },
     Command {
-        keys: &[Keys::at(1, Access::ADD)],
+        keys: &[KeySpec::at(1, Access::ADD)],
         args: &[Arg::key("key"), Arg::string("field"), Arg::string("value")],
         summary: "Sets a field of a hash if it has no such field.",
         run: Run::Data(hsetnx),
@@ -69,7 +69,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..hash_command("hsetnx", Arity::Exactly(4), WRITE_OOM_FAST)
     },
     Command {
-        keys: &[Keys::at(1, Access::READ)],
+        keys: &[KeySpec::at(1, Access::READ)],
         args: KEY_FIELD,
         summary: "Returns the value of a field.",
         run: Run::Data(hget),
@@ -77,7 +77,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..hash_command("hget", Arity::Exactly(3), READ_FAST)
     },
     Command {
-        keys: &[Keys::at(1, Access::READ)],
+        keys: &[KeySpec::at(1, Access::READ)],
         args: KEY_FIELDS,
         summary: "Returns the values of several fields.",
         complexity: PER_FIELD,
@@ -86,7 +86,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..hash_command("hmget", Arity::AtLeast(3), READ_FAST)
     },
     Command {
-        keys: &[Keys::at(1, Access::READ)],
+        keys: &[KeySpec::at(1, Access::READ)],
         args: KEY,
         summary: "Returns all fields with their values.",
         complexity: PER_FIELD,
@@ -97,7 +97,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..hash_command("hgetall", Arity::Exactly(2), READ)
     },
     Command {
-        keys: &[Keys::at(1, Access::READ)],
+        keys: &[KeySpec::at(1, Access::READ)],
         args: KEY,
         summary: "Returns the names of all fields.",
         complexity: PER_FIELD,
@@ -107,7 +107,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..hash_command("hkeys", Arity::Exactly(2), READ)
     },
     Command {
-        keys: &[Keys::at(1, Access::READ)],
+        keys: &[KeySpec::at(1, Access::READ)],
         args: KEY,
         summary: "Returns the values of all fields.",
         complexity: PER_FIELD,
@@ -117,7 +117,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..hash_command("hvals", Arity::Exactly(2), READ)
     },
     Command {
-        keys: &[Keys::at(1, Access::PEEK)],
+        keys: &[KeySpec::at(1, Access::PEEK)],
         args: KEY,
         summary: "Counts the fields of a hash.",
         run: Run::Data(hlen),
@@ -125,7 +125,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..hash_command("hlen", Arity::Exactly(2), READ_FAST)
     },
     Command {
-        keys: &[Keys::at(1, Access::PEEK)],
+        keys: &[KeySpec::at(1, Access::PEEK)],
         args: KEY_FIELD,
         summary: "Checks whether a hash has a field.",
         run: Run::Data(hexists),
@@ -133,7 +133,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..hash_command("hexists", Arity::Exactly(3), READ_FAST)
     },
     Command {
-        keys: &[Keys::at(1, Access::PEEK)],
+        keys: &[KeySpec::at(1, Access::PEEK)],
         args: KEY_FIELD,
         since: "3.2.0",
         summary: "Returns the length of a field's value in bytes.",
@@ -142,7 +142,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..hash_command("hstrlen", Arity::Exactly(3), READ_FAST)
     },
     Command {
-        keys: &[Keys::at(1, Access::TRIM)],
+        keys: &[KeySpec::at(1, Access::TRIM)],
         args: KEY_FIELDS,
         summary: "Removes fields and returns the number removed.",
         complexity: PER_FIELD,
@@ -152,7 +152,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..hash_command("hdel", Arity::AtLeast(3), WRITE_FAST)
     },
     Command {
-        keys: &[Keys::at(1, Access::READ_UPDATE)],
+        keys: &[KeySpec::at(1, Access::READ_UPDATE)],
         args: &[Arg::key("key"), Arg::string("field"), Arg::integer("increment")],
         summary: "Increments a field by an integer.",
         run: Run::Data(hincrby),
@@ -162,7 +162,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..hash_command("hincrby", Arity::Exactly(4), WRITE_OOM_FAST)
     },
     Command {
-        keys: &[Keys::at(1, Access::READ_UPDATE)],
+        keys: &[KeySpec::at(1, Access::READ_UPDATE)],
         args: &[Arg::key("key"), Arg::string("field"), Arg::double("increment")],
         since: "2.6.0",
         summary: "Increments a field by a floating-point number.",
@@ -172,7 +172,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..hash_command("hincrbyfloat", Arity::Exactly(4), WRITE_OOM_FAST)
     },
     Command {
-        keys: &[Keys::at(1, Access::READ)],
+        keys: &[KeySpec::at(1, Access::READ)],
         args: &[
             Arg::key("key"),
             Arg::block(
@@ -192,7 +192,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..hash_command("hrandfield", Arity::AtLeast(2), READ)
     },
     Command {
-        keys: &[Keys::at(1, Access::READ)],
+        keys: &[KeySpec::at(1, Access::READ)],
         args: &[
             Arg::key("key"),
             Arg::integer("cursor"),
@@ -238,7 +238,7 @@ fn set_fields(call: &mut Call<'_>, name: &'static str) -> Result<i64, CmdError> 
     while let (Some(field), Some(value)) = (pairs.next(), pairs.next()) {
         added += i64::from(hash.insert(field, value, limits));
     }
-    call.effects.changed((call.argv.len() as u64 - 2) / 2);
+    call.effects.add_changes((call.argv.len() as u64 - 2) / 2);
     call.notify(EventClass::HASH, "hset", key.bytes);
     Ok(added)
 }
@@ -250,7 +250,7 @@ fn hsetnx(call: &mut Call<'_>) -> Result<(), CmdError> {
         return Ok(());
     }
     call.db.hash_or_new(&key)?.insert(field, value, &call.settings.limits);
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     call.notify(EventClass::HASH, "hset", key.bytes);
     call.reply.integer(1);
     Ok(())
@@ -352,7 +352,7 @@ fn hdel(call: &mut Call<'_>) -> Result<(), CmdError> {
     if removed == 0 {
         call.db.mark_unchanged();
     } else {
-        call.effects.changed(removed as u64);
+        call.effects.add_changes(removed as u64);
         call.notify(EventClass::HASH, "hdel", key.bytes);
     }
     if emptied {
@@ -373,7 +373,7 @@ fn hincrby(call: &mut Call<'_>) -> Result<(), CmdError> {
     let mut digits = itoa::Buffer::new();
     let text = digits.format(new).as_bytes();
     call.db.hash_or_new(&key)?.set_value(field, text, &call.settings.limits);
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     call.notify(EventClass::HASH, "hincrby", key.bytes);
     call.reply.integer(new);
     Ok(())
@@ -393,7 +393,7 @@ fn hincrbyfloat(call: &mut Call<'_>) -> Result<(), CmdError> {
     let hash = call.db.hash_or_new(&key)?;
     hash.set_value(field, new.as_bytes(), &call.settings.limits);
     let has_ttl = hash.field_expiry(field).is_some();
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     // Floating-point results may differ between nodes, so propagate the result.
     let new_value = [field, new.as_bytes()];
     if has_ttl {
@@ -421,7 +421,7 @@ fn hrandfield(call: &mut Call<'_>) -> Result<(), CmdError> {
     let sample = Sample::from_count(count)?;
     let with_values = match call.argv.len() {
         3 => false,
-        4 if call.is_word(3, "WITHVALUES") => true,
+        4 if call.is_keyword(3, "WITHVALUES") => true,
         _ => return Err(CmdError::Syntax),
     };
     if with_values && !(-(i64::MAX / 2)..=i64::MAX / 2).contains(&count) {
@@ -485,11 +485,11 @@ fn hscan(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     let options = ScanOptions::parse(call, ScanKind::Hash)?;
     let mut found = Vec::new();
-    let mut seen = 0;
+    let mut scanned = 0;
     if let Some(hash) = call.db.hash(&key)? {
         loop {
             at = hash.scan(at, &mut |field, value| {
-                seen += 1;
+                scanned += 1;
                 if field.with_bytes(|field| options.matches(field)) {
                     found.push(field.to_vec());
                     if !options.no_values {
@@ -497,7 +497,7 @@ fn hscan(call: &mut Call<'_>) -> Result<(), CmdError> {
                     }
                 }
             });
-            if at == 0 || seen >= options.count {
+            if at == 0 || scanned >= options.count {
                 break;
             }
         }

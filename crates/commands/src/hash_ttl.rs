@@ -9,7 +9,7 @@ use crate::command::{Arity, Command, Flags, Group, Run};
 use crate::effects::EventClass;
 use crate::error::CmdError;
 use crate::expire::{Conditions, Unit};
-use crate::keys::{Access, Keys};
+use crate::keys::{Access, KeySpec};
 use crate::list::reply_item;
 use crate::number::parse_integer;
 
@@ -38,8 +38,8 @@ const EXPIRY_ARGS: [Arg; 4] = [
     Arg::unix_time("unix-time-seconds").token("EXAT"),
     Arg::unix_time("unix-time-milliseconds").token("PXAT"),
 ];
-const CHANGED_KEY: &[Keys] = &[Keys::at(1, Access::CHANGE)];
-const READ_KEY: &[Keys] = &[Keys::at(1, Access::READ)];
+const CHANGED_KEY: &[KeySpec] = &[KeySpec::at(1, Access::CHANGE)];
+const READ_KEY: &[KeySpec] = &[KeySpec::at(1, Access::READ)];
 const KEY_FIELDS: &[Arg] = &[Arg::key("key"), FIELDS];
 const PER_FIELD: &str = "O(N) with the number of fields.";
 
@@ -54,7 +54,7 @@ const fn setter(name: &'static str, summary: &'static str, args: &'static [Arg])
         keys: CHANGED_KEY,
         args,
         summary,
-        ..row(name, "7.4.0", 6, Flags::WRITE.and(Flags::FAST))
+        ..row(name, "7.4.0", 6, Flags::WRITE.union(Flags::FAST))
     }
 }
 
@@ -63,7 +63,7 @@ const fn getter(name: &'static str, summary: &'static str) -> Command {
         keys: READ_KEY,
         args: KEY_FIELDS,
         summary,
-        ..row(name, "7.4.0", 5, Flags::READ.and(Flags::FAST))
+        ..row(name, "7.4.0", 5, Flags::READ.union(Flags::FAST))
     }
 }
 
@@ -148,16 +148,16 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
     },
     Command {
-        keys: &[Keys::at(1, Access::CHANGE)],
+        keys: &[KeySpec::at(1, Access::CHANGE)],
         args: &[Arg::key("key"), FIELDS],
         summary: "Removes the TTL of hash fields.",
         run: Run::Data(hpersist),
         script: "> HSET h a 1 b 2\n2\n> HEXPIRE h 10 FIELDS 1 a\n1) 1\n\
             > HPERSIST h FIELDS 3 a b x\n1) 1\n2) -1\n3) -2\n> HTTL h FIELDS 1 a\n1) -1\n",
-        ..row("hpersist", "7.4.0", 5, Flags::WRITE.and(Flags::FAST))
+        ..row("hpersist", "7.4.0", 5, Flags::WRITE.union(Flags::FAST))
     },
     Command {
-        keys: &[Keys::at(1, Access::READ_UPDATE)],
+        keys: &[KeySpec::at(1, Access::READ_UPDATE)],
         args: &[
             Arg::key("key"),
             Arg::one_of(
@@ -178,10 +178,10 @@ pub(crate) const COMMANDS: &[Command] = &[
         script: "> HSET h a 1 b 2\n2\n> HGETEX h EX 10 FIELDS 2 a x\n1) 1\n2) (nil)\n\
             > HTTL h FIELDS 1 a\n1) 10\n> HGETEX h PERSIST FIELDS 1 a\n1) 1\n\
             > HTTL h FIELDS 1 a\n1) -1\n> HGETEX h PXAT 1 FIELDS 1 a\n1) 1\n> HKEYS h\n1) b\n",
-        ..row("hgetex", "8.0.0", 5, Flags::WRITE.and(Flags::FAST))
+        ..row("hgetex", "8.0.0", 5, Flags::WRITE.union(Flags::FAST))
     },
     Command {
-        keys: &[Keys::at(1, Access::CHANGE)],
+        keys: &[KeySpec::at(1, Access::CHANGE)],
         args: &[
             Arg::key("key"),
             Arg::one_of("key-condition", &[Arg::word("nx", "NX"), Arg::word("xx", "XX")])
@@ -209,16 +209,16 @@ pub(crate) const COMMANDS: &[Command] = &[
             > HTTL h FIELDS 1 a\n1) 10\n> HSETEX h FIELDS 1 a 4\n1\n> HTTL h FIELDS 1 a\n1) -1\n\
             > HSETEX h NX FIELDS 1 a 4\n0\n> HSETEX h FIELDS 2 a 1\n\
             (error) ERR wrong number of arguments for 'hsetex' command\n",
-        ..row("hsetex", "8.0.0", 6, Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST))
+        ..row("hsetex", "8.0.0", 6, Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST))
     },
     Command {
-        keys: &[Keys::at(1, Access::POP)],
+        keys: &[KeySpec::at(1, Access::POP)],
         args: &[Arg::key("key"), FIELDS],
         summary: "Returns the values of fields and removes them.",
         run: Run::Data(hgetdel),
         script: "> HSET h a 1 b 2\n2\n> HGETDEL h FIELDS 2 a x\n1) 1\n2) (nil)\n\
             > HGETDEL h FIELDS 1 b\n1) 2\n> EXISTS h\n0\n",
-        ..row("hgetdel", "8.0.0", 5, Flags::WRITE.and(Flags::FAST))
+        ..row("hgetdel", "8.0.0", 5, Flags::WRITE.union(Flags::FAST))
     },
 ];
 
@@ -267,13 +267,13 @@ fn expiry_time(
 
 /// The fields that a command changed, by kind of change.
 #[derive(Default)]
-struct Changes<'a> {
+struct FieldChanges<'a> {
     expiring: Vec<&'a [u8]>,
     removed: Vec<&'a [u8]>,
     persisted: Vec<&'a [u8]>,
 }
 
-impl<'a> Changes<'a> {
+impl<'a> FieldChanges<'a> {
     /// Sets an existing field's expiry time, or deletes the field if that time has passed.
     fn expire(&mut self, hash: &mut Hash, field: &'a [u8], at: UnixMillis, is_expired: bool) {
         if is_expired {
@@ -292,14 +292,14 @@ impl<'a> Changes<'a> {
             call.db.mark_unchanged();
             return;
         }
-        call.effects.changed(count as u64);
+        call.effects.add_changes(count as u64);
         let mut digits = itoa::Buffer::new();
         let at = digits.format(at.0).as_bytes();
         propagate_fields(call, &[b"HPEXPIREAT", key.bytes, at], &self.expiring);
         propagate_fields(call, &[b"HPERSIST", key.bytes], &self.persisted);
         if !self.removed.is_empty() {
-            let words = [b"HDEL", key.bytes];
-            call.effects.propagate(words.into_iter().chain(self.removed.iter().copied()));
+            let args = [b"HDEL", key.bytes];
+            call.effects.propagate(args.into_iter().chain(self.removed.iter().copied()));
         }
         for (fields, event) in
             [(&self.expiring, "hexpire"), (&self.persisted, "hpersist"), (&self.removed, "hdel")]
@@ -314,13 +314,13 @@ impl<'a> Changes<'a> {
     }
 }
 
-fn propagate_fields(call: &mut Call<'_>, words: &[&[u8]], fields: &[&[u8]]) {
+fn propagate_fields(call: &mut Call<'_>, args: &[&[u8]], fields: &[&[u8]]) {
     if fields.is_empty() {
         return;
     }
     let mut digits = itoa::Buffer::new();
     let count = digits.format(fields.len()).as_bytes();
-    let head = words.iter().copied().chain([&b"FIELDS"[..], count]);
+    let head = args.iter().copied().chain([&b"FIELDS"[..], count]);
     call.effects.propagate(head.chain(fields.iter().copied()));
 }
 
@@ -367,7 +367,7 @@ fn set_expiries(
         fields.iter().for_each(|_| call.reply.integer(-2));
         return Ok(());
     };
-    let mut changes = Changes::default();
+    let mut changes = FieldChanges::default();
     for field in fields {
         let code = if !hash.contains(field) {
             -2
@@ -429,7 +429,7 @@ fn hpersist(call: &mut Call<'_>) -> Result<(), CmdError> {
         fields.iter().for_each(|_| call.reply.integer(-2));
         return Ok(());
     };
-    let mut changes = Changes::default();
+    let mut changes = FieldChanges::default();
     for field in fields {
         let code = match hash.field_expiry(field) {
             _ if !hash.contains(field) => -2,
@@ -484,7 +484,7 @@ fn hgetex(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
     call.db.hash(&key)?;
     let expiry_option = expiry_option(call, 2);
-    let persists = call.is_word(2, "PERSIST");
+    let persists = call.is_keyword(2, "PERSIST");
     let at = expiry_option
         .map(|expiry_option| option_expiry_time(call, 3, expiry_option, "hgetex"))
         .transpose()?;
@@ -499,7 +499,7 @@ fn hgetex(call: &mut Call<'_>) -> Result<(), CmdError> {
         fields.iter().for_each(|_| call.reply.null());
         return Ok(());
     };
-    let mut changes = Changes::default();
+    let mut changes = FieldChanges::default();
     for field in fields {
         let Some(value) = hash.get(field) else {
             call.reply.null();
@@ -528,7 +528,7 @@ fn hgetdel(call: &mut Call<'_>) -> Result<(), CmdError> {
         fields.iter().for_each(|_| call.reply.null());
         return Ok(());
     };
-    let mut changes = Changes::default();
+    let mut changes = FieldChanges::default();
     for field in fields {
         match hash.get(field) {
             Some(value) => reply_item(call.reply, value),
@@ -545,9 +545,9 @@ fn hgetdel(call: &mut Call<'_>) -> Result<(), CmdError> {
 /// The options of `HSETEX`.
 #[derive(Debug, Default)]
 struct SetOptions {
-    /// Only if the key exists (true) or does not.
+    /// Whether the key must exist (`XX`) or must not (`NX`).
     key_exists: Option<bool>,
-    /// Only if all fields exist (true) or none.
+    /// Whether all fields must exist (`FXX`) or none may (`FNX`).
     fields_exist: Option<bool>,
     keeps_ttl: bool,
     expires_at: Option<UnixMillis>,
@@ -619,7 +619,7 @@ impl SetOptions {
     }
 
     /// Whether the conditions hold for the hash, if there is one.
-    fn allow(&self, hash: Option<HashView<'_>>, pairs: &[(&[u8], &[u8])]) -> bool {
+    fn conditions_hold(&self, hash: Option<HashView<'_>>, pairs: &[(&[u8], &[u8])]) -> bool {
         let has = |field: &[u8]| hash.is_some_and(|hash| hash.contains(field));
         self.key_exists.is_none_or(|exists| exists == hash.is_some())
             && self
@@ -631,11 +631,11 @@ impl SetOptions {
 fn hsetex(call: &mut Call<'_>) -> Result<(), CmdError> {
     let options = SetOptions::parse(call)?;
     let key = call.key(1);
-    let words: Vec<&[u8]> = call.argv.iter().skip(options.first_field).collect();
-    let (pairs, _) = words.as_chunks::<2>();
+    let args: Vec<&[u8]> = call.argv.iter().skip(options.first_field).collect();
+    let (pairs, _) = args.as_chunks::<2>();
     let pairs: Vec<(&[u8], &[u8])> = pairs.iter().map(|[field, value]| (*field, *value)).collect();
     let hash = call.db.hash(&key)?;
-    if !options.allow(hash, &pairs) {
+    if !options.conditions_hold(hash, &pairs) {
         call.reply.integer(0);
         return Ok(());
     }
@@ -656,8 +656,8 @@ fn hsetex(call: &mut Call<'_>) -> Result<(), CmdError> {
                 hash.set_field_expiry(field, options.expires_at);
             }
         }
-        call.effects.changed(pairs.len() as u64);
-        propagate_set(call, &key, &options, &words);
+        call.effects.add_changes(pairs.len() as u64);
+        propagate_set(call, &key, &options, &args);
         call.notify(EventClass::HASH, "hset", key.bytes);
         if options.expires_at.is_some() {
             call.notify(EventClass::HASH, "hexpire", key.bytes);
@@ -676,7 +676,7 @@ fn expire_immediately(
 ) -> Result<(), CmdError> {
     call.notify(EventClass::HASH, "hset", key.bytes);
     let Some(hash) = call.db.hash_mut(key)?.filter(|_| existed) else { return Ok(()) };
-    let mut changes = Changes::default();
+    let mut changes = FieldChanges::default();
     for (field, _) in pairs {
         if hash.remove(field) {
             changes.removed.push(field);
@@ -687,11 +687,11 @@ fn expire_immediately(
 }
 
 /// Propagates `HSETEX` without its conditions and with an absolute expiry time.
-fn propagate_set(call: &mut Call<'_>, key: &Key<'_>, options: &SetOptions, words: &[&[u8]]) {
+fn propagate_set(call: &mut Call<'_>, key: &Key<'_>, options: &SetOptions, args: &[&[u8]]) {
     let mut digits = itoa::Buffer::new();
-    let count = digits.format(words.len() / 2).as_bytes();
+    let count = digits.format(args.len() / 2).as_bytes();
     let mut expiry_time = itoa::Buffer::new();
-    let mut command: Vec<&[u8]> = Vec::with_capacity(words.len() + 6);
+    let mut command: Vec<&[u8]> = Vec::with_capacity(args.len() + 6);
     match options.expires_at {
         Some(at) => {
             let at = expiry_time.format(at.0).as_bytes();
@@ -703,13 +703,13 @@ fn propagate_set(call: &mut Call<'_>, key: &Key<'_>, options: &SetOptions, words
         // Every version supports `HSET`.
         None => command.extend([b"HSET", key.bytes]),
     }
-    command.extend(words);
+    command.extend(args);
     call.effects.propagate(command);
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::testing::{Node, check_stream};
+    use crate::testing::{Node, assert_propagation};
 
     #[test]
     fn replicas_get_absolute_times_and_deletions() {
@@ -743,7 +743,7 @@ mod tests {
                 &["HSET h a 1 b 2", "HDEL h a"],
             ),
         ] {
-            check_stream(why, commands, want);
+            assert_propagation(why, commands, want);
         }
     }
 

@@ -9,7 +9,7 @@ use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Group, Run};
 use crate::effects::EventClass;
 use crate::error::CmdError;
-use crate::keys::{Access, Keys};
+use crate::keys::{Access, KeySpec};
 use crate::random::Random;
 
 mod dense;
@@ -22,7 +22,7 @@ const fn row(name: &'static str, arity: Arity, flags: Flags) -> Command {
 /// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
-        keys: &[Keys::at(1, Access::ADD)],
+        keys: &[KeySpec::at(1, Access::ADD)],
         args: &[Arg::key("key"), Arg::string("element").optional().multiple()],
         summary: "Adds elements to a HyperLogLog and returns whether it changed.",
         complexity: "O(1) for each element.",
@@ -30,32 +30,32 @@ pub(crate) const COMMANDS: &[Command] = &[
         script: "> PFADD h a b c\n1\n> PFADD h a\n0\n> PFADD new\n1\n> PFCOUNT h new\n3\n\
             > SET s x\nOK\n> PFADD s a\n\
             (error) WRONGTYPE Key is not a valid HyperLogLog string value.\n",
-        ..row("pfadd", Arity::AtLeast(2), Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST))
+        ..row("pfadd", Arity::AtLeast(2), Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST))
     },
     Command {
-        keys: &[Keys::from(1, Access::RW.and(Access::ACCESS))],
+        keys: &[KeySpec::from(1, Access::RW.union(Access::ACCESS))],
         args: &[Arg::key("key").multiple()],
         summary: "Estimates the number of distinct elements in one or more HyperLogLogs.",
         complexity: "O(N) with the number of keys; a single key's estimate is cached until it changes.",
         run: Run::Data(pfcount),
         script: "> PFADD a 1 2 3\n1\n> PFADD b 3 4\n1\n> PFCOUNT a\n3\n> PFCOUNT a b absent\n4\n\
             > PFCOUNT absent\n0\n",
-        ..row("pfcount", Arity::AtLeast(2), Flags::READ.and(Flags::MAY_REPLICATE))
+        ..row("pfcount", Arity::AtLeast(2), Flags::READ.union(Flags::MAY_REPLICATE))
     },
     Command {
         keys: &[
-            Keys::at(1, Access::RW.and(Access::ACCESS).and(Access::INSERT)),
-            Keys::from(2, Access::READ),
+            KeySpec::at(1, Access::RW.union(Access::ACCESS).union(Access::INSERT)),
+            KeySpec::from(2, Access::READ),
         ],
         args: &[Arg::key("destkey"), Arg::key("sourcekey").key_spec(1).optional().multiple()],
         summary: "Merges several HyperLogLogs into one.",
         complexity: "O(N) with the number of keys.",
         run: Run::Data(pfmerge),
         script: "> PFADD a 1 2 3\n1\n> PFADD b 3 4\n1\n> PFMERGE c a b\nOK\n> PFCOUNT c\n4\n",
-        ..row("pfmerge", Arity::AtLeast(2), Flags::WRITE.and(Flags::DENYOOM))
+        ..row("pfmerge", Arity::AtLeast(2), Flags::WRITE.union(Flags::DENYOOM))
     },
     Command {
-        keys: &[Keys::at(2, Access::RW.and(Access::ACCESS))],
+        keys: &[KeySpec::at(2, Access::RW.union(Access::ACCESS))],
         args: &[Arg::string("subcommand"), Arg::key("key")],
         summary: "Shows the registers of a HyperLogLog or its encoding, for tests.",
         complexity: "O(1)",
@@ -66,7 +66,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             (error) ERR HLL encoding is not sparse\n> PFDEBUG ENCODING absent\n\
             (error) ERR The specified key does not exist\n> PFDEBUG COLOUR h\n\
             (error) ERR Unknown PFDEBUG subcommand 'COLOUR'\n",
-        ..row("pfdebug", Arity::Exactly(3), Flags::WRITE.and(Flags::DENYOOM).and(Flags::ADMIN))
+        ..row("pfdebug", Arity::Exactly(3), Flags::WRITE.union(Flags::DENYOOM).union(Flags::ADMIN))
     },
     Command {
         summary: "Tests the implementation of HyperLogLogs.",
@@ -152,7 +152,7 @@ fn pfadd(call: &mut Call<'_>) -> Result<(), CmdError> {
             }
             sketch::invalidate_estimate(bytes);
         })?;
-        call.effects.changed(1);
+        call.effects.add_changes(1);
         call.notify(EventClass::STRING, "pfadd", key.bytes);
     }
     call.reply.integer(i64::from(raised));
@@ -185,7 +185,7 @@ fn pfcount(call: &mut Call<'_>) -> Result<(), CmdError> {
     // A replica updates the cached estimate only through replication.
     if is_new && call.db.policy() != ExpiryPolicy::Hide {
         call.db.string_edit(&key, |bytes| sketch::cache_estimate(bytes, estimate))?;
-        call.effects.changed(1);
+        call.effects.add_changes(1);
     }
     call.reply.integer(estimate as i64);
     Ok(())
@@ -217,7 +217,7 @@ fn pfmerge(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     sketch::invalidate_estimate(&mut new);
     call.db.string_edit(&key, |bytes| *bytes = new)?;
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     // Redis uses the same event name.
     call.notify(EventClass::STRING, "pfadd", key.bytes);
     call.reply.ok();
@@ -259,7 +259,7 @@ fn make_dense(call: &mut Call<'_>, key: &Key<'_>, bytes: &mut Vec<u8>) -> Result
     let converted = sketch::make_dense(bytes)?;
     if converted {
         call.db.string_edit(key, |old| old.clone_from(bytes))?;
-        call.effects.changed(1);
+        call.effects.add_changes(1);
     }
     Ok(converted)
 }
@@ -279,7 +279,7 @@ fn format_runs(bytes: &[u8]) -> Result<String, CmdError> {
 
 fn pfselftest(call: &mut Call<'_>) -> Result<(), CmdError> {
     match self_test(call.random) {
-        Some(what) => Err(CmdError::Other(format!("TESTFAILED {what}").into())),
+        Some(failure) => Err(CmdError::Other(format!("TESTFAILED {failure}").into())),
         None => {
             call.reply.ok();
             Ok(())
@@ -330,7 +330,7 @@ fn self_test(random: &mut Random) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use crate::random::Random;
-    use crate::testing::{Node, check_stream};
+    use crate::testing::{Node, assert_propagation};
     use slotward_keyspace::ExpiryPolicy;
 
     #[test]
@@ -370,7 +370,7 @@ mod tests {
                 &["PFADD {h}1 a"],
             ),
         ] {
-            check_stream(why, commands, want);
+            assert_propagation(why, commands, want);
         }
         let mut replica = Node::new(1, 0);
         replica.run("PFADD h a");

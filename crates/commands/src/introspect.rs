@@ -5,32 +5,32 @@ use slotward_resp::{Args, Reply};
 use crate::arg::{Arg, ArgKind};
 use crate::command::{Command, Flags, Run};
 use crate::error::CmdError;
-use crate::keys::{Access, Begin, Find, Keys};
+use crate::keys::{Access, BeginSearch, FindKeys, KeySpec};
 use crate::registry::{CommandId, CommandLookup, Registry};
 use slotward_types::glob_match_nocase;
 
 /// `COMMAND COUNT`.
 pub fn command_count(registry: &Registry, reply: &mut Reply) {
-    reply.integer(registry.top().len() as i64);
+    reply.integer(registry.top_level().len() as i64);
 }
 
 /// `COMMAND` (no names: all commands) and `COMMAND INFO [name …]`.
 pub fn command_info(registry: &Registry, names: Args<'_>, reply: &mut Reply) {
     if names.is_empty() {
-        reply.array(registry.top().len());
-        registry.top().iter().for_each(|id| info(registry, *id, reply));
+        reply.array(registry.top_level().len());
+        registry.top_level().iter().for_each(|id| reply_info(registry, *id, reply));
         return;
     }
     reply.array(names.len());
     for name in names.iter() {
         match registry.by_name(name) {
-            Some(id) => info(registry, id, reply),
+            Some(id) => reply_info(registry, id, reply),
             None => reply.null_array(),
         }
     }
 }
 
-fn info(registry: &Registry, id: CommandId, reply: &mut Reply) {
+fn reply_info(registry: &Registry, id: CommandId, reply: &mut Reply) {
     let command = registry.command(id);
     reply.array(10);
     reply.bulk(registry.full_name(id).as_bytes());
@@ -45,16 +45,16 @@ fn info(registry: &Registry, id: CommandId, reply: &mut Reply) {
     categories.iter().for_each(|name| reply.simple(&format!("@{name}")));
     reply.set(command.tips.len());
     command.tips.iter().for_each(|tip| reply.bulk(tip.as_bytes()));
-    let keys: Vec<&Keys> = command.keys.iter().flat_map(Keys::advertised).collect();
+    let keys: Vec<&KeySpec> = command.keys.iter().flat_map(KeySpec::advertised).collect();
     reply.set(keys.len());
-    keys.into_iter().for_each(|keys| key_spec(keys, reply));
+    keys.into_iter().for_each(|keys| reply_key_spec(keys, reply));
     let subcommands = registry.subcommands(id);
     if subcommands.is_empty() {
         reply.set(0);
     } else {
         reply.array(subcommands.len());
     }
-    subcommands.iter().for_each(|sub_id| info(registry, *sub_id, reply));
+    subcommands.iter().for_each(|sub_id| reply_info(registry, *sub_id, reply));
 }
 
 fn reply_status_set(names: impl Iterator<Item = &'static str>, reply: &mut Reply) {
@@ -63,27 +63,27 @@ fn reply_status_set(names: impl Iterator<Item = &'static str>, reply: &mut Reply
     names.iter().for_each(|name| reply.simple(name));
 }
 
-fn key_spec(keys: &Keys, reply: &mut Reply) {
+fn reply_key_spec(keys: &KeySpec, reply: &mut Reply) {
     reply.map(3);
     reply.bulk(b"flags");
     reply_status_set(keys.access.names(), reply);
     reply.bulk(b"begin_search");
     match keys.begin {
-        Begin::Index(index) => {
+        BeginSearch::Index(index) => {
             reply_spec("index", &[("index", i64::from(index))], reply);
         }
-        Begin::Keyword { word, from } => {
+        BeginSearch::Keyword { word, from } => {
             reply_spec_header("keyword", 2, reply);
             reply.bulk(b"keyword");
             reply.bulk(word.as_bytes());
             reply.bulk(b"startfrom");
             reply.integer(i64::from(from));
         }
-        Begin::Unknown | Begin::Computed(..) => reply_spec("unknown", &[], reply),
+        BeginSearch::Unknown | BeginSearch::Computed(..) => reply_spec("unknown", &[], reply),
     }
     reply.bulk(b"find_keys");
     match keys.find {
-        Find::Range { last, step, limit } => reply_spec(
+        FindKeys::Range { last, step, limit } => reply_spec(
             "range",
             &[
                 ("lastkey", i64::from(last)),
@@ -92,7 +92,7 @@ fn key_spec(keys: &Keys, reply: &mut Reply) {
             ],
             reply,
         ),
-        Find::KeyNum { number, first, step } => reply_spec(
+        FindKeys::KeyNum { number, first, step } => reply_spec(
             "keynum",
             &[
                 ("keynumidx", i64::from(number)),
@@ -101,7 +101,7 @@ fn key_spec(keys: &Keys, reply: &mut Reply) {
             ],
             reply,
         ),
-        Find::Unknown => reply_spec("unknown", &[], reply),
+        FindKeys::Unknown => reply_spec("unknown", &[], reply),
     }
 }
 
@@ -124,18 +124,18 @@ fn reply_spec(kind: &str, fields: &[(&str, i64)], reply: &mut Reply) {
 /// `COMMAND DOCS [name …]`. Unknown names are skipped.
 pub fn command_docs(registry: &Registry, names: Args<'_>, reply: &mut Reply) {
     let ids: Vec<CommandId> = if names.is_empty() {
-        registry.top().to_vec()
+        registry.top_level().to_vec()
     } else {
         names.iter().filter_map(|name| registry.by_name(name)).collect()
     };
     reply.map(ids.len());
     for id in ids {
         reply.bulk(registry.full_name(id).as_bytes());
-        docs(registry, id, reply);
+        reply_docs(registry, id, reply);
     }
 }
 
-fn docs(registry: &Registry, id: CommandId, reply: &mut Reply) {
+fn reply_docs(registry: &Registry, id: CommandId, reply: &mut Reply) {
     let command = registry.command(id);
     let subcommands = registry.subcommands(id);
     let pairs = 3
@@ -175,7 +175,7 @@ fn docs(registry: &Registry, id: CommandId, reply: &mut Reply) {
         reply.map(subcommands.len());
         for sub_id in subcommands {
             reply.bulk(registry.full_name(*sub_id).as_bytes());
-            docs(registry, *sub_id, reply);
+            reply_docs(registry, *sub_id, reply);
         }
     }
 }
@@ -228,7 +228,7 @@ fn arg_docs(arg: &Arg, reply: &mut Reply) {
     }
 }
 
-/// `COMMAND LIST [FILTERBY MODULE|ACLCAT|PATTERN word]`, given what follows `LIST`.
+/// `COMMAND LIST [FILTERBY MODULE|ACLCAT|PATTERN word]`. Takes the arguments after `LIST`.
 ///
 /// # Errors
 /// If the filter is invalid.
@@ -262,7 +262,7 @@ pub fn command_list(
     Ok(())
 }
 
-/// `COMMAND GETKEYS name [arg …]`, given what follows `GETKEYS`.
+/// `COMMAND GETKEYS name [arg …]`. Takes the arguments after `GETKEYS`.
 ///
 /// # Errors
 /// If the command is unknown, has the wrong arity or has no keys.
@@ -274,10 +274,10 @@ pub fn command_getkeys(
     let id = keyed_command(registry, argv)?;
     let mut keys = Vec::new();
     registry
-        .keys_of(id, argv, &mut keys)
+        .key_indexes(id, argv, &mut keys)
         .map_err(|error| CmdError::Other(error.to_string().into()))?;
     // A script may have no keys.
-    if keys.is_empty() && !registry.flags(id).has(Flags::NO_MANDATORY_KEYS) {
+    if keys.is_empty() && !registry.flags(id).contains(Flags::NO_MANDATORY_KEYS) {
         return Err(CmdError::text("ERR Invalid arguments specified for command"));
     }
     reply.array(keys.len());
@@ -285,7 +285,7 @@ pub fn command_getkeys(
     Ok(())
 }
 
-/// `COMMAND GETKEYSANDFLAGS name [arg …]`, given what follows `GETKEYSANDFLAGS`.
+/// `COMMAND GETKEYSANDFLAGS name [arg …]`. Takes the arguments after `GETKEYSANDFLAGS`.
 ///
 /// # Errors
 /// If the command is unknown, has the wrong arity or has no keys.
@@ -316,7 +316,7 @@ fn keyed_command(registry: &Registry, argv: Args<'_>) -> Result<CommandId, CmdEr
         return Err(CmdError::text("ERR Invalid command specified"));
     };
     let command = registry.command(id);
-    let has_keys = command.keys.iter().any(|keys| !keys.access.has(Access::NOT_KEY));
+    let has_keys = command.keys.iter().any(|keys| !keys.access.contains(Access::NOT_KEY));
     if !has_keys || matches!(command.run, Run::Container) {
         return Err(CmdError::text("ERR The command has no key arguments"));
     }

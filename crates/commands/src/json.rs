@@ -26,7 +26,7 @@ use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Group, Run};
 use crate::effects::EventClass;
 use crate::error::CmdError;
-use crate::keys::{Access, Keys};
+use crate::keys::{Access, KeySpec};
 use crate::settings::DataSettings;
 
 const KEY: Arg = Arg::key("key");
@@ -34,11 +34,11 @@ const PATH: Arg = Arg::string("path");
 const VALUE: Arg = Arg::string("value");
 const KEY_AND_PATH: &[Arg] = &[KEY, PATH.optional()];
 const READ: Flags = Flags::READ;
-const WRITE: Flags = Flags::WRITE.and(Flags::DENYOOM);
-const READ_KEY: &[Keys] = &[Keys::at(1, Access::READ)];
-const PEEK_KEY: &[Keys] = &[Keys::at(1, Access::PEEK)];
-const CHANGE_KEY: &[Keys] = &[Keys::at(1, Access::CHANGE)];
-const READ_UPDATE_KEY: &[Keys] = &[Keys::at(1, Access::READ_UPDATE)];
+const WRITE: Flags = Flags::WRITE.union(Flags::DENYOOM);
+const READ_KEY: &[KeySpec] = &[KeySpec::at(1, Access::READ)];
+const PEEK_KEY: &[KeySpec] = &[KeySpec::at(1, Access::PEEK)];
+const CHANGE_KEY: &[KeySpec] = &[KeySpec::at(1, Access::CHANGE)];
+const READ_UPDATE_KEY: &[KeySpec] = &[KeySpec::at(1, Access::READ_UPDATE)];
 
 const WRONG_TYPE: CmdError = CmdError::text("Existing key has wrong Redis type");
 const NO_KEY: CmdError =
@@ -79,12 +79,12 @@ fn path_text(argv: Args<'_>, index: usize) -> Result<&str, CmdError> {
 }
 
 /// Parses JSON text into a packed value.
-fn value(bytes: &[u8]) -> Result<Vec<u8>, CmdError> {
+fn parse_value(bytes: &[u8]) -> Result<Vec<u8>, CmdError> {
     Ok(parse(utf_8(bytes)?)?)
 }
 
-/// Like `value`, but prefixes parse errors with `ERR`.
-fn value_with_err_prefix(bytes: &[u8]) -> Result<Vec<u8>, CmdError> {
+/// Like `parse_value`, but prefixes parse errors with `ERR`.
+fn parse_value_prefixed(bytes: &[u8]) -> Result<Vec<u8>, CmdError> {
     let with_prefix = |error: ParseError| CmdError::Other(format!("ERR {error}").into());
     parse(utf_8(bytes)?).map_err(with_prefix)
 }
@@ -144,31 +144,31 @@ fn change(
 
 /// Records a change and emits the keyspace event.
 fn record_change(call: &mut Call<'_>, key: &Key<'_>, event: &'static str) {
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     call.notify(EventClass::MODULE, event, key.bytes);
 }
 
 /// A resolved path in the document to modify.
-struct Target<'a> {
+struct ResolvedPath<'a> {
     key: Key<'a>,
     path: Path<'a>,
     locations: Vec<Location>,
 }
 
-impl<'a> Target<'a> {
+impl<'a> ResolvedPath<'a> {
     /// Resolves the path argument at `index`, defaulting to the root.
-    fn at(call: &mut Call<'a>, index: usize) -> Result<Target<'a>, CmdError> {
+    fn at(call: &mut Call<'a>, index: usize) -> Result<ResolvedPath<'a>, CmdError> {
         let text = path_text(call.argv, index)?;
-        Target::find(call, text)
+        ResolvedPath::find(call, text)
     }
 
-    /// Finds a path in the document of the first key, which has to exist.
-    fn find(call: &mut Call<'a>, text: &'a str) -> Result<Target<'a>, CmdError> {
+    /// Resolves a path in the first key's document, which must exist.
+    fn find(call: &mut Call<'a>, text: &'a str) -> Result<ResolvedPath<'a>, CmdError> {
         let key = call.key(1);
         let document = find(&mut call.db, &key)?.ok_or(NO_KEY)?;
         let path = Path::parse(text)?;
         let locations = path.find(document)?;
-        Ok(Target { key, path, locations })
+        Ok(ResolvedPath { key, path, locations })
     }
 
     /// Calls `visit` on each match and collects its results and changes. `None` means a type

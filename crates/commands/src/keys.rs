@@ -4,18 +4,18 @@ use slotward_resp::Args;
 
 /// A key specification: locates a group of keys and describes their use.
 #[derive(Debug, Clone, Copy)]
-pub struct Keys {
+pub struct KeySpec {
     /// The start of the group (`begin_search`).
-    pub begin: Begin,
+    pub begin: BeginSearch,
     /// The layout of the keys from there (`find_keys`).
-    pub find: Find,
+    pub find: FindKeys,
     /// Access flags.
     pub access: Access,
 }
 
 /// The start of a group of keys.
 #[derive(Debug, Clone, Copy)]
-pub enum Begin {
+pub enum BeginSearch {
     /// At this index of the arguments (0 is the command's name).
     Index(u16),
     /// After a keyword, searched for from an index. A negative index counts from the end and
@@ -31,12 +31,12 @@ pub enum Begin {
     /// Located by a function that reports each key index and returns whether the arguments are
     /// valid. Clients get the given approximate specifications instead, or `unknown` if there are
     /// none.
-    Computed(fn(Args<'_>, &mut dyn FnMut(usize)) -> bool, &'static [Keys]),
+    Computed(fn(Args<'_>, &mut dyn FnMut(usize)) -> bool, &'static [KeySpec]),
 }
 
 /// The layout of the keys in a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Find {
+pub enum FindKeys {
     /// From the beginning to `last`, every `step`th argument.
     Range {
         /// Offset of the last key from the first. Negative values count from the end, -1 being the
@@ -44,7 +44,8 @@ pub enum Find {
         last: i16,
         /// Stride between keys.
         step: u16,
-        /// With `last` -1: 0 and 1 mean all, 2 the first half of what remains, and so on.
+        /// If `last` is -1, only the first 1/`limit` of the remaining arguments are keys. 0 means
+        /// all.
         limit: u16,
     },
     /// An argument gives the number of keys.
@@ -90,32 +91,32 @@ impl Access {
     pub const VARIABLE: Access = Access(1 << 10);
 
     /// Returns data: `GET`.
-    pub const READ: Access = Access::RO.and(Access::ACCESS);
+    pub const READ: Access = Access::RO.union(Access::ACCESS);
     /// Reads only metadata: `STRLEN`, `EXISTS`, `TTL`.
     pub const PEEK: Access = Access::RO;
     /// Overwrites the value: `MSET`, the destination of `…STORE`.
-    pub const OVERWRITE: Access = Access::OW.and(Access::UPDATE);
+    pub const OVERWRITE: Access = Access::OW.union(Access::UPDATE);
     /// Changes the value and returns some of it: `INCR`, `GETSET`.
-    pub const READ_UPDATE: Access = Access::RW.and(Access::ACCESS).and(Access::UPDATE);
+    pub const READ_UPDATE: Access = Access::RW.union(Access::ACCESS).union(Access::UPDATE);
     /// Changes the value: `HSET`, `EXPIRE`.
-    pub const CHANGE: Access = Access::RW.and(Access::UPDATE);
+    pub const CHANGE: Access = Access::RW.union(Access::UPDATE);
     /// Adds to the value: `LPUSH`, `SADD`.
-    pub const ADD: Access = Access::RW.and(Access::INSERT);
+    pub const ADD: Access = Access::RW.union(Access::INSERT);
     /// Removes elements: `HDEL`, `SREM`.
-    pub const TRIM: Access = Access::RW.and(Access::DELETE);
+    pub const TRIM: Access = Access::RW.union(Access::DELETE);
     /// Removes and returns elements: `LPOP`.
-    pub const POP: Access = Access::RW.and(Access::ACCESS).and(Access::DELETE);
+    pub const POP: Access = Access::RW.union(Access::ACCESS).union(Access::DELETE);
     /// Removes the key: `DEL`.
-    pub const REMOVE: Access = Access::RM.and(Access::DELETE);
+    pub const REMOVE: Access = Access::RM.union(Access::DELETE);
 
     /// Returns the union.
     #[must_use]
-    pub const fn and(self, other: Access) -> Access {
+    pub const fn union(self, other: Access) -> Access {
         Access(self.0 | other.0)
     }
 
     /// Whether all of `other` are in the set.
-    pub const fn has(self, other: Access) -> bool {
+    pub const fn contains(self, other: Access) -> bool {
         self.0 & other.0 == other.0
     }
 
@@ -140,86 +141,94 @@ impl Access {
             (Access::INCOMPLETE, "incomplete"),
             (Access::VARIABLE, "variable_flags"),
         ];
-        NAMED.iter().filter(move |(access, _)| self.has(*access)).map(|(_, name)| *name)
+        NAMED.iter().filter(move |(access, _)| self.contains(*access)).map(|(_, name)| *name)
     }
 }
 
-impl Keys {
+impl KeySpec {
     /// One key at an index.
-    pub const fn at(index: u16, access: Access) -> Keys {
-        Keys::range(index, 0, 1, access)
+    pub const fn at(index: u16, access: Access) -> KeySpec {
+        KeySpec::range(index, 0, 1, access)
     }
 
     /// Keys from an index to the last argument.
-    pub const fn from(index: u16, access: Access) -> Keys {
-        Keys::range(index, -1, 1, access)
+    pub const fn from(index: u16, access: Access) -> KeySpec {
+        KeySpec::range(index, -1, 1, access)
     }
 
     /// Every `step`th argument from `index`. `last` is an offset from the first key, or from the
     /// end if negative.
-    pub const fn range(index: u16, last: i16, step: u16, access: Access) -> Keys {
-        Keys { begin: Begin::Index(index), find: Find::Range { last, step, limit: 0 }, access }
+    pub const fn range(index: u16, last: i16, step: u16, access: Access) -> KeySpec {
+        KeySpec {
+            begin: BeginSearch::Index(index),
+            find: FindKeys::Range { last, step, limit: 0 },
+            access,
+        }
     }
 
     /// Keys preceded by their count at `index`.
-    pub const fn counted(index: u16, access: Access) -> Keys {
-        Keys {
-            begin: Begin::Index(index),
-            find: Find::KeyNum { number: 0, first: 1, step: 1 },
+    pub const fn counted(index: u16, access: Access) -> KeySpec {
+        KeySpec {
+            begin: BeginSearch::Index(index),
+            find: FindKeys::KeyNum { number: 0, first: 1, step: 1 },
             access,
         }
     }
 
     /// One key after a keyword, searched for starting at `from`.
-    pub const fn after(word: &'static str, from: i16, access: Access) -> Keys {
-        Keys {
-            begin: Begin::Keyword { word, from },
-            find: Find::Range { last: 0, step: 1, limit: 0 },
+    pub const fn after(word: &'static str, from: i16, access: Access) -> KeySpec {
+        KeySpec {
+            begin: BeginSearch::Keyword { word, from },
+            find: FindKeys::Range { last: 0, step: 1, limit: 0 },
             access,
         }
     }
 
     /// All keys after a keyword, searched for starting at `from`.
-    pub const fn all_after(word: &'static str, from: i16, access: Access) -> Keys {
-        Keys::part_after(word, from, 0, access)
+    pub const fn all_after(word: &'static str, from: i16, access: Access) -> KeySpec {
+        KeySpec::part_after(word, from, 0, access)
     }
 
     /// Keys after a keyword: the first 1/`limit` of the remaining arguments (2 for
     /// `XREAD STREAMS`).
-    pub const fn part_after(word: &'static str, from: i16, limit: u16, access: Access) -> Keys {
-        Keys {
-            begin: Begin::Keyword { word, from },
-            find: Find::Range { last: -1, step: 1, limit },
+    pub const fn part_after(word: &'static str, from: i16, limit: u16, access: Access) -> KeySpec {
+        KeySpec {
+            begin: BeginSearch::Keyword { word, from },
+            find: FindKeys::Range { last: -1, step: 1, limit },
             access,
         }
     }
 
     /// Keys that clients cannot determine.
-    pub const fn unknown(access: Access) -> Keys {
-        Keys { begin: Begin::Unknown, find: Find::Unknown, access }
+    pub const fn unknown(access: Access) -> KeySpec {
+        KeySpec { begin: BeginSearch::Unknown, find: FindKeys::Unknown, access }
     }
 
-    /// Keys that `locate` finds and clients cannot determine; see [`Begin::Computed`].
+    /// Keys that `locate` finds and clients cannot determine; see [`BeginSearch::Computed`].
     pub const fn computed(
         locate: fn(Args<'_>, &mut dyn FnMut(usize)) -> bool,
         access: Access,
-    ) -> Keys {
-        Keys::computed_as(locate, access, &[])
+    ) -> KeySpec {
+        KeySpec::computed_as(locate, access, &[])
     }
 
     /// Like `computed`, with approximate specifications for clients.
     pub const fn computed_as(
         locate: fn(Args<'_>, &mut dyn FnMut(usize)) -> bool,
         access: Access,
-        advertised: &'static [Keys],
-    ) -> Keys {
-        Keys { begin: Begin::Computed(locate, advertised), find: Find::Unknown, access }
+        advertised: &'static [KeySpec],
+    ) -> KeySpec {
+        KeySpec {
+            begin: BeginSearch::Computed(locate, advertised),
+            find: FindKeys::Unknown,
+            access,
+        }
     }
 
     /// The specifications reported to clients.
-    pub fn advertised(&self) -> &[Keys] {
+    pub fn advertised(&self) -> &[KeySpec] {
         match self.begin {
-            Begin::Computed(_, advertised) if !advertised.is_empty() => advertised,
+            BeginSearch::Computed(_, advertised) if !advertised.is_empty() => advertised,
             _ => std::slice::from_ref(self),
         }
     }
@@ -229,16 +238,16 @@ impl Keys {
     pub fn locate(&self, argv: Args<'_>, found: &mut dyn FnMut(usize)) -> bool {
         let argc = argv.len();
         let begin = match self.begin {
-            Begin::Index(index) => index as usize,
-            Begin::Keyword { word, from } => match find_keyword(argv, word, from) {
+            BeginSearch::Index(index) => index as usize,
+            BeginSearch::Keyword { word, from } => match find_keyword(argv, word, from) {
                 Some(at) => at + 1,
                 None => return true,
             },
-            Begin::Unknown => return true,
-            Begin::Computed(locate, _) => return locate(argv, found),
+            BeginSearch::Unknown => return true,
+            BeginSearch::Computed(locate, _) => return locate(argv, found),
         };
         let (first, last, step) = match self.find {
-            Find::Range { last, step, limit } => {
+            FindKeys::Range { last, step, limit } => {
                 // The remaining arguments must divide evenly.
                 if limit > 1 && !argc.saturating_sub(begin).is_multiple_of(limit.into()) {
                     return false;
@@ -252,7 +261,7 @@ impl Keys {
                 };
                 (begin, last, step)
             }
-            Find::KeyNum { number, first, step } => {
+            FindKeys::KeyNum { number, first, step } => {
                 let at = begin + number as usize;
                 let count = argv.get(at).and_then(crate::parse_integer);
                 let Some(count @ 0..) = count else { return false };
@@ -266,7 +275,7 @@ impl Keys {
                 }
                 (first, first + (count as usize - 1) * step as usize, step)
             }
-            Find::Unknown => return true,
+            FindKeys::Unknown => return true,
         };
         if last >= argc {
             return last < first;

@@ -37,7 +37,7 @@ pub(crate) fn lcs(call: &mut Call<'_>) -> Result<(), CmdError> {
         ));
     }
     if options.len {
-        call.reply.integer(length(&a, &b) as i64);
+        call.reply.integer(lcs_len(&a, &b) as i64);
         return Ok(());
     }
     let (common, matches) = LcsTable::new(&a, &b).backtrack(&a, &b);
@@ -61,13 +61,13 @@ fn options(call: &Call<'_>) -> Result<Options, CmdError> {
     let mut options = Options::default();
     let mut index = 3;
     while index < call.argv.len() {
-        if call.is_word(index, "LEN") {
+        if call.is_keyword(index, "LEN") {
             options.len = true;
-        } else if call.is_word(index, "IDX") {
+        } else if call.is_keyword(index, "IDX") {
             options.idx = true;
-        } else if call.is_word(index, "WITHMATCHLEN") {
+        } else if call.is_keyword(index, "WITHMATCHLEN") {
             options.with_match_len = true;
-        } else if call.is_word(index, "MINMATCHLEN") && index + 1 < call.argv.len() {
+        } else if call.is_keyword(index, "MINMATCHLEN") && index + 1 < call.argv.len() {
             options.match_len_min = usize::try_from(call.int(index + 1)?).unwrap_or(0);
             index += 1;
         } else {
@@ -104,7 +104,7 @@ fn compute_rows(a: &[u8], b: &[u8], mut row_done: impl FnMut(&[u64])) -> Vec<u64
     row
 }
 
-fn length(a: &[u8], b: &[u8]) -> usize {
+fn lcs_len(a: &[u8], b: &[u8]) -> usize {
     compute_rows(a, b, |_| {}).iter().map(|bits| bits.count_zeros() as usize).sum()
 }
 
@@ -127,7 +127,7 @@ impl LcsTable {
         self.rows[(i - 1) * self.width + (j - 1) / 64] & (1 << ((j - 1) % 64)) == 0
     }
 
-    /// The subsequence, and its runs from the last to the first.
+    /// Returns the subsequence and its matching runs, last run first.
     fn backtrack(&self, a: &[u8], b: &[u8]) -> (Vec<u8>, Vec<Match>) {
         let (mut i, mut j) = (a.len(), b.len());
         let mut common = Vec::new();
@@ -158,12 +158,12 @@ impl LcsTable {
 
 fn reply_matches(reply: &mut Reply, matches: &[Match], len: usize, options: &Options) {
     let run_len = |run: &Match| run.a.1 - run.a.0 + 1;
-    let shown: Vec<_> =
+    let long_runs: Vec<_> =
         matches.iter().filter(|run| run_len(run) >= options.match_len_min).collect();
     reply.map(2);
     reply.bulk(b"matches");
-    reply.array(shown.len());
-    for run in shown {
+    reply.array(long_runs.len());
+    for run in long_runs {
         reply.array(2 + usize::from(options.with_match_len));
         for (first, last) in [run.a, run.b] {
             reply.array(2);
@@ -208,8 +208,8 @@ mod tests {
                 }
             }
             let (common, matches) = growth.backtrack(&a, &b);
-            prop_assert_eq!(length(&a, &b), table[a.len()][b.len()]);
-            prop_assert_eq!(length(&a, &b), common.len());
+            prop_assert_eq!(lcs_len(&a, &b), table[a.len()][b.len()]);
+            prop_assert_eq!(lcs_len(&a, &b), common.len());
             let in_runs: usize = matches.iter().map(|run| run.a.1 - run.a.0 + 1).sum();
             prop_assert_eq!(in_runs, common.len());
         }

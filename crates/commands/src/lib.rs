@@ -59,9 +59,9 @@ mod zset;
 
 pub use access_scope::{AccessScope, Channels, Databases};
 pub use arg::{Arg, ArgKind};
-pub use audit::{AuditLimit, audited_error, audited_text};
+pub use audit::{AuditLimit, format_audit_command, format_audit_error};
 pub use blocking::WaitFor;
-pub use call::{Call, Indirect};
+pub use call::{Call, IndirectAccess};
 pub use command::{ACL_CATEGORIES, Arity, Command, Deprecated, Flags, Group, Run};
 pub use digest::{Digest, digest_slot, digest_value};
 pub use effects::{Effects, Event, EventClass, Expiration, take_expirations};
@@ -72,7 +72,7 @@ pub use introspect::{
     command_list, help, usage,
 };
 pub use json::read::reply_json;
-pub use keys::{Access, Begin, Find, Keys};
+pub use keys::{Access, BeginSearch, FindKeys, KeySpec};
 pub use number::{Decimal, format_decimal, parse_double, parse_integer};
 pub use random::Random;
 pub use registry::{CommandId, CommandLookup, KeyShape, KeysError, Registry, category};
@@ -81,7 +81,7 @@ pub use series::search::{SeriesMatch, SeriesQueryKind, SeriesSearch};
 pub use settings::{DataSettings, LazyFree, SketchDefaults, delete_command};
 pub use slotward_sketch::CuckooParams;
 pub use slotward_timeseries::{
-    Encoding as SeriesEncoding, Ignore as SeriesIgnore, Policy as SeriesPolicy,
+    Encoding as SeriesEncoding, IgnoreThresholds as SeriesIgnore, Policy as SeriesPolicy,
     Settings as SeriesSettings,
 };
 

@@ -11,13 +11,13 @@ use crate::call::Call;
 use crate::command::{Arity, Command, Deprecated, Flags, Group, Run};
 use crate::effects::EventClass;
 use crate::error::CmdError;
-use crate::keys::{Access, Keys};
+use crate::keys::{Access, KeySpec};
 use crate::number::parse_integer;
 
 const WRITE: Flags = Flags::WRITE;
-const WRITE_FAST: Flags = Flags::WRITE.and(Flags::FAST);
-const WRITE_OOM: Flags = Flags::WRITE.and(Flags::DENYOOM);
-const WRITE_OOM_FAST: Flags = WRITE_OOM.and(Flags::FAST);
+const WRITE_FAST: Flags = Flags::WRITE.union(Flags::FAST);
+const WRITE_OOM: Flags = Flags::WRITE.union(Flags::DENYOOM);
+const WRITE_OOM_FAST: Flags = WRITE_OOM.union(Flags::FAST);
 
 const KEY_ELEMENTS: &[Arg] = &[Arg::key("key"), Arg::string("element").multiple()];
 const KEY_COUNT: &[Arg] = &[Arg::key("key"), Arg::integer("count").optional().since("6.2.0")];
@@ -31,7 +31,7 @@ const fn list_command(name: &'static str, arity: Arity, flags: Flags) -> Command
 /// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
-        keys: &[Keys::at(1, Access::ADD)],
+        keys: &[KeySpec::at(1, Access::ADD)],
         args: KEY_ELEMENTS,
         since: "1.0.0",
         summary: "Pushes elements onto the head of a list, one after another.",
@@ -43,7 +43,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..list_command("lpush", Arity::AtLeast(3), WRITE_OOM_FAST)
     },
     Command {
-        keys: &[Keys::at(1, Access::ADD)],
+        keys: &[KeySpec::at(1, Access::ADD)],
         args: KEY_ELEMENTS,
         since: "1.0.0",
         summary: "Pushes elements onto the tail of a list.",
@@ -54,7 +54,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..list_command("rpush", Arity::AtLeast(3), WRITE_OOM_FAST)
     },
     Command {
-        keys: &[Keys::at(1, Access::ADD)],
+        keys: &[KeySpec::at(1, Access::ADD)],
         args: KEY_ELEMENTS,
         since: "2.2.0",
         summary: "Pushes elements onto the head of an existing list.",
@@ -65,7 +65,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..list_command("lpushx", Arity::AtLeast(3), WRITE_OOM_FAST)
     },
     Command {
-        keys: &[Keys::at(1, Access::ADD)],
+        keys: &[KeySpec::at(1, Access::ADD)],
         args: KEY_ELEMENTS,
         since: "2.2.0",
         summary: "Pushes elements onto the tail of an existing list.",
@@ -76,7 +76,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..list_command("rpushx", Arity::AtLeast(3), WRITE_OOM_FAST)
     },
     Command {
-        keys: &[Keys::at(1, Access::POP)],
+        keys: &[KeySpec::at(1, Access::POP)],
         args: KEY_COUNT,
         since: "1.0.0",
         summary: "Pops elements from the head of a list.",
@@ -89,7 +89,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..list_command("lpop", Arity::AtLeast(2), WRITE_FAST)
     },
     Command {
-        keys: &[Keys::at(1, Access::POP)],
+        keys: &[KeySpec::at(1, Access::POP)],
         args: KEY_COUNT,
         since: "1.0.0",
         summary: "Pops elements from the tail of a list, the last one first.",
@@ -100,16 +100,16 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..list_command("rpop", Arity::AtLeast(2), WRITE_FAST)
     },
     Command {
-        keys: &[Keys::at(1, Access::PEEK)],
+        keys: &[KeySpec::at(1, Access::PEEK)],
         args: &[Arg::key("key")],
         since: "1.0.0",
         summary: "Counts the elements of a list.",
         run: Run::Data(llen),
         script: "> RPUSH l a b c\n3\n> LLEN l\n3\n> LLEN absent\n0\n",
-        ..list_command("llen", Arity::Exactly(2), Flags::READ.and(Flags::FAST))
+        ..list_command("llen", Arity::Exactly(2), Flags::READ.union(Flags::FAST))
     },
     Command {
-        keys: &[Keys::at(1, Access::READ)],
+        keys: &[KeySpec::at(1, Access::READ)],
         args: &[Arg::key("key"), Arg::integer("index")],
         since: "1.0.0",
         summary: "Returns the element at a position; negative positions count from the end.",
@@ -119,7 +119,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..list_command("lindex", Arity::Exactly(3), Flags::READ)
     },
     Command {
-        keys: &[Keys::at(1, Access::CHANGE)],
+        keys: &[KeySpec::at(1, Access::CHANGE)],
         args: &[Arg::key("key"), Arg::integer("index"), Arg::string("element")],
         since: "1.0.0",
         summary: "Replaces the element at an index.",
@@ -130,7 +130,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..list_command("lset", Arity::Exactly(4), WRITE_OOM)
     },
     Command {
-        keys: &[Keys::at(1, Access::ADD)],
+        keys: &[KeySpec::at(1, Access::ADD)],
         args: &[
             Arg::key("key"),
             Arg::one_of("where", &[Arg::word("before", "BEFORE"), Arg::word("after", "AFTER")]),
@@ -147,7 +147,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..list_command("linsert", Arity::Exactly(5), WRITE_OOM)
     },
     Command {
-        keys: &[Keys::at(1, Access::READ)],
+        keys: &[KeySpec::at(1, Access::READ)],
         args: &[Arg::key("key"), Arg::integer("start"), Arg::integer("stop")],
         since: "1.0.0",
         summary: "Returns the elements between two indexes, inclusive.",
@@ -158,7 +158,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..list_command("lrange", Arity::Exactly(4), Flags::READ)
     },
     Command {
-        keys: &[Keys::at(1, Access::TRIM)],
+        keys: &[KeySpec::at(1, Access::TRIM)],
         args: &[Arg::key("key"), Arg::integer("count"), Arg::string("element")],
         since: "1.0.0",
         summary: "Removes the first N, the last N or all occurrences of an element.",
@@ -169,7 +169,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..list_command("lrem", Arity::Exactly(4), WRITE)
     },
     Command {
-        keys: &[Keys::at(1, Access::TRIM)],
+        keys: &[KeySpec::at(1, Access::TRIM)],
         args: &[Arg::key("key"), Arg::integer("start"), Arg::integer("stop")],
         since: "1.0.0",
         summary: "Keeps only the elements between two indexes, inclusive.",
@@ -180,7 +180,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..list_command("ltrim", Arity::Exactly(4), WRITE)
     },
     Command {
-        keys: &[Keys::at(1, Access::READ)],
+        keys: &[KeySpec::at(1, Access::READ)],
         args: &[
             Arg::key("key"),
             Arg::string("element"),
@@ -200,7 +200,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..list_command("lpos", Arity::AtLeast(3), Flags::READ)
     },
     Command {
-        keys: &[Keys::at(1, Access::POP), Keys::at(2, Access::ADD)],
+        keys: &[KeySpec::at(1, Access::POP), KeySpec::at(2, Access::ADD)],
         args: &[
             Arg::key("source"),
             Arg::key("destination").key_spec(1),
@@ -215,7 +215,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..list_command("lmove", Arity::Exactly(5), WRITE_OOM)
     },
     Command {
-        keys: &[Keys::at(1, Access::POP), Keys::at(2, Access::ADD)],
+        keys: &[KeySpec::at(1, Access::POP), KeySpec::at(2, Access::ADD)],
         args: &[Arg::key("source"), Arg::key("destination").key_spec(1)],
         since: "1.2.0",
         summary: "Moves an element from the tail of the source list to the head of the destination.",
@@ -228,7 +228,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..list_command("rpoplpush", Arity::Exactly(3), WRITE_OOM)
     },
     Command {
-        keys: &[Keys::counted(1, Access::POP)],
+        keys: &[KeySpec::counted(1, Access::POP)],
         args: &[
             Arg::integer("numkeys"),
             Arg::key("key").multiple(),
@@ -285,7 +285,7 @@ fn push(call: &mut Call<'_>, end: End) -> Result<(), CmdError> {
         list.push(end, element, limits);
     }
     call.reply.integer(list.len() as i64);
-    call.effects.changed(elements.len() as u64);
+    call.effects.add_changes(elements.len() as u64);
     call.notify(EventClass::LIST, push_event(end), key.bytes);
     Ok(())
 }
@@ -342,7 +342,7 @@ fn pop_one(call: &mut Call<'_>, key: &Key<'_>, end: End) -> Result<(), CmdError>
     list.pop_with(end, |item| reply_item(call.reply, item));
     list.shrink(&call.settings.limits);
     let emptied = list.is_empty();
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     call.notify(EventClass::LIST, pop_event(end), key.bytes);
     delete_if_emptied(call, key, emptied);
     Ok(())
@@ -358,7 +358,7 @@ fn pop_many(call: &mut Call<'_>, key: &Key<'_>, end: End, count: usize) -> Resul
     }
     list.shrink(&call.settings.limits);
     let emptied = list.is_empty();
-    call.effects.changed(count as u64);
+    call.effects.add_changes(count as u64);
     call.notify(EventClass::LIST, pop_event(end), key.bytes);
     delete_if_emptied(call, key, emptied);
     Ok(count)
@@ -420,14 +420,14 @@ fn lset(call: &mut Call<'_>) -> Result<(), CmdError> {
     let replaced = list.set(index, element, &call.settings.limits);
     debug_assert!(replaced, "the index was checked");
     list.shrink(&call.settings.limits);
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     call.notify(EventClass::LIST, "lset", key.bytes);
     call.reply.ok();
     Ok(())
 }
 
 fn linsert(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let after = match (call.is_word(2, "AFTER"), call.is_word(2, "BEFORE")) {
+    let after = match (call.is_keyword(2, "AFTER"), call.is_keyword(2, "BEFORE")) {
         (true, _) => true,
         (_, true) => false,
         _ => return Err(CmdError::Syntax),
@@ -445,7 +445,7 @@ fn linsert(call: &mut Call<'_>) -> Result<(), CmdError> {
     let list = call.db.list_mut(&key)?.ok_or(CmdError::NoSuchKey)?;
     list.insert(index + usize::from(after), element, &call.settings.limits);
     call.reply.integer(list.len() as i64);
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     call.notify(EventClass::LIST, "linsert", key.bytes);
     Ok(())
 }
@@ -479,7 +479,7 @@ fn lrem(call: &mut Call<'_>) -> Result<(), CmdError> {
     if removed == 0 {
         call.db.mark_unchanged();
     } else {
-        call.effects.changed(removed as u64);
+        call.effects.add_changes(removed as u64);
         call.notify(EventClass::LIST, "lrem", key.bytes);
     }
     delete_if_emptied(call, &key, emptied);
@@ -494,13 +494,13 @@ fn ltrim(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.reply.ok();
         return Ok(());
     };
-    let before = list.len();
-    let (start, end) = resolve_range(start, stop, before);
+    let old_len = list.len();
+    let (start, end) = resolve_range(start, stop, old_len);
     list.trim(start, end);
     list.shrink(&call.settings.limits);
-    let removed = before - list.len();
+    let removed = old_len - list.len();
     let emptied = list.is_empty();
-    call.effects.changed(removed as u64);
+    call.effects.add_changes(removed as u64);
     call.notify(EventClass::LIST, "ltrim", key.bytes);
     delete_if_emptied(call, &key, emptied);
     call.reply.ok();
@@ -522,7 +522,7 @@ impl LposOptions {
             if index + 1 == call.argv.len() {
                 return Err(CmdError::Syntax);
             }
-            if call.is_word(index, "RANK") {
+            if call.is_keyword(index, "RANK") {
                 search.rank = call.int(index + 1)?;
                 if search.rank == 0 {
                     return Err(CmdError::text(
@@ -536,11 +536,11 @@ impl LposOptions {
                          9223372036854775807",
                     ));
                 }
-            } else if call.is_word(index, "COUNT") {
+            } else if call.is_keyword(index, "COUNT") {
                 let count = call.int(index + 1).ok().filter(|count| *count >= 0);
                 let count = count.ok_or(CmdError::text("ERR COUNT can't be negative"))?;
                 search.count = Some(count);
-            } else if call.is_word(index, "MAXLEN") {
+            } else if call.is_keyword(index, "MAXLEN") {
                 let len = call.int(index + 1).ok().filter(|len| *len >= 0);
                 search.max_len = len.ok_or(CmdError::text("ERR MAXLEN can't be negative"))?;
             } else {
@@ -554,7 +554,7 @@ impl LposOptions {
     /// The indexes that match, in the order of the search.
     fn run(&self, list: &List, needle: Item<'_>) -> Vec<usize> {
         let len = list.len();
-        let compared = match self.max_len {
+        let scan_limit = match self.max_len {
             0 => len,
             max => len.min(max as usize),
         };
@@ -566,11 +566,11 @@ impl LposOptions {
         let skipped = self.rank.unsigned_abs() as usize - 1;
         let is_match = |(_, item): &(usize, Item<'_>)| *item == needle;
         if self.rank > 0 {
-            let items = list.iter().enumerate().take(compared).filter(is_match);
+            let items = list.iter().enumerate().take(scan_limit).filter(is_match);
             items.skip(skipped).take(limit).map(|(index, _)| index).collect()
         } else {
             let items = (0..len).rev().zip(list.iter_back_from(len.wrapping_sub(1)));
-            let items = items.take(compared).filter(is_match);
+            let items = items.take(scan_limit).filter(is_match);
             items.skip(skipped).take(limit).map(|(index, _)| index).collect()
         }
     }
@@ -593,9 +593,9 @@ fn lpos(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn parse_side(call: &Call<'_>, index: usize) -> Result<End, CmdError> {
-    if call.is_word(index, "LEFT") {
+    if call.is_keyword(index, "LEFT") {
         Ok(End::Front)
-    } else if call.is_word(index, "RIGHT") {
+    } else if call.is_keyword(index, "RIGHT") {
         Ok(End::Back)
     } else {
         Err(CmdError::Syntax)
@@ -629,7 +629,7 @@ fn move_one(call: &mut Call<'_>, from: End, to: End) -> Result<(), CmdError> {
     if call.db.remove_if_empty(&source) {
         call.notify(EventClass::GENERIC, "del", source.bytes);
     }
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     call.reply.bulk(&element);
     Ok(())
 }
@@ -656,20 +656,20 @@ fn parse_pop_many(
     call: &Call<'_>,
     index: usize,
 ) -> Result<(std::ops::Range<usize>, End, usize), CmdError> {
-    let after = parse_numkeys(call, index)?;
-    if after >= call.argv.len() {
+    let keys_end = parse_numkeys(call, index)?;
+    if keys_end >= call.argv.len() {
         return Err(CmdError::Syntax);
     }
-    let end = parse_side(call, after)?;
-    let count = match call.argv.len() - after {
+    let end = parse_side(call, keys_end)?;
+    let count = match call.argv.len() - keys_end {
         1 => 1,
-        3 if call.is_word(after + 1, "COUNT") => {
-            let count = call.int(after + 2).ok().filter(|count| *count > 0);
+        3 if call.is_keyword(keys_end + 1, "COUNT") => {
+            let count = call.int(keys_end + 2).ok().filter(|count| *count > 0);
             count.ok_or(CmdError::text("ERR count should be greater than 0"))? as usize
         }
         _ => return Err(CmdError::Syntax),
     };
-    Ok((index + 1..after, end, count))
+    Ok((index + 1..keys_end, end, count))
 }
 
 /// Pops from the first non-empty list. Returns false if there is none.
@@ -681,14 +681,14 @@ fn pop_first_non_empty(
 ) -> Result<bool, CmdError> {
     for index in keys {
         let key = call.key(index);
-        if !call.is_held(&key) || call.db.list(&key)?.is_none() {
+        if !call.is_locked(&key) || call.db.list(&key)?.is_none() {
             continue;
         }
         call.reply.array(2);
         call.reply.bulk(key.bytes);
-        let taken = pop_many(call, &key, end, count)?;
+        let popped = pop_many(call, &key, end, count)?;
         let name: &[u8] = if end == End::Front { b"LPOP" } else { b"RPOP" };
-        call.effects.propagate([name, key.bytes, taken.to_string().as_bytes()]);
+        call.effects.propagate([name, key.bytes, popped.to_string().as_bytes()]);
         return Ok(true);
     }
     Ok(false)

@@ -114,7 +114,7 @@ impl Decimal {
     }
 }
 
-/// The text of a finite double without an exponent.
+/// Formats a finite double without an exponent.
 pub fn format_decimal(number: f64) -> String {
     Decimal::Float(number).to_string()
 }
@@ -163,7 +163,7 @@ fn parse_exact(text: &[u8]) -> Option<Decimal> {
     let scaled = if shift >= 0 {
         digits.checked_mul(10i128.checked_pow(u32::try_from(shift).ok()?)?)?
     } else {
-        // More digits than are kept: round half up.
+        // Too many fractional digits: round half up.
         match 10i128.checked_pow(u32::try_from(-shift).ok()?) {
             Some(divisor) => (digits + divisor / 2) / divisor,
             None => 0,

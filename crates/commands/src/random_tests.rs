@@ -19,7 +19,7 @@ fn run_with_replica(generator: &CommandGenerator, seed: u64) -> usize {
     assert_eq!(
         replica.digest(node.now),
         node.digest(node.now),
-        "seed {seed}: the replica differs; it got:\n{}",
+        "seed {seed}: the replica diverged; replication stream:\n{}",
         node.stream_text().join("\n")
     );
     node.stream.len()

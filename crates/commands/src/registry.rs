@@ -5,7 +5,7 @@ use slotward_resp::Args;
 use crate::arg::{Arg, ArgKind};
 use crate::command::{ACL_CATEGORIES, Command, Flags, Run};
 use crate::error::CmdError;
-use crate::keys::{Access, Begin, Find, Keys};
+use crate::keys::{Access, BeginSearch, FindKeys, KeySpec};
 
 /// A command's index in its registry. IDs are dense, so handler and statistics tables are arrays.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -68,7 +68,7 @@ struct Row {
 #[derive(Debug)]
 pub struct Registry {
     rows: Vec<Row>,
-    top: Vec<CommandId>,
+    top_level: Vec<CommandId>,
     /// Open addressing by [`FoldedName::hash`]. The size is a power of two, with a load factor of
     /// at most 1/4.
     buckets: Vec<Option<Bucket>>,
@@ -150,21 +150,22 @@ impl Registry {
     /// Builds a registry of only these commands.
     ///
     /// # Panics
-    /// If two share a name.
+    /// If two commands share a name.
     pub fn from_commands(rows: impl IntoIterator<Item = &'static Command>) -> Registry {
-        let mut registry = Registry { rows: Vec::new(), top: Vec::new(), buckets: Vec::new() };
+        let mut registry =
+            Registry { rows: Vec::new(), top_level: Vec::new(), buckets: Vec::new() };
         for command in rows {
             let id = registry.add(command, command.name.into());
-            registry.top.push(id);
+            registry.top_level.push(id);
             for subcommand in command.subcommands {
                 let name = format!("{}|{}", command.name, subcommand.name);
                 let sub_id = registry.add(subcommand, name.into());
                 registry.rows[id.index()].subcommands.push(sub_id);
             }
         }
-        registry.buckets = vec![None; (registry.top.len() * 4).next_power_of_two()];
-        for at in 0..registry.top.len() {
-            registry.insert_bucket(registry.top[at]);
+        registry.buckets = vec![None; (registry.top_level.len() * 4).next_power_of_two()];
+        for at in 0..registry.top_level.len() {
+            registry.insert_bucket(registry.top_level[at]);
         }
         registry
     }
@@ -174,7 +175,7 @@ impl Registry {
         let shape = key_shape(command);
         let categories =
             command.acl_categories().into_iter().filter_map(|name| category(name.as_bytes()));
-        let categories = categories.fold(0, |all, insert_bucket| all | 1 << insert_bucket);
+        let categories = categories.fold(0, |all, bit| all | 1 << bit);
         self.rows.push(Row { command, full_name, shape, categories, subcommands: Vec::new() });
         id
     }
@@ -278,14 +279,14 @@ impl Registry {
             .command
             .keys
             .iter()
-            .any(|keys| keys.access.has(Access::INCOMPLETE) || Span::of(keys).is_none());
-        if movable { row.command.flags.and(Flags::MOVABLEKEYS) } else { row.command.flags }
+            .any(|keys| keys.access.contains(Access::INCOMPLETE) || Span::of(keys).is_none());
+        if movable { row.command.flags.union(Flags::MOVABLEKEYS) } else { row.command.flags }
     }
 
     /// Returns the access flags of a key specification for these arguments.
-    pub fn access_of(&self, id: CommandId, keys: &Keys, argv: Args<'_>) -> Access {
+    pub fn access_of(&self, id: CommandId, keys: &KeySpec, argv: Args<'_>) -> Access {
         match self.command(id).scope.access {
-            Some(access) if keys.access.has(Access::VARIABLE) => access(argv),
+            Some(access) if keys.access.contains(Access::VARIABLE) => access(argv),
             _ => keys.access.without(Access::VARIABLE),
         }
     }
@@ -293,7 +294,7 @@ impl Registry {
     /// Whether the command may discover additional keys at run time.
     pub fn may_need_more_slots(&self, id: CommandId) -> bool {
         let command = self.command(id);
-        let unknown = |keys: &Keys| matches!(keys.begin, Begin::Unknown);
+        let unknown = |keys: &KeySpec| matches!(keys.begin, BeginSearch::Unknown);
         matches!(command.run, Run::Data(_)) && command.keys.iter().any(unknown)
     }
 
@@ -308,8 +309,8 @@ impl Registry {
     }
 
     /// All top-level commands.
-    pub fn top(&self) -> &[CommandId] {
-        &self.top
+    pub fn top_level(&self) -> &[CommandId] {
+        &self.top_level
     }
 
     /// All commands and subcommands.
@@ -333,7 +334,7 @@ impl Registry {
     /// If the arguments do not match the key specifications. No keys are appended, and the handler
     /// reports the specific error.
     #[inline]
-    pub fn keys_of(
+    pub fn key_indexes(
         &self,
         id: CommandId,
         argv: Args<'_>,
@@ -341,8 +342,8 @@ impl Registry {
     ) -> Result<(), KeysError> {
         match self.key_shape(id) {
             KeyShape::None => Ok(()),
-            KeyShape::One(insert_bucket) if (insert_bucket as usize) < argv.len() => {
-                out.push(insert_bucket as usize);
+            KeyShape::One(index) if (index as usize) < argv.len() => {
+                out.push(index as usize);
                 Ok(())
             }
             KeyShape::Range { first, last, step } => {
@@ -407,8 +408,8 @@ impl Registry {
 
     /// Redis's legacy key range: first, last and step, or zeros if there is none.
     pub fn legacy_range(&self, id: CommandId) -> (i64, i64, i64) {
-        let advertised: Vec<Keys> =
-            self.command(id).keys.iter().flat_map(Keys::advertised).copied().collect();
+        let advertised: Vec<KeySpec> =
+            self.command(id).keys.iter().flat_map(KeySpec::advertised).copied().collect();
         legacy_range(&advertised).map_or((0, 0, 0), |span| {
             (i64::from(span.first), i64::from(span.last), i64::from(span.step))
         })
@@ -429,9 +430,9 @@ struct Span {
 }
 
 impl Span {
-    fn of(keys: &Keys) -> Option<Span> {
+    fn of(keys: &KeySpec) -> Option<Span> {
         match (keys.begin, keys.find) {
-            (Begin::Index(first), Find::Range { last, step, limit: 0 | 1 }) => {
+            (BeginSearch::Index(first), FindKeys::Range { last, step, limit: 0 | 1 }) => {
                 let last = if last >= 0 { first as i16 + last } else { last };
                 Some(Span { first, last, step })
             }
@@ -441,12 +442,12 @@ impl Span {
 }
 
 /// Merges adjacent fixed-position specifications into one range.
-fn legacy_range(keys: &[Keys]) -> Option<Span> {
+fn legacy_range(keys: &[KeySpec]) -> Option<Span> {
     let mut spans = keys.iter().filter_map(Span::of);
     let first = spans.next()?;
-    Some(spans.fold(first, |all, next| {
-        let is_adjacent = all.last >= 0 && all.last + 1 == next.first as i16;
-        if is_adjacent { Span { last: next.last, ..all } } else { all }
+    Some(spans.fold(first, |merged, next| {
+        let is_adjacent = merged.last >= 0 && merged.last + 1 == next.first as i16;
+        if is_adjacent { Span { last: next.last, ..merged } } else { merged }
     }))
 }
 
@@ -490,18 +491,18 @@ fn key_shape(command: &Command) -> KeyShape {
 }
 
 /// Whether `span` covers all keys: a single specification, or merged adjacent ones with step 1.
-fn covers_all_keys(span: Span, keys: &[Keys]) -> bool {
+fn covers_all_keys(span: Span, keys: &[KeySpec]) -> bool {
     let mut spans = keys.iter().filter_map(Span::of);
     keys.len() == 1
         || (spans.clone().all(|part| part.step == 1)
             && spans.next_back().is_some_and(|part| part.last == span.last))
 }
 
-fn dynamic_keys(specs: &[Keys], argv: Args<'_>, out: &mut Vec<usize>) -> Result<(), KeysError> {
-    let before = out.len();
+fn dynamic_keys(specs: &[KeySpec], argv: Args<'_>, out: &mut Vec<usize>) -> Result<(), KeysError> {
+    let old_len = out.len();
     for keys in specs {
         if !keys.locate(argv, &mut |index| out.push(index)) {
-            out.truncate(before);
+            out.truncate(old_len);
             return Err(KeysError);
         }
     }
@@ -536,7 +537,7 @@ mod tests {
     #[test]
     fn lookup_is_exact_but_case_insensitive() {
         let registry = Registry::new([]);
-        for id in registry.top() {
+        for id in registry.top_level() {
             let name = registry.command(*id).name;
             assert_eq!(registry.by_name(name.to_uppercase().as_bytes()), Some(*id), "{name}");
             for at in 0..name.len() {

@@ -41,7 +41,7 @@ impl<'a> ScanOptions<'a> {
         let mut options = ScanOptions { pattern: None, count: 10, no_values: false };
         let mut index = 3;
         while index < call.argv.len() {
-            if call.is_word(index, "NOVALUES") {
+            if call.is_keyword(index, "NOVALUES") {
                 if kind != ScanKind::Hash {
                     return Err(NOT_A_HASH);
                 }
@@ -52,11 +52,11 @@ impl<'a> ScanOptions<'a> {
             if index + 1 == call.argv.len() {
                 return Err(CmdError::Syntax);
             }
-            if call.is_word(index, "COUNT") {
+            if call.is_keyword(index, "COUNT") {
                 let count = call.int(index + 1)?;
                 options.count =
                     usize::try_from(count).ok().filter(|n| *n > 0).ok_or(CmdError::Syntax)?;
-            } else if call.is_word(index, "MATCH") {
+            } else if call.is_keyword(index, "MATCH") {
                 options.pattern = Some(call.arg(index + 1)).filter(|pattern| *pattern != b"*");
             } else {
                 return Err(CmdError::Syntax);

@@ -23,16 +23,16 @@ use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Group, Run};
 use crate::error::CmdError;
-use crate::keys::{Access, Keys};
+use crate::keys::{Access, KeySpec};
 use crate::number::parse_integer;
 
 const KEY: Arg = Arg::key("key");
-const READ: Flags = Flags::READ.and(Flags::FOLLOWS_COMPACTION_RULES);
-const WRITE: Flags = Flags::WRITE.and(Flags::DENYOOM).and(Flags::FOLLOWS_COMPACTION_RULES);
-const READ_KEY: &[Keys] = &[Keys::at(1, Access::READ)];
-const PEEK_KEY: &[Keys] = &[Keys::at(1, Access::PEEK)];
-const CHANGE_KEY: &[Keys] = &[Keys::at(1, Access::CHANGE)];
-const ADD_KEY: &[Keys] = &[Keys::at(1, Access::READ_UPDATE)];
+const READ: Flags = Flags::READ.union(Flags::FOLLOWS_COMPACTION_RULES);
+const WRITE: Flags = Flags::WRITE.union(Flags::DENYOOM).union(Flags::FOLLOWS_COMPACTION_RULES);
+const READ_KEY: &[KeySpec] = &[KeySpec::at(1, Access::READ)];
+const PEEK_KEY: &[KeySpec] = &[KeySpec::at(1, Access::PEEK)];
+const CHANGE_KEY: &[KeySpec] = &[KeySpec::at(1, Access::CHANGE)];
+const ADD_KEY: &[KeySpec] = &[KeySpec::at(1, Access::READ_UPDATE)];
 
 const NO_SUCH_KEY: CmdError = CmdError::text("ERR TSDB: the key does not exist");
 const WRONG_TYPE: CmdError =

@@ -10,7 +10,7 @@ use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Group, Run};
 use crate::effects::EventClass;
 use crate::error::CmdError;
-use crate::keys::{Access, Keys};
+use crate::keys::{Access, KeySpec};
 use crate::list::reply_item;
 use crate::number::parse_integer;
 use crate::sample::{Sample, distinct};
@@ -18,10 +18,10 @@ use crate::scan::{ScanKind, ScanOptions, cursor, reply_empty_scan, reply_scan_pa
 use crate::settings::delete_command;
 
 const READ: Flags = Flags::READ;
-const READ_FAST: Flags = Flags::READ.and(Flags::FAST);
-const WRITE_FAST: Flags = Flags::WRITE.and(Flags::FAST);
-const WRITE_OOM: Flags = Flags::WRITE.and(Flags::DENYOOM);
-const WRITE_OOM_FAST: Flags = WRITE_OOM.and(Flags::FAST);
+const READ_FAST: Flags = Flags::READ.union(Flags::FAST);
+const WRITE_FAST: Flags = Flags::WRITE.union(Flags::FAST);
+const WRITE_OOM: Flags = Flags::WRITE.union(Flags::DENYOOM);
+const WRITE_OOM_FAST: Flags = WRITE_OOM.union(Flags::FAST);
 
 const KEY: &[Arg] = &[Arg::key("key")];
 const KEYS: &[Arg] = &[Arg::key("key").multiple()];
@@ -31,7 +31,7 @@ const PER_MEMBER: &str = "O(N) with the number of members.";
 const ALL_SETS_COMPLEXITY: &str = "O(N) with the number of members of all sets.";
 const OUTPUT_ORDER: &[&str] = &["nondeterministic_output_order"];
 const VARIADIC_HISTORY: &[(&str, &str)] = &[("2.4.0", "Several members.")];
-const STORE_KEYS: &[Keys] = &[Keys::at(1, Access::OVERWRITE), Keys::from(2, Access::READ)];
+const STORE_KEYS: &[KeySpec] = &[KeySpec::at(1, Access::OVERWRITE), KeySpec::from(2, Access::READ)];
 
 const fn set_command(name: &'static str, arity: Arity, flags: Flags) -> Command {
     Command { name, arity, flags, group: Group::Set, since: "1.0.0", ..Command::BLANK }
@@ -40,7 +40,7 @@ const fn set_command(name: &'static str, arity: Arity, flags: Flags) -> Command 
 /// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
-        keys: &[Keys::at(1, Access::ADD)],
+        keys: &[KeySpec::at(1, Access::ADD)],
         args: KEY_MEMBERS,
         summary: "Adds members to a set and returns the number added.",
         complexity: PER_MEMBER,
@@ -51,7 +51,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..set_command("sadd", Arity::AtLeast(3), WRITE_OOM_FAST)
     },
     Command {
-        keys: &[Keys::at(1, Access::TRIM)],
+        keys: &[KeySpec::at(1, Access::TRIM)],
         args: KEY_MEMBERS,
         summary: "Removes members from a set and returns the number removed.",
         complexity: PER_MEMBER,
@@ -61,7 +61,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..set_command("srem", Arity::AtLeast(3), WRITE_FAST)
     },
     Command {
-        keys: &[Keys::at(1, Access::POP), Keys::at(2, Access::ADD)],
+        keys: &[KeySpec::at(1, Access::POP), KeySpec::at(2, Access::ADD)],
         args: &[Arg::key("source"), Arg::key("destination").key_spec(1), Arg::string("member")],
         summary: "Moves a member from a set to another.",
         run: Run::Data(smove),
@@ -70,7 +70,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..set_command("smove", Arity::Exactly(4), WRITE_FAST)
     },
     Command {
-        keys: &[Keys::at(1, Access::PEEK)],
+        keys: &[KeySpec::at(1, Access::PEEK)],
         args: &[Arg::key("key"), Arg::string("member")],
         summary: "Checks whether a value is a member of a set.",
         run: Run::Data(sismember),
@@ -78,7 +78,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..set_command("sismember", Arity::Exactly(3), READ_FAST)
     },
     Command {
-        keys: &[Keys::at(1, Access::READ)],
+        keys: &[KeySpec::at(1, Access::READ)],
         args: KEY_MEMBERS,
         since: "6.2.0",
         summary: "Checks which of the given values are members of a set.",
@@ -88,7 +88,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..set_command("smismember", Arity::AtLeast(3), READ_FAST)
     },
     Command {
-        keys: &[Keys::at(1, Access::PEEK)],
+        keys: &[KeySpec::at(1, Access::PEEK)],
         args: KEY,
         summary: "Counts the members of a set.",
         run: Run::Data(scard),
@@ -96,7 +96,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..set_command("scard", Arity::Exactly(2), READ_FAST)
     },
     Command {
-        keys: &[Keys::at(1, Access::READ)],
+        keys: &[KeySpec::at(1, Access::READ)],
         args: KEY,
         summary: "Returns all members of a set.",
         complexity: PER_MEMBER,
@@ -106,7 +106,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..set_command("smembers", Arity::Exactly(2), READ)
     },
     Command {
-        keys: &[Keys::at(1, Access::POP)],
+        keys: &[KeySpec::at(1, Access::POP)],
         args: &[Arg::key("key"), Arg::integer("count").optional().since("3.2.0")],
         summary: "Removes and returns members chosen at random.",
         complexity: "O(N) with the number of members returned.",
@@ -119,7 +119,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..set_command("spop", Arity::AtLeast(2), WRITE_FAST)
     },
     Command {
-        keys: &[Keys::at(1, Access::READ)],
+        keys: &[KeySpec::at(1, Access::READ)],
         args: &[Arg::key("key"), Arg::integer("count").optional().since("2.6.0")],
         summary: "Returns members chosen at random.",
         complexity: "O(N) with the number of members returned.",
@@ -131,7 +131,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..set_command("srandmember", Arity::AtLeast(2), READ)
     },
     Command {
-        keys: &[Keys::from(1, Access::READ)],
+        keys: &[KeySpec::from(1, Access::READ)],
         args: KEYS,
         summary: "Computes the intersection of sets.",
         complexity: "O(N*M) with N members in the smallest of M sets.",
@@ -152,7 +152,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..set_command("sinterstore", Arity::AtLeast(3), WRITE_OOM)
     },
     Command {
-        keys: &[Keys::from(1, Access::READ)],
+        keys: &[KeySpec::from(1, Access::READ)],
         args: KEYS,
         summary: "Computes the union of sets.",
         complexity: ALL_SETS_COMPLEXITY,
@@ -172,7 +172,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..set_command("sunionstore", Arity::AtLeast(3), WRITE_OOM)
     },
     Command {
-        keys: &[Keys::from(1, Access::READ)],
+        keys: &[KeySpec::from(1, Access::READ)],
         args: KEYS,
         summary: "Computes the difference between the first set and the others.",
         complexity: ALL_SETS_COMPLEXITY,
@@ -192,7 +192,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..set_command("sdiffstore", Arity::AtLeast(3), WRITE_OOM)
     },
     Command {
-        keys: &[Keys::at(1, Access::READ)],
+        keys: &[KeySpec::at(1, Access::READ)],
         args: &[
             Arg::key("key"),
             Arg::integer("cursor"),
@@ -218,7 +218,7 @@ fn sadd(call: &mut Call<'_>) -> Result<(), CmdError> {
     if added == 0 {
         call.db.mark_unchanged();
     } else {
-        call.effects.changed(added as u64);
+        call.effects.add_changes(added as u64);
         call.notify(EventClass::SET, "sadd", key.bytes);
     }
     call.reply.integer(added as i64);
@@ -236,7 +236,7 @@ fn srem(call: &mut Call<'_>) -> Result<(), CmdError> {
     if removed == 0 {
         call.db.mark_unchanged();
     } else {
-        call.effects.changed(removed as u64);
+        call.effects.add_changes(removed as u64);
         call.notify(EventClass::SET, "srem", key.bytes);
     }
     delete_if_emptied(call, &key, emptied);
@@ -269,9 +269,9 @@ fn smove(call: &mut Call<'_>) -> Result<(), CmdError> {
     let emptied = set.is_empty();
     call.notify(EventClass::SET, "srem", source.bytes);
     delete_if_emptied(call, &source, emptied);
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     if call.db.set_or_new(&target)?.insert(member, &call.settings.limits) {
-        call.effects.changed(1);
+        call.effects.add_changes(1);
         call.notify(EventClass::SET, "sadd", target.bytes);
     } else {
         call.db.mark_unchanged();
@@ -346,7 +346,7 @@ fn spop(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.db.mark_unchanged();
         return Ok(());
     }
-    call.effects.changed(count as u64);
+    call.effects.add_changes(count as u64);
     call.notify(EventClass::SET, "spop", key.bytes);
     if pops_all {
         call.notify(EventClass::GENERIC, "del", key.bytes);
@@ -365,7 +365,7 @@ fn spop_one(call: &mut Call<'_>, key: &Key<'_>) -> Result<(), CmdError> {
         call.effects.propagate([b"SREM", key.bytes, member]);
     });
     let emptied = set.is_empty();
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     call.notify(EventClass::SET, "spop", key.bytes);
     delete_if_emptied(call, key, emptied);
     Ok(())
@@ -419,14 +419,14 @@ enum SetOp {
     Diff,
 }
 
-/// The sets at the keys, absent ones as `None`.
-fn sets_of<'v>(values: &'v [Option<ValueRef<'v>>]) -> Result<Vec<Option<&'v Set>>, CmdError> {
-    let set_of = |value: &Option<ValueRef<'v>>| match value {
+/// Downcasts the values to sets. Missing keys yield `None`.
+fn as_sets<'v>(values: &'v [Option<ValueRef<'v>>]) -> Result<Vec<Option<&'v Set>>, CmdError> {
+    let as_set = |value: &Option<ValueRef<'v>>| match value {
         None => Ok(None),
         Some(ValueRef::Set(set)) => Ok(Some(*set)),
         Some(_) => Err(CmdError::WrongType),
     };
-    values.iter().map(set_of).collect()
+    values.iter().map(as_set).collect()
 }
 
 /// Calls `visit` with each member of the result until it returns false. A union may yield
@@ -458,16 +458,16 @@ fn combine<'v>(sets: &[Option<&'v Set>], op: SetOp, visit: &mut dyn FnMut(Item<'
     }
 }
 
-fn keys_of<'a>(call: &Call<'a>, keys: Args<'a>) -> Vec<Key<'a>> {
+fn parse_keys<'a>(call: &Call<'a>, keys: Args<'a>) -> Vec<Key<'a>> {
     keys.iter().map(|bytes| call.db.key(bytes)).collect()
 }
 
 /// Applies the operation to the keys from argument `first` on, and returns a new set.
 fn compute_set(call: &mut Call<'_>, first: usize, op: SetOp) -> Result<Set, CmdError> {
-    let keys = keys_of(call, call.argv.from(first));
+    let keys = parse_keys(call, call.argv.from(first));
     let limits = &call.settings.limits;
     let values = call.db.values(&keys);
-    let sets = sets_of(&values)?;
+    let sets = as_sets(&values)?;
     let mut result = Set::new();
     combine(&sets, op, &mut |member| {
         member.with_bytes(|bytes| result.insert(bytes, limits));
@@ -478,9 +478,9 @@ fn compute_set(call: &mut Call<'_>, first: usize, op: SetOp) -> Result<Set, CmdE
 
 /// Replies with the result of an operation that yields no duplicates.
 fn reply_combined(call: &mut Call<'_>, op: SetOp) -> Result<(), CmdError> {
-    let keys = keys_of(call, call.argv.from(1));
+    let keys = parse_keys(call, call.argv.from(1));
     let values = call.db.values(&keys);
-    let sets = sets_of(&values)?;
+    let sets = as_sets(&values)?;
     let (at, mut count) = (call.reply.deferred_array(), 0);
     combine(&sets, op, &mut |member| {
         reply_item(call.reply, member);
@@ -497,10 +497,10 @@ fn store(call: &mut Call<'_>, op: SetOp, event: &'static str) -> Result<(), CmdE
     let len = result.len();
     if len > 0 {
         call.db.insert(&target, Value::Set(result), None);
-        call.effects.changed(1);
+        call.effects.add_changes(1);
         call.notify(EventClass::SET, event, target.bytes);
     } else if call.db.remove(&target) {
-        call.effects.changed(1);
+        call.effects.add_changes(1);
         call.notify(EventClass::GENERIC, "del", target.bytes);
     }
     call.reply.integer(len as i64);
@@ -543,16 +543,16 @@ fn sscan(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     let options = ScanOptions::parse(call, ScanKind::SetOrZset)?;
     let mut found = Vec::new();
-    let mut seen = 0;
+    let mut scanned = 0;
     if let Some(set) = call.db.set(&key)? {
         loop {
             at = set.scan(at, &mut |member| {
-                seen += 1;
+                scanned += 1;
                 if member.with_bytes(|member| options.matches(member)) {
                     found.push(member.to_vec());
                 }
             });
-            if at == 0 || seen >= options.count {
+            if at == 0 || scanned >= options.count {
                 break;
             }
         }

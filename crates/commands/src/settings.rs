@@ -6,7 +6,7 @@ use slotward_timeseries::Settings as SeriesSettings;
 
 use crate::effects::EventClass;
 
-/// Settings that handlers read; a copy is replaced as a whole when one changes.
+/// Settings that handlers read. The whole struct is replaced when any setting changes.
 #[derive(Debug, Clone)]
 pub struct DataSettings {
     /// Thresholds for converting compact encodings.
@@ -78,7 +78,7 @@ pub fn delete_command(lazy: bool) -> &'static [u8] {
 }
 
 impl DataSettings {
-    /// Whether there is only database 0 because the node is part of a cluster.
+    /// Whether cluster mode restricts the node to database 0.
     pub fn is_single_db_cluster(&self) -> bool {
         self.cluster_enabled && self.databases == 1
     }

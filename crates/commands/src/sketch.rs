@@ -18,16 +18,16 @@ use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Group, Run};
 use crate::error::CmdError;
-use crate::keys::{Access, Keys};
+use crate::keys::{Access, KeySpec};
 
 const KEY: Arg = Arg::key("key");
 const ITEM: Arg = Arg::string("item");
-const READ: Flags = Flags::READ.and(Flags::FAST);
-const WRITE: Flags = Flags::WRITE.and(Flags::DENYOOM);
-const READ_KEY: &[Keys] = &[Keys::at(1, Access::READ)];
-const PEEK_KEY: &[Keys] = &[Keys::at(1, Access::PEEK)];
-const CHANGE_KEY: &[Keys] = &[Keys::at(1, Access::CHANGE)];
-const ADD_KEY: &[Keys] = &[Keys::at(1, Access::ADD)];
+const READ: Flags = Flags::READ.union(Flags::FAST);
+const WRITE: Flags = Flags::WRITE.union(Flags::DENYOOM);
+const READ_KEY: &[KeySpec] = &[KeySpec::at(1, Access::READ)];
+const PEEK_KEY: &[KeySpec] = &[KeySpec::at(1, Access::PEEK)];
+const CHANGE_KEY: &[KeySpec] = &[KeySpec::at(1, Access::CHANGE)];
+const ADD_KEY: &[KeySpec] = &[KeySpec::at(1, Access::ADD)];
 
 /// Maximum size of a `SCANDUMP` chunk.
 const CHUNK_BYTES: usize = 16 << 20;
@@ -47,17 +47,17 @@ const fn sketch_command(
 
 /// A sketch that supports membership queries.
 trait Filter: SketchType {
-    fn has(&self, item: &[u8]) -> bool;
+    fn may_contain(&self, item: &[u8]) -> bool;
 }
 
 impl Filter for Bloom {
-    fn has(&self, item: &[u8]) -> bool {
+    fn may_contain(&self, item: &[u8]) -> bool {
         self.contains(item)
     }
 }
 
 impl Filter for Cuckoo {
-    fn has(&self, item: &[u8]) -> bool {
+    fn may_contain(&self, item: &[u8]) -> bool {
         self.contains(item)
     }
 }
@@ -66,7 +66,7 @@ fn has_item<F: Filter>(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (key, item) = (call.key(1), call.arg(2));
     // RedisBloom treats a key of another type as empty.
     let filter = call.db.sketch::<F>(&key).ok().flatten();
-    call.reply.boolean(filter.is_some_and(|filter| filter.has(item)));
+    call.reply.boolean(filter.is_some_and(|filter| filter.may_contain(item)));
     Ok(())
 }
 
@@ -75,7 +75,7 @@ fn has_items<F: Filter>(call: &mut Call<'_>) -> Result<(), CmdError> {
     let filter = call.db.sketch::<F>(&key).ok().flatten();
     call.reply.array(items.len());
     for item in items.iter() {
-        call.reply.boolean(filter.is_some_and(|filter| filter.has(item)));
+        call.reply.boolean(filter.is_some_and(|filter| filter.may_contain(item)));
     }
     Ok(())
 }

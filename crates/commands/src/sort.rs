@@ -11,7 +11,7 @@ use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Run};
 use crate::effects::EventClass;
 use crate::error::CmdError;
-use crate::keys::{Access, Keys};
+use crate::keys::{Access, KeySpec};
 use crate::number::parse_double;
 
 const BY: Arg = Arg::pattern("by-pattern").key_spec(1).token("BY").optional();
@@ -27,12 +27,12 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "sort",
         arity: Arity::AtLeast(2),
-        flags: Flags::WRITE.and(Flags::DENYOOM),
+        flags: Flags::WRITE.union(Flags::DENYOOM),
         categories: &["-keyspace", "set", "sortedset", "list", "dangerous"],
         keys: &[
-            Keys::at(1, Access::READ),
-            Keys::unknown(Access::READ),
-            Keys::computed(store_key, Access::OVERWRITE),
+            KeySpec::at(1, Access::READ),
+            KeySpec::unknown(Access::READ),
+            KeySpec::computed(store_key, Access::OVERWRITE),
         ],
         scope: AccessScope::any_key(key_pattern_option),
         args: &[
@@ -63,7 +63,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         arity: Arity::AtLeast(2),
         flags: Flags::READ,
         categories: &["-keyspace", "set", "sortedset", "list", "dangerous"],
-        keys: &[Keys::at(1, Access::READ), Keys::unknown(Access::READ)],
+        keys: &[KeySpec::at(1, Access::READ), KeySpec::unknown(Access::READ)],
         scope: AccessScope::any_key(key_pattern_option),
         args: &[Arg::key("key"), BY, LIMIT, GET, ORDER, ALPHA],
         since: "7.0.0",
@@ -229,7 +229,7 @@ fn reply(
     result
 }
 
-/// Returns the elements and whether the source is a set. A sorted set's are in score order.
+/// Returns the elements and whether the source is a set. Sorted set members are in score order.
 fn elements(call: &mut Call<'_>, key: &Key<'_>) -> Result<(Vec<Vec<u8>>, bool), CmdError> {
     Ok(match call.db.value(key) {
         None => (Vec::new(), false),
@@ -363,7 +363,7 @@ fn store(call: &mut Call<'_>, index: usize, output: &[Option<Vec<u8>>]) {
     let key = call.key(index);
     if output.is_empty() {
         if call.db.remove(&key) {
-            call.effects.changed(1);
+            call.effects.add_changes(1);
             call.notify(EventClass::GENERIC, "del", key.bytes);
         }
     } else {
@@ -372,7 +372,7 @@ fn store(call: &mut Call<'_>, index: usize, output: &[Option<Vec<u8>>]) {
             list.push_back(item.as_deref().unwrap_or(b""), call.db.limits());
         }
         call.db.insert(&key, Value::List(list), None);
-        call.effects.changed(output.len() as u64);
+        call.effects.add_changes(output.len() as u64);
         call.notify(EventClass::LIST, "sortstore", key.bytes);
     }
     call.reply.integer(output.len() as i64);

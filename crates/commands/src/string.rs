@@ -18,15 +18,15 @@ use crate::command::{Arity, Command, Deprecated, Flags, Group, Run};
 use crate::effects::EventClass;
 use crate::error::CmdError;
 use crate::expire::{Unit, parse_expiry_time};
-use crate::keys::{Access, Keys};
+use crate::keys::{Access, KeySpec};
 use crate::lcs;
 use crate::number::Decimal;
 use crate::settings::delete_command;
 use options::{CommandKind, Condition, Options};
 
-const READ_FAST: Flags = Flags::READ.and(Flags::FAST);
-const WRITE_OOM: Flags = Flags::WRITE.and(Flags::DENYOOM);
-const WRITE_OOM_FAST: Flags = WRITE_OOM.and(Flags::FAST);
+const READ_FAST: Flags = Flags::READ.union(Flags::FAST);
+const WRITE_OOM: Flags = Flags::WRITE.union(Flags::DENYOOM);
+const WRITE_OOM_FAST: Flags = WRITE_OOM.union(Flags::FAST);
 
 const EXPIRY_OPTIONS: [Arg; 4] = [
     Arg::integer("seconds").token("EX"),
@@ -44,7 +44,7 @@ const fn string_command(name: &'static str, arity: Arity, flags: Flags) -> Comma
 /// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
-        keys: &[Keys::at(1, Access::READ)],
+        keys: &[KeySpec::at(1, Access::READ)],
         args: &[Arg::key("key")],
         since: "1.0.0",
         summary: "Returns the string at the key.",
@@ -55,7 +55,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..string_command("get", Arity::Exactly(2), READ_FAST)
     },
     Command {
-        keys: &[Keys::at(1, Access::READ_UPDATE.and(Access::VARIABLE))],
+        keys: &[KeySpec::at(1, Access::READ_UPDATE.union(Access::VARIABLE))],
         scope: AccessScope::access(access_of_set),
         args: &[
             Arg::key("key"),
@@ -103,10 +103,10 @@ pub(crate) const COMMANDS: &[Command] = &[
             > SET k 6 NX XX\n(error) ERR syntax error\n> SET new v NX GET\n(nil)\n> GET new\nv\n\
             > SET new w IFEQ x\n(nil)\n> SET new w IFEQ v\nOK\n> SET absent v IFEQ v\n(nil)\n\
             > SET absent v IFNE v\nOK\n",
-        ..string_command("set", Arity::AtLeast(3), WRITE_OOM.and(Flags::USUALLY_FAST))
+        ..string_command("set", Arity::AtLeast(3), WRITE_OOM.union(Flags::USUALLY_FAST))
     },
     Command {
-        keys: &[Keys::at(1, Access::READ_UPDATE)],
+        keys: &[KeySpec::at(1, Access::READ_UPDATE)],
         args: KEY_VALUE,
         since: "1.0.0",
         summary: "Sets the key to a string and returns the old value.",
@@ -116,16 +116,16 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..string_command("getset", Arity::Exactly(3), WRITE_OOM_FAST)
     },
     Command {
-        keys: &[Keys::at(1, Access::POP)],
+        keys: &[KeySpec::at(1, Access::POP)],
         args: &[Arg::key("key")],
         since: "6.2.0",
         summary: "Returns the string at the key and removes the key.",
         run: Run::Data(getdel),
         script: "> SET k a\nOK\n> GETDEL k\na\n> GETDEL k\n(nil)\n",
-        ..string_command("getdel", Arity::Exactly(2), Flags::WRITE.and(Flags::FAST))
+        ..string_command("getdel", Arity::Exactly(2), Flags::WRITE.union(Flags::FAST))
     },
     Command {
-        keys: &[Keys::at(1, Access::READ_UPDATE)],
+        keys: &[KeySpec::at(1, Access::READ_UPDATE)],
         args: &[
             Arg::key("key"),
             Arg::one_of(
@@ -146,10 +146,10 @@ pub(crate) const COMMANDS: &[Command] = &[
         script: "> SET k a\nOK\n> GETEX k EX 50\na\n> TTL k\n50\n> GETEX k PERSIST\na\n\
             > TTL k\n-1\n> GETEX k PXAT 1\na\n> GET k\n(nil)\n> GETEX k KEEPTTL\n\
             (error) ERR syntax error\n",
-        ..string_command("getex", Arity::AtLeast(2), Flags::WRITE.and(Flags::FAST))
+        ..string_command("getex", Arity::AtLeast(2), Flags::WRITE.union(Flags::FAST))
     },
     Command {
-        keys: &[Keys::at(1, Access::OW.and(Access::INSERT))],
+        keys: &[KeySpec::at(1, Access::OW.union(Access::INSERT))],
         args: KEY_VALUE,
         since: "1.0.0",
         summary: "Sets the key to a string unless it exists.",
@@ -159,7 +159,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..string_command("setnx", Arity::Exactly(3), WRITE_OOM_FAST)
     },
     Command {
-        keys: &[Keys::at(1, Access::OVERWRITE)],
+        keys: &[KeySpec::at(1, Access::OVERWRITE)],
         args: &[Arg::key("key"), Arg::integer("seconds"), Arg::string("value")],
         since: "2.0.0",
         summary: "Sets the key to a string with a TTL in seconds.",
@@ -170,7 +170,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..string_command("setex", Arity::Exactly(4), WRITE_OOM)
     },
     Command {
-        keys: &[Keys::at(1, Access::OVERWRITE)],
+        keys: &[KeySpec::at(1, Access::OVERWRITE)],
         args: &[Arg::key("key"), Arg::integer("milliseconds"), Arg::string("value")],
         since: "2.6.0",
         summary: "Sets the key to a string with a TTL in milliseconds.",
@@ -181,7 +181,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..string_command("psetex", Arity::Exactly(4), WRITE_OOM)
     },
     Command {
-        keys: &[Keys::range(1, -1, 2, Access::OVERWRITE)],
+        keys: &[KeySpec::range(1, -1, 2, Access::OVERWRITE)],
         args: &[Arg::block("data", KEY_VALUE).multiple()],
         since: "1.0.1",
         summary: "Sets several keys to strings atomically.",
@@ -193,7 +193,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..string_command("mset", Arity::AtLeast(3), WRITE_OOM)
     },
     Command {
-        keys: &[Keys::range(1, -1, 2, Access::OW.and(Access::INSERT))],
+        keys: &[KeySpec::range(1, -1, 2, Access::OW.union(Access::INSERT))],
         args: &[Arg::block("data", KEY_VALUE).multiple()],
         since: "1.0.1",
         summary: "Sets several keys to strings if none of them exists.",
@@ -203,7 +203,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..string_command("msetnx", Arity::AtLeast(3), WRITE_OOM)
     },
     Command {
-        keys: &[Keys::from(1, Access::READ)],
+        keys: &[KeySpec::from(1, Access::READ)],
         args: &[Arg::key("key").multiple()],
         since: "1.0.0",
         summary: "Returns the strings at several keys, with nil for missing keys and other types.",
@@ -215,7 +215,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..string_command("mget", Arity::AtLeast(2), READ_FAST)
     },
     Command {
-        keys: &[Keys::at(1, Access::ADD)],
+        keys: &[KeySpec::at(1, Access::ADD)],
         args: KEY_VALUE,
         since: "2.0.0",
         summary: "Appends to the string at the key and returns its new length.",
@@ -225,7 +225,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..string_command("append", Arity::Exactly(3), WRITE_OOM_FAST)
     },
     Command {
-        keys: &[Keys::at(1, Access::PEEK)],
+        keys: &[KeySpec::at(1, Access::PEEK)],
         args: &[Arg::key("key")],
         since: "2.2.0",
         summary: "Returns the string's length in bytes.",
@@ -235,7 +235,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..string_command("strlen", Arity::Exactly(2), READ_FAST)
     },
     Command {
-        keys: &[Keys::at(1, Access::READ_UPDATE)],
+        keys: &[KeySpec::at(1, Access::READ_UPDATE)],
         args: &[Arg::key("key")],
         since: "1.0.0",
         summary: "Increments the integer at the key by 1.",
@@ -247,7 +247,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..string_command("incr", Arity::Exactly(2), WRITE_OOM_FAST)
     },
     Command {
-        keys: &[Keys::at(1, Access::READ_UPDATE)],
+        keys: &[KeySpec::at(1, Access::READ_UPDATE)],
         args: &[Arg::key("key")],
         since: "1.0.0",
         summary: "Decrements the integer at the key by 1.",
@@ -256,7 +256,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..string_command("decr", Arity::Exactly(2), WRITE_OOM_FAST)
     },
     Command {
-        keys: &[Keys::at(1, Access::READ_UPDATE)],
+        keys: &[KeySpec::at(1, Access::READ_UPDATE)],
         args: &[Arg::key("key"), Arg::integer("increment")],
         since: "1.0.0",
         summary: "Increments the integer at the key by the given amount.",
@@ -266,7 +266,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..string_command("incrby", Arity::Exactly(3), WRITE_OOM_FAST)
     },
     Command {
-        keys: &[Keys::at(1, Access::READ_UPDATE)],
+        keys: &[KeySpec::at(1, Access::READ_UPDATE)],
         args: &[Arg::key("key"), Arg::integer("decrement")],
         since: "1.0.0",
         summary: "Decrements the integer at the key by the given amount.",
@@ -276,7 +276,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..string_command("decrby", Arity::Exactly(3), WRITE_OOM_FAST)
     },
     Command {
-        keys: &[Keys::at(1, Access::READ_UPDATE)],
+        keys: &[KeySpec::at(1, Access::READ_UPDATE)],
         args: &[Arg::key("key"), Arg::double("increment")],
         since: "2.6.0",
         summary: "Increments the number at the key by a floating-point amount.",
@@ -288,7 +288,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..string_command("incrbyfloat", Arity::Exactly(3), WRITE_OOM_FAST)
     },
     Command {
-        keys: &[Keys::at(1, Access::CHANGE)],
+        keys: &[KeySpec::at(1, Access::CHANGE)],
         args: &[Arg::key("key"), Arg::integer("offset"), Arg::string("value")],
         since: "2.2.0",
         summary: "Overwrites a part of the string at the key, padding it with zero bytes if needed.",
@@ -300,7 +300,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..string_command("setrange", Arity::Exactly(4), WRITE_OOM)
     },
     Command {
-        keys: &[Keys::at(1, Access::READ)],
+        keys: &[KeySpec::at(1, Access::READ)],
         args: &[Arg::key("key"), Arg::integer("start"), Arg::integer("end")],
         since: "2.4.0",
         summary: "Returns a part of the string at the key; negative positions count from its end.",
@@ -311,7 +311,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..string_command("getrange", Arity::Exactly(4), Flags::READ)
     },
     Command {
-        keys: &[Keys::at(1, Access::READ)],
+        keys: &[KeySpec::at(1, Access::READ)],
         args: &[Arg::key("key"), Arg::integer("start"), Arg::integer("end")],
         since: "1.0.0",
         summary: "Returns a part of the string at the key.",
@@ -322,7 +322,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..string_command("substr", Arity::Exactly(4), Flags::READ)
     },
     Command {
-        keys: &[Keys::range(1, 1, 1, Access::READ)],
+        keys: &[KeySpec::range(1, 1, 1, Access::READ)],
         args: &[
             Arg::key("key1"),
             Arg::key("key2"),
@@ -384,7 +384,7 @@ fn set(call: &mut Call<'_>) -> Result<(), CmdError> {
         return set_with_options(call, &key);
     }
     call.db.set_string(&key, call.arg(2), SetExpiry::Clear);
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     call.notify(EventClass::STRING, "set", key.bytes);
     call.reply.ok();
     Ok(())
@@ -414,7 +414,7 @@ fn set_with_options(call: &mut Call<'_>, key: &Key<'_>) -> Result<(), CmdError> 
     }
     let value = call.arg(2);
     call.db.set_string(key, value, options.set_expiry(expires_at));
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     call.notify(EventClass::STRING, "set", key.bytes);
     if expires_at.is_some() {
         call.notify(EventClass::GENERIC, "expire", key.bytes);
@@ -442,11 +442,11 @@ fn propagate_set(
         let pxat = [b"PXAT".as_slice(), digits.format(at.0).as_bytes()];
         call.effects.propagate(set.into_iter().chain(pxat));
     } else if has_comparison {
-        // The condition held here, and an older replica may not support it.
+        // Drop the condition: it already passed, and an older replica may not support it.
         let kept = options.keep_ttl.then_some(b"KEEPTTL".as_slice());
         call.effects.propagate(set.into_iter().chain(kept));
     } else if options.get {
-        // A replica has no use for the old value.
+        // Drop `GET`, since replicas discard the reply.
         let argv = call.argv;
         let is_get = |index: usize, arg: &[u8]| index > 2 && arg.eq_ignore_ascii_case(b"GET");
         let kept = argv.iter().enumerate().filter(|(index, arg)| !is_get(*index, arg));
@@ -458,7 +458,7 @@ fn getset(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (key, value) = (call.key(1), call.arg(2));
     reply_value(call, &key)?;
     call.db.set_string(&key, value, SetExpiry::Clear);
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     call.effects.propagate([b"SET", key.bytes, value]);
     call.notify(EventClass::STRING, "set", key.bytes);
     Ok(())
@@ -468,7 +468,7 @@ fn getdel(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
     if reply_value(call, &key)? {
         call.db.remove(&key);
-        call.effects.changed(1);
+        call.effects.add_changes(1);
         call.effects.propagate([delete_command(call.settings.lazy_free.user_del), key.bytes]);
         call.notify(EventClass::GENERIC, "del", key.bytes);
     } else {
@@ -488,7 +488,7 @@ fn getex(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     if let Some(expiry) = options.expiry {
         let at = expiry.resolve(call.now(), "getex").inspect_err(|_| call.reply.truncate(start))?;
-        call.effects.changed(1);
+        call.effects.add_changes(1);
         if expiry.is_absolute && at <= call.now() {
             call.db.remove(&key);
             call.effects.propagate([delete_command(call.settings.lazy_free.expire), key.bytes]);
@@ -502,7 +502,7 @@ fn getex(call: &mut Call<'_>) -> Result<(), CmdError> {
         }
     } else if options.persist && matches!(call.db.expires_at(&key), Some(Some(_))) {
         call.db.set_expires_at(&key, None);
-        call.effects.changed(1);
+        call.effects.add_changes(1);
         call.effects.propagate([b"PERSIST", key.bytes]);
         call.notify(EventClass::GENERIC, "persist", key.bytes);
     }
@@ -514,7 +514,7 @@ fn setnx(call: &mut Call<'_>) -> Result<(), CmdError> {
     let absent = !call.db.exists(&key);
     if absent {
         call.db.set_string(&key, call.arg(2), SetExpiry::Clear);
-        call.effects.changed(1);
+        call.effects.add_changes(1);
         call.notify(EventClass::STRING, "set", key.bytes);
     }
     call.reply.integer(i64::from(absent));
@@ -533,7 +533,7 @@ fn set_with_ttl(call: &mut Call<'_>, unit: Unit, name: &'static str) -> Result<(
     let (key, value) = (call.key(1), call.arg(3));
     let at = parse_expiry_time(call.arg(2), unit, call.now().0, true, name)?;
     call.db.set_string(&key, value, SetExpiry::At(at));
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     let mut digits = itoa::Buffer::new();
     let at = digits.format(at.0).as_bytes();
     call.effects.propagate([b"SET", key.bytes, value, b"PXAT", at]);
@@ -574,7 +574,7 @@ fn set_pairs(call: &mut Call<'_>) {
         call.db.set_string(&key, call.arg(index + 1), SetExpiry::Clear);
         call.notify(EventClass::STRING, "set", key.bytes);
     }
-    call.effects.changed((call.argv.len() as u64 - 1) / 2);
+    call.effects.add_changes((call.argv.len() as u64 - 1) / 2);
 }
 
 fn mget(call: &mut Call<'_>) -> Result<(), CmdError> {
@@ -598,7 +598,7 @@ fn append(call: &mut Call<'_>) -> Result<(), CmdError> {
         Some(_) => call.db.string_edit(&key, |bytes| bytes.extend_from_slice(suffix))?,
         None => call.db.set_string(&key, suffix, SetExpiry::Clear),
     }
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     call.notify(EventClass::STRING, "append", key.bytes);
     call.reply.integer((old_len + suffix.len()) as i64);
     Ok(())
@@ -645,7 +645,7 @@ fn add_integer(call: &mut Call<'_>, increment: i64) -> Result<(), CmdError> {
         let old = old.as_int().ok_or(CmdError::NotAnInteger)?;
         old.checked_add(increment).ok_or(CmdError::Overflow)
     })?;
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     call.notify(EventClass::STRING, "incrby", key.bytes);
     call.reply.integer(new);
     Ok(())
@@ -661,7 +661,7 @@ fn incrbyfloat(call: &mut Call<'_>) -> Result<(), CmdError> {
     let increment = Decimal::parse(call.arg(2)).ok_or(CmdError::NotAFloat)?;
     let new = old.checked_add(increment).ok_or(CmdError::NanOrInfinity)?.to_string();
     call.db.set_text(&key, new.as_bytes(), SetExpiry::Keep);
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     // Floating-point results may differ between nodes, so propagate the result.
     call.effects.propagate([b"SET", key.bytes, new.as_bytes(), b"KEEPTTL"]);
     call.notify(EventClass::STRING, "incrbyfloat", key.bytes);
@@ -686,7 +686,7 @@ fn setrange(call: &mut Call<'_>) -> Result<(), CmdError> {
         bytes[offset..end].copy_from_slice(value);
         bytes.len()
     })?;
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     call.notify(EventClass::STRING, "setrange", key.bytes);
     call.reply.integer(len as i64);
     Ok(())

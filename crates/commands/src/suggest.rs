@@ -9,7 +9,7 @@ use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Group, Run};
 use crate::error::CmdError;
-use crate::keys::{Access, Keys};
+use crate::keys::{Access, KeySpec};
 use crate::number::{parse_double, parse_integer};
 
 /// Maximum length of a query prefix.
@@ -32,7 +32,7 @@ const fn suggest_command(
 /// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
-        keys: &[Keys::at(1, Access::CHANGE)],
+        keys: &[KeySpec::at(1, Access::CHANGE)],
         args: &[
             KEY,
             Arg::string("string"),
@@ -45,10 +45,10 @@ pub(crate) const COMMANDS: &[Command] = &[
             > FT.SUGADD s hello 9 INCR\n2\n> FT.SUGGET s he WITHSCORES MAX 1\n1) hello\n2) 5\n\
             > TYPE s\ntrietype0\n> FT.SUGADD s a x\n(error) invalid score\n\
             > FT.SUGADD s a 1 FOO\n(error) Unknown argument `FOO`\n",
-        ..suggest_command("ft.sugadd", Arity::AtLeast(4), Flags::WRITE.and(Flags::DENYOOM), add)
+        ..suggest_command("ft.sugadd", Arity::AtLeast(4), Flags::WRITE.union(Flags::DENYOOM), add)
     },
     Command {
-        keys: &[Keys::at(1, Access::READ)],
+        keys: &[KeySpec::at(1, Access::READ)],
         args: &[
             KEY,
             Arg::string("prefix"),
@@ -66,7 +66,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..suggest_command("ft.sugget", Arity::AtLeast(3), Flags::READ, get)
     },
     Command {
-        keys: &[Keys::at(1, Access::CHANGE)],
+        keys: &[KeySpec::at(1, Access::CHANGE)],
         args: &[KEY, Arg::string("string")],
         summary: "Removes an autocomplete suggestion.",
         script: "> FT.SUGADD s hello 1\n1\n> FT.SUGDEL s help\n0\n> FT.SUGDEL s hello\n1\n\
@@ -74,7 +74,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..suggest_command("ft.sugdel", Arity::Exactly(3), Flags::WRITE, remove)
     },
     Command {
-        keys: &[Keys::at(1, Access::PEEK)],
+        keys: &[KeySpec::at(1, Access::PEEK)],
         args: &[KEY],
         summary: "Counts the suggestions in an autocomplete dictionary.",
         complexity: "O(1)",
@@ -124,7 +124,7 @@ fn add(call: &mut Call<'_>) -> Result<(), CmdError> {
         len
     };
     if !text.is_empty() {
-        call.effects.changed(1);
+        call.effects.add_changes(1);
     }
     call.reply.integer(len as i64);
     Ok(())
@@ -179,7 +179,7 @@ fn remove(call: &mut Call<'_>) -> Result<(), CmdError> {
     match is_removed {
         Some(true) => {
             call.db.remove_if_empty(&key);
-            call.effects.changed(1);
+            call.effects.add_changes(1);
         }
         Some(false) => call.db.mark_unchanged(),
         None => {}

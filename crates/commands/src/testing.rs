@@ -23,7 +23,7 @@ use crate::settings::DataSettings;
 
 pub use generator::{CommandGenerator, RandomBelow};
 
-/// One node in memory.
+/// An in-memory test node.
 pub struct Node {
     keyspace: Keyspace,
     registry: Registry,
@@ -45,7 +45,7 @@ pub struct Node {
 impl Node {
     /// Creates a master.
     pub fn new(seed: u64, now: i64) -> Node {
-        let notify = EventClass::ALL.and(EventClass::KEY_MISS);
+        let notify = EventClass::ALL.union(EventClass::KEY_MISS);
         Node {
             keyspace: Keyspace::new(16, seed),
             registry: Registry::new([]),
@@ -61,8 +61,8 @@ impl Node {
         }
     }
 
-    /// Runs a line as a client would type it and shows the reply as `redis-cli` would, but bare:
-    /// strings without quotes, integers without `(integer)`.
+    /// Runs an inline command and formats the reply like `redis-cli`, but without quotes or the
+    /// `(integer)` prefix.
     pub fn run(&mut self, line: &str) -> String {
         let mut buffer = format!("{line}\r\n").into_bytes();
         let mut spans = Vec::new();
@@ -116,7 +116,7 @@ impl Node {
             &self.settings.limits,
         );
         let mut keys = Vec::new();
-        let _ = self.registry.keys_of(id, argv, &mut keys);
+        let _ = self.registry.key_indexes(id, argv, &mut keys);
         let first_key = keys
             .first()
             .map(|index| self.keyspace.key(argv.get(*index).expect("the key index is in bounds")));
@@ -129,7 +129,7 @@ impl Node {
             effects: &mut effects,
             fieldsets: &mut self.fieldsets,
             first_key,
-            allows: None,
+            acl_check: None,
         };
         let result = run(&mut call);
         let expired: Vec<(DbIndex, OwnedArgs)> = take_expirations(&mut call.db, false)
@@ -145,7 +145,7 @@ impl Node {
             extra_slots.extend(effects.take_needed_slots());
             return self.execute(argv, reply, extra_slots);
         }
-        let is_write = command.is_write() || command.flags.has(Flags::MAY_REPLICATE);
+        let is_write = command.is_write() || command.flags.contains(Flags::MAY_REPLICATE);
         self.record_effects(argv, is_write, &expired, &effects, result.is_err());
         result
     }
@@ -169,7 +169,8 @@ impl Node {
         self.events.extend_from_slice(effects.events());
     }
 
-    /// A replica that has applied this node's stream at another time with another seed.
+    /// Returns a replica that has replayed this node's replication stream with a different clock
+    /// and seed.
     ///
     /// # Panics
     /// If the replica rejects a replicated command.
@@ -206,7 +207,7 @@ impl Node {
         digest
     }
 
-    /// The stream in readable form.
+    /// Formats the replication stream as text.
     pub fn stream_text(&self) -> Vec<String> {
         let word = |arg: &[u8]| arg.escape_ascii().to_string();
         let text = |args: &OwnedArgs| args.as_args().iter().map(word).collect::<Vec<_>>().join(" ");
@@ -241,7 +242,7 @@ fn lock_keys<'k>(
 ) -> Locked<'k> {
     let mut keys = Vec::new();
     // Malformed key arguments get no locks; the handler must reject them before accessing data.
-    let _ = registry.keys_of(id, argv, &mut keys);
+    let _ = registry.key_indexes(id, argv, &mut keys);
     let mut slots: Vec<_> = keys.iter().map(|index| keyspace.key(&argv[*index]).slot).collect();
     slots.extend_from_slice(extra_slots);
     slots.sort_unstable();
@@ -312,13 +313,13 @@ pub(crate) fn check_script(name: &str, script: &str) -> Result<(), String> {
     let replica = node.replica();
     if replica.digest(node.now) != node.digest(node.now) {
         let stream = node.stream_text().join("\n");
-        return Err(format!("{name}: the replica differs; it got:\n{stream}"));
+        return Err(format!("{name}: the replica diverged; replication stream:\n{stream}"));
     }
     Ok(())
 }
 
-/// Runs commands and compares what they propagate.
-pub(crate) fn check_stream(case: &str, commands: &[&str], expected: &[&str]) {
+/// Runs `commands` and asserts that they propagate as `expected`.
+pub(crate) fn assert_propagation(case: &str, commands: &[&str], expected: &[&str]) {
     let mut node = Node::new(7, 1_700_000_000_000);
     for command in commands {
         node.run(command);

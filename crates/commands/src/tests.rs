@@ -1,10 +1,10 @@
-//! Tests that walk the table.
+//! Tests that cover the whole command table.
 
 use slotward_resp::{OwnedArgs, Protocol, Reply};
 
 use crate::arg::{Arg, ArgKind};
 use crate::command::{Command, Flags, Run};
-use crate::testing::{Node, check_script, check_stream};
+use crate::testing::{Node, assert_propagation, check_script};
 use crate::{Access, Arity, CommandLookup, KeyShape, Registry};
 
 /// Every table entry, with its full name and the number of words in that name.
@@ -37,10 +37,11 @@ fn rows_are_complete() {
         if matches!(row.run, Run::Data(_)) && !row.keys.is_empty() {
             let script_name = name.replace('|', " ").to_uppercase();
             assert!(row.script.contains(&format!("> {script_name}")), "{name} is in its script");
-            let (read, write) = (row.flags.has(Flags::READ), row.flags.has(Flags::WRITE));
+            let (read, write) = (row.flags.contains(Flags::READ), row.flags.contains(Flags::WRITE));
             assert!(read != write, "{name} either reads or writes");
             // Redis does not count PEL changes as writes to the key.
-            let writes = (write || row.flags.has(Flags::MAY_REPLICATE)) && name != "xreadgroup";
+            let writes =
+                (write || row.flags.contains(Flags::MAY_REPLICATE)) && name != "xreadgroup";
             assert_eq!(row.writes_a_key(), writes, "{name} is a write if it writes a key");
         }
     }
@@ -49,18 +50,18 @@ fn rows_are_complete() {
 /// Whether an argument has variable length: it is optional, repeatable, a choice between different
 /// lengths, or a group containing such an argument.
 fn has_variable_len(arg: &Arg) -> bool {
-    let lengths = || arg.args.iter().map(Arg::len_min);
+    let lengths = || arg.args.iter().map(Arg::min_len);
     let differ = arg.kind == ArgKind::OneOf && lengths().min() != lengths().max();
     arg.optional || arg.multiple || differ || arg.args.iter().any(has_variable_len)
 }
 
 #[test]
-fn arguments_fit_the_arity() {
+fn arg_specs_match_the_arity() {
     for (name, row, words) in rows() {
         if matches!(row.run, Run::Container) {
             continue;
         }
-        let min = words + row.args.iter().map(Arg::len_min).sum::<usize>();
+        let min = words + row.args.iter().map(Arg::min_len).sum::<usize>();
         assert_eq!(min, row.arity.min(), "{name}'s required arguments match its arity");
         let open = row.args.iter().any(has_variable_len);
         assert_eq!(open, matches!(row.arity, Arity::AtLeast(_)), "{name} may take more or not");
@@ -103,7 +104,7 @@ fn propagation_does_not_depend_on_the_clock() {
         ("DEL of a missing key is not propagated", &["DEL k"], &[]),
         ("MSET propagates verbatim", &["MSET a 1 b 2"], &["MSET a 1 b 2"]),
     ] {
-        check_stream(why, commands, want);
+        assert_propagation(why, commands, want);
     }
 }
 
@@ -145,7 +146,7 @@ fn args(line: &str) -> OwnedArgs {
 }
 
 #[test]
-fn names_are_found_in_any_case() {
+fn lookup_is_case_insensitive() {
     let registry = Registry::new([]);
     for (why, line, want) in [
         ("lower case", "get k", Some("get")),
@@ -192,7 +193,7 @@ fn keys_are_located_by_their_specs() {
     ] {
         let (owned, mut keys) = (args(line), Vec::new());
         let CommandLookup::Command(id) = registry.find(owned.as_args()) else { panic!("{line}") };
-        registry.keys_of(id, owned.as_args(), &mut keys).unwrap();
+        registry.key_indexes(id, owned.as_args(), &mut keys).unwrap();
         assert_eq!(keys, want, "{line}");
     }
 }
@@ -240,7 +241,7 @@ fn command(line: &str, protocol: Protocol) -> String {
 }
 
 #[test]
-fn command_replies_have_redis_shapes() {
+fn command_reply_format_matches_redis() {
     for (line, protocol, want) in [
         (
             "INFO del nosuch",
@@ -281,5 +282,5 @@ fn command_replies_have_redis_shapes() {
         assert_eq!(command(line, protocol), want, "{line}");
     }
     let get = crate::all().find(|command| command.name == "get").unwrap();
-    assert!(!get.keys[0].access.has(Access::RW));
+    assert!(!get.keys[0].access.contains(Access::RW));
 }

@@ -26,7 +26,7 @@ const INVALID_VECTOR: CmdError = CmdError::text("ERR invalid vector specificatio
 const EF_MAX: u64 = 1_000_000;
 
 /// Whether the argument at `index` exists and equals this keyword.
-fn is_word(argv: Args<'_>, index: usize, word: &str) -> bool {
+fn is_keyword(argv: Args<'_>, index: usize, word: &str) -> bool {
     argv.get(index).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
 }
 
@@ -38,11 +38,11 @@ fn int_at_least(argv: Args<'_>, index: usize, min: u64) -> Option<u64> {
 
 /// Parses `FP32 bytes` or `VALUES n number…` at `index`. Returns the vector and the next index.
 fn parse_vector(argv: Args<'_>, index: usize) -> Result<(Vec<f32>, usize), CmdError> {
-    let (vector, end): (Vec<f32>, usize) = if is_word(argv, index, "FP32") {
+    let (vector, end): (Vec<f32>, usize) = if is_keyword(argv, index, "FP32") {
         let bytes = argv.get(index + 1).ok_or(INVALID_VECTOR)?;
         let (numbers, []) = bytes.as_chunks::<4>() else { return Err(INVALID_VECTOR) };
         (numbers.iter().map(|bytes| f32::from_le_bytes(*bytes)).collect(), index + 2)
-    } else if is_word(argv, index, "VALUES") {
+    } else if is_keyword(argv, index, "VALUES") {
         let begin = index + 2;
         let count = int_at_least(argv, index + 1, 1).and_then(|count| usize::try_from(count).ok());
         let count = count.filter(|count| *count <= argv.len().saturating_sub(begin));

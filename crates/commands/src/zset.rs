@@ -2,7 +2,7 @@
 
 use crate::arg::Arg;
 use crate::command::{Arity, Command, Deprecated, Flags, Group, Run};
-use crate::keys::{Access, Keys};
+use crate::keys::{Access, KeySpec};
 
 mod add;
 pub(crate) mod blocking;
@@ -15,16 +15,17 @@ mod read;
 mod tests;
 
 const READ: Flags = Flags::READ;
-const READ_FAST: Flags = Flags::READ.and(Flags::FAST);
+const READ_FAST: Flags = Flags::READ.union(Flags::FAST);
 const WRITE: Flags = Flags::WRITE;
-const WRITE_FAST: Flags = Flags::WRITE.and(Flags::FAST);
-const WRITE_OOM: Flags = Flags::WRITE.and(Flags::DENYOOM);
+const WRITE_FAST: Flags = Flags::WRITE.union(Flags::FAST);
+const WRITE_OOM: Flags = Flags::WRITE.union(Flags::DENYOOM);
 
-const READ_KEY: &[Keys] = &[Keys::at(1, Access::READ)];
-const TRIM_KEY: &[Keys] = &[Keys::at(1, Access::TRIM)];
-const POP_KEY: &[Keys] = &[Keys::at(1, Access::POP)];
-const COUNTED_KEYS: &[Keys] = &[Keys::counted(1, Access::READ)];
-const STORE_KEYS: &[Keys] = &[Keys::at(1, Access::OVERWRITE), Keys::counted(2, Access::READ)];
+const READ_KEY: &[KeySpec] = &[KeySpec::at(1, Access::READ)];
+const TRIM_KEY: &[KeySpec] = &[KeySpec::at(1, Access::TRIM)];
+const POP_KEY: &[KeySpec] = &[KeySpec::at(1, Access::POP)];
+const COUNTED_KEYS: &[KeySpec] = &[KeySpec::counted(1, Access::READ)];
+const STORE_KEYS: &[KeySpec] =
+    &[KeySpec::at(1, Access::OVERWRITE), KeySpec::counted(2, Access::READ)];
 
 const KEY: Arg = Arg::key("key");
 const MEMBER: Arg = Arg::string("member");
@@ -73,7 +74,7 @@ const fn zset_command(name: &'static str, arity: Arity, flags: Flags) -> Command
 /// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
-        keys: &[Keys::at(1, Access::RW.and(Access::UPDATE))],
+        keys: &[KeySpec::at(1, Access::RW.union(Access::UPDATE))],
         args: &[
             KEY,
             Arg::one_of("condition", &[Arg::word("nx", "NX"), Arg::word("xx", "XX")])
@@ -106,10 +107,10 @@ pub(crate) const COMMANDS: &[Command] = &[
             > ZADD z INCR 1 a 2 b\n\
             (error) ERR INCR option supports a single increment-element pair\n\
             > ZADD new XX 1 a\n0\n> EXISTS new\n0\n",
-        ..zset_command("zadd", Arity::AtLeast(4), WRITE_OOM.and(Flags::FAST))
+        ..zset_command("zadd", Arity::AtLeast(4), WRITE_OOM.union(Flags::FAST))
     },
     Command {
-        keys: &[Keys::at(1, Access::READ_UPDATE)],
+        keys: &[KeySpec::at(1, Access::READ_UPDATE)],
         args: &[KEY, Arg::integer("increment"), MEMBER],
         since: "1.2.0",
         summary: "Increments a member's score. A new member starts at 0.",
@@ -117,7 +118,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         run: Run::Data(add::zincrby),
         script: "> ZINCRBY z 1.5 a\n1.5\n> ZINCRBY z -3 a\n-1.5\n> ZINCRBY z inf a\ninf\n\
             > ZINCRBY z -inf a\n(error) ERR resulting score is not a number (NaN)\n",
-        ..zset_command("zincrby", Arity::Exactly(4), WRITE_OOM.and(Flags::FAST))
+        ..zset_command("zincrby", Arity::Exactly(4), WRITE_OOM.union(Flags::FAST))
     },
     Command {
         keys: TRIM_KEY,
@@ -131,7 +132,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..zset_command("zrem", Arity::AtLeast(3), WRITE_FAST)
     },
     Command {
-        keys: &[Keys::at(1, Access::PEEK)],
+        keys: &[KeySpec::at(1, Access::PEEK)],
         args: &[KEY],
         since: "1.2.0",
         summary: "Counts the members of a sorted set.",
@@ -232,7 +233,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..zset_command("zrange", Arity::AtLeast(4), READ)
     },
     Command {
-        keys: &[Keys::at(1, Access::OVERWRITE), Keys::at(2, Access::READ)],
+        keys: &[KeySpec::at(1, Access::OVERWRITE), KeySpec::at(2, Access::READ)],
         args: &[
             Arg::key("dst"),
             Arg::key("src").key_spec(1),
@@ -365,7 +366,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..zset_command("zpopmax", Arity::AtLeast(2), WRITE_FAST)
     },
     Command {
-        keys: &[Keys::counted(1, Access::POP)],
+        keys: &[KeySpec::counted(1, Access::POP)],
         args: &[NUMKEYS, KEYS, WHERE, Arg::integer("count").token("COUNT").optional()],
         since: "7.0.0",
         summary: "Pops members from the first non-empty sorted set.",

@@ -40,7 +40,8 @@ impl ClientHosts {
         self.0.iter().any(|rule| rule.from == Origin::Gateway)
     }
 
-    /// Resolves `gateway` rules to these addresses. Without any, those rules match no client.
+    /// Resolves `gateway` rules to these addresses. If `gateways` is empty, those rules match no
+    /// client.
     #[must_use]
     pub fn with_gateways(&self, gateways: &[IpAddr]) -> ClientHosts {
         let resolve = |rule: &Rule| match rule.from {

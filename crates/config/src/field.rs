@@ -150,7 +150,7 @@ impl Field for String {
     }
 }
 
-/// A value that may be any bytes.
+/// A binary-safe value.
 impl Field for Vec<u8> {
     fn update(&mut self, _: Kind, words: &[String], _: bool) -> Result<(), BadValue> {
         *self = bytes_of(single(words)?);

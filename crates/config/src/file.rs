@@ -18,7 +18,7 @@ pub(crate) struct Line<'a> {
     pub(crate) words: Result<Vec<String>, UnbalancedQuotes>,
 }
 
-/// The directives of a file. Empty lines and comments are left out.
+/// Iterates over a file's directives, skipping blank lines and comments.
 pub(crate) fn lines(text: &[u8]) -> impl Iterator<Item = Line<'_>> {
     text.split(|byte| *byte == b'\n')
         .enumerate()
@@ -27,8 +27,8 @@ pub(crate) fn lines(text: &[u8]) -> impl Iterator<Item = Line<'_>> {
         .map(|(number, bytes)| Line { number, bytes, words: split_raw_words(bytes) })
 }
 
-/// Splits a line into words. `"…"` takes escapes (`\n`, `\t`, `\x41`…), `'…'` only `\'`; a closing
-/// quote ends the word.
+/// Splits a line into arguments. `"…"` supports escapes (`\n`, `\t`, `\x41`…), `'…'` only `\'`. A
+/// closing quote ends the argument.
 ///
 /// # Errors
 /// If a quote is unclosed or directly followed by text, or an argument is not valid UTF-8.
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn words_may_be_any_bytes() {
+    fn arguments_are_binary_safe() {
         for (line, want) in
             [(&br#"x "gr\xf6\xdfe""#[..], b"gr\xf6\xdfe"), (b"x gr\xf6\xdfe", b"gr\xf6\xdfe")]
         {

@@ -38,15 +38,15 @@ pub use file::{quote_word, split_words};
 pub use load::{LoadError, ReadFiles, Sources, is_yaml, load};
 pub use options::{ChunkBytes, Percentiles, Probability, ShutdownOptions, Tolerance};
 pub use rewrite::{
-    for_redis, included_masters_changed, included_users, rewrite, rewrite_all, rewrite_only,
+    included_masters_changed, included_users, rewrite, rewrite_all, rewrite_only, strip_for_redis,
     was_rewritten_with_secrets,
 };
 pub use role::Role;
 pub use row::{Effect, Kind, Mutability, Setting};
-pub use secrets::{REDACTED, is_secret, secret_in_file};
+pub use secrets::{REDACTED, is_secret, parse_secret_file};
 pub use sentinel::{Monitor, SentinelLines};
 pub use shared::SharedSettings;
-pub use store::{Config, SetError, find, nearest};
+pub use store::{Config, SetError, closest_name, find};
 pub use table::{SETTINGS, Settings};
 pub use text::{Utf16Error, bytes_of, normalize_text, strip_bom, text_of};
 pub use values::{

@@ -7,9 +7,9 @@ use crate::Kind;
 use crate::environment::{CONFIG_FILE, Variable, setting_name, variable};
 use crate::field::BadValue;
 use crate::file::{Line, lines, quote_line};
-use crate::secrets::secret_in_file;
+use crate::secrets::parse_secret_file;
 use crate::sentinel;
-use crate::store::{Config, find, nearest, split_value};
+use crate::store::{Config, closest_name, find, split_value};
 use crate::table::RETIRED;
 use crate::text::{bytes_of, normalize_text, text_of};
 use crate::yaml::{self, Directive};
@@ -70,7 +70,7 @@ pub fn load(base: Config, sources: Sources<'_>) -> Result<Config, LoadError> {
         found.map(|(_, value)| value.as_str())
     };
     if let Some(path) = sources.file.or_else(|| from_environment(CONFIG_FILE)) {
-        loader.file(path, 0, "Opening the configuration file")?;
+        loader.load_file(path, 0, "Opening the configuration file")?;
     }
     if let Some(bytes) = sources.stdin {
         let location = "the standard input";
@@ -81,8 +81,8 @@ pub fn load(base: Config, sources: Sources<'_>) -> Result<Config, LoadError> {
         })?;
         loader.text(location, &text, 0)?;
     }
-    loader.environment(sources.environment)?;
-    loader.command_line(sources.directives)?;
+    loader.load_environment(sources.environment)?;
+    loader.load_command_line(sources.directives)?;
     let config = loader.config;
     config.settings().check().map_err(|(name, cause)| LoadError {
         location: "Checking the settings against each other".to_owned(),
@@ -107,7 +107,7 @@ pub(crate) fn reparse(text: &str, config: &Config, only_included: bool) -> Confi
         let words = words.unwrap_or_default();
         let is_include = words.first().is_some_and(|name| name.eq_ignore_ascii_case("include"));
         if is_include || !only_included {
-            let _ignored = loader.directive(&words, "", "", 0);
+            let _ignored = loader.apply_directive(&words, "", "", 0);
         }
     }
     loader.config
@@ -115,13 +115,14 @@ pub(crate) fn reparse(text: &str, config: &Config, only_included: bool) -> Confi
 
 struct Loader<'a> {
     config: Config,
-    /// Settings already set by the current source. Its later lines append to them.
+    /// Settings already set by the current source. Repeated list directives from that source
+    /// append.
     seen: BTreeSet<&'static str>,
     read: &'a mut ReadFiles<'a>,
 }
 
 impl Loader<'_> {
-    fn file(&mut self, path: &str, depth: usize, location: &str) -> Result<(), LoadError> {
+    fn load_file(&mut self, path: &str, depth: usize, location: &str) -> Result<(), LoadError> {
         let fail = |cause: String| LoadError {
             location: location.to_owned(),
             line: path.to_owned(),
@@ -137,7 +138,7 @@ impl Loader<'_> {
         for (path, bytes) in files {
             let text = normalize_text(&bytes).map_err(|error| fail(error.to_string()))?;
             if is_yaml(&path) {
-                self.yaml(&path, &text, depth)?;
+                self.load_yaml(&path, &text, depth)?;
             } else {
                 self.text(&path, &text, depth)?;
             }
@@ -154,12 +155,12 @@ impl Loader<'_> {
                 line: redact_line(&line, &split_lenient(&line)),
                 cause: error.to_string(),
             })?;
-            self.directive(&words, &location, &line, depth)?;
+            self.apply_directive(&words, &location, &line, depth)?;
         }
         Ok(())
     }
 
-    fn yaml(&mut self, path: &str, text: &[u8], depth: usize) -> Result<(), LoadError> {
+    fn load_yaml(&mut self, path: &str, text: &[u8], depth: usize) -> Result<(), LoadError> {
         let fail = |cause| LoadError {
             location: format!("Reading the configuration file {path}"),
             line: String::new(),
@@ -170,13 +171,13 @@ impl Loader<'_> {
             if is_null {
                 self.reject_null_password(&words, &location)?;
             }
-            self.directive(&words, &location, &quote_line(&words), depth)?;
+            self.apply_directive(&words, &location, &quote_line(&words), depth)?;
             self.warn_if_no_password(&words, &format!("line {line} of {path}"));
         }
         Ok(())
     }
 
-    fn environment(&mut self, variables: &[(String, String)]) -> Result<(), LoadError> {
+    fn load_environment(&mut self, variables: &[(String, String)]) -> Result<(), LoadError> {
         self.seen.clear();
         for (key, value) in variables {
             // Strip Windows line endings.
@@ -198,7 +199,7 @@ impl Loader<'_> {
                 .concat(),
                 Variable::InFile(row) => vec![row.name.to_owned(), self.secret(value, &location)?],
             };
-            self.directive(&words, &location, &quote_line(&words), 0)?;
+            self.apply_directive(&words, &location, &quote_line(&words), 0)?;
             self.warn_if_no_password(&words, &format!("the environment variable {key}"));
         }
         Ok(())
@@ -213,7 +214,7 @@ impl Loader<'_> {
         };
         let files = (self.read)(path).map_err(fail)?;
         let bytes = files.into_iter().map(|(_, bytes)| bytes).next().unwrap_or_default();
-        let secret = secret_in_file(&bytes).map_err(|error| fail(error.to_string()))?;
+        let secret = parse_secret_file(&bytes).map_err(|error| fail(error.to_string()))?;
         if secret.is_empty() {
             return Err(fail("the file is empty: it must contain the secret".to_owned()));
         }
@@ -227,7 +228,7 @@ impl Loader<'_> {
 
     /// Rejects a null YAML password. An unquoted password that starts with `#` parses as a comment.
     fn reject_null_password(&self, words: &[String], location: &str) -> Result<(), LoadError> {
-        match find(&words[0]).filter(|row| row.opens_when_empty) {
+        match find(&words[0]).filter(|row| row.empty_disables_auth) {
             None => Ok(()),
             Some(row) => Err(LoadError {
                 location: location.to_owned(),
@@ -245,24 +246,24 @@ impl Loader<'_> {
     fn warn_if_no_password(&mut self, words: &[String], location: &str) {
         if let [name, value] = words
             && value.is_empty()
-            && find(name).is_some_and(|row| row.opens_when_empty)
+            && find(name).is_some_and(|row| row.empty_disables_auth)
         {
             self.config.warn(format!("{name} is empty in {location}: clients need no password"));
         }
     }
 
-    fn command_line(&mut self, directives: &[Vec<String>]) -> Result<(), LoadError> {
-        // Save points of the command line are added to those of the file, as in Redis.
+    fn load_command_line(&mut self, directives: &[Vec<String>]) -> Result<(), LoadError> {
+        // Command-line save points are appended to the file's, as in Redis.
         self.seen.clear();
         self.seen.extend(self.config.is_explicit("save").then_some("save"));
         for words in directives {
-            self.directive(words, "Reading the command line", &quote_line(words), 0)?;
+            self.apply_directive(words, "Reading the command line", &quote_line(words), 0)?;
             self.warn_if_no_password(words, "the command line");
         }
         Ok(())
     }
 
-    fn directive(
+    fn apply_directive(
         &mut self,
         words: &[String],
         location: &str,
@@ -279,7 +280,7 @@ impl Loader<'_> {
             if values.is_empty() {
                 return Err(fail(BadValue::WrongCount.to_string()));
             }
-            return values.iter().try_for_each(|path| self.file(path, depth + 1, location));
+            return values.iter().try_for_each(|path| self.load_file(path, depth + 1, location));
         }
         if RETIRED.iter().any(|retired| retired.eq_ignore_ascii_case(name)) {
             return Ok(());
@@ -341,7 +342,7 @@ fn secret_prefix(word: &str) -> Option<&str> {
 }
 
 fn unknown_option_message(name: &str) -> String {
-    let hint = match nearest(name) {
+    let hint = match closest_name(name) {
         _ if has_unicode_space(name) => format!("; {UNICODE_SPACE_HINT}"),
         Some(known) => format!("; did you mean '{known}'?"),
         None => String::new(),
@@ -373,7 +374,7 @@ fn redact_line(line: &str, words: &[String]) -> String {
         return format!("{prefix}(hidden)");
     }
     // Also redact if the setting's name is misspelled.
-    let row = find(name).or_else(|| nearest(name).and_then(find));
+    let row = find(name).or_else(|| closest_name(name).and_then(find));
     let public_len = match row.filter(|row| row.secret).map(|row| row.name) {
         None => return line.to_owned(),
         Some("sentinel") => sentinel::public_arg_count(values),
@@ -536,7 +537,7 @@ mod tests {
     }
 
     #[test]
-    fn a_password_does_not_reach_the_log() {
+    fn errors_redact_passwords() {
         for wrong in ["requirepass hunter2 x", "sentinel auth-pass nobody hunter2"] {
             let error = check(&[("a.conf", wrong)], &[], &[]).unwrap_err();
             assert!(!error.contains("hunter2"), "{error}");
@@ -656,6 +657,9 @@ mod tests {
     fn settings_without_effect_are_reported() {
         let config =
             check(&[("a.conf", "aof-rewrite-incremental-fsync yes\nport 1\n")], &[], &[]).unwrap();
-        assert_eq!(config.without_effect().collect::<Vec<_>>(), ["aof-rewrite-incremental-fsync"]);
+        assert_eq!(
+            config.ignored_settings().collect::<Vec<_>>(),
+            ["aof-rewrite-incremental-fsync"]
+        );
     }
 }

@@ -14,7 +14,7 @@ use crate::values::Lines;
 /// Precedes the lines appended by a rewrite.
 const SIGNATURE: &str = "# Written by CONFIG REWRITE";
 
-/// Whether a server has added lines to this file, and it holds a password or a hash.
+/// Whether `CONFIG REWRITE` has appended to this file and the file contains a password or hash.
 pub fn was_rewritten_with_secrets(text: &str, config: &Config) -> bool {
     text.contains(SIGNATURE) && reparse(text, config, false).settings().has_secrets()
 }
@@ -43,13 +43,13 @@ pub fn rewrite_only(text: &str, config: &Config, names: &[&str]) -> String {
 }
 
 /// Removes Slotward-specific lines, which Redis Sentinel would reject, from a sentinel's file.
-pub fn for_redis(text: &str) -> String {
+pub fn strip_for_redis(text: &str) -> String {
     // Slotward's own settings are contiguous at the end of the table.
     let slotward_only = SETTINGS.iter().skip_while(|row| row.name != "sentinels");
     let slotward_only: Vec<&str> =
         slotward_only.map(|row| row.name).filter(|name| *name != "sentinel").collect();
     let is_slotward_only = |line: &&str| {
-        setting_of(line).is_some_and(|(row, words)| {
+        parse_line(line).is_some_and(|(row, words)| {
             let adopts = words.first().is_some_and(|word| word.eq_ignore_ascii_case("adopt"));
             slotward_only.contains(&row.name) || (row.name == "sentinel" && adopts)
         })
@@ -66,7 +66,8 @@ pub fn included_users(text: &str, config: &Config) -> Lines {
 /// file cannot express. A master's current address is persisted elsewhere.
 pub fn included_masters_changed(text: &str, config: &Config) -> Vec<String> {
     let included = reparse(text, config, true);
-    let current = |name: &str| config.settings().sentinel.monitor(name).map(|now| now.quorum);
+    let current =
+        |name: &str| config.settings().sentinel.monitor(name).map(|monitor| monitor.quorum);
     let masters = included.settings().sentinel.monitors.iter();
     let changed = masters.filter(|master| current(&master.name) != Some(master.quorum));
     changed.map(|master| master.name.clone()).collect()
@@ -87,7 +88,7 @@ fn rewrite_filtered(
     for line in text.trim_start_matches('\u{feff}').lines() {
         let should_rewrite =
             |row: &Setting| is_selected(row) && included.placement(row) != Placement::Unchanged;
-        let Some((row, words)) = setting_of(line).filter(|(row, _)| should_rewrite(row)) else {
+        let Some((row, words)) = parse_line(line).filter(|(row, _)| should_rewrite(row)) else {
             out.push_str(line);
             out.push('\n');
             continue;
@@ -134,7 +135,7 @@ fn rewrite_filtered(
 /// Where a setting is written.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Placement {
-    /// In its line, or at the end if it has none.
+    /// On the setting's existing line, or appended if there is none.
     InPlace,
     /// Left unchanged: this file and its includes already yield the value in effect.
     Unchanged,
@@ -142,7 +143,7 @@ enum Placement {
     Last,
 }
 
-/// The settings of included files, which must not be duplicated in this one.
+/// The settings of included files, which must not be duplicated in the main file.
 struct IncludedSettings {
     config: Config,
     placements: BTreeMap<&'static str, Placement>,
@@ -153,8 +154,8 @@ impl IncludedSettings {
         let config = reparse(text, current, true);
         let on_disk = reparse(text, current, false);
         let value = |row: &Setting, config: &Config| row.value(config.settings());
-        let named = SETTINGS.iter().filter(|row| config.is_explicit(row.name));
-        let placements = named.filter(|row| row.kind != Kind::Lines).map(|row| {
+        let explicit = SETTINGS.iter().filter(|row| config.is_explicit(row.name));
+        let placements = explicit.filter(|row| row.kind != Kind::Lines).map(|row| {
             let is_unchanged = value(row, &on_disk) == value(row, current);
             (row.name, if is_unchanged { Placement::Unchanged } else { Placement::Last })
         });
@@ -167,8 +168,8 @@ impl IncludedSettings {
 
     /// Returns the lines in effect that are not in an included file.
     fn lines_not_included(&self, row: &Setting, config: &Config) -> Vec<Vec<String>> {
-        let mut included_lines = lines_of(row, &self.config);
-        let mut lines = lines_of(row, config);
+        let mut included_lines = directive_lines(row, &self.config);
+        let mut lines = directive_lines(row, config);
         lines.retain(|line| match included_lines.iter().position(|known| known == line) {
             Some(at) => {
                 included_lines.remove(at);
@@ -199,7 +200,7 @@ fn append_override(out: &mut String, row: &Setting, config: &Config) {
         write_setting(out, row, config);
     }
     if !takes_effect(out) {
-        // Lists that only grow cannot be shortened from here.
+        // An append-only list cannot be reset, so drop the override.
         *out = before;
     }
 }
@@ -212,7 +213,7 @@ fn ensure_signature(out: &mut String) {
 }
 
 /// Parses a line into its setting and arguments.
-fn setting_of(line: &str) -> Option<(&'static Setting, Vec<String>)> {
+fn parse_line(line: &str) -> Option<(&'static Setting, Vec<String>)> {
     let line = line.trim();
     if line.starts_with('#') {
         return None;
@@ -254,7 +255,7 @@ fn write_setting(out: &mut String, row: &Setting, config: &Config) {
     }
 }
 
-fn lines_of(row: &Setting, config: &Config) -> Vec<Vec<String>> {
+fn directive_lines(row: &Setting, config: &Config) -> Vec<Vec<String>> {
     let settings = config.settings();
     match row.name {
         "sentinel" => settings.sentinel.lines().to_vec(),
@@ -273,7 +274,7 @@ mod tests {
         let text = "port 5\ngrpc-port 6\n# mine\nsentinel monitor m h 1 2\nsentinel ADOPT m no\n\
                     sentinel announce-ip h\npeers a:1 b:2\n";
         let want = "port 5\n# mine\nsentinel monitor m h 1 2\nsentinel announce-ip h\n";
-        assert_eq!(for_redis(text), want);
+        assert_eq!(strip_for_redis(text), want);
     }
     use crate::{Sources, load, text_of};
 
@@ -391,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_with_every_setting_reads_back_the_same() {
+    fn rewrite_all_round_trips() {
         let mut config = loaded("port 7000\n");
         config.set(&[("save", ""), ("proc-title-template", "a \"b\"")], false).unwrap();
         let all = rewrite_all("# mine\nport 1\n", &config);

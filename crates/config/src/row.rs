@@ -91,14 +91,14 @@ pub struct Setting {
     pub mutability: Mutability,
     /// Whether the setting has any effect.
     pub effect: Effect,
-    /// Whether its value must not appear in logs, listings or the console.
+    /// Whether the value must be redacted in logs, listings and the console.
     pub secret: bool,
-    /// Whether `CONFIG GET` returns it only for an exact name, not for a pattern.
+    /// Whether `CONFIG GET` matches the setting only by exact name, not by pattern.
     pub hidden: bool,
-    /// Whether it is node-specific and cannot be set cluster-wide.
-    pub own: bool,
+    /// Whether the setting is node-specific and cannot be set cluster-wide.
+    pub per_node: bool,
     /// Whether an empty value disables authentication.
-    pub opens_when_empty: bool,
+    pub empty_disables_auth: bool,
     /// One line of documentation.
     pub doc: &'static str,
     pub(crate) update: fn(&mut Settings, &[String], bool) -> Result<(), BadValue>,
@@ -112,7 +112,8 @@ impl Setting {
     }
 }
 
-/// The part of a row that is written out in the table; the macro adds the rest.
+/// The attributes that a table entry specifies. The table macro derives the remaining [`Setting`]
+/// fields.
 pub(crate) struct Row {
     pub(crate) kind: Kind,
     pub(crate) aliases: &'static [&'static str],
@@ -120,11 +121,11 @@ pub(crate) struct Row {
     pub(crate) effect: Effect,
     pub(crate) secret: bool,
     pub(crate) hidden: bool,
-    pub(crate) own: bool,
-    pub(crate) opens_when_empty: bool,
+    pub(crate) per_node: bool,
+    pub(crate) empty_disables_auth: bool,
 }
 
-/// A row of this kind that may change at any time and is active.
+/// Creates an entry for an active setting that can be changed at run time.
 pub(crate) const fn row(kind: Kind) -> Row {
     Row {
         kind,
@@ -133,8 +134,8 @@ pub(crate) const fn row(kind: Kind) -> Row {
         effect: Effect::Active,
         secret: false,
         hidden: false,
-        own: false,
-        opens_when_empty: false,
+        per_node: false,
+        empty_disables_auth: false,
     }
 }
 
@@ -164,13 +165,13 @@ impl Row {
         self
     }
 
-    pub(crate) const fn own(mut self) -> Row {
-        self.own = true;
+    pub(crate) const fn per_node(mut self) -> Row {
+        self.per_node = true;
         self
     }
 
-    pub(crate) const fn opens_when_empty(mut self) -> Row {
-        self.opens_when_empty = true;
+    pub(crate) const fn empty_disables_auth(mut self) -> Row {
+        self.empty_disables_auth = true;
         self
     }
 

@@ -16,7 +16,7 @@ pub fn is_secret(name: &str) -> bool {
 ///
 /// # Errors
 /// The file is in UTF-16 or UTF-32.
-pub fn secret_in_file(content: &[u8]) -> Result<&[u8], Utf16Error> {
+pub fn parse_secret_file(content: &[u8]) -> Result<&[u8], Utf16Error> {
     let text = strip_bom(content)?;
     let is_line_break = |byte: &u8| matches!(byte, b'\r' | b'\n');
     let last = text.trim_ascii_end().len();
@@ -34,11 +34,12 @@ impl Settings {
             || self.sentinel.monitors.iter().any(|monitor| !monitor.password.is_empty())
     }
 
-    /// User and password for the other nodes of the cluster. The password is empty if there is none.
+    /// Returns the username and password for authenticating to other nodes. The password is empty
+    /// if none is set.
     ///
     /// The username is always explicit, because that form of `AUTH` also succeeds on a node without
     /// a password.
-    pub fn member_login(&self) -> (&[u8], &[u8]) {
+    pub fn peer_credentials(&self) -> (&[u8], &[u8]) {
         match (&self.masteruser[..], &self.masterauth[..]) {
             ([], []) => (b"default", &self.requirepass),
             ([], password) => (b"default", password),

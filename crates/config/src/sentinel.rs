@@ -99,15 +99,15 @@ const ROWS: &[Row] = &[
         Ok(())
     }),
     Row("announce-hostnames", 1..=1, |lines, words| {
-        lines.announce_hostnames = yes_no(&words[0])?;
+        lines.announce_hostnames = parse_yes_no(&words[0])?;
         Ok(())
     }),
     Row("resolve-hostnames", 1..=1, |lines, words| {
-        lines.resolve_hostnames = yes_no(&words[0])?;
+        lines.resolve_hostnames = parse_yes_no(&words[0])?;
         Ok(())
     }),
     Row("deny-scripts-reconfig", 1..=1, |lines, words| {
-        lines.allow_scripts_reconfig = !yes_no(&words[0])?;
+        lines.allow_scripts_reconfig = !parse_yes_no(&words[0])?;
         Ok(())
     }),
     Row("sentinel-user", 1..=1, |lines, words| {
@@ -118,8 +118,8 @@ const ROWS: &[Row] = &[
         lines.password = bytes_of(&words[0]);
         Ok(())
     }),
-    // State that Redis Sentinel persists in the file. Slotward starts from it, then persists its
-    // own in `dir`.
+    // State that Redis Sentinel persists in the file. Slotward uses it as the initial state, and
+    // persists later changes in `dir`.
     Row("myid", 1..=1, |lines, words| {
         lines.id = Some(words[0].parse().map_err(|_| BadValue::other("Malformed Sentinel id"))?);
         Ok(())
@@ -133,7 +133,7 @@ const ROWS: &[Row] = &[
 /// Per-master directives, whose first argument is the master's name.
 const MASTER_ROWS: &[Row] = &[
     Row("down-after-milliseconds", 2..=2, |lines, words| {
-        lines.monitor_mut(&words[0])?.down_after_ms = Some(positive(&words[1])?);
+        lines.monitor_mut(&words[0])?.down_after_ms = Some(parse_positive(&words[1])?);
         Ok(())
     }),
     Row("auth-pass", 2..=2, |lines, words| {
@@ -156,16 +156,16 @@ const MASTER_ROWS: &[Row] = &[
         Ok(())
     }),
     Row("failover-timeout", 2..=2, |lines, words| {
-        lines.monitor_mut(&words[0])?.failover_timeout_ms = Some(positive(&words[1])?);
+        lines.monitor_mut(&words[0])?.failover_timeout_ms = Some(parse_positive(&words[1])?);
         Ok(())
     }),
     Row("parallel-syncs", 2..=2, |lines, words| {
-        let count = u32::try_from(positive(&words[1])?).unwrap_or(u32::MAX);
+        let count = u32::try_from(parse_positive(&words[1])?).unwrap_or(u32::MAX);
         lines.monitor_mut(&words[0])?.parallel_syncs = Some(count);
         Ok(())
     }),
     Row("master-reboot-down-after-period", 2..=2, reboot_down_after),
-    // Valkey's name for it.
+    // Valkey's alias.
     Row("primary-reboot-down-after-period", 2..=2, reboot_down_after),
     Row("notification-script", 2..=2, |lines, words| {
         lines.monitor_mut(&words[0])?.notification_script.clone_from(&words[1]);
@@ -181,7 +181,7 @@ const MASTER_ROWS: &[Row] = &[
         Ok(())
     }),
     Row("adopt", 2..=2, |lines, words| {
-        lines.monitor_mut(&words[0])?.adopt = yes_no(&words[1])?;
+        lines.monitor_mut(&words[0])?.adopt = parse_yes_no(&words[1])?;
         Ok(())
     }),
     Row("config-epoch", 2..=2, |lines, words| {
@@ -239,14 +239,14 @@ fn number(word: &str) -> Result<u64, BadValue> {
     word.parse().map_err(|_| BadValue::NotInteger)
 }
 
-fn positive(word: &str) -> Result<u64, BadValue> {
+fn parse_positive(word: &str) -> Result<u64, BadValue> {
     match word.parse() {
         Ok(number @ 1..) => Ok(number),
         _ => Err(BadValue::other("negative or zero time parameter.")),
     }
 }
 
-fn yes_no(word: &str) -> Result<bool, BadValue> {
+fn parse_yes_no(word: &str) -> Result<bool, BadValue> {
     match word {
         _ if word.eq_ignore_ascii_case("yes") => Ok(true),
         _ if word.eq_ignore_ascii_case("no") => Ok(false),
@@ -268,16 +268,16 @@ fn canonical(kind: &str) -> String {
 }
 
 /// Whether two lines configure the same item, so that one replaces the other.
-pub(crate) fn sets_same_item(one: &[String], other: &[String]) -> bool {
-    let kind = canonical(&one[0]);
-    let words = match kind.as_str() {
+pub(crate) fn sets_same_item(line: &[String], other: &[String]) -> bool {
+    let kind = canonical(&line[0]);
+    let key_len = match kind.as_str() {
         "rename-command" => 3,
-        "known-replica" | "known-sentinel" => one.len(),
+        "known-replica" | "known-sentinel" => line.len(),
         "monitor" => 2,
         kind if find(MASTER_ROWS, kind).is_some() => 2,
         _ => 1,
     };
-    kind == canonical(&other[0]) && one.get(1..words) == other.get(1..words)
+    kind == canonical(&other[0]) && line.get(1..key_len) == other.get(1..key_len)
 }
 
 /// Returns the number of arguments before any password.
@@ -311,8 +311,8 @@ impl SentinelLines {
     pub fn with_line(&self, line: &[&str]) -> Result<SentinelLines, BadValue> {
         let line: Vec<String> = line.iter().map(|word| (*word).to_owned()).collect();
         let mut lines = self.lines.clone();
-        match lines.iter_mut().find(|known_sentinels| sets_same_item(known_sentinels, &line)) {
-            Some(known_sentinels) => *known_sentinels = line,
+        match lines.iter_mut().find(|existing| sets_same_item(existing, &line)) {
+            Some(existing) => *existing = line,
             None => lines.push(line),
         }
         SentinelLines::from_lines(lines)
@@ -440,7 +440,7 @@ mod tests {
             lines.update(Kind::Lines, &words, false).unwrap();
         }
         assert!(lines.orphaned_line().is_none());
-        let passwords: Vec<_> = lines.monitors.iter().map(|one| &one.password[..]).collect();
+        let passwords: Vec<_> = lines.monitors.iter().map(|line| &line.password[..]).collect();
         assert_eq!(
             (lines.monitors[0].down_after_ms, passwords),
             (Some(5000), vec![&b"x"[..], b"y"])

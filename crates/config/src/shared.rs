@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use crate::field::BadValue;
 use crate::file::{quote_word, split_raw_words};
 use crate::row::{Mutability, Setting};
-use crate::store::{SetError, find, refused};
+use crate::store::{SetError, find, set_error};
 
 /// Settings by name, serialized as config file lines.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -37,7 +37,7 @@ impl SharedSettings {
     /// # Errors
     /// If the setting is unknown or cannot be set cluster-wide.
     pub fn set(&mut self, name: &str, value: &str) -> Result<(), SetError> {
-        let row = sharable(name)?;
+        let row = find_sharable(name)?;
         self.0.insert(row.name.to_owned(), value.to_owned());
         Ok(())
     }
@@ -45,23 +45,24 @@ impl SharedSettings {
     /// Removes a cluster-wide setting.
     ///
     /// # Errors
-    /// If it is not set cluster-wide.
+    /// If the setting has no cluster-wide value.
     pub fn unset(&mut self, name: &str) -> Result<(), SetError> {
-        let known = find(name).map_or_else(|| name.to_ascii_lowercase(), |row| row.name.to_owned());
-        match self.0.remove(&known) {
+        let canonical =
+            find(name).map_or_else(|| name.to_ascii_lowercase(), |row| row.name.to_owned());
+        match self.0.remove(&canonical) {
             Some(_) => Ok(()),
-            None => Err(refused(name, BadValue::other("the nodes do not share it"))),
+            None => Err(set_error(name, BadValue::other("the nodes do not share it"))),
         }
     }
 }
 
 /// Looks up a setting that can be changed cluster-wide at run time.
-pub(crate) fn sharable(name: &str) -> Result<&'static Setting, SetError> {
+pub(crate) fn find_sharable(name: &str) -> Result<&'static Setting, SetError> {
     let row = find(name).ok_or_else(|| SetError::Unknown(name.to_owned()))?;
     match row.mutability {
-        Mutability::Live if !row.own => Ok(row),
-        Mutability::Live => Err(refused(name, BadValue::other("it cannot be set cluster-wide"))),
-        _ => Err(refused(name, BadValue::other("it cannot change while nodes run"))),
+        Mutability::Live if !row.per_node => Ok(row),
+        Mutability::Live => Err(set_error(name, BadValue::other("it cannot be set cluster-wide"))),
+        _ => Err(set_error(name, BadValue::other("it cannot change while nodes run"))),
     }
 }
 

@@ -11,7 +11,7 @@ use crate::sentinel::SentinelLines;
 use crate::shared::{self, SharedSettings};
 use crate::table::{SETTINGS, Settings};
 
-/// Why `CONFIG SET` was refused. The texts are the error replies.
+/// A `CONFIG SET` error. The messages are sent as error replies.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SetError {
     /// No setting has this name.
@@ -54,7 +54,7 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Every setting at its default.
+    /// Creates the default configuration.
     pub fn new() -> Config {
         let mut settings = Settings::blank();
         for row in SETTINGS {
@@ -89,7 +89,7 @@ impl Config {
     }
 
     /// Returns the explicitly configured settings that have no effect, for a startup warning.
-    pub fn without_effect(&self) -> impl Iterator<Item = &'static str> {
+    pub fn ignored_settings(&self) -> impl Iterator<Item = &'static str> {
         SETTINGS
             .iter()
             .filter(|row| row.effect == Effect::Stored && self.explicit.contains(row.name))
@@ -140,7 +140,7 @@ impl Config {
         let mut changed: Vec<&'static Setting> = Vec::new();
         for (name, value) in pairs {
             let row = find(name).ok_or_else(|| SetError::Unknown((*name).to_owned()))?;
-            let refuse = |reason: &str| Err(refused(name, BadValue::other(reason)));
+            let refuse = |reason: &str| Err(set_error(name, BadValue::other(reason)));
             match row.mutability {
                 // Setting the current value is harmless, so clients can write back what they read.
                 Mutability::AtStart if row.value(&self.settings) == *value => {}
@@ -167,9 +167,9 @@ impl Config {
         let mut settings = Settings::clone(&self.settings);
         for ((name, value), row) in pairs.iter().zip(&changed) {
             (row.update)(&mut settings, &split_value(row.kind, value), true)
-                .map_err(|cause| refused(name, cause))?;
+                .map_err(|cause| set_error(name, cause))?;
         }
-        settings.check().map_err(|(name, reason)| refused(name, BadValue::Other(reason)))?;
+        settings.check().map_err(|(name, reason)| set_error(name, BadValue::Other(reason)))?;
         self.settings = Arc::new(settings);
         self.explicit.extend(changed.iter().map(|row| row.name));
         Ok(changed)
@@ -185,7 +185,7 @@ impl Config {
         let mut settings = Settings::clone(&self.local().settings);
         let (mut overridden, mut problems) = (BTreeMap::new(), Vec::new());
         for (name, value) in shared.iter() {
-            match shared::sharable(name)
+            match shared::find_sharable(name)
                 .and_then(|row| Ok((row, with_value(&settings, row, name, value)?)))
             {
                 Ok((row, changed)) => {
@@ -201,7 +201,7 @@ impl Config {
     }
 
     /// Adopts the cluster-wide values as local ones when the node leaves the cluster.
-    pub fn keep_shared(&mut self) {
+    pub fn adopt_shared(&mut self) {
         let names = std::mem::take(&mut self.overridden).into_keys();
         self.explicit.extend(names);
     }
@@ -212,7 +212,7 @@ impl Config {
         for (name, value) in &self.overridden {
             let row = find(name).expect("an overridden setting exists");
             (row.update)(&mut settings, &split_value(row.kind, value), true)
-                .expect("the value was valid before");
+                .expect("the local value was already validated");
         }
         Config { settings: Arc::new(settings), overridden: BTreeMap::new(), ..self.clone() }
     }
@@ -272,12 +272,12 @@ fn with_value(
 ) -> Result<Settings, SetError> {
     let mut changed = Settings::clone(settings);
     (row.update)(&mut changed, &split_value(row.kind, value), true)
-        .map_err(|cause| refused(name, cause))?;
-    changed.check().map_err(|(name, reason)| refused(name, BadValue::Other(reason)))?;
+        .map_err(|cause| set_error(name, cause))?;
+    changed.check().map_err(|(name, reason)| set_error(name, BadValue::Other(reason)))?;
     Ok(changed)
 }
 
-pub(crate) fn refused(name: &str, cause: BadValue) -> SetError {
+pub(crate) fn set_error(name: &str, cause: BadValue) -> SetError {
     SetError::Refused { name: name.to_owned(), cause }
 }
 
@@ -299,7 +299,7 @@ pub fn find(name: &str) -> Option<&'static Setting> {
 }
 
 /// Returns the most similar setting name, if one is close enough.
-pub fn nearest(name: &str) -> Option<&'static str> {
+pub fn closest_name(name: &str) -> Option<&'static str> {
     let name = name.to_ascii_lowercase();
     if name.len() > 64 {
         return None;
@@ -382,7 +382,7 @@ fn is_plain_name(name: &str) -> bool {
 }
 
 impl Settings {
-    /// The port that identifies this process: `port`, or `tls-port` if that is 0.
+    /// The port that identifies this process: `port`, or `tls-port` if `port` is 0.
     pub fn own_port(&self) -> u16 {
         if self.port == 0 { self.tls_port } else { self.port }
     }
@@ -409,7 +409,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_is_sound() {
+    fn settings_table_is_consistent() {
         let config = Config::new();
         let mut names = BTreeSet::new();
         for row in SETTINGS {
@@ -507,7 +507,7 @@ mod tests {
             ("sentinal", Some("sentinel")),
             ("xyzzy-plugh", None),
         ] {
-            assert_eq!(nearest(typed), want);
+            assert_eq!(closest_name(typed), want);
         }
     }
 

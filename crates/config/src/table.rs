@@ -47,8 +47,8 @@ macro_rules! settings {
                 effect: ROW.effect,
                 secret: ROW.secret,
                 hidden: ROW.hidden,
-                own: ROW.own,
-                opens_when_empty: ROW.opens_when_empty,
+                per_node: ROW.per_node,
+                empty_disables_auth: ROW.empty_disables_auth,
                 doc: $doc.trim_ascii(),
                 update: |settings, words, first| settings.$field.update(ROW.kind, words, first),
                 render: |settings| settings.$field.render(ROW.kind),
@@ -60,9 +60,9 @@ macro_rules! settings {
 settings! {
     // Networking.
     /// Addresses to listen on. A leading `-` ignores an unavailable address.
-    bind: Vec<String> = "bind", "* -::*" => row(Words).own();
+    bind: Vec<String> = "bind", "* -::*" => row(Words).per_node();
     /// TCP port for clients; 0 disables it.
-    port: u16 = "port", "6379" => row(PORT).own();
+    port: u16 = "port", "6379" => row(PORT).per_node();
     /// Listen backlog; raised to at least 4096 if the system allows it.
     tcp_backlog: u32 = "tcp-backlog", "511" => row(Int(0, INT)).at_start();
     /// Path of an additional Unix socket for clients.
@@ -72,7 +72,7 @@ settings! {
     /// Group that owns the Unix socket, by name or ID; empty uses the process's group.
     unixsocketgroup: String = "unixsocketgroup", "" => row(Text).at_start();
     /// HTTP port for metrics and health checks (docs/operate/monitoring.md); 0 disables it.
-    http_port: u16 = "http-port", "0" => row(PORT).own();
+    http_port: u16 = "http-port", "0" => row(PORT).per_node();
     /// Allowed HTTP host names, in addition to IP addresses and private network names.
     http_hosts: Vec<String> = "http-hosts", "" => row(Words);
     /// Serve the web console on `http-port`, in addition to metrics and health checks.
@@ -84,7 +84,7 @@ settings! {
     /// Accept only local clients if there is no password and `bind` is at its default.
     protected_mode: bool = "protected-mode", "yes" => row(Bool);
     /// Source address for outgoing connections.
-    bind_source_addr: String = "bind-source-addr", "" => row(Text).own();
+    bind_source_addr: String = "bind-source-addr", "" => row(Text).per_node();
     /// Maximum number of connected clients.
     maxclients: u32 = "maxclients", "10000" => row(Int(1, INT));
     /// Maximum connections that a worker opens or closes before serving other clients.
@@ -114,7 +114,7 @@ settings! {
 
     // TLS (docs/operate/tls.md). Any change reloads the files.
     /// TLS port for clients; 0 disables it.
-    tls_port: u16 = "tls-port", "0" => row(PORT).own();
+    tls_port: u16 = "tls-port", "0" => row(PORT).per_node();
     /// Use TLS to the master and, on a sentinel, to monitored servers.
     tls_replication: bool = "tls-replication", "no" => row(Bool);
     /// Use TLS for connections among nodes and sentinels.
@@ -277,7 +277,7 @@ settings! {
 
     // Access control.
     /// Password that clients must send with `AUTH`.
-    requirepass: Vec<u8> = "requirepass", "" => row(Text).own().secret().opens_when_empty();
+    requirepass: Vec<u8> = "requirepass", "" => row(Text).per_node().secret().empty_disables_auth();
     /// Idle timeout for unauthenticated clients, in seconds; 0 disables it.
     auth_timeout: u64 = "auth-timeout", "10" => row(Int(0, INT));
     /// Shared secret of nodes and sentinels; empty uses `masterauth` and `requirepass`.
@@ -585,15 +585,15 @@ settings! {
     /// Refuse writes on a replica.
     replica_read_only: bool = "replica-read-only", "yes" => row(Bool).alias(&["slave-read-only"]);
     /// Promotion priority, lowest first; a replica with 0 is never promoted.
-    replica_priority: u32 = "replica-priority", "100" => row(Int(0, INT)).own().alias(&["slave-priority"]);
+    replica_priority: u32 = "replica-priority", "100" => row(Int(0, INT)).per_node().alias(&["slave-priority"]);
     /// Address that this replica announces to clients and sentinels.
     replica_announce_ip: String = "replica-announce-ip", "" =>
-        row(Text).own().alias(&["slave-announce-ip"]);
+        row(Text).per_node().alias(&["slave-announce-ip"]);
     /// Port that this replica announces to clients and sentinels; 0 uses `port`.
     replica_announce_port: u16 = "replica-announce-port", "0" =>
-        row(PORT).own().alias(&["slave-announce-port"]);
+        row(PORT).per_node().alias(&["slave-announce-port"]);
     /// Let sentinels list this replica.
-    replica_announced: bool = "replica-announced", "yes" => row(Bool).own();
+    replica_announced: bool = "replica-announced", "yes" => row(Bool).per_node();
     /// Seconds between pings to replicas.
     repl_ping_replica_period: u64 = "repl-ping-replica-period", "10" =>
         row(Int(1, INT)).alias(&["repl-ping-slave-period"]);
@@ -655,25 +655,25 @@ settings! {
     /// Cluster bus port, used by embedded sentinels; 0 uses `port` + 10000.
     cluster_port: u16 = "cluster-port", "0" => row(PORT).at_start();
     /// Address announced to other nodes and clients.
-    cluster_announce_ip: String = "cluster-announce-ip", "" => row(Text).own();
+    cluster_announce_ip: String = "cluster-announce-ip", "" => row(Text).per_node();
     /// Port announced to other nodes and clients; 0 uses `port`.
-    cluster_announce_port: u16 = "cluster-announce-port", "0" => row(PORT).own();
+    cluster_announce_port: u16 = "cluster-announce-port", "0" => row(PORT).per_node();
     /// Cluster bus port reported to tools; 0 uses `cluster-port`.
-    cluster_announce_bus_port: u16 = "cluster-announce-bus-port", "0" => row(PORT).own();
+    cluster_announce_bus_port: u16 = "cluster-announce-bus-port", "0" => row(PORT).per_node();
     /// TLS port announced to other nodes and clients.
-    cluster_announce_tls_port: u16 = "cluster-announce-tls-port", "0" => row(PORT).own();
+    cluster_announce_tls_port: u16 = "cluster-announce-tls-port", "0" => row(PORT).per_node();
     /// Host name announced to clients, in addition to or instead of the address.
-    cluster_announce_hostname: String = "cluster-announce-hostname", "" => row(Text).own();
+    cluster_announce_hostname: String = "cluster-announce-hostname", "" => row(Text).per_node();
     /// Address announced only to IPv4 clients; see `announce-to`.
-    cluster_announce_client_ipv4: String = "cluster-announce-client-ipv4", "" => row(Text).own();
+    cluster_announce_client_ipv4: String = "cluster-announce-client-ipv4", "" => row(Text).per_node();
     /// Address announced only to IPv6 clients.
-    cluster_announce_client_ipv6: String = "cluster-announce-client-ipv6", "" => row(Text).own();
+    cluster_announce_client_ipv6: String = "cluster-announce-client-ipv6", "" => row(Text).per_node();
     /// Port announced only to clients; 0 uses the port announced to nodes.
-    cluster_announce_client_port: u16 = "cluster-announce-client-port", "0" => row(PORT).own();
+    cluster_announce_client_port: u16 = "cluster-announce-client-port", "0" => row(PORT).per_node();
     /// TLS port announced only to clients; 0 uses the TLS port announced to nodes.
-    cluster_announce_client_tls_port: u16 = "cluster-announce-client-tls-port", "0" => row(PORT).own();
+    cluster_announce_client_tls_port: u16 = "cluster-announce-client-tls-port", "0" => row(PORT).per_node();
     /// Human-readable name of this node.
-    cluster_announce_human_nodename: String = "cluster-announce-human-nodename", "" => row(Text).own().stored();
+    cluster_announce_human_nodename: String = "cluster-announce-human-nodename", "" => row(Text).per_node().stored();
     /// Whether clients are given IP addresses or host names.
     cluster_preferred_endpoint_type: &'static str = "cluster-preferred-endpoint-type", "ip" =>
         row(Choice(&["ip", "hostname", "unknown-endpoint"]));
@@ -725,7 +725,7 @@ settings! {
     /// (Sentinel) `monitor`, `auth-pass`… as in Redis's `sentinel.conf`, a line each.
     sentinel: SentinelLines = "sentinel", "" => row(Kind::Lines).at_start().secret();
     /// Extra password for the default user, with all permissions, to recover from a lockout.
-    recovery_password: Vec<u8> = "recovery-password", "" => row(Text).own().at_start().secret();
+    recovery_password: Vec<u8> = "recovery-password", "" => row(Text).per_node().at_start().secret();
     /// (Sentinel) address announced to nodes, clients and other sentinels.
     sentinel_announce_ip: String = "sentinel-announce-ip", "" => row(Text).at_start();
     /// (Sentinel) gRPC port; 0 uses `port` + 1000.

@@ -175,7 +175,7 @@ impl Field for BytesOrPercent {
     }
 }
 
-/// The master to follow, as `replicaof` names it.
+/// The master's address in `replicaof`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Endpoint {
     /// Host name or address.
@@ -334,7 +334,7 @@ impl KeyspaceEvents {
     /// The alias `A`: every class except misses, new keys and overwrites.
     const ALL: u32 = 0b10_0111_1111_1100;
 
-    /// Whether the class that this letter names is published.
+    /// Whether the event class with this flag letter is enabled.
     pub fn has(self, letter: u8) -> bool {
         Self::LETTERS.iter().any(|&(known, bit)| known == letter && self.0 & bit != 0)
     }
@@ -469,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn save_points_add_within_a_source() {
+    fn save_points_accumulate_within_a_source() {
         let mut points = vec![SavePoint { seconds: 1, changes: 1 }];
         points.update(Kind::Words, &words("900 1"), true).unwrap();
         points.update(Kind::Words, &words("300 10"), false).unwrap();

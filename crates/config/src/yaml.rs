@@ -14,7 +14,7 @@ use crate::row::Kind;
 use crate::store::{find, split_value};
 use crate::text::text_of;
 
-/// Longer files are refused before they are parsed.
+/// Maximum file size, checked before parsing.
 const TEXT_BYTES_MAX: usize = 1 << 20;
 /// Maximum nesting depth; no setting name has this many parts.
 const DEPTH_MAX: usize = 16;
@@ -242,8 +242,8 @@ impl DirectiveCollector {
         Ok(())
     }
 
-    fn push(&mut self, name: &str, line: usize, value_count: Vec<String>, is_null: bool) {
-        let words = [vec![name.to_owned()], value_count].concat();
+    fn push(&mut self, name: &str, line: usize, args: Vec<String>, is_null: bool) {
+        let words = [vec![name.to_owned()], args].concat();
         self.directives.push(Directive { line, words, is_null });
     }
 }

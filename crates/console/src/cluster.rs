@@ -23,10 +23,10 @@ pub(crate) enum Mode {
 #[derive(Debug, Clone)]
 pub(crate) struct Cluster {
     pub(crate) mode: Mode,
-    /// Version of the topology, where there is one.
+    /// The topology version, if the deployment has sentinels.
     pub(crate) version: Option<u64>,
     pub(crate) nodes: Vec<Node>,
-    /// In the order of their first slots.
+    /// Sorted by first slot.
     pub(crate) shards: Vec<Shard>,
     /// The sentinels, in the API's format.
     pub(crate) sentinels: Vec<Json>,
@@ -43,7 +43,7 @@ pub(crate) struct Node {
     /// The ID of its shard; `None` if unassigned.
     pub(crate) shard: Option<String>,
     pub(crate) is_master: bool,
-    /// Whether its peers consider it online.
+    /// Whether the node's peers consider it online.
     pub(crate) is_online: bool,
     pub(crate) link: Option<String>,
     pub(crate) lag_bytes: Option<u64>,
@@ -56,13 +56,13 @@ pub(crate) struct Node {
 pub(crate) struct Shard {
     pub(crate) id: String,
     pub(crate) epoch: Option<u64>,
-    /// The id of its master.
+    /// The master's node ID.
     pub(crate) master: String,
     /// Inclusive slot ranges.
     pub(crate) slots: Vec<(u16, u16)>,
     pub(crate) serving: bool,
     /// The shard's recent failovers, as reported by the sentinels.
-    pub(crate) takeovers: Json,
+    pub(crate) failovers: Json,
 }
 
 /// A slot move between two shards.
@@ -94,8 +94,8 @@ impl Cluster {
 
     /// The shard that owns a slot.
     pub(crate) fn shard_of(&self, slot: u16) -> Option<&Shard> {
-        let has = |shard: &&Shard| shard.slots.iter().any(|(a, b)| (*a..=*b).contains(&slot));
-        self.shards.iter().find(has)
+        let owns_slot = |shard: &&Shard| shard.slots.iter().any(|(a, b)| (*a..=*b).contains(&slot));
+        self.shards.iter().find(owns_slot)
     }
 
     /// The overall state: `ok`, `degraded` (a node is down) or `down` (some slots are not served).
@@ -112,24 +112,24 @@ impl Cluster {
         }
     }
 
-    /// Parses the `SLOTWARD STATUS` document. With `secured`, uses the nodes' TLS ports.
-    pub(crate) fn from_status(document: &Json, secured: bool) -> Option<Cluster> {
+    /// Parses the `SLOTWARD STATUS` document. With `use_tls`, uses the nodes' TLS ports.
+    pub(crate) fn from_status(document: &Json, use_tls: bool) -> Option<Cluster> {
         let (mut nodes, mut shards) = (Vec::new(), Vec::new());
         for shard in list(&document["shards"]) {
             let id = text(&shard["name"])?;
             let members = list(&shard["members"]);
-            nodes.extend(members.filter_map(|one| Node::from_status(one, Some(&id), secured)));
+            nodes.extend(members.filter_map(|one| Node::from_status(one, Some(&id), use_tls)));
             shards.push(Shard {
                 epoch: shard["epoch"].as_u64(),
                 master: text(&shard["master"])?,
                 slots: ranges(&shard["slots"]),
                 serving: shard["state"] == "ok",
-                takeovers: shard["takeovers"].clone(),
+                failovers: shard["takeovers"].clone(),
                 id,
             });
         }
         let unassigned = list(&document["unassigned"]);
-        nodes.extend(unassigned.filter_map(|one| Node::from_status(one, None, secured)));
+        nodes.extend(unassigned.filter_map(|one| Node::from_status(one, None, use_tls)));
         let is_cluster = shards.iter().any(|shard| !shard.slots.is_empty()) || shards.len() > 1;
         if let ([shard], false) = (&mut shards[..], is_cluster) {
             shard.slots = vec![ALL_SLOTS];
@@ -168,7 +168,7 @@ impl Cluster {
                 master: line.id.clone(),
                 slots: line.slots.clone(),
                 serving: !line.has_flag("fail"),
-                takeovers: Json::Null,
+                failovers: Json::Null,
             })
             .collect();
         shards.sort_by_key(|shard| shard.slots[0]);
@@ -212,7 +212,7 @@ impl Cluster {
             master: id,
             slots: vec![ALL_SLOTS],
             serving: true,
-            takeovers: Json::Null,
+            failovers: Json::Null,
         };
         let mode = if nodes.len() > 1 { Mode::Group } else { Mode::Single };
         Cluster { mode, nodes, shards: vec![shard], ..Cluster::empty() }
@@ -245,10 +245,10 @@ impl Node {
         }
     }
 
-    fn from_status(status: &Json, shard: Option<&str>, secured: bool) -> Option<Node> {
+    fn from_status(status: &Json, shard: Option<&str>, use_tls: bool) -> Option<Node> {
         let mut address = Address::parse(status["address"].as_str()?)?;
         let tls_port = status["tls_port"].as_u64().and_then(|port| u16::try_from(port).ok());
-        if let Some(port @ 1..) = tls_port.filter(|_| secured) {
+        if let Some(port @ 1..) = tls_port.filter(|_| use_tls) {
             address.port = port;
         }
         Some(Node {
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_without_sentinels() {
+    fn cluster_nodes_is_parsed() {
         let lines = "bb h:7001@17001,name master - 0 0 2 connected 8192-16382 16383 [5->-aa]\n\
                      cc h:7002@17002 slave aa 0 0 1 connected\n\
                      dd h:7003@17003 slave,fail bb 0 0 2 disconnected\n\
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_master_with_replicas() {
+    fn info_replication_is_parsed() {
         let info = |text: &str| Info(text.to_owned());
         let alone = Cluster::from_master_info(&info("role:master\r\n"), &address("h:1"));
         assert_eq!((alone.mode, alone.state()), (Mode::Single, "ok"));
@@ -333,7 +333,7 @@ mod tests {
         assert_eq!(found.shards[0].slots, [ALL_SLOTS], "malformed input is skipped");
         assert_eq!(found.node("1").expect("it").lease_ms_left, Some(5));
         assert_eq!((found.nodes[2].shard.as_ref(), found.moves.len()), (None, 1));
-        let secured = Cluster::from_status(&document, true).expect("a cluster");
-        assert_eq!(secured.nodes[0].address, address("h:99"));
+        let use_tls = Cluster::from_status(&document, true).expect("a cluster");
+        assert_eq!(use_tls.nodes[0].address, address("h:99"));
     }
 }

@@ -30,11 +30,11 @@ pub(crate) struct CommandInfo {
 pub(crate) struct Classification {
     /// The command's name in the table.
     pub(crate) name: String,
-    /// Whether it may modify state.
+    /// Whether the command may modify state.
     pub(crate) may_write: bool,
-    /// Whether it leaves the connection's state unchanged.
+    /// Whether the command leaves the connection's state unchanged.
     pub(crate) keeps_connection_clean: bool,
-    /// Whether the servers know it.
+    /// Whether the command is in the servers' command table.
     pub(crate) is_known: bool,
     /// The command's metadata; the default for an unknown command.
     pub(crate) info: CommandInfo,
@@ -124,7 +124,7 @@ const INTROSPECTION: &[&str] = &[
 ];
 
 /// Commands that the console rejects, with the reason.
-const REFUSED: &[(&[&str], &str)] = &[
+const REJECTED_COMMANDS: &[(&[&str], &str)] = &[
     (
         &["subscribe", "psubscribe", "ssubscribe", "monitor", "sync", "psync"],
         "its reply does not end: use redis-cli, or the profiler in place of MONITOR",
@@ -137,15 +137,19 @@ const REFUSED: &[(&[&str], &str)] = &[
 ];
 
 /// Returns the reason if the console rejects this command.
-pub(crate) fn refusal(name: &str) -> Option<&'static str> {
-    REFUSED.iter().find_map(|(names, why)| names.contains(&name).then_some(*why))
+pub(crate) fn rejection_reason(name: &str) -> Option<&'static str> {
+    REJECTED_COMMANDS.iter().find_map(|(names, why)| names.contains(&name).then_some(*why))
 }
 
 impl Commands {
     /// Parses the reply to `COMMAND`.
     pub(crate) fn parse(reply: &Value) -> Commands {
         let mut table = HashMap::new();
-        reply.as_array().unwrap_or_default().iter().for_each(|entry| add(entry, &mut table));
+        reply
+            .as_array()
+            .unwrap_or_default()
+            .iter()
+            .for_each(|entry| add_command(entry, &mut table));
         Commands(table)
     }
 
@@ -181,7 +185,7 @@ impl Commands {
 }
 
 impl CommandInfo {
-    /// The arguments that are keys, as far as the table knows.
+    /// Returns the arguments at the table's key positions. Incomplete for movable keys.
     pub(crate) fn keys<'a, T>(&self, arguments: &'a [T]) -> Vec<&'a T> {
         let (first, last, step) = self.keys;
         let end = if last < 0 { arguments.len() as i64 + last } else { last };
@@ -194,7 +198,7 @@ impl CommandInfo {
     }
 }
 
-fn add(entry: &Value, table: &mut HashMap<String, CommandInfo>) {
+fn add_command(entry: &Value, table: &mut HashMap<String, CommandInfo>) {
     let Some([name, _, flags, first, last, step, rest @ ..]) = entry.as_array() else { return };
     let Some(name) = name.as_str() else { return };
     let has = |list: Option<&Value>, word: &str| {
@@ -217,7 +221,7 @@ fn add(entry: &Value, table: &mut HashMap<String, CommandInfo>) {
     };
     table.insert(name.to_ascii_lowercase(), row);
     for one in subcommands {
-        add(one, table);
+        add_command(one, table);
     }
 }
 

@@ -34,7 +34,7 @@ const CANDIDATES_MAX: usize = 8;
 pub struct Options {
     /// Seed nodes or sentinels, as `HOST:PORT`. The rest is discovered from the first that replies.
     pub seeds: Vec<String>,
-    /// TLS settings for connections to them.
+    /// TLS settings for connections to nodes and sentinels.
     pub security: Security,
     /// The password of sentinels, if they have one.
     pub sentinel_password: Vec<u8>,
@@ -66,9 +66,9 @@ pub(crate) struct Shared {
     anonymous: Arc<Session>,
     pub(crate) login_throttle: Mutex<LoginThrottle>,
     pub(crate) streams: Streams,
-    pub(crate) live: LiveSampler,
+    pub(crate) sampler: LiveSampler,
     /// The cached `api/commands` response, which is large and the same for all sessions.
-    pub(crate) manual: tokio::sync::Mutex<Option<Arc<str>>>,
+    pub(crate) command_docs: tokio::sync::Mutex<Option<Arc<str>>>,
 }
 
 impl Console {
@@ -90,8 +90,8 @@ impl Console {
             anonymous: Arc::new(Session::new(None)),
             login_throttle: Mutex::default(),
             streams: Streams::new(STREAMS_MAX),
-            live: LiveSampler::default(),
-            manual: tokio::sync::Mutex::default(),
+            sampler: LiveSampler::default(),
+            command_docs: tokio::sync::Mutex::default(),
         }))
     }
 
@@ -104,7 +104,7 @@ impl Console {
     /// Replaces the seed nodes.
     pub fn set_seeds(&self, nodes: Vec<String>) {
         let nodes = nodes.iter().filter_map(|node| Address::parse(node)).collect();
-        *self.0.seeds.lock().expect("no holder of this lock panics") = nodes;
+        *self.0.seeds.lock().expect("lock is not poisoned") = nodes;
     }
 
     /// Handles a request whose path starts with [`PATH`].
@@ -121,10 +121,10 @@ impl Console {
         response.with_header("referrer-policy", "no-referrer")
     }
 
-    /// Serves the console standalone until the task is cancelled. `names` are the accepted host
-    /// names.
-    pub async fn serve(self, listener: TcpListener, names: Vec<String>) {
-        slotward_http::serve(Arc::new(Standalone { console: self, names }), listener).await;
+    /// Serves the console standalone until the task is cancelled. Accepts requests for
+    /// `allowed_hosts`.
+    pub async fn serve(self, listener: TcpListener, allowed_hosts: Vec<String>) {
+        slotward_http::serve(Arc::new(Standalone { console: self, allowed_hosts }), listener).await;
     }
 }
 
@@ -162,33 +162,35 @@ impl Shared {
 
     /// Recently seen nodes.
     pub(crate) fn known_nodes(&self) -> Vec<Address> {
-        self.known_nodes.lock().expect("no holder of this lock panics").clone()
+        self.known_nodes.lock().expect("lock is not poisoned").clone()
     }
 
     /// Resolves the seeds to data nodes.
     pub(crate) async fn seeds(&self) -> Vec<Address> {
-        let mut all: Vec<Address> = Vec::new();
-        let seeds = self.seeds.lock().expect("no holder of this lock panics").clone();
+        let mut nodes: Vec<Address> = Vec::new();
+        let seeds = self.seeds.lock().expect("lock is not poisoned").clone();
         for seed in seeds.iter().take(CANDIDATES_MAX) {
             for node in self.resolve_seed(seed).await {
-                if !all.contains(&node) && all.len() < CANDIDATES_MAX {
-                    all.push(node);
+                if !nodes.contains(&node) && nodes.len() < CANDIDATES_MAX {
+                    nodes.push(node);
                 }
             }
         }
-        all
+        nodes
     }
 
     /// Resolves a seed: a sentinel to its nodes, a node to itself.
     async fn resolve_seed(&self, seed: &Address) -> Vec<Address> {
-        let itself = vec![seed.clone()];
-        let Ok(mut link) = self.security.connect(seed).await else { return itself };
+        let fallback = vec![seed.clone()];
+        let Ok(mut link) = self.security.connect(seed).await else { return fallback };
         if !self.sentinel_password.is_empty() {
             // Data nodes reject this password; they are contacted again with the user's
             // credentials.
             let _ = link.log_in(b"", &self.sentinel_password).await;
         }
-        let Ok(reply) = link.request(&["SENTINEL", "SLOTWARD-STATUS"]).await else { return itself };
+        let Ok(reply) = link.request(&["SENTINEL", "SLOTWARD-STATUS"]).await else {
+            return fallback;
+        };
         let document = reply.as_bytes().and_then(|text| serde_json::from_slice::<Json>(text).ok());
         let cluster =
             document.and_then(|document| Cluster::from_status(&document, self.security.uses_tls()));
@@ -197,7 +199,7 @@ impl Shared {
             return online.map(|node| node.address).take(CANDIDATES_MAX).collect();
         }
         let Ok(Value::Array(masters)) = link.request(&["SENTINEL", "MASTERS"]).await else {
-            return itself;
+            return fallback;
         };
         let field = |master: &Value, name: &str| {
             let words = master.as_array().unwrap_or_default();
@@ -214,21 +216,21 @@ impl Shared {
     pub(crate) fn remember_nodes(&self, first: &Address, cluster: &Cluster) {
         let others = cluster.nodes.iter().filter(|node| node.is_online && node.address != *first);
         let others = others.map(|node| node.address.clone()).take(CANDIDATES_MAX);
-        let all = [first.clone()].into_iter().chain(others).collect();
-        *self.known_nodes.lock().expect("no holder of this lock panics") = all;
+        let nodes = [first.clone()].into_iter().chain(others).collect();
+        *self.known_nodes.lock().expect("lock is not poisoned") = nodes;
     }
 }
 
 /// The console on its own port.
 struct Standalone {
     console: Console,
-    names: Vec<String>,
+    allowed_hosts: Vec<String>,
 }
 
 impl Site for Standalone {
     fn routes(&self) -> &'static [Route<Standalone>] {
         fn redirect<'a>(_: &'a Standalone, _: &'a Request) -> ResponseFuture<'a> {
-            // Relative: a proxy may have put it below a path.
+            // The redirect is relative, because a reverse proxy may add a path prefix.
             Box::pin(async { Response::redirect("console/") })
         }
         &[
@@ -257,7 +259,7 @@ impl Site for Standalone {
     }
 
     fn allows_host(&self, host: &str) -> bool {
-        self.names.iter().any(|name| name.eq_ignore_ascii_case(host))
+        self.allowed_hosts.iter().any(|name| name.eq_ignore_ascii_case(host))
     }
 
     /// No route here uses `INFO`-level authorisation.

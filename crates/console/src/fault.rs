@@ -47,7 +47,7 @@ impl ApiError {
             | ApiError::BadRequest(text)
             | ApiError::NotFound(text)
             | ApiError::Node(text) => text.clone(),
-            ApiError::Unconfirmed(what) => format!("confirm this first: {what}"),
+            ApiError::Unconfirmed(effect) => format!("confirm this first: {effect}"),
             ApiError::RateLimited(seconds) => {
                 format!("too many failed logins: try again in {seconds} seconds")
             }
@@ -67,8 +67,8 @@ impl ApiError {
             }
             ApiError::BadRequest(_) => Status::BAD_REQUEST,
             ApiError::NotFound(_) => Status::NOT_FOUND,
-            ApiError::Unconfirmed(what) => {
-                body["what"] = what.as_str().into();
+            ApiError::Unconfirmed(effect) => {
+                body["what"] = effect.as_str().into();
                 Status::CONFLICT
             }
             ApiError::RateLimited(_) => Status::TOO_MANY_REQUESTS,

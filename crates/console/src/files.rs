@@ -29,8 +29,8 @@ pub(crate) fn serve(name: &str, folder: Option<&Path>) -> Response {
         return not_found();
     };
     if let Some(folder) = folder {
-        let is_inside = name.split('/').all(|part| !part.is_empty() && !part.starts_with('.'));
-        let body = is_inside.then(|| std::fs::read(folder.join(name)).ok()).flatten();
+        let is_safe_path = name.split('/').all(|part| !part.is_empty() && !part.starts_with('.'));
+        let body = is_safe_path.then(|| std::fs::read(folder.join(name)).ok()).flatten();
         return body.map_or_else(not_found, |body| Response::ok(content_type, body));
     }
     let file = FILES.iter().find(|(known, _)| *known == name);

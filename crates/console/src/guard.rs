@@ -17,19 +17,19 @@ pub(crate) const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src
 pub(crate) fn check_csrf(request: &Request) -> Result<(), ApiError> {
     let site = request.header("sec-fetch-site");
     let is_post = request.method == Method::POST;
-    let from_page = match (site, request.header("origin")) {
+    let is_allowed = match (site, request.header("origin")) {
         // Direct navigation, or a non-browser client.
         (None | Some("none"), None) => !is_post,
         (None, Some(origin)) => is_same_origin(origin, request.header("host")),
         (Some(site), _) => site == "same-origin",
     };
-    if !from_page {
+    if !is_allowed {
         let why = "this request does not come from the console's own page: it needs \
                    'Sec-Fetch-Site: same-origin' or an Origin that is equal to Host";
         return Err(ApiError::Forbidden(why.to_owned()));
     }
-    let kind = request.header("content-type").unwrap_or_default();
-    if is_post && kind.split(';').next() != Some("application/json") {
+    let content_type = request.header("content-type").unwrap_or_default();
+    if is_post && content_type.split(';').next() != Some("application/json") {
         // Any site can submit a form, but not with this content type.
         return Err(ApiError::BadRequest("the body has to be application/json".to_owned()));
     }
@@ -73,7 +73,7 @@ mod tests {
 
     #[test]
     fn only_same_origin_requests_may_post() {
-        const KIND: (&str, &str) = ("content-type", "application/json; charset=utf-8");
+        const CONTENT_TYPE: (&str, &str) = ("content-type", "application/json; charset=utf-8");
         const HOST: (&str, &str) = ("host", "db.example:9121");
         let site = |site| ("sec-fetch-site", site);
         let origin = |origin| ("origin", origin);
@@ -93,7 +93,7 @@ mod tests {
             ("another port", vec![origin("http://db.example:80")], false, false),
             ("a null origin", vec![origin("null")], false, false),
         ] {
-            let headers = [&headers[..], &[KIND, HOST]].concat();
+            let headers = [&headers[..], &[CONTENT_TYPE, HOST]].concat();
             assert_eq!(check_csrf(&request(Method::GET, &headers)).is_ok(), get, "GET: {why}");
             assert_eq!(check_csrf(&request(Method::POST, &headers)).is_ok(), post, "POST: {why}");
         }
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn cookies_are_found_by_their_whole_names() {
+    fn cookie_names_match_exactly() {
         let with_cookie = request(
             Method::GET,
             &[("host", "[::1]:9121"), ("cookie", "a=1; slotward-91=x; slotward-9121=y=z")],

@@ -22,8 +22,8 @@ impl Info {
         fields(&self.0)
     }
 
-    /// Keys in all databases.
-    pub(crate) fn keys(&self) -> u64 {
+    /// Total number of keys in all databases.
+    pub(crate) fn key_count(&self) -> u64 {
         let databases = self.fields().filter(|(name, _)| {
             name.strip_prefix("db").is_some_and(|number| number.parse::<u32>().is_ok())
         });
@@ -36,13 +36,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_are_found_by_their_whole_names() {
+    fn field_names_match_exactly() {
         let info = Info(
             "# X\r\nused_memory_rss:9\r\nused_memory:5\r\ndb0:keys=2,expires=1\r\n\
                          db12:keys=3,expires=0\r\ndbsize:keys=7\r\n"
                 .to_owned(),
         );
         assert_eq!((info.number("used_memory"), info.get("memory")), (Some(5), None));
-        assert_eq!(info.keys(), 5);
+        assert_eq!(info.key_count(), 5);
     }
 }

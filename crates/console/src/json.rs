@@ -6,7 +6,7 @@ use serde_json::{Value as Json, json};
 use slotward_resp::Value;
 
 /// Replies are truncated to this many bytes.
-const SHOWN_BYTES_MAX: usize = 1 << 20;
+const REPLY_BYTES_MAX: usize = 1 << 20;
 /// The limit up to which JavaScript numbers represent integers exactly.
 const SAFE_INTEGER_MAX: u64 = 1 << 53;
 
@@ -18,7 +18,7 @@ pub(crate) fn bytes(bytes: &[u8]) -> Json {
     }
 }
 
-/// Decodes either form to bytes. A number yields its digits.
+/// Decodes a string or a `{"base64": …}` object. A number yields its decimal digits.
 pub(crate) fn to_bytes(json: &Json) -> Option<Vec<u8>> {
     match json {
         Json::String(text) => Some(text.clone().into_bytes()),
@@ -34,9 +34,9 @@ pub(crate) fn to_bytes(json: &Json) -> Option<Vec<u8>> {
 /// `{"cut": BYTES, "value": …}`.
 pub(crate) fn reply(value: &Value) -> Json {
     let total = approximate_size(value);
-    let mut budget = if total <= SHOWN_BYTES_MAX { usize::MAX } else { SHOWN_BYTES_MAX };
-    let shown = shown(value, &mut budget);
-    if total <= SHOWN_BYTES_MAX { shown } else { json!({"cut": total, "value": shown}) }
+    let mut budget = if total <= REPLY_BYTES_MAX { usize::MAX } else { REPLY_BYTES_MAX };
+    let truncated = truncated(value, &mut budget);
+    if total <= REPLY_BYTES_MAX { truncated } else { json!({"cut": total, "value": truncated}) }
 }
 
 /// The reply's approximate size in bytes.
@@ -58,14 +58,14 @@ fn approximate_size(value: &Value) -> usize {
 }
 
 /// Converts a reply until the byte budget is used up.
-fn shown(value: &Value, budget: &mut usize) -> Json {
+fn truncated(value: &Value, budget: &mut usize) -> Json {
     let list = |items: &[Value], budget: &mut usize| -> Vec<Json> {
         let mut all = Vec::new();
         for item in items {
             if *budget == 0 {
                 break;
             }
-            all.push(shown(item, budget));
+            all.push(truncated(item, budget));
         }
         all
     };
@@ -82,9 +82,9 @@ fn shown(value: &Value, budget: &mut usize) -> Json {
         }
         Value::Double(number) => (*number).into(),
         Value::Bulk(all) => {
-            let kept = all.len().min(*budget);
-            *budget -= kept;
-            bytes(truncate_utf8(all, kept))
+            let len = all.len().min(*budget);
+            *budget -= len;
+            bytes(truncate_utf8(all, len))
         }
         Value::Null => Json::Null,
         Value::Boolean(flag) => (*flag).into(),
@@ -96,7 +96,7 @@ fn shown(value: &Value, budget: &mut usize) -> Json {
                 if *budget == 0 {
                     break;
                 }
-                all.push(json!([shown(key, budget), shown(value, budget)]));
+                all.push(json!([truncated(key, budget), truncated(value, budget)]));
             }
             json!({"map": all})
         }
@@ -145,12 +145,12 @@ mod tests {
 
     #[test]
     fn long_replies_are_truncated() {
-        let long = "ä".repeat(SHOWN_BYTES_MAX);
-        let shown = reply(&Value::Array(vec![Value::Bulk(long.into_bytes()), Value::Null]));
-        assert!(shown["cut"].as_u64() > Some(2 << 20));
-        let items = shown["value"].as_array().expect("a list");
-        let kept = items[0].as_str().expect("truncated at a character boundary").len();
-        assert!((SHOWN_BYTES_MAX - 32..=SHOWN_BYTES_MAX).contains(&kept), "{kept}");
+        let long = "ä".repeat(REPLY_BYTES_MAX);
+        let truncated = reply(&Value::Array(vec![Value::Bulk(long.into_bytes()), Value::Null]));
+        assert!(truncated["cut"].as_u64() > Some(2 << 20));
+        let items = truncated["value"].as_array().expect("a list");
+        let len = items[0].as_str().expect("truncated at a character boundary").len();
+        assert!((REPLY_BYTES_MAX - 32..=REPLY_BYTES_MAX).contains(&len), "{len}");
         assert!(items.len() == 1, "the next item exceeds the budget");
     }
 }

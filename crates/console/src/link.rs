@@ -8,7 +8,7 @@ use std::time::Duration;
 use slotward_client::RespClient;
 use slotward_http::Credentials;
 use slotward_resp::Value;
-use slotward_tls::{Tls, Tool, Wire};
+use slotward_tls::{Tls, TlsClient, Wire};
 use slotward_types::host_port;
 use tokio::time::timeout;
 
@@ -32,7 +32,7 @@ pub enum Security {
     /// TLS with a node's or sentinel's own configuration.
     Server(Arc<Tls>),
     /// TLS configured by command-line options.
-    Tool(Tool),
+    Tool(TlsClient),
 }
 
 /// A node's client address.
@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_of_all_kinds() {
+    fn all_address_forms_are_parsed() {
         for (text, want) in [
             ("h:7", Some(("h", 7, "h:7"))),
             ("::1:7", Some(("::1", 7, "[::1]:7"))),

@@ -1,5 +1,5 @@
-//! Per-second metrics of all nodes. One sampler serves all subscribers and stops with the last of
-//! them.
+//! Per-second metrics of all nodes. One sampler serves all subscribers and stops when the last
+//! disconnects.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
@@ -38,20 +38,20 @@ const GAUGES: &[(&str, &str)] =
 /// The shared sampler.
 #[derive(Debug)]
 pub(crate) struct LiveSampler {
-    last: watch::Sender<Arc<str>>,
+    latest_sample: watch::Sender<Arc<str>>,
     is_running: Mutex<bool>,
 }
 
 impl Default for LiveSampler {
     fn default() -> LiveSampler {
-        LiveSampler { last: watch::Sender::new("".into()), is_running: Mutex::default() }
+        LiveSampler { latest_sample: watch::Sender::new("".into()), is_running: Mutex::default() }
     }
 }
 
 /// A node's statistics at one instant.
 #[derive(Debug)]
 struct Sample {
-    at: Instant,
+    taken_at: Instant,
     info: Info,
     /// Cumulative histogram per command: upper latency bound in microseconds, and calls.
     latencies: HashMap<String, Vec<(u64, u64)>>,
@@ -65,11 +65,11 @@ struct Cost {
 }
 
 impl LiveSampler {
-    /// Subscribes to future samples. The sampler runs as the first subscriber; the caller checks
-    /// the permissions of the others.
+    /// Subscribes to future samples. The sampler uses the first subscriber's credentials; the
+    /// caller checks the permissions of later subscribers.
     pub(crate) fn subscribe(&self, client: &UserClient) -> watch::Receiver<Arc<str>> {
-        let mut is_running = self.is_running.lock().expect("no holder of this lock panics");
-        let mut samples = self.last.subscribe();
+        let mut is_running = self.is_running.lock().expect("lock is not poisoned");
+        let mut samples = self.latest_sample.subscribe();
         samples.mark_unchanged();
         if !*is_running {
             *is_running = true;
@@ -80,8 +80,8 @@ impl LiveSampler {
 
     /// Whether no subscribers are left. If so, the sampler must stop.
     fn should_stop(&self) -> bool {
-        let mut is_running = self.is_running.lock().expect("no holder of this lock panics");
-        *is_running = self.last.receiver_count() > 0;
+        let mut is_running = self.is_running.lock().expect("lock is not poisoned");
+        *is_running = self.latest_sample.receiver_count() > 0;
         !*is_running
     }
 }
@@ -89,41 +89,41 @@ impl LiveSampler {
 /// Clears the running flag however the task ends, so that the next subscriber starts a new sampler.
 struct SamplerGuard {
     client: UserClient,
-    /// Whether it stopped normally, in which case another sampler may be running already.
+    /// Whether the sampler stopped normally, in which case a new sampler may already be running.
     stopped_normally: bool,
 }
 
 impl Drop for SamplerGuard {
     fn drop(&mut self) {
-        let live = &self.client.console.live;
+        let live = &self.client.console.sampler;
         if !self.stopped_normally {
-            *live.is_running.lock().expect("no holder of this lock panics") = false;
+            *live.is_running.lock().expect("lock is not poisoned") = false;
         }
     }
 }
 
 async fn sample(client: UserClient) {
-    let mut running = SamplerGuard { client: client.clone(), stopped_normally: false };
+    let mut guard = SamplerGuard { client: client.clone(), stopped_normally: false };
     let mut before: HashMap<String, Sample> = HashMap::new();
     let mut clock = tokio::time::interval(INTERVAL);
     clock.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    while !client.console.live.should_stop() {
+    while !client.console.sampler.should_stop() {
         clock.tick().await;
         let cluster = match client.cluster().await {
             Ok(cluster) => cluster,
             Err(ApiError::Unauthorized(_) | ApiError::Forbidden(_)) => {
                 // The remaining subscribers restart the sampler with their own permissions.
-                client.console.live.last.send_replace("".into());
+                client.console.sampler.latest_sample.send_replace("".into());
                 return;
             }
             Err(_) => continue,
         };
-        let tops: HashMap<String, Vec<String>> =
+        let busiest: HashMap<String, Vec<String>> =
             before.iter().map(|(id, sample)| (id.clone(), sample.busiest())).collect();
-        let tops = Arc::new(tops);
+        let busiest = Arc::new(busiest);
         let query = |client: UserClient, node: Node| {
-            let tops = Arc::clone(&tops);
-            async move { Sample::take(&client, &node, tops.get(&node.id)).await }
+            let busiest = Arc::clone(&busiest);
+            async move { Sample::take(&client, &node, busiest.get(&node.id)).await }
         };
         let result = client.fan_out(cluster.nodes.clone(), query).await;
         let (mut nodes, mut after) = (Map::new(), HashMap::new());
@@ -138,10 +138,10 @@ async fn sample(client: UserClient) {
         if !nodes.is_empty() {
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
             let event = json!({"atMs": now.as_millis() as u64, "nodes": nodes});
-            client.console.live.last.send_replace(event.to_string().into());
+            client.console.sampler.latest_sample.send_replace(event.to_string().into());
         }
     }
-    running.stopped_normally = true;
+    guard.stopped_normally = true;
 }
 
 impl Sample {
@@ -161,14 +161,14 @@ impl Sample {
         let mut result = client.pipeline(&node.address, &commands).await?.into_iter();
         let info = match result.next() {
             Some(Value::Error(text)) if text.contains("syntax") => {
-                // Before Redis 7 there was one section at a time.
+                // Before Redis 7, `INFO` accepts only one section.
                 client.info(node, "all").await?
             }
             Some(Value::Error(text)) => return Err(ApiError::from_reply(text)),
             result => Info(result.as_ref().and_then(Value::as_str).unwrap_or_default().to_owned()),
         };
         let latencies = result.next().map(|result| histograms(&result)).unwrap_or_default();
-        Ok(Sample { at: Instant::now(), info, latencies })
+        Ok(Sample { taken_at: Instant::now(), info, latencies })
     }
 
     /// The cumulative cost of each command.
@@ -191,61 +191,61 @@ impl Sample {
 
     /// Returns per-second rates since `before`.
     fn rates_since(&self, before: &Sample, node: &Node) -> Json {
-        let seconds = (self.at - before.at).as_secs_f64().max(0.001);
+        let seconds = (self.taken_at - before.taken_at).as_secs_f64().max(0.001);
         let rate = |growth: f64| (growth / seconds * 10.0).round() / 10.0;
         let growth = |name| {
-            let (now, then) = (self.info.number(name)?, before.info.number(name)?);
-            Some(rate(now.saturating_sub(then) as f64))
+            let (now, prev) = (self.info.number(name)?, before.info.number(name)?);
+            Some(rate(now.saturating_sub(prev) as f64))
         };
-        let mut shown = Map::new();
+        let mut metrics = Map::new();
         for (name, field) in COUNTERS {
-            shown.insert((*name).to_owned(), growth(field).into());
+            metrics.insert((*name).to_owned(), growth(field).into());
         }
         for (name, field) in GAUGES {
-            shown.insert((*name).to_owned(), self.info.number(field).into());
+            metrics.insert((*name).to_owned(), self.info.number(field).into());
         }
         let cpu = |info: &Info| {
             let number = |name| info.get(name)?.parse::<f64>().ok();
             Some(number("used_cpu_sys")? + number("used_cpu_user")?)
         };
-        let busy = cpu(&self.info).zip(cpu(&before.info)).map(|(now, then)| (now - then).max(0.0));
-        shown.insert("cpu".to_owned(), busy.map(|busy| rate(busy * 100.0)).into());
-        shown.insert("lagBytes".to_owned(), node.lag_bytes.into());
-        shown.insert("commands".to_owned(), self.commands_since(before, rate));
-        super::api::without_nulls(shown.into())
+        let busy = cpu(&self.info).zip(cpu(&before.info)).map(|(now, prev)| (now - prev).max(0.0));
+        metrics.insert("cpu".to_owned(), busy.map(|busy| rate(busy * 100.0)).into());
+        metrics.insert("lagBytes".to_owned(), node.lag_bytes.into());
+        metrics.insert("commands".to_owned(), self.commands_since(before, rate));
+        super::api::without_nulls(metrics.into())
     }
 
     fn commands_since(&self, before: &Sample, rate: impl Fn(f64) -> f64) -> Json {
-        let then = before.costs();
-        let grown = self.costs().into_iter().map(|(name, now)| {
-            let then = then.get(name).copied().unwrap_or_default();
-            let calls = now.calls.saturating_sub(then.calls);
-            (name, Cost { calls, usec: now.usec.saturating_sub(then.usec) })
+        let prev = before.costs();
+        let delta = self.costs().into_iter().map(|(name, now)| {
+            let prev = prev.get(name).copied().unwrap_or_default();
+            let calls = now.calls.saturating_sub(prev.calls);
+            (name, Cost { calls, usec: now.usec.saturating_sub(prev.usec) })
         });
-        let mut busy: Vec<(&str, Cost)> = grown.filter(|(_, cost)| cost.calls > 0).collect();
+        let mut busy: Vec<(&str, Cost)> = delta.filter(|(_, cost)| cost.calls > 0).collect();
         busy.sort_by_key(|(_, cost)| std::cmp::Reverse(cost.calls));
         busy.truncate(COMMANDS_MAX);
-        let shown = busy.into_iter().map(|(name, cost)| {
-            let mut shown =
+        let metrics = busy.into_iter().map(|(name, cost)| {
+            let mut metrics =
                 json!({"calls": rate(cost.calls as f64), "usec": rate(cost.usec as f64)});
-            if let (Some(now), Some(then)) = (self.latencies.get(name), before.latencies.get(name))
+            if let (Some(now), Some(prev)) = (self.latencies.get(name), before.latencies.get(name))
             {
                 for (field, quantile) in [("p50", 0.5), ("p99", 0.99)] {
-                    if let Some(usec) = percentile(now, then, quantile) {
-                        shown[field] = usec.into();
+                    if let Some(usec) = percentile(now, prev, quantile) {
+                        metrics[field] = usec.into();
                     }
                 }
             }
-            (name.to_owned(), shown)
+            (name.to_owned(), metrics)
         });
-        Json::Object(shown.collect())
+        Json::Object(metrics.collect())
     }
 }
 
 /// Parses the reply to `LATENCY HISTOGRAM`.
 fn histograms(result: &Value) -> HashMap<String, Vec<(u64, u64)>> {
     let number = |value: &Value| value.as_integer().and_then(|number| u64::try_from(number).ok());
-    let of_command = |(name, result): (&Value, &Value)| {
+    let parse_entry = |(name, result): (&Value, &Value)| {
         let fields = pairs(result);
         let (_, buckets) =
             fields.iter().find(|(name, _)| name.as_str() == Some("histogram_usec"))?;
@@ -254,7 +254,7 @@ fn histograms(result: &Value) -> HashMap<String, Vec<(u64, u64)>> {
             buckets.iter().filter_map(|(up_to, count)| Some((number(up_to)?, number(count)?)));
         Some((name.as_str()?.to_owned(), buckets.collect()))
     };
-    pairs(result).into_iter().filter_map(of_command).collect()
+    pairs(result).into_iter().filter_map(parse_entry).collect()
 }
 
 /// The entries of a map, in RESP2 or RESP3.
@@ -269,16 +269,16 @@ pub(crate) fn pairs(value: &Value) -> Vec<(&Value, &Value)> {
 }
 
 /// Returns the latency in microseconds at `quantile` of the calls between two histograms.
-fn percentile(now: &[(u64, u64)], then: &[(u64, u64)], quantile: f64) -> Option<u64> {
+fn percentile(now: &[(u64, u64)], prev: &[(u64, u64)], quantile: f64) -> Option<u64> {
     // Empty buckets are omitted, so use the nearest lower one.
     let earlier = |up_to: u64| {
-        let below = then.iter().take_while(|(bound, _)| *bound <= up_to);
+        let below = prev.iter().take_while(|(bound, _)| *bound <= up_to);
         below.last().map_or(0, |(_, count)| *count)
     };
-    let grown = |(up_to, count): &(u64, u64)| count.saturating_sub(earlier(*up_to));
-    let total = grown(now.last()?);
-    let wanted = (total as f64 * quantile).ceil() as u64;
-    let found = now.iter().find(|bucket| total > 0 && grown(bucket) >= wanted);
+    let delta = |(up_to, count): &(u64, u64)| count.saturating_sub(earlier(*up_to));
+    let total = delta(now.last()?);
+    let rank = (total as f64 * quantile).ceil() as u64;
+    let found = now.iter().find(|bucket| total > 0 && delta(bucket) >= rank);
     found.map(|(up_to, _)| *up_to)
 }
 
@@ -287,22 +287,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percentiles_are_those_of_the_last_second() {
-        let then = [(1, 100), (4, 110)];
+    fn percentiles_cover_the_last_interval() {
+        let prev = [(1, 100), (4, 110)];
         let now = [(1, 100), (2, 150), (4, 210), (64, 211)];
-        assert_eq!(percentile(&now, &then, 0.5), Some(4));
-        assert_eq!(percentile(&now, &then, 0.99), Some(4));
-        assert_eq!(percentile(&now, &then, 1.0), Some(64));
+        assert_eq!(percentile(&now, &prev, 0.5), Some(4));
+        assert_eq!(percentile(&now, &prev, 0.99), Some(4));
+        assert_eq!(percentile(&now, &prev, 1.0), Some(64));
         assert_eq!(percentile(&now, &now, 0.5), None, "nothing was called");
         assert_eq!(percentile(&[], &[], 0.5), None);
     }
 
     #[test]
     fn rates_are_per_second() {
-        let sample =
-            |info: &str, at| Sample { at, info: Info(info.to_owned()), latencies: HashMap::new() };
+        let sample = |info: &str, at| Sample {
+            taken_at: at,
+            info: Info(info.to_owned()),
+            latencies: HashMap::new(),
+        };
         let begun = Instant::now();
-        let then =
+        let prev =
             sample("total_commands_processed:100\r\ncmdstat_get:calls=10,usec=50\r\n", begun);
         let now = "total_commands_processed:300\r\nused_memory:7\r\ncmdstat_get:calls=30,usec=90\r\n\
                    cmdstat_set:calls=2,usec=4,usec_per_call=2.00\r\ncmdstat_old:calls=0,usec=0\r\n";
@@ -311,17 +314,17 @@ mod tests {
             &Info::default(),
             &crate::link::Address { host: "h".to_owned(), port: 1 },
         );
-        let shown = now.rates_since(&then, &cluster.nodes[0]);
+        let metrics = now.rates_since(&prev, &cluster.nodes[0]);
         let want = json!({
             "ops": 100.0, "memory": 7,
             "commands": {"get": {"calls": 10.0, "usec": 20.0}, "set": {"calls": 1.0, "usec": 2.0}},
         });
-        assert_eq!(shown, want);
+        assert_eq!(metrics, want);
         assert_eq!(now.busiest()[..2], ["get", "set"]);
     }
 
     #[test]
-    fn histograms_of_both_protocols() {
+    fn histograms_are_parsed_in_resp2_and_resp3() {
         let text = |text: &str| Value::Bulk(text.as_bytes().to_vec());
         let buckets = Value::Array(vec![Value::Integer(1), Value::Integer(5)]);
         let fields =

@@ -8,19 +8,19 @@ use std::time::{Duration, Instant};
 const FREE_ATTEMPTS: u32 = 3;
 /// Maximum backoff.
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
-/// Idle time after which a sender's failures are forgotten.
+/// Idle time after which a client's failure count resets.
 const FAILURE_TTL: Duration = Duration::from_secs(900);
-/// Maximum number of senders tracked. The least recently active one is evicted.
-const SENDERS_MAX: usize = 4096;
+/// Maximum number of client addresses tracked. The least recently active is evicted.
+const CLIENTS_MAX: usize = 4096;
 
-/// Failed logins by sender.
+/// Failed logins by client address.
 #[derive(Debug, Default)]
 pub(crate) struct LoginThrottle(HashMap<IpAddr, FailureRecord>);
 
 #[derive(Debug)]
 struct FailureRecord {
     failures: u32,
-    last: Instant,
+    last_attempt: Instant,
 }
 
 impl LoginThrottle {
@@ -30,26 +30,28 @@ impl LoginThrottle {
     /// # Errors
     /// Returns the remaining backoff if the attempt is too early.
     pub(crate) fn attempt(&mut self, from: IpAddr, now: Instant) -> Result<(), Duration> {
-        let from = sender(from);
-        let known = self.0.get(&from).filter(|record| now - record.last < FAILURE_TTL);
+        let from = throttle_key(from);
+        let known = self.0.get(&from).filter(|record| now - record.last_attempt < FAILURE_TTL);
         let failures = known.map_or(0, |record| record.failures);
         if let Some(record) = known {
-            let left = (record.last + backoff(failures)).saturating_duration_since(now);
-            if !left.is_zero() {
-                return Err(left);
+            let remaining =
+                (record.last_attempt + backoff(failures)).saturating_duration_since(now);
+            if !remaining.is_zero() {
+                return Err(remaining);
             }
         }
-        if self.0.len() >= SENDERS_MAX && !self.0.contains_key(&from) {
-            let oldest = self.0.iter().min_by_key(|(_, record)| record.last).map(|(from, _)| *from);
+        if self.0.len() >= CLIENTS_MAX && !self.0.contains_key(&from) {
+            let oldest =
+                self.0.iter().min_by_key(|(_, record)| record.last_attempt).map(|(from, _)| *from);
             oldest.and_then(|oldest| self.0.remove(&oldest));
         }
-        self.0.insert(from, FailureRecord { failures: failures + 1, last: now });
+        self.0.insert(from, FailureRecord { failures: failures + 1, last_attempt: now });
         Ok(())
     }
 
-    /// Clears a sender's failures after a successful login.
+    /// Clears a client's failures after a successful login.
     pub(crate) fn reset(&mut self, from: IpAddr) {
-        self.0.remove(&sender(from));
+        self.0.remove(&throttle_key(from));
     }
 }
 
@@ -57,12 +59,12 @@ impl LoginThrottle {
 fn backoff(failures: u32) -> Duration {
     match failures.checked_sub(FREE_ATTEMPTS) {
         None => Duration::ZERO,
-        Some(beyond) => BACKOFF_MAX.min(Duration::from_secs(1 << beyond.min(6))),
+        Some(exponent) => BACKOFF_MAX.min(Duration::from_secs(1 << exponent.min(6))),
     }
 }
 
-/// Groups IPv6 addresses by /64, since one subscriber owns a whole prefix.
-fn sender(from: IpAddr) -> IpAddr {
+/// Groups IPv6 addresses by /64, since a single client usually controls the whole prefix.
+fn throttle_key(from: IpAddr) -> IpAddr {
     match from {
         IpAddr::V4(_) => from,
         IpAddr::V6(address) => IpAddr::V6((address.to_bits() >> 64 << 64).into()),
@@ -93,15 +95,15 @@ mod tests {
     }
 
     #[test]
-    fn ipv6_prefix_is_one_sender_and_memory_is_bounded() {
+    fn ipv6_prefix_is_one_client_and_memory_is_bounded() {
         let (mut guesses, now) = (LoginThrottle::default(), Instant::now());
         for host in 0..4_u16 {
             let from = IpAddr::from([0x2001, 0xdb8, 0, 0, 0, 0, 0, host]);
             assert_eq!(guesses.attempt(from, now).is_err(), host == 3);
         }
-        for number in 0..SENDERS_MAX as u32 + 10 {
+        for number in 0..CLIENTS_MAX as u32 + 10 {
             let _ = guesses.attempt(IpAddr::V4(number.into()), now);
         }
-        assert_eq!(guesses.0.len(), SENDERS_MAX);
+        assert_eq!(guesses.0.len(), CLIENTS_MAX);
     }
 }

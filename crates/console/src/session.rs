@@ -23,7 +23,7 @@ const LINK_IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// A browser session.
 pub(crate) struct Session {
     /// The session's credentials; `None` for the `default` user without a password.
-    pub(crate) login: Option<Credentials>,
+    pub(crate) credentials: Option<Credentials>,
     writable: AtomicBool,
     last_used: Mutex<Instant>,
     links: Mutex<Vec<(Address, NodeClient, Instant)>>,
@@ -35,9 +35,9 @@ pub(crate) struct Session {
 
 impl Session {
     /// Creates a read-only session.
-    pub(crate) fn new(login: Option<Credentials>) -> Session {
+    pub(crate) fn new(credentials: Option<Credentials>) -> Session {
         Session {
-            login,
+            credentials,
             writable: AtomicBool::new(false),
             last_used: Mutex::new(Instant::now()),
             links: Mutex::default(),
@@ -48,7 +48,7 @@ impl Session {
 
     /// The name of the user.
     pub(crate) fn user(&self) -> &[u8] {
-        self.login.as_ref().map_or(b"default", |login| &login.user)
+        self.credentials.as_ref().map_or(b"default", |credentials| &credentials.user)
     }
 
     /// Whether the session is read-only.
@@ -87,24 +87,24 @@ impl Sessions {
     /// Registers a session and returns its token.
     pub(crate) fn begin(&self, session: Arc<Session>) -> io::Result<String> {
         let token = token()?;
-        let mut all = lock(&self.0);
-        all.retain(|_, session| lock(&session.last_used).elapsed() < IDLE_TIMEOUT);
-        if all.len() >= SESSIONS_MAX {
-            let idle = all.iter().min_by_key(|(_, session)| *lock(&session.last_used));
-            let idle = idle.map(|(token, _)| token.clone());
-            idle.and_then(|idle| all.remove(&idle));
+        let mut sessions = lock(&self.0);
+        sessions.retain(|_, session| lock(&session.last_used).elapsed() < IDLE_TIMEOUT);
+        if sessions.len() >= SESSIONS_MAX {
+            let oldest = sessions.iter().min_by_key(|(_, session)| *lock(&session.last_used));
+            let oldest = oldest.map(|(token, _)| token.clone());
+            oldest.and_then(|oldest| sessions.remove(&oldest));
         }
-        all.insert(token.clone(), session);
+        sessions.insert(token.clone(), session);
         Ok(token)
     }
 
     /// Returns the session with this token, unless it has expired.
     pub(crate) fn get(&self, token: &str, now: Instant) -> Option<Arc<Session>> {
-        let mut all = lock(&self.0);
-        let session = Arc::clone(all.get(token)?);
+        let mut sessions = lock(&self.0);
+        let session = Arc::clone(sessions.get(token)?);
         let mut last_used = lock(&session.last_used);
         if now.saturating_duration_since(*last_used) >= IDLE_TIMEOUT {
-            all.remove(token);
+            sessions.remove(token);
             return None;
         }
         *last_used = now;
@@ -128,7 +128,7 @@ pub(crate) fn token() -> io::Result<String> {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no holder of this lock panics")
+    mutex.lock().expect("lock is not poisoned")
 }
 
 #[cfg(test)]

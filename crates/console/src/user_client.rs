@@ -51,7 +51,7 @@ impl UserClient {
         Err(ApiError::Node(format!("no cluster node is reachable: {failures}")))
     }
 
-    /// Returns the first reachable address, or the errors of all.
+    /// Returns the first reachable address, or the connection errors if none is reachable.
     async fn first_reachable(
         &self,
         nodes: &[Address],
@@ -91,10 +91,10 @@ impl UserClient {
 
     /// Fetches the topology from a node.
     async fn fetch_topology(&self, address: &Address) -> Result<Cluster, ApiError> {
-        let secured = self.console.security.uses_tls();
+        let use_tls = self.console.security.uses_tls();
         if let Value::Bulk(text) = self.reply(address, &["SLOTWARD", "STATUS"]).await? {
             let document: Json = serde_json::from_slice(&text).unwrap_or_default();
-            if let Some(cluster) = Cluster::from_status(&document, secured) {
+            if let Some(cluster) = Cluster::from_status(&document, use_tls) {
                 return Ok(cluster);
             }
         }
@@ -138,7 +138,7 @@ impl UserClient {
         Ok(table)
     }
 
-    /// A connection to this node.
+    /// Returns a pooled or new connection to the node.
     pub(crate) async fn link(&self, address: &Address) -> Result<NodeClient, ApiError> {
         while let Some(link) = self.session.take_link(address) {
             // No data is expected, so a readable socket means that the connection was closed.
@@ -148,7 +148,7 @@ impl UserClient {
                 return Ok(link);
             }
         }
-        self.console.security.log_in(address, self.session.login.as_ref()).await
+        self.console.security.log_in(address, self.session.credentials.as_ref()).await
     }
 
     /// Sends a command. An error reply is returned as a value.

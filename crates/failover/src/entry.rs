@@ -1,12 +1,12 @@
-//! Entries of the sentinels' log. Each is conditional, so a decision based on stale state is
-//! rejected when it is applied (rule 3).
+//! Entries of the sentinels' Raft log. Each is conditional, so a decision based on stale state is
+//! rejected when it is applied (rule 3 in docs/internals/failover.md).
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use slotward_topology::{
-    ClientEndpoints, CommonKind, Cut, Features, Member, MoveId, Node, NodeKind, OpenSlot, ShardId,
-    SlotRanges, Timing, Topology,
+    ClientEndpoints, DivergencePoint, Features, Member, MoveId, Node, NodeKind, OpenSlot, ShardId,
+    SharedStateKind, SlotRanges, Timing, Topology,
 };
 use slotward_types::{Epoch, NodeId, ReplOffset};
 
@@ -83,7 +83,7 @@ pub enum Entry {
         /// The node that received the command.
         node: Member,
     },
-    /// The master of a new shard is about to accept the first write ever.
+    /// The master of a new shard is about to accept the shard's first write.
     Serve {
         /// The shard.
         shard: ShardId,
@@ -98,11 +98,11 @@ pub enum Entry {
         shard: ShardId,
         /// The shard's expected epoch.
         epoch: Epoch,
-        /// The set's expected version.
+        /// The expected version of the in-sync set.
         version: u64,
         /// The master.
         by: Member,
-        /// The new set, including the master.
+        /// The new in-sync set, including the master.
         members: BTreeSet<Member>,
     },
     /// Starts the shard's next epoch under the given master.
@@ -115,15 +115,15 @@ pub enum Entry {
         to: Member,
         /// The reason the promotion is safe.
         basis: PromotionBasis,
-        /// The divergence point known to the leader; `None` if the master is unchanged or there is
-        /// no history.
-        cut: Option<Cut>,
+        /// The divergence point known to the leader; `None` if the master is unchanged or the shard
+        /// has no replication history.
+        cut: Option<DivergencePoint>,
     },
     /// Changes the cluster-wide timing.
     SetTiming(Timing),
-    /// A replica that is shutting down removes itself from the in-sync set: it can no longer be
-    /// promoted, and the master's lease stops depending on it. The master still requires its
-    /// promises until it learns of this entry (rule 3).
+    /// A replica that is shutting down leaves the in-sync set, so it is no longer promotable or
+    /// needed for the master's lease. The master still requires the replica's promises until it
+    /// learns of this entry (rule 3).
     StepBack {
         /// The replica.
         node: Member,
@@ -133,17 +133,17 @@ pub enum Entry {
     ReportEnd {
         /// The shard.
         shard: ShardId,
-        /// The epoch that deposed it.
+        /// The epoch in which the master was replaced.
         epoch: Epoch,
         /// The deposed master.
         by: Member,
-        /// The end offset of its history.
+        /// The deposed master's final replication offset.
         end: ReplOffset,
     },
     /// Replaces cluster-wide state. Every node applies it before acting on later entries.
     SetCommon {
         /// The kind of state.
-        kind: CommonKind,
+        kind: SharedStateKind,
         /// The expected current version.
         version: u64,
         /// The complete new state.
@@ -169,7 +169,7 @@ pub enum Entry {
         id: MoveId,
         /// The source's epoch, in which the copy was made.
         source_epoch: Epoch,
-        /// The target's epoch, in which it was staged.
+        /// The target's epoch, in which the copy was staged.
         target_epoch: Epoch,
         /// The target's master.
         by: Member,
@@ -180,13 +180,13 @@ pub enum Entry {
         /// The move to cancel.
         id: MoveId,
     },
-    /// Prepares to take over a group of plain nodes: from now on no sentinel changes its master
-    /// outside the log, and its nodes may register.
+    /// Prepares to manage a non-clustered group: from now on the group's master changes only
+    /// through the Raft log, and its nodes may register.
     Claim {
         /// The group's name.
         group: String,
     },
-    /// Drops a claim, or stops managing a group of plain nodes, which continue as plain servers.
+    /// Drops a claim, or stops managing a non-clustered group, whose nodes keep running unmanaged.
     Release {
         /// The group's name.
         group: String,
@@ -196,7 +196,7 @@ pub enum Entry {
     /// [`Entry::SetCommon`] as a delta: the new payload is the old one with its middle replaced.
     PatchCommon {
         /// The kind of state.
-        kind: CommonKind,
+        kind: SharedStateKind,
         /// The expected current version.
         version: u64,
         /// Bytes kept at the start.
@@ -225,7 +225,7 @@ impl Entry {
     /// The entry that adds events, a JSON array of [`crate::ClusterEvent`], to the cluster's history.
     pub fn history(events: Vec<u8>) -> Entry {
         Entry::SetCommon {
-            kind: CommonKind::Functions,
+            kind: SharedStateKind::Functions,
             version: Entry::HISTORY_VERSION,
             payload: events,
         }
@@ -235,8 +235,8 @@ impl Entry {
     pub fn required_features(&self) -> Features {
         match self {
             Entry::Promote { basis: PromotionBasis::Forced, .. } => Features::FORCED_PROMOTION,
-            Entry::SetCommon { kind: CommonKind::AuthKeys, .. } => Features::MEMBER_AUTH,
-            Entry::PatchCommon { .. } => Features::COMMON_DELTAS,
+            Entry::SetCommon { kind: SharedStateKind::AuthKeys, .. } => Features::MEMBER_AUTH,
+            Entry::PatchCommon { .. } => Features::SHARED_STATE_DELTAS,
             Entry::SetOpenSlot { .. } => Features::OPEN_SLOTS,
             _ => Features::NONE,
         }
@@ -248,7 +248,7 @@ impl Entry {
         /// Minimum number of unchanged bytes that makes a delta worthwhile.
         const UNCHANGED_BYTES_MIN: usize = 1024;
         let Entry::SetCommon { kind, version, payload: new } = self else { return None };
-        let old = Some(topology.common(*kind)).filter(|old| old.version == *version)?;
+        let old = Some(topology.shared_state(*kind)).filter(|old| old.version == *version)?;
         let prefix = old.payload.iter().zip(new).take_while(|(a, b)| a == b).count();
         let ends = old.payload[prefix..].iter().rev().zip(new[prefix..].iter().rev());
         let suffix = ends.take_while(|(a, b)| a == b).count();
@@ -279,15 +279,15 @@ pub struct Registration {
     pub kind: NodeKind,
     /// Failure domain, may be empty.
     pub zone: String,
-    /// As `replica-priority`; 0 is never promoted.
+    /// The node's `replica-priority`. A node with priority 0 is never promoted.
     pub priority: u32,
     /// Client-facing addresses that supplement or override the host and ports.
     pub for_clients: ClientEndpoints,
 }
 
 impl Registration {
-    /// Builds the node's topology record. `known` is its previous record, if any.
-    pub fn to_node(&self, known: Option<&Node>) -> Node {
+    /// Builds the node's topology record from this registration and the `previous` record, if any.
+    pub fn to_node(&self, previous: Option<&Node>) -> Node {
         Node {
             id: self.member.node,
             incarnation: self.member.incarnation,
@@ -296,11 +296,11 @@ impl Registration {
             cport: self.cport,
             tls_port: self.tls_port,
             kind: self.kind.clone(),
-            met: known.is_some_and(|node| node.met),
+            met: previous.is_some_and(|node| node.met),
             zone: self.zone.clone(),
             priority: self.priority,
             for_clients: self.for_clients.clone(),
-            config_epoch: known.map_or(Epoch(0), |node| node.config_epoch),
+            config_epoch: previous.map_or(Epoch(0), |node| node.config_epoch),
         }
     }
 }
@@ -317,7 +317,8 @@ pub enum PromotionBasis {
     Consent,
     /// The same incarnation of the master continues.
     Confirmed,
-    /// The old master and all in-sync members have restarted and replied; the longest history wins.
+    /// The old master and all in-sync members have restarted and replied; the highest replication
+    /// position wins.
     AllRestarted,
     /// The shard has never served.
     NeverServed,
@@ -370,11 +371,11 @@ pub enum Change {
         /// The new epoch.
         epoch: Epoch,
     },
-    /// A takeover's data loss record was updated.
+    /// A failover's data loss record was updated.
     Takeover {
         /// The shard.
         shard: ShardId,
-        /// The takeover's epoch.
+        /// The failover's epoch.
         epoch: Epoch,
     },
     /// A shard is about to serve for the first time.
@@ -382,14 +383,14 @@ pub enum Change {
     /// The timing changed.
     Timing,
     /// Cluster-wide state changed.
-    Common(CommonKind),
+    Common(SharedStateKind),
     /// A slot move started.
     MoveBegun(MoveId),
     /// A slot move was committed.
     MoveCommitted(MoveId),
     /// A slot move was cancelled.
     MoveCancelled(MoveId),
-    /// A group of plain nodes is claimed or released.
+    /// A non-clustered group was claimed or released.
     Group(String),
 }
 
@@ -409,11 +410,11 @@ pub enum Rejected {
     #[error("ERR the {kind} have version {version}, not the expected one")]
     StaleCommon {
         /// The kind of state.
-        kind: CommonKind,
+        kind: SharedStateKind,
         /// The current version.
         version: u64,
     },
-    /// Only the shard's master may do that.
+    /// The proposer is not the shard's master.
     #[error("ERR not the master of this shard")]
     NotMaster,
     /// The candidate may not be promoted.

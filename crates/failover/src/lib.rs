@@ -7,12 +7,13 @@
 //! - [`SentinelMachine`]: a sentinel's view of the nodes, its revocations and, on the Raft leader,
 //!   the failovers.
 //!
-//! Each rule of the failover protocol is enforced in one place and asserted in release builds:
-//! conditional entries in `state` (3, 4, 5, 7), acknowledgements in `SentinelMachine::acknowledge`
-//! (1, 2, 4), promises in `NodeMachine::on_lease_ping` and `promises_end` (2, 6), leases in
-//! `node/master.rs` (2, 3, 8), the durable epoch in `NodeMachine::raise` and `settle` (1, 7),
-//! candidate selection in `sentinel/leader.rs` (4, 5). The data plane enforces rules 9 and 10,
-//! using the epoch of every order and the expiry time of every lease.
+//! Each rule of the failover protocol (docs/internals/failover.md) is enforced in one place and
+//! asserted in release builds: conditional entries in `state` (3, 4, 5, 7), acknowledgements in
+//! `SentinelMachine::acknowledge` (1, 2, 4), promises in `NodeMachine::on_lease_ping` and
+//! `promise_expiry` (2, 6), leases in `node/master.rs` (2, 3, 8), the durable epoch in
+//! `NodeMachine::raise_epoch` and `reconcile_role` (1, 7), candidate selection in
+//! `sentinel/leader.rs` (4, 5). The data plane enforces rules 9 and 10, using the epoch of every
+//! role change and the expiry time of every lease.
 //!
 //! # Message flow
 //!
@@ -27,8 +28,9 @@
 //!    revoke *e*, `Persist`, then [`Vote`] `gone` to all S. R likewise: `LinkDown { closed }` →
 //!    `ProbeMaster`.
 //! 2. L, with votes of a majority: [`Prepare`] *e+1* to every member.
-//! 3. R: `Halt` and `Persist` the promise, then [`Prepared`] `master_gone` with its history.
-//! 4. L chooses, `Propose` [`Entry::Promote`] with [`PromotionBasis::Gone`].
+//! 3. R: `Halt` and `Persist` the promise, then [`Prepared`] `master_gone` with its replication
+//!    position.
+//! 4. L selects a candidate: `Propose` [`Entry::Promote`] with [`PromotionBasis::Gone`].
 //! 5. Every S applies it: [`ToNode::Topology`] to every node, `+switch-master` to subscribers.
 //! 6. R: `Persist` *e+1* if it had not, `BecomeMaster`, heartbeats in *e+1*, `AcceptWrites` with the
 //!    first acknowledgements; its promise to M is waived. The others `Follow`.
@@ -47,10 +49,11 @@
 //! successor. Meanwhile its data plane pauses clients, sends the replies to executed commands, then
 //! gives up its lease. A replica leaves the in-sync set first ([`Entry::StepBack`]).
 //!
-//! **Loss report**: a promotion carries where the winner's history leaves the old master's
-//! ([`slotward_topology::Cut`]): exactly if the old master answered the prepare, else by its last
-//! heartbeat. A deposed master that follows in the same run proposes [`Entry::ReportEnd`] with the end
-//! of its history, which makes the record exact.
+//! **Loss report**: a promotion records the offset at which the new master's log diverges from the
+//! old master's ([`slotward_topology::DivergencePoint`]). The loss is exact if the old master replied to the
+//! prepare, and otherwise estimated from its last heartbeat. A deposed master that becomes a
+//! replica without restarting proposes [`Entry::ReportEnd`] with its final offset, which makes the
+//! record exact.
 //!
 //! **Restarted master**: a stream from a new incarnation triggers a fast failover without the wait.
 //! If the whole in-sync set has restarted, [`PromotionBasis::AllRestarted`] applies once all members have
@@ -64,8 +67,8 @@
 //! promise. Only the newest `Persist` matters: the I/O layer may skip superseded ones. A node
 //! increments and fsyncs its incarnation before creating its state machine.
 //!
-//! The formats of the log and of the messages are owned by `sentinel` and `proto`; the `serde`
-//! derives here serve the former.
+//! The `sentinel` crate defines the Raft log format, using the `serde` derives here. The `proto`
+//! crate defines the message format.
 
 mod entry;
 mod history;
@@ -79,8 +82,8 @@ mod state;
 pub use entry::{Change, Entry, PromotionBasis, Registration, Rejected};
 pub use history::{ClusterEvent, EventKind, SlotTransfer};
 pub use message::{
-    Ack, FailoverMode, FailoverRequest, Heartbeat, History, LeaseAck, LeasePing, LinkState,
-    NodeRole, PeerMessage, Prepare, Prepared, SentinelId, ToNode, ToSentinel, Vote,
+    Ack, FailoverMode, FailoverRequest, Heartbeat, LeaseAck, LeasePing, LinkState, NodeRole,
+    PeerMessage, Prepare, Prepared, ReplPosition, SentinelId, ToNode, ToSentinel, Vote,
 };
 pub use moves::{
     Admission, MoveConfig, MoveEffect, MoveEvent, MoveMachine, MoveOffsets, MoveRecord, Piece,

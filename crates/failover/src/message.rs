@@ -40,10 +40,11 @@ pub enum LinkState {
     Gone,
 }
 
-/// A node's replication position, ordered by the epoch of its last entry, then by offset (rule 5).
+/// A node's replication position, ordered by the epoch of its last entry, then by offset (rule 5 in
+/// docs/internals/failover.md).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
-pub struct History {
-    /// The newest epoch whose master's history this is a prefix of.
+pub struct ReplPosition {
+    /// The epoch of the last log entry.
     pub epoch: Epoch,
     /// The replication offset.
     pub offset: ReplOffset,
@@ -58,33 +59,33 @@ pub struct Heartbeat {
     pub seq: u64,
     /// The sender's shard, according to its own topology.
     pub shard: Option<ShardId>,
-    /// The epoch it acts in.
+    /// The sender's current epoch.
     pub epoch: Epoch,
-    /// The highest epoch it has promised or seen.
+    /// The highest epoch that the sender has promised or seen.
     pub promised: Epoch,
     /// The node's role.
     pub role: NodeRole,
     /// The node's replication id.
     pub repl_id: ReplId,
     /// The node's replication position.
-    pub history: History,
-    /// The end offset of the last data command in its log.
+    pub history: ReplPosition,
+    /// The end offset of the last write in the sender's replication log.
     pub written: ReplOffset,
-    /// The state of its replication link.
+    /// The state of the sender's replication link.
     pub link: LinkState,
-    /// The lease duration that it assumes if this heartbeat is acknowledged.
+    /// The lease duration that an acknowledgement of this heartbeat grants.
     pub lease: Millis,
-    /// Whether it accepts writes at this moment.
+    /// Whether the sender currently accepts writes.
     pub serving: bool,
     /// The node's topology version.
     pub topology: u64,
-    /// The features it supports.
+    /// The features that the sender supports.
     pub features: Features,
-    /// `stale-replica-failover`: it may be promoted from outside the in-sync set.
+    /// `stale-replica-failover`: the sender may be promoted from outside the in-sync set.
     pub stale_failover: bool,
-    /// The number of rollback files it has.
+    /// The number of rollback files on the sender.
     pub rollback_files: u32,
-    /// Whether it ignores the sentinels' topology because it knows a newer one.
+    /// Whether the sender has a newer topology than the sentinels, and therefore ignores theirs.
     pub ahead: bool,
 }
 
@@ -108,7 +109,7 @@ pub enum ToNode {
     Topology(Arc<Topology>),
     /// The sentinel's view of node health, for `CLUSTER NODES` and similar commands.
     Health(Arc<Health>),
-    /// Promise an epoch.
+    /// A request to promise an epoch.
     Prepare(Prepare),
 }
 
@@ -123,12 +124,12 @@ pub struct Ack {
     pub incarnation: Incarnation,
     /// The heartbeat's sequence number.
     pub seq: u64,
-    /// The epoch in which it counts towards a lease; none if it does not.
+    /// The epoch whose lease this ack renews, if any.
     pub lease: Option<Epoch>,
     /// The features supported by all sentinels.
     pub features: Features,
-    /// The sender's topology version, if it is the leader. No node has a higher one unless the log
-    /// was rolled back.
+    /// The sender's topology version, if the sender is the leader. No node has a higher version
+    /// unless the Raft log was rolled back.
     pub leader_topology: Option<u64>,
 }
 
@@ -139,8 +140,8 @@ pub struct Prepare {
     pub shard: ShardId,
     /// The epoch to promise.
     pub epoch: Epoch,
-    /// In a manual failover, the consenting master's offset. The replica keeps replicating until it
-    /// reaches it.
+    /// In a manual failover, the consenting master's offset, which the replica must reach before it
+    /// promises.
     pub catch_up: Option<ReplOffset>,
 }
 
@@ -154,8 +155,8 @@ pub struct Prepared {
     /// The epoch promised.
     pub epoch: Epoch,
     /// The node's replication position, frozen until the epoch begins.
-    pub history: History,
-    /// Whether its replication link closed because the previous epoch's master exited.
+    pub history: ReplPosition,
+    /// Whether the sender's replication link closed because the previous epoch's master exited.
     pub master_gone: bool,
     /// Whether this incarnation was the serving master in the previous epoch.
     pub was_master: bool,
@@ -179,8 +180,8 @@ pub enum FailoverMode {
 pub struct FailoverRequest {
     /// The shard.
     pub shard: ShardId,
-    /// The epoch at the time of the request. The request is ignored in any other, so duplicates are
-    /// harmless.
+    /// The epoch at the time of the request. The request is ignored in any other epoch, so
+    /// duplicates are harmless.
     pub epoch: Epoch,
     /// The node to promote; `None` selects the best candidate.
     pub to: Option<NodeId>,

@@ -17,7 +17,7 @@ macro_rules! plants {
             /// All planted bugs.
             pub const ALL: &'static [Plant] = &[$(Plant::$variant),+];
 
-            /// The number of the rule that it breaks.
+            /// The number of the rule that this bug breaks.
             pub fn rule(self) -> u32 {
                 match self {
                     $(Plant::$variant => $rule),+
@@ -42,7 +42,7 @@ plants! {
     /// A sentinel acknowledges epochs that it has revoked.
     AckRevoked = 1,
     /// A sentinel acknowledges every epoch but the one it has revoked.
-    NotEqualForGreater = 1,
+    RevokesExactEpochOnly = 1,
     /// Any subsequent log entry lifts a revocation.
     RevocationLiftedByVersion = 1,
     /// A lease is counted from the receipt of the acknowledgement.
@@ -50,53 +50,53 @@ plants! {
     /// Promises have no margin for clock drift.
     NoDriftMargin = 2,
     /// A restarted sentinel ignores its earlier promises.
-    SentinelStartsFree = 2,
+    SentinelSkipsStartupWait = 2,
     /// A restarted node ignores its earlier promises.
-    ReplicaStartsFree = 2,
+    ReplicaSkipsStartupWait = 2,
     /// The leader does not wait for acknowledgements to expire.
     NoLeaseWait = 2,
     /// New voters ignore the acknowledgements of the previous voters.
-    VotersChangeAtOnce = 2,
+    NoVoterChangeWait = 2,
     /// One replica's acknowledgement is enough.
-    AnyReplica = 3,
+    LeaseFromAnyReplica = 3,
     /// The log does not check that the candidate is still in the in-sync set.
-    NoMembershipTest = 3,
+    NoMembershipCheck = 3,
     /// The log changes the in-sync set without checking its version.
-    NoVersionTest = 3,
+    NoVersionCheck = 3,
     /// A proposed member's promise is required only after the commit.
-    ProposedNotNeeded = 3,
+    IgnoresProposedMembers = 3,
     /// The leader promotes any node that replies.
-    SetEnlargedByLeader = 3,
+    PromotesAnyReplica = 3,
     /// A restarted master continues as master.
-    RestartedMasterGoesOn = 4,
+    RestartKeepsMasterRole = 4,
     /// In-sync set membership ignores the incarnation.
-    MemberByName = 4,
+    IgnoresIncarnation = 4,
     /// A restarted master continues if it has the last known offset.
     ConfirmedByOffset = 4,
-    /// The longer history wins, regardless of its epoch.
-    LongestWins = 5,
-    /// A promotion removes the old master from the set.
+    /// The highest offset wins, regardless of its epoch.
+    HighestOffsetWins = 5,
+    /// A promotion removes the old master from the in-sync set.
     OldMasterDropped = 5,
     /// A candidate does not wait for its own promises to expire.
     NoPromiseWait = 6,
     /// A waiver covers promises to masters of older epochs, too.
     OlderPromiseWaived = 6,
     /// A master is not confirmed after a newer epoch was promised.
-    PreparedForEver = 7,
+    PrepareNeverResolved = 7,
     /// A master that has consented resumes if the handover fails.
     ConsentWithdrawn = 7,
     /// A new master assumes that all replicas have its whole log.
     InheritedHighWater = 8,
-    /// A replica acknowledges for the others, too.
-    HeadSpeaksForChain = 8,
+    /// A replica also acknowledges on behalf of the other replicas.
+    AcksForOtherReplicas = 8,
     /// A partial resync checks only that the replica's offset is not ahead.
     OffsetOnlyResync = 9,
     /// A replication link from another epoch is accepted.
     StaleEpochLink = 9,
     /// A full sync starts by dropping the old data.
-    CopyDroppedFirst = 9,
+    FlushBeforeFullSync = 9,
     /// The lease is checked only before execution.
-    ReplyWithoutTest = 10,
+    ReplyWithoutLeaseCheck = 10,
     /// A master relies on acknowledgements from streams that it has closed.
     LeaseOutlivesStream = 10,
 
@@ -108,11 +108,11 @@ plants! {
     /// A commit applies to any move into the proposer's shard.
     MoveCommitWithoutId = 11,
     /// The target proposes the commit before its in-sync set holds the slots.
-    MoveSetNotAwaited = 11,
-    /// A deposed master remembers what it had staged, and drops it when it is master again.
+    MoveSkipsReplicaWait = 11,
+    /// A deposed master keeps its staging records, and deletes their keys when promoted again.
 MoveStagesOutliveEpoch = 11,
 /// The target commits a copy that is not on its disk.
-MoveDiskNotAwaited = 11,
+MoveSkipsDiskWait = 11,
     /// The target accepts entries without checking which copy they belong to.
     MoveStreamUnchecked = 11,
     /// The owner of a slot is looked up before its lock is taken, and not again.

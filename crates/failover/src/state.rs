@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use slotward_topology::{
-    Cut, InSyncSet, Member, Node, Phase, Shard, ShardId, SlotRanges, TAKEOVERS_MAX, Takeover,
-    Topology,
+    DivergencePoint, InSyncSet, Member, Node, PROMOTIONS_MAX, Phase, PromotionRecord, Shard,
+    ShardId, SlotRanges, Topology,
 };
 use slotward_types::{Epoch, NodeId, ReplOffset};
 
@@ -41,16 +41,16 @@ pub fn apply(topology: &mut Topology, index: u64, entry: &Entry) -> ApplyResult 
         Entry::BumpEpoch { node } => bump_epoch(topology, *node),
         Entry::Replicate { node, master } => replicate(topology, *node, *master),
         Entry::Reset { node } => reset(topology, *node),
-        Entry::Serve { shard, epoch, by } => serve(topology, *shard, *epoch, *by),
+        Entry::Serve { shard, epoch, by } => mark_serving(topology, *shard, *epoch, *by),
         Entry::SetInSync { shard, epoch, version, by, members } => {
             set_in_sync(topology, *shard, *epoch, *version, *by, members)
         }
         Entry::Promote { shard, epoch, to, basis, cut } => {
             promote(topology, *shard, *epoch, *to, *basis, *cut)
         }
-        Entry::StepBack { node } => step_back(topology, *node),
+        Entry::StepBack { node } => leave_in_sync_set(topology, *node),
         Entry::ReportEnd { shard, epoch, by, end } => {
-            report_end(topology, *shard, *epoch, *by, *end)
+            record_final_offset(topology, *shard, *epoch, *by, *end)
         }
         Entry::SetTiming(timing) => {
             timing.check().map_err(|error| Rejected::Refused(error.to_string()))?;
@@ -75,8 +75,8 @@ pub fn apply(topology: &mut Topology, index: u64, entry: &Entry) -> ApplyResult 
         }
         Entry::SetOpenSlot { by, slot, open } => slots::set_open(topology, *by, *slot, *open),
     }?;
-    slots::close_settled(topology);
-    let cancelled = moves::settle(topology);
+    slots::close_finished_migrations(topology);
+    let cancelled = moves::prune_stale(topology);
     assert!(
         cancelled.is_empty() || !changes.is_empty(),
         "{entry:?} cancelled a move without any other change"
@@ -107,7 +107,10 @@ fn check_invariants(topology: &Topology) {
         all_members.extend(shard.members.iter().copied());
     }
     assert_eq!(members, all_members.len(), "a node is in two shards");
-    assert!(all_members.iter().all(|node| topology.nodes.contains_key(node)), "an unknown member");
+    assert!(
+        all_members.iter().all(|node| topology.nodes.contains_key(node)),
+        "unregistered member"
+    );
     groups::check_invariants(topology);
     moves::check_invariants(topology);
 }
@@ -211,7 +214,7 @@ fn forget(topology: &mut Topology, by: NodeId, node: NodeId) -> ApplyResult {
             return refused("Can't forget a master that owns slots or has replicas");
         }
         let id = shard.id;
-        changes.extend(leave(topology, id, node));
+        changes.extend(leave_shard(topology, id, node));
     }
     topology.nodes.remove(&node);
     changes.push(Change::NodeForgotten(node));
@@ -221,7 +224,7 @@ fn forget(topology: &mut Topology, by: NodeId, node: NodeId) -> ApplyResult {
 /// Removes the node from the shard, or removes the shard if the node is its master. Shrinking the
 /// in-sync set needs no consent: the master keeps requiring that member's promises until it learns
 /// of the change.
-fn leave(topology: &mut Topology, id: ShardId, node: NodeId) -> Vec<Change> {
+fn leave_shard(topology: &mut Topology, id: ShardId, node: NodeId) -> Vec<Change> {
     let shard = shard_mut(topology, id);
     if shard.master.node == node {
         topology.shards.remove(&id);
@@ -293,11 +296,11 @@ fn del_slots(topology: &mut Topology, node: Member, slots: &SlotRanges) -> Apply
 fn set_config_epoch(topology: &mut Topology, node: Member, epoch: Epoch) -> ApplyResult {
     let mastered = mastered_by(topology, node)?;
     let registered = registered_node(topology, node)?;
-    let present = match mastered {
+    let current_epoch = match mastered {
         Some(id) => topology.shards[&id].epoch,
         None => registered.config_epoch,
     };
-    if epoch == present {
+    if epoch == current_epoch {
         return Ok(Vec::new());
     }
     if registered.met {
@@ -305,7 +308,7 @@ fn set_config_epoch(topology: &mut Topology, node: Member, epoch: Epoch) -> Appl
             "The user can assign a config epoch only when the node does not know any other node.",
         );
     }
-    if epoch_in_use(topology, epoch, node.node) || epoch < present {
+    if epoch_in_use(topology, epoch, node.node) || epoch < current_epoch {
         return refused("Node config epoch is already non-zero");
     }
     match mastered {
@@ -330,9 +333,9 @@ fn bump_epoch(topology: &mut Topology, node: Member) -> ApplyResult {
     let highest = topology.current_epoch();
     let next = highest.next();
     let has_highest = |shard: &&Shard| topology.config_epoch(shard) == highest;
-    let alone = topology.shards.values().filter(has_highest).count() == 1;
+    let is_unique = topology.shards.values().filter(has_highest).count() == 1;
     match mastered_by(topology, node)? {
-        Some(id) if alone && has_highest(&&topology.shards[&id]) => Ok(Vec::new()),
+        Some(id) if is_unique && has_highest(&&topology.shards[&id]) => Ok(Vec::new()),
         Some(id) => Ok(vec![raise_epoch(topology, id, next)]),
         None => {
             topology.nodes.get_mut(&node.node).expect("looked up by mastered_by").config_epoch =
@@ -361,7 +364,7 @@ fn replicate(topology: &mut Topology, node: Member, master: NodeId) -> ApplyResu
     }
     let target_shard = target_shard.map(|shard| shard.id);
     let mut changes = Vec::new();
-    let mut moving = BTreeSet::from([node.node]);
+    let mut new_members = BTreeSet::from([node.node]);
     if let Some(shard) = topology.shard_of(node.node) {
         if target_shard == Some(shard.id) {
             return Ok(Vec::new());
@@ -373,9 +376,9 @@ fn replicate(topology: &mut Topology, node: Member, master: NodeId) -> ApplyResu
                     "To set a master the node must be empty and without assigned slots.",
                 );
             }
-            moving.extend(&shard.members);
+            new_members.extend(&shard.members);
         }
-        changes.extend(leave(topology, id, node.node));
+        changes.extend(leave_shard(topology, id, node.node));
     }
     let target_shard = target_shard.unwrap_or_else(|| {
         let epoch = topology.current_epoch().next();
@@ -383,7 +386,7 @@ fn replicate(topology: &mut Topology, node: Member, master: NodeId) -> ApplyResu
         changes.push(Change::ShardCreated(id));
         id
     });
-    shard_mut(topology, target_shard).members.extend(moving);
+    shard_mut(topology, target_shard).members.extend(new_members);
     changes.push(Change::Members(target_shard));
     Ok(changes)
 }
@@ -401,7 +404,7 @@ fn reset(topology: &mut Topology, node: Member) -> ApplyResult {
             return refused("the node has restarted and its shard awaits a new master");
         }
         let id = shard.id;
-        changes.extend(leave(topology, id, node.node));
+        changes.extend(leave_shard(topology, id, node.node));
     }
     let registered = topology.nodes.get_mut(&node.node).expect("looked up above");
     if registered.met || registered.config_epoch > Epoch(0) {
@@ -412,7 +415,7 @@ fn reset(topology: &mut Topology, node: Member) -> ApplyResult {
     Ok(changes)
 }
 
-fn serve(topology: &mut Topology, id: ShardId, epoch: Epoch, by: Member) -> ApplyResult {
+fn mark_serving(topology: &mut Topology, id: ShardId, epoch: Epoch, by: Member) -> ApplyResult {
     registered_node(topology, by)?;
     let shard = shard_at_epoch(topology, id, epoch)?;
     if shard.master != by {
@@ -457,15 +460,15 @@ fn set_in_sync(
 
 /// Rule 3: an in-sync set change must name the current version.
 fn version_matches(set: &InSyncSet, version: u64) -> bool {
-    set.version == version || planted(Plant::NoVersionTest)
+    set.version == version || planted(Plant::NoVersionCheck)
 }
 
-/// Rule 3: only a member of the in-sync set succeeds its master.
-fn may_succeed(shard: &Shard, to: Member) -> bool {
+/// Rule 3: only a member of the in-sync set may be promoted.
+fn is_promotable(shard: &Shard, to: Member) -> bool {
     shard.in_sync.members.contains(&to)
-        || planted(Plant::NoMembershipTest)
-        || planted(Plant::SetEnlargedByLeader)
-        || planted(Plant::MemberByName)
+        || planted(Plant::NoMembershipCheck)
+        || planted(Plant::PromotesAnyReplica)
+        || planted(Plant::IgnoresIncarnation)
 }
 
 /// Rule 4: only the incarnation that was master can be confirmed.
@@ -482,14 +485,14 @@ fn promote(
     epoch: Epoch,
     to: Member,
     basis: PromotionBasis,
-    cut: Option<Cut>,
+    cut: Option<DivergencePoint>,
 ) -> ApplyResult {
     shard_at_epoch(topology, id, epoch)?;
     registered_node(topology, to)?;
     let shard = &topology.shards[&id];
     let allowed = match basis {
         PromotionBasis::RanOut | PromotionBasis::Gone | PromotionBasis::Consent => {
-            may_succeed(shard, to)
+            is_promotable(shard, to)
         }
         PromotionBasis::Confirmed => is_master(shard, to),
         PromotionBasis::AllRestarted => {
@@ -510,16 +513,16 @@ fn promote(
     shard.master = to;
     shard.waived = basis.waives_promises();
     if let Some(cut) = cut.filter(|_| from != to) {
-        let cut = Cut { end: cut.end.max(cut.taken), ..cut };
-        shard.takeovers.push(Takeover { epoch: epoch.next(), from, to, cut });
-        let surplus = shard.takeovers.len().saturating_sub(TAKEOVERS_MAX);
+        let cut = DivergencePoint { end: cut.end.max(cut.taken), ..cut };
+        shard.takeovers.push(PromotionRecord { epoch: epoch.next(), from, to, cut });
+        let surplus = shard.takeovers.len().saturating_sub(PROMOTIONS_MAX);
         shard.takeovers.drain(..surplus);
     }
     if basis.resets_in_sync_set() {
         shard.in_sync.version += 1;
         shard.in_sync.members = BTreeSet::from([to]);
     }
-    plant_in_set(&mut shard.in_sync.members, from, to);
+    plant_in_sync_bugs(&mut shard.in_sync.members, from, to);
     check_promotion(&before, &topology.shards[&id], basis);
     if from.node != to.node {
         let new_epoch = topology.current_epoch().next();
@@ -535,18 +538,18 @@ fn check_promotion(before: &Shard, after: &Shard, basis: PromotionBasis) {
     let was_in_sync = before.in_sync.members.contains(&after.master) || resets_set;
     enforced!(3, was_in_sync || is_broken(4), "{basis:?} of a node outside the in-sync set");
     let kept = after.in_sync.members.is_superset(&before.in_sync.members) || resets_set;
-    enforced!(5, kept || is_broken(3) || is_broken(4), "a promotion takes members out of the set");
+    enforced!(5, kept || is_broken(3) || is_broken(4), "promotion shrank the in-sync set");
     assert_eq!(after.epoch, before.epoch.next(), "rule 7: every promotion begins the next epoch");
 }
 
 /// Applies planted bugs to the in-sync set.
-fn plant_in_set(members: &mut BTreeSet<Member>, from: Member, to: Member) {
+fn plant_in_sync_bugs(members: &mut BTreeSet<Member>, from: Member, to: Member) {
     if planted(Plant::OldMasterDropped) && from != to {
         members.remove(&from);
     }
-    if planted(Plant::NoMembershipTest)
-        || planted(Plant::SetEnlargedByLeader)
-        || planted(Plant::MemberByName)
+    if planted(Plant::NoMembershipCheck)
+        || planted(Plant::PromotesAnyReplica)
+        || planted(Plant::IgnoresIncarnation)
         || planted(Plant::ConfirmedByOffset)
     {
         members.retain(|member| member.node != to.node);
@@ -556,7 +559,7 @@ fn plant_in_set(members: &mut BTreeSet<Member>, from: Member, to: Member) {
 
 /// Removes a replica from the in-sync set. This is safe without the master's consent: the master
 /// keeps requiring every member that it believes to be in the set.
-fn step_back(topology: &mut Topology, node: Member) -> ApplyResult {
+fn leave_in_sync_set(topology: &mut Topology, node: Member) -> ApplyResult {
     registered_node(topology, node)?;
     let shard = topology.shards.values_mut().find(|shard| shard.members.contains(&node.node));
     let Some(shard) = shard else { return Ok(Vec::new()) };
@@ -571,7 +574,7 @@ fn step_back(topology: &mut Topology, node: Member) -> ApplyResult {
 }
 
 /// Records a deposed master's final offset, replacing the estimate from its last heartbeat.
-fn report_end(
+fn record_final_offset(
     topology: &mut Topology,
     id: ShardId,
     epoch: Epoch,

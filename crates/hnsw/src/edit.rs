@@ -101,7 +101,8 @@ impl<G: LinksMut, D: Fn(&G, u32, u32) -> f64> Layer<'_, G, D> {
         self.graph.remove_one_way(b, a, self.index);
     }
 
-    /// Drops a link of a full node that is longer than the one to `new`. Returns whether it did.
+    /// Frees a link on node `full` by dropping a neighbour that is farther away than `new`. Returns
+    /// whether a link was dropped.
     ///
     /// Prefers the farthest neighbour that is closer to another neighbour than to this node. Skips
     /// neighbours with few links.
@@ -161,19 +162,20 @@ impl<G: LinksMut, D: Fn(&G, u32, u32) -> f64> Layer<'_, G, D> {
             }
         }
         pairs.sort_unstable();
-        let mut gained = vec![false; nodes.len()];
+        let mut has_new_link = vec![false; nodes.len()];
         for joins_components in [true, false] {
             for (near, b) in &pairs {
                 let (a, b) = (near.node as usize, *b);
                 let is_useful = if joins_components {
                     components[a] != components[b]
                 } else {
-                    (!gained[a] || !gained[b]) && !self.links(nodes[a]).contains(&nodes[b])
+                    (!has_new_link[a] || !has_new_link[b])
+                        && !self.links(nodes[a]).contains(&nodes[b])
                 };
                 if is_useful && self.has_capacity(nodes[a]) && self.has_capacity(nodes[b]) {
                     self.link(nodes[a], nodes[b]);
                     merge(&mut components, a, b);
-                    (gained[a], gained[b]) = (true, true);
+                    (has_new_link[a], has_new_link[b]) = (true, true);
                 }
             }
         }

@@ -19,7 +19,7 @@ use std::cmp::Ordering;
 
 pub use edit::{connect, disconnect, select_neighbours};
 pub use rows::Rows;
-pub use walk::Walk;
+pub use walk::GraphSearch;
 
 /// Read access to the links of a graph.
 pub trait Links {

@@ -73,7 +73,7 @@ impl<T> Rows<T> {
     /// Adds a row of these elements.
     pub fn push(&mut self, row: impl IntoIterator<Item = T>) {
         let (index, at) = self.locate(self.len);
-        let full = self.width << self.shift;
+        let chunk_capacity = self.width << self.shift;
         if index == self.chunks.len() {
             self.chunks.push(Vec::new());
         }
@@ -82,7 +82,11 @@ impl<T> Rows<T> {
         self.bytes -= Self::chunk_bytes(chunk);
         if chunk.capacity() < at + self.width {
             // The first chunk grows on demand; later ones are allocated at full size.
-            let capacity = if index == 0 { (2 * at).clamp(self.width, full) } else { full };
+            let capacity = if index == 0 {
+                (2 * at).clamp(self.width, chunk_capacity)
+            } else {
+                chunk_capacity
+            };
             chunk.reserve_exact(capacity - at);
         }
         chunk.extend(row);

@@ -6,7 +6,7 @@ use std::collections::BinaryHeap;
 use crate::{Links, Neighbour, Target};
 
 /// A search in progress. It computes each node's distance once for all layers.
-pub struct Walk<'w, G, T: ?Sized> {
+pub struct GraphSearch<'w, G, T: ?Sized> {
     graph: &'w G,
     target: &'w T,
     visited: Visited,
@@ -15,16 +15,16 @@ pub struct Walk<'w, G, T: ?Sized> {
     /// Buffers for the unvisited neighbours of one node, and their distances.
     batch: Vec<u32>,
     distances: Vec<Neighbour>,
-    /// How many more distances may be computed.
+    /// Remaining number of distance computations.
     pub distance_budget: usize,
-    /// How many more nodes may become candidates, and so be passed to the filter.
+    /// Remaining number of candidates, which bounds the calls to the filter.
     pub candidate_budget: usize,
 }
 
-impl<'w, G: Links, T: Target + ?Sized> Walk<'w, G, T> {
+impl<'w, G: Links, T: Target + ?Sized> GraphSearch<'w, G, T> {
     /// Starts at `entry`, with unlimited budgets.
     pub fn new(graph: &'w G, target: &'w T, entry: u32) -> Self {
-        let mut walk = Walk {
+        let mut search = GraphSearch {
             graph,
             target,
             visited: Visited(vec![0; graph.node_count().div_ceil(64)]),
@@ -34,8 +34,8 @@ impl<'w, G: Links, T: Target + ?Sized> Walk<'w, G, T> {
             distance_budget: usize::MAX,
             candidate_budget: usize::MAX,
         };
-        walk.restart(&[Neighbour { distance: target.distance(entry), node: entry }]);
-        walk
+        search.restart(&[Neighbour { distance: target.distance(entry), node: entry }]);
+        search
     }
 
     /// Forgets the nodes of the higher layers, so that the next layer starts from `starts` alone.
@@ -46,15 +46,16 @@ impl<'w, G: Links, T: Target + ?Sized> Walk<'w, G, T> {
         self.entry_points.extend(starts.iter().rev().filter(|near| self.visited.insert(near.node)));
     }
 
-    /// Returns the `keep` nearest accepted nodes of a layer, nearest first. Search layers top down.
+    /// Returns the `limit` nearest accepted nodes of a layer, nearest first. Search layers top
+    /// down.
     pub fn search_layer(
         &mut self,
         layer: usize,
-        keep: usize,
+        limit: usize,
         mut accept: impl FnMut(u32) -> bool,
     ) -> Vec<Neighbour> {
-        let mut candidates = Candidates::new(keep);
-        // The latest are the nearest, so they tighten the bound soonest.
+        let mut candidates = Candidates::new(limit);
+        // The most recent entry points are the nearest, so they tighten the bound soonest.
         for near in self.entry_points.iter().rev() {
             if candidates.offer(*near, &mut accept) {
                 self.graph.prefetch_links(near.node, layer);
@@ -83,7 +84,7 @@ impl<'w, G: Links, T: Target + ?Sized> Walk<'w, G, T> {
 
 /// The best results so far, and the frontier of nodes to expand.
 struct Candidates {
-    keep: usize,
+    limit: usize,
     best: BinaryHeap<Rank>,
     frontier: BinaryHeap<Reverse<Rank>>,
     /// Candidates beyond this bound are pruned.
@@ -91,11 +92,11 @@ struct Candidates {
 }
 
 impl Candidates {
-    fn new(keep: usize) -> Candidates {
-        let capacity = keep.min(1024);
+    fn new(limit: usize) -> Candidates {
+        let capacity = limit.min(1024);
         let (best, frontier) =
             (BinaryHeap::with_capacity(capacity), BinaryHeap::with_capacity(4 * capacity));
-        Candidates { keep: keep.max(1), best, frontier, bound: Rank(u128::MAX) }
+        Candidates { limit: limit.max(1), best, frontier, bound: Rank(u128::MAX) }
     }
 
     /// Returns whether the node was added to the frontier. A rejected node may still lead to
@@ -110,12 +111,12 @@ impl Candidates {
         if !accept(near.node) {
             return true;
         }
-        if self.best.len() < self.keep {
+        if self.best.len() < self.limit {
             self.best.push(rank);
         } else {
             *self.best.peek_mut().expect("the heap is not empty") = rank;
         }
-        if self.best.len() == self.keep {
+        if self.best.len() == self.limit {
             self.bound = *self.best.peek().expect("the heap is not empty");
         }
         true

@@ -113,7 +113,7 @@ impl Request {
         let body = self.body.lock().expect("the lock is not poisoned").take();
         let Some(body) = body else { return Ok(Bytes::new()) };
         match timeout(BODY_TIMEOUT, Limited::new(body, bytes_max).collect()).await {
-            Ok(Ok(all)) => Ok(all.to_bytes()),
+            Ok(Ok(collected)) => Ok(collected.to_bytes()),
             Ok(Err(error)) if error.is::<LengthLimitError>() => {
                 let line = format!("the body exceeds {bytes_max} bytes");
                 Err(Response::text(Status::PAYLOAD_TOO_LARGE, &line))

@@ -76,7 +76,7 @@ pub trait Site: Sized + Send + Sync + 'static {
 pub(crate) async fn dispatch<S: Site>(site: &S, request: &Request) -> Response {
     match find_route(site, request) {
         Ok(route) => (route.handler)(site, request).await,
-        Err(refusal) => refusal,
+        Err(error_response) => error_response,
     }
 }
 
@@ -122,10 +122,10 @@ fn find_route<S: Site>(site: &S, request: &Request) -> Result<&'static Route<S>,
     }
     match site.authorize(request) {
         Ok(()) => Ok(route),
-        Err(AccessDenied::Forbidden(why)) => Err(Response::text(Status::FORBIDDEN, why)),
-        Err(AccessDenied::Unauthenticated(why)) => {
+        Err(AccessDenied::Forbidden(reason)) => Err(Response::text(Status::FORBIDDEN, reason)),
+        Err(AccessDenied::Unauthenticated(reason)) => {
             const CHALLENGE: &str = "Basic realm=\"slotward\", charset=\"UTF-8\"";
-            Err(Response::text(Status::UNAUTHORIZED, why)
+            Err(Response::text(Status::UNAUTHORIZED, reason)
                 .with_header("www-authenticate", CHALLENGE))
         }
     }
@@ -195,7 +195,7 @@ mod tests {
         let good = Some(&b"secret"[..]);
         let metrics = request("/metrics", "shop.example", good);
         let console = |host| request("/console/a/b", host, None);
-        for (why, request, want) in [
+        for (reason, request, want) in [
             ("all is well", metrics.clone(), 200),
             ("by address", request("/metrics", "10.0.0.1", good), 200),
             ("a container's name", request("/metrics", "node1", good), 200),
@@ -217,9 +217,9 @@ mod tests {
         ] {
             let status = match find_route(&TestSite, &request) {
                 Ok(_) => 200,
-                Err(refusal) => refusal.status.as_u16(),
+                Err(error_response) => error_response.status.as_u16(),
             };
-            assert_eq!(status, want, "{why}");
+            assert_eq!(status, want, "{reason}");
         }
     }
 

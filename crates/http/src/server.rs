@@ -52,22 +52,22 @@ pub struct Security {
 
 /// Accepts and serves connections until the task is cancelled.
 pub async fn serve<S: Site>(site: Arc<S>, listener: TcpListener) {
-    let (mut connections, mut spare) = (Connections::default(), SpareDescriptor::default());
+    let (mut connections, mut spare_fd) = (Connections::default(), SpareDescriptor::default());
     loop {
         match listener.accept().await {
             Ok((stream, peer)) => {
                 let is_streaming = Arc::default();
-                let serving = tokio::spawn(connection(
+                let task = tokio::spawn(connection(
                     Arc::clone(&site),
                     stream,
                     peer,
                     Arc::clone(&is_streaming),
                 ));
-                connections.add(serving.abort_handle(), is_streaming);
+                connections.add(task.abort_handle(), is_streaming);
             }
             Err(error)
                 if SpareDescriptor::is_needed(&error)
-                    && spare.refuse(&listener, OVERLOADED_RESPONSE) > 0 => {}
+                    && spare_fd.refuse(&listener, OVERLOADED_RESPONSE) > 0 => {}
             Err(error) => {
                 tracing::debug!(%error, "failed to accept an HTTP connection");
                 tokio::time::sleep(Duration::from_millis(50)).await;
@@ -86,7 +86,7 @@ impl Connections {
         if self.0.len() >= CONNECTIONS_MAX {
             self.0.retain(|(connection, _)| !connection.is_finished());
         }
-        // Streams belong to users who have logged in.
+        // Prefer evicting non-streaming connections: event streams belong to authenticated users.
         let at = self.0.iter().position(|(_, is_streaming)| !is_streaming.load(Ordering::Relaxed));
         if self.0.len() >= CONNECTIONS_MAX
             && let Some((oldest, _)) = self.0.remove(at.unwrap_or(0))
@@ -131,23 +131,23 @@ async fn connection<S: Site>(
             Ok::<_, Infallible>(response.into_hyper())
         }
     });
-    let serving = http1::Builder::new()
+    let task = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEAD_TIMEOUT)
         .max_buf_size(HEAD_BYTES_MAX)
         .max_headers(HEADERS_MAX)
         .serve_connection(TokioIo::new(&mut wire), service);
-    let serving = async {
-        let mut serving = std::pin::pin!(serving);
+    let task = async {
+        let mut task = std::pin::pin!(task);
         while site.has_console() || !is_streaming.load(Ordering::Relaxed) {
-            if let Ok(outcome) = timeout(Duration::from_secs(1), &mut serving).await {
+            if let Ok(outcome) = timeout(Duration::from_secs(1), &mut task).await {
                 return outcome;
             }
         }
         Ok(())
     };
     // Any error response has already been sent, if possible.
-    if let Ok(Err(error)) = timeout(LIFETIME_MAX, serving).await {
+    if let Ok(Err(error)) = timeout(LIFETIME_MAX, task).await {
         tracing::debug!(%peer, %error, "an HTTP connection ended");
     }
     // Give a client that is still sending time to read the response.

@@ -31,7 +31,7 @@ impl<'a> Reader<'a> {
 
     /// Reads an item header: major type, additional information, and argument (a number, length or
     /// tag).
-    fn head(&mut self) -> Option<(u8, u8, u64)> {
+    fn read_header(&mut self) -> Option<(u8, u8, u64)> {
         let first = self.take(1)?[0];
         let (kind, size) = (first >> 5, first & 31);
         let argument = match size {
@@ -54,7 +54,7 @@ impl<'a> Reader<'a> {
         if level > DEPTH_MAX {
             return None;
         }
-        let (kind, size, argument) = self.head()?;
+        let (kind, size, argument) = self.read_header()?;
         match kind {
             0 => self.push(itoa::Buffer::new().format(argument).as_bytes()),
             1 => {
@@ -74,7 +74,7 @@ impl<'a> Reader<'a> {
                 self.push(b"{");
                 for index in 0..argument {
                     self.push(if index > 0 { b"," } else { b"" });
-                    let (3, _, len) = self.head()? else { return None };
+                    let (3, _, len) = self.read_header()? else { return None };
                     write_quoted(self.take(len)?, &mut self.text);
                     self.push(b":");
                     self.value(level + 1)?;
@@ -98,7 +98,7 @@ impl<'a> Reader<'a> {
 
     /// Reads a typed array of fixed-width numbers.
     fn typed_array(&mut self, tag: u64) -> Option<()> {
-        let (BYTE_STRING, _, len) = self.head()? else { return None };
+        let (BYTE_STRING, _, len) = self.read_header()? else { return None };
         let bytes = self.take(len)?;
         match tag {
             64 => self.integers::<1>(bytes, |[byte]| byte.into()),
@@ -141,9 +141,9 @@ impl<'a> Reader<'a> {
         bytes: &[u8],
         write: impl Fn([u8; N], &mut Vec<u8>),
     ) -> Option<()> {
-        let (typed_array, []) = bytes.as_chunks::<N>() else { return None };
+        let (numbers, []) = bytes.as_chunks::<N>() else { return None };
         self.push(b"[");
-        for (index, number) in typed_array.iter().enumerate() {
+        for (index, number) in numbers.iter().enumerate() {
             self.push(if index > 0 { b"," } else { b"" });
             write(*number, &mut self.text);
         }

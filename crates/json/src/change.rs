@@ -141,7 +141,7 @@ impl Changes {
         self.remove(document, Location::of(&element, array.at));
     }
 
-    /// Adds a member to an object that has none with this name.
+    /// Adds a member to an object. The name must not exist yet.
     pub fn add_member(
         &mut self,
         document: &Document,
@@ -156,7 +156,7 @@ impl Changes {
         self.insert_at(object, end, begin, 1, depth(packed, 0));
     }
 
-    /// Inserts values, packed, into an array before the element `index`, or at its end.
+    /// Inserts packed values into an array at `index`, which may equal the array's length.
     pub fn insert(
         &mut self,
         document: &Document,
@@ -188,10 +188,10 @@ impl Changes {
     }
 
     /// Trims an array to the given range.
-    pub fn trim(&mut self, document: &Document, array: Location, kept: Range<usize>) {
+    pub fn trim(&mut self, document: &Document, array: Location, keep: Range<usize>) {
         let mut rest = members(document, array);
         let (begin, end, count) = (rest.position(), rest.end(), rest.len());
-        let mut removed = |from: usize, to: usize, count: usize| {
+        let mut remove_range = |from: usize, to: usize, count: usize| {
             if count > 0 {
                 self.patches.push(Patch {
                     container: array.at,
@@ -203,15 +203,15 @@ impl Changes {
                 });
             }
         };
-        if kept.is_empty() {
-            return removed(begin, end, count);
+        if keep.is_empty() {
+            return remove_range(begin, end, count);
         }
-        if kept.start > 0 {
-            rest.nth(kept.start - 1);
+        if keep.start > 0 {
+            rest.nth(keep.start - 1);
         }
-        removed(begin, rest.position(), kept.start);
-        rest.nth(kept.len() - 1);
-        removed(rest.position(), end, count - kept.end);
+        remove_range(begin, rest.position(), keep.start);
+        rest.nth(keep.len() - 1);
+        remove_range(rest.position(), end, count - keep.end);
     }
 
     /// Applies the changes.
@@ -235,7 +235,7 @@ impl Changes {
             }
             patches => {
                 let mut copy = Vec::with_capacity(bytes_max);
-                let mut rebuild = Rebuild {
+                let mut rebuild = Rebuilder {
                     source: bytes,
                     inserted: &self.inserted,
                     patches: patches.iter().peekable(),
@@ -330,13 +330,13 @@ fn splice(bytes: &mut Vec<u8>, patch: &Patch, insert: &[u8]) -> Result<(), Chang
     bytes[at..at + insert.len()].copy_from_slice(insert);
     bytes.truncate(new_len);
 
-    let mut members = patch.count_delta;
-    let mut grown = 0;
+    let mut count_delta = patch.count_delta;
+    let mut header_growth = 0;
     for container in ancestors.iter().rev() {
-        let end = container.end - remove + insert.len() + grown;
-        let count = container.count.strict_add_signed(members as isize);
-        grown += value::end_container(bytes, container.at, end, count);
-        members = 0;
+        let end = container.end - remove + insert.len() + header_growth;
+        let count = container.count.strict_add_signed(count_delta as isize);
+        header_growth += value::end_container(bytes, container.at, end, count);
+        count_delta = 0;
     }
     if bytes.capacity() > bytes.len() + bytes.len() / 4 + 64 {
         bytes.shrink_to_fit();
@@ -345,14 +345,14 @@ fn splice(bytes: &mut Vec<u8>, patch: &Patch, insert: &[u8]) -> Result<(), Chang
 }
 
 /// Copies a document with its changes.
-struct Rebuild<'a, I: Iterator<Item = &'a Patch>> {
+struct Rebuilder<'a, I: Iterator<Item = &'a Patch>> {
     source: &'a [u8],
     inserted: &'a [u8],
     patches: Peekable<I>,
     out: &'a mut Vec<u8>,
 }
 
-impl<'a, I: Iterator<Item = &'a Patch>> Rebuild<'a, I> {
+impl<'a, I: Iterator<Item = &'a Patch>> Rebuilder<'a, I> {
     /// Copies the array or object at `at`, which contains at least one patch.
     fn container(&mut self, at: usize, level: usize) -> Result<(), ChangeError> {
         let source = Value { bytes: self.source, at };

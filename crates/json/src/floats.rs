@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_of_arrays_are_rounded() {
+    fn numeric_arrays_are_rounded() {
         for (kind, text, want) in [
             (FloatKind::Fp16, "[[1,2,3,4e3],[5,6.0]]", "[[1.0,2.0,3.0,4000.0],[5.0,6.0]]"),
             (

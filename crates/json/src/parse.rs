@@ -8,9 +8,9 @@ use crate::write::unescaped_len;
 
 /// A syntax error and its position.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{what} at line {line} column {column}")]
+#[error("{message} at line {line} column {column}")]
 pub struct ParseError {
-    what: &'static str,
+    message: &'static str,
     line: usize,
     column: usize,
 }
@@ -37,7 +37,7 @@ pub fn parse(text: &str) -> Result<Vec<u8>, ParseError> {
         out: Vec::with_capacity(text.len().min(64 << 10)),
         open: Vec::new(),
     };
-    parser.run().map_err(|(what, at)| parser.error(what, at))?;
+    parser.run().map_err(|(message, at)| parser.error(message, at))?;
     Ok(parser.out)
 }
 
@@ -52,11 +52,11 @@ struct Parser<'a> {
 }
 
 impl Parser<'_> {
-    fn error(&self, what: &'static str, at: usize) -> ParseError {
+    fn error(&self, message: &'static str, at: usize) -> ParseError {
         let before = &self.text[..at.min(self.text.len())];
         let line = 1 + before.iter().filter(|byte| **byte == b'\n').count();
         let begin = before.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
-        ParseError { what, line, column: before.len() - begin }
+        ParseError { message, line, column: before.len() - begin }
     }
 
     /// Skips whitespace and returns the next byte without consuming it.
@@ -70,8 +70,8 @@ impl Parser<'_> {
         }
     }
 
-    fn fail<T>(&self, what: &'static str) -> Result<T, RawError> {
-        Err((what, self.at + 1))
+    fn fail<T>(&self, message: &'static str) -> Result<T, RawError> {
+        Err((message, self.at + 1))
     }
 
     fn run(&mut self) -> Result<(), RawError> {
@@ -96,9 +96,9 @@ impl Parser<'_> {
             b'-' | b'0'..=b'9' => self.number()?,
             b'{' => return self.begin(true),
             b'[' => return self.begin(false),
-            b't' => self.word(b"true", value::TRUE)?,
-            b'f' => self.word(b"false", value::FALSE)?,
-            b'n' => self.word(b"null", value::NULL)?,
+            b't' => self.literal(b"true", value::TRUE)?,
+            b'f' => self.literal(b"false", value::FALSE)?,
+            b'n' => self.literal(b"null", value::NULL)?,
             _ => return self.fail("expected value"),
         }
         Ok(false)
@@ -234,8 +234,8 @@ impl Parser<'_> {
         }
     }
 
-    fn word(&mut self, word: &[u8], tag: u8) -> Result<(), RawError> {
-        for expected in word {
+    fn literal(&mut self, literal: &[u8], tag: u8) -> Result<(), RawError> {
+        for expected in literal {
             match self.text.get(self.at) {
                 None => return Err((EOF_VALUE, self.at)),
                 Some(byte) if byte == expected => self.at += 1,
@@ -347,8 +347,8 @@ impl Parser<'_> {
             b'r' => b'\r',
             b't' => b'\t',
             b'u' => {
-                let unicode_escape = self.unicode_escape()?;
-                text.extend_from_slice(unicode_escape.encode_utf8(&mut [0; 4]).as_bytes());
+                let ch = self.unicode_escape()?;
+                text.extend_from_slice(ch.encode_utf8(&mut [0; 4]).as_bytes());
                 return Ok(());
             }
             _ => return Err(("invalid escape", self.at)),
@@ -359,8 +359,8 @@ impl Parser<'_> {
     /// Parses the rest of a `\u` escape: four hex digits, or a surrogate pair.
     fn unicode_escape(&mut self) -> Result<char, RawError> {
         let first = self.hex4()?;
-        if let Some(unicode_escape) = char::from_u32(first) {
-            return Ok(unicode_escape);
+        if let Some(code_point) = char::from_u32(first) {
+            return Ok(code_point);
         }
         if first >= 0xDC00 {
             return Err(("lone leading surrogate in hex escape", self.at));
@@ -376,8 +376,8 @@ impl Parser<'_> {
         if !(0xDC00..0xE000).contains(&second) {
             return Err(("lone leading surrogate in hex escape", self.at));
         }
-        let unicode_escape = 0x10000 + ((first - 0xD800) << 10) + (second - 0xDC00);
-        Ok(char::from_u32(unicode_escape).expect("a surrogate pair is a valid char"))
+        let code_point = 0x10000 + ((first - 0xD800) << 10) + (second - 0xDC00);
+        Ok(char::from_u32(code_point).expect("a surrogate pair is a valid char"))
     }
 
     fn hex4(&mut self) -> Result<u32, RawError> {
@@ -458,15 +458,15 @@ fn drop_duplicates(out: &mut Vec<u8>, open: &OpenContainer) -> usize {
     for equal in by_name.chunk_by(same) {
         values[equal[0]] = equal.last().copied();
     }
-    let mut kept = Vec::new();
+    let mut deduped = Vec::new();
     for (index, from) in values.iter().enumerate() {
         if let Some(from) = from {
             let (name, value) = (members[index].0, members[*from].1);
-            kept.extend_from_slice(&bytes[name..name + value::size_at(bytes, name)]);
-            kept.extend_from_slice(&bytes[value..value + value::size_at(bytes, value)]);
+            deduped.extend_from_slice(&bytes[name..name + value::size_at(bytes, name)]);
+            deduped.extend_from_slice(&bytes[value..value + value::size_at(bytes, value)]);
         }
     }
     out.truncate(members[0].0);
-    out.extend_from_slice(&kept);
+    out.extend_from_slice(&deduped);
     values.iter().flatten().count()
 }

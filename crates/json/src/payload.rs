@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn every_version_is_read() {
+    fn every_encoding_version_loads() {
         use Part::{Double, Number};
         let tree = [
             Number(OBJECT),

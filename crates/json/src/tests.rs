@@ -269,7 +269,7 @@ proptest! {
             }
             let what = change(&mut random, &mut tree, &mut document, &both);
             prop_assert_eq!(document.to_text(), tree.text().into_bytes(), "{}", what);
-            // Lengths and counts are right as well.
+            // Also checks the lengths and counts in container headers.
             let again = Document::parse(&tree.text()).unwrap();
             prop_assert!(document == again);
         }
@@ -333,7 +333,7 @@ fn last_duplicate_member_wins() {
         (r#"{"a":1,"a":2,"b":3}"#.to_owned(), r#"{"a":2,"b":3}"#.to_owned()),
         (r#"{"b":{"a":1,"c":0,"a":[]}}"#.to_owned(), r#"{"b":{"a":[],"c":0}}"#.to_owned()),
         {
-            // Enough members to use the other duplicate check.
+            // Enough members to saturate the parser's name filter.
             let members = |to: usize| (0..to).map(|name| format!("\"{name}\":{}", name % 100));
             let many: Vec<_> = members(100).chain(members(100)).chain(members(90)).collect();
             let once: Vec<_> = members(100).collect();

@@ -382,7 +382,7 @@ pub(crate) fn is_wide(bytes: &[u8], at: usize) -> bool {
 /// Writes the length and count of the container at `at` whose members end at `end`. Returns how many
 /// bytes its header grew.
 pub(crate) fn end_container(out: &mut Vec<u8>, at: usize, end: usize, count: usize) -> usize {
-    let mut grown = 0;
+    let mut header_growth = 0;
     if !is_wide(out, at) {
         let len = end - at - NARROW_HEADER;
         if let Ok(len) = u8::try_from(len) {
@@ -390,12 +390,12 @@ pub(crate) fn end_container(out: &mut Vec<u8>, at: usize, end: usize, count: usi
             return 0;
         }
         widen(out, at);
-        grown = WIDE_HEADER - NARROW_HEADER;
+        header_growth = WIDE_HEADER - NARROW_HEADER;
     }
-    let len = end + grown - at - WIDE_HEADER;
+    let len = end + header_growth - at - WIDE_HEADER;
     out[at + 1..at + 5].copy_from_slice(&(len as u32).to_le_bytes());
     out[at + 5..at + 9].copy_from_slice(&(count as u32).to_le_bytes());
-    grown
+    header_growth
 }
 
 impl Value<'_> {
@@ -427,11 +427,11 @@ fn are_equal(a: Value<'_>, b: Value<'_>, numbers_eq: &dyn Fn(Number, Number) -> 
             a.len() == b.len() && a.zip(b).all(|(a, b)| are_equal(a.value, b.value, numbers_eq))
         }
         (ValueRef::Object(a), ValueRef::Object(b)) => {
-            let found = crate::members::MemberIndex::new(b);
+            let index = crate::members::MemberIndex::new(b);
             a.len() == b.len()
                 && a.into_iter().all(|member| {
                     let name = member.name.expect("members of objects have names");
-                    let other = found.find(name);
+                    let other = index.find(name);
                     other.is_some_and(|other| are_equal(member.value, other.value, numbers_eq))
                 })
         }

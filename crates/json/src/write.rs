@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_special_byte_is_found_everywhere() {
+    fn special_bytes_are_found_at_any_offset() {
         for byte in 0..=255u8 {
             for at in 0..20 {
                 let mut text = [b'a'; 20];

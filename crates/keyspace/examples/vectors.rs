@@ -13,7 +13,8 @@ use slotward_keyspace::{
 const QUERIES: usize = 500;
 
 fn main() {
-    let mut numbers = std::env::args().skip(1).map(|arg| arg.parse().expect("a number"));
+    let mut numbers =
+        std::env::args().skip(1).map(|arg| arg.parse().expect("arguments are integers"));
     let elements: usize = numbers.next().unwrap_or(20_000);
     let dim: usize = numbers.next().unwrap_or(300);
     let mut state = 1u64;
@@ -36,26 +37,27 @@ fn main() {
         for (index, vector) in vectors.iter().enumerate() {
             set.insert(format!("element:{index}").as_bytes(), vector, 200);
         }
-        let insertion = started.elapsed() / elements as u32;
+        let insert_time = started.elapsed() / elements as u32;
         let queries: Vec<VectorQuery> = queries.iter().map(|vector| set.query(vector)).collect();
-        let search = |query: &VectorQuery, how| set.search(query, 10, how, |_| true);
+        let search = |query: &VectorQuery, mode| set.search(query, 10, mode, |_| true);
         let graph = VectorSearch::Graph { ef: 100, candidates: usize::MAX };
         let started = Instant::now();
         let found: Vec<_> = queries.iter().map(|query| search(query, graph)).collect();
         let time = started.elapsed() / QUERIES as u32;
-        let all: Vec<_> = queries.iter().map(|query| search(query, VectorSearch::Exact)).collect();
+        let exact: Vec<_> =
+            queries.iter().map(|query| search(query, VectorSearch::Exact)).collect();
         let hits: usize = found
             .iter()
-            .zip(&all)
-            .map(|(found, all)| {
-                let farthest = all.last().map_or(0.0, |(_, distance)| *distance);
+            .zip(&exact)
+            .map(|(found, exact)| {
+                let farthest = exact.last().map_or(0.0, |(_, distance)| *distance);
                 found.iter().filter(|(_, distance)| *distance <= farthest).count()
             })
             .sum();
-        let recall = hits as f64 / all.iter().map(Vec::len).sum::<usize>() as f64;
+        let recall = hits as f64 / exact.iter().map(Vec::len).sum::<usize>() as f64;
         let bytes = set.heap_bytes() / elements;
         println!(
-            "{quantization:?}: insert {insertion:?}, search {time:?}, recall {recall:.3}, {bytes} bytes"
+            "{quantization:?}: insert {insert_time:?}, search {time:?}, recall {recall:.3}, {bytes} bytes"
         );
     }
 }

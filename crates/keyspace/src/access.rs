@@ -23,11 +23,11 @@ const LFU_PARAM_MASK: u64 = (1 << LFU_PARAM_BITS) - 1;
 pub enum AccessRule {
     /// Time of the last access (LRU).
     #[default]
-    LastUse,
+    LastAccess,
     /// Time of the last modification.
-    LastChange,
+    LastModified,
     /// Access frequency (LFU).
-    Count {
+    Frequency {
         /// Higher values slow the counter's growth (`lfu-log-factor`).
         log_factor: u32,
         /// Minutes per counter decrement (`lfu-decay-time`); 0 disables decay.
@@ -42,9 +42,9 @@ pub(crate) struct RuleCell(AtomicU64);
 impl RuleCell {
     pub(crate) fn set(&self, rule: AccessRule) {
         let word = match rule {
-            AccessRule::LastUse => 0,
-            AccessRule::LastChange => 1,
-            AccessRule::Count { log_factor, decay_minutes } => {
+            AccessRule::LastAccess => 0,
+            AccessRule::LastModified => 1,
+            AccessRule::Frequency { log_factor, decay_minutes } => {
                 let number = |number: u32| u64::from(number) & LFU_PARAM_MASK;
                 2 | number(log_factor) << 2 | number(decay_minutes) << (2 + LFU_PARAM_BITS)
             }
@@ -56,9 +56,9 @@ impl RuleCell {
     pub(crate) fn get(&self) -> AccessRule {
         let word = self.0.load(Ordering::Relaxed);
         match word & 3 {
-            0 => AccessRule::LastUse,
-            1 => AccessRule::LastChange,
-            _ => AccessRule::Count {
+            0 => AccessRule::LastAccess,
+            1 => AccessRule::LastModified,
+            _ => AccessRule::Frequency {
                 log_factor: (word >> 2 & LFU_PARAM_MASK) as u32,
                 decay_minutes: (word >> (2 + LFU_PARAM_BITS)) as u32,
             },
@@ -103,8 +103,8 @@ impl AccessClock {
     #[inline]
     pub(crate) fn initial(self) -> u32 {
         match self.rule {
-            AccessRule::LastUse | AccessRule::LastChange => self.seconds(),
-            AccessRule::Count { .. } => self.pack_lfu(LFU_INITIAL_COUNT),
+            AccessRule::LastAccess | AccessRule::LastModified => self.seconds(),
+            AccessRule::Frequency { .. } => self.pack_lfu(LFU_INITIAL_COUNT),
         }
     }
 
@@ -115,9 +115,9 @@ impl AccessClock {
             return access;
         }
         match self.rule {
-            AccessRule::LastUse => self.seconds(),
-            AccessRule::LastChange => access,
-            AccessRule::Count { log_factor, .. } => {
+            AccessRule::LastAccess => self.seconds(),
+            AccessRule::LastModified => access,
+            AccessRule::Frequency { log_factor, .. } => {
                 self.pack_lfu(lfu_increment(self.count(access), log_factor))
             }
         }
@@ -127,22 +127,22 @@ impl AccessClock {
     #[inline]
     pub(crate) fn after_write(self, access: u32) -> u32 {
         match self.rule {
-            AccessRule::LastUse | AccessRule::LastChange => self.seconds(),
-            AccessRule::Count { .. } => self.after_read(access),
+            AccessRule::LastAccess | AccessRule::LastModified => self.seconds(),
+            AccessRule::Frequency { .. } => self.after_read(access),
         }
     }
 
     /// Seconds since the recorded time; 0 under LFU.
     pub(crate) fn idle_seconds(self, access: u32) -> u32 {
         match self.rule {
-            AccessRule::Count { .. } => 0,
+            AccessRule::Frequency { .. } => 0,
             _ => self.seconds().wrapping_sub(access) & ACCESS_MASK,
         }
     }
 
     /// The LFU counter after decay; 0 under the time-based rules.
     pub(crate) fn count(self, access: u32) -> u8 {
-        let AccessRule::Count { decay_minutes, .. } = self.rule else { return 0 };
+        let AccessRule::Frequency { decay_minutes, .. } = self.rule else { return 0 };
         let count = access as u8;
         if decay_minutes == 0 {
             return count;
@@ -155,7 +155,7 @@ impl AccessClock {
     /// tracks.
     pub(crate) fn restored(self, idle_seconds: Option<u32>, count: Option<u8>) -> u32 {
         match self.rule {
-            AccessRule::Count { .. } => self.pack_lfu(count.unwrap_or(LFU_INITIAL_COUNT)),
+            AccessRule::Frequency { .. } => self.pack_lfu(count.unwrap_or(LFU_INITIAL_COUNT)),
             _ => self.seconds().wrapping_sub(idle_seconds.unwrap_or(0)) & ACCESS_MASK,
         }
     }
@@ -163,8 +163,8 @@ impl AccessClock {
 
 /// Increments the counter with a probability that falls as the counter grows.
 fn lfu_increment(count: u8, log_factor: u32) -> u8 {
-    let above = u64::from(count.saturating_sub(LFU_INITIAL_COUNT));
-    let one_in = above * u64::from(log_factor) + 1;
+    let base = u64::from(count.saturating_sub(LFU_INITIAL_COUNT));
+    let one_in = base * u64::from(log_factor) + 1;
     if next_random().is_multiple_of(one_in) { count.saturating_add(1) } else { count }
 }
 
@@ -173,9 +173,9 @@ fn next_random() -> u64 {
     thread_local! {
         static CALLS: Cell<u64> = const { Cell::new(0) };
     }
-    CALLS.with(|uses| {
-        uses.set(uses.get().wrapping_add(1));
-        mix(uses.get())
+    CALLS.with(|calls| {
+        calls.set(calls.get().wrapping_add(1));
+        mix(calls.get())
     })
 }
 
@@ -187,24 +187,26 @@ mod tests {
         AccessClock::new(rule, UnixMillis(1_800_000_000_000 + minutes * 60_000))
     }
 
-    const COUNTS: AccessRule = AccessRule::Count { log_factor: 10, decay_minutes: 1 };
+    const LFU: AccessRule = AccessRule::Frequency { log_factor: 10, decay_minutes: 1 };
 
     #[test]
     fn rule_round_trips_through_cell() {
         let cell = RuleCell::default();
-        for rule in [AccessRule::LastUse, AccessRule::LastChange, COUNTS] {
+        for rule in [AccessRule::LastAccess, AccessRule::LastModified, LFU] {
             cell.set(rule);
             assert_eq!(cell.get(), rule);
         }
         let extreme =
-            AccessRule::Count { log_factor: i32::MAX as u32, decay_minutes: i32::MAX as u32 };
+            AccessRule::Frequency { log_factor: i32::MAX as u32, decay_minutes: i32::MAX as u32 };
         cell.set(extreme);
         assert_eq!(cell.get(), extreme);
     }
 
     #[test]
     fn time_rules_track_access_or_modification() {
-        for (rule, idle_after_read) in [(AccessRule::LastUse, 0), (AccessRule::LastChange, 120)] {
+        for (rule, idle_after_read) in
+            [(AccessRule::LastAccess, 0), (AccessRule::LastModified, 120)]
+        {
             let access = clock(rule, 0).initial();
             let later = clock(rule, 2);
             assert_eq!(later.idle_seconds(access), 120);
@@ -216,13 +218,13 @@ mod tests {
 
     #[test]
     fn lfu_counter_grows_logarithmically_and_decays() {
-        let now = clock(COUNTS, 0);
+        let now = clock(LFU, 0);
         let mut access = now.initial();
         assert_eq!(now.count(access), 5);
         let mut after = Vec::new();
-        for uses in 1..=1_000_000 {
+        for calls in 1..=1_000_000 {
             access = now.after_read(access);
-            if [100, 1000, 100_000, 1_000_000].contains(&uses) {
+            if [100, 1000, 100_000, 1_000_000].contains(&calls) {
                 after.push(now.count(access));
             }
         }
@@ -230,8 +232,8 @@ mod tests {
         for (count, about) in after.iter().zip([10u8, 18, 142, 255]) {
             assert!(count.abs_diff(about) <= about / 4 + 3, "{after:?}");
         }
-        assert_eq!(clock(COUNTS, 7).count(now.restored(None, Some(100))), 93);
-        let lasting = AccessRule::Count { log_factor: 10, decay_minutes: 0 };
+        assert_eq!(clock(LFU, 7).count(now.restored(None, Some(100))), 93);
+        let lasting = AccessRule::Frequency { log_factor: 10, decay_minutes: 0 };
         assert_eq!(clock(lasting, 600).count(now.restored(None, Some(100))), 100);
     }
 }

@@ -15,12 +15,12 @@ use crate::watch::SwapEffect;
 /// Tables removed from the keyspace. Dropping them takes time proportional to the data, so do it on
 /// a background thread.
 #[derive(Debug, Default)]
-#[must_use = "dropping it frees the data, which takes time"]
+#[must_use = "dropping `Detached` frees the data and can be slow"]
 pub struct Detached {
     tables: Vec<(Slot, Table<Entry>)>,
     /// The tables' expiry indexes.
     expiry: Vec<TableExpiry>,
-    /// The label indexes of their time series.
+    /// The label indexes of the removed time series.
     labels: Vec<LabelIndex>,
 }
 
@@ -44,7 +44,7 @@ impl Keyspace {
         self.flush_holding(dbs, &Locked::new())
     }
 
-    /// Like [`Keyspace::flush`], for a caller that holds slots itself.
+    /// Like [`Keyspace::flush`], for a caller that already holds slot locks.
     pub fn flush_holding(&self, dbs: DbSet, held: &Locked<'_>) -> Detached {
         self.watches.listeners.all_changed(BulkChange::Flushed(dbs));
         let mut detached = Detached::default();
@@ -83,15 +83,15 @@ impl Keyspace {
         (new, new_expiry): (Table<Entry>, TableExpiry),
         held: &Locked<'_>,
     ) -> (Table<Entry>, TableExpiry) {
-        let _borrowed = (!held.holds(slot)).then(|| self.borrow_slot(slot));
-        // SAFETY: the slot is ours for as long as it is borrowed, or held by the caller.
+        let _guard = (!held.holds(slot)).then(|| self.borrow_slot(slot));
+        // SAFETY: the slot is locked, either by `_guard` or by the caller.
         let table = unsafe { &mut *self.slots.table_or_new(db, slot) };
         if self.watches.any_in(slot) {
-            self.watches.tables_exchanged(slot, |watched, key, was_stale| {
+            self.watches.tables_exchanged(slot, |watch_db, key, was_stale| {
                 let changes =
                     (!was_stale && find(table, key).is_some()) || find(&new, key).is_some();
                 let effect = if changes { SwapEffect::Changed } else { SwapEffect::Absent };
-                (watched == db).then_some(effect)
+                (watch_db == db).then_some(effect)
             });
         }
         let old = std::mem::replace(table, new);
@@ -120,7 +120,7 @@ impl Keyspace {
     pub fn replace(&self, loaded: &Keyspace) -> Detached {
         assert_eq!(self.slots.seed(), loaded.slots.seed(), "hash seed mismatch");
         assert_eq!(self.databases(), loaded.databases(), "database count mismatch");
-        // Its snapshot stamps would be meaningless in this keyspace.
+        // The staging keyspace's snapshot stamps would be meaningless in this keyspace.
         assert!(loaded.snapshots.is_never_used(), "staging keyspace has had snapshots");
         self.watches.listeners.all_changed(BulkChange::Replaced);
         let no_locks = Locked::new();
@@ -157,7 +157,7 @@ impl Keyspace {
         self.swap_dbs_holding(a, b, now, &Locked::new());
     }
 
-    /// Like [`Keyspace::swap_dbs`], for a caller that holds slots itself.
+    /// Like [`Keyspace::swap_dbs`], for a caller that already holds slot locks.
     pub fn swap_dbs_holding(&self, a: DbIndex, b: DbIndex, now: UnixMillis, held: &Locked<'_>) {
         if a == b {
             return;
@@ -186,20 +186,20 @@ impl Keyspace {
         now: UnixMillis,
         held: &Locked<'_>,
     ) {
-        let _borrowed = (!held.holds(slot)).then(|| self.borrow_slot(slot));
-        // SAFETY: the slot is ours for as long as it is borrowed, or held; the databases differ, so the
-        // tables do.
+        let _guard = (!held.holds(slot)).then(|| self.borrow_slot(slot));
+        // SAFETY: the slot is locked, either by `_guard` or by the caller. The databases differ, so
+        // the tables do not alias.
         let (table_a, table_b) = unsafe {
             (&mut *self.slots.table_or_new(a, slot), &mut *self.slots.table_or_new(b, slot))
         };
         if self.watches.any_in(slot) {
-            self.watches.tables_exchanged(slot, |watched, key, was_stale| {
-                let (own, other) = match watched {
-                    _ if watched == a => (&*table_a, &*table_b),
-                    _ if watched == b => (&*table_b, &*table_a),
+            self.watches.tables_exchanged(slot, |watch_db, key, was_stale| {
+                let (current, other) = match watch_db {
+                    _ if watch_db == a => (&*table_a, &*table_b),
+                    _ if watch_db == b => (&*table_b, &*table_a),
                     _ => return None,
                 };
-                if !was_stale && find(own, key).is_some() {
+                if !was_stale && find(current, key).is_some() {
                     return Some(SwapEffect::Changed);
                 }
                 let incoming = find(other, key).map(|entry| entry.expires_at());

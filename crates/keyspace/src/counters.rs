@@ -25,7 +25,7 @@ const ALL_COUNTERS: [DbCounter; 3] = [DbCounter::Keys, DbCounter::Volatile, DbCo
 
 /// All counters of a keyspace.
 pub(crate) struct Counters {
-    numbers: Box<[AtomicI64]>,
+    values: Box<[AtomicI64]>,
     /// One past the highest database ever counted, so that unused databases cost nothing to read.
     databases: AtomicU16,
     stride: usize,
@@ -48,8 +48,8 @@ fn shard() -> usize {
 impl Counters {
     pub(crate) fn new(databases: u16) -> Self {
         let stride = (usize::from(databases) * ALL_COUNTERS.len()).next_multiple_of(STRIDE_ALIGN);
-        let numbers = (0..SHARDS * stride).map(|_| AtomicI64::new(0)).collect();
-        Self { numbers, databases: AtomicU16::new(0), stride }
+        let values = (0..SHARDS * stride).map(|_| AtomicI64::new(0)).collect();
+        Self { values, databases: AtomicU16::new(0), stride }
     }
 
     fn index(db: DbIndex, counter: DbCounter) -> usize {
@@ -64,7 +64,7 @@ impl Counters {
                 self.databases.fetch_max(db.0 + 1, Ordering::Relaxed);
             }
             let index = shard() * self.stride + Self::index(db, counter);
-            self.numbers[index].fetch_add(delta, Ordering::Relaxed);
+            self.values[index].fetch_add(delta, Ordering::Relaxed);
         }
     }
 
@@ -73,13 +73,14 @@ impl Counters {
             return 0;
         }
         let index = Self::index(db, counter);
-        let shards = self.numbers.chunks_exact(self.stride);
+        let shards = self.values.chunks_exact(self.stride);
         shards.map(|shard| shard[index].load(Ordering::Relaxed)).sum()
     }
 
     /// Returns the count, which may miss concurrent updates.
     pub(crate) fn get(&self, db: DbIndex, counter: DbCounter) -> u64 {
-        // A removal may be seen before the insertion that came first, on another shard.
+        // The sum can be negative if it includes a removal but misses the earlier insertion on
+        // another shard.
         self.sum(db, counter).max(0) as u64
     }
 
@@ -90,7 +91,7 @@ impl Counters {
         }
     }
 
-    /// Moves a database's counts from `other`, replacing ours and zeroing theirs.
+    /// Replaces a database's counts with those of `other`, and resets them in `other`.
     pub(crate) fn move_from(&self, other: &Counters, db: DbIndex) {
         for counter in ALL_COUNTERS {
             self.add(db, counter, other.sum(db, counter) - self.sum(db, counter));

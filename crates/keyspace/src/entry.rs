@@ -145,7 +145,7 @@ impl<'a> Payload<'a> {
         }
     }
 
-    /// The shape of an entry that holds it.
+    /// The shape byte of an entry with this payload.
     #[inline]
     fn shape(&self, key_len: usize, expires_at: Option<UnixMillis>) -> u8 {
         let encoding_override = if matches!(self, Payload::IntText(_) | Payload::Edited(_)) {
@@ -241,7 +241,7 @@ impl<'a> EntryView<'a> {
         if self.shape() & SHAPE_LONG_KEY == 0 {
             return self.read_u16(4);
         }
-        // SAFETY: this shape has the length there, aligned.
+        // SAFETY: a long-key entry stores the key length at this aligned offset.
         unsafe { *self.at::<usize>(HEADER) }
     }
 
@@ -260,7 +260,7 @@ impl<'a> EntryView<'a> {
     /// length.
     #[inline]
     unsafe fn set_inline_len(self, len: usize) {
-        // SAFETY: the shape has the length there, aligned.
+        // SAFETY: the shape determines the offset of the length field, which is aligned.
         unsafe {
             if self.is_compact() {
                 self.at::<u8>(5).write(len as u8);
@@ -291,7 +291,7 @@ impl<'a> EntryView<'a> {
         if self.shape() & SHAPE_EXPIRY == 0 {
             return None;
         }
-        // SAFETY: this shape has an expiry there.
+        // SAFETY: `SHAPE_EXPIRY` is set, so the expiry field exists.
         Some(UnixMillis(unsafe { self.at::<i64>(expiry_offset(self.shape())).read_unaligned() }))
     }
 
@@ -304,7 +304,7 @@ impl<'a> EntryView<'a> {
         }
     }
 
-    /// The hash, if it holds one.
+    /// Returns the value if it is a hash.
     #[inline]
     pub(crate) fn hash(self) -> Option<&'a Hash> {
         if self.kind_code() != HASH {
@@ -316,7 +316,7 @@ impl<'a> EntryView<'a> {
         }
     }
 
-    /// The time series, if it holds one.
+    /// Returns the value if it is a time series.
     #[inline]
     pub(crate) fn series(self) -> Option<&'a Series> {
         if self.kind_code() != SERIES {
@@ -341,7 +341,7 @@ impl<'a> EntryView<'a> {
         self.kind_code() == INT
     }
 
-    /// Whether it is a string.
+    /// Whether the value is a string.
     #[inline]
     pub(crate) fn is_string(self) -> bool {
         self.kind_code() <= BUFFER
@@ -417,7 +417,7 @@ impl<'a> EntryView<'a> {
     fn heap_bytes(self) -> usize {
         match self.value() {
             ValueRef::String(_) if self.kind_code() == BUFFER => {
-                // SAFETY: this shape has a buffer there.
+                // SAFETY: the payload of a `BUFFER` entry is a `Vec<u8>`.
                 round_up(unsafe { (*self.at::<Vec<u8>>(payload_offset(self.shape()))).capacity() })
             }
             ValueRef::String(_) => 0,
@@ -441,9 +441,9 @@ impl<'a> EntryView<'a> {
 /// An owned entry.
 pub(crate) struct Entry(NonNull<u8>);
 
-// SAFETY: an entry owns what it points to, which is `Send`.
+// SAFETY: an entry exclusively owns its allocation, and all payload types are `Send`.
 unsafe impl Send for Entry {}
-// SAFETY: through a shared reference an entry is only read, and what it owns is `Sync`.
+// SAFETY: shared references only allow reads, and all payload types are `Sync`.
 unsafe impl Sync for Entry {}
 const _: () = {
     const fn assert_send_sync<T: Send + Sync>() {}
@@ -494,16 +494,16 @@ impl Entry {
 
     fn write_access(&self, access: u32) {
         let bytes = access.to_le_bytes();
-        // SAFETY: the bytes 1..4 of the header.
+        // SAFETY: the write is within header bytes 1..4.
         unsafe { std::ptr::copy_nonoverlapping(bytes.as_ptr(), self.view().at(1), 3) };
     }
 
-    /// Writes the expiry of a shape that has one.
+    /// Writes the expiry time, if given. The entry must then have an expiry field.
     fn write_expiry(&self, expires_at: Option<UnixMillis>) {
         let view = self.view();
         if let Some(at) = expires_at {
             assert!(view.shape() & SHAPE_EXPIRY != 0, "entry has no expiry field");
-            // SAFETY: this shape has an expiry there.
+            // SAFETY: `SHAPE_EXPIRY` is set, so the expiry field exists.
             unsafe { view.at::<i64>(expiry_offset(view.shape())).write_unaligned(at.0) };
         }
     }
@@ -553,7 +553,7 @@ impl Entry {
     /// Moves the payload out. Afterwards the entry may only be freed or rewritten.
     ///
     /// # Safety
-    /// The payload is not used again.
+    /// The entry's copy of the payload must not be used again.
     unsafe fn read_payload(&self) -> Payload<'_> {
         let view = self.view();
         let offset = payload_offset(view.shape());
@@ -585,7 +585,7 @@ impl Entry {
     /// Frees the allocation without dropping the payload.
     ///
     /// # Safety
-    /// The payload has been taken out.
+    /// The payload must have been moved out.
     unsafe fn free(self) {
         let layout = self.view().layout();
         let at = self.0;
@@ -655,12 +655,12 @@ impl Entry {
     /// Overwrites the entry's integer. The view must be exclusive.
     ///
     /// # Panics
-    /// If it holds something else.
+    /// If the value is not an integer.
     #[inline]
     pub(crate) fn set_integer(view: EntryView<'_>, value: i64) {
         assert!(view.is_integer(), "entry is not an integer");
         Self::clear_encoding_override(view);
-        // SAFETY: this shape has an integer there, aligned; nothing else refers to it now.
+        // SAFETY: the payload is an aligned `i64`, and the view is exclusive.
         unsafe { view.at::<i64>(payload_offset(view.shape())).write(value) };
     }
 
@@ -738,11 +738,13 @@ impl Entry {
         }
     }
 
-    /// The string's own buffer, if it has one, to edit in place.
+    /// Returns the string's heap buffer for in-place edits, or `None` if the value has no such
+    /// buffer.
     pub(crate) fn buffer_mut(&mut self) -> Option<&mut Vec<u8>> {
         let view = self.view();
         (view.kind_code() == BUFFER)
-            // SAFETY: this shape has a buffer there; `&mut self` guarantees exclusive access.
+            // SAFETY: the payload of a `BUFFER` entry is a `Vec<u8>`; `&mut self` guarantees
+            // exclusive access.
             .then(|| unsafe { &mut *view.at::<Vec<u8>>(payload_offset(view.shape())) })
     }
 }
@@ -857,7 +859,7 @@ mod tests {
     }
 
     #[test]
-    fn every_shape_reads_back_through_every_change() {
+    fn all_shapes_round_trip_after_updates() {
         let keys = [vec![], vec![b'k'; 16], vec![b'k'; 65_535], vec![b'k'; 65_536]];
         let values = [vec![], vec![b'v'; 1], vec![b'v'; 33], vec![b'v'; 1024], vec![b'v'; 1025]];
         let times = [None, Some(UnixMillis(-5)), Some(UnixMillis(i64::MAX))];
@@ -918,7 +920,7 @@ mod tests {
     }
 
     #[test]
-    fn an_overwrite_of_the_same_class_stays_in_place() {
+    fn overwrite_in_same_size_class_does_not_reallocate() {
         let entry = Entry::new(b"key", Payload::Bytes(&[b'a'; 40]), None, 0);
         let at = entry.0;
         let entry = entry.with_payload(Payload::Bytes(&[b'b'; 41]), None, 0);

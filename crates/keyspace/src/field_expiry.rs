@@ -35,11 +35,11 @@ impl IndexShard {
 
     /// Returns whether the hash was present.
     fn remove(&mut self, hash: &HashDeadline) -> bool {
-        let was_there = self.deadlines.remove(hash);
-        if was_there {
+        let existed = self.deadlines.remove(hash);
+        if existed {
             *self.counts.get_mut(&hash.2).expect("counted on insert") -= 1;
         }
-        was_there
+        existed
     }
 }
 
@@ -61,7 +61,7 @@ impl FieldExpiry {
 
     fn with_shard<R>(&self, slot: Slot, act: impl FnOnce(&mut IndexShard) -> R) -> R {
         let shard = &self.shards[slot.index() % SHARDS];
-        act(&mut shard.lock().expect("nothing panics while it holds the lock"))
+        act(&mut shard.lock().expect("lock is not poisoned"))
     }
 
     /// Changes a hash's earliest field expiry time from `old` to `new`.
@@ -75,8 +75,8 @@ impl FieldExpiry {
     ) {
         self.with_shard(slot, |hashes| {
             if let Some(at) = old {
-                let was_there = hashes.remove(&(slot.get(), at.0, db.0, key.into()));
-                self.count.fetch_sub(usize::from(was_there), Ordering::Relaxed);
+                let existed = hashes.remove(&(slot.get(), at.0, db.0, key.into()));
+                self.count.fetch_sub(usize::from(existed), Ordering::Relaxed);
             }
             if let Some(at) = new {
                 let is_new = hashes.insert((slot.get(), at.0, db.0, key.into()));
@@ -115,7 +115,7 @@ impl FieldExpiry {
     /// Removes all entries of a flushed database.
     pub(crate) fn clear_db(&self, db: DbIndex) {
         for shard in &self.shards {
-            let mut hashes = shard.lock().expect("nothing panics while it holds the lock");
+            let mut hashes = shard.lock().expect("lock is not poisoned");
             if let Some(count) = hashes.counts.remove(&db.0) {
                 hashes.deadlines.retain(|(_, _, other, _)| *other != db.0);
                 self.count.fetch_sub(count, Ordering::Relaxed);
@@ -126,7 +126,7 @@ impl FieldExpiry {
     /// Swaps the entries of two databases.
     pub(crate) fn swap(&self, a: DbIndex, b: DbIndex) {
         for shard in &self.shards {
-            let mut hashes = shard.lock().expect("nothing panics while it holds the lock");
+            let mut hashes = shard.lock().expect("lock is not poisoned");
             for (slot, at, db, key) in std::mem::take(&mut *hashes).deadlines {
                 let db = match DbIndex(db) {
                     db if db == a => b,
@@ -140,10 +140,9 @@ impl FieldExpiry {
 
     /// Replaces this index with the contents of `other`.
     pub(crate) fn move_from(&self, other: &FieldExpiry) {
-        for (ours, theirs) in self.shards.iter().zip(&other.shards) {
-            let theirs =
-                std::mem::take(&mut *theirs.lock().expect("the other index is not in use"));
-            *ours.lock().expect("nothing panics while it holds the lock") = theirs;
+        for (dest, source) in self.shards.iter().zip(&other.shards) {
+            let source = std::mem::take(&mut *source.lock().expect("lock is not poisoned"));
+            *dest.lock().expect("lock is not poisoned") = source;
         }
         self.count.store(other.count.swap(0, Ordering::Relaxed), Ordering::Relaxed);
     }
@@ -164,7 +163,7 @@ impl FieldExpiry {
             return 0;
         }
         let count = |shard: &Mutex<IndexShard>| {
-            let hashes = shard.lock().expect("nothing panics while it holds the lock");
+            let hashes = shard.lock().expect("lock is not poisoned");
             hashes.counts.get(&db.0).copied().unwrap_or(0)
         };
         self.shards.iter().map(count).sum()

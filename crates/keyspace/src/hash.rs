@@ -11,13 +11,13 @@ use slotward_types::Slot;
 pub struct Key<'a> {
     /// The key's bytes.
     pub bytes: &'a [u8],
-    /// The slot it lives in.
+    /// The key's hash slot.
     pub slot: Slot,
     /// The key's hash under the keyspace's seed.
     pub hash: u64,
 }
 
-/// The hash of these bytes under a seed. Low bits choose the home group, high bits the tag.
+/// The hash of these bytes under a seed. Low bits choose the bucket, high bits the tag.
 #[inline]
 pub(crate) fn hash_bytes(seed: u64, bytes: &[u8]) -> u64 {
     let mut hasher = FixedState::with_seed(seed).build_hasher();
@@ -27,7 +27,7 @@ pub(crate) fn hash_bytes(seed: u64, bytes: &[u8]) -> u64 {
 
 static COLLECTION_SEED: AtomicU64 = AtomicU64::new(0x9e37_79b9_7f4a_7c15);
 
-/// The seed for tables inside values. Each table keeps the seed it was made with, so this may
+/// The seed for collection hash tables. Each table stores its own seed, so the global seed may
 /// change at any time.
 pub(crate) fn collection_seed() -> u64 {
     COLLECTION_SEED.load(Ordering::Relaxed)

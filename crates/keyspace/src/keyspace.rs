@@ -80,7 +80,7 @@ impl Keyspace {
         self.access_rule.set(rule);
     }
 
-    /// The key with its slot and hash.
+    /// Computes the key's slot and hash.
     #[inline]
     pub fn key<'a>(&self, bytes: &'a [u8]) -> Key<'a> {
         Key { bytes, slot: slot_of(bytes), hash: hash_bytes(self.slots.seed(), bytes) }
@@ -177,7 +177,7 @@ impl Keyspace {
         std::iter::successors(self.slots.next_used(db, 0), next)
     }
 
-    /// The first slot at or after this one that holds keys of this database.
+    /// The first slot at or after `from` that has keys in `db`.
     pub fn next_used_slot(&self, db: DbIndex, from: Slot) -> Option<Slot> {
         self.slots.next_used(db, from.index())
     }
@@ -226,7 +226,7 @@ impl Keyspace {
         };
         held.iter().filter_map(index).for_each(ExpiryIndex::prefetch);
         held.iter().filter_map(index).for_each(ExpiryIndex::prefetch_first);
-        held.iter().filter_map(table).for_each(|(table, hash)| table.prefetch_home(hash));
+        held.iter().filter_map(table).for_each(|(table, hash)| table.prefetch_bucket(hash));
         held.iter().filter_map(table).for_each(|(table, hash)| table.prefetch_entry(hash));
     }
 

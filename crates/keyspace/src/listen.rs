@@ -48,7 +48,7 @@ pub enum BulkChange {
 pub(crate) struct Listeners {
     listener: OnceLock<Arc<dyn Listener>>,
     observer: OnceLock<Arc<dyn Observer>>,
-    observed: AtomicBool,
+    observer_enabled: AtomicBool,
     all_slots: AtomicBool,
     slots: SlotBitmap,
 }
@@ -73,7 +73,7 @@ impl Listeners {
         {
             listener.changed(slot, key, actor);
         }
-        if self.observed.load(Ordering::Relaxed)
+        if self.observer_enabled.load(Ordering::Relaxed)
             && let Some(observer) = self.observer.get()
         {
             observer.changed(db, key);
@@ -144,7 +144,7 @@ impl Keyspace {
     /// Enables or disables key notifications to the observer. Guaranteed to cover operations that
     /// start after the next worker barrier. Bulk changes are always reported.
     pub fn observe(&self, on: bool) {
-        let was_on = self.watches.listeners.observed.swap(on, Ordering::SeqCst);
+        let was_on = self.watches.listeners.observer_enabled.swap(on, Ordering::SeqCst);
         update_interest(self.watches.interests(), was_on, on);
     }
 }
@@ -257,8 +257,8 @@ mod tests {
     #[test]
     fn enabled_observer_is_notified_for_all_slots() {
         let keyspace = Keyspace::new(2, 1);
-        let observed = Arc::new(RecordingObserver::default());
-        keyspace.set_observer(observed.clone());
+        let observer_enabled = Arc::new(RecordingObserver::default());
+        keyspace.set_observer(observer_enabled.clone());
         set(&keyspace, "a", SetExpiry::Clear);
         keyspace.observe(true);
         set(&keyspace, "b", SetExpiry::Clear);
@@ -269,7 +269,7 @@ mod tests {
         drop(keyspace.flush(DbSet::One(DbIndex(1))));
         let swapped = format!("{:?}", BulkChange::Swapped(DbIndex(0), DbIndex(1)));
         let flushed = format!("{:?}", BulkChange::Flushed(DbSet::One(DbIndex(1))));
-        assert_eq!(*observed.0.lock(), ["0 b", "0 b", &swapped, &flushed]);
+        assert_eq!(*observer_enabled.0.lock(), ["0 b", "0 b", &swapped, &flushed]);
         assert_eq!(keyspace.watches.interests().load(Ordering::Relaxed), 0);
     }
 

@@ -126,13 +126,13 @@ impl WaitQueues {
     #[cold]
     fn hand_over(&self, slot: Slot, lock: &LockByte) {
         let mut queue = self.shard(slot).lock();
-        let Some(waiting) = queue.get_mut(&slot) else {
+        let Some(waiters) = queue.get_mut(&slot) else {
             // The last waiter cancelled after the caller's check.
             lock.0.store(0, Ordering::Release);
             return;
         };
-        let waiter = waiting.pop_front().expect("empty queues are removed");
-        let queued = if waiting.is_empty() {
+        let waiter = waiters.pop_front().expect("empty queues are removed");
+        let queued = if waiters.is_empty() {
             queue.remove(&slot);
             0
         } else {
@@ -147,15 +147,15 @@ impl WaitQueues {
         }
     }
 
-    /// Leaves the queue. False if the slot has been granted meanwhile.
+    /// Removes a waiter from the queue. Returns `false` if it has already been granted the lock.
     fn cancel(&self, slot: Slot, lock: &LockByte, waiter: &Arc<Waiter>) -> bool {
         let mut queue = self.shard(slot).lock();
         if waiter.granted.load(Ordering::Acquire) {
             return false;
         }
-        let waiting = queue.get_mut(&slot).expect("a waiter that was not granted is in its queue");
-        waiting.retain(|other| !Arc::ptr_eq(other, waiter));
-        if waiting.is_empty() {
+        let waiters = queue.get_mut(&slot).expect("a waiter that was not granted is in its queue");
+        waiters.retain(|other| !Arc::ptr_eq(other, waiter));
+        if waiters.is_empty() {
             queue.remove(&slot);
             lock.0.fetch_and(!QUEUED, Ordering::Relaxed);
         }
@@ -168,13 +168,13 @@ impl Keyspace {
     #[inline]
     pub fn try_lock(&self, slot: Slot) -> Option<SlotGuard<'_>> {
         let lock = self.lock_byte(slot);
-        let taken = lock.try_acquire() || {
+        let acquired = lock.try_acquire() || {
             self.snapshots.request_yield(slot);
             self.slots.mark_contended(slot);
             lock.try_acquire_spinning()
         };
         // Construct the guard lazily: dropping it would unlock the slot.
-        taken.then(|| SlotGuard { keyspace: self, slot })
+        acquired.then(|| SlotGuard { keyspace: self, slot })
     }
 
     /// Like `try_lock`, for background work that can retry later. Does not signal contention to the
@@ -242,7 +242,7 @@ impl Keyspace {
             {
                 return BorrowedSlot { keyspace: self, slot, granted: true };
             }
-            // A non-worker thread, such as a snapshot walk, holds the slot and will release it
+            // A non-worker thread, such as the snapshot thread, holds the slot and will release it
             // soon.
             if spins > SPINS as u64 {
                 std::thread::yield_now();
@@ -303,8 +303,8 @@ impl std::fmt::Debug for SlotGuard<'_> {
     }
 }
 
-/// A future that locks a slot. Cancel safe: dropping it leaves the queue, or passes on a grant it
-/// has received.
+/// A future that locks a slot. Cancel safe: on drop, the waiter is dequeued and any grant passes to
+/// the next waiter.
 #[must_use = "a future does nothing unless polled"]
 pub struct LockWait<'a> {
     keyspace: &'a Keyspace,

@@ -12,7 +12,7 @@ use crate::keyspace::{DbIndex, Keyspace};
 
 /// Inverted index of all series' labels, stored outside the tables because queries span all slots.
 ///
-/// It changes while the series' slot is held. Adding samples never touches it.
+/// A series is indexed or removed only under its slot lock. Adding samples never touches the index.
 #[derive(Default)]
 pub(crate) struct SeriesIndex {
     databases: RwLock<BTreeMap<u16, LabelIndex>>,
@@ -52,9 +52,9 @@ impl SeriesIndex {
     /// Swaps the indexes of two databases.
     pub(crate) fn swap(&self, a: DbIndex, b: DbIndex) {
         let mut databases = self.databases.write();
-        let (of_a, of_b) = (databases.remove(&a.0), databases.remove(&b.0));
-        of_a.into_iter().for_each(|index| drop(databases.insert(b.0, index)));
-        of_b.into_iter().for_each(|index| drop(databases.insert(a.0, index)));
+        let (index_a, index_b) = (databases.remove(&a.0), databases.remove(&b.0));
+        index_a.into_iter().for_each(|index| drop(databases.insert(b.0, index)));
+        index_b.into_iter().for_each(|index| drop(databases.insert(a.0, index)));
     }
 
     /// Replaces all indexes with those of `other` and returns the old ones.
@@ -65,8 +65,8 @@ impl SeriesIndex {
         if other.has_cross_slot_rules.load(Ordering::Relaxed) {
             self.mark_cross_slot_rule();
         }
-        let theirs = std::mem::take(&mut *other.databases.write());
-        std::mem::replace(&mut *self.databases.write(), theirs).into_values()
+        let incoming = std::mem::take(&mut *other.databases.write());
+        std::mem::replace(&mut *self.databases.write(), incoming).into_values()
     }
 }
 

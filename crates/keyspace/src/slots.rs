@@ -29,9 +29,9 @@ struct Header {
     lock: LockByte,
     /// Remaining `is_contended` calls that return `true` since the last contention.
     contention: AtomicU8,
-    /// The table's home count and group array, for prefetching without the slot lock. An
+    /// The table's bucket count and group array, for prefetching without the slot lock. An
     /// inconsistent pair only wastes a prefetch.
-    homes: AtomicU32,
+    buckets: AtomicU32,
     groups: AtomicPtr<u8>,
     table: UnsafeCell<Table<Entry>>,
     expiry_index: UnsafeCell<TableExpiry>,
@@ -45,9 +45,9 @@ type ExpiryIndexes = Box<[UnsafeCell<TableExpiry>]>;
 /// Per-database state.
 struct Database {
     /// Slots with keys, one bit each.
-    used: SlotBitmap,
+    used_slots: SlotBitmap,
     /// Slots that have keys with a TTL.
-    volatile: SlotBitmap,
+    volatile_slots: SlotBitmap,
     /// The tables. Database 0 stores them in the headers instead.
     tables: OnceLock<Tables>,
     /// The expiry indexes. Database 0 stores them in the headers instead.
@@ -62,7 +62,7 @@ pub(crate) struct Slots {
     headers: Box<[Header]>,
     databases: Box<[Database]>,
     /// Lower bound on each slot's earliest expiry time; 0 means none.
-    due: Box<[AtomicU64]>,
+    expiry_hints: Box<[AtomicU64]>,
     /// One past the highest database that may have keys with a TTL.
     volatile_databases: AtomicU16,
     seed: u64,
@@ -70,7 +70,7 @@ pub(crate) struct Slots {
 
 // SAFETY: a cell is only accessed while its slot is held, as the accessors require.
 unsafe impl Sync for Slots {}
-// SAFETY: everything in it is owned and `Send`.
+// SAFETY: all fields own their data, which is `Send`.
 unsafe impl Send for Slots {}
 
 impl Slots {
@@ -78,14 +78,14 @@ impl Slots {
         let header = || Header {
             lock: LockByte::default(),
             contention: AtomicU8::new(0),
-            homes: AtomicU32::new(0),
+            buckets: AtomicU32::new(0),
             groups: AtomicPtr::default(),
             table: UnsafeCell::new(Table::new(seed)),
             expiry_index: UnsafeCell::default(),
         };
         let database = |index| Database {
-            used: [const { AtomicU64::new(0) }; BITMAP_WORDS],
-            volatile: [const { AtomicU64::new(0) }; BITMAP_WORDS],
+            used_slots: [const { AtomicU64::new(0) }; BITMAP_WORDS],
+            volatile_slots: [const { AtomicU64::new(0) }; BITMAP_WORDS],
             tables: OnceLock::new(),
             expiry_index: OnceLock::new(),
             content_id: AtomicU32::new(u32::from(index)),
@@ -93,7 +93,7 @@ impl Slots {
         Self {
             headers: Slot::all().map(|_| header()).collect(),
             databases: (0..databases).map(database).collect(),
-            due: Slot::all().map(|_| AtomicU64::new(0)).collect(),
+            expiry_hints: Slot::all().map(|_| AtomicU64::new(0)).collect(),
             volatile_databases: AtomicU16::new(1),
             seed,
         }
@@ -121,11 +121,11 @@ impl Slots {
     #[inline]
     pub(crate) fn is_contended(&self, slot: Slot) -> bool {
         let contention = &self.headers[slot.index()].contention;
-        let left = contention.load(Ordering::Relaxed);
-        if left > 0 {
-            contention.store(left - 1, Ordering::Relaxed);
+        let remaining = contention.load(Ordering::Relaxed);
+        if remaining > 0 {
+            contention.store(remaining - 1, Ordering::Relaxed);
         }
-        left > 0
+        remaining > 0
     }
 
     fn database(&self, db: DbIndex) -> &Database {
@@ -185,9 +185,9 @@ impl Slots {
     pub(crate) fn update_prefetch_hint(&self, db: DbIndex, slot: Slot, table: &Table<Entry>) {
         if db.0 == 0 {
             let header = &self.headers[slot.index()];
-            let (groups, homes) = table.prefetch_hint();
+            let (groups, buckets) = table.prefetch_hint();
             header.groups.store(groups.cast_mut(), Ordering::Relaxed);
-            header.homes.store(homes, Ordering::Relaxed);
+            header.buckets.store(buckets, Ordering::Relaxed);
         }
     }
 
@@ -199,10 +199,10 @@ impl Slots {
     #[inline]
     pub(crate) fn prefetch_group(&self, slot: Slot, hash: u64) {
         let header = &self.headers[slot.index()];
-        let homes = header.homes.load(Ordering::Relaxed);
-        if homes > 0 {
+        let buckets = header.buckets.load(Ordering::Relaxed);
+        if buckets > 0 {
             let groups = header.groups.load(Ordering::Relaxed);
-            prefetch(table::head_address(groups, homes, hash));
+            prefetch(table::head_address(groups, buckets, hash));
         }
     }
 
@@ -210,22 +210,22 @@ impl Slots {
 
     /// Records whether the slot has keys. The caller holds the slot.
     pub(crate) fn set_used(&self, db: DbIndex, slot: Slot, used: bool) {
-        set_bit(&self.database(db).used, slot, used);
+        set_bit(&self.database(db).used_slots, slot, used);
     }
 
     /// The first non-empty slot at or after `from`.
     pub(crate) fn next_used(&self, db: DbIndex, from: usize) -> Option<Slot> {
-        next_set_bit(&self.database(db).used, from)
+        next_set_bit(&self.database(db).used_slots, from)
     }
 
     /// Records whether the slot has keys with a TTL. The caller holds the slot.
     pub(crate) fn set_volatile(&self, db: DbIndex, slot: Slot, volatile: bool) {
-        set_bit(&self.database(db).volatile, slot, volatile);
+        set_bit(&self.database(db).volatile_slots, slot, volatile);
     }
 
     /// The first slot at or after `from` that has keys with a TTL.
     pub(crate) fn next_volatile(&self, db: DbIndex, from: usize) -> Option<Slot> {
-        next_set_bit(&self.database(db).volatile, from)
+        next_set_bit(&self.database(db).volatile_slots, from)
     }
 
     // --- expiry hints
@@ -233,33 +233,35 @@ impl Slots {
     /// Lowers the slot's expiry hint to `at`, if that is earlier. The caller holds the slot.
     pub(crate) fn lower_expiry_hint(&self, slot: Slot, at: i64) {
         let at = at.max(1) as u64;
-        let due = &self.due[slot.index()];
-        let current = due.load(Ordering::Relaxed);
+        let expiry_hints = &self.expiry_hints[slot.index()];
+        let current = expiry_hints.load(Ordering::Relaxed);
         if current == 0 || at < current {
-            due.store(at, Ordering::Relaxed);
+            expiry_hints.store(at, Ordering::Relaxed);
         }
     }
 
     /// Sets the hint to the slot's earliest key or field expiry time. The caller holds the slot.
     pub(crate) fn set_expiry_hint(&self, slot: Slot, earliest: Option<UnixMillis>) {
         let earliest = earliest.map_or(0, |at| at.0.max(1) as u64);
-        self.due[slot.index()].store(earliest, Ordering::Relaxed);
+        self.expiry_hints[slot.index()].store(earliest, Ordering::Relaxed);
     }
 
     /// Whether the slot may have expired keys.
     pub(crate) fn is_due(&self, slot: Slot, now: i64) -> bool {
-        let due = self.due[slot.index()].load(Ordering::Relaxed);
-        due != 0 && i64::try_from(due).is_ok_and(|due| due < now)
+        let expiry_hints = self.expiry_hints[slot.index()].load(Ordering::Relaxed);
+        expiry_hints != 0
+            && i64::try_from(expiry_hints).is_ok_and(|expiry_hints| expiry_hints < now)
     }
 
     /// The first slot in `range` that may have expired keys.
     pub(crate) fn next_due(&self, now: i64, range: Range<u16>) -> Option<Slot> {
-        let due = &self.due[usize::from(range.start)..usize::from(range.end)];
+        let expiry_hints = &self.expiry_hints[usize::from(range.start)..usize::from(range.end)];
         // 0 means none; the subtraction wraps it to the maximum.
         let now = now.max(0) as u64;
-        let is_due =
-            |due: &AtomicU64| due.load(Ordering::Relaxed).wrapping_sub(1) < now.wrapping_sub(1);
-        let found = if now == 0 { None } else { due.iter().position(is_due) };
+        let is_due = |expiry_hints: &AtomicU64| {
+            expiry_hints.load(Ordering::Relaxed).wrapping_sub(1) < now.wrapping_sub(1)
+        };
+        let found = if now == 0 { None } else { expiry_hints.iter().position(is_due) };
         found.map(|at| {
             Slot::new(u64::from(range.start) + at as u64).expect("slot number is in range")
         })
@@ -267,11 +269,12 @@ impl Slots {
 
     /// Merges in the expiry hints of another keyspace whose keys have moved here.
     pub(crate) fn merge_expiry_hints(&self, other: &Slots) {
-        for (due, new) in self.due.iter().zip(&other.due) {
+        for (expiry_hints, new) in self.expiry_hints.iter().zip(&other.expiry_hints) {
             let new = new.swap(0, Ordering::Relaxed);
             if new != 0 {
                 let earlier = |current: u64| (current == 0 || new < current).then_some(new);
-                let _unchanged = due.fetch_update(Ordering::Relaxed, Ordering::Relaxed, earlier);
+                let _unchanged =
+                    expiry_hints.fetch_update(Ordering::Relaxed, Ordering::Relaxed, earlier);
             }
         }
     }

@@ -1,10 +1,11 @@
 //! Forkless point-in-time snapshots.
 //!
-//! Each home of a table carries a stamp: the number of the newest snapshot that has its entries.
-//! Before changing a home whose stamp is below the newest running snapshot, a writer delivers its
-//! entries to every snapshot above the stamp and updates the stamp. The background walk does the
-//! same for every home. A home created by a split inherits the stamp. A new table's home is stamped
-//! as delivered, since its entries are newer than every running snapshot.
+//! Each bucket of a table carries a stamp: the number of the newest snapshot that has received its
+//! entries. Before changing a bucket whose stamp is below the newest running snapshot, a writer
+//! delivers the entries to every snapshot above the stamp and updates the stamp. A background scan
+//! (the *walk*) does the same for every bucket. A bucket created by a split inherits the stamp. A
+//! new table's bucket is stamped as delivered, since its entries are newer than every running
+//! snapshot.
 //!
 //! A database's data has a content ID that follows it through `SWAPDB`, and a flush during a
 //! snapshot retains the old tables for the walk. So a snapshot always finds the data it started
@@ -18,20 +19,20 @@ use slotward_types::Slot;
 
 use crate::entry::Entry;
 use crate::keyspace::{DbIndex, Keyspace};
-use crate::table::{Home, Table};
+use crate::table::{Bucket, Table};
 use crate::value::EntryRef;
 
 /// Stamps have 16 bits. When the numbers run out, running snapshots and all stamps are renumbered.
 const NUMBER_MAX: u16 = if cfg!(test) { 20 } else { u16::MAX };
 /// Means that no slot is contended.
 const NO_SLOT: u16 = Slot::COUNT;
-/// Maximum number of homes that the walk delivers per lock acquisition.
-const HOMES_PER_LOCK: usize = 16;
+/// Maximum number of buckets that the walk delivers per lock acquisition.
+const BUCKETS_PER_LOCK: usize = 16;
 /// Maximum number of consecutive yields. After that, the walk queues for the lock and does not
 /// yield, so that it makes progress on a permanently busy slot.
 const YIELDS_MAX: u8 = 4;
-/// Prefetch distance, in homes.
-const PREFETCH_DISTANCE: Home = 2;
+/// Prefetch distance, in buckets.
+const PREFETCH_DISTANCE: Bucket = 2;
 
 /// A running snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -70,8 +71,8 @@ pub struct WalkCursor {
     content_index: usize,
     /// The next slot's number.
     slot: usize,
-    /// The next home in it.
-    home: Home,
+    /// The next bucket in the slot's table.
+    bucket: Bucket,
     /// Number of consecutive steps that yielded the slot.
     yields: u8,
     /// The slots to walk, ascending; `None` for all.
@@ -86,27 +87,27 @@ impl WalkCursor {
     }
 
     fn next_slot(&mut self, after: Slot) {
-        (self.slot, self.home) = (after.index() + 1, 0);
+        (self.slot, self.bucket) = (after.index() + 1, 0);
     }
 
     fn next_content(&mut self) {
-        (self.content_index, self.slot, self.home) = (self.content_index + 1, 0, 0);
+        (self.content_index, self.slot, self.bucket) = (self.content_index + 1, 0, 0);
     }
 
     /// Moves to `slot`, the next non-empty one. If it is excluded, moves to the next included slot
     /// and returns `false`.
     fn enter(&mut self, slot: Slot) -> bool {
         if slot.index() > self.slot {
-            (self.slot, self.home) = (slot.index(), 0);
+            (self.slot, self.bucket) = (slot.index(), 0);
         }
         let Some(slot_filter) = &self.slot_filter else { return true };
-        let next = slot_filter.partition_point(|wanted| *wanted < slot);
+        let next = slot_filter.partition_point(|included| *included < slot);
         match slot_filter.get(next) {
-            Some(wanted) if *wanted == slot => return true,
-            Some(wanted) => self.slot = wanted.index(),
+            Some(included) if *included == slot => return true,
+            Some(included) => self.slot = included.index(),
             None => self.slot = usize::from(Slot::COUNT),
         }
-        self.home = 0;
+        self.bucket = 0;
         false
     }
 }
@@ -138,13 +139,13 @@ pub(crate) struct State {
 
 /// The snapshots of a keyspace.
 ///
-/// Lock order: slot, then `state` to read; `state` to write, then slots by
-/// [`Keyspace::borrow_slot`]. The walk only tries the former, so the two orders never block each
-/// other.
+/// Two lock orders exist: a slot and then `state` for reading; or `state` for writing and then
+/// slots, via [`Keyspace::borrow_slot`]. The walk uses `try_read` while it holds a slot, so the two
+/// cannot deadlock.
 pub(crate) struct Snapshots {
-    /// The highest running snapshot number, or 0. A home with a lower stamp must be delivered.
+    /// The highest running snapshot number, or 0. A bucket with a lower stamp must be delivered.
     newest: AtomicU16,
-    /// The slot that a thread is spinning on. A walk that holds it should yield.
+    /// The slot that a thread is spinning on. A walk that holds this slot should yield.
     contended_slot: AtomicU16,
     pub(crate) state: RwLock<State>,
 }
@@ -166,7 +167,7 @@ impl Snapshots {
         }
     }
 
-    /// The stamp of a home whose entries are all newer than every running snapshot.
+    /// The stamp of a bucket whose entries are all newer than every running snapshot.
     #[inline]
     pub(crate) fn newest(&self) -> u16 {
         self.newest.load(Ordering::Acquire)
@@ -186,50 +187,51 @@ impl Snapshots {
         self.state.read().last_number == 0
     }
 
-    /// Delivers a home to the snapshots that need it, before it changes. The caller holds the slot.
+    /// Delivers a bucket to the snapshots that need it, before it changes. The caller holds the
+    /// slot.
     #[inline]
     pub(crate) fn capture(
         &self,
         content: impl FnOnce() -> u32,
         table: &mut Table<Entry>,
-        home: Home,
+        bucket: Bucket,
     ) {
         let newest = self.newest();
-        if newest != 0 && table.stamp(home) < newest {
+        if newest != 0 && table.stamp(bucket) < newest {
             // The entries are scattered in memory, so overlap their cache misses.
-            table.prefetch_entries(home);
-            self.state.read().deliver(None, content(), table, home);
+            table.prefetch_entries(bucket);
+            self.state.read().deliver(None, content(), table, bucket);
         }
     }
 }
 
 impl State {
-    /// Delivers a home to the snapshots that lack it and returns the entry count. `walker` is the
+    /// Delivers a bucket to the snapshots that lack it and returns the entry count. `walker` is the
     /// snapshot being walked, if any.
     fn deliver(
         &self,
         walker: Option<SnapshotId>,
         content: u32,
         table: &mut Table<Entry>,
-        home: Home,
+        bucket: Bucket,
     ) -> usize {
-        let stamp = table.stamp(home);
+        let stamp = table.stamp(bucket);
         let Some(newest) = self.running.last() else { return 0 };
         if stamp >= newest.number {
             return 0;
         }
         for snapshot in self.running.iter().filter(|snapshot| snapshot.number > stamp) {
-            let numbered = snapshot.contents.iter().find(|(content_id, _)| *content_id == content);
-            let Some((_, db)) = numbered else { continue };
-            let entries = &mut table.entries(home).map(|entry| entry.entry_ref());
+            let mapping = snapshot.contents.iter().find(|(content_id, _)| *content_id == content);
+            let Some((_, db)) = mapping else { continue };
+            let entries = &mut table.entries(bucket).map(|entry| entry.entry_ref());
             if walker == Some(snapshot.id) {
                 snapshot.sink.group(*db, entries);
             } else {
                 snapshot.sink.group_ahead(*db, entries);
             }
         }
-        let count = table.entries(home).count();
-        table.set_stamp(home, newest.number);
+        let count = table.entries(bucket).count();
+        table.set_stamp(bucket, newest.number);
         count
     }
 
@@ -267,9 +269,9 @@ impl State {
     }
 
     fn renumber_table(&self, table: &mut Table<Entry>) {
-        for home in 0..table.homes() {
-            let stamp = self.renumbered(table.stamp(home));
-            table.set_stamp(home, stamp);
+        for bucket in 0..table.buckets() {
+            let stamp = self.renumbered(table.stamp(bucket));
+            table.set_stamp(bucket, stamp);
         }
     }
 }
@@ -296,9 +298,9 @@ impl Keyspace {
     fn renumber(&self, state: &mut State) {
         for db in (0..self.databases()).map(DbIndex) {
             for slot in self.used_slots(db) {
-                let _borrowed = self.borrow_slot(slot);
+                let _guard = self.borrow_slot(slot);
                 let Some(table) = self.slots.table(db, slot) else { continue };
-                // SAFETY: the slot is ours for as long as it is borrowed.
+                // SAFETY: `_guard` holds the slot lock.
                 state.renumber_table(unsafe { &mut *table });
             }
         }
@@ -327,22 +329,22 @@ impl Keyspace {
             let Some(&(content, _)) = snapshot.contents.get(cursor.content_index) else {
                 return WalkStep::Done;
             };
-            let walked = if let Some(db) = self.slots.db_of(content) {
+            let cost = if let Some(db) = self.slots.db_of(content) {
                 drop(state);
                 self.walk_live(id, (content, db), cursor, budget)
             } else if let Some(flushed) = state.flushed.iter().find(|h| h.content == content) {
                 walk_flushed(&state, id, flushed, cursor, budget)
             } else {
-                // It was empty when it was flushed.
+                // The database was flushed while empty, so no tables were retained.
                 cursor.next_content();
                 Some(0)
             };
-            let Some(walked) = walked else {
+            let Some(cost) = cost else {
                 cursor.yields += 1;
                 return WalkStep::Contended;
             };
             cursor.yields = 0;
-            budget = budget.saturating_sub(walked);
+            budget = budget.saturating_sub(cost);
         }
         WalkStep::More
     }
@@ -358,8 +360,8 @@ impl Keyspace {
         budget: usize,
     ) -> Option<usize> {
         let Some(slot) = self.slots.next_used(db, cursor.slot) else {
-            // That check took no lock; a concurrent flush or swap would have changed the content
-            // ID.
+            // `next_used` took no lock, so recheck the content ID, which a concurrent flush or swap
+            // changes.
             let _state = self.snapshots.state.read();
             if self.slots.content_id(db) == content {
                 cursor.next_content();
@@ -375,7 +377,7 @@ impl Keyspace {
         let must_progress = cursor.yields >= YIELDS_MAX;
         let _guard =
             if must_progress { self.lock_blocking(slot) } else { self.try_lock_background(slot)? };
-        // Only try: a writer of `state` may be waiting for this slot.
+        // Must not block: a writer of `state` may be waiting for this slot.
         let Some(state) = self.snapshots.state.try_read() else { return Some(0) };
         if self.slots.content_id(db) != content {
             return Some(0);
@@ -392,8 +394,8 @@ impl Keyspace {
         walk_table(&state, (id, content), (slot, table), cursor, budget, should_yield)
     }
 
-    /// Ends a snapshot, finished or not. Its sink gets nothing from then on. May free tables that
-    /// were flushed meanwhile, which takes time.
+    /// Ends a snapshot, complete or not. The sink receives no further entries. Can be slow, because
+    /// it frees the flushed tables that no snapshot needs any more.
     pub fn end_snapshot(&self, id: SnapshotId) {
         let mut state = self.snapshots.state.write();
         state.running.retain(|snapshot| snapshot.id != id);
@@ -427,7 +429,7 @@ fn walk_flushed(
     walk_table(state, (id, flushed.content), (*slot, table), cursor, budget, || false)
 }
 
-/// Delivers a batch of homes starting at the cursor. Stops early on contention.
+/// Delivers a batch of buckets starting at the cursor. Stops early on contention.
 fn walk_table(
     state: &State,
     (id, content): (SnapshotId, u32),
@@ -437,18 +439,18 @@ fn walk_table(
     should_yield: impl Fn() -> bool,
 ) -> Option<usize> {
     let mut cost = 1;
-    (0..PREFETCH_DISTANCE).for_each(|ahead| table.prefetch_entries(cursor.home + ahead));
-    for _ in 0..HOMES_PER_LOCK {
+    (0..PREFETCH_DISTANCE).for_each(|ahead| table.prefetch_entries(cursor.bucket + ahead));
+    for _ in 0..BUCKETS_PER_LOCK {
         if cost > budget {
             break;
         }
-        if cursor.home >= table.homes() {
+        if cursor.bucket >= table.buckets() {
             cursor.next_slot(slot);
             break;
         }
-        table.prefetch_entries(cursor.home + PREFETCH_DISTANCE);
-        cost += state.deliver(Some(id), content, table, cursor.home);
-        cursor.home += 1;
+        table.prefetch_entries(cursor.bucket + PREFETCH_DISTANCE);
+        cost += state.deliver(Some(id), content, table, cursor.bucket);
+        cursor.bucket += 1;
         if should_yield() {
             return None;
         }

@@ -156,9 +156,9 @@ impl Default for EncodingLimits {
 /// A borrowed string value.
 #[derive(Debug, Clone, Copy)]
 pub enum Str<'a> {
-    /// An integer, kept unboxed; its text is the canonical decimal one.
+    /// An unboxed integer that represents its canonical decimal string.
     Int(i64),
-    /// Anything else (never the canonical text of an `i64` that was set as a whole).
+    /// Any other string. It can spell an integer if it was edited or computed rather than set.
     Bytes(&'a [u8]),
 }
 
@@ -172,11 +172,11 @@ impl<'a> Str<'a> {
         }
     }
 
-    /// Calls `with` on the string's bytes.
-    pub fn with_bytes<R>(&self, with: impl FnOnce(&[u8]) -> R) -> R {
+    /// Calls `f` on the string's bytes.
+    pub fn with_bytes<R>(&self, f: impl FnOnce(&[u8]) -> R) -> R {
         match self {
-            Str::Int(value) => with(itoa::Buffer::new().format(*value).as_bytes()),
-            Str::Bytes(bytes) => with(bytes),
+            Str::Int(value) => f(itoa::Buffer::new().format(*value).as_bytes()),
+            Str::Bytes(bytes) => f(bytes),
         }
     }
 

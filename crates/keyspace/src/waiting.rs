@@ -4,7 +4,8 @@
 //! takes the ready keys and serves their waiters in FIFO order. So no other client sees an element
 //! pushed for a blocked client.
 //!
-//! **Invariant:** a key is ready only while it has waiters, and only its slot's holder takes it.
+//! **Invariant:** a key is ready only while it has waiters, and is dequeued only under its slot
+//! lock.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -29,7 +30,7 @@ pub struct WakeMask(u32);
 impl WakeMask {
     const ABSENT: WakeMask = WakeMask(1 << 31);
 
-    /// A value of this kind.
+    /// Wakes for values of type `kind`.
     pub const fn of(kind: Kind) -> WakeMask {
         WakeMask(match kind {
             Kind::List => 1,
@@ -73,21 +74,21 @@ struct KeyWaiters {
 
 /// One slot's waiters and ready keys.
 #[derive(Default)]
-pub(crate) struct AwaitedKeys {
+pub(crate) struct BlockingKeys {
     by_db: BTreeMap<DbIndex, BTreeMap<Box<[u8]>, KeyWaiters>>,
     ready: Vec<ReadyKey>,
 }
 
-impl AwaitedKeys {
+impl BlockingKeys {
     pub(crate) fn is_empty(&self) -> bool {
         self.by_db.is_empty()
     }
 
     /// Marks the key ready if it has waiters. Returns `true` if it became ready.
     pub(crate) fn mark_ready(&mut self, slot: Slot, db: DbIndex, key: &[u8], seq: u64) -> bool {
-        let awaited = self.by_db.get_mut(&db).and_then(|keys| keys.get_mut(key));
-        let Some(awaited) = awaited.filter(|awaited| !awaited.ready) else { return false };
-        awaited.ready = true;
+        let queue = self.by_db.get_mut(&db).and_then(|keys| keys.get_mut(key));
+        let Some(queue) = queue.filter(|queue| !queue.ready) else { return false };
+        queue.ready = true;
         self.ready.push(ReadyKey { slot, db, key: key.into(), seq });
         true
     }
@@ -101,36 +102,29 @@ impl AwaitedKeys {
     /// on deletion.
     fn counts(&self) -> (usize, usize) {
         let keys = self.by_db.values().flat_map(BTreeMap::values);
-        keys.fold((0, 0), |(all, absent), awaited| {
-            let mut mask = awaited.waiters.values().map(|(mask, _)| *mask);
-            (all + 1, absent + usize::from(mask.any(|mask| mask.covers(WakeMask::ABSENT))))
+        keys.fold((0, 0), |(total, on_delete), queue| {
+            let mut mask = queue.waiters.values().map(|(mask, _)| *mask);
+            (total + 1, on_delete + usize::from(mask.any(|mask| mask.covers(WakeMask::ABSENT))))
         })
     }
 
-    /// Queues a waiter. False if it waits for the key already.
-    fn add(
-        &mut self,
-        db: DbIndex,
-        key: &[u8],
-        number: u64,
-        mask: WakeMask,
-        waiter: Waiter,
-    ) -> bool {
-        let awaited = self.by_db.entry(db).or_default().entry(key.into()).or_default();
-        awaited.mask |= mask.0;
-        awaited.waiters.insert(number, (mask, waiter)).is_none()
+    /// Queues a waiter. Returns `false` if it is already queued for this key.
+    fn add(&mut self, db: DbIndex, key: &[u8], seq: u64, mask: WakeMask, waiter: Waiter) -> bool {
+        let queue = self.by_db.entry(db).or_default().entry(key.into()).or_default();
+        queue.mask |= mask.0;
+        queue.waiters.insert(seq, (mask, waiter)).is_none()
     }
 
     /// Removes a waiter. Returns the number of waiters removed (0 or 1) and the number of ready
     /// keys dropped because they have no waiters left.
-    fn remove(&mut self, db: DbIndex, key: &[u8], number: u64) -> (usize, usize) {
+    fn remove(&mut self, db: DbIndex, key: &[u8], seq: u64) -> (usize, usize) {
         let Some(keys) = self.by_db.get_mut(&db) else { return (0, 0) };
-        let Some(awaited) = keys.get_mut(key) else { return (0, 0) };
-        let removed = usize::from(awaited.waiters.remove(&number).is_some());
-        if !awaited.waiters.is_empty() {
+        let Some(queue) = keys.get_mut(key) else { return (0, 0) };
+        let removed = usize::from(queue.waiters.remove(&seq).is_some());
+        if !queue.waiters.is_empty() {
             return (removed, 0);
         }
-        let was_ready = awaited.ready;
+        let was_ready = queue.ready;
         keys.remove(key);
         if keys.is_empty() {
             self.by_db.remove(&db);
@@ -146,8 +140,8 @@ impl AwaitedKeys {
     fn take_ready(&mut self, out: &mut Vec<ReadyKey>) -> usize {
         for ready in &self.ready {
             let keys = self.by_db.get_mut(&ready.db);
-            if let Some(awaited) = keys.and_then(|keys| keys.get_mut(&ready.key)) {
-                awaited.ready = false;
+            if let Some(queue) = keys.and_then(|keys| keys.get_mut(&ready.key)) {
+                queue.ready = false;
             }
         }
         let taken = self.ready.len();
@@ -156,13 +150,13 @@ impl AwaitedKeys {
     }
 
     fn next(&self, key: &ReadyKey, after: u64, current: WakeMask) -> Option<(u64, Waiter)> {
-        let awaited = self.by_db.get(&key.db)?.get(&key.key)?;
-        if !WakeMask(awaited.mask).covers(current) {
+        let queue = self.by_db.get(&key.db)?.get(&key.key)?;
+        if !WakeMask(queue.mask).covers(current) {
             return None;
         }
-        let rest = awaited.waiters.range((Bound::Excluded(after), Bound::Unbounded));
+        let rest = queue.waiters.range((Bound::Excluded(after), Bound::Unbounded));
         let mut matching = rest.filter(|(_, (mask, _))| mask.covers(current));
-        matching.next().map(|(number, (_, waiter))| (*number, Arc::clone(waiter)))
+        matching.next().map(|(seq, (_, waiter))| (*seq, Arc::clone(waiter)))
     }
 }
 
@@ -170,7 +164,7 @@ impl AwaitedKeys {
 #[must_use = "dropping it ends the wait"]
 pub struct WaitRegistration {
     watches: Arc<Watches>,
-    number: u64,
+    seq: u64,
     db: DbIndex,
     keys: Vec<(Slot, Box<[u8]>)>,
 }
@@ -189,33 +183,33 @@ impl Keyspace {
         waiter: &Waiter,
     ) -> WaitRegistration {
         assert!(held.belongs_to(self), "slots of another keyspace");
-        let number = self.watches.next_seq();
-        let mut waiting =
-            WaitRegistration { watches: Arc::clone(&self.watches), number, db, keys: Vec::new() };
+        let seq = self.watches.next_seq();
+        let mut registration =
+            WaitRegistration { watches: Arc::clone(&self.watches), seq, db, keys: Vec::new() };
         for key in keys {
             assert!(held.holds(key.slot), "cannot wait on a key: slot {} is not held", key.slot);
             let mut is_new = false;
             self.watches.change(key.slot, |interests| {
-                is_new = interests.awaited.add(db, key.bytes, number, mask, Arc::clone(waiter));
+                is_new = interests.blocking_keys.add(db, key.bytes, seq, mask, Arc::clone(waiter));
                 isize::from(is_new)
             });
             if is_new {
-                waiting.keys.push((key.slot, key.bytes.into()));
+                registration.keys.push((key.slot, key.bytes.into()));
             }
         }
-        waiting
+        registration
     }
 
     /// Returns the number of keys with waiters, and how many of them have a waiter that also wakes
     /// on deletion.
     pub fn awaited_keys(&self) -> (usize, usize) {
-        let (mut all, mut absent) = (0, 0);
+        let (mut total, mut on_delete) = (0, 0);
         self.watches.inspect_all(|interests| {
-            let counts = interests.awaited.counts();
-            all += counts.0;
-            absent += counts.1;
+            let counts = interests.blocking_keys.counts();
+            total += counts.0;
+            on_delete += counts.1;
         });
-        (all, absent)
+        (total, on_delete)
     }
 
     /// Whether any key is ready, in any slot.
@@ -226,7 +220,7 @@ impl Keyspace {
 
     /// The slots with ready keys. Not an atomic snapshot.
     pub fn ready_slots(&self) -> Vec<Slot> {
-        self.watches.slots_where(|interests| !interests.awaited.ready.is_empty())
+        self.watches.slots_where(|interests| !interests.blocking_keys.ready.is_empty())
     }
 
     /// Takes the ready keys of the slots that are held, in the order in which they became ready.
@@ -236,7 +230,7 @@ impl Keyspace {
         for slot in held.slots().filter(|slot| self.watches.any_in(*slot)) {
             let mut count = 0;
             self.watches.change(slot, |interests| {
-                count = interests.awaited.take_ready(&mut taken);
+                count = interests.blocking_keys.take_ready(&mut taken);
                 0
             });
             self.watches.decrement_ready(count);
@@ -254,12 +248,13 @@ impl Keyspace {
         current: Option<Kind>,
     ) -> Option<(u64, Waiter)> {
         let current = current.map_or(WakeMask::ABSENT, WakeMask::of);
-        self.watches.inspect(key.slot, |interests| interests.awaited.next(key, after, current))?
+        self.watches
+            .inspect(key.slot, |interests| interests.blocking_keys.next(key, after, current))?
     }
 
-    /// Takes a waiter that was served out of the key's queue, before its [`WaitRegistration`] is dropped.
-    pub fn end_wait(&self, key: &ReadyKey, number: u64) {
-        self.watches.end_wait(key.slot, key.db, &key.key, number);
+    /// Removes a served waiter from the key's queue, before its [`WaitRegistration`] is dropped.
+    pub fn end_wait(&self, key: &ReadyKey, seq: u64) {
+        self.watches.end_wait(key.slot, key.db, &key.key, seq);
     }
 
     /// Requeues a ready key that could not be served, in its original order.
@@ -269,10 +264,10 @@ impl Keyspace {
 }
 
 impl Watches {
-    fn end_wait(&self, slot: Slot, db: DbIndex, key: &[u8], number: u64) {
+    fn end_wait(&self, slot: Slot, db: DbIndex, key: &[u8], seq: u64) {
         let mut unready = 0;
         self.change(slot, |interests: &mut Interests| {
-            let (removed, no_longer_ready) = interests.awaited.remove(db, key, number);
+            let (removed, no_longer_ready) = interests.blocking_keys.remove(db, key, seq);
             unready = no_longer_ready;
             -(removed as isize)
         });
@@ -283,7 +278,7 @@ impl Watches {
 impl Drop for WaitRegistration {
     fn drop(&mut self) {
         for (slot, key) in &self.keys {
-            self.watches.end_wait(*slot, self.db, key, self.number);
+            self.watches.end_wait(*slot, self.db, key, self.seq);
         }
     }
 }
@@ -340,8 +335,8 @@ mod tests {
     fn names(keyspace: &Keyspace, key: &ReadyKey, held: Option<Kind>) -> Vec<&'static str> {
         let mut found = Vec::new();
         let mut after = 0;
-        while let Some((number, waiter)) = keyspace.next_waiter(key, after, held) {
-            after = number;
+        while let Some((seq, waiter)) = keyspace.next_waiter(key, after, held) {
+            after = seq;
             found.push(*waiter.downcast::<&'static str>().expect("a name"));
         }
         found
@@ -394,8 +389,8 @@ mod tests {
         let mut locked = hold(&keyspace, &["k"]);
         push(&keyspace, &mut locked, "k");
         let ready = keyspace.take_ready(&locked);
-        let (number, _) = keyspace.next_waiter(&ready[0], 0, Some(Kind::List)).expect("a waiter");
-        keyspace.end_wait(&ready[0], number);
+        let (seq, _) = keyspace.next_waiter(&ready[0], 0, Some(Kind::List)).expect("a waiter");
+        keyspace.end_wait(&ready[0], seq);
         assert_eq!(names(&keyspace, &ready[0], Some(Kind::List)), ["second"]);
         push(&keyspace, &mut locked, "k");
         assert!(keyspace.has_ready());
@@ -424,7 +419,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "not held")]
-    fn a_wait_needs_the_slot() {
+    fn waiting_requires_the_slot_lock() {
         let keyspace = Keyspace::new(1, 1);
         let key = keyspace.key(b"k");
         let waiter: Waiter = Arc::new("somebody");

@@ -11,37 +11,37 @@ use slotward_types::Slot;
 use crate::hash::Key;
 use crate::keyspace::DbIndex;
 use crate::listen::Listeners;
-use crate::waiting::AwaitedKeys;
+use crate::waiting::BlockingKeys;
 
 const SLOT_WORDS: usize = Slot::COUNT as usize / 64;
 /// The side tables of slots are spread over this many mutexes.
 const SHARDS: usize = 64;
 
-struct Watched {
+struct WatchState {
     db: DbIndex,
     key: Arc<[u8]>,
     /// Distinguishes watches on the same key.
-    number: u64,
+    seq: u64,
     dirty: AtomicBool,
     /// The key was already expired when it was swapped in. The watcher sees it as absent, so its
     /// removal (the next change) does not dirty the watch.
     stale: AtomicBool,
 }
 
-impl Watched {
+impl WatchState {
     fn map_key(&self) -> WatchKey {
-        (self.db, Arc::clone(&self.key), self.number)
+        (self.db, Arc::clone(&self.key), self.seq)
     }
 }
 
 /// The effect on a watched key when its database is flushed, swapped or replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SwapEffect {
-    /// It was absent and is absent.
+    /// The key is absent before and after.
     Absent,
-    /// It was absent and is now present but expired.
+    /// The key was absent and is now present but expired.
     Stale,
-    /// It existed before or exists now.
+    /// The key existed before or exists now.
     Changed,
 }
 
@@ -51,8 +51,8 @@ type WatchKey = (DbIndex, Arc<[u8]>, u64);
 /// The watches and waiters of one slot.
 #[derive(Default)]
 pub(crate) struct Interests {
-    watched: BTreeMap<WatchKey, Arc<Watched>>,
-    pub(crate) awaited: AwaitedKeys,
+    watched: BTreeMap<WatchKey, Arc<WatchState>>,
+    pub(crate) blocking_keys: BlockingKeys,
 }
 
 type Shard = BTreeMap<Slot, Interests>;
@@ -93,7 +93,7 @@ impl Watches {
         let interests = shard.entry(slot).or_default();
         let delta = change(interests);
         let (word, bit) = position(slot);
-        if interests.watched.is_empty() && interests.awaited.is_empty() {
+        if interests.watched.is_empty() && interests.blocking_keys.is_empty() {
             shard.remove(&slot);
             self.slots[word].fetch_and(!bit, Ordering::Relaxed);
         } else if delta > 0 {
@@ -150,17 +150,17 @@ impl Watches {
     pub(crate) fn mark_ready(&self, slot: Slot, db: DbIndex, key: &[u8], seq: u64) {
         let mut shard = self.shard(slot).lock();
         let Some(interests) = shard.get_mut(&slot) else { return };
-        if interests.awaited.mark_ready(slot, db, key, seq) {
+        if interests.blocking_keys.mark_ready(slot, db, key, seq) {
             self.ready.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     /// Begins a watch. The caller holds the slot.
     pub(crate) fn add(self: &Arc<Self>, db: DbIndex, key: &Key<'_>) -> Watch {
-        let watched = Arc::new(Watched {
+        let watched = Arc::new(WatchState {
             db,
             key: key.bytes.into(),
-            number: self.next_seq(),
+            seq: self.next_seq(),
             dirty: AtomicBool::new(false),
             stale: AtomicBool::new(false),
         });
@@ -216,8 +216,8 @@ impl Watches {
                 }
             }
         }
-        if !interests.awaited.is_empty()
-            && interests.awaited.mark_ready(slot, db, key, self.next_seq())
+        if !interests.blocking_keys.is_empty()
+            && interests.blocking_keys.mark_ready(slot, db, key, self.next_seq())
         {
             self.ready.fetch_add(1, Ordering::Relaxed);
         }
@@ -241,19 +241,19 @@ impl Watches {
                 Some(effect) => watched.stale.store(effect == SwapEffect::Stale, Ordering::Relaxed),
             }
         }
-        let awaited = interests.awaited.keys();
+        let awaited = interests.blocking_keys.keys();
         let awaited =
             awaited.filter(|(db, key)| classify(*db, key, false) == Some(SwapEffect::Changed));
         let awaited: Vec<(DbIndex, Box<[u8]>)> =
             awaited.map(|(db, key)| (db, key.into())).collect();
         for (db, key) in awaited {
-            if interests.awaited.mark_ready(slot, db, &key, self.next_seq()) {
+            if interests.blocking_keys.mark_ready(slot, db, &key, self.next_seq()) {
                 self.ready.fetch_add(1, Ordering::Relaxed);
             }
         }
     }
 
-    fn remove(&self, slot: Slot, watched: &Arc<Watched>) {
+    fn remove(&self, slot: Slot, watched: &Arc<WatchState>) {
         self.change(slot, |interests| {
             let removed = interests.watched.remove(&watched.map_key());
             -isize::from(removed.is_some())
@@ -270,7 +270,7 @@ fn position(slot: Slot) -> (usize, u64) {
 pub struct Watch {
     watches: Arc<Watches>,
     slot: Slot,
-    watched: Arc<Watched>,
+    watched: Arc<WatchState>,
 }
 
 impl Watch {

@@ -204,7 +204,7 @@ pub(crate) static FIELDS: &[Field] = &[
     counter("used_cpu_sys_main_thread", "redis_cpu_sys_main_thread_seconds_total", "System CPU time of the main thread."),
     counter("used_cpu_user_main_thread", "redis_cpu_user_main_thread_seconds_total", "User CPU time of the main thread."),
 
-    // Cluster. Its other fields need no row.
+    // Cluster. The remaining cluster fields are exported by name and need no row.
     gauge("cluster_stats_messages_sent", "redis_cluster_messages_sent_total", "Messages sent to other nodes."),
     gauge("cluster_stats_messages_received", "redis_cluster_messages_received_total", "Messages received from other nodes."),
 

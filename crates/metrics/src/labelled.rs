@@ -23,9 +23,9 @@ const fn counter(
     metric(name, Kind::Counter, labels, help)
 }
 
-const MASTER: &[&str] = &["master_host", "master_port"];
-const SLAVE: &[&str] = &["slave_ip", "slave_port", "slave_state"];
-const LIMIT: &[&str] = &["class", "limit"];
+const MASTER_LABELS: &[&str] = &["master_host", "master_port"];
+const SLAVE_LABELS: &[&str] = &["slave_ip", "slave_port", "slave_state"];
+const LIMIT_LABELS: &[&str] = &["class", "limit"];
 
 /// The labels of [`INSTANCE_INFO`], which are also the names of the fields that they show.
 pub(crate) const INSTANCE_LABELS: &[&str] = &[
@@ -84,24 +84,24 @@ metrics! {
     LATENCY_SPIKE_DURATION = gauge(
         "redis_latency_spike_duration_seconds", &["event_name"], "Duration of the last latency spike.");
     ERRORS = counter("redis_errors_total", &["err"], "Error replies by error code.");
-    MASTER_LINK_UP = gauge("redis_master_link_up", MASTER, "Whether the link to the master is up.");
+    MASTER_LINK_UP = gauge("redis_master_link_up", MASTER_LABELS, "Whether the link to the master is up.");
     MASTER_LAST_IO = gauge(
-        "redis_master_last_io_seconds_ago", MASTER,
+        "redis_master_last_io_seconds_ago", MASTER_LABELS,
         "Seconds since data was last received from the master; -1 while the link is down.");
     MASTER_SYNC = gauge(
-        "redis_master_sync_in_progress", MASTER, "Whether a full sync from the master is in progress.");
+        "redis_master_sync_in_progress", MASTER_LABELS, "Whether a full sync from the master is in progress.");
     SLAVE_OFFSET = gauge(
-        "redis_slave_repl_offset", MASTER, "Replication offset of this replica.");
+        "redis_slave_repl_offset", MASTER_LABELS, "Replication offset of this replica.");
     CONNECTED_SLAVE_OFFSET = gauge(
-        "redis_connected_slave_offset_bytes", SLAVE,
+        "redis_connected_slave_offset_bytes", SLAVE_LABELS,
         "Replication offset of a connected replica.");
     CONNECTED_SLAVE_LAG = gauge(
-        "redis_connected_slave_lag_seconds", SLAVE, "Seconds since a replica's last acknowledgement.");
+        "redis_connected_slave_lag_seconds", SLAVE_LABELS, "Seconds since a replica's last acknowledgement.");
     OUTPUT_LIMIT = gauge(
-        "redis_config_client_output_buffer_limit_bytes", LIMIT,
+        "redis_config_client_output_buffer_limit_bytes", LIMIT_LABELS,
         "The client-output-buffer-limit setting.");
     OUTPUT_LIMIT_SECONDS = gauge(
-        "redis_config_client_output_buffer_limit_overcome_seconds", LIMIT,
+        "redis_config_client_output_buffer_limit_overcome_seconds", LIMIT_LABELS,
         "Seconds for which a client may exceed its soft output buffer limit.");
     BUILD_INFO = gauge("slotward_build_info", &["version"], "Slotward's version as a label; always 1.");
     REPLICA_LAG = gauge(

@@ -150,8 +150,8 @@ fn commands(info: &Info<'_>, out: &mut Exposition) {
         let metric = &metrics::LATENCY_PERCENTILES;
         out.add_distribution(metric, command, &percentiles, (micros, calls));
     }
-    for (event, last) in info.with_prefix("latency_spike_") {
-        let number = |name| subfield(last, name).and_then(number).unwrap_or(0.0);
+    for (event, spike) in info.with_prefix("latency_spike_") {
+        let number = |name| subfield(spike, name).and_then(number).unwrap_or(0.0);
         out.add(&metrics::LATENCY_SPIKE_LAST, &[event], number("at"));
         out.add(&metrics::LATENCY_SPIKE_DURATION, &[event], number("ms") / 1e3);
     }

@@ -137,8 +137,8 @@ impl Master<'_> {
         }
         out.add(&MASTER_OK_SENTINELS, &[name, &address], self.ok_sentinels as f64 + 1.0);
         out.add(&MASTER_OK_SLAVES, &[name, &address], self.ok_replicas as f64);
-        let has = |flag| self.text("flags").split(',').any(|known| known == flag);
-        let status = match (has("o_down"), has("s_down")) {
+        let has_flag = |flag| self.text("flags").split(',').any(|known| known == flag);
+        let status = match (has_flag("o_down"), has_flag("s_down")) {
             (true, _) => "odown",
             (_, true) => "sdown",
             _ => "ok",

@@ -96,7 +96,7 @@ impl Exposition {
         parts: &[(&str, f64)],
         (sum, count): (f64, f64),
     ) {
-        let (suffix, bound) = match metric.kind {
+        let (suffix, bound_label) = match metric.kind {
             Kind::Histogram => ("_bucket", "le"),
             _ => ("", "quantile"),
         };
@@ -104,7 +104,7 @@ impl Exposition {
         let samples = self.family(metric);
         for (at, part) in parts {
             let _infallible = write!(samples, "{name}{suffix}");
-            write_labels(samples, [(label, label_value), (bound, *at)].into_iter());
+            write_labels(samples, [(label, label_value), (bound_label, *at)].into_iter());
             write_value(samples, *part);
         }
         for (suffix, number) in [("_sum", sum), ("_count", count)] {

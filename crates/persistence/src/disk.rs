@@ -13,13 +13,13 @@ pub trait Disk: Send + Sync {
     /// Opens an existing file for appending.
     ///
     /// # Errors
-    /// [`io::ErrorKind::NotFound`] if there is none.
+    /// [`io::ErrorKind::NotFound`] if the file does not exist.
     fn append(&self, name: &str) -> io::Result<Box<dyn FileSink>>;
 
     /// Opens an existing file for reading.
     ///
     /// # Errors
-    /// [`io::ErrorKind::NotFound`] if there is none.
+    /// [`io::ErrorKind::NotFound`] if the file does not exist.
     fn open(&self, name: &str) -> io::Result<Box<dyn FileSource>>;
 
     /// Renames a file, replacing the destination.
@@ -31,7 +31,7 @@ pub trait Disk: Send + Sync {
     /// Removes a file.
     ///
     /// # Errors
-    /// [`io::ErrorKind::NotFound`] if there is none.
+    /// [`io::ErrorKind::NotFound`] if the file does not exist.
     fn remove(&self, name: &str) -> io::Result<()>;
 
     /// The names of all files, sorted.

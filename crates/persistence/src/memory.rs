@@ -46,7 +46,7 @@ struct Content {
     bytes: Vec<u8>,
     /// The fsynced contents.
     durable: Vec<u8>,
-    /// Whether an fsync failed. Its data stays lost even if later ones succeed.
+    /// Whether an fsync failed. The data stays lost even if later fsyncs succeed.
     sync_failed: bool,
 }
 
@@ -110,7 +110,7 @@ impl MemoryDisk {
     }
 
     /// Injects a fault into the call with this index. [`MemoryDisk::calls`] is the next index.
-    pub fn fail(&self, call: usize, fault: Fault) {
+    pub fn inject_fault(&self, call: usize, fault: Fault) {
         self.state().faults.insert(call, fault);
     }
 
@@ -156,8 +156,8 @@ impl MemoryDisk {
         let mut names = std::mem::take(&mut state.durable_names);
         changes[..survivors].iter().for_each(|change| change.apply(&mut names));
         for file in &mut state.files {
-            let grown = file.bytes.starts_with(&file.durable) && !file.sync_failed;
-            if grown {
+            let is_append_only = file.bytes.starts_with(&file.durable) && !file.sync_failed;
+            if is_append_only {
                 let len =
                     file.durable.len() + random_below(file.bytes.len() - file.durable.len() + 1);
                 // If the length was persisted before the data, the gap reads as zeros.
@@ -244,9 +244,9 @@ impl Write for MemoryFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let mut state = self.disk.state();
         let short = state.call()? && bytes.len() > 1;
-        let taken = if short { bytes.len() / 2 } else { bytes.len() };
-        state.files[self.file].bytes.extend_from_slice(&bytes[..taken]);
-        Ok(taken)
+        let len = if short { bytes.len() / 2 } else { bytes.len() };
+        state.files[self.file].bytes.extend_from_slice(&bytes[..len]);
+        Ok(len)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -278,7 +278,7 @@ impl FileSink for MemoryFile {
     }
 }
 
-/// A file open for reading, as it was when it was opened.
+/// A read-only copy of a file's contents at open time.
 struct MemorySource(Cursor<Vec<u8>>);
 
 impl Read for MemorySource {
@@ -331,7 +331,7 @@ mod tests {
         let mut file = disk.create("log").unwrap();
         disk.sync_dir().unwrap();
         file.write_all(b"lost").unwrap();
-        disk.fail(disk.calls(), Fault::Error(io::ErrorKind::Other));
+        disk.inject_fault(disk.calls(), Fault::Error(io::ErrorKind::Other));
         assert!(file.sync().is_err());
         file.sync().unwrap();
         assert_eq!(disk.get("log").unwrap(), b"lost", "reading still shows it");

@@ -10,7 +10,7 @@ use crate::disk::{Disk, FileSink};
 pub struct Replacement {
     disk: Arc<dyn Disk>,
     sink: Option<Box<dyn FileSink>>,
-    temporary: String,
+    temp_name: String,
 }
 
 impl Replacement {
@@ -18,9 +18,9 @@ impl Replacement {
     ///
     /// # Errors
     /// If the file cannot be created.
-    pub fn begin(disk: Arc<dyn Disk>, temporary: &str) -> io::Result<Replacement> {
-        let sink = disk.create(temporary)?;
-        Ok(Replacement { disk, sink: Some(sink), temporary: temporary.to_owned() })
+    pub fn begin(disk: Arc<dyn Disk>, temp_name: &str) -> io::Result<Replacement> {
+        let sink = disk.create(temp_name)?;
+        Ok(Replacement { disk, sink: Some(sink), temp_name: temp_name.to_owned() })
     }
 
     /// Fsyncs the data written so far. Periodic calls keep the final fsync short.
@@ -40,7 +40,7 @@ impl Replacement {
         self.sync()?;
         // Close before renaming: a network file system may defer work until close.
         self.sink = None;
-        if let Err(error) = self.disk.rename(&self.temporary, name) {
+        if let Err(error) = self.disk.rename(&self.temp_name, name) {
             self.remove();
             return Err(error);
         }
@@ -49,7 +49,7 @@ impl Replacement {
 
     fn remove(&self) {
         // A leftover is harmless: it is truncated when the name is next used.
-        let _remains = self.disk.remove(&self.temporary);
+        let _result = self.disk.remove(&self.temp_name);
     }
 }
 
@@ -101,7 +101,7 @@ mod tests {
             for fault in [Fault::Error(io::ErrorKind::StorageFull), Fault::Short] {
                 for seed in 0..20 {
                     let disk = with_old_file();
-                    disk.fail(failing, fault);
+                    disk.inject_fault(failing, fault);
                     let outcome = replace(&disk);
                     let now = disk.get("kept").unwrap();
                     assert!(now == b"old" || now == NEW, "call {failing}: {now:?}");
@@ -122,7 +122,7 @@ mod tests {
         for halted in 0..8 {
             for seed in 0..20 {
                 let disk = with_old_file();
-                disk.fail(halted, Fault::Halt);
+                disk.inject_fault(halted, Fault::Halt);
                 let committed = replace(&disk).is_ok();
                 disk.crash(seed);
                 let after = disk.get("kept").unwrap();

@@ -1,7 +1,7 @@
 //! Proposals and their outcomes on the wire.
 
 use slotward_failover::{self as ours, Entry};
-use slotward_topology::{CommonKind, Member, MoveId, ShardId, SlotRanges};
+use slotward_topology::{Member, MoveId, ShardId, SharedStateKind, SlotRanges};
 use slotward_types::{Epoch, NodeId, ReplOffset};
 
 use crate::control as wire;
@@ -98,7 +98,7 @@ fn commit_move(id: MoveId, (source, target): (Epoch, Epoch), by: Member) -> wire
 }
 
 fn patch_common(
-    kind: CommonKind,
+    kind: SharedStateKind,
     version: u64,
     (prefix, suffix): (u64, u64),
     middle: &[u8],
@@ -221,11 +221,11 @@ impl TryFrom<wire::SetOpenSlot> for Entry {
 impl TryFrom<wire::GiveSlots> for Entry {
     type Error = InvalidMessage;
 
-    fn try_from(given: wire::GiveSlots) -> Result<Self, InvalidMessage> {
+    fn try_from(entry: wire::GiveSlots) -> Result<Self, InvalidMessage> {
         Ok(Entry::GiveSlots {
-            by: member(given.by, "the entry's proposer")?,
-            slots: ranges_from_wire(given.slots)?,
-            to: node_id(&given.to)?,
+            by: member(entry.by, "the entry's proposer")?,
+            slots: ranges_from_wire(entry.slots)?,
+            to: node_id(&entry.to)?,
         })
     }
 }
@@ -257,7 +257,7 @@ impl TryFrom<wire::CommitMove> for Entry {
     }
 }
 
-fn set_common(kind: CommonKind, version: u64, payload: &[u8]) -> wire::entry::Entry {
+fn set_common(kind: SharedStateKind, version: u64, payload: &[u8]) -> wire::entry::Entry {
     wire::entry::Entry::SetCommon(wire::SetCommon {
         kind: wire::CommonKind::from(kind).into(),
         common: Some(wire::Common { version, payload: payload.to_vec() }),

@@ -87,7 +87,7 @@ impl From<&FromSentinel> for wire::SentinelMessage {
         let message = match message {
             FromSentinel::Welcome(id) => M::Welcome(wire::Welcome { sentinel: id.0 }),
             FromSentinel::Patch(patch) => M::TopologyPatch(wire::TopologyPatch {
-                base: patch.base,
+                base: patch.base_version,
                 changed: Some((&patch.changed).into()),
                 gone_nodes: patch.removed_nodes.iter().map(|node| id_bytes(*node)).collect(),
                 gone_shards: patch.removed_shards.iter().map(|shard| shard.0).collect(),
@@ -115,11 +115,11 @@ impl TryFrom<wire::SentinelMessage> for FromSentinel {
                 return Ok(FromSentinel::Welcome(ours::SentinelId(welcome.sentinel)));
             }
             M::TopologyPatch(patch) => {
-                let gone = patch.gone_nodes.iter().map(|node| node_id(node));
+                let removed_ids = patch.gone_nodes.iter().map(|node| node_id(node));
                 return Ok(FromSentinel::Patch(Box::new(TopologyPatch {
-                    base: patch.base,
+                    base_version: patch.base,
                     changed: required(patch.changed, "the patch's topology")?.try_into()?,
-                    removed_nodes: gone.collect::<Result<_, _>>()?,
+                    removed_nodes: removed_ids.collect::<Result<_, _>>()?,
                     removed_shards: patch.gone_shards.into_iter().map(ShardId).collect(),
                 })));
             }
@@ -131,15 +131,15 @@ impl TryFrom<wire::SentinelMessage> for FromSentinel {
     }
 }
 
-impl From<ours::History> for wire::History {
-    fn from(history: ours::History) -> Self {
+impl From<ours::ReplPosition> for wire::History {
+    fn from(history: ours::ReplPosition) -> Self {
         wire::History { epoch: history.epoch.0, offset: history.offset.0 }
     }
 }
 
-impl From<wire::History> for ours::History {
+impl From<wire::History> for ours::ReplPosition {
     fn from(history: wire::History) -> Self {
-        ours::History { epoch: Epoch(history.epoch), offset: ReplOffset(history.offset) }
+        ours::ReplPosition { epoch: Epoch(history.epoch), offset: ReplOffset(history.offset) }
     }
 }
 
@@ -172,7 +172,7 @@ impl TryFrom<wire::Heartbeat> for ours::Heartbeat {
 
     fn try_from(beat: wire::Heartbeat) -> Result<Self, InvalidMessage> {
         let repl_id = <[u8; 20]>::try_from(beat.repl_id.as_slice());
-        let history: ours::History = required(beat.history, "the heartbeat's history")?.into();
+        let history: ours::ReplPosition = required(beat.history, "the heartbeat's history")?.into();
         Ok(ours::Heartbeat {
             role: role_from_wire(beat.role())?,
             link: link_from_wire(beat.link())?,

@@ -4,14 +4,15 @@ use std::sync::Arc;
 
 use prost::Message;
 use slotward_failover::{
-    Ack, Entry, FailoverMode, FailoverRequest, Heartbeat, History, LinkState, NodeRole, Outcome,
-    PeerMessage, Prepare, Prepared, PromotionBasis, Registration, Rejected, SentinelId, ToNode,
-    ToSentinel, Vote,
+    Ack, Entry, FailoverMode, FailoverRequest, Heartbeat, LinkState, NodeRole, Outcome,
+    PeerMessage, Prepare, Prepared, PromotionBasis, Registration, Rejected, ReplPosition,
+    SentinelId, ToNode, ToSentinel, Vote,
 };
 use slotward_topology::{
-    Arrival, ClientEndpoints, Common, CommonKind, Cut, FormerMaster, Health, InSyncSet, Liveness,
-    Member, Move, MoveId, Moves, Node, NodeHealth, NodeKind, Phase, Released, Shard, ShardHints,
-    ShardId, SlotRanges, Takeover, Timing, Topology, Unmanaged,
+    ClientEndpoints, CommittedMove, DivergencePoint, FormerMaster, Health, InSyncSet, Liveness,
+    Member, Move, MoveId, Moves, Node, NodeHealth, NodeKind, Phase, PromotionRecord, ReleasedGroup,
+    Shard, ShardHints, ShardId, SharedState, SharedStateKind, SlotRanges, Timing, Topology,
+    UnmanagedGroups,
 };
 use slotward_types::{Epoch, Incarnation, Millis, NodeId, ReplId, ReplOffset};
 
@@ -20,7 +21,8 @@ use crate::{FromNode, FromSentinel, InvalidMessage};
 
 const SHARD: ShardId = ShardId(3);
 const EPOCH: Epoch = Epoch(5);
-const CUT: Cut = Cut { taken: ReplOffset(7), end: ReplOffset(9), exact: true };
+const DIVERGENCE: DivergencePoint =
+    DivergencePoint { taken: ReplOffset(7), end: ReplOffset(9), exact: true };
 
 fn id(byte: u8) -> NodeId {
     NodeId::from_bytes([byte; 20])
@@ -42,7 +44,7 @@ fn round_trip<W: Message + Default>(message: W) -> W {
     W::decode(message.encode_to_vec().as_slice()).unwrap()
 }
 
-fn for_clients() -> ClientEndpoints {
+fn client_endpoints() -> ClientEndpoints {
     ClientEndpoints {
         hostname: "n.example".into(),
         ipv4: "192.0.2.1".into(),
@@ -65,7 +67,7 @@ fn topology() -> Topology {
         met: true,
         zone: "z".into(),
         priority: 0,
-        for_clients: for_clients(),
+        for_clients: client_endpoints(),
         config_epoch: EPOCH,
     };
     let shard = Shard {
@@ -78,7 +80,12 @@ fn topology() -> Topology {
         in_sync: InSyncSet { version: 4, members: [member(1), member(2)].into() },
         slots: slots(),
         phase: Phase::Served,
-        takeovers: vec![Takeover { epoch: EPOCH, from: member(1), to: member(2), cut: CUT }],
+        takeovers: vec![PromotionRecord {
+            epoch: EPOCH,
+            from: member(1),
+            to: member(2),
+            cut: DIVERGENCE,
+        }],
     };
     let plain = NodeKind::Plain { group: "mymaster".into() };
     let begun = Move {
@@ -89,7 +96,7 @@ fn topology() -> Topology {
         target_epoch: EPOCH.next(),
     };
     let master = FormerMaster { member: member(2), host: "m".into(), port: 1, tls_port: 2 };
-    let left = Released { epoch: EPOCH, master: Some(master) };
+    let left = ReleasedGroup { epoch: EPOCH, master: Some(master) };
     Topology {
         places: ShardHints::default(),
         version: 77,
@@ -100,17 +107,17 @@ fn topology() -> Topology {
         moves: Moves {
             ever: 8,
             running: [(MoveId(7), begun)].into(),
-            arrived: [(MoveId(2), Arrival { shard: SHARD, slots: slots() })].into(),
+            arrived: [(MoveId(2), CommittedMove { shard: SHARD, slots: slots() })].into(),
             open: [((ShardId(1), 7), slotward_topology::OpenSlot::Importing(ShardId(2)))].into(),
         },
-        functions: Common { version: 6, payload: vec![1, 2, 3] },
-        users: Common { version: 7, payload: b"user default on".to_vec() },
-        settings: Common { version: 8, payload: b"hz 20".to_vec() },
-        auth_keys: Common { version: 3, payload: vec![5] },
-        indexes: Common { version: 9, payload: vec![4] },
-        unmanaged: Unmanaged {
+        functions: SharedState { version: 6, payload: vec![1, 2, 3] },
+        users: SharedState { version: 7, payload: b"user default on".to_vec() },
+        settings: SharedState { version: 8, payload: b"hz 20".to_vec() },
+        auth_keys: SharedState { version: 3, payload: vec![5] },
+        indexes: SharedState { version: 9, payload: vec![4] },
+        unmanaged: UnmanagedGroups {
             claimed: ["a".to_owned()].into(),
-            released: [("b".to_owned(), left), ("c".to_owned(), Released::default())].into(),
+            released: [("b".to_owned(), left), ("c".to_owned(), ReleasedGroup::default())].into(),
         },
         features_used: slotward_topology::Features::OPEN_SLOTS,
     }
@@ -127,7 +134,7 @@ fn entries_round_trip() {
         kind: NodeKind::Plain { group: String::new() },
         zone: String::new(),
         priority: 100,
-        for_clients: for_clients(),
+        for_clients: client_endpoints(),
     };
     let node = member(1);
     for entry in [
@@ -154,7 +161,7 @@ fn entries_round_trip() {
             epoch: EPOCH,
             to: node,
             basis: PromotionBasis::RanOut,
-            cut: Some(CUT),
+            cut: Some(DIVERGENCE),
         },
         Entry::Promote {
             shard: SHARD,
@@ -208,7 +215,7 @@ fn entries_round_trip() {
             by: node,
         },
         Entry::PatchCommon {
-            kind: CommonKind::Users,
+            kind: SharedStateKind::Users,
             version: 3,
             prefix: 10,
             suffix: 20,
@@ -223,10 +230,10 @@ fn entries_round_trip() {
         Entry::CancelMove { id: MoveId(9) },
         Entry::Claim { group: "mymaster".into() },
         Entry::Release { group: "mymaster".into(), epoch: EPOCH },
-        Entry::SetCommon { kind: CommonKind::Functions, version: 3, payload: vec![0, 255] },
-        Entry::SetCommon { kind: CommonKind::Users, version: 4, payload: vec![] },
-        Entry::SetCommon { kind: CommonKind::Settings, version: 0, payload: vec![1] },
-        Entry::SetCommon { kind: CommonKind::Indexes, version: 1, payload: vec![2] },
+        Entry::SetCommon { kind: SharedStateKind::Functions, version: 3, payload: vec![0, 255] },
+        Entry::SetCommon { kind: SharedStateKind::Users, version: 4, payload: vec![] },
+        Entry::SetCommon { kind: SharedStateKind::Settings, version: 0, payload: vec![1] },
+        Entry::SetCommon { kind: SharedStateKind::Indexes, version: 1, payload: vec![2] },
     ] {
         assert_eq!(round_trip(wire::Entry::from(&entry)).try_into(), Ok(entry));
     }
@@ -251,7 +258,7 @@ fn outcomes_round_trip() {
         Outcome::Rejected(Rejected::Refused("because".into())),
         Outcome::Rejected(Rejected::SlotMoving(16_383)),
         Outcome::Rejected(Rejected::UnknownMove(MoveId(3))),
-        Outcome::Rejected(Rejected::StaleCommon { kind: CommonKind::Users, version: 3 }),
+        Outcome::Rejected(Rejected::StaleCommon { kind: SharedStateKind::Users, version: 3 }),
     ] {
         assert_eq!(round_trip(wire::ProposeReply::from(&outcome)).try_into(), Ok(outcome));
     }
@@ -259,7 +266,7 @@ fn outcomes_round_trip() {
 
 #[test]
 fn node_messages_round_trip() {
-    let history = History { epoch: EPOCH, offset: ReplOffset(u64::MAX) };
+    let history = ReplPosition { epoch: EPOCH, offset: ReplOffset(u64::MAX) };
     let heartbeat = |role, link, shard| {
         ToSentinel::Heartbeat(Heartbeat {
             from: member(1),

@@ -180,27 +180,27 @@ impl TryFrom<wire::Shard> for ours::Shard {
             takeovers: shard
                 .takeovers
                 .into_iter()
-                .map(ours::Takeover::try_from)
+                .map(ours::PromotionRecord::try_from)
                 .collect::<Result<_, _>>()?,
         })
     }
 }
 
-impl From<ours::Cut> for wire::Cut {
-    fn from(cut: ours::Cut) -> Self {
+impl From<ours::DivergencePoint> for wire::Cut {
+    fn from(cut: ours::DivergencePoint) -> Self {
         wire::Cut { taken: cut.taken.0, end: cut.end.0, exact: cut.exact }
     }
 }
 
-impl From<wire::Cut> for ours::Cut {
+impl From<wire::Cut> for ours::DivergencePoint {
     fn from(cut: wire::Cut) -> Self {
         let (taken, end) = (ReplOffset(cut.taken), ReplOffset(cut.end));
-        ours::Cut { taken, end: end.max(taken), exact: cut.exact }
+        ours::DivergencePoint { taken, end: end.max(taken), exact: cut.exact }
     }
 }
 
-impl From<&ours::Takeover> for wire::Takeover {
-    fn from(takeover: &ours::Takeover) -> Self {
+impl From<&ours::PromotionRecord> for wire::Takeover {
+    fn from(takeover: &ours::PromotionRecord) -> Self {
         wire::Takeover {
             epoch: takeover.epoch.0,
             from: Some(takeover.from.into()),
@@ -210,11 +210,11 @@ impl From<&ours::Takeover> for wire::Takeover {
     }
 }
 
-impl TryFrom<wire::Takeover> for ours::Takeover {
+impl TryFrom<wire::Takeover> for ours::PromotionRecord {
     type Error = InvalidMessage;
 
     fn try_from(takeover: wire::Takeover) -> Result<Self, InvalidMessage> {
-        Ok(ours::Takeover {
+        Ok(ours::PromotionRecord {
             epoch: Epoch(takeover.epoch),
             from: member(takeover.from, "a takeover's old master")?,
             to: member(takeover.to, "a takeover's new master")?,
@@ -299,8 +299,8 @@ impl TryFrom<wire::Topology> for ours::Topology {
     }
 }
 
-impl From<&ours::Unmanaged> for wire::Unmanaged {
-    fn from(unmanaged: &ours::Unmanaged) -> Self {
+impl From<&ours::UnmanagedGroups> for wire::Unmanaged {
+    fn from(unmanaged: &ours::UnmanagedGroups) -> Self {
         let released = unmanaged.released.iter().map(|(group, released)| wire::Released {
             group: group.clone(),
             epoch: released.epoch.0,
@@ -316,7 +316,7 @@ impl From<&ours::Unmanaged> for wire::Unmanaged {
     }
 }
 
-impl TryFrom<wire::Unmanaged> for ours::Unmanaged {
+impl TryFrom<wire::Unmanaged> for ours::UnmanagedGroups {
     type Error = InvalidMessage;
 
     fn try_from(unmanaged: wire::Unmanaged) -> Result<Self, InvalidMessage> {
@@ -330,60 +330,60 @@ impl TryFrom<wire::Unmanaged> for ours::Unmanaged {
                 })
             });
             let (epoch, master) = (Epoch(released.epoch), master.transpose()?);
-            Ok((released.group, ours::Released { epoch, master }))
+            Ok((released.group, ours::ReleasedGroup { epoch, master }))
         });
-        Ok(ours::Unmanaged {
+        Ok(ours::UnmanagedGroups {
             claimed: unmanaged.claimed.into_iter().collect(),
             released: released.collect::<Result<_, _>>()?,
         })
     }
 }
 
-impl From<&ours::Common> for wire::Common {
-    fn from(common: &ours::Common) -> Self {
+impl From<&ours::SharedState> for wire::Common {
+    fn from(common: &ours::SharedState) -> Self {
         wire::Common { version: common.version, payload: common.payload.clone() }
     }
 }
 
-impl From<wire::Common> for ours::Common {
+impl From<wire::Common> for ours::SharedState {
     fn from(common: wire::Common) -> Self {
-        ours::Common { version: common.version, payload: common.payload }
+        ours::SharedState { version: common.version, payload: common.payload }
     }
 }
 
-impl From<ours::CommonKind> for wire::CommonKind {
-    fn from(kind: ours::CommonKind) -> Self {
+impl From<ours::SharedStateKind> for wire::CommonKind {
+    fn from(kind: ours::SharedStateKind) -> Self {
         match kind {
-            ours::CommonKind::Functions => wire::CommonKind::Functions,
-            ours::CommonKind::Users => wire::CommonKind::Users,
-            ours::CommonKind::Settings => wire::CommonKind::Settings,
-            ours::CommonKind::Indexes => wire::CommonKind::Indexes,
-            ours::CommonKind::AuthKeys => wire::CommonKind::AuthKeys,
+            ours::SharedStateKind::Functions => wire::CommonKind::Functions,
+            ours::SharedStateKind::Users => wire::CommonKind::Users,
+            ours::SharedStateKind::Settings => wire::CommonKind::Settings,
+            ours::SharedStateKind::Indexes => wire::CommonKind::Indexes,
+            ours::SharedStateKind::AuthKeys => wire::CommonKind::AuthKeys,
         }
     }
 }
 
 /// Decodes a `CommonKind` from its wire value.
-pub(crate) fn common_kind(number: i32) -> Result<ours::CommonKind, InvalidMessage> {
+pub(crate) fn common_kind(number: i32) -> Result<ours::SharedStateKind, InvalidMessage> {
     match wire::CommonKind::try_from(number) {
-        Ok(wire::CommonKind::Functions) => Ok(ours::CommonKind::Functions),
-        Ok(wire::CommonKind::Users) => Ok(ours::CommonKind::Users),
-        Ok(wire::CommonKind::Settings) => Ok(ours::CommonKind::Settings),
-        Ok(wire::CommonKind::Indexes) => Ok(ours::CommonKind::Indexes),
-        Ok(wire::CommonKind::AuthKeys) => Ok(ours::CommonKind::AuthKeys),
+        Ok(wire::CommonKind::Functions) => Ok(ours::SharedStateKind::Functions),
+        Ok(wire::CommonKind::Users) => Ok(ours::SharedStateKind::Users),
+        Ok(wire::CommonKind::Settings) => Ok(ours::SharedStateKind::Settings),
+        Ok(wire::CommonKind::Indexes) => Ok(ours::SharedStateKind::Indexes),
+        Ok(wire::CommonKind::AuthKeys) => Ok(ours::SharedStateKind::AuthKeys),
         _ => Err(InvalidMessage::Invalid("the kind of cluster-wide state")),
     }
 }
 
 impl From<&ours::Moves> for wire::Moves {
     fn from(moves: &ours::Moves) -> Self {
-        let running = moves.running.iter().map(|(id, begun)| wire::Move {
+        let running = moves.running.iter().map(|(id, slot_move)| wire::Move {
             id: id.0,
-            slots: ranges_to_wire(&begun.slots),
-            source: begun.source.0,
-            source_epoch: begun.source_epoch.0,
-            target: begun.target.0,
-            target_epoch: begun.target_epoch.0,
+            slots: ranges_to_wire(&slot_move.slots),
+            source: slot_move.source.0,
+            source_epoch: slot_move.source_epoch.0,
+            target: slot_move.target.0,
+            target_epoch: slot_move.target_epoch.0,
         });
         let arrived = moves.arrived.iter().map(|(id, arrival)| wire::Arrival {
             id: id.0,
@@ -429,24 +429,24 @@ impl TryFrom<wire::Moves> for ours::Moves {
     type Error = InvalidMessage;
 
     fn try_from(moves: wire::Moves) -> Result<Self, InvalidMessage> {
-        let running = moves.running.into_iter().map(|begun| {
+        let running = moves.running.into_iter().map(|slot_move| {
             let ours = ours::Move {
-                slots: ranges_from_wire(begun.slots)?,
-                source: ours::ShardId(begun.source),
-                source_epoch: Epoch(begun.source_epoch),
-                target: ours::ShardId(begun.target),
-                target_epoch: Epoch(begun.target_epoch),
+                slots: ranges_from_wire(slot_move.slots)?,
+                source: ours::ShardId(slot_move.source),
+                source_epoch: Epoch(slot_move.source_epoch),
+                target: ours::ShardId(slot_move.target),
+                target_epoch: Epoch(slot_move.target_epoch),
             };
-            Ok((ours::MoveId(begun.id), ours))
+            Ok((ours::MoveId(slot_move.id), ours))
         });
         let arrived = moves.arrived.into_iter().map(|arrival| {
             let slots = ranges_from_wire(arrival.slots)?;
-            let ours = ours::Arrival { shard: ours::ShardId(arrival.shard), slots };
+            let ours = ours::CommittedMove { shard: ours::ShardId(arrival.shard), slots };
             Ok((ours::MoveId(arrival.id), ours))
         });
-        let open = moves.open.into_iter().map(|of_shard| {
-            let (slot, open) = open_from_wire(of_shard.open)?;
-            Ok(((ours::ShardId(of_shard.shard), slot), required(open, "the slot's state")?))
+        let open = moves.open.into_iter().map(|entry| {
+            let (slot, open) = open_from_wire(entry.open)?;
+            Ok(((ours::ShardId(entry.shard), slot), required(open, "the slot's state")?))
         });
         Ok(ours::Moves {
             open: open.collect::<Result<_, InvalidMessage>>()?,

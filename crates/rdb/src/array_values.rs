@@ -17,7 +17,7 @@ use crate::error::RdbError;
 use crate::input::Input;
 use crate::output::Output;
 
-const DAMAGED: RdbError = RdbError::Damaged("invalid array");
+const CORRUPT: RdbError = RdbError::Corrupt("invalid array");
 
 const STRING: u64 = 0;
 const INT: u64 = 1;
@@ -65,7 +65,7 @@ pub(crate) fn read<R: Read>(input: &mut Input<R>) -> Result<Array, RdbError> {
     let cursor = match input.length()? {
         0 => None,
         1 => Some(input.length()?),
-        _ => return Err(DAMAGED),
+        _ => return Err(CORRUPT),
     };
     for _ in 0..count {
         let index = input.length()?;
@@ -75,15 +75,15 @@ pub(crate) fn read<R: Read>(input: &mut Input<R>) -> Result<Array, RdbError> {
             DOUBLE => {
                 let number = f64::from_le_bytes(input.array()?);
                 if !number.is_finite() {
-                    return Err(DAMAGED);
+                    return Err(CORRUPT);
                 }
                 number.to_string().into_bytes()
             }
-            _ => return Err(DAMAGED),
+            _ => return Err(CORRUPT),
         };
         let fits = index <= Array::INDEX_MAX && text.len() <= Array::ELEMENT_BYTES_MAX;
         if !fits || !array.set(index, &text) {
-            return Err(DAMAGED);
+            return Err(CORRUPT);
         }
     }
     // Redis also encodes "no cursor" as an out-of-range index.

@@ -11,7 +11,7 @@ use crate::error::RdbError;
 use crate::input::{Input, ReadLimits};
 use crate::output::Output;
 use crate::values::{DecodedValue, read_value, write_value};
-use crate::wire::{VERSION_READ_MAX, VERSION_VALKEY_MIN, VERSION_WRITTEN, kind_in};
+use crate::wire::{VERSION_READ_MAX, VERSION_VALKEY_MIN, VERSION_WRITTEN, kind_for_version};
 use crate::writer::Dialect;
 
 const VERSION_BYTES: usize = 2;
@@ -67,15 +67,15 @@ fn with_versioned_footer(version: u32, mut bytes: Vec<u8>) -> Vec<u8> {
 
 /// Verifies a payload's footer and returns its body and version.
 pub(crate) fn verify_footer(payload: &[u8]) -> Result<(&[u8], u32), RdbError> {
-    let (summed, checksum) =
+    let (checksummed, checksum) =
         payload.split_last_chunk::<CHECKSUM_BYTES>().ok_or(RdbError::BadChecksum)?;
     let (body, version) =
-        summed.split_last_chunk::<VERSION_BYTES>().ok_or(RdbError::BadChecksum)?;
+        checksummed.split_last_chunk::<VERSION_BYTES>().ok_or(RdbError::BadChecksum)?;
     let version = u32::from(u16::from_le_bytes(*version));
     if version > VERSION_READ_MAX {
         return Err(RdbError::BadVersion(version));
     }
-    if crc64(0, summed) != u64::from_le_bytes(*checksum) {
+    if crc64(0, checksummed) != u64::from_le_bytes(*checksum) {
         return Err(RdbError::BadChecksum);
     }
     Ok((body, version))
@@ -95,15 +95,15 @@ pub fn restore(
     let mut input = Input::without_crc(body, read_limits);
     let byte = input.byte()?;
     let unknown = || RdbError::UnknownKind { key: String::new(), kind: byte };
-    let value_kind = kind_in(version, byte).ok_or_else(unknown)?;
+    let value_kind = kind_for_version(version, byte).ok_or_else(unknown)?;
     let value = read_value(&mut input, value_kind, limits)?;
     let (rest, unread) = input.into_rest();
     if !rest.is_empty() || !unread.is_empty() {
-        return Err(RdbError::Damaged("trailing bytes after the value"));
+        return Err(RdbError::Corrupt("trailing bytes after the value"));
     }
     match value {
         DecodedValue::Value(value) => Ok(value),
-        DecodedValue::Empty => Err(RdbError::Damaged("empty collection")),
+        DecodedValue::Empty => Err(RdbError::Corrupt("empty collection")),
         DecodedValue::Module(module) => Err(RdbError::ModuleValue { key: String::new(), module }),
     }
 }
@@ -278,7 +278,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_damaged_value_never_panics(
+        fn corrupt_value_never_panics(
             fields in prop::collection::btree_map("[a-z0-9]{0,12}", "[a-z0-9]{0,40}", 1..12),
             edits in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
         ) {
@@ -301,7 +301,7 @@ mod tests {
         }
 
         #[test]
-        fn noise_never_panics(kind in 0u8..30, noise in prop::collection::vec(any::<u8>(), 0..80)) {
+        fn random_input_never_panics(kind in 0u8..30, noise in prop::collection::vec(any::<u8>(), 0..80)) {
             let _ = read(&with_footer(&[&[kind], &noise[..]].concat()));
         }
     }

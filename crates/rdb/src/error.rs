@@ -19,7 +19,7 @@ pub enum RdbError {
     BadChecksum,
     /// The bytes are invalid in every version of the format.
     #[error("the RDB stream is damaged: {0}")]
-    Damaged(&'static str),
+    Corrupt(&'static str),
     /// A function payload contains other data.
     #[error("the payload contains data other than functions")]
     NotAFunction,
@@ -98,7 +98,7 @@ impl RdbError {
         match self {
             RdbError::Truncated
             | RdbError::BadChecksum
-            | RdbError::Damaged(_)
+            | RdbError::Corrupt(_)
             | RdbError::NotAFunction
             | RdbError::BadCompression => true,
             RdbError::BadMagic

@@ -34,7 +34,7 @@ pub(crate) enum Length {
 }
 
 const BUFFER_BYTES: usize = 64 << 10;
-/// Maximum initial allocation for a string. Beyond it, memory grows as bytes arrive.
+/// Maximum initial allocation for a string. Longer strings grow as bytes arrive.
 const PREALLOC_BYTES_MAX: usize = 1 << 20;
 
 /// A buffered byte source that checksums the bytes consumed.
@@ -143,12 +143,12 @@ impl<R: Read> Input<R> {
         }
         let rest = self.buffer[self.at..self.end].to_vec();
         self.base_offset += self.at as u64;
-        let mut taken = std::mem::take(&mut self.buffer);
-        taken.truncate(self.at);
-        taken.drain(..from);
+        let mut bytes = std::mem::take(&mut self.buffer);
+        bytes.truncate(self.at);
+        bytes.drain(..from);
         (self.at, self.end, self.crc_offset) = (0, rest.len(), 0);
         self.buffer = rest;
-        taken
+        bytes
     }
 
     /// The checksum of all bytes consumed so far.
@@ -204,16 +204,16 @@ impl<R: Read> Input<R> {
         if len > self.limits.string_bytes_max {
             return Err(RdbError::StringTooLong(len));
         }
-        let mut left = usize::try_from(len).map_err(|_| RdbError::StringTooLong(len))?;
-        let mut bytes = Vec::with_capacity(left.min(PREALLOC_BYTES_MAX));
-        while left > 0 {
+        let mut remaining = usize::try_from(len).map_err(|_| RdbError::StringTooLong(len))?;
+        let mut bytes = Vec::with_capacity(remaining.min(PREALLOC_BYTES_MAX));
+        while remaining > 0 {
             if self.at == self.end {
                 self.refill()?;
             }
-            let part = left.min(self.end - self.at);
-            bytes.extend_from_slice(&self.buffer[self.at..self.at + part]);
-            self.at += part;
-            left -= part;
+            let chunk_len = remaining.min(self.end - self.at);
+            bytes.extend_from_slice(&self.buffer[self.at..self.at + chunk_len]);
+            self.at += chunk_len;
+            remaining -= chunk_len;
         }
         Ok(bytes)
     }
@@ -227,7 +227,7 @@ impl<R: Read> Input<R> {
             _ => match first {
                 0x80 => Length::Plain(u64::from(u32::from_be_bytes(self.array()?))),
                 0x81 => Length::Plain(u64::from_be_bytes(self.array()?)),
-                _ => return Err(RdbError::Damaged("invalid length encoding")),
+                _ => return Err(RdbError::Corrupt("invalid length encoding")),
             },
         })
     }
@@ -236,7 +236,7 @@ impl<R: Read> Input<R> {
     pub(crate) fn length(&mut self) -> Result<u64, RdbError> {
         match self.length_or_special()? {
             Length::Plain(length) => Ok(length),
-            Length::Special(_) => Err(RdbError::Damaged("expected a length, found a string")),
+            Length::Special(_) => Err(RdbError::Corrupt("expected a length, found a string")),
         }
     }
 
@@ -248,7 +248,7 @@ impl<R: Read> Input<R> {
             Length::Special(1) => i32::from(i16::from_le_bytes(self.array()?)),
             Length::Special(2) => i32::from_le_bytes(self.array()?),
             Length::Special(3) => return self.compressed(),
-            Length::Special(_) => return Err(RdbError::Damaged("unknown string encoding")),
+            Length::Special(_) => return Err(RdbError::Corrupt("unknown string encoding")),
         };
         Ok(itoa::Buffer::new().format(number).as_bytes().to_vec())
     }
@@ -260,8 +260,8 @@ impl<R: Read> Input<R> {
             return Err(RdbError::StringTooLong(len));
         }
         let buffered = &self.buffer[self.at..self.end];
-        let here = usize::try_from(compressed_len).ok().and_then(|len| buffered.get(..len));
-        if let Some(compressed) = here {
+        let in_buffer = usize::try_from(compressed_len).ok().and_then(|len| buffered.get(..len));
+        if let Some(compressed) = in_buffer {
             self.at += compressed.len();
             return lzf::decompress(compressed, len as usize);
         }
@@ -283,8 +283,8 @@ impl<R: Read> Input<R> {
             len => {
                 let digits = self.bytes(u64::from(len))?;
                 let text =
-                    std::str::from_utf8(&digits).map_err(|_| RdbError::Damaged("invalid score"))?;
-                text.parse().map_err(|_| RdbError::Damaged("invalid score"))
+                    std::str::from_utf8(&digits).map_err(|_| RdbError::Corrupt("invalid score"))?;
+                text.parse().map_err(|_| RdbError::Corrupt("invalid score"))
             }
         }
     }
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn the_checksum_covers_what_was_consumed() {
+    fn checksum_covers_consumed_bytes() {
         let mut input = input(b"\x03abcdef");
         input.string().unwrap();
         assert_eq!(input.crc(), crc64(0, b"\x03abc"));

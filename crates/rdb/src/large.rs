@@ -58,9 +58,9 @@ impl Writer {
                 }
             }
             Frozen::Hash(hash) => {
-                let form = HashFormat::begin(self.out(), key, hash.len(), hash.next_expiry());
+                let format = HashFormat::begin(self.out(), key, hash.len(), hash.next_expiry());
                 for (field, value, expires_at) in hash.iter() {
-                    form.field(self.out(), Item::of(field), Item::of(value), expires_at);
+                    format.field(self.out(), Item::of(field), Item::of(value), expires_at);
                     flush(self)?;
                 }
             }
@@ -98,12 +98,12 @@ impl HashFormat {
         len: usize,
         earliest: Option<UnixMillis>,
     ) -> HashFormat {
-        let form = match (earliest, out.dialect) {
+        let format = match (earliest, out.dialect) {
             (None, _) => HashFormat::Plain,
             (Some(earliest), Dialect::Redis) => HashFormat::Redis { earliest },
             (Some(_), Dialect::Valkey) => HashFormat::Valkey,
         };
-        match &form {
+        match &format {
             HashFormat::Plain => write_type_and_key(out, kind::HASH, key),
             HashFormat::Redis { earliest } => {
                 write_type_and_key(out, kind::HASH_EXPIRING, key);
@@ -113,7 +113,7 @@ impl HashFormat {
             HashFormat::Valkey => write_type_and_key(out, kind::HASH_EXPIRING_PRE_GA, key),
         }
         out.length(len);
-        form
+        format
     }
 
     /// Writes a field.

@@ -68,20 +68,22 @@ impl Compressor {
         let mask = table.len() - 1;
         let (mut at, mut literals_from, mut to, mut last_len) = (0, 0, 0, 0);
         // No match starts in the last few bytes, so every other position can be read as a word.
-        while let Some(here) = word_at(input, at) {
-            let hash = (here as u32 & 0xff_ffff).wrapping_mul(0x9e37_79b1) >> (32 - HASH_BITS_MAX);
-            let before = std::mem::replace(&mut table[hash as usize & mask], at as u32) as usize;
-            let distance = at.wrapping_sub(before);
-            let earlier = word_at(input, before).filter(|_| (1..=DISTANCE_MAX).contains(&distance));
-            let differing = earlier.map_or(u64::MAX, |earlier| earlier ^ here);
-            if differing & 0xff_ffff != 0 {
+        while let Some(current) = word_at(input, at) {
+            let hash =
+                (current as u32 & 0xff_ffff).wrapping_mul(0x9e37_79b1) >> (32 - HASH_BITS_MAX);
+            let candidate = std::mem::replace(&mut table[hash as usize & mask], at as u32) as usize;
+            let distance = at.wrapping_sub(candidate);
+            let earlier =
+                word_at(input, candidate).filter(|_| (1..=DISTANCE_MAX).contains(&distance));
+            let diff = earlier.map_or(u64::MAX, |earlier| earlier ^ current);
+            if diff & 0xff_ffff != 0 {
                 at += 1;
                 continue;
             }
             to = put_literals(out, to, input, literals_from..at);
-            let len = match differing {
+            let len = match diff {
                 0 => match_len(input, at, distance),
-                _ => differing.trailing_zeros() as usize / 8,
+                _ => diff.trailing_zeros() as usize / 8,
             };
             to = put_copy(out, to, len, distance);
             at += len;
@@ -115,11 +117,11 @@ fn repeat_match(
     let encoded_len = put_copy(&mut encoded, 2, len, distance);
     let (match_mask, next_byte_mask) = ((1u128 << (8 * len)) - 1, 0xff << (8 * len));
     let (mut rest, mut earlier) = (&input[at..], &input[at - distance..]);
-    while let Some([literal, here @ ..]) = rest.first_chunk::<{ 1 + LOOKAHEAD }>()
-        && let Some([_, before @ ..]) = earlier.first_chunk::<{ 1 + LOOKAHEAD }>()
+    while let Some([literal, current @ ..]) = rest.first_chunk::<{ 1 + LOOKAHEAD }>()
+        && let Some([_, candidate @ ..]) = earlier.first_chunk::<{ 1 + LOOKAHEAD }>()
     {
-        let differing = u128::from_le_bytes(*here) ^ u128::from_le_bytes(*before);
-        if differing & match_mask != 0 || differing & next_byte_mask == 0 {
+        let diff = u128::from_le_bytes(*current) ^ u128::from_le_bytes(*candidate);
+        if diff & match_mask != 0 || diff & next_byte_mask == 0 {
             break;
         }
         let dest = &mut out[to..to + encoded.len()];
@@ -140,8 +142,8 @@ fn word_at(input: &[u8], at: usize) -> Option<u64> {
 #[inline(always)]
 fn match_len(input: &[u8], at: usize, distance: usize) -> usize {
     match (word_at(input, at + WORD), word_at(input, at - distance + WORD)) {
-        (Some(here), Some(before)) if here != before => {
-            WORD + (here ^ before).trailing_zeros() as usize / 8
+        (Some(current), Some(candidate)) if current != candidate => {
+            WORD + (current ^ candidate).trailing_zeros() as usize / 8
         }
         _ => long_match_len(input, at, distance),
     }
@@ -149,17 +151,17 @@ fn match_len(input: &[u8], at: usize, distance: usize) -> usize {
 
 #[inline(never)]
 fn long_match_len(input: &[u8], at: usize, distance: usize) -> usize {
-    let here = &input[at..(at + COPY_MAX).min(input.len())];
-    let before = &input[at - distance..][..here.len()];
-    let (words, words_before) = (here.as_chunks::<WORD>().0, before.as_chunks::<WORD>().0);
-    for (index, (word, before)) in words.iter().zip(words_before).enumerate() {
-        let differing = u64::from_le_bytes(*word) ^ u64::from_le_bytes(*before);
-        if differing != 0 {
-            return index * WORD + differing.trailing_zeros() as usize / 8;
+    let current = &input[at..(at + COPY_MAX).min(input.len())];
+    let candidate = &input[at - distance..][..current.len()];
+    let (words, candidate_words) = (current.as_chunks::<WORD>().0, candidate.as_chunks::<WORD>().0);
+    for (index, (word, candidate)) in words.iter().zip(candidate_words).enumerate() {
+        let diff = u64::from_le_bytes(*word) ^ u64::from_le_bytes(*candidate);
+        if diff != 0 {
+            return index * WORD + diff.trailing_zeros() as usize / 8;
         }
     }
     let checked = words.len() * WORD;
-    (checked..here.len()).find(|len| here[*len] != before[*len]).unwrap_or(here.len())
+    (checked..current.len()).find(|len| current[*len] != candidate[*len]).unwrap_or(current.len())
 }
 
 /// Writes literals and returns the new output position.
@@ -203,8 +205,8 @@ fn put_copy(out: &mut [u8], to: usize, len: usize, distance: usize) -> usize {
 /// Decompresses `input`.
 ///
 /// # Errors
-/// If it does not decompress to exactly `len` bytes. Never allocates more than the input can expand
-/// to.
+/// If the input does not decompress to exactly `len` bytes. Never allocates more than the input can
+/// expand to.
 pub(crate) fn decompress(input: &[u8], len: usize) -> Result<Vec<u8>, RdbError> {
     // Three input bytes expand to at most `COPY_MAX` bytes.
     if len > input.len().div_ceil(3).saturating_mul(COPY_MAX) {
@@ -236,7 +238,7 @@ fn expand(mut input: &[u8], out: &mut [u8]) -> Option<usize> {
         }
         let (len, low);
         (len, low, input) = match (control >> 5, rest) {
-            (7, [more, low, rest @ ..]) => (9 + usize::from(*more), *low, rest),
+            (7, [extra_len, low, rest @ ..]) => (9 + usize::from(*extra_len), *low, rest),
             (len @ ..7, [low, rest @ ..]) => (len + 2, *low, rest),
             _ => return None,
         };
@@ -342,7 +344,7 @@ mod tests {
         }
 
         #[test]
-        fn noise_never_panics(noise in prop::collection::vec(any::<u8>(), 0..300), len in 0usize..5000) {
+        fn random_input_never_panics(noise in prop::collection::vec(any::<u8>(), 0..300), len in 0usize..5000) {
             let _ = decompress(&noise, len);
         }
     }

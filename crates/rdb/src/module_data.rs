@@ -120,13 +120,13 @@ pub(crate) fn read<R: Read>(
     input: &mut Input<R>,
     type_id: u64,
 ) -> Result<Option<ModuleData>, RdbError> {
-    const DAMAGED: RdbError = RdbError::Damaged("invalid module data");
+    const CORRUPT: RdbError = RdbError::Corrupt("invalid module data");
     let name = type_name(type_id);
     if !SUPPORTED_TYPES.contains(&name.as_str()) {
         return Ok(None);
     }
     if input.length()? != UNSIGNED {
-        return Err(DAMAGED);
+        return Err(CORRUPT);
     }
     let _when = input.length()?;
     let mut parts = VecDeque::new();
@@ -137,7 +137,7 @@ pub(crate) fn read<R: Read>(
             Length::Plain(FLOAT) => ModuleField::Double(f32::from_le_bytes(input.array()?).into()),
             Length::Plain(DOUBLE) => ModuleField::Double(f64::from_le_bytes(input.array()?)),
             Length::Plain(STRING) => ModuleField::String(input.string()?),
-            _ => return Err(DAMAGED),
+            _ => return Err(CORRUPT),
         });
     }
     Ok(Some(ModuleData { type_name: name, version: type_version(type_id), parts }))

@@ -19,7 +19,7 @@ use crate::values::{DecodedValue, write_type_and_key};
 use crate::vector_values;
 use crate::wire::kind;
 
-/// Writes a vector set with its kind and key.
+/// Writes a vector set with its type byte and key.
 pub(crate) fn write_vector_set(out: &mut Output, key: &[u8], set: &VectorSet) {
     write_type_and_key(out, kind::MODULE_2, key);
     out.number(vector_values::TYPE_ID);
@@ -27,7 +27,7 @@ pub(crate) fn write_vector_set(out: &mut Output, key: &[u8], set: &VectorSet) {
     out.number(END);
 }
 
-/// Writes a sketch with its kind and key.
+/// Writes a sketch with its type byte and key.
 pub(crate) fn write_sketch(out: &mut Output, key: &[u8], sketch: &Sketch) {
     write_type_and_key(out, kind::MODULE_2, key);
     let kind = sketch.kind();
@@ -36,7 +36,7 @@ pub(crate) fn write_sketch(out: &mut Output, key: &[u8], sketch: &Sketch) {
     out.number(END);
 }
 
-/// Writes a JSON document with its kind and key.
+/// Writes a JSON document with its type byte and key.
 pub(crate) fn write_json(out: &mut Output, key: &[u8], document: &Document) {
     write_type_and_key(out, kind::MODULE_2, key);
     out.number(modules::module_type_id(
@@ -47,7 +47,7 @@ pub(crate) fn write_json(out: &mut Output, key: &[u8], document: &Document) {
     out.number(END);
 }
 
-/// Writes a time series with its kind and key. The key is repeated inside the value.
+/// Writes a time series with its type byte and key. The key is repeated inside the value.
 pub(crate) fn write_series(out: &mut Output, key: &[u8], series: &Series) {
     write_type_and_key(out, kind::MODULE_2, key);
     out.number(modules::module_type_id(Series::TYPE.as_bytes(), Series::VERSION));
@@ -55,7 +55,7 @@ pub(crate) fn write_series(out: &mut Output, key: &[u8], series: &Series) {
     out.number(END);
 }
 
-/// Writes suggestions with their kind and key.
+/// Writes an autocomplete dictionary with its type byte and key.
 pub(crate) fn write_suggestions(out: &mut Output, key: &[u8], suggestions: &Suggestions) {
     write_type_and_key(out, kind::MODULE_2, key);
     out.number(modules::module_type_id(Suggestions::TYPE.as_bytes(), Suggestions::VERSION));
@@ -75,7 +75,8 @@ pub(crate) fn read<R: Read>(input: &mut Input<R>) -> Result<DecodedValue, RdbErr
         } else {
             DecodedValue::Value(Value::VectorSet(Box::new(set)))
         }
-    } else if let Some(kind) = SketchKind::named(&name).filter(|kind| version <= kind.version()) {
+    } else if let Some(kind) = SketchKind::from_name(&name).filter(|kind| version <= kind.version())
+    {
         DecodedValue::Value(Value::Sketch(Box::new(Sketch::load(kind, version, &mut parts)?)))
     } else if name == slotward_json::TYPE_NAME && Document::supports_version(version) {
         DecodedValue::Value(Value::Json(Document::load(version, &mut parts)?))

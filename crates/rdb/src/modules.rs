@@ -33,11 +33,11 @@ pub(crate) const fn module_type_id(name: &[u8], version: u64) -> u64 {
     let mut number = 0;
     let mut at = 0;
     while at < name.len() {
-        let mut letter = 0;
-        while TYPE_NAME_CHARSET[letter] != name[at] {
-            letter += 1;
+        let mut code = 0;
+        while TYPE_NAME_CHARSET[code] != name[at] {
+            code += 1;
         }
-        number = number << 6 | letter as u64;
+        number = number << 6 | code as u64;
         at += 1;
     }
     number << VERSION_BITS | version
@@ -45,11 +45,11 @@ pub(crate) const fn module_type_id(name: &[u8], version: u64) -> u64 {
 
 /// Extracts the name from a module type ID.
 pub(crate) fn type_name(type_id: u64) -> String {
-    let letter = |at: u32| {
+    let char_at = |at: u32| {
         let bits = type_id >> (VERSION_BITS + 6 * (8 - at)) & 0x3f;
         char::from(TYPE_NAME_CHARSET[bits as usize])
     };
-    (0..9).map(letter).collect()
+    (0..9).map(char_at).collect()
 }
 
 /// Extracts the version from a module type ID.
@@ -58,8 +58,8 @@ pub(crate) fn type_version(type_id: u64) -> u64 {
 }
 
 impl From<InvalidParts> for RdbError {
-    fn from(InvalidParts(what): InvalidParts) -> Self {
-        RdbError::Damaged(what)
+    fn from(InvalidParts(message): InvalidParts) -> Self {
+        RdbError::Corrupt(message)
     }
 }
 
@@ -91,7 +91,7 @@ impl<R: Read> PartReader<'_, R> {
         if self.0.length()? == opcode {
             Ok(())
         } else {
-            Err(RdbError::Damaged("invalid module data"))
+            Err(RdbError::Corrupt("invalid module data"))
         }
     }
 
@@ -131,7 +131,7 @@ pub(crate) fn skip_parts<R: Read>(input: &mut Input<R>) -> Result<bool, RdbError
             Length::Plain(FLOAT) => input.array::<4>()? != [0; 4],
             Length::Plain(DOUBLE) => input.array::<8>()? != [0; 8],
             Length::Plain(STRING) => !input.string()?.is_empty(),
-            _ => return Err(RdbError::Damaged("invalid module data")),
+            _ => return Err(RdbError::Corrupt("invalid module data")),
         }
     }
 }
@@ -140,7 +140,7 @@ pub(crate) fn skip_parts<R: Read>(input: &mut Input<R>) -> Result<bool, RdbError
 /// whether it had any content.
 pub(crate) fn skip_aux<R: Read>(input: &mut Input<R>) -> Result<bool, RdbError> {
     if input.length()? != UNSIGNED {
-        return Err(RdbError::Damaged("invalid module data"));
+        return Err(RdbError::Corrupt("invalid module data"));
     }
     let _when = input.length()?;
     skip_parts(input)

@@ -41,9 +41,10 @@ impl Default for Output {
 pub(crate) enum Compress {
     #[default]
     Never,
-    /// As they are written.
+    /// Compress each string as it is written.
     Immediately,
-    /// When appended to another output, because writing this one blocks other work.
+    /// Compress when the buffer is appended to another output, because filling this buffer blocks
+    /// other work.
     Deferred,
 }
 
@@ -100,7 +101,7 @@ impl Output {
 
     /// Writes a number in length encoding.
     pub(crate) fn number(&mut self, number: u64) {
-        self.length(usize::try_from(number).expect("lengths have 64 bits"));
+        self.length(usize::try_from(number).expect("usize is 64 bits wide"));
     }
 
     /// Writes a string: as an integer if it parses as an `i32`, or compressed if that saves space.
@@ -118,20 +119,20 @@ impl Output {
         }
         let at = self.bytes.len();
         self.length(bytes.len());
-        let text = self.bytes.len();
+        let data_start = self.bytes.len();
         self.raw(bytes);
         if is_long && self.compress == Compress::Deferred {
-            self.deferred_strings.push((at, text..self.bytes.len()));
+            self.deferred_strings.push((at, data_start..self.bytes.len()));
         }
     }
 
     /// Drains `other` into this output, applying deferred compression.
     pub(crate) fn append(&mut self, other: &mut Output) {
         let mut copied = 0;
-        for (at, text) in other.deferred_strings.drain(..) {
+        for (at, data_range) in other.deferred_strings.drain(..) {
             self.raw(&other.bytes[copied..at]);
-            copied = text.end;
-            self.string(&other.bytes[text]);
+            copied = data_range.end;
+            self.string(&other.bytes[data_range]);
         }
         self.raw(&other.bytes[copied..]);
         other.bytes.clear();
@@ -152,25 +153,27 @@ impl Output {
 
     fn short_int(&mut self, number: i32) {
         let bytes = number.to_le_bytes();
-        let (form, width) = match number {
+        let (encoding, width) = match number {
             -128..=127 => (0, 1),
             -32_768..=32_767 => (1, 2),
             _ => (2, 4),
         };
-        self.byte(0xc0 | form);
+        self.byte(0xc0 | encoding);
         self.raw(&bytes[..width]);
     }
 
     fn try_write_compressed(&mut self, bytes: &[u8]) -> bool {
         let compressor = self.compressor.get_or_insert_default();
-        let Some(form) = compressor.try_compress(bytes, bytes.len() - 4) else { return false };
+        let Some(compressed) = compressor.try_compress(bytes, bytes.len() - 4) else {
+            return false;
+        };
         // The lengths precede the data but are only known after compressing.
         self.byte(0xc3);
-        self.length(form.len());
+        self.length(compressed.len());
         self.length(bytes.len());
-        self.raw(&form);
+        self.raw(&compressed);
         if let Some(compressor) = &mut self.compressor {
-            compressor.recycle(form);
+            compressor.recycle(compressed);
         }
         true
     }
@@ -217,7 +220,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_string_reads_back(bytes in prop::collection::vec(0u8..6, 0..2000), compress: bool) {
+        fn any_string_round_trips(bytes in prop::collection::vec(0u8..6, 0..2000), compress: bool) {
             let mut output = Output::new(compress);
             output.string(&bytes);
             prop_assert_eq!(read_back(&output.bytes), bytes);
@@ -243,14 +246,14 @@ mod tests {
         }
 
         #[test]
-        fn any_number_reads_back(number: i64) {
+        fn any_number_round_trips(number: i64) {
             let mut output = Output::new(true);
             output.int(number);
             prop_assert_eq!(read_back(&output.bytes), number.to_string().into_bytes());
         }
 
         #[test]
-        fn any_length_reads_back(length: u64, shift in 0u32..64) {
+        fn any_length_round_trips(length: u64, shift in 0u32..64) {
             let mut output = Output::default();
             output.length((length >> shift) as usize);
             let mut input = Input::new(&output.bytes[..], ReadLimits::default());

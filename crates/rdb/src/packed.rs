@@ -33,7 +33,7 @@ impl<'a> Cursor<'a> {
 
 /// Decodes a ziplist, the predecessor of the listpack (before Redis 7).
 pub(crate) fn ziplist(bytes: &[u8]) -> Result<Vec<Item<'_>>, RdbError> {
-    ziplist_elements(bytes).ok_or(RdbError::Damaged("invalid ziplist"))
+    ziplist_elements(bytes).ok_or(RdbError::Corrupt("invalid ziplist"))
 }
 
 fn ziplist_elements(bytes: &[u8]) -> Option<Vec<Item<'_>>> {
@@ -79,7 +79,7 @@ fn ziplist_element<'a>(cursor: &mut Cursor<'a>) -> Option<Item<'a>> {
 
 /// Decodes a zipmap (small hashes before Redis 2.6) into alternating fields and values.
 pub(crate) fn zipmap(bytes: &[u8]) -> Result<Vec<Item<'_>>, RdbError> {
-    zipmap_elements(bytes).ok_or(RdbError::Damaged("invalid zipmap"))
+    zipmap_elements(bytes).ok_or(RdbError::Corrupt("invalid zipmap"))
 }
 
 fn zipmap_elements(bytes: &[u8]) -> Option<Vec<Item<'_>>> {
@@ -111,7 +111,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn a_ziplist_as_redis_6_wrote_it() {
+    fn decodes_redis_6_ziplist() {
         let bytes = b"\x11\0\0\0\x0d\0\0\0\x02\0\x00\x01a\x03\xf6\xff";
         let mut bytes = bytes.to_vec();
         bytes[0] = bytes.len() as u8;
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_zipmap_with_free_bytes() {
+    fn decodes_zipmap_with_padding() {
         let bytes = b"\x02\x03foo\x03\x00bar\x05hello\x05\x02world!!\xff";
         let want = ["foo", "bar", "hello", "world"].map(|text| Item::Bytes(text.as_bytes()));
         assert_eq!(zipmap(bytes).unwrap(), want);
@@ -127,7 +127,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn noise_never_panics(noise in prop::collection::vec(any::<u8>(), 0..100)) {
+        fn random_input_never_panics(noise in prop::collection::vec(any::<u8>(), 0..100)) {
             let mut noise = noise;
             if let Some(total) = noise.get(..1).map(|_| noise.len() as u8) {
                 noise[0] = total;

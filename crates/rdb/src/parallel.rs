@@ -57,7 +57,7 @@ impl<R: Read> Reader<'_, R> {
         while self.input.buffered().len() < BATCH_BYTES && self.input.read_more(BATCH_BYTES)? {}
         loop {
             let buffered = self.input.buffered().len();
-            let (len, may_be_more) = skip::entries(self.input.buffered(), version, BATCH_BYTES);
+            let (len, needs_input) = skip::entries(self.input.buffered(), version, BATCH_BYTES);
             if len > 0 {
                 let position = self.input.position();
                 let bytes = self.input.take_buffered(len);
@@ -69,7 +69,7 @@ impl<R: Read> Reader<'_, R> {
                     skips_modules,
                 }));
             }
-            let can_defer = may_be_more && buffered <= ENTRY_BYTES_MAX;
+            let can_defer = needs_input && buffered <= ENTRY_BYTES_MAX;
             if !can_defer || !self.input.read_more(buffered)? {
                 return self.next_event().map(RdbItem::Event);
             }

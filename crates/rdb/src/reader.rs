@@ -12,7 +12,7 @@ use crate::modules;
 use crate::values::{DecodedValue, read_value};
 use crate::wire::{
     MAGIC, MAGIC_COMPRESSED, MAGIC_VALKEY, VERSION_READ_MAX, VERSION_VALKEY_MIN,
-    VERSION_WITH_CHECKSUM, is_known, kind_in, op,
+    VERSION_WITH_CHECKSUM, is_known_version, kind_for_version, op,
 };
 
 /// An item decoded from a stream.
@@ -87,8 +87,8 @@ impl<'l, R: Read> Reader<'l, R> {
         Reader { input, limits, version: None, is_batch: false, skips_modules: false }
     }
 
-    /// Reports and skips unsupported module data. By default it is an error, because the loaded
-    /// data set would be incomplete.
+    /// Reports and skips unsupported module data. By default such data is an error, because the
+    /// loaded data set would be incomplete.
     pub fn skipping_modules(mut self) -> Self {
         self.skips_modules = true;
         self
@@ -123,11 +123,11 @@ impl<'l, R: Read> Reader<'l, R> {
     pub fn next_event(&mut self) -> Result<Event, RdbError> {
         let version = self.version()?;
         self.read_event(version).map_err(|error| match error {
-            RdbError::Damaged(_)
+            RdbError::Corrupt(_)
             | RdbError::UnknownKind { .. }
             | RdbError::UnknownOpcode(_)
             | RdbError::BadCompression
-                if !is_known(version) =>
+                if !is_known_version(version) =>
             {
                 RdbError::InUnknownVersion { version, error: Box::new(error) }
             }
@@ -182,11 +182,11 @@ impl<'l, R: Read> Reader<'l, R> {
                     ));
                 }
                 op::MODULE_AUX => {
-                    let number = input.length()?;
-                    if let Some(data) = module_data::read(input, number)? {
+                    let type_id = input.length()?;
+                    if let Some(data) = module_data::read(input, type_id)? {
                         return Ok(Event::ModuleData(data));
                     }
-                    let module = modules::type_name(number);
+                    let module = modules::type_name(type_id);
                     if !modules::skip_aux(input)? {
                         continue;
                     }
@@ -196,7 +196,7 @@ impl<'l, R: Read> Reader<'l, R> {
                     };
                 }
                 op::END => {
-                    check_end(input, version)?;
+                    verify_checksum(input, version)?;
                     return Ok(Event::End);
                 }
                 byte @ op::FIRST.. => return Err(RdbError::UnknownOpcode(byte)),
@@ -214,7 +214,7 @@ impl<'l, R: Read> Reader<'l, R> {
     ) -> Result<Event, RdbError> {
         let key = self.input.string()?;
         let unknown = || RdbError::UnknownKind { key: display_key(&key), kind: byte };
-        let value_kind = kind_in(version, byte).ok_or_else(unknown)?;
+        let value_kind = kind_for_version(version, byte).ok_or_else(unknown)?;
         let found = read_value(&mut self.input, value_kind, self.limits);
         match found.map_err(|error| error.with_key(&key))? {
             DecodedValue::Value(value) => Ok(Event::Entry(Entry { key, value, expires_at })),
@@ -229,7 +229,7 @@ impl<'l, R: Read> Reader<'l, R> {
     }
 }
 
-/// `REDIS` and four digits, or `VALKEY` and three.
+/// Parses the header: `REDIS` and four digits, or `VALKEY` and three digits.
 fn read_version<R: Read>(input: &mut Input<R>) -> Result<u32, RdbError> {
     let head: [u8; 9] = input.array()?;
     if head.starts_with(MAGIC_COMPRESSED) {
@@ -246,7 +246,7 @@ fn read_version<R: Read>(input: &mut Input<R>) -> Result<u32, RdbError> {
     }
 }
 
-fn check_end<R: Read>(input: &mut Input<R>, version: u32) -> Result<(), RdbError> {
+fn verify_checksum<R: Read>(input: &mut Input<R>, version: u32) -> Result<(), RdbError> {
     if version < VERSION_WITH_CHECKSUM {
         return Ok(());
     }

@@ -4,7 +4,7 @@
 //! is left to the reader, which handles it or reports the error.
 
 use crate::modules::{DOUBLE, END, FLOAT, SIGNED, STRING, UNSIGNED};
-use crate::wire::{kind, kind_in, op};
+use crate::wire::{kind, kind_for_version, op};
 
 /// Returns the length of the leading whole entries, stopping once it reaches `target_len`, and
 /// whether more input could yield more entries.
@@ -111,7 +111,7 @@ impl Cursor<'_> {
                 op::FREQUENCY => self.skip(1)?,
                 kind::STRING => return self.strings(2),
                 byte => {
-                    let Some(value_kind) = kind_in(version, byte) else {
+                    let Some(value_kind) = kind_for_version(version, byte) else {
                         return self.leave_to_reader();
                     };
                     if !is_skippable(value_kind) {

@@ -1,4 +1,4 @@
-//! Values of the stream type in an RDB stream.
+//! RDB encoding of the stream data type.
 //!
 //! Written in the Redis 7.0 format, which all later servers load. It lacks a consumer's active
 //! time, so the seen time is used on load.
@@ -14,7 +14,7 @@ use crate::output::Output;
 use crate::values::write_pack;
 use crate::wire::kind;
 
-const DAMAGED: RdbError = RdbError::Damaged("invalid stream value");
+const CORRUPT: RdbError = RdbError::Corrupt("invalid stream value");
 /// Encodes an unknown `entries_read`.
 const ENTRIES_READ_UNKNOWN: u64 = u64::MAX;
 
@@ -69,15 +69,15 @@ pub(crate) fn read<R: Read>(input: &mut Input<R>, value_kind: u8) -> Result<Stre
     let mut stream = Stream::new();
     let log = stream.log_mut();
     for _ in 0..input.length()? {
-        let first: [u8; 16] = input.string()?.try_into().map_err(|_| DAMAGED)?;
+        let first: [u8; 16] = input.string()?.try_into().map_err(|_| CORRUPT)?;
         let first = StreamId::from_bytes(first);
-        log.push_block(first, &input.string()?).map_err(|_| DAMAGED)?;
+        log.push_block(first, &input.string()?).map_err(|_| CORRUPT)?;
     }
     let length = input.length()?;
     let last_id = read_id(input)?;
     let last_entry = log.range_back(StreamId::MIN, StreamId::MAX).next();
     if length > i64::MAX as u64 || last_entry.is_some_and(|entry| entry.id > last_id) {
-        return Err(DAMAGED);
+        return Err(CORRUPT);
     }
     log.set_reported_len(length);
     if value_kind == kind::STREAM {
@@ -135,7 +135,7 @@ fn read_group<R: Read>(
         let id = StreamId::from_bytes(input.array()?);
         let (delivered_at, deliveries) = (read_timestamp(input)?, input.length()?);
         if group.pending(id).is_some() {
-            return Err(DAMAGED);
+            return Err(CORRUPT);
         }
         group.release(id, delivered_at, deliveries);
     }
@@ -143,7 +143,7 @@ fn read_group<R: Read>(
         let name = input.string()?;
         let seen_at = read_timestamp(input)?;
         if !group.add_consumer(&name, seen_at) {
-            return Err(DAMAGED);
+            return Err(CORRUPT);
         }
         let active_at = if value_kind >= kind::STREAM_3 { read_timestamp(input)? } else { seen_at };
         if let Some(consumer) = group.consumer_mut(&name) {
@@ -152,9 +152,9 @@ fn read_group<R: Read>(
         for _ in 0..input.length()? {
             let id = StreamId::from_bytes(input.array()?);
             // Each entry must be in the group's PEL and have only one owner.
-            let pending = *group.pending(id).ok_or(DAMAGED)?;
+            let pending = *group.pending(id).ok_or(CORRUPT)?;
             if group.owner(&pending).is_some() {
-                return Err(DAMAGED);
+                return Err(CORRUPT);
             }
             group.assign(id, &name, pending.delivered_at, pending.deliveries);
         }
@@ -162,8 +162,8 @@ fn read_group<R: Read>(
     if value_kind == kind::STREAM_5 {
         // Released entries are already in the PEL, without an owner.
         for _ in 0..input.length()? {
-            group.pending(StreamId::from_bytes(input.array()?)).ok_or(DAMAGED)?;
+            group.pending(StreamId::from_bytes(input.array()?)).ok_or(CORRUPT)?;
         }
     }
-    if stream.add_group(&name, group) { Ok(()) } else { Err(DAMAGED) }
+    if stream.add_group(&name, group) { Ok(()) } else { Err(CORRUPT) }
 }

@@ -27,7 +27,7 @@ use crate::wire::kind;
 /// A single-element list node above this size is written as a plain node.
 const PLAIN_ABOVE_BYTES: usize = 8 << 10;
 
-/// Writes a key and its value, its kind first.
+/// Writes the type byte, the key and the value.
 pub(crate) fn write_value(out: &mut Output, key: &[u8], value: &ValueRef<'_>) {
     match value {
         ValueRef::String(value) => {
@@ -110,13 +110,13 @@ fn write_hash(out: &mut Output, key: &[u8], hash: &Hash) {
         write_type_and_key(out, kind::HASH_LISTPACK, key);
         return write_pack(out, pack);
     }
-    let form = HashFormat::begin(out, key, hash.len(), hash.next_expiry());
+    let format = HashFormat::begin(out, key, hash.len(), hash.next_expiry());
     for (field, value) in hash.iter() {
-        let expires_at = match form {
+        let expires_at = match format {
             HashFormat::Plain => None,
             _ => field.with_bytes(|field| hash.field_expiry(field)),
         };
-        form.field(out, field, value, expires_at);
+        format.field(out, field, value, expires_at);
     }
 }
 
@@ -206,13 +206,13 @@ pub(crate) fn read_value<R: Read>(
             let module = modules::type_name(input.length()?);
             return Err(RdbError::ModuleValue { key: String::new(), module });
         }
-        _ => return Err(RdbError::Damaged("invalid value type")),
+        _ => return Err(RdbError::Corrupt("invalid value type")),
     };
     Ok(value.map_or(DecodedValue::Empty, DecodedValue::Value))
 }
 
 fn pack(bytes: Vec<u8>) -> Result<Pack, RdbError> {
-    Pack::from_untrusted(&bytes).map_err(|_| RdbError::Damaged("invalid listpack"))
+    Pack::from_untrusted(&bytes).map_err(|_| RdbError::Corrupt("invalid listpack"))
 }
 
 fn read_list<R: Read>(
@@ -239,8 +239,8 @@ fn read_list<R: Read>(
                     kind::NODE_PLAIN => list.push_back(&input.string()?, limits),
                     kind::NODE_PACKED => list
                         .append_listpack(&input.string()?, limits)
-                        .map_err(|_| RdbError::Damaged("invalid listpack"))?,
-                    _ => return Err(RdbError::Damaged("invalid quicklist node")),
+                        .map_err(|_| RdbError::Corrupt("invalid listpack"))?,
+                    _ => return Err(RdbError::Corrupt("invalid quicklist node")),
                 }
             }
         }
@@ -260,14 +260,14 @@ fn read_hash<R: Read>(
     value_kind: u8,
     limits: &EncodingLimits,
 ) -> Result<Hash, RdbError> {
-    const DAMAGED: RdbError = RdbError::Damaged("invalid hash");
+    const CORRUPT: RdbError = RdbError::Corrupt("invalid hash");
     let mut hash = Hash::new();
     match value_kind {
         kind::HASH => {
             for _ in 0..input.length()? {
                 let (field, value) = (input.string()?, input.string()?);
                 if !hash.insert(&field, &value, limits) {
-                    return Err(DAMAGED);
+                    return Err(CORRUPT);
                 }
             }
         }
@@ -275,7 +275,7 @@ fn read_hash<R: Read>(
         kind::HASH_ZIPLIST => fill_hash(&mut hash, &ziplist(&input.string()?)?, limits)?,
         kind::HASH_LISTPACK => {
             let pack = pack(input.string()?)?;
-            return Hash::from_pack(pack, limits).map_err(|_| DAMAGED);
+            return Hash::from_pack(pack, limits).map_err(|_| CORRUPT);
         }
         kind::HASH_VALKEY => {
             for _ in 0..input.length()? {
@@ -291,7 +291,7 @@ fn read_hash<R: Read>(
                 kind::HASH_EXPIRING => i64::from_le_bytes(input.array()?).checked_sub(1),
                 _ => Some(0),
             };
-            let base = base.ok_or(DAMAGED)?;
+            let base = base.ok_or(CORRUPT)?;
             for _ in 0..input.length()? {
                 let at = match input.length()? {
                     0 => None,
@@ -299,7 +299,7 @@ fn read_hash<R: Read>(
                         i64::try_from(at)
                             .ok()
                             .and_then(|at| at.checked_add(base))
-                            .ok_or(DAMAGED)?,
+                            .ok_or(CORRUPT)?,
                     ),
                 };
                 let (field, value) = (input.string()?, input.string()?);
@@ -312,9 +312,9 @@ fn read_hash<R: Read>(
             }
             let pack = pack(input.string()?)?;
             let items: Vec<Item<'_>> = pack.iter().collect();
-            let (triples, []) = items.as_chunks::<3>() else { return Err(DAMAGED) };
+            let (triples, []) = items.as_chunks::<3>() else { return Err(CORRUPT) };
             for [field, value, at] in triples {
-                let at = at.as_int().ok_or(DAMAGED)?;
+                let at = at.as_int().ok_or(CORRUPT)?;
                 let (field, value) = (field.to_vec(), value.to_vec());
                 add_field(&mut hash, &field, &value, (at != 0).then_some(at), limits)?;
             }
@@ -333,7 +333,7 @@ fn add_field(
 ) -> Result<(), RdbError> {
     let is_new = hash.insert(field, value, limits);
     if !is_new || at.is_some_and(|at| at < 0) {
-        return Err(RdbError::Damaged("invalid hash"));
+        return Err(RdbError::Corrupt("invalid hash"));
     }
     if at.is_some() {
         hash.set_field_expiry(field, at.map(UnixMillis));
@@ -342,12 +342,12 @@ fn add_field(
 }
 
 fn fill_hash(hash: &mut Hash, items: &[Item<'_>], limits: &EncodingLimits) -> Result<(), RdbError> {
-    const DAMAGED: RdbError = RdbError::Damaged("invalid hash");
-    let (pairs, []) = items.as_chunks::<2>() else { return Err(DAMAGED) };
+    const CORRUPT: RdbError = RdbError::Corrupt("invalid hash");
+    let (pairs, []) = items.as_chunks::<2>() else { return Err(CORRUPT) };
     for [field, value] in pairs {
         let is_new = field.with_bytes(|field| value.with_bytes(|v| hash.insert(field, v, limits)));
         if !is_new {
-            return Err(DAMAGED);
+            return Err(CORRUPT);
         }
     }
     Ok(())
@@ -358,21 +358,21 @@ fn read_set<R: Read>(
     value_kind: u8,
     limits: &EncodingLimits,
 ) -> Result<Set, RdbError> {
-    const DAMAGED: RdbError = RdbError::Damaged("invalid set");
+    const CORRUPT: RdbError = RdbError::Corrupt("invalid set");
     match value_kind {
         kind::SET_INTSET => {
-            let ints = IntSet::from_untrusted(&input.string()?).map_err(|_| DAMAGED)?;
+            let ints = IntSet::from_untrusted(&input.string()?).map_err(|_| CORRUPT)?;
             Ok(Set::from_ints(ints, limits))
         }
         kind::SET_LISTPACK => {
             let pack = pack(input.string()?)?;
-            Set::from_pack(pack, limits).map_err(|_| DAMAGED)
+            Set::from_pack(pack, limits).map_err(|_| CORRUPT)
         }
         _ => {
             let mut set = Set::new();
             for _ in 0..input.length()? {
                 if !set.insert(&input.string()?, limits) {
-                    return Err(DAMAGED);
+                    return Err(CORRUPT);
                 }
             }
             Ok(set)
@@ -385,23 +385,23 @@ fn read_zset<R: Read>(
     value_kind: u8,
     limits: &EncodingLimits,
 ) -> Result<SortedSet, RdbError> {
-    const DAMAGED: RdbError = RdbError::Damaged("invalid sorted set");
+    const CORRUPT: RdbError = RdbError::Corrupt("invalid sorted set");
     let mut zset = SortedSet::new();
     let mut add = |member: &[u8], score: f64| {
         let is_new = !score.is_nan() && zset.insert(member, score, limits).is_none();
-        if is_new { Ok(()) } else { Err(DAMAGED) }
+        if is_new { Ok(()) } else { Err(CORRUPT) }
     };
     match value_kind {
         kind::ZSET_LISTPACK => {
             let pack = pack(input.string()?)?;
-            return SortedSet::from_pack(pack, limits).map_err(|_| DAMAGED);
+            return SortedSet::from_pack(pack, limits).map_err(|_| CORRUPT);
         }
         kind::ZSET_ZIPLIST => {
             let bytes = input.string()?;
             let items = ziplist(&bytes)?;
-            let (pairs, []) = items.as_chunks::<2>() else { return Err(DAMAGED) };
+            let (pairs, []) = items.as_chunks::<2>() else { return Err(CORRUPT) };
             for [member, score] in pairs {
-                let score = double(*score).ok_or(DAMAGED)?;
+                let score = double(*score).ok_or(CORRUPT)?;
                 member.with_bytes(|member| add(member, score))?;
             }
         }

@@ -20,7 +20,7 @@ use slotward_types::{ReadParts, WriteParts};
 use crate::error::RdbError;
 use crate::modules;
 
-const DAMAGED: RdbError = RdbError::Damaged("invalid vector set");
+const CORRUPT: RdbError = RdbError::Corrupt("invalid vector set");
 /// The module type ID.
 pub(crate) const TYPE_ID: u64 = modules::module_type_id(b"vectorset", 0);
 
@@ -38,7 +38,7 @@ pub(crate) fn write(out: &mut impl WriteParts, set: &VectorSet) {
     out.number(shape.dim as u64);
     out.number(set.len() as u64);
     out.number((shape.links_max as u64) << 8 | quantization_code(shape.quantization));
-    let with_attributes = set.attributed_len() > 0;
+    let with_attributes = set.attributes_count() > 0;
     let projected = if set.projection().is_some() { PROJECTED } else { 0 };
     out.number(projected | if with_attributes { WITH_ATTRIBUTES } else { 0 });
     if let Some(projection) = set.projection() {
@@ -46,7 +46,7 @@ pub(crate) fn write(out: &mut impl WriteParts, set: &VectorSet) {
         out.string(&projection.to_bytes());
     }
     // Assign IDs so that the highest equals the total number of inserts.
-    let first_id = set.added() - set.len() as u64 + 1;
+    let first_id = set.insert_count() - set.len() as u64 + 1;
     for element in 0..set.len() as u32 {
         out.string(set.name(element));
         if with_attributes {
@@ -95,24 +95,24 @@ pub(crate) fn read<R: ReadParts<Error = RdbError>>(input: &mut R) -> Result<Vect
         0 => Quantization::None,
         1 => Quantization::Int8,
         2 => Quantization::Binary,
-        _ => return Err(DAMAGED),
+        _ => return Err(CORRUPT),
     };
-    let links_max = usize::try_from(config >> 8).map_err(|_| DAMAGED)?;
+    let links_max = usize::try_from(config >> 8).map_err(|_| CORRUPT)?;
     let shape = VectorShape { dim, quantization, links_max };
     let flags = input.number()?;
     let projection = if flags & PROJECTED != 0 {
         let input_dim = read_size(input)?;
         let matrix = input.string()?;
-        Some(Projection::from_bytes(input_dim, dim, &matrix).ok_or(DAMAGED)?)
+        Some(Projection::from_bytes(input_dim, dim, &matrix).ok_or(CORRUPT)?)
     } else {
         None
     };
-    let mut loader = VectorSetLoader::new(shape, projection).map_err(|_| DAMAGED)?;
+    let mut loader = VectorSetLoader::new(shape, projection).map_err(|_| CORRUPT)?;
     for _ in 0..count {
         let element = read_element(input, &loader, flags & WITH_ATTRIBUTES != 0)?;
-        loader.push(element).map_err(|_| DAMAGED)?;
+        loader.push(element).map_err(|_| CORRUPT)?;
     }
-    loader.finish().map_err(|_| DAMAGED)
+    loader.finish().map_err(|_| CORRUPT)
 }
 
 fn read_element<R: ReadParts<Error = RdbError>>(
@@ -123,38 +123,38 @@ fn read_element<R: ReadParts<Error = RdbError>>(
     let name = input.string()?;
     let attributes = if with_attributes { Some(input.string()?) } else { None };
     let code = input.string()?;
-    let mut left = input.number()?;
+    let mut remaining = input.number()?;
     // The actual count must match the declared count.
     let mut next = || {
-        left = left.checked_sub(1).ok_or(DAMAGED)?;
+        remaining = remaining.checked_sub(1).ok_or(CORRUPT)?;
         input.number()
     };
     let id = next()?;
-    let level = usize::try_from(next()? & LEVEL_MASK).map_err(|_| DAMAGED)?;
+    let level = usize::try_from(next()? & LEVEL_MASK).map_err(|_| CORRUPT)?;
     if level >= VectorSetLoader::layers_max() {
-        return Err(DAMAGED);
+        return Err(CORRUPT);
     }
     let mut layers = Vec::new();
     for layer in 0..=level {
         let links = next()?;
         let _max_links = next()?;
         if links > loader.links_max(layer) as u64 {
-            return Err(DAMAGED);
+            return Err(CORRUPT);
         }
         layers.push((0..links).map(|_| next()).collect::<Result<Vec<u64>, RdbError>>()?);
         let _worst = next()?;
     }
-    let numbers = next()?;
-    let (range, norm) = (f32::from_bits((numbers >> 32) as u32), f32::from_bits(numbers as u32));
-    if left != 0 {
-        return Err(DAMAGED);
+    let packed = next()?;
+    let (range, norm) = (f32::from_bits((packed >> 32) as u32), f32::from_bits(packed as u32));
+    if remaining != 0 {
+        return Err(CORRUPT);
     }
     let attributes = attributes.filter(|text| !text.is_empty());
     Ok(StoredVector { id, name, attributes, code, range, norm, layers })
 }
 
 fn read_size<R: ReadParts<Error = RdbError>>(input: &mut R) -> Result<usize, RdbError> {
-    usize::try_from(input.number()?).map_err(|_| DAMAGED)
+    usize::try_from(input.number()?).map_err(|_| CORRUPT)
 }
 
 #[cfg(test)]

@@ -24,14 +24,14 @@ const VERSION_KNOWN_MAX_VALKEY: u32 = 80;
 pub(crate) const VERSION_VALKEY_MIN: u32 = 80;
 
 /// Whether this version is fully supported.
-pub(crate) fn is_known(version: u32) -> bool {
+pub(crate) fn is_known_version(version: u32) -> bool {
     version <= VERSION_KNOWN_MAX
         || (VERSION_VALKEY_MIN..=VERSION_KNOWN_MAX_VALKEY).contains(&version)
 }
 
 /// Maps a type byte to a value kind for this version, or `None` if unknown. Redis and Valkey
 /// diverge after `STREAM_3`.
-pub(crate) fn kind_in(version: u32, byte: u8) -> Option<u8> {
+pub(crate) fn kind_for_version(version: u32, byte: u8) -> Option<u8> {
     match byte {
         ..=kind::STREAM_3 => Some(byte),
         kind::HASH_EXPIRING_PRE_GA if version >= VERSION_VALKEY_MIN => Some(kind::HASH_VALKEY),
@@ -98,8 +98,8 @@ pub(crate) mod kind {
     pub(crate) const STREAM_5: u8 = 27;
     /// A sparse array, from Redis 8.8 on.
     pub(crate) const ARRAY: u8 = 28;
-    /// A hash as Valkey writes it. On the wire it is 22, which means something else in Redis's
-    /// versions; see [`super::kind_in`].
+    /// Internal code for Valkey's hash with field TTLs. Its type byte is 22, which has a different
+    /// meaning in Redis; see [`super::kind_for_version`].
     pub(crate) const HASH_VALKEY: u8 = 222;
     /// A quicklist node that holds one large element.
     pub(crate) const NODE_PLAIN: u64 = 1;

@@ -221,10 +221,10 @@ impl Writer {
 
     /// Moves the entries of a section to the end of the stream.
     pub fn append(&mut self, section: &mut Section) {
-        let own = &mut self.section;
-        own.out.append(&mut section.out);
-        own.entries += std::mem::take(&mut section.entries);
-        own.db = section.db.take().or(own.db);
+        let dest = &mut self.section;
+        dest.out.append(&mut section.out);
+        dest.entries += std::mem::take(&mut section.entries);
+        dest.db = section.db.take().or(dest.db);
     }
 
     /// Number of keys written.

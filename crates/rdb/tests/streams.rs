@@ -14,7 +14,8 @@ use slotward_rdb::{
 };
 use slotward_sketch::{Bloom, TopK};
 use slotward_timeseries::{
-    Aggregator, Encoding as ChunkEncoding, Ignore, Label, Policy, Rule, Sample, Series, Settings,
+    Aggregator, Encoding as ChunkEncoding, IgnoreThresholds, Label, Policy, Rule, Sample, Series,
+    Settings,
 };
 use slotward_types::{ReplId, ReplOffset, UnixMillis};
 
@@ -95,7 +96,7 @@ fn content(value: ValueRef<'_>) -> Content {
                 format!("{:?} {:?} {vector:?} {links:?}", set.name(at), set.attributes(at))
             };
             let elements: Vec<_> = (0..set.len() as u32).map(element).collect();
-            let whole = (set.shape(), set.projection(), set.added());
+            let whole = (set.shape(), set.projection(), set.insert_count());
             Content::VectorSet(format!("{whole:?} {elements:?}"))
         }
         ValueRef::Json(document) => Content::Json(document.to_text()),
@@ -213,7 +214,7 @@ fn text() -> impl Strategy<Value = Vec<u8>> {
 /// A series with both a compaction source and a compaction rule.
 fn series_of(samples: BTreeMap<u64, f64>, is_plain: bool, texts: &[Vec<u8>]) -> Series {
     let encoding = if is_plain { ChunkEncoding::Plain } else { ChunkEncoding::Compressed };
-    let ignore = Ignore { time: 3, value: 0.5 };
+    let ignore = IgnoreThresholds { time: 3, value: 0.5 };
     let settings = Settings { retention: 5, chunk_bytes: 48, encoding, policy: None, ignore };
     let label = |text: &Vec<u8>| Label { name: text.as_slice().into(), value: b"v"[..].into() };
     let mut series = Series::new(settings, texts.iter().map(label).collect());
@@ -308,7 +309,7 @@ fn keys() -> impl Strategy<Value = Vec<Key>> {
 
 proptest! {
     #[test]
-    fn a_stream_reads_back(keys in keys(), compress: bool, chunk_len in 1usize..200) {
+    fn stream_round_trips(keys in keys(), compress: bool, chunk_len in 1usize..200) {
         let bytes = write(&keys, compress);
         let entries = read(&bytes, chunk_len).unwrap();
         prop_assert_eq!(entries.len(), keys.len());
@@ -577,7 +578,7 @@ fn reads_redis_8_6_and_8_8_formats() {
 }
 
 #[test]
-fn one_flipped_bit_is_noticed() {
+fn bit_flip_is_detected() {
     let value = Value::String(StrBuf::from_bytes(b"a value that is long enough"));
     let mut bytes = write(&[(0, b"key".to_vec(), value, None)], false);
     let middle = bytes.len() - 20;

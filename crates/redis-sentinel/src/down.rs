@@ -31,8 +31,8 @@ impl Group {
         }
         let ids: Vec<NodeId> = self.sentinels.keys().copied().collect();
         for id in ids {
-            let silence = shared.peers.get(&id).map(|peer| peer.commands.unresponsive_for(now));
-            let down = silence.is_some_and(|silence| silence > self.settings.down_after);
+            let downtime = shared.peers.get(&id).map(|peer| peer.commands.unresponsive_for(now));
+            let down = downtime.is_some_and(|downtime| downtime > self.settings.down_after);
             let other = self.sentinels.get_mut(&id).expect("the id is a key of this map");
             if down != other.down_since.is_some() {
                 other.down_since = down.then_some(now);
@@ -67,12 +67,12 @@ impl Group {
             down_reports += u32::from(other.reports_down);
         }
         let down = self.servers[&self.master].down_since.is_some();
-        let agreed = down && down_reports + 1 >= self.settings.quorum;
-        if agreed == self.odown_since.is_some() {
+        let is_odown = down && down_reports + 1 >= self.settings.quorum;
+        if is_odown == self.odown_since.is_some() {
             return;
         }
-        self.odown_since = agreed.then_some(now);
-        if agreed {
+        self.odown_since = is_odown.then_some(now);
+        if is_odown {
             // Jitter avoids a split vote.
             self.next_attempt_at = self.next_attempt_at.max(now + shared.jitter(Millis(100)));
             let count = format!("{}/{}", down_reports + 1, self.settings.quorum);
@@ -97,12 +97,12 @@ impl Group {
         };
         let epoch = self.failover.as_ref().map_or(shared.epoch, |failover| failover.epoch);
         let (port, epoch) = (master.port.to_string(), epoch.to_string());
-        let words = ["SENTINEL", "is-master-down-by-addr", &master.host, &port, &epoch, &candidate];
+        let argv = ["SENTINEL", "is-master-down-by-addr", &master.host, &port, &epoch, &candidate];
         let mut peers = std::mem::take(&mut shared.peers);
         for (id, other) in &mut self.sentinels {
             let due = other.queried_at.is_none_or(|at| now.since(at) >= shared.periods.ask);
             let Some(peer) = peers.get_mut(id).filter(|_| due) else { continue };
-            if peer.commands.send(shared, RequestKind::Down(self.name.clone()), &words) {
+            if peer.commands.send(shared, RequestKind::Down(self.name.clone()), &argv) {
                 other.queried_at = Some(now);
             }
         }

@@ -9,10 +9,10 @@ use crate::info::{Report, Role};
 use crate::monitor::{Effect, MonitorShared};
 use crate::server::{Reconf, Server, ServerId};
 
-/// Maximum wait for the replicas' offsets before one is selected.
+/// Maximum wait for the replicas' offsets before a replica is selected.
 const SELECT_TIMEOUT: Millis = Millis(1000);
-/// Maximum wait for votes in a manual failover. It then proceeds unless another candidate has a
-/// vote.
+/// Maximum wait for votes in a manual failover, after which the failover proceeds unless another
+/// candidate has a vote.
 const MANUAL_VOTE_TIMEOUT: Millis = Millis(300);
 /// Initial retry delay after an attempt found no eligible replica. Doubles each time.
 const NO_REPLICA_BACKOFF: Millis = Millis(1000);
@@ -58,7 +58,7 @@ pub(crate) struct Failover {
 
 impl Group {
     /// Returns the promoted replica while the others are being reconfigured.
-    pub(crate) fn promoted(&self) -> Option<ServerId> {
+    pub(crate) fn promoted_replica(&self) -> Option<ServerId> {
         let failover = self.failover.as_ref().filter(|failover| failover.step == Step::Reconf)?;
         failover.selected
     }
@@ -111,10 +111,10 @@ impl Group {
     pub(crate) fn advance_failover(&mut self, shared: &mut MonitorShared) -> bool {
         let Some(failover) = &self.failover else { return false };
         let (since, selected) = (failover.since, failover.selected);
-        let is_back = !failover.manual && self.servers[&self.master].down_since.is_none();
+        let master_recovered = !failover.manual && self.servers[&self.master].down_since.is_none();
         match failover.step {
             // No server has been reconfigured yet.
-            Step::Candidate | Step::Select if is_back => {
+            Step::Candidate | Step::Select if master_recovered => {
                 self.next_attempt_at = shared.now;
                 self.abort(shared, "-failover-abort-master-is-back")
             }
@@ -157,14 +157,15 @@ impl Group {
 
     fn count_votes(&mut self, shared: &mut MonitorShared, since: Millis) -> bool {
         let Some(Failover { epoch, manual, .. }) = self.failover else { return false };
-        if self.elected(epoch) != Some(shared.me.id) {
+        if self.election_winner(epoch) != Some(shared.me.id) {
             let timeout = shared.periods.election.min(self.settings.failover_timeout);
-            let waited = shared.now.since(since);
-            let for_others = |(leader, vote_epoch)| vote_epoch == epoch && leader != shared.me.id;
-            let others_lead =
-                self.sentinels.values().filter_map(|other| other.vote).any(for_others);
-            if !manual || waited <= MANUAL_VOTE_TIMEOUT || others_lead {
-                return waited > timeout && self.abort(shared, "-failover-abort-not-elected");
+            let elapsed = shared.now.since(since);
+            let is_rival_vote =
+                |(leader, vote_epoch)| vote_epoch == epoch && leader != shared.me.id;
+            let has_rival =
+                self.sentinels.values().filter_map(|other| other.vote).any(is_rival_vote);
+            if !manual || elapsed <= MANUAL_VOTE_TIMEOUT || has_rival {
+                return elapsed > timeout && self.abort(shared, "-failover-abort-not-elected");
             }
         }
         self.emit(shared, "+elected-leader", self.master, &[]);
@@ -186,7 +187,7 @@ impl Group {
             return false;
         }
         let Some(selected) = self.best_replica(shared) else {
-            // No other sentinel has led since, so we may retry early.
+            // No other sentinel has led a failover since our election, so we may retry early.
             let wait = Millis(NO_REPLICA_BACKOFF.0 << self.failed_selections.min(20));
             self.next_attempt_at = shared.now + wait.min(self.retry_delay(shared));
             self.failed_selections += 1;
@@ -255,10 +256,11 @@ impl Group {
                 self.on_promoted(shared, id);
             }
             Step::Reconf => {
-                let Some(promoted) = failover.selected else { return };
-                let follows = report.master.as_ref();
+                let Some(promoted_replica) = failover.selected else { return };
+                let reported_master = report.master.as_ref();
                 let switched = report.role == Role::Replica
-                    && follows.is_some_and(|master| self.servers[&promoted].is_at(master));
+                    && reported_master
+                        .is_some_and(|master| self.servers[&promoted_replica].has_address(master));
                 let server = self.servers.get_mut(&id).expect("the server exists");
                 let (next, channel) = match server.reconf {
                     Reconf::Sent(_) if switched => (Reconf::InProgress, "+slave-reconf-inprog"),
@@ -298,46 +300,47 @@ impl Group {
         since: Millis,
         selected: Option<ServerId>,
     ) -> bool {
-        let Some(promoted) = selected else { return false };
-        let (now, to) = (shared.now, self.announced_address(shared, promoted));
-        let out_of_time = self.has_timed_out(shared, since);
+        let Some(promoted_replica) = selected else { return false };
+        let (now, to) = (shared.now, self.announced_address(shared, promoted_replica));
+        let timed_out = self.has_timed_out(shared, since);
         let is_busy = |(_, server): &(ServerId, &Server)| {
             matches!(server.reconf, Reconf::Sent(_) | Reconf::InProgress)
         };
         let mut busy = self.replicas().filter(is_busy).count();
-        let (mut sent, mut late, mut left) = (Vec::new(), Vec::new(), 0);
-        for (id, server) in self.servers.iter_mut().filter(|(id, _)| **id != promoted) {
+        let (mut sent_ids, mut timed_out_ids, mut pending) = (Vec::new(), Vec::new(), 0);
+        for (id, server) in self.servers.iter_mut().filter(|(id, _)| **id != promoted_replica) {
             if let Reconf::Sent(at) = server.reconf
                 && now.since(at) > shared.periods.replica_reconf
             {
                 server.reconf = Reconf::Done;
-                late.push(*id);
+                timed_out_ids.push(*id);
             }
             let reachable = server.is_reachable();
-            let may_start = busy < self.settings.parallel_syncs as usize || out_of_time;
+            let may_start = busy < self.settings.parallel_syncs as usize || timed_out;
             // An old master that is still reachable must stop accepting writes.
             if server.reconf == Reconf::None && reachable && (may_start || *id == self.master) {
                 server.send_replicaof(shared, &self.settings, Some(&to));
                 server.reconf = Reconf::Sent(now);
                 busy += 1;
-                sent.push(*id);
+                sent_ids.push(*id);
             }
-            left += usize::from(server.reconf != Reconf::Done && reachable && *id != self.master);
+            pending +=
+                usize::from(server.reconf != Reconf::Done && reachable && *id != self.master);
         }
-        for id in sent {
+        for id in sent_ids {
             self.emit(shared, "+slave-reconf-sent", id, &[]);
         }
-        for id in late {
+        for id in timed_out_ids {
             self.emit(shared, "-slave-reconf-sent-timeout", id, &[]);
         }
-        if left > 0 && !out_of_time {
+        if pending > 0 && !timed_out {
             return false;
         }
-        if left > 0 {
+        if pending > 0 {
             self.emit(shared, "+failover-end-for-timeout", self.master, &[]);
         }
         self.emit(shared, "+failover-end", self.master, &[]);
-        let to = self.servers[&promoted].address.clone();
+        let to = self.servers[&promoted_replica].address.clone();
         self.switch_master(shared, &to);
         true
     }

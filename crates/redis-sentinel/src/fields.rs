@@ -86,7 +86,7 @@ fn instance_fields(
         ("port", at.port.to_string()),
         ("runid", run_id.to_owned()),
         ("flags", flags),
-        ("link-pending-commands", link.pending.to_string()),
+        ("link-pending-commands", link.pending_requests.to_string()),
         ("link-refcount", "1".to_owned()),
     ]
 }
@@ -173,14 +173,14 @@ impl Group {
         let at = self.announced_address(shared, id);
         let mut fields = self.server_fields(shared, now, id, at.to_string());
         let report = self.servers[&id].report.as_ref();
-        let follows = report.and_then(|report| report.master.clone());
+        let master = report.and_then(|report| report.master.clone());
         let link_is_up = report.is_some_and(|report| report.link_is_up);
         let down_for = report.map_or(0, |report| report.link_down_seconds * 1000);
         fields.extend([
             ("master-link-down-time", down_for.to_string()),
             ("master-link-status", if link_is_up { "ok" } else { "err" }.to_owned()),
-            ("master-host", follows.as_ref().map_or("?", |at| &at.host).to_owned()),
-            ("master-port", follows.as_ref().map_or(0, |at| at.port).to_string()),
+            ("master-host", master.as_ref().map_or("?", |at| &at.host).to_owned()),
+            ("master-port", master.as_ref().map_or(0, |at| at.port).to_string()),
             ("slave-priority", report.map_or(100, |report| report.priority).to_string()),
             ("slave-repl-offset", report.map_or(0, |report| report.offset).to_string()),
             ("replica-announced", "1".to_owned()),

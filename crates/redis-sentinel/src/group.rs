@@ -29,13 +29,13 @@ pub struct Settings {
     /// Time after which a restarted master that is still loading is considered down.
     pub reboot_down_after: Option<Millis>,
     /// Commands renamed on the servers, keyed by their original name in upper case.
-    pub renamed: BTreeMap<String, String>,
+    pub renamed_commands: BTreeMap<String, String>,
 }
 
 impl Settings {
     /// Returns a command's name on the monitored servers.
     pub(crate) fn command<'a>(&'a self, name: &'a str) -> &'a str {
-        self.renamed.get(name).map_or(name, String::as_str)
+        self.renamed_commands.get(name).map_or(name, String::as_str)
     }
 }
 
@@ -115,7 +115,7 @@ impl Group {
     pub(crate) fn persistent_state(&self, shared: &MonitorShared) -> PersistedGroup {
         let address = |id: &NodeId| Some((*id, shared.peers.get(id)?.address.clone()));
         // During a failover, the promoted replica is not yet `self.master`.
-        let promoted = self.promoted().unwrap_or(self.master);
+        let promoted = self.promoted_replica().unwrap_or(self.master);
         let others = self.servers.iter().filter(|(id, _)| **id != promoted);
         PersistedGroup {
             master: self.servers[&promoted].address.clone(),
@@ -127,7 +127,9 @@ impl Group {
     }
 
     fn add_replica(&mut self, shared: &mut MonitorShared, address: Address) {
-        if self.servers.len() > REPLICAS_MAX || self.servers.values().any(|s| s.is_at(&address)) {
+        if self.servers.len() > REPLICAS_MAX
+            || self.servers.values().any(|s| s.has_address(&address))
+        {
             return;
         }
         let id = self.add_server(shared.now, address);
@@ -205,7 +207,7 @@ impl Group {
         reply: &Value,
     ) {
         let Some(server) = self.servers.get_mut(&id) else { return };
-        server.commands.pending = server.commands.pending.saturating_sub(1);
+        server.commands.pending_requests = server.commands.pending_requests.saturating_sub(1);
         match request {
             RequestKind::Ping => {
                 server.commands.on_pong(shared.now, is_alive(reply));
@@ -277,23 +279,23 @@ impl Group {
             return self.on_failover_report(shared, id, report);
         }
         let now = shared.now;
-        // If other sentinels promoted it, their hello arrives within this time.
+        // If other sentinels promoted this replica, their hello arrives within this time.
         let hello_wait = Millis(shared.periods.publish.0 * 5 / 4);
         let master = &self.servers[&self.master];
-        let sane = master.role == Role::Master
+        let is_master_healthy = master.role == Role::Master
             && master.down_since.is_none()
             && master.info_at.is_some_and(|at| now.since(at) < Millis(shared.periods.info.0 * 2));
         let server = &self.servers[&id];
         let (channel, since) = match (report.role, &report.master) {
             (Role::Master, _) => ("+convert-to-slave", server.role_since),
-            (Role::Replica, Some(follows)) if !master.is_at(follows) => {
+            (Role::Replica, Some(upstream)) if !master.has_address(upstream) => {
                 ("+fix-slave-config", server.master_changed_at)
             }
             _ => return,
         };
         let subscribed_since = server.pubsub.open_since.unwrap_or(now).max(since);
         if self.suspended
-            || !sane
+            || !is_master_healthy
             || now.since(subscribed_since) <= hello_wait
             || !server.is_up_for(now, hello_wait)
         {
@@ -308,15 +310,16 @@ impl Group {
     /// Whether a reachable replica is not replicating from the master.
     pub(crate) fn is_misconfigured(&self, replica: &Server) -> bool {
         let master = &self.servers[&self.master];
-        let follows = replica.report.as_ref().and_then(|report| report.master.as_ref());
-        replica.is_reachable() && !follows.is_some_and(|follows| master.is_at(follows))
+        let upstream = replica.report.as_ref().and_then(|report| report.master.as_ref());
+        replica.is_reachable() && !upstream.is_some_and(|upstream| master.has_address(upstream))
     }
 
     /// Switches to a new master. The old one becomes a replica.
     pub(crate) fn switch_master(&mut self, shared: &mut MonitorShared, to: &Address) {
         let now = shared.now;
         let (from, old) = (self.announced_address(shared, self.master), self.master);
-        let known = self.servers.iter().find(|(_, server)| server.is_at(to)).map(|(id, _)| *id);
+        let known =
+            self.servers.iter().find(|(_, server)| server.has_address(to)).map(|(id, _)| *id);
         self.master = known.unwrap_or_else(|| self.add_server(now, to.clone()));
         for server in self.servers.values_mut() {
             (server.reconf, server.role_since, server.rebooted_at) = (Reconf::None, now, None);
@@ -333,9 +336,10 @@ impl Group {
         shared.persist();
     }
 
-    /// Forgets the replicas that the master knows or that are gone, and the other sentinels.
+    /// Forgets the other sentinels and all replicas, except reachable replicas that follow the
+    /// wrong master.
     pub(crate) fn reset(&mut self, shared: &mut MonitorShared) {
-        if let Some(promoted) = self.promoted() {
+        if let Some(promoted) = self.promoted_replica() {
             // Keep a completed promotion: the old master may never return, so the new one could not
             // be rediscovered.
             let to = self.servers[&promoted].address.clone();
@@ -379,7 +383,7 @@ impl Group {
     /// Returns the master address for clients. During a failover, it changes as soon as the replica
     /// is promoted.
     pub(crate) fn master_address(&self, shared: &MonitorShared) -> Address {
-        self.announced_address(shared, self.promoted().unwrap_or(self.master))
+        self.announced_address(shared, self.promoted_replica().unwrap_or(self.master))
     }
 
     /// Returns the address to announce for a server.
@@ -396,11 +400,11 @@ impl Group {
         &self,
         shared: &mut MonitorShared,
         channel: &'static str,
-        about: ServerId,
+        server_id: ServerId,
         extra: &[&str],
     ) {
-        let at = self.announced_address(shared, about);
-        let message = if about == self.master {
+        let at = self.announced_address(shared, server_id);
+        let message = if server_id == self.master {
             format!("master {} {} {}", self.name, at.host, at.port)
         } else {
             self.with_master_suffix(shared, &format!("slave {at} {} {}", at.host, at.port))

@@ -54,8 +54,9 @@ impl Hello {
 
 fn address(host: &str, port: &str) -> Option<Address> {
     let port = port.parse().ok().filter(|port| *port > 0)?;
-    let fits = !host.is_empty() && host.len() < 256 && host.bytes().all(|b| b.is_ascii_graphic());
-    fits.then(|| Address::new(host, port))
+    let is_valid =
+        !host.is_empty() && host.len() < 256 && host.bytes().all(|b| b.is_ascii_graphic());
+    is_valid.then(|| Address::new(host, port))
 }
 
 #[cfg(test)]

@@ -35,7 +35,7 @@ pub struct Report {
     pub(crate) link_is_up: bool,
     /// Downtime of the replication link, in seconds.
     pub(crate) link_down_seconds: u64,
-    /// The lowest is promoted first; 0 never.
+    /// The replica priority. The lowest value is promoted first; 0 is never promoted.
     pub(crate) priority: u32,
     /// The replication offset.
     pub(crate) offset: u64,
@@ -43,7 +43,7 @@ pub struct Report {
     pub(crate) is_announced: bool,
     /// The replicas that a master serves.
     pub replicas: Vec<Address>,
-    /// Whether it is a Slotward node managed by a sentinel Raft group.
+    /// Whether the server is a Slotward node managed by a sentinel Raft group.
     pub is_managed: bool,
 }
 
@@ -81,8 +81,8 @@ impl Report {
                     report.link_down_seconds = value.parse().unwrap_or_default();
                 }
                 "slave_priority" => report.priority = value.parse().unwrap_or(100),
-                // A master reports only the second. Reading both makes a newly promoted server
-                // comparable with replicas.
+                // A master reports only `master_repl_offset`. Reading both fields makes a newly
+                // promoted server comparable with replicas.
                 "slave_repl_offset" | "master_repl_offset" => {
                     report.offset = report.offset.max(value.parse().unwrap_or_default());
                 }

@@ -13,7 +13,7 @@ const PENDING_MAX: u32 = 100;
 #[derive(Debug, Default)]
 pub(crate) struct Connection {
     id: Option<LinkId>,
-    /// When it was established.
+    /// When the connection was established.
     pub(crate) open_since: Option<Millis>,
     retry_at: Millis,
 }
@@ -60,7 +60,7 @@ pub(crate) struct CommandLink {
     /// Our address, as the other end sees it.
     pub(crate) local_host: String,
     /// Number of outstanding requests.
-    pub(crate) pending: u32,
+    pub(crate) pending_requests: u32,
     /// Time of the oldest ping since the last valid reply.
     pub(crate) ping_pending_since: Option<Millis>,
     last_ping: Option<Millis>,
@@ -76,7 +76,7 @@ impl CommandLink {
         CommandLink {
             link: Connection::default(),
             local_host: String::new(),
-            pending: 0,
+            pending_requests: 0,
             ping_pending_since: Some(now),
             last_ping: None,
             last_reply: now,
@@ -110,9 +110,9 @@ impl CommandLink {
     pub(crate) fn ping(&mut self, shared: &mut MonitorShared, down_after: Millis, ping: &str) {
         let now = shared.now;
         let period = down_after.min(shared.periods.ping);
-        let waited = self.last_ping.is_none_or(|at| now.since(at) >= Millis(period.0 / 2));
+        let may_resend = self.last_ping.is_none_or(|at| now.since(at) >= Millis(period.0 / 2));
         let due = self.last_ping.is_none() || now.since(self.last_reply) >= period;
-        if due && waited && self.send(shared, RequestKind::Ping, &[ping]) {
+        if due && may_resend && self.send(shared, RequestKind::Ping, &[ping]) {
             self.last_ping = Some(now);
             self.ping_pending_since.get_or_insert(now);
         }
@@ -134,10 +134,10 @@ impl CommandLink {
         words: &[T],
     ) -> bool {
         let (Some(link), true) = (self.link.id, self.link.is_open()) else { return false };
-        if self.pending >= PENDING_MAX {
+        if self.pending_requests >= PENDING_MAX {
             return false;
         }
-        self.pending += 1;
+        self.pending_requests += 1;
         let words = words.iter().map(|word| word.as_ref().to_owned()).collect();
         shared.effects.push(Effect::Request { link, request, words });
         true
@@ -151,11 +151,11 @@ impl CommandLink {
 
     pub(crate) fn on_closed(&mut self, now: Millis) {
         self.link.on_closed(now);
-        self.pending = 0;
+        self.pending_requests = 0;
     }
 
     pub(crate) fn close(&mut self, shared: &mut MonitorShared) {
         self.link.close(shared);
-        self.pending = 0;
+        self.pending_requests = 0;
     }
 }

@@ -176,9 +176,9 @@ pub struct SimulatedCrashes {
 pub struct Quorum {
     /// Number of reachable sentinels, including this one.
     pub usable: usize,
-    /// Whether they can agree that the master is down.
+    /// Whether enough sentinels are reachable to agree that the master is down.
     pub can_agree: bool,
-    /// Whether they can elect a leader.
+    /// Whether enough sentinels are reachable to elect a leader.
     pub can_elect: bool,
 }
 
@@ -277,18 +277,18 @@ impl Monitor {
         std::mem::take(&mut self.shared.effects)
     }
 
-    /// Starts monitoring a group from its `known` state.
+    /// Starts monitoring a group from its persisted state.
     ///
     /// # Panics
     /// If a group with this name exists.
-    pub fn watch(&mut self, now: Millis, name: &str, settings: Settings, known: PersistedGroup) {
+    pub fn watch(&mut self, now: Millis, name: &str, settings: Settings, state: PersistedGroup) {
         assert!(!self.groups.contains_key(name), "{name} is already monitored");
         self.shared.now = now;
         if self.groups.is_empty() {
             // There are no ticks without a group, so the gap must not trigger TILT mode.
             self.last_tick = now;
         }
-        let group = Group::new(&mut self.shared, name, settings, known);
+        let group = Group::new(&mut self.shared, name, settings, state);
         self.groups.insert(name.to_owned(), group);
         self.shared.persist();
     }
@@ -488,7 +488,7 @@ impl Monitor {
             Some(LinkOwner::Peer(id)) => {
                 let now = self.shared.now;
                 let Some(peer) = self.shared.peers.get_mut(&id) else { return };
-                peer.commands.pending = peer.commands.pending.saturating_sub(1);
+                peer.commands.pending_requests = peer.commands.pending_requests.saturating_sub(1);
                 match request {
                     RequestKind::Ping => peer.commands.on_pong(now, is_alive(reply)),
                     RequestKind::Down(name) => {

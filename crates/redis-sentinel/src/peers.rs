@@ -61,7 +61,7 @@ impl Group {
     ) {
         let now = shared.now;
         if !self.sentinels.contains_key(&id) {
-            // A new id at a known address means that the sentinel there lost its old id.
+            // A new id at a known address means that the sentinel at that address lost its old id.
             let known_ids: Vec<NodeId> = self.sentinels.keys().copied().collect();
             for old in known_ids {
                 if shared.peers.get(&old).is_some_and(|peer| peer.address == *address) {
@@ -76,8 +76,8 @@ impl Group {
             .peers
             .entry(id)
             .or_insert_with(|| Peer { address: address.clone(), commands: CommandLink::new(now) });
-        let moved = peer.address != *address;
-        if moved {
+        let address_changed = peer.address != *address;
+        if address_changed {
             peer.address = address.clone();
             let mut pulse = std::mem::replace(&mut peer.commands, CommandLink::new(now));
             pulse.close(shared);
@@ -93,7 +93,7 @@ impl Group {
             vote: None,
         });
         other.hello_received_at = now;
-        if is_new || moved {
+        if is_new || address_changed {
             let channel = if is_new { "+sentinel" } else { "+sentinel-address-switch" };
             self.emit_sentinel_event(shared, channel, id);
             shared.persist();
@@ -108,7 +108,7 @@ impl Group {
             return;
         }
         self.config_epoch = hello.config_epoch;
-        if !self.servers[&self.master].is_at(&hello.master) {
+        if !self.servers[&self.master].has_address(&hello.master) {
             self.emit_sentinel_event(shared, "+config-update-from", hello.id);
             let from = self.announced_address(shared, self.master);
             shared.effects.push(Effect::MasterChanged {

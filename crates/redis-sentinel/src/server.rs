@@ -45,11 +45,11 @@ pub(crate) struct Server {
     /// The reported role, and when it last changed.
     pub(crate) role: Role,
     pub(crate) role_since: Millis,
-    /// When its reported master last changed.
+    /// When the server's reported master last changed.
     pub(crate) master_changed_at: Millis,
-    /// When it entered SDOWN.
+    /// When the server entered SDOWN.
     pub(crate) down_since: Option<Millis>,
-    /// When it last entered SDOWN, even if it has recovered.
+    /// When the server last entered SDOWN, even if it has recovered.
     pub(crate) last_down: Option<Millis>,
     /// When a restart was detected. Cleared by the first `PONG`.
     pub(crate) rebooted_at: Option<Millis>,
@@ -82,13 +82,13 @@ impl Server {
         }
     }
 
-    /// Whether it is connected and not down.
+    /// Whether the server is connected and not down.
     pub(crate) fn is_reachable(&self) -> bool {
         self.commands.link.is_open() && self.down_since.is_none()
     }
 
-    /// Whether `address` matches its hostname or IP address, and its port.
-    pub(crate) fn is_at(&self, address: &Address) -> bool {
+    /// Whether `address` matches the server's port and its hostname or IP address.
+    pub(crate) fn has_address(&self, address: &Address) -> bool {
         let host = &address.host;
         self.address.port == address.port
             && (self.address.host == *host || self.ip.as_ref() == Some(host))
@@ -150,7 +150,7 @@ impl Server {
             None => ("NO".to_owned(), "ONE".to_owned()),
         };
         let client = settings.command("CLIENT");
-        for words in [
+        for argv in [
             &[settings.command("MULTI")][..],
             &[settings.command("SLAVEOF"), &host, &port],
             &[settings.command("CONFIG"), "REWRITE"],
@@ -158,7 +158,7 @@ impl Server {
             &[client, "KILL", "TYPE", "pubsub"],
             &[settings.command("EXEC")],
         ] {
-            self.commands.send(shared, RequestKind::Command, words);
+            self.commands.send(shared, RequestKind::Command, argv);
         }
         self.request_info(shared, settings);
     }
@@ -175,7 +175,7 @@ impl Server {
         self.pubsub.close(shared);
     }
 
-    /// Whether it is up and has not entered SDOWN within `time`.
+    /// Whether the server is up and has not entered SDOWN within `time`.
     pub(crate) fn is_up_for(&self, now: Millis, time: Millis) -> bool {
         self.down_since.is_none() && self.last_down.is_none_or(|at| now.since(at) > time)
     }

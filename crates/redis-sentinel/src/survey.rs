@@ -11,7 +11,7 @@ use crate::server::Server;
 
 /// Time without a reply after which the survey ignores a server. `SENTINEL RESET` removes it
 /// immediately.
-const GONE_AFTER: Millis = Millis(30_000);
+const UNRESPONSIVE_TIMEOUT: Millis = Millis(30_000);
 /// Maximum wait for a server that was never reached: its address may be reachable only from its
 /// master.
 const FIRST_CONTACT_TIMEOUT: Millis = Millis(5_000);
@@ -36,13 +36,13 @@ pub enum Composition {
 pub struct Survey {
     /// The master's address.
     pub master: Address,
-    /// The Slotward nodes among its replicas that have the master's data.
+    /// The replicas that are Slotward nodes and have the master's data.
     pub replicas: Vec<Address>,
     /// The server implementations.
     pub composition: Composition,
     /// Whether all sentinels consider the master healthy and no reconfiguration is in progress.
     pub is_stable: bool,
-    /// The other sentinels that watch it.
+    /// The other sentinels that monitor the group.
     pub sentinels: Vec<NodeId>,
 }
 
@@ -83,10 +83,10 @@ impl Group {
     fn survey(&self, shared: &MonitorShared, now: Millis) -> Survey {
         let master = &self.servers[&self.master];
         let replicas = self.replicas().map(|(_, server)| server);
-        let have_data = replicas.filter(|server| {
+        let synced_replicas = replicas.filter(|server| {
             is_slotward(server)
                 && has_data(server)
-                && server.commands.unresponsive_for(now) <= GONE_AFTER
+                && server.commands.unresponsive_for(now) <= UNRESPONSIVE_TIMEOUT
         });
         let down = self.sentinels.values().any(|other| other.reports_down);
         let others = self.sentinels.iter().filter(|(_, other)| other.down_since.is_none());
@@ -97,7 +97,7 @@ impl Group {
         };
         Survey {
             master: master.address.clone(),
-            replicas: have_data.map(|server| server.address.clone()).collect(),
+            replicas: synced_replicas.map(|server| server.address.clone()).collect(),
             composition: self.composition(now),
             is_stable: !down
                 && self.failover.is_none()
@@ -115,7 +115,7 @@ impl Group {
         let mut composition = Composition::Slotward;
         for (id, server) in &self.servers {
             let is_unseen = server.info.is_empty();
-            let timeout = if is_unseen { FIRST_CONTACT_TIMEOUT } else { GONE_AFTER };
+            let timeout = if is_unseen { FIRST_CONTACT_TIMEOUT } else { UNRESPONSIVE_TIMEOUT };
             if *id != self.master && server.commands.unresponsive_for(now) > timeout {
                 continue;
             }

@@ -28,7 +28,7 @@ impl Monitor {
         candidate: Option<NodeId>,
     ) -> MasterDownReply {
         self.shared.now = now;
-        let has_master = |group: &&mut Group| group.servers[&group.master].is_at(master);
+        let has_master = |group: &&mut Group| group.servers[&group.master].has_address(master);
         let Some(group) = self.groups.values_mut().find(has_master) else {
             return MasterDownReply { is_down: false, vote: None };
         };
@@ -66,7 +66,7 @@ impl Group {
 
     /// Returns the winner of `epoch`, who needs a majority of all sentinels and at least the
     /// quorum.
-    pub(crate) fn elected(&self, epoch: u64) -> Option<NodeId> {
+    pub(crate) fn election_winner(&self, epoch: u64) -> Option<NodeId> {
         let mut counts: BTreeMap<NodeId, usize> = BTreeMap::new();
         let votes = self.sentinels.values().map(|other| other.vote).chain([self.vote]);
         for (leader, _) in votes.flatten().filter(|(_, vote_epoch)| *vote_epoch == epoch) {

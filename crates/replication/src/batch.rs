@@ -44,7 +44,7 @@ impl Batch {
         self.target = None;
     }
 
-    /// Whether it has no commands.
+    /// Whether the batch has no commands.
     pub fn is_empty(&self) -> bool {
         self.commands.is_empty()
     }
@@ -71,7 +71,7 @@ impl Batch {
 
     /// The combined target of all commands. Panics if the batch is empty.
     pub(crate) fn target(&self) -> Target {
-        self.target.expect("a batch that is appended has commands")
+        self.target.expect("the batch is not empty")
     }
 
     /// The commands in order: database and encoded bytes.
@@ -84,8 +84,8 @@ impl Batch {
         })
     }
 
-    /// All commands' bytes and the database they share, if they share one.
-    pub(crate) fn in_one_db(&self) -> Option<(u16, &[u8])> {
+    /// Returns the database and the encoded commands, if all commands use the same database.
+    pub(crate) fn as_single_db(&self) -> Option<(u16, &[u8])> {
         let db = self.commands.first()?.db;
         self.commands.iter().all(|entry| entry.db == db).then_some((db, &self.bytes))
     }

@@ -60,8 +60,8 @@ impl FrameReader {
         let Some(to) = self.frames.last().map(end_of) else { return Ok(from) };
         self.bytes.clear();
         while self.position() < to {
-            let left = (to.0 - self.position().0) as usize;
-            self.reader.read(left, &mut self.bytes)?;
+            let remaining = (to.0 - self.position().0) as usize;
+            self.reader.read(remaining, &mut self.bytes)?;
         }
         for frame in &self.frames {
             let at = (frame.start.0 - from.0) as usize;
@@ -70,7 +70,7 @@ impl FrameReader {
         Ok(to)
     }
 
-    /// Ready when data is available or the reader is lost.
+    /// Ready when data is available or the reader's offset is no longer in the log.
     pub fn poll_ready(&self, context: &mut std::task::Context<'_>) -> std::task::Poll<()> {
         self.reader.poll_ready(context)
     }

@@ -2,8 +2,9 @@
 
 use slotward_types::{Millis, ReplOffset};
 
-/// Clocks drift by at most 1 part in `DRIFT`. Any further lateness of a stamp counts as delay.
-const DRIFT: u64 = 1000;
+/// Clocks drift by at most 1 part in `DRIFT_DIVISOR`. Any further lateness of a stamp counts as
+/// delay.
+const DRIFT_DIVISOR: u64 = 1000;
 
 /// Derives the age of a replica's data from the master's stamps.
 ///
@@ -13,7 +14,7 @@ const DRIFT: u64 = 1000;
 #[derive(Debug, Default)]
 pub struct Freshness {
     /// The stamp whose log end has not been applied yet.
-    pending: Option<(u64, ReplOffset)>,
+    pending_stamp: Option<(u64, ReplOffset)>,
     /// The clock offset measured by the lowest-latency stamp, and its arrival time.
     best_sample: Option<(i64, Millis)>,
     /// Upper bound on how far our clock is ahead, as of the last stamp.
@@ -21,28 +22,29 @@ pub struct Freshness {
 }
 
 impl Freshness {
-    /// Placeholder log end in the stamps of a master without a lease, which may have been replaced.
-    /// No log ends at this offset, and older replicas treat it as already reached.
+    /// Placeholder log end, sent by a master that has no lease and so may have been replaced. No
+    /// log ends at this offset, and replicas of older versions treat it as already reached.
     pub const NO_LEASE: ReplOffset = ReplOffset(1);
     /// Records a stamp received at `now`, with the master's clock reading and log end.
-    pub fn on_stamp(&mut self, now: Millis, sent: u64, log_end: ReplOffset) {
-        let clock_offset = now.0 as i64 - sent as i64;
-        let drifted =
-            self.best_sample.map(|(offset, at)| offset + (now.since(at).0 / DRIFT) as i64);
-        self.clock_offset = drifted.map_or(clock_offset, |drifted| drifted.min(clock_offset));
+    pub fn on_stamp(&mut self, now: Millis, sent_ms: u64, log_end: ReplOffset) {
+        let clock_offset = now.0 as i64 - sent_ms as i64;
+        let max_offset =
+            self.best_sample.map(|(offset, at)| offset + (now.since(at).0 / DRIFT_DIVISOR) as i64);
+        self.clock_offset =
+            max_offset.map_or(clock_offset, |max_offset| max_offset.min(clock_offset));
         if self.clock_offset == clock_offset {
             self.best_sample = Some((clock_offset, now));
         }
         if log_end != Freshness::NO_LEASE {
-            self.pending.get_or_insert((sent, log_end));
+            self.pending_stamp.get_or_insert((sent_ms, log_end));
         }
     }
 
     /// Records the applied offset. If it reaches the pending stamp, returns the local time as of
     /// which the data is known to be current.
     pub fn on_applied(&mut self, end: ReplOffset) -> Option<Millis> {
-        let (sent, _) = self.pending.take_if(|(_, log_end)| *log_end <= end)?;
-        Some(Millis((sent as i64 + self.clock_offset).max(0) as u64))
+        let (sent_ms, _) = self.pending_stamp.take_if(|(_, log_end)| *log_end <= end)?;
+        Some(Millis((sent_ms as i64 + self.clock_offset).max(0) as u64))
     }
 }
 
@@ -51,13 +53,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn data_are_as_old_as_the_stamp_that_they_reach() {
+    fn staleness_follows_the_last_applied_stamp() {
         let mut fresh = Freshness::default();
         // Our clock is 5,000 ahead, and the latency is 1 to 3.
-        for (now, sent, end, applied, want) in [
+        for (now, sent_ms, end, applied, want) in [
             (6_003, 1_000, 10, 10, Some(6_003)),
             (6_101, 1_100, 20, 10, None),
-            // The first of the two is still awaited.
+            // The earlier of the two stamps is still pending.
             (6_202, 1_200, 30, 20, Some(6_101)),
             (6_302, 1_300, 40, 45, Some(6_301)),
             // This stamp sat in the socket during a one-minute stall. Clocks may have drifted by
@@ -65,16 +67,16 @@ mod tests {
             (66_302, 1_400, 50, 50, Some(6_461)),
             (66_303, 61_300, 50, 50, Some(66_303)),
         ] {
-            fresh.on_stamp(Millis(now), sent, ReplOffset(end));
+            fresh.on_stamp(Millis(now), sent_ms, ReplOffset(end));
             assert_eq!(fresh.on_applied(ReplOffset(applied)), want.map(Millis), "at {now}");
         }
         assert_eq!(fresh.on_applied(ReplOffset(99)), None, "no news");
     }
 
     #[test]
-    fn a_delay_that_grows_is_not_taken_for_drift() {
+    fn growing_delay_is_not_mistaken_for_drift() {
         let mut fresh = Freshness::default();
-        // The link carries half of what is written, for two minutes.
+        // For two minutes, the link's throughput is half the write rate.
         for now in (0..=120_000).step_by(200) {
             fresh.on_stamp(Millis(now), now / 2, ReplOffset(now));
             let as_of = fresh.on_applied(ReplOffset(now)).expect("it has applied what came");

@@ -17,7 +17,7 @@ pub struct Member {
     pub node: NodeId,
     /// The node's incarnation.
     pub incarnation: Incarnation,
-    /// The shard's epoch that it follows.
+    /// The node's current shard epoch.
     pub epoch: Epoch,
 }
 
@@ -40,13 +40,13 @@ pub struct HandshakeParams {
     /// The address to announce instead of the connection's.
     pub announced_ip: Option<String>,
     /// In a managed shard, this node's identity and the expected master's.
-    pub member: Option<(Member, Member)>,
+    pub identities: Option<(Member, Member)>,
     /// The position for a partial resync, if any.
     pub resume: Option<Resume>,
     /// This node was the master and requests a failover to the peer.
     pub requests_failover: bool,
     /// A copy-only replica, which the master never counts or waits for.
-    pub is_copy: bool,
+    pub is_copy_only: bool,
 }
 
 /// The Valkey version we announce. Valkey aborts the sync if the data has hash field TTLs and the
@@ -59,7 +59,7 @@ const VALKEY_VERSION: &[u8] = b"9.0.0";
 pub enum SyncGrant {
     /// A full sync: the data set as of `offset`, followed by the stream.
     Full {
-        /// The master's history.
+        /// The master's replication ID.
         id: ReplId,
         /// The stream offset after the data set.
         offset: ReplOffset,
@@ -84,7 +84,7 @@ pub enum HandshakeError {
     #[error("the master is not a member of a managed shard: {0}")]
     Unmanaged(String),
     #[error("found a different node at the master's address: {0}")]
-    OtherMaster(String),
+    WrongMaster(String),
     #[error("the master cannot serve yet: {0}")]
     NotReady(String),
     #[error("the master refused: {0}")]
@@ -117,8 +117,8 @@ impl Handshake {
     /// Starts the handshake, appending the initial commands to `out`.
     pub fn begin(params: HandshakeParams, out: &mut Vec<u8>) -> Handshake {
         let mut pending_replies = Vec::new();
-        let mut send = |expected: ExpectedReply, words: &[&[u8]]| {
-            encode_command(out, words.iter().copied());
+        let mut send = |expected: ExpectedReply, argv: &[&[u8]]| {
+            encode_command(out, argv.iter().copied());
             pending_replies.push(expected);
         };
         send(ExpectedReply::Pong, &[b"PING"]);
@@ -136,17 +136,17 @@ impl Handshake {
         }
         let capabilities: [&[u8]; 7] =
             [b"REPLCONF", b"capa", b"eof", b"capa", b"psync2", b"capa", CAPA_COPY];
-        send(ExpectedReply::Any, &capabilities[..if params.is_copy { 7 } else { 5 }]);
+        send(ExpectedReply::Any, &capabilities[..if params.is_copy_only { 7 } else { 5 }]);
         send(ExpectedReply::Any, &[b"REPLCONF", b"version", VALKEY_VERSION]);
-        if let Some((member, _)) = &params.member {
+        if let Some((member, _)) = &params.identities {
             let (node, incarnation, epoch) = (
                 member.node.to_string(),
                 member.incarnation.0.to_string(),
                 member.epoch.to_string(),
             );
-            let words = ["REPLCONF", "slotward-node", &node, "slotward-incarnation", &incarnation];
-            let words = words.into_iter().chain(["slotward-epoch", &epoch]).map(str::as_bytes);
-            send(ExpectedReply::Membership, &words.collect::<Vec<_>>());
+            let argv = ["REPLCONF", "slotward-node", &node, "slotward-incarnation", &incarnation];
+            let argv = argv.into_iter().chain(["slotward-epoch", &epoch]).map(str::as_bytes);
+            send(ExpectedReply::Membership, &argv.collect::<Vec<_>>());
         }
         pending_replies.reverse();
         Handshake { params, pending_replies, full_sync: None }
@@ -185,7 +185,7 @@ impl Handshake {
 
     /// Verifies the master's identity: its address may now belong to another node or incarnation.
     fn check_master(&self, text: String) -> Result<(), HandshakeError> {
-        let Some((_, master)) = &self.params.member else {
+        let Some((_, master)) = &self.params.identities else {
             return Err(HandshakeError::UnexpectedReply(text));
         };
         if text.starts_with("-STALEEPOCH") {
@@ -195,7 +195,7 @@ impl Handshake {
         } else if text == master.greeting() {
             Ok(())
         } else {
-            Err(HandshakeError::OtherMaster(text))
+            Err(HandshakeError::WrongMaster(text))
         }
     }
 
@@ -205,14 +205,14 @@ impl Handshake {
             Some(resume) => (resume.id.to_string(), (resume.next.0 + 1).to_string()),
             None => ("?".to_owned(), "-1".to_owned()),
         };
-        let words = [&b"PSYNC"[..], id.as_bytes(), offset.as_bytes(), b"FAILOVER"];
+        let argv = [&b"PSYNC"[..], id.as_bytes(), offset.as_bytes(), b"FAILOVER"];
         let count = if self.params.requests_failover { 4 } else { 3 };
-        encode_command(out, words[..count].iter().copied());
+        encode_command(out, argv[..count].iter().copied());
     }
 
     fn on_sync(&mut self, text: String) -> Result<Option<SyncGrant>, HandshakeError> {
-        let words: Vec<&str> = text.split_ascii_whitespace().collect();
-        match words[..] {
+        let fields: Vec<&str> = text.split_ascii_whitespace().collect();
+        match fields[..] {
             ["+FULLRESYNC", id, offset] => {
                 let (Ok(id), Ok(offset)) = (id.parse(), offset.parse()) else {
                     return Err(HandshakeError::UnexpectedReply(text));
@@ -310,7 +310,7 @@ mod tests {
         let greeting = master.greeting();
         let params = HandshakeParams {
             password: Some(b"secret".to_vec()),
-            member: Some((member, master)),
+            identities: Some((member, master)),
             resume: Some(resume()),
             ..Default::default()
         };
@@ -322,7 +322,7 @@ mod tests {
         assert!(requests.contains("slotward-epoch\r\n$1\r\n5\r\n"), "{requests}");
         assert!(
             requests.ends_with(&format!("{ID}\r\n$3\r\n100\r\n")),
-            "it names the first byte wanted"
+            "PSYNC offset must be 1-based"
         );
         assert_eq!(got, Ok(Some(SyncGrant::Continue { id: Some(resume().id) })));
 
@@ -330,7 +330,7 @@ mod tests {
         for (answer, want) in [
             ("-STALEEPOCH 6", HandshakeError::StaleEpoch("-STALEEPOCH 6".to_owned())),
             ("-ERR what", HandshakeError::Unmanaged("-ERR what".to_owned())),
-            (&restarted, HandshakeError::OtherMaster(restarted.clone())),
+            (&restarted, HandshakeError::WrongMaster(restarted.clone())),
         ] {
             let lines = ["+PONG", "+OK", "+OK", "+OK", "+OK", answer];
             let (requests, got) = run_handshake(params.clone(), &lines);

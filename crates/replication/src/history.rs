@@ -6,7 +6,8 @@
 
 use slotward_types::{ReplId, ReplOffset};
 
-/// A resume position: the reader holds the first `next` bytes of history `id`.
+/// A partial resync position: the reader has the first `next` bytes of the stream with replication
+/// ID `id`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Resume {
     /// The replication ID.
@@ -19,13 +20,13 @@ pub struct Resume {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct History {
     id: ReplId,
-    second: Option<Resume>,
+    previous: Option<Resume>,
 }
 
 impl History {
     /// Creates a new history, shared with no other node.
     pub fn new(id: ReplId) -> History {
-        History { id, second: None }
+        History { id, previous: None }
     }
 
     /// The current replication ID.
@@ -34,32 +35,32 @@ impl History {
     }
 
     /// The previous ID and the offset up to which it is valid.
-    pub fn second(&self) -> Option<Resume> {
-        self.second
+    pub fn previous(&self) -> Option<Resume> {
+        self.previous
     }
 
     /// Whether the position is in this history, which ends at `end`.
     pub fn includes(&self, position: Resume, end: ReplOffset) -> bool {
-        // `next == end` is a replica that missed nothing; beyond `end` it holds bytes we never
-        // sent, so its history is not ours regardless of its id.
+        // `next == end` is a replica that missed nothing. A replica beyond `end` has bytes we never
+        // sent, so it has diverged even if its ID matches.
         let in_current = position.id == self.id && position.next <= end;
         let in_previous = self
-            .second
-            .is_some_and(|second| second.id == position.id && position.next <= second.next);
+            .previous
+            .is_some_and(|previous| previous.id == position.id && position.next <= previous.next);
         in_current || in_previous
     }
 
-    /// Promotes this node: bytes after `end` belong to the new history `new_id`.
+    /// Promotes this node: bytes after `end` belong to the new replication ID `new_id`.
     pub(crate) fn promote(&mut self, new_id: ReplId, end: ReplOffset) {
-        assert_ne!(new_id, self.id, "a promotion makes a new history");
-        self.second = Some(Resume { id: self.id, next: end });
+        assert_ne!(new_id, self.id, "a promotion must change the replication ID");
+        self.previous = Some(Resume { id: self.id, next: end });
         self.id = new_id;
     }
 
     /// Adopts the master's `id` after a partial resync at offset `end`.
     pub(crate) fn adopt(&mut self, id: ReplId, end: ReplOffset) {
         if id != self.id {
-            self.second = Some(Resume { id: self.id, next: end });
+            self.previous = Some(Resume { id: self.id, next: end });
             self.id = id;
         }
     }

@@ -4,9 +4,9 @@
 //! both sides of the wire protocol ([`Handshake`], [`Peer`], [`Payload`], [`LinkDecoder`],
 //! [`StreamParser`]). The server provides sockets, the data set and time.
 //!
-//! **Invariants:** a position (history id, offset) names one exact sequence of bytes; a replica keeps
-//! its master's bytes verbatim, so that offsets are common to the shard; the log never delays a
-//! write: a reader that falls too far behind starts over instead.
+//! **Invariants:** a position (replication ID, offset) identifies one exact sequence of bytes; a
+//! replica keeps its master's bytes verbatim, so offsets are valid across the shard; the log never
+//! delays a write: a reader that falls too far behind is dropped and needs a full sync.
 
 mod batch;
 mod block;

@@ -1,7 +1,7 @@
 //! The replication log: a node's effects, in order, at shard-wide offsets.
 //!
-//! Appending takes one short mutex, inside the slot lock of the change. Reading takes none except
-//! once per block: the end of the log is published atomically after the bytes are stored.
+//! Appending briefly takes one mutex, under the slot lock of the change. Reading takes the mutex
+//! only once per block: the end of the log is published atomically after the bytes are stored.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -44,7 +44,7 @@ pub struct Frame {
     /// The database of the first command. It is selected before the frame or, for a transaction,
     /// possibly inside it.
     pub db: u16,
-    /// The slots it changes.
+    /// The slots that the batch changes.
     pub target: Target,
 }
 
@@ -54,7 +54,7 @@ pub struct LogStatus {
     /// The replication IDs.
     pub history: History,
     /// Offset of the first retained byte.
-    pub first: ReplOffset,
+    pub first_offset: ReplOffset,
     /// Offset after the last byte.
     pub end: ReplOffset,
     /// Whether the log is recording.
@@ -94,7 +94,7 @@ pub(crate) struct State {
     /// Contiguous blocks; all but the last are full.
     pub(crate) blocks: VecDeque<Arc<Block>>,
     /// First retained offset: inside the first block, or `end` if there are no blocks.
-    first: u64,
+    first_offset: u64,
     readers: Vec<Arc<ReaderState>>,
     retention: Retention,
     frames: VecDeque<Frame>,
@@ -117,7 +117,7 @@ impl Log {
                 db: None,
                 end: 0,
                 blocks: VecDeque::new(),
-                first: 0,
+                first_offset: 0,
                 readers: Vec::new(),
                 retention,
                 frames: VecDeque::new(),
@@ -161,7 +161,7 @@ impl Log {
         if !self.is_active() || batch.is_empty() {
             return self.end();
         }
-        if let (1, Some((db, bytes))) = (batch.len(), batch.in_one_db()) {
+        if let (1, Some((db, bytes))) = (batch.len(), batch.as_single_db()) {
             return self.append_one(db, batch.target(), bytes);
         }
         let mut state = self.state.lock();
@@ -178,7 +178,7 @@ impl Log {
         state.select(db);
         let start = state.end;
         state.store(bytes);
-        state.frame(start, db, target);
+        state.record_frame(start, db, target);
         self.publish(&state)
     }
 
@@ -196,7 +196,7 @@ impl Log {
         let mut state = self.state.lock();
         state.select(db);
         let mut start = state.end;
-        for contiguous in commands.chunk_by(|(_, one), (_, next)| one.end == next.start) {
+        for contiguous in commands.chunk_by(|(_, prev), (_, next)| prev.end == next.start) {
             state.store(&input[contiguous[0].1.start..contiguous[contiguous.len() - 1].1.end]);
         }
         if state.frame_readers > 0 {
@@ -216,7 +216,7 @@ impl Log {
         let start = state.end;
         state.store(bytes);
         state.db = Some(db);
-        state.frame(start, db, target);
+        state.record_frame(start, db, target);
         self.publish(&state)
     }
 
@@ -254,9 +254,10 @@ impl Log {
     ) {
         let state = self.state.lock();
         let index = state.control_ranges.partition_point(|(_, end)| *end <= from.0);
-        let within = state.control_ranges.range(index..).take_while(|(start, _)| *start < to.0);
+        let overlapping =
+            state.control_ranges.range(index..).take_while(|(start, _)| *start < to.0);
         out.extend(
-            within.map(|(start, end)| {
+            overlapping.map(|(start, end)| {
                 (ReplOffset((*start).max(from.0)), ReplOffset((*end).min(to.0)))
             }),
         );
@@ -291,7 +292,7 @@ impl Log {
         let state = self.state.lock();
         LogStatus {
             history: state.history.clone(),
-            first: ReplOffset(state.first),
+            first_offset: ReplOffset(state.first_offset),
             end: ReplOffset(state.end),
             active: self.is_active(),
             memory_bytes: (state.blocks.len() * Block::MEMORY_BYTES) as u64,
@@ -305,7 +306,7 @@ impl Log {
 
     // --- changes of role
 
-    /// Promotes this node to master: a new history continues the old one.
+    /// Promotes this node to master: switches to `new_id` and keeps the old ID for partial resyncs.
     pub fn promote(&self, new_id: ReplId) {
         let mut state = self.state.lock();
         let end = ReplOffset(state.end);
@@ -321,15 +322,15 @@ impl Log {
         state.history.adopt(id, end);
     }
 
-    /// Resets the log to `offset` of history `id` after a full sync, dropping all readers. The
-    /// caller holds the worker barrier in which the keyspace is swapped.
+    /// Resets the log to replication ID `id` at `offset` after a full sync, dropping all readers.
+    /// The caller holds the worker barrier in which the keyspace is swapped.
     pub fn restart(&self, id: ReplId, offset: ReplOffset, db: Option<u16>) {
         let mut state = self.state.lock();
         state.drop_bytes();
         state.history = History::new(id);
         state.db = db;
         state.end = offset.0;
-        state.first = offset.0;
+        state.first_offset = offset.0;
         state.idle_range = (offset.0, offset.0);
         self.active.store(true, Release);
         self.publish(&state);
@@ -337,10 +338,10 @@ impl Log {
 
     // --- readers
 
-    /// Attaches a reader at `from`, if that position is in this history and still retained.
+    /// Attaches a reader at `from`, if the replication ID matches and the offset is still retained.
     pub fn attach(self: &Arc<Log>, from: Resume) -> Option<LogReader> {
         let mut state = self.state.lock();
-        let is_retained = (state.first..=state.end).contains(&from.next.0);
+        let is_retained = (state.first_offset..=state.end).contains(&from.next.0);
         if !self.is_active() || !is_retained || !state.history.includes(from, ReplOffset(state.end))
         {
             return None;
@@ -353,8 +354,8 @@ impl Log {
     /// verbatim, so the returned point carries the database.
     pub fn attach_at_end(self: &Arc<Log>, is_master: bool) -> (LogReader, StreamPoint) {
         let mut state = self.state.lock();
-        let point = state.mark_end(is_master);
-        (state.attach(self, point.offset.0), point)
+        let snapshot_point = state.mark_end(is_master);
+        (state.attach(self, snapshot_point.offset.0), snapshot_point)
     }
 
     /// Marks the end for a snapshot whose reader is already attached.
@@ -364,11 +365,11 @@ impl Log {
 
     /// The current position if the log is active, for a snapshot without a reader. The caller holds
     /// the worker barrier.
-    pub fn point(&self) -> Option<StreamPoint> {
+    pub fn snapshot_point(&self) -> Option<StreamPoint> {
         let state = self.state.lock();
-        let point =
+        let snapshot_point =
             StreamPoint { id: state.history.id(), offset: ReplOffset(state.end), db: state.db };
-        self.is_active().then_some(point)
+        self.is_active().then_some(snapshot_point)
     }
 
     /// Registers or unregisters a frame reader. To register, hold the worker barrier and read from
@@ -431,7 +432,7 @@ impl State {
     fn store_control(&mut self, bytes: &[u8], db: u16) {
         let start = self.end;
         self.store(bytes);
-        self.frame(start, db, Target::Barrier);
+        self.record_frame(start, db, Target::Barrier);
         match self.control_ranges.back_mut() {
             Some((_, end)) if *end == start => *end = self.end,
             _ => self.control_ranges.push_back((start, self.end)),
@@ -461,10 +462,10 @@ impl State {
     }
 
     fn store_transaction(&mut self, batch: &Batch) {
-        let first_db = batch.entries().next().map(|(db, _)| db).expect("a batch has commands");
+        let first_db = batch.entries().next().map(|(db, _)| db).expect("the batch is not empty");
         let start = self.end;
         self.store(b"*1\r\n$5\r\nMULTI\r\n");
-        match batch.in_one_db() {
+        match batch.as_single_db() {
             Some((_, bytes)) => {
                 self.select(first_db);
                 self.store(bytes);
@@ -475,10 +476,10 @@ impl State {
             }),
         }
         self.store(b"*1\r\n$4\r\nEXEC\r\n");
-        self.frame(start, first_db, batch.target());
+        self.record_frame(start, first_db, batch.target());
     }
 
-    fn frame(&mut self, start: u64, db: u16, target: Target) {
+    fn record_frame(&mut self, start: u64, db: u16, target: Target) {
         if self.frame_readers > 0 {
             let bytes = self.end - start;
             self.frames.push_back(Frame { start: ReplOffset(start), bytes, db, target });
@@ -523,7 +524,7 @@ impl State {
     /// readers that exceed the lag limit.
     fn pop_unneeded_block(&mut self) -> Option<Arc<Block>> {
         let oldest_end = self.blocks.front()?.end();
-        // The newest is not full.
+        // `max(1)` keeps the newest block, which may not be full.
         if self.end.saturating_sub(oldest_end) < self.retention.backlog_bytes.max(1) {
             return None;
         }
@@ -541,8 +542,8 @@ impl State {
         if self.readers.iter().any(|reader| reader.position() < oldest_end) {
             return None;
         }
-        self.first = oldest_end;
-        while self.frames.front().is_some_and(|frame| frame.start.0 < oldest_end) {
+        self.first_offset = oldest_end;
+        while self.frames.front().is_some_and(|record_frame| record_frame.start.0 < oldest_end) {
             self.frames.pop_front();
         }
         while self.control_ranges.front().is_some_and(|(_, end)| *end <= oldest_end) {
@@ -558,7 +559,7 @@ impl State {
         self.blocks.clear();
         self.frames.clear();
         self.control_ranges.clear();
-        self.first = self.end;
+        self.first_offset = self.end;
     }
 }
 
@@ -659,7 +660,7 @@ mod tests {
     }
 
     #[test]
-    fn selects_and_transactions_are_put_around_the_commands() {
+    fn append_adds_select_multi_and_exec() {
         let log = log(1 << 20, 1 << 20);
         let (mut reader, point) = log.attach_at_end(true);
         assert_eq!((point.id, point.offset), (id(2), ReplOffset(0)));
@@ -724,13 +725,13 @@ mod tests {
             log.append(&batch(&[(0, &format!("SET a {value}"))]));
         }
         let status = log.status();
-        assert!(status.first.0 > 0, "the oldest went");
-        assert!(status.end.0 - status.first.0 >= 100_000, "a whole backlog stayed");
+        assert!(status.first_offset.0 > 0, "the oldest went");
+        assert!(status.end.0 - status.first_offset.0 >= 100_000, "a whole backlog stayed");
         for (why, id, next, want) in [
             // Check this first: blocks beyond the backlog are freed when a reader detaches.
-            ("the oldest byte that is there", id(2), status.first.0, true),
+            ("the oldest byte that is there", id(2), status.first_offset.0, true),
             ("missed nothing", id(2), status.end.0, true),
-            ("a byte that is gone", id(2), status.first.0 - 1, false),
+            ("a byte that is gone", id(2), status.first_offset.0 - 1, false),
             ("ahead of the master", id(2), status.end.0 + 1, false),
             ("another history", id(9), status.end.0, false),
         ] {
@@ -870,7 +871,7 @@ mod tests {
     }
 
     #[test]
-    fn a_waiting_reader_is_woken_once_there_is_more() {
+    fn waiting_reader_is_woken_by_new_data() {
         struct Flag(AtomicUsize);
         impl std::task::Wake for Flag {
             fn wake(self: Arc<Self>) {

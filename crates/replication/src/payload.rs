@@ -4,7 +4,7 @@
 use memchr::memmem;
 use slotward_types::ReplOffset;
 
-const MARK_BYTES: usize = 40;
+const EOF_MARKER_BYTES: usize = 40;
 
 /// The way the end of the RDB is delimited.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -12,7 +12,7 @@ pub enum Framing {
     /// A length prefix.
     Length(u64),
     /// A random EOF marker follows the RDB.
-    Mark([u8; MARK_BYTES]),
+    EofMarker([u8; EOF_MARKER_BYTES]),
 }
 
 impl Framing {
@@ -20,7 +20,7 @@ impl Framing {
     pub fn parse(line: &[u8]) -> Option<Framing> {
         let rest = line.strip_prefix(b"$")?;
         match rest.strip_prefix(b"EOF:") {
-            Some(mark) => Some(Framing::Mark(mark.try_into().ok()?)),
+            Some(mark) => Some(Framing::EofMarker(mark.try_into().ok()?)),
             None => Some(Framing::Length(std::str::from_utf8(rest).ok()?.parse().ok()?)),
         }
     }
@@ -29,7 +29,7 @@ impl Framing {
 /// Extracts the RDB from the received bytes.
 pub struct Payload {
     framing: Framing,
-    /// Bytes that may be the beginning of the mark.
+    /// Trailing bytes that may be a prefix of the EOF marker.
     tail: Vec<u8>,
     /// Number of bytes output so far.
     received: u64,
@@ -39,7 +39,7 @@ pub struct Payload {
 #[derive(Debug, PartialEq, Eq)]
 pub enum PayloadProgress {
     /// The payload is not complete yet.
-    More,
+    Incomplete,
     /// The payload is complete; the bytes from this index on come after it.
     Done {
         /// Index of the first byte after the payload and its mark.
@@ -63,29 +63,30 @@ impl Payload {
         let before = out.len();
         let progress = match &self.framing {
             Framing::Length(length) => {
-                let left = length - self.received;
-                let part = usize::try_from(left).map_or(bytes.len(), |left| left.min(bytes.len()));
+                let remaining = length - self.received;
+                let part = usize::try_from(remaining)
+                    .map_or(bytes.len(), |remaining| remaining.min(bytes.len()));
                 out.extend_from_slice(&bytes[..part]);
-                if part as u64 == left {
+                if part as u64 == remaining {
                     PayloadProgress::Done { rest: part }
                 } else {
-                    PayloadProgress::More
+                    PayloadProgress::Incomplete
                 }
             }
-            Framing::Mark(mark) => {
+            Framing::EofMarker(mark) => {
                 let tail_len = self.tail.len();
                 self.tail.extend_from_slice(bytes);
                 match memmem::find(&self.tail, mark) {
                     Some(at) => {
                         out.extend_from_slice(&self.tail[..at]);
                         self.tail.clear();
-                        PayloadProgress::Done { rest: at + MARK_BYTES - tail_len }
+                        PayloadProgress::Done { rest: at + EOF_MARKER_BYTES - tail_len }
                     }
                     None => {
                         // Hold back a tail that could be a prefix of the marker.
-                        let safe_len = self.tail.len().saturating_sub(MARK_BYTES - 1);
+                        let safe_len = self.tail.len().saturating_sub(EOF_MARKER_BYTES - 1);
                         out.extend(self.tail.drain(..safe_len));
-                        PayloadProgress::More
+                        PayloadProgress::Incomplete
                     }
                 }
             }
@@ -100,13 +101,13 @@ impl Payload {
 pub enum LinkEvent<'b> {
     /// Bytes of the stream, verbatim.
     Stream(&'b [u8]),
-    /// A reading of the master's clock, to be echoed with an acknowledgement that is also a promise
-    /// for a lease of this length.
+    /// A master timestamp. By echoing it in an acknowledgement, the replica promises not to serve
+    /// as master for the lease duration.
     Stamp {
-        /// The master's clock when it sent, in milliseconds.
-        sent: u64,
+        /// The master's clock at send time, in milliseconds.
+        sent_ms: u64,
         /// The requested lease duration, in milliseconds.
-        lease: u64,
+        lease_ms: u64,
         /// The master's log end, read at or after that time.
         log_end: ReplOffset,
     },
@@ -139,10 +140,10 @@ pub fn end_stream_frame(out: &mut [u8], begin: usize) {
 }
 
 /// Appends a frame with a stamp.
-pub fn push_stamp_frame(out: &mut Vec<u8>, sent: u64, lease: u64, log_end: ReplOffset) {
+pub fn push_stamp_frame(out: &mut Vec<u8>, sent_ms: u64, lease_ms: u64, log_end: ReplOffset) {
     out.push(FRAME_STAMP);
-    out.extend_from_slice(&sent.to_be_bytes());
-    out.extend_from_slice(&lease.to_be_bytes());
+    out.extend_from_slice(&sent_ms.to_be_bytes());
+    out.extend_from_slice(&lease_ms.to_be_bytes());
     out.extend_from_slice(&log_end.0.to_be_bytes());
 }
 
@@ -155,7 +156,7 @@ pub fn push_ack_request_frame(out: &mut Vec<u8>) {
 #[derive(Default)]
 pub struct LinkDecoder {
     /// Bytes remaining in the current stream frame.
-    stream_left: usize,
+    frame_remaining: usize,
     /// A partially received frame header.
     header: Vec<u8>,
 }
@@ -172,10 +173,10 @@ impl LinkDecoder {
         mut visit: impl FnMut(LinkEvent<'_>),
     ) -> Result<(), BadFrame> {
         while !bytes.is_empty() {
-            if self.stream_left > 0 {
-                let (part, rest) = bytes.split_at(self.stream_left.min(bytes.len()));
+            if self.frame_remaining > 0 {
+                let (part, rest) = bytes.split_at(self.frame_remaining.min(bytes.len()));
                 visit(LinkEvent::Stream(part));
-                self.stream_left -= part.len();
+                self.frame_remaining -= part.len();
                 bytes = rest;
                 continue;
             }
@@ -183,14 +184,15 @@ impl LinkDecoder {
             bytes = &bytes[1..];
             match self.header[..] {
                 [FRAME_STREAM, a, b, c, d] => {
-                    self.stream_left = u32::from_be_bytes([a, b, c, d]) as usize;
+                    self.frame_remaining = u32::from_be_bytes([a, b, c, d]) as usize;
                     self.header.clear();
                 }
                 [FRAME_STAMP, ref stamp @ ..] => {
-                    if let ([sent, lease, end], []) = stamp.as_chunks::<8>() {
-                        let (sent, lease) = (u64::from_be_bytes(*sent), u64::from_be_bytes(*lease));
+                    if let ([sent_ms, lease_ms, end], []) = stamp.as_chunks::<8>() {
+                        let (sent_ms, lease_ms) =
+                            (u64::from_be_bytes(*sent_ms), u64::from_be_bytes(*lease_ms));
                         let log_end = ReplOffset(u64::from_be_bytes(*end));
-                        visit(LinkEvent::Stamp { sent, lease, log_end });
+                        visit(LinkEvent::Stamp { sent_ms, lease_ms, log_end });
                         self.header.clear();
                     }
                 }
@@ -213,15 +215,15 @@ mod tests {
 
     const MARK: [u8; 40] = *b"0123456789abcdef0123456789abcdefXXXXXXXX";
 
-    fn received(framing: &Framing, bytes: &[u8], piece: usize) -> Option<(Vec<u8>, Vec<u8>)> {
+    fn received(framing: &Framing, bytes: &[u8], chunk_size: usize) -> Option<(Vec<u8>, Vec<u8>)> {
         let (mut payload, mut out) = (Payload::new(framing.clone()), Vec::new());
         let mut at = 0;
-        for piece in bytes.chunks(piece) {
-            if let PayloadProgress::Done { rest } = payload.feed(piece, &mut out) {
+        for chunk_size in bytes.chunks(chunk_size) {
+            if let PayloadProgress::Done { rest } = payload.feed(chunk_size, &mut out) {
                 assert_eq!(payload.received(), out.len() as u64);
                 return Some((out, bytes[at + rest..].to_vec()));
             }
-            at += piece.len();
+            at += chunk_size.len();
         }
         None
     }
@@ -230,7 +232,7 @@ mod tests {
     fn parses_the_payload_header() {
         for (line, want) in [
             ("$123", Some(Framing::Length(123))),
-            ("$EOF:0123456789abcdef0123456789abcdefXXXXXXXX", Some(Framing::Mark(MARK))),
+            ("$EOF:0123456789abcdef0123456789abcdefXXXXXXXX", Some(Framing::EofMarker(MARK))),
             ("$EOF:short", None),
             ("$-1", None),
             ("+OK", None),
@@ -244,15 +246,15 @@ mod tests {
         fn payload_end_is_detected(
             rdb in prop::collection::vec(prop::sample::select(&MARK[..]), 0..200),
             rest in prop::collection::vec(any::<u8>(), 0..50),
-            piece in 1usize..60,
+            chunk_size in 1usize..60,
         ) {
-            for framing in [Framing::Length(rdb.len() as u64), Framing::Mark(MARK)] {
+            for framing in [Framing::Length(rdb.len() as u64), Framing::EofMarker(MARK)] {
                 let mut bytes = rdb.clone();
-                if framing == Framing::Mark(MARK) {
+                if framing == Framing::EofMarker(MARK) {
                     bytes.extend_from_slice(&MARK);
                 }
                 bytes.extend_from_slice(&rest);
-                let got = received(&framing, &bytes, piece);
+                let got = received(&framing, &bytes, chunk_size);
                 if bytes.is_empty() {
                     continue;
                 }
@@ -263,7 +265,7 @@ mod tests {
         #[test]
         fn frames_round_trip(
             parts in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..30), 0..10),
-            piece in 1usize..40,
+            chunk_size in 1usize..40,
         ) {
             let mut bytes = Vec::new();
             for (stamp, part) in parts.iter().enumerate() {
@@ -275,10 +277,10 @@ mod tests {
             }
             let (mut frames, mut stream, mut stamps) = (LinkDecoder::default(), Vec::new(), Vec::new());
             let mut ack_requests = Vec::new();
-            for piece in bytes.chunks(piece) {
-                frames.feed(piece, |event| match event {
+            for chunk_size in bytes.chunks(chunk_size) {
+                frames.feed(chunk_size, |event| match event {
                     LinkEvent::Stream(bytes) => stream.extend_from_slice(bytes),
-                    LinkEvent::Stamp { sent, lease: 1000, log_end } if log_end.0 == sent => stamps.push(sent),
+                    LinkEvent::Stamp { sent_ms, lease_ms: 1000, log_end } if log_end.0 == sent_ms => stamps.push(sent_ms),
                     LinkEvent::Stamp { .. } => panic!("another stamp"),
                     LinkEvent::AckRequest => ack_requests.push(stream.len()),
                 }).unwrap();

@@ -20,9 +20,9 @@ pub struct Peer {
     /// The replica's identity in a managed shard. If set, the link is framed.
     pub member: Option<Member>,
     /// Announced a version that reads Valkey's RDB format.
-    pub reads_valkey: bool,
+    pub supports_valkey_rdb: bool,
     /// A copy-only replica, never waited for.
-    pub is_copy: bool,
+    pub is_copy_only: bool,
     /// Requested only the RDB, without the stream.
     pub rdb_only: bool,
     /// The requested RDB contents.
@@ -75,7 +75,7 @@ pub enum Replconf {
     Ack {
         /// The applied offset.
         offset: ReplOffset,
-        /// The master's stamp that it echoes, in a managed shard.
+        /// The echoed master timestamp, in a managed shard.
         stamp: Option<u64>,
         /// The fsynced offset, if the replica has an AOF.
         durable: Option<ReplOffset>,
@@ -110,10 +110,10 @@ impl Peer {
                 "ip-address" => self.ip = Some(address(&value)?),
                 "capa" if value == "eof" => self.supports_eof = true,
                 "capa" if value == "psync2" => self.supports_psync2 = true,
-                "capa" if value.as_bytes() == CAPA_COPY => self.is_copy = true,
+                "capa" if value.as_bytes() == CAPA_COPY => self.is_copy_only = true,
                 // Ignore unknown capabilities.
                 "capa" => {}
-                "version" => self.reads_valkey = major_version(&value) >= VALKEY_MAJOR,
+                "version" => self.supports_valkey_rdb = major_version(&value) >= VALKEY_MAJOR,
                 "rdb-only" => {
                     self.rdb_only = match number(&value)? {
                         0 => false,
@@ -249,9 +249,9 @@ mod tests {
         assert_eq!(announced, (7001, Some("10.0.0.1"), true, true));
         assert_eq!((peer.rdb_only, peer.rdb_filter), (true, RdbFilter::Functions));
         assert_eq!(RdbFilter::parse(""), Ok(RdbFilter::Nothing));
-        assert!(!peer.reads_valkey);
+        assert!(!peer.supports_valkey_rdb);
         assert_eq!(replconf(&mut peer, "version 9.1.0", None), reply("+OK"));
-        assert!(peer.reads_valkey);
+        assert!(peer.supports_valkey_rdb);
     }
 
     #[test]

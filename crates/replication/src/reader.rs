@@ -39,8 +39,8 @@ impl ReaderState {
     }
 }
 
-/// The reader's position is no longer in the log: it fell too far behind, or the node's history was
-/// replaced. It must start over.
+/// The reader's position is no longer in the log: the reader fell too far behind, or the log was
+/// reset. The consumer must resync.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the reader's offset is no longer in the replication log")]
 pub struct ReaderLost;
@@ -59,7 +59,7 @@ impl LogReader {
         LogReader { log, shared, at, block: None }
     }
 
-    /// Offset of the next byte it reads.
+    /// Offset of the next byte to read.
     pub fn position(&self) -> ReplOffset {
         ReplOffset(self.at)
     }
@@ -89,7 +89,8 @@ impl LogReader {
         // Load the end before checking whether the reader is lost: see `drop_bytes`.
         let end = self.log.end().0;
         while self.at < end && out.len() - before < max {
-            // In this order: a block of another history might be filled up to `end` only later.
+            // Fetch the block before checking `is_lost`: after a log reset, the block may not be
+            // filled up to `end` yet.
             if self.block().is_err() || self.is_lost() {
                 out.truncate(before);
                 return Err(ReaderLost);
@@ -99,8 +100,8 @@ impl LogReader {
             let remaining = (max - (out.len() - before)) as u64;
             let to = end.min(block.end()).min(at.saturating_add(remaining));
             let (from, until) = ((at - block.start) as usize, (to - block.start) as usize);
-            // SAFETY: the reader was not lost after it loaded the end and the block, so both belong
-            // to the same history, which published the end after the bytes.
+            // SAFETY: the reader was not lost after it loaded the end and the block, so the log was
+            // not reset in between, and the end was published after the bytes were stored.
             #[allow(unsafe_code)]
             unsafe {
                 block.copy_to(from, until, out);
@@ -120,7 +121,7 @@ impl LogReader {
         if self.block.as_ref().is_none_or(|block| block.end() <= self.at) {
             self.block = Some(self.log.block_at(self.at).ok_or(ReaderLost)?);
         }
-        Ok(self.block.as_ref().expect("set above"))
+        Ok(self.block.as_ref().expect("the block is cached"))
     }
 
     /// Ready when there is something to read, or the reader is lost.

@@ -54,7 +54,7 @@ pub struct StreamParser {
     in_transaction: bool,
     /// Units returned to the caller; their spans and commands come first.
     parsed: Vec<ParsedUnit>,
-    /// A parse error after those units.
+    /// A parse error that follows the units in `parsed`.
     failure: Option<StreamError>,
     db: u16,
     ack_requested: bool,
@@ -84,15 +84,15 @@ pub struct Unit<'p> {
     bytes: &'p [u8],
     spans: &'p [Span],
     commands: &'p [(u16, usize)],
-    /// Index of its first command in `spans`.
+    /// Index of the unit's first span in `spans`.
     first_span: usize,
-    /// The stream's offset after it.
+    /// The stream offset after the unit.
     pub end: ReplOffset,
-    /// The database selected after it.
+    /// The database selected after the unit.
     pub db: u16,
     /// Whether the master asks for an acknowledgement.
     pub ack_requested: bool,
-    /// Whether it is a control command (`PING`, `REPLCONF`), which the AOF omits.
+    /// Whether the unit is a control command (`PING`, `REPLCONF`), which the AOF omits.
     pub is_control: bool,
     /// The master's Unix time in seconds, from `PING <second>`. Writes acknowledged before that
     /// second precede this unit; writes sent later follow it.
@@ -138,7 +138,7 @@ impl<'p> Units<'p> {
         self.parser.parsed.len()
     }
 
-    /// Whether more bytes are needed for the next one.
+    /// Whether no complete unit is available yet.
     pub fn is_empty(&self) -> bool {
         self.parser.parsed.is_empty()
     }
@@ -307,24 +307,24 @@ impl StreamParser {
     fn on_command(&mut self) -> Result<(), StreamError> {
         let begin = self.commands.last().map_or(0, |(_, end)| *end);
         let args = Args::new(&self.buffer, &self.spans[begin..]);
-        let is =
+        let is_command =
             |name: &str| args.get(0).is_some_and(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
-        if args.is_empty() || is("ping") {
+        if args.is_empty() || is_command("ping") {
             self.is_control = !self.in_transaction;
             let timestamp_s = args.get(1).filter(|_| self.is_control);
             self.timestamp_s =
                 timestamp_s.and_then(|text| std::str::from_utf8(text).ok()?.parse().ok());
-        } else if is("select") {
+        } else if is_command("select") {
             self.db = self.parse_select(args)?;
-        } else if is("multi") {
+        } else if is_command("multi") {
             if std::mem::replace(&mut self.in_transaction, true) {
                 return Err(StreamError::Misplaced("MULTI"));
             }
-        } else if is("exec") {
+        } else if is_command("exec") {
             if !std::mem::replace(&mut self.in_transaction, false) {
                 return Err(StreamError::Misplaced("EXEC"));
             }
-        } else if is("replconf") {
+        } else if is_command("replconf") {
             self.is_control = !self.in_transaction;
             self.ack_requested |=
                 args.get(1).is_some_and(|arg| arg.eq_ignore_ascii_case(b"getack"));
@@ -377,12 +377,13 @@ mod tests {
         bytes
     }
 
-    /// Each unit as `db:command,…`, fed in pieces of `piece` bytes; checks that offsets add up.
-    fn units(bytes: &[u8], piece: usize) -> Result<Vec<String>, StreamError> {
+    /// Feeds `bytes` in chunks of `chunk_size` and formats each unit as `db:command,…`. Checks that
+    /// the offsets add up.
+    fn units(bytes: &[u8], chunk_size: usize) -> Result<Vec<String>, StreamError> {
         let mut parser = StreamParser::new(ReplOffset(1000), 0, LIMITS);
         let (mut seen, mut verbatim) = (Vec::new(), Vec::new());
-        for (number, piece) in bytes.chunks(piece).enumerate() {
-            parser.feed(piece);
+        for (number, chunk_size) in bytes.chunks(chunk_size).enumerate() {
+            parser.feed(chunk_size);
             // One by one, or several at once.
             while let found = parser.next_units(number % 3 + 1)?
                 && !found.is_empty()
@@ -434,8 +435,12 @@ mod tests {
             ("half a transaction waits", vec!["MULTI", "SET a 1"], vec![]),
         ] {
             let bytes = encode(&commands);
-            for piece in [1, 2, 7, 1000] {
-                assert_eq!(units(&bytes, piece).unwrap(), want, "{why}, in pieces of {piece}");
+            for chunk_size in [1, 2, 7, 1000] {
+                assert_eq!(
+                    units(&bytes, chunk_size).unwrap(),
+                    want,
+                    "{why}, in pieces of {chunk_size}"
+                );
             }
         }
     }
@@ -464,7 +469,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn noise_never_panics(noise in prop::collection::vec(prop::sample::select(&b"*$012\r\nSEMULTI"[..]), 0..80)) {
+        fn random_input_never_panics(noise in prop::collection::vec(prop::sample::select(&b"*$012\r\nSEMULTI"[..]), 0..80)) {
             let _ = units(&noise, 5);
         }
     }

@@ -94,7 +94,7 @@ impl<'a> Args<'a> {
     pub fn as_decoded(&self, range: Range<usize>) -> Option<&'a [u8]> {
         let (first, last) = (self.spans.first()?, self.spans.last()?);
         let bytes = self.buffer.get(range.clone())?;
-        // An inline command may also start with `*`, but then nothing precedes its first argument.
+        // An inline command may also start with `*`, but has no header before the first argument.
         let is_array = bytes.first() == Some(&b'*') && first.start as usize > range.start;
         (is_array && last.start as usize + last.len as usize + 2 == range.end).then_some(bytes)
     }

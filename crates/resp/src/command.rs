@@ -60,8 +60,8 @@ fn printable(byte: u8) -> char {
 /// The result of [`CommandDecoder::decode`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum Decoded {
-    /// A whole command; its arguments are in `spans`, and the next one starts at this index. An
-    /// empty command (a blank line, `*0`) has no arguments and gets no reply.
+    /// A complete command, with the arguments in `spans`. An empty command (a blank line, `*0`) has
+    /// no arguments and gets no reply.
     Command {
         /// Index of the first byte after the command.
         end: usize,
@@ -78,11 +78,11 @@ pub enum Decoded {
 #[derive(Debug, Default)]
 pub struct CommandDecoder {
     /// The state of a partial command; `None` between commands.
-    pending: Option<Pending>,
+    pending: Option<PartialCommand>,
 }
 
 #[derive(Debug)]
-struct Pending {
+struct PartialCommand {
     args_left: usize,
     /// Where the next argument's `$` is expected, relative to the command's start.
     at: usize,
@@ -129,7 +129,7 @@ impl CommandDecoder {
                     return decode_inline(buffer, start, spans, limits);
                 }
                 match decode_count(buffer, start, limits)? {
-                    Ok((args_left, next)) => Pending { args_left, at: next - start },
+                    Ok((args_left, next)) => PartialCommand { args_left, at: next - start },
                     Err(needed) => return Ok(Decoded::Incomplete { needed }),
                 }
             }
@@ -350,7 +350,7 @@ fn decode_inline(
         if at == end {
             return Ok(Decoded::Command { end: start + newline + 1 });
         }
-        // Unquoting only ever shortens, so a word can be written over its own source.
+        // Unquoting never lengthens an argument, so it can be done in place.
         let (len, next) = unquote(buffer, at, end)?;
         spans.push(Span { start: at as u32, len: len as u32 });
         at = next;
@@ -520,7 +520,8 @@ mod tests {
             prop_assert_eq!(found, args);
             prop_assert_eq!(command.as_received(), Some(whole.as_slice()));
             prop_assert_eq!(command.as_decoded(0..whole.len()), Some(whole.as_slice()));
-            // Whatever the bytes around some of them look like.
+            // A subset of the arguments must also match its encoding, regardless of the surrounding
+            // bytes.
             for part in [command.from(1), command.to(1)] {
                 if let Some(received) = part.as_received() {
                     let mut written = Vec::new();

@@ -15,8 +15,8 @@ pub enum Protocol {
 
 /// The replies of one batch of commands, in the order of the commands.
 ///
-/// A collection is written as its length and then that many elements; nothing checks that they
-/// follow, so a handler writes the length it knows, or uses [`Reply::deferred_array`].
+/// A collection is a length header followed by the elements. The element count is not checked; use
+/// [`Reply::deferred_array`] if the length is not known in advance.
 #[derive(Debug, Default)]
 pub struct Reply {
     buffer: Vec<u8>,
@@ -166,13 +166,13 @@ impl Reply {
         }
     }
 
-    /// The length of an array whose elements follow.
+    /// Writes the header of an array of `len` elements.
     #[inline]
     pub fn array(&mut self, len: usize) {
         self.write_header(b'*', len as i64);
     }
 
-    /// The number of pairs of a map whose keys and values follow; in RESP2 a flat array.
+    /// Writes the header of a map; in RESP2 a flat array.
     pub fn map(&mut self, pairs: usize) {
         match self.protocol {
             Protocol::Resp2 => self.write_header(b'*', pairs as i64 * 2),
@@ -180,12 +180,12 @@ impl Reply {
         }
     }
 
-    /// The length of a set whose members follow; in RESP2 an array.
+    /// Writes the header of a set; in RESP2 an array.
     pub fn set(&mut self, len: usize) {
         self.write_header(if self.protocol == Protocol::Resp3 { b'~' } else { b'*' }, len as i64);
     }
 
-    /// The length of an out-of-band message whose elements follow; in RESP2 an array.
+    /// Writes the header of a push message; in RESP2 an array.
     pub fn push(&mut self, len: usize) {
         self.write_header(if self.protocol == Protocol::Resp3 { b'>' } else { b'*' }, len as i64);
     }

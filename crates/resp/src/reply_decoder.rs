@@ -10,14 +10,14 @@ pub struct ReplyDecoder {
     at: usize,
     /// Lower bound on the next reply's size. Avoids decoding a large reply from its start on every
     /// read.
-    needed: usize,
+    needed_bytes: usize,
     reply_bytes_max: usize,
 }
 
 impl ReplyDecoder {
     /// Creates a decoder for replies of up to `reply_bytes_max` bytes.
     pub fn new(reply_bytes_max: usize) -> ReplyDecoder {
-        ReplyDecoder { buffer: Vec::new(), at: 0, needed: 0, reply_bytes_max }
+        ReplyDecoder { buffer: Vec::new(), at: 0, needed_bytes: 0, reply_bytes_max }
     }
 
     /// The buffer to append received data to.
@@ -31,14 +31,14 @@ impl ReplyDecoder {
     /// If the reply is malformed or too large.
     pub fn decode(&mut self) -> Result<Option<Value>, InvalidReply> {
         let received = &self.buffer[self.at..];
-        if received.len() >= self.needed {
-            self.needed = 0;
-            if let Some((value, consumed)) = decode(received, &mut self.needed)? {
+        if received.len() >= self.needed_bytes {
+            self.needed_bytes = 0;
+            if let Some((value, consumed)) = decode(received, &mut self.needed_bytes)? {
                 self.at += consumed;
                 return Ok(Some(value));
             }
         }
-        if self.needed > self.reply_bytes_max {
+        if self.needed_bytes > self.reply_bytes_max {
             return Err(InvalidReply);
         }
         self.buffer.drain(..self.at);
@@ -91,14 +91,14 @@ mod tests {
     }
 
     #[test]
-    fn a_long_array_is_decoded_a_few_times_only() {
+    fn long_array_is_not_redecoded_on_every_read() {
         let mut all = b"*100000\r\n".to_vec();
         (0..100_000).for_each(|_| all.extend_from_slice(b"$10\r\n0123456789\r\n"));
         let mut decoder = ReplyDecoder::new(all.len());
         let (mut looks, mut looked_at) = (0, 0);
         for bytes in all.chunks(100) {
             decoder.buffer_mut().extend_from_slice(bytes);
-            looks += usize::from(decoder.buffer_mut().len() >= decoder.needed);
+            looks += usize::from(decoder.buffer_mut().len() >= decoder.needed_bytes);
             looked_at += usize::from(decoder.decode().expect("a valid reply").is_some());
         }
         assert_eq!(looked_at, 1, "the array has arrived");

@@ -43,7 +43,7 @@ const LOG_LEVELS: &[(&CStr, f64)] =
 ///
 /// # Safety
 /// Must run in a protected call, before any script.
-pub(crate) unsafe fn add(state: *mut lua_State) {
+pub(crate) unsafe fn register(state: *mut lua_State) {
     // SAFETY: guaranteed by the caller.
     unsafe {
         ffi::lua_createtable(state, 0, 32);
@@ -58,7 +58,7 @@ pub(crate) unsafe fn add(state: *mut lua_State) {
             set_function(state, name, *function);
         }
         set_numbers(state, REPL_FLAGS);
-        add_log(state);
+        add_load_time_api(state);
         ffi::lua_setfield(state, ffi::LUA_GLOBALSINDEX, c"redis".as_ptr());
     }
 }
@@ -77,8 +77,8 @@ unsafe fn set_numbers(state: *mut lua_State, numbers: &[(&CStr, f64)]) {
 /// stack.
 ///
 /// # Safety
-/// As for [`add`].
-pub(crate) unsafe fn add_log(state: *mut lua_State) {
+/// Same requirements as [`register`].
+pub(crate) unsafe fn add_load_time_api(state: *mut lua_State) {
     // SAFETY: guaranteed by the caller.
     unsafe {
         set_function(state, c"log", log);
@@ -242,7 +242,7 @@ unsafe extern "C-unwind" fn error_reply(state: *mut lua_State) -> c_int {
         let mut len = 0;
         let text = ffi::lua_tolstring(state, 1, &raw mut len);
         let text = std::slice::from_raw_parts(text.cast::<u8>(), len);
-        failure::push_reply(state, text.strip_prefix(b"-").unwrap_or(text));
+        failure::push_error_reply(state, text.strip_prefix(b"-").unwrap_or(text));
         1
     }
 }

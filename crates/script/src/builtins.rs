@@ -8,14 +8,14 @@ use mlua::ffi::{self, lua_CFunction, lua_State};
 
 use crate::failure::{load as load_text, raise_string};
 use crate::machine::{current, has_stack_headroom};
-use crate::sandbox::{is_protected, push_real, set_function};
+use crate::sandbox::{is_protected, push_proxy_target, set_function};
 
-const READ_ONLY: &[u8] = b"Attempt to modify a readonly table";
+const READ_ONLY_ERROR: &[u8] = b"Attempt to modify a readonly table";
 /// Maximum source size: the Lua 5.1 compiler uses 31-bit counters.
 const CODE_BYTES_MAX: usize = 64 << 20;
 
 /// Library functions that are wrapped with a check.
-const CHECKED: &[(&CStr, &CStr, lua_CFunction)] = &[
+const CHECKED_FUNCTIONS: &[(&CStr, &CStr, lua_CFunction)] = &[
     (c"table", c"insert", checked_table_write),
     (c"table", c"remove", checked_table_write),
     (c"table", c"sort", checked_table_write),
@@ -32,7 +32,7 @@ const CHECKED: &[(&CStr, &CStr, lua_CFunction)] = &[
 pub(crate) unsafe fn replace(state: *mut lua_State) {
     // SAFETY: guaranteed by the caller.
     unsafe {
-        for (table, name, check) in CHECKED {
+        for (table, name, check) in CHECKED_FUNCTIONS {
             ffi::lua_getfield(state, ffi::LUA_GLOBALSINDEX, table.as_ptr());
             ffi::lua_getfield(state, -1, name.as_ptr());
             ffi::lua_pushcclosure(state, *check, 1);
@@ -96,7 +96,7 @@ unsafe fn call_original(state: *mut lua_State) -> c_int {
 
 pub(crate) unsafe extern "C-unwind" fn reject_write(state: *mut lua_State) -> c_int {
     // SAFETY: see above.
-    unsafe { raise_string(state, READ_ONLY) }
+    unsafe { raise_string(state, READ_ONLY_ERROR) }
 }
 
 pub(crate) unsafe extern "C-unwind" fn unknown_global(state: *mut lua_State) -> c_int {
@@ -169,7 +169,7 @@ unsafe extern "C-unwind" fn next(state: *mut lua_State) -> c_int {
         ffi::luaL_checktype(state, 1, ffi::LUA_TTABLE);
         ffi::lua_settop(state, 2);
         if is_protected(state, 1) {
-            push_real(state, 1);
+            push_proxy_target(state, 1);
             ffi::lua_replace(state, 1);
         }
         if ffi::lua_next(state, 1) != 0 {
@@ -198,7 +198,7 @@ unsafe extern "C-unwind" fn raw_get(state: *mut lua_State) -> c_int {
         ffi::luaL_checkany(state, 2);
         ffi::lua_settop(state, 2);
         if is_protected(state, 1) {
-            push_real(state, 1);
+            push_proxy_target(state, 1);
             ffi::lua_replace(state, 1);
         }
         ffi::lua_rawget(state, 1);
@@ -214,7 +214,7 @@ unsafe extern "C-unwind" fn raw_set(state: *mut lua_State) -> c_int {
         ffi::luaL_checkany(state, 3);
         ffi::lua_settop(state, 3);
         if is_protected(state, 1) {
-            raise_string(state, READ_ONLY);
+            raise_string(state, READ_ONLY_ERROR);
         }
         ffi::lua_rawset(state, 1);
         1
@@ -229,7 +229,7 @@ unsafe extern "C-unwind" fn set_metatable(state: *mut lua_State) -> c_int {
             ffi::luaL_argerror(state, 2, c"nil or table expected".as_ptr());
         }
         if is_protected(state, 1) {
-            raise_string(state, READ_ONLY);
+            raise_string(state, READ_ONLY_ERROR);
         }
         if ffi::luaL_getmetafield_(state, 1, c"__metatable".as_ptr()) != 0 {
             raise_string(state, b"cannot change a protected metatable");
@@ -244,7 +244,7 @@ unsafe extern "C-unwind" fn checked_table_write(state: *mut lua_State) -> c_int 
     // SAFETY: see above.
     unsafe {
         if ffi::lua_type(state, 1) == ffi::LUA_TTABLE && is_protected(state, 1) {
-            raise_string(state, READ_ONLY);
+            raise_string(state, READ_ONLY_ERROR);
         }
         call_original(state)
     }
@@ -321,7 +321,7 @@ unsafe extern "C-unwind" fn checked_setfenv(state: *mut lua_State) -> c_int {
     unsafe {
         // Level 0 is the global environment shared by all scripts.
         if ffi::lua_type(state, 1) == ffi::LUA_TNUMBER && ffi::lua_tonumber(state, 1) < 1.0 {
-            raise_string(state, READ_ONLY);
+            raise_string(state, READ_ONLY_ERROR);
         }
         (*current()).has_called_setfenv = true;
         call_original(state)
@@ -391,8 +391,7 @@ unsafe extern "C-unwind" fn load_string(state: *mut lua_State) -> c_int {
     }
 }
 
-/// Concatenates all pieces first: the Lua 5.1 compiler is not safe against code running while it
-/// reads.
+/// Concatenates all chunks first: running Lua code during compilation is unsafe in Lua 5.1.
 unsafe extern "C-unwind" fn load(state: *mut lua_State) -> c_int {
     // SAFETY: see above.
     unsafe {
@@ -431,7 +430,7 @@ unsafe extern "C-unwind" fn clock(state: *mut lua_State) -> c_int {
 unsafe fn next_random() -> f64 {
     const MAX: u64 = i32::MAX as u64;
     // SAFETY: a script is running.
-    let random = unsafe { &mut (*current()).random };
+    let random = unsafe { &mut (*current()).rng_state };
     *random = random.wrapping_mul(0x5_deec_e66d).wrapping_add(11) & 0xffff_ffff_ffff;
     ((*random >> 17) % MAX) as f64 / MAX as f64
 }
@@ -464,7 +463,7 @@ unsafe extern "C-unwind" fn random_seed(state: *mut lua_State) -> c_int {
     // SAFETY: see above.
     unsafe {
         let seed = ffi::luaL_checknumber(state, 1) as i64 as u32;
-        (*current()).random = u64::from(seed) << 16 | 0x330e;
+        (*current()).rng_state = u64::from(seed) << 16 | 0x330e;
         0
     }
 }

@@ -21,7 +21,7 @@ use crate::machine::{Shared, Step};
 const MAXLEN_DEFAULT: usize = 256;
 const MAXLEN_MIN: usize = 60;
 /// Hard limit on a printed value when truncation is disabled.
-const BYTES_MAX: usize = 1 << 20;
+const VALUE_BYTES_MAX: usize = 1 << 20;
 const BREAKPOINTS_MAX: usize = 64;
 const ARGS_SHOWN: usize = 10;
 /// Maximum table nesting depth that fits in the stack space Lua guarantees to a hook.
@@ -59,7 +59,7 @@ pub(crate) struct Debugger {
     has_timed_out: bool,
     /// Truncation length; 0 means unlimited.
     maxlen: usize,
-    has_hinted: bool,
+    has_shown_maxlen_hint: bool,
     log: Vec<Vec<u8>>,
     pending_command: Option<OwnedArgs>,
     /// The Lua thread for client-supplied code.
@@ -87,7 +87,7 @@ impl Debugger {
             is_break_requested: false,
             has_timed_out: false,
             maxlen: MAXLEN_DEFAULT,
-            has_hinted: false,
+            has_shown_maxlen_hint: false,
             log: Vec::new(),
             pending_command: None,
             thread,
@@ -127,7 +127,7 @@ impl Debugger {
             text.extend_from_slice(b" ...");
         }
         self.log(text);
-        if is_long && !std::mem::replace(&mut self.has_hinted, true) {
+        if is_long && !std::mem::replace(&mut self.has_shown_maxlen_hint, true) {
             self.log("<hint> The above reply was trimmed. Use 'maxlen 0' to disable trimming.");
         }
     }
@@ -147,9 +147,10 @@ impl Debugger {
         self.log(text);
     }
 
-    fn log_source_lines(&mut self, around: usize, context: usize) {
-        let last = around.saturating_add(context).min(self.lines.len());
-        (around.saturating_sub(context).max(1)..=last).for_each(|line| self.log_source_line(line));
+    fn log_source_lines(&mut self, center_line: usize, context: usize) {
+        let last = center_line.saturating_add(context).min(self.lines.len());
+        (center_line.saturating_sub(context).max(1)..=last)
+            .for_each(|line| self.log_source_line(line));
     }
 
     /// Returns the reason to stop here, if any.
@@ -190,7 +191,7 @@ impl Debugger {
         self.log_truncated(text);
     }
 
-    fn break_at(&mut self, argv: Args<'_>) {
+    fn edit_breakpoints(&mut self, argv: Args<'_>) {
         if argv.len() == 1 {
             if self.breakpoints.is_empty() {
                 return self.log("No breakpoints set. Use 'b <line>' to add one.");
@@ -239,7 +240,7 @@ impl Debugger {
 
     fn set_maxlen(&mut self, arg: Option<&[u8]>) {
         if let Some(arg) = arg {
-            self.has_hinted = true;
+            self.has_shown_maxlen_hint = true;
             self.maxlen = match number(arg) {
                 Some(bytes @ 1..) => (bytes as usize).max(MAXLEN_MIN),
                 _ => 0,
@@ -253,7 +254,7 @@ impl Debugger {
 
     /// Maximum number of bytes worth formatting for a value.
     fn format_limit(&self) -> usize {
-        if self.maxlen > 0 { self.maxlen } else { BYTES_MAX }
+        if self.maxlen > 0 { self.maxlen } else { VALUE_BYTES_MAX }
     }
 }
 
@@ -337,13 +338,13 @@ unsafe fn execute_pending(state: *mut lua_State, shared: *mut Shared) -> DebugAc
             b"h" | b"help" => HELP.iter().for_each(|line| debugger.log(*line)),
             b"l" | b"list" => {
                 let number_at = |index| argv.get(index).and_then(number);
-                let around = number_at(1).filter(|line| *line > 0).map(|line| line as usize);
+                let center_line = number_at(1).filter(|line| *line > 0).map(|line| line as usize);
                 let context =
                     number_at(2).map_or(5, |context| usize::try_from(context).unwrap_or(0));
-                debugger.log_source_lines(around.unwrap_or(debugger.line), context);
+                debugger.log_source_lines(center_line.unwrap_or(debugger.line), context);
             }
             b"w" | b"whole" => debugger.log_source_lines(1, usize::MAX),
-            b"b" | b"break" => debugger.break_at(argv),
+            b"b" | b"break" => debugger.edit_breakpoints(argv),
             b"m" | b"maxlen" => debugger.set_maxlen(argv.get(1)),
             b"t" | b"trace" => trace(state, debugger),
             b"p" | b"print" if argv.len() == 2 => print(state, shared, &argv[1]),
@@ -411,7 +412,7 @@ unsafe fn print(state: *mut lua_State, shared: *mut Shared, variable: &[u8]) {
             level += 1;
         }
         if !is_found && matches!(variable, b"KEYS" | b"ARGV") {
-            // The table that holds them, and their names, are upvalues of `entry`.
+            // The globals table and the strings `KEYS` and `ARGV` are upvalues of `entry`.
             let name = if variable == b"KEYS" { 2 } else { 3 };
             ffi::lua_rawgeti_(state, ffi::LUA_REGISTRYINDEX, (*shared).refs.entry);
             ffi::lua_getupvalue(state, top + 1, 1);
@@ -515,7 +516,7 @@ pub(crate) unsafe fn log_values(state: *mut lua_State, debugger: &mut Debugger) 
                 text.extend_from_slice(b", ");
             }
             ffi::lua_pushvalue(state, index);
-            write_value(state, 0, &mut text, BYTES_MAX);
+            write_value(state, 0, &mut text, VALUE_BYTES_MAX);
             ffi::lua_pop(state, 1);
         }
     }

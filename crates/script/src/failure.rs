@@ -53,7 +53,7 @@ pub(crate) unsafe fn push_error(state: *mut lua_State, text: &[u8]) {
 ///
 /// # Safety
 /// As for [`raise`].
-pub(crate) unsafe fn push_reply(state: *mut lua_State, text: &[u8]) {
+pub(crate) unsafe fn push_error_reply(state: *mut lua_State, text: &[u8]) {
     let (code, rest) = match text.iter().position(|byte| *byte == b' ') {
         Some(space) => (&text[..space], &text[space + 1..]),
         None => (b"ERR".as_slice(), text),
@@ -164,7 +164,7 @@ pub(crate) unsafe fn record(shared: *mut Shared, status: c_int) {
             // Collect garbage now, or nothing else could run.
             ffi::lua_gc(state, ffi::LUA_GCCOLLECT, 0);
             let text = (*shared).error_message("not enough memory", "");
-            (*shared).outcome = ScriptOutcome::Failed { text, counted: false };
+            (*shared).outcome = ScriptOutcome::Failed { text, is_counted: false };
         }
     }
 }
@@ -194,7 +194,7 @@ pub(crate) unsafe extern "C-unwind" fn describe(state: *mut lua_State) -> c_int 
         let shared = current();
         if ffi::lua_type(state, 1) != ffi::LUA_TTABLE {
             let text = (*shared).error_message(&text_at(state, 1), "");
-            (*shared).outcome = ScriptOutcome::Failed { text, counted: false };
+            (*shared).outcome = ScriptOutcome::Failed { text, is_counted: false };
             return 0;
         }
         for field in [c"err", c"source", c"line", c"ignore_error_stats_update"] {
@@ -213,7 +213,7 @@ pub(crate) unsafe extern "C-unwind" fn describe(state: *mut lua_State) -> c_int 
             None if matches!((*shared).job, Job::Load(_)) => (*shared).error_message(&message, ""),
             None => message.into_owned(),
         };
-        (*shared).outcome = ScriptOutcome::Failed { text, counted };
+        (*shared).outcome = ScriptOutcome::Failed { text, is_counted: counted };
         0
     }
 }

@@ -22,7 +22,7 @@ pub trait Host {
     fn allows(&mut self, argv: Args<'_>) -> Option<bool>;
 
     /// Sets where subsequent effects are propagated: see [`PropagationTargets`].
-    fn set_propagation(&mut self, to: PropagationTargets);
+    fn set_propagation(&mut self, targets: PropagationTargets);
 
     /// CPU time in seconds since an arbitrary origin.
     fn cpu_seconds(&mut self) -> f64;

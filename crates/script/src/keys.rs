@@ -23,7 +23,7 @@ pub enum KeyPositions {
 }
 
 /// Returns a command's key positions; `None` if they depend on its arguments.
-pub type KeysOf<'a> = &'a dyn Fn(&[u8]) -> Option<KeyPositions>;
+pub type KeyPositionsFn<'a> = &'a dyn Fn(&[u8]) -> Option<KeyPositions>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Token<'a> {
@@ -39,7 +39,7 @@ enum Token<'a> {
 use Token::{Punct, Text, Word};
 
 /// Whether the code provably accesses only declared keys.
-pub(crate) fn uses_only_declared_keys(code: &[u8], keys_of: KeysOf<'_>) -> bool {
+pub(crate) fn uses_only_declared_keys(code: &[u8], keys_of: KeyPositionsFn<'_>) -> bool {
     Code::read(code).is_some_and(|code| code.uses_only_declared_keys(keys_of))
 }
 
@@ -51,7 +51,7 @@ struct Code<'a> {
     /// Per token: whether it is inside brackets where no assignment can occur.
     is_bracketed: Vec<bool>,
     /// Locals that hold a declared key, with the token index of their definition.
-    locals: Vec<(&'a [u8], usize)>,
+    key_locals: Vec<(&'a [u8], usize)>,
     /// Token indexes where the initializers of `local a, b = …` start.
     initializers: Vec<usize>,
 }
@@ -66,10 +66,10 @@ impl<'a> Code<'a> {
         let mut read = Code {
             is_bracketed: mark_bracketed(&tokens),
             tokens,
-            locals: Vec::new(),
+            key_locals: Vec::new(),
             initializers: Vec::new(),
         };
-        read.find_locals();
+        read.find_key_locals();
         Some(read)
     }
 
@@ -77,7 +77,7 @@ impl<'a> Code<'a> {
         self.tokens.get(index).copied()
     }
 
-    fn before(&self, index: usize) -> Option<Token<'a>> {
+    fn token_before(&self, index: usize) -> Option<Token<'a>> {
         self.tokens.get(index.checked_sub(1)?).copied()
     }
 
@@ -91,12 +91,12 @@ impl<'a> Code<'a> {
 
     /// Whether the identifier at `index` names a variable, not a field.
     fn is_variable(&self, index: usize) -> bool {
-        !matches!(self.before(index), Some(Punct(b"." | b":")))
+        !matches!(self.token_before(index), Some(Punct(b"." | b":")))
     }
 
     /// Whether the variable at `index` is only read there. False if uncertain.
     fn is_read(&self, index: usize) -> bool {
-        match self.before(index) {
+        match self.token_before(index) {
             Some(Punct(b"(" | b",")) => {
                 self.is_bracketed[index]
                     || self.initializers.contains(&index)
@@ -151,11 +151,11 @@ impl<'a> Code<'a> {
         None
     }
 
-    fn find_locals(&mut self) {
+    fn find_key_locals(&mut self) {
         let (mut found, mut initializers) = (Vec::new(), Vec::new());
         for index in 0..self.tokens.len() {
             if self.is_word(index, b"local") {
-                self.find_in_local(index + 1, &mut found, &mut initializers);
+                self.scan_local_statement(index + 1, &mut found, &mut initializers);
             }
             // `for _, key in ipairs(KEYS) do`
             if self.is_word(index, b"for")
@@ -167,16 +167,16 @@ impl<'a> Code<'a> {
             }
         }
         self.initializers = initializers;
-        let is_set_once = |(name, set): &(&[u8], usize)| {
+        let is_set_once = |(name, definition): &(&[u8], usize)| {
             (0..self.tokens.len()).all(|index| {
-                index == *set
+                index == *definition
                     || !self.is_word(index, name)
                     || !self.is_variable(index)
                     || self.is_read(index)
             })
         };
         found.retain(is_set_once);
-        self.locals = found;
+        self.key_locals = found;
     }
 
     fn is_loop_over_keys(&self, index: usize) -> bool {
@@ -188,8 +188,8 @@ impl<'a> Code<'a> {
             && self.is_word(index + 5, b"do")
     }
 
-    /// `local a, b = KEYS[1], ARGV[1]`
-    fn find_in_local(
+    /// Finds the key locals in a statement such as `local a, b = KEYS[1], ARGV[1]`.
+    fn scan_local_statement(
         &self,
         start: usize,
         found: &mut Vec<(&'a [u8], usize)>,
@@ -236,7 +236,7 @@ impl<'a> Code<'a> {
         }
     }
 
-    fn uses_only_declared_keys(&self, keys_of: KeysOf<'_>) -> bool {
+    fn uses_only_declared_keys(&self, keys_of: KeyPositionsFn<'_>) -> bool {
         (0..self.tokens.len()).all(|index| match self.tokens[index] {
             Word(word) if self.is_variable(index) => match word {
                 b"KEYS" => self.is_read(index) && self.is_read_only_use(index),
@@ -252,13 +252,13 @@ impl<'a> Code<'a> {
     /// Whether the identifier at `index` starts a function call.
     fn is_call(&self, index: usize) -> bool {
         self.is_punct(index + 1, b"(")
-            && !matches!(self.before(index), Some(Word(b"function" | b"local")))
+            && !matches!(self.token_before(index), Some(Word(b"function" | b"local")))
     }
 
     /// Whether the use of `KEYS` at `index` leaves the table unmodified.
     fn is_read_only_use(&self, index: usize) -> bool {
         self.is_punct(index + 1, b"[")
-            || self.before(index) == Some(Punct(b"#"))
+            || self.token_before(index) == Some(Punct(b"#"))
             || self.is_unpacked(index)
             || index >= 3 && self.is_loop_over_keys(index - 3)
     }
@@ -271,7 +271,7 @@ impl<'a> Code<'a> {
             && self.is_punct(index + 1, b")")
     }
 
-    fn is_known_call(&self, index: usize, keys_of: KeysOf<'_>) -> bool {
+    fn is_known_call(&self, index: usize, keys_of: KeyPositionsFn<'_>) -> bool {
         if !self.is_punct(index + 1, b".") {
             return false;
         }
@@ -353,7 +353,7 @@ impl<'a> Code<'a> {
                 self.is_punct(from + 1, b"[") && self.skip_brackets(from + 1) == Some(to)
             }
             Some(Word(name)) => {
-                to == from + 1 && self.locals.iter().any(|(known, _)| *known == name)
+                to == from + 1 && self.key_locals.iter().any(|(known, _)| *known == name)
             }
             _ => false,
         }

@@ -22,7 +22,7 @@ mod tests;
 mod text;
 
 pub use host::{CallOutcome, Host, PropagationTargets, Tick};
-pub use keys::{KeyPositions, KeysOf};
+pub use keys::{KeyPositions, KeyPositionsFn};
 #[doc(hidden)]
 pub use libraries::{SharedSettings, tables as library_tables};
 pub use library::{LoadedFunction, library_name};

@@ -32,7 +32,7 @@ pub struct LoadedFunction {
     /// The declared flags.
     pub flags: ScriptFlags,
     /// The function's reference in the Lua registry.
-    pub(crate) function: c_int,
+    pub(crate) registry_ref: c_int,
 }
 
 /// The functions of a library in an interpreter.
@@ -54,7 +54,7 @@ impl LoadedLibrary {
 
     pub(crate) fn function(&self, name: &[u8]) -> Option<c_int> {
         let at = self.functions.binary_search_by(|function| (*function.name).cmp(name)).ok()?;
-        Some(self.functions[at].function)
+        Some(self.functions[at].registry_ref)
     }
 }
 
@@ -110,7 +110,7 @@ pub(crate) unsafe fn push_globals(state: *mut lua_State) {
         ffi::lua_createtable(state, 0, 2);
         ffi::lua_createtable(state, 0, 10);
         sandbox::set_function(state, c"register_function", register);
-        api::add_log(state);
+        api::add_load_time_api(state);
         sandbox::raise_on_missing_key(state);
         sandbox::protect(state);
         ffi::lua_pushvalue(state, -1);
@@ -148,7 +148,7 @@ unsafe extern "C-unwind" fn register(state: *mut lua_State) -> c_int {
     // SAFETY: Lua calls it. Errors are raised and references taken before anything is owned here.
     unsafe {
         let shared = current();
-        if (*shared).loading.is_none() {
+        if (*shared).pending_functions.is_none() {
             failure::raise(
                 state,
                 b"redis.register_function can only be called on FUNCTION LOAD command",
@@ -167,7 +167,7 @@ unsafe extern "C-unwind" fn register(state: *mut lua_State) -> c_int {
         if !is_valid_name(name) {
             failure::raise(state, BAD_NAME.as_bytes());
         }
-        let registered = (*shared).loading.as_ref().expect("a library is loading");
+        let registered = (*shared).pending_functions.as_ref().expect("a library is loading");
         if registered.iter().any(|function| function.name == name) {
             failure::raise(state, b"Function already exists in the library");
         }
@@ -176,15 +176,15 @@ unsafe extern "C-unwind" fn register(state: *mut lua_State) -> c_int {
             name: name.to_vec(),
             description: registration.description.map(|text| (*text).to_vec()),
             flags: registration.flags,
-            function,
+            registry_ref: function,
         };
-        (*shared).loading.as_mut().expect("a library is loading").push(function);
+        (*shared).pending_functions.as_mut().expect("a library is loading").push(function);
         0
     }
 }
 
 unsafe fn text(state: *mut lua_State, index: c_int) -> Option<*const [u8]> {
-    // SAFETY: the string stays where it is as long as it is on the stack or in a table there.
+    // SAFETY: Lua strings do not move, and stay alive while reachable from the stack.
     unsafe {
         let mut len = 0;
         let text = (ffi::lua_isstring(state, index) != 0)
@@ -288,7 +288,7 @@ unsafe fn flags(state: *mut lua_State) -> Option<ScriptFlags> {
             let name = text(state, -1)?;
             let flag = ScriptFlags::by_name(&*name);
             ffi::lua_pop(state, 1);
-            flags = flags.and(flag?);
+            flags = flags.union(flag?);
         }
         Some(flags)
     }

@@ -37,7 +37,7 @@ const STACK_HEADROOM_BYTES: usize = 3 << 20;
 /// Instructions between clock checks: tens of microseconds.
 const INSTRUCTIONS_PER_TICK: c_int = 4000;
 /// Minimum number of newly compiled scripts between sweeps for removed ones.
-const SWEEP_EVERY: usize = 256;
+const SWEEP_INTERVAL: usize = 256;
 /// Memory usage above which a full garbage collection follows a script.
 const GC_THRESHOLD_BYTES: usize = 4 << 20;
 /// Buffers that grew beyond this size are not reused for the next script.
@@ -85,7 +85,7 @@ pub enum ScriptOutcome {
         /// The error reply, starting with its code.
         text: String,
         /// The error came from a command and is already counted in the statistics.
-        counted: bool,
+        is_counted: bool,
     },
 }
 
@@ -124,9 +124,9 @@ pub(crate) struct Shared {
     pub(crate) is_killed: bool,
     pub(crate) outcome: ScriptOutcome,
     /// Functions that a library has registered so far.
-    pub(crate) loading: Option<Vec<LoadedFunction>>,
+    pub(crate) pending_functions: Option<Vec<LoadedFunction>>,
     /// The state of `math.random`.
-    pub(crate) random: u64,
+    pub(crate) rng_state: u64,
     pub(crate) refs: sandbox::RegistryRefs,
     pub(crate) debugger: Option<Box<Debugger>>,
 }
@@ -134,7 +134,7 @@ pub(crate) struct Shared {
 thread_local! {
     /// The interpreter whose script runs on this thread.
     static CURRENT: Cell<*mut Shared> = const { Cell::new(std::ptr::null_mut()) };
-    /// The lowest address that its stack may reach.
+    /// The lowest address that the running script's stack may reach.
     static STACK_END: Cell<usize> = const { Cell::new(0) };
 }
 
@@ -150,12 +150,13 @@ pub(crate) fn current() -> *mut Shared {
 /// Whether enough native stack remains for another nesting level.
 #[inline(never)]
 pub(crate) fn has_stack_headroom() -> bool {
-    let here = 0u8;
-    (&raw const here as usize).saturating_sub(STACK_END.get()) > STACK_HEADROOM_BYTES
+    let stack_marker = 0u8;
+    (&raw const stack_marker as usize).saturating_sub(STACK_END.get()) > STACK_HEADROOM_BYTES
 }
 
 impl Shared {
-    /// Returns the running script's host. A script without one is suspended until it has one.
+    /// Returns the running script's host. A detached script is suspended until it is resumed with a
+    /// host.
     ///
     /// # Safety
     /// Call only while a script runs. The reference must not be held across a suspension.
@@ -179,7 +180,7 @@ impl Shared {
     #[inline]
     pub(crate) unsafe fn call(shared: *mut Shared) {
         loop {
-            // SAFETY: the pointer is to the interpreter that runs, and nothing else uses it now.
+            // SAFETY: `shared` belongs to the running interpreter, and access to it is exclusive.
             let outcome = unsafe {
                 let host = Shared::host(shared);
                 let Shared { text, spans, command_reply, .. } = &mut *shared;
@@ -202,7 +203,7 @@ impl Shared {
         loop {
             // SAFETY: see above.
             let tick = match unsafe { (*shared).supervisor } {
-                // SAFETY: as for a host.
+                // SAFETY: the callback is valid until the script is suspended or finishes.
                 Some(Supervisor::Guard(may_continue)) if unsafe { (*may_continue)() } => {
                     Tick::Continue
                 }
@@ -241,13 +242,13 @@ pub struct Machine {
     shared: *mut Shared,
     lua: ManuallyDrop<Lua>,
     scripts: HashMap<Sha, (Arc<Script>, c_int), foldhash::fast::FixedState>,
-    sweep_at: usize,
+    sweep_threshold: usize,
     /// Loaded functions by library ID.
     libraries: HashMap<u64, LoadedLibrary, foldhash::fast::FixedState>,
     /// Memory usage above which garbage is collected after a script.
     gc_threshold: usize,
     /// The `cjson` settings, which must not leak between scripts.
-    settings: SharedSettings,
+    cjson_settings: SharedSettings,
     stack_end: usize,
     is_busy: bool,
 }
@@ -265,7 +266,7 @@ impl Machine {
         let options = LuaOptions::new().catch_rust_panics(true);
         let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, options)?;
         let (state, refs) = sandbox::build(&lua)?;
-        let settings = SharedSettings::of(&lua)?;
+        let cjson_settings = SharedSettings::of(&lua)?;
         lua.set_memory_limit(memory_bytes_max)?;
         let shared = Box::into_raw(Box::new(Shared {
             state,
@@ -280,8 +281,8 @@ impl Machine {
             has_called_setfenv: false,
             is_killed: false,
             outcome: ScriptOutcome::Replied,
-            loading: None,
-            random: seed,
+            pending_functions: None,
+            rng_state: seed,
             refs,
             debugger: None,
         }));
@@ -308,10 +309,10 @@ impl Machine {
             shared,
             lua: ManuallyDrop::new(lua),
             scripts: HashMap::default(),
-            sweep_at: SWEEP_EVERY,
+            sweep_threshold: SWEEP_INTERVAL,
             libraries: HashMap::default(),
             gc_threshold: GC_THRESHOLD_BYTES,
-            settings,
+            cjson_settings,
             stack_end,
             is_busy: false,
         })
@@ -328,11 +329,11 @@ impl Machine {
     /// # Errors
     /// Returns the compiler's message if the script is invalid.
     pub fn compile(&mut self, script: &Arc<Script>) -> Result<(), String> {
-        assert!(!self.is_busy, "an interpreter compiles between scripts");
+        assert!(!self.is_busy, "cannot compile while a script is running");
         if self.compiled(script.sha()).is_some() {
             return Ok(());
         }
-        if self.scripts.len() >= self.sweep_at {
+        if self.scripts.len() >= self.sweep_threshold {
             self.sweep();
         }
         // SAFETY: nothing runs in the state.
@@ -371,7 +372,7 @@ impl Machine {
 
     /// Releases excess memory left by the last script.
     pub fn trim(&mut self) {
-        assert!(!self.is_busy, "an interpreter is trimmed between scripts");
+        assert!(!self.is_busy, "cannot trim while a script is running");
         // SAFETY: access to `Shared` is exclusive while no script runs.
         let shared = unsafe { &mut *self.shared };
         if shared.command_reply.buffer_mut().capacity() > RETAINED_BUFFER_BYTES_MAX {
@@ -400,7 +401,7 @@ impl Machine {
             !script.is_removed()
         });
         // Keeps the amortized sweep cost per new script constant.
-        self.sweep_at = self.scripts.len() + SWEEP_EVERY.max(self.scripts.len() / 4);
+        self.sweep_threshold = self.scripts.len() + SWEEP_INTERVAL.max(self.scripts.len() / 4);
     }
 
     fn state(&self) -> *mut lua_State {
@@ -438,8 +439,8 @@ impl Machine {
         args: Args<'_>,
         host: &mut dyn Host,
     ) -> Step {
-        let take_loaded = self.libraries.get(&library).expect("the library is loaded");
-        let function = take_loaded.function(name).expect("the library has the function");
+        let loaded = self.libraries.get(&library).expect("the library is loaded");
+        let function = loaded.function(name).expect("the library has the function");
         let (keys, args) = (extend_lifetime(keys), extend_lifetime(args));
         self.begin(Job::Call { function, is_function: true, keys, args }, name, host)
     }
@@ -447,7 +448,7 @@ impl Machine {
     /// Starts loading a library. When done, [`Machine::take_loaded`] returns its functions.
     pub fn load(&mut self, code: &[u8], host: &mut dyn Host) -> Step {
         // SAFETY: access to `Shared` is exclusive while no script runs.
-        unsafe { (*self.shared).loading = Some(Vec::new()) };
+        unsafe { (*self.shared).pending_functions = Some(Vec::new()) };
         self.begin(Job::Load(&raw const *code), b"", host)
     }
 
@@ -458,7 +459,7 @@ impl Machine {
 
     /// Whether a library that was loaded here has registered a function of this name.
     pub fn has_function(&self, library: u64, name: &[u8]) -> bool {
-        self.libraries.get(&library).is_some_and(|take_loaded| take_loaded.function(name).is_some())
+        self.libraries.get(&library).is_some_and(|loaded| loaded.function(name).is_some())
     }
 
     /// The digest or function name of the current or last script.
@@ -470,7 +471,7 @@ impl Machine {
     /// Takes the functions registered by a successful [`Machine::load`].
     pub fn take_loaded(&mut self) -> Vec<LoadedFunction> {
         // SAFETY: access to `Shared` is exclusive while no script runs.
-        unsafe { (*self.shared).loading.take() }.unwrap_or_default()
+        unsafe { (*self.shared).pending_functions.take() }.unwrap_or_default()
     }
 
     /// Stores loaded functions under their library ID.
@@ -485,21 +486,21 @@ impl Machine {
 
     /// Releases a library's functions.
     pub fn release_functions(&mut self, functions: &[LoadedFunction]) {
-        functions.iter().for_each(|function| self.release(function.function));
+        functions.iter().for_each(|function| self.release(function.registry_ref));
     }
 
     /// Releases all libraries whose ID fails the predicate.
     pub fn retain_libraries(&mut self, keep: impl Fn(u64) -> bool) {
         let removed: Vec<u64> = self.libraries.keys().copied().filter(|id| !keep(*id)).collect();
         for id in removed {
-            if let Some(take_loaded) = self.libraries.remove(&id) {
-                self.release_functions(take_loaded.all());
+            if let Some(library) = self.libraries.remove(&id) {
+                self.release_functions(library.all());
             }
         }
     }
 
     fn begin(&mut self, job: Job, name: &[u8], host: &mut dyn Host) -> Step {
-        assert!(!self.is_busy, "one script at a time");
+        assert!(!self.is_busy, "another script is already running");
         // SAFETY: access to `Shared` is exclusive while no script runs.
         unsafe {
             let shared = &mut *self.shared;
@@ -530,7 +531,7 @@ impl Machine {
     /// # Panics
     /// If no script is suspended.
     pub fn resume_detached(&mut self, may_continue: &dyn Fn() -> bool) -> Step {
-        // SAFETY: as for a host.
+        // SAFETY: as in `resume`, the pointer is not used after this function returns.
         let guard: GuardPointer = unsafe { std::mem::transmute(std::ptr::from_ref(may_continue)) };
         self.resume_with(Supervisor::Guard(guard))
     }
@@ -546,7 +547,7 @@ impl Machine {
         };
         self.is_busy = step != Step::Done;
         if !self.is_busy {
-            self.settings.reset();
+            self.cjson_settings.reset();
         }
         step
     }
@@ -628,7 +629,7 @@ impl Machine {
 /// Extends the arguments' lifetime for script startup. The script copies them before it can be
 /// suspended.
 fn extend_lifetime(args: Args<'_>) -> Args<'static> {
-    // SAFETY: see above, and `entry`, which alone uses them.
+    // SAFETY: only `entry` uses the arguments, and it copies them before the first suspension.
     unsafe { std::mem::transmute(args) }
 }
 
@@ -636,11 +637,12 @@ impl Drop for Machine {
     fn drop(&mut self) {
         if self.is_busy {
             // The suspended stack cannot be unwound safely. The node is shutting down, so leak it.
-            // SAFETY: nothing refers to the stack any more but the state, which is never used again.
+            // SAFETY: only the Lua state still refers to the stack, and the state is never used
+            // again.
             unsafe { self.coroutine.force_reset() };
             return;
         }
-        let _ended = self.coroutine.resume(Control::Quit);
+        let _result = self.coroutine.resume(Control::Quit);
         // SAFETY: each is dropped once, and not used after.
         unsafe {
             ManuallyDrop::drop(&mut self.coroutine);

@@ -69,7 +69,7 @@ unsafe fn push_at(state: *mut lua_State, reply: &[u8], at: &mut usize) {
             b':' => ffi::lua_pushnumber(state, number(line) as f64),
             b'+' => push_field(state, OK, line),
             b'-' => {
-                failure::push_reply(state, line);
+                failure::push_error_reply(state, line);
                 ffi::lua_pushvalue(state, IGNORE_ERROR_STATS);
                 ffi::lua_pushboolean(state, 1);
                 ffi::lua_rawset(state, -3);
@@ -196,7 +196,7 @@ pub(crate) unsafe fn write(state: *mut lua_State, shared: *mut Shared) {
             ffi::lua_rawget(state, -2);
             let counted = ffi::lua_toboolean(state, -1) != 0;
             let text = String::from_utf8_lossy(text).into_owned();
-            (*shared).outcome = ScriptOutcome::Failed { text, counted };
+            (*shared).outcome = ScriptOutcome::Failed { text, is_counted: counted };
             return ffi::lua_settop(state, 0);
         }
         write_value(state, Shared::host(shared).reply(), is_resp3);

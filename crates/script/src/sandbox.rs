@@ -25,11 +25,11 @@ pub(crate) struct RegistryRefs {
     pub(crate) compile: c_int,
     pub(crate) load: c_int,
     /// The globals of library functions.
-    pub(crate) functions: c_int,
+    pub(crate) function_globals: c_int,
     /// The metatable of those globals, and its `__index` tables for loading and running.
     functions_meta: c_int,
-    loading: c_int,
-    running: c_int,
+    load_time_globals: c_int,
+    run_time_globals: c_int,
 }
 
 /// Lua globals exposed unchanged.
@@ -87,7 +87,7 @@ pub(crate) unsafe fn is_protected(state: *mut lua_State, index: c_int) -> bool {
 ///
 /// # Safety
 /// As for [`is_protected`], which must have returned true.
-pub(crate) unsafe fn push_real(state: *mut lua_State, index: c_int) {
+pub(crate) unsafe fn push_proxy_target(state: *mut lua_State, index: c_int) {
     // SAFETY: guaranteed by the caller.
     unsafe {
         ffi::lua_getmetatable(state, index);
@@ -154,7 +154,7 @@ unsafe fn init_globals(state: *mut lua_State) -> (*mut lua_State, RegistryRefs) 
     // SAFETY: mlua has protected the call.
     unsafe {
         builtins::replace(state);
-        api::add(state);
+        api::register(state);
         ffi::lua_createtable(state, 0, 40);
         let real = ffi::lua_gettop(state);
         for name in UNCHANGED_GLOBALS {
@@ -204,10 +204,10 @@ unsafe fn init_globals(state: *mut lua_State) -> (*mut lua_State, RegistryRefs) 
             describe: create_function_ref(state, failure::describe),
             compile: create_function_ref(state, failure::compile),
             load: create_function_ref(state, library::load),
-            functions,
+            function_globals: functions,
             functions_meta,
-            loading,
-            running,
+            load_time_globals: loading,
+            run_time_globals: running,
         };
         ffi::lua_settop(state, 0);
         (thread, refs)
@@ -276,16 +276,16 @@ unsafe fn protect_string_metatable(state: *mut lua_State) {
 pub(crate) unsafe fn begin_load(state: *mut lua_State, refs: RegistryRefs) {
     // SAFETY: the caller's state is in a protected call.
     unsafe {
-        ffi::lua_rawgeti_(state, ffi::LUA_REGISTRYINDEX, refs.functions);
+        ffi::lua_rawgeti_(state, ffi::LUA_REGISTRYINDEX, refs.function_globals);
         ffi::lua_setfenv(state, -2);
-        set_index_table(state, refs, refs.loading);
+        set_index_table(state, refs, refs.load_time_globals);
     }
 }
 
 /// Restores the run-time globals after a library load, successful or not.
 pub(crate) unsafe fn end_load(state: *mut lua_State, refs: RegistryRefs) {
-    // SAFETY: it sets a field that exists, which needs no memory.
-    unsafe { set_index_table(state, refs, refs.running) };
+    // SAFETY: setting an existing field does not allocate, so it cannot raise an error.
+    unsafe { set_index_table(state, refs, refs.run_time_globals) };
 }
 
 unsafe fn set_index_table(state: *mut lua_State, refs: RegistryRefs, table: c_int) {

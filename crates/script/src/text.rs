@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use sha1::{Digest, Sha1};
 use slotward_resp::{Args, CommandDecoder, Decoded, Limits};
 
-use crate::keys::{self, KeysOf};
+use crate::keys::{self, KeyPositionsFn};
 
 /// A SHA1 digest in lowercase hexadecimal, which identifies a script.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -66,7 +66,7 @@ impl ScriptFlags {
     /// May access keys in multiple slots in cluster mode.
     pub const CROSS_SLOT: ScriptFlags = ScriptFlags(16);
 
-    const NAMED: &'static [(ScriptFlags, &'static str)] = &[
+    const NAMES: &'static [(ScriptFlags, &'static str)] = &[
         (ScriptFlags::NO_WRITES, "no-writes"),
         (ScriptFlags::ALLOW_OOM, "allow-oom"),
         (ScriptFlags::ALLOW_STALE, "allow-stale"),
@@ -76,25 +76,28 @@ impl ScriptFlags {
 
     /// The flag of this name, if there is one.
     pub fn by_name(name: &[u8]) -> Option<ScriptFlags> {
-        let named = ScriptFlags::NAMED.iter();
+        let named = ScriptFlags::NAMES.iter();
         named.clone().find(|(_, known)| known.as_bytes() == name).map(|(flag, _)| *flag)
     }
 
     /// The union of both sets.
     #[must_use]
-    pub const fn and(self, other: ScriptFlags) -> ScriptFlags {
+    pub const fn union(self, other: ScriptFlags) -> ScriptFlags {
         ScriptFlags(self.0 | other.0)
     }
 
     /// Whether all of `other` are in the set.
     #[inline]
-    pub const fn has(self, other: ScriptFlags) -> bool {
+    pub const fn contains(self, other: ScriptFlags) -> bool {
         self.0 & other.0 == other.0
     }
 
     /// The names of the flags that are set.
     pub fn names(self) -> impl Iterator<Item = &'static str> + Clone {
-        ScriptFlags::NAMED.iter().filter(move |(flag, _)| self.has(*flag)).map(|(_, name)| *name)
+        ScriptFlags::NAMES
+            .iter()
+            .filter(move |(flag, _)| self.contains(*flag))
+            .map(|(_, name)| *name)
     }
 }
 
@@ -117,7 +120,7 @@ impl Script {
     ///
     /// # Errors
     /// Returns the error message for the client if the shebang has an unknown engine or flag.
-    pub fn new(text: &[u8], keys_of: KeysOf<'_>) -> Result<Script, String> {
+    pub fn new(text: &[u8], keys_of: KeyPositionsFn<'_>) -> Result<Script, String> {
         let (flags, code_offset) = match text.starts_with(b"#!") {
             true => {
                 let (flags, code_offset) = parse_shebang(text)?;
@@ -178,7 +181,7 @@ impl Script {
         self.last_used.store(at, Ordering::Relaxed);
     }
 
-    /// When it was last used.
+    /// The logical time of the script's last use.
     pub fn last_use(&self) -> u64 {
         self.last_used.load(Ordering::Relaxed)
     }
@@ -211,7 +214,7 @@ fn parse_shebang(text: &[u8]) -> Result<(ScriptFlags, usize), String> {
         for name in names.split(|byte| *byte == b',').filter(|_| !names.is_empty()) {
             let flag = ScriptFlags::by_name(name)
                 .ok_or_else(|| format!("Unexpected flag in script shebang: {}", lossy(name)))?;
-            flags = flags.and(flag);
+            flags = flags.union(flag);
         }
     }
     Ok((flags, end))

@@ -16,7 +16,7 @@ impl Locator {
     }
 }
 
-/// A document's ID in an index. Changing a text field assigns a new one.
+/// A document's ID in an index. Changing a text field assigns a new ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DocId(pub u32);
 

@@ -47,8 +47,8 @@ pub(crate) struct Documents {
     /// Sequence numbers of insertions and deletions made while pins exist, by document.
     added_at: BTreeMap<u32, u64>,
     removed_at: BTreeMap<u32, u64>,
-    /// The documents of those changes, oldest first.
-    changed: VecDeque<u32>,
+    /// The document ID of each change in `added_at` and `removed_at`, oldest first.
+    change_log: VecDeque<u32>,
     last_seq: u64,
 }
 
@@ -135,7 +135,7 @@ impl Documents {
     pub(crate) fn retain_visible(&self, pin: Option<&Pin>, base: u32, bits: &mut [u64]) {
         for (word, first) in bits.iter_mut().zip((base..).step_by(64)) {
             let mut visible = self.alive.words.get(first as usize / 64).copied().unwrap_or(0);
-            if !self.changed.is_empty() {
+            if !self.change_log.is_empty() {
                 let docs = first..=first + 63;
                 for (&doc, _) in
                     self.added_at.range(docs.clone()).chain(self.removed_at.range(docs))
@@ -183,7 +183,7 @@ impl Documents {
         self.length_sum += u64::from(weights.length);
         if self.is_pinned() {
             self.last_seq += 1;
-            self.changed.push_back(doc);
+            self.change_log.push_back(doc);
             self.added_at.insert(doc, self.last_seq);
         }
         doc
@@ -198,7 +198,7 @@ impl Documents {
         self.length_sum -= u64::from(self.weights(doc).length);
         if self.is_pinned() {
             self.last_seq += 1;
-            self.changed.push_back(doc);
+            self.change_log.push_back(doc);
             self.removed_at.insert(doc, self.last_seq);
             return false;
         }
@@ -210,12 +210,12 @@ impl Documents {
     /// their fields, then calls [`add_tombstone`](Documents::add_tombstone). Returns `None` if no
     /// change is old enough.
     pub(crate) fn release(&mut self, changes_max: u32) -> Option<Vec<u32>> {
-        let released_seq = self.last_seq - self.changed.len() as u64;
+        let released_seq = self.last_seq - self.change_log.len() as u64;
         let until = self.oldest_pin().unwrap_or(self.last_seq);
         let until = until.min(released_seq + u64::from(changes_max));
         let mut released = Vec::new();
         for change in released_seq + 1..=until {
-            let doc = self.changed.pop_front().expect("the queue has one entry per change");
+            let doc = self.change_log.pop_front().expect("the queue has one entry per change");
             if self.added_at.get(&doc) == Some(&change) {
                 self.added_at.remove(&doc);
             } else if self.removed_at.get(&doc) == Some(&change) {
@@ -223,8 +223,8 @@ impl Documents {
                 released.push(doc);
             }
         }
-        if self.changed.is_empty() {
-            self.changed.shrink_to_fit();
+        if self.change_log.is_empty() {
+            self.change_log.shrink_to_fit();
         }
         (until > released_seq).then_some(released)
     }
@@ -307,7 +307,7 @@ mod tests {
         let [a, b] = [1, 2].map(|locator| add(&mut documents, locator));
         assert!(documents.remove(a));
         let pin = documents.pin();
-        // Locator 2 changes its text: the query has either not seen it yet or must not see it again.
+        // Locator 2 gets new text and a new ID. The query must still see the document exactly once.
         assert!(!documents.remove(b));
         let new = add(&mut documents, 2);
         let short_lived = add(&mut documents, 3);

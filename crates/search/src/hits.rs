@@ -13,7 +13,7 @@ pub struct Hits {
     sorter: Sorter,
     offset: usize,
     /// Number of matches that were counted without being collected.
-    counted: u64,
+    pruned_count: u64,
     /// The highest score, if scores are normalized.
     max_score: Option<f64>,
     /// Counting stops at this total.
@@ -37,7 +37,7 @@ impl Hits {
         Hits {
             sorter: Sorter::new(order, limit),
             offset,
-            counted: 0,
+            pruned_count: 0,
             max_score: None,
             total_max: u64::MAX,
         }
@@ -73,7 +73,7 @@ impl Hits {
             (row.locator, row.score) = (Some(locator), score);
             self.sorter.add(&mut row);
         }
-        self.counted += std::mem::take(&mut batch.counted);
+        self.pruned_count += std::mem::take(&mut batch.pruned_count);
         batch.threshold = self.threshold();
     }
 
@@ -92,7 +92,7 @@ impl Hits {
 
     /// Total number of matches.
     pub fn total(&self) -> u64 {
-        (self.sorter.added() + self.counted).min(self.total_max)
+        (self.sorter.input_count() + self.pruned_count).min(self.total_max)
     }
 
     /// Returns the requested page, in order.

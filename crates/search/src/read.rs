@@ -13,19 +13,19 @@ use crate::value::Value;
 /// The destination of matching documents.
 pub(crate) enum MatchSink<'f> {
     /// Collects the pre-filter set of a `KNN`.
-    Accepted(&'f mut RoaringBitmap),
-    /// Adds rows until the batch has `until` of them.
-    Rows { batch: &'f mut Batch, until: usize },
+    PreFilter(&'f mut RoaringBitmap),
+    /// Adds rows until the batch reaches `rows_max`.
+    Rows { batch: &'f mut Batch, rows_max: usize },
 }
 
 impl MatchSink<'_> {
     fn is_full(&self) -> bool {
-        matches!(self, MatchSink::Rows { batch, until } if batch.rows.len() >= *until)
+        matches!(self, MatchSink::Rows { batch, rows_max } if batch.rows.len() >= *rows_max)
     }
 }
 
 /// The state needed to find matches and build their rows.
-pub(crate) struct Read<'i> {
+pub(crate) struct MatchReader<'i> {
     pub(crate) index: &'i Index,
     pub(crate) cursor: Cursor<'i>,
     pub(crate) scoring: Option<Scoring>,
@@ -33,7 +33,7 @@ pub(crate) struct Read<'i> {
     /// The `KNN` results, sorted by document ID.
     pub(crate) nearest: Option<&'i [(u32, f64)]>,
     /// If set, restricts the search to these documents.
-    pub(crate) only: Option<&'i [u32]>,
+    pub(crate) doc_filter: Option<&'i [u32]>,
     /// Bitset of the partitions to search.
     pub(crate) partitions: Option<&'i [u64]>,
     pub(crate) prepared: &'i [PreparedNode],
@@ -41,7 +41,7 @@ pub(crate) struct Read<'i> {
     pub(crate) pin: Option<&'i Pin>,
 }
 
-impl Read<'_> {
+impl MatchReader<'_> {
     /// Reads from document `next`. Returns the ID to resume at, if there may be more.
     pub(crate) fn read_from(
         &mut self,
@@ -52,7 +52,7 @@ impl Read<'_> {
         let pin = self.pin.filter(|_| self.nearest.is_none());
         let end = pin.map_or(self.index.documents.end(), |pin| pin.end);
         let is_plain = self.nearest.is_none()
-            && self.only.is_none()
+            && self.doc_filter.is_none()
             && self.payload.is_none()
             && !self.columns.contains(&Column::Explanation)
             && !self.columns.contains(&Column::Terms);
@@ -71,9 +71,9 @@ impl Read<'_> {
         budget: &mut u32,
         sink: &mut MatchSink<'_>,
     ) -> Option<u32> {
-        let is_restricted = self.nearest.is_some() || self.only.is_some();
+        let is_restricted = self.nearest.is_some() || self.doc_filter.is_some();
         loop {
-            next = next_candidate(self.nearest, self.only, next)?;
+            next = next_candidate(self.nearest, self.doc_filter, next)?;
             match self.cursor.seek(next, end, budget) {
                 Step::End => return None,
                 Step::At(doc) if doc >= end => return None,
@@ -108,30 +108,31 @@ impl Read<'_> {
             let mut window = Window::new(next..until, documents, scoring.as_ref());
             let (mut marks, base) = (window.read(&mut self.cursor), window.base());
             documents.retain_visible(self.pin, base, &mut marks);
-            (next, *budget) = (until, budget.saturating_sub(window.steps));
+            (next, *budget) = (until, budget.saturating_sub(window.cost));
             if let MatchSink::Rows { batch, .. } = sink
-                && let Threshold::Score(last) = batch.threshold
+                && let Threshold::Score(cutoff) = batch.threshold
                 && !window.has_no_scores()
             {
                 // Nearly all matches are only counted, which is faster in bulk.
-                let above = window.above(marks, last);
-                batch.counted += self.count(std::array::from_fn(|at| marks[at] & !above[at]), base);
+                let above = window.above(marks, cutoff);
+                batch.pruned_count +=
+                    self.count(std::array::from_fn(|at| marks[at] & !above[at]), base);
                 marks = above;
             }
-            let wanted = marked(marks, base).filter(|doc| self.is_in_partitions(*doc));
+            let matches = marked(marks, base).filter(|doc| self.is_in_partitions(*doc));
             match sink {
                 MatchSink::Rows { batch, .. } if !batch.threshold.can_be_reached_in(&window) => {
-                    batch.counted += self.count(marks, base);
+                    batch.pruned_count += self.count(marks, base);
                 }
                 MatchSink::Rows { batch, .. } if batch.threshold == Threshold::None => {
                     let first = batch.rows.len();
-                    self.add_rows(wanted, &window, batch);
+                    self.add_rows(matches, &window, batch);
                     *budget = budget.saturating_sub((batch.rows.len() - first) as u32 / 4);
                 }
                 _ => {
                     let count = marks.iter().map(|word| word.count_ones()).sum::<u32>();
                     *budget = budget.saturating_sub(count / 4);
-                    wanted.for_each(|doc| self.emit(doc, window.score(doc), sink));
+                    matches.for_each(|doc| self.emit(doc, window.score(doc), sink));
                 }
             }
         }
@@ -146,8 +147,8 @@ impl Read<'_> {
         }
     }
 
-    /// A text update moves a document's vector to its new ID. `KNN` therefore finds it under
-    /// exactly one of the two IDs, and both must be visible.
+    /// A text update moves a document's vector to the new document ID. `KNN` may therefore return
+    /// either the old or the new ID, so both must be visible.
     fn is_visible(&self, doc: u32) -> bool {
         let documents = &self.index.documents;
         documents.is_visible(self.pin, doc)
@@ -176,9 +177,9 @@ impl Read<'_> {
     #[inline]
     fn emit(&self, doc: u32, score: f64, sink: &mut MatchSink<'_>) {
         match sink {
-            MatchSink::Accepted(docs) => drop(docs.insert(doc)),
+            MatchSink::PreFilter(docs) => drop(docs.insert(doc)),
             MatchSink::Rows { batch, .. } if self.misses_threshold(batch.threshold, doc, score) => {
-                batch.counted += 1;
+                batch.pruned_count += 1;
             }
             MatchSink::Rows { batch, .. } => self.add_row(doc, score, batch),
         }
@@ -190,11 +191,13 @@ impl Read<'_> {
         let number = || Some(self.first_numeric_field()?.get(doc));
         match threshold {
             Threshold::None => false,
-            Threshold::Score(last) => score <= last,
-            Threshold::AtLeast(last) => {
-                number().is_some_and(|own| own.is_none_or(|own| own < last))
+            Threshold::Score(cutoff) => score <= cutoff,
+            Threshold::AtLeast(cutoff) => {
+                number().is_some_and(|value| value.is_none_or(|value| value < cutoff))
             }
-            Threshold::AtMost(last) => number().is_some_and(|own| own.is_none_or(|own| own > last)),
+            Threshold::AtMost(cutoff) => {
+                number().is_some_and(|value| value.is_none_or(|value| value > cutoff))
+            }
             Threshold::Unreachable => true,
         }
     }
@@ -214,9 +217,9 @@ impl Read<'_> {
     }
 
     /// Adds rows for a window's documents, column by column.
-    fn add_rows(&self, wanted: impl Iterator<Item = u32>, window: &Window<'_>, batch: &mut Batch) {
+    fn add_rows(&self, matches: impl Iterator<Item = u32>, window: &Window<'_>, batch: &mut Batch) {
         let mut docs = Vec::with_capacity(WINDOW as usize);
-        wanted.for_each(|doc| docs.push(doc));
+        matches.for_each(|doc| docs.push(doc));
         let row = |doc: &u32| (self.index.documents.locator(*doc), window.score(*doc));
         batch.rows.extend(docs.iter().map(row));
         let (first, width) = (batch.values.len(), self.columns.len());
@@ -250,7 +253,7 @@ impl Read<'_> {
             }),
             Column::Distance(None) => distance(self.nearest, doc),
             Column::Distance(Some(prepared)) => match self.prepared.get(*prepared) {
-                Some(PreparedNode::Near(near)) => distance(Some(near), doc),
+                Some(PreparedNode::VectorRange(near)) => distance(Some(near), doc),
                 _ => Value::Null,
             },
             Column::Terms => {
@@ -266,18 +269,24 @@ impl Read<'_> {
 impl Threshold {
     fn can_be_reached_in(self, window: &Window<'_>) -> bool {
         match self {
-            Threshold::Score(last) => last < 0.0 || !window.has_no_scores(),
+            Threshold::Score(cutoff) => cutoff < 0.0 || !window.has_no_scores(),
             Threshold::Unreachable => false,
             Threshold::None | Threshold::AtLeast(_) | Threshold::AtMost(_) => true,
         }
     }
 }
 
-/// The next candidate document. `nearest` is already a subset of `only`.
-fn next_candidate(nearest: Option<&[(u32, f64)]>, only: Option<&[u32]>, from: u32) -> Option<u32> {
-    match (nearest, only) {
+/// The next candidate document. `nearest` is already a subset of `doc_filter`.
+fn next_candidate(
+    nearest: Option<&[(u32, f64)]>,
+    doc_filter: Option<&[u32]>,
+    from: u32,
+) -> Option<u32> {
+    match (nearest, doc_filter) {
         (Some(near), _) => near.get(near.partition_point(|near| near.0 < from)).map(|near| near.0),
-        (None, Some(only)) => only.get(only.partition_point(|doc| *doc < from)).copied(),
+        (None, Some(doc_filter)) => {
+            doc_filter.get(doc_filter.partition_point(|doc| *doc < from)).copied()
+        }
         (None, None) => Some(from),
     }
 }
@@ -291,10 +300,12 @@ fn distance(near: Option<&[(u32, f64)]>, doc: u32) -> Value {
 impl Index {
     /// Payload similarity: 1 / (1 + Hamming distance).
     fn hamming_score(&self, doc: u32, payload: &[u8]) -> f64 {
-        let own = self.payloads.as_ref().and_then(|payloads| payloads.get(doc));
-        let Some(own) = own.filter(|own| own.len() == payload.len()) else { return 0.0 };
-        let different = own.iter().zip(payload).map(|(a, b)| (a ^ b).count_ones());
-        1.0 / (1.0 + f64::from(different.sum::<u32>()))
+        let stored = self.payloads.as_ref().and_then(|payloads| payloads.get(doc));
+        let Some(stored) = stored.filter(|stored| stored.len() == payload.len()) else {
+            return 0.0;
+        };
+        let differing_bits = stored.iter().zip(payload).map(|(a, b)| (a ^ b).count_ones());
+        1.0 / (1.0 + f64::from(differing_bits.sum::<u32>()))
     }
 
     /// The column's storage, if its values can be returned without conversion.

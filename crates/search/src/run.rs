@@ -10,7 +10,7 @@ use crate::documents::Pin;
 use crate::index::{Columns, Index};
 use crate::plan::{Builder, Preparation, Scorer, Scoring, WINDOW, sorted_by_doc};
 use crate::query::{Kind, Node, Query};
-use crate::read::{MatchSink, Read};
+use crate::read::{MatchReader, MatchSink};
 use crate::value::Value;
 use crate::vector::{DocFilter, SearchGoal, VectorSearch};
 
@@ -52,11 +52,11 @@ pub struct Batch {
     /// The cutoff that a match must meet to get a row.
     pub(crate) threshold: Threshold,
     /// Number of matches that missed the threshold.
-    pub(crate) counted: u64,
+    pub(crate) pruned_count: u64,
 }
 
-/// The top-k cutoff, taken from the worst retained row. Documents that rank after it cannot be in
-/// the result.
+/// The top-k cutoff, taken from the worst retained row. Documents that rank below the cutoff cannot
+/// be in the result.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub(crate) enum Threshold {
     /// Every match gets a row.
@@ -88,7 +88,7 @@ pub struct Run {
     partitions: Option<Box<[u64]>>,
     /// The query payload for the `HAMMING` scorer.
     payload: Option<Box<[u8]>>,
-    next: u32,
+    next_doc: u32,
     pin: Option<Pin>,
 }
 
@@ -120,7 +120,7 @@ impl Run {
             only: None,
             partitions: None,
             payload: None,
-            next: 0,
+            next_doc: 0,
             pin: None,
         }
     }
@@ -135,7 +135,7 @@ impl Run {
     /// Restricts the search to documents whose [locators](Locator) are in these partitions.
     pub fn only_partitions(&mut self, partitions: impl IntoIterator<Item = usize>) {
         let mut bits = vec![0; (Locator(u64::MAX).partition() + 1) / 64];
-        partitions.into_iter().for_each(|one| bits[one / 64] |= 1 << (one % 64));
+        partitions.into_iter().for_each(|id| bits[id / 64] |= 1 << (id % 64));
         self.partitions = Some(bits.into());
     }
 
@@ -181,7 +181,7 @@ impl Run {
     /// The fraction of documents that the current pass has visited. Does not advance during pattern
     /// expansion or vector search.
     pub fn progress(&self) -> f64 {
-        self.pin.as_ref().map_or(0.0, |pin| f64::from(self.next) / f64::from(pin.end.max(1)))
+        self.pin.as_ref().map_or(0.0, |pin| f64::from(self.next_doc) / f64::from(pin.end.max(1)))
     }
 
     /// Adds more matches to the batch. Returns whether more may follow.
@@ -207,7 +207,7 @@ impl Run {
         }
         if let Stage::PreFilter(docs) = &mut self.stage {
             let mut docs = std::mem::take(docs);
-            let has_more = self.read(index, budget, &mut MatchSink::Accepted(&mut docs));
+            let has_more = self.read(index, budget, &mut MatchSink::PreFilter(&mut docs));
             if has_more {
                 self.stage = Stage::PreFilter(docs);
                 return true;
@@ -227,11 +227,11 @@ impl Run {
                 _ => Vec::new(),
             };
             self.nearest = Some(found);
-            (self.stage, self.next) = (Stage::Read, 0);
+            (self.stage, self.next_doc) = (Stage::Read, 0);
         }
         if let Stage::Read = self.stage {
-            let until = batch.rows.len() + BATCH_ROWS;
-            if self.read(index, budget, &mut MatchSink::Rows { batch, until }) {
+            let rows_max = batch.rows.len() + BATCH_ROWS;
+            if self.read(index, budget, &mut MatchSink::Rows { batch, rows_max }) {
                 return true;
             }
             self.stage = Stage::Done;
@@ -257,7 +257,7 @@ impl Run {
         if count == 0 {
             return Stage::Done;
         }
-        let goal = SearchGoal::Nearest { count, candidates: nearest.candidates };
+        let goal = SearchGoal::Nearest { count, ef_runtime: nearest.ef_runtime };
         Stage::Nearest(VectorSearch::new(&nearest.vector, goal, accepted))
     }
 
@@ -268,21 +268,21 @@ impl Run {
         let (prepared, nearest) = (self.preparation.results(), self.nearest.as_deref());
         let scorer = self.scorer.filter(|_| matches!(sink, MatchSink::Rows { .. }));
         let pin = self.pin.as_ref();
-        let mut read = Read {
+        let mut read = MatchReader {
             index,
             cursor: Builder::new(index, &self.query, prepared).cursor(root),
             scoring: scorer.map(|scorer| Scoring::new(scorer, &index.documents)),
             columns: &self.columns,
             nearest,
-            only: self.only.as_deref(),
+            doc_filter: self.only.as_deref(),
             partitions: self.partitions.as_deref(),
             prepared,
             payload: self.payload.as_deref(),
             pin,
         };
-        let next = read.read_from(self.next, budget, sink);
-        self.next = next.unwrap_or(self.next);
-        next.is_some()
+        let next_doc = read.read_from(self.next_doc, budget, sink);
+        self.next_doc = next_doc.unwrap_or(self.next_doc);
+        next_doc.is_some()
     }
 }
 

@@ -103,17 +103,17 @@ impl Value {
                 first.unwrap_or_else(|| a.len().cmp(&b.len()))
             }
             // Numbers sort before strings, and strings before lists.
-            _ => self.rank().cmp(&other.rank()),
+            _ => self.type_rank().cmp(&other.type_rank()),
         }
     }
 
-    fn rank(&self) -> u8 {
+    fn type_rank(&self) -> u8 {
         match self {
             Value::Null => 0,
             Value::Number(_) => 1,
             Value::Text(_) => 2,
             Value::List(_) => 3,
-            Value::Matches(matches) => matches.first.rank(),
+            Value::Matches(matches) => matches.first.type_rank(),
         }
     }
 
@@ -123,8 +123,8 @@ impl Value {
             Value::Null | Value::Number(_) => 0,
             Value::Text(text) => text.len() + 16,
             Value::List(values) => {
-                let inside: usize = values.iter().map(Value::heap_bytes).sum();
-                inside + size_of_val(&**values) + 16
+                let item_bytes: usize = values.iter().map(Value::heap_bytes).sum();
+                item_bytes + size_of_val(&**values) + 16
             }
             Value::Matches(matches) => {
                 matches.first.heap_bytes() + matches.json.len() + size_of::<Matches>() + 16

@@ -1,22 +1,22 @@
-//! Member authentication in a sentinel: it applies the group's keys, and as the leader it maintains them.
+//! Member authentication. Every sentinel applies the group's keys, and the leader updates them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use slotward_auth::{Announcement, Credentials, Key, Listener, Members, Mode, Peer};
+use slotward_auth::{Announcement, Credentials, Key, Listener, MemberKeyStatus, Mode, Peer};
 use slotward_config::Settings;
 use slotward_failover::{Entry, StreamId};
 use slotward_proto::control::AuthAnnouncement;
 use slotward_tls::Reloader;
-use slotward_topology::{CommonKind, Topology};
+use slotward_topology::{SharedStateKind, Topology};
 use slotward_types::NodeId;
 use slotward_types::host_port;
 
 use crate::config::SentinelConfig;
 use crate::raft::{Group, Status};
-use crate::watched::Watched;
+use crate::watched::MonitoredGroups;
 
 const KEYS_FILE: &str = "sentinel.keys";
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -30,7 +30,7 @@ struct AttachedStream {
     node: NodeId,
     since: Instant,
     peer: Option<Arc<Peer>>,
-    /// Older versions send none.
+    /// The node's authentication state. Older versions do not send it.
     announcement: Option<Announcement>,
 }
 
@@ -41,16 +41,17 @@ struct State {
 }
 
 impl State {
-    fn registered(&self) -> impl Iterator<Item = &AttachedStream> {
+    fn registered_streams(&self) -> impl Iterator<Item = &AttachedStream> {
         self.streams.values().filter(|stream| self.topology.nodes.contains_key(&stream.node))
     }
 
     fn announcements(&self) -> impl Iterator<Item = (NodeId, &Announcement)> {
-        self.registered().filter_map(|stream| Some((stream.node, stream.announcement.as_ref()?)))
+        self.registered_streams()
+            .filter_map(|stream| Some((stream.node, stream.announcement.as_ref()?)))
     }
 }
 
-/// Guards the gRPC port.
+/// Authenticates connections to the gRPC port.
 pub(crate) struct Authenticator {
     config: SentinelConfig,
     pub(crate) listener: Arc<Listener>,
@@ -124,7 +125,7 @@ impl Authenticator {
     }
 
     /// Runs as long as the sentinel does.
-    pub(crate) async fn run(self: Arc<Self>, group: Group, watched: Watched) {
+    pub(crate) async fn run(self: Arc<Self>, group: Group, watched: MonitoredGroups) {
         let config = &self.config;
         // Otherwise any client could make itself a member with `SENTINEL SET … auth-pass`.
         let trusts_clients = crate::resp::requires_login(config.settings.settings());
@@ -142,11 +143,15 @@ impl Authenticator {
             if config.keyring.is_in_protected_mode() {
                 self.listener.set_known_hosts(self.known_hosts(&status));
             }
-            // A closed stream would start a failover. Registered nodes get the new keys on it anyway.
-            let members: Vec<_> =
-                self.state().registered().filter_map(|stream| stream.peer.clone()).collect();
+            // Exempt registered nodes: closing their streams would start a failover, and they
+            // receive the new keys over those streams.
+            let members: Vec<_> = self
+                .state()
+                .registered_streams()
+                .filter_map(|stream| stream.peer.clone())
+                .collect();
             self.listener.revoke_stale(&members);
-            if status.leading {
+            if status.is_leader {
                 self.update_keys(&group, &status).await;
             }
             tokio::time::sleep(INTERVAL).await;
@@ -164,23 +169,26 @@ impl Authenticator {
 
     async fn update_keys(&self, group: &Group, status: &Status) {
         // Read first: if the keys change after this, the proposal is refused.
-        let logged = self.state().topology.auth_keys.clone();
+        let committed = self.state().topology.auth_keys.clone();
         let Some(members) = self.members(group, status) else { return };
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let keys = self.config.keyring.group().next(&members, now.as_millis() as u64);
         let payload = keys.encode();
-        if !keys.is_empty() && payload != logged.payload {
-            let entry =
-                Entry::SetCommon { kind: CommonKind::AuthKeys, version: logged.version, payload };
-            let _retried = group.propose(entry, PROPOSE_TIMEOUT).await;
+        if !keys.is_empty() && payload != committed.payload {
+            let entry = Entry::SetCommon {
+                kind: SharedStateKind::AuthKeys,
+                version: committed.version,
+                payload,
+            };
+            let _result = group.propose(entry, PROPOSE_TIMEOUT).await;
         }
     }
 
-    fn members(&self, group: &Group, status: &Status) -> Option<Members> {
-        let own = self.config.keyring.announcement()?;
+    fn members(&self, group: &Group, status: &Status) -> Option<MemberKeyStatus> {
+        let local = self.config.keyring.announcement()?;
         let mut serials: Vec<_> = status.members.keys().map(|id| group.keys_serial(*id)).collect();
         let configured = self.config.peers.len().max(self.config.seeds.len());
-        if own.keys.is_empty()
+        if local.keys.is_empty()
             && self.config.embedded.is_none()
             && status.members.len() < configured
         {
@@ -197,14 +205,15 @@ impl Authenticator {
         };
         let passwords: BTreeSet<Key> =
             nodes.values().flat_map(|node| &node.keys).copied().collect();
-        let is_settled = state.registered().all(|stream| stream.since.elapsed() > CATCH_UP_TIME);
+        let is_settled =
+            state.registered_streams().all(|stream| stream.since.elapsed() > CATCH_UP_TIME);
         let is_unanimous =
             |key: &Key| is_settled && nodes.values().all(|node| node.keys.contains(key));
-        Some(Members {
+        Some(MemberKeyStatus {
             serials,
             have_secret: nodes.values().any(|node| has_secret(node))
-                || topology.nodes.is_empty() && has_secret(&own),
-            unanimous: passwords.iter().copied().filter(is_unanimous).collect(),
+                || topology.nodes.is_empty() && has_secret(&local),
+            unanimous_keys: passwords.iter().copied().filter(is_unanimous).collect(),
             passwords,
             cover_all_shards: !nodes.is_empty() && topology.shards.values().all(is_covered),
         })
@@ -233,7 +242,7 @@ fn credentials(config: &SentinelConfig, settings: &Settings) -> Credentials {
             || !settings.masterauth.is_empty() && settings.masteruser.is_empty()
             || !lines.monitors.is_empty()
                 && monitor_passwords().all(|password| !password.is_empty()),
-        mode: Mode::named(settings.cluster_auth),
+        mode: Mode::from_name(settings.cluster_auth),
         protected_mode: settings.protected_mode
             && passwords.is_none()
             && !settings.tls_cluster

@@ -86,10 +86,10 @@ pub struct Security {
     /// are not served.
     pub port: u16,
     /// Whether links to and from nodes and other sentinels use TLS.
-    pub links: bool,
+    pub secures_links: bool,
 }
 
-/// A master that the sentinels watch.
+/// A monitored master.
 #[derive(Debug, Clone)]
 pub struct Monitor {
     /// The name that clients query.
@@ -169,7 +169,7 @@ pub struct SentinelConfig {
     pub announce: Option<SentinelAddress>,
     /// Per-client overrides of the announced hosts.
     pub announce_to: slotward_config::ClientHosts,
-    /// TLS, if anything uses it.
+    /// The TLS configuration, if enabled for any port.
     pub security: Option<Security>,
     /// The keys for member authentication. A sentinel inside a node shares those of the node.
     pub keyring: Arc<Keyring>,
@@ -228,9 +228,9 @@ pub enum InvalidConfig {
     #[error("several peers have port {0} and could be this sentinel; set its announce address")]
     Ambiguous(u16),
     #[error("two peers have the gRPC address {0}")]
-    SamePeer(String),
+    DuplicatePeer(String),
     #[error("the peer list has {0} sentinels; a group must have 1, 3, 5 or 7")]
-    EvenGroup(usize),
+    InvalidGroupSize(usize),
     #[error("no address to listen on")]
     NoBind,
     #[error(
@@ -263,12 +263,12 @@ impl SentinelConfig {
         let mut seen = BTreeSet::new();
         for peer in &self.peers {
             if !seen.insert(peer.grpc()) {
-                return Err(InvalidConfig::SamePeer(peer.grpc()));
+                return Err(InvalidConfig::DuplicatePeer(peer.grpc()));
             }
         }
-        let me = self.find_me(SentinelAddress::is_local)?;
+        let me = self.find_own_address(SentinelAddress::is_local)?;
         if !self.peers.is_empty() && (self.peers.len().is_multiple_of(2) || self.peers.len() > 7) {
-            return Err(InvalidConfig::EvenGroup(self.peers.len()));
+            return Err(InvalidConfig::InvalidGroupSize(self.peers.len()));
         }
         Ok(me)
     }
@@ -288,7 +288,7 @@ impl SentinelConfig {
         Ok(())
     }
 
-    fn find_me(
+    fn find_own_address(
         &self,
         is_local: impl Fn(&SentinelAddress) -> bool,
     ) -> Result<SentinelAddress, InvalidConfig> {
@@ -304,7 +304,7 @@ impl SentinelConfig {
             return if known { Ok(me.clone()) } else { Err(InvalidConfig::NotAmongPeers(me.port)) };
         }
         if self.peers.is_empty() {
-            let host = self.own_host();
+            let host = self.default_host();
             return Ok(SentinelAddress { host, port: self.port, grpc_port });
         }
         let with_port: Vec<&SentinelAddress> =
@@ -313,8 +313,8 @@ impl SentinelConfig {
             [] => Err(InvalidConfig::NotAmongPeers(self.port)),
             [me] => Ok(me.clone()),
             _ => {
-                let mut here = with_port.into_iter().filter(|peer| is_local(peer));
-                match (here.next(), here.next()) {
+                let mut local_peers = with_port.into_iter().filter(|peer| is_local(peer));
+                match (local_peers.next(), local_peers.next()) {
                     (Some(me), None) => Ok(me.clone()),
                     _ => Err(InvalidConfig::Ambiguous(self.port)),
                 }
@@ -333,12 +333,12 @@ impl SentinelConfig {
         let configured =
             self.monitors.iter().map(|monitor| monitor.quorum as usize).max().unwrap_or(1);
         let others = self.seeds.iter().filter(|seed| seed.grpc() != me.grpc()).count();
-        let seeded = if self.monitors.is_empty() { others.div_ceil(2) + 1 } else { 1 };
-        configured.max(seeded).max(self.peers.len() / 2 + 1)
+        let seed_majority = if self.monitors.is_empty() { others.div_ceil(2) + 1 } else { 1 };
+        configured.max(seed_majority).max(self.peers.len() / 2 + 1)
     }
 
     /// The default announced host: the bind address, or the source address of outgoing connections.
-    fn own_host(&self) -> String {
+    fn default_host(&self) -> String {
         let bracketed = |ip: IpAddr| match ip {
             IpAddr::V4(ip) => ip.to_string(),
             IpAddr::V6(ip) => format!("[{ip}]"),
@@ -369,7 +369,7 @@ impl SentinelConfig {
     pub(crate) fn links_tls(&self) -> Option<Arc<Tls>> {
         self.security
             .as_ref()
-            .filter(|security| security.links)
+            .filter(|security| security.secures_links)
             .map(|security| security.tls.clone())
     }
 
@@ -490,11 +490,13 @@ mod tests {
         let three = ["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"];
         assert_eq!(config(2, &three).check().unwrap().resp(), "127.0.0.1:2");
         assert_eq!(config(4, &three).check(), Err(InvalidConfig::NotAmongPeers(4)));
-        assert_eq!(config(1, &three[..2]).check(), Err(InvalidConfig::EvenGroup(2)));
+        assert_eq!(config(1, &three[..2]).check(), Err(InvalidConfig::InvalidGroupSize(2)));
         let peers = |config: &SentinelConfig| config.quorum(&config.peers[0]);
         assert_eq!(peers(&config(2, &three)), 2, "more than half of the list");
         let hosts = config(9, &["10.0.0.1:9", "10.0.0.2:9", "10.0.0.3:9"]);
-        let found = |here: &[&str]| hosts.find_me(|peer| here.contains(&peer.host.as_str()));
+        let found = |local_peers: &[&str]| {
+            hosts.find_own_address(|peer| local_peers.contains(&peer.host.as_str()))
+        };
         assert_eq!(found(&["10.0.0.2"]).unwrap().host, "10.0.0.2");
         assert_eq!(found(&["10.0.0.2", "10.0.0.3"]), Err(InvalidConfig::Ambiguous(9)));
         assert_eq!(found(&[]), Err(InvalidConfig::Ambiguous(9)));

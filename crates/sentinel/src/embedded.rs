@@ -1,4 +1,5 @@
-//! A sentinel inside a data node. No service manager restarts it after a disk error, so that is done here.
+//! A sentinel embedded in a data node. A supervisor thread restarts the sentinel after a disk
+//! error.
 
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex};
@@ -9,11 +10,11 @@ use crate::{Sentinel, SentinelConfig, SentinelError};
 
 const RESTART_INTERVAL: Duration = Duration::from_secs(1);
 
-type Running = Arc<Mutex<Option<Sentinel>>>;
+type SharedSentinel = Arc<Mutex<Option<Sentinel>>>;
 
 /// A sentinel that is restarted when it fails.
 pub struct Embedded {
-    running: Running,
+    running: SharedSentinel,
     stop: Sender<()>,
     supervisor: JoinHandle<()>,
 }
@@ -58,17 +59,19 @@ impl Embedded {
         Ok(Embedded { running, stop, supervisor })
     }
 
-    /// As [`Sentinel::introducer`].
-    pub fn introducer(&self) -> impl Fn(&str) + Send + use<> {
+    /// See [`Sentinel::peer_hint_callback`].
+    pub fn peer_hint_callback(&self) -> impl Fn(&str) + Send + use<> {
         let running = Arc::clone(&self.running);
-        move |address| lock(&running).iter().for_each(|sentinel| sentinel.introducer()(address))
+        move |address| {
+            lock(&running).iter().for_each(|sentinel| sentinel.peer_hint_callback()(address))
+        }
     }
 
     /// Shuts the sentinel down gracefully.
     pub fn stop(self) {
         drop(self.stop);
         // A panic has been reported by the thread itself.
-        let _panicked = self.supervisor.join();
+        let _result = self.supervisor.join();
         let running = lock(&self.running).take();
         running.into_iter().for_each(Sentinel::stop);
     }

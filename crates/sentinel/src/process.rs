@@ -31,12 +31,12 @@ use crate::http;
 use crate::raft::{Group, GroupConfig, GroupError, Member};
 use crate::report::Failure;
 use crate::resp::{self, Server};
-use crate::watched::{self, Watched};
+use crate::watched::{self, MonitoredGroups};
 
 const ID_FILE: &str = "sentinel.id";
 const LOCK_FILE: &str = "lock";
 const GRPC_MESSAGE_BYTES_MAX: usize = 64 << 20;
-/// Entries of the Raft log between two snapshots.
+/// Number of Raft log entries between snapshots.
 const SNAPSHOT_EVERY: u64 = 2000;
 /// File descriptors reserved for files and other sentinels.
 const RESERVED_FDS: u64 = 128;
@@ -110,7 +110,7 @@ pub fn run(config: SentinelConfig, ready: impl FnOnce()) -> Result<(), SentinelE
             () = sentinel.shutdown_requested() => tracing::info!("shutdown requested by a client"),
             // Fail-stop: the group tolerates a missing member, but not one that runs on without
             // durability.
-            why = sentinel.failure.reported() => return Err(SentinelError::Failed(why)),
+            why = sentinel.failure.wait_for_error() => return Err(SentinelError::Failed(why)),
         }
         Ok(())
     });
@@ -221,15 +221,15 @@ impl Sentinel {
         let group = self.group.clone();
         self.control.handle.spawn(async move {
             let mut status = group.watch();
-            let mut known = Vec::new();
+            let mut last_voters = Vec::new();
             loop {
                 let voters = status.borrow_and_update().voter_addresses();
                 if let Some(name) = group.name()
                     && !voters.is_empty()
-                    && voters != known
+                    && voters != last_voters
                 {
                     on_change(&name.to_string(), &voters);
-                    known = voters;
+                    last_voters = voters;
                 }
                 if status.changed().await.is_err() {
                     return;
@@ -239,9 +239,9 @@ impl Sentinel {
     }
 
     /// Returns a callback that adds a possible gRPC address (`host:port`) of another member.
-    pub fn introducer(&self) -> impl Fn(&str) + Send + use<> {
+    pub fn peer_hint_callback(&self) -> impl Fn(&str) + Send + use<> {
         let group = self.group.clone();
-        move |grpc| group.introduce(grpc)
+        move |grpc| group.add_peer_hint(grpc)
     }
 
     /// Shuts down gracefully: disconnects clients, transfers leadership and closes the log.
@@ -250,11 +250,11 @@ impl Sentinel {
         drop(self.resp);
         let (group, peers) = (self.group.clone(), self.peers.clone());
         self.raft.run(async move {
-            let leave = async {
+            let shutdown = async {
                 group.transfer_leadership(|id| !peers.liveness_of(id).1).await;
                 group.shutdown().await;
             };
-            if tokio::time::timeout(STOP_TIMEOUT, leave).await.is_err() {
+            if tokio::time::timeout(STOP_TIMEOUT, shutdown).await.is_err() {
                 tracing::warn!("Raft shutdown timed out");
             }
         });
@@ -309,7 +309,7 @@ fn adjust_open_files_limit(mut config: SentinelConfig) -> SentinelConfig {
     let wanted = config.clients_max as u64 + RESERVED_FDS + NODE_FDS;
     let permitted = raise_open_files(wanted);
     if permitted < wanted {
-        // The other half is reserved for nodes.
+        // Split the remaining descriptors evenly between clients and nodes.
         let client_limit = (permitted.saturating_sub(RESERVED_FDS) / 2).max(permitted / 4).max(1);
         let client_limit = usize::try_from(client_limit).unwrap_or(usize::MAX);
         if client_limit < config.clients_max {
@@ -332,7 +332,7 @@ fn start_watching(
     control: &Control,
     failure: &Failure,
     handle: &Handle,
-) -> Result<Watched, SentinelError> {
+) -> Result<MonitoredGroups, SentinelError> {
     let start = watched::StartOptions {
         config: config.settings.clone(),
         file: config.file.clone(),
@@ -344,7 +344,8 @@ fn start_watching(
         failure: failure.clone(),
         handle: handle.clone(),
     };
-    Watched::start(start).map_err(|source| SentinelError::Dir { path: config.dir.clone(), source })
+    MonitoredGroups::start(start)
+        .map_err(|source| SentinelError::Dir { path: config.dir.clone(), source })
 }
 
 fn group_config(
@@ -365,7 +366,7 @@ fn group_config(
         connector: config.connector(),
         open_membership: config.has_open_membership(),
         embedded: config.embedded,
-        has_rendezvous: !config.monitors.is_empty(),
+        discovers_via_masters: !config.monitors.is_empty(),
         quorum: config.quorum(address),
         heartbeat_ms: config.raft_heartbeat_ms,
         election_ms: config.raft_election_ms,
@@ -383,20 +384,21 @@ fn open_dir(
     address: &SentinelAddress,
 ) -> Result<(File, NodeId, Member), SentinelError> {
     let dir = &config.dir;
-    let unusable = |source| SentinelError::Dir { path: dir.to_owned(), source };
-    std::fs::create_dir_all(raft_dir(dir)).map_err(unusable)?;
-    // Version 0.2 created these with the umask. The log has shared settings and the users' hashes.
+    let dir_error = |source| SentinelError::Dir { path: dir.to_owned(), source };
+    std::fs::create_dir_all(raft_dir(dir)).map_err(dir_error)?;
+    // Restrict permissions, which version 0.2 left at the default: the log contains shared settings
+    // and password hashes.
     slotward_system::make_private(&raft_dir(dir));
     slotward_system::make_private(&dir.join(watched::REDIS_CONFIG_FILE));
-    let lock = File::create(dir.join(LOCK_FILE)).map_err(unusable)?;
+    let lock = File::create(dir.join(LOCK_FILE)).map_err(dir_error)?;
     match lock.try_lock() {
         Ok(()) => {}
         Err(std::fs::TryLockError::WouldBlock) => {
             return Err(SentinelError::Locked(dir.to_owned()));
         }
-        Err(std::fs::TryLockError::Error(source)) => return Err(unusable(source)),
+        Err(std::fs::TryLockError::Error(source)) => return Err(dir_error(source)),
     }
-    let id: NodeId = match disk::read(dir, ID_FILE).map_err(unusable)? {
+    let id: NodeId = match disk::read(dir, ID_FILE).map_err(dir_error)? {
         Some(text) => std::str::from_utf8(&text)
             .ok()
             .and_then(|text| text.trim().parse().ok())
@@ -405,9 +407,9 @@ fn open_dir(
             // When replacing a Redis Sentinel, keep its id so that peers recognize us.
             let id = match config.settings.settings().sentinel.id {
                 Some(id) => id,
-                None => random_id().map_err(unusable)?,
+                None => random_id().map_err(dir_error)?,
             };
-            disk::replace(dir, ID_FILE, format!("{id}\n").as_bytes()).map_err(unusable)?;
+            disk::replace(dir, ID_FILE, format!("{id}\n").as_bytes()).map_err(dir_error)?;
             id
         }
     };
@@ -472,16 +474,16 @@ async fn resp_listen(
     tls: Option<Arc<Tls>>,
     server: Arc<Server>,
 ) {
-    let mut serving = tokio::task::JoinSet::new();
+    let mut accept_loops = tokio::task::JoinSet::new();
     for listener in listeners {
         match TcpListener::from_std(listener) {
             Ok(listener) => {
-                drop(serving.spawn(resp::serve(Arc::clone(&server), tls.clone(), listener)));
+                drop(accept_loops.spawn(resp::serve(Arc::clone(&server), tls.clone(), listener)));
             }
             Err(error) => tracing::error!("cannot serve clients: {error}"),
         }
     }
-    serving.join_all().await;
+    accept_loops.join_all().await;
 }
 
 async fn serve_grpc(
@@ -490,7 +492,7 @@ async fn serve_grpc(
     group: Group,
     service: ControlService,
 ) {
-    let mut serving = tokio::task::JoinSet::new();
+    let mut accept_loops = tokio::task::JoinSet::new();
     for listener in listeners {
         let listener = match TcpListener::from_std(listener) {
             Ok(listener) => listener,
@@ -506,13 +508,13 @@ async fn serve_grpc(
             ControlServer::new(service.clone()).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
         let server = tonic::transport::Server::builder().add_service(raft).add_service(control);
         let incoming = Arc::clone(&auth_listener).incoming(listener);
-        serving.spawn(async move {
+        accept_loops.spawn(async move {
             if let Err(error) = server.serve_with_incoming(incoming).await {
                 tracing::error!("the gRPC server stopped: {error}");
             }
         });
     }
-    serving.join_all().await;
+    accept_loops.join_all().await;
 }
 
 /// A thread with its own runtime. Dropping it stops the thread and cancels its tasks.
@@ -542,7 +544,7 @@ impl Executor {
         let (done, result) = std::sync::mpsc::channel();
         self.handle.spawn(async move {
             let value = future.await;
-            // The caller waits for it.
+            // Cannot fail: the caller is blocked on the receiver.
             let _ = done.send(value);
         });
         result.recv().expect("the task sends its result")
@@ -586,8 +588,8 @@ mod tests {
 
     fn addresses() -> Vec<SentinelAddress> {
         let port = || std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let held: Vec<_> = (0..6).map(|_| port()).collect();
-        let port = |index: usize| held[index].local_addr().unwrap().port();
+        let listeners: Vec<_> = (0..6).map(|_| port()).collect();
+        let port = |index: usize| listeners[index].local_addr().unwrap().port();
         let host = || "127.0.0.1".to_owned();
         (0..3)
             .map(|n| SentinelAddress { host: host(), port: port(n), grpc_port: port(n + 3) })
@@ -612,7 +614,8 @@ mod tests {
     fn wait_for_version(sentinel: &Sentinel, version: u64) {
         let control = sentinel.server.control.clone();
         sentinel.control.run(async move {
-            while control.view().await.expect("it runs").topology.version < version {
+            while control.view().await.expect("control task is running").topology.version < version
+            {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         });
@@ -641,8 +644,8 @@ mod tests {
             };
             apply(&sentinels, &Entry::Register(registration));
         }
-        let view = sentinels[0].server.control.clone();
-        let version = sentinels[0].control.run(async move { view.view().await }).unwrap();
+        let control = sentinels[0].server.control.clone();
+        let version = sentinels[0].control.run(async move { control.view().await }).unwrap();
         let version = version.topology.version;
         drop(sentinels.pop());
         std::fs::remove_dir_all(dir.path().join("2")).unwrap();
@@ -652,6 +655,6 @@ mod tests {
         drop(sentinels);
         let sentinels: Vec<Sentinel> = (0..3).map(start).collect();
         sentinels.iter().for_each(|sentinel| wait_for_version(sentinel, version));
-        assert!(dir.path().join("2/raft/snapshot").exists(), "it came as a snapshot");
+        assert!(dir.path().join("2/raft/snapshot").exists(), "expected a snapshot to be installed");
     }
 }

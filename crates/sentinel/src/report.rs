@@ -9,7 +9,7 @@ use tokio::sync::watch;
 pub(crate) struct Failure(watch::Sender<Option<String>>);
 
 impl Failure {
-    /// Creates one with no error reported.
+    /// Creates a handle with no error reported.
     pub(crate) fn new() -> Self {
         Failure(watch::Sender::new(None))
     }
@@ -30,7 +30,7 @@ impl Failure {
     }
 
     /// Waits for the first error.
-    pub(crate) async fn reported(&self) -> String {
+    pub(crate) async fn wait_for_error(&self) -> String {
         let mut reports = self.0.subscribe();
         let why = match reports.wait_for(Option::is_some).await {
             Ok(why) => why.clone(),

@@ -25,7 +25,7 @@
 //!     "importing": [slot, ...],  slots that arrive key by key
 //!     "master": node id, "promotable_version",
 //!     "takeovers": [ {"epoch", "from": node id, "to": node id,
-//!                     "taken", "end",   what the old master executed between these offsets is lost
+//!                     "taken", "end",   the old master's writes between these offsets are lost
 //!                     "lost_bytes",     their difference
 //!                     "exact": bool} ]  false: a lower bound. The last changes of master, oldest
 //!                                       first
@@ -35,7 +35,7 @@
 //!   "unassigned": [ NODE ]      registered nodes in no shard
 //! }
 //! NODE = {"id", "address", "tls_port",
-//!   "met": bool,                in the cluster, if it is a node of one
+//!   "met": bool,                has joined the cluster (cluster nodes only)
 //!   "incarnation", "zone", "priority",
 //!   "state": "online" | "suspected" | "failed", "connected": bool, "silence_ms",
 //!   "doing": "unassigned" | "master" | "replica" | "halted" or null if never seen,
@@ -44,7 +44,7 @@
 //!   "link": "none" | "down" | "syncing" | "up" | "gone" or null,
 //!   "serving": bool,            accepts writes, as of its last heartbeat
 //!   "lease_ms_left",            of a lease that began with its last heartbeat; 0 if not serving
-//!   "topology",                 the version it has
+//!   "topology",                 the node's topology version
 //!   "ahead": bool,              it knows a newer topology than the sentinels, and ignores theirs
 //!   "features",                 supported by its version
 //!   "rollback_files"            number of retained files
@@ -53,7 +53,7 @@
 
 use serde_json::{Value, json};
 use slotward_failover::{LinkState, NodeRole};
-use slotward_topology::{Liveness, Node, OpenSlot, Shard, Takeover};
+use slotward_topology::{Liveness, Node, OpenSlot, PromotionRecord, Shard};
 use slotward_types::NodeId;
 
 use crate::control::SentinelView;
@@ -85,9 +85,9 @@ pub(crate) fn json(me: &Member, view: &SentinelView) -> String {
             "fencing_strict": timing.fencing_strict,
         },
         "sentinels": sentinels(me, view),
-        "shards": topology.shards.values().map(|one| shard(view, one)).collect::<Vec<_>>(),
+        "shards": topology.shards.values().map(|entry| shard(view, entry)).collect::<Vec<_>>(),
         "moves": moves(view),
-        "unassigned": unassigned.map(|one| node(view, one, None)).collect::<Vec<_>>(),
+        "unassigned": unassigned.map(|entry| node(view, entry, None)).collect::<Vec<_>>(),
     })
     .to_string()
 }
@@ -98,7 +98,7 @@ fn sentinels(me: &Member, view: &SentinelView) -> Vec<Value> {
     members
         .into_iter()
         .map(|(id, member)| {
-            let (silence, down) = view.liveness.get(id).copied().unwrap_or_default();
+            let (idle_time, down) = view.liveness.get(id).copied().unwrap_or_default();
             json!({
                 "id": member.id,
                 "address": member.resp,
@@ -107,7 +107,7 @@ fn sentinels(me: &Member, view: &SentinelView) -> Vec<Value> {
                 "voter": view.group.voters.contains(id),
                 "me": member.id == me.id,
                 "down": down,
-                "silence_ms": silence.as_millis() as u64,
+                "silence_ms": idle_time.as_millis() as u64,
             })
         })
         .collect()
@@ -116,11 +116,11 @@ fn sentinels(me: &Member, view: &SentinelView) -> Vec<Value> {
 fn moves(view: &SentinelView) -> Vec<Value> {
     let name = |id| view.topology.shards.get(&id).map_or("", |shard| shard.name.as_str());
     let running = view.topology.moves.running.values();
-    let shown = running.map(|one| {
+    let shown = running.map(|slot_move| {
         json!({
-            "slots": one.slots.ranges(),
-            "from": name(one.source),
-            "to": name(one.target),
+            "slots": slot_move.slots.ranges(),
+            "from": name(slot_move.source),
+            "to": name(slot_move.target),
         })
     });
     shown.collect()
@@ -130,11 +130,11 @@ fn shard(view: &SentinelView, shard: &Shard) -> Value {
     let order = std::iter::once(shard.master.node).chain(shard.replicas());
     let nodes = order.filter_map(|id| view.topology.nodes.get(&id));
     let members: Vec<Value> = nodes
-        .map(|one| {
-            let mut value = node(view, one, Some(shard.master.node));
-            let role = if one.id == shard.master.node { "master" } else { "replica" };
+        .map(|member| {
+            let mut value = node(view, member, Some(shard.master.node));
+            let role = if member.id == shard.master.node { "master" } else { "replica" };
             value["role"] = role.into();
-            value["promotable"] = shard.in_sync.members.contains(&one.member()).into();
+            value["promotable"] = shard.in_sync.members.contains(&member.member()).into();
             value
         })
         .collect();
@@ -156,7 +156,7 @@ fn shard(view: &SentinelView, shard: &Shard) -> Value {
     })
 }
 
-fn takeover(takeover: &Takeover) -> Value {
+fn takeover(takeover: &PromotionRecord) -> Value {
     let cut = takeover.cut;
     json!({
         "epoch": takeover.epoch.0,
@@ -187,11 +187,11 @@ fn offset(view: &SentinelView, node: NodeId) -> Option<u64> {
 fn node(view: &SentinelView, node: &Node, master: Option<NodeId>) -> Value {
     let status = view.nodes.get(&node.id);
     let beat = status.and_then(|status| status.heartbeat.as_ref());
-    let silence = status.map_or(0, |status| status.since_heartbeat.0);
+    let idle_time = status.map_or(0, |status| status.since_heartbeat.0);
     let lag = master
         .and_then(|master| Some(offset(view, master)?.saturating_sub(offset(view, node.id)?)));
 
-    let lease = beat.filter(|beat| beat.serving).map_or(0, |b| b.lease.0.saturating_sub(silence));
+    let lease = beat.filter(|beat| beat.serving).map_or(0, |b| b.lease.0.saturating_sub(idle_time));
     json!({
         "id": node.id.to_string(),
         "address": format!("{}:{}", node.host, node.port),
@@ -206,7 +206,7 @@ fn node(view: &SentinelView, node: &Node, master: Option<NodeId>) -> Value {
             Liveness::Failed => "failed",
         },
         "connected": status.is_some_and(|status| status.connected),
-        "silence_ms": silence,
+        "silence_ms": idle_time,
         "doing": beat.map(|beat| match beat.role {
             NodeRole::Unassigned => "unassigned",
             NodeRole::Master => "master",

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value as Json;
 use slotward_failover::{
-    Entry, Heartbeat, History, LinkState, NodeRole, Outcome, Prepared, Registration, ToNode,
+    Entry, Heartbeat, LinkState, NodeRole, Outcome, Prepared, Registration, ReplPosition, ToNode,
     ToSentinel,
 };
 use slotward_proto::control::control_client::ControlClient;
@@ -266,7 +266,7 @@ fn two_of_three_form_the_group_and_the_third_joins_it() {
 }
 
 #[test]
-fn the_first_member_does_not_form_a_second_group_when_its_disk_is_new() {
+fn disk_loss_of_the_first_member_forms_no_second_group() {
     let mut group = Group::new();
     (0..3).for_each(|index| group.start(index));
     let leader = group.leader();
@@ -373,7 +373,7 @@ impl Node {
             promised: epoch,
             role: if master { NodeRole::Master } else { NodeRole::Replica },
             repl_id: ReplId::from_bytes([9; 20]),
-            history: History { epoch, offset: ReplOffset(100) },
+            history: ReplPosition { epoch, offset: ReplOffset(100) },
             written: ReplOffset(100),
             link: if master { LinkState::None } else { LinkState::Up },
             lease: Millis(1000),
@@ -388,7 +388,7 @@ impl Node {
     }
 
     /// Sends one heartbeat to every sentinel.
-    async fn beat(&self, seq: u64, topology: &Topology) {
+    async fn send_heartbeat(&self, seq: u64, topology: &Topology) {
         for stream in &self.streams {
             let _ = stream.up.send(self.heartbeat(seq, topology)).await;
         }
@@ -445,14 +445,14 @@ fn a_dead_master_fails_over_to_its_replica() {
         seq += 1;
         group.runtime.block_on(async {
             if let Some(master) = &mut master {
-                master.beat(seq, &topology).await;
+                master.send_heartbeat(seq, &topology).await;
                 let received = master.received().await;
                 let leases = received.iter().filter(|(_, message)| {
                     matches!(message, ToNode::Ack(ack) if ack.lease == Some(shard.epoch))
                 });
                 acknowledged += leases.count();
             }
-            replica.beat(seq, &topology).await;
+            replica.send_heartbeat(seq, &topology).await;
             for (from, message) in replica.received().await {
                 match message {
                     ToNode::Topology(newer) if newer.version > topology.version => {
@@ -494,7 +494,7 @@ fn prepared(epoch: Epoch, replica: &Node, shard: slotward_topology::ShardId) -> 
         from: replica.member,
         shard,
         epoch,
-        history: History { epoch: before, offset: ReplOffset(100) },
+        history: ReplPosition { epoch: before, offset: ReplOffset(100) },
         master_gone: true,
         was_master: false,
     };

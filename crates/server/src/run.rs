@@ -43,17 +43,17 @@ pub fn run(
     host: Host,
     ready: impl FnOnce(),
 ) -> anyhow::Result<()> {
-    clock::start();
+    clock::start_calibration();
     anyhow::ensure!(
         !config.settings().daemonize,
         "daemonize yes is not supported: start the process under a supervisor, or in the background \
          of a shell"
     );
-    let sentinel_group = enter_folder(&mut config)?;
+    let sentinel_group = enter_data_dir(&mut config)?;
     let workers = worker_count(config.settings());
     descriptors::limit_clients(&mut config, workers).map_err(anyhow::Error::msg)?;
     let settings = config.settings().clone();
-    let _in_use = mark_folder_in_use();
+    let _dir_lock = lock_data_dir();
     let listeners = listen::open(&settings)?;
     let node = Node::new(NodeParams {
         config_file: config_file.to_owned(),
@@ -66,11 +66,11 @@ pub fn run(
         .with_context(|| format!("cannot write the pidfile {}", settings.pidfile))?;
     let threads = start_workers(&node, workers)?;
     search::start(node.search.clone(), node.barrier.participant())?;
-    // Start before loading, so that it can report progress.
+    // Start the HTTP server before loading, so that health checks can report progress.
     http::start(&node)?;
-    let main = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let mut signals = main.block_on(async { Signals::new() })?;
-    let listeners = match main.block_on(load_data(&node, listeners, &mut signals))? {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let mut signals = runtime.block_on(async { Signals::new() })?;
+    let listeners = match runtime.block_on(load_data(&node, listeners, &mut signals))? {
         AfterLoad::Serve(listeners) => listeners,
         AfterLoad::Exit => return Ok(()),
     };
@@ -83,7 +83,7 @@ pub fn run(
     listen::serve(&node, listeners)?;
     tracing::info!("Ready to accept connections tcp (port {port}, {workers} workers)");
     ready();
-    main.block_on(wait_for_shutdown(&node, &mut signals))?;
+    runtime.block_on(wait_for_shutdown(&node, &mut signals))?;
     node.sentinel_host.stop();
     node.shutdown.begin();
     node.listen_sockets.close();
@@ -98,7 +98,7 @@ pub fn run(
     Ok(())
 }
 
-/// Initialization that precedes the workers' start.
+/// Initializes the node before the workers start.
 fn prepare(node: &Arc<Node>, settings: &Settings) -> anyhow::Result<()> {
     log_startup(node);
     slotward_system::make_private(Path::new(&settings.aclfile));
@@ -115,12 +115,12 @@ fn prepare(node: &Arc<Node>, settings: &Settings) -> anyhow::Result<()> {
 /// # Errors
 /// The errors that startup would report.
 pub fn replay_aof(config: Config, folder: &Path, names: &[String]) -> anyhow::Result<()> {
-    clock::start();
+    clock::start_calibration();
     let workers = worker_count(config.settings());
     let node = Node::new(standalone_params(config, workers)?)?;
     start_workers(&node, workers)?;
-    let main = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let outcome = main.block_on(aof::load_read_only(&node, folder, names));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let outcome = runtime.block_on(aof::load_read_only(&node, folder, names));
     node.shutdown.begin();
     outcome
 }
@@ -151,7 +151,7 @@ fn start_tasks(node: &Node, settings: &Settings) {
 }
 
 /// Changes to the data directory, and loads the saved sentinel group and shared settings.
-fn enter_folder(config: &mut Config) -> anyhow::Result<Option<SentinelGroup>> {
+fn enter_data_dir(config: &mut Config) -> anyhow::Result<Option<SentinelGroup>> {
     let dir = &config.settings().dir;
     fs::create_dir_all(dir)
         .and_then(|()| std::env::set_current_dir(dir))
@@ -165,7 +165,7 @@ fn enter_folder(config: &mut Config) -> anyhow::Result<Option<SentinelGroup>> {
         settings::shared::load_cached(config);
     }
     if is_released {
-        config.keep_shared();
+        config.adopt_shared();
         control::restore_released(config).map_err(anyhow::Error::msg)?;
     }
     Ok(sentinel_group)
@@ -173,7 +173,7 @@ fn enter_folder(config: &mut Config) -> anyhow::Result<Option<SentinelGroup>> {
 
 /// Takes a shared lock on the data directory, so that `restore --folders` refuses it. Best effort:
 /// not all file systems support locks.
-fn mark_folder_in_use() -> Option<fs::File> {
+fn lock_data_dir() -> Option<fs::File> {
     fs::File::open(".").ok().filter(|folder| folder.try_lock_shared().is_ok())
 }
 
@@ -271,14 +271,14 @@ async fn wait_for_shutdown(node: &Arc<Node>, signals: &mut Signals) -> anyhow::R
             }
             () = node.shutdown.requested() => {}
         }
-        let leave = async {
+        let drain = async {
             while node.timers_paused.load(Ordering::Relaxed) {
                 tokio::time::sleep(PAUSE_POLL_INTERVAL).await;
             }
             replication::drain_for_shutdown(node, control::stop(node)).await;
         };
         let cancelled = tokio::select! {
-            () = leave => false,
+            () = drain => false,
             () = node.shutdown.immediate_requested() => false,
             name = signals.next_interrupt() => {
                 tracing::warn!("Received {name} while shutting down: no longer waiting for replicas");

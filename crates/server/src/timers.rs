@@ -68,7 +68,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         if ticks.is_multiple_of(10) {
             check_mailboxes(node);
             node.observe.end_second(&node.live.load().settings);
-            search::drop_unused(node).await;
+            search::drop_idle_indexes(node).await;
         }
         if ticks.is_multiple_of(NOTICE_TICKS) {
             log_notices(node);
@@ -132,14 +132,14 @@ fn check_clients(node: &Node, client_cursor: &mut u64, unauthenticated: &mut Una
     unauthenticated.enforce_limit(node);
 }
 
-/// Closes a connection that has been idle for more than `timeout` seconds.
-fn close_if_idle(client: &Client, timeout: u64) {
-    let seconds = i64::try_from(timeout).unwrap_or(i64::MAX / 2000);
+/// Closes a connection that has been idle for more than `timeout_s` seconds.
+fn close_if_idle(client: &Client, timeout_s: u64) {
+    let seconds = i64::try_from(timeout_s).unwrap_or(i64::MAX / 2000);
     let exempt = [mark::REPLICA, mark::MASTER, mark::BLOCKED, mark::SUBSCRIBED];
     let idle_ms = clock::unix_now().0 - client.last_active.load(Ordering::Relaxed);
-    if timeout > 0
+    if timeout_s > 0
         && idle_ms > seconds * 1000
-        && !exempt.into_iter().any(|one| client.has_flag(one))
+        && !exempt.into_iter().any(|flag| client.has_flag(flag))
     {
         tracing::debug!(client = client.id, "closing an idle connection");
         client.kill();

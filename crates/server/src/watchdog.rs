@@ -25,8 +25,8 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 struct Probe {
-    /// The task holds a clone until it has run.
-    task: Arc<()>,
+    /// The probe task holds a clone of this token until it has run.
+    token: Arc<()>,
     /// Counted in ticks rather than wall time, so that a suspended process does not look stuck.
     waited_ms: u64,
     is_stuck: bool,
@@ -40,7 +40,7 @@ pub(crate) fn start(node: &Arc<Node>) -> io::Result<()> {
 
 fn run(node: &Arc<Node>) {
     let mut probes: Vec<Probe> = (0..=node.worker_count()).map(|_| Probe::default()).collect();
-    while !node.shutdown.has_begun() || probes.iter().any(Probe::is_pending) {
+    while !node.shutdown.is_stopping() || probes.iter().any(Probe::is_pending) {
         thread::sleep(Duration::from_millis(INTERVAL_MS));
         probes.iter_mut().enumerate().for_each(|(index, probe)| probe.check(node, index));
         let is_stuck = probes.iter().any(|probe| probe.is_stuck);
@@ -53,7 +53,7 @@ fn run(node: &Arc<Node>) {
 
 impl Probe {
     fn is_pending(&self) -> bool {
-        Arc::strong_count(&self.task) > 1
+        Arc::strong_count(&self.token) > 1
     }
 
     fn check(&mut self, node: &Node, index: usize) {
@@ -62,7 +62,7 @@ impl Probe {
                 tracing::warn!("worker-{index} runs again after {} ms", self.waited_ms);
             }
             self.waited_ms = 0;
-            let token = Arc::clone(&self.task);
+            let token = Arc::clone(&self.token);
             let task = move |_: Rc<Worker>| async move { drop(token) };
             return if index < node.worker_count() {
                 node.spawn_on(index, task)
@@ -93,20 +93,20 @@ fn thread_state(index: usize) -> Option<String> {
     fs::read_dir("/proc/self/task").ok()?.flatten().find_map(|task| {
         let read = |name| fs::read_to_string(task.path().join(name)).ok();
         read("comm").filter(|name| name.trim() == format!("worker-{index}"))?;
-        let waits =
+        let wchan =
             read("wchan").filter(|name| name != "0").map(|name| format!(" waits in {name}"));
-        Some(format!("{}{}", task.file_name().display(), waits.unwrap_or_default()))
+        Some(format!("{}{}", task.file_name().display(), wchan.unwrap_or_default()))
     })
 }
 
 fn exit(node: &Arc<Node>) -> ! {
     tracing::error!("a worker is stuck: exiting without a handover or a snapshot");
-    let (node, (done, is_done)) = (Arc::clone(node), std::sync::mpsc::channel::<()>());
-    // The stuck worker may hold a lock that this needs.
-    let _syncing = thread::Builder::new().spawn(move || {
+    let (node, (done_tx, done_rx)) = (Arc::clone(node), std::sync::mpsc::channel::<()>());
+    // Flush on another thread: the stuck worker may hold a lock that the flush needs.
+    let _thread = thread::Builder::new().spawn(move || {
         aof::finish(&node);
-        drop(done);
+        drop(done_tx);
     });
-    let _timed_out = is_done.recv_timeout(SYNC_TIMEOUT);
+    let _ignored = done_rx.recv_timeout(SYNC_TIMEOUT);
     std::process::exit(1)
 }

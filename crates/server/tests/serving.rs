@@ -81,9 +81,9 @@ struct Client {
 }
 
 impl Client {
-    fn send(&mut self, words: &[&str]) {
+    fn send(&mut self, argv: &[&str]) {
         let mut out = Vec::new();
-        encode_command(&mut out, words.iter().map(|word| word.as_bytes()));
+        encode_command(&mut out, argv.iter().map(|word| word.as_bytes()));
         self.send_raw(&out);
     }
 
@@ -105,14 +105,14 @@ impl Client {
         }
     }
 
-    fn call(&mut self, words: &[&str]) -> Value {
-        self.send(words);
+    fn call(&mut self, argv: &[&str]) -> Value {
+        self.send(argv);
         self.reply()
     }
 
     /// Returns the reply as text, for assertions.
-    fn text(&mut self, words: &[&str]) -> String {
-        show(&self.call(words))
+    fn text(&mut self, argv: &[&str]) -> String {
+        show(&self.call(argv))
     }
 
     fn read_until_closed(&mut self) -> Vec<u8> {
@@ -136,10 +136,10 @@ fn show(value: &Value) -> String {
     }
 }
 
-fn check(client: &mut Client, dialogue: &[(&str, &str)]) {
-    for (command, want) in dialogue {
-        let words: Vec<&str> = command.split(' ').collect();
-        assert_eq!(client.text(&words), *want, "{command}");
+fn check(client: &mut Client, exchanges: &[(&str, &str)]) {
+    for (command, want) in exchanges {
+        let argv: Vec<&str> = command.split(' ').collect();
+        assert_eq!(client.text(&argv), *want, "{command}");
     }
 }
 
@@ -362,9 +362,9 @@ fn scan_returns_every_key_of_an_idle_database() {
     ] {
         let (mut cursor, mut found) = ("0".to_owned(), std::collections::BTreeSet::new());
         loop {
-            let mut words = vec!["SCAN", cursor.as_str(), "COUNT", count];
-            words.extend(&options);
-            let Value::Array(parts) = client.call(&words) else { panic!("SCAN replies an array") };
+            let mut argv = vec!["SCAN", cursor.as_str(), "COUNT", count];
+            argv.extend(&options);
+            let Value::Array(parts) = client.call(&argv) else { panic!("SCAN replies an array") };
             let keys = parts[1].as_array().expect("a list of keys");
             found.extend(keys.iter().map(show));
             cursor = show(&parts[0]);

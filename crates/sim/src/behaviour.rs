@@ -5,24 +5,28 @@ use slotward_topology::Timing;
 
 use crate::world::{Plan, Proc, World};
 
-fn formed_as(plan: Plan) -> (World, Proc) {
+fn start_shard_with(plan: Plan) -> (World, Proc) {
     let mut world = World::new(plan);
-    assert!(world.converges_within(20_000), "no shard forms:\n{}", world.dump_state());
+    assert!(world.converges_within(20_000), "shard did not form:\n{}", world.dump_state());
     world.run_for(1_000);
     let master = world.master(0).expect("the shard has a master");
     (world, master)
 }
 
-fn formed(seed: u64, nodes: usize) -> (World, Proc) {
-    formed_as(Plan::one_shard(seed, nodes))
+fn start_shard(seed: u64, nodes: usize) -> (World, Proc) {
+    start_shard_with(Plan::one_shard(seed, nodes))
 }
 
 /// Returns the milliseconds until a node other than `old` accepts writes.
 fn time_to_failover(world: &mut World, old: Proc) -> u64 {
-    let began = world.now_ms();
+    let start_ms = world.now_ms();
     let has_new_master = |world: &World| world.master(0).is_some_and(|master| master != old);
-    assert!(world.run_until(10_000, has_new_master), "no successor:\n{}", world.dump_state());
-    world.now_ms() - began
+    assert!(
+        world.run_until(10_000, has_new_master),
+        "no replica was promoted:\n{}",
+        world.dump_state()
+    );
+    world.now_ms() - start_ms
 }
 
 fn promoted_by(world: &World, basis: PromotionBasis) -> bool {
@@ -32,7 +36,7 @@ fn promoted_by(world: &World, basis: PromotionBasis) -> bool {
 fn assert_converges(world: &mut World) {
     let converged = world.converges_within(30_000);
     assert_eq!(world.violation(), None);
-    assert!(converged, "does not converge:\n{}", world.dump_state());
+    assert!(converged, "cluster did not converge:\n{}", world.dump_state());
 }
 
 fn request(world: &World, mode: FailoverMode) -> FailoverRequest {
@@ -43,7 +47,7 @@ fn request(world: &World, mode: FailoverMode) -> FailoverRequest {
 #[test]
 fn a_killed_master_fails_over_quickly() {
     for seed in 0..10 {
-        let (mut world, master) = formed(seed, 3);
+        let (mut world, master) = start_shard(seed, 3);
         world.kill(master);
         let took = time_to_failover(&mut world, master);
         assert!(took <= 200 && promoted_by(&world, PromotionBasis::Gone), "seed {seed}: {took} ms");
@@ -53,7 +57,7 @@ fn a_killed_master_fails_over_quickly() {
 
 #[test]
 fn a_hung_master_fails_over_after_its_lease() {
-    let (mut world, master) = formed(1, 3);
+    let (mut world, master) = start_shard(1, 3);
     world.freeze(master);
     let took = time_to_failover(&mut world, master);
     assert!(
@@ -67,7 +71,7 @@ fn a_hung_master_fails_over_after_its_lease() {
 #[test]
 fn strict_fencing_waits_even_for_a_dead_master() {
     let timing = Timing { fencing_strict: true, ..Timing::default() };
-    let (mut world, master) = formed_as(Plan { timing, ..Plan::one_shard(3, 3) });
+    let (mut world, master) = start_shard_with(Plan { timing, ..Plan::one_shard(3, 3) });
     world.kill(master);
     let took = time_to_failover(&mut world, master);
     assert!(took >= 900 && promoted_by(&world, PromotionBasis::RanOut), "{took} ms");
@@ -75,8 +79,8 @@ fn strict_fencing_waits_even_for_a_dead_master() {
 }
 
 #[test]
-fn when_all_restart_the_shard_comes_back() {
-    let (mut world, _) = formed(5, 3);
+fn a_shard_recovers_from_a_full_restart() {
+    let (mut world, _) = start_shard(5, 3);
     world.nodes().for_each(|node| world.kill(node));
     world.run_for(500);
     assert_converges(&mut world);
@@ -86,15 +90,15 @@ fn when_all_restart_the_shard_comes_back() {
 /// A replica outside the in-sync set has more data than the restarted members recovered.
 #[test]
 fn after_a_full_restart_the_node_with_most_data_is_promoted() {
-    let (mut world, master) = formed(6, 3);
-    let late = world.nodes().rfind(|&node| node != master).expect("a replica");
-    world.kill(late);
+    let (mut world, master) = start_shard(6, 3);
+    let replica = world.nodes().rfind(|&node| node != master).expect("a replica");
+    world.kill(replica);
     world.run_for(100);
-    world.start(late);
-    assert!(world.run_until(2_000, |world| world.is_linked(late)));
-    assert!(!world.is_in_sync(late), "it has only just connected");
-    let len_before = world.data_len(late);
-    for node in world.nodes().filter(|&node| node != late) {
+    world.start(replica);
+    assert!(world.run_until(2_000, |world| world.is_linked(replica)));
+    assert!(!world.is_in_sync(replica), "a newly connected replica must not be in sync");
+    let len_before = world.data_len(replica);
+    for node in world.nodes().filter(|&node| node != replica) {
         world.kill(node);
         world.start(node);
     }
@@ -102,14 +106,14 @@ fn after_a_full_restart_the_node_with_most_data_is_promoted() {
     assert!(promoted_by(&world, PromotionBasis::AllRestarted), "{:?}", world.promotions());
     assert!(
         world.data_len(world.master(0).expect("the shard has a master")) >= len_before,
-        "data is lost"
+        "the new master must have the replica's data"
     );
     assert_converges(&mut world);
 }
 
 #[test]
 fn a_manual_failover_loses_nothing_and_is_quick() {
-    let (mut world, master) = formed(6, 3);
+    let (mut world, master) = start_shard(6, 3);
     let to = world.nodes().find(|&node| node != master).expect("a replica");
     let before = world.data_len(master);
     world.send_to_node(to, NodeEvent::FailoverRequested(FailoverMode::HandOver));
@@ -124,7 +128,7 @@ fn a_manual_failover_loses_nothing_and_is_quick() {
 
 #[test]
 fn a_forced_failover_needs_no_consent() {
-    let (mut world, master) = formed(7, 3);
+    let (mut world, master) = start_shard(7, 3);
     let to = world.nodes().find(|&node| node != master).expect("a replica");
     world.send_to_node(to, NodeEvent::FailoverRequested(FailoverMode::Force));
     time_to_failover(&mut world, master);
@@ -134,7 +138,7 @@ fn a_forced_failover_needs_no_consent() {
 
 #[test]
 fn a_sentinel_accepts_a_manual_failover() {
-    let (mut world, master) = formed(8, 3);
+    let (mut world, master) = start_shard(8, 3);
     let follower = (world.leader() + 1) % 3;
     let request = request(&world, FailoverMode::HandOver);
     world.send_to_sentinel(follower, SentinelEvent::FailoverRequested(request));
@@ -149,20 +153,22 @@ fn a_sentinel_accepts_a_manual_failover() {
 
 #[test]
 fn a_graceful_stop_hands_over_first() {
-    let (mut world, master) = formed(9, 3);
+    let (mut world, master) = start_shard(9, 3);
     world.send_to_node(master, NodeEvent::StopRequested);
     let took = time_to_failover(&mut world, master);
     world.run_for(200);
     assert!(
-        took < 200 && world.stopped(master) && promoted_by(&world, PromotionBasis::Consent),
+        took < 200
+            && world.is_ready_to_exit(master)
+            && promoted_by(&world, PromotionBasis::Consent),
         "{took} ms"
     );
     assert_converges(&mut world);
 }
 
 #[test]
-fn a_consent_is_final_and_the_master_is_confirmed_in_the_next_epoch() {
-    let (mut world, master) = formed(10, 2);
+fn a_failed_handover_reconfirms_the_master_in_a_new_epoch() {
+    let (mut world, master) = start_shard(10, 2);
     let to = world.nodes().find(|&node| node != master).expect("a replica");
     let epoch = world.epoch(0);
     world.send_to_node(to, NodeEvent::FailoverRequested(FailoverMode::HandOver));
@@ -176,25 +182,25 @@ fn a_consent_is_final_and_the_master_is_confirmed_in_the_next_epoch() {
 
 #[test]
 fn the_data_plane_runs_without_sentinels() {
-    let (mut world, master) = formed(11, 3);
+    let (mut world, master) = start_shard(11, 3);
     let epoch = world.epoch(0);
     world.sentinels().for_each(|sentinel| world.kill(sentinel));
     world.run_for(60_000);
-    assert_eq!(world.master(0), Some(master), "its replicas hold its lease");
+    assert_eq!(world.master(0), Some(master), "replicas must renew the master's lease");
     world.sentinels().for_each(|sentinel| world.start(sentinel));
     world.run_for(3_000);
-    assert_eq!((world.master(0), world.epoch(0)), (Some(master), epoch), "no failover happened");
+    assert_eq!((world.master(0), world.epoch(0)), (Some(master), epoch), "expected no failover");
     assert_converges(&mut world);
 }
 
 #[test]
 fn one_partitioned_sentinel_causes_no_failover() {
-    let (mut world, master) = formed(12, 3);
+    let (mut world, master) = start_shard(12, 3);
     let partitioned = (world.leader() + 1) % 3;
-    world.cut(master, partitioned);
+    world.cut_link(master, partitioned);
     world.run_for(5_000);
     assert_eq!(world.master(0), Some(master), "two sentinels still acknowledge");
-    world.uncut(master, partitioned);
+    world.restore_link(master, partitioned);
     assert_converges(&mut world);
     assert_eq!(world.master(0), Some(master));
     assert!(
@@ -207,7 +213,7 @@ fn one_partitioned_sentinel_causes_no_failover() {
 #[test]
 fn failover_survives_a_leader_crash() {
     for after in [20, 55, 60, 65, 80] {
-        let (mut world, master) = formed(13 + after, 3);
+        let (mut world, master) = start_shard(13 + after, 3);
         world.kill(master);
         world.run_for(after);
         world.kill(world.leader());
@@ -220,8 +226,8 @@ fn failover_survives_a_leader_crash() {
 
 /// A replica is promotable as soon as it has caught up.
 #[test]
-fn a_replica_that_has_caught_up_joins_at_once() {
-    let (mut world, master) = formed(14, 2);
+fn a_caught_up_replica_joins_the_in_sync_set_promptly() {
+    let (mut world, master) = start_shard(14, 2);
     let replica = world.nodes().find(|&node| node != master).expect("a replica");
     world.kill(replica);
     world.run_for(2_000);
@@ -232,18 +238,18 @@ fn a_replica_that_has_caught_up_joins_at_once() {
 
 #[test]
 fn a_dead_master_leaves_the_in_sync_set_immediately() {
-    let (mut world, master) = formed(1, 3);
+    let (mut world, master) = start_shard(1, 3);
     world.kill(master);
     time_to_failover(&mut world, master);
-    let out = world.run_until(100, |world| !world.is_in_sync(master));
-    assert!(out, "it is still in the in-sync set:\n{}", world.dump_state());
+    let is_removed = world.run_until(100, |world| !world.is_in_sync(master));
+    assert!(is_removed, "the dead master must leave the in-sync set:\n{}", world.dump_state());
     assert_converges(&mut world);
 }
 
 #[test]
 fn a_takeover_promotes_a_replica_outside_the_in_sync_set() {
     for seed in 0..10 {
-        let (mut world, master) = formed(seed, 2);
+        let (mut world, master) = start_shard(seed, 2);
         let replica = world.nodes().find(|node| *node != master).expect("a replica");
         world.freeze(replica);
         world.run_for(3_000);
@@ -261,9 +267,9 @@ fn a_takeover_promotes_a_replica_outside_the_in_sync_set() {
 
 #[test]
 fn a_clone_is_refused_only_while_the_original_runs() {
-    let (mut world, master) = formed(1, 2);
+    let (mut world, master) = start_shard(1, 2);
     assert!(world.refuses_clone_of(master));
     world.power_off(master);
     world.run_for(500);
-    assert!(!world.refuses_clone_of(master), "a restart after a power cut would be refused");
+    assert!(!world.refuses_clone_of(master), "a restart after power loss must be accepted");
 }

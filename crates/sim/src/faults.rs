@@ -11,11 +11,11 @@ pub struct Faults {
     /// Message duplication, except on connections.
     pub(crate) duplicate: u64,
     /// Maximum normal message delay.
-    pub(crate) delay_max: u64,
+    pub(crate) delay_max_us: u64,
     /// A delay of up to three seconds, longer than every timeout.
     pub(crate) long_delay: u64,
     /// Maximum disk write latency.
-    pub(crate) disk_max: u64,
+    pub(crate) disk_max_us: u64,
     /// A spurious leader change, sampled every ten milliseconds.
     pub(crate) leader_change: u64,
     /// A spurious connection reset, as when a router drops its state.
@@ -29,7 +29,7 @@ pub struct Faults {
 impl Faults {
     /// A fault-free local network.
     pub fn none() -> Faults {
-        Faults { delay_max: MS, disk_max: 2 * MS, ..Faults::default() }
+        Faults { delay_max_us: MS, disk_max_us: 2 * MS, ..Faults::default() }
     }
 
     /// Draws a random fault profile.
@@ -37,9 +37,9 @@ impl Faults {
         Faults {
             loss: random.one_of(&[0, 3, 30]),
             duplicate: random.one_of(&[0, 20]),
-            delay_max: random.one_of(&[MS, 20 * MS, 120 * MS]),
+            delay_max_us: random.one_of(&[MS, 20 * MS, 120 * MS]),
             long_delay: random.one_of(&[0, 0, 3, 10]),
-            disk_max: random.one_of(&[2 * MS, 60 * MS]),
+            disk_max_us: random.one_of(&[2 * MS, 60 * MS]),
             leader_change: random.one_of(&[0, 0, 3]),
             reset: random.one_of(&[0, 0, 1]),
             datagrams: random.chance(150),

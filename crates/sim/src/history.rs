@@ -19,14 +19,14 @@ pub(crate) struct Write {
     pub(crate) key: usize,
 }
 
-/// Identifies a prefix of a history.
+/// Identifies a prefix of a write log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Mark {
+pub(crate) struct LogMark {
     len: usize,
     hash: u64,
 }
 
-impl Mark {
+impl LogMark {
     pub(crate) fn len(self) -> usize {
         self.len
     }
@@ -34,14 +34,14 @@ impl Mark {
 
 /// All writes in order, and the resulting values.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct History {
+pub(crate) struct WriteLog {
     writes: Vec<Write>,
     /// `hashes[n]` covers the first `n + 1` writes.
     hashes: Vec<u64>,
     values: [u64; KEYS],
 }
 
-impl History {
+impl WriteLog {
     pub(crate) fn push(&mut self, write: Write) {
         let mut hash = self.hashes.last().copied().unwrap_or(0x243f_6a88_85a3_08d3);
         for word in [write.epoch.0, write.op, write.key as u64] {
@@ -65,7 +65,7 @@ impl History {
         &self.writes[index..]
     }
 
-    /// The operation that wrote last to the key; 0 if none did.
+    /// The id of the last operation that wrote the key, or 0.
     pub(crate) fn value(&self, key: usize) -> u64 {
         self.values[key]
     }
@@ -74,23 +74,23 @@ impl History {
         self.writes.last().map_or(Epoch(0), |write| write.epoch)
     }
 
-    /// Returns the mark of the whole history.
-    pub(crate) fn mark(&self) -> Mark {
-        Mark { len: self.len(), hash: self.hashes.last().copied().unwrap_or(0) }
+    /// Returns the mark of the whole log.
+    pub(crate) fn mark(&self) -> LogMark {
+        LogMark { len: self.len(), hash: self.hashes.last().copied().unwrap_or(0) }
     }
 
-    /// Whether the history starts with the marked prefix.
-    pub(crate) fn includes(&self, mark: Mark) -> bool {
+    /// Whether the log starts with the marked prefix.
+    pub(crate) fn includes(&self, mark: LogMark) -> bool {
         mark.len == 0 || self.hashes.get(mark.len - 1) == Some(&mark.hash)
     }
 
-    pub(crate) fn is_prefix_of(&self, other: &History) -> bool {
+    pub(crate) fn is_prefix_of(&self, other: &WriteLog) -> bool {
         other.includes(self.mark())
     }
 
     pub(crate) fn truncate(&mut self, len: usize) {
         let writes: Vec<Write> = self.writes.drain(..).take(len).collect();
-        *self = History::default();
+        *self = WriteLog::default();
         writes.into_iter().for_each(|write| self.push(write));
     }
 }
@@ -102,7 +102,7 @@ mod tests {
     #[test]
     fn a_mark_identifies_a_prefix() {
         let write = |op| Write { epoch: Epoch(1), op, key: 0 };
-        let (mut one, mut other) = (History::default(), History::default());
+        let (mut one, mut other) = (WriteLog::default(), WriteLog::default());
         one.push(write(1));
         other.push(write(2));
         assert!(!one.is_prefix_of(&other));

@@ -31,7 +31,7 @@ struct Options {
     from: u64,
     plant: Option<Plant>,
     story: Option<String>,
-    broken: bool,
+    with_bug: bool,
     moves: Option<u64>,
     scale: Option<usize>,
 }
@@ -50,7 +50,7 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     if arguments.iter().any(|argument| argument == "--hunt") {
-        hunt(&mut out);
+        find_detecting_seeds(&mut out);
         return ExitCode::SUCCESS;
     }
     let result = match options(&arguments) {
@@ -75,15 +75,15 @@ fn main() -> ExitCode {
 
 fn options(arguments: &[String]) -> Result<Options, String> {
     let mut options = Options::default();
-    let mut left = arguments.iter();
-    while let Some(name) = left.next() {
-        let value = left.next().ok_or_else(|| USAGE.to_owned())?;
+    let mut remaining = arguments.iter();
+    while let Some(name) = remaining.next() {
+        let value = remaining.next().ok_or_else(|| USAGE.to_owned())?;
         let number = || value.parse().map_err(|_| format!("{value} is not a number\n{USAGE}"));
         match name.as_str() {
             "--seed" => options.seed = Some(number()?),
             "--seeds" => options.seeds = Some(number()?),
             "--story" => options.story = Some(value.clone()),
-            "--broken" => options.broken = value == "yes",
+            "--broken" => options.with_bug = value == "yes",
             "--moves" => options.moves = Some(number()?),
             "--scale" => options.scale = Some(number()? as usize),
             "--from" => options.from = number()?,
@@ -114,7 +114,7 @@ fn moves(from: u64, count: u64, bug: Option<Plant>) -> Result<String, String> {
     let (mut begun, mut committed, mut acknowledged) = (0, 0, 0);
     for seed in from..from + count {
         let report = slotward_sim::moves::run(seed)?;
-        begun += report.begun;
+        begun += report.started;
         committed += report.committed;
         acknowledged += report.acknowledged;
     }
@@ -148,7 +148,7 @@ fn story(options: &Options) -> Result<String, String> {
     let trace = |line: &str| {
         let _ignored = writeln!(std::io::stdout(), "{line}");
     };
-    let result = scenario.run(options.seed.unwrap_or(0), options.broken, Some(trace));
+    let result = scenario.run(options.seed.unwrap_or(0), options.with_bug, Some(trace));
     result.map(|()| "no violations".to_owned())
 }
 
@@ -175,13 +175,13 @@ fn run_scenarios(out: &mut impl Write) {
 }
 
 /// Prints the first seed that detects each planted bug.
-fn hunt(out: &mut impl Write) {
+fn find_detecting_seeds(out: &mut impl Write) {
     std::panic::set_hook(Box::new(|_| {}));
     for &bug in Plant::ALL {
         plant(Some(bug));
         let found = (0..1500).find_map(|seed| simulate_seed(seed).err());
-        let what = found.as_deref().unwrap_or("NOT FOUND").lines().next().unwrap_or_default();
-        let _ignored = writeln!(out, "{bug:?}: {what}");
+        let first_line = found.as_deref().unwrap_or("NOT FOUND").lines().next().unwrap_or_default();
+        let _ignored = writeln!(out, "{bug:?}: {first_line}");
     }
 }
 

@@ -75,7 +75,7 @@ pub fn plan(seed: u64) -> Plan {
         // Exactly the maximum drift that the margin allows.
         drift_percent: u64::from(timing.drift_percent),
         timing: Timing { fencing_strict: strict, ..timing },
-        repl_timeout: random.one_of(&[2_000, 6_000]) * MS,
+        repl_timeout_us: random.one_of(&[2_000, 6_000]) * MS,
     }
 }
 
@@ -133,28 +133,28 @@ fn inject_fault(world: &mut World, random: &mut Random) {
     let other = random.below(procs) as Proc;
     let is_node = world.nodes().contains(&proc);
     match random.below(25) {
-        22 if is_node => world.copy_folder(proc),
-        23 if is_node => world.restore_folder(proc, random.one_of(&[300, 900])),
+        22 if is_node => world.back_up_dir(proc),
+        23 if is_node => world.restore_dir(proc, random.one_of(&[300, 900])),
         24 => world.fill_disk(proc, 500 + random.below(5_000)),
         0 | 1 => world.kill(proc),
         2 => world.power_off(proc),
-        3..=6 if !world.alive(proc) => {
-            let kept = random.one_of(&[0, 0, 900, 1000]);
-            world.start_with(proc, kept);
+        3..=6 if !world.is_alive(proc) => {
+            let kept_per_mille = random.one_of(&[0, 0, 900, 1000]);
+            world.start_with_data_permille(proc, kept_per_mille);
         }
         3 if is_node => {
             // An immediate restart, as by a supervisor.
             world.kill(proc);
-            world.start_with(proc, 0);
+            world.start_with_data_permille(proc, 0);
         }
-        4 if proc != other => world.cut(proc, other),
+        4 if proc != other => world.cut_link(proc, other),
         5 | 6 => world.freeze(proc),
         7 | 8 => world.thaw(proc),
         9 => world.isolate(proc),
         10..=12 => world.rejoin(proc),
-        // A one-way partition from the sentinels. Its replicas may still reach it.
-        13 => world.sentinels().for_each(|sentinel| world.cut(proc, sentinel)),
-        14 => world.sentinels().for_each(|sentinel| world.cut(sentinel, proc)),
+        // A one-way partition from the sentinels. Replication links are unaffected.
+        13 => world.sentinels().for_each(|sentinel| world.cut_link(proc, sentinel)),
+        14 => world.sentinels().for_each(|sentinel| world.cut_link(sentinel, proc)),
         15 if is_node => {
             world.nodes().filter(|&node| node != proc).for_each(|node| world.partition(proc, node))
         }
@@ -166,9 +166,12 @@ fn inject_fault(world: &mut World, random: &mut Random) {
             world.send_if_running(proc, NodeEvent::FailoverRequested(mode));
         }
         _ => {
-            let dead: Vec<Proc> = world.procs().filter(|&proc| !world.alive(proc)).collect();
+            let dead: Vec<Proc> = world.procs().filter(|&proc| !world.is_alive(proc)).collect();
             if !dead.is_empty() {
-                world.start_with(random.one_of(&dead), random.one_of(&[0, 0, 900, 1000]));
+                world.start_with_data_permille(
+                    random.one_of(&dead),
+                    random.one_of(&[0, 0, 900, 1000]),
+                );
             }
         }
     }
@@ -180,7 +183,7 @@ fn split_network(world: &mut World, random: &mut Random) {
     for one in world.procs() {
         for other in world.procs() {
             if side[one] != side[other] {
-                world.cut(one, other);
+                world.cut_link(one, other);
             }
         }
     }

@@ -13,9 +13,9 @@ pub(crate) struct Call {
     /// The value written or read. 0 is the initial value.
     pub(crate) value: u64,
     pub(crate) is_write: bool,
-    pub(crate) began: u64,
+    pub(crate) started_at: u64,
     /// `u64::MAX` if there was no reply.
-    pub(crate) ended: u64,
+    pub(crate) ended_at: u64,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -36,24 +36,24 @@ impl Zone {
 /// Returns an error if the history is not linearizable.
 pub(crate) fn check(calls: &[Call]) -> Result<(), String> {
     let mut zones: BTreeMap<u64, Zone> = BTreeMap::new();
-    let mut written: BTreeMap<u64, u64> = BTreeMap::from([(0, 0)]);
+    let mut write_starts: BTreeMap<u64, u64> = BTreeMap::from([(0, 0)]);
     let start = Zone { value: 0, first_end: 0, last_begin: 0 };
     zones.insert(0, start);
     for call in calls.iter().filter(|call| call.is_write) {
-        written.insert(call.value, call.began);
+        write_starts.insert(call.value, call.started_at);
     }
     for call in calls {
-        let Some(&began) = written.get(&call.value) else {
+        let Some(&started_at) = write_starts.get(&call.value) else {
             return Err(format!("value {} was read and never written", call.value));
         };
-        if call.ended < began {
+        if call.ended_at < started_at {
             return Err(format!("value {} was read before it was written", call.value));
         }
-        let (first_end, last_begin) = (call.ended, call.began);
+        let (first_end, last_begin) = (call.ended_at, call.started_at);
         let new = Zone { value: call.value, first_end, last_begin };
         let zone = zones.entry(call.value).or_insert(new);
-        zone.first_end = zone.first_end.min(call.ended);
-        zone.last_begin = zone.last_begin.max(call.began);
+        zone.first_end = zone.first_end.min(call.ended_at);
+        zone.last_begin = zone.last_begin.max(call.started_at);
     }
     let (mut forward, backward): (Vec<Zone>, Vec<Zone>) =
         zones.into_values().partition(Zone::is_forward);
@@ -69,8 +69,8 @@ pub(crate) fn check(calls: &[Call]) -> Result<(), String> {
     for zone in backward {
         let index = forward.partition_point(|forward| forward.first_end < zone.last_begin);
         if index > 0 && zone.first_end < forward[index - 1].last_begin {
-            let over = forward[index - 1].value;
-            return Err(format!("value {} was written while {over} stayed current", zone.value));
+            let current = forward[index - 1].value;
+            return Err(format!("value {} was written while {current} stayed current", zone.value));
         }
     }
     Ok(())
@@ -80,12 +80,12 @@ pub(crate) fn check(calls: &[Call]) -> Result<(), String> {
 mod tests {
     use super::*;
 
-    fn write(value: u64, began: u64, ended: u64) -> Call {
-        Call { value, is_write: true, began, ended }
+    fn write(value: u64, started_at: u64, ended_at: u64) -> Call {
+        Call { value, is_write: true, started_at, ended_at }
     }
 
-    fn read(value: u64, began: u64, ended: u64) -> Call {
-        Call { value, is_write: false, began, ended }
+    fn read(value: u64, started_at: u64, ended_at: u64) -> Call {
+        Call { value, is_write: false, started_at, ended_at }
     }
 
     #[test]

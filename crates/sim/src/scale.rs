@@ -29,9 +29,9 @@ pub fn scale(shards: usize, clock: RealClock) -> Result<String, String> {
         shards: vec![2; shards],
         timing: Timing::default(),
         drift_percent: 8,
-        repl_timeout: 60_000_000,
+        repl_timeout_us: 60_000_000,
     });
-    world.idle = true;
+    world.clients_paused = true;
     world.measure(clock);
     let all_serve = |world: &World| (0..shards).all(|shard| world.master(shard).is_some());
     if !world.run_until(120_000, all_serve) {
@@ -44,14 +44,15 @@ pub fn scale(shards: usize, clock: RealClock) -> Result<String, String> {
     let (leader, nodes) = (world.leader(), 2 * shards);
     let per_second = |bytes: u64| bytes as f64 / (MEASURE_MS as f64 / 1000.0);
     let cpu_percent = |busy: Duration| busy.as_secs_f64() * 1000.0 / MEASURE_MS as f64 * 100.0;
-    let nodes_cpu_time =
-        |world: &World| -> Duration { world.nodes().filter_map(|node| idle.busy.get(&node)).sum() };
+    let nodes_cpu_time = |world: &World| -> Duration {
+        world.nodes().filter_map(|node| idle.cpu_time.get(&node)).sum()
+    };
     let mut row = String::new();
     let _infallible = write!(
         row,
         "| {nodes} | {:.1} | {:.1} % | {:.2} % | {:.1} |",
         per_second(idle.bytes.get(&leader).copied().unwrap_or(0)) / 1e6,
-        cpu_percent(idle.busy.get(&leader).copied().unwrap_or_default()),
+        cpu_percent(idle.cpu_time.get(&leader).copied().unwrap_or_default()),
         cpu_percent(nodes_cpu_time(&world)) / nodes as f64,
         per_second(idle.bytes.values().sum::<u64>()) / 2.0 / nodes as f64 / 1e3,
     );
@@ -65,7 +66,7 @@ pub fn scale(shards: usize, clock: RealClock) -> Result<String, String> {
     let took = world.now_ms() - died_at;
     let recovery = world.measure(clock);
     let (_, topology_bytes) = recovery.messages.get("topologies").copied().unwrap_or_default();
-    let busy = recovery.busy.get(&leader).copied().unwrap_or_default();
+    let busy = recovery.cpu_time.get(&leader).copied().unwrap_or_default();
     let _infallible = write!(
         row,
         " {} | {took} | {:.1} | {:.0} |",

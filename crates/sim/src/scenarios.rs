@@ -2,7 +2,7 @@
 //! planted bug fails.
 //!
 //! A scenario drives one exact interleaving that random runs rarely reach. Bugs that random runs
-//! find quickly are covered in `tests/lives.rs`.
+//! find quickly are covered by the randomized tests in `tests/`.
 
 use slotward_failover::{
     Entry, FailoverMode, FailoverRequest, NodeEvent, Outcome, Plant, Prepare, PromotionBasis,
@@ -46,47 +46,55 @@ const fn with_two_nodes(
 /// All scenarios.
 pub const SCENARIOS: &[Scenario] = &[
     with_three_nodes("volatile_revocation", Plant::RevocationNotDurable, volatile_revocation),
+    with_three_nodes("revocation_survives_restart", Plant::AckRevoked, revocation_survives_restart),
     with_three_nodes(
-        "what_a_sentinel_revoked_it_remembers",
-        Plant::AckRevoked,
-        revoked_and_restarted,
-    ),
-    with_three_nodes(
-        "older_than_revoked_is_revoked",
-        Plant::NotEqualForGreater,
-        older_than_revoked,
+        "revocation_covers_older_epochs",
+        Plant::RevokesExactEpochOnly,
+        revocation_covers_older_epochs,
     ),
     with_three_nodes("lease_counted_from_receipt", Plant::LeaseFromReceipt, late_acknowledgement),
     with_three_nodes(
         "sentinel_restarts_without_waiting",
-        Plant::SentinelStartsFree,
+        Plant::SentinelSkipsStartupWait,
         sentinel_restarts,
     ),
     with_three_nodes(
         "replica_restarts_without_waiting",
-        Plant::ReplicaStartsFree,
+        Plant::ReplicaSkipsStartupWait,
         replica_restarts,
     ),
     Scenario {
         name: "voters_change",
-        bug: Plant::VotersChangeAtOnce,
+        bug: Plant::NoVoterChangeWait,
         script: voters_change,
         plan: |seed| Plan { sentinels: 5, voters: 3, ..Plan::one_shard(seed, 3) },
     },
-    with_three_nodes("acknowledgements_run_out_first", Plant::NoLeaseWait, forced_too_early),
-    with_two_nodes("stale_decision", Plant::NoMembershipTest, stale_decision),
-    with_two_nodes("set_changes_crossed", Plant::NoVersionTest, set_changes_crossed),
-    with_three_nodes("empty_member_by_name", Plant::MemberByName, empty_member),
+    with_three_nodes("forced_failover_waits_for_lease", Plant::NoLeaseWait, forced_too_early),
+    with_two_nodes("stale_decision", Plant::NoMembershipCheck, stale_decision),
+    with_two_nodes("in_sync_updates_reordered", Plant::NoVersionCheck, in_sync_updates_reordered),
+    with_three_nodes(
+        "restarted_replica_is_not_in_sync",
+        Plant::IgnoresIncarnation,
+        replica_restarts_empty,
+    ),
     with_three_nodes("confirmed_by_offset", Plant::ConfirmedByOffset, confirmed_by_offset),
-    with_three_nodes("longest_is_not_newest", Plant::LongestWins, longest_is_not_newest),
+    with_three_nodes("longest_is_not_newest", Plant::HighestOffsetWins, longest_is_not_newest),
     with_three_nodes("old_master_dropped_at_once", Plant::OldMasterDropped, old_master_dropped),
-    with_three_nodes("own_promises_waited_out", Plant::NoPromiseWait, only_replicas_reach_master),
+    with_three_nodes(
+        "candidate_waits_for_promise_expiry",
+        Plant::NoPromiseWait,
+        only_replicas_reach_master,
+    ),
     with_three_nodes("older_promise_waived", Plant::OlderPromiseWaived, older_promise),
-    with_three_nodes("prepared_for_ever", Plant::PreparedForEver, prepared_for_ever),
+    with_three_nodes("abandoned_prepare", Plant::PrepareNeverResolved, abandoned_prepare),
     with_three_nodes("consent_withdrawn", Plant::ConsentWithdrawn, consent_withdrawn),
     with_three_nodes("inherited_high_water", Plant::InheritedHighWater, inherited_high_water),
-    with_three_nodes("copy_dropped_first", Plant::CopyDroppedFirst, copy_dropped_first),
-    with_three_nodes("check_freeze_reply", Plant::ReplyWithoutTest, check_freeze_reply),
+    with_three_nodes("flush_before_full_sync", Plant::FlushBeforeFullSync, flush_before_full_sync),
+    with_three_nodes(
+        "frozen_master_rechecks_lease",
+        Plant::ReplyWithoutLeaseCheck,
+        frozen_master_rechecks_lease,
+    ),
     Scenario {
         name: "lease_outlives_stream",
         bug: Plant::LeaseOutlivesStream,
@@ -111,7 +119,7 @@ impl Scenario {
         }
         if !world.converges_within(20_000) {
             plant(None);
-            return Err(format!("no shard forms:\n{}", world.dump_state()));
+            return Err(format!("shard did not form:\n{}", world.dump_state()));
         }
         world.run_for(1_000);
         let result = (self.script)(&mut world);
@@ -134,7 +142,7 @@ fn replicas(world: &World, master: Proc) -> Vec<Proc> {
     world.nodes().filter(|&node| node != master).collect()
 }
 
-/// The leader, and the other two.
+/// Returns the leader and the two followers.
 fn sentinels(world: &World) -> (Proc, Proc, Proc) {
     let leader = world.leader();
     (leader, (leader + 1) % 3, (leader + 2) % 3)
@@ -144,8 +152,8 @@ fn shard(world: &World) -> ShardId {
     *world.topology().shards.keys().next().expect("the shard has formed")
 }
 
-fn expect(holds: bool, what: &str) -> ScenarioResult {
-    if holds { Ok(()) } else { Err(what.to_owned()) }
+fn expect(holds: bool, expectation: &str) -> ScenarioResult {
+    if holds { Ok(()) } else { Err(expectation.to_owned()) }
 }
 
 /// Heals all faults and checks for convergence.
@@ -163,26 +171,26 @@ fn prepare(world: &mut World, from: Proc, node: Proc) {
 
 fn promote(world: &mut World, to: Proc, basis: PromotionBasis) -> Outcome {
     let topology = world.topology().clone();
-    let known = topology.shards.values().next().expect("the shard has formed");
+    let current = topology.shards.values().next().expect("the shard has formed");
     let to = world.member_of(to);
-    world.append(&Entry::Promote { shard: known.id, epoch: known.epoch, to, basis, cut: None })
+    world.append(&Entry::Promote { shard: current.id, epoch: current.epoch, to, basis, cut: None })
 }
 
 // --- rule 1
 
-/// Two sentinels revoke and vote; one restarts; the master's heartbeat reaches it and the third;
-/// the leader still holds its vote.
+/// Two sentinels revoke the epoch and vote. One restarts, and then it and the third sentinel
+/// receive the master's heartbeat while the leader still counts the old vote.
 fn volatile_revocation(world: &mut World) -> ScenarioResult {
     let m = master(world);
     let (leader, a, b) = sentinels(world);
     for replica in replicas(world, m) {
         world.partition(m, replica);
-        world.cut(replica, leader);
+        world.cut_link(replica, leader);
     }
     world.partition(m, leader);
     world.partition(m, a);
     // With a slow disk, the buggy sentinel votes before the write completes.
-    world.faults.disk_max = 1;
+    world.faults.disk_max_us = 1;
     world.stall_disk(a, 4_000);
     world.run_for(2_500);
     expect(world.master(0).is_none(), "one sentinel cannot grant a lease")?;
@@ -191,16 +199,16 @@ fn volatile_revocation(world: &mut World) -> ScenarioResult {
     world.rejoin(a);
     world.run_for(200);
     // Delay the master's notification.
-    [a, b].into_iter().for_each(|sentinel| world.slow(sentinel, m, 600));
+    [a, b].into_iter().for_each(|sentinel| world.delay_link(sentinel, m, 600));
     for replica in replicas(world, m) {
-        world.uncut(replica, leader);
+        world.restore_link(replica, leader);
     }
     world.run_for(1_500);
     heal_and_converge(world)
 }
 
 /// Sentinels that revoked an epoch restart and reach its master, but not yet each other.
-fn revoked_and_restarted(world: &mut World) -> ScenarioResult {
+fn revocation_survives_restart(world: &mut World) -> ScenarioResult {
     let m = master(world);
     replicas(world, m).into_iter().for_each(|replica| world.freeze(replica));
     world.sentinels().for_each(|sentinel| world.partition(m, sentinel));
@@ -209,24 +217,27 @@ fn revoked_and_restarted(world: &mut World) -> ScenarioResult {
     for sentinel in world.sentinels() {
         world.kill(sentinel);
         world.start(sentinel);
-        world.uncut(m, sentinel);
-        world.uncut(sentinel, m);
-        world.sentinels().filter(|&other| other != sentinel).for_each(|o| world.cut(sentinel, o));
+        world.restore_link(m, sentinel);
+        world.restore_link(sentinel, m);
+        world
+            .sentinels()
+            .filter(|&other| other != sentinel)
+            .for_each(|o| world.cut_link(sentinel, o));
     }
     world.run_for(2_000);
-    expect(world.master(0).is_none(), "it resumes in a revoked epoch")?;
+    expect(world.master(0).is_none(), "master must not resume in a revoked epoch")?;
     heal_and_converge(world)?;
     let confirmed =
         world.promotions().iter().any(|(_, _, basis)| *basis == PromotionBasis::Confirmed);
-    expect(confirmed, "the master is never confirmed")
+    expect(confirmed, "the master must be reconfirmed")
 }
 
 /// A master of epoch 1 returns to sentinels that have revoked epoch 2 but not applied the latest
 /// log entries.
-fn older_than_revoked(world: &mut World) -> ScenarioResult {
+fn revocation_covers_older_epochs(world: &mut World) -> ScenarioResult {
     let m = master(world);
     world.isolate(m);
-    world.run_until(6_000, |world| world.master(0).is_some_and(|now| now != m));
+    world.run_until(6_000, |world| world.master(0).is_some_and(|current| current != m));
     let new = master(world);
     world.run_for(500);
     world.freeze(new);
@@ -240,8 +251,8 @@ fn older_than_revoked(world: &mut World) -> ScenarioResult {
     }
     for sentinel in world.sentinels() {
         world.start_behind(sentinel, 3);
-        world.uncut(m, sentinel);
-        world.uncut(sentinel, m);
+        world.restore_link(m, sentinel);
+        world.restore_link(sentinel, m);
     }
     world.run_for(1_000);
     heal_and_converge(world)
@@ -252,11 +263,11 @@ fn older_than_revoked(world: &mut World) -> ScenarioResult {
 /// The acknowledgement of an old heartbeat arrives late.
 fn late_acknowledgement(world: &mut World) -> ScenarioResult {
     let m = master(world);
-    replicas(world, m).into_iter().for_each(|node| world.cut(node, m));
-    world.sentinels().for_each(|sentinel| world.slow(sentinel, m, 300));
+    replicas(world, m).into_iter().for_each(|node| world.cut_link(node, m));
+    world.sentinels().for_each(|sentinel| world.delay_link(sentinel, m, 300));
     world.run_for(290);
     world.freeze(m);
-    world.run_until(6_000, |world| world.master(0).is_some_and(|now| now != m));
+    world.run_until(6_000, |world| world.master(0).is_some_and(|current| current != m));
     world.thaw(m);
     world.run_for(50);
     heal_and_converge(world)
@@ -274,7 +285,7 @@ fn sentinel_restarts(world: &mut World) -> ScenarioResult {
     world.power_off(a);
     world.start(a);
     world.run_for(5);
-    world.slow(b, m, 1_000);
+    world.delay_link(b, m, 1_000);
     let (shard, epoch) = (shard(world), world.epoch(0));
     let request = FailoverRequest { shard, epoch, to: None, mode: FailoverMode::Force };
     world.send_to_sentinel(leader, SentinelEvent::FailoverRequested(request));
@@ -282,8 +293,8 @@ fn sentinel_restarts(world: &mut World) -> ScenarioResult {
     heal_and_converge(world)
 }
 
-/// A replica that has promised a master to wait restarts, joins the next master's set, and is
-/// promoted by the fast path while the first one's lease still runs.
+/// A replica restarts with an outstanding lease promise, joins the new master's in-sync set, and is
+/// promoted by the fast path while the old master's lease is still valid.
 fn replica_restarts(world: &mut World) -> ScenarioResult {
     let m = master(world);
     world.sentinels().for_each(|sentinel| world.partition(m, sentinel));
@@ -311,17 +322,18 @@ fn forced_too_early(world: &mut World) -> ScenarioResult {
     let (shard, epoch) = (shard(world), world.epoch(0));
     let request = FailoverRequest { shard, epoch, to: None, mode: FailoverMode::Force };
     // Delay the master's notification.
-    world.sentinels().for_each(|sentinel| world.slow(sentinel, m, 600));
+    world.sentinels().for_each(|sentinel| world.delay_link(sentinel, m, 600));
     world.send_to_sentinel(leader, SentinelEvent::FailoverRequested(request));
     world.run_for(4_000);
     heal_and_converge(world)
 }
 
-/// Two of three voters acknowledge the master; then the third and two new ones are a majority.
+/// Two of three voters renew the master's lease. Then two voters are added, which form a majority
+/// with the third.
 fn voters_change(world: &mut World) -> ScenarioResult {
     let m = master(world);
     let leader = world.leader();
-    expect(leader == 0, "the first leads")?;
+    expect(leader == 0, "sentinel 0 is the leader")?;
     for partitioned in [0, 3, 4] {
         world.partition(m, partitioned);
     }
@@ -330,7 +342,7 @@ fn voters_change(world: &mut World) -> ScenarioResult {
     expect(world.master(0) == Some(m), "two of three voters still acknowledge")?;
     world.set_voters(5);
     [0, 3, 4].into_iter().for_each(|sentinel| world.notify_membership(sentinel));
-    [1, 2].into_iter().for_each(|sentinel| world.slow(sentinel, m, 700));
+    [1, 2].into_iter().for_each(|sentinel| world.delay_link(sentinel, m, 700));
     world.run_for(500);
     world.sentinels().for_each(|sentinel| world.notify_membership(sentinel));
     world.run_for(2_000);
@@ -339,8 +351,8 @@ fn voters_change(world: &mut World) -> ScenarioResult {
 
 // --- rule 3
 
-/// The leader decides for the replica; "remove the replica" is appended first and the master
-/// acknowledges alone; then the promotion is appended.
+/// The leader selects the replica for promotion. Before that entry is appended, the replica leaves
+/// the in-sync set and the master acknowledges unreplicated writes.
 fn stale_decision(world: &mut World) -> ScenarioResult {
     let m = master(world);
     let replica = replicas(world, m)[0];
@@ -352,9 +364,9 @@ fn stale_decision(world: &mut World) -> ScenarioResult {
     heal_and_converge(world)
 }
 
-/// "Add the replica" was proposed before "remove it" and is appended after it; then the master is
-/// cut off, with writes that it acknowledged alone.
-fn set_changes_crossed(world: &mut World) -> ScenarioResult {
+/// A stale entry that adds the replica to the in-sync set is appended after the entry that removes
+/// it. The master is then partitioned, having acknowledged unreplicated writes.
+fn in_sync_updates_reordered(world: &mut World) -> ScenarioResult {
     let m = master(world);
     let replica = replicas(world, m)[0];
     let before = world.topology().shards.values().next().expect("the shard has formed").clone();
@@ -375,8 +387,8 @@ fn set_changes_crossed(world: &mut World) -> ScenarioResult {
 
 // --- rule 4
 
-/// A replica of the set restarts empty, and is the only one that can be reached.
-fn empty_member(world: &mut World) -> ScenarioResult {
+/// An in-sync replica restarts empty, and is the only reachable node.
+fn replica_restarts_empty(world: &mut World) -> ScenarioResult {
     let m = master(world);
     let nodes = replicas(world, m);
     world.isolate(m);
@@ -398,7 +410,7 @@ fn confirmed_by_offset(world: &mut World) -> ScenarioResult {
     world.isolate_all(&replicas(world, m));
     let len = world.data_len(m) as u64;
     world.kill(m);
-    world.start_with(m, (len - 40) * 1000 / len);
+    world.start_with_data_permille(m, (len - 40) * 1000 / len);
     world.run_for(4_000);
     heal_and_converge(world)
 }
@@ -410,35 +422,35 @@ fn longest_is_not_newest(world: &mut World) -> ScenarioResult {
     let m = master(world);
     let nodes = replicas(world, m);
     let (b, c) = (nodes[0], nodes[1]);
-    world.idle = true;
+    world.clients_paused = true;
     world.run_for(200);
     for cut_off in [m, c] {
         world.partition(cut_off, b);
         world.sentinels().for_each(|sentinel| world.partition(cut_off, sentinel));
     }
-    world.idle = false;
+    world.clients_paused = false;
     world.run_for(900);
-    world.idle = true;
-    let alone =
+    world.clients_paused = true;
+    let only_b_in_sync =
         |world: &World| world.master(0) == Some(b) && !world.is_in_sync(c) && !world.is_in_sync(m);
-    expect(world.run_until(8_000, alone), "the reachable one is promoted")?;
-    world.idle = false;
+    expect(world.run_until(8_000, only_b_in_sync), "b is promoted")?;
+    world.clients_paused = false;
     world.run_for(150);
-    world.idle = true;
+    world.clients_paused = true;
     world.run_for(200);
     let acknowledged = world.checker.acknowledged(0);
-    expect(world.history_includes(b, acknowledged), "it has what it acknowledged")?;
+    expect(world.log_includes(b, acknowledged), "b has all acknowledged writes")?;
     expect(world.data_len(c) > world.data_len(b), "the older log is longer")?;
     world.kill(b);
     world.sentinels().for_each(|sentinel| {
-        world.uncut(c, sentinel);
-        world.uncut(sentinel, c);
+        world.restore_link(c, sentinel);
+        world.restore_link(sentinel, c);
     });
     world.run_for(500);
-    world.start_with(b, 1000);
+    world.start_with_data_permille(b, 1000);
     expect(world.run_until(8_000, |world| world.master(0).is_some()), "a master serves again")?;
     let serving = master(world);
-    expect(world.history_includes(serving, acknowledged), "the last acknowledged writes are lost")?;
+    expect(world.log_includes(serving, acknowledged), "acknowledged writes must survive")?;
     heal_and_converge(world)
 }
 
@@ -457,7 +469,7 @@ fn old_master_dropped(world: &mut World) -> ScenarioResult {
     world.rejoin(m);
     expect(
         world.run_until(8_000, |world| world.master(0) == Some(m)),
-        "the old master has all data, but no node serves",
+        "the old master has all data and must serve again",
     )?;
     heal_and_converge(world)
 }
@@ -472,7 +484,7 @@ fn only_replicas_reach_master(world: &mut World) -> ScenarioResult {
     heal_and_converge(world)
 }
 
-/// The successor dies while it still waits; the next one has promised the first master, too.
+/// The new master dies before the old lease expires; the next candidate is bound by that lease too.
 fn older_promise(world: &mut World) -> ScenarioResult {
     let m = master(world);
     let old_epoch = world.epoch(0);
@@ -490,7 +502,7 @@ fn older_promise(world: &mut World) -> ScenarioResult {
 // --- rule 7
 
 /// All replicas have promised the next epoch to a former leader.
-fn prepared_for_ever(world: &mut World) -> ScenarioResult {
+fn abandoned_prepare(world: &mut World) -> ScenarioResult {
     let m = master(world);
     let leader = world.leader();
     for replica in replicas(world, m) {
@@ -510,7 +522,7 @@ fn consent_withdrawn(world: &mut World) -> ScenarioResult {
     world.run_for(25);
     prepare(world, leader, to);
     world.run_for(5);
-    world.sentinels().for_each(|sentinel| world.cut(sentinel, m));
+    world.sentinels().for_each(|sentinel| world.cut_link(sentinel, m));
     promote(world, to, PromotionBasis::Consent);
     world.run_for(900);
     heal_and_converge(world)
@@ -536,7 +548,7 @@ fn inherited_high_water(world: &mut World) -> ScenarioResult {
 
 /// An in-sync member starts a full sync, the new master crashes during it, and only that member is
 /// left.
-fn copy_dropped_first(world: &mut World) -> ScenarioResult {
+fn flush_before_full_sync(world: &mut World) -> ScenarioResult {
     let m = master(world);
     let nodes = replicas(world, m);
     let (b, c) = (nodes[0], nodes[1]);
@@ -547,7 +559,7 @@ fn copy_dropped_first(world: &mut World) -> ScenarioResult {
     expect(world.run_until(8_000, |world| world.master(0) == Some(b)), "b is promoted")?;
     world.rejoin(c);
     world.isolate(m);
-    expect(world.run_until(1_000, |world| world.is_syncing(c)), "c needs a copy")?;
+    expect(world.run_until(1_000, |world| world.is_syncing(c)), "c starts a full sync")?;
     world.run_for(20);
     expect(world.is_in_sync(c), "c is still in the in-sync set")?;
     world.power_off(b);
@@ -557,17 +569,17 @@ fn copy_dropped_first(world: &mut World) -> ScenarioResult {
 
 // --- rule 10
 
-/// The master executes a command and freezes. Another is promoted and serves. The old one resumes
-/// and would reply OK.
-fn check_freeze_reply(world: &mut World) -> ScenarioResult {
+/// The master executes a command and freezes. A replica is promoted. When the old master resumes,
+/// it must not reply OK.
+fn frozen_master_rechecks_lease(world: &mut World) -> ScenarioResult {
     expect(
         world.run_until(2_000, World::has_op_awaiting_lease_check),
         "an operation is in progress",
     )?;
     let m = master(world);
     world.freeze(m);
-    let has_new_master = |world: &World| world.master(0).is_some_and(|now| now != m);
-    expect(world.run_until(6_000, has_new_master), "another is promoted")?;
+    let has_new_master = |world: &World| world.master(0).is_some_and(|current| current != m);
+    expect(world.run_until(6_000, has_new_master), "a replica is promoted")?;
     world.thaw(m);
     world.run_for(50);
     heal_and_converge(world)
@@ -578,7 +590,7 @@ fn check_freeze_reply(world: &mut World) -> ScenarioResult {
 fn lease_outlives_stream(world: &mut World) -> ScenarioResult {
     let m = master(world);
     for other in world.procs().filter(|&other| other != m) {
-        world.cut(other, m);
+        world.cut_link(other, m);
     }
     world.run_for(1_500);
     for replica in replicas(world, m) {
@@ -596,8 +608,8 @@ mod tests {
     fn every_scenario_passes_and_detects_its_bug() {
         for scenario in SCENARIOS {
             for seed in 0..5 {
-                if let Err(with_bug) = scenario.run(seed, false, None) {
-                    panic!("{} (seed {seed}): {with_bug}", scenario.name);
+                if let Err(error) = scenario.run(seed, false, None) {
+                    panic!("{} (seed {seed}): {error}", scenario.name);
                 }
             }
             let found = (0..5).any(|seed| {

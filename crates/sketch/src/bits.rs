@@ -16,7 +16,7 @@ static ZERO_PAGE: LazyLock<Arc<[u8]>> = LazyLock::new(|| vec![0; PAGE_BYTES].int
 pub(crate) struct Bits {
     pages: Vec<Arc<[u8]>>,
     /// Number of full-size pages that have been written.
-    written: usize,
+    written_pages: usize,
     len: usize,
 }
 
@@ -27,7 +27,7 @@ impl Bits {
         if !len.is_multiple_of(PAGE_BYTES) {
             pages.push(vec![0; len % PAGE_BYTES].into());
         }
-        Bits { pages, written: 0, len }
+        Bits { pages, written_pages: 0, len }
     }
 
     pub(crate) fn from_bytes(bytes: &[u8]) -> Bits {
@@ -47,7 +47,7 @@ impl Bits {
 
     /// Heap usage in bytes, ignoring sharing with clones.
     pub(crate) fn heap_bytes(&self) -> usize {
-        let pages = self.written * PAGE_BYTES + self.len % PAGE_BYTES;
+        let pages = self.written_pages * PAGE_BYTES + self.len % PAGE_BYTES;
         self.pages.capacity() * size_of::<Arc<[u8]>>() + pages
     }
 
@@ -69,7 +69,7 @@ impl Bits {
     #[inline]
     fn page_mut(&mut self, index: usize) -> &mut [u8] {
         let page = &mut self.pages[index];
-        self.written += usize::from(Arc::ptr_eq(page, &ZERO_PAGE));
+        self.written_pages += usize::from(Arc::ptr_eq(page, &ZERO_PAGE));
         Arc::make_mut(page)
     }
 
@@ -118,9 +118,9 @@ mod tests {
         let copy = bits.clone();
         bits.set(PAGE_BYTES, 8);
         assert_eq!((bits.get(PAGE_BYTES), copy.get(PAGE_BYTES)), (8, 7));
-        assert_eq!((bits.written, bits.len()), (1, 1000 * PAGE_BYTES + 5));
+        assert_eq!((bits.written_pages, bits.len()), (1, 1000 * PAGE_BYTES + 5));
         let again = Bits::from_bytes(&bits.read(0, usize::MAX));
-        assert_eq!((again.written, again.get(PAGE_BYTES + 1)), (1, 7));
+        assert_eq!((again.written_pages, again.get(PAGE_BYTES + 1)), (1, 7));
     }
 
     #[test]

@@ -1,8 +1,7 @@
 //! Bloom filters: set membership with a bounded false positive rate.
 //!
-//! A scalable filter is a chain of layers. Lookups check all layers; inserts go to the last. A full
-//! layer is followed by a larger one with half its error rate, so the total stays below the
-//! configured rate.
+//! A scalable filter is a chain of layers. Lookups check all layers; inserts go to the last. Each
+//! new layer is larger and has half the error rate, so the total stays below the configured rate.
 
 use slotward_types::{InvalidParts, ReadParts, WriteParts};
 
@@ -32,8 +31,8 @@ mod option {
     /// Hashes have 64 bits.
     pub(super) const WIDE_HASHES: u32 = 4;
     /// The filter is non-scaling.
-    pub(super) const FIXED: u32 = 8;
-    pub(super) const ALL: u32 = EXACT_SIZE | SIZED_IN_BITS | WIDE_HASHES | FIXED;
+    pub(super) const NON_SCALING: u32 = 8;
+    pub(super) const ALL: u32 = EXACT_SIZE | SIZED_IN_BITS | WIDE_HASHES | NON_SCALING;
 }
 
 /// A failed insert.
@@ -41,7 +40,7 @@ mod option {
 pub enum BloomFull {
     /// A non-scaling filter has reached its capacity.
     #[error("the filter is full and does not grow")]
-    Fixed,
+    NonScaling,
     /// Another layer would exceed the size or layer limit.
     #[error("the filter cannot grow any further")]
     TooLarge,
@@ -78,7 +77,7 @@ struct ItemHash {
 }
 
 impl Layer {
-    /// An empty layer, unless it would be too large.
+    /// Creates an empty layer. Returns `None` if the size limit would be exceeded.
     fn new(capacity: u64, error: f64, options: u32) -> Option<Layer> {
         let bits_per_item = -(error.ln() / LN_2_SQUARED);
         let ideal_bits = capacity as f64 * bits_per_item;
@@ -165,7 +164,7 @@ impl Bloom {
     /// When full, it grows by the factor `growth`, if given. Returns `None` if it would exceed
     /// [`BYTES_MAX`].
     pub fn new(capacity: u64, error: f64, growth: Option<u32>) -> Option<Bloom> {
-        let fixed = if growth.is_some() { 0 } else { option::FIXED };
+        let fixed = if growth.is_some() { 0 } else { option::NON_SCALING };
         let options = option::EXACT_SIZE | option::WIDE_HASHES | fixed;
         let first_error = if growth.is_some() { error * TIGHTENING } else { error };
         let layers = vec![Layer::new(capacity, first_error, options)?];
@@ -227,8 +226,8 @@ impl Bloom {
     }
 
     fn next_layer(&self, last: &Layer) -> Result<Layer, BloomFull> {
-        if self.options & option::FIXED != 0 {
-            return Err(BloomFull::Fixed);
+        if self.options & option::NON_SCALING != 0 {
+            return Err(BloomFull::NonScaling);
         }
         let capacity = last.capacity.checked_mul(self.growth.into()).filter(|count| *count > 0);
         let layer = capacity
@@ -255,7 +254,7 @@ impl Bloom {
 
     /// The growth factor, or `None` for a non-scaling filter.
     pub fn growth(&self) -> Option<u32> {
-        (self.options & option::FIXED == 0).then_some(self.growth)
+        (self.options & option::NON_SCALING == 0).then_some(self.growth)
     }
 
     /// The filter's size in bytes as Redis computes it, for `BF.INFO`.
@@ -379,9 +378,9 @@ pub enum BadBloomChunk {
 }
 
 /// Reads fixed-width fields from a header.
-pub(crate) struct Fields<'b>(pub(crate) &'b [u8]);
+pub(crate) struct HeaderReader<'b>(pub(crate) &'b [u8]);
 
-impl Fields<'_> {
+impl HeaderReader<'_> {
     pub(crate) fn next<const N: usize>(&mut self) -> Option<[u8; N]> {
         let (field, rest) = self.0.split_first_chunk::<N>()?;
         self.0 = rest;
@@ -435,7 +434,7 @@ impl Bloom {
     /// the filter would exceed [`BYTES_MAX`].
     pub fn from_header(header: &[u8]) -> Option<Bloom> {
         const LAYER_BYTES: usize = 53;
-        let mut fields = Fields(header);
+        let mut fields = HeaderReader(header);
         let items = fields.u64()?;
         let layers = u32::from_le_bytes(fields.next()?) as usize;
         let options = u32::from_le_bytes(fields.next()?);
@@ -496,7 +495,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn growing_keeps_what_was_added() {
+    fn items_survive_scaling() {
         let mut bloom = Bloom::new(10, 0.01, Some(2)).unwrap();
         let added = (0..1000u32).filter(|item| bloom.add(&item.to_le_bytes()).unwrap()).count();
         assert_eq!(added as u64, bloom.items());
@@ -507,12 +506,12 @@ mod tests {
     }
 
     #[test]
-    fn a_filter_that_does_not_grow_becomes_full() {
+    fn non_scaling_filter_fills_up() {
         let mut bloom = Bloom::new(2, 0.01, None).unwrap();
         assert_eq!(bloom.add(b"a"), Ok(true));
         assert_eq!(bloom.add(b"b"), Ok(true));
         assert_eq!(bloom.add(b"a"), Ok(false), "an existing item needs no capacity");
-        assert_eq!(bloom.add(b"c"), Err(BloomFull::Fixed));
+        assert_eq!(bloom.add(b"c"), Err(BloomFull::NonScaling));
     }
 
     #[test]

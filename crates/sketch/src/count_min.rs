@@ -1,7 +1,7 @@
 //! Count-min sketches: frequency estimates that never undercount and rarely overcount by much.
 //!
-//! Each row hashes an item to a counter shared with other items. The estimate is the minimum of
-//! these.
+//! Each row hashes an item to a counter shared with other items. The estimate is the minimum of the
+//! item's counters.
 
 use slotward_types::{InvalidParts, ReadParts, WriteParts};
 
@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counts_are_never_too_low() {
+    fn never_undercounts() {
         let mut sketch = CountMin::new(50, 4).unwrap();
         for item in 0..200u32 {
             sketch.add(&item.to_le_bytes(), item.into());
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn sums_must_fit() {
+    fn merge_rejects_overflow() {
         let mut sketch = CountMin::new(10, 2).unwrap();
         sketch.add(b"a", 3);
         let sum_of = |weights: &[i64]| {

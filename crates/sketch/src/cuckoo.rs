@@ -10,7 +10,7 @@ use slotward_types::{InvalidParts, ReadParts, WriteParts};
 
 use crate::BYTES_MAX;
 use crate::bits::Bits;
-use crate::bloom::{Fields, locate};
+use crate::bloom::{HeaderReader, locate};
 use crate::hash::murmur64;
 
 const INVALID: InvalidParts = InvalidParts("a cuckoo filter");
@@ -45,7 +45,7 @@ pub struct Cuckoo {
     growth: u16,
     items: u64,
     /// Items removed since the layers were last compacted.
-    removed: u64,
+    removals: u64,
 }
 
 #[derive(Debug, Clone)]
@@ -151,13 +151,13 @@ impl Cuckoo {
                 params.growth.checked_next_power_of_two()?
             },
             items: 0,
-            removed: 0,
+            removals: 0,
         };
         filter.grow().ok()?;
         Some(filter)
     }
 
-    /// Buckets of the layer with this index.
+    /// Number of buckets in the given layer.
     fn buckets_of(&self, layer: usize) -> Option<u64> {
         u64::from(self.growth).checked_pow(layer.try_into().ok()?)?.checked_mul(self.buckets)
     }
@@ -216,9 +216,9 @@ impl Cuckoo {
             return false;
         }
         self.items = self.items.saturating_sub(1);
-        self.removed += 1;
+        self.removals += 1;
         // The threshold amortizes compaction over many removals.
-        if self.layers.len() > 1 && self.removed as f64 > self.items as f64 * 0.1 {
+        if self.layers.len() > 1 && self.removals as f64 > self.items as f64 * 0.1 {
             self.compact(false);
         }
         true
@@ -236,7 +236,7 @@ impl Cuckoo {
                 break;
             }
         }
-        self.removed = 0;
+        self.removals = 0;
     }
 
     /// Returns whether all of the layer's items moved to older layers.
@@ -270,8 +270,8 @@ impl Cuckoo {
     }
 
     /// Number of removals since the last compaction.
-    pub fn removed(&self) -> u64 {
-        self.removed
+    pub fn removals(&self) -> u64 {
+        self.removals
     }
 
     /// Number of buckets in the first layer.
@@ -326,7 +326,7 @@ impl Cuckoo {
         out.number(self.layers.len() as u64);
         out.number(self.buckets);
         out.number(self.items);
-        out.number(self.removed);
+        out.number(self.removals);
         out.number(self.bucket_size.into());
         out.number(self.moves_max.into());
         out.number(self.growth.into());
@@ -340,7 +340,7 @@ impl Cuckoo {
         let layers = input.number()?;
         let buckets = input.number()?;
         let items = input.number()?;
-        let (removed, bucket_size, moves_max, growth) = match version {
+        let (removals, bucket_size, moves_max, growth) = match version {
             ..4 => (0, 2, 20, 1),
             _ => (input.number()?, input.number()?, input.number()?, input.number()?),
         };
@@ -351,7 +351,7 @@ impl Cuckoo {
             moves_max: u16::try_from(moves_max).map_err(|_| INVALID)?,
             growth: u16::try_from(growth).map_err(|_| INVALID)?,
             items,
-            removed,
+            removals,
         };
         if !filter.has_valid_params() || !(1..=LAYERS_MAX as u64).contains(&layers) {
             return Err(INVALID.into());
@@ -381,7 +381,7 @@ impl Cuckoo {
     /// ```
     pub fn header(&self) -> Vec<u8> {
         let mut header = Vec::new();
-        for number in [self.items, self.buckets, self.removed, self.layers.len() as u64] {
+        for number in [self.items, self.buckets, self.removals, self.layers.len() as u64] {
             header.extend(number.to_le_bytes());
         }
         for number in [self.bucket_size.into(), self.moves_max, self.growth] {
@@ -396,9 +396,9 @@ impl Cuckoo {
     /// Creates a filter with empty buckets from a header. Returns `None` if the header is invalid
     /// or the filter would exceed [`BYTES_MAX`].
     pub fn from_header(header: &[u8]) -> Option<Cuckoo> {
-        let mut fields = Fields(header);
+        let mut fields = HeaderReader(header);
         let (items, buckets) = (fields.u64()?, fields.u64()?);
-        let (removed, layers) = (fields.u64()?, fields.u64()?);
+        let (removals, layers) = (fields.u64()?, fields.u64()?);
         let mut read_u16 = || fields.next().map(u16::from_le_bytes);
         let mut filter = Cuckoo {
             layers: Vec::new(),
@@ -407,7 +407,7 @@ impl Cuckoo {
             moves_max: read_u16()?,
             growth: read_u16()?,
             items,
-            removed,
+            removals,
         };
         if !fields.0.is_empty() || !filter.has_valid_params() || layers == 0 {
             return None;
@@ -459,7 +459,7 @@ mod tests {
         }
         assert_eq!((filter.count(b"a"), filter.count(b"b")), (3, 0));
         assert!(filter.remove(b"a") && !filter.remove(b"b"));
-        assert_eq!((filter.count(b"a"), filter.items(), filter.removed()), (2, 2, 1));
+        assert_eq!((filter.count(b"a"), filter.items(), filter.removals()), (2, 2, 1));
     }
 
     #[test]

@@ -62,7 +62,7 @@ impl SketchKind {
         SketchKind::TDigest,
     ];
 
-    /// The name of its type in Redis's module.
+    /// The type name in Redis's module.
     pub const fn name(self) -> &'static str {
         match self {
             SketchKind::Bloom => "MBbloom--",
@@ -84,8 +84,8 @@ impl SketchKind {
         }
     }
 
-    /// The kind whose type has this name.
-    pub fn named(name: &str) -> Option<SketchKind> {
+    /// Looks up a kind by type name.
+    pub fn from_name(name: &str) -> Option<SketchKind> {
         SketchKind::ALL.into_iter().find(|kind| kind.name() == name)
     }
 }

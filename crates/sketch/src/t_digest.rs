@@ -18,8 +18,8 @@ const INVALID: InvalidParts = InvalidParts("a t-digest");
 pub const COMPRESSION_MAX: u64 = 100_000;
 
 /// Redis's format stores only merged centroids, so a dump lists all as merged. The count and weight
-/// of the unmerged ones are packed into the bits of its "unmerged weight" field. The resulting
-/// double is below 1e-150, which other readers treat as 0.
+/// of the unmerged centroids are packed into the bits of the format's "unmerged weight" field. The
+/// resulting double is below 1e-150, which other readers treat as 0.
 const WEIGHT_BITS: u32 = 41;
 const WEIGHT_MASK: u64 = (1 << WEIGHT_BITS) - 1;
 const _: () = assert!((6 * COMPRESSION_MAX + 10) << WEIGHT_BITS < 1e-150_f64.to_bits());
@@ -67,22 +67,22 @@ fn merge(centroids: &mut Vec<Centroid>, compression: u64) {
         return;
     }
     let normalizer = compression as f64 / (2.0 * PI * total * total.ln());
-    let (mut last, mut before) = (0, 0.0);
+    let (mut last, mut cumulative) = (0, 0.0);
     for index in 1..centroids.len() {
         let next = centroids[index];
         let merged = &mut centroids[last];
         let weight = merged.weight as f64 + next.weight as f64;
         // The size bound depends on the quantiles at both edges of the merged centroid.
         let size_bound = |quantile: f64| quantile * (1.0 - quantile);
-        let (start, end) = (before / total, (before + weight) / total);
+        let (start, end) = (cumulative / total, (cumulative + weight) / total);
         let proposed = weight * normalizer;
         if proposed <= size_bound(start) && proposed <= size_bound(end) {
             merged.weight += next.weight;
             let change = (next.mean - merged.mean) * next.weight as f64 / merged.weight as f64;
-            // Rounding must not disturb their order.
+            // Clamp so that rounding cannot reorder the centroids.
             merged.mean = (merged.mean + change).min(next.mean);
         } else {
-            before += merged.weight as f64;
+            cumulative += merged.weight as f64;
             last += 1;
             centroids[last] = next;
         }
@@ -262,26 +262,26 @@ impl Summary {
         if at + 1 == self.centroids.len() && number == last.mean {
             return 1.0 - 0.5 / self.weight;
         }
-        let before = total(&self.centroids[..at]) as f64;
+        let cumulative = total(&self.centroids[..at]) as f64;
         let equal = self.centroids[at..].iter().take_while(|centroid| centroid.mean == number);
         let equal: i64 = equal.map(|centroid| centroid.weight).sum();
         if equal > 0 {
-            return (before + equal as f64 / 2.0) / self.weight;
+            return (cumulative + equal as f64 / 2.0) / self.weight;
         }
         // Between two centroids.
         let [left, right] = [self.centroids[at - 1], self.centroids[at]];
-        let before = before - left.weight as f64;
+        let cumulative = cumulative - left.weight as f64;
         let (left_weight, right_weight) = (left.weight as f64, right.weight as f64);
         // A singleton lies exactly at its mean and is not interpolated.
         let (left_single, right_single) = match (left.weight, right.weight) {
-            (1, 1) => return (before + 1.0) / self.weight,
+            (1, 1) => return (cumulative + 1.0) / self.weight,
             (1, _) => (0.5, 0.0),
             (_, 1) => (0.0, 0.5),
             _ => (0.0, 0.0),
         };
-        let between = (left_weight + right_weight) / 2.0 - left_single - right_single;
-        let fraction = between * (number - left.mean) / (right.mean - left.mean);
-        (before + left_weight / 2.0 + left_single + fraction) / self.weight
+        let gap_weight = (left_weight + right_weight) / 2.0 - left_single - right_single;
+        let fraction = gap_weight * (number - left.mean) / (right.mean - left.mean);
+        (cumulative + left_weight / 2.0 + left_single + fraction) / self.weight
     }
 
     /// The value at a quantile from 0 to 1. NaN if empty.
@@ -307,15 +307,15 @@ impl Summary {
             let from_end = (self.weight - index - 1.0) / (last_half - 1.0);
             return self.max - from_end * (self.max - last.mean);
         }
-        let mut before = first_half;
+        let mut cumulative = first_half;
         for pair in self.centroids.windows(2) {
             let [left, right] = [pair[0], pair[1]];
-            let between = (left.weight as f64 + right.weight as f64) / 2.0;
-            if before + between <= index {
-                before += between;
+            let gap_weight = (left.weight as f64 + right.weight as f64) / 2.0;
+            if cumulative + gap_weight <= index {
+                cumulative += gap_weight;
                 continue;
             }
-            let (from_left, from_right) = (index - before, before + between - index);
+            let (from_left, from_right) = (index - cumulative, cumulative + gap_weight - index);
             // A singleton covers half a rank on each side.
             if left.weight == 1 && from_left < 0.5 {
                 return left.mean;
@@ -341,15 +341,15 @@ impl Summary {
             return only.mean;
         }
         let (start, end) = ((self.weight * low).floor(), (self.weight * high).ceil());
-        let (mut before, mut sum, mut count) = (0.0, 0.0, 0.0);
+        let (mut cumulative, mut sum, mut count) = (0.0, 0.0, 0.0);
         for centroid in &self.centroids {
             let weight = centroid.weight as f64;
-            let inside = weight - (start - before).max(0.0).min(weight);
-            let inside = (end - before).max(0.0).min(inside);
-            before += weight;
-            sum += centroid.mean * inside;
-            count += inside;
-            if before >= end {
+            let overlap = weight - (start - cumulative).max(0.0).min(weight);
+            let overlap = (end - cumulative).max(0.0).min(overlap);
+            cumulative += weight;
+            sum += centroid.mean * overlap;
+            count += overlap;
+            if cumulative >= end {
                 break;
             }
         }
@@ -363,7 +363,8 @@ impl TDigest {
     /// The encoding version written by [`TDigest::save`].
     pub(crate) const VERSION: u64 = 0;
 
-    /// Writes all centroids as merged. That is valid, and Redis would drop unmerged ones.
+    /// Writes all centroids as merged, which is a valid encoding. Redis would drop unmerged
+    /// centroids.
     pub(crate) fn save(&self, out: &mut impl WriteParts) {
         let mut centroids = self.centroids.clone();
         sort(&mut centroids);
@@ -450,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn few_numbers_are_exact() {
+    fn small_samples_are_exact() {
         let summary = digest([1.0, 2.0, 2.0, 3.0]).summary();
         for (number, want) in [(0.5, 0.0), (1.0, 0.125), (1.5, 0.25), (2.0, 0.5), (3.5, 1.0)] {
             assert_eq!(summary.cdf(number), want, "{number}");

@@ -64,7 +64,7 @@ fn text(bytes: &[u8]) -> Part {
 }
 
 #[test]
-fn filters_have_redis_bytes() {
+fn filter_encoding_matches_redis() {
     let mut bloom = Bloom::new(3, 0.01, None).unwrap();
     for item in [&b"a"[..], b"hello", b"0123456789abcdef-"] {
         assert_eq!(bloom.add(item), Ok(true));
@@ -85,7 +85,7 @@ fn filters_have_redis_bytes() {
 }
 
 #[test]
-fn counts_have_redis_bytes() {
+fn frequency_sketch_encoding_matches_redis() {
     let mut counts = CountMin::new(5, 2).unwrap();
     assert_eq!((counts.add(b"a", 3), counts.add(b"hello", 7)), (3, 7));
     let want: Vec<u8> =
@@ -122,7 +122,7 @@ fn counts_have_redis_bytes() {
 }
 
 #[test]
-fn digests_have_redis_bytes() {
+fn digest_encoding_matches_redis() {
     let mut digest = TDigest::new(10).unwrap();
     [1.0, 2.0, 2.0, 3.5, -7.0].iter().for_each(|number| digest.add(*number).unwrap());
     let parts = saved(digest);
@@ -133,7 +133,7 @@ fn digests_have_redis_bytes() {
 }
 
 #[test]
-fn a_single_number_that_redis_left_out_is_read() {
+fn lone_observation_omitted_by_redis_is_recovered() {
     let double = Part::Double;
     let parts = vec![
         double(10.0),

@@ -94,7 +94,7 @@ impl TopK {
 
     /// Samples the number of failures before the first success in `tries` Bernoulli trials, or
     /// `None` if all fail. Needs only a logarithmic number of draws.
-    fn failures(&mut self, probability: f64, tries: u32) -> Option<u32> {
+    fn sample_failures(&mut self, probability: f64, tries: u32) -> Option<u32> {
         // Fast path for the common increment of 1. Equivalent to the general case below.
         if tries == 1 {
             return (self.draw() < 1.0 - (1.0 - probability)).then_some(0);
@@ -161,15 +161,15 @@ impl TopK {
             self.buckets[at].count = count.saturating_add(times);
             return self.buckets[at].count;
         }
-        let mut left = times;
-        while let Some(failed) = self.failures(power(self.decay, count), left) {
-            left -= failed;
+        let mut remaining = times;
+        while let Some(failed) = self.sample_failures(power(self.decay, count), remaining) {
+            remaining -= failed;
             count -= 1;
             if count == 0 {
-                self.buckets[at] = Bucket { fingerprint, count: left };
-                return left;
+                self.buckets[at] = Bucket { fingerprint, count: remaining };
+                return remaining;
             }
-            left -= 1;
+            remaining -= 1;
         }
         self.buckets[at].count = count;
         0
@@ -190,10 +190,10 @@ impl TopK {
             let Some(first) = self.heap.get(left) else { return };
             let is_right = self.heap.get(right).is_some_and(|second| first.count > second.count);
             let child = if is_right { right } else { left };
-            let (below, own) = (self.heap[child].count, self.heap[at].count);
+            let (child_count, count) = (self.heap[child].count, self.heap[at].count);
             // An equal child moves up only in the first step. This matches Redis, and decides which
             // tied item is evicted.
-            if below > own || below == own && at != start {
+            if child_count > count || child_count == count && at != start {
                 return;
             }
             self.heap.swap(at, child);
@@ -211,16 +211,16 @@ impl TopK {
         let fingerprint = murmur32(item, FINGERPRINT_SEED);
         let min_count = if self.find(fingerprint, item).is_some() { self.heap[0].count } else { 0 };
         let buckets = cell_indexes(item, self.depth, self.width).map(|at| self.buckets[at]);
-        let own =
+        let matching =
             buckets.filter(|bucket| bucket.fingerprint == fingerprint && bucket.count >= min_count);
-        own.map(|bucket| bucket.count).max().unwrap_or(0)
+        matching.map(|bucket| bucket.count).max().unwrap_or(0)
     }
 
     /// The top items and their counts, in descending order.
     pub fn list(&self) -> Vec<(&[u8], u32)> {
-        let entry = self.heap.iter().filter(|entry| entry.count > 0);
+        let entries = self.heap.iter().filter(|entries| entries.count > 0);
         let mut list: Vec<(&[u8], u32)> =
-            entry.filter_map(|entry| Some((entry.item.as_deref()?, entry.count))).collect();
+            entries.filter_map(|entries| Some((entries.item.as_deref()?, entries.count))).collect();
         list.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
         list
     }
@@ -268,7 +268,7 @@ fn power(mut base: f64, mut exponent: u32) -> f64 {
 // --- RDB serialization
 
 /// Size of Redis's heap record: fingerprint, length, pointer, count and padding. Readers ignore the
-/// pointer, so the first record's holds our draw counter.
+/// pointer field, so the first record stores our draw counter there.
 const RECORD_BYTES: usize = 24;
 
 impl TopK {
@@ -365,17 +365,17 @@ mod tests {
     }
 
     #[test]
-    fn many_tries_succeed_as_often_as_single_ones() {
+    fn batched_trials_match_single_trial_rate() {
         let mut sketch = TopK::new(1, 1, 1, 0.9).unwrap();
         for (probability, tries) in [(0.01, 100), (0.5, 3), (0.0002, 5000), (1.0, 7)] {
             let rounds = 20_000;
-            let mut failures = 0.0;
+            let mut sample_failures = 0.0;
             let mut successes = 0;
             for _ in 0..rounds {
-                if let Some(failed) = sketch.failures(probability, tries) {
+                if let Some(failed) = sketch.sample_failures(probability, tries) {
                     assert!(failed < tries);
                     successes += 1;
-                    failures += f64::from(failed);
+                    sample_failures += f64::from(failed);
                 }
             }
             let chance = 1.0 - (1.0f64 - probability).powi(tries as i32);
@@ -383,7 +383,7 @@ mod tests {
             assert!((share - chance).abs() < 0.02, "{probability}: {share} instead of {chance}");
             let single = (0..tries).map(|n| (1.0f64 - probability).powi(n as i32) * f64::from(n));
             let mean = single.sum::<f64>() * probability / chance;
-            let observed = failures / f64::from(successes);
+            let observed = sample_failures / f64::from(successes);
             assert!(
                 (observed - mean).abs() <= mean * 0.05,
                 "{probability}: {observed} instead of {mean}"

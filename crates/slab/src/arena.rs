@@ -12,13 +12,13 @@ pub(crate) const ARENAS: usize = 16;
 
 /// Padded to a cache line to avoid false sharing.
 #[repr(align(64))]
-struct Padded(Mutex<Bin>);
+struct PaddedBin(Mutex<Bin>);
 
-static BINS: [[Padded; CLASSES]; ARENAS] =
-    [const { [const { Padded(Mutex::new(Bin::EMPTY)) }; CLASSES] }; ARENAS];
+static BINS: [[PaddedBin; CLASSES]; ARENAS] =
+    [const { [const { PaddedBin(Mutex::new(Bin::EMPTY)) }; CLASSES] }; ARENAS];
 
 /// The non-full pages of one size class in one arena. Blocks are allocated from the first page. A
-/// page that stops being full goes last, so it has time to empty.
+/// page that stops being full is appended, which gives it time to drain.
 struct Bin {
     first: Option<Page>,
     last: Option<Page>,
@@ -26,7 +26,7 @@ struct Bin {
     unused_bytes: usize,
 }
 
-fn lock(bin: &'static Padded) -> MutexGuard<'static, Bin> {
+fn lock(bin: &'static PaddedBin) -> MutexGuard<'static, Bin> {
     bin.0.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -56,8 +56,8 @@ pub(crate) unsafe fn put_back(blocks: &mut FreeList, class: SizeClass, count: us
     for block in std::iter::from_fn(|| blocks.pop()).take(count) {
         // SAFETY: the block has not been returned to its page yet.
         let (page, arena) = unsafe { Page::of(block) };
-        // One lock at a time.
-        held.take_if(|(locked, _)| *locked != arena);
+        // Hold at most one bin lock at a time.
+        held.take_if(|(held_arena, _)| *held_arena != arena);
         let (_, bin) = held.get_or_insert_with(|| (arena, lock(&BINS[arena][class.0])));
         // SAFETY: the block belongs to `page`, and `page` to `bin`.
         unsafe { bin.put_back(page, block, class) };
@@ -78,7 +78,7 @@ impl Bin {
         // SAFETY: the page is in this bin's list.
         unsafe {
             let block = page.take(class)?;
-            if page.locked().is_full(class) {
+            if page.state().is_full(class) {
                 self.unlink(page);
             }
             self.unused_bytes -= class.bytes();
@@ -92,13 +92,13 @@ impl Bin {
         self.unused_bytes += class.bytes();
         // SAFETY: guaranteed by the caller. A page is in the list if and only if it is not full.
         unsafe {
-            if page.locked().is_full(class) {
+            if page.state().is_full(class) {
                 self.link(page);
             }
             page.put_back(block);
             // Keep the last page, or alternately allocating and freeing one block would thrash
             // pages.
-            if page.locked().is_unused() && self.first != self.last {
+            if page.state().is_unused() && self.first != self.last {
                 self.unlink(page);
                 page.release();
                 self.unused_bytes -= PAGE_BYTES;
@@ -111,10 +111,10 @@ impl Bin {
     unsafe fn link(&mut self, page: Page) {
         // SAFETY: guaranteed by the caller; `last` is a different page.
         unsafe {
-            let locked = page.locked();
-            (locked.previous, locked.next) = (self.last, None);
+            let state = page.state();
+            (state.previous, state.next) = (self.last, None);
             match self.last.replace(page) {
-                Some(last) => last.locked().next = Some(page),
+                Some(last) => last.state().next = Some(page),
                 None => self.first = Some(page),
             }
         }
@@ -125,13 +125,13 @@ impl Bin {
     unsafe fn unlink(&mut self, page: Page) {
         // SAFETY: the caller guarantees that the page is in the list, so its neighbours are too.
         unsafe {
-            let (previous, next) = (page.locked().previous, page.locked().next);
+            let (previous, next) = (page.state().previous, page.state().next);
             match previous {
-                Some(previous) => previous.locked().next = next,
+                Some(previous) => previous.state().next = next,
                 None => self.first = next,
             }
             match next {
-                Some(next) => next.locked().previous = previous,
+                Some(next) => next.state().previous = previous,
                 None => self.last = previous,
             }
         }

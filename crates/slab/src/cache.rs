@@ -37,7 +37,7 @@ pub fn allocate(class: SizeClass) -> Option<NonNull<u8>> {
 #[cold]
 fn refill(class: SizeClass) -> Option<NonNull<u8>> {
     static THREADS: AtomicUsize = AtomicUsize::new(0);
-    let filled = CACHE.try_with(|cache| {
+    let result = CACHE.try_with(|cache| {
         let arena = cache.arena.get_or_init(|| THREADS.fetch_add(1, Ordering::Relaxed) % ARENAS);
         let mut list = arena::take(*arena, class, BATCH);
         let block = list.pop();
@@ -45,7 +45,7 @@ fn refill(class: SizeClass) -> Option<NonNull<u8>> {
         block
     });
     // The cache is already destroyed during thread exit.
-    filled.unwrap_or_else(|_| arena::take(0, class, 1).pop())
+    result.unwrap_or_else(|_| arena::take(0, class, 1).pop())
 }
 
 /// Frees a block.
@@ -83,7 +83,7 @@ unsafe fn flush(block: NonNull<u8>, class: SizeClass) {
         arena::put_back(&mut list, class, BATCH + 1);
     }
     // If the cache is gone, the list is now empty, so nothing leaks.
-    let _kept = CACHE.try_with(|cache| cache.lists[class.0].set(list));
+    let _result = CACHE.try_with(|cache| cache.lists[class.0].set(list));
 }
 
 impl Drop for Cache {

@@ -19,7 +19,7 @@ const LAYOUT: Layout = match Layout::from_size_align(PAGE_BYTES, PAGE_BYTES) {
 struct Header {
     /// Never changes, so it is read without a lock.
     arena: usize,
-    locked: PageState,
+    state: PageState,
 }
 
 const _: () = assert!(size_of::<Header>() <= HEADER_BYTES);
@@ -29,7 +29,7 @@ pub(crate) struct PageState {
     free: FreeList,
     /// Offset of the page's untouched tail, which needs no physical memory yet.
     bump_offset: u32,
-    used: u32,
+    used_blocks: u32,
     /// Links in the bin's list of non-full pages.
     pub(crate) previous: Option<Page>,
     pub(crate) next: Option<Page>,
@@ -50,10 +50,15 @@ impl Page {
         // A freed pointer may have provenance only for its own block, so expose the page's.
         header.expose_provenance();
         let bump_offset = HEADER_BYTES as u32;
-        let locked =
-            PageState { free: FreeList::EMPTY, bump_offset, used: 0, previous: None, next: None };
-        // SAFETY: the page is ours, large enough and aligned.
-        unsafe { header.write(Header { arena, locked }) };
+        let state = PageState {
+            free: FreeList::EMPTY,
+            bump_offset,
+            used_blocks: 0,
+            previous: None,
+            next: None,
+        };
+        // SAFETY: the page was just allocated, with sufficient size and alignment.
+        unsafe { header.write(Header { arena, state }) };
         Some(Page(header))
     }
 
@@ -71,38 +76,38 @@ impl Page {
     /// # Safety
     /// The page must be live. The caller must hold its bin's lock and have no other reference to
     /// this state.
-    pub(crate) unsafe fn locked<'a>(self) -> &'a mut PageState {
+    pub(crate) unsafe fn state<'a>(self) -> &'a mut PageState {
         // SAFETY: guaranteed by the caller.
-        unsafe { &mut (*self.0.as_ptr()).locked }
+        unsafe { &mut (*self.0.as_ptr()).state }
     }
 
     /// Takes a free block, if any.
     ///
     /// # Safety
-    /// As for [`Page::locked`]; `class` must be the page's class.
+    /// As for [`Page::state`]; `class` must be the page's class.
     pub(crate) unsafe fn take(self, class: SizeClass) -> Option<NonNull<u8>> {
         // SAFETY: guaranteed by the caller.
-        let locked = unsafe { self.locked() };
-        if locked.is_full(class) {
+        let state = unsafe { self.state() };
+        if state.is_full(class) {
             return None;
         }
-        locked.used += 1;
-        locked.free.pop().or_else(|| {
+        state.used_blocks += 1;
+        state.free.pop().or_else(|| {
             // SAFETY: a non-full page with an empty free list has an untouched block.
-            let block = unsafe { self.0.cast::<u8>().add(locked.bump_offset as usize) };
-            locked.bump_offset += class.bytes() as u32;
+            let block = unsafe { self.0.cast::<u8>().add(state.bump_offset as usize) };
+            state.bump_offset += class.bytes() as u32;
             Some(block)
         })
     }
 
     /// # Safety
-    /// As for [`Page::locked`]; the block must come from this page and not be used again.
+    /// As for [`Page::state`]; the block must come from this page and not be used again.
     pub(crate) unsafe fn put_back(self, block: NonNull<u8>) {
         // SAFETY: guaranteed by the caller.
         unsafe {
-            let locked = self.locked();
-            locked.free.push(block);
-            locked.used -= 1;
+            let state = self.state();
+            state.free.push(block);
+            state.used_blocks -= 1;
         }
     }
 
@@ -120,6 +125,6 @@ impl PageState {
     }
 
     pub(crate) fn is_unused(&self) -> bool {
-        self.used == 0
+        self.used_blocks == 0
     }
 }

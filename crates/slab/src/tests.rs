@@ -13,23 +13,23 @@ use crate::{BYTES_MAX, SizeClass, allocate, free, unused_bytes};
 static ALONE: Mutex<()> = Mutex::new(());
 
 /// A block filled with a byte pattern that is verified on drop.
-struct Filled(NonNull<u8>, SizeClass, u8);
+struct TestBlock(NonNull<u8>, SizeClass, u8);
 
-// SAFETY: it owns its block.
-unsafe impl Send for Filled {}
+// SAFETY: a `TestBlock` owns its block exclusively.
+unsafe impl Send for TestBlock {}
 
-impl Filled {
-    fn new(bytes: usize, align: usize, byte: u8) -> Filled {
+impl TestBlock {
+    fn new(bytes: usize, align: usize, byte: u8) -> TestBlock {
         let class = SizeClass::of(Layout::from_size_align(bytes, align).unwrap()).unwrap();
         let block = allocate(class).unwrap();
         assert!(class.bytes() >= bytes && block.addr().get().is_multiple_of(align));
         // SAFETY: we own the block, which has this size.
         unsafe { block.write_bytes(byte, class.bytes()) };
-        Filled(block, class, byte)
+        TestBlock(block, class, byte)
     }
 }
 
-impl Drop for Filled {
+impl Drop for TestBlock {
     fn drop(&mut self) {
         // SAFETY: we own the block until it is freed.
         unsafe {
@@ -41,7 +41,7 @@ impl Drop for Filled {
 }
 
 #[test]
-fn sizes_go_in_steps_of_eight_or_two() {
+fn size_classes_are_eight_or_two_bytes_apart() {
     let bytes = |size, align| {
         SizeClass::of(Layout::from_size_align(size, align).unwrap()).map(SizeClass::bytes)
     };
@@ -67,8 +67,8 @@ fn blocks_are_aligned_and_do_not_overlap() {
     let _alone = ALONE.lock().unwrap();
     let layouts =
         (1..=BYTES_MAX).flat_map(|bytes| [1, 2, 4, 8, 16, 32, 64].map(|align| (bytes, align)));
-    let kept: Vec<Filled> = (layouts.cycle().take(100_000).enumerate())
-        .map(|(number, (bytes, align))| Filled::new(bytes, align, number as u8))
+    let kept: Vec<TestBlock> = (layouts.cycle().take(100_000).enumerate())
+        .map(|(number, (bytes, align))| TestBlock::new(bytes, align, number as u8))
         .collect();
     assert_eq!(kept.iter().map(|block| block.0).collect::<BTreeSet<_>>().len(), kept.len());
 }
@@ -79,8 +79,8 @@ fn pages_are_filled_reused_and_released() {
     let _alone = ALONE.lock().unwrap();
     let before = unused_bytes();
     let life = std::thread::spawn(move || {
-        let mut kept: Vec<Filled> = (0..COUNT).map(|_| Filled::new(56, 8, 1)).collect();
-        let pages = |kept: &[Filled]| -> BTreeSet<usize> {
+        let mut kept: Vec<TestBlock> = (0..COUNT).map(|_| TestBlock::new(56, 8, 1)).collect();
+        let pages = |kept: &[TestBlock]| -> BTreeSet<usize> {
             kept.iter().map(|block| block.0.addr().get() / PAGE_BYTES).collect()
         };
         let first = pages(&kept);
@@ -91,7 +91,7 @@ fn pages_are_filled_reused_and_released() {
             keep
         });
         assert!(unused_bytes() > COUNT / 2 * 55, "holes count as unused");
-        kept.extend((0..COUNT / 2).map(|_| Filled::new(56, 8, 2)));
+        kept.extend((0..COUNT / 2).map(|_| TestBlock::new(56, 8, 2)));
         assert!(pages(&kept).len() <= first.len() + 1, "holes are filled first");
     });
     life.join().unwrap();
@@ -108,7 +108,7 @@ fn blocks_can_be_freed_by_another_thread() {
             let senders = senders.clone();
             std::thread::spawn(move || {
                 for number in 0..100_000 {
-                    let block = Filled::new(40, 8, (number + thread) as u8);
+                    let block = TestBlock::new(40, 8, (number + thread) as u8);
                     senders[number / 7 % 4].send(block).unwrap();
                     if number % 1000 == 0 {
                         received.try_iter().for_each(drop);

@@ -106,16 +106,16 @@ impl Text {
     }
 
     /// The stored score, penalized for the length difference and more heavily for each edit.
-    fn score(&self, stored_score: f32, typed: &str, edits: u32, prefix: &[u8]) -> f32 {
-        let [len, typed_len] = [&self.lower, typed].map(|text| text.chars().count());
+    fn score(&self, stored_score: f32, query: &str, edits: u32, prefix: &[u8]) -> f32 {
+        let [len, query_len] = [&self.lower, query].map(|text| text.chars().count());
         let edits = (-2.0 * f64::from(edits)).exp() as f32;
         // As in Redis, an exact match needs only the same length and the same first half.
         let half = prefix.len() / 2;
-        if len == typed_len && self.original().get(..half) == prefix.get(..half) {
+        if len == query_len && self.original().get(..half) == prefix.get(..half) {
             return EXACT_SCORE * edits;
         }
-        let missing = len.abs_diff(typed_len) as f32;
-        stored_score * edits / (1.0 + missing).sqrt()
+        let len_diff = len.abs_diff(query_len) as f32;
+        stored_score * edits / (1.0 + len_diff).sqrt()
     }
 
     /// Memory usage of the entry, including its payload.
@@ -197,8 +197,8 @@ impl Suggestions {
         if key.lower.chars().count() > LETTERS_MAX {
             return Err(SuggestionError::TooLong);
         }
-        let before = self.by_text.get(&key).filter(|_| increments);
-        let score = before.map_or(score, |before| before.score + score);
+        let old = self.by_text.get(&key).filter(|_| increments);
+        let score = old.map_or(score, |old| old.score + score);
         if score.is_nan() {
             return Err(SuggestionError::Score);
         }
@@ -225,11 +225,11 @@ impl Suggestions {
 
     /// Returns the best completions for a prefix.
     pub fn get(&self, request: &CompletionQuery<'_>) -> Vec<Completion> {
-        let typed = String::from_utf8_lossy(request.prefix).to_lowercase();
+        let query = String::from_utf8_lossy(request.prefix).to_lowercase();
         let mut best = if request.is_fuzzy {
-            self.fuzzy_matches(&typed, request)
+            self.fuzzy_matches(&query, request)
         } else {
-            self.prefix_matches(&typed, request)
+            self.prefix_matches(&query, request)
         };
         let mut completions = Vec::new();
         while let Some(Reverse((Score(score), Reverse(text)))) = best.heap.pop() {
@@ -241,40 +241,40 @@ impl Suggestions {
     }
 
     /// Interleaves a prefix scan with a scan by score and stops when either finishes. A long prefix
-    /// has few matches, while a short one matches many of the top entries.
-    fn prefix_matches<'s>(&'s self, typed: &str, request: &CompletionQuery<'_>) -> TopMatches<'s> {
+    /// has few matches, while a short prefix matches many of the top entries.
+    fn prefix_matches<'s>(&'s self, query: &str, request: &CompletionQuery<'_>) -> TopMatches<'s> {
         let [mut from_prefix_scan, mut from_score_scan] =
             [TopMatches::new(request.count), TopMatches::new(request.count)];
         let mut with_prefix =
-            self.iter_from(typed).take_while(|(text, _)| text.lower.starts_with(typed)).peekable();
+            self.iter_from(query).take_while(|(text, _)| text.lower.starts_with(query)).peekable();
         // Exact matches rank first regardless of their stored score.
         while let Some((text, stored_score)) =
-            with_prefix.next_if(|(text, _)| *text.lower == *typed)
+            with_prefix.next_if(|(text, _)| *text.lower == *query)
         {
-            from_prefix_scan.add(text.score(stored_score, typed, 0, request.prefix), text);
-            from_score_scan.add(text.score(stored_score, typed, 0, request.prefix), text);
+            from_prefix_scan.add(text.score(stored_score, query, 0, request.prefix), text);
+            from_score_scan.add(text.score(stored_score, query, 0, request.prefix), text);
         }
         for (Reverse(Score(score)), text) in &self.by_score {
             let Some((next, stored_score)) = with_prefix.next() else { return from_prefix_scan };
-            from_prefix_scan.add(next.score(stored_score, typed, 0, request.prefix), next);
+            from_prefix_scan.add(next.score(stored_score, query, 0, request.prefix), next);
             if from_score_scan.is_full_above(score.max(0.0)) {
                 return from_score_scan;
             }
-            if text.lower.len() > typed.len() && text.lower.starts_with(typed) {
-                from_score_scan.add(text.score(*score, typed, 0, request.prefix), text);
+            if text.lower.len() > query.len() && text.lower.starts_with(query) {
+                from_score_scan.add(text.score(*score, query, 0, request.prefix), text);
             }
         }
         from_score_scan
     }
 
     /// The best matches whose prefix is within one edit.
-    fn fuzzy_matches<'s>(&'s self, typed: &str, request: &CompletionQuery<'_>) -> TopMatches<'s> {
+    fn fuzzy_matches<'s>(&'s self, query: &str, request: &CompletionQuery<'_>) -> TopMatches<'s> {
         let mut best = TopMatches::new(request.count);
         let mut texts = self.iter_from("");
         while let Some((text, stored_score)) = texts.next() {
-            match prefix_edit_distance(typed, &text.lower) {
+            match prefix_edit_distance(query, &text.lower) {
                 Ok(Some(edits)) => {
-                    best.add(text.score(stored_score, typed, edits, request.prefix), text);
+                    best.add(text.score(stored_score, query, edits, request.prefix), text);
                 }
                 Ok(None) => {}
                 // No string with this prefix can match.
@@ -313,11 +313,11 @@ fn read_text<R: ReadParts>(parts: &mut R) -> Result<Vec<u8>, R::Error> {
 fn prefix_edit_distance(word: &str, text: &str) -> Result<Option<u32>, usize> {
     let mut edits = Levenshtein::new(word);
     let mut min_edits = edits.distance();
-    for (at, letter) in text.char_indices() {
-        edits.push(letter);
+    for (at, ch) in text.char_indices() {
+        edits.push(ch);
         min_edits = min_edits.min(edits.distance());
         if min_edits > 1 && edits.lower_bound() > 1 {
-            return Err(at + letter.len_utf8());
+            return Err(at + ch.len_utf8());
         }
         if min_edits == 0 || edits.lower_bound() > 1 {
             break;
@@ -328,14 +328,14 @@ fn prefix_edit_distance(word: &str, text: &str) -> Result<Option<u32>, usize> {
 
 /// The smallest string greater than all strings with this prefix.
 fn prefix_successor(prefix: &str) -> Option<String> {
-    let mut letters: Vec<char> = prefix.chars().collect();
-    while let Some(last) = letters.pop() {
+    let mut chars: Vec<char> = prefix.chars().collect();
+    while let Some(last) = chars.pop() {
         // Skip the surrogate range.
         let next =
             if last == '\u{d7ff}' { Some('\u{e000}') } else { char::from_u32(last as u32 + 1) };
         if let Some(next) = next {
-            letters.push(next);
-            return Some(letters.into_iter().collect());
+            chars.push(next);
+            return Some(chars.into_iter().collect());
         }
     }
     None

@@ -2,23 +2,23 @@
 
 use super::*;
 
-fn typed(prefix: &str, count: usize) -> CompletionQuery<'_> {
+fn prefix_query(prefix: &str, count: usize) -> CompletionQuery<'_> {
     CompletionQuery { prefix: prefix.as_bytes(), is_fuzzy: false, count }
 }
 
 fn fuzzy(prefix: &str, count: usize) -> CompletionQuery<'_> {
-    CompletionQuery { is_fuzzy: true, ..typed(prefix, count) }
+    CompletionQuery { is_fuzzy: true, ..prefix_query(prefix, count) }
 }
 
-fn get(suggestions: &Suggestions, typed: CompletionQuery<'_>) -> String {
-    let found = suggestions.get(&typed);
+fn get(suggestions: &Suggestions, query: CompletionQuery<'_>) -> String {
+    let found = suggestions.get(&query);
     let show = |one: &Completion| {
         format!("{}:{:.4}", String::from_utf8_lossy(&one.text).replace(' ', "_"), one.score)
     };
     found.iter().map(show).collect::<Vec<_>>().join(" ")
 }
 
-fn of(texts: &[(&str, f32)]) -> Suggestions {
+fn dictionary(texts: &[(&str, f32)]) -> Suggestions {
     let mut suggestions = Suggestions::default();
     for (text, score) in texts {
         suggestions.put(text.as_bytes(), *score, false, None).unwrap();
@@ -28,7 +28,7 @@ fn of(texts: &[(&str, f32)]) -> Suggestions {
 
 #[test]
 fn short_completions_with_high_scores_come_first() {
-    let suggestions = of(&[
+    let suggestions = dictionary(&[
         ("Hello", 1.0),
         ("hello", 2.0),
         ("hello world", 3.0),
@@ -38,14 +38,14 @@ fn short_completions_with_high_scores_come_first() {
         ("hélène", 7.0),
     ]);
     for (arguments, want) in [
-        (typed("HE", 2), "hel:3.5355 help:2.3094"),
+        (prefix_query("HE", 2), "hel:3.5355 help:2.3094"),
         (
-            typed("hel", 5),
+            prefix_query("hel", 5),
             "hel:2147483648.0000 help:2.8284 hello:1.1547 hello_world:1.0000 Hello:0.5774",
         ),
-        (typed("h", 2), "hel:2.8868 hélène:2.8577"),
-        (typed("hello", 5), "hello:2147483648.0000 hello_world:1.1339 Hello:1.0000"),
-        (typed("x", 5), ""),
+        (prefix_query("h", 2), "hel:2.8868 hélène:2.8577"),
+        (prefix_query("hello", 5), "hello:2147483648.0000 hello_world:1.1339 Hello:1.0000"),
+        (prefix_query("x", 5), ""),
         (
             fuzzy("hex", 5),
             "hel:290630304.0000 help:0.3828 hello:0.1563 hello_world:0.1353 Hello:0.0781",
@@ -62,44 +62,45 @@ fn short_completions_with_high_scores_come_first() {
 
 /// The prefix scan and the score scan must agree.
 #[test]
-fn the_best_are_found_among_many() {
+fn top_completions_are_found_in_large_dictionary() {
     let text = |n: u32| format!("{}{}", n % 7, n * 7919 % 10_007);
     let texts: Vec<_> = (0..5000).map(|n| (text(n), (n * 31 % 1009) as f32)).collect();
     let texts: Vec<_> = texts.iter().map(|(text, score)| (text.as_str(), *score)).collect();
-    let suggestions = of(&texts);
-    for typed in ["", "3", "31", "312", "3123"] {
-        let found = suggestions.get(&self::typed(typed, 7));
-        let fitting = suggestions.iter().filter(|(text, _)| text.starts_with(typed.as_bytes()));
+    let suggestions = dictionary(&texts);
+    for prefix_query in ["", "3", "31", "312", "3123"] {
+        let found = suggestions.get(&self::prefix_query(prefix_query, 7));
+        let fitting =
+            suggestions.iter().filter(|(text, _)| text.starts_with(prefix_query.as_bytes()));
         let mut scores: Vec<f32> = fitting
-            .map(|(text, one)| match text.len() - typed.len() {
+            .map(|(text, one)| match text.len() - prefix_query.len() {
                 0 => i32::MAX as f32,
                 more => one.score / (1.0 + more as f32).sqrt(),
             })
             .collect();
         scores.sort_by(|a, b| b.total_cmp(a));
         scores.truncate(7);
-        assert_eq!(found.iter().map(|one| one.score).collect::<Vec<_>>(), scores, "{typed}");
+        assert_eq!(found.iter().map(|one| one.score).collect::<Vec<_>>(), scores, "{prefix_query}");
     }
 }
 
 #[test]
 fn score_and_payload_can_be_updated() {
-    let mut suggestions = of(&[("ab", 1.0)]);
+    let mut suggestions = dictionary(&[("ab", 1.0)]);
     suggestions.put(b"ab", 2.0, true, Some(b"x")).unwrap();
-    assert_eq!(suggestions.get(&typed("a", 1))[0].payload, Some(b"x"[..].into()));
+    assert_eq!(suggestions.get(&prefix_query("a", 1))[0].payload, Some(b"x"[..].into()));
     suggestions.put(b"ab", 4.0, false, Some(b"")).unwrap();
     let known = Suggestion { score: 4.0, payload: Some(b"x"[..].into()) };
     assert_eq!(suggestions.iter().collect::<Vec<_>>(), [(&b"ab"[..], &known)]);
     suggestions.put(b"", 4.0, false, None).unwrap();
     assert!(suggestions.put("ä".repeat(256).as_bytes(), 4.0, false, None).is_err());
     assert!(!suggestions.remove(b"AB") && suggestions.remove(b"ab"));
-    assert!(suggestions.is_empty() && get(&suggestions, typed("a", 5)).is_empty());
+    assert!(suggestions.is_empty() && get(&suggestions, prefix_query("a", 5)).is_empty());
     assert_eq!(suggestions.heap_bytes(), 0);
 }
 
 #[test]
 fn score_never_becomes_nan() {
-    let mut suggestions = of(&[("ab", f32::INFINITY)]);
+    let mut suggestions = dictionary(&[("ab", f32::INFINITY)]);
     assert_eq!(suggestions.put(b"ab", f32::NEG_INFINITY, true, None), Err(SuggestionError::Score));
-    assert_eq!(get(&suggestions, typed("a", 5)), "ab:inf");
+    assert_eq!(get(&suggestions, prefix_query("a", 5)), "ab:inf");
 }

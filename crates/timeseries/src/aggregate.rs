@@ -104,7 +104,7 @@ pub struct Aggregation {
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum State {
-    Extremes {
+    MinMax {
         max: f64,
         min: f64,
     },
@@ -121,7 +121,7 @@ enum State {
     },
     Variance {
         sum: f64,
-        squares: f64,
+        sum_squares: f64,
         count: u64,
     },
     Weighted(TimeWeighted),
@@ -137,21 +137,21 @@ pub enum StateField {
 
 /// The serialized aggregation state is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct InvalidContext;
+pub struct InvalidState;
 
 impl Aggregation {
     /// Creates an empty accumulator. `reverse` matters only for the time-weighted average.
     pub fn new(aggregator: Aggregator, reverse: bool) -> Aggregation {
         let state = match aggregator {
             Aggregator::Min | Aggregator::Max | Aggregator::Range => {
-                State::Extremes { max: f64::MIN, min: f64::MAX }
+                State::MinMax { max: f64::MIN, min: f64::MAX }
             }
             Aggregator::Sum | Aggregator::Last => State::Total(0.0),
             Aggregator::Count | Aggregator::CountNan | Aggregator::CountAll => State::Total(0.0),
             Aggregator::First => State::First { value: 0.0, is_empty: true },
             Aggregator::Avg => State::Mean { sum: 0.0, count: 0.0, has_overflowed: false },
             Aggregator::StdP | Aggregator::StdS | Aggregator::VarP | Aggregator::VarS => {
-                State::Variance { sum: 0.0, squares: 0.0, count: 0 }
+                State::Variance { sum: 0.0, sum_squares: 0.0, count: 0 }
             }
             Aggregator::Twa => State::Weighted(TimeWeighted::new(reverse)),
         };
@@ -168,7 +168,7 @@ impl Aggregation {
     pub fn add(&mut self, sample: Sample) {
         let value = sample.value;
         match &mut self.state {
-            State::Extremes { max, min } => {
+            State::MinMax { max, min } => {
                 // `Max` does not track the minimum, so the serialized state matches Redis's.
                 if self.aggregator != Aggregator::Min && value > *max {
                     *max = value;
@@ -203,10 +203,10 @@ impl Aggregation {
                     *sum += value;
                 }
             }
-            State::Variance { sum, squares, count } => {
+            State::Variance { sum, sum_squares, count } => {
                 *count += 1;
                 *sum += value;
-                *squares += value * value;
+                *sum_squares += value * value;
             }
             State::Weighted(weighted) => weighted.add(sample),
         }
@@ -215,25 +215,25 @@ impl Aggregation {
     /// Adds the samples that the aggregator accepts.
     pub(crate) fn add_all(&mut self, samples: &[Sample]) {
         if let State::Mean { sum, count, has_overflowed: false } = &mut self.state {
-            let add = |(sum, size), one: &Sample| (sum + one.value, size + one.value.abs());
-            let (total, size) = samples.iter().fold((*sum, sum.abs()), add);
+            let add = |(sum, abs_sum), one: &Sample| (sum + one.value, abs_sum + one.value.abs());
+            let (total, abs_sum) = samples.iter().fold((*sum, sum.abs()), add);
             // No partial sum came close to overflowing, and no value is NaN.
-            if size < f64::MAX / 2.0 {
+            if abs_sum < f64::MAX / 2.0 {
                 (*sum, *count) = (total, *count + samples.len() as f64);
                 return;
             }
         }
-        // A copy stays in registers.
+        // Work on a local copy, so that the state stays in registers.
         let mut copy = *self;
-        let taken = samples.iter().filter(|sample| self.aggregator.accepts(sample.value));
-        taken.for_each(|sample| copy.add(*sample));
+        let accepted = samples.iter().filter(|sample| self.aggregator.accepts(sample.value));
+        accepted.for_each(|sample| copy.add(*sample));
         *self = copy;
     }
 
     /// The aggregate so far, if defined.
     pub fn value(&self) -> Option<f64> {
         match &self.state {
-            State::Extremes { max, min } => Some(match self.aggregator {
+            State::MinMax { max, min } => Some(match self.aggregator {
                 Aggregator::Min => *min,
                 Aggregator::Max => *max,
                 _ => max - min,
@@ -242,10 +242,10 @@ impl Aggregation {
             State::Mean { count: 0.0, .. } | State::Variance { count: 0, .. } => None,
             State::Mean { sum, has_overflowed: true, .. } => Some(*sum),
             State::Mean { sum, count, .. } => Some(sum / count),
-            State::Variance { sum, squares, count } => {
+            State::Variance { sum, sum_squares, count } => {
                 let n = *count as f64;
                 let mean = sum / n;
-                let population = (squares - 2.0 * sum * sum / n + mean * mean * n) / n;
+                let population = (sum_squares - 2.0 * sum * sum / n + mean * mean * n) / n;
                 let variance = match self.aggregator {
                     Aggregator::VarP | Aggregator::StdP => population,
                     _ if *count == 1 => 0.0,
@@ -277,19 +277,19 @@ impl Aggregation {
     }
 
     /// Serializes the state.
-    pub fn parts(&self) -> Vec<StateField> {
+    pub fn state_fields(&self) -> Vec<StateField> {
         use StateField::{Double, Number};
         match self.state {
-            State::Extremes { max, min } => vec![Double(max), Double(min)],
+            State::MinMax { max, min } => vec![Double(max), Double(min)],
             State::Total(value) => vec![Double(value)],
             State::First { value, is_empty } => vec![Double(value), Number(is_empty.into())],
             State::Mean { sum, count, has_overflowed } => {
                 vec![Double(sum), Double(count), Number(has_overflowed.into())]
             }
-            State::Variance { sum, squares, count } => {
-                vec![Double(sum), Double(squares), Number(count)]
+            State::Variance { sum, sum_squares, count } => {
+                vec![Double(sum), Double(sum_squares), Number(count)]
             }
-            State::Weighted(weighted) => weighted.parts().into(),
+            State::Weighted(weighted) => weighted.state_fields().into(),
         }
     }
 
@@ -297,18 +297,18 @@ impl Aggregation {
     ///
     /// # Errors
     /// If `next` fails or the state is invalid.
-    pub fn load<E: From<InvalidContext>>(
+    pub fn load<E: From<InvalidState>>(
         aggregator: Aggregator,
         mut next: impl FnMut(bool) -> Result<StateField, E>,
     ) -> Result<Aggregation, E> {
         let mut aggregation = Aggregation::new(aggregator, false);
-        let mut parts = Vec::new();
-        for part in aggregation.parts() {
-            parts.push(next(matches!(part, StateField::Double(_)))?);
+        let mut fields = Vec::new();
+        for field in aggregation.state_fields() {
+            fields.push(next(matches!(field, StateField::Double(_)))?);
         }
-        aggregation.state = match (aggregation.state, parts.as_slice()) {
-            (State::Extremes { .. }, [StateField::Double(max), StateField::Double(min)]) => {
-                State::Extremes { max: *max, min: *min }
+        aggregation.state = match (aggregation.state, fields.as_slice()) {
+            (State::MinMax { .. }, [StateField::Double(max), StateField::Double(min)]) => {
+                State::MinMax { max: *max, min: *min }
             }
             (State::Total(_), [StateField::Double(value)]) => State::Total(*value),
             (State::First { .. }, [StateField::Double(value), StateField::Number(is_empty)]) => {
@@ -320,12 +320,12 @@ impl Aggregation {
             ) => State::Mean { sum: *sum, count: *count, has_overflowed: *flag != 0 },
             (
                 State::Variance { .. },
-                [StateField::Double(sum), StateField::Double(squares), StateField::Number(n)],
-            ) => State::Variance { sum: *sum, squares: *squares, count: *n },
-            (State::Weighted(_), parts) => {
-                State::Weighted(TimeWeighted::load(parts).ok_or(InvalidContext)?)
+                [StateField::Double(sum), StateField::Double(sum_squares), StateField::Number(n)],
+            ) => State::Variance { sum: *sum, sum_squares: *sum_squares, count: *n },
+            (State::Weighted(_), fields) => {
+                State::Weighted(TimeWeighted::load(fields).ok_or(InvalidState)?)
             }
-            _ => return Err(InvalidContext.into()),
+            _ => return Err(InvalidState.into()),
         };
         Ok(aggregation)
     }

@@ -18,7 +18,7 @@ pub struct Buckets {
     /// The timestamp reported for a bucket.
     pub stamp: BucketStamp,
     /// Whether empty buckets are reported.
-    pub empty: bool,
+    pub include_empty: bool,
 }
 
 /// The `BUCKETTIMESTAMP` option.
@@ -46,8 +46,8 @@ impl Buckets {
 
 /// Start of the bucket containing `time`. Wraps around if the first bucket starts before 0.
 pub fn bucket_start(time: u64, duration: u64, align: u64) -> u64 {
-    let since = time.wrapping_sub(align) as i64;
-    time.wrapping_sub(since.rem_euclid(duration as i64) as u64)
+    let offset = time.wrapping_sub(align) as i64;
+    time.wrapping_sub(offset.rem_euclid(duration as i64) as u64)
 }
 
 /// Clamps a wrapped negative timestamp to 0.
@@ -59,7 +59,7 @@ pub(crate) fn clamp_to_zero(time: u64) -> u64 {
 #[derive(Debug, Clone, Copy)]
 struct Gap {
     next: u64,
-    left: u64,
+    remaining: u64,
     value: GapValue,
 }
 
@@ -92,7 +92,7 @@ pub(crate) struct Bucketed<'a, I> {
     gap: Option<Gap>,
     /// The value before a gap, which `last` repeats for empty buckets.
     value_before_gap: f64,
-    has_begun: bool,
+    is_started: bool,
 }
 
 impl<'a, I: Source> Bucketed<'a, I> {
@@ -113,13 +113,13 @@ impl<'a, I: Source> Bucketed<'a, I> {
             bucket: None,
             gap: None,
             value_before_gap: f64::NAN,
-            has_begun: false,
+            is_started: false,
         }
     }
 
     /// Whether empty buckets before the first sample and after the last are reported.
     fn fills_edges(&self) -> bool {
-        self.buckets.empty && self.buckets.aggregator == Aggregator::Twa
+        self.buckets.include_empty && self.buckets.aggregator == Aggregator::Twa
     }
 
     /// Opens the bucket that begins at `start`, which may be below zero.
@@ -134,7 +134,7 @@ impl<'a, I: Source> Bucketed<'a, I> {
     }
 
     fn begin(&mut self, first: Sample) {
-        self.has_begun = true;
+        self.is_started = true;
         let start = self.buckets.start(first.time);
         if self.fills_edges() {
             let (query, duration) = (self.query, self.buckets.duration);
@@ -159,7 +159,7 @@ impl<'a, I: Source> Bucketed<'a, I> {
         self.aggregation.add(first);
     }
 
-    /// Closes the open bucket and starts the one containing `sample`.
+    /// Closes the open bucket and opens the bucket containing `sample`.
     fn next_bucket(&mut self, (start, end): (u64, u64), sample: Sample) -> Sample {
         let last = self.aggregation.weighted().map(|weighted| {
             weighted.close(sample);
@@ -169,7 +169,7 @@ impl<'a, I: Source> Bucketed<'a, I> {
         self.aggregation.reset();
         self.value_before_gap = if self.query.reverse { sample.value } else { output.value };
         let next = self.buckets.start(sample.time);
-        if self.buckets.empty {
+        if self.buckets.include_empty {
             let duration = self.buckets.duration;
             self.gap = if self.query.reverse {
                 let before = end.wrapping_sub(duration);
@@ -237,18 +237,18 @@ impl<'a, I: Source> Bucketed<'a, I> {
                 other => other.empty_value(),
             })
         };
-        let between =
+        let span =
             if self.query.reverse { first.checked_sub(last) } else { last.checked_sub(first) };
-        Some(Gap { next: first, left: between? / self.buckets.duration + 1, value })
+        Some(Gap { next: first, remaining: span? / self.buckets.duration + 1, value })
     }
 
     fn next_empty_bucket(&mut self) -> Option<Sample> {
         let gap = self.gap.as_mut()?;
-        if gap.left == 0 {
+        if gap.remaining == 0 {
             self.gap = None;
             return None;
         }
-        gap.left -= 1;
+        gap.remaining -= 1;
         let (start, duration) = (gap.next, self.buckets.duration);
         gap.next = if self.query.reverse {
             start.wrapping_sub(duration)
@@ -286,8 +286,8 @@ impl<I: Source> Iterator for Bucketed<'_, I> {
                 if let Some((start, _)) = self.bucket {
                     return Some(self.finish(start));
                 }
-                if !self.has_begun && self.fills_edges() {
-                    self.has_begun = true;
+                if !self.is_started && self.fills_edges() {
+                    self.is_started = true;
                     let (from, to) = (self.query.from, self.query.to);
                     let (from, to) = (self.buckets.start(from), self.buckets.start(to));
                     let (first, last) = if self.query.reverse { (to, from) } else { (from, to) };

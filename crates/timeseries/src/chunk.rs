@@ -35,8 +35,8 @@ pub enum StoredChunk<B> {
 #[allow(missing_docs)]
 pub struct ChunkInfo {
     /// The times of the oldest and the newest sample, if there are any.
-    pub times: Option<(u64, u64)>,
-    pub samples: usize,
+    pub time_range: Option<(u64, u64)>,
+    pub sample_count: usize,
     pub size_bytes: usize,
 }
 
@@ -124,11 +124,11 @@ impl Chunk {
 
     pub(crate) fn info(&self) -> ChunkInfo {
         let times = self.last().map(|last| (self.first_time(), last.time));
-        ChunkInfo { times, samples: self.len(), size_bytes: self.size_bytes() }
+        ChunkInfo { time_range: times, sample_count: self.len(), size_bytes: self.size_bytes() }
     }
 
     /// Returns the serialized form.
-    pub fn stored(&self) -> StoredChunk<Vec<u8>> {
+    pub fn to_stored(&self) -> StoredChunk<Vec<u8>> {
         match self {
             Chunk::Plain(chunk) => StoredChunk::Plain {
                 first_time: self.first_time(),
@@ -136,17 +136,19 @@ impl Chunk {
                 size_bytes: chunk.size_bytes() as u64,
                 data: chunk.data(),
             },
-            Chunk::Gorilla(chunk) => StoredChunk::Gorilla(chunk.stored()),
+            Chunk::Gorilla(chunk) => StoredChunk::Gorilla(chunk.to_stored()),
         }
     }
 
     /// Validates and loads a serialized chunk.
-    pub(crate) fn load(stored: &StoredChunk<&[u8]>, size_max: usize) -> Option<Chunk> {
-        match stored {
+    pub(crate) fn load(to_stored: &StoredChunk<&[u8]>, size_max: usize) -> Option<Chunk> {
+        match to_stored {
             StoredChunk::Plain { count, size_bytes, data, .. } => {
                 Plain::load(*count, *size_bytes, data, size_max).map(Chunk::Plain)
             }
-            StoredChunk::Gorilla(stored) => Gorilla::load(stored, size_max).map(Chunk::Gorilla),
+            StoredChunk::Gorilla(to_stored) => {
+                Gorilla::load(to_stored, size_max).map(Chunk::Gorilla)
+            }
         }
     }
 }
@@ -161,7 +163,7 @@ pub(crate) enum ChunkReader<'a> {
 impl ChunkReader<'_> {
     /// Appends up to `count` samples. Returns false if none remain.
     pub(crate) fn fill(&mut self, count: usize, samples: &mut Vec<Sample>) -> bool {
-        let before = samples.len();
+        let old_len = samples.len();
         match self {
             ChunkReader::Plain(rest) => {
                 let (next, tail) = rest.split_at(rest.len().min(count));
@@ -170,6 +172,6 @@ impl ChunkReader<'_> {
             }
             ChunkReader::Gorilla(reader) => reader.fill(count, samples),
         }
-        samples.len() > before
+        samples.len() > old_len
     }
 }

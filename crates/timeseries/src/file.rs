@@ -2,15 +2,16 @@
 
 use slotward_types::{InvalidParts, ReadParts, WriteParts};
 
-use crate::aggregate::{Aggregation, Aggregator, InvalidContext, StateField};
+use crate::aggregate::{Aggregation, Aggregator, InvalidState, StateField};
 use crate::chunk::{Chunk, Encoding, StoredChunk};
 use crate::gorilla::StoredGorilla;
 use crate::policy::Policy;
 use crate::rule::Rule;
 use crate::series::{
-    CHUNK_BYTES_MAX, CHUNK_BYTES_MIN, Ignore, InvalidSeries, Label, Series, Settings, StoredSeries,
+    CHUNK_BYTES_MAX, CHUNK_BYTES_MIN, IgnoreThresholds, InvalidSeries, Label, Series, Settings,
+    StoredSeries,
 };
-use crate::{Sample, is_chunk_size};
+use crate::{Sample, is_valid_chunk_size};
 
 // The encoding version that introduced each feature.
 const WITH_ENCODING: u64 = 1;
@@ -28,8 +29,8 @@ const BYTES_PER_SAMPLE: u64 = 16;
 
 const INVALID_SERIES: InvalidParts = InvalidParts("a time series");
 
-impl From<InvalidContext> for InvalidParts {
-    fn from(_: InvalidContext) -> Self {
+impl From<InvalidState> for InvalidParts {
+    fn from(_: InvalidState) -> Self {
         InvalidParts("a compaction rule's state")
     }
 }
@@ -48,7 +49,7 @@ impl Series {
     /// The newest encoding version that can be read.
     pub const VERSION_READ_MAX: u64 = 9;
 
-    /// Writes the series at this key.
+    /// Serializes the series. The format includes its key.
     pub fn save(&self, key: &[u8], out: &mut impl WriteParts) {
         let Settings { retention, chunk_bytes, encoding, policy, ignore } = *self.settings();
         out.string(key);
@@ -105,9 +106,9 @@ impl Series {
                 source = Some(input.string()?.into());
             }
         }
-        let mut ignore = Ignore::default();
+        let mut ignore = IgnoreThresholds::default();
         if version >= WITH_IGNORE {
-            ignore = Ignore { time: input.number()?, value: input.double()? };
+            ignore = IgnoreThresholds { time: input.number()?, value: input.double()? };
         }
         let mut labels = Vec::new();
         for _ in 0..input.number()? {
@@ -140,7 +141,7 @@ impl Series {
 /// Rounds to a valid chunk size. Some old versions allowed any size.
 fn nearest_size(bytes: u64) -> u32 {
     let size = bytes.clamp(CHUNK_BYTES_MIN.into(), CHUNK_BYTES_MAX.into()) as u32 / 8 * 8;
-    debug_assert!(is_chunk_size(size), "the limits are multiples of 8");
+    debug_assert!(is_valid_chunk_size(size), "the limits are multiples of 8");
     size
 }
 
@@ -149,8 +150,8 @@ fn save_rule(rule: &Rule, out: &mut impl WriteParts) {
     out.number(rule.duration);
     out.number(rule.align);
     out.number(rule.aggregation.aggregator() as u64);
-    out.number(rule.bucket.unwrap_or(NO_BUCKET));
-    for part in rule.aggregation.parts() {
+    out.number(rule.open_bucket.unwrap_or(NO_BUCKET));
+    for part in rule.aggregation.state_fields() {
         match part {
             StateField::Double(number) => out.double(number),
             StateField::Number(number) => out.number(number),
@@ -167,7 +168,7 @@ fn read_rule<R: ReadParts>(version: u64, input: &mut R) -> Result<Rule, R::Error
     let has_samples = version < WITH_VALIDITY || input.number()? != 0;
     let bucket = bucket.filter(|_| has_samples);
     let aggregation = read_aggregation(version, aggregator, input)?;
-    Ok(Rule { dest, duration, align, aggregation, bucket })
+    Ok(Rule { dest, duration, align, aggregation, open_bucket: bucket })
 }
 
 /// Reads a rule's aggregation state, whose fields vary by version.
@@ -183,7 +184,7 @@ fn read_aggregation<R: ReadParts>(
     };
     // Save reader errors separately: their type differs from the aggregation's error.
     let mut error = None;
-    let loaded = Aggregation::load::<InvalidContext>(aggregator, |is_double| {
+    let loaded = Aggregation::load::<InvalidState>(aggregator, |is_double| {
         let part = match is_double {
             true => input.double().map(StateField::Double),
             false if lacks_flag => Ok(StateField::Number(0)),
@@ -191,7 +192,7 @@ fn read_aggregation<R: ReadParts>(
         };
         part.map_err(|read_error| {
             error = Some(read_error);
-            InvalidContext
+            InvalidState
         })
     });
     if let Some(error) = error {
@@ -213,7 +214,7 @@ fn read_aggregation<R: ReadParts>(
 }
 
 fn save_chunk(chunk: &Chunk, out: &mut impl WriteParts) {
-    match chunk.stored() {
+    match chunk.to_stored() {
         StoredChunk::Plain { first_time, count, size_bytes, data } => {
             [first_time, count, size_bytes].into_iter().for_each(|number| out.number(number));
             out.string(&data);
@@ -278,11 +279,11 @@ fn read_chunk<R: ReadParts>(encoding: Encoding, input: &mut R) -> Result<Chunk, 
 }
 
 fn numbers<R: ReadParts, const N: usize>(input: &mut R) -> Result<[u64; N], R::Error> {
-    let mut numbers = [0; N];
-    for number in &mut numbers {
+    let mut values = [0; N];
+    for number in &mut values {
         *number = input.number()?;
     }
-    Ok(numbers)
+    Ok(values)
 }
 
 #[cfg(test)]
@@ -348,14 +349,14 @@ mod tests {
         if reader.0.next().is_some() { Err(InvalidParts("parts are left")) } else { Ok(series) }
     }
 
-    fn written(series: &Series) -> Vec<SavedField> {
+    fn saved_fields(series: &Series) -> Vec<SavedField> {
         let mut parts = Parts::default();
         series.save(b"k", &mut parts);
         parts.0
     }
 
-    fn full(encoding: Encoding) -> Series {
-        let ignore = Ignore { time: 3, value: 0.5 };
+    fn sample_series(encoding: Encoding) -> Series {
+        let ignore = IgnoreThresholds { time: 3, value: 0.5 };
         let policy = Some(Policy::Max);
         let settings = Settings { retention: 900, chunk_bytes: 48, encoding, policy, ignore };
         let label = Label { name: b"l"[..].into(), value: b"v"[..].into() };
@@ -375,10 +376,10 @@ mod tests {
     #[test]
     fn series_round_trips() {
         for encoding in [Encoding::Plain, Encoding::Compressed] {
-            let series = full(encoding);
-            let parts = written(&series);
+            let series = sample_series(encoding);
+            let parts = saved_fields(&series);
             let again = read(Series::VERSION, parts.clone()).unwrap();
-            assert_eq!(written(&again), parts, "{encoding:?}");
+            assert_eq!(saved_fields(&again), parts, "{encoding:?}");
             assert_eq!(again.rules(), series.rules(), "{encoding:?}");
             for len in 0..parts.len() {
                 assert!(read(Series::VERSION, parts[..len].to_vec()).is_err(), "{len} parts");
@@ -396,7 +397,7 @@ mod tests {
             numbers.extend([Number(32), Number(32), String(vec![0; 48])]);
             numbers
         };
-        // Key, retention, samples in a chunk, labels, a rule that sums, samples.
+        // Key, retention, samples per chunk, labels, a `sum` rule, samples.
         let first = vec![
             text("k"),
             Number(5),
@@ -444,6 +445,6 @@ mod tests {
         let series = read(5, fifth).unwrap();
         assert_eq!(series.settings().chunk_bytes, 48);
         assert_eq!(series.settings().policy, Some(Policy::Last));
-        assert_eq!(series.rules()[0].bucket, None);
+        assert_eq!(series.rules()[0].open_bucket, None);
     }
 }

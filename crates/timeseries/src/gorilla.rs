@@ -32,7 +32,7 @@ pub struct Gorilla {
     /// Only the words in use. The rest of the chunk is implicitly zero.
     words: Vec<u64>,
     size_bytes: u32,
-    bits: u32,
+    bit_len: u32,
     count: u32,
     first: Sample,
     last: Sample,
@@ -65,7 +65,7 @@ impl Gorilla {
         Gorilla {
             words: Vec::new(),
             size_bytes,
-            bits: 0,
+            bit_len: 0,
             count: 0,
             first: zero,
             last: zero,
@@ -105,9 +105,9 @@ impl Gorilla {
         let delta_of_delta = delta.wrapping_sub(self.last_delta);
         let ones = prefix_ones(delta_of_delta);
         let time_bits = 1 + if ones == 0 { 0 } else { ones.min(5) + DELTA_BITS[ones as usize] };
-        let free = self.size_bytes * 8 - self.bits;
-        // A value takes one bit at least.
-        if time_bits + 1 > free {
+        let free_bits = self.size_bytes * 8 - self.bit_len;
+        // A value takes at least one bit.
+        if time_bits + 1 > free_bits {
             return false;
         }
         let xor = sample.value.to_bits() ^ self.last.value.to_bits();
@@ -119,12 +119,12 @@ impl Gorilla {
             let (window_leading, window_trailing) = (self.leading.into(), self.trailing.into());
             let (length, window) = (64 - leading - trailing, 64 - window_leading - window_trailing);
             let fits = leading >= window_leading && trailing >= window_trailing;
-            // A new window costs 11 bits more, and may still be the shorter one.
+            // A new window costs 11 extra bits, but may still encode shorter.
             let (reuses_window, value_bits) = match fits && 11 + length > window {
                 true => (true, window),
                 false => (false, 11 + length),
             };
-            if time_bits + 2 + value_bits > free {
+            if time_bits + 2 + value_bits > free_bits {
                 return false;
             }
             self.push_time(ones, delta_of_delta);
@@ -158,26 +158,26 @@ impl Gorilla {
                 self.push(delta_of_delta as u64, 64);
             }
             _ => {
-                let (head, bits) = ((1 << ones) - 1, DELTA_BITS[ones as usize]);
-                let delta_of_delta = delta_of_delta as u64 & ((1 << bits) - 1);
-                self.push(head | delta_of_delta << (ones + 1), ones + 1 + bits);
+                let (head, bit_len) = ((1 << ones) - 1, DELTA_BITS[ones as usize]);
+                let delta_of_delta = delta_of_delta as u64 & ((1 << bit_len) - 1);
+                self.push(head | delta_of_delta << (ones + 1), ones + 1 + bit_len);
             }
         }
     }
 
-    /// Appends the lowest `len` bits, 1 to 64. Those above them are zero.
+    /// Appends the lowest `len` bits (1 to 64). The higher bits must be zero.
     #[inline]
-    fn push(&mut self, bits: u64, len: u32) {
-        let (at, shift) = ((self.bits / 64) as usize, self.bits % 64);
-        let end = ((self.bits + len).div_ceil(64)) as usize;
+    fn push(&mut self, bit_len: u64, len: u32) {
+        let (at, shift) = ((self.bit_len / 64) as usize, self.bit_len % 64);
+        let end = ((self.bit_len + len).div_ceil(64)) as usize;
         if self.words.len() < end {
             self.grow_words(end);
         }
-        self.words[at] |= bits << shift;
+        self.words[at] |= bit_len << shift;
         if shift + len > 64 {
-            self.words[at + 1] |= bits >> (64 - shift);
+            self.words[at + 1] |= bit_len >> (64 - shift);
         }
-        self.bits += len;
+        self.bit_len += len;
     }
 
     /// Doubles the allocation up to the chunk size, so that short series stay small.
@@ -205,7 +205,7 @@ impl Gorilla {
                 let value = if is_new {
                     Some(sample.value)
                 } else {
-                    policy.choose(old.value, sample.value)
+                    policy.resolve(old.value, sample.value)
                 };
                 let sample = Sample { value: value.ok_or(DuplicateRejected)?, ..sample };
                 upserted = Some(Upserted { sample, is_new });
@@ -238,9 +238,9 @@ impl Gorilla {
     /// Splits off the newer half.
     pub(crate) fn split(&mut self) -> Gorilla {
         let (mut older, mut newer) = (Gorilla::new(self.size_bytes), Gorilla::new(self.size_bytes));
-        let kept = self.count - self.count / 2;
+        let older_count = self.count - self.count / 2;
         for (sample, at) in self.reader().zip(0..) {
-            if at < kept { &mut older } else { &mut newer }.append_growing(sample);
+            if at < older_count { &mut older } else { &mut newer }.append_growing(sample);
         }
         older.trim();
         newer.trim();
@@ -251,7 +251,7 @@ impl Gorilla {
     /// Releases unused capacity after a split. Matches Redis exactly, since sizes determine later
     /// splits.
     fn trim(&mut self) {
-        let excess = (self.size_bytes * 8 - self.bits) / 8;
+        let excess = (self.size_bytes * 8 - self.bit_len) / 8;
         if excess > 1 {
             let size = self.size_bytes - excess + 1;
             self.size_bytes = size + WORD_BYTES - size % WORD_BYTES;
@@ -262,25 +262,25 @@ impl Gorilla {
     pub(crate) fn reader(&self) -> Reader<'_> {
         Reader {
             words: &self.words,
-            at: 0,
-            left: self.count,
+            bit_pos: 0,
+            remaining: self.count,
             time: self.first.time,
             delta: 0,
             value: self.first.value.to_bits(),
-            length: 0,
+            window_len: 0,
             trailing: 0,
             is_first: true,
         }
     }
 
     /// Returns the serialized form.
-    pub(crate) fn stored(&self) -> StoredGorilla<Vec<u8>> {
+    pub(crate) fn to_stored(&self) -> StoredGorilla<Vec<u8>> {
         let mut data: Vec<u8> = self.words.iter().flat_map(|word| word.to_le_bytes()).collect();
         data.resize(self.size_bytes(), 0);
         StoredGorilla {
             size_bytes: self.size_bytes.into(),
             count: self.count.into(),
-            bits: self.bits.into(),
+            bits: self.bit_len.into(),
             first_value: self.first.value.to_bits(),
             first_time: self.first.time,
             last_time: self.last.time,
@@ -293,36 +293,39 @@ impl Gorilla {
     }
 
     /// Loads a serialized chunk, validating it by decoding every sample.
-    pub(crate) fn load(stored: &StoredGorilla<&[u8]>, size_max: usize) -> Option<Gorilla> {
-        let size_bytes = u32::try_from(stored.size_bytes).ok()?;
-        let bits = u32::try_from(stored.bits).ok()?;
-        let count = u32::try_from(stored.count).ok()?;
-        let is_valid = stored.data.len() == size_bytes as usize
+    pub(crate) fn load(to_stored: &StoredGorilla<&[u8]>, size_max: usize) -> Option<Gorilla> {
+        let size_bytes = u32::try_from(to_stored.size_bytes).ok()?;
+        let bit_len = u32::try_from(to_stored.bits).ok()?;
+        let count = u32::try_from(to_stored.count).ok()?;
+        let is_valid = to_stored.data.len() == size_bytes as usize
             && size_bytes as usize <= size_max
             && size_bytes.is_multiple_of(WORD_BYTES)
-            && bits <= size_bytes * 8
+            && bit_len <= size_bytes * 8
             // Each sample after the first takes at least two bits.
-            && count.saturating_sub(1) <= bits / 2
-            && stored.leading <= u64::from(NO_WINDOW)
-            && stored.trailing <= 64;
+            && count.saturating_sub(1) <= bit_len / 2
+            && to_stored.leading <= u64::from(NO_WINDOW)
+            && to_stored.trailing <= 64;
         if !is_valid {
             return None;
         }
-        let used = bits.div_ceil(64) as usize;
-        let (words, _) = stored.data.as_chunks::<8>();
+        let used_words = bit_len.div_ceil(64) as usize;
+        let (words, _) = to_stored.data.as_chunks::<8>();
         let chunk = Gorilla {
-            words: words[..used].iter().map(|word| u64::from_le_bytes(*word)).collect(),
+            words: words[..used_words].iter().map(|word| u64::from_le_bytes(*word)).collect(),
             size_bytes,
-            bits,
+            bit_len,
             count,
-            first: Sample { time: stored.first_time, value: f64::from_bits(stored.first_value) },
-            last: Sample { time: stored.last_time, value: f64::from_bits(stored.last_value) },
-            last_delta: stored.last_delta as i64,
-            leading: stored.leading as u8,
-            trailing: stored.trailing as u8,
+            first: Sample {
+                time: to_stored.first_time,
+                value: f64::from_bits(to_stored.first_value),
+            },
+            last: Sample { time: to_stored.last_time, value: f64::from_bits(to_stored.last_value) },
+            last_delta: to_stored.last_delta as i64,
+            leading: to_stored.leading as u8,
+            trailing: to_stored.trailing as u8,
         };
         if count == 0 {
-            return (bits == 0).then(|| Gorilla::new(size_bytes));
+            return (bit_len == 0).then(|| Gorilla::new(size_bytes));
         }
         chunk.is_consistent().then_some(chunk)
     }
@@ -330,21 +333,23 @@ impl Gorilla {
     /// Whether timestamps ascend and the bit stream ends in the state that the header records.
     fn is_consistent(&self) -> bool {
         let mut reader = self.reader();
-        let mut before: Option<u64> = None;
+        let mut prev_time: Option<u64> = None;
         while let Some(sample) = reader.next() {
-            if reader.at > self.bits as usize || before.is_some_and(|time| time >= sample.time) {
+            if reader.bit_pos > self.bit_len as usize
+                || prev_time.is_some_and(|time| time >= sample.time)
+            {
                 return false;
             }
-            before = Some(sample.time);
+            prev_time = Some(sample.time);
         }
-        let tail_bits = self.bits % 64;
-        let is_clean =
+        let tail_bits = self.bit_len % 64;
+        let is_zero_padded =
             tail_bits == 0 || self.words.last().is_none_or(|word| word >> tail_bits == 0);
-        let has_window = reader.length != 0;
-        let window = 64 - reader.length - reader.trailing;
-        is_clean
-            && reader.at == self.bits as usize
-            && before == Some(self.last.time)
+        let has_window = reader.window_len != 0;
+        let window = 64 - reader.window_len - reader.trailing;
+        is_zero_padded
+            && reader.bit_pos == self.bit_len as usize
+            && prev_time == Some(self.last.time)
             && reader.value == self.last.value.to_bits()
             && (reader.delta == self.last_delta)
             && if has_window {
@@ -368,12 +373,12 @@ fn prefix_ones(delta_of_delta: i64) -> u32 {
 #[derive(Debug, Clone)]
 pub(crate) struct Reader<'a> {
     words: &'a [u64],
-    at: usize,
-    left: u32,
+    bit_pos: usize,
+    remaining: u32,
     time: u64,
     delta: i64,
     value: u64,
-    length: u32,
+    window_len: u32,
     trailing: u32,
     is_first: bool,
 }
@@ -381,13 +386,13 @@ pub(crate) struct Reader<'a> {
 impl Reader<'_> {
     /// Appends the next samples, at most `count`.
     pub(crate) fn fill(&mut self, count: usize, samples: &mut Vec<Sample>) {
-        let mut count = count.min(self.left as usize);
+        let mut count = count.min(self.remaining as usize);
         if self.is_first && count > 0 {
             samples.extend(self.next());
             count -= 1;
         }
-        // A copy stays in registers.
-        let mut reader = Reader { left: self.left - count as u32, ..*self };
+        // Work on a local copy, so that the state stays in registers.
+        let mut reader = Reader { remaining: self.remaining - count as u32, ..*self };
         let begin = samples.len();
         samples.resize(begin + count, Sample { time: 0, value: 0.0 });
         for sample in &mut samples[begin..] {
@@ -399,20 +404,20 @@ impl Reader<'_> {
     /// Decodes a sample after the first.
     #[inline(always)]
     fn read(&mut self) -> Sample {
-        let head = self.peek(self.at);
+        let head = self.peek(self.bit_pos);
         // Fast path: same delta and same window, so these 64 bits hold the whole sample.
-        if head & 0b111 == 0b010 && (1..=61).contains(&self.length) {
+        if head & 0b111 == 0b010 && (1..=61).contains(&self.window_len) {
             self.time = self.time.wrapping_add(self.delta as u64);
-            self.value ^= (head >> 3 & u64::MAX >> (64 - self.length)) << self.trailing;
-            self.at += 3 + self.length as usize;
+            self.value ^= (head >> 3 & u64::MAX >> (64 - self.window_len)) << self.trailing;
+            self.bit_pos += 3 + self.window_len as usize;
             return Sample { time: self.time, value: f64::from_bits(self.value) };
         }
         let head = if head & 1 == 0 {
-            self.at += 1;
+            self.bit_pos += 1;
             head >> 1
         } else {
             self.read_delta_of_delta(head);
-            self.peek(self.at)
+            self.peek(self.bit_pos)
         };
         self.time = self.time.wrapping_add(self.delta as u64);
         self.read_value(head);
@@ -421,8 +426,8 @@ impl Reader<'_> {
 
     /// The next 64 bits, zero-padded past the end.
     #[inline]
-    fn peek(&self, at: usize) -> u64 {
-        let (word, shift) = (at / 64, at % 64);
+    fn peek(&self, bit_pos: usize) -> u64 {
+        let (word, shift) = (bit_pos / 64, bit_pos % 64);
         match self.words.get(word..word + 2) {
             Some(&[low, high]) => ((u128::from(high) << 64 | u128::from(low)) >> shift) as u64,
             _ => self.words.get(word).map_or(0, |bits| bits >> shift),
@@ -435,31 +440,31 @@ impl Reader<'_> {
         let bits = DELTA_BITS[ones as usize];
         let skip = if ones == 6 { 6 } else { ones + 1 };
         // With at most five prefix ones, the data is within the same 64 bits.
-        let data = if ones == 6 { self.peek(self.at + 6) } else { head >> skip };
+        let data = if ones == 6 { self.peek(self.bit_pos + 6) } else { head >> skip };
         let delta_of_delta = ((data << (64 - bits)) as i64) >> (64 - bits);
         self.delta = self.delta.wrapping_add(delta_of_delta);
-        self.at += (skip + bits) as usize;
+        self.bit_pos += (skip + bits) as usize;
     }
 
-    /// `head` has the next 13 bits at least.
+    /// Decodes a value. `head` must hold at least the next 13 bits.
     #[inline(always)]
     fn read_value(&mut self, head: u64) {
         if head & 1 == 0 {
-            self.at += 1;
+            self.bit_pos += 1;
             return;
         }
         if head & 0b10 == 0 {
-            self.at += 2;
+            self.bit_pos += 2;
         } else {
             let leading = (head >> 2 & 0x1f) as u32;
-            self.length = (head >> 7 & 0x3f) as u32 + 1;
-            self.trailing = 64u32.saturating_sub(leading + self.length);
-            self.at += 13;
+            self.window_len = (head >> 7 & 0x3f) as u32 + 1;
+            self.trailing = 64u32.saturating_sub(leading + self.window_len);
+            self.bit_pos += 13;
         }
-        if self.length > 0 {
-            let bits = self.peek(self.at) & (u64::MAX >> (64 - self.length));
+        if self.window_len > 0 {
+            let bits = self.peek(self.bit_pos) & (u64::MAX >> (64 - self.window_len));
             self.value ^= bits << self.trailing;
-            self.at += self.length as usize;
+            self.bit_pos += self.window_len as usize;
         }
     }
 }
@@ -469,7 +474,7 @@ impl Iterator for Reader<'_> {
 
     #[inline]
     fn next(&mut self) -> Option<Sample> {
-        self.left = self.left.checked_sub(1)?;
+        self.remaining = self.remaining.checked_sub(1)?;
         Some(match std::mem::take(&mut self.is_first) {
             true => Sample { time: self.time, value: f64::from_bits(self.value) },
             false => self.read(),
@@ -477,6 +482,6 @@ impl Iterator for Reader<'_> {
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        (self.left as usize, Some(self.left as usize))
+        (self.remaining as usize, Some(self.remaining as usize))
     }
 }

@@ -15,11 +15,11 @@ use crate::series::Label;
 pub struct LabelIndex {
     ids: BTreeMap<Arc<[u8]>, u32>,
     keys: Vec<Option<Arc<[u8]>>>,
-    free: Vec<u32>,
+    free_ids: Vec<u32>,
     labels: BTreeMap<Box<[u8]>, LabelPostings>,
 }
 
-/// The series with a label.
+/// The posting lists of one label name.
 #[derive(Debug, Default)]
 struct LabelPostings {
     all: RoaringBitmap,
@@ -37,18 +37,18 @@ impl LabelIndex {
         self.ids.is_empty()
     }
 
-    /// Indexes a series. One without labels is skipped.
+    /// Indexes a series, unless it has no labels.
     pub fn insert(&mut self, key: &[u8], labels: &[Label]) {
         if labels.is_empty() {
             return;
         }
         let key: Arc<[u8]> = key.into();
-        let id = self.free.pop().unwrap_or_else(|| {
+        let id = self.free_ids.pop().unwrap_or_else(|| {
             self.keys.push(None);
             u32::try_from(self.keys.len() - 1).expect("series IDs fit in u32")
         });
-        let known = self.ids.insert(key.clone(), id);
-        assert!(known.is_none(), "a key was indexed twice");
+        let previous = self.ids.insert(key.clone(), id);
+        assert!(previous.is_none(), "a key was indexed twice");
         self.keys[id as usize] = Some(key);
         for Label { name, value } in labels {
             let series = entry(&mut self.labels, name);
@@ -61,7 +61,7 @@ impl LabelIndex {
     pub fn remove(&mut self, key: &[u8], labels: &[Label]) {
         let Some(id) = self.ids.remove(key) else { return };
         self.keys[id as usize] = None;
-        self.free.push(id);
+        self.free_ids.push(id);
         for Label { name, value } in labels {
             let Some(series) = self.labels.get_mut(name) else { continue };
             series.all.remove(id);
@@ -112,10 +112,7 @@ impl LabelIndex {
             MatchOp::Present | MatchOp::Absent => series.all.clone(),
             MatchOp::OneOf(values) | MatchOp::NoneOf(values) => {
                 let mut matched = RoaringBitmap::new();
-                values
-                    .iter()
-                    .filter_map(|v| series.by_value.get(v))
-                    .for_each(|with| matched |= with);
+                values.iter().filter_map(|v| series.by_value.get(v)).for_each(|ids| matched |= ids);
                 matched
             }
         }

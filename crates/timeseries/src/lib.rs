@@ -25,7 +25,7 @@ mod series;
 mod tests;
 mod twa;
 
-pub use aggregate::{Aggregation, Aggregator, InvalidContext, StateField};
+pub use aggregate::{Aggregation, Aggregator, InvalidState, StateField};
 pub use buckets::{BucketStamp, Buckets, bucket_start};
 pub use chunk::{Chunk, ChunkInfo, Encoding, StoredChunk};
 pub use gorilla::StoredGorilla;
@@ -38,7 +38,7 @@ pub use rows::Rows;
 pub use rule::Rule;
 pub use series::{
     CHUNK_BYTES_DEFAULT, CHUNK_BYTES_MAX, CHUNK_BYTES_MIN, CompactedSample, CompactionUpdate,
-    Ignore, InvalidSeries, Label, Series, Settings, StoredSeries, is_chunk_size,
+    IgnoreThresholds, InvalidSeries, Label, Series, Settings, StoredSeries, is_valid_chunk_size,
 };
 
 /// A timestamped value.

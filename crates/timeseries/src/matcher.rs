@@ -37,9 +37,9 @@ impl Matcher {
             (false, true) => b"=(",
             (false, false) => b"=",
         };
-        let mut words =
+        let mut tokens =
             text.split(|byte| separators.contains(byte)).filter(|word| !word.is_empty());
-        let (label, value) = (words.next()?, words.next());
+        let (label, value) = (tokens.next()?, tokens.next());
         let op = match (value, is_negative) {
             (_, _) if is_list => {
                 let values = parse_list(value?)?;
@@ -58,8 +58,8 @@ impl Matcher {
         let mut values =
             labels.iter().filter(|label| label.name == self.label).map(|label| &label.value);
         match &self.op {
-            MatchOp::OneOf(wanted) => values.any(|value| wanted.contains(value)),
-            MatchOp::NoneOf(unwanted) => !values.any(|value| unwanted.contains(value)),
+            MatchOp::OneOf(allowed) => values.any(|value| allowed.contains(value)),
+            MatchOp::NoneOf(excluded) => !values.any(|value| excluded.contains(value)),
             MatchOp::Present => values.next().is_some(),
             MatchOp::Absent => values.next().is_none(),
         }

@@ -53,7 +53,7 @@ impl Plain {
     ) -> Result<Upserted, DuplicateRejected> {
         let at = self.samples.partition_point(|old| old.time < sample.time);
         if let Some(old) = self.samples.get_mut(at).filter(|old| old.time == sample.time) {
-            old.value = policy.choose(old.value, sample.value).ok_or(DuplicateRejected)?;
+            old.value = policy.resolve(old.value, sample.value).ok_or(DuplicateRejected)?;
             return Ok(Upserted { sample: *old, is_new: false });
         }
         if self.samples.len() >= self.size_bytes / SAMPLE_BYTES {

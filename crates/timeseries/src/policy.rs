@@ -48,9 +48,9 @@ impl Policy {
 
     /// The resulting value, or `None` if the new one is rejected. A number wins over NaN, except
     /// that `Min`, `Max` and `Sum` reject such a mix.
-    pub(crate) fn choose(self, old: f64, new: f64) -> Option<f64> {
-        let computes = matches!(self, Policy::Min | Policy::Max | Policy::Sum);
-        if self == Policy::Block || computes && old.is_nan() != new.is_nan() {
+    pub(crate) fn resolve(self, old: f64, new: f64) -> Option<f64> {
+        let is_arithmetic = matches!(self, Policy::Min | Policy::Max | Policy::Sum);
+        if self == Policy::Block || is_arithmetic && old.is_nan() != new.is_nan() {
             return None;
         }
         if old.is_nan() || new.is_nan() {

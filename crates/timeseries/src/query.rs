@@ -51,7 +51,7 @@ impl Query {
         latest: Option<Sample>,
     ) -> Box<dyn Iterator<Item = Sample> + 'a> {
         let samples = series.samples(self.from, self.to, self.reverse);
-        let (from, to) = (series.oldest_valid().max(self.from), self.to);
+        let (from, to) = (series.retention_start().max(self.from), self.to);
         // Avoid returning an already compacted bucket twice.
         let is_new = self.to > series.newest().time;
         let latest = latest.filter(|sample| is_new && (from..=to).contains(&sample.time));
@@ -70,9 +70,11 @@ impl Query {
     fn filtered<'a>(&'a self, samples: Samples<'a>, latest: Option<Sample>) -> impl Source + 'a {
         let (before, after) = if self.reverse { (latest, None) } else { (None, latest) };
         before.into_iter().chain(samples).chain(after).filter(|sample| {
-            let is_time = |times: &Vec<u64>| times.binary_search(&sample.time).is_ok();
-            let is_value = |(min, max): &(f64, f64)| sample.value >= *min && sample.value <= *max;
-            self.times.as_ref().is_none_or(is_time) && self.values.as_ref().is_none_or(is_value)
+            let time_matches = |times: &Vec<u64>| times.binary_search(&sample.time).is_ok();
+            let value_matches =
+                |(min, max): &(f64, f64)| sample.value >= *min && sample.value <= *max;
+            self.times.as_ref().is_none_or(time_matches)
+                && self.values.as_ref().is_none_or(value_matches)
         })
     }
 }
@@ -181,7 +183,7 @@ impl Source for Samples<'_> {
 impl Series {
     /// The samples in a range that are within the retention period.
     pub fn samples(&self, from: u64, to: u64, reverse: bool) -> Samples<'_> {
-        Samples::new(self, from.max(self.oldest_valid()), to, reverse)
+        Samples::new(self, from.max(self.retention_start()), to, reverse)
     }
 
     /// The latest non-NaN sample before `time`.

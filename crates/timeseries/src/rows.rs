@@ -35,8 +35,9 @@ impl Query {
         let columns = match self.buckets {
             None => vec![column(None)],
             Some(buckets) => {
-                let each = aggregators.iter().map(|&aggregator| Buckets { aggregator, ..buckets });
-                each.map(Some).map(column).collect()
+                let options =
+                    aggregators.iter().map(|&aggregator| Buckets { aggregator, ..buckets });
+                options.map(Some).map(column).collect()
             }
         };
         Rows { columns, reverse: self.reverse }
@@ -46,13 +47,13 @@ impl Query {
 impl Rows<'_> {
     /// Replaces `values` with the next row across all series and returns its timestamp. A series
     /// without data at that timestamp contributes NaN.
-    pub fn next_row(all: &mut [Rows<'_>], values: &mut Vec<f64>) -> Option<u64> {
-        let reverse = all.first()?.reverse;
-        let columns = all.iter_mut().flat_map(|rows| &mut rows.columns);
+    pub fn next_row(results: &mut [Rows<'_>], values: &mut Vec<f64>) -> Option<u64> {
+        let reverse = results.first()?.reverse;
+        let columns = results.iter_mut().flat_map(|rows| &mut rows.columns);
         let times = columns.filter_map(|column| Some(column.samples.peek()?.time));
         let time = if reverse { times.max() } else { times.min() }?;
         values.clear();
-        for rows in all {
+        for rows in results {
             let (first, mut has_any) = (values.len(), false);
             for column in &mut rows.columns {
                 let sample = column.samples.next_if(|sample| sample.time == time);

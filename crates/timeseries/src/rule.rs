@@ -17,20 +17,20 @@ pub struct Rule {
     /// The open bucket's accumulator.
     pub aggregation: Aggregation,
     /// Start of the open bucket, if it has a sample.
-    pub bucket: Option<u64>,
+    pub open_bucket: Option<u64>,
 }
 
 impl Rule {
     /// Creates a rule with no open bucket.
     pub fn new(dest: &[u8], aggregator: Aggregator, duration: u64, align: u64) -> Rule {
         let aggregation = Aggregation::new(aggregator, false);
-        Rule { dest: dest.into(), duration, align, aggregation, bucket: None }
+        Rule { dest: dest.into(), duration, align, aggregation, open_bucket: None }
     }
 
     /// Whether a sample at `time` closes the open bucket.
     pub fn closes_bucket(&self, time: u64) -> bool {
         let start = clamp_to_zero(bucket_start(time, self.duration, self.align));
-        self.bucket.is_some_and(|bucket| start > bucket)
+        self.open_bucket.is_some_and(|open_bucket| start > open_bucket)
     }
 
     /// Adds a sample newer than all previous ones. Returns the bucket that it closes, if any.
@@ -41,24 +41,24 @@ impl Rule {
         let start = bucket_start(sample.time, self.duration, self.align);
         let end = start.wrapping_add(self.duration);
         let start = clamp_to_zero(start);
-        let is_first = self.bucket.is_none();
-        let bucket = *self.bucket.get_or_insert(start);
+        let is_first = self.open_bucket.is_none();
+        let open_bucket = *self.open_bucket.get_or_insert(start);
         let mut closed = None;
         if is_first && let Some(weighted) = self.aggregation.weighted() {
             weighted.set_bucket(start, end);
         }
-        if start > bucket {
+        if start > open_bucket {
             let last = self.aggregation.weighted().map(|weighted| {
                 weighted.close(sample);
                 weighted.previous()
             });
-            closed = self.aggregation.value().map(|value| Sample { time: bucket, value });
+            closed = self.aggregation.value().map(|value| Sample { time: open_bucket, value });
             self.aggregation.reset();
             if let (Some(weighted), Some(last)) = (self.aggregation.weighted(), last) {
                 weighted.set_bucket(start, end);
                 weighted.set_previous(last);
             }
-            self.bucket = Some(start);
+            self.open_bucket = Some(start);
         }
         self.aggregation.add(sample);
         closed
@@ -71,13 +71,13 @@ impl Rule {
         }
         let closed = self.latest();
         self.aggregation.reset();
-        self.bucket = None;
+        self.open_bucket = None;
         closed
     }
 
     /// The open bucket's partial aggregate.
     pub fn latest(&self) -> Option<Sample> {
-        Some(Sample { time: self.bucket?, value: self.aggregation.value()? })
+        Some(Sample { time: self.open_bucket?, value: self.aggregation.value()? })
     }
 
     /// Start of the bucket containing `time`.

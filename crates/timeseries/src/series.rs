@@ -31,7 +31,7 @@ pub struct Settings {
     /// The duplicate policy. `None` uses the server's default.
     pub policy: Option<Policy>,
     /// The `IGNORE` thresholds.
-    pub ignore: Ignore,
+    pub ignore: IgnoreThresholds,
 }
 
 impl Default for Settings {
@@ -41,7 +41,7 @@ impl Default for Settings {
             chunk_bytes: CHUNK_BYTES_DEFAULT,
             encoding: Encoding::Compressed,
             policy: None,
-            ignore: Ignore::default(),
+            ignore: IgnoreThresholds::default(),
         }
     }
 }
@@ -49,7 +49,7 @@ impl Default for Settings {
 /// A new sample is ignored if it is within these differences of the newest one.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 #[allow(missing_docs)]
-pub struct Ignore {
+pub struct IgnoreThresholds {
     pub time: u64,
     pub value: f64,
 }
@@ -66,9 +66,9 @@ pub struct Label {
 #[derive(Debug, Clone)]
 pub struct Series {
     /// All chunks except the newest, which receives most writes. Shared between clones.
-    older: VecDeque<Arc<Chunk>>,
+    older_chunks: VecDeque<Arc<Chunk>>,
     older_bytes: usize,
-    last: Chunk,
+    last_chunk: Chunk,
     len: u64,
     /// The sample returned by `TS.GET`. In a compaction destination it can be older than the last
     /// stored sample: as in Redis, late bucket updates do not change it.
@@ -102,7 +102,7 @@ pub struct InvalidSeries;
 pub struct CompactedSample {
     pub dest: Box<[u8]>,
     pub sample: Sample,
-    /// Whether it results from an out-of-order sample or a deletion.
+    /// Whether this update results from an out-of-order sample or a deletion.
     pub is_late: bool,
 }
 
@@ -125,9 +125,9 @@ impl Series {
     /// An empty series.
     pub fn new(settings: Settings, labels: Vec<Label>) -> Series {
         let mut series = Series {
-            older: VecDeque::new(),
+            older_chunks: VecDeque::new(),
             older_bytes: 0,
-            last: Chunk::new(settings.encoding, settings.chunk_bytes),
+            last_chunk: Chunk::new(settings.encoding, settings.chunk_bytes),
             len: 0,
             newest: ZERO_SAMPLE,
             settings,
@@ -160,22 +160,22 @@ impl Series {
     /// The number of samples within the retention period, and the first one's timestamp (0 if
     /// none).
     pub fn retained(&self) -> (u64, u64) {
-        let oldest = self.oldest_valid();
-        let mut hidden = 0;
+        let oldest = self.retention_start();
+        let mut expired_count = 0;
         for chunk in self.chunks() {
-            if chunk.last().is_some_and(|last| last.time < oldest) {
-                hidden += chunk.len() as u64;
+            if chunk.last().is_some_and(|last_chunk| last_chunk.time < oldest) {
+                expired_count += chunk.len() as u64;
                 continue;
             }
             if chunk.first_time() < oldest {
                 let mut samples = Vec::new();
                 chunk.reader().fill(usize::MAX, &mut samples);
-                hidden += samples.partition_point(|sample| sample.time < oldest) as u64;
+                expired_count += samples.partition_point(|sample| sample.time < oldest) as u64;
             }
             break;
         }
         let first = self.samples(0, u64::MAX, false).next();
-        (self.len - hidden, first.map_or(0, |sample| sample.time))
+        (self.len - expired_count, first.map_or(0, |sample| sample.time))
     }
 
     /// The open bucket of the rule for `dest`.
@@ -205,7 +205,7 @@ impl Series {
         self.labels = labels.into();
     }
 
-    /// The value of its first label of this name.
+    /// The value of the first label with this name.
     pub fn label(&self, name: &[u8]) -> Option<&[u8]> {
         self.labels.iter().find(|label| *label.name == *name).map(|label| &*label.value)
     }
@@ -230,7 +230,7 @@ impl Series {
         &mut self.rules
     }
 
-    /// Whether it has a source or rules.
+    /// Whether the series has a compaction source or rules.
     pub fn has_rule_links(&self) -> bool {
         self.source.is_some() || !self.rules.is_empty()
     }
@@ -243,14 +243,14 @@ impl Series {
 
     /// Heap usage in bytes. O(1).
     pub fn heap_bytes(&self) -> usize {
-        let shared = self.older.capacity() * size_of::<Arc<Chunk>>() + self.older_bytes;
+        let shared = self.older_chunks.capacity() * size_of::<Arc<Chunk>>() + self.older_bytes;
         let rules = self.rules.capacity() * size_of::<Rule>();
-        shared + self.last.heap_bytes() + self.labels_bytes + rules
+        shared + self.last_chunk.heap_bytes() + self.labels_bytes + rules
     }
 
     /// Number of chunks.
     pub fn chunk_count(&self) -> usize {
-        self.older.len() + 1
+        self.older_chunks.len() + 1
     }
 
     /// Statistics for each chunk.
@@ -260,21 +260,21 @@ impl Series {
 
     /// The chunks, oldest first.
     pub fn chunks(&self) -> impl Iterator<Item = &Chunk> {
-        self.older.iter().map(|chunk| &**chunk).chain([&self.last])
+        self.older_chunks.iter().map(|chunk| &**chunk).chain([&self.last_chunk])
     }
 
     // --- chunks
 
     pub(crate) fn chunk(&self, index: usize) -> &Chunk {
-        self.older.get(index).map_or(&self.last, |chunk| &**chunk)
+        self.older_chunks.get(index).map_or(&self.last_chunk, |chunk| &**chunk)
     }
 
     /// Index of the chunk that covers `time`.
     fn chunk_at(&self, time: u64) -> usize {
-        if time >= self.last.first_time() {
-            return self.older.len();
+        if time >= self.last_chunk.first_time() {
+            return self.older_chunks.len();
         }
-        self.older.partition_point(|chunk| chunk.first_time() <= time).saturating_sub(1)
+        self.older_chunks.partition_point(|chunk| chunk.first_time() <= time).saturating_sub(1)
     }
 
     pub(crate) fn chunks_between(&self, from: u64, to: u64) -> Range<usize> {
@@ -282,23 +282,25 @@ impl Series {
     }
 
     fn change<R>(&mut self, index: usize, change: impl FnOnce(&mut Chunk) -> R) -> R {
-        let Some(chunk) = self.older.get_mut(index) else { return change(&mut self.last) };
+        let Some(chunk) = self.older_chunks.get_mut(index) else {
+            return change(&mut self.last_chunk);
+        };
         let chunk = make_chunk_mut(chunk);
-        self.older_bytes -= bytes_of(chunk);
+        self.older_bytes -= chunk_heap_bytes(chunk);
         let result = change(chunk);
-        self.older_bytes += bytes_of(chunk);
+        self.older_bytes += chunk_heap_bytes(chunk);
         result
     }
 
     fn insert_older(&mut self, at: usize, chunk: Chunk) {
-        self.older_bytes += bytes_of(&chunk);
-        self.older.insert(at, Arc::new(chunk));
+        self.older_bytes += chunk_heap_bytes(&chunk);
+        self.older_chunks.insert(at, Arc::new(chunk));
     }
 
     // --- adding
 
     /// The oldest timestamp within the retention period.
-    pub fn oldest_valid(&self) -> u64 {
+    pub fn retention_start(&self) -> u64 {
         match self.settings.retention {
             0 => 0,
             retention => self.newest.time.saturating_sub(retention),
@@ -307,7 +309,7 @@ impl Series {
 
     /// Whether `IGNORE` drops this sample as too close to the newest one.
     pub fn ignores(&self, sample: Sample, policy: Policy) -> bool {
-        let Ignore { time, value } = self.settings.ignore;
+        let IgnoreThresholds { time, value } = self.settings.ignore;
         policy == Policy::Last
             && self.source.is_none()
             && self.len > 0
@@ -357,15 +359,16 @@ impl Series {
 
     fn append(&mut self, sample: Sample) {
         // Late bucket updates may be newer than `self.newest`.
-        if self.last.last().is_some_and(|last| last.time >= sample.time) {
+        if self.last_chunk.last().is_some_and(|last_chunk| last_chunk.time >= sample.time) {
             self.upsert(sample, Policy::Last).expect("the LAST policy accepts duplicates");
         } else {
-            if !self.last.append(sample) {
+            if !self.last_chunk.append(sample) {
                 self.trim();
                 let Settings { encoding, chunk_bytes, .. } = self.settings;
-                let full = std::mem::replace(&mut self.last, Chunk::new(encoding, chunk_bytes));
-                self.insert_older(self.older.len(), full);
-                assert!(self.last.append(sample), "an empty chunk has capacity");
+                let full =
+                    std::mem::replace(&mut self.last_chunk, Chunk::new(encoding, chunk_bytes));
+                self.insert_older(self.older_chunks.len(), full);
+                assert!(self.last_chunk.append(sample), "an empty chunk has capacity");
             }
             self.len += 1;
         }
@@ -374,28 +377,29 @@ impl Series {
 
     /// Drops the chunks that are past the retention period.
     fn trim(&mut self) {
-        let oldest = self.oldest_valid();
-        while let Some(chunk) = self.older.front()
-            && chunk.last().is_none_or(|last| last.time < oldest)
+        let oldest = self.retention_start();
+        while let Some(chunk) = self.older_chunks.front()
+            && chunk.last().is_none_or(|last_chunk| last_chunk.time < oldest)
         {
-            self.older_bytes -= bytes_of(chunk);
+            self.older_bytes -= chunk_heap_bytes(chunk);
             self.len -= chunk.len() as u64;
-            self.older.pop_front();
+            self.older_chunks.pop_front();
         }
     }
 
     fn upsert(&mut self, sample: Sample, policy: Policy) -> Result<(), DuplicateRejected> {
         let mut index = self.chunk_at(sample.time);
-        // 1.2 times the size, as in Redis. A removal can leave a large chunk with a single sample.
+        // Split above 1.2 times the configured size, as in Redis. A removal can leave a large chunk
+        // with a single sample.
         let is_large = |chunk: &Chunk| {
             chunk.size_bytes() * 10 > self.settings.chunk_bytes as usize * 12 && chunk.len() > 1
         };
         if is_large(self.chunk(index)) {
             let newer = self.change(index, Chunk::split);
             let is_in_newer = sample.time >= newer.first_time();
-            if index == self.older.len() {
-                let older = std::mem::replace(&mut self.last, newer);
-                self.insert_older(index, older);
+            if index == self.older_chunks.len() {
+                let older_chunks = std::mem::replace(&mut self.last_chunk, newer);
+                self.insert_older(index, older_chunks);
             } else {
                 self.insert_older(index + 1, newer);
             }
@@ -413,7 +417,7 @@ impl Series {
     /// new values for closed ones.
     fn recompact_late_sample(
         &mut self,
-        Sample { time, value: late }: Sample,
+        Sample { time, value: late_value }: Sample,
     ) -> Vec<CompactedSample> {
         let mut rules = std::mem::take(&mut self.rules);
         let mut compacted = Vec::new();
@@ -424,12 +428,13 @@ impl Series {
                 rule.aggregation = aggregation;
                 // The aggregator ignored the newest sample, so it opened no bucket.
                 if !aggregation.aggregator().accepts(self.newest.value) {
-                    rule.bucket = (!is_empty).then_some(start);
+                    rule.open_bucket = (!is_empty).then_some(start);
                 }
                 continue;
             }
             let (start, end) = rule.bucket_bounds(time);
-            let value = bucket_value(rule, self, start, end).or((!late.is_nan()).then_some(0.0));
+            let value =
+                bucket_value(rule, self, start, end).or((!late_value.is_nan()).then_some(0.0));
             let Some(sample) = value.map(|value| Sample { time: start, value }) else { continue };
             compacted.push(CompactedSample { dest: rule.dest.clone(), sample, is_late: true });
         }
@@ -439,7 +444,7 @@ impl Series {
 
     /// Writes a rule's output to this destination series.
     pub fn add_compacted(&mut self, sample: Sample, is_late: bool) {
-        let is_too_old = sample.time < self.oldest_valid();
+        let is_too_old = sample.time < self.retention_start();
         if self.len == 0 || !is_late && self.is_new(sample.time) {
             self.append(sample);
         } else if is_late || !is_too_old {
@@ -473,7 +478,7 @@ impl Series {
         self.drop_chunks(dropped);
         self.len -= removed;
         if (from..=to).contains(&self.newest.time) {
-            self.newest = self.last.last().unwrap_or(ZERO_SAMPLE);
+            self.newest = self.last_chunk.last().unwrap_or(ZERO_SAMPLE);
         }
         removed
     }
@@ -482,14 +487,16 @@ impl Series {
         if chunks.is_empty() {
             return;
         }
-        let takes_last = chunks.end > self.older.len();
-        let end = chunks.end.min(self.older.len());
-        let bytes: usize = self.older.drain(chunks.start..end).map(|chunk| bytes_of(&chunk)).sum();
+        let drops_last = chunks.end > self.older_chunks.len();
+        let end = chunks.end.min(self.older_chunks.len());
+        let bytes: usize =
+            self.older_chunks.drain(chunks.start..end).map(|chunk| chunk_heap_bytes(&chunk)).sum();
         self.older_bytes -= bytes;
-        if takes_last {
-            let last = self.older.pop_back().expect("the remaining samples have a chunk");
-            self.older_bytes -= bytes_of(&last);
-            self.last = Arc::unwrap_or_clone(last);
+        if drops_last {
+            let last_chunk =
+                self.older_chunks.pop_back().expect("the remaining samples have a chunk");
+            self.older_bytes -= chunk_heap_bytes(&last_chunk);
+            self.last_chunk = Arc::unwrap_or_clone(last_chunk);
         }
     }
 
@@ -502,19 +509,19 @@ impl Series {
         newest: u64,
     ) -> CompactionUpdate {
         let mut updated_rule = self.rules[rule].clone();
-        let revised = updated_rule.recompact_after_delete(self, (from, to), newest);
+        let update = updated_rule.recompact_after_delete(self, (from, to), newest);
         self.rules[rule] = updated_rule;
-        revised
+        update
     }
 
     /// Removes the last sample of the chunk that covers `time - 1`. Returns its timestamp, or 0 if
     /// there is none.
     pub fn remove_before(&mut self, time: u64) -> u64 {
-        let Some(before) = time.checked_sub(1) else { return 0 };
-        let chunk = self.chunk(self.chunk_at(before));
-        let Some(last) = chunk.last().filter(|_| chunk.first_time() < time) else { return 0 };
-        self.remove(last.time, last.time);
-        last.time
+        let Some(prev_time) = time.checked_sub(1) else { return 0 };
+        let chunk = self.chunk(self.chunk_at(prev_time));
+        let Some(last_chunk) = chunk.last().filter(|_| chunk.first_time() < time) else { return 0 };
+        self.remove(last_chunk.time, last_chunk.time);
+        last_chunk.time
     }
 
     /// Reopens a rule's bucket containing `time`.
@@ -523,7 +530,7 @@ impl Series {
         let end = start.wrapping_add(self.rules[rule].duration - 1);
         let (aggregation, is_empty) = self.rules[rule].aggregate(self, start, end);
         let rule = &mut self.rules[rule];
-        (rule.aggregation, rule.bucket) = (aggregation, (!is_empty).then_some(start));
+        (rule.aggregation, rule.open_bucket) = (aggregation, (!is_empty).then_some(start));
     }
 
     // --- serialization
@@ -535,30 +542,30 @@ impl Series {
     pub fn load(stored: StoredSeries) -> Result<Series, InvalidSeries> {
         let StoredSeries { settings, newest, labels, source, rules, chunks } = stored;
         let is_duration = |rule: &Rule| (1..=i64::MAX as u64).contains(&rule.duration);
-        if !is_chunk_size(settings.chunk_bytes) || !rules.iter().all(is_duration) {
+        if !is_valid_chunk_size(settings.chunk_bytes) || !rules.iter().all(is_duration) {
             return Err(InvalidSeries);
         }
         let mut series = Series::new(settings, labels);
         (series.newest, series.source, series.rules) = (newest, source, rules);
-        // The only chunk keeps its size while it is empty, also after `TS.ALTER … CHUNK_SIZE`.
+        // A series' sole chunk keeps its size while empty, even after `TS.ALTER … CHUNK_SIZE`.
         if let [only] = &chunks[..]
-            && u32::try_from(only.size_bytes()).is_ok_and(is_chunk_size)
+            && u32::try_from(only.size_bytes()).is_ok_and(is_valid_chunk_size)
         {
-            series.last = Chunk::new(settings.encoding, only.size_bytes() as u32);
+            series.last_chunk = Chunk::new(settings.encoding, only.size_bytes() as u32);
         }
         let mut chunks = chunks.into_iter().filter(|chunk| chunk.len() > 0).peekable();
-        let mut before = None;
+        let mut prev_time = None;
         while let Some(chunk) = chunks.next() {
-            let last = chunk.last().expect("empty chunks are filtered out");
-            if before.is_some_and(|time| time >= chunk.first_time()) {
+            let last_chunk = chunk.last().expect("empty chunks are filtered out");
+            if prev_time.is_some_and(|time| time >= chunk.first_time()) {
                 return Err(InvalidSeries);
             }
-            before = Some(last.time);
+            prev_time = Some(last_chunk.time);
             series.len += chunk.len() as u64;
             if chunks.peek().is_some() {
-                series.insert_older(series.older.len(), chunk);
+                series.insert_older(series.older_chunks.len(), chunk);
             } else {
-                series.last = chunk;
+                series.last_chunk = chunk;
             }
         }
         if series.len == 0 {
@@ -577,11 +584,11 @@ impl Series {
 }
 
 /// Whether a chunk may have this size.
-pub fn is_chunk_size(bytes: u32) -> bool {
+pub fn is_valid_chunk_size(bytes: u32) -> bool {
     (CHUNK_BYTES_MIN..=CHUNK_BYTES_MAX).contains(&bytes) && bytes.is_multiple_of(8)
 }
 
-fn bytes_of(chunk: &Chunk) -> usize {
+fn chunk_heap_bytes(chunk: &Chunk) -> usize {
     // Includes the `Arc` reference counts.
     size_of::<Chunk>() + 2 * size_of::<usize>() + chunk.heap_bytes()
 }
@@ -599,7 +606,7 @@ impl Rule {
         (from, to): (u64, u64),
         newest: u64,
     ) -> CompactionUpdate {
-        let mut revised = CompactionUpdate::default();
+        let mut update = CompactionUpdate::default();
         let (current, current_end) = self.bucket_bounds(newest);
         let mut is_current_empty = false;
         if from >= current {
@@ -609,7 +616,7 @@ impl Rule {
             let removed_from = match bucket_value(self, series, first, first_end) {
                 None => first,
                 Some(value) => {
-                    revised.changed.push(Sample { time: first, value });
+                    update.changed.push(Sample { time: first, value });
                     first_end.wrapping_add(1)
                 }
             };
@@ -619,14 +626,14 @@ impl Rule {
                 (self.aggregation, is_current_empty) = self.aggregate(series, current, u64::MAX);
                 before_last
             } else if let Some(value) = bucket_value(self, series, last, last_end) {
-                revised.changed.push(Sample { time: last, value });
+                update.changed.push(Sample { time: last, value });
                 before_last
             } else {
                 last
             };
-            revised.removed = (removed_from <= removed_to).then_some((removed_from, removed_to));
+            update.removed = (removed_from <= removed_to).then_some((removed_from, removed_to));
         }
-        revised.reopen_before = is_current_empty.then_some(newest);
-        revised
+        update.reopen_before = is_current_empty.then_some(newest);
+        update
     }
 }

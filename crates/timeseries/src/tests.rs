@@ -7,7 +7,13 @@ use proptest::prelude::*;
 use crate::*;
 
 fn settings(encoding: Encoding, chunk_bytes: u32) -> Settings {
-    Settings { retention: 0, chunk_bytes, encoding, policy: None, ignore: Ignore::default() }
+    Settings {
+        retention: 0,
+        chunk_bytes,
+        encoding,
+        policy: None,
+        ignore: IgnoreThresholds::default(),
+    }
 }
 
 fn series(encoding: Encoding, samples: &[(u64, f64)]) -> Series {
@@ -18,7 +24,7 @@ fn series(encoding: Encoding, samples: &[(u64, f64)]) -> Series {
     series
 }
 
-fn all(series: &Series) -> Vec<(u64, f64)> {
+fn all_samples(series: &Series) -> Vec<(u64, f64)> {
     series.samples(0, u64::MAX, false).map(|sample| (sample.time, sample.value)).collect()
 }
 
@@ -55,14 +61,14 @@ proptest! {
             prop_assert_eq!((series.newest().time, series.newest().value), newest);
         }
         prop_assert_eq!(series.len(), model.len() as u64);
-        prop_assert_eq!(all(&series), model.iter().map(|(t, v)| (*t, *v)).collect::<Vec<_>>());
+        prop_assert_eq!(all_samples(&series), model.iter().map(|(t, v)| (*t, *v)).collect::<Vec<_>>());
         let to = from + length;
         let wanted: Vec<(u64, f64)> = model.range(from..=to).map(|(t, v)| (*t, *v)).collect();
         let pairs = |reverse| series.samples(from, to, reverse).map(|s| (s.time, s.value)).collect::<Vec<_>>();
         prop_assert_eq!(&pairs(false), &wanted);
         prop_assert_eq!(pairs(true), wanted.into_iter().rev().collect::<Vec<_>>());
         let again = reload(&series).unwrap();
-        prop_assert_eq!(all(&again), all(&series));
+        prop_assert_eq!(all_samples(&again), all_samples(&series));
         prop_assert_eq!(again.chunk_count(), series.chunk_count());
     }
 
@@ -73,7 +79,7 @@ proptest! {
         let samples: Vec<(u64, f64)> = samples.into_iter().collect();
         let series = series(Encoding::Compressed, &samples);
         let bits = |samples: &[(u64, f64)]| samples.iter().map(|(t, v)| (*t, v.to_bits())).collect::<Vec<_>>();
-        prop_assert_eq!(bits(&all(&series)), bits(&samples));
+        prop_assert_eq!(bits(&all_samples(&series)), bits(&samples));
     }
 
     #[test]
@@ -86,7 +92,7 @@ proptest! {
         for (time, value) in samples {
             series.add(Sample { time, value }, Policy::Last).unwrap();
         }
-        let Some(StoredChunk::Gorilla(mut stored)) = series.chunks().next().map(Chunk::stored) else {
+        let Some(StoredChunk::Gorilla(mut stored)) = series.chunks().next().map(Chunk::to_stored) else {
             unreachable!("it is compressed")
         };
         let index = at.index(stored.data.len());
@@ -94,7 +100,7 @@ proptest! {
         if let Ok(chunk) = Series::load_chunk(&borrowed(&StoredChunk::Gorilla(stored))) {
             let chunks = vec![chunk];
             let loaded = load(&series, chunks).unwrap();
-            prop_assert!(all(&loaded).is_sorted_by(|a, b| a.0 < b.0));
+            prop_assert!(all_samples(&loaded).is_sorted_by(|a, b| a.0 < b.0));
         }
     }
 }
@@ -135,7 +141,7 @@ fn load(series: &Series, chunks: Vec<Chunk>) -> Result<Series, InvalidSeries> {
 }
 
 fn reload(series: &Series) -> Result<Series, InvalidSeries> {
-    let chunks = series.chunks().map(|chunk| Series::load_chunk(&borrowed(&chunk.stored())));
+    let chunks = series.chunks().map(|chunk| Series::load_chunk(&borrowed(&chunk.to_stored())));
     load(series, chunks.collect::<Result<_, _>>()?)
 }
 
@@ -171,7 +177,7 @@ fn buckets_match_redis() {
                         "~" => BucketStamp::Middle,
                         _ => BucketStamp::End,
                     },
-                    empty: empty == "empty",
+                    include_empty: empty == "empty",
                 }),
                 ..Query::plain(number(from), number(to), order == "rev")
             };

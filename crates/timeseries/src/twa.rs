@@ -13,10 +13,10 @@ pub(crate) struct TimeWeighted {
     begin: u64,
     end: u64,
     /// The time range that the area covers.
-    covered: (u64, u64),
+    covered_range: (u64, u64),
     /// Whether there is no sample before the bucket.
     is_first: bool,
-    samples: u64,
+    sample_count: u64,
     reverse: bool,
 }
 
@@ -29,9 +29,9 @@ impl TimeWeighted {
             previous: ZERO_SAMPLE,
             begin: 0,
             end: 0,
-            covered: (0, 0),
+            covered_range: (0, 0),
             is_first: true,
-            samples: 0,
+            sample_count: 0,
             reverse,
         }
     }
@@ -63,13 +63,13 @@ impl TimeWeighted {
 
     pub(crate) fn add(&mut self, sample: Sample) {
         let (older, newer) = self.ordered(sample);
-        if self.samples > 0 {
+        if self.sample_count > 0 {
             self.area += area(older.value, newer.value, span(older.time, newer.time));
         } else if self.is_first {
-            self.covered.0 = sample.time;
+            self.covered_range.0 = sample.time;
         } else {
             // The part between the edge of the bucket and its first sample.
-            self.covered.0 = self.begin;
+            self.covered_range.0 = self.begin;
             let edge = value_at(older, newer, self.begin);
             self.area += if self.reverse {
                 area(edge, older.value, span(older.time, self.begin))
@@ -77,9 +77,9 @@ impl TimeWeighted {
                 area(edge, newer.value, span(self.begin, newer.time))
             };
         }
-        self.covered.1 = sample.time;
+        self.covered_range.1 = sample.time;
         self.previous = sample;
-        self.samples += 1;
+        self.sample_count += 1;
     }
 
     /// Closes the bucket, interpolating at its edge towards the next sample.
@@ -91,18 +91,18 @@ impl TimeWeighted {
         } else {
             area(edge, older.value, span(older.time, self.end))
         };
-        self.covered.1 = self.end;
+        self.covered_range.1 = self.end;
     }
 
     pub(crate) fn value(&self) -> f64 {
-        match self.covered {
-            // One sample alone, or a bucket without duration.
+        match self.covered_range {
+            // A single sample, or a zero-length bucket.
             (from, to) if from == to => self.previous.value,
             (from, to) => self.area / (to.wrapping_sub(from) as i64).unsigned_abs() as f64,
         }
     }
 
-    pub(crate) fn parts(&self) -> [StateField; 10] {
+    pub(crate) fn state_fields(&self) -> [StateField; 10] {
         use StateField::{Double, Number};
         [
             Double(self.area),
@@ -110,15 +110,15 @@ impl TimeWeighted {
             Double(self.previous.value),
             Number(self.begin),
             Number(self.end),
-            Number(self.covered.0),
-            Number(self.covered.1),
+            Number(self.covered_range.0),
+            Number(self.covered_range.1),
             Number(self.is_first.into()),
-            Number(self.samples),
+            Number(self.sample_count),
             Number(self.reverse.into()),
         ]
     }
 
-    pub(crate) fn load(parts: &[StateField]) -> Option<TimeWeighted> {
+    pub(crate) fn load(state_fields: &[StateField]) -> Option<TimeWeighted> {
         use StateField::{Double, Number};
         let [
             Double(area),
@@ -129,9 +129,9 @@ impl TimeWeighted {
             Number(covered_from),
             Number(covered_to),
             Number(is_first),
-            Number(samples),
+            Number(sample_count),
             Number(reverse),
-        ] = *parts
+        ] = *state_fields
         else {
             return None;
         };
@@ -140,9 +140,9 @@ impl TimeWeighted {
             previous: Sample { time, value },
             begin,
             end,
-            covered: (covered_from, covered_to),
+            covered_range: (covered_from, covered_to),
             is_first: is_first != 0,
-            samples,
+            sample_count,
             reverse: reverse != 0,
         })
     }

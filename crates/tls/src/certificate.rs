@@ -18,7 +18,7 @@ const COMMON_NAME: &[u8] = &[0x55, 0x04, 0x03];
 /// The parts of a certificate. Everything is borrowed from its bytes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Certificate<'a> {
-    /// Whether it is of version 1, and so has no extensions.
+    /// Whether this is an X.509 v1 certificate, which has no extensions.
     pub(crate) is_version_1: bool,
     /// The subject, as a complete DER element.
     pub(crate) subject: &'a [u8],
@@ -44,11 +44,11 @@ impl<'a> Certificate<'a> {
         let version = fields.next(VERSION);
         fields.next(INTEGER)?;
         let inner_algorithm = fields.next(SEQUENCE)?.content;
-        let issuer = fields.next(SEQUENCE)?.whole;
+        let issuer = fields.next(SEQUENCE)?.der;
         let mut validity = Reader(fields.next(SEQUENCE)?.content);
         let (not_before, not_after) = (validity.time()?, validity.time()?);
-        let subject = fields.next(SEQUENCE)?.whole;
-        let public_key_info = fields.next(SEQUENCE)?.whole;
+        let subject = fields.next(SEQUENCE)?.der;
+        let public_key_info = fields.next(SEQUENCE)?.der;
         (inner_algorithm == signature_algorithm).then_some(Certificate {
             is_version_1: version.is_none(),
             subject,
@@ -56,7 +56,7 @@ impl<'a> Certificate<'a> {
             issuer,
             not_before,
             not_after,
-            signed: signed.whole,
+            signed: signed.der,
             signature_algorithm,
             signature,
         })
@@ -68,7 +68,7 @@ impl<'a> Certificate<'a> {
         while let Some(set) = names.next(SET) {
             let mut parts = Reader(Reader(set.content).next(SEQUENCE)?.content);
             if parts.next(OBJECT_ID)?.content == COMMON_NAME {
-                let text = parts.any()?.content;
+                let text = parts.next_any()?.content;
                 return std::str::from_utf8(text).ok().map(str::to_owned);
             }
         }
@@ -94,8 +94,10 @@ impl<'a> Certificate<'a> {
         self.has_issuer_name(issuer)
             && algorithms
                 .iter()
-                .filter(|known| known.signature_alg_id().as_ref() == self.signature_algorithm)
-                .any(|known| issuer.verify_signature(*known, self.signed, self.signature))
+                .filter(|algorithm| {
+                    algorithm.signature_alg_id().as_ref() == self.signature_algorithm
+                })
+                .any(|algorithm| issuer.verify_signature(*algorithm, self.signed, self.signature))
     }
 
     /// Verifies a signature over `message` with this certificate's key.
@@ -124,7 +126,7 @@ pub(crate) fn common_name(certificate: &[u8]) -> Option<String> {
 
 /// Returns the leading DER sequence, or `None` if there is none.
 pub(crate) fn first_element(bytes: &[u8]) -> Option<&[u8]> {
-    Reader(bytes).next(SEQUENCE).map(|element| element.whole)
+    Reader(bytes).next(SEQUENCE).map(|element| element.der)
 }
 
 /// Returns the bytes of a bit string that has no unused bits.
@@ -134,7 +136,7 @@ fn bits(content: &[u8]) -> Option<&[u8]> {
 
 struct Element<'a> {
     tag: u8,
-    whole: &'a [u8],
+    der: &'a [u8],
     content: &'a [u8],
 }
 
@@ -144,10 +146,10 @@ struct Reader<'a>(&'a [u8]);
 impl<'a> Reader<'a> {
     /// Consumes the next element if it has this tag.
     fn next(&mut self, tag: u8) -> Option<Element<'a>> {
-        if self.0.first() == Some(&tag) { self.any() } else { None }
+        if self.0.first() == Some(&tag) { self.next_any() } else { None }
     }
 
-    fn any(&mut self) -> Option<Element<'a>> {
+    fn next_any(&mut self) -> Option<Element<'a>> {
         let (&tag, rest) = self.0.split_first()?;
         let (&first, rest) = rest.split_first()?;
         let (len, rest) = match first {
@@ -159,14 +161,14 @@ impl<'a> Reader<'a> {
             _ => return None,
         };
         let (content, next) = rest.split_at_checked(len)?;
-        let whole = &self.0[..self.0.len() - next.len()];
+        let der = &self.0[..self.0.len() - next.len()];
         self.0 = next;
-        Some(Element { tag, whole, content })
+        Some(Element { tag, der, content })
     }
 
     /// Reads a time as Unix seconds, clamping earlier times to 0.
     fn time(&mut self) -> Option<u64> {
-        let Element { tag, content, .. } = self.any()?;
+        let Element { tag, content, .. } = self.next_any()?;
         let text = std::str::from_utf8(content).ok()?.strip_suffix('Z')?;
         let (year, rest) = match tag {
             UTC_TIME => {
@@ -204,7 +206,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times() {
+    fn times_parse_as_unix_seconds() {
         for (why, tag, text, want) in [
             ("the beginning", UTC_TIME, "700101000000Z", Some(0)),
             ("a leap day", UTC_TIME, "240229120000Z", Some(1_709_208_000)),

@@ -40,14 +40,14 @@ pub struct TlsConfigs {
     /// For incoming client connections.
     pub server: Arc<ServerConfig>,
     /// For nodes and sentinels that connect to the gRPC port.
-    pub(crate) members: Option<Arc<ServerConfig>>,
+    pub(crate) member_server: Option<Arc<ServerConfig>>,
     /// For outgoing connections.
     pub client: Arc<ClientConfig>,
     /// The earliest expiry time of our certificates, in Unix seconds.
-    pub expires: u64,
+    pub expires_at: u64,
 }
 
-/// The current TLS configuration. Existing connections keep the one they started with.
+/// The current TLS configuration. A reload does not affect existing connections.
 #[derive(Debug, Default)]
 pub struct Tls(ArcSwapOption<TlsConfigs>);
 
@@ -88,14 +88,15 @@ impl TlsConfigs {
     fn new(settings: &Settings) -> Result<TlsConfigs, TlsError> {
         let provider = provider(settings)?;
         let versions = suites::versions(&settings.tls_protocols)?;
-        let own = identity(
+        let server_cert = load_identity(
             &provider,
             (&settings.tls_cert_file, "tls-cert-file"),
             (&settings.tls_key_file, "tls-key-file"),
             &settings.tls_key_file_pass,
         )?;
-        let own = own.ok_or_else(|| TlsError("No tls-cert-file configured!".to_owned()))?;
-        let client_identity = identity(
+        let server_cert =
+            server_cert.ok_or_else(|| TlsError("No tls-cert-file configured!".to_owned()))?;
+        let client_identity = load_identity(
             &provider,
             (&settings.tls_client_cert_file, "tls-client-cert-file"),
             (&settings.tls_client_key_file, "tls-client-key-file"),
@@ -111,29 +112,37 @@ impl TlsConfigs {
                     .to_owned(),
             ));
         }
+        let expiries = [Some(&server_cert), client_identity.as_ref()]
+            .into_iter()
+            .flatten()
+            .flat_map(|it| &it.cert);
         let expiries =
-            [Some(&own), client_identity.as_ref()].into_iter().flatten().flat_map(|it| &it.cert);
-        let expiries = expiries.filter_map(|one| Certificate::parse(one).map(|one| one.not_after));
-        let clients = match anchors.clone() {
+            expiries.filter_map(|cert| Certificate::parse(cert).map(|cert| cert.not_after));
+        let verifier = match anchors.clone() {
             Some(anchors) if settings.tls_auth_clients != "no" => {
                 ClientVerifier::new(anchors, provider.clone(), settings.tls_auth_clients == "yes")?
             }
             _ => WebPkiClientVerifier::no_client_auth(),
         };
-        let members = anchors.clone().map(|anchors| {
+        let member_server = anchors.clone().map(|anchors| {
             server(
                 settings,
                 &provider,
                 &versions,
-                own.clone(),
-                ClientVerifier::members(anchors, provider.clone())?,
+                server_cert.clone(),
+                ClientVerifier::for_members(anchors, provider.clone())?,
             )
         });
         Ok(TlsConfigs {
-            members: members.transpose()?,
-            expires: expiries.min().unwrap_or(u64::MAX),
-            server: server(settings, &provider, &versions, own.clone(), clients)?,
-            client: client(&provider, &versions, Some(client_identity.unwrap_or(own)), anchors)?,
+            member_server: member_server.transpose()?,
+            expires_at: expiries.min().unwrap_or(u64::MAX),
+            server: server(settings, &provider, &versions, server_cert.clone(), verifier)?,
+            client: client(
+                &provider,
+                &versions,
+                Some(client_identity.unwrap_or(server_cert)),
+                anchors,
+            )?,
         })
     }
 }
@@ -148,7 +157,7 @@ fn provider(settings: &Settings) -> Result<Arc<CryptoProvider>, TlsError> {
 
 /// Loads a certificate chain and its key, if configured. `chain` and `key` are
 /// `(path, setting name)` pairs.
-pub(crate) fn identity(
+pub(crate) fn load_identity(
     provider: &CryptoProvider,
     chain: (&str, &str),
     key: (&str, &str),
@@ -169,30 +178,30 @@ pub(crate) fn identity(
             ))
         })?,
     };
-    let is_own = |certificate: &Certificate<'_>| {
+    let matches_key = |certificate: &Certificate<'_>| {
         signer.public_key().is_none_or(|public| *public == *certificate.public_key_info)
     };
-    let certificates = order_chain(certificates, is_own).ok_or_else(|| {
+    let certificates = order_chain(certificates, matches_key).ok_or_else(|| {
         TlsError(format!("the key in {key} does not match the certificate in {chain}"))
     })?;
     Ok(Some(Arc::new(CertifiedKey::new(certificates, signer))))
 }
 
-/// Orders the chain leaf first, since files may use any order. Returns `None` if no certificate is
-/// ours.
+/// Orders the chain leaf first, since files may use any order. Returns `None` if no certificate
+/// matches the private key.
 fn order_chain(
     mut certificates: Vec<CertificateDer<'static>>,
-    is_own: impl Fn(&Certificate<'_>) -> bool,
+    matches_key: impl Fn(&Certificate<'_>) -> bool,
 ) -> Option<Vec<CertificateDer<'static>>> {
-    let position = |among: &[CertificateDer<'_>], matches: &dyn Fn(&Certificate<'_>) -> bool| {
-        among.iter().position(|one| Certificate::parse(one).is_some_and(|one| matches(&one)))
+    let position = |certs: &[CertificateDer<'_>], matches: &dyn Fn(&Certificate<'_>) -> bool| {
+        certs.iter().position(|cert| Certificate::parse(cert).is_some_and(|cert| matches(&cert)))
     };
-    let mut next = position(&certificates, &is_own)?;
+    let mut next = position(&certificates, &matches_key)?;
     let mut ordered = Vec::new();
     loop {
         let last = certificates.remove(next);
         let issuer = Certificate::parse(&last)
-            .and_then(|last| position(&certificates, &|one| last.has_issuer_name(one)));
+            .and_then(|last| position(&certificates, &|cert| last.has_issuer_name(cert)));
         ordered.push(last);
         match issuer {
             Some(issuer) => next = issuer,
@@ -215,7 +224,7 @@ pub(crate) fn anchors(
         trusted = files::certificates(Path::new(file))?;
     }
     if !folder.is_empty() {
-        trusted.extend(files::certificates_of_folder(Path::new(folder))?);
+        trusted.extend(files::certificates_in_dir(Path::new(folder))?);
     }
     if trusted.is_empty() {
         return Ok(None);
@@ -227,13 +236,13 @@ fn server(
     settings: &Settings,
     provider: &Arc<CryptoProvider>,
     versions: &Versions,
-    own: Arc<CertifiedKey>,
-    clients: Arc<dyn ClientCertVerifier>,
+    server_cert: Arc<CertifiedKey>,
+    verifier: Arc<dyn ClientCertVerifier>,
 ) -> Result<Arc<ServerConfig>, TlsError> {
     let mut config = ServerConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(versions)?
-        .with_client_cert_verifier(clients)
-        .with_cert_resolver(Arc::new(SingleCertAndKey::from(own)));
+        .with_client_cert_verifier(verifier)
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(server_cert)));
     config.ignore_client_order = settings.tls_prefer_server_ciphers;
     if settings.tls_session_caching {
         let (count, seconds) =

@@ -50,7 +50,7 @@ pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
 
 /// Replaces OpenSSL's alternative certificate labels with the standard one.
 fn normalize_labels(text: &[u8]) -> Vec<u8> {
-    let plain = |line: &[u8]| match line {
+    let normalize = |line: &[u8]| match line {
         b"-----BEGIN TRUSTED CERTIFICATE-----" | b"-----BEGIN X509 CERTIFICATE-----" => {
             b"-----BEGIN CERTIFICATE-----".to_vec()
         }
@@ -59,20 +59,20 @@ fn normalize_labels(text: &[u8]) -> Vec<u8> {
         }
         other => other.to_vec(),
     };
-    text.split(|byte| *byte == b'\n').map(plain).collect::<Vec<_>>().join(&b'\n')
+    text.split(|byte| *byte == b'\n').map(normalize).collect::<Vec<_>>().join(&b'\n')
 }
 
 /// Reads all certificates in a directory, skipping other files.
 ///
 /// # Errors
 /// If the directory cannot be read or has no certificate.
-pub(crate) fn certificates_of_folder(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let failed = |error| format!("cannot read {}: {error}", path.display());
+pub(crate) fn certificates_in_dir(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+    let read_error = |error| format!("cannot read {}: {error}", path.display());
     let mut files: Vec<_> = std::fs::read_dir(path)
-        .map_err(failed)?
+        .map_err(read_error)?
         .map(|entry| entry.map(|entry| entry.path()))
         .collect::<Result<_, _>>()
-        .map_err(failed)?;
+        .map_err(read_error)?;
     files.sort();
     let mut found = Vec::new();
     for certificate in files.iter().filter_map(|file| certificates(file).ok()).flatten() {

@@ -75,7 +75,7 @@ fn decrypt_legacy(
     }
     let cipher = String::from_utf8_lossy(cipher).trim().to_owned();
     let (name, iv) = cipher.split_once(',').ok_or("malformed DEK-Info header")?;
-    let iv = bytes_of_hex(iv).ok_or("malformed DEK-Info header")?;
+    let iv = decode_hex(iv).ok_or("malformed DEK-Info header")?;
     let headers = [b"Proc-Type:".as_slice(), b"DEK-Info:"];
     let is_header = |line: &&[u8]| headers.iter().any(|header| line.starts_with(header));
     let body =
@@ -119,7 +119,7 @@ fn decrypt_cbc<C: KeyIvInit + BlockDecryptMut>(
     C::new_from_slices(&key, iv).ok()?.decrypt_padded_vec_mut::<Pkcs7>(ciphertext).ok()
 }
 
-fn bytes_of_hex(text: &str) -> Option<Vec<u8>> {
+fn decode_hex(text: &str) -> Option<Vec<u8>> {
     let digits = text.as_bytes().chunks(2);
     digits.map(|pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok()).collect()
 }

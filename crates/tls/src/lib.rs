@@ -28,5 +28,5 @@ pub use reload::Reloader;
 pub use rustls::{ClientConfig, ServerConfig};
 pub use session::Session;
 pub use socket::TlsSocket;
-pub use tool::{Tool, ToolOptions};
+pub use tool::{TlsClient, TlsClientOptions};
 pub use wire::{Wire, accept, accept_member, connect};

@@ -10,7 +10,7 @@ use crate::config::Tls;
 /// Inode and change time of each file. Copies and swapped links can keep the modification time.
 type FileStamps = [Option<(u64, i64, i64)>; 6];
 
-/// Watches the files that the settings name.
+/// Watches the configured certificate and key files.
 #[derive(Debug)]
 pub struct Reloader {
     checked_at: Instant,

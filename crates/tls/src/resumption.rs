@@ -37,19 +37,19 @@ impl SessionCache {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn is_fresh(&self, since: Instant) -> bool {
-        since.elapsed() < self.ttl
+    fn is_fresh(&self, stored_at: Instant) -> bool {
+        stored_at.elapsed() < self.ttl
     }
 }
 
 impl StoresServerSessions for SessionCache {
     fn put(&self, key: Vec<u8>, value: Vec<u8>) -> bool {
         let mut entries = self.entries();
-        while let Some((since, _)) = entries.order.front()
-            && (entries.order.len() >= self.count_max || !self.is_fresh(*since))
+        while let Some((stored_at, _)) = entries.order.front()
+            && (entries.order.len() >= self.count_max || !self.is_fresh(*stored_at))
         {
-            let (since, key) = entries.order.pop_front().expect("the queue is not empty");
-            if entries.values.get(&key).is_some_and(|(newest, _)| *newest == since) {
+            let (stored_at, key) = entries.order.pop_front().expect("the queue is not empty");
+            if entries.values.get(&key).is_some_and(|(newest, _)| *newest == stored_at) {
                 entries.values.remove(&key);
             }
         }
@@ -61,13 +61,13 @@ impl StoresServerSessions for SessionCache {
 
     fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
         let entries = self.entries();
-        let (since, value) = entries.values.get(key)?;
-        self.is_fresh(*since).then(|| value.clone())
+        let (stored_at, value) = entries.values.get(key)?;
+        self.is_fresh(*stored_at).then(|| value.clone())
     }
 
     fn take(&self, key: &[u8]) -> Option<Vec<u8>> {
-        let (since, value) = self.entries().values.remove(key)?;
-        self.is_fresh(since).then_some(value)
+        let (stored_at, value) = self.entries().values.remove(key)?;
+        self.is_fresh(stored_at).then_some(value)
     }
 
     fn can_cache(&self) -> bool {

@@ -70,16 +70,16 @@ pub struct Session {
 /// Data buffered between calls.
 #[derive(Debug, Default)]
 struct Buffers {
-    /// Unread plaintext, starting at `plain_at`.
+    /// Unread plaintext, starting at `plain_pos`.
     plain: Vec<u8>,
-    plain_at: usize,
+    plain_pos: usize,
     /// Unsent ciphertext.
     outgoing: Vec<u8>,
-    outgoing_at: usize,
+    outgoing_pos: usize,
     /// Whether the peer has closed its side.
     eof: bool,
     /// Set after a fatal error. rustls must not be called again.
-    broken: bool,
+    has_failed: bool,
 }
 
 enum Side {
@@ -185,13 +185,13 @@ impl Session {
     }
 
     /// Whether a read can complete without the socket.
-    pub fn has_plain(&self) -> bool {
-        self.buffers.plain_at < self.buffers.plain.len() || self.buffers.eof
+    pub fn has_plaintext(&self) -> bool {
+        self.buffers.plain_pos < self.buffers.plain.len() || self.buffers.eof
     }
 
     /// Whether buffered ciphertext must be flushed before the next write.
     pub fn has_output(&self) -> bool {
-        self.buffers.outgoing_at < self.buffers.outgoing.len()
+        self.buffers.outgoing_pos < self.buffers.outgoing.len()
     }
 
     /// The common name in the peer's certificate, if it presented one.
@@ -212,7 +212,7 @@ impl Session {
         mut receive: impl Receive,
         mut send: impl Send,
     ) -> Poll<io::Result<()>> {
-        if self.has_plain() {
+        if self.has_plaintext() {
             self.buffers.read(into);
             return Poll::Ready(Ok(()));
         }
@@ -237,15 +237,15 @@ impl Session {
                     return Poll::Ready(Err(invalid("the peer does not speak TLS")));
                 }
                 buf[..unconsumed].copy_from_slice(&self.unconsumed);
-                let all = unconsumed + received;
-                let used = self.process(&mut buf[..all], into);
+                let total = unconsumed + received;
+                let consumed = self.process(&mut buf[..total], into);
                 if self.has_output() {
                     // A protocol reply or a fatal alert.
                     self.flush(&mut send)?;
                 }
-                let used = used.map_err(invalid)?;
-                self.keep_unconsumed(&buf[used..all])?;
-                if into.filled().len() > before || self.has_plain() || !self.is_established() {
+                let consumed = consumed.map_err(invalid)?;
+                self.keep_unconsumed(&buf[consumed..total])?;
+                if into.filled().len() > before || self.has_plaintext() || !self.is_established() {
                     return Poll::Ready(Ok(()));
                 }
             }
@@ -269,7 +269,7 @@ impl Session {
     ) -> Result<usize, rustls::Error> {
         let Session { side, buffers, .. } = self;
         machine!(side, machine => run(machine, incoming, into, buffers, |_| ()))
-            .map(|(used, _)| used)
+            .map(|(consumed, _)| consumed)
     }
 
     /// Writes plaintext and returns the number of bytes accepted. After a short write, any further
@@ -294,7 +294,7 @@ impl Session {
                     Err(error) => return Err(error),
                 };
                 if sent < len {
-                    (self.buffers.outgoing, self.buffers.outgoing_at) =
+                    (self.buffers.outgoing, self.buffers.outgoing_pos) =
                         (buf[sent..len].to_vec(), 0);
                     self.already_encrypted = part.len();
                     break;
@@ -314,7 +314,7 @@ impl Session {
         if buf.len() < capacity {
             buf.resize(capacity, 0);
         }
-        let encrypted = self.when_open(|traffic| match traffic.encrypt(bytes, buf) {
+        let encrypted = self.with_writer(|traffic| match traffic.encrypt(bytes, buf) {
             Err(EncryptError::InsufficientSize(size)) => {
                 buf.resize(size.required_size, 0);
                 traffic.encrypt(bytes, buf)
@@ -327,21 +327,21 @@ impl Session {
             return Ok(len);
         }
         // Pending protocol messages go first. This is rare, so copying is fine.
-        let mut all = std::mem::take(outgoing);
-        all.extend_from_slice(&buf[..len]);
-        *buf = all;
+        let mut combined = std::mem::take(outgoing);
+        combined.extend_from_slice(&buf[..len]);
+        *buf = combined;
         Ok(buf.len())
     }
 
     /// Runs an action that needs an established connection, open in both directions.
-    fn when_open<T>(&mut self, action: impl FnOnce(&mut dyn RecordWriter) -> T) -> io::Result<T> {
+    fn with_writer<T>(&mut self, action: impl FnOnce(&mut dyn RecordWriter) -> T) -> io::Result<T> {
         let Session { side, buffers, unconsumed, .. } = self;
         // Zero capacity, so any plaintext from `unconsumed` is buffered.
         let mut empty = ReadBuf::new(&mut []);
-        let (used, done) =
+        let (consumed, done) =
             machine!(side, machine => run(machine, unconsumed, &mut empty, buffers, action))
                 .map_err(invalid)?;
-        unconsumed.drain(..used);
+        unconsumed.drain(..consumed);
         done.ok_or_else(|| io::ErrorKind::BrokenPipe.into())
     }
 
@@ -350,16 +350,16 @@ impl Session {
     /// # Errors
     /// When the socket fails.
     pub fn flush(&mut self, mut send: impl Send) -> io::Result<()> {
-        let Buffers { outgoing, outgoing_at, .. } = &mut self.buffers;
-        while *outgoing_at < outgoing.len() {
-            match send(&outgoing[*outgoing_at..]) {
+        let Buffers { outgoing, outgoing_pos, .. } = &mut self.buffers;
+        while *outgoing_pos < outgoing.len() {
+            match send(&outgoing[*outgoing_pos..]) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                Ok(sent) => *outgoing_at += sent,
+                Ok(sent) => *outgoing_pos += sent,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
                 Err(error) => return Err(error),
             }
         }
-        (*outgoing, *outgoing_at) = (Vec::new(), 0);
+        (*outgoing, *outgoing_pos) = (Vec::new(), 0);
         Ok(())
     }
 
@@ -369,7 +369,7 @@ impl Session {
             return;
         }
         let mut buf = [0; 2 * OVERHEAD_BYTES];
-        let encoded = self.when_open(|traffic| traffic.close(&mut buf));
+        let encoded = self.with_writer(|traffic| traffic.close(&mut buf));
         if let Ok(Ok(len)) = encoded {
             // Best effort: the connection closes either way.
             let _ignored = send(&buf[..len]);
@@ -379,20 +379,20 @@ impl Session {
 
 impl Buffers {
     fn read(&mut self, into: &mut ReadBuf<'_>) {
-        let rest = &self.plain[self.plain_at..];
+        let rest = &self.plain[self.plain_pos..];
         let count = rest.len().min(into.remaining());
         into.put_slice(&rest[..count]);
-        self.plain_at += count;
-        if self.plain_at == self.plain.len() {
-            (self.plain, self.plain_at) = (Vec::new(), 0);
+        self.plain_pos += count;
+        if self.plain_pos == self.plain.len() {
+            (self.plain, self.plain_pos) = (Vec::new(), 0);
         }
     }
 
     /// Copies plaintext to the reader and buffers the excess.
     fn deliver(&mut self, bytes: &[u8], into: &mut ReadBuf<'_>) {
-        let fits = if self.plain.is_empty() { bytes.len().min(into.remaining()) } else { 0 };
-        into.put_slice(&bytes[..fits]);
-        self.plain.extend_from_slice(&bytes[fits..]);
+        let count = if self.plain.is_empty() { bytes.len().min(into.remaining()) } else { 0 };
+        into.put_slice(&bytes[..count]);
+        self.plain.extend_from_slice(&bytes[count..]);
     }
 
     /// Appends a protocol message to the output.
@@ -407,20 +407,20 @@ impl Buffers {
 }
 
 /// Runs rustls over `incoming`: the unconsumed bytes followed by new ones. Returns the number
-/// consumed and, if the connection is writable, the result of `when_open`.
+/// consumed and, if the connection is writable, the result of `on_writable`.
 fn run<M: Machine, T>(
     machine: &mut M,
     incoming: &mut [u8],
     into: &mut ReadBuf<'_>,
     buffers: &mut Buffers,
-    when_open: impl FnOnce(&mut dyn RecordWriter) -> T,
+    on_writable: impl FnOnce(&mut dyn RecordWriter) -> T,
 ) -> Result<(usize, Option<T>), rustls::Error> {
-    if buffers.broken {
+    if buffers.has_failed {
         return Err(rustls::Error::General("the connection is broken".to_owned()));
     }
-    let mut used = 0;
+    let mut consumed = 0;
     loop {
-        let UnbufferedStatus { discard, state, .. } = machine.step(&mut incoming[used..]);
+        let UnbufferedStatus { discard, state, .. } = machine.step(&mut incoming[consumed..]);
         let end = match state {
             Ok(ConnectionState::ReadTraffic(mut traffic)) => {
                 while let Some(record) = traffic.next_record() {
@@ -446,12 +446,12 @@ fn run<M: Machine, T>(
             }
             Ok(ConnectionState::BlockedHandshake) => Some(None),
             Ok(ConnectionState::WriteTraffic(mut traffic)) => {
-                return Ok((used + discard, Some(when_open(&mut traffic))));
+                return Ok((consumed + discard, Some(on_writable(&mut traffic))));
             }
             // Early data is not enabled.
             Ok(_) => return Err(rustls::Error::General("unexpected connection state".to_owned())),
             Err(error) => {
-                buffers.broken = true;
+                buffers.has_failed = true;
                 // Encode only the alert. Any further call would make rustls reprocess the bad
                 // bytes, which it treats as API misuse.
                 while machine.has_message()
@@ -463,9 +463,9 @@ fn run<M: Machine, T>(
                 return Err(error);
             }
         };
-        used += discard;
+        consumed += discard;
         if let Some(result) = end {
-            return Ok((used, result));
+            return Ok((consumed, result));
         }
     }
 }

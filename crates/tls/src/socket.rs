@@ -83,7 +83,7 @@ impl TlsSocket {
     /// # Errors
     /// When the socket fails.
     pub async fn readable(&self) -> io::Result<()> {
-        if self.session.borrow().has_plain() {
+        if self.session.borrow().has_plaintext() {
             return Ok(());
         }
         self.socket.readable().await
@@ -118,7 +118,7 @@ impl Session {
             if self.is_established() {
                 return Ok(());
             }
-            if self.has_plain() {
+            if self.has_plaintext() {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
             socket.readable().await?;

@@ -68,7 +68,7 @@ fn tls12(list: &str) -> Vec<CipherSuite> {
         };
         let matching = || TLS12.iter().filter(|suite| suite.matches(word));
         let contains =
-            |suites: &[&Suite], one: &Suite| suites.iter().any(|suite| suite.id == one.id);
+            |suites: &[&Suite], target: &Suite| suites.iter().any(|suite| suite.id == target.id);
         match sign {
             "" => {
                 let new = matching()
@@ -77,9 +77,9 @@ fn tls12(list: &str) -> Vec<CipherSuite> {
                 chosen.extend(new);
             }
             "+" => {
-                let (moved, stay): (Vec<_>, Vec<_>) =
+                let (moved, rest): (Vec<_>, Vec<_>) =
                     chosen.iter().partition(|suite| suite.matches(word));
-                chosen = [stay, moved].concat();
+                chosen = [rest, moved].concat();
             }
             _ => {
                 chosen.retain(|suite| !suite.matches(word));
@@ -126,19 +126,19 @@ pub(crate) fn restrict(
     ciphers: &str,
     ciphersuites: &str,
 ) -> Result<(), String> {
-    let known = std::mem::take(&mut provider.cipher_suites);
-    let (new, old): (Vec<_>, Vec<_>) =
-        known.into_iter().partition(|suite| matches!(suite, SupportedCipherSuite::Tls13(_)));
+    let supported = std::mem::take(&mut provider.cipher_suites);
+    let (tls13_suites, tls12_suites): (Vec<_>, Vec<_>) =
+        supported.into_iter().partition(|suite| matches!(suite, SupportedCipherSuite::Tls13(_)));
     let chosen = [
-        (new, ciphersuites, tls13 as fn(&str) -> Vec<CipherSuite>, "tls-ciphersuites"),
-        (old, ciphers, tls12, "tls-ciphers"),
+        (tls13_suites, ciphersuites, tls13 as fn(&str) -> Vec<CipherSuite>, "tls-ciphersuites"),
+        (tls12_suites, ciphers, tls12, "tls-ciphers"),
     ];
-    for (known, list, parse, setting) in chosen {
+    for (supported, list, parse, setting) in chosen {
         if list.is_empty() {
-            provider.cipher_suites.extend(known);
+            provider.cipher_suites.extend(supported);
             continue;
         }
-        let find = |id| known.iter().find(|suite| suite.suite() == id).copied();
+        let find = |id| supported.iter().find(|suite| suite.suite() == id).copied();
         let before = provider.cipher_suites.len();
         provider.cipher_suites.extend(parse(list).into_iter().filter_map(find));
         if provider.cipher_suites.len() == before {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
 use crate::certificate::Certificate;
-use crate::config::{TlsError, anchors, client, identity};
+use crate::config::{TlsError, anchors, client, load_identity};
 use crate::session::server_name;
 use crate::suites;
 use crate::trust::InsecureVerifier;
@@ -15,11 +15,11 @@ use crate::wire::{Wire, connect_with};
 
 /// The options of `redis-cli --tls`. An empty string means unset.
 #[derive(Debug, Clone, Default)]
-pub struct ToolOptions<'a> {
+pub struct TlsClientOptions<'a> {
     /// The CA certificate file.
-    pub trusted_file: &'a str,
+    pub ca_file: &'a str,
     /// The CA certificate directory.
-    pub trusted_folder: &'a str,
+    pub ca_dir: &'a str,
     /// The client certificate file.
     pub certificate: &'a str,
     /// The client key file.
@@ -30,26 +30,26 @@ pub struct ToolOptions<'a> {
 
 /// A tool's TLS client configuration.
 #[derive(Debug, Clone)]
-pub struct Tool(Arc<ClientConfig>);
+pub struct TlsClient(Arc<ClientConfig>);
 
-impl Tool {
+impl TlsClient {
     /// Reads the files.
     ///
     /// # Errors
     /// If a file is missing or invalid, or no CA is configured.
-    pub fn new(options: &ToolOptions<'_>) -> Result<Tool, TlsError> {
+    pub fn new(options: &TlsClientOptions<'_>) -> Result<TlsClient, TlsError> {
         let provider = Arc::new(suites::provider());
         let client_cert =
-            identity(&provider, (options.certificate, "--cert"), (options.key, "--key"), b"")?;
+            load_identity(&provider, (options.certificate, "--cert"), (options.key, "--key"), b"")?;
         let anchors = match options.insecure {
             true => None,
-            false => anchors(&provider, options.trusted_file, options.trusted_folder)?,
+            false => anchors(&provider, options.ca_file, options.ca_dir)?,
         };
         if anchors.is_none() && !options.insecure {
             let why = "TLS needs --cacert or --cacertdir to verify the server, or --insecure";
             return Err(TlsError(why.to_owned()));
         }
-        Ok(Tool(client(&provider, rustls::DEFAULT_VERSIONS, client_cert, anchors)?))
+        Ok(TlsClient(client(&provider, rustls::DEFAULT_VERSIONS, client_cert, anchors)?))
     }
 
     /// Connects asynchronously.
@@ -62,7 +62,7 @@ impl Tool {
 
     /// Returns the earliest expiry time of the server's certificate chain, in Unix seconds. The
     /// chain need not be trusted.
-    pub fn served_expiry(&self, host: &str, mut stream: TcpStream) -> Option<u64> {
+    pub fn server_cert_expiry(&self, host: &str, mut stream: TcpStream) -> Option<u64> {
         let mut config = ClientConfig::clone(&self.0);
         let algorithms = config.crypto_provider().signature_verification_algorithms;
         config.dangerous().set_certificate_verifier(Arc::new(InsecureVerifier(algorithms)));
@@ -72,7 +72,7 @@ impl Tool {
         session
             .peer_certificates()?
             .iter()
-            .filter_map(|one| Some(Certificate::parse(one)?.not_after))
+            .filter_map(|cert| Some(Certificate::parse(cert)?.not_after))
             .min()
     }
 
@@ -80,7 +80,7 @@ impl Tool {
     ///
     /// # Errors
     /// If the handshake fails.
-    pub fn secure(
+    pub fn handshake(
         &self,
         host: &str,
         mut stream: TcpStream,

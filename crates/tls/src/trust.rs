@@ -137,8 +137,8 @@ pub(crate) struct ClientVerifier {
     anchors: Arc<Anchors>,
     webpki: Arc<dyn ClientCertVerifier>,
     required: bool,
-    /// Accepts certificates that are issued for servers only.
-    servers: Option<Arc<ServerVerifier>>,
+    /// The fallback verifier for certificates that are valid only for server authentication.
+    server_fallback: Option<Arc<ServerVerifier>>,
 }
 
 impl ClientVerifier {
@@ -150,17 +150,18 @@ impl ClientVerifier {
         let webpki =
             WebPkiClientVerifier::builder_with_provider(anchors.roots.clone(), provider).build();
         let webpki = webpki.map_err(|error| Error::General(error.to_string()))?;
-        Ok(Arc::new(ClientVerifier { anchors, webpki, required, servers: None }))
+        Ok(Arc::new(ClientVerifier { anchors, webpki, required, server_fallback: None }))
     }
 
-    /// For nodes and sentinels. With `tls-auth-clients no` they may have no certificate for the client role.
-    pub(crate) fn members(
+    /// Creates the verifier for nodes and sentinels. With `tls-auth-clients no` they may have only
+    /// a server certificate.
+    pub(crate) fn for_members(
         anchors: Arc<Anchors>,
         provider: Arc<CryptoProvider>,
     ) -> Result<Arc<ClientVerifier>, Error> {
-        let servers = Some(ServerVerifier::new(anchors.clone(), provider.clone())?);
+        let server_fallback = Some(ServerVerifier::new(anchors.clone(), provider.clone())?);
         Ok(Arc::new(ClientVerifier {
-            servers,
+            server_fallback,
             ..Arc::unwrap_or_clone(ClientVerifier::new(anchors, provider, true)?)
         }))
     }
@@ -186,7 +187,7 @@ impl ClientCertVerifier for ClientVerifier {
             None => {
                 self.webpki.verify_client_cert(end_entity, intermediates, now).or_else(|error| {
                     let any_name = crate::session::server_name("localhost");
-                    self.servers.as_ref().ok_or(error)?.verify_server_cert(
+                    self.server_fallback.as_ref().ok_or(error)?.verify_server_cert(
                         end_entity,
                         intermediates,
                         &any_name,

@@ -125,7 +125,7 @@ pub async fn accept(tls: &Tls, stream: TcpStream) -> io::Result<Wire> {
 /// # Errors
 /// As for [`accept`].
 pub async fn accept_member(tls: &Tls, stream: TcpStream) -> io::Result<Wire> {
-    let config = tls.configs().and_then(|configs| configs.members.clone());
+    let config = tls.configs().and_then(|configs| configs.member_server.clone());
     accept_with(config.ok_or_else(|| io::Error::other("no TLS is configured"))?, stream).await
 }
 

@@ -9,16 +9,16 @@ use slotward_tls::{Session, Tls};
 use tokio::io::ReadBuf;
 
 /// A directory with a self-signed certificate.
-struct Folder(std::path::PathBuf);
+struct CertDir(std::path::PathBuf);
 
-impl Folder {
-    fn new(name: &str) -> Folder {
+impl CertDir {
+    fn new(name: &str) -> CertDir {
         let path = std::env::temp_dir().join(format!("slotward-tls-{name}-{}", std::process::id()));
         std::fs::create_dir_all(&path).unwrap();
         let made = rcgen::generate_simple_self_signed(["node".to_owned()]).unwrap();
         std::fs::write(path.join("node.crt"), made.cert.pem()).unwrap();
         std::fs::write(path.join("node.key"), made.signing_key.serialize_pem()).unwrap();
-        Folder(path)
+        CertDir(path)
     }
 
     fn settings(&self, overrides: &[(&str, &str)]) -> Settings {
@@ -37,7 +37,7 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for CertDir {
     fn drop(&mut self) {
         // Best effort: leftovers are in the system's temporary directory.
         let _ = std::fs::remove_dir_all(&self.0);
@@ -83,7 +83,7 @@ impl Pipe {
     }
 }
 
-struct End {
+struct Endpoint {
     session: Session,
     /// The data to send, and the number of bytes accepted so far.
     to_send: Vec<u8>,
@@ -91,12 +91,12 @@ struct End {
     received: Vec<u8>,
 }
 
-impl End {
-    fn new(session: Session, to_send: Vec<u8>) -> End {
-        End { session, to_send, sent: 0, received: Vec::new() }
+impl Endpoint {
+    fn new(session: Session, to_send: Vec<u8>) -> Endpoint {
+        Endpoint { session, to_send, sent: 0, received: Vec::new() }
     }
 
-    fn turn(&mut self, random: &mut Random, incoming: &mut Pipe, outgoing: &mut Pipe) {
+    fn step(&mut self, random: &mut Random, incoming: &mut Pipe, outgoing: &mut Pipe) {
         let mut capacity = vec![0; 1 + random.below(50_000)];
         let mut into = ReadBuf::new(&mut capacity);
         let read = self.session.read(
@@ -128,7 +128,7 @@ fn bytes(random: &mut Random, len: usize) -> Vec<u8> {
 
 #[test]
 fn data_arrives_in_order_with_any_chunking() {
-    let folder = Folder::new("order");
+    let folder = CertDir::new("order");
     for (seed, versions) in (0..24).zip(["TLSv1.2", "TLSv1.3"].into_iter().cycle()) {
         let rules = Tls::new(&folder.settings(&[("tls-protocols", versions)])).unwrap();
         let rules = rules.configs().unwrap();
@@ -141,8 +141,8 @@ fn data_arrives_in_order_with_any_chunking() {
             bytes(random, len)
         };
         let mut server =
-            End::new(Session::server(rules.server.clone()).unwrap(), to_send(&mut random));
-        let mut client = End::new(
+            Endpoint::new(Session::server(rules.server.clone()).unwrap(), to_send(&mut random));
+        let mut client = Endpoint::new(
             Session::client(rules.client.clone(), "127.0.0.1").unwrap(),
             to_send(&mut random),
         );
@@ -151,8 +151,8 @@ fn data_arrives_in_order_with_any_chunking() {
         while (&server.received, &client.received) != (&client.to_send, &server.to_send)
             || (server.sent, client.sent) != (server.to_send.len(), client.to_send.len())
         {
-            server.turn(&mut random, &mut up, &mut down);
-            client.turn(&mut random, &mut down, &mut up);
+            server.step(&mut random, &mut up, &mut down);
+            client.step(&mut random, &mut down, &mut up);
             turns += 1;
             assert!(turns < 10_000_000, "seed {seed}, capacity {capacity}: no progress");
         }
@@ -162,10 +162,10 @@ fn data_arrives_in_order_with_any_chunking() {
 
 #[test]
 fn a_failed_reload_keeps_the_configuration() {
-    let folder = Folder::new("wrong");
+    let folder = CertDir::new("wrong");
     let tls = Tls::new(&folder.settings(&[])).unwrap();
     let before = tls.configs().unwrap();
-    let other = Folder::new("other");
+    let other = CertDir::new("other");
     let key = other.0.join("node.key").display().to_string();
     for (why, change, words) in [
         ("no file", ("tls-cert-file", "/nowhere"), "cannot read"),

@@ -13,7 +13,7 @@ pub struct NodeLine {
     pub hostname: String,
     /// The node's flags.
     pub flags: Vec<String>,
-    /// The ID of its master.
+    /// The master's ID, if the node is a replica.
     pub master: Option<String>,
     /// The node's slots, as inclusive ranges.
     pub slots: Vec<(u16, u16)>,
@@ -21,7 +21,7 @@ pub struct NodeLine {
     pub epoch: u64,
     /// Slots in the state `MIGRATING`. Only the replying node's own line has them.
     pub migrating: Vec<u16>,
-    /// Slots in the state `IMPORTING`, likewise.
+    /// Slots in the state `IMPORTING`. Only the replying node's own line has them.
     pub importing: Vec<u16>,
 }
 
@@ -29,7 +29,9 @@ impl NodeLine {
     /// Whether `address` names this node, by its IP address or its announced hostname.
     pub fn has_address(&self, address: &str) -> bool {
         host_port::parse(address).zip(host_port::parse(&self.address)).is_some_and(
-            |((host, port), own)| port == own.1 && (host == own.0 || host == self.hostname),
+            |((host, port), listed)| {
+                port == listed.1 && (host == listed.0 || host == self.hostname)
+            },
         )
     }
 
@@ -38,12 +40,12 @@ impl NodeLine {
         NodeLine { address: address.to_owned(), ..NodeLine::default() }
     }
 
-    /// Whether it has this flag.
+    /// Whether the node has this flag.
     pub fn has_flag(&self, flag: &str) -> bool {
         self.flags.iter().any(|known| known == flag)
     }
 
-    /// Returns its replicas.
+    /// Returns the node's replicas.
     pub fn replicas<'l>(&self, lines: &'l [NodeLine]) -> impl Iterator<Item = &'l NodeLine> {
         lines.iter().filter(|line| line.master.as_ref() == Some(&self.id))
     }
@@ -65,11 +67,11 @@ fn parse_line(line: &str) -> Option<NodeLine> {
     // Ping and pong times come before the epoch, and the link state after it.
     let epoch = words.nth(2).and_then(|epoch| epoch.parse().ok()).unwrap_or_default();
     let words = words.skip(1);
-    let open = |arrow: &str| {
+    let open_slots = |arrow: &str| {
         let slot = |word: &str| word.strip_prefix('[')?.split_once(arrow)?.0.parse::<u16>().ok();
         words.clone().filter_map(slot).collect()
     };
-    let (migrating, importing) = (open("->-"), open("-<-"));
+    let (migrating, importing) = (open_slots("->-"), open_slots("-<-"));
     let slots = words.filter_map(parse_range).collect();
     Some(NodeLine { id, address, hostname, flags, master, slots, epoch, migrating, importing })
 }

@@ -4,10 +4,11 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A set of features. Sentinels announce theirs to each other, and the leader appends an entry that needs a feature
-/// only when every member supports it: an older sentinel stops at an entry that it cannot decode.
+/// A set of features. Sentinels announce their features to each other. The leader appends an entry
+/// that needs a feature only if every member supports the feature, because an older sentinel stops
+/// at an entry that it cannot decode.
 ///
-/// The bits are part of the protocol. Unknown ones are kept and ignored.
+/// The bits are part of the protocol. Unknown bits are preserved and ignored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Features(pub u64);
 
@@ -17,7 +18,7 @@ impl Features {
     /// Promotion of a replica outside the in-sync set.
     pub const FORCED_PROMOTION: Features = Features(1);
     /// Changes of users, settings, functions and indexes as deltas.
-    pub const COMMON_DELTAS: Features = Features(1 << 1);
+    pub const SHARED_STATE_DELTAS: Features = Features(1 << 1);
     /// `MIGRATING` and `IMPORTING` as part of the topology.
     pub const OPEN_SLOTS: Features = Features(1 << 2);
     /// Mutual authentication of nodes and sentinels.
@@ -27,7 +28,7 @@ impl Features {
 
     const NAMES: [(Features, &str); 4] = [
         (Features::FORCED_PROMOTION, "forced-promotion"),
-        (Features::COMMON_DELTAS, "common-deltas"),
+        (Features::SHARED_STATE_DELTAS, "common-deltas"),
         (Features::OPEN_SLOTS, "open-slots"),
         (Features::MEMBER_AUTH, "member-auth"),
     ];

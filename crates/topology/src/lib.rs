@@ -23,16 +23,16 @@ mod viewpoint;
 
 pub use features::Features;
 pub use lineage::GENERATION_STEP;
-pub use moves::{Arrival, MOVES_MAX, Move, MoveId, Moves, OpenSlot};
+pub use moves::{CommittedMove, MOVES_MAX, Move, MoveId, Moves, OpenSlot};
 pub use patch::TopologyPatch;
 pub use ranges::{InvalidRange, SlotRanges, to_ranges};
 pub use redirect::{CROSS_SLOT, ClusterDown, Route};
 pub use render::{BusLink, BusTraffic, TopologyView, info, links, nodes, replicas, shards, slots};
 pub use slot_map::SlotMap;
 pub use topology::{
-    COMMON_BYTES_MAX, Common, CommonKind, Cut, Health, InSyncSet, InvalidTiming, Liveness, Member,
-    Node, NodeHealth, NodeKind, Phase, Shard, ShardHints, ShardId, TAKEOVERS_MAX, Takeover, Timing,
-    Topology,
+    DivergencePoint, Health, InSyncSet, InvalidTiming, Liveness, Member, Node, NodeHealth,
+    NodeKind, PROMOTIONS_MAX, Phase, PromotionRecord, SHARED_STATE_BYTES_MAX, Shard, ShardHints,
+    ShardId, SharedState, SharedStateKind, Timing, Topology,
 };
-pub use unmanaged::{FormerMaster, Released, Unmanaged};
+pub use unmanaged::{FormerMaster, ReleasedGroup, UnmanagedGroups};
 pub use viewpoint::{ClientEndpoints, EndpointType, Viewpoint};

@@ -4,24 +4,25 @@
 //! re-created, reuses version numbers for different content. Monotonic counters are compared
 //! instead.
 
-use crate::topology::{CommonKind, Shard, TAKEOVERS_MAX, Takeover, Topology};
+use crate::topology::{PROMOTIONS_MAX, PromotionRecord, Shard, SharedStateKind, Topology};
 
 /// A rebuilt sentinel group starts its versions and Raft terms at the next multiple of this.
 pub const GENERATION_STEP: u64 = 1_000_000_000;
 
 impl Shard {
-    /// Whether this can be a later state of `known`. A restored leader can reach the same epoch by
-    /// confirming a stale master, so the last master change must also be present.
+    /// Whether this shard can be a later state of `known`. A restored leader can reach the same
+    /// epoch by confirming a stale master, so the last promotion must also be present.
     fn is_successor_of(&self, known: &Shard) -> bool {
-        let has_takeover = known.last_takeover().is_none_or(|last| {
-            let is_same = |own: &Takeover| (own.epoch, own.to) == (last.epoch, last.to);
+        let has_promotion = known.last_promotion().is_none_or(|last| {
+            let is_same =
+                |record: &PromotionRecord| (record.epoch, record.to) == (last.epoch, last.to);
             let is_evicted =
-                self.takeovers.len() == TAKEOVERS_MAX && self.takeovers[0].epoch > last.epoch;
+                self.takeovers.len() == PROMOTIONS_MAX && self.takeovers[0].epoch > last.epoch;
             is_evicted || self.takeovers.iter().any(is_same)
         });
         let is_later =
             self.epoch > known.epoch || (self.epoch, self.master) == (known.epoch, known.master);
-        is_later && has_takeover && self.in_sync.version >= known.in_sync.version
+        is_later && has_promotion && self.in_sync.version >= known.in_sync.version
     }
 }
 
@@ -39,11 +40,11 @@ impl Topology {
         let has_older_shard = known.shards.values().any(|known| {
             self.shards.get(&known.id).is_some_and(|shard| !shard.is_successor_of(known))
         });
-        let is_older = |kind| self.common(kind).version < known.common(kind).version;
+        let is_older = |kind| self.shared_state(kind).version < known.shared_state(kind).version;
         has_older_shard
             || self.shards_ever < known.shards_ever
             || self.moves.ever < known.moves.ever
-            || CommonKind::ALL.into_iter().any(is_older)
+            || SharedStateKind::ALL.into_iter().any(is_older)
     }
 }
 

@@ -39,7 +39,7 @@ pub struct Move {
 
 /// Slots that a shard received in a committed move and still owns.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Arrival {
+pub struct CommittedMove {
     /// The owning shard.
     pub shard: ShardId,
     /// The slots.
@@ -49,9 +49,9 @@ pub struct Arrival {
 /// A shard's role in a key-by-key migration (`CLUSTER SETSLOT`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OpenSlot {
-    /// The slot's keys are migrating to this shard.
+    /// The slot's keys are migrating to the given shard.
     Migrating(ShardId),
-    /// The slot's keys are being imported from this shard.
+    /// The slot's keys are being imported from the given shard.
     Importing(ShardId),
 }
 
@@ -67,7 +67,7 @@ pub struct Moves {
     pub running: BTreeMap<MoveId, Move>,
     /// Committed moves. Lets a node that missed the outcome determine whether the move behind a
     /// staged copy was committed or cancelled. Contains each slot at most once.
-    pub arrived: BTreeMap<MoveId, Arrival>,
+    pub arrived: BTreeMap<MoveId, CommittedMove>,
     /// Slots migrating key by key, by shard and slot number. Stored separately, like
     /// `Topology::unmanaged`.
     #[serde(skip)]
@@ -77,8 +77,8 @@ pub struct Moves {
 impl Moves {
     /// The slots that this shard migrates or imports key by key.
     pub fn open_slots_of(&self, shard: ShardId) -> impl Iterator<Item = (Slot, OpenSlot)> + '_ {
-        let of_shard = self.open.range((shard, 0)..=(shard, u16::MAX));
-        of_shard.filter_map(|((_, slot), open)| Some((Slot::new(u64::from(*slot)).ok()?, *open)))
+        let entries = self.open.range((shard, 0)..=(shard, u16::MAX));
+        entries.filter_map(|((_, slot), open)| Some((Slot::new(u64::from(*slot)).ok()?, *open)))
     }
     /// Returns a running move that includes any of `slots`.
     pub fn overlapping(&self, slots: &SlotRanges) -> Option<MoveId> {
@@ -90,6 +90,6 @@ impl Moves {
 
     /// Returns the slots that `shard` received in this move and still owns.
     pub fn received_slots(&self, id: MoveId, shard: ShardId) -> Option<&SlotRanges> {
-        self.arrived.get(&id).filter(|arrival| arrival.shard == shard).map(|arrival| &arrival.slots)
+        self.arrived.get(&id).filter(|commit| commit.shard == shard).map(|commit| &commit.slots)
     }
 }

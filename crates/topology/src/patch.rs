@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use slotward_types::NodeId;
 
-use crate::topology::{Common, CommonKind, ShardId, Topology};
+use crate::topology::{ShardId, SharedState, SharedStateKind, Topology};
 
 /// The difference between two topologies.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopologyPatch {
     /// The version that the patch applies to.
-    pub base: u64,
+    pub base_version: u64,
     /// The newer topology, omitting unchanged nodes, shards and cluster-wide payloads.
     pub changed: Topology,
     /// Removed nodes.
@@ -33,13 +33,13 @@ impl Topology {
             features_used: self.features_used,
             ..Topology::default()
         };
-        for kind in CommonKind::ALL {
-            let (old, new) = (base.common(kind), self.common(kind));
+        for kind in SharedStateKind::ALL {
+            let (old, new) = (base.shared_state(kind), self.shared_state(kind));
             let payload = if old.version == new.version { Vec::new() } else { new.payload.clone() };
-            *changed.common_mut(kind) = Common { version: new.version, payload };
+            *changed.shared_state_mut(kind) = SharedState { version: new.version, payload };
         }
         TopologyPatch {
-            base: base.version,
+            base_version: base.version,
             changed,
             removed_nodes: removed(&base.nodes, &self.nodes),
             removed_shards: removed(&base.shards, &self.shards),
@@ -49,17 +49,17 @@ impl Topology {
 
 impl TopologyPatch {
     /// Returns the patched topology, or `None` if `base` has the wrong version.
-    pub fn apply(self, base: &Topology) -> Option<Topology> {
-        if base.version != self.base {
+    pub fn apply(self, base_version: &Topology) -> Option<Topology> {
+        if base_version.version != self.base_version {
             return None;
         }
         let mut next = self.changed;
-        copy_unchanged(&mut next.nodes, &base.nodes, &self.removed_nodes);
-        copy_unchanged(&mut next.shards, &base.shards, &self.removed_shards);
-        for kind in CommonKind::ALL {
-            let old = base.common(kind);
-            if old.version == next.common(kind).version {
-                *next.common_mut(kind) = old.clone();
+        copy_unchanged(&mut next.nodes, &base_version.nodes, &self.removed_nodes);
+        copy_unchanged(&mut next.shards, &base_version.shards, &self.removed_shards);
+        for kind in SharedStateKind::ALL {
+            let old = base_version.shared_state(kind);
+            if old.version == next.shared_state(kind).version {
+                *next.shared_state_mut(kind) = old.clone();
             }
         }
         Some(next)

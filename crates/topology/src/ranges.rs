@@ -201,14 +201,14 @@ impl fmt::Display for SlotRanges {
 
 /// Collapses ascending numbers into ranges.
 pub fn to_ranges(numbers: impl Iterator<Item = u16>) -> Vec<(u16, u16)> {
-    let mut found = Vec::<(u16, u16)>::new();
+    let mut ranges = Vec::<(u16, u16)>::new();
     for number in numbers {
-        match found.last_mut() {
+        match ranges.last_mut() {
             Some((_, last)) if last.checked_add(1) == Some(number) => *last = number,
-            _ => found.push((number, number)),
+            _ => ranges.push((number, number)),
         }
     }
-    found
+    ranges
 }
 
 #[cfg(test)]
@@ -218,7 +218,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn a_range_is_checked() {
+    fn invalid_range_is_rejected() {
         let mut set = SlotRanges::new();
         assert_eq!(set.insert_range(5, 4), Err(InvalidRange::Reversed(5, 4)));
         assert!(matches!(set.insert_range(0, 16_384), Err(InvalidRange::Slot(_))));

@@ -35,9 +35,9 @@ pub struct Owner {
     pub weight: f64,
     /// The master's slots, ascending.
     pub slots: Vec<u16>,
-    /// Whether it may lose slots.
+    /// Whether the master may lose slots.
     pub can_donate: bool,
-    /// Whether it may receive slots.
+    /// Whether the master may receive slots.
     pub can_receive: bool,
 }
 
@@ -53,7 +53,7 @@ impl Owner {
         }
     }
 
-    /// The total load of its slots.
+    /// The total load of the master's slots.
     pub fn load(&self, loads: &[f64]) -> f64 {
         // An empty `sum` is -0, which would show up in the output.
         self.slots.iter().fold(0.0, |sum, slot| sum + loads[usize::from(*slot)])
@@ -71,21 +71,21 @@ pub fn balance(
     tolerance: f64,
 ) -> Result<Vec<Transfer>, NoTarget> {
     let total: f64 = owners.iter().map(|owner| owner.load(loads)).sum();
-    let weights: f64 = owners.iter().map(|owner| owner.weight).sum();
-    if weights <= 0.0 {
+    let total_weight: f64 = owners.iter().map(|owner| owner.weight).sum();
+    if total_weight <= 0.0 {
         return Err(NoTarget::ZeroWeights);
     }
-    let share = |owner: &Owner| total * owner.weight / weights;
+    let share = |owner: &Owner| total * owner.weight / total_weight;
     let surplus = owners.iter().map(|owner| owner.load(loads) - share(owner)).collect();
-    let mut balancing = Balancer { owners, loads, surplus, moved: BTreeMap::new() };
+    let mut balancer = Balancer { owners, loads, surplus, moved: BTreeMap::new() };
     let is_balanced = |(owner, surplus): (&Owner, &f64)| match owner.weight > 0.0 {
         true => surplus.abs() <= tolerance * share(owner),
         false => owner.slots.is_empty(),
     };
-    if !balancing.owners.iter().zip(&balancing.surplus).all(is_balanced) {
-        balancing.run()?;
+    if !balancer.owners.iter().zip(&balancer.surplus).all(is_balanced) {
+        balancer.run()?;
     }
-    Ok(balancing.transfers())
+    Ok(balancer.transfers())
 }
 
 struct Balancer<'a> {
@@ -105,8 +105,8 @@ impl Balancer<'_> {
             // Fill one target at a time to keep ranges contiguous.
             for target in self.targets() {
                 let deficit = -self.surplus[target];
-                let wanted = if is_draining { deficit } else { deficit.min(self.surplus[source]) };
-                self.move_load(source, target, wanted);
+                let amount = if is_draining { deficit } else { deficit.min(self.surplus[source]) };
+                self.move_load(source, target, amount);
             }
             // Slots too heavy for any target's spare capacity must still move.
             while is_draining && let Some(slot) = self.owners[source].slots.pop() {
@@ -114,7 +114,7 @@ impl Balancer<'_> {
                 self.move_slot(source, target, slot);
             }
         }
-        // Further moves help one side as much as they hurt the other, unless the two are far apart.
+        // Even out the rest between the most and least loaded owners, while that narrows their gap.
         while let (Some(&source), Some(&target)) = (self.sources().first(), self.targets().first())
             && self.move_load(source, target, (self.surplus[source] - self.surplus[target]) / 2.0)
         {
@@ -140,49 +140,49 @@ impl Balancer<'_> {
         targets
     }
 
-    /// Moves slots with a total load of about `wanted`, each of which reduces the remaining
+    /// Moves slots with a total load of about `amount`, each of which reduces the remaining
     /// difference. Returns whether any moved.
-    fn move_load(&mut self, source: usize, target: usize, mut wanted: f64) -> bool {
+    fn move_load(&mut self, source: usize, target: usize, mut amount: f64) -> bool {
         if source == target {
             return false;
         }
         let loads = self.loads;
         let load = |slot: &u16| loads[usize::from(*slot)];
         let mut slots = std::mem::take(&mut self.owners[source].slots);
-        let mut given = Vec::new();
+        let mut to_move = Vec::new();
         // First take single slots that cover most of the amount.
         let is_near =
-            |slot: &u16, wanted: f64| load(slot) * 2.0 > wanted && load(slot) < 2.0 * wanted;
-        let distance = |slot: &u16, wanted: f64| (load(slot) - wanted).abs();
+            |slot: &u16, amount: f64| load(slot) * 2.0 > amount && load(slot) < 2.0 * amount;
+        let distance = |slot: &u16, amount: f64| (load(slot) - amount).abs();
         while let Some(at) = (0..slots.len())
             .rev()
-            .filter(|at| is_near(&slots[*at], wanted))
-            .min_by(|a, b| distance(&slots[*a], wanted).total_cmp(&distance(&slots[*b], wanted)))
+            .filter(|at| is_near(&slots[*at], amount))
+            .min_by(|a, b| distance(&slots[*a], amount).total_cmp(&distance(&slots[*b], amount)))
         {
-            wanted -= load(&slots[at]);
-            given.push(slots.remove(at));
+            amount -= load(&slots[at]);
+            to_move.push(slots.remove(at));
         }
         // Then take slots from the end. Zero-load slots move too if that keeps a range contiguous.
-        let (mut kept, mut weightless) = (Vec::new(), 0);
-        while wanted > 0.0
+        let (mut too_heavy, mut zero_load_run) = (Vec::new(), 0);
+        while amount > 0.0
             && let Some(slot) = slots.pop()
         {
-            if load(&slot) < 2.0 * wanted {
-                wanted -= load(&slot);
-                weightless = if load(&slot) > 0.0 { 0 } else { weightless + 1 };
-                given.push(slot);
+            if load(&slot) < 2.0 * amount {
+                amount -= load(&slot);
+                zero_load_run = if load(&slot) > 0.0 { 0 } else { zero_load_run + 1 };
+                to_move.push(slot);
             } else {
-                kept.push(slot);
+                too_heavy.push(slot);
             }
         }
-        slots.extend(kept);
-        slots.extend(given.split_off(given.len() - weightless));
+        slots.extend(too_heavy);
+        slots.extend(to_move.split_off(to_move.len() - zero_load_run));
         slots.sort_unstable();
         self.owners[source].slots = slots;
-        for slot in &given {
+        for slot in &to_move {
             self.move_slot(source, target, *slot);
         }
-        !given.is_empty()
+        !to_move.is_empty()
     }
 
     fn move_slot(&mut self, source: usize, target: usize, slot: u16) {

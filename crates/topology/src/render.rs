@@ -42,7 +42,7 @@ impl<'a> TopologyView<'a> {
         std::iter::once(shard.master.node).chain(shard.replicas()).filter_map(find).collect()
     }
 
-    fn failed(&self, node: &Node) -> bool {
+    fn has_failed(&self, node: &Node) -> bool {
         self.health.of(node.id).liveness == Liveness::Failed
     }
 }
@@ -58,7 +58,7 @@ pub fn slots(view: &TopologyView<'_>, reply: &mut Reply) {
     reply.array(ranges.len());
     for ((start, end), shard) in ranges {
         let mut members = view.members(shard);
-        members.retain(|node| node.id == shard.master.node || !view.failed(node));
+        members.retain(|node| node.id == shard.master.node || !view.has_failed(node));
         reply.array(2 + members.len());
         reply.integer(i64::from(start));
         reply.integer(i64::from(end));
@@ -104,7 +104,7 @@ pub fn shards(view: &TopologyView<'_>, reply: &mut Reply) {
     }
 }
 
-/// One shard; the first of `members` is its master.
+/// Writes one shard; the first of `members` is its master.
 fn shard_entry(
     view: &TopologyView<'_>,
     ranges: &[(u16, u16)],
@@ -255,7 +255,7 @@ pub struct BusLink {
     /// The other node.
     pub node: NodeId,
     /// The time the connection was established.
-    pub since: UnixMillis,
+    pub connected_at: UnixMillis,
     /// Allocated size of the send buffer.
     pub buffer_bytes: u64,
     /// Bytes queued in the send buffer.
@@ -266,11 +266,11 @@ pub struct BusLink {
 pub fn info(view: &TopologyView<'_>, full_coverage: bool, traffic: &BusTraffic) -> String {
     let shards = view.shards();
     let assigned: usize = shards.iter().map(|shard| shard.slots.count()).sum();
-    let with_master = |liveness: Liveness| -> usize {
+    let slots_with = |liveness: Liveness| -> usize {
         let has_liveness = |shard: &&&Shard| view.health.of(shard.master.node).liveness == liveness;
         shards.iter().filter(has_liveness).map(|shard| shard.slots.count()).sum()
     };
-    let (suspected, failed) = (with_master(Liveness::Suspected), with_master(Liveness::Failed));
+    let (suspected, failed) = (slots_with(Liveness::Suspected), slots_with(Liveness::Failed));
     let covered = assigned == usize::from(slotward_types::Slot::COUNT)
         && !view.topology.has_failed_master(view.health);
     let is_waiting = view.viewer.is_some_and(|me| view.health.of(me).waiting);
@@ -331,7 +331,7 @@ pub fn links(links: &[BusLink], reply: &mut Reply) {
         reply.bulk(b"node");
         reply.bulk(link.node.to_string().as_bytes());
         reply.bulk(b"create-time");
-        reply.integer(link.since.0);
+        reply.integer(link.connected_at.0);
         reply.bulk(b"events");
         reply.bulk(if link.queued_bytes > 0 { b"rw" } else { b"r" });
         reply.bulk(b"send-buffer-allocated");
@@ -389,7 +389,8 @@ mod tests {
         }
     }
 
-    /// Two shards of two, one node that was met and one that was not.
+    /// Two shards of two nodes, plus two unassigned nodes, only one of which has joined with
+    /// `CLUSTER MEET`.
     fn topology() -> Topology {
         let mut topology = Topology { version: 9, ..Topology::default() };
         for number in 1..=6 {
@@ -445,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_are_in_order_and_name_no_failed_replica() {
+    fn slots_are_sorted_and_omit_failed_replicas() {
         let (topology, health) = (topology(), health());
         let text = reply(Protocol::Resp2, |r| slots(&view(&topology, &health, None), r));
         let ids = text
@@ -524,7 +525,7 @@ mod tests {
     }
 
     #[test]
-    fn the_map_routes_by_point_of_view() {
+    fn slot_map_routes_by_local_role() {
         let topology = Arc::new(topology());
         let slot = |number| Slot::new(number).unwrap();
         let moved =
@@ -547,7 +548,7 @@ mod tests {
             let map = SlotMap::new(Arc::clone(&topology), me.map(id));
             assert_eq!(map.route(slot(number), replica_reads, true), want, "{why}");
         }
-        let not_yet = SlotMap::new(Arc::clone(&topology), Some(id(1))).not_yet_master();
+        let not_yet = SlotMap::new(Arc::clone(&topology), Some(id(1))).with_pending_promotion();
         let down = Route::Down(crate::ClusterDown::State);
         assert_eq!(not_yet.route(slot(0), false, true), down, "appointed, not yet master");
         assert!(!not_yet.is_mine(slot(0)));
@@ -555,7 +556,7 @@ mod tests {
 
     #[test]
     fn clients_get_reachable_addresses() {
-        let own = ClientEndpoints {
+        let shard = ClientEndpoints {
             hostname: "one.example".to_owned(),
             ipv4: "192.0.2.1".to_owned(),
             ipv6: "2001:db8::1".to_owned(),
@@ -564,7 +565,7 @@ mod tests {
             hidden: false,
         };
         let (plain, with_tls) = (node(1), Node { tls_port: 7101, ..node(1) });
-        let full = Node { for_clients: own, ..with_tls.clone() };
+        let full = Node { for_clients: shard, ..with_tls.clone() };
         let from = |host: &str, over_tls, over_ipv6, endpoint_type| Viewpoint {
             host: Some(host).filter(|host| !host.is_empty()).map(Arc::from),
             over_tls,
@@ -629,10 +630,10 @@ mod tests {
         new.nodes.get_mut(&id(2)).unwrap().port += 1;
         new.shards.get_mut(&ShardId(1)).unwrap().epoch = Epoch(77);
         new.shards.remove(&ShardId(2));
-        new.users = crate::Common { version: 1, payload: b"user default on".to_vec() };
+        new.users = crate::SharedState { version: 1, payload: b"user default on".to_vec() };
         let mut last = new.clone();
         last.version += 1;
-        last.settings = crate::Common { version: 1, payload: Vec::new() };
+        last.settings = crate::SharedState { version: 1, payload: Vec::new() };
         for (from, to, nodes) in [(&old, &new, 1), (&new, &last, 0), (&last, &last, 0)] {
             let patch = to.diff_from(from);
             assert_eq!(patch.changed.nodes.len(), nodes, "only what has changed");
@@ -651,8 +652,8 @@ mod tests {
         assert_eq!(map.route(slot(0), false, true), down(crate::ClusterDown::State));
         assert_eq!(map.route(slot(0), false, false), Route::Serve);
         assert_eq!(map.route(slot(16383), false, false), down(crate::ClusterDown::Unassigned));
-        assert!(map.newer(&Arc::new(topology.clone())).is_none(), "the same version");
+        assert!(map.rebuild_if_newer(&Arc::new(topology.clone())).is_none(), "the same version");
         topology.version += 1;
-        assert!(map.newer(&Arc::new(topology)).is_some());
+        assert!(map.rebuild_if_newer(&Arc::new(topology)).is_some());
     }
 }

@@ -26,11 +26,12 @@ pub struct SlotMap {
     /// The shard that this node is a replica of.
     replica_of: u16,
     /// Whether every slot has an owner that serves it, or will soon.
-    covered: bool,
+    has_full_coverage: bool,
 }
 
 impl SlotMap {
-    /// The map of `topology` as `me` sees it; an unmet node sees only its own slots.
+    /// Builds the map of `topology` for the node `me`. Before `CLUSTER MEET`, a node sees only its
+    /// own slots.
     pub fn new(topology: Arc<Topology>, me: Option<NodeId>) -> Self {
         let mut map = SlotMap {
             owners: vec![NO_SHARD; usize::from(Slot::COUNT)].into_boxed_slice(),
@@ -38,19 +39,19 @@ impl SlotMap {
             master_of: NO_SHARD,
             pending_master_of: NO_SHARD,
             replica_of: NO_SHARD,
-            covered: false,
+            has_full_coverage: false,
             me,
             topology: Arc::clone(&topology),
         };
-        let alone = me
+        let is_unjoined = me
             .and_then(|me| topology.nodes.get(&me))
             .is_some_and(|node| node.is_cluster() && !node.met);
         for shard in topology.shards.values() {
-            if !alone || me.is_some_and(|me| shard.members.contains(&me)) {
+            if !is_unjoined || me.is_some_and(|me| shard.members.contains(&me)) {
                 map.add_shard(shard);
             }
         }
-        map.covered = !map.owners.contains(&NO_SHARD);
+        map.has_full_coverage = !map.owners.contains(&NO_SHARD);
         map
     }
 
@@ -77,15 +78,15 @@ impl SlotMap {
     /// Marks this node's promotion as incomplete: it neither serves its slots nor redirects clients
     /// to itself.
     #[must_use]
-    pub fn not_yet_master(mut self) -> Self {
+    pub fn with_pending_promotion(mut self) -> Self {
         self.pending_master_of = std::mem::replace(&mut self.master_of, NO_SHARD);
         self
     }
 
     /// Marks coverage as incomplete because all members of a slot-owning shard have failed.
     #[must_use]
-    pub fn with_a_lost_shard(mut self) -> Self {
-        self.covered = false;
+    pub fn with_lost_shard(mut self) -> Self {
+        self.has_full_coverage = false;
         self
     }
 
@@ -97,7 +98,7 @@ impl SlotMap {
         if owner == NO_SHARD {
             return Route::Down(ClusterDown::Unassigned);
         }
-        if full_coverage && !self.covered {
+        if full_coverage && !self.has_full_coverage {
             return Route::Down(ClusterDown::State);
         }
         if owner == self.master_of || (replica_reads && owner == self.replica_of) {
@@ -117,7 +118,7 @@ impl SlotMap {
 
     /// Whether every slot has an owner that serves it, or will soon.
     pub fn is_covered(&self) -> bool {
-        self.covered
+        self.has_full_coverage
     }
 
     /// The version of the underlying topology.
@@ -137,7 +138,7 @@ impl SlotMap {
 
     /// Returns a map for `topology` if it is newer than the current one.
     #[must_use]
-    pub fn newer(&self, topology: &Arc<Topology>) -> Option<SlotMap> {
+    pub fn rebuild_if_newer(&self, topology: &Arc<Topology>) -> Option<SlotMap> {
         (topology.version > self.version()).then(|| SlotMap::new(Arc::clone(topology), self.me))
     }
 }

@@ -13,7 +13,7 @@ use slotward_types::{Epoch, Incarnation, Millis, NodeId, ReplOffset, Slot};
 use crate::features::Features;
 use crate::moves::Moves;
 use crate::ranges::SlotRanges;
-use crate::unmanaged::Unmanaged;
+use crate::unmanaged::UnmanagedGroups;
 use crate::viewpoint::{ClientEndpoints, Viewpoint};
 
 /// One incarnation of a node, used to identify masters and in-sync set members. A restarted node is
@@ -78,7 +78,7 @@ pub struct Node {
     pub met: bool,
     /// Free-form failure domain; empty if not configured.
     pub zone: String,
-    /// As Redis's `replica-priority`: a lower one is preferred, 0 is never promoted.
+    /// Like Redis's `replica-priority`: lower values are preferred, and 0 is never promoted.
     pub priority: u32,
     /// Client-facing addresses that supplement or override the host and ports.
     pub for_clients: ClientEndpoints,
@@ -98,7 +98,7 @@ impl Node {
         if tls && self.tls_port != 0 { self.tls_port } else { self.port }
     }
 
-    /// Whether it was started with `cluster-enabled yes`.
+    /// Whether the node was started with `cluster-enabled yes`.
     pub fn is_cluster(&self) -> bool {
         self.kind == NodeKind::Cluster
     }
@@ -109,7 +109,7 @@ impl Node {
 pub enum Phase {
     /// The shard has never accepted a write: any member may become master.
     New,
-    /// It has served: only members of the in-sync set may become master.
+    /// The shard has served clients: only members of the in-sync set may become master.
     Served,
 }
 
@@ -122,22 +122,22 @@ pub struct InSyncSet {
     pub members: BTreeSet<Member>,
 }
 
-/// The point where a new master's history diverges from the old master's: writes from `taken` to
-/// `end` are lost. Replication is asynchronous, so this can happen in any failover without the old
-/// master's consent. It is recorded so that the loss is never silent.
+/// The point where a new master's replication log diverges from the old master's: writes from
+/// `taken` to `end` are lost. Replication is asynchronous, so this can happen in any failover
+/// without the old master's consent. The range is recorded so that the loss is never silent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Cut {
-    /// The offset up to which both histories are the same.
+pub struct DivergencePoint {
+    /// The new master's offset at promotion. Both logs are identical up to here.
     pub taken: ReplOffset,
-    /// The end offset of the old master's history; at least `taken`.
+    /// The end offset of the old master's log; at least `taken`.
     pub end: ReplOffset,
     /// Whether the old master reported `end` after it stopped executing. Otherwise `end` is its
     /// last known offset, a lower bound.
     pub exact: bool,
 }
 
-impl Cut {
-    /// The number of bytes lost from the old master's log; a lower bound if the cut is not exact.
+impl DivergencePoint {
+    /// The number of bytes lost from the old master's log; a lower bound unless `exact` is set.
     pub fn lost_bytes(&self) -> u64 {
         self.end.0.saturating_sub(self.taken.0)
     }
@@ -145,19 +145,19 @@ impl Cut {
 
 /// A change of a shard's master.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Takeover {
+pub struct PromotionRecord {
     /// The new epoch.
     pub epoch: Epoch,
     /// The old master.
     pub from: Member,
     /// The new master.
     pub to: Member,
-    /// The point where their histories diverge.
-    pub cut: Cut,
+    /// The point where the two masters' replication logs diverge.
+    pub cut: DivergencePoint,
 }
 
-/// Maximum number of recent takeovers recorded per shard.
-pub const TAKEOVERS_MAX: usize = 8;
+/// Maximum number of recent promotions recorded per shard.
+pub const PROMOTIONS_MAX: usize = 8;
 
 /// A master and its replicas.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -170,42 +170,42 @@ pub struct Shard {
     pub epoch: Epoch,
     /// The member that may accept writes in this epoch.
     pub master: Member,
-    /// Whether this epoch's promotion waived the promises made to the previous master, because it
-    /// was known to be dead or had consented.
+    /// Whether this epoch's promotion skipped the wait for the previous master's lease, because
+    /// that master was known to be dead or had consented.
     pub waived: bool,
     /// The nodes of the shard, master included.
     pub members: BTreeSet<NodeId>,
     /// The members eligible for promotion.
     pub in_sync: InSyncSet,
-    /// The slots it owns; none in a plain group.
+    /// The shard's slots; none in a plain group.
     pub slots: SlotRanges,
-    /// Whether it may hold data.
+    /// Whether the shard may hold data.
     pub phase: Phase,
-    /// Recent master changes, oldest first; at most [`TAKEOVERS_MAX`].
-    pub takeovers: Vec<Takeover>,
+    /// Recent master changes, oldest first; at most [`PROMOTIONS_MAX`].
+    pub takeovers: Vec<PromotionRecord>,
 }
 
 impl Shard {
-    /// Whether it owns slots and all its members have failed.
+    /// Whether the shard owns slots and all its members have failed.
     pub fn is_lost(&self, health: &Health) -> bool {
-        let is_gone = |node: &NodeId| health.of(*node).liveness == Liveness::Failed;
-        !self.slots.is_empty() && self.members.iter().all(is_gone)
+        let has_failed = |node: &NodeId| health.of(*node).liveness == Liveness::Failed;
+        !self.slots.is_empty() && self.members.iter().all(has_failed)
     }
 
     /// The last change of master, if there was one.
-    pub fn last_takeover(&self) -> Option<&Takeover> {
+    pub fn last_promotion(&self) -> Option<&PromotionRecord> {
         self.takeovers.last()
     }
 
-    /// Returns the offset up to which a history ending at (`epoch`, `offset`) matches the current
-    /// master's.
+    /// Returns the offset up to which a replication log ending at (`epoch`, `offset`) matches the
+    /// current master's.
     pub fn common_offset(&self, epoch: Epoch, offset: ReplOffset) -> ReplOffset {
         if epoch == Epoch(0) {
             return ReplOffset(0);
         }
-        // A node that missed a takeover may still hold the writes that it discarded.
-        let later = self.takeovers.iter().filter(|takeover| takeover.epoch > epoch);
-        later.map(|takeover| takeover.cut.taken).fold(offset, ReplOffset::min)
+        // A node that missed a promotion may still hold the writes that the promotion discarded.
+        let later = self.takeovers.iter().filter(|promotion| promotion.epoch > epoch);
+        later.map(|promotion| promotion.cut.taken).fold(offset, ReplOffset::min)
     }
 
     /// The members other than the master.
@@ -302,7 +302,7 @@ impl Timing {
 
 /// A kind of cluster-wide state distributed with the topology.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum CommonKind {
+pub enum SharedStateKind {
     /// Function libraries, in `FUNCTION DUMP` format.
     Functions,
     /// Users, in ACL file format with hashed passwords.
@@ -315,45 +315,45 @@ pub enum CommonKind {
     AuthKeys,
 }
 
-impl CommonKind {
+impl SharedStateKind {
     /// Every kind.
-    pub const ALL: [CommonKind; 5] = [
-        CommonKind::Functions,
-        CommonKind::Users,
-        CommonKind::Settings,
-        CommonKind::Indexes,
-        CommonKind::AuthKeys,
+    pub const ALL: [SharedStateKind; 5] = [
+        SharedStateKind::Functions,
+        SharedStateKind::Users,
+        SharedStateKind::Settings,
+        SharedStateKind::Indexes,
+        SharedStateKind::AuthKeys,
     ];
 }
 
-impl fmt::Display for CommonKind {
+impl fmt::Display for SharedStateKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            CommonKind::Functions => "functions",
-            CommonKind::Users => "users",
-            CommonKind::Settings => "settings",
-            CommonKind::Indexes => "index definitions",
-            CommonKind::AuthKeys => "authentication keys",
+            SharedStateKind::Functions => "functions",
+            SharedStateKind::Users => "users",
+            SharedStateKind::Settings => "settings",
+            SharedStateKind::Indexes => "index definitions",
+            SharedStateKind::AuthKeys => "authentication keys",
         })
     }
 }
 
 /// The latest version of one kind of cluster-wide state.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Common {
+pub struct SharedState {
     /// Incremented on every change; 0 while each node still uses its local state.
     pub version: u64,
-    /// The complete state, at most [`COMMON_BYTES_MAX`] bytes.
+    /// The complete state, at most [`SHARED_STATE_BYTES_MAX`] bytes.
     pub payload: Vec<u8>,
 }
 
 /// Maximum size of each cluster-wide payload. Payloads are sent with every full topology.
-pub const COMMON_BYTES_MAX: usize = 1 << 20;
+pub const SHARED_STATE_BYTES_MAX: usize = 1 << 20;
 
 /// The cluster's configuration as of one entry of the sentinels' log.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Topology {
-    /// The index of the last entry that changed it.
+    /// The index of the last log entry that changed the topology.
     pub version: u64,
     /// Every registered node.
     pub nodes: BTreeMap<NodeId, Node>,
@@ -366,21 +366,21 @@ pub struct Topology {
     /// Slot moves between shards.
     pub moves: Moves,
     /// Cluster-wide function libraries.
-    pub functions: Common,
+    pub functions: SharedState,
     /// Cluster-wide ACL users.
-    pub users: Common,
-    /// Cluster-wide settings. They override each node's own.
-    pub settings: Common,
+    pub users: SharedState,
+    /// Cluster-wide settings, which override local settings.
+    pub settings: SharedState,
     /// Groups that the log does not manage. Serialized separately, so that the other fields keep
     /// the format of older versions.
     #[serde(skip)]
-    pub unmanaged: Unmanaged,
+    pub unmanaged: UnmanagedGroups,
     /// Search index definitions. Serialized separately, like `unmanaged`.
     #[serde(skip)]
-    pub indexes: Common,
+    pub indexes: SharedState,
     /// Member authentication keys. Serialized separately, like `unmanaged`.
     #[serde(skip)]
-    pub auth_keys: Common,
+    pub auth_keys: SharedState,
     /// The features that log entries have required: a sentinel without them cannot join. Serialized
     /// separately, like `unmanaged`.
     #[serde(skip)]
@@ -417,24 +417,24 @@ impl fmt::Debug for ShardHints {
 
 impl Topology {
     /// Returns the cluster-wide state of this kind.
-    pub fn common(&self, kind: CommonKind) -> &Common {
+    pub fn shared_state(&self, kind: SharedStateKind) -> &SharedState {
         match kind {
-            CommonKind::Functions => &self.functions,
-            CommonKind::Users => &self.users,
-            CommonKind::Settings => &self.settings,
-            CommonKind::Indexes => &self.indexes,
-            CommonKind::AuthKeys => &self.auth_keys,
+            SharedStateKind::Functions => &self.functions,
+            SharedStateKind::Users => &self.users,
+            SharedStateKind::Settings => &self.settings,
+            SharedStateKind::Indexes => &self.indexes,
+            SharedStateKind::AuthKeys => &self.auth_keys,
         }
     }
 
     /// Returns the cluster-wide state of this kind, mutably.
-    pub fn common_mut(&mut self, kind: CommonKind) -> &mut Common {
+    pub fn shared_state_mut(&mut self, kind: SharedStateKind) -> &mut SharedState {
         match kind {
-            CommonKind::Functions => &mut self.functions,
-            CommonKind::Users => &mut self.users,
-            CommonKind::Settings => &mut self.settings,
-            CommonKind::Indexes => &mut self.indexes,
-            CommonKind::AuthKeys => &mut self.auth_keys,
+            SharedStateKind::Functions => &mut self.functions,
+            SharedStateKind::Users => &mut self.users,
+            SharedStateKind::Settings => &mut self.settings,
+            SharedStateKind::Indexes => &mut self.indexes,
+            SharedStateKind::AuthKeys => &mut self.auth_keys,
         }
     }
 
@@ -458,13 +458,13 @@ impl Topology {
 
     /// The shard that the node is a member of.
     pub fn shard_of(&self, node: NodeId) -> Option<&Shard> {
-        let is_in = |shard: &&Shard| shard.members.contains(&node);
+        let has_node = |shard: &&Shard| shard.members.contains(&node);
         let shard_hints = self.places.0.get_or_init(|| {
             let shards = self.shards.values();
             shards.flat_map(|shard| shard.members.iter().map(|node| (*node, shard.id))).collect()
         });
-        let hinted = shard_hints.get(&node).and_then(|id| self.shards.get(id)).filter(is_in);
-        hinted.or_else(|| self.shards.values().find(is_in))
+        let hinted = shard_hints.get(&node).and_then(|id| self.shards.get(id)).filter(has_node);
+        hinted.or_else(|| self.shards.values().find(has_node))
     }
 
     /// The shard that owns the slot.
@@ -474,9 +474,9 @@ impl Topology {
 
     /// Looks up a shard by name. If there is only one shard, `mymaster` also matches it.
     pub fn shard_named(&self, name: &str) -> Option<&Shard> {
-        let only = || self.shards.values().next().filter(|_| self.shards.len() == 1);
-        let named = self.shards.values().find(|shard| shard.name == name);
-        named.or_else(|| only().filter(|_| name == "mymaster"))
+        let sole_shard = || self.shards.values().next().filter(|_| self.shards.len() == 1);
+        let by_name = self.shards.values().find(|shard| shard.name == name);
+        by_name.or_else(|| sole_shard().filter(|_| name == "mymaster"))
     }
 
     /// The shard of the plain group of this name.
@@ -496,7 +496,7 @@ impl Topology {
 
     /// Returns the topology with the hosts and ports that this client should use.
     #[must_use]
-    pub fn seen_from(self: &Arc<Self>, client: &Viewpoint) -> Arc<Topology> {
+    pub fn for_client(self: &Arc<Self>, client: &Viewpoint) -> Arc<Topology> {
         let is_unchanged =
             |node: &Node| (client.ip(node), client.port(node)) == (&node.host, node.port);
         if self.nodes.values().all(is_unchanged) {
@@ -535,10 +535,10 @@ impl Topology {
         self.shards.values().map(|shard| shard.slots.count()).sum()
     }
 
-    /// The nodes visible to `viewer`: only itself before `CLUSTER MEET`, then all met nodes.
-    /// Without a viewer (on a sentinel): every cluster node that was met or is in a shard.
+    /// The nodes visible to `viewer`: only itself before `CLUSTER MEET`, then all joined nodes.
+    /// Without a viewer (on a sentinel): every cluster node that has joined or is in a shard.
     pub fn visible_to(&self, viewer: Option<NodeId>) -> Vec<&Node> {
-        let met = |node: &&Node| node.met && node.is_cluster();
+        let has_joined = |node: &&Node| node.met && node.is_cluster();
         match viewer {
             None => self
                 .nodes
@@ -546,8 +546,8 @@ impl Topology {
                 .filter(|node| node.is_cluster() && (node.met || self.shard_of(node.id).is_some()))
                 .collect(),
             Some(me) => match self.nodes.get(&me) {
-                Some(myself) if !met(&myself) => vec![myself],
-                _ => self.nodes.values().filter(met).collect(),
+                Some(myself) if !has_joined(&myself) => vec![myself],
+                _ => self.nodes.values().filter(has_joined).collect(),
             },
         }
     }

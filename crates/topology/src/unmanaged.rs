@@ -1,4 +1,4 @@
-//! Groups of plain nodes whose master the sentinels' log does not choose.
+//! Groups of plain nodes whose failover is not managed through the sentinels' Raft log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,20 +11,20 @@ use crate::topology::Member;
 ///
 /// **Invariant:** a group is a shard, claimed, released, or unknown to the log; never two of these.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Unmanaged {
-    /// Groups about to be taken over. No sentinel changes their masters in the meantime.
+pub struct UnmanagedGroups {
+    /// Groups about to become managed. No sentinel changes their masters in the meantime.
     pub claimed: BTreeSet<String>,
     /// Groups whose nodes are plain servers again. Notifies nodes that are still connected to the
     /// sentinels.
-    pub released: BTreeMap<String, Released>,
+    pub released: BTreeMap<String, ReleasedGroup>,
 }
 
 /// A group's state at the time of its release.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Released {
-    /// The last epoch that it had in the log.
+pub struct ReleasedGroup {
+    /// The group's last epoch in the log.
     pub epoch: Epoch,
-    /// The group's master at that moment; none if it was claimed and never taken over.
+    /// The group's master at release; `None` if the group was claimed but never became managed.
     pub master: Option<FormerMaster>,
 }
 

@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_match_as_redis_users_expect() {
+    fn glob_semantics_match_redis() {
         for (why, pattern, text, want) in [
             ("literal", "hello", "hello", true),
             ("literal is not a prefix", "hell", "hello", false),

@@ -15,13 +15,13 @@ impl<'w> Levenshtein<'w> {
     }
 
     /// Appends a character to the text.
-    pub fn push(&mut self, letter: char) {
+    pub fn push(&mut self, ch: char) {
         let mut diagonal = self.distances[0];
         self.distances[0] += 1;
         for (n, expected) in self.word.chars().enumerate() {
-            let replaced = diagonal + usize::from(expected != letter);
+            let substitution = diagonal + usize::from(expected != ch);
             diagonal = self.distances[n + 1];
-            self.distances[n + 1] = replaced.min(diagonal + 1).min(self.distances[n] + 1);
+            self.distances[n + 1] = substitution.min(diagonal + 1).min(self.distances[n] + 1);
         }
     }
 
@@ -43,8 +43,8 @@ mod tests {
     #[test]
     fn distance_is_updated_incrementally() {
         let mut mistakes = Levenshtein::new("über");
-        let mut distances = |letter| {
-            mistakes.push(letter);
+        let mut distances = |ch| {
+            mistakes.push(ch);
             (mistakes.distance(), mistakes.lower_bound())
         };
         assert_eq!(

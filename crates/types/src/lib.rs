@@ -29,7 +29,7 @@ pub use time::{Millis, UnixMillis};
 /// The Redis version advertised to clients, which use it to choose commands and reply formats.
 pub const REDIS_VERSION: &str = "8.2.3";
 
-/// Default offset from a sentinel's RESP port to its gRPC port. With port 26379, the result stays
-/// below Linux's ephemeral range (32768 and up). Otherwise an outgoing connection, even a peer's
-/// attempt to reach that very port, could occupy it before the sentinel starts.
+/// Default offset from a sentinel's RESP port to its gRPC port. With port 26379, the gRPC port
+/// stays below Linux's ephemeral range (32768 and up). Within that range, an outgoing connection
+/// (including a TCP self-connect) could take the port before the sentinel binds it.
 pub const GRPC_PORT_OFFSET: u16 = 1_000;

@@ -85,8 +85,8 @@ pub fn slot_of(key: &[u8]) -> Slot {
 fn may_have_tag(key: &[u8]) -> bool {
     const LOW: u64 = 0x0101_0101_0101_0101;
     const HIGH: u64 = 0x8080_8080_8080_8080;
-    let has_brace = |eight: &[u8; 8]| {
-        let zero_at_brace = u64::from_le_bytes(*eight) ^ (LOW * b'{' as u64);
+    let has_brace = |chunk: &[u8; 8]| {
+        let zero_at_brace = u64::from_le_bytes(*chunk) ^ (LOW * b'{' as u64);
         zero_at_brace.wrapping_sub(LOW) & !zero_at_brace & HIGH != 0
     };
     match key.last_chunk::<8>() {
@@ -172,7 +172,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_fast_table_agrees_with_the_reference(key in prop::collection::vec(any::<u8>(), 0..64)) {
+        fn crc_table_matches_reference(key in prop::collection::vec(any::<u8>(), 0..64)) {
             prop_assert_eq!(crc16(&key), crc16::State::<crc16::XMODEM>::calculate(&key));
         }
     }

@@ -6,18 +6,18 @@ use crate::walk::SourceFile;
 pub(crate) struct Crate {
     /// The crate's directory under `crates/`.
     pub(crate) name: &'static str,
-    /// The workspace crates that it may depend on.
-    pub(crate) may_use: &'static [&'static str],
-    /// Whether it is pure: no sockets, files, clocks, threads or ambient randomness.
+    /// The workspace crates that this crate may depend on.
+    pub(crate) allowed_deps: &'static [&'static str],
+    /// Whether the crate is pure: no sockets, files, clocks, threads or ambient randomness.
     pub(crate) pure: bool,
 }
 
-const fn pure(name: &'static str, may_use: &'static [&'static str]) -> Crate {
-    Crate { name, may_use, pure: true }
+const fn pure(name: &'static str, allowed_deps: &'static [&'static str]) -> Crate {
+    Crate { name, allowed_deps, pure: true }
 }
 
-const fn impure(name: &'static str, may_use: &'static [&'static str]) -> Crate {
-    Crate { name, may_use, pure: false }
+const fn impure(name: &'static str, allowed_deps: &'static [&'static str]) -> Crate {
+    Crate { name, allowed_deps, pure: false }
 }
 
 /// All crates, lowest layer first.
@@ -133,14 +133,14 @@ pub(crate) const CRATES: &[Crate] = &[
 /// Returns the dependency violations in a crate's manifest.
 pub(crate) fn check_manifest(manifest: &SourceFile) -> Vec<String> {
     let Some(name) = crate_of(&manifest.path) else { return Vec::new() };
-    let Some(known) = CRATES.iter().find(|known| known.name == name) else {
+    let Some(entry) = CRATES.iter().find(|entry| entry.name == name) else {
         return vec![format!("{}: '{name}' is missing in the table of crates", manifest.path)];
     };
-    ordinary_dependencies(&manifest.text)
+    normal_dependencies(&manifest.text)
         .filter_map(|line| line.strip_prefix("slotward-"))
         .map(|rest| rest.split(['.', ' ', '=']).next().unwrap_or_default())
-        .filter(|used| !known.may_use.contains(used))
-        .map(|used| format!("{}: '{name}' may not depend on '{used}'", manifest.path))
+        .filter(|dependency| !entry.allowed_deps.contains(dependency))
+        .map(|dependency| format!("{}: '{name}' may not depend on '{dependency}'", manifest.path))
         .collect()
 }
 
@@ -150,13 +150,13 @@ pub(crate) fn crate_of(path: &str) -> Option<&str> {
 }
 
 /// The lines of `[dependencies]`. Dev and build dependencies are unrestricted.
-fn ordinary_dependencies(manifest: &str) -> impl Iterator<Item = &str> {
-    let mut inside = false;
+fn normal_dependencies(manifest: &str) -> impl Iterator<Item = &str> {
+    let mut in_section = false;
     manifest.lines().map(str::trim).filter(move |line| {
         if line.starts_with('[') {
-            inside = *line == "[dependencies]";
+            in_section = *line == "[dependencies]";
         }
-        inside
+        in_section
     })
 }
 
@@ -180,9 +180,9 @@ mod tests {
     #[test]
     fn table_has_no_upward_dependencies() {
         for (index, owner) in CRATES.iter().enumerate() {
-            for used in owner.may_use {
-                let lower = CRATES[..index].iter().any(|lower| lower.name == *used);
-                assert!(lower, "{} uses {used}, which is not below it", owner.name);
+            for dependency in owner.allowed_deps {
+                let lower = CRATES[..index].iter().any(|lower| lower.name == *dependency);
+                assert!(lower, "{} uses {dependency}, which is not below it", owner.name);
             }
         }
     }

@@ -42,11 +42,11 @@ fn functions(text: &str) -> Vec<(&str, usize)> {
     for (index, line) in lines.iter().enumerate() {
         let Some(name) = function_name(line) else { continue };
         let indent = line.len() - line.trim_start().len();
-        let closes = |line: &&str| {
+        let is_closing_line = |line: &&str| {
             line.len() - line.trim_start().len() == indent
                 && (line.trim_start().starts_with('}') || line.trim_end().ends_with([';', '}']))
         };
-        let length = lines[index..].iter().position(closes).unwrap_or(0) + 1;
+        let length = lines[index..].iter().position(is_closing_line).unwrap_or(0) + 1;
         found.push((name, length));
     }
     found
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn the_list_only_shrinks() {
+    fn allowlist_only_shrinks() {
         assert_eq!(check(&file(80), "").len(), 1, "new");
         assert_eq!(check(&file(80), "a.rs long 82").len(), 0, "as listed");
         assert_eq!(check(&file(80), "a.rs long 81").len(), 1, "grown");

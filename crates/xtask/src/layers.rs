@@ -35,7 +35,9 @@ pub(crate) fn check(files: &[SourceFile], list: &str) -> Vec<String> {
     let mut errors = Vec::new();
     for line in list.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         match line.split_once(": ") {
-            Some((import, why)) if !why.trim().is_empty() => _ = listed.insert(import, why),
+            Some((import, reason)) if !reason.trim().is_empty() => {
+                _ = listed.insert(import, reason)
+            }
             _ => errors.push(format!("{ALLOWLIST}: '{line}' gives no reason")),
         }
     }
@@ -59,8 +61,8 @@ fn upward_imports(files: &[SourceFile]) -> BTreeSet<String> {
         let Some(module) = module_of(&file.path).filter(|_| !is_test) else { continue };
         let (layer, name) = layer_of_file(&file.path, module);
         let used = imports(&file.text, &modules);
-        let above = used.iter().filter(|used| layer_of(used) > layer);
-        found.extend(above.map(|used| format!("{name} -> {used}")));
+        let upward = used.iter().filter(|used| layer_of(used) > layer);
+        found.extend(upward.map(|used| format!("{name} -> {used}")));
     }
     found
 }
@@ -86,8 +88,8 @@ fn layer_of(module: &str) -> usize {
 /// `services/acl/commands.rs` can sit next to the service it exposes.
 fn layer_of_file<'f>(path: &'f str, module: &'f str) -> (usize, &'f str) {
     let path = path.trim_start_matches(SOURCES).trim_end_matches(".rs");
-    let named = path.split('/').filter(|part| LAYERS.contains(part)).map(layer_of);
-    let (layer, module_layer) = (named.max(), layer_of(module));
+    let path_layers = path.split('/').filter(|part| LAYERS.contains(part)).map(layer_of);
+    let (layer, module_layer) = (path_layers.max(), layer_of(module));
     match layer {
         Some(layer) if layer > module_layer => (layer, path),
         _ => (module_layer, module),
@@ -114,17 +116,17 @@ fn imports(text: &str, modules: &BTreeSet<&str>) -> BTreeSet<String> {
     found
 }
 
-/// Parses a path or use group, calls `found` with each path's first two segments, and returns the
+/// Parses a path or use group, calls `on_path` with each path's first two segments, and returns the
 /// remaining text.
 fn parse_use_tree<'t>(
     text: &'t str,
     folder: Option<&'t str>,
-    found: &mut impl FnMut(&'t str, &'t str),
+    on_path: &mut impl FnMut(&'t str, &'t str),
 ) -> &'t str {
     let text = text.trim_start();
     if let Some(mut group) = text.strip_prefix('{') {
         while !group.trim_start().starts_with('}') && !group.is_empty() {
-            let rest = parse_use_tree(group, folder, &mut *found);
+            let rest = parse_use_tree(group, folder, &mut *on_path);
             group = rest.strip_prefix(',').unwrap_or(rest);
         }
         return group.trim_start().strip_prefix('}').unwrap_or_default().trim_start();
@@ -132,9 +134,9 @@ fn parse_use_tree<'t>(
     let end = text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(text.len());
     let (word, rest) = text.split_at(end);
     match (folder, rest.strip_prefix("::")) {
-        (None, Some(rest)) => return parse_use_tree(rest, Some(word), found),
-        (None, None) => found(word, ""),
-        (Some(folder), _) => found(folder, word),
+        (None, Some(rest)) => return parse_use_tree(rest, Some(word), on_path),
+        (None, None) => on_path(word, ""),
+        (Some(folder), _) => on_path(folder, word),
     }
     skip_path(rest)
 }
@@ -195,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_belongs_to_the_highest_folder_that_its_path_names() {
+    fn file_belongs_to_highest_layer_in_its_path() {
         let code = "//! A.\nuse crate::connections::listen;\nuse crate::run::run;\n";
         assert_eq!(check(&sources("services/acl/mod.rs", code), "").len(), 2);
         let commands = check(&sources("services/acl/commands.rs", code), "");
@@ -204,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_and_paths_in_code_are_read() {
+    fn parses_use_groups_and_inline_paths() {
         let code = "//! A.\nuse crate::{platform::clock, node::{live::{Live, A}, Node}, \
                     connections::listen, VERSION};\nfn a() { crate::node::live::b(); }\n\
                     #[cfg(test)]\nmod tests {\n    use crate::run;\n}\n";

@@ -1,4 +1,4 @@
-//! Checks links in Markdown files, and paths of pages in other files, including their anchors.
+//! Checks Markdown links and the doc paths mentioned in other files, including anchors.
 
 use std::fs;
 use std::path::Path;
@@ -36,8 +36,8 @@ fn targets(file: &SourceFile) -> Vec<String> {
 fn resolves(target: &str) -> bool {
     match target.split_once('#') {
         None => root().join(target).exists(),
-        Some((path, wanted)) => fs::read_to_string(root().join(path)).is_ok_and(|page| {
-            page.lines().any(|line| line.starts_with('#') && anchor(line) == wanted)
+        Some((path, fragment)) => fs::read_to_string(root().join(path)).is_ok_and(|page| {
+            page.lines().any(|line| line.starts_with('#') && anchor(line) == fragment)
         }),
     }
 }

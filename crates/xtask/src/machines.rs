@@ -1,6 +1,7 @@
 //! The events and effects of the failover state machines, and where the product produces or handles each.
 //!
-//! The simulator runs the same machines. An event that only it sends would have it verify a server that does not exist.
+//! The simulator runs the same state machines. If only the simulator sent an event, it would verify
+//! behaviour that the real server lacks.
 
 use std::fmt::Write as _;
 
@@ -57,9 +58,10 @@ pub(crate) fn generate_page(sources: &[SourceFile]) -> (String, Vec<String>) {
 fn variants<'t>(text: &'t str, name: &str) -> Vec<&'t str> {
     let head = format!("pub enum {name} {{");
     let body = text.lines().skip_while(|line| *line != head).take_while(|line| *line != "}");
-    let own = body.filter_map(|line| line.strip_prefix("    "));
-    let named = own.filter(|line| line.starts_with(|first: char| first.is_ascii_uppercase()));
-    named.filter_map(|line| line.split(|letter: char| !letter.is_alphanumeric()).next()).collect()
+    let top_level = body.filter_map(|line| line.strip_prefix("    "));
+    let variants =
+        top_level.filter(|line| line.starts_with(|first: char| first.is_ascii_uppercase()));
+    variants.filter_map(|line| line.split(|ch: char| !ch.is_alphanumeric()).next()).collect()
 }
 
 /// Whether non-test code constructs this variant (if `constructs`) or matches on it (otherwise).
@@ -80,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_event_that_the_product_only_matches_is_reported() {
+    fn event_never_constructed_is_reported() {
         let text =
             |path: &str, text: &str| SourceFile { path: path.to_owned(), text: text.to_owned() };
         let (_, missing) = generate_page(&[

@@ -15,8 +15,11 @@ const PRODUCT: &[&str] = &["--workspace", "--exclude", "slotward-sim"];
 /// Runs the simulator in release mode with the remaining arguments.
 pub(crate) fn sim() -> Result<(), String> {
     let arguments: Vec<String> = env::args().skip(2).collect();
-    let fixed = ["run", "--quiet", "--release", "--locked", "-p", "slotward-sim", "--"];
-    cargo(&[&fixed[..], &arguments.iter().map(String::as_str).collect::<Vec<_>>()].concat(), &[])
+    let base_args = ["run", "--quiet", "--release", "--locked", "-p", "slotward-sim", "--"];
+    cargo(
+        &[&base_args[..], &arguments.iter().map(String::as_str).collect::<Vec<_>>()].concat(),
+        &[],
+    )
 }
 
 /// Checks that no dependency of the product enables the `plants` feature.
@@ -35,7 +38,7 @@ fn check_no_plants() -> Result<(), String> {
     }
 }
 
-/// The quick loop: format, linters and unit tests.
+/// Runs the fast checks: format, linters and unit tests.
 pub(crate) fn check() -> Result<(), String> {
     step("format", || cargo(&["fmt", "--all", "--check"], &[]))?;
     step("tidy", tidy::tidy)?;
@@ -124,9 +127,9 @@ pub(crate) fn fix() -> Result<(), String> {
     cargo(&["fmt", "--all"], &[])?;
     docs()?;
     let list = root().join(functions::ALLOWLIST);
-    let before = fs::read_to_string(&list).unwrap_or_default();
-    let lowered = functions::tighten_allowlist(&files("crates", &[".rs"])?, &before);
-    fs::write(&list, lowered).map_err(|error| format!("{}: {error}", list.display()))
+    let old_list = fs::read_to_string(&list).unwrap_or_default();
+    let new_list = functions::tighten_allowlist(&files("crates", &[".rs"])?, &old_list);
+    fs::write(&list, new_list).map_err(|error| format!("{}: {error}", list.display()))
 }
 
 /// Compiles workspace crates with the clippy driver, denying warnings. `cargo clippy` passes the
@@ -205,10 +208,10 @@ fn cargo(arguments: &[&str], environment: &[(&str, &str)]) -> Result<(), String>
 }
 
 fn run_command(mut command: Command) -> Result<(), String> {
-    let shown = format!("{command:?}").replace('"', "");
+    let command_line = format!("{command:?}").replace('"', "");
     let status =
-        command.current_dir(root()).status().map_err(|error| format!("{shown}: {error}"))?;
-    if status.success() { Ok(()) } else { Err(format!("failed ({status}): {shown}")) }
+        command.current_dir(root()).status().map_err(|error| format!("{command_line}: {error}"))?;
+    if status.success() { Ok(()) } else { Err(format!("failed ({status}): {command_line}")) }
 }
 
 fn step(name: &str, run: impl FnOnce() -> Result<(), String>) -> Result<(), String> {

@@ -20,7 +20,7 @@ const IMPURE: &[(&str, &str)] = &[
 ];
 
 /// Exceptions to the purity rule.
-const ALLOWED: &[(&str, &str)] = &[
+const PURITY_EXCEPTIONS: &[(&str, &str)] = &[
     // Callers that may block (a snapshot scan) wait for a slot on their own thread.
     ("crates/keyspace/src/lock.rs", "std::thread"),
     // The runner parallelizes and times simulations. A simulation itself uses no threads or clocks.
@@ -43,7 +43,8 @@ pub(crate) fn tidy() -> Result<(), String> {
     if fs::read_to_string(root().join(machines::PAGE)).ok() != Some(page) {
         errors.push(format!("{} is out of date: run `cargo xtask docs`", machines::PAGE));
     }
-    let rules = fs::read_to_string(root().join(RULES)).map_err(|e| format!("{RULES}: {e}"))?;
+    let rules =
+        fs::read_to_string(root().join(RULES_PAGE)).map_err(|e| format!("{RULES_PAGE}: {e}"))?;
     errors.extend(missing_rule_functions(&rules, &sources));
     let list = fs::read_to_string(root().join(functions::ALLOWLIST)).unwrap_or_default();
     errors.extend(functions::check(&sources, &list));
@@ -61,7 +62,7 @@ pub(crate) fn tidy() -> Result<(), String> {
 }
 
 /// The page that lists where each failover rule is enforced.
-const RULES: &str = "docs/internals/failover.md";
+const RULES_PAGE: &str = "docs/internals/failover.md";
 
 /// Reports functions that the rule table names but that do not exist.
 fn missing_rule_functions(page: &str, sources: &[SourceFile]) -> Vec<String> {
@@ -74,7 +75,7 @@ fn missing_rule_functions(page: &str, sources: &[SourceFile]) -> Vec<String> {
             let signature = format!("fn {name}(");
             !sources.iter().any(|file| file.text.contains(&signature))
         })
-        .map(|name| format!("{RULES}: names {name}, which is not there"))
+        .map(|name| format!("{RULES_PAGE}: names {name}, which is not there"))
         .collect()
 }
 
@@ -96,10 +97,10 @@ fn check_purity(file: &SourceFile) -> Vec<String> {
     let mut errors = Vec::new();
     for (number, line) in code.lines().enumerate() {
         let line = line.split("//").next().unwrap_or_default();
-        for (word, why) in IMPURE {
-            let allowed = ALLOWED.contains(&(file.path.as_str(), *word));
+        for (word, reason) in IMPURE {
+            let allowed = PURITY_EXCEPTIONS.contains(&(file.path.as_str(), *word));
             if line.contains(word) && !allowed {
-                errors.push(format!("{}:{}: names {word}: {why}", file.path, number + 1));
+                errors.push(format!("{}:{}: names {word}: {reason}", file.path, number + 1));
             }
         }
     }
@@ -165,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_setting_that_nothing_reads_is_found() {
+    fn unread_setting_is_reported() {
         let table = "    /// A.\n    port: u16 = \"port\", \"1\" => row(X);\n    /// B.\n    \
                      hz: u16 = \"hz\", \"1\" =>\n        row(X).stored();\n";
         assert_eq!(active_settings(table), ["port"]);

@@ -82,7 +82,7 @@ impl NodeStream {
             user: user.map(bytes_of),
             password: password.map(bytes_of),
             resume,
-            is_copy: true,
+            is_copy_only: true,
             ..HandshakeParams::default()
         };
         let mut handshake = Handshake::begin(params, &mut out);
@@ -146,7 +146,7 @@ impl NodeStream {
                     // Some nodes only start streaming once the snapshot is acknowledged.
                     return Ok(self.acknowledge()?);
                 }
-                PayloadProgress::More => self.received.clear(),
+                PayloadProgress::Incomplete => self.received.clear(),
             }
             self.receive()?;
         }

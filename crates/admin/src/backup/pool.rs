@@ -31,7 +31,7 @@ impl<'a> Pool<'a> {
             .remove(address)
             .map_or_else(|| self.access.connect_with_timeout(address, TIMEOUT), Ok)?;
         let outcome = run(&mut client);
-        if matches!(&outcome, Ok(_) | Err(ClientError::Refused(..))) {
+        if matches!(&outcome, Ok(_) | Err(ClientError::ErrorReply(..))) {
             self.clients.insert(address.to_owned(), client);
         }
         outcome
@@ -85,7 +85,7 @@ impl<'a> Pool<'a> {
             }
             let reply =
                 self.with(node, |client| client.call(&["SLOTWARD", "BACKUP", &second.to_string()]));
-            if let Err(ClientError::Refused(_, text)) = reply
+            if let Err(ClientError::ErrorReply(_, text)) = reply
                 && text.starts_with("NOPERM")
             {
                 refusal = Some(text);

@@ -8,7 +8,7 @@ use anyhow::{Context, ensure};
 use serde::{Deserialize, Serialize};
 use slotward_replication::StreamParser;
 use slotward_resp::{Value, encode_command};
-use slotward_topology::CommonKind;
+use slotward_topology::SharedStateKind;
 use slotward_types::ReplOffset;
 
 use super::archive::{Archive, FileDigest};
@@ -29,19 +29,19 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    fn of(kind: CommonKind) -> Option<Kind> {
+    fn of(kind: SharedStateKind) -> Option<Kind> {
         match kind {
-            CommonKind::Functions => Some(Kind::Functions),
-            CommonKind::Indexes => Some(Kind::Indexes),
-            CommonKind::Users => Some(Kind::Users),
-            CommonKind::Settings => Some(Kind::Settings),
+            SharedStateKind::Functions => Some(Kind::Functions),
+            SharedStateKind::Indexes => Some(Kind::Indexes),
+            SharedStateKind::Users => Some(Kind::Users),
+            SharedStateKind::Settings => Some(Kind::Settings),
             // Auth keys grant cluster membership, so the restore target keeps its own.
-            CommonKind::AuthKeys => None,
+            SharedStateKind::AuthKeys => None,
         }
     }
 
     pub(super) fn all() -> impl Iterator<Item = Kind> {
-        CommonKind::ALL.into_iter().filter_map(Kind::of)
+        SharedStateKind::ALL.into_iter().filter_map(Kind::of)
     }
 
     pub(super) fn name(self) -> &'static str {
@@ -155,7 +155,7 @@ pub(super) fn fetch_all(
             continue;
         }
         match kind.fetch(client) {
-            Err(ClientError::Refused(_, why))
+            Err(ClientError::ErrorReply(_, why))
                 if kind != Kind::Functions
                     && (why.starts_with("NOPERM") || why.contains("unknown")) =>
             {

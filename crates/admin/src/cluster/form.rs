@@ -157,8 +157,8 @@ impl FormationSpec<'_> {
             outcome = step(self);
             let cause = outcome.as_ref().err().and_then(|error| error.downcast_ref());
             match cause {
-                Some(ClientError::Broken(..) | ClientError::Unreachable(..)) => false,
-                Some(ClientError::Refused(_, text)) => !is_uncertain(text),
+                Some(ClientError::Io(..) | ClientError::Unreachable(..)) => false,
+                Some(ClientError::ErrorReply(_, text)) => !is_uncertain(text),
                 _ => true,
             }
         });
@@ -317,7 +317,7 @@ impl FormationSpec<'_> {
         })?;
         let (mut pending, started) = (Vec::new(), Instant::now());
         let settled = wait_until(self.deadline, || {
-            pending = self.source.unsettled();
+            pending = self.source.readiness_problems();
             if started.elapsed() > REPORT_DELAY {
                 progress.waiting(&format!("waiting for {}", pending.join(", ")));
             }
@@ -341,7 +341,7 @@ impl FormationSpec<'_> {
                 .connect(&node.address())
                 .and_then(|mut client| client.call(&words))
                 .map(drop);
-            !matches!(&reply, Err(ClientError::Refused(_, text)) if is_temporary(text))
+            !matches!(&reply, Err(ClientError::ErrorReply(_, text)) if is_temporary(text))
         });
         reply.with_context(|| format!("{} on {}", words[..2].join(" "), node.address()))
     }

@@ -128,7 +128,7 @@ impl Source {
         let node_command = [&["SLOTWARD", "HISTORY"][..], &options].concat();
         let mut failures = Vec::new();
         for address in self.addresses() {
-            match self.text(address, timeout, &sentinel_command, &node_command) {
+            match self.call_sentinel_or_node(address, timeout, &sentinel_command, &node_command) {
                 Ok(text) => {
                     let events = serde_json::from_str(&text);
                     return events

@@ -108,7 +108,7 @@ fn check_other_groups(access: &Access, report: &Report, nodes: &[String]) -> any
         let Some(master) = master.filter(|master| !nodes.contains(master)) else { continue };
         let reply = access.connect(&master).and_then(|mut client| client.call(&["ACL", "WHOAMI"]));
         ensure!(
-            !matches!(reply, Err(ClientError::Refused(..))),
+            !matches!(reply, Err(ClientError::ErrorReply(..))),
             "the group {} has the same sentinels and other credentials, which this change would replace \
              (docs/operate/security.md)",
             shard.name

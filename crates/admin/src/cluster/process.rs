@@ -97,7 +97,7 @@ impl Instance {
             .and_then(|mut client| client.text(&["PING"]));
         match reply {
             Ok(text) => text == "PONG",
-            Err(ClientError::Refused(_, text)) => text.starts_with("NOAUTH"),
+            Err(ClientError::ErrorReply(_, text)) => text.starts_with("NOAUTH"),
             Err(_) => false,
         }
     }

@@ -15,7 +15,7 @@ use super::status::{SentinelOptions, Source};
 use super::{Layout, Up, print_line, status};
 use crate::access::Access;
 
-/// Brings the cluster up and returns when it serves.
+/// Starts the cluster and waits until it is available.
 pub(crate) fn up(access: &Access, options: &Up) -> anyhow::Result<()> {
     let layout = &options.layout;
     ensure!(
@@ -35,7 +35,7 @@ pub(crate) fn up(access: &Access, options: &Up) -> anyhow::Result<()> {
     let sentinels = layout.sentinel_instances();
     let nodes = layout.node_instances();
     let all = [sentinels.as_slice(), nodes.as_slice()].concat();
-    refuse_taken_ports(&all)?;
+    check_ports_free(&all)?;
 
     let progress = Progress::new("Cluster", all.len() + form::STEPS);
     let sentinel_options = sentinel_options(layout, &options.sentinel_options)?;
@@ -44,16 +44,16 @@ pub(crate) fn up(access: &Access, options: &Up) -> anyhow::Result<()> {
         Role::Sentinel => &sentinel_options[..],
         Role::Server => &node_options[..],
     };
-    let mut started = BTreeMap::new();
+    let mut children = BTreeMap::new();
     for instance in &all {
-        start_if_missing(instance, options_of(instance), &mut started)?;
+        start_if_missing(instance, options_of(instance), &mut children)?;
     }
     for instance in &all {
         progress.waiting(&format!("waiting for {}", instance.name()));
-        wait_until_up(instance, options_of(instance), &mut started, deadline)?;
+        wait_until_up(instance, options_of(instance), &mut children, deadline)?;
         progress.done(&format!("{} is up", instance.name()));
     }
-    let count = started.len();
+    let count = children.len();
     let source = &SentinelOptions::default()
         .source_or(access, nodes.iter().map(Instance::address).collect());
     let masters = layout.masters.into();
@@ -81,7 +81,7 @@ fn lock(layout: &Layout) -> anyhow::Result<fs::File> {
 /// Maximum time that a killed process may still hold its port.
 const PORT_RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
-fn refuse_taken_ports(instances: &[Instance]) -> anyhow::Result<()> {
+fn check_ports_free(instances: &[Instance]) -> anyhow::Result<()> {
     let mut taken = Vec::new();
     let free = wait_until(Instant::now() + PORT_RELEASE_TIMEOUT, || {
         taken = instances
@@ -103,7 +103,7 @@ fn refuse_taken_ports(instances: &[Instance]) -> anyhow::Result<()> {
 
 fn sentinel_options(layout: &Layout, extra_lines: &[String]) -> anyhow::Result<Vec<String>> {
     let mut options = vec!["--peers".to_owned(), layout.sentinel_list()];
-    add_lines(&mut options, extra_lines)?;
+    add_config_lines(&mut options, extra_lines)?;
     Ok(options)
 }
 
@@ -111,11 +111,11 @@ fn node_options(layout: &Layout, extra_lines: &[String]) -> anyhow::Result<Vec<S
     let mut options: Vec<String> = ["--cluster-enabled", "yes"].map(str::to_owned).into();
     options.extend(["--sentinels".to_owned(), layout.sentinel_list()]);
     options.extend(["--announce-ip".to_owned(), layout.host.clone()]);
-    add_lines(&mut options, extra_lines)?;
+    add_config_lines(&mut options, extra_lines)?;
     Ok(options)
 }
 
-fn add_lines(options: &mut Vec<String>, lines: &[String]) -> anyhow::Result<()> {
+fn add_config_lines(options: &mut Vec<String>, lines: &[String]) -> anyhow::Result<()> {
     for line in lines {
         let words = slotward_config::split_words(line).with_context(|| format!("in '{line}'"))?;
         let [name, values @ ..] = words.as_slice() else { bail!("an empty option") };
@@ -131,14 +131,14 @@ type ChildrenByPort = BTreeMap<u16, Child>;
 fn start_if_missing(
     instance: &Instance,
     options: &[String],
-    started: &mut ChildrenByPort,
+    children: &mut ChildrenByPort,
 ) -> anyhow::Result<()> {
-    if instance.pid().is_none() && !started.contains_key(&instance.port) {
-        // First, so that the given options win.
+    if instance.pid().is_none() && !children.contains_key(&instance.port) {
+        // Prepended, so that the user's options override this port.
         let http =
             instance.free_http_port().map(|port| ["--http-port".to_owned(), port.to_string()]);
         let options = [http.as_ref().map_or(&[][..], |words| &words[..]), options].concat();
-        started.insert(instance.port, instance.start(&options)?);
+        children.insert(instance.port, instance.start(&options)?);
     }
     Ok(())
 }
@@ -147,14 +147,14 @@ fn start_if_missing(
 fn wait_until_up(
     instance: &Instance,
     options: &[String],
-    started: &mut ChildrenByPort,
+    children: &mut ChildrenByPort,
     deadline: Instant,
 ) -> anyhow::Result<()> {
     let (mut exit_status, mut outcome) = (None, Ok(()));
     let responded = wait_until(deadline, || {
         // A process that was running a moment ago may have exited since.
-        outcome = start_if_missing(instance, options, started);
-        let child = started.get_mut(&instance.port);
+        outcome = start_if_missing(instance, options, children);
+        let child = children.get_mut(&instance.port);
         exit_status = child.and_then(|child| child.try_wait().ok().flatten());
         outcome.is_err() || exit_status.is_some() || instance.responds()
     });
@@ -172,7 +172,7 @@ fn wait_until_up(
 /// Lists the metrics ports of these instances.
 fn metrics_ports(instances: &[Instance]) -> String {
     let ports: Vec<String> =
-        instances.iter().filter_map(|one| Some(one.http_port()?.to_string())).collect();
+        instances.iter().filter_map(|instance| Some(instance.http_port()?.to_string())).collect();
     if ports.is_empty() { "none".to_owned() } else { ports.join(" ") }
 }
 

@@ -9,20 +9,20 @@ use std::time::Instant;
 /// A write.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Write {
-    /// When it was sent.
-    pub(super) began: Instant,
-    /// When it was acknowledged. An unacknowledged write may take effect at any later time, or
-    /// never.
-    pub(super) ended: Option<Instant>,
+    /// When the request was sent.
+    pub(super) sent_at: Instant,
+    /// When the write was acknowledged. An unacknowledged write may take effect at any later time,
+    /// or never.
+    pub(super) acked_at: Option<Instant>,
 }
 
 /// A read of the list's length.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Read {
-    /// When it was sent.
-    pub(super) began: Instant,
+    /// When the request was sent.
+    pub(super) sent_at: Instant,
     /// When the reply arrived.
-    pub(super) ended: Instant,
+    pub(super) replied_at: Instant,
     /// The returned length.
     pub(super) length: usize,
 }
@@ -45,10 +45,10 @@ pub(super) fn count_violations(list: &[Write], reads: &[Read]) -> u64 {
     // writes before it.
     let mut first_end = vec![None; list.len() + 1];
     for (at, write) in list.iter().enumerate().rev() {
-        first_end[at] = [first_end[at + 1], write.ended].into_iter().flatten().min();
+        first_end[at] = [first_end[at + 1], write.acked_at].into_iter().flatten().min();
     }
     let begins = list.iter().scan(None, |latest, write| {
-        *latest = (*latest).max(Some(write.began));
+        *latest = (*latest).max(Some(write.sent_at));
         Some(*latest)
     });
     let last_begin: Vec<Option<Instant>> = std::iter::once(None).chain(begins).collect();
@@ -56,12 +56,12 @@ pub(super) fn count_violations(list: &[Write], reads: &[Read]) -> u64 {
 
     // A write later in the list completed before this one started.
     let misplaced =
-        list.iter().enumerate().filter(|(at, write)| is_before(first_end[at + 1], write.began));
+        list.iter().enumerate().filter(|(at, write)| is_before(first_end[at + 1], write.sent_at));
     let impossible = reads.iter().filter(|read| {
         // The read saw a write that was not yet sent, or missed an acknowledged one.
         read.length > list.len()
-            || last_begin[read.length].is_some_and(|began| began > read.ended)
-            || is_before(first_end[read.length], read.began)
+            || last_begin[read.length].is_some_and(|began| began > read.replied_at)
+            || is_before(first_end[read.length], read.sent_at)
     });
     misplaced.count() as u64 + impossible.count() as u64 + non_monotonic_reads(reads)
 }
@@ -75,8 +75,10 @@ mod tests {
     fn linearizability_violations_are_counted() {
         let start = Instant::now();
         let at = |ms: u64| start + Duration::from_millis(ms);
-        let write = |began, ended: Option<u64>| Write { began: at(began), ended: ended.map(at) };
-        let read = |began, ended, length| Read { began: at(began), ended: at(ended), length };
+        let write =
+            |began, ended: Option<u64>| Write { sent_at: at(began), acked_at: ended.map(at) };
+        let read =
+            |began, ended, length| Read { sent_at: at(began), replied_at: at(ended), length };
         let (a, b, c) = (write(0, Some(10)), write(20, None), write(30, Some(40)));
         for (why, list, reads, want) in [
             ("in order", vec![a, b, c], vec![read(11, 12, 1), read(41, 42, 3)], 0),

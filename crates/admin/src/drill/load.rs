@@ -19,11 +19,11 @@ use super::history::{Read, Write, count_violations, non_monotonic_reads};
 use super::route::{CallError, ConnectionSetup, Route};
 
 /// Number of elements per `LRANGE` when reading a list back.
-const CHUNK: usize = 5_000;
+const READ_BACK_CHUNK: usize = 5_000;
 /// Reply timeout when reading lists back.
 const READ_BACK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between a reader's requests.
-const READ_PAUSE: Duration = Duration::from_millis(5);
+const READ_INTERVAL: Duration = Duration::from_millis(5);
 /// Maximum number of error times recorded. Further errors are only counted.
 const ERROR_TIMES_MAX: usize = 100_000;
 
@@ -31,10 +31,10 @@ const ERROR_TIMES_MAX: usize = 100_000;
 #[derive(Debug, Default, Clone)]
 pub(super) struct WriterLog {
     /// The send time of each number, starting at 1.
-    pub(super) sent: Vec<Instant>,
+    pub(super) send_times: Vec<Instant>,
     /// Each acknowledged number, when, and by which node (an index into `nodes`).
-    pub(super) acknowledged: Vec<(u64, Instant, usize)>,
-    /// The nodes that acknowledged.
+    pub(super) acks: Vec<(u64, Instant, usize)>,
+    /// The addresses of the nodes that acknowledged writes.
     pub(super) nodes: Vec<String>,
     /// The times of errors.
     pub(super) error_times: Vec<Instant>,
@@ -53,7 +53,7 @@ impl WriterLog {
                     self.nodes.push(node);
                     self.nodes.len() - 1
                 });
-                self.acknowledged.push((number, Instant::now(), index));
+                self.acks.push((number, Instant::now(), index));
             }
             Err(error) => {
                 if self.error_times.len() < ERROR_TIMES_MAX {
@@ -67,13 +67,13 @@ impl WriterLog {
     /// Returns the longest gap between consecutive acknowledgements that ends in `from..=to`,
     /// including the gap from the last one to `to`.
     pub(super) fn longest_gap(&self, from: Instant, to: Instant) -> Duration {
-        let first = self.acknowledged.partition_point(|(_, at, _)| *at < from);
+        let first = self.acks.partition_point(|(_, at, _)| *at < from);
         let mut last = match first {
             0 => from,
-            _ => self.acknowledged[first - 1].1,
+            _ => self.acks[first - 1].1,
         };
         let mut longest = Duration::ZERO;
-        for (_, at, _) in self.acknowledged[first..].iter().take_while(|(_, at, _)| *at <= to) {
+        for (_, at, _) in self.acks[first..].iter().take_while(|(_, at, _)| *at <= to) {
             longest = longest.max(at.saturating_duration_since(last));
             last = *at;
         }
@@ -90,7 +90,7 @@ pub(super) struct ShardTarget {
     pub(super) nodes: Vec<String>,
     /// A hash tag that maps to one of the shard's slots.
     pub(super) tag: String,
-    /// Whether it is a non-cluster group, whose replicas also serve reads.
+    /// Whether the shard is a non-clustered group, whose replicas also serve reads.
     pub(super) is_plain: bool,
 }
 
@@ -100,7 +100,7 @@ pub(super) struct LoadConfig {
     /// Reply timeout.
     pub(super) timeout: Duration,
     /// Interval between a writer's writes.
-    pub(super) pause: Duration,
+    pub(super) write_interval: Duration,
     /// Writers on each shard.
     pub(super) writers: usize,
     /// Setup for every new connection.
@@ -109,7 +109,7 @@ pub(super) struct LoadConfig {
 
 /// A running writer.
 pub(super) struct Writer {
-    /// The shard it writes to.
+    /// The target shard.
     pub(super) target: ShardTarget,
     key: String,
     log: Arc<Mutex<WriterLog>>,
@@ -127,7 +127,7 @@ impl Writer {
 pub(super) struct Load {
     /// The writers.
     pub(super) writers: Vec<Writer>,
-    /// One for the first writer of each shard.
+    /// One reader per shard, which polls the list of the shard's first writer.
     readers: Vec<JoinHandle<Vec<Read>>>,
     stop: Arc<AtomicBool>,
     config: LoadConfig,
@@ -136,23 +136,23 @@ pub(super) struct Load {
 /// The outcome of one writer's writes.
 #[derive(Debug)]
 pub(super) struct WriterOutcome {
-    /// The shard it wrote to.
+    /// The target shard's name.
     pub(super) shard: String,
     /// The writer's observations.
     pub(super) log: WriterLog,
     /// Acknowledged numbers that are not in the list.
-    pub(super) lost: u64,
+    pub(super) lost_writes: u64,
     /// Unacknowledged numbers that are in the list.
     pub(super) unacked_applied: u64,
     /// Number of times a reader saw the list shrink.
-    pub(super) non_monotonic: u64,
+    pub(super) non_monotonic_reads: u64,
     /// Number of linearizability violations.
     pub(super) violations: u64,
 }
 
 impl Load {
-    /// Starts the clients. `run` makes their keys differ from those of other rounds.
-    pub(super) fn start(targets: &[ShardTarget], config: &LoadConfig, run: &str) -> Load {
+    /// Starts the clients. `run_id` makes their keys unique to this round.
+    pub(super) fn start(targets: &[ShardTarget], config: &LoadConfig, run_id: &str) -> Load {
         let stop = Arc::new(AtomicBool::new(false));
         let mut load = Load {
             writers: Vec::new(),
@@ -162,17 +162,17 @@ impl Load {
         };
         for target in targets {
             for index in 0..config.writers {
-                let key = format!("drill:{{{}}}:{run}:{index}", target.tag);
+                let key = format!("drill:{{{}}}:{run_id}:{index}", target.tag);
                 let log = Arc::new(Mutex::new(WriterLog::default()));
                 let work = (load.route(target), key.clone(), Arc::clone(&log), Arc::clone(&stop));
-                let pause = config.pause;
+                let pause = config.write_interval;
                 let thread = std::thread::spawn(move || {
                     let (route, key, log, stop) = work;
                     write(route, &key, &log, &stop, pause);
                 });
                 load.writers.push(Writer { target: target.clone(), key, log, thread });
             }
-            let key = format!("drill:{{{}}}:{run}:0", target.tag);
+            let key = format!("drill:{{{}}}:{run_id}:0", target.tag);
             let work = (load.route(target), Arc::clone(&stop));
             let is_plain = target.is_plain;
             let reader = std::thread::spawn(move || read(work.0, &key, &work.1, is_plain));
@@ -210,7 +210,7 @@ impl Load {
 }
 
 impl WriterOutcome {
-    /// Compares what the clients saw with what is in the list.
+    /// Checks the clients' observations against the stored list.
     fn of(
         shard: String,
         log: WriterLog,
@@ -218,21 +218,21 @@ impl WriterOutcome {
         reads: &[Read],
     ) -> anyhow::Result<WriterOutcome> {
         let acked_at: HashMap<u64, Instant> =
-            log.acknowledged.iter().map(|(number, at, _)| (*number, *at)).collect();
+            log.acks.iter().map(|(number, at, _)| (*number, *at)).collect();
         let present: HashSet<u64> = stored.iter().copied().collect();
         ensure!(present.len() == stored.len(), "a write was executed twice");
         let write = |number: &u64| {
-            let sent = number.checked_sub(1).and_then(|index| log.sent.get(index as usize));
+            let sent = number.checked_sub(1).and_then(|index| log.send_times.get(index as usize));
             let began = *sent.context("the list holds a number that was never sent")?;
-            Ok(Write { began, ended: acked_at.get(number).copied() })
+            Ok(Write { sent_at: began, acked_at: acked_at.get(number).copied() })
         };
         let list = stored.iter().map(write).collect::<anyhow::Result<Vec<_>>>()?;
         Ok(WriterOutcome {
             shard,
-            lost: acked_at.keys().filter(|number| !present.contains(number)).count() as u64,
+            lost_writes: acked_at.keys().filter(|number| !present.contains(number)).count() as u64,
             unacked_applied: present.iter().filter(|number| !acked_at.contains_key(number)).count()
                 as u64,
-            non_monotonic: non_monotonic_reads(reads),
+            non_monotonic_reads: non_monotonic_reads(reads),
             violations: count_violations(&list, reads),
             log,
         })
@@ -244,7 +244,7 @@ fn write(mut route: Route, key: &str, log: &Mutex<WriterLog>, stop: &AtomicBool,
         if stop.load(Ordering::Relaxed) {
             return;
         }
-        log.lock().sent.push(Instant::now());
+        log.lock().send_times.push(Instant::now());
         let reply = route.call(&["RPUSH", key, &number.to_string()]);
         let mut log = log.lock();
         log.redirects += reply.redirects;
@@ -274,10 +274,10 @@ fn read(mut route: Route, key: &str, stop: &AtomicBool, is_plain: bool) -> Vec<R
             if let Ok((Value::Integer(length), _)) = reply
                 && (!is_plain || is_master(&mut route))
             {
-                reads.push(Read { began, ended, length: length as usize });
+                reads.push(Read { sent_at: began, replied_at: ended, length: length as usize });
             }
         }
-        std::thread::sleep(READ_PAUSE);
+        std::thread::sleep(READ_INTERVAL);
     }
     reads
 }
@@ -285,20 +285,20 @@ fn read(mut route: Route, key: &str, stop: &AtomicBool, is_plain: bool) -> Vec<R
 fn read_back(route: &mut Route, key: &str, deadline: Instant) -> anyhow::Result<Vec<u64>> {
     let mut stored = Vec::new();
     for chunk in 0.. {
-        let (first, last) = (chunk * CHUNK, (chunk + 1) * CHUNK - 1);
+        let (first, last) = (chunk * READ_BACK_CHUNK, (chunk + 1) * READ_BACK_CHUNK - 1);
         route
             .call_with_retry(&master_probe(key), deadline)
             .map_err(|error| anyhow::anyhow!("no master: {}", error.label()))?;
-        let words = ["LRANGE", key, &first.to_string(), &last.to_string()];
+        let argv = ["LRANGE", key, &first.to_string(), &last.to_string()];
         let value = route
-            .call_with_retry(&words, deadline)
+            .call_with_retry(&argv, deadline)
             .map_err(|error| anyhow::anyhow!("no reply: {}", error.label()))?;
         let Value::Array(items) = value else { bail!("{key} is not a list") };
         for item in &items {
             let number = item.as_str().and_then(|text| text.parse().ok());
             stored.push(number.context("the list holds something that no writer wrote")?);
         }
-        if items.len() < CHUNK {
+        if items.len() < READ_BACK_CHUNK {
             break;
         }
     }
@@ -317,7 +317,7 @@ mod tests {
         let at = |ms: u64| start + Duration::from_millis(ms);
         let mut log = WriterLog { nodes: vec!["a:1".into(), "b:1".into()], ..WriterLog::default() };
         for (number, ms, node) in [(1, 10, 0), (2, 20, 0), (4, 320, 1), (5, 330, 1)] {
-            log.acknowledged.push((number, at(ms), node));
+            log.acks.push((number, at(ms), node));
         }
         for (why, from, to, want) in [
             ("over the fault", 15, 340, 300),

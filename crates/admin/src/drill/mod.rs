@@ -145,11 +145,11 @@ fn drill(access: &Access, options: &Options) -> anyhow::Result<bool> {
     let source = options.sentinels.source(&access);
     let duration = Duration::try_from_secs_f64(options.duration).context("--duration")?;
     let give_up = Duration::from_secs(options.give_up);
-    let first = source.report(give_up.min(Duration::from_secs(5)))?;
+    let initial_report = source.report(give_up.min(Duration::from_secs(5)))?;
     let sentinels: Vec<String> =
-        first.sentinels.iter().map(|sentinel| sentinel.address.clone()).collect();
+        initial_report.sentinels.iter().map(|sentinel| sentinel.address.clone()).collect();
     ensure!(!sentinels.is_empty(), "these nodes have no sentinels: no failover is possible");
-    let shard_targets = shard_targets(&first)?;
+    let shard_targets = shard_targets(&initial_report)?;
     let hook = options.exec.as_deref().map(slotward_config::split_words).transpose();
     let drill = Drill {
         source: source.with_addresses(&sentinels),
@@ -157,7 +157,7 @@ fn drill(access: &Access, options: &Options) -> anyhow::Result<bool> {
         shard_targets,
         load_config: LoadConfig {
             timeout: Duration::from_millis(options.timeout_ms.max(1)),
-            pause: Duration::from_millis(options.pause_ms),
+            write_interval: Duration::from_millis(options.pause_ms),
             writers: options.writers.into(),
             setup: ConnectionSetup { access, in_sync: options.insync },
         },
@@ -202,8 +202,8 @@ fn drill(access: &Access, options: &Options) -> anyhow::Result<bool> {
 
 /// Returns every shard with a hash tag that maps to it.
 fn shard_targets(report: &Report) -> anyhow::Result<Vec<ShardTarget>> {
-    let with_data = |shard: &&ShardReport| report.slots_assigned == 0 || !shard.slots.is_empty();
-    let shard_targets = report.shards.iter().filter(with_data).map(|shard| {
+    let has_data = |shard: &&ShardReport| report.slots_assigned == 0 || !shard.slots.is_empty();
+    let shard_targets = report.shards.iter().filter(has_data).map(|shard| {
         let tag = tag_for(&shard.slots).with_context(|| format!("no key for {}", shard.name))?;
         let nodes: Vec<String> = shard.members.iter().map(|node| node.address.clone()).collect();
         ensure!(!nodes.is_empty(), "{} has no nodes", shard.name);
@@ -217,12 +217,12 @@ fn shard_targets(report: &Report) -> anyhow::Result<Vec<ShardTarget>> {
 
 /// Returns a hash tag in one of these slots, or any tag if there are none (a plain group).
 fn tag_for(slots: &[(u16, u16)]) -> Option<String> {
-    let inside = |slot: Slot| {
+    let is_owned = |slot: Slot| {
         slots.is_empty() || slots.iter().any(|(first, last)| (*first..=*last).contains(&slot.get()))
     };
     (0..10_000_000u32)
         .map(|number| number.to_string())
-        .find(|word| inside(slotward_types::slot_of(word.as_bytes())))
+        .find(|word| is_owned(slotward_types::slot_of(word.as_bytes())))
 }
 
 #[cfg(test)]

@@ -23,9 +23,9 @@ pub(super) struct RoundReport {
     pub(super) fault_at_ms: u64,
     /// The addresses of the targets.
     pub(super) victims: Vec<String>,
-    /// The shard that lost its master, if one did.
+    /// The shard that lost its master, if any.
     pub(super) shard: Option<String>,
-    /// That shard's longest time without an acknowledged write.
+    /// The affected shard's longest time without an acknowledged write.
     pub(super) outage_ms: u64,
     /// Whether the shard accepted writes again and the targets came back.
     pub(super) recovered: bool,
@@ -44,7 +44,7 @@ pub(super) struct RoundReport {
     pub(super) contradictions: u64,
     /// Writes sent to a frozen node.
     pub(super) writes_to_the_frozen: u64,
-    /// Number of those that it executed as a master after resuming.
+    /// Writes sent to a frozen node that it executed as a master after resuming.
     pub(super) executed_by_the_thawed: u64,
     /// The sentinels' records of this failover.
     pub(super) loss_reports: Vec<Loss>,
@@ -60,7 +60,7 @@ pub(super) struct RoundReport {
 #[derive(Debug, Serialize)]
 pub(super) struct ShardOutcome {
     pub(super) name: String,
-    /// Whether the fault targeted its master.
+    /// Whether the fault targeted this shard's master.
     pub(super) affected: bool,
     pub(super) longest_gap_ms: u64,
     pub(super) acknowledged: u64,
@@ -149,19 +149,19 @@ impl Summary {
 /// The time range of a round's timelines.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Span {
-    pub(super) fault: Instant,
+    pub(super) fault_at: Instant,
     pub(super) end: Instant,
-    pub(super) cell: Duration,
+    pub(super) cell_duration: Duration,
 }
 
 impl Span {
-    /// From a moment before the fault to `end`, in cells of at least 50 ms.
-    pub(super) fn new(fault: Instant, end: Instant) -> Span {
-        let whole = (end.saturating_duration_since(fault) + LEAD_IN).as_millis();
+    /// Covers the time from `LEAD_IN` before the fault to `end`, in cells of at least 50 ms.
+    pub(super) fn new(fault_at: Instant, end: Instant) -> Span {
+        let total_ms = (end.saturating_duration_since(fault_at) + LEAD_IN).as_millis();
         let cells = [50, 100, 200, 500, 1000, 2000, 5000, 10_000];
-        let fit = cells.into_iter().find(|cell| whole.div_ceil(*cell) <= CELLS_MAX);
-        let cell = fit.unwrap_or_else(|| whole.div_ceil(CELLS_MAX));
-        Span { fault, end, cell: Duration::from_millis(cell as u64) }
+        let fit = cells.into_iter().find(|cell| total_ms.div_ceil(*cell) <= CELLS_MAX);
+        let cell = fit.unwrap_or_else(|| total_ms.div_ceil(CELLS_MAX));
+        Span { fault_at, end, cell_duration: Duration::from_millis(cell as u64) }
     }
 
     /// Start of the first cell, relative to the fault.
@@ -170,8 +170,8 @@ impl Span {
     }
 
     fn index(&self, at: Instant) -> Option<usize> {
-        let since = (at + LEAD_IN).checked_duration_since(self.fault)?;
-        let index = (since.as_millis() / self.cell.as_millis()) as usize;
+        let since = (at + LEAD_IN).checked_duration_since(self.fault_at)?;
+        let index = (since.as_millis() / self.cell_duration.as_millis()) as usize;
         (at <= self.end).then_some(index)
     }
 
@@ -180,18 +180,18 @@ impl Span {
         let mut cells = vec![(false, false); count];
         let cell_of = |at: Instant| self.index(at).filter(|index| *index < count);
         for writer in outcomes {
-            let good = writer.log.acknowledged.iter().filter_map(|(_, at, _)| cell_of(*at));
-            good.for_each(|index| cells[index].0 = true);
-            let bad = writer.log.error_times.iter().filter_map(|at| cell_of(*at));
-            bad.for_each(|index| cells[index].1 = true);
+            let ack_cells = writer.log.acks.iter().filter_map(|(_, at, _)| cell_of(*at));
+            ack_cells.for_each(|index| cells[index].0 = true);
+            let error_cells = writer.log.error_times.iter().filter_map(|at| cell_of(*at));
+            error_cells.for_each(|index| cells[index].1 = true);
         }
-        let letter = |cell: &(bool, bool)| match cell {
+        let symbol = |cell: &(bool, bool)| match cell {
             (true, false) => '#',
             (true, true) => '+',
             (false, true) => 'x',
             (false, false) => '.',
         };
-        cells.iter().map(letter).collect()
+        cells.iter().map(symbol).collect()
     }
 
     /// Aggregates the results of one shard's writers.
@@ -202,13 +202,13 @@ impl Span {
         for (kind, count) in writers.iter().flat_map(|writer| &writer.log.error_counts) {
             *errors.entry(kind.clone()).or_default() += count;
         }
-        let gap = |writer: &&WriterOutcome| writer.log.longest_gap(self.fault, self.end);
+        let gap = |writer: &&WriterOutcome| writer.log.longest_gap(self.fault_at, self.end);
         ShardOutcome {
             name: name.to_owned(),
             affected,
             longest_gap_ms: millis(writers.iter().map(gap).max().unwrap_or_default()),
-            acknowledged: writers.iter().map(|writer| writer.log.acknowledged.len() as u64).sum(),
-            lost_acknowledged: writers.iter().map(|writer| writer.lost).sum(),
+            acknowledged: writers.iter().map(|writer| writer.log.acks.len() as u64).sum(),
+            lost_acknowledged: writers.iter().map(|writer| writer.lost_writes).sum(),
             unanswered_kept: writers.iter().map(|writer| writer.unacked_applied).sum(),
             redirects: writers.iter().map(|writer| writer.log.redirects).sum(),
             errors,
@@ -217,7 +217,7 @@ impl Span {
     }
 }
 
-/// Whole milliseconds.
+/// Converts a duration to whole milliseconds.
 pub(super) fn millis(time: Duration) -> u64 {
     time.as_millis() as u64
 }
@@ -235,19 +235,19 @@ mod tests {
             if ms < 0 { fault - offset } else { fault + offset }
         };
         let mut seen = WriterLog { nodes: vec!["a:1".into()], ..WriterLog::default() };
-        seen.acknowledged = [-499, -60, 210].map(|ms| (1, at(ms), 0)).into();
+        seen.acks = [-499, -60, 210].map(|ms| (1, at(ms), 0)).into();
         seen.error_times = vec![at(-60), at(10), at(120)];
         let outcomes = WriterOutcome {
             shard: "s".into(),
             log: seen,
-            lost: 2,
+            lost_writes: 2,
             unacked_applied: 1,
-            non_monotonic: 0,
+            non_monotonic_reads: 0,
             violations: 0,
         };
         let span = Span::new(fault, at(299));
         let shard = span.shard("s", true, &[outcomes]);
-        assert_eq!(span.cell.as_millis(), 50);
+        assert_eq!(span.cell_duration.as_millis(), 50);
         assert_eq!(shard.timeline, "#.......+.x.x.#.");
         assert_eq!((shard.longest_gap_ms, shard.lost_acknowledged), (270, 2));
     }
@@ -256,6 +256,6 @@ mod tests {
     fn a_long_round_has_wider_cells() {
         let now = Instant::now();
         let span = Span::new(now, now + Duration::from_secs(60));
-        assert_eq!(span.cell, Duration::from_secs(1));
+        assert_eq!(span.cell_duration, Duration::from_secs(1));
     }
 }

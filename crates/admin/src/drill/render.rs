@@ -27,8 +27,8 @@ pub(super) fn round(outcome: &RoundReport, total: u32) -> String {
         let cells = cells(&shard.timeline);
         line(&mut text, &format!("  {name:width$} {cells}"));
     }
-    let mark = " ".repeat((-outcome.first_cell_ms / outcome.cell_ms as i64).max(0) as usize);
-    line(&mut text, &format!("  {:width$} {mark}^ cells of {} ms", "", outcome.cell_ms));
+    let indent = " ".repeat((-outcome.first_cell_ms / outcome.cell_ms as i64).max(0) as usize);
+    line(&mut text, &format!("  {:width$} {indent}^ cells of {} ms", "", outcome.cell_ms));
     for event in &outcome.events {
         line(&mut text, &format!("  {:>9}  {}", format!("{:+} ms", event.at_ms), event.what));
     }
@@ -36,10 +36,10 @@ pub(super) fn round(outcome: &RoundReport, total: u32) -> String {
         line(&mut text, &format!("  {}", describe_writes(shard)));
     }
     if outcome.writes_to_the_frozen > 0 {
-        let (sent, done) = (outcome.writes_to_the_frozen, outcome.executed_by_the_thawed);
+        let (sent, executed) = (outcome.writes_to_the_frozen, outcome.executed_by_the_thawed);
         line(
             &mut text,
-            &format!("  of {sent} writes that waited for the frozen node it executed {done}"),
+            &format!("  of {sent} writes that waited for the frozen node it executed {executed}"),
         );
     }
     if outcome.reads_gone_backwards > 0 {
@@ -55,8 +55,8 @@ pub(super) fn round(outcome: &RoundReport, total: u32) -> String {
     text.trim_end().to_owned()
 }
 
-fn line(text: &mut String, words: &str) {
-    writeln!(text, "{words}").expect("writing to a String cannot fail");
+fn line(text: &mut String, content: &str) {
+    writeln!(text, "{content}").expect("writing to a String cannot fail");
 }
 
 /// Renders coloured blocks on a terminal, ASCII otherwise.
@@ -64,7 +64,7 @@ fn cells(timeline: &str) -> String {
     if !std::io::stdout().is_terminal() {
         return timeline.to_owned();
     }
-    let cell = |letter| match letter {
+    let cell = |symbol| match symbol {
         '#' => "\x1b[32m█\x1b[0m",
         '+' => "\x1b[33m█\x1b[0m",
         'x' => "\x1b[31mx\x1b[0m",
@@ -100,7 +100,7 @@ fn describe_loss(loss: &Loss) -> String {
     }
 }
 
-/// The whole drill in a few lines.
+/// Renders the summary of all rounds.
 pub(super) fn summary(summary: &Summary) -> String {
     let Summary { outage_median_ms, outage_max_ms, acknowledged, lost_acknowledged, .. } = summary;
     let stop = summary.stop_max_ms.map_or_else(String::new, |ms| format!(", ended within {ms} ms"));

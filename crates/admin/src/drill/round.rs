@@ -1,4 +1,4 @@
-//! One round of a drill: settle, write, inject the fault, observe, heal, read back.
+//! One round of a drill: wait for readiness, write, inject the fault, observe, heal, read back.
 
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -28,7 +28,7 @@ const FENCING_PROBES: usize = 3;
 /// The configuration shared by all rounds.
 pub(super) struct Drill {
     pub(super) sentinels: Vec<String>,
-    /// The same sentinels as a status source.
+    /// A status source that queries `sentinels`.
     pub(super) source: Source,
     pub(super) shard_targets: Vec<ShardTarget>,
     pub(super) load_config: LoadConfig,
@@ -76,7 +76,7 @@ impl EventLog {
 /// A round's raw results.
 struct Observations {
     writers: Vec<WriterOutcome>,
-    executed: u64,
+    probes_executed: u64,
     losses: Vec<Loss>,
     recovery_time: Option<Duration>,
     stop_outcome: StopOutcome,
@@ -86,7 +86,7 @@ struct Observations {
 /// The result of a graceful stop.
 #[derive(Default)]
 struct StopOutcome {
-    took: Option<Duration>,
+    duration: Option<Duration>,
     status: Option<i32>,
 }
 
@@ -95,15 +95,15 @@ impl Drill {
     /// be run.
     pub(super) fn round(&self, number: u32, progress: &Progress) -> anyhow::Result<RoundReport> {
         progress.waiting("waiting until every shard has a promotable replica");
-        let before = self.wait_until_settled(Instant::now() + self.round_timeout)?;
+        let before = self.wait_until_ready(Instant::now() + self.round_timeout)?;
         let mut fault_plan = self.fault_plan(&before, number)?;
         let clock = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let run = format!("{}-{number}", clock.as_millis());
-        let load = Load::start(&self.current_targets(&before), &self.load_config, &run);
+        let run_id = format!("{}-{number}", clock.as_millis());
+        let load = Load::start(&self.current_targets(&before), &self.load_config, &run_id);
         self.await_writes(&load)?;
         std::thread::sleep(WARM_UP);
 
-        let probes = FencingProbes::prepare(self, &fault_plan, &run)?;
+        let probes = FencingProbes::prepare(self, &fault_plan, &run_id)?;
         let mut event_log =
             EventLog { fault_at: Instant::now(), events: Vec::new(), problems: Vec::new() };
         progress.waiting(&format!("round {number}: {}", self.fault.name()));
@@ -118,7 +118,7 @@ impl Drill {
         let healed_at = Instant::now();
         self.heal(&mut fault_plan, &mut event_log)?;
         progress.waiting("waiting for full recovery");
-        let after = self.wait_until_settled(Instant::now() + self.round_timeout);
+        let after = self.wait_until_ready(Instant::now() + self.round_timeout);
         let recovery_time = after.is_ok().then(|| healed_at.elapsed());
         match &after {
             // Scripts select this event from the JSON report by its text.
@@ -128,14 +128,20 @@ impl Drill {
                 event_log.problems.push(format!("{error:#}"));
             }
         }
-        let executed = probes.executed(healed_at);
+        let executed = probes.count_executed(healed_at);
         let losses = self.losses(&fault_plan);
         std::thread::sleep(WARM_UP);
         let (fault, end) = (event_log.fault_at, Instant::now());
         let writers = load.finish(Instant::now() + self.round_timeout)?;
 
-        let observed =
-            Observations { writers, executed, losses, recovery_time, stop_outcome, recovered };
+        let observed = Observations {
+            writers,
+            probes_executed: executed,
+            losses,
+            recovery_time,
+            stop_outcome,
+            recovered,
+        };
         let mut outcome =
             self.outcome(number, &fault_plan, event_log, Span::new(fault, end), observed);
         self.check_guarantees(&mut outcome, after.ok().as_ref(), &before);
@@ -151,8 +157,9 @@ impl Drill {
         observed: Observations,
     ) -> RoundReport {
         let sum = |of: fn(&WriterOutcome) -> u64| observed.writers.iter().map(of).sum();
-        let (lost, backwards) = (sum(|one| one.lost), sum(|one| one.non_monotonic));
-        let contradictions = sum(|one| one.violations);
+        let (lost, backwards) =
+            (sum(|writer| writer.lost_writes), sum(|writer| writer.non_monotonic_reads));
+        let contradictions = sum(|writer| writer.violations);
         let shards: Vec<_> = self
             .shard_targets
             .iter()
@@ -171,17 +178,17 @@ impl Drill {
             outage_ms: affected.map(|shard| shard.longest_gap_ms).max().unwrap_or(0),
             recovered: observed.recovered,
             back_after_ms: observed.recovery_time.map(millis),
-            stop_ms: observed.stop_outcome.took.map(millis),
+            stop_ms: observed.stop_outcome.duration.map(millis),
             exit_status: observed.stop_outcome.status,
             shards,
             lost_acknowledged: lost,
             reads_gone_backwards: backwards,
             contradictions,
             writes_to_the_frozen: probes_sent(self.fault, fault_plan),
-            executed_by_the_thawed: observed.executed,
+            executed_by_the_thawed: observed.probes_executed,
             loss_reports: observed.losses,
             events: event_log.events,
-            cell_ms: millis(span.cell),
+            cell_ms: millis(span.cell_duration),
             first_cell_ms: span.first_ms(),
             problems: event_log.problems,
         }
@@ -189,7 +196,7 @@ impl Drill {
 
     /// Returns the shard targets with the current masters first.
     fn current_targets(&self, report: &Report) -> Vec<ShardTarget> {
-        let now = |shard_target: &ShardTarget| {
+        let current = |shard_target: &ShardTarget| {
             let shard = report.shards.iter().find(|shard| shard.name == shard_target.shard);
             let nodes = shard.map(|shard| {
                 shard.members.iter().map(|node| node.address.clone()).collect::<Vec<_>>()
@@ -199,18 +206,18 @@ impl Drill {
                 ..shard_target.clone()
             }
         };
-        self.shard_targets.iter().map(now).collect()
+        self.shard_targets.iter().map(current).collect()
     }
 
     /// Waits until every shard serves and could survive a master failure, and all sentinels are up.
-    fn wait_until_settled(&self, deadline: Instant) -> anyhow::Result<Report> {
+    fn wait_until_ready(&self, deadline: Instant) -> anyhow::Result<Report> {
         let mut last = None;
-        let reached = wait_until(deadline, || {
+        let is_ready = wait_until(deadline, || {
             last = self.source.report(STATUS_TIMEOUT).ok();
             let all_up = |report: &Report| {
                 report.leader.is_some() && !report.sentinels.iter().any(|sentinel| sentinel.down)
             };
-            last.as_ref().is_some_and(|report| report.is_settled() && all_up(report))
+            last.as_ref().is_some_and(|report| report.is_ready() && all_up(report))
                 && self.sentinels.iter().all(|sentinel| {
                     let reply = self
                         .source
@@ -219,15 +226,13 @@ impl Drill {
                     reply.is_ok_and(|report| all_up(&report))
                 })
         });
-        ensure!(reached, "the group does not settle within {} s", self.round_timeout.as_secs());
+        ensure!(is_ready, "the group does not settle within {} s", self.round_timeout.as_secs());
         last.context("the sentinels reported their status a moment ago")
     }
 
     fn await_writes(&self, load: &Load) -> anyhow::Result<()> {
         let writing = wait_until(Instant::now() + self.round_timeout, || {
-            load.writers
-                .iter()
-                .all(|writer| writer.with_log(|observed| observed.acknowledged.len() > 20))
+            load.writers.iter().all(|writer| writer.with_log(|observed| observed.acks.len() > 20))
         });
         ensure!(writing, "not every shard accepts writes");
         Ok(())
@@ -294,23 +299,23 @@ impl Drill {
         let mut stop_outcome = StopOutcome::default();
         event_log.fault_at = Instant::now();
         // Act concurrently, so that no target notices another's failure first.
-        let done: Vec<anyhow::Result<Option<i32>>> = std::thread::scope(|scope| {
+        let results: Vec<anyhow::Result<Option<i32>>> = std::thread::scope(|scope| {
             let act = |target| scope.spawn(move || Target::act(target, action, &self.undo));
-            let acting: Vec<_> = fault_plan.targets.iter_mut().map(act).collect();
+            let threads: Vec<_> = fault_plan.targets.iter_mut().map(act).collect();
             let join = |thread: std::thread::ScopedJoinHandle<'_, _>| {
                 thread.join().unwrap_or_else(|_| Err(anyhow::anyhow!("a thread panicked")))
             };
-            acting.into_iter().map(join).collect()
+            threads.into_iter().map(join).collect()
         });
         for target in &fault_plan.targets {
             event_log
                 .record_at(event_log.fault_at, format!("{} {}", action.name(), target.address));
         }
         if action == Action::Stop {
-            stop_outcome.took = Some(event_log.fault_at.elapsed());
+            stop_outcome.duration = Some(event_log.fault_at.elapsed());
             event_log.record("the process has ended".to_owned());
         }
-        for status in done {
+        for status in results {
             stop_outcome.status = status?.or(stop_outcome.status);
         }
         Ok(stop_outcome)
@@ -358,13 +363,15 @@ impl Drill {
         false
     }
 
-    /// Records the shard's new master if the sentinels report one. Returns whether they do.
+    /// Records the shard's new master. Returns `false` if the sentinels have not reported it yet.
     fn record_successor(&self, shard: &ShardReport, event_log: &mut EventLog) -> bool {
         let Ok(report) = self.source.report(STATUS_TIMEOUT) else { return false };
-        let now = report.shards.iter().find(|known| known.name == shard.name);
-        let Some(now) = now.filter(|now| now.epoch > shard.epoch) else { return false };
-        let master = now.members.first().map_or("?", |node| node.address.as_str());
-        event_log.record(format!("the sentinels name {master}, epoch {}", now.epoch));
+        let current = report.shards.iter().find(|known| known.name == shard.name);
+        let Some(current) = current.filter(|current| current.epoch > shard.epoch) else {
+            return false;
+        };
+        let master = current.members.first().map_or("?", |node| node.address.as_str());
+        event_log.record(format!("the sentinels name {master}, epoch {}", current.epoch));
         true
     }
 
@@ -390,10 +397,10 @@ impl Drill {
         let mut losses: Vec<Loss> = Vec::new();
         wait_until(Instant::now() + LOSS_REPORT_TIMEOUT, || {
             let Ok(report) = self.source.report(STATUS_TIMEOUT) else { return false };
-            let Some(now) = report.shards.iter().find(|shard| shard.name == before.name) else {
+            let Some(current) = report.shards.iter().find(|shard| shard.name == before.name) else {
                 return true;
             };
-            let new = now.takeovers.iter().filter(|takeover| takeover.epoch > before.epoch);
+            let new = current.takeovers.iter().filter(|takeover| takeover.epoch > before.epoch);
             losses = new.map(Loss::from).collect();
             !master_survives || losses.iter().all(|loss| loss.exact)
         });
@@ -472,7 +479,7 @@ fn first_ack_from_successor(
     let mut writers = load.writers.iter().filter(|writer| writer.target.shard == shard.name);
     writers.find_map(|writer| {
         writer.with_log(|observed| {
-            let acknowledged = observed.acknowledged.iter().rev();
+            let acknowledged = observed.acks.iter().rev();
             let later = acknowledged.take_while(|(_, at, _)| *at > fault);
             let other = later.filter(|(_, _, node)| observed.nodes[*node] != master).last();
             other.map(|(_, at, node)| (*at, observed.nodes[*node].clone()))
@@ -495,7 +502,11 @@ fn probes_sent(fault: Fault, fault_plan: &FaultPlan) -> u64 {
 }
 
 impl FencingProbes {
-    fn prepare(drill: &Drill, fault_plan: &FaultPlan, run: &str) -> anyhow::Result<FencingProbes> {
+    fn prepare(
+        drill: &Drill,
+        fault_plan: &FaultPlan,
+        run_id: &str,
+    ) -> anyhow::Result<FencingProbes> {
         let shard_target = drill
             .shard_targets
             .iter()
@@ -509,7 +520,7 @@ impl FencingProbes {
         let clients = (0..FENCING_PROBES).map(|_| access.connect_with_timeout(master, timeout));
         Ok(FencingProbes {
             clients: clients.collect::<Result<_, _>>()?,
-            key: format!("drill:{{{}}}:{run}:ghost", shard_target.tag),
+            key: format!("drill:{{{}}}:{run_id}:ghost", shard_target.tag),
         })
     }
 
@@ -527,9 +538,9 @@ impl FencingProbes {
 
 impl SentProbes {
     /// Counts the writes acknowledged after the node resumed. An earlier reply means that the write
-    /// arrived before all of its threads had stopped.
-    fn executed(self, thawed: Instant) -> u64 {
+    /// arrived before all of the node's threads had stopped.
+    fn count_executed(self, thawed_at: Instant) -> u64 {
         let acknowledged = self.0.into_iter().filter_map(|thread| thread.join().ok().flatten());
-        acknowledged.filter(|at| *at >= thawed).count() as u64
+        acknowledged.filter(|at| *at >= thawed_at).count() as u64
     }
 }

@@ -14,12 +14,12 @@ const SUSPECT_PERIOD: Duration = Duration::from_millis(300);
 /// Period after a node's failure during which it gets a short timeout: it may be frozen, and
 /// waiting for it would delay finding its successor.
 const PROBATION_PERIOD: Duration = Duration::from_secs(5);
-/// The timeout during that period.
+/// Reply timeout during the probation period.
 const PROBATION_TIMEOUT: Duration = Duration::from_millis(30);
 /// Delay between attempts while no node serves.
 const RETRY_DELAY: Duration = Duration::from_millis(3);
 /// Maximum number of redirects per call.
-const HOPS_MAX: usize = 5;
+const REDIRECTS_MAX: usize = 5;
 
 /// The reason a call failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub(super) enum CallError {
     /// No connection: the command was not sent.
     Unreachable,
     /// The connection closed before the reply. The outcome is unknown.
-    Lost,
+    ConnectionLost,
     /// The reply timed out. The outcome is unknown.
     TimedOut,
 }
@@ -40,7 +40,7 @@ impl CallError {
         match self {
             CallError::Refused(label) => label,
             CallError::Unreachable => "unreachable",
-            CallError::Lost => "lost",
+            CallError::ConnectionLost => "lost",
             CallError::TimedOut => "timeout",
         }
     }
@@ -75,7 +75,7 @@ pub(super) struct Route {
 }
 
 impl Route {
-    /// A client that begins at the first of these nodes.
+    /// Creates a client that connects to the first of `nodes` initially.
     pub(super) fn new(nodes: &[String], setup: &ConnectionSetup, timeout: Duration) -> Route {
         Route {
             target: nodes[0].clone(),
@@ -89,13 +89,15 @@ impl Route {
 
     /// Sends a command once to the presumed master. After an error, the next call tries another
     /// node.
-    pub(super) fn call(&mut self, words: &[&str]) -> CallResult {
+    pub(super) fn call(&mut self, argv: &[&str]) -> CallResult {
         let mut redirects = 0;
         loop {
-            let outcome = match self.attempt(words) {
+            let outcome = match self.attempt(argv) {
                 Ok(value) => Ok((value, self.target.clone())),
-                Err(ClientError::Refused(_, text)) => match moved_to(&text) {
-                    Some(address) if redirects < HOPS_MAX as u64 && !self.is_suspect(&address) => {
+                Err(ClientError::ErrorReply(_, text)) => match moved_to(&text) {
+                    Some(address)
+                        if redirects < REDIRECTS_MAX as u64 && !self.is_suspect(&address) =>
+                    {
                         redirects += 1;
                         self.switch_to(address);
                         continue;
@@ -104,10 +106,10 @@ impl Route {
                     None => Err(CallError::Refused(first_word(&text))),
                 },
                 Err(ClientError::Unreachable(..)) => Err(CallError::Unreachable),
-                Err(ClientError::Broken(_, error)) if is_timeout(&error) => {
-                    Err(CallError::TimedOut)
+                Err(ClientError::Io(_, error)) if is_timeout(&error) => Err(CallError::TimedOut),
+                Err(ClientError::Io(..) | ClientError::NotRedis(_)) => {
+                    Err(CallError::ConnectionLost)
                 }
-                Err(ClientError::Broken(..) | ClientError::NotRedis(_)) => Err(CallError::Lost),
             };
             if let Err(failure) = &outcome {
                 self.try_next_node(failure);
@@ -119,11 +121,11 @@ impl Route {
     /// Retries until the call succeeds. Returns the last error at the deadline.
     pub(super) fn call_with_retry(
         &mut self,
-        words: &[&str],
+        argv: &[&str],
         deadline: Instant,
     ) -> Result<Value, CallError> {
         loop {
-            match self.call(words).outcome {
+            match self.call(argv).outcome {
                 Ok((value, _)) => return Ok(value),
                 Err(failure) if Instant::now() >= deadline => return Err(failure),
                 Err(_) => {}
@@ -131,7 +133,7 @@ impl Route {
         }
     }
 
-    fn attempt(&mut self, words: &[&str]) -> Result<Value, ClientError> {
+    fn attempt(&mut self, argv: &[&str]) -> Result<Value, ClientError> {
         if self.client.is_none() {
             let timeout = if self.failed_within(&self.target, PROBATION_PERIOD) {
                 self.timeout.min(PROBATION_TIMEOUT)
@@ -145,8 +147,8 @@ impl Route {
             self.client = Some(client);
         }
         let client = self.client.as_mut().expect("connected above");
-        let outcome = client.call(words);
-        if !matches!(outcome, Ok(_) | Err(ClientError::Refused(..))) {
+        let outcome = client.call(argv);
+        if !matches!(outcome, Ok(_) | Err(ClientError::ErrorReply(..))) {
             self.client = None;
         } else if self.failed_within(&self.target, PROBATION_PERIOD) {
             // The node replied, so reconnect with the normal timeout.
@@ -199,8 +201,8 @@ fn first_word(text: &str) -> String {
 
 /// Parses the address from `MOVED <slot> <address>`.
 fn moved_to(text: &str) -> Option<String> {
-    let mut words = text.split(' ');
-    (words.next() == Some("MOVED")).then(|| words.nth(1).map(str::to_owned))?
+    let mut fields = text.split(' ');
+    (fields.next() == Some("MOVED")).then(|| fields.nth(1).map(str::to_owned))?
 }
 
 #[cfg(test)]

@@ -26,13 +26,13 @@ pub(super) enum Action {
     Stop,
     /// `SIGKILL`.
     Kill,
-    /// Restart it with the same command line and environment.
+    /// Restart the process with the same command line and environment.
     Start,
     /// `SIGSTOP`.
     Freeze,
     /// `SIGCONT`.
     Thaw,
-    /// Partition it from the other nodes and the sentinels.
+    /// Partition the node from the other nodes and the sentinels.
     Isolate,
     /// Heal the partition.
     Heal,
@@ -72,9 +72,9 @@ struct Local {
     program: PathBuf,
     arguments: Vec<OsString>,
     environment: Vec<(OsString, OsString)>,
-    folder: PathBuf,
+    cwd: PathBuf,
     output: Option<PathBuf>,
-    /// Set if the drill started it.
+    /// The child handle, if the drill started the process.
     child: Option<Child>,
 }
 
@@ -89,7 +89,7 @@ impl Target {
         hook: Option<&[String]>,
     ) -> anyhow::Result<Target> {
         let controller = match hook {
-            Some(words) => Controller::Hook(words.to_vec()),
+            Some(argv) => Controller::Hook(argv.to_vec()),
             None => {
                 Controller::Local(Box::new(Local::find(address, access).with_context(|| {
                     format!("{address} is not a process of this machine; use --exec to control it")
@@ -116,22 +116,22 @@ impl Target {
                     let pid = local.pid;
                     Box::new(move || signal(pid, Signal::CONT))
                 }
-                Controller::Hook(words) => {
-                    let (words, address) = (words.clone(), self.address.clone());
-                    Box::new(move || run_hook(&words, inverse, &address).map(drop))
+                Controller::Hook(argv) => {
+                    let (argv, address) = (argv.clone(), self.address.clone());
+                    Box::new(move || run_hook(&argv, inverse, &address).map(drop))
                 }
             };
             undo.add(&self.address, step);
         }
-        let done = match &mut self.controller {
+        let exit_status = match &mut self.controller {
             Controller::Local(local) => local.act(action),
-            Controller::Hook(words) => run_hook(words, action, &self.address),
+            Controller::Hook(argv) => run_hook(argv, action, &self.address),
         }
         .with_context(|| format!("{} {}", action.name(), self.address))?;
         if matches!(action, Action::Thaw | Action::Heal) {
             undo.remove(&self.address);
         }
-        Ok(done)
+        Ok(exit_status)
     }
 }
 
@@ -140,16 +140,17 @@ fn signal(pid: u32, signal: Signal) -> anyhow::Result<()> {
     kill_process(raw, signal).with_context(|| format!("signalling process {pid}"))
 }
 
-fn run_hook(words: &[String], action: Action, address: &str) -> anyhow::Result<Option<i32>> {
+fn run_hook(argv: &[String], action: Action, address: &str) -> anyhow::Result<Option<i32>> {
     let substitute =
         |word: &String| word.replace("{action}", action.name()).replace("{node}", address);
     // Without placeholders, the action and the address are appended.
-    let appended = !words.iter().any(|word| word.contains("{action}") || word.contains("{node}"));
-    let mut words: Vec<String> = words.iter().map(substitute).collect();
-    if appended {
-        words.extend([action.name().to_owned(), address.to_owned()]);
+    let should_append =
+        !argv.iter().any(|word| word.contains("{action}") || word.contains("{node}"));
+    let mut argv: Vec<String> = argv.iter().map(substitute).collect();
+    if should_append {
+        argv.extend([action.name().to_owned(), address.to_owned()]);
     }
-    let [program, arguments @ ..] = words.as_slice() else { bail!("--exec is empty") };
+    let [program, arguments @ ..] = argv.as_slice() else { bail!("--exec is empty") };
     let status = Command::new(program)
         .args(arguments)
         .stdin(Stdio::null())
@@ -197,7 +198,7 @@ impl Local {
             pid,
             program: fs::read_link(at.join("exe"))?,
             environment: environment.collect(),
-            folder: fs::read_link(at.join("cwd"))?,
+            cwd: fs::read_link(at.join("cwd"))?,
             output,
             arguments,
             child: None,
@@ -231,7 +232,7 @@ impl Local {
     fn wait_for_exit(&mut self) -> anyhow::Result<Option<i32>> {
         let mut code = None;
         let deadline = Instant::now() + EXIT_TIMEOUT;
-        let ended = wait_until(deadline, || match &mut self.child {
+        let has_exited = wait_until(deadline, || match &mut self.child {
             Some(child) => match child.try_wait() {
                 Ok(Some(status)) => {
                     code = status.code();
@@ -241,7 +242,12 @@ impl Local {
             },
             None => !is_running(self.pid),
         });
-        ensure!(ended, "process {} did not exit within {} s", self.pid, EXIT_TIMEOUT.as_secs());
+        ensure!(
+            has_exited,
+            "process {} did not exit within {} s",
+            self.pid,
+            EXIT_TIMEOUT.as_secs()
+        );
         self.child = None;
         Ok(code)
     }
@@ -250,7 +256,7 @@ impl Local {
         let mut command = Command::new(restart_path(&self.program));
         let [name, arguments @ ..] = self.arguments.as_slice() else { bail!("no command line") };
         command.arg0(name).args(arguments).env_clear().envs(self.environment.iter().cloned());
-        command.current_dir(&self.folder).stdin(Stdio::null()).process_group(0);
+        command.current_dir(&self.cwd).stdin(Stdio::null()).process_group(0);
         match &self.output {
             Some(path) => {
                 let log = fs::OpenOptions::new().append(true).open(path)?;
@@ -262,18 +268,18 @@ impl Local {
         }
         let child =
             command.spawn().with_context(|| format!("starting {}", self.program.display()))?;
-        let before = std::mem::replace(&mut self.pid, child.id());
+        let old_pid = std::mem::replace(&mut self.pid, child.id());
         self.child = Some(child);
-        self.update_pid_file(before);
+        self.update_pid_file(old_pid);
         Ok(())
     }
 
     /// Updates the PID file through which `slotward cluster up` finds the process.
-    fn update_pid_file(&self, before: u32) {
+    fn update_pid_file(&self, old_pid: u32) {
         let dir = self.arguments.windows(2).find(|pair| pair[0] == "--dir");
-        let Some(path) = dir.map(|pair| self.folder.join(&pair[1]).join("pid")) else { return };
+        let Some(path) = dir.map(|pair| self.cwd.join(&pair[1]).join("pid")) else { return };
         let old = fs::read_to_string(&path).unwrap_or_default();
-        if old.trim() == before.to_string() {
+        if old.trim() == old_pid.to_string() {
             // If this fails, `down` will not find the process.
             let _ = fs::write(path, format!("{}\n", self.pid));
         }
@@ -321,14 +327,14 @@ mod tests {
 
     #[test]
     fn hook_receives_action_and_node() {
-        let hook = |words: &str| {
-            let words: Vec<String> = words.split(' ').map(str::to_owned).collect();
-            run_hook(&words, Action::Kill, "h:7000")
+        let hook = |argv: &str| {
+            let argv: Vec<String> = argv.split(' ').map(str::to_owned).collect();
+            run_hook(&argv, Action::Kill, "h:7000")
         };
         assert!(hook("test {action}{node} = killh:7000").is_ok());
         assert!(hook("sh -c exit_1").is_err(), "what fails is an error");
-        let appended = ["sh", "-c", "test $0$1 = killh:7000"].map(str::to_owned);
-        assert!(run_hook(&appended, Action::Kill, "h:7000").is_ok());
+        let should_append = ["sh", "-c", "test $0$1 = killh:7000"].map(str::to_owned);
+        assert!(run_hook(&should_append, Action::Kill, "h:7000").is_ok());
     }
 
     #[test]

@@ -41,7 +41,7 @@ pub(super) fn on_interrupt(undo: &Undo) -> anyhow::Result<()> {
     let undo = undo.clone();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (mut interrupt, mut terminate) = {
-        let _inside = runtime.enter();
+        let _guard = runtime.enter();
         (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?)
     };
     let wait = move || {

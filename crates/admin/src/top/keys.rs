@@ -16,9 +16,9 @@ use crate::client::{Client, ClientError};
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of keys whose size is measured.
-const MEASURED_MAX: usize = 5000;
+const MEASURED_KEYS_MAX: usize = 5000;
 const SCAN_COUNT: &str = "200";
-const SHOWN: usize = 10;
+const TOP_KEYS_MAX: usize = 10;
 /// Duration of hot key sampling.
 const SAMPLE_SECONDS: &str = "3";
 
@@ -56,8 +56,8 @@ pub(super) fn find(access: &Access, address: &str) -> CostlyKeys {
 }
 
 fn largest(node: &mut Client, found: &mut CostlyKeys) -> Result<(), ClientError> {
-    // A cluster replica redirects without it. Other servers may refuse it.
-    let _optional = node.call(&["READONLY"]);
+    // Without `READONLY`, a cluster replica redirects. Other servers may reject the command.
+    let _result = node.call(&["READONLY"]);
     let mut cursor = "0".to_owned();
     loop {
         let page = node.call(&["SCAN", &cursor, "COUNT", SCAN_COUNT])?;
@@ -70,16 +70,16 @@ fn largest(node: &mut Client, found: &mut CostlyKeys) -> Result<(), ClientError>
         }
         node.send(&request)?;
         for key in &keys {
-            // A key may be gone meanwhile.
+            // The key may have been deleted since the scan.
             if let Some(bytes) = node.receive()?.as_integer() {
                 found.largest.push((printable(key), bytes.unsigned_abs()));
             }
         }
         found.measured += keys.len();
         found.largest.sort_by_key(|(_, bytes)| Reverse(*bytes));
-        found.largest.truncate(SHOWN);
+        found.largest.truncate(TOP_KEYS_MAX);
         cursor = next.as_str().unwrap_or("0").to_owned();
-        if cursor == "0" || found.measured >= MEASURED_MAX {
+        if cursor == "0" || found.measured >= MEASURED_KEYS_MAX {
             return Ok(());
         }
     }
@@ -92,11 +92,11 @@ fn hottest(node: &mut Client) -> Result<Vec<(String, u64)>, ClientError> {
             thread::sleep(Duration::from_secs(
                 SAMPLE_SECONDS.parse().expect("SAMPLE_SECONDS is numeric"),
             ));
-            // It may have ended by itself.
+            // Sampling may have stopped already.
             node.call(&["HOTKEYS", "STOP"])?;
         }
         // Another client's sampling is running. Use its results so far and leave it running.
-        Err(ClientError::Refused(_, text)) if text.contains("already in progress") => {}
+        Err(ClientError::ErrorReply(_, text)) if text.contains("already in progress") => {}
         Err(error) => return Err(error),
     }
     let reply = node.call(&["HOTKEYS", "GET"])?;

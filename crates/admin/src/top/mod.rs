@@ -28,7 +28,7 @@ use keys::CostlyKeys;
 use page::COLUMNS;
 use sample::Row;
 use screen::Screen;
-use watch::{STATUS_TIMEOUT, Watch};
+use watch::{NodePoller, STATUS_TIMEOUT};
 
 /// Default seed: the first node that `slotward cluster up` starts.
 const DEFAULT_SEED: &str = "127.0.0.1:7000";
@@ -83,27 +83,27 @@ fn top(access: &Access, options: &Options) -> anyhow::Result<()> {
         std::io::stdout().is_terminal() && std::io::stdin().is_terminal(),
         "no terminal: use --once for a single table, or --json"
     );
-    let mut watch = Watch::start(&access, interval)?;
+    let mut watch = NodePoller::start(&access, interval)?;
     let screen = Screen::open()?;
-    let pressed = screen.keys()?;
+    let key_presses = screen.keys()?;
     let mut view = TopView { access, ..TopView::default() };
     loop {
         watch.discover_nodes();
         view.problems = watch.problems();
         let (lines, selected) = view.draw(watch.rows(), screen.height());
         screen.draw(&lines, selected)?;
-        match pressed.recv_timeout(REDRAW_INTERVAL) {
+        match key_presses.recv_timeout(REDRAW_INTERVAL) {
             Ok(key) if screen::is_quit(&key) => return Ok(()),
             Ok(key) => view.on_key(&key),
             Err(RecvTimeoutError::Timeout) => {}
-            // The terminal is gone.
+            // The terminal was closed.
             Err(RecvTimeoutError::Disconnected) => return Ok(()),
         }
     }
 }
 
 fn once(access: &Access, options: &Options) -> anyhow::Result<()> {
-    let watch = Watch::start(access, ONCE_PERIOD)?;
+    let watch = NodePoller::start(access, ONCE_PERIOD)?;
     watch.await_status(Instant::now() + STATUS_TIMEOUT);
     watch.await_samples(Instant::now() + ONCE_PERIOD * 3);
     let (rows, problems) = (watch.rows(), watch.problems());
@@ -143,7 +143,7 @@ struct TopView {
     /// Cluster-wide problems.
     problems: Vec<String>,
     /// The sort column.
-    column: usize,
+    sort_column: usize,
     is_reversed: bool,
     /// The nodes in the order in which they were last shown.
     order: Vec<String>,
@@ -158,7 +158,7 @@ struct TopView {
 impl TopView {
     /// Returns the screen's lines and the index of the highlighted one.
     fn draw(&mut self, mut rows: Vec<Row>, height: usize) -> (Vec<String>, Option<usize>) {
-        page::sort(&mut rows, self.column, self.is_reversed);
+        page::sort(&mut rows, self.sort_column, self.is_reversed);
         self.order = rows.iter().map(|row| row.node.clone()).collect();
         let at = self.selected.as_ref().and_then(|name| self.order.iter().position(|n| n == name));
         let at = at.unwrap_or(0);
@@ -171,11 +171,11 @@ impl TopView {
             lines.extend(page::node(row, found.as_ref().and_then(Option::as_ref), found.is_some()));
             return (lines, None);
         }
-        let sorts =
-            COLUMNS.iter().map(|column| column.key.to_string()).collect::<Vec<_>>().concat();
-        let help = format!(" ↑↓ enter: node details   {sorts}: sort   i: reverse   q: quit");
+        let sort_keys =
+            COLUMNS.iter().map(|column| column.hotkey.to_string()).collect::<Vec<_>>().concat();
+        let help = format!(" ↑↓ enter: node details   {sort_keys}: sort   i: reverse   q: quit");
         let mut lines = vec![help];
-        // At least half of the window is left to the nodes.
+        // Reserve at least half of the window for the node table.
         let problems = self.problems.iter().take(height.saturating_sub(HEADER_LINES) / 2);
         let head = HEADER_LINES + problems.len();
         lines.extend(problems.map(|problem| page::problem(problem)));
@@ -201,9 +201,9 @@ impl TopView {
             Key::Escape | Key::ArrowLeft | Key::Backspace => self.shows_details = false,
             Key::Char('k') if self.shows_details => self.start_key_search(),
             Key::Char('i') => self.is_reversed = !self.is_reversed,
-            Key::Char(letter) if !self.shows_details => {
-                if let Some(column) = COLUMNS.iter().position(|column| column.key == *letter) {
-                    self.column = column;
+            Key::Char(ch) if !self.shows_details => {
+                if let Some(column) = COLUMNS.iter().position(|column| column.hotkey == *ch) {
+                    self.sort_column = column;
                     self.is_reversed = false;
                 }
             }
@@ -222,7 +222,7 @@ impl TopView {
             let found = keys::find(&access, &node);
             keys.lock().insert(node, Some(found));
         };
-        // Without a thread the keys stay unknown.
+        // If the thread cannot be spawned, no keys are shown.
         let _ = thread::Builder::new().name("top-keys".to_owned()).spawn(search);
     }
 }

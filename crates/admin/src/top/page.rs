@@ -9,8 +9,8 @@ use super::sample::{Row, SlowlogEntry};
 pub(super) struct Column {
     /// The column's title.
     title: &'static str,
-    /// The key that sorts by it.
-    pub(super) key: char,
+    /// The hotkey that sorts by this column.
+    pub(super) hotkey: char,
     /// The sort key, largest first.
     rank: fn(&Row) -> f64,
     render: fn(&Row) -> String,
@@ -18,66 +18,66 @@ pub(super) struct Column {
 
 /// The columns. The first is sorted by name.
 pub(super) const COLUMNS: [Column; 13] = [
-    Column { title: "node", key: 'n', rank: |_| 0.0, render: |row| row.node.clone() },
-    Column { title: "role", key: 'r', rank: is_master, render: |row| text(row.role.as_deref()) },
+    Column { title: "node", hotkey: 'n', rank: |_| 0.0, render: |row| row.node.clone() },
+    Column { title: "role", hotkey: 'r', rank: is_master, render: |row| text(row.role.as_deref()) },
     Column {
         title: "ops/s",
-        key: 'o',
+        hotkey: 'o',
         rank: |row| row.ops_per_second.unwrap_or(-1.0),
         render: |row| rate(row.ops_per_second),
     },
     Column {
         title: "p50",
-        key: '5',
+        hotkey: '5',
         rank: |row| sort_key(row.p50_usec),
         render: |row| micros(row.p50_usec),
     },
     Column {
         title: "p99",
-        key: '9',
+        hotkey: '9',
         rank: |row| sort_key(row.p99_usec),
         render: |row| micros(row.p99_usec),
     },
-    Column { title: "cpu", key: 'c', rank: |row| row.processors.unwrap_or(-1.0), render: load },
+    Column { title: "cpu", hotkey: 'c', rank: |row| row.processors.unwrap_or(-1.0), render: load },
     Column {
         title: "memory",
-        key: 'm',
+        hotkey: 'm',
         rank: |row| sort_key(row.memory_bytes),
         render: |row| bytes(row.memory_bytes),
     },
     Column {
         title: "of limit",
-        key: 'u',
+        hotkey: 'u',
         rank: memory_fraction,
         render: |row| percent(memory_fraction(row)),
     },
     Column {
         title: "keys",
-        key: 'k',
+        hotkey: 'k',
         rank: |row| sort_key(row.keys),
         render: |row| rate(row.keys.map(|keys| keys as f64)),
     },
     Column {
         title: "evicted/s",
-        key: 'e',
+        hotkey: 'e',
         rank: |row| row.evicted_per_second.unwrap_or(-1.0),
         render: |row| rate(row.evicted_per_second),
     },
     Column {
         title: "hits",
-        key: 'h',
+        hotkey: 'h',
         rank: |row| row.hit_ratio.unwrap_or(-1.0),
         render: |row| percent(row.hit_ratio.unwrap_or(-1.0)),
     },
     Column {
         title: "lag",
-        key: 'l',
+        hotkey: 'l',
         rank: |row| sort_key(row.lag_bytes),
         render: |row| bytes(row.lag_bytes),
     },
     Column {
         title: "clients",
-        key: 't',
+        hotkey: 't',
         rank: |row| sort_key(row.clients),
         render: |row| rate(row.clients.map(|clients| clients as f64)),
     },
@@ -115,7 +115,7 @@ pub(super) fn nodes(rows: &[Row]) -> Vec<String> {
         Some(why) => vec![row.node.clone(), format!("silent: {why}")],
         None => COLUMNS.iter().map(|column| (column.render)(row)).collect(),
     });
-    // A long reason would make its column wide.
+    // Keep error rows out of the table, so that a long message does not widen a column.
     let (reasons, cells): (Vec<_>, Vec<_>) = cells.partition(|cells| cells.len() == 2);
     let mut lines = columns(titles, cells, 2);
     let mut reachable = lines.split_off(lines.len().min(1)).into_iter();
@@ -185,7 +185,7 @@ fn key_lines(found: &CostlyKeys) -> Vec<String> {
     lines
 }
 
-/// A table without lines between its cells. The first columns are text, the others numbers.
+/// Renders a borderless table. Columns after the first `text_columns` are right-aligned.
 fn columns(titles: Vec<String>, rows: Vec<Vec<String>>, text_columns: usize) -> Vec<String> {
     let count = titles.len();
     let mut table = Table::new();
@@ -204,7 +204,7 @@ fn text(text: Option<&str>) -> String {
     text.unwrap_or("-").to_owned()
 }
 
-/// A number with at most four digits.
+/// Formats a number with at most four digits.
 fn rate(number: Option<f64>) -> String {
     match number {
         None => "-".to_owned(),
@@ -226,21 +226,21 @@ fn micros(time: Option<u64>) -> String {
 
 fn bytes(count: Option<u64>) -> String {
     const UNITS: [&str; 5] = ["B", "K", "M", "G", "T"];
-    let Some(mut left) = count.map(|count| count as f64) else { return "-".to_owned() };
+    let Some(mut value) = count.map(|count| count as f64) else { return "-".to_owned() };
     let mut unit = 0;
-    while left >= 1000.0 && unit + 1 < UNITS.len() {
-        left /= 1024.0;
+    while value >= 1000.0 && unit + 1 < UNITS.len() {
+        value /= 1024.0;
         unit += 1;
     }
-    if unit > 0 && left < 10.0 {
-        format!("{left:.1}{}", UNITS[unit])
+    if unit > 0 && value < 10.0 {
+        format!("{value:.1}{}", UNITS[unit])
     } else {
-        format!("{left:.0}{}", UNITS[unit])
+        format!("{value:.0}{}", UNITS[unit])
     }
 }
 
-fn percent(part: f64) -> String {
-    if part < 0.0 { "-".to_owned() } else { format!("{:.0} %", part * 100.0) }
+fn percent(fraction: f64) -> String {
+    if fraction < 0.0 { "-".to_owned() } else { format!("{:.0} %", fraction * 100.0) }
 }
 
 fn load(row: &Row) -> String {
@@ -266,7 +266,7 @@ mod tests {
     fn sorting_keeps_unreachable_nodes_in_position() {
         let silent = Row { silent: Some("no answer".to_owned()), ..row("b:1", 50.0) };
         let mut rows = vec![row("a:1", 20.0), silent, row("c:1", 123_456.0)];
-        let by = |key| COLUMNS.iter().position(|column| column.key == key).unwrap();
+        let by = |key| COLUMNS.iter().position(|column| column.hotkey == key).unwrap();
         sort(&mut rows, by('o'), false);
         let lines = nodes(&rows);
         let begins: Vec<&str> =
@@ -280,7 +280,7 @@ mod tests {
 
     #[test]
     fn column_sort_keys_are_unique() {
-        let mut keys: Vec<char> = COLUMNS.iter().map(|column| column.key).collect();
+        let mut keys: Vec<char> = COLUMNS.iter().map(|column| column.hotkey).collect();
         keys.sort_unstable();
         keys.dedup();
         assert_eq!(keys.len(), COLUMNS.len());

@@ -13,14 +13,14 @@ pub(super) struct Sample {
     at: Instant,
     /// `INFO`.
     info: String,
-    commands: BTreeMap<String, Command>,
+    commands: BTreeMap<String, CommandStats>,
     /// The last slow commands, newest first.
-    slow: Vec<SlowlogEntry>,
+    slowlog: Vec<SlowlogEntry>,
 }
 
-/// All executions of a command since the node started.
+/// A command's cumulative statistics since the node started.
 #[derive(Debug, Clone, Default, PartialEq)]
-struct Command {
+struct CommandStats {
     calls: u64,
     usec: u64,
     /// Cumulative histogram: calls by upper latency bound in microseconds.
@@ -45,7 +45,7 @@ pub(super) struct CommandRate {
     pub(super) calls_per_second: f64,
     pub(super) mean_usec: f64,
     pub(super) p99_usec: Option<u64>,
-    /// The fraction of one CPU that it used.
+    /// The command's CPU usage, in cores.
     pub(super) load: f64,
 }
 
@@ -87,8 +87,8 @@ pub(super) const SAMPLE_COMMANDS: [&[&str]; 4] =
 impl Sample {
     /// Parses the replies. Only `INFO` is required: older servers lack some of the rest.
     pub(super) fn read(at: Instant, replies: [Option<Value>; 4]) -> Option<Sample> {
-        let [info, stats, histograms, slow] = replies;
-        let mut commands: BTreeMap<String, Command> = BTreeMap::new();
+        let [info, stats, histograms, slowlog] = replies;
+        let mut commands: BTreeMap<String, CommandStats> = BTreeMap::new();
         let stats = stats.as_ref().and_then(Value::as_str).unwrap_or_default();
         for (name, value) in fields(stats) {
             let Some(name) = name.strip_prefix("cmdstat_") else { continue };
@@ -106,12 +106,12 @@ impl Sample {
                 |(micros, count): (&Value, &Value)| Some((unsigned(micros)?, unsigned(count)?));
             command.histogram = pairs(steps).into_iter().filter_map(step).collect();
         }
-        let slow = slow.iter().flat_map(|value| value.as_array().unwrap_or_default());
+        let slowlog = slowlog.iter().flat_map(|value| value.as_array().unwrap_or_default());
         Some(Sample {
             at,
             info: info?.as_str()?.to_owned(),
             commands,
-            slow: slow.filter_map(slow_entry).collect(),
+            slowlog: slowlog.filter_map(slow_entry).collect(),
         })
     }
 
@@ -153,7 +153,7 @@ impl Sample {
             name.strip_prefix("db")?.parse::<u32>().ok()?;
             rest.split(',').next()?.parse::<u64>().ok()
         });
-        let (commands, all) = self.commands_since(before, seconds);
+        let (commands, histogram) = self.commands_since(before, seconds);
         Row {
             node: node.to_owned(),
             role: field(&self.info, "role").map(|role| match role {
@@ -161,8 +161,8 @@ impl Sample {
                 other => other.to_owned(),
             }),
             ops_per_second: rate("total_commands_processed"),
-            p50_usec: quantile(&all, 0.5),
-            p99_usec: quantile(&all, 0.99),
+            p50_usec: quantile(&histogram, 0.5),
+            p99_usec: quantile(&histogram, 0.99),
             memory_bytes: self.integer("used_memory"),
             memory_limit_bytes: self.integer("maxmemory"),
             keys: Some(keys.sum()),
@@ -175,7 +175,7 @@ impl Sample {
             in_bytes_per_second: rate("total_net_input_bytes"),
             out_bytes_per_second: rate("total_net_output_bytes"),
             commands,
-            slow: self.slow.clone(),
+            slow: self.slowlog.clone(),
             silent: None,
         }
     }
@@ -186,9 +186,9 @@ impl Sample {
         before: Option<&Sample>,
         seconds: f64,
     ) -> (Vec<CommandRate>, BTreeMap<u64, u64>) {
-        let (mut rates, mut all) = (Vec::new(), BTreeMap::new());
-        let Some(before) = before else { return (rates, all) };
-        let none = Command::default();
+        let (mut rates, mut histogram) = (Vec::new(), BTreeMap::new());
+        let Some(before) = before else { return (rates, histogram) };
+        let none = CommandStats::default();
         for (name, now) in &self.commands {
             let old = before.commands.get(name).unwrap_or(&none);
             let calls = now.calls.saturating_sub(old.calls);
@@ -196,7 +196,9 @@ impl Sample {
                 continue;
             }
             let buckets = now.histogram_since(old);
-            buckets.iter().for_each(|(micros, count)| *all.entry(*micros).or_default() += count);
+            buckets
+                .iter()
+                .for_each(|(micros, count)| *histogram.entry(*micros).or_default() += count);
             let usec = now.usec.saturating_sub(old.usec) as f64;
             rates.push(CommandRate {
                 name: name.clone(),
@@ -207,17 +209,18 @@ impl Sample {
             });
         }
         rates.sort_by(|a, b| b.load.total_cmp(&a.load));
-        (rates, all)
+        (rates, histogram)
     }
 }
 
-impl Command {
+impl CommandStats {
     /// Returns the non-cumulative latency histogram since `old`.
-    fn histogram_since(&self, old: &Command) -> BTreeMap<u64, u64> {
+    fn histogram_since(&self, old: &CommandStats) -> BTreeMap<u64, u64> {
         let (mut buckets, mut counted) = (BTreeMap::new(), 0);
         for (&micros, &count) in &self.histogram {
-            let known = old.histogram.range(..=micros).next_back().map_or(0, |(_, count)| *count);
-            let new = count.saturating_sub(known);
+            let old_count =
+                old.histogram.range(..=micros).next_back().map_or(0, |(_, count)| *count);
+            let new = count.saturating_sub(old_count);
             buckets.insert(micros, new.saturating_sub(counted));
             counted = counted.max(new);
         }
@@ -228,13 +231,13 @@ impl Command {
 /// Returns the latency bound at quantile `fraction`.
 fn quantile(buckets: &BTreeMap<u64, u64>, fraction: f64) -> Option<u64> {
     let total: u64 = buckets.values().sum();
-    let wanted = (total as f64 * fraction).ceil() as u64;
+    let rank = (total as f64 * fraction).ceil() as u64;
     let mut sum = 0;
     let mut steps = buckets.iter().filter(|(_, count)| **count > 0);
     steps
         .find(|(_, count)| {
             sum += **count;
-            sum >= wanted
+            sum >= rank
         })
         .map(|(micros, _)| *micros)
 }
@@ -263,11 +266,11 @@ fn slow_entry(entry: &Value) -> Option<SlowlogEntry> {
 
 /// Escapes control characters, so that client data cannot control the operator's terminal.
 pub(super) fn printable(bytes: &[u8]) -> String {
-    let shown = |letter: char| match letter.is_control() {
-        true => letter.escape_default().to_string(),
-        false => letter.to_string(),
+    let escape = |ch: char| match ch.is_control() {
+        true => ch.escape_default().to_string(),
+        false => ch.to_string(),
     };
-    String::from_utf8_lossy(bytes).chars().map(shown).collect()
+    String::from_utf8_lossy(bytes).chars().map(escape).collect()
 }
 
 #[cfg(test)]

@@ -70,12 +70,12 @@ impl Screen {
 
     /// Returns a channel of key presses that ends after the quit key.
     pub(super) fn keys(&self) -> anyhow::Result<Receiver<Key>> {
-        let (pressed, keys) = sync_channel(16);
+        let (sender, keys) = sync_channel(16);
         let term = self.term.clone();
         let read = move || {
             while let Ok(key) = term.read_key_raw() {
                 let is_last = is_quit(&key);
-                if pressed.send(key).is_err() || is_last {
+                if sender.send(key).is_err() || is_last {
                     return;
                 }
             }
@@ -102,7 +102,7 @@ pub(super) fn is_quit(key: &Key) -> bool {
 fn restore_on_signals(settings: Settings) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
     let (mut interrupt, mut terminate, mut hangup) = {
-        let _inside = runtime.enter();
+        let _guard = runtime.enter();
         (
             signal(SignalKind::interrupt())?,
             signal(SignalKind::terminate())?,

@@ -22,15 +22,15 @@ const DISCOVERY_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout for a node to relay its sentinels' status.
 pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of nodes queried for the status.
-const RELAYS: usize = 3;
+const STATUS_RELAYS_MAX: usize = 3;
 /// Stack size of a polling thread.
 const STACK_BYTES: usize = 256 << 10;
 
 /// A node's last two samples, or its error.
 #[derive(Debug, Default)]
 struct NodeSamples {
-    before: Option<Sample>,
-    now: Option<Sample>,
+    previous: Option<Sample>,
+    latest: Option<Sample>,
     error: Option<String>,
 }
 
@@ -38,7 +38,7 @@ type Nodes = Arc<Mutex<BTreeMap<String, NodeSamples>>>;
 
 /// The nodes and their latest samples.
 #[derive(Clone)]
-pub(super) struct Watch {
+pub(super) struct NodePoller {
     access: Access,
     interval: Duration,
     nodes: Nodes,
@@ -47,13 +47,13 @@ pub(super) struct Watch {
     discovered_at: Instant,
 }
 
-impl Watch {
+impl NodePoller {
     /// Starts polling every node at this interval.
-    pub(super) fn start(access: &Access, interval: Duration) -> anyhow::Result<Watch> {
+    pub(super) fn start(access: &Access, interval: Duration) -> anyhow::Result<NodePoller> {
         let access = access.clone();
         let found = all_nodes(&access)?;
         let discovered_at = Instant::now();
-        let mut watch = Watch {
+        let mut watch = NodePoller {
             access,
             interval,
             nodes: Nodes::default(),
@@ -61,7 +61,7 @@ impl Watch {
             discovered_at,
         };
         watch.add(found)?;
-        watch.in_background(Watch::refresh_status);
+        watch.in_background(NodePoller::refresh_status);
         Ok(watch)
     }
 
@@ -94,7 +94,7 @@ impl Watch {
         });
     }
 
-    fn in_background(&self, work: fn(&mut Watch)) {
+    fn in_background(&self, work: fn(&mut NodePoller)) {
         let mut watch = self.clone();
         // If no thread can be spawned, keep the current state.
         let _ = thread::Builder::new().name("top-nodes".to_owned()).spawn(move || work(&mut watch));
@@ -104,7 +104,7 @@ impl Watch {
     fn refresh_status(&mut self) {
         let mut relays = self.access.seeds().to_vec();
         let reachable = self.rows().into_iter().filter(|row| row.silent.is_none());
-        relays.extend(reachable.map(|row| row.node).take(RELAYS));
+        relays.extend(reachable.map(|row| row.node).take(STATUS_RELAYS_MAX));
         relays.sort();
         relays.dedup();
         let source = SentinelOptions::default().source_or(&self.access, relays);
@@ -135,7 +135,7 @@ impl Watch {
 
     /// Waits until every node has two samples or an error, or until the deadline.
     pub(super) fn await_samples(&self, deadline: Instant) {
-        let is_ready = |state: &NodeSamples| state.before.is_some() || state.error.is_some();
+        let is_ready = |state: &NodeSamples| state.previous.is_some() || state.error.is_some();
         while Instant::now() < deadline && !self.nodes.lock().values().all(is_ready) {
             thread::sleep(Duration::from_millis(20));
         }
@@ -144,11 +144,11 @@ impl Watch {
     /// The current row of every node.
     pub(super) fn rows(&self) -> Vec<Row> {
         let nodes = self.nodes.lock();
-        let samples = nodes.values().filter_map(|state| state.now.as_ref());
+        let samples = nodes.values().filter_map(|state| state.latest.as_ref());
         let lags: BTreeMap<String, u64> = samples.flat_map(Sample::replica_lags).collect();
         let row = |(address, state): (&String, &NodeSamples)| {
-            let mut row = match &state.now {
-                Some(now) => now.row(address, state.before.as_ref()),
+            let mut row = match &state.latest {
+                Some(now) => now.row(address, state.previous.as_ref()),
                 None => Row { node: address.clone(), ..Row::default() },
             };
             row.lag_bytes = lags.get(address).copied().or(row.lag_bytes);
@@ -165,7 +165,8 @@ fn all_nodes(access: &Access) -> anyhow::Result<Vec<String>> {
     if topology.is_cluster {
         return Ok(access.nodes()?.into_iter().map(|line| line.address).collect());
     }
-    // A replica does not know its siblings. If its master is down, its view is all there is.
+    // Query the master, since a replica does not know its siblings. Fall back to the replica's view
+    // if the master is down.
     let masters = topology.shards.iter().map(|shard| shard.master.clone()).collect();
     let shards =
         access.with_seeds(masters).partial_topology().unwrap_or(topology).shards.into_iter();
@@ -180,7 +181,7 @@ fn poll_loop(nodes: &Nodes, access: &Access, address: &str, interval: Duration) 
         if let Some(state) = nodes.lock().get_mut(address) {
             match result {
                 Ok(sample) => {
-                    state.before = state.now.replace(sample);
+                    state.previous = state.latest.replace(sample);
                     state.error = None;
                 }
                 Err(error) => {
@@ -215,7 +216,7 @@ fn poll(
         match client.receive() {
             Ok(value) => *reply = Some(value),
             // Older servers and users without permission get errors for some commands.
-            Err(error @ ClientError::Refused(..)) => refusal = refusal.or(Some(error)),
+            Err(error @ ClientError::ErrorReply(..)) => refusal = refusal.or(Some(error)),
             Err(error) => return Err(error),
         }
     }

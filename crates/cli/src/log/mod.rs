@@ -24,7 +24,7 @@ use lines::LineFormatter;
 /// Dependencies whose routine messages are of no use to operators.
 const NOISY_TARGETS: &[&str] = &["openraft", "h2", "hyper", "hyper_util", "tonic", "tower"];
 
-/// Changes the filter of the log.
+/// Replaces the active log filter.
 static RELOAD_FILTER: OnceLock<Box<dyn Fn(Targets) + Send + Sync>> = OnceLock::new();
 
 /// Sets the minimum log level.
@@ -35,14 +35,14 @@ pub(crate) fn set_log_level(level: &str) {
 }
 
 fn targets(level: &str) -> Targets {
-    let (level, others) = match level {
+    let (level, dependency_level) = match level {
         "debug" => (LevelFilter::TRACE, LevelFilter::DEBUG),
         "verbose" => (LevelFilter::DEBUG, LevelFilter::INFO),
         "warning" => (LevelFilter::WARN, LevelFilter::ERROR),
         "nothing" => (LevelFilter::OFF, LevelFilter::OFF),
         _ => (LevelFilter::INFO, LevelFilter::ERROR),
     };
-    let noisy = NOISY_TARGETS.iter().map(|target| (*target, others));
+    let noisy = NOISY_TARGETS.iter().map(|target| (*target, dependency_level));
     Targets::new().with_default(level).with_targets(noisy)
 }
 
@@ -111,7 +111,7 @@ impl Write for LogFile {
 pub(crate) fn handle_sighup() -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
     let mut hangups = {
-        let _inside = runtime.enter();
+        let _guard = runtime.enter();
         signal(SignalKind::hangup())?
     };
     // The thread runs until the process exits.

@@ -42,8 +42,8 @@ const NAMES: &[(&str, Operation<'_>)] = &[
 
 pub(super) fn arop(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (key, from, to) = (call.key(1), call.index(2)?, call.index(3)?);
-    let named = NAMES.iter().find(|(name, _)| call.is_word(4, name));
-    let mut operation: Operation<'_> = named.ok_or(CmdError::text("ERR unknown operation"))?.1;
+    let entry = NAMES.iter().find(|(name, _)| call.is_keyword(4, name));
+    let mut operation: Operation<'_> = entry.ok_or(CmdError::text("ERR unknown operation"))?.1;
     if let Operation::Match(value) = &mut operation {
         if call.argv.len() != 6 {
             return Err(CmdError::text("ERR MATCH requires a value argument"));
@@ -75,7 +75,7 @@ fn empty_aggregate(operation: Operation<'_>) -> Aggregate {
 
 fn aggregate(array: &Array, from: u64, to: u64, operation: Operation<'_>) -> Aggregate {
     let mut outcome = empty_aggregate(operation);
-    // In ascending order whatever the order of the bounds: sums depend on it.
+    // Always iterate in ascending order: floating-point sums depend on the order.
     let _ = array.visit(from.min(to), from.max(to), &mut |_, element| {
         outcome = accumulate(operation, outcome, element);
         ControlFlow::Continue(())
@@ -90,13 +90,13 @@ fn accumulate(
 ) -> Aggregate {
     match outcome {
         Aggregate::Count(count) => {
-            let counts = match operation {
+            let is_match = match operation {
                 Operation::Match(value) => element.with_bytes(|text| text == value),
                 _ => true,
             };
-            Aggregate::Count(count + u64::from(counts))
+            Aggregate::Count(count + u64::from(is_match))
         }
-        Aggregate::Bits(bits) => Aggregate::Bits(match (bits, integer(element)) {
+        Aggregate::Bits(bits) => Aggregate::Bits(match (bits, to_integer(element)) {
             (None, found) => found,
             (bits, None) => bits,
             (Some(bits), Some(operand)) => Some(match operation {
@@ -105,7 +105,7 @@ fn accumulate(
                 _ => bits ^ operand,
             }),
         }),
-        Aggregate::Number(number) => Aggregate::Number(match (number, double(element)) {
+        Aggregate::Number(number) => Aggregate::Number(match (number, to_double(element)) {
             (None, found) => found,
             (number, None) => number,
             (Some(number), Some(operand)) => Some(match operation {
@@ -118,7 +118,7 @@ fn accumulate(
 }
 
 /// The element's numeric value, if any.
-fn double(element: ArrayElement<'_>) -> Option<f64> {
+fn to_double(element: ArrayElement<'_>) -> Option<f64> {
     match element {
         ArrayElement::Int(number) => Some(number as f64),
         ArrayElement::Decimal(decimal) => Some(decimal.to_f64()),
@@ -127,7 +127,7 @@ fn double(element: ArrayElement<'_>) -> Option<f64> {
 }
 
 /// The element's numeric value truncated to an integer, if it fits an `i64`.
-fn integer(element: ArrayElement<'_>) -> Option<i64> {
+fn to_integer(element: ArrayElement<'_>) -> Option<i64> {
     match element {
         ArrayElement::Int(number) => Some(number),
         ArrayElement::Bytes(text) => {
@@ -207,7 +207,7 @@ mod tests {
             (b"inf", None),
             (b"x", None),
         ] {
-            assert_eq!(integer(ArrayElement::Bytes(text)), want, "{}", text.escape_ascii());
+            assert_eq!(to_integer(ArrayElement::Bytes(text)), want, "{}", text.escape_ascii());
         }
     }
 }

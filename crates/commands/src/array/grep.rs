@@ -55,7 +55,7 @@ impl Predicate<'_> {
             }
             Predicate::Glob(pattern) => glob_match(pattern, text),
             Predicate::GlobNoCase(pattern) => glob_match_nocase(pattern, text),
-            Predicate::Regex(expression) => expression.is_match(text),
+            Predicate::Regex(regex) => regex.is_match(text),
         }
     }
 }
@@ -82,24 +82,24 @@ impl<'a> Query<'a> {
         while at < call.argv.len() {
             let value = || call.argv.get(at + 1).ok_or(CmdError::Syntax);
             let mut consumed = 2;
-            if call.is_word(at, "EXACT") {
+            if call.is_keyword(at, "EXACT") {
                 query.predicates.push(RawPredicate::Exact(value()?));
-            } else if call.is_word(at, "MATCH") {
+            } else if call.is_keyword(at, "MATCH") {
                 query.predicates.push(RawPredicate::Substring(value()?));
-            } else if call.is_word(at, "GLOB") {
+            } else if call.is_keyword(at, "GLOB") {
                 query.predicates.push(RawPredicate::Glob(value()?));
-            } else if call.is_word(at, "RE") {
+            } else if call.is_keyword(at, "RE") {
                 query.predicates.push(RawPredicate::Regex(value()?));
-            } else if call.is_word(at, "LIMIT") {
+            } else if call.is_keyword(at, "LIMIT") {
                 value()?;
                 query.limit = call.limit(at + 1)?;
             } else {
                 consumed = 1;
                 match () {
-                    () if call.is_word(at, "AND") => query.match_all = true,
-                    () if call.is_word(at, "OR") => query.match_all = false,
-                    () if call.is_word(at, "NOCASE") => query.no_case = true,
-                    () if call.is_word(at, "WITHVALUES") => query.with_values = true,
+                    () if call.is_keyword(at, "AND") => query.match_all = true,
+                    () if call.is_keyword(at, "OR") => query.match_all = false,
+                    () if call.is_keyword(at, "NOCASE") => query.no_case = true,
+                    () if call.is_keyword(at, "WITHVALUES") => query.with_values = true,
                     () => return Err(CmdError::Syntax),
                 }
             }
@@ -130,7 +130,7 @@ impl<'a> Query<'a> {
                 RawPredicate::Glob(pattern) if self.no_case => Predicate::GlobNoCase(pattern),
                 RawPredicate::Glob(pattern) => Predicate::Glob(pattern),
                 RawPredicate::Regex(text) => {
-                    Predicate::Regex(expression(text, self.no_case, program_bytes)?)
+                    Predicate::Regex(compile_regex(text, self.no_case, program_bytes)?)
                 }
             })
         });
@@ -139,14 +139,14 @@ impl<'a> Query<'a> {
 }
 
 /// Compiles a byte regex. Matching takes linear time, so backreferences are unsupported.
-fn expression(text: &[u8], no_case: bool, program_bytes: usize) -> Result<Regex, CmdError> {
+fn compile_regex(text: &[u8], no_case: bool, program_bytes: usize) -> Result<Regex, CmdError> {
     if text.is_empty() {
         return Err(CmdError::text("ERR regular expression is empty"));
     }
     if text.len() > REGEX_BYTES_MAX {
         return Err(CmdError::text("ERR regular expression is too long, maximum is 2048 bytes"));
     }
-    RegexBuilder::new(std::str::from_utf8(text).map_err(|_| invalid("it is not UTF-8"))?)
+    RegexBuilder::new(std::str::from_utf8(text).map_err(|_| invalid_regex("it is not UTF-8"))?)
         .unicode(false)
         .case_insensitive(no_case)
         // As in POSIX, a dot matches any byte, including a newline.
@@ -158,25 +158,25 @@ fn expression(text: &[u8], no_case: bool, program_bytes: usize) -> Result<Regex,
         .map_err(|error| regex_error(&error))
 }
 
-fn invalid(why: &str) -> CmdError {
-    CmdError::Other(format!("ERR invalid regular expression: {why}").into())
+fn invalid_regex(reason: &str) -> CmdError {
+    CmdError::Other(format!("ERR invalid regular expression: {reason}").into())
 }
 
 /// Converts a regex error to a single-line error reply.
 fn regex_error(error: &regex::Error) -> CmdError {
     let text = error.to_string();
     // Syntax errors span several lines; the last one has the reason.
-    let why = text.lines().last().unwrap_or_default();
-    match why.strip_prefix("error: ").unwrap_or(why) {
+    let reason = text.lines().last().unwrap_or_default();
+    match reason.strip_prefix("error: ").unwrap_or(reason) {
         "backreferences are not supported" => {
             CmdError::text("ERR regular expression backreferences are not supported")
         }
-        why => invalid(why),
+        reason => invalid_regex(reason),
     }
 }
 
 /// Parses a range bound: an index, `-` or `+`.
-fn bound(text: &[u8]) -> Result<u64, CmdError> {
+fn parse_bound(text: &[u8]) -> Result<u64, CmdError> {
     match text {
         b"-" => Ok(0),
         b"+" => Ok(Array::INDEX_MAX),
@@ -185,7 +185,7 @@ fn bound(text: &[u8]) -> Result<u64, CmdError> {
 }
 
 pub(super) fn argrep(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, from, to) = (call.key(1), bound(call.arg(2))?, bound(call.arg(3))?);
+    let (key, from, to) = (call.key(1), parse_bound(call.arg(2))?, parse_bound(call.arg(3))?);
     let query = Query::parse(call, 4)?;
     let predicates = query.compile()?;
     let array = call.db.array(&key)?;
@@ -225,7 +225,7 @@ mod tests {
 
     #[test]
     fn expressions_are_limited() {
-        for (why, text, valid) in [
+        for (reason, text, valid) in [
             ("alternatives", &b"^[A-Za-z]+: (cpu|net)$"[..], true),
             ("POSIX classes", b"[[:digit:]]{2,3}", true),
             ("binary data", b"\xff", false),
@@ -236,16 +236,16 @@ mod tests {
             ("deep nesting", &[b'('; 500], false),
             ("an empty one", b"", false),
         ] {
-            assert_eq!(expression(text, false, PROGRAM_BYTES_MAX).is_ok(), valid, "{why}");
+            assert_eq!(compile_regex(text, false, PROGRAM_BYTES_MAX).is_ok(), valid, "{reason}");
         }
         let long = vec![b'a'; REGEX_BYTES_MAX + 1];
-        assert!(expression(&long[1..], true, PROGRAM_BYTES_MAX).is_ok());
-        assert!(expression(&long, true, PROGRAM_BYTES_MAX).is_err());
+        assert!(compile_regex(&long[1..], true, PROGRAM_BYTES_MAX).is_ok());
+        assert!(compile_regex(&long, true, PROGRAM_BYTES_MAX).is_err());
     }
 
     #[test]
     fn dot_matches_any_byte() {
-        let any = expression(b"^a.b$", false, PROGRAM_BYTES_MAX).unwrap();
+        let any = compile_regex(b"^a.b$", false, PROGRAM_BYTES_MAX).unwrap();
         for byte in 0..=255u8 {
             assert!(any.is_match(&[b'a', byte, b'b']), "{byte}");
         }

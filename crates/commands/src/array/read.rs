@@ -60,7 +60,7 @@ pub(super) fn arscan(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (key, from, to) = (call.key(1), call.index(2)?, call.index(3)?);
     let limit = match call.argv.len() {
         4 => u64::MAX,
-        6 if call.is_word(4, "LIMIT") => call.limit(5)?,
+        6 if call.is_keyword(4, "LIMIT") => call.limit(5)?,
         6 => return Err(CmdError::Syntax),
         _ => return Err(CmdError::WrongArgCount("arscan")),
     };
@@ -112,12 +112,12 @@ pub(super) fn arlastitems(call: &mut Call<'_>) -> Result<(), CmdError> {
     };
     let newest_first = match call.argv.len() {
         3 => false,
-        4 if call.is_word(3, "REV") => true,
+        4 if call.is_keyword(3, "REV") => true,
         4 => return Err(CmdError::Syntax),
         _ => return Err(CmdError::WrongArgCount("arlastitems")),
     };
     let array = call.db.array(&key)?;
-    let Some((array, newest)) = array.and_then(|array| Some((array, array.newest()?))) else {
+    let Some((array, newest)) = array.and_then(|array| Some((array, array.newest_index()?))) else {
         call.reply.array(0);
         return Ok(());
     };
@@ -137,7 +137,7 @@ pub(super) fn arinfo(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
     let full = match call.argv.len() {
         2 => false,
-        3 if call.is_word(2, "FULL") => true,
+        3 if call.is_keyword(2, "FULL") => true,
         _ => return Err(CmdError::Syntax),
     };
     let array = call.db.array(&key)?.ok_or(CmdError::NoSuchKey)?;

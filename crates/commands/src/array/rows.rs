@@ -5,14 +5,14 @@ use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Group, Run};
 use crate::error::CmdError;
-use crate::keys::{Access, Keys};
+use crate::keys::{Access, KeySpec};
 
 const READ: Flags = Flags::READ;
-const READ_FAST: Flags = Flags::READ.and(Flags::FAST);
+const READ_FAST: Flags = Flags::READ.union(Flags::FAST);
 const WRITE: Flags = Flags::WRITE;
-const WRITE_FAST: Flags = Flags::WRITE.and(Flags::FAST);
-const WRITE_OOM: Flags = Flags::WRITE.and(Flags::DENYOOM);
-const WRITE_OOM_FAST: Flags = WRITE_OOM.and(Flags::FAST);
+const WRITE_FAST: Flags = Flags::WRITE.union(Flags::FAST);
+const WRITE_OOM: Flags = Flags::WRITE.union(Flags::DENYOOM);
+const WRITE_OOM_FAST: Flags = WRITE_OOM.union(Flags::FAST);
 
 const KEY: Arg = Arg::key("key");
 const INDEX: Arg = Arg::integer("index");
@@ -72,16 +72,16 @@ const fn array_command(
         arity,
         flags,
         group: Group::Array,
-        keys: if flags.has(Flags::WRITE) { CHANGED } else { READ_ONLY },
+        keys: if flags.contains(Flags::WRITE) { UPDATE_KEY } else { READ_KEY },
         since: "8.8.0",
         run: Run::Data(run),
         ..Command::BLANK
     }
 }
 
-const READ_ONLY: &[Keys] = &[Keys::at(1, Access::READ)];
-const CHANGED: &[Keys] = &[Keys::at(1, Access::CHANGE)];
-const TRIMMED: &[Keys] = &[Keys::at(1, Access::TRIM)];
+const READ_KEY: &[KeySpec] = &[KeySpec::at(1, Access::READ)];
+const UPDATE_KEY: &[KeySpec] = &[KeySpec::at(1, Access::CHANGE)];
+const TRIM_KEY: &[KeySpec] = &[KeySpec::at(1, Access::TRIM)];
 
 /// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
@@ -183,7 +183,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..array_command("arcount", Arity::Exactly(2), READ_FAST, read::arcount)
     },
     Command {
-        keys: TRIMMED,
+        keys: TRIM_KEY,
         args: &[KEY, INDEX.multiple()],
         summary: "Removes elements of an array and returns the number removed.",
         complexity: "O(N) with the number of indexes.",
@@ -192,7 +192,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..array_command("ardel", Arity::AtLeast(3), WRITE_FAST, write::ardel)
     },
     Command {
-        keys: TRIMMED,
+        keys: TRIM_KEY,
         args: &[KEY, Arg::block("range", &[START, END]).multiple()],
         summary: "Removes the elements in ranges of an array and returns the number removed.",
         complexity: "O(N) with the number of elements in the ranges.",

@@ -2,7 +2,7 @@
 
 use slotward_resp::Protocol;
 
-use crate::testing::{Node, check_stream};
+use crate::testing::{Node, assert_propagation};
 
 fn node() -> Node {
     Node::new(1, 1_700_000_000_000)
@@ -21,7 +21,7 @@ fn writes_are_propagated() {
         ("a cursor that stays", &["ARINSERT a x", "ARSEEK a 1"], &["ARINSERT a x"]),
         ("a refused write", &["ARSET a x y", "ARRING a 0 x", "ARMSET a 0 x y z"], &[]),
     ] {
-        check_stream(why, commands, want);
+        assert_propagation(why, commands, want);
     }
 }
 
@@ -46,7 +46,7 @@ fn events_are_named_after_commands() {
 }
 
 #[test]
-fn an_array_moves_as_other_values_do() {
+fn arrays_support_copy_and_rename() {
     let mut node = node();
     node.run("ARMSET a 3 x 18446744073709551614 7 900 2.50");
     node.run("ARINSERT a first");
@@ -83,7 +83,7 @@ fn dumps_round_trip() {
 }
 
 #[test]
-fn large_numbers_have_a_form_of_their_own() {
+fn replies_encode_indexes_above_i64_max() {
     let mut node = node();
     node.protocol = Protocol::Resp3;
     node.run("ARSET a 18446744073709551614 x");

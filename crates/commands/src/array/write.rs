@@ -21,20 +21,20 @@ fn check_values(call: &Call<'_>, at: usize, step: usize) -> Result<(), CmdError>
 }
 
 /// Returns the last of `count` indexes starting at `first`, or `None` on overflow.
-fn last_of(first: u64, count: usize) -> Option<u64> {
+fn last_index(first: u64, count: usize) -> Option<u64> {
     first.checked_add(count as u64 - 1).filter(|last| *last <= Array::INDEX_MAX)
 }
 
 /// Records `count` changes and emits the keyspace event.
 fn record_writes(call: &mut Call<'_>, key: &Key<'_>, event: &'static str, count: usize) {
-    call.effects.changed(count as u64);
+    call.effects.add_changes(count as u64);
     call.notify(EventClass::ARRAY, event, key.bytes);
 }
 
 pub(super) fn arset(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (key, first) = (call.key(1), call.index(2)?);
     let values = call.argv.from(3);
-    last_of(first, values.len()).ok_or(INDEX_OVERFLOW)?;
+    last_index(first, values.len()).ok_or(INDEX_OVERFLOW)?;
     check_values(call, 3, 1)?;
     let array = call.db.array_or_new(&key)?;
     let added =
@@ -93,7 +93,7 @@ fn remove(
     if removed == 0 {
         call.db.mark_unchanged();
     } else {
-        call.effects.changed(removed);
+        call.effects.add_changes(removed);
         call.notify(EventClass::ARRAY, event, key.bytes);
     }
     if emptied {
@@ -112,7 +112,7 @@ pub(super) fn arinsert(call: &mut Call<'_>) -> Result<(), CmdError> {
         Some(array) => array.next_index().ok_or(INSERT_OVERFLOW)?,
         None => 0,
     };
-    let last = last_of(first, values.len()).ok_or(INSERT_OVERFLOW)?;
+    let last = last_index(first, values.len()).ok_or(INSERT_OVERFLOW)?;
     let array = call.db.array_or_new(&key)?;
     for (value, index) in values.iter().zip(first..) {
         array.set(index, value);

@@ -230,9 +230,9 @@ impl Area {
                 return (distance <= *radius).then_some(distance);
             }
             Shape::Rectangle { width, height } => {
-                let beside = GeoPoint { latitude: point.latitude, ..self.center };
+                let same_latitude = GeoPoint { latitude: point.latitude, ..self.center };
                 latitude_distance(point.latitude, self.center.latitude) <= height / 2.0
-                    && point.distance(beside) <= width / 2.0
+                    && point.distance(same_latitude) <= width / 2.0
             }
             Shape::Polygon(vertices) => is_inside(vertices, point),
         };
@@ -274,8 +274,8 @@ impl Area {
             Shape::Circle { radius } => *radius,
             Shape::Rectangle { width, height } => (width * width + height * height).sqrt() / 2.0,
             Shape::Polygon(vertices) => {
-                let far = vertices.iter().map(|vertex| self.center.distance(*vertex));
-                far.fold(0.0, f64::max)
+                let distances = vertices.iter().map(|vertex| self.center.distance(*vertex));
+                distances.fold(0.0, f64::max)
             }
         }
     }
@@ -298,8 +298,8 @@ impl Area {
         let GeoPoint { longitude, latitude } = self.center;
         let north = degrees(height / EARTH_RADIUS);
         // Meridians converge towards the poles, so use the edge nearer to a pole.
-        let nearer = if latitude < 0.0 { latitude - north } else { latitude + north };
-        let east = degrees(width / EARTH_RADIUS / radians(nearer).cos());
+        let polar_edge = if latitude < 0.0 { latitude - north } else { latitude + north };
+        let east = degrees(width / EARTH_RADIUS / radians(polar_edge).cos());
         Bounds {
             longitudes: Span { min: longitude - east, max: longitude + east },
             latitudes: Span { min: latitude - north, max: latitude + north },
@@ -310,14 +310,14 @@ impl Area {
 /// Point-in-polygon test by ray casting (even-odd rule).
 fn is_inside(vertices: &[GeoPoint], point: GeoPoint) -> bool {
     let previous = vertices.iter().cycle().skip(vertices.len().saturating_sub(1));
-    let crossed = previous.zip(vertices).filter(|(a, b)| {
+    let crossings = previous.zip(vertices).filter(|(a, b)| {
         let between = (a.latitude > point.latitude) != (b.latitude > point.latitude);
         between && {
             let fraction = (point.latitude - b.latitude) / (a.latitude - b.latitude);
             point.longitude < (a.longitude - b.longitude) * fraction + b.longitude
         }
     });
-    crossed.count() % 2 == 1
+    crossings.count() % 2 == 1
 }
 
 /// Returns the finest precision at which a cell and its neighbours cover `radius` metres.
@@ -330,7 +330,7 @@ fn steps_for(mut radius: f64, latitude: f64) -> u32 {
         radius *= 2.0;
         steps += 1;
     }
-    // Some slack in general, more towards the poles.
+    // Add a safety margin, larger near the poles.
     steps -= 2;
     steps -= i32::from(latitude.abs() > 66.0) + i32::from(latitude.abs() > 80.0);
     steps.clamp(1, BITS as i32) as u32
@@ -351,9 +351,9 @@ fn covers(cell: Cell, bounds: Bounds) -> bool {
 /// Whether the bounds go beyond the cell on the sides where this neighbour is.
 fn overlaps_neighbour(cell: Cell, bounds: Bounds, east: i64, north: i64) -> bool {
     let (longitudes, latitudes) = cell.spans();
-    let side = |step: i64, own: Span, wanted: Span| match step {
-        1 => own.max <= wanted.max,
-        -1 => own.min >= wanted.min,
+    let side = |step: i64, cell_span: Span, search_span: Span| match step {
+        1 => cell_span.max <= search_span.max,
+        -1 => cell_span.min >= search_span.min,
         _ => true,
     };
     side(east, longitudes, bounds.longitudes) && side(north, latitudes, bounds.latitudes)

@@ -15,9 +15,9 @@ struct SearchSyntax {
     /// The command's name in its errors.
     name: &'static str,
     /// Index of the key that is searched.
-    source: usize,
+    source_index: usize,
     /// Index of the first option.
-    options: usize,
+    first_option: usize,
     center: CenterSyntax,
     /// Whether `STORE` and `STOREDIST` are options.
     may_store: bool,
@@ -36,15 +36,15 @@ enum CenterSyntax {
 
 const RADIUS: SearchSyntax = SearchSyntax {
     name: "GEORADIUS",
-    source: 1,
-    options: 6,
+    source_index: 1,
+    first_option: 6,
     center: CenterSyntax::Point,
     may_store: true,
 };
 const BY_MEMBER: SearchSyntax = SearchSyntax {
     name: "GEORADIUSBYMEMBER",
-    source: 1,
-    options: 5,
+    source_index: 1,
+    first_option: 5,
     center: CenterSyntax::Member,
     may_store: true,
 };
@@ -69,7 +69,13 @@ pub(super) fn geosearch(call: &mut Call<'_>) -> Result<(), CmdError> {
     let start = CenterSyntax::Options { store: false };
     search(
         call,
-        SearchSyntax { name: "GEOSEARCH", source: 1, options: 2, center: start, may_store: false },
+        SearchSyntax {
+            name: "GEOSEARCH",
+            source_index: 1,
+            first_option: 2,
+            center: start,
+            may_store: false,
+        },
     )
 }
 
@@ -79,8 +85,8 @@ pub(super) fn geosearchstore(call: &mut Call<'_>) -> Result<(), CmdError> {
         call,
         SearchSyntax {
             name: "GEOSEARCHSTORE",
-            source: 2,
-            options: 3,
+            source_index: 2,
+            first_option: 3,
             center: start,
             may_store: false,
         },
@@ -89,15 +95,15 @@ pub(super) fn geosearchstore(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 /// Finds the key that `GEORADIUS` stores to.
 pub(super) fn radius_store_key(argv: Args<'_>, found: &mut dyn FnMut(usize)) -> bool {
-    store_key(argv, RADIUS.options, found)
+    store_key(argv, RADIUS.first_option, found)
 }
 
 /// Finds the key that `GEORADIUSBYMEMBER` stores to.
 pub(super) fn member_store_key(argv: Args<'_>, found: &mut dyn FnMut(usize)) -> bool {
-    store_key(argv, BY_MEMBER.options, found)
+    store_key(argv, BY_MEMBER.first_option, found)
 }
 
-/// Finds the key after the last `STORE` or `STOREDIST`. Parses options as [`Search::option`] does.
+/// Finds the key after the last `STORE` or `STOREDIST`. Must agree with [`Search::parse_option`].
 fn store_key(argv: Args<'_>, options: usize, found: &mut dyn FnMut(usize)) -> bool {
     let (mut index, mut store) = (options, None);
     while let Some(word) = argv.get(index) {
@@ -196,23 +202,23 @@ impl Search {
             }
             CenterSyntax::Options { .. } => {}
         }
-        let mut index = syntax.options;
+        let mut index = syntax.first_option;
         while index < call.argv.len() {
-            index += 1 + search.option(call, index, source, exists)?;
+            index += 1 + search.parse_option(call, index, source, exists)?;
         }
         search.check()?;
         Ok(search)
     }
 
     /// Parses the option at `index` and returns its number of arguments.
-    fn option(
+    fn parse_option(
         &mut self,
         call: &mut Call<'_>,
         index: usize,
         source: &Key<'_>,
         exists: bool,
     ) -> Result<usize, CmdError> {
-        let left = call.argv.len() - index - 1;
+        let remaining = call.argv.len() - index - 1;
         let is_search = matches!(self.syntax.center, CenterSyntax::Options { .. });
         match call.arg(index).to_ascii_uppercase().as_slice() {
             b"WITHDIST" => self.with_distance = true,
@@ -221,22 +227,21 @@ impl Search {
             b"ANY" => self.any = true,
             b"ASC" => self.order = Some(Order::Ascending),
             b"DESC" => self.order = Some(Order::Descending),
-            b"COUNT" if left >= 1 => {
-                let count = call.int(index + 1)?;
-                let count = usize::try_from(count).ok().filter(|count| *count > 0);
+            b"COUNT" if remaining >= 1 => {
+                let count = usize::try_from(call.int(index + 1)?).ok().filter(|count| *count > 0);
                 self.count = Some(count.ok_or(CmdError::text("ERR COUNT must be > 0"))?);
                 return Ok(1);
             }
-            b"STORE" | b"STOREDIST" if self.syntax.may_store && left >= 1 => {
+            b"STORE" | b"STOREDIST" if self.syntax.may_store && remaining >= 1 => {
                 self.store = Some(index + 1);
-                self.store_distances = call.is_word(index, "STOREDIST");
+                self.store_distances = call.is_keyword(index, "STOREDIST");
                 return Ok(1);
             }
             b"STOREDIST" if self.syntax.center == (CenterSyntax::Options { store: true }) => {
                 self.store_distances = true;
             }
             b"FROMMEMBER"
-                if is_search && left >= 1 && self.accepts_center(CenterSource::Member) =>
+                if is_search && remaining >= 1 && self.accepts_center(CenterSource::Member) =>
             {
                 self.from = Some(CenterSource::Member);
                 if exists {
@@ -244,28 +249,30 @@ impl Search {
                 }
                 return Ok(1);
             }
-            b"FROMLONLAT" if is_search && left >= 2 && self.accepts_center(CenterSource::Point) => {
+            b"FROMLONLAT"
+                if is_search && remaining >= 2 && self.accepts_center(CenterSource::Point) =>
+            {
                 self.from = Some(CenterSource::Point);
                 self.center = Some(point(call, index + 1)?);
                 return Ok(2);
             }
             b"BYRADIUS"
-                if is_search && left >= 2 && self.accepts_shape(|shape| shape.is_circle()) =>
+                if is_search && remaining >= 2 && self.accepts_shape(|it| it.is_circle()) =>
             {
                 self.set_circle(call, index + 1)?;
                 return Ok(2);
             }
             b"BYBOX"
-                if is_search && left >= 3 && self.accepts_shape(|shape| shape.is_rectangle()) =>
+                if is_search && remaining >= 3 && self.accepts_shape(|it| it.is_rectangle()) =>
             {
                 self.set_rectangle(call, index + 1)?;
                 return Ok(3);
             }
             b"BYPOLYGON"
                 if is_search
-                    && left >= 1
+                    && remaining >= 1
                     && self.from.is_none()
-                    && self.accepts_shape(|shape| shape.is_polygon()) =>
+                    && self.accepts_shape(|it| it.is_polygon()) =>
             {
                 return self.set_polygon(call, index + 1);
             }
@@ -310,8 +317,8 @@ impl Search {
     fn set_polygon(&mut self, call: &Call<'_>, index: usize) -> Result<usize, CmdError> {
         let count =
             call.int(index).map_err(|_| CmdError::text("ERR invalid number of vertices"))?;
-        let left = call.argv.len() - index - 1;
-        let count = usize::try_from(count).ok().filter(|count| (3..=left / 2).contains(count));
+        let remaining = call.argv.len() - index - 1;
+        let count = usize::try_from(count).ok().filter(|count| (3..=remaining / 2).contains(count));
         let count =
             count.ok_or(CmdError::text("ERR GEOSEARCH BYPOLYGON must have at least 3 vertices"))?;
         let vertices = (0..count).map(|vertex| point(call, index + 1 + vertex * 2));
@@ -326,8 +333,8 @@ impl Search {
         let is_search = matches!(self.syntax.center, CenterSyntax::Options { .. });
         let is_polygon = self.shape.as_ref().is_some_and(Shape::is_polygon);
         let text = if self.store.is_some() && has_with_option {
-            let what = if is_search { name } else { "STORE option in GEORADIUS" };
-            format!("{what} is not compatible with WITHDIST, WITHHASH and WITHCOORD options")
+            let subject = if is_search { name } else { "STORE option in GEORADIUS" };
+            format!("{subject} is not compatible with WITHDIST, WITHHASH and WITHCOORD options")
         } else if is_search && self.from.is_none() && !is_polygon {
             format!("exactly one of FROMMEMBER or FROMLONLAT can be specified for {name}")
         } else if is_search && self.shape.is_none() {
@@ -407,12 +414,12 @@ impl Search {
         }
         if set.is_empty() {
             if call.db.remove(&target) {
-                call.effects.changed(1);
+                call.effects.add_changes(1);
                 call.notify(EventClass::GENERIC, "del", target.bytes);
             }
         } else {
             call.db.insert(&target, Value::ZSet(set), None);
-            call.effects.changed(found.len() as u64);
+            call.effects.add_changes(found.len() as u64);
             let is_search = matches!(self.syntax.center, CenterSyntax::Options { .. });
             let event = if is_search { "geosearchstore" } else { "georadiusstore" };
             call.notify(EventClass::ZSET, event, target.bytes);
@@ -430,7 +437,7 @@ fn member_point(call: &mut Call<'_>, source: &Key<'_>, index: usize) -> Result<G
 }
 
 fn search(call: &mut Call<'_>, syntax: SearchSyntax) -> Result<(), CmdError> {
-    let source = call.key(syntax.source);
+    let source = call.key(syntax.source_index);
     let search = Search::parse(call, syntax, &source)?;
     let area = match (&search.shape, search.center) {
         (Some(Shape::Polygon(vertices)), _) => Some(Area::polygon(vertices.clone())),

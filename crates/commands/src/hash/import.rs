@@ -12,7 +12,7 @@ use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Run};
 use crate::effects::{Effects, EventClass};
 use crate::error::CmdError;
-use crate::keys::{Access, Keys};
+use crate::keys::{Access, KeySpec};
 use crate::settings::DataSettings;
 
 const NAME: Arg = Arg::string("fieldset-name");
@@ -22,7 +22,7 @@ pub(crate) const COMMANDS: &[Command] = &[HIMPORT, HSETC];
 
 /// The form in which Redis propagates `HIMPORT SET`: all field names, then all values.
 const HSETC: Command = Command {
-    keys: &[Keys::at(1, Access::OVERWRITE)],
+    keys: &[KeySpec::at(1, Access::OVERWRITE)],
     args: &[Arg::key("key"), Arg::string("field").multiple(), Arg::string("value").multiple()],
     since: "8.10.0",
     summary: "Creates or replaces a hash from field names followed by their values. Internal.",
@@ -49,7 +49,7 @@ const HIMPORT: Command = Command {
             ..hash_command("prepare", Arity::AtLeast(4), Flags::DENYOOM)
         },
         Command {
-            keys: &[Keys::at(2, Access::OVERWRITE)],
+            keys: &[KeySpec::at(2, Access::OVERWRITE)],
             args: &[Arg::key("key"), NAME, Arg::string("value").multiple()],
             since: "8.10.0",
             summary: "Creates or replaces a hash from a prepared fieldset and values.",
@@ -99,7 +99,7 @@ type Fields = Box<[Box<[u8]>]>;
 const BYTES_MAX: usize = 16 << 20;
 
 /// The accounted size of a fieldset.
-fn bytes_of(name: &[u8], fields: &[Box<[u8]>]) -> usize {
+fn fieldset_bytes(name: &[u8], fields: &[Box<[u8]>]) -> usize {
     let overhead = size_of::<Box<[u8]>>();
     let fields: usize = fields.iter().map(|field| field.len() + overhead).sum();
     name.len() + 2 * overhead + fields
@@ -118,8 +118,8 @@ impl Fieldsets {
     /// Inserts or replaces a fieldset. Returns false if that would exceed the size limit.
     fn insert(&mut self, name: &[u8], fields: Fields) -> bool {
         let prepared = self.0.get_or_insert_default();
-        let bytes = bytes_of(name, &fields);
-        let old = prepared.sets.get(name).map_or(0, |old| bytes_of(name, old));
+        let bytes = fieldset_bytes(name, &fields);
+        let old = prepared.sets.get(name).map_or(0, |old| fieldset_bytes(name, old));
         assert!(old <= prepared.bytes, "stored fieldsets are accounted for");
         if prepared.bytes - old + bytes > BYTES_MAX {
             return false;
@@ -132,7 +132,7 @@ impl Fieldsets {
     fn remove(&mut self, name: &[u8]) -> bool {
         let Some(prepared) = &mut self.0 else { return false };
         let Some(fields) = prepared.sets.remove(name) else { return false };
-        prepared.bytes -= bytes_of(name, &fields);
+        prepared.bytes -= fieldset_bytes(name, &fields);
         if prepared.sets.is_empty() {
             self.0 = None;
         }
@@ -195,7 +195,7 @@ fn replace_hash(
         hash.insert(field, value, &settings.limits);
     }
     db.insert(key, Value::Hash(hash), None);
-    effects.changed(pairs.len() as u64);
+    effects.add_changes(pairs.len() as u64);
     if existed {
         effects.propagate([b"DEL", key.bytes]);
     }
@@ -220,7 +220,7 @@ fn discard_all(call: &mut Call<'_>) -> Result<(), CmdError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{Node, check_stream};
+    use crate::testing::{Node, assert_propagation};
 
     #[test]
     fn import_replaces_the_hash() {
@@ -251,8 +251,8 @@ mod tests {
     }
 
     #[test]
-    fn replicas_get_hashes() {
-        check_stream(
+    fn import_propagates_as_hset() {
+        assert_propagation(
             "not fieldsets",
             &[
                 "HIMPORT PREPARE f a b",
@@ -277,7 +277,7 @@ mod tests {
             assert_eq!(node.run(command), want, "{command}");
         }
         let want = ["HSET h old x", "DEL h", "HSET h a 1 b 2"];
-        check_stream("ours get an old command", &["HSET h old x", "HSETC h a b 1 2"], &want);
+        assert_propagation("ours get an old command", &["HSET h old x", "HSETC h a b 1 2"], &want);
     }
 
     #[test]

@@ -29,8 +29,8 @@ fn merge_into_scalar(registers: &mut Registers, dense: &[u8; PACKED_BYTES]) {
             let [a, b, c, d, e, f] = words[at];
             spread(u64::from_le_bytes([a, b, c, d, e, f, 0, 0]))
         });
-        for (eight, spread) in group.as_chunks_mut::<8>().0.iter_mut().zip(spread) {
-            for (value, new) in eight.iter_mut().zip(spread.to_le_bytes()) {
+        for (lanes, spread) in group.as_chunks_mut::<8>().0.iter_mut().zip(spread) {
+            for (value, new) in lanes.iter_mut().zip(spread.to_le_bytes()) {
                 *value = (*value).max(new);
             }
         }

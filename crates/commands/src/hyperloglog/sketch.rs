@@ -22,7 +22,7 @@ use slotward_sketch::murmur64;
 
 use super::dense;
 
-/// Registers of a sketch: 2^14.
+/// Number of registers per sketch.
 pub(super) const REGISTERS: usize = 1 << 14;
 const HASH_BITS: u32 = 50;
 const HEADER_BYTES: usize = 16;
@@ -218,13 +218,13 @@ pub(super) fn raise(
     if value > VAL_MAX {
         return promote(bytes, index, value);
     }
-    let (mut at, mut first, mut before) = (HEADER_BYTES, 0, None);
+    let (mut at, mut first, mut previous) = (HEADER_BYTES, 0, None);
     let run = loop {
         let run = run_at(bytes, at).ok_or(Corrupt)?;
         if index < first + run.len {
             break run;
         }
-        before = Some(at);
+        previous = Some(at);
         (at, first) = (at + run.encoded_len(), first + run.len);
     };
     if run.value >= value {
@@ -246,7 +246,7 @@ pub(super) fn raise(
         return promote(bytes, index, value);
     }
     bytes.splice(at..at + run.encoded_len(), new);
-    merge_values(bytes, before.unwrap_or(HEADER_BYTES));
+    merge_values(bytes, previous.unwrap_or(HEADER_BYTES));
     Ok(true)
 }
 
@@ -255,7 +255,7 @@ fn promote(bytes: &mut Vec<u8>, index: usize, value: u8) -> Result<bool, Corrupt
     Ok(dense_raise(bytes, index, value))
 }
 
-/// Merges adjacent runs of equal value among the next five.
+/// Merges adjacent runs of equal value, examining at most five runs from `at`.
 fn merge_values(bytes: &mut Vec<u8>, mut at: usize) {
     for _ in 0..5 {
         let Some(run) = run_at(bytes, at) else { return };
@@ -332,7 +332,9 @@ pub(super) fn estimate_registers(registers: &Registers) -> u64 {
             histogram[usize::from(*value & 63)] += 1;
         }
     }
-    estimate_histogram(&std::array::from_fn(|value| histograms.iter().map(|one| one[value]).sum()))
+    estimate_histogram(&std::array::from_fn(|value| {
+        histograms.iter().map(|counts| counts[value]).sum()
+    }))
 }
 
 /// Ertl's improved estimator over the register histogram ("New cardinality estimation algorithms
@@ -356,10 +358,10 @@ fn tau(mut x: f64) -> f64 {
     let (mut y, mut z) = (1.0, 1.0 - x);
     loop {
         x = x.sqrt();
-        let before = z;
+        let previous = z;
         y *= 0.5;
         z -= (1.0 - x).powi(2) * y;
-        if z == before {
+        if z == previous {
             return z / 3.0;
         }
     }
@@ -372,10 +374,10 @@ fn sigma(mut x: f64) -> f64 {
     let (mut y, mut z) = (1.0, x);
     loop {
         x *= x;
-        let before = z;
+        let previous = z;
         z += x * y;
         y += y;
-        if z == before {
+        if z == previous {
             return z;
         }
     }

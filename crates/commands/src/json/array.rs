@@ -7,20 +7,20 @@ use slotward_resp::{Protocol, Reply};
 
 use super::read::{FORMAT_NEEDS_RESP3, ReplyFormat, reply_value};
 use super::{
-    CHANGE_KEY, INVALID_INTEGER, KEY, PATH, Target, VALUE, WRITE, apply, check_reply_size,
-    json_command, path_not_found, value,
+    CHANGE_KEY, INVALID_INTEGER, KEY, PATH, ResolvedPath, VALUE, WRITE, apply, check_reply_size,
+    json_command, parse_value, path_not_found,
 };
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Flags};
 use crate::error::CmdError;
-use crate::keys::{Access, Keys};
+use crate::keys::{Access, KeySpec};
 use crate::number::parse_integer;
 
 /// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
-        keys: &[Keys::at(1, Access::ADD)],
+        keys: &[KeySpec::at(1, Access::ADD)],
         args: &[KEY, PATH, VALUE.multiple()],
         summary: "Adds values at the end of arrays. Returns their new lengths.",
         script: "> JSON.SET d $ '{\"a\":[1],\"b\":2}'\nOK\n> JSON.ARRAPPEND d $.* 2 '\"x\"'\n\
@@ -29,7 +29,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..json_command("json.arrappend", Arity::AtLeast(4), WRITE, append)
     },
     Command {
-        keys: &[Keys::at(1, Access::ADD)],
+        keys: &[KeySpec::at(1, Access::ADD)],
         args: &[KEY, PATH, Arg::integer("index"), VALUE.multiple()],
         summary: "Inserts values into arrays before an index. Returns their new lengths.",
         script: "> JSON.SET d $ [1,4]\nOK\n> JSON.ARRINSERT d $ 1 2 3\n1) 4\n> JSON.GET d\n\
@@ -37,7 +37,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..json_command("json.arrinsert", Arity::AtLeast(5), WRITE, insert)
     },
     Command {
-        keys: &[Keys::at(1, Access::POP)],
+        keys: &[KeySpec::at(1, Access::POP)],
         args: &[
             KEY,
             Arg::block("path-and-index", &[PATH, Arg::integer("index").optional()]).optional(),
@@ -67,12 +67,12 @@ fn integer(call: &Call<'_>, index: usize) -> Result<i64, CmdError> {
 
 /// Parses the arguments from `index` onward into packed values.
 fn values(call: &Call<'_>, index: usize) -> Result<Vec<Vec<u8>>, CmdError> {
-    call.argv.from(index).iter().map(value).collect()
+    call.argv.from(index).iter().map(parse_value).collect()
 }
 
 fn append(call: &mut Call<'_>) -> Result<(), CmdError> {
     let values = values(call, 3)?;
-    let target = Target::at(call, 2)?;
+    let target = ResolvedPath::at(call, 2)?;
     let (lengths, changes) = target.map_matches(call, |document, location, value, changes| {
         let ValueRef::Array(elements) = value.get() else { return Ok(None) };
         let len = elements.len();
@@ -88,7 +88,7 @@ fn insert(call: &mut Call<'_>) -> Result<(), CmdError> {
     const OUT_OF_BOUNDS: CmdError = CmdError::text("ERR index out of bounds");
     let index = integer(call, 3)?;
     let values = values(call, 4)?;
-    let target = Target::at(call, 2)?;
+    let target = ResolvedPath::at(call, 2)?;
     let (lengths, changes) = target.map_matches(call, |document, location, value, changes| {
         let ValueRef::Array(elements) = value.get() else { return Ok(None) };
         let len = elements.len();
@@ -102,7 +102,7 @@ fn insert(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 /// Resolves a position to an index. Negative positions count from the end and are clamped to 0.
-fn from_end(position: i64, len: usize) -> usize {
+fn resolve_index(position: i64, len: usize) -> usize {
     let distance = usize::try_from(position.unsigned_abs()).unwrap_or(usize::MAX);
     if position < 0 { len.saturating_sub(distance) } else { distance }
 }
@@ -123,7 +123,7 @@ fn pop(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (reply_format, first) = parse_pop_format(call)?;
     // Redis treats a non-numeric index as the last element.
     let index = call.argv.get(first + 1).and_then(parse_integer).unwrap_or(-1);
-    let target = Target::at(call, first)?;
+    let target = ResolvedPath::at(call, first)?;
     if target.path.is_legacy() && reply_format != ReplyFormat::Text {
         return Err(CmdError::text("Legacy paths are supported only with FORMAT STRINGS"));
     }
@@ -132,7 +132,7 @@ fn pop(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (popped, changes) = target.map_matches(call, |document, location, value, changes| {
         let ValueRef::Array(mut elements) = value.get() else { return Ok(None) };
         let Some(last) = elements.len().checked_sub(1) else { return Ok(Some(None)) };
-        let index = from_end(index, last + 1).min(last);
+        let index = resolve_index(index, last + 1).min(last);
         let element = elements.nth(index).expect("the index is in bounds");
         // Serialize the element before removing it.
         let mut reply = Reply::new(Vec::new(), protocol);
@@ -156,14 +156,14 @@ fn pop(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.effects.propagate(argv.iter().take(2).chain(rest.iter()));
     }
     target.reply(call, popped, array_not_found, |call, popped| match popped {
-        Some(written) => call.reply.raw(&written),
+        Some(encoded) => call.reply.raw(&encoded),
         None => call.reply.null(),
     })
 }
 
 fn trim(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (start, stop) = (integer(call, 3)?, integer(call, 4)?);
-    let target = Target::at(call, 2)?;
+    let target = ResolvedPath::at(call, 2)?;
     let (lengths, changes) = target.map_matches(call, |document, location, value, changes| {
         let ValueRef::Array(elements) = value.get() else { return Ok(None) };
         let retained_range = retained_range(elements.len(), start, stop);
@@ -176,6 +176,6 @@ fn trim(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 /// Returns the range that `JSON.ARRTRIM` keeps of `len` elements: `start` to `stop`, inclusive.
 fn retained_range(len: usize, start: i64, stop: i64) -> Range<usize> {
-    let (start, stop) = (from_end(start, len), from_end(stop, len));
+    let (start, stop) = (resolve_index(start, len), resolve_index(stop, len));
     if start >= len || start > stop { 0..0 } else { start..stop.min(len - 1) + 1 }
 }

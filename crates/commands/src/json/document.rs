@@ -9,14 +9,14 @@ use slotward_json::{
 use slotward_keyspace::{Key, Value};
 
 use super::{
-    CHANGE_KEY, KEY, KEY_AND_PATH, NO_KEY, PATH, Target, VALUE, WRITE, apply, change, find,
-    json_command, path_text, record_change, utf_8, value,
+    CHANGE_KEY, KEY, KEY_AND_PATH, NO_KEY, PATH, ResolvedPath, VALUE, WRITE, apply, change, find,
+    json_command, parse_value, path_text, record_change, utf_8,
 };
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Flags};
 use crate::error::CmdError;
-use crate::keys::{Access, Keys};
+use crate::keys::{Access, KeySpec};
 use crate::settings::DataSettings;
 
 const DEL_SCRIPT: &str = "> JSON.SET d $ '{\"a\":1,\"b\":{\"a\":2}}'\nOK\n> JSON.DEL d $..a\n2\n\
@@ -67,7 +67,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..json_command("json.merge", Arity::Exactly(4), WRITE, json_merge)
     },
     Command {
-        keys: &[Keys::range(1, -1, 3, Access::CHANGE)],
+        keys: &[KeySpec::range(1, -1, 3, Access::CHANGE)],
         args: &[Arg::block("triplet", &[KEY, PATH, VALUE]).multiple()],
         since: "2.6.0",
         summary: "Atomically sets several paths in one or more documents.",
@@ -82,14 +82,14 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..json_command("json.mset", Arity::AtLeast(4), WRITE, mset)
     },
     Command {
-        keys: &[Keys::at(1, Access::TRIM)],
+        keys: &[KeySpec::at(1, Access::TRIM)],
         args: KEY_AND_PATH,
         summary: "Removes the values at a path. Removing the root deletes the key.",
         script: DEL_SCRIPT,
         ..json_command("json.del", Arity::AtLeast(2), Flags::WRITE, del)
     },
     Command {
-        keys: &[Keys::at(1, Access::TRIM)],
+        keys: &[KeySpec::at(1, Access::TRIM)],
         args: KEY_AND_PATH,
         summary: "Alias of `JSON.DEL`.",
         script: FORGET_SCRIPT,
@@ -310,7 +310,7 @@ fn mset(call: &mut Call<'_>) -> Result<(), CmdError> {
         }
         let path = Path::parse(text)?;
         if path.is_root() {
-            let document = Document::from_packed(value(json)?);
+            let document = Document::from_packed(parse_value(json)?);
             copies.insert(key.bytes, document.check_size(call.settings.string_bytes_max)?);
             changed.push(index);
             continue;
@@ -326,7 +326,7 @@ fn mset(call: &mut Call<'_>) -> Result<(), CmdError> {
             }
             Err(error) => return Err(error),
         };
-        let changes = plan.changes(copy, &value(json)?, call.settings);
+        let changes = plan.changes(copy, &parse_value(json)?, call.settings);
         if !changes.is_empty() {
             changes.apply(copy)?;
             changed.push(index);
@@ -372,7 +372,7 @@ fn del(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn clear(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let target = Target::at(call, 2)?;
+    let target = ResolvedPath::at(call, 2)?;
     let document = find(&mut call.db, &target.key)?.ok_or(NO_KEY)?;
     let mut changes = Changes::default();
     let mut cleared = 0;

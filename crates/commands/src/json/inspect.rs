@@ -5,14 +5,14 @@ use slotward_resp::{Protocol, Reply};
 
 use super::{
     INVALID_INTEGER, KEY, KEY_AND_PATH, NO_KEY, PATH, PEEK_KEY, READ, READ_KEY, VALUE,
-    check_reply_size, find, json_command, path_not_found, path_text, value_with_err_prefix,
+    check_reply_size, find, json_command, parse_value_prefixed, path_not_found, path_text,
     wrong_path_type,
 };
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Group, Run};
 use crate::error::CmdError;
-use crate::keys::{Access, Keys};
+use crate::keys::{Access, KeySpec};
 use crate::number::parse_integer;
 
 /// Command table entries.
@@ -91,7 +91,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 
 const DEBUG: &[Command] = &[
     Command {
-        keys: &[Keys::at(2, Access::PEEK)],
+        keys: &[KeySpec::at(2, Access::PEEK)],
         args: KEY_AND_PATH,
         summary: "Returns a value's memory usage in bytes.",
         script: "> JSON.SET d $ '{\"a\":1,\"b\":\"two\"}'\nOK\n> JSON.DEBUG MEMORY d $.*\n\
@@ -144,7 +144,7 @@ struct TypedQuery {
 }
 
 impl TypedQuery {
-    /// Calls `reply_one` for each match. It returns false on a type mismatch.
+    /// Calls `reply_one` for each match. The callback returns false on a type mismatch.
     fn reply(
         &self,
         call: &mut Call<'_>,
@@ -259,7 +259,7 @@ fn arrindex(call: &mut Call<'_>) -> Result<(), CmdError> {
         None => Ok(0),
     };
     let (start, stop) = (integer(4)?, integer(5)?);
-    let needle = Document::from_packed(value_with_err_prefix(call.arg(3))?);
+    let needle = Document::from_packed(parse_value_prefixed(call.arg(3))?);
     let text = path_text(call.argv, 2)?;
     let key = call.key(1);
     let document = find(&mut call.db, &key)?.ok_or_else(|| path_not_found(text, ""))?;

@@ -15,7 +15,7 @@ use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Deprecated};
 use crate::error::CmdError;
-use crate::keys::{Access, Keys};
+use crate::keys::{Access, KeySpec};
 use crate::settings::DataSettings;
 
 /// Command table entries.
@@ -38,7 +38,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..json_command("json.get", Arity::AtLeast(2), READ, get)
     },
     Command {
-        keys: &[Keys::range(1, -2, 1, Access::READ)],
+        keys: &[KeySpec::range(1, -2, 1, Access::READ)],
         args: &[KEY.multiple(), PATH],
         summary: "Returns the values at a path in several documents.",
         complexity: "O(N) with the sizes of the documents.",

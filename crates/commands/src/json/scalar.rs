@@ -4,8 +4,8 @@ use slotward_json::{Document, Location, Number, Operation, Path, ValueRef};
 use slotward_resp::Protocol;
 
 use super::{
-    KEY, PATH, READ_UPDATE_KEY, Target, VALUE, WRITE, apply, find, json_command, path_not_found,
-    path_text, utf_8, value_with_err_prefix, wrong_path_type,
+    KEY, PATH, READ_UPDATE_KEY, ResolvedPath, VALUE, WRITE, apply, find, json_command,
+    parse_value_prefixed, path_not_found, path_text, utf_8, wrong_path_type,
 };
 use crate::arg::Arg;
 use crate::call::Call;
@@ -76,7 +76,7 @@ fn numpowby(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn number(text: &[u8]) -> Result<Number, CmdError> {
-    match Document::from_packed(value_with_err_prefix(text)?).root().get() {
+    match Document::from_packed(parse_value_prefixed(text)?).root().get() {
         ValueRef::Number(number) => Ok(number),
         _ => Err(CmdError::text("bad input number")),
     }
@@ -88,7 +88,7 @@ fn calculate(
     event: &'static str,
 ) -> Result<(), CmdError> {
     let operand = call.arg(3);
-    let target = Target::at(call, 2)?;
+    let target = ResolvedPath::at(call, 2)?;
     // Redis parses the operand only once a number matches.
     let mut parsed = None;
     let (results, changes) = target.map_matches(call, |document, location, value, changes| {
@@ -135,7 +135,7 @@ fn calculate(
 /// number, or the whole document if there are several.
 fn propagate_result(
     call: &mut Call<'_>,
-    target: &Target<'_>,
+    target: &ResolvedPath<'_>,
     results: &[Option<Number>],
 ) -> Result<(), CmdError> {
     let key = target.key.bytes;
@@ -154,7 +154,7 @@ fn append(call: &mut Call<'_>) -> Result<(), CmdError> {
     let has_path = call.argv.len() > 3;
     let text = utf_8(call.arg(if has_path { 3 } else { 2 }))?;
     let path = if has_path { path_text(call.argv, 2)? } else { "." };
-    let target = Target::find(call, path)?;
+    let target = ResolvedPath::find(call, path)?;
     let mut parsed: Option<Document> = None;
     let (lengths, changes) =
         target.map_matches(call, |document, location: Location, value, changes| {
@@ -162,7 +162,7 @@ fn append(call: &mut Call<'_>) -> Result<(), CmdError> {
             let suffix = match &parsed {
                 Some(suffix) => suffix,
                 None => {
-                    parsed.insert(Document::from_packed(value_with_err_prefix(text.as_bytes())?))
+                    parsed.insert(Document::from_packed(parse_value_prefixed(text.as_bytes())?))
                 }
             };
             let ValueRef::String(suffix) = suffix.root().get() else {
@@ -179,7 +179,7 @@ fn append(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn toggle(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let target = Target::at(call, 2)?;
+    let target = ResolvedPath::at(call, 2)?;
     let (results, changes) = target.map_matches(call, |document, location, value, changes| {
         let ValueRef::Bool(old) = value.get() else { return Ok(None) };
         changes.replace_bool(document, location, !old);

@@ -2,7 +2,7 @@
 
 use slotward_resp::Protocol;
 
-use crate::testing::{Node, check_stream};
+use crate::testing::{Node, assert_propagation};
 
 const DOCUMENT: &str = r#"{"a":1,"f":1.5,"b":[1,2,{"a":2.5,"s":"foo"},"x",[5,6,7],null,true],"s":"foo","o":{"a":"q","b":{"a":7}},"t":true,"e":[],"u":18446744073709551615}"#;
 
@@ -159,7 +159,7 @@ fn legacy_path_updates_all_matches_but_returns_one() {
 }
 
 #[test]
-fn resp3_has_numbers_maps_and_more_arrays() {
+fn resp3_replies_use_native_types() {
     check(
         Protocol::Resp3,
         &[
@@ -196,7 +196,7 @@ fn get_honors_formatting_options() {
 }
 
 #[test]
-fn a_command_changes_all_or_nothing() {
+fn commands_are_atomic() {
     for (why, command) in [
         ("a later key", "JSON.MSET d $.a 5 no $.a 1"),
         ("a later path", "JSON.MSET d $.a 5 d $..new 1"),
@@ -260,8 +260,8 @@ fn only_changes_emit_events() {
 }
 
 #[test]
-fn replicas_get_powers_as_results() {
-    check_stream(
+fn numpowby_propagates_its_result() {
+    assert_propagation(
         "one number, then several",
         &["JSON.SET d $ [2,4.0]", "JSON.NUMPOWBY d [0] 3", "JSON.NUMPOWBY d $[*] 0.5"],
         &["JSON.SET d $ [2,4.0]", "JSON.SET d [0] 8", "JSON.SET d $ [2.8284271247461903,2.0]"],

@@ -10,16 +10,16 @@ use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Deprecated, Flags, Run};
 use crate::error::CmdError;
-use crate::keys::{Access, Keys};
+use crate::keys::{Access, KeySpec};
 
-const BLOCKING: Flags = Flags::WRITE.and(Flags::BLOCKING);
+const BLOCKING: Flags = Flags::WRITE.union(Flags::BLOCKING);
 const KEYS_TIMEOUT: &[Arg] = &[Arg::key("key").multiple(), Arg::double("timeout")];
 const TIMEOUT_HISTORY: &[(&str, &str)] = &[("6.0.0", "Fractional timeouts.")];
 
 /// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
-        keys: &[Keys::range(1, -2, 1, Access::POP)],
+        keys: &[KeySpec::range(1, -2, 1, Access::POP)],
         args: KEYS_TIMEOUT,
         since: "2.0.0",
         summary: "Pops the head of the first non-empty list, blocking while all are empty.",
@@ -33,7 +33,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..list_command("blpop", Arity::AtLeast(3), BLOCKING)
     },
     Command {
-        keys: &[Keys::range(1, -2, 1, Access::POP)],
+        keys: &[KeySpec::range(1, -2, 1, Access::POP)],
         args: KEYS_TIMEOUT,
         since: "2.0.0",
         summary: "Pops the tail of the first non-empty list, blocking while all are empty.",
@@ -45,7 +45,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..list_command("brpop", Arity::AtLeast(3), BLOCKING)
     },
     Command {
-        keys: &[Keys::at(1, Access::POP), Keys::at(2, Access::ADD)],
+        keys: &[KeySpec::at(1, Access::POP), KeySpec::at(2, Access::ADD)],
         args: &[
             Arg::key("source"),
             Arg::key("destination").key_spec(1),
@@ -59,10 +59,10 @@ pub(crate) const COMMANDS: &[Command] = &[
         script: "> RPUSH {l}1 a b\n2\n> BLMOVE {l}1 {l}2 LEFT RIGHT 0\na\n\
             > BLMOVE {l}3 {l}2 LEFT LEFT 0\n(nil)\n> BLMOVE {l}1 {l}2 UP LEFT x\n\
             (error) ERR syntax error\n",
-        ..list_command("blmove", Arity::Exactly(6), WRITE_OOM.and(Flags::BLOCKING))
+        ..list_command("blmove", Arity::Exactly(6), WRITE_OOM.union(Flags::BLOCKING))
     },
     Command {
-        keys: &[Keys::at(1, Access::POP), Keys::at(2, Access::ADD)],
+        keys: &[KeySpec::at(1, Access::POP), KeySpec::at(2, Access::ADD)],
         args: &[Arg::key("source"), Arg::key("destination").key_spec(1), Arg::double("timeout")],
         since: "2.2.0",
         summary: "Moves one list's tail element to another's head, blocking while the source is empty.",
@@ -73,10 +73,10 @@ pub(crate) const COMMANDS: &[Command] = &[
         history: TIMEOUT_HISTORY,
         run: Run::Data(brpoplpush),
         script: "> RPUSH l a b c\n3\n> BRPOPLPUSH l l 0\nc\n> LRANGE l 0 -1\n1) c\n2) a\n3) b\n",
-        ..list_command("brpoplpush", Arity::Exactly(4), WRITE_OOM.and(Flags::BLOCKING))
+        ..list_command("brpoplpush", Arity::Exactly(4), WRITE_OOM.union(Flags::BLOCKING))
     },
     Command {
-        keys: &[Keys::counted(2, Access::POP)],
+        keys: &[KeySpec::counted(2, Access::POP)],
         args: &[
             Arg::double("timeout"),
             Arg::integer("numkeys"),
@@ -109,7 +109,7 @@ fn pop_first(call: &mut Call<'_>, end: End) -> Result<(), CmdError> {
     let deadline = call.timeout_seconds(last)?;
     for index in 1..last {
         let key = call.key(index);
-        if !call.is_held(&key) || call.db.list(&key)?.is_none() {
+        if !call.is_locked(&key) || call.db.list(&key)?.is_none() {
             continue;
         }
         call.reply.array(2);

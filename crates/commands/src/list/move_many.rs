@@ -8,9 +8,9 @@ use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Run};
 use crate::effects::EventClass;
 use crate::error::CmdError;
-use crate::keys::{Access, Keys};
+use crate::keys::{Access, KeySpec};
 
-const KEYS: &[Keys] = &[Keys::at(1, Access::POP), Keys::at(2, Access::ADD)];
+const KEYS: &[KeySpec] = &[KeySpec::at(1, Access::POP), KeySpec::at(2, Access::ADD)];
 const SOURCE: Arg = Arg::key("source");
 const DESTINATION: Arg = Arg::key("destination").key_spec(1);
 const FROM: Arg = Arg::one_of("wherefrom", SIDES);
@@ -27,7 +27,7 @@ const COUNT_CLAUSE: Arg = Arg::block(
 )
 .optional();
 
-const fn moving(name: &'static str, arity: Arity, flags: Flags) -> Command {
+const fn move_command(name: &'static str, arity: Arity, flags: Flags) -> Command {
     Command {
         keys: KEYS,
         since: "8.10.0",
@@ -47,7 +47,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             > LMOVEM {l}1 {l}2 LEFT RIGHT COUNT 5 BULK\n1) 3\n2) 4\n> LRANGE {l}2 0 -1\n\
             1) 2\n2) 1\n3) 3\n4) 4\n> EXISTS {l}1\n0\n> LMOVEM {l}2 {l}1 RIGHT LEFT\n1) 4\n\
             > LMOVEM {l}0 {l}1 LEFT LEFT\n(nil)\n",
-        ..moving("lmovem", Arity::AtLeast(5), WRITE_OOM)
+        ..move_command("lmovem", Arity::AtLeast(5), WRITE_OOM)
     },
     Command {
         args: &[SOURCE, DESTINATION, FROM, TO, Arg::double("timeout"), COUNT_CLAUSE],
@@ -56,7 +56,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         script: "> RPUSH {l}1 1 2 3\n3\n> BLMOVEM {l}1 {l}2 LEFT LEFT 0 EXACTLY 2 BULK\n1) 1\n2) 2\n\
             > BLMOVEM {l}1 {l}2 LEFT LEFT 0.1 EXACTLY 2 BULK\n(nil)\n\
             > BLMOVEM {l}1 {l}2 LEFT LEFT x\n(error) ERR timeout is not a float or out of range\n",
-        ..moving("blmovem", Arity::AtLeast(6), WRITE_OOM.and(Flags::BLOCKING))
+        ..move_command("blmovem", Arity::AtLeast(6), WRITE_OOM.union(Flags::BLOCKING))
     },
 ];
 
@@ -82,12 +82,12 @@ impl MoveOptions {
             3 => {}
             _ => return Err(CmdError::Syntax),
         }
-        let exactly = call.is_word(index, "EXACTLY");
-        if !exactly && !call.is_word(index, "COUNT") {
+        let exactly = call.is_keyword(index, "EXACTLY");
+        if !exactly && !call.is_keyword(index, "COUNT") {
             return Err(CmdError::Syntax);
         }
-        let one_by_one = call.is_word(index + 2, "OBO");
-        if !one_by_one && !call.is_word(index + 2, "BULK") {
+        let one_by_one = call.is_keyword(index + 2, "OBO");
+        if !one_by_one && !call.is_keyword(index + 2, "BULK") {
             return Err(CmdError::Syntax);
         }
         let count = call.int(index + 1).ok().and_then(|count| usize::try_from(count).ok());
@@ -131,7 +131,7 @@ impl MoveOptions {
         if call.db.remove_if_empty(&source) {
             call.notify(EventClass::GENERIC, "del", source.bytes);
         }
-        call.effects.changed(count as u64);
+        call.effects.add_changes(count as u64);
         call.reply.array(count);
         moved.iter().for_each(|item| call.reply.bulk(item));
         Ok(true)
@@ -147,7 +147,7 @@ fn lmovem(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn blmovem(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let until = call.timeout_seconds(5)?;
+    let deadline = call.timeout_seconds(5)?;
     let options = MoveOptions::parse(call, 6)?;
     if options.run(call)? {
         let (head, count_clause) = (call.argv, call.argv.from(6));
@@ -155,14 +155,14 @@ fn blmovem(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.effects.propagate(head.into_iter().chain(count_clause.iter()));
     } else {
         call.reply.null_array();
-        call.wait_for(1..2, Kind::List, until);
+        call.wait_for(1..2, Kind::List, deadline);
     }
     Ok(())
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::testing::{Node, check_stream};
+    use crate::testing::{Node, assert_propagation};
 
     #[test]
     fn moved_elements_follow_the_requested_order() {
@@ -189,9 +189,9 @@ mod tests {
     }
 
     /// Extracts the elements of a formatted array reply.
-    fn words(shown: &str) -> String {
+    fn words(reply: &str) -> String {
         let items: Vec<&str> =
-            shown.lines().filter_map(|line| line.split_once(") ")).map(|(_, item)| item).collect();
+            reply.lines().filter_map(|line| line.split_once(") ")).map(|(_, item)| item).collect();
         items.join(" ")
     }
 
@@ -252,7 +252,7 @@ mod tests {
 
     #[test]
     fn blmovem_propagates_as_lmovem() {
-        check_stream(
+        assert_propagation(
             "with its numbers",
             &[
                 "RPUSH {l}a 1 2 3",

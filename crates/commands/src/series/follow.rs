@@ -28,7 +28,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
     script: "> TS.ADD t 1 1\n1\n> TS.ADD t 2 2\n2\n> TS.READ t - MAX_COUNT 1\n1) 1) 1\n   2) 1\n\
         > TS.READ t +\n1) 1) 2\n   2) 2\n> TS.READ t $\n(empty array)\n> TS.READ absent 0\n(empty array)\n\
         > TS.READ t 0 BLOCK 10 2 MAX_COUNT 1\n(error) ERR TSDB: BLOCK min_count must be <= MAX_COUNT\n",
-    ..series_command("ts.read", Arity::AtLeast(3), Flags::READ.and(Flags::BLOCKING), read)
+    ..series_command("ts.read", Arity::AtLeast(3), Flags::READ.union(Flags::BLOCKING), read)
 }];
 
 struct Options {
@@ -47,13 +47,13 @@ impl Options {
         let (mut block, mut count_max, mut at) = (None, None, 3);
         while at < call.argv.len() {
             let remaining = call.argv.len() - at;
-            if remaining >= 3 && block.is_none() && call.is_word(at, "BLOCK") {
-                let until =
+            if remaining >= 3 && block.is_none() && call.is_keyword(at, "BLOCK") {
+                let deadline =
                     call.timeout_millis(at + 1).map_err(|_| CmdError::text(INVALID_TIMEOUT))?;
                 let message = "ERR TSDB: BLOCK min_count must be a positive integer";
-                block = Some((until, positive(at + 2, message)?));
+                block = Some((deadline, positive(at + 2, message)?));
                 at += 3;
-            } else if remaining >= 2 && count_max.is_none() && call.is_word(at, "MAX_COUNT") {
+            } else if remaining >= 2 && count_max.is_none() && call.is_keyword(at, "MAX_COUNT") {
                 let message = "ERR TSDB: MAX_COUNT must be a positive integer";
                 count_max = Some(positive(at + 1, message)?);
                 at += 2;
@@ -88,13 +88,13 @@ fn read(call: &mut Call<'_>) -> Result<(), CmdError> {
         // Retry with the resolved timestamp, so that `+` and `$` do not move.
         let mut digits = itoa::Buffer::new();
         let from = digits.format(from.min(i64::MAX as u64)).as_bytes();
-        let again = argv.iter().enumerate().map(|(at, arg)| if at == 2 { from } else { arg });
-        let (wanted, again) = (WakeMask::ANY, Some(again.collect()));
+        let args = argv.iter().enumerate().map(|(at, arg)| if at == 2 { from } else { arg });
+        let (mask, args) = (WakeMask::ANY, Some(args.collect()));
         call.effects.wait_for(WaitFor {
             keys: 1..2,
-            wake_mask: wanted,
+            wake_mask: mask,
             deadline: until,
-            retry_args: again,
+            retry_args: args,
             accepts_partial: true,
         });
     }

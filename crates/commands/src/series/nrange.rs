@@ -12,14 +12,14 @@ use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command};
 use crate::error::CmdError;
-use crate::keys::{Access, Keys};
+use crate::keys::{Access, KeySpec};
 use crate::number::parse_integer;
 
 /// Maximum number of values per row. Each column buffers some decoded samples.
 const COLUMNS_MAX: usize = 10_000;
 
 const NRANGE: Command = Command {
-    keys: &[Keys::counted(1, Access::READ)],
+    keys: &[KeySpec::counted(1, Access::READ)],
     args: &[
         Arg::integer("numkeys"),
         KEY.multiple(),
@@ -59,31 +59,31 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
 ];
 
-/// The range, and the aggregators of each key.
+/// Parses the range and each key's aggregators.
 fn parse(
     call: &Call<'_>,
-    keys: usize,
+    key_count: usize,
     reverse: bool,
 ) -> Result<(Range, Vec<Vec<Aggregator>>), CmdError> {
     const COUNT_MISMATCH: &str =
         "ERR TSDB: the number of AGGREGATION arguments must be equal to numkeys";
     let name = if reverse { "ts.nrevrange" } else { "ts.nrange" };
-    if call.argv.len() < keys.saturating_add(4) {
+    if call.argv.len() < key_count.saturating_add(4) {
         return Err(CmdError::WrongArgCount(name));
     }
-    let words = call.argv.from(keys + 2);
-    let Some(at) = find_keyword(words, 2, "AGGREGATION") else {
-        return Ok((Range::parse(words, 0, reverse, name)?, vec![Vec::new(); keys]));
+    let args = call.argv.from(key_count + 2);
+    let Some(at) = find_keyword(args, 2, "AGGREGATION") else {
+        return Ok((Range::parse(args, 0, reverse, name)?, vec![Vec::new(); key_count]));
     };
-    let lists = words.from(at + 1).iter().take_while(|word| parse_integer(word).is_none());
-    let lists: Vec<&[u8]> = lists.take(keys + 1).collect();
-    if lists.len() != keys {
+    let lists = args.from(at + 1).iter().take_while(|word| parse_integer(word).is_none());
+    let lists: Vec<&[u8]> = lists.take(key_count + 1).collect();
+    if lists.len() != key_count {
         return Err(CmdError::text(COUNT_MISMATCH));
     }
     let aggregators = lists.into_iter().map(range::aggregators).collect::<Result<_, _>>()?;
     // Keeping only the first aggregator list gives the single-series syntax.
     let single_series_args: OwnedArgs =
-        words.to(at + 2).iter().chain(words.from(at + 1 + keys).iter()).collect();
+        args.to(at + 2).iter().chain(args.from(at + 1 + key_count).iter()).collect();
     Ok((Range::parse(single_series_args.as_args(), 0, reverse, name)?, aggregators))
 }
 

@@ -1,7 +1,9 @@
 //! Series options: `RETENTION`, `CHUNK_SIZE`, `ENCODING`, `DUPLICATE_POLICY`, `IGNORE`, `LABELS`.
 
 use slotward_resp::Args;
-use slotward_timeseries::{Encoding, Ignore, Label, Policy, Series, Settings, is_chunk_size};
+use slotward_timeseries::{
+    Encoding, IgnoreThresholds, Label, Policy, Series, Settings, is_valid_chunk_size,
+};
 
 use super::find_keyword;
 use crate::arg::Arg;
@@ -45,7 +47,7 @@ pub(super) struct Options {
     chunk_bytes: Option<u32>,
     encoding: Option<Encoding>,
     policy: Option<Policy>,
-    ignore: Option<Ignore>,
+    ignore: Option<IgnoreThresholds>,
     pub(super) labels: Option<Vec<Label>>,
 }
 
@@ -116,7 +118,7 @@ fn chunk_bytes(argv: Args<'_>, from: usize) -> Result<Option<u32>, CmdError> {
     );
     let Some(at) = find_keyword(argv, from, "CHUNK_SIZE") else { return Ok(None) };
     let size = argv.get(at + 1).and_then(parse_integer).ok_or(PARSE_ERROR)?;
-    let size = u32::try_from(size).ok().filter(|size| is_chunk_size(*size));
+    let size = u32::try_from(size).ok().filter(|size| is_valid_chunk_size(*size));
     size.map(Some).ok_or(OUT_OF_RANGE)
 }
 
@@ -144,14 +146,14 @@ pub(super) fn policy(argv: Args<'_>, from: usize, word: &str) -> Result<Option<P
     policy.map(Some).ok_or(CmdError::text("ERR TSDB: Unknown DUPLICATE_POLICY"))
 }
 
-fn ignore(argv: Args<'_>, from: usize) -> Result<Option<Ignore>, CmdError> {
+fn ignore(argv: Args<'_>, from: usize) -> Result<Option<IgnoreThresholds>, CmdError> {
     const PARSE_ERROR: CmdError = CmdError::text("ERR TSDB: Couldn't parse IGNORE");
     const NEGATIVE: CmdError = CmdError::text("ERR TSDB: IGNORE arguments cannot be negative");
     let Some(at) = find_keyword(argv, from, "IGNORE") else { return Ok(None) };
     let time = argv.get(at + 1).and_then(parse_integer).ok_or(PARSE_ERROR)?;
     let value = argv.get(at + 2).and_then(parse_double).ok_or(PARSE_ERROR)?;
     match u64::try_from(time) {
-        Ok(time) if value >= 0.0 => Ok(Some(Ignore { time, value })),
+        Ok(time) if value >= 0.0 => Ok(Some(IgnoreThresholds { time, value })),
         _ => Err(NEGATIVE),
     }
 }

@@ -177,7 +177,7 @@ fn buckets(
         };
     }
     let (aggregator, empty) = (aggregators[0], empty.is_some());
-    Ok(Some((aggregators, Buckets { aggregator, duration, align: 0, stamp, empty })))
+    Ok(Some((aggregators, Buckets { aggregator, duration, align: 0, stamp, include_empty: empty })))
 }
 
 fn align(

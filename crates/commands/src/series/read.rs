@@ -76,7 +76,7 @@ fn get(call: &mut Call<'_>) -> Result<(), CmdError> {
     let series = call.db.series(&key).map_err(|_| WRONG_TYPE)?.ok_or(NO_SUCH_KEY)?;
     let mut sample = (!series.is_empty()).then(|| series.newest());
     if call.argv.len() == 3 {
-        if !call.is_word(2, "LATEST") {
+        if !call.is_keyword(2, "LATEST") {
             return Err(CmdError::text("ERR TSDB: wrong 3rd argument"));
         }
         let Ok(latest) = latest(call, &key) else { return Ok(()) };
@@ -116,7 +116,7 @@ fn info(call: &mut Call<'_>) -> Result<(), CmdError> {
     if call.argv.len() > 3 {
         return Err(CmdError::WrongArgCount("ts.info"));
     }
-    let with_chunks = call.argv.len() == 3 && call.is_word(2, "DEBUG");
+    let with_chunks = call.argv.len() == 3 && call.is_keyword(2, "DEBUG");
     let key = call.key(1);
     call.db.series(&key).map_err(|_| WRONG_TYPE)?.ok_or(NO_SUCH_KEY)?;
     let Ok(links) = rule_links::valid_links(call, &key) else { return Ok(()) };
@@ -187,12 +187,13 @@ fn reply_rules(reply: &mut Reply, series: &Series, links: &RuleLinks) {
 }
 
 fn reply_chunk(reply: &mut Reply, info: ChunkInfo) {
-    let (first, last) = info.times.map_or((-1, -1), |(first, last)| (first as i64, last as i64));
+    let (first, last) =
+        info.time_range.map_or((-1, -1), |(first, last)| (first as i64, last as i64));
     reply.map(5);
     for (name, number) in [
         ("startTimestamp", first),
         ("endTimestamp", last),
-        ("samples", info.samples as i64),
+        ("samples", info.sample_count as i64),
         ("size", info.size_bytes as i64),
     ] {
         reply.simple(name);
@@ -200,6 +201,10 @@ fn reply_chunk(reply: &mut Reply, info: ChunkInfo) {
     }
     reply.simple("bytesPerSample");
     // Single precision, as in Redis.
-    let bytes = if info.samples == 0 { 0.0 } else { info.size_bytes as f32 / info.samples as f32 };
+    let bytes = if info.sample_count == 0 {
+        0.0
+    } else {
+        info.size_bytes as f32 / info.sample_count as f32
+    };
     reply.double(bytes.into());
 }

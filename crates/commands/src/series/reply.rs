@@ -1,4 +1,4 @@
-//! Samples and labels on the wire.
+//! RESP encoding of samples and labels.
 
 use slotward_resp::{Protocol, Reply};
 use slotward_timeseries::{Label, Sample};
@@ -52,7 +52,7 @@ pub(super) fn samples(
 pub(super) fn row(reply: &mut Reply, time: u64, values: impl ExactSizeIterator<Item = f64>) {
     reply.array(1 + values.len());
     reply.integer(time as i64);
-    values.for_each(|one| value(reply, one));
+    values.for_each(|number| value(reply, number));
 }
 
 /// Returns the value in millionths if that is exact and its magnitude is in `1..1e9`, as for most

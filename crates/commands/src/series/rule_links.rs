@@ -18,7 +18,7 @@ pub(crate) struct NeedsSlots;
 pub(super) struct RuleLinks {
     /// The source series.
     pub(super) source: Option<Box<[u8]>>,
-    /// The destinations of its rules.
+    /// The destination keys of the series' rules.
     pub(super) dests: Vec<Box<[u8]>>,
 }
 

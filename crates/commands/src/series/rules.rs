@@ -6,14 +6,14 @@ use super::range::{AGGREGATOR, aggregation};
 use super::rule_links;
 use super::{NO_SUCH_KEY, WRITE, WRONG_TYPE, series_command};
 use crate::arg::Arg;
-use crate::call::{Call, Indirect};
+use crate::call::{Call, IndirectAccess};
 use crate::command::{Arity, Command, Flags};
 use crate::effects::EventClass;
 use crate::error::CmdError;
-use crate::keys::{Access, Keys};
+use crate::keys::{Access, KeySpec};
 use crate::number::parse_integer;
 
-const BOTH_KEYS: &[Keys] = &[Keys::range(1, 1, 1, Access::CHANGE)];
+const BOTH_KEYS: &[KeySpec] = &[KeySpec::range(1, 1, 1, Access::CHANGE)];
 const SOURCE: Arg = Arg::key("source-key");
 const DEST: Arg = Arg::key("destination-key");
 
@@ -47,14 +47,14 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..series_command(
             "ts.deleterule",
             Arity::Exactly(3),
-            Flags::WRITE.and(Flags::FOLLOWS_COMPACTION_RULES),
+            Flags::WRITE.union(Flags::FOLLOWS_COMPACTION_RULES),
             delete,
         )
     },
 ];
 
 fn create(call: &mut Call<'_>) -> Result<(), CmdError> {
-    if call.argv.len() > 7 || !call.is_word(3, "AGGREGATION") {
+    if call.argv.len() > 7 || !call.is_keyword(3, "AGGREGATION") {
         return Err(CmdError::WrongArgCount("ts.createrule"));
     }
     let (aggregators, duration) = aggregation(call.argv, 4)?;
@@ -74,7 +74,7 @@ fn create(call: &mut Call<'_>) -> Result<(), CmdError> {
         ));
     }
     call.db.series(&source).map_err(|_| WRONG_TYPE)?.ok_or(NO_SUCH_KEY)?;
-    call.check_access(Indirect::Read(source.bytes))?;
+    call.check_access(IndirectAccess::Read(source.bytes))?;
     let Ok(source_links) = rule_links::valid_links(call, &source) else { return Ok(()) };
     // Rules cannot be chained, and a series has only one source.
     fail_if(source_links.source.is_some(), "ERR TSDB: the source key already has a source rule")?;
@@ -97,7 +97,7 @@ fn create(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     call.notify(EventClass::MODULE, "ts.createrule:src", source.bytes);
     call.notify(EventClass::MODULE, "ts.createrule:dest", dest.bytes);
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     call.reply.ok();
     Ok(())
 }
@@ -118,7 +118,7 @@ fn delete(call: &mut Call<'_>) -> Result<(), CmdError> {
     call.db.series_mut(&dest)?.expect("the destination exists").set_source(None);
     call.notify(EventClass::MODULE, "ts.deleterule:src", source.bytes);
     call.notify(EventClass::MODULE, "ts.deleterule:dest", dest.bytes);
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     call.reply.ok();
     Ok(())
 }

@@ -295,7 +295,7 @@ impl SeriesSearch {
                 // Bound the result, since a client can request arbitrarily many empty buckets.
                 let row_bytes = size_of::<Sample>() * range.aggregators.len().max(1);
                 let samples =
-                    samples_of(range, series, latest, count.min(bytes_max / row_bytes + 1));
+                    collect_samples(range, series, latest, count.min(bytes_max / row_bytes + 1));
                 if samples.is_empty() && !with_empty {
                     return None;
                 }
@@ -316,15 +316,15 @@ impl SeriesSearch {
             }
             Projection::Labels(name) => {
                 let labels = found.iter().flat_map(|series| &series.labels);
-                let words: BTreeSet<&[u8]> = match name {
+                let distinct: BTreeSet<&[u8]> = match name {
                     None => labels.map(|label| &*label.name).collect(),
                     Some(name) => labels
                         .filter(|label| label.name == *name)
                         .map(|label| &*label.value)
                         .collect(),
                 };
-                reply.set(words.len());
-                words.into_iter().for_each(|word| reply.bulk(word));
+                reply.set(distinct.len());
+                distinct.into_iter().for_each(|word| reply.bulk(word));
             }
             Projection::Newest { selection, .. } => {
                 begin_reply(reply, found.len());
@@ -345,7 +345,7 @@ impl SeriesSearch {
                     selection.reply(reply, &series.labels);
                     if is_resp3 {
                         let aggregator_names =
-                            range.aggregators.iter().map(|one| one.name().as_bytes());
+                            range.aggregators.iter().map(|aggregator| aggregator.name().as_bytes());
                         names(reply, "aggregators", aggregator_names);
                     }
                     rows(reply, &series.samples, range.aggregators.len());
@@ -359,7 +359,12 @@ impl SeriesSearch {
 }
 
 /// Returns up to `count` rows, flattened to one sample per aggregator.
-fn samples_of(range: &Range, series: &Series, latest: Option<Sample>, count: usize) -> Vec<Sample> {
+fn collect_samples(
+    range: &Range,
+    series: &Series,
+    latest: Option<Sample>,
+    count: usize,
+) -> Vec<Sample> {
     if range.aggregators.len() <= 1 {
         return range.query.run(series, latest).take(count).collect();
     }
@@ -372,7 +377,7 @@ fn samples_of(range: &Range, series: &Series, latest: Option<Sample>, count: usi
     samples
 }
 
-/// Writes the output of [`samples_of`] as rows.
+/// Writes the output of [`collect_samples`] as rows.
 fn rows(reply: &mut Reply, all: &[Sample], aggregators: usize) {
     if aggregators <= 1 {
         return samples(reply, all);

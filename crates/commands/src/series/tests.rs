@@ -1,10 +1,10 @@
 //! Tests of time series propagation, cross-slot rules and multi-series queries.
 
 use slotward_resp::{OwnedArgs, Protocol, Reply};
-use slotward_timeseries::{Encoding, Ignore, Policy, Sample, Series, Settings};
+use slotward_timeseries::{Encoding, IgnoreThresholds, Policy, Sample, Series, Settings};
 
 use super::*;
-use crate::testing::{Node, check_stream};
+use crate::testing::{Node, assert_propagation};
 use crate::{SeriesMatch, SeriesSearch};
 
 fn node(lines: &[&str]) -> Node {
@@ -44,16 +44,16 @@ fn values_use_json_number_syntax() {
 fn auto_timestamps_are_propagated_explicitly() {
     const NOW: &str = "1700000000000";
     let of = |text: &str| text.replace("NOW", NOW);
-    check_stream("ADD", &["TS.ADD t * 5 LABELS a b"], &[&of("TS.ADD t NOW 5 LABELS a b")]);
-    check_stream("ADD at a time", &["TS.ADD t 7 5"], &["TS.ADD t 7 5"]);
-    check_stream("a refused ADD", &["TS.ADD t 7 5", "TS.ADD t 7 6"], &["TS.ADD t 7 5"]);
-    check_stream(
+    assert_propagation("ADD", &["TS.ADD t * 5 LABELS a b"], &[&of("TS.ADD t NOW 5 LABELS a b")]);
+    assert_propagation("ADD at a time", &["TS.ADD t 7 5"], &["TS.ADD t 7 5"]);
+    assert_propagation("a refused ADD", &["TS.ADD t 7 5", "TS.ADD t 7 6"], &["TS.ADD t 7 5"]);
+    assert_propagation(
         "MADD",
         &["TS.CREATE {t}", "TS.CREATE {t}2", "TS.MADD {t} * 1 {t}2 5 2 {t}3 * 3"],
         &["TS.CREATE {t}", "TS.CREATE {t}2", &of("TS.MADD {t} NOW 1 {t}2 5 2 {t}3 NOW 3")],
     );
-    check_stream("INCRBY", &["TS.INCRBY t 5"], &[&of("TS.INCRBY t 5 TIMESTAMP NOW")]);
-    check_stream(
+    assert_propagation("INCRBY", &["TS.INCRBY t 5"], &[&of("TS.INCRBY t 5 TIMESTAMP NOW")]);
+    assert_propagation(
         "INCRBY with options",
         &["TS.INCRBY t 5 LABELS a b", "TS.DECRBY t 1 TIMESTAMP *"],
         &[&of("TS.INCRBY t 5 TIMESTAMP NOW LABELS a b"), &of("TS.DECRBY t 1 TIMESTAMP NOW")],
@@ -163,7 +163,7 @@ fn configured_defaults_apply_and_are_propagated() {
         chunk_bytes: 64,
         encoding: Encoding::Plain,
         policy: Some(Policy::Last),
-        ignore: Ignore { time: 5, value: 0.5 },
+        ignore: IgnoreThresholds { time: 5, value: 0.5 },
     };
     for (line, want) in [
         ("TS.ADD t 1000 1 LABELS a 'b c'", "1000"),

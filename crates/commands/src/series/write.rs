@@ -13,11 +13,11 @@ use super::{
     sample_value, series_command,
 };
 use crate::arg::Arg;
-use crate::call::{Call, Indirect};
+use crate::call::{Call, IndirectAccess};
 use crate::command::{Arity, Command, Flags};
 use crate::effects::EventClass;
 use crate::error::CmdError;
-use crate::keys::{Access, Keys};
+use crate::keys::{Access, KeySpec};
 use crate::number::parse_double;
 
 const TIME: Arg = Arg::string("timestamp");
@@ -80,7 +80,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..series_command("ts.add", Arity::AtLeast(4), WRITE, add)
     },
     Command {
-        keys: &[Keys::range(1, -1, 3, Access::READ_UPDATE)],
+        keys: &[KeySpec::range(1, -1, 3, Access::READ_UPDATE)],
         args: &[Arg::block("sample", &[KEY, TIME, VALUE]).multiple()],
         summary: "Adds samples to existing time series. Returns a timestamp or an error for each.",
         complexity: "O(N*M) with N samples and M compaction rules; more for late samples.",
@@ -118,7 +118,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..series_command(
             "ts.del",
             Arity::Exactly(4),
-            Flags::WRITE.and(Flags::FOLLOWS_COMPACTION_RULES),
+            Flags::WRITE.union(Flags::FOLLOWS_COMPACTION_RULES),
             del,
         )
     },
@@ -144,7 +144,7 @@ fn create(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     create_series(call, &key, options);
     call.notify(EventClass::MODULE, "ts.create", key.bytes);
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     call.reply.ok();
     Ok(())
 }
@@ -172,9 +172,9 @@ fn create_command(key: &[u8], series: &Series) -> Vec<Vec<u8>> {
         Encoding::Compressed => "COMPRESSED",
         Encoding::Plain => "UNCOMPRESSED",
     };
-    let mut words = vec![b"TS.CREATE".to_vec(), key.to_vec()];
+    let mut argv = vec![b"TS.CREATE".to_vec(), key.to_vec()];
     let mut push_args =
-        |text: &str| words.extend(text.split(' ').map(|word| word.as_bytes().to_vec()));
+        |text: &str| argv.extend(text.split(' ').map(|word| word.as_bytes().to_vec()));
     push_args(&format!("RETENTION {} CHUNK_SIZE {}", settings.retention, settings.chunk_bytes));
     push_args(&format!("ENCODING {encoding}"));
     push_args(&format!("IGNORE {} {}", settings.ignore.time, settings.ignore.value));
@@ -183,11 +183,11 @@ fn create_command(key: &[u8], series: &Series) -> Vec<Vec<u8>> {
     }
     if !series.labels().is_empty() {
         push_args("LABELS");
-        words.extend(
+        argv.extend(
             series.labels().iter().flat_map(|label| [label.name.to_vec(), label.value.to_vec()]),
         );
     }
-    words
+    argv
 }
 
 fn alter(call: &mut Call<'_>) -> Result<(), CmdError> {
@@ -199,12 +199,12 @@ fn alter(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.db.set_series_labels(&key, labels).expect("the key holds a series");
     }
     call.notify(EventClass::MODULE, "ts.alter", key.bytes);
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     call.reply.ok();
     Ok(())
 }
 
-/// Why a sample was not added.
+/// The reason a sample was not added.
 enum AddError {
     /// There is no such key.
     NoSuchKey,
@@ -225,7 +225,8 @@ fn add_sample(
     let found = call.db.series_mut(key).map_err(|_| AddError::Rejected(NOT_SERIES))?;
     let mut series = found.ok_or(AddError::NoSuchKey)?;
     // Each sample counts towards the open bucket of every rule.
-    let is_denied = |dest: &[u8]| call.allows.is_some_and(|allows| !allows(Indirect::Write(dest)));
+    let is_denied =
+        |dest: &[u8]| call.acl_check.is_some_and(|allows| !allows(IndirectAccess::Write(dest)));
     if series.rules().iter().any(|rule| is_denied(&rule.dest)) {
         let dests: Vec<_> = series.rules().iter().map(|rule| rule.dest.clone()).collect();
         call.db.mark_unchanged();
@@ -233,15 +234,15 @@ fn add_sample(
             .map_err(AddError::Retry)?;
         for dest in &dests {
             if rule_links::has_source(call, dest, key.bytes) {
-                call.check_access(Indirect::Write(dest)).map_err(AddError::Rejected)?;
+                call.check_access(IndirectAccess::Write(dest)).map_err(AddError::Rejected)?;
             }
         }
         series = call.db.series_mut(key).ok().flatten().ok_or(AddError::NoSuchKey)?;
     }
-    if sample.time < series.oldest_valid() {
+    if sample.time < series.retention_start() {
         call.db.mark_unchanged();
-        let old = "ERR TSDB: Timestamp is older than retention";
-        return Err(AddError::Rejected(CmdError::text(old)));
+        let message = "ERR TSDB: Timestamp is older than retention";
+        return Err(AddError::Rejected(CmdError::text(message)));
     }
     let policy = on_duplicate.or(series.settings().policy).unwrap_or(Policy::Block);
     if series.ignores(sample, policy) {
@@ -259,7 +260,7 @@ fn add_sample(
             call.db.mark_unchanged();
             return Err(AddError::Rejected(duplicate_error(policy)));
         }
-        call.effects.changed(1);
+        call.effects.add_changes(1);
         return Ok(sample.time);
     }
     call.db.mark_unchanged();
@@ -286,7 +287,7 @@ fn add_and_compact(
         return Err(AddError::Rejected(duplicate_error(policy)));
     };
     series.rules_mut().retain(|rule| !stale.contains(&&*rule.dest));
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     for compacted in compacted.into_iter().filter(|compacted| !stale.contains(&&*compacted.dest)) {
         let dest = call.db.key(&compacted.dest);
         let series = call.db.series_mut(&dest).ok().flatten().expect("the destination exists");
@@ -447,7 +448,7 @@ fn del(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (from, to) = (range::parse_start(call.arg(2))?, range::parse_end(call.arg(3))?);
     let key = call.key(1);
     let series = call.db.series(&key).map_err(|_| WRONG_TYPE)?.ok_or(NO_SUCH_KEY)?;
-    let (oldest, newest) = (series.oldest_valid(), series.newest().time);
+    let (oldest, newest) = (series.retention_start(), series.newest().time);
     if series.rules().iter().any(|rule| rule.bucket_start(from) < oldest) {
         return Err(CmdError::text(
             "ERR TSDB: When a series has compactions, deleting samples or compaction buckets beyond \
@@ -455,7 +456,7 @@ fn del(call: &mut Call<'_>) -> Result<(), CmdError> {
         ));
     }
     let Ok(links) = rule_links::valid_links(call, &key) else { return Ok(()) };
-    links.dests.iter().try_for_each(|dest| call.check_access(Indirect::Write(dest)))?;
+    links.dests.iter().try_for_each(|dest| call.check_access(IndirectAccess::Write(dest)))?;
     let series = call.db.series_mut(&key).ok().flatten().expect("the series exists");
     let removed = series.remove(from, to);
     if removed == 0 && !series.has_rule_links() {
@@ -467,7 +468,7 @@ fn del(call: &mut Call<'_>) -> Result<(), CmdError> {
         for rule in 0..links.dests.len() {
             recompact(call, &key, rule, (from, to), newest);
         }
-        call.effects.changed(removed.max(1));
+        call.effects.add_changes(removed.max(1));
     }
     call.notify(EventClass::MODULE, "ts.del", key.bytes);
     call.reply.integer(removed as i64);

@@ -2,13 +2,13 @@
 
 use slotward_keyspace::{Key, Set};
 
-use super::{ALL_SETS_COMPLEXITY, READ, SetOp, combine, set_command, sets_of};
+use super::{ALL_SETS_COMPLEXITY, READ, SetOp, as_sets, combine, set_command};
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Run};
 use crate::error::CmdError;
 use crate::hyperloglog::Estimator;
-use crate::keys::{Access, Keys};
+use crate::keys::{Access, KeySpec};
 
 const NUMKEYS: Arg = Arg::integer("numkeys");
 const KEY: Arg = Arg::key("key").multiple();
@@ -17,7 +17,7 @@ const LIMIT: Arg = Arg::integer("limit").token("LIMIT").optional();
 /// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
-        keys: &[Keys::counted(1, Access::READ)],
+        keys: &[KeySpec::counted(1, Access::READ)],
         args: &[NUMKEYS, KEY, LIMIT],
         since: "7.0.0",
         summary: "Counts the members in the intersection of sets.",
@@ -30,7 +30,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..set_command("sintercard", Arity::AtLeast(3), READ)
     },
     Command {
-        keys: &[Keys::counted(1, Access::READ)],
+        keys: &[KeySpec::counted(1, Access::READ)],
         args: &[NUMKEYS, KEY, Arg::word("approx", "APPROX").optional(), LIMIT],
         since: "8.10.0",
         summary: "Counts the members in the union of sets, exactly or approximately.",
@@ -43,7 +43,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..set_command("sunioncard", Arity::AtLeast(3), READ)
     },
     Command {
-        keys: &[Keys::counted(1, Access::READ)],
+        keys: &[KeySpec::counted(1, Access::READ)],
         args: &[NUMKEYS, KEY, LIMIT],
         since: "8.10.0",
         summary: "Counts the members of the first set that are in none of the others.",
@@ -75,12 +75,12 @@ impl<'a> CardRequest<'a> {
         let (mut limit, mut approximate) = (0, false);
         let mut index = keys_end;
         while index < call.argv.len() {
-            if may_approximate && call.is_word(index, "APPROX") {
+            if may_approximate && call.is_keyword(index, "APPROX") {
                 approximate = true;
                 index += 1;
                 continue;
             }
-            if !call.is_word(index, "LIMIT") || index + 1 == call.argv.len() {
+            if !call.is_keyword(index, "LIMIT") || index + 1 == call.argv.len() {
                 return Err(CmdError::Syntax);
             }
             let number = call.int(index + 1).ok().filter(|number| *number >= 0);
@@ -97,7 +97,7 @@ impl<'a> CardRequest<'a> {
 fn count(call: &mut Call<'_>, op: SetOp) -> Result<(), CmdError> {
     let request = CardRequest::parse(call, false)?;
     let values = call.db.values(&request.keys);
-    let sets = sets_of(&values)?;
+    let sets = as_sets(&values)?;
     let mut found = 0;
     combine(&sets, op, &mut |_| {
         found += 1;
@@ -119,7 +119,7 @@ fn sunioncard(call: &mut Call<'_>) -> Result<(), CmdError> {
     let request = CardRequest::parse(call, true)?;
     let limits = &call.settings.limits;
     let values = call.db.values(&request.keys);
-    let sets = sets_of(&values)?;
+    let sets = as_sets(&values)?;
     let cardinality = if request.approximate {
         let mut estimator = Estimator::default();
         combine(&sets, SetOp::Union, &mut |member| {

@@ -182,15 +182,15 @@ impl BloomParams {
 
     /// Returns the equivalent `BF.INSERT` options.
     fn to_args(self) -> Vec<String> {
-        let mut words =
+        let mut args =
             ["CAPACITY", &self.capacity.to_string(), "ERROR", &self.error_rate.to_string()]
                 .map(str::to_owned)
                 .to_vec();
         match self.expansion {
-            0 => words.push("NONSCALING".to_owned()),
-            expansion => words.extend(["EXPANSION".to_owned(), expansion.to_string()]),
+            0 => args.push("NONSCALING".to_owned()),
+            expansion => args.extend(["EXPANSION".to_owned(), expansion.to_string()]),
         }
-        words
+        args
     }
 }
 
@@ -228,7 +228,7 @@ fn reserve(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     let filter = params.create()?;
     call.db.insert(&key, Value::Sketch(Box::new(filter.into())), None);
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     let expansion = params.expansion.to_string();
     let head = [b"BF.RESERVE".as_slice(), key.bytes, call.arg(2), call.arg(3)];
     let rest: &[&[u8]] = match params.expansion {
@@ -260,7 +260,7 @@ fn add_items(
     let mut outcomes = Vec::with_capacity(items.len());
     for item in items.iter() {
         outcomes.push(filter.add(item));
-        if outcomes.last() == Some(&Err(BloomFull::Fixed)) {
+        if outcomes.last() == Some(&Err(BloomFull::NonScaling)) {
             break;
         }
     }
@@ -276,13 +276,13 @@ fn add_items(
         _ if added == 0 => call.db.mark_unchanged(),
         _ => {}
     }
-    call.effects.changed(added as u64);
+    call.effects.add_changes(added as u64);
     Ok(outcomes)
 }
 
 const fn full_error(error: BloomFull) -> &'static str {
     match error {
-        BloomFull::Fixed => "ERR non scaling filter is full",
+        BloomFull::NonScaling => "ERR non scaling filter is full",
         BloomFull::TooLarge => "ERR problem inserting into filter",
     }
 }
@@ -459,7 +459,7 @@ fn load_chunk(call: &mut Call<'_>) -> Result<(), CmdError> {
         }
         None => return Err(NOT_FOUND),
     }
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     call.reply.ok();
     Ok(())
 }
@@ -485,7 +485,7 @@ fn debug(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// A number between 0 and 1 as C's `%g` prints it.
+/// Formats a number between 0 and 1 like C's `%g`.
 fn format_ratio(number: f64) -> String {
     let scientific = format!("{number:.5e}");
     let (digits, exponent) =
@@ -503,7 +503,7 @@ fn format_ratio(number: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{Node, check_stream};
+    use crate::testing::{Node, assert_propagation};
 
     #[test]
     fn ratios_have_six_digits() {
@@ -521,7 +521,7 @@ mod tests {
 
     #[test]
     fn new_filter_propagates_its_params() {
-        check_stream(
+        assert_propagation(
             "replicas may have other settings",
             &["BF.ADD f a", "BF.ADD f a", "BF.ADD f b", "BF.RESERVE g 0.1 5", "BF.EXISTS f a"],
             &[

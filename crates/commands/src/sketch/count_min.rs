@@ -8,7 +8,7 @@ use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Group};
 use crate::error::CmdError;
-use crate::keys::{Access, Keys};
+use crate::keys::{Access, KeySpec};
 use crate::number::{parse_double, parse_integer};
 
 const fn cms_command(
@@ -61,7 +61,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..cms_command("cms.query", Arity::AtLeast(3), Flags::READ, query)
     },
     Command {
-        keys: &[Keys::at(1, Access::OVERWRITE), Keys::counted(2, Access::READ)],
+        keys: &[KeySpec::at(1, Access::OVERWRITE), KeySpec::counted(2, Access::READ)],
         args: &[
             Arg::key("destination"),
             Arg::integer("numkeys"),
@@ -95,7 +95,7 @@ fn create(call: &mut Call<'_>, width: u64, depth: u64) -> Result<(), CmdError> {
     let sketch = CountMin::new(width, depth);
     let sketch = sketch.ok_or(CmdError::text("CMS: Insufficient memory to create the key"))?;
     call.db.insert(&key, Value::Sketch(Box::new(sketch.into())), None);
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     call.reply.ok();
     Ok(())
 }
@@ -151,7 +151,7 @@ fn incr_by(call: &mut Call<'_>) -> Result<(), CmdError> {
             count => call.reply.integer(count.into()),
         }
     }
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     Ok(())
 }
 
@@ -170,7 +170,7 @@ fn merge(call: &mut Call<'_>) -> Result<(), CmdError> {
     let count = usize::try_from(count).ok().filter(|count| *count > 0 && *count <= argc - 3);
     let count = count.ok_or(WRONG_COUNT)?;
     let weights_index = 3 + count;
-    let is_weighted = argc > weights_index && call.is_word(weights_index, "WEIGHTS");
+    let is_weighted = argc > weights_index && call.is_keyword(weights_index, "WEIGHTS");
     if is_weighted && argc != weights_index + 1 + count {
         return Err(CmdError::text("CMS: wrong number of keys/weights"));
     }
@@ -203,7 +203,7 @@ fn merge(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     let sum = CountMin::sum(&sources).map_err(|_| CmdError::text("CMS: MERGE overflow"))?;
     *call.db.sketch_mut::<CountMin>(&keys[0])?.ok_or(NO_SUCH_KEY)? = sum;
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     call.reply.ok();
     Ok(())
 }

@@ -11,7 +11,7 @@ use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Group};
 use crate::error::CmdError;
-use crate::keys::{Access, Keys};
+use crate::keys::{Access, KeySpec};
 use crate::number::parse_integer;
 
 const fn cuckoo_command(
@@ -103,12 +103,12 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..cuckoo_command("cf.count", Arity::Exactly(3), READ, count)
     },
     Command {
-        keys: &[Keys::at(1, Access::TRIM)],
+        keys: &[KeySpec::at(1, Access::TRIM)],
         args: &[KEY, ITEM],
         summary: "Removes one occurrence of an item from a cuckoo filter.",
         script: "> CF.ADD f a\n1\n> CF.DEL f a\n1\n> CF.DEL f a\n0\n> CF.DEL absent a\n\
             (error) Not found\n",
-        ..cuckoo_command("cf.del", Arity::Exactly(3), Flags::WRITE.and(Flags::FAST), del)
+        ..cuckoo_command("cf.del", Arity::Exactly(3), Flags::WRITE.union(Flags::FAST), del)
     },
     Command {
         keys: CHANGE_KEY,
@@ -165,8 +165,8 @@ fn default_params(call: &Call<'_>) -> CuckooParams {
     call.settings.sketches.cuckoo
 }
 
-/// Returns the minimum capacity. Replicated commands have none, since the master already accepted
-/// them under its own settings.
+/// Returns the minimum capacity, or 0 for replicated commands, which the master already accepted
+/// under its own settings.
 fn capacity_min(call: &Call<'_>, params: CuckooParams) -> u64 {
     if call.db.policy() == ExpiryPolicy::Ignore { 0 } else { 2 * u64::from(params.bucket_size) }
 }
@@ -176,7 +176,7 @@ fn capacity_min(call: &Call<'_>, params: CuckooParams) -> u64 {
 fn create(call: &mut Call<'_>, filter: Cuckoo, params: CuckooParams) {
     let key = call.key(1);
     call.db.insert(&key, Value::Sketch(Box::new(filter.into())), None);
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     let (capacity, bucket_size) = (params.capacity.to_string(), params.bucket_size.to_string());
     let (moves_max, growth) = (params.moves_max.to_string(), params.growth.to_string());
     call.effects.propagate([
@@ -287,7 +287,7 @@ fn add_items(
     } else if added == 0 {
         call.db.mark_unchanged();
     }
-    call.effects.changed(added as u64);
+    call.effects.add_changes(added as u64);
     Ok(outcomes)
 }
 
@@ -379,7 +379,7 @@ fn del(call: &mut Call<'_>) -> Result<(), CmdError> {
     if !is_removed {
         call.db.mark_unchanged();
     }
-    call.effects.changed(u64::from(is_removed));
+    call.effects.add_changes(u64::from(is_removed));
     call.reply.boolean(is_removed);
     Ok(())
 }
@@ -388,7 +388,7 @@ fn compact(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
     let filter = call.db.sketch_mut::<Cuckoo>(&key).ok().flatten();
     filter.ok_or(CmdError::text("Cuckoo filter was not found"))?.compact(true);
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     call.reply.ok();
     Ok(())
 }
@@ -401,7 +401,7 @@ fn info(call: &mut Call<'_>) -> Result<(), CmdError> {
         ("Number of buckets", filter.buckets() as i64),
         ("Number of filters", filter.layers() as i64),
         ("Number of items inserted", filter.items() as i64),
-        ("Number of items deleted", filter.removed() as i64),
+        ("Number of items deleted", filter.removals() as i64),
         ("Bucket size", filter.bucket_size().into()),
         ("Expansion rate", filter.growth().into()),
         ("Max iterations", filter.moves_max().into()),
@@ -415,15 +415,15 @@ fn scan_dump(call: &mut Call<'_>) -> Result<(), CmdError> {
     let position = position.and_then(|position| u64::try_from(position).ok());
     let position = position.ok_or(CmdError::text("Invalid position"))?;
     let filter = call.db.sketch::<Cuckoo>(&key)?.ok_or(NOT_FOUND)?;
-    let piece = match position {
+    let next_chunk = match position {
         // An empty filter yields no chunks, not even the header.
         _ if filter.items() == 0 => None,
         0 => Some((filter.header(), 1)),
         _ => filter.chunk(position, CHUNK_BYTES),
     };
     call.reply.array(2);
-    call.reply.integer(piece.as_ref().map_or(0, |(_, next)| *next) as i64);
-    call.reply.bulk_or_null(piece.as_ref().map(|(chunk, _)| &chunk[..]));
+    call.reply.integer(next_chunk.as_ref().map_or(0, |(_, next)| *next) as i64);
+    call.reply.bulk_or_null(next_chunk.as_ref().map(|(chunk, _)| &chunk[..]));
     Ok(())
 }
 
@@ -448,7 +448,7 @@ fn load_chunk(call: &mut Call<'_>) -> Result<(), CmdError> {
             return Err(CmdError::text("Couldn't load chunk!"));
         }
     }
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     call.reply.ok();
     Ok(())
 }
@@ -461,7 +461,7 @@ fn debug(call: &mut Call<'_>) -> Result<(), CmdError> {
         filter.bucket_size(),
         filter.buckets(),
         filter.items(),
-        filter.removed(),
+        filter.removals(),
         filter.layers(),
         filter.moves_max(),
         filter.growth()
@@ -472,11 +472,11 @@ fn debug(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 #[cfg(test)]
 mod tests {
-    use crate::testing::{Node, check_stream};
+    use crate::testing::{Node, assert_propagation};
 
     #[test]
     fn new_filter_propagates_its_params() {
-        check_stream(
+        assert_propagation(
             "replicas may have other settings",
             &["CF.ADD f a", "CF.ADDNX f a", "CF.DEL f a", "CF.DEL f a"],
             &[

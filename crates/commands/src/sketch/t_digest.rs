@@ -10,7 +10,7 @@ use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Group};
 use crate::error::CmdError;
-use crate::keys::{Access, Keys};
+use crate::keys::{Access, KeySpec};
 use crate::number::{parse_double, parse_integer};
 
 const fn tdigest_command(
@@ -63,7 +63,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..tdigest_command("tdigest.reset", Arity::Exactly(2), WRITE, reset)
     },
     Command {
-        keys: &[Keys::at(1, Access::OVERWRITE), Keys::counted(2, Access::READ)],
+        keys: &[KeySpec::at(1, Access::OVERWRITE), KeySpec::counted(2, Access::READ)],
         args: &[
             Arg::key("destination-key"),
             Arg::integer("numkeys"),
@@ -195,13 +195,13 @@ fn create(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     let compression = match argc {
         2 => COMPRESSION_DEFAULT,
-        _ if !call.is_word(2, "COMPRESSION") => return Err(WRONG_KEYWORD),
+        _ if !call.is_keyword(2, "COMPRESSION") => return Err(WRONG_KEYWORD),
         _ => compression(call.arg(3))?,
     };
     let digest = TDigest::new(compression);
     let digest = digest.ok_or(CmdError::text("ERR T-Digest: allocation failed"))?;
     call.db.insert(&key, Value::Sketch(Box::new(digest.into())), None);
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     call.reply.ok();
     Ok(())
 }
@@ -236,7 +236,7 @@ fn add(call: &mut Call<'_>) -> Result<(), CmdError> {
         return Err(CmdError::text("ERR T-Digest: overflow detected"));
     }
     numbers.into_iter().for_each(|number| digest.add(number).expect("overflow was checked"));
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     call.reply.ok();
     Ok(())
 }
@@ -244,7 +244,7 @@ fn add(call: &mut Call<'_>) -> Result<(), CmdError> {
 fn reset(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
     call.db.sketch_mut::<TDigest>(&key)?.ok_or(NO_SUCH_KEY)?.clear();
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     call.reply.ok();
     Ok(())
 }
@@ -282,9 +282,9 @@ fn merge(call: &mut Call<'_>) -> Result<(), CmdError> {
     let sources = values[1..].iter().map(|value| as_digest(*value));
     let sources: Vec<&TDigest> = sources.collect::<Result<_, CmdError>>()?;
     let existing = as_digest(values[0]).ok().filter(|_| !is_override);
-    let highest = sources.iter().map(|source| source.compression()).max();
-    let compression = requested.or(existing.map(TDigest::compression)).or(highest);
-    let merged = TDigest::new(compression.expect("there is a source"));
+    let max_compression = sources.iter().map(|source| source.compression()).max();
+    let compression = requested.or(existing.map(TDigest::compression)).or(max_compression);
+    let merged = TDigest::new(compression.expect("numkeys is at least 1"));
     let mut merged =
         merged.ok_or(CmdError::text("ERR T-Digest: allocation of destination digest failed"))?;
     for part in existing.into_iter().chain(sources) {
@@ -294,7 +294,7 @@ fn merge(call: &mut Call<'_>) -> Result<(), CmdError> {
         Some(target) => *target = merged,
         None => call.db.insert(&keys[0], Value::Sketch(Box::new(merged.into())), None),
     }
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     call.reply.ok();
     Ok(())
 }

@@ -8,7 +8,7 @@ use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Deprecated, Flags, Group};
 use crate::error::CmdError;
-use crate::keys::{Access, Keys};
+use crate::keys::{Access, KeySpec};
 use crate::number::{parse_double, parse_integer};
 
 const fn topk_command(
@@ -22,7 +22,7 @@ const fn topk_command(
 }
 
 const ITEMS: Arg = ITEM.multiple();
-const READ_UPDATE_KEY: &[Keys] = &[Keys::at(1, Access::READ_UPDATE)];
+const READ_UPDATE_KEY: &[KeySpec] = &[KeySpec::at(1, Access::READ_UPDATE)];
 
 /// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
@@ -127,7 +127,7 @@ fn reserve(call: &mut Call<'_>) -> Result<(), CmdError> {
     let sketch = TopK::new(k, width, depth, decay);
     let sketch = sketch.ok_or(CmdError::text("TopK: invalid k"))?;
     call.db.insert(&key, Value::Sketch(Box::new(sketch.into())), None);
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     call.reply.ok();
     Ok(())
 }
@@ -146,7 +146,7 @@ fn add_items<'a>(
         call.reply.bulk_or_null(sketch.add(item, increment).as_deref());
     }
     error.into_iter().for_each(|text| call.reply.error(text));
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     Ok(())
 }
 

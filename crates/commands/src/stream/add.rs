@@ -1,6 +1,6 @@
 //! `XADD`, `XTRIM`, `XSETID`.
 
-use slotward_keyspace::{ExpiryPolicy, References, StreamId, Trim, TrimTo};
+use slotward_keyspace::{ExpiryPolicy, RefPolicy, StreamId, Trim, TrimThreshold};
 
 use super::idempotent::IdmpOption;
 use super::ids::{self, NewId};
@@ -28,7 +28,7 @@ struct Options<'a> {
     /// Argument indexes of `MAXLEN` or `MINID` and of its threshold.
     strategy_index: usize,
     threshold_index: usize,
-    references: Option<References>,
+    references: Option<RefPolicy>,
     no_mkstream: bool,
     /// Index of the first non-option argument.
     end: usize,
@@ -47,15 +47,17 @@ impl<'a> Options<'a> {
             if is_xadd && call.arg(index) == b"*" {
                 options.id = Some(NewId::Auto);
                 break;
-            } else if has_more && (call.is_word(index, "MAXLEN") || call.is_word(index, "MINID")) {
+            } else if has_more
+                && (call.is_keyword(index, "MAXLEN") || call.is_keyword(index, "MINID"))
+            {
                 index = options.parse_trim(call, index)?;
-            } else if has_more && call.is_word(index, "LIMIT") {
+            } else if has_more && call.is_keyword(index, "LIMIT") {
                 let given = call.int(index + 1)?;
                 let given = u64::try_from(given)
                     .map_err(|_| CmdError::text("ERR The LIMIT argument must be >= 0."))?;
                 limit = Some(given);
                 index += 1;
-            } else if is_xadd && call.is_word(index, "NOMKSTREAM") {
+            } else if is_xadd && call.is_keyword(index, "NOMKSTREAM") {
                 options.no_mkstream = true;
             } else if let (None, Some(references)) = (options.references, references(call, index)) {
                 options.references = Some(references);
@@ -88,12 +90,12 @@ impl<'a> Options<'a> {
         if index + 2 < call.argv.len() && (approximate || call.arg(at) == b"=") {
             at += 1;
         }
-        let to = if call.is_word(index, "MAXLEN") {
+        let to = if call.is_keyword(index, "MAXLEN") {
             let length = u64::try_from(call.int(at)?)
                 .map_err(|_| CmdError::text("ERR The MAXLEN argument must be >= 0."))?;
-            TrimTo::Length(length)
+            TrimThreshold::Length(length)
         } else {
-            TrimTo::Id(call.stream_id(at)?)
+            TrimThreshold::Id(call.stream_id(at)?)
         };
         let approximate = approximate && at > index + 1;
         self.trim = Some(Trim { to, approximate, limit: 0 });
@@ -140,12 +142,12 @@ impl<'a> Options<'a> {
 
     /// Returns the number of entries removed. If that depends on block boundaries, which may differ
     /// on a replica, also returns an equivalent exact trim.
-    fn apply_trim(&self, stream: &mut slotward_keyspace::Stream) -> (u64, Option<TrimTo>) {
+    fn apply_trim(&self, stream: &mut slotward_keyspace::Stream) -> (u64, Option<TrimThreshold>) {
         let Some(trim) = &self.trim else { return (0, None) };
         match (self.references.unwrap_or_default(), trim.to) {
-            (References::Acked, TrimTo::Length(_)) if !trim.approximate => {
+            (RefPolicy::Acked, TrimThreshold::Length(_)) if !trim.approximate => {
                 let (removed, last) = stream.trim_acknowledged(trim);
-                (removed, Some(last.next().map_or(TrimTo::Length(0), TrimTo::Id)))
+                (removed, Some(last.next().map_or(TrimThreshold::Length(0), TrimThreshold::Id)))
             }
             (references, _) => {
                 let removed = stream.trim(trim, references);
@@ -155,7 +157,7 @@ impl<'a> Options<'a> {
     }
 
     /// Propagates the command with the assigned ID and the exact trim.
-    fn propagate(&self, call: &mut Call<'_>, id: Option<StreamId>, exact: Option<TrimTo>) {
+    fn propagate(&self, call: &mut Call<'_>, id: Option<StreamId>, exact: Option<TrimThreshold>) {
         if id.is_none() && exact.is_none() {
             return;
         }
@@ -164,8 +166,8 @@ impl<'a> Options<'a> {
         }
         let id = id.map(id_text);
         let exact = exact.map(|to| match to {
-            TrimTo::Length(length) => ("MAXLEN", length.to_string()),
-            TrimTo::Id(id) => ("MINID", id_text(id)),
+            TrimThreshold::Length(length) => ("MAXLEN", length.to_string()),
+            TrimThreshold::Id(id) => ("MINID", id_text(id)),
         });
         let argv = call.argv;
         let is_idmp_arg = |index| self.idmp.as_ref().is_some_and(|idmp| idmp.contains_arg(index));
@@ -182,10 +184,10 @@ impl<'a> Options<'a> {
 }
 
 /// Parses `KEEPREF`, `DELREF` or `ACKED` at `index`.
-pub(super) fn references(call: &Call<'_>, index: usize) -> Option<References> {
-    [("KEEPREF", References::Keep), ("DELREF", References::Remove), ("ACKED", References::Acked)]
+pub(super) fn references(call: &Call<'_>, index: usize) -> Option<RefPolicy> {
+    [("KEEPREF", RefPolicy::Keep), ("DELREF", RefPolicy::Remove), ("ACKED", RefPolicy::Acked)]
         .into_iter()
-        .find(|(word, _)| call.is_word(index, word))
+        .find(|(word, _)| call.is_keyword(index, word))
         .map(|(_, references)| references)
 }
 
@@ -230,7 +232,7 @@ pub(super) fn xadd(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     let (trimmed, exact_trim) = options.apply_trim(stream);
     reply_id(call.reply, id);
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     call.notify(EventClass::STREAM, "xadd", key.bytes);
     if trimmed > 0 {
         call.notify(EventClass::STREAM, "xtrim", key.bytes);
@@ -262,11 +264,11 @@ fn next_id(new: NewId, last: StreamId, now_ms: u64) -> Result<StreamId, CmdError
 }
 
 /// Returns the exact trim that yields the log's current contents.
-fn equivalent_exact_trim(trim: &Trim, log: &slotward_keyspace::StreamLog) -> TrimTo {
+fn equivalent_exact_trim(trim: &Trim, log: &slotward_keyspace::StreamLog) -> TrimThreshold {
     match trim.to {
-        TrimTo::Id(_) if log.is_empty() => TrimTo::Id(StreamId::MAX),
-        TrimTo::Id(_) => TrimTo::Id(log.first_id()),
-        _ => TrimTo::Length(log.len()),
+        TrimThreshold::Id(_) if log.is_empty() => TrimThreshold::Id(StreamId::MAX),
+        TrimThreshold::Id(_) => TrimThreshold::Id(log.first_id()),
+        _ => TrimThreshold::Length(log.len()),
     }
 }
 
@@ -283,7 +285,7 @@ pub(super) fn xtrim(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.db.mark_unchanged();
         return Ok(());
     }
-    call.effects.changed(trimmed);
+    call.effects.add_changes(trimmed);
     call.notify(EventClass::STREAM, "xtrim", key.bytes);
     options.propagate(call, None, exact_trim);
     Ok(())
@@ -295,11 +297,11 @@ pub(super) fn xsetid(call: &mut Call<'_>) -> Result<(), CmdError> {
     let mut index = 3;
     while index < call.argv.len() {
         let has_more = index + 1 < call.argv.len();
-        if has_more && call.is_word(index, "ENTRIESADDED") {
+        if has_more && call.is_keyword(index, "ENTRIESADDED") {
             let given = u64::try_from(call.int(index + 1)?)
                 .map_err(|_| CmdError::text("ERR entries_added must be positive"))?;
             added = Some(given);
-        } else if has_more && call.is_word(index, "MAXDELETEDID") {
+        } else if has_more && call.is_keyword(index, "MAXDELETEDID") {
             max_deleted = call.stream_id(index + 1)?;
             if id < max_deleted {
                 return Err(CmdError::text(
@@ -333,7 +335,7 @@ pub(super) fn xsetid(call: &mut Call<'_>) -> Result<(), CmdError> {
     let log = call.db.stream_mut(&key)?.ok_or(CmdError::NoSuchKey)?.log_mut();
     let max_deleted = if max_deleted == StreamId::MIN { log.max_deleted_id() } else { max_deleted };
     log.set_counters(id, added.unwrap_or(log.entries_added()), max_deleted);
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     call.notify(EventClass::STREAM, "xsetid", key.bytes);
     call.reply.ok();
     Ok(())

@@ -1,8 +1,8 @@
-//! `XCLAIM`, `XAUTOCLAIM`, and how deliveries are propagated.
+//! `XCLAIM`, `XAUTOCLAIM`, and the propagation of deliveries.
 
 use std::ops::Range;
 
-use slotward_keyspace::{ExpiryPolicy, Pending, StreamGroup, StreamId, StreamLog};
+use slotward_keyspace::{ExpiryPolicy, PendingEntry, StreamGroup, StreamId, StreamLog};
 use slotward_resp::Reply;
 use slotward_types::UnixMillis;
 
@@ -26,8 +26,8 @@ impl<'a> GroupChanges<'a> {
         GroupChanges { key, group, commands: Vec::new() }
     }
 
-    fn push(&mut self, words: &[&[u8]]) {
-        self.commands.push(words.iter().map(|word| word.to_vec()).collect());
+    fn push(&mut self, args: &[&[u8]]) {
+        self.commands.push(args.iter().map(|word| word.to_vec()).collect());
     }
 
     /// Records a pending entry's state. If the entry does not exist on replay, it is removed from
@@ -36,7 +36,7 @@ impl<'a> GroupChanges<'a> {
         &mut self,
         consumer: &[u8],
         id: StreamId,
-        pending: &Pending,
+        pending: &PendingEntry,
         last_id: StreamId,
     ) {
         let (id, last_id) = (id_text(id), id_text(last_id));
@@ -92,7 +92,7 @@ impl<'a> GroupChanges<'a> {
         for command in &self.commands {
             effects.propagate(command.iter().map(Vec::as_slice));
         }
-        effects.changed(self.commands.len() as u64);
+        effects.add_changes(self.commands.len() as u64);
     }
 }
 
@@ -133,18 +133,18 @@ impl ClaimOptions {
         let (mut time, mut index) = (None, ids_end);
         while index < argc {
             let has_more = index + 1 < argc;
-            if call.is_word(index, "FORCE") {
+            if call.is_keyword(index, "FORCE") {
                 claim.force = true;
-            } else if call.is_word(index, "JUSTID") {
+            } else if call.is_keyword(index, "JUSTID") {
                 claim.just_id = true;
-            } else if has_more && call.is_word(index, "IDLE") {
+            } else if has_more && call.is_keyword(index, "IDLE") {
                 let idle = number(index + 1, "ERR Invalid IDLE option argument for XCLAIM")?;
                 time = Some(now.0.saturating_sub(idle));
                 index += 1;
-            } else if has_more && call.is_word(index, "TIME") {
+            } else if has_more && call.is_keyword(index, "TIME") {
                 time = Some(number(index + 1, "ERR Invalid TIME option argument for XCLAIM")?);
                 index += 1;
-            } else if has_more && call.is_word(index, "RETRYCOUNT") {
+            } else if has_more && call.is_keyword(index, "RETRYCOUNT") {
                 let text = "ERR Invalid RETRYCOUNT option argument for XCLAIM";
                 // Version 0.2 logged counts above `i64::MAX`.
                 let logged = str::from_utf8(call.arg(index + 1)).ok().and_then(|n| n.parse().ok());
@@ -153,7 +153,7 @@ impl ClaimOptions {
                     _ => u64::try_from(number(index + 1, text)?).ok(),
                 };
                 index += 1;
-            } else if has_more && call.is_word(index, "LASTID") {
+            } else if has_more && call.is_keyword(index, "LASTID") {
                 claim.last_id = call.stream_id(index + 1)?;
                 index += 1;
             } else {
@@ -190,9 +190,9 @@ impl Claimer<'_, '_> {
         group: &mut StreamGroup,
         id: StreamId,
         at: UnixMillis,
-        changes: u64,
+        deliveries: u64,
     ) {
-        group.assign(id, self.consumer, at, changes);
+        group.assign(id, self.consumer, at, deliveries);
         if let Some(consumer) = group.consumer_mut(self.consumer) {
             consumer.active_at = Some(self.now);
         }
@@ -211,8 +211,8 @@ fn parse_min_idle(call: &Call<'_>, text: &'static str) -> Result<i64, CmdError> 
     Ok(parse_integer(call.arg(4)).ok_or(CmdError::text(text))?.max(0))
 }
 
-fn is_idle(pending: &Pending, now: UnixMillis, idle_ms_min: i64) -> bool {
-    idle_ms_min == 0 || now.0.saturating_sub(pending.delivered_at.0) >= idle_ms_min
+fn is_idle(pending: &PendingEntry, now: UnixMillis, min_idle_ms: i64) -> bool {
+    min_idle_ms == 0 || now.0.saturating_sub(pending.delivered_at.0) >= min_idle_ms
 }
 
 pub(super) fn xclaim(call: &mut Call<'_>) -> Result<(), CmdError> {
@@ -220,7 +220,7 @@ pub(super) fn xclaim(call: &mut Call<'_>) -> Result<(), CmdError> {
     if call.db.stream(&key)?.is_none_or(|stream| stream.group(name).is_none()) {
         return Err(no_such_key_or_group(key.bytes, name, ""));
     }
-    let idle_ms_min = parse_min_idle(call, "ERR Invalid min-idle-time argument for XCLAIM")?;
+    let min_idle_ms = parse_min_idle(call, "ERR Invalid min-idle-time argument for XCLAIM")?;
     let claim = ClaimOptions::parse(call)?;
     let ids = call.stream_ids(claim.ids.clone())?;
     let mut changes = GroupChanges::new(key.bytes, name);
@@ -244,7 +244,7 @@ pub(super) fn xclaim(call: &mut Call<'_>) -> Result<(), CmdError> {
             claimer.changes.record_consumer(consumer);
         }
         for id in ids {
-            claim_one(&mut claimer, log, group, id, &claim, idle_ms_min);
+            claim_one(&mut claimer, log, group, id, &claim, min_idle_ms);
         }
         if advances {
             claimer.changes.record_position(group);
@@ -271,7 +271,7 @@ fn claim_one(
     group: &mut StreamGroup,
     id: StreamId,
     claim: &ClaimOptions,
-    idle_ms_min: i64,
+    min_idle_ms: i64,
 ) {
     let pending = group.pending(id).copied();
     if !log.contains(id) {
@@ -285,7 +285,7 @@ fn claim_one(
         None => 1,
         Some(pending) => {
             let is_owned = group.owner(&pending).is_some();
-            if is_owned && !is_idle(&pending, claimer.now, idle_ms_min) {
+            if is_owned && !is_idle(&pending, claimer.now, min_idle_ms) {
                 return;
             }
             pending.deliveries
@@ -303,15 +303,15 @@ const COUNT_DEFAULT: usize = 100;
 const COUNT_MAX: i64 = i64::MAX / 16;
 
 pub(super) fn xautoclaim(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let idle_ms_min = parse_min_idle(call, "ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
+    let min_idle_ms = parse_min_idle(call, "ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
     let start = parse_start(call.arg(5))?;
     let (mut max, mut just_id, mut index) = (COUNT_DEFAULT, false, 6);
     while index < call.argv.len() {
-        if call.is_word(index, "COUNT") && index + 1 < call.argv.len() {
+        if call.is_keyword(index, "COUNT") && index + 1 < call.argv.len() {
             let count = parse_integer(call.arg(index + 1)).filter(|n| (1..=COUNT_MAX).contains(n));
             max = count.ok_or(CmdError::text("ERR COUNT must be > 0"))? as usize;
             index += 1;
-        } else if call.is_word(index, "JUSTID") {
+        } else if call.is_keyword(index, "JUSTID") {
             just_id = true;
         } else {
             return Err(CmdError::Syntax);
@@ -334,7 +334,7 @@ pub(super) fn xautoclaim(call: &mut Call<'_>) -> Result<(), CmdError> {
         if is_new {
             claimer.changes.record_consumer(consumer);
         }
-        let (next, deleted) = claim_idle(&mut claimer, log, group, start, max, idle_ms_min);
+        let (next, deleted) = claim_idle(&mut claimer, log, group, start, max, min_idle_ms);
         (is_new, next, deleted)
     });
     let count = claimer.count;
@@ -362,7 +362,7 @@ fn claim_idle(
     group: &mut StreamGroup,
     start: StreamId,
     max: usize,
-    idle_ms_min: i64,
+    min_idle_ms: i64,
 ) -> (StreamId, Vec<StreamId>) {
     let (mut deleted, mut from) = (Vec::new(), Some(start));
     let mut attempts = max.saturating_mul(ATTEMPTS_FACTOR);
@@ -376,7 +376,7 @@ fn claim_idle(
             group.acknowledge(id);
             claimer.changes.record_ack(id);
             deleted.push(id);
-        } else if group.owner(&pending).is_none() || is_idle(&pending, claimer.now, idle_ms_min) {
+        } else if group.owner(&pending).is_none() || is_idle(&pending, claimer.now, min_idle_ms) {
             let count = pending.deliveries;
             let count = if claimer.just_id { count } else { count.saturating_add(1) };
             claimer.assign(log, group, id, claimer.now, count);

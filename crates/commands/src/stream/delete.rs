@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use slotward_keyspace::{References, Stream, StreamId};
+use slotward_keyspace::{RefPolicy, Stream, StreamId};
 
 use super::add::references;
 use crate::call::Call;
@@ -22,11 +22,11 @@ pub(super) fn xdel(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     let ids = call.stream_ids(2..call.argv.len())?;
     let stream = call.db.stream_mut(&key)?.ok_or(CmdError::NoSuchKey)?;
-    let removed = ids.iter().filter(|id| stream.remove(**id, References::Keep)).count();
+    let removed = ids.iter().filter(|id| stream.remove(**id, RefPolicy::Keep)).count();
     if removed == 0 {
         call.db.mark_unchanged();
     } else {
-        call.effects.changed(removed as u64);
+        call.effects.add_changes(removed as u64);
         call.notify(EventClass::STREAM, "xdel", key.bytes);
     }
     call.reply.integer(removed as i64);
@@ -46,19 +46,19 @@ pub(super) fn xack(call: &mut Call<'_>) -> Result<(), CmdError> {
     // As in Redis, PEL changes do not trigger `WATCH`.
     call.db.mark_unchanged();
     let acknowledged = acknowledged.unwrap_or(0);
-    call.effects.changed(acknowledged as u64);
+    call.effects.add_changes(acknowledged as u64);
     call.reply.integer(acknowledged as i64);
     Ok(())
 }
 
 /// Parses `[KEEPREF|DELREF|ACKED] IDS numids id…`, in any order, starting at `index`.
-fn parse_ids(call: &Call<'_>, mut index: usize) -> Result<(References, Range<usize>), CmdError> {
+fn parse_ids(call: &Call<'_>, mut index: usize) -> Result<(RefPolicy, Range<usize>), CmdError> {
     let (mut ref_policy, mut ids) = (None, None);
     while index < call.argv.len() {
         if let (None, Some(references)) = (ref_policy, references(call, index)) {
             ref_policy = Some(references);
             index += 1;
-        } else if ids.is_none() && call.is_word(index, "IDS") && index + 2 < call.argv.len() {
+        } else if ids.is_none() && call.is_keyword(index, "IDS") && index + 2 < call.argv.len() {
             let range = call.counted_ids(index + 1)?;
             index = range.end;
             ids = Some(range);
@@ -71,8 +71,8 @@ fn parse_ids(call: &Call<'_>, mut index: usize) -> Result<(References, Range<usi
 }
 
 /// Removes an entry, if its references allow it.
-fn remove(stream: &mut Stream, id: StreamId, references: References) -> i64 {
-    if references == References::Acked && stream.is_referenced(id) {
+fn remove(stream: &mut Stream, id: StreamId, references: RefPolicy) -> i64 {
+    if references == RefPolicy::Acked && stream.is_referenced(id) {
         REFERENCED
     } else if stream.remove(id, references) {
         DELETED
@@ -110,7 +110,7 @@ pub(super) fn xdelex(call: &mut Call<'_>) -> Result<(), CmdError> {
     if removed == 0 && pending_removed == 0 {
         call.db.mark_unchanged();
     }
-    call.effects.changed(removed.max(u64::from(pending_removed > 0)));
+    call.effects.add_changes(removed.max(u64::from(pending_removed > 0)));
     if removed > 0 {
         call.notify(EventClass::STREAM, "xdel", key.bytes);
     }
@@ -149,7 +149,7 @@ pub(super) fn xackdel(call: &mut Call<'_>) -> Result<(), CmdError> {
     } else {
         call.notify(EventClass::STREAM, "xdel", key.bytes);
     }
-    call.effects.changed(acknowledged);
+    call.effects.add_changes(acknowledged);
     reply_outcomes(call, &outcomes);
     Ok(())
 }

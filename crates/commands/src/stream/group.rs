@@ -17,10 +17,10 @@ const NO_KEY: CmdError = CmdError::text(
 fn parse_options(call: &Call<'_>, is_create: bool) -> Result<(bool, Option<u64>), CmdError> {
     let (mut mkstream, mut entries_read, mut index) = (false, None, 5);
     while index < call.argv.len() {
-        if is_create && call.is_word(index, "MKSTREAM") {
+        if is_create && call.is_keyword(index, "MKSTREAM") {
             mkstream = true;
             index += 1;
-        } else if call.is_word(index, "ENTRIESREAD") && index + 1 < call.argv.len() {
+        } else if call.is_keyword(index, "ENTRIESREAD") && index + 1 < call.argv.len() {
             entries_read = match call.int(index + 1)? {
                 -1 => None,
                 read => Some(u64::try_from(read).map_err(|_| {
@@ -29,9 +29,9 @@ fn parse_options(call: &Call<'_>, is_create: bool) -> Result<(bool, Option<u64>)
             };
             index += 2;
         } else {
-            let given = String::from_utf8_lossy(call.arg(1)).into_owned();
+            let subcommand = String::from_utf8_lossy(call.arg(1)).into_owned();
             let text = format!(
-                "ERR unknown subcommand or wrong number of arguments for '{given}'. Try XGROUP HELP."
+                "ERR unknown subcommand or wrong number of arguments for '{subcommand}'. Try XGROUP HELP."
             );
             return Err(CmdError::Other(text.into()));
         }
@@ -103,7 +103,7 @@ fn propagate_entries_read(call: &mut Call<'_>, given: Option<u64>, effective: Op
 }
 
 fn record_change(call: &mut Call<'_>, event: &'static str, key: &Key<'_>) {
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     call.notify(EventClass::STREAM, event, key.bytes);
 }
 

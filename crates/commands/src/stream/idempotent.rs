@@ -35,10 +35,10 @@ impl<'a> IdmpOption<'a> {
     pub(super) fn parse(call: &Call<'a>, index: usize) -> Result<Option<IdmpOption<'a>>, CmdError> {
         let (producer, given) = (call.argv.get(index + 1), call.argv.get(index + 2));
         let option = match (producer, given) {
-            (Some(producer), _) if call.is_word(index, "IDMPAUTO") => {
+            (Some(producer), _) if call.is_keyword(index, "IDMPAUTO") => {
                 IdmpOption { producer, iid: None, arg_range: index..index + 2 }
             }
-            (Some(producer), Some(iid)) if call.is_word(index, "IDMP") => {
+            (Some(producer), Some(iid)) if call.is_keyword(index, "IDMP") => {
                 IdmpOption { producer, iid: Some(iid), arg_range: index..index + 3 }
             }
             _ => return Ok(None),
@@ -68,8 +68,8 @@ impl<'a> IdmpOption<'a> {
         iid: &[u8],
     ) -> Result<bool, CmdError> {
         let (key, now) = (call.key(1), call.now());
-        let known = |stream: &Stream| stream.idempotency()?.find(self.producer, iid, now);
-        let Some(id) = call.db.stream(&key)?.and_then(known) else { return Ok(false) };
+        let find_entry = |stream: &Stream| stream.idempotency()?.find(self.producer, iid, now);
+        let Some(id) = call.db.stream(&key)?.and_then(find_entry) else { return Ok(false) };
         if let Some(stream) = call.db.stream_mut(&key)? {
             stream.idempotency_mut().count_duplicate();
             call.db.mark_unchanged();
@@ -90,8 +90,8 @@ impl<'a> IdmpOption<'a> {
         stream.idempotency_mut().record(self.producer, iid, id, now);
         if stream.log().contains(id) {
             let id = id_text(id);
-            let words = [b"XIDMPRECORD", key.bytes, self.producer, iid, id.as_bytes()];
-            call.effects.propagate(words);
+            let args = [b"XIDMPRECORD", key.bytes, self.producer, iid, id.as_bytes()];
+            call.effects.propagate(args);
         }
         Ok(())
     }
@@ -120,10 +120,10 @@ pub(super) fn xcfgset(call: &mut Call<'_>) -> Result<(), CmdError> {
     let mut index = 2;
     while index < argv.len() {
         let has_more = index + 1 < argv.len();
-        if has_more && duration_s.is_none() && call.is_word(index, "IDMP-DURATION") {
+        if has_more && duration_s.is_none() && call.is_keyword(index, "IDMP-DURATION") {
             let max = Idempotency::DURATION_S_MAX as usize;
             duration_s = Some(parse_bounded(call, index + 1, max, "ERR invalid duration")? as u32);
-        } else if has_more && iids_max.is_none() && call.is_word(index, "IDMP-MAXSIZE") {
+        } else if has_more && iids_max.is_none() && call.is_keyword(index, "IDMP-MAXSIZE") {
             iids_max =
                 Some(parse_bounded(call, index + 1, Idempotency::IIDS_MAX, "ERR invalid maxsize")?);
         } else {
@@ -137,7 +137,7 @@ pub(super) fn xcfgset(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
     let stream = call.db.stream_mut(&key)?.ok_or(CmdError::NoSuchKey)?;
     stream.idempotency_mut().configure(duration_s, iids_max);
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     call.reply.ok();
     Ok(())
 }
@@ -153,10 +153,10 @@ pub(super) fn xidmprecord(call: &mut Call<'_>) -> Result<(), CmdError> {
     if !stream.log().contains(id) {
         return Err(CmdError::text("ERR The stream ID refers to an entry that does not exist"));
     }
-    let known = stream.idempotency().and_then(|known| known.find(producer, iid, now));
+    let recorded = stream.idempotency().and_then(|recorded| recorded.find(producer, iid, now));
     // The master may have expired the ID by its own clock, so replicated records always win.
     let is_replayed = call.db.policy() == ExpiryPolicy::Ignore;
-    match known {
+    match recorded {
         Some(other) if other == id => {}
         Some(_) if !is_replayed => {
             return Err(CmdError::text("ERR The idempotent ID is that of another entry"));
@@ -164,7 +164,7 @@ pub(super) fn xidmprecord(call: &mut Call<'_>) -> Result<(), CmdError> {
         _ => {
             let stream = call.db.stream_mut(&key)?.ok_or(CmdError::NoSuchKey)?;
             stream.idempotency_mut().record(producer, iid, id, now);
-            call.effects.changed(1);
+            call.effects.add_changes(1);
         }
     }
     call.reply.ok();

@@ -117,8 +117,8 @@ impl Call<'_> {
             CmdError::text("ERR Number of IDs must be a positive integer");
         let count = self.int(index).ok().and_then(|count| usize::try_from(count).ok());
         let count = count.filter(|count| *count > 0).ok_or(NOT_POSITIVE)?;
-        let left = self.argv.len() - index - 1;
-        if count > left {
+        let remaining = self.argv.len() - index - 1;
+        if count > remaining {
             return Err(CmdError::text(
                 "ERR The `numids` parameter must match the number of arguments",
             ));

@@ -13,9 +13,9 @@ use crate::error::CmdError;
 const FULL_COUNT: usize = 10;
 
 fn syntax_error(call: &Call<'_>) -> CmdError {
-    let given = String::from_utf8_lossy(call.arg(1)).into_owned();
+    let subcommand = String::from_utf8_lossy(call.arg(1)).into_owned();
     let text = format!(
-        "ERR unknown subcommand or wrong number of arguments for '{given}'. Try XINFO HELP."
+        "ERR unknown subcommand or wrong number of arguments for '{subcommand}'. Try XINFO HELP."
     );
     CmdError::Other(text.into())
 }
@@ -26,8 +26,8 @@ pub(super) fn xinfo_stream(call: &mut Call<'_>) -> Result<(), CmdError> {
     let mut count = FULL_COUNT;
     if argc > 3 {
         let is_full = matches!(argc, 4 | 6)
-            && call.is_word(3, "FULL")
-            && (argc == 4 || call.is_word(4, "COUNT"));
+            && call.is_keyword(3, "FULL")
+            && (argc == 4 || call.is_keyword(4, "COUNT"));
         if !is_full {
             return Err(syntax_error(call));
         }
@@ -78,7 +78,8 @@ fn id(reply: &mut Reply, name: &str, id: StreamId) {
 fn reply_counters(reply: &mut Reply, stream: &Stream) {
     let log = stream.log();
     number(reply, "length", log.reported_len() as i64);
-    // Blocks correspond to Redis's nodes. The index above them differs, so its size is approximate.
+    // Blocks correspond to Redis's stream nodes. The block index is not a radix tree, so its node
+    // count is approximate.
     number(reply, "radix-tree-keys", log.block_count() as i64);
     number(reply, "radix-tree-nodes", log.block_count() as i64 + 1);
     id(reply, "last-generated-id", log.last_id());
@@ -89,8 +90,8 @@ fn reply_counters(reply: &mut Reply, stream: &Stream) {
         number(reply, "idmp-duration", idmp.duration_s().into());
         number(reply, "idmp-maxsize", idmp.iids_max() as i64);
         number(reply, "pids-tracked", idmp.producers() as i64);
-        number(reply, "iids-tracked", idmp.iids() as i64);
-        number(reply, "iids-added", idmp.added() as i64);
+        number(reply, "iids-tracked", idmp.iid_count() as i64);
+        number(reply, "iids-added", idmp.iids_added() as i64);
         number(reply, "iids-duplicates", idmp.duplicates() as i64);
     }
 }
@@ -170,15 +171,15 @@ pub(super) fn xinfo_consumers(call: &mut Call<'_>) -> Result<(), CmdError> {
     let stream = call.db.stream(&key)?.ok_or(CmdError::NoSuchKey)?;
     let group = stream.group(name).ok_or_else(|| group_not_found(key.bytes, name))?;
     let reply = &mut *call.reply;
-    let since = |at: UnixMillis| now.0.saturating_sub(at.0);
+    let elapsed_ms = |at: UnixMillis| now.0.saturating_sub(at.0);
     reply.array(group.consumers().len());
     for consumer in group.consumers() {
         reply.map(4);
         reply.bulk(b"name");
         reply.bulk(consumer.name());
         number(reply, "pending", consumer.pending_count() as i64);
-        number(reply, "idle", since(consumer.seen_at).max(0));
-        number(reply, "inactive", consumer.active_at.map_or(-1, since));
+        number(reply, "idle", elapsed_ms(consumer.seen_at).max(0));
+        number(reply, "inactive", consumer.active_at.map_or(-1, elapsed_ms));
     }
     Ok(())
 }

@@ -11,11 +11,11 @@ use crate::error::CmdError;
 /// The effect on the delivery count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mode {
-    /// Decrement it.
+    /// Decrement the count.
     Silent,
-    /// Leave it unchanged.
+    /// Leave the count unchanged.
     Fail,
-    /// Set it to the maximum, to prevent retries.
+    /// Set the count to the maximum, to prevent retries.
     Fatal,
 }
 
@@ -34,18 +34,18 @@ impl Options {
     fn parse(call: &Call<'_>) -> Result<Options, CmdError> {
         let mode = [("SILENT", Mode::Silent), ("FAIL", Mode::Fail), ("FATAL", Mode::Fatal)]
             .into_iter()
-            .find(|(word, _)| call.is_word(3, word));
+            .find(|(word, _)| call.is_keyword(3, word));
         let (_, mode) = mode.ok_or(CmdError::Syntax)?;
-        if !call.is_word(4, "IDS") {
+        if !call.is_keyword(4, "IDS") {
             return Err(CmdError::Syntax);
         }
         let ids = call.counted_ids(5)?;
         let mut index = ids.end;
         let mut options = Options { mode, ids, deliveries: None, force: false };
         while index < call.argv.len() {
-            if call.is_word(index, "FORCE") {
+            if call.is_keyword(index, "FORCE") {
                 options.force = true;
-            } else if call.is_word(index, "RETRYCOUNT") && index + 1 < call.argv.len() {
+            } else if call.is_keyword(index, "RETRYCOUNT") && index + 1 < call.argv.len() {
                 let count = call.int(index + 1).ok().and_then(|count| u64::try_from(count).ok());
                 options.deliveries =
                     Some(count.ok_or(CmdError::text(
@@ -61,10 +61,10 @@ impl Options {
     }
 
     /// Returns the new delivery count.
-    fn deliveries(&self, before: u64) -> u64 {
+    fn deliveries(&self, old_count: u64) -> u64 {
         self.deliveries.unwrap_or(match self.mode {
-            Mode::Silent => before.saturating_sub(1),
-            Mode::Fail => before,
+            Mode::Silent => old_count.saturating_sub(1),
+            Mode::Fail => old_count,
             Mode::Fatal => FATAL_DELIVERIES,
         })
     }
@@ -81,13 +81,13 @@ pub(super) fn xnack(call: &mut Call<'_>) -> Result<(), CmdError> {
     let released = stream.with_group(name, |log, group| {
         let mut released = 0;
         for id in ids {
-            let before = match group.pending(id) {
+            let old_count = match group.pending(id) {
                 Some(pending) => pending.deliveries,
                 None if options.force && log.contains(id) => 0,
                 None => continue,
             };
             // A delivery time of 0 makes the entry claimable at any `min-idle-time`.
-            group.release(id, UnixMillis(0), options.deliveries(before));
+            group.release(id, UnixMillis(0), options.deliveries(old_count));
             released += 1;
         }
         released
@@ -96,7 +96,7 @@ pub(super) fn xnack(call: &mut Call<'_>) -> Result<(), CmdError> {
     if released == 0 {
         call.db.mark_unchanged();
     }
-    call.effects.changed(released);
+    call.effects.add_changes(released);
     call.reply.integer(released as i64);
     Ok(())
 }

@@ -15,7 +15,7 @@ struct PendingFilter<'a> {
     start: StreamId,
     end: StreamId,
     count: usize,
-    idle_ms_min: i64,
+    min_idle_ms: i64,
     consumer: Option<&'a [u8]>,
 }
 
@@ -28,9 +28,9 @@ impl<'a> PendingFilter<'a> {
             6..=9 => {}
             _ => return Err(CmdError::Syntax),
         }
-        let (mut at, mut idle_ms_min) = (3, 0);
-        if call.is_word(3, "IDLE") {
-            idle_ms_min = call.int(4)?;
+        let (mut at, mut min_idle_ms) = (3, 0);
+        if call.is_keyword(3, "IDLE") {
+            min_idle_ms = call.int(4)?;
             if argc < 8 {
                 return Err(CmdError::Syntax);
             }
@@ -38,7 +38,7 @@ impl<'a> PendingFilter<'a> {
         }
         let count = call.int(at + 2)?.max(0) as usize;
         let (start, end) = (parse_start(call.arg(at))?, parse_end(call.arg(at + 1))?);
-        Ok(Some(PendingFilter { start, end, count, idle_ms_min, consumer: call.argv.get(at + 3) }))
+        Ok(Some(PendingFilter { start, end, count, min_idle_ms, consumer: call.argv.get(at + 3) }))
     }
 }
 
@@ -93,7 +93,7 @@ fn reply_details(
         let pending = group.pending(id).expect("the entry is in the group's PEL");
         let owner = group.owner(pending);
         let idle_ms = now.0.saturating_sub(pending.delivered_at.0);
-        if filter.idle_ms_min == 0 || idle_ms >= filter.idle_ms_min {
+        if filter.min_idle_ms == 0 || idle_ms >= filter.min_idle_ms {
             reply.array(4);
             reply_id(reply, id);
             reply.bulk(owner.map_or(b"", |consumer| consumer.name()));

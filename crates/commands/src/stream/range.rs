@@ -68,7 +68,7 @@ fn range(call: &mut Call<'_>, start: usize, end: usize, reverse: bool) -> Result
     let mut count = None;
     let mut index = 4;
     while index < call.argv.len() {
-        if !call.is_word(index, "COUNT") || index + 1 == call.argv.len() {
+        if !call.is_keyword(index, "COUNT") || index + 1 == call.argv.len() {
             return Err(CmdError::Syntax);
         }
         count = Some(call.int(index + 1)?.max(0));

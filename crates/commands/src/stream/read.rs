@@ -19,7 +19,7 @@ struct Reader<'a> {
     consumer: &'a [u8],
 }
 
-/// The options of both commands.
+/// The options of `XREAD` and `XREADGROUP`.
 struct Options<'a> {
     /// Maximum entries per stream; 0 = no limit.
     count: usize,
@@ -40,7 +40,7 @@ struct Options<'a> {
 
 impl<'a> Options<'a> {
     /// Maximum entries per stream.
-    fn per_stream(&self) -> usize {
+    fn stream_limit(&self) -> usize {
         if self.count == 0 { usize::MAX } else { self.count }
     }
 
@@ -60,35 +60,35 @@ impl<'a> Options<'a> {
         let mut index = 1;
         while index < argc {
             let remaining = argc - index - 1;
-            if remaining > 0 && call.is_word(index, "BLOCK") {
+            if remaining > 0 && call.is_keyword(index, "BLOCK") {
                 options.block = Some(call.timeout_millis(index + 1)?);
                 index += 1;
-            } else if remaining > 0 && call.is_word(index, "COUNT") {
+            } else if remaining > 0 && call.is_keyword(index, "COUNT") {
                 options.count = call.int(index + 1)?.max(0) as usize;
                 index += 1;
-            } else if remaining > 0 && call.is_word(index, "MAXCOUNT") {
+            } else if remaining > 0 && call.is_keyword(index, "MAXCOUNT") {
                 options.count_max = parse_positive(call, index + 1, INVALID_MAXCOUNT)?;
                 index += 1;
-            } else if remaining > 0 && call.is_word(index, "MAXSIZE") {
+            } else if remaining > 0 && call.is_keyword(index, "MAXSIZE") {
                 options.bytes_max = parse_positive(call, index + 1, INVALID_MAXSIZE)?;
                 index += 1;
-            } else if is_xreadgroup && remaining > 0 && call.is_word(index, "CLAIM") {
+            } else if is_xreadgroup && remaining > 0 && call.is_keyword(index, "CLAIM") {
                 options.claim_idle_ms = Some(parse_claim_idle(call, index + 1)?);
                 index += 1;
-            } else if remaining > 0 && call.is_word(index, "STREAMS") {
+            } else if remaining > 0 && call.is_keyword(index, "STREAMS") {
                 if !remaining.is_multiple_of(2) {
                     return Err(unbalanced_error(is_xreadgroup));
                 }
                 (options.first_key, options.key_count) = (index + 1, remaining / 2);
                 break;
-            } else if remaining > 1 && call.is_word(index, "GROUP") {
+            } else if remaining > 1 && call.is_keyword(index, "GROUP") {
                 if !is_xreadgroup {
                     return Err(group_only_error("GROUP"));
                 }
                 let (group, consumer) = (call.arg(index + 1), call.arg(index + 2));
                 options.reader = Some(Reader { group, consumer });
                 index += 2;
-            } else if call.is_word(index, "NOACK") {
+            } else if call.is_keyword(index, "NOACK") {
                 if !is_xreadgroup {
                     return Err(group_only_error("NOACK"));
                 }
@@ -206,21 +206,21 @@ fn parse_ids<'a>(
     let mut after = Vec::with_capacity(options.key_count);
     for index in options.first_key..options.first_key + options.key_count {
         let (key, text) = (call.key(index), call.arg(index + options.key_count));
-        if !call.is_held(&key) {
+        if !call.is_locked(&key) {
             continue;
         }
         let stream = call.db.stream(&key)?;
         if let Some(reader) = options.reader
             && stream.is_none_or(|stream| stream.group(reader.group).is_none())
         {
-            let rest = " in XREADGROUP with GROUP option";
-            return Err(no_such_key_or_group(key.bytes, reader.group, rest));
+            let suffix = " in XREADGROUP with GROUP option";
+            return Err(no_such_key_or_group(key.bytes, reader.group, suffix));
         }
         let from = match (text, options.reader.is_some()) {
             (b"$", true) => return Err(meaningless_id_error("$")),
             (b"+", true) => return Err(meaningless_id_error("+")),
             (b"$", false) => stream.map_or(StreamId::MIN, |stream| stream.log().last_id()),
-            (b"+", false) => stream.map_or(StreamId::MIN, |stream| before_last(stream.log())),
+            (b"+", false) => stream.map_or(StreamId::MIN, |stream| id_before_last(stream.log())),
             (b">", true) => UNDELIVERED,
             (b">", false) => {
                 return Err(CmdError::text(
@@ -236,7 +236,7 @@ fn parse_ids<'a>(
 }
 
 /// Returns the ID just before the last entry.
-fn before_last(log: &StreamLog) -> StreamId {
+fn id_before_last(log: &StreamLog) -> StreamId {
     match log.range_back(StreamId::MIN, StreamId::MAX).next() {
         Some(last) => last.id.previous().unwrap_or(StreamId::MIN),
         None => log.last_id(),
@@ -264,7 +264,7 @@ pub(super) fn xread(call: &mut Call<'_>) -> Result<(), CmdError> {
         let begin = call.reply.len();
         begin_stream(call.reply, key.bytes);
         let (entries, mut count) = (call.reply.deferred_array(), 0);
-        for entry in stream.log().range(start, StreamId::MAX).take(options.per_stream()) {
+        for entry in stream.log().range(start, StreamId::MAX).take(options.stream_limit()) {
             if !budget.write(call.reply, |reply| reply_entry(reply, &entry)) {
                 break;
             }
@@ -366,7 +366,7 @@ fn read_one(
         now,
         no_ack: options.no_ack,
         claim_idle_ms: options.claim_idle_ms,
-        max: options.per_stream(),
+        max: options.stream_limit(),
         budget,
         changes: GroupChanges::new(key.bytes, reader.group),
     };
@@ -464,11 +464,11 @@ impl Delivery<'_, '_> {
         group: &mut StreamGroup,
         count: &mut usize,
     ) {
-        let (claims, before) = (self.claim_idle_ms.is_some(), *count);
+        let (with_claim, old_count) = (self.claim_idle_ms.is_some(), *count);
         let start = group.last_id.next().unwrap_or(StreamId::MAX);
-        for entry in log.range(start, StreamId::MAX).take(self.max - before) {
+        for entry in log.range(start, StreamId::MAX).take(self.max - old_count) {
             let written = self.budget.write(reply, |reply| {
-                if !claims {
+                if !with_claim {
                     return reply_entry(reply, &entry);
                 }
                 reply.array(4);
@@ -493,7 +493,7 @@ impl Delivery<'_, '_> {
                 self.assign(group, entry.id, 1);
             }
         }
-        if *count > before {
+        if *count > old_count {
             self.changes.record_position(group);
         }
     }

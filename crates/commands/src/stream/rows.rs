@@ -5,13 +5,13 @@ use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Group, Run};
 use crate::error::CmdError;
-use crate::keys::{Access, Keys};
+use crate::keys::{Access, KeySpec};
 
 const READ: Flags = Flags::READ;
 const WRITE: Flags = Flags::WRITE;
-const WRITE_FAST: Flags = Flags::WRITE.and(Flags::FAST);
-const WRITE_OOM: Flags = Flags::WRITE.and(Flags::DENYOOM);
-const WRITE_OOM_FAST: Flags = WRITE_OOM.and(Flags::FAST);
+const WRITE_FAST: Flags = Flags::WRITE.union(Flags::FAST);
+const WRITE_OOM: Flags = Flags::WRITE.union(Flags::DENYOOM);
+const WRITE_OOM_FAST: Flags = WRITE_OOM.union(Flags::FAST);
 
 const KEY: Arg = Arg::key("key");
 const GROUP: Arg = Arg::string("group");
@@ -56,7 +56,7 @@ const fn stream_command(
 /// Commands on stream entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
-        keys: &[Keys::at(1, Access::CHANGE)],
+        keys: &[KeySpec::at(1, Access::CHANGE)],
         args: &[
             KEY,
             Arg::word("nomkstream", "NOMKSTREAM").optional().since("6.2.0"),
@@ -92,7 +92,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..stream_command("xadd", Arity::AtLeast(5), WRITE_OOM_FAST, add::xadd)
     },
     Command {
-        keys: &[Keys::at(1, Access::CHANGE)],
+        keys: &[KeySpec::at(1, Access::CHANGE)],
         args: &[
             KEY,
             Arg::integer("idmp-duration").token("IDMP-DURATION").optional(),
@@ -108,7 +108,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..stream_command("xcfgset", Arity::AtLeast(2), WRITE_FAST, idempotent::xcfgset)
     },
     Command {
-        keys: &[Keys::at(1, Access::CHANGE)],
+        keys: &[KeySpec::at(1, Access::CHANGE)],
         args: &[KEY, Arg::string("pid"), Arg::string("iid"), Arg::string("stream-id")],
         since: "8.6.2",
         summary: "Records a producer's idempotent ID for an entry. Used by replication.",
@@ -118,7 +118,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..stream_command("xidmprecord", Arity::Exactly(5), WRITE_OOM_FAST, idempotent::xidmprecord)
     },
     Command {
-        keys: &[Keys::at(1, Access::TRIM)],
+        keys: &[KeySpec::at(1, Access::TRIM)],
         args: &[KEY, Arg::block("trim", TRIM), CONDITION],
         since: "5.0.0",
         summary: "Removes entries from the beginning of a stream.",
@@ -130,7 +130,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..stream_command("xtrim", Arity::AtLeast(4), WRITE, add::xtrim)
     },
     Command {
-        keys: &[Keys::at(1, Access::TRIM)],
+        keys: &[KeySpec::at(1, Access::TRIM)],
         args: &[KEY, IDS],
         since: "5.0.0",
         summary: "Removes entries from a stream by ID and returns the number removed.",
@@ -139,7 +139,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..stream_command("xdel", Arity::AtLeast(3), WRITE_FAST, delete::xdel)
     },
     Command {
-        keys: &[Keys::at(1, Access::TRIM)],
+        keys: &[KeySpec::at(1, Access::TRIM)],
         args: &[KEY, CONDITION, COUNTED_IDS],
         since: "8.2.0",
         summary: "Removes stream entries, subject to consumer group references. Returns per ID: 1 \
@@ -150,7 +150,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..stream_command("xdelex", Arity::AtLeast(5), WRITE_FAST, delete::xdelex)
     },
     Command {
-        keys: &[Keys::at(1, Access::CHANGE)],
+        keys: &[KeySpec::at(1, Access::CHANGE)],
         args: &[
             KEY,
             Arg::string("last-id"),
@@ -165,15 +165,15 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..stream_command("xsetid", Arity::AtLeast(3), WRITE_OOM_FAST, add::xsetid)
     },
     Command {
-        keys: &[Keys::at(1, Access::PEEK)],
+        keys: &[KeySpec::at(1, Access::PEEK)],
         args: &[KEY],
         since: "5.0.0",
         summary: "Counts the entries of a stream.",
         script: "> XADD s 1 f a\n1-0\n> XLEN s\n1\n> XLEN absent\n0\n",
-        ..stream_command("xlen", Arity::Exactly(2), READ.and(Flags::FAST), range::xlen)
+        ..stream_command("xlen", Arity::Exactly(2), READ.union(Flags::FAST), range::xlen)
     },
     Command {
-        keys: &[Keys::at(1, Access::READ)],
+        keys: &[KeySpec::at(1, Access::READ)],
         args: &[KEY, Arg::string("start"), Arg::string("end"), COUNT],
         since: "5.0.0",
         summary: "Returns the entries of a stream between two IDs.",
@@ -185,7 +185,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..stream_command("xrange", Arity::AtLeast(4), READ, range::xrange)
     },
     Command {
-        keys: &[Keys::at(1, Access::READ)],
+        keys: &[KeySpec::at(1, Access::READ)],
         args: &[KEY, Arg::string("end"), Arg::string("start"), COUNT],
         since: "5.0.0",
         summary: "Returns the entries of a stream between two IDs, newest first.",
@@ -196,7 +196,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..stream_command("xrevrange", Arity::AtLeast(4), READ, range::xrevrange)
     },
     Command {
-        keys: &[Keys::part_after("STREAMS", 1, 2, Access::READ)],
+        keys: &[KeySpec::part_after("STREAMS", 1, 2, Access::READ)],
         args: &[
             COUNT,
             MAXCOUNT,
@@ -215,7 +215,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..stream_command(
             "xread",
             Arity::AtLeast(4),
-            READ.and(Flags::BLOCKING).and(Flags::MOVABLEKEYS),
+            READ.union(Flags::BLOCKING).union(Flags::MOVABLEKEYS),
             read::xread,
         )
     },
@@ -233,7 +233,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 
 const XINFO: &[Command] = &[
     Command {
-        keys: &[Keys::at(2, Access::READ)],
+        keys: &[KeySpec::at(2, Access::READ)],
         args: &[KEY, Arg::block("full-block", &[Arg::word("full", "FULL"), COUNT]).optional()],
         since: "5.0.0",
         summary: "Describes a stream. `FULL` adds its consumer groups and pending entries.",
@@ -251,7 +251,7 @@ const XINFO: &[Command] = &[
         ..stream_command("stream", Arity::AtLeast(3), READ, info::xinfo_stream)
     },
     Command {
-        keys: &[Keys::at(2, Access::READ)],
+        keys: &[KeySpec::at(2, Access::READ)],
         args: &[KEY],
         since: "5.0.0",
         summary: "Describes the consumer groups of a stream.",
@@ -262,7 +262,7 @@ const XINFO: &[Command] = &[
         ..stream_command("groups", Arity::Exactly(3), READ, info::xinfo_groups)
     },
     Command {
-        keys: &[Keys::at(2, Access::READ)],
+        keys: &[KeySpec::at(2, Access::READ)],
         args: &[KEY, GROUP],
         since: "5.0.0",
         summary: "Describes the consumers of a group.",
@@ -284,7 +284,7 @@ const XINFO: &[Command] = &[
 pub(crate) const GROUP_COMMANDS: &[Command] = &[
     Command {
         // Redis treats this as a read of the key, although it changes the PEL.
-        keys: &[Keys::part_after("STREAMS", 4, 2, Access::READ)],
+        keys: &[KeySpec::part_after("STREAMS", 4, 2, Access::READ)],
         args: &[
             Arg::block("group-block", &[GROUP, CONSUMER]).token("GROUP"),
             COUNT,
@@ -308,12 +308,12 @@ pub(crate) const GROUP_COMMANDS: &[Command] = &[
         ..stream_command(
             "xreadgroup",
             Arity::AtLeast(7),
-            WRITE.and(Flags::BLOCKING).and(Flags::MOVABLEKEYS),
+            WRITE.union(Flags::BLOCKING).union(Flags::MOVABLEKEYS),
             read::xreadgroup,
         )
     },
     Command {
-        keys: &[Keys::at(1, Access::CHANGE)],
+        keys: &[KeySpec::at(1, Access::CHANGE)],
         args: &[KEY, GROUP, IDS],
         since: "5.0.0",
         summary: "Acknowledges entries for a consumer group and returns the number that were pending.",
@@ -324,7 +324,7 @@ pub(crate) const GROUP_COMMANDS: &[Command] = &[
         ..stream_command("xack", Arity::AtLeast(4), WRITE_FAST, delete::xack)
     },
     Command {
-        keys: &[Keys::at(1, Access::CHANGE)],
+        keys: &[KeySpec::at(1, Access::CHANGE)],
         args: &[
             KEY,
             GROUP,
@@ -352,7 +352,7 @@ pub(crate) const GROUP_COMMANDS: &[Command] = &[
         ..stream_command("xnack", Arity::AtLeast(7), WRITE_FAST, nack::xnack)
     },
     Command {
-        keys: &[Keys::at(1, Access::CHANGE.and(Access::DELETE))],
+        keys: &[KeySpec::at(1, Access::CHANGE.union(Access::DELETE))],
         args: &[KEY, GROUP, CONDITION, COUNTED_IDS],
         since: "8.2.0",
         summary: "Acknowledges and removes entries, subject to consumer group references. Returns \
@@ -364,7 +364,7 @@ pub(crate) const GROUP_COMMANDS: &[Command] = &[
         ..stream_command("xackdel", Arity::AtLeast(6), WRITE_FAST, delete::xackdel)
     },
     Command {
-        keys: &[Keys::at(1, Access::READ)],
+        keys: &[KeySpec::at(1, Access::READ)],
         args: &[
             KEY,
             GROUP,
@@ -392,7 +392,7 @@ pub(crate) const GROUP_COMMANDS: &[Command] = &[
         ..stream_command("xpending", Arity::AtLeast(3), READ, pending::xpending)
     },
     Command {
-        keys: &[Keys::at(1, Access::CHANGE)],
+        keys: &[KeySpec::at(1, Access::CHANGE)],
         args: &[
             KEY,
             GROUP,
@@ -418,7 +418,7 @@ pub(crate) const GROUP_COMMANDS: &[Command] = &[
         ..stream_command("xclaim", Arity::AtLeast(6), WRITE_FAST, claim::xclaim)
     },
     Command {
-        keys: &[Keys::at(1, Access::TRIM)],
+        keys: &[KeySpec::at(1, Access::TRIM)],
         args: &[
             KEY,
             GROUP,
@@ -454,7 +454,7 @@ pub(crate) const GROUP_COMMANDS: &[Command] = &[
 
 const XGROUP: &[Command] = &[
     Command {
-        keys: &[Keys::at(2, Access::ADD)],
+        keys: &[KeySpec::at(2, Access::ADD)],
         args: &[KEY, GROUP, NEW_ID, Arg::word("mkstream", "MKSTREAM").optional(), ENTRIES_READ],
         since: "5.0.0",
         summary: "Creates a consumer group that starts reading after the given ID.",
@@ -466,7 +466,7 @@ const XGROUP: &[Command] = &[
         ..stream_command("create", Arity::AtLeast(5), WRITE_OOM, group::xgroup_create)
     },
     Command {
-        keys: &[Keys::at(2, Access::CHANGE)],
+        keys: &[KeySpec::at(2, Access::CHANGE)],
         args: &[KEY, GROUP, NEW_ID, ENTRIES_READ],
         since: "5.0.0",
         summary: "Sets the ID after which a consumer group reads.",
@@ -476,7 +476,7 @@ const XGROUP: &[Command] = &[
         ..stream_command("setid", Arity::AtLeast(5), WRITE, group::xgroup_setid)
     },
     Command {
-        keys: &[Keys::at(2, Access::TRIM)],
+        keys: &[KeySpec::at(2, Access::TRIM)],
         args: &[KEY, GROUP],
         since: "5.0.0",
         summary: "Removes a consumer group.",
@@ -486,7 +486,7 @@ const XGROUP: &[Command] = &[
         ..stream_command("destroy", Arity::Exactly(4), WRITE, group::xgroup_destroy)
     },
     Command {
-        keys: &[Keys::at(2, Access::ADD)],
+        keys: &[KeySpec::at(2, Access::ADD)],
         args: &[KEY, GROUP, CONSUMER],
         since: "6.2.0",
         summary: "Adds a consumer to a group.",
@@ -500,7 +500,7 @@ const XGROUP: &[Command] = &[
         )
     },
     Command {
-        keys: &[Keys::at(2, Access::TRIM)],
+        keys: &[KeySpec::at(2, Access::TRIM)],
         args: &[KEY, GROUP, CONSUMER],
         since: "5.0.0",
         summary: "Removes a consumer and returns its number of pending entries.",

@@ -2,7 +2,7 @@
 
 use slotward_resp::Protocol;
 
-use crate::testing::{Node, check_stream};
+use crate::testing::{Node, assert_propagation};
 
 const NOW: &str = "1700000000000";
 
@@ -58,7 +58,7 @@ fn commands_propagate_their_outcome() {
         ),
     ] {
         let want: Vec<&str> = want.iter().map(String::as_str).collect();
-        check_stream(why, commands, &want);
+        assert_propagation(why, commands, &want);
     }
 }
 
@@ -396,7 +396,7 @@ fn idempotent_xadd_ignores_duplicates() {
 
 #[test]
 fn idempotent_ids_propagate_after_their_entries() {
-    check_stream(
+    assert_propagation(
         "and not, if the entry is gone",
         &["XADD s IDMP ann a * f 1", "XADD s IDMP ann a * f 1", "XADD s IDMP ann b MAXLEN 0 * f 1"],
         &[
@@ -408,7 +408,7 @@ fn idempotent_ids_propagate_after_their_entries() {
 }
 
 #[test]
-fn replicas_count_reads_as_their_master_does() {
+fn entries_read_matches_on_replicas() {
     let mut node = Node::new(3, 1_700_000_000_000);
     for id in 1..=3 {
         node.run(&format!("XADD s {id} f a"));

@@ -10,9 +10,9 @@ use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Run};
 use crate::effects::EventClass;
 use crate::error::CmdError;
-use crate::keys::{Access, Keys};
+use crate::keys::{Access, KeySpec};
 
-const WRITE_FAST: Flags = Flags::WRITE.and(Flags::FAST);
+const WRITE_FAST: Flags = Flags::WRITE.union(Flags::FAST);
 
 /// Argument descriptions of the conditions.
 pub(super) const CONDITIONS: [Arg; 4] = [
@@ -25,7 +25,7 @@ pub(super) const CONDITIONS: [Arg; 4] = [
 /// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
-        keys: &[Keys::at(1, Access::TRIM)],
+        keys: &[KeySpec::at(1, Access::TRIM)],
         args: &[Arg::key("key"), Arg::one_of("condition", &CONDITIONS).optional()],
         since: "8.4.0",
         summary: "Removes the key, optionally only if its value or digest passes a comparison.",
@@ -41,7 +41,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..string_command("delex", Arity::AtLeast(2), WRITE_FAST)
     },
     Command {
-        keys: &[Keys::at(1, Access::REMOVE)],
+        keys: &[KeySpec::at(1, Access::REMOVE)],
         args: &[Arg::key("key"), Arg::string("value")],
         since: "9.0.0",
         summary: "Removes the key if its value equals the given string (from Valkey).",
@@ -50,7 +50,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..string_command("delifeq", Arity::Exactly(3), WRITE_FAST)
     },
     Command {
-        keys: &[Keys::at(1, Access::READ)],
+        keys: &[KeySpec::at(1, Access::READ)],
         args: &[Arg::key("key")],
         since: "8.4.0",
         summary: "Returns the XXH3 digest of the string at the key, 64 bits in hexadecimal.",
@@ -63,7 +63,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 
 const DIGEST_LEN: usize = 16;
 
-/// The digest as clients see it, leading zeros included.
+/// Formats the digest as zero-padded hex.
 fn digest_text(value: Str<'_>) -> String {
     let text = format!("{:016x}", value.with_bytes(xxh3_64));
     assert_eq!(text.len(), DIGEST_LEN, "64 bits are 16 digits");
@@ -161,7 +161,7 @@ fn delifeq(call: &mut Call<'_>) -> Result<(), CmdError> {
 fn delete_if(call: &mut Call<'_>, key: &Key<'_>, should_delete: bool) {
     if should_delete {
         call.db.remove(key);
-        call.effects.changed(1);
+        call.effects.add_changes(1);
         // Propagate a plain `DEL`, since a replica may not support this command.
         call.effects.propagate([b"DEL", key.bytes]);
         call.notify(EventClass::GENERIC, "del", key.bytes);
@@ -171,7 +171,7 @@ fn delete_if(call: &mut Call<'_>, key: &Key<'_>, should_delete: bool) {
 
 #[cfg(test)]
 mod tests {
-    use crate::testing::{Node, check_stream};
+    use crate::testing::{Node, assert_propagation};
 
     #[test]
     fn conditions_of_set_and_delex() {
@@ -232,7 +232,7 @@ mod tests {
 
     #[test]
     fn digests_keep_leading_zeros() {
-        // The value is from a report of a digest that begins with zeros.
+        // This value, taken from a bug report, has a digest with leading zeros.
         let mut node = Node::new(1, 1_700_000_000_000);
         node.run(
             "SET k v8lf0c11xh8ymlqztfd3eeq16kfn4sspw7fqmnuuq3k3t75em5wdizgcdw7uc26nnf961u2jkfzkjytls\
@@ -243,7 +243,7 @@ mod tests {
 
     #[test]
     fn conditional_writes_propagate_unconditionally() {
-        check_stream(
+        assert_propagation(
             "conditions hold only here",
             &[
                 "SET k v",
@@ -254,7 +254,7 @@ mod tests {
             ],
             &["SET k v", "SET k w", "SET k x KEEPTTL", "DEL k"],
         );
-        check_stream(
+        assert_propagation(
             "an absolute expiry propagates as is, a TTL as an absolute time",
             &[
                 "SET k v pxat 1700000100000 nx",
@@ -267,7 +267,7 @@ mod tests {
                 "SET k w PXAT 1700000100000",
             ],
         );
-        check_stream(
+        assert_propagation(
             "of Valkey",
             &["SET k v", "DELIFEQ k x", "DELIFEQ k v"],
             &["SET k v", "DEL k"],

@@ -11,13 +11,13 @@ use crate::call::Call;
 use crate::command::{Arity, Command, Run};
 use crate::effects::EventClass;
 use crate::error::CmdError;
-use crate::keys::{Access, Keys};
+use crate::keys::{Access, KeySpec};
 use crate::number::{Decimal, parse_integer};
 use crate::settings::delete_command;
 
 /// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[Command {
-    keys: &[Keys::at(1, Access::READ_UPDATE)],
+    keys: &[KeySpec::at(1, Access::READ_UPDATE)],
     args: &[
         Arg::key("key"),
         Arg::one_of(
@@ -75,7 +75,7 @@ impl<'a> Options<'a> {
         let mut options = Options::default();
         let mut index = 2;
         while index < call.argv.len() {
-            let is = |word| call.is_word(index, word);
+            let is = |word| call.is_keyword(index, word);
             let operand = call.argv.get(index + 1);
             let consumed = if is("SATURATE") && !options.saturate {
                 options.saturate = true;
@@ -297,7 +297,7 @@ fn store(
 ) {
     let has_expiry = matches!(call.db.expires_at(key), Some(Some(_)));
     let expires_at = expires_at.filter(|_| !(options.only_if_no_ttl && has_expiry));
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     let is_past = expires_at.is_some_and(|at| at <= call.now());
     if is_past && matches!(call.db.policy(), ExpiryPolicy::Delete) {
         call.db.remove(key);
@@ -338,10 +338,10 @@ fn store(
 
 #[cfg(test)]
 mod tests {
-    use crate::testing::{Node, check_stream};
+    use crate::testing::{Node, assert_propagation};
 
     #[test]
-    fn bounds() {
+    fn increments_respect_bounds() {
         let mut node = Node::new(1, 1_700_000_000_000);
         for (why, old, command, want) in [
             ("absent is 0", "", "INCREX n BYINT 5", "5 5"),
@@ -451,7 +451,7 @@ mod tests {
 
     #[test]
     fn the_result_is_propagated() {
-        check_stream(
+        assert_propagation(
             "as SET",
             &[
                 "SET n 10",

@@ -9,13 +9,13 @@ use crate::call::Call;
 use crate::command::{Arity, Command, Run};
 use crate::effects::EventClass;
 use crate::error::CmdError;
-use crate::keys::{Access, Begin, Find, Keys};
+use crate::keys::{Access, BeginSearch, FindKeys, KeySpec};
 
 /// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[Command {
-    keys: &[Keys {
-        begin: Begin::Index(1),
-        find: Find::KeyNum { number: 0, first: 1, step: 2 },
+    keys: &[KeySpec {
+        begin: BeginSearch::Index(1),
+        find: FindKeys::KeyNum { number: 0, first: 1, step: 2 },
         access: Access::OVERWRITE,
     }],
     args: &[
@@ -90,14 +90,14 @@ fn msetex(call: &mut Call<'_>) -> Result<(), CmdError> {
             }
         }
     }
-    call.effects.changed(numkeys.into());
+    call.effects.add_changes(numkeys.into());
     call.reply.integer(1);
     Ok(())
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::testing::{Node, check_stream};
+    use crate::testing::{Node, assert_propagation};
 
     #[test]
     fn counts_conditions_and_expiries() {
@@ -134,7 +134,7 @@ mod tests {
 
     #[test]
     fn each_key_is_propagated_separately() {
-        check_stream(
+        assert_propagation(
             "moments, not spans",
             &["MSETEX 2 a 1 b 2 PXAT 1700000100000", "MSETEX 1 a 3 NX", "MSETEX 1 a 3 XX KEEPTTL"],
             &["SET a 1 PXAT 1700000100000", "SET b 2 PXAT 1700000100000", "SET a 3 KEEPTTL"],

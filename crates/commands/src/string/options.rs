@@ -55,7 +55,7 @@ impl<'a> Expiry<'a> {
             ("PXAT", Unit::Millis, true),
         ]
         .into_iter()
-        .find(|(word, ..)| call.is_word(index, word))?;
+        .find(|(word, ..)| call.is_keyword(index, word))?;
         Some(Expiry { number: call.argv.get(index + 1)?, unit, is_absolute })
     }
 
@@ -91,7 +91,7 @@ impl<'a> Options<'a> {
         let mut options = Options::default();
         let mut index = first;
         while index < call.argv.len() {
-            let is = |word| call.is_word(index, word);
+            let is = |word| call.is_keyword(index, word);
             let takes_condition = kind != CommandKind::GetEx;
             if takes_condition && is("NX") && options.allows_condition("NX") {
                 options.condition = Condition::IfAbsent;

@@ -5,7 +5,7 @@ use slotward_keyspace::{
 };
 use slotward_resp::Args;
 
-use super::{EF_MAX, INVALID_VECTOR, dimension_mismatch, int_at_least, is_word, parse_vector};
+use super::{EF_MAX, INVALID_VECTOR, dimension_mismatch, int_at_least, is_keyword, parse_vector};
 use crate::call::Call;
 use crate::error::CmdError;
 
@@ -26,7 +26,7 @@ struct AddRequest<'a> {
 impl<'a> AddRequest<'a> {
     fn parse(argv: Args<'a>) -> Result<AddRequest<'a>, CmdError> {
         let argc = argv.len();
-        let (reduce, begin) = if is_word(argv, 2, "REDUCE") {
+        let (reduce, begin) = if is_keyword(argv, 2, "REDUCE") {
             let reduce = int_at_least(argv, 3, 1).and_then(|reduce| usize::try_from(reduce).ok());
             (Some(reduce.ok_or(INVALID_VECTOR)?), 4)
         } else {
@@ -46,7 +46,7 @@ impl<'a> AddRequest<'a> {
         let mut index = at + 1;
         while index < argc {
             let has_value = index + 1 < argc;
-            let word = |word| is_word(argv, index, word);
+            let word = |word| is_keyword(argv, index, word);
             if word("CAS") {
                 // Accepted and ignored: inserts never run in the background.
             } else if word("NOQUANT") {
@@ -128,7 +128,7 @@ pub(super) fn vadd(call: &mut Call<'_>) -> Result<(), CmdError> {
         let element = set.find(request.element).expect("the element was added");
         set.set_attributes(element, Some(attributes).filter(|text| !text.is_empty()));
     }
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     call.reply.boolean(is_new);
     Ok(())
 }

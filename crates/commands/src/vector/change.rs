@@ -10,7 +10,7 @@ pub(super) fn vrem(call: &mut Call<'_>) -> Result<(), CmdError> {
         let set = call.db.vector_set_mut(&key)?.expect("the set exists");
         set.remove(element);
         call.db.remove_if_empty(&key);
-        call.effects.changed(1);
+        call.effects.add_changes(1);
     }
     call.reply.boolean(exists);
     Ok(())
@@ -22,7 +22,7 @@ pub(super) fn vsetattr(call: &mut Call<'_>) -> Result<(), CmdError> {
     if let Some(element) = found {
         let set = call.db.vector_set_mut(&key)?.expect("the set exists");
         set.set_attributes(element, Some(attributes).filter(|text| !text.is_empty()));
-        call.effects.changed(1);
+        call.effects.add_changes(1);
     }
     call.reply.boolean(found.is_some());
     Ok(())

@@ -65,7 +65,7 @@ const OPERATORS: &[(&str, Op, u8)] = &[
 const NOT_PRECEDENCE: u8 = 6;
 
 #[derive(Debug, Clone)]
-enum Step {
+enum Instruction {
     Value(Value<'static>),
     Field(Box<[u8]>),
     Op(Op),
@@ -74,7 +74,7 @@ enum Step {
 /// A compiled expression.
 #[derive(Debug, Clone)]
 pub(super) struct Filter {
-    steps: Vec<Step>,
+    steps: Vec<Instruction>,
 }
 
 /// A syntax error in an expression.
@@ -98,18 +98,18 @@ impl Filter {
         let mut stack: Vec<Value<'_>> = Vec::new();
         for step in &self.steps {
             let value = match step {
-                Step::Value(value) => value.borrowed(),
-                Step::Field(name) => match json::field(attributes, name) {
+                Instruction::Value(value) => value.borrowed(),
+                Instruction::Field(name) => match json::field(attributes, name) {
                     Some(value) => value,
                     None => return false,
                 },
-                Step::Op(Op::Not) => {
-                    let operand = stack.pop().expect("the parser counts operands");
+                Instruction::Op(Op::Not) => {
+                    let operand = stack.pop().expect("the parser validated the operand count");
                     bool_value(!operand.is_true())
                 }
-                Step::Op(op) => {
-                    let right = stack.pop().expect("the parser counts operands");
-                    let left = stack.pop().expect("the parser counts operands");
+                Instruction::Op(op) => {
+                    let right = stack.pop().expect("the parser validated the operand count");
+                    let left = stack.pop().expect("the parser validated the operand count");
                     apply(*op, &left, &right)
                 }
             };
@@ -212,7 +212,7 @@ impl Value<'_> {
 }
 
 /// An operator stack entry, awaiting its right operand or closing parenthesis.
-enum Pending {
+enum StackEntry {
     Op(Op, u8),
     Parenthesis,
 }
@@ -220,8 +220,8 @@ enum Pending {
 struct Parser<'t> {
     text: &'t [u8],
     at: usize,
-    steps: Vec<Step>,
-    pending: Vec<Pending>,
+    steps: Vec<Instruction>,
+    pending: Vec<StackEntry>,
 }
 
 impl<'t> Parser<'t> {
@@ -230,7 +230,7 @@ impl<'t> Parser<'t> {
         loop {
             self.operand()?;
             while self.consume(b")") {
-                if !self.close() {
+                if !self.close_paren() {
                     return Err(unbalanced);
                 }
             }
@@ -240,8 +240,8 @@ impl<'t> Parser<'t> {
             self.operator()?;
         }
         while let Some(pending) = self.pending.pop() {
-            let Pending::Op(op, _) = pending else { return Err(unbalanced) };
-            self.steps.push(Step::Op(op));
+            let StackEntry::Op(op, _) = pending else { return Err(unbalanced) };
+            self.steps.push(Instruction::Op(op));
         }
         Ok(Filter { steps: self.steps })
     }
@@ -278,10 +278,10 @@ impl<'t> Parser<'t> {
     fn operand(&mut self) -> Result<(), SyntaxError<'t>> {
         loop {
             if self.consume(b"(") {
-                self.pending.push(Pending::Parenthesis);
+                self.pending.push(StackEntry::Parenthesis);
             } else if self.consume(b"not") || !self.rest().starts_with(b"!=") && self.consume(b"!")
             {
-                self.pending.push(Pending::Op(Op::Not, NOT_PRECEDENCE));
+                self.pending.push(StackEntry::Op(Op::Not, NOT_PRECEDENCE));
             } else {
                 break;
             }
@@ -296,10 +296,10 @@ impl<'t> Parser<'t> {
                     return self.error();
                 }
                 self.at += 1 + len;
-                Step::Field(name[..len].into())
+                Instruction::Field(name[..len].into())
             }
-            [b'[', ..] => Step::Value(self.list()?),
-            _ => Step::Value(self.literal()?),
+            [b'[', ..] => Instruction::Value(self.list()?),
+            _ => Instruction::Value(self.literal()?),
         };
         self.steps.push(step);
         Ok(())
@@ -375,24 +375,24 @@ impl<'t> Parser<'t> {
     fn operator(&mut self) -> Result<(), SyntaxError<'t>> {
         let found = OPERATORS.iter().find(|(word, _, _)| self.consume(word.as_bytes()));
         let Some((_, op, precedence)) = found else { return self.error() };
-        while let Some(Pending::Op(top_op, top_precedence)) = self.pending.last() {
+        while let Some(StackEntry::Op(top_op, top_precedence)) = self.pending.last() {
             // Exponentiation is right-associative: `2 ** 3 ** 2` is 512.
             if top_precedence < precedence || top_precedence == precedence && *op == Op::Power {
                 break;
             }
-            self.steps.push(Step::Op(*top_op));
+            self.steps.push(Instruction::Op(*top_op));
             self.pending.pop();
         }
-        self.pending.push(Pending::Op(*op, *precedence));
+        self.pending.push(StackEntry::Op(*op, *precedence));
         Ok(())
     }
 
     /// Closes the innermost parenthesis. Returns false if none is open.
-    fn close(&mut self) -> bool {
+    fn close_paren(&mut self) -> bool {
         while let Some(pending) = self.pending.pop() {
             match pending {
-                Pending::Op(op, _) => self.steps.push(Step::Op(op)),
-                Pending::Parenthesis => return true,
+                StackEntry::Op(op, _) => self.steps.push(Instruction::Op(op)),
+                StackEntry::Parenthesis => return true,
             }
         }
         false

@@ -88,12 +88,12 @@ pub(super) fn vinfo(call: &mut Call<'_>) -> Result<(), CmdError> {
     let numbers = [
         ("hnsw-m", shape.links_max as u64),
         ("vector-dim", shape.dim as u64),
-        ("projection-input-dim", set.projection().map_or(0, |given| given.input_dim()) as u64),
+        ("projection-input-dim", set.projection().map_or(0, |matrix| matrix.input_dim()) as u64),
         ("size", set.len() as u64),
         ("max-level", set.level_max() as u64),
-        ("attributes-count", set.attributed_len() as u64),
+        ("attributes-count", set.attributes_count() as u64),
         ("vset-uid", set.id()),
-        ("hnsw-max-node-uid", set.added()),
+        ("hnsw-max-node-uid", set.insert_count()),
     ];
     reply.map(1 + numbers.len());
     reply.simple("quant-type");
@@ -145,7 +145,7 @@ pub(super) fn vrandmember(call: &mut Call<'_>) -> Result<(), CmdError> {
             let count = parse_integer(&argv[2]);
             let count = count.ok_or(CmdError::text("ERR COUNT value is not an integer"))?;
             if count == 0 {
-                // Regardless of the key's type.
+                // A count of 0 returns an empty array, regardless of the key's type.
                 call.reply.array(0);
                 return Ok(());
             }

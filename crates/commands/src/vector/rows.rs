@@ -5,10 +5,10 @@ use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Group, Run};
 use crate::error::CmdError;
-use crate::keys::{Access, Keys};
+use crate::keys::{Access, KeySpec};
 
 const READ: Flags = Flags::READ;
-const READ_FAST: Flags = Flags::READ.and(Flags::FAST);
+const READ_FAST: Flags = Flags::READ.union(Flags::FAST);
 const WRITE: Flags = Flags::WRITE;
 
 const KEY: Arg = Arg::key("key");
@@ -16,8 +16,8 @@ const ELEMENT: Arg = Arg::string("element");
 const FP32: Arg = Arg::string("blob").token("FP32");
 const VALUES: Arg =
     Arg::block("values", &[Arg::integer("num"), Arg::double("value").multiple()]).token("VALUES");
-const READ_KEY: &[Keys] = &[Keys::at(1, Access::READ)];
-const PEEK_KEY: &[Keys] = &[Keys::at(1, Access::PEEK)];
+const READ_KEY: &[KeySpec] = &[KeySpec::at(1, Access::READ)];
+const PEEK_KEY: &[KeySpec] = &[KeySpec::at(1, Access::PEEK)];
 
 const fn vector_command(
     name: &'static str,
@@ -39,7 +39,7 @@ const fn vector_command(
 /// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
-        keys: &[Keys::at(1, Access::CHANGE)],
+        keys: &[KeySpec::at(1, Access::CHANGE)],
         args: &[
             KEY,
             Arg::integer("dim").token("REDUCE").optional(),
@@ -65,7 +65,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             > VADD v VALUES 3 1 2 x b\n(error) ERR invalid vector specification\n\
             > VADD v VALUES 3 1 2 3 b SETATTR {}\n1\n\
             > VADD r REDUCE 2 VALUES 3 1 2 3 a NOQUANT\n1\n> VDIM r\n2\n",
-        ..vector_command("vadd", Arity::AtLeast(5), WRITE.and(Flags::DENYOOM), add::vadd)
+        ..vector_command("vadd", Arity::AtLeast(5), WRITE.union(Flags::DENYOOM), add::vadd)
     },
     Command {
         keys: PEEK_KEY,
@@ -151,7 +151,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..vector_command("vrange", Arity::AtLeast(4), READ, read::vrange)
     },
     Command {
-        keys: &[Keys::at(1, Access::TRIM)],
+        keys: &[KeySpec::at(1, Access::TRIM)],
         args: &[KEY, ELEMENT],
         summary: "Removes an element from a vector set.",
         complexity: "O(log(N)) with N elements.",
@@ -159,12 +159,12 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..vector_command("vrem", Arity::Exactly(3), WRITE, change::vrem)
     },
     Command {
-        keys: &[Keys::at(1, Access::CHANGE)],
+        keys: &[KeySpec::at(1, Access::CHANGE)],
         args: &[KEY, ELEMENT, Arg::string("attributes")],
         summary: "Sets the JSON attributes of an element. An empty string removes them.",
         script: "> VADD v VALUES 2 1 1 a\n1\n> VSETATTR v a {}\n1\n> VGETATTR v a\n{}\n\
             > VSETATTR v a \"\"\n1\n> VGETATTR v a\n(nil)\n> VSETATTR v absent {}\n0\n",
-        ..vector_command("vsetattr", Arity::Exactly(4), WRITE.and(Flags::FAST), change::vsetattr)
+        ..vector_command("vsetattr", Arity::Exactly(4), WRITE.union(Flags::FAST), change::vsetattr)
     },
     Command {
         keys: READ_KEY,

@@ -4,7 +4,7 @@ use slotward_keyspace::{VectorQuery, VectorSearch, VectorSet};
 use slotward_resp::{Args, Protocol};
 
 use super::filter::{Filter, SyntaxError};
-use super::{dimension_mismatch, int_at_least, is_word, parse_vector, similarity};
+use super::{dimension_mismatch, int_at_least, is_keyword, parse_vector, similarity};
 use crate::call::Call;
 use crate::error::CmdError;
 use crate::number::parse_double;
@@ -37,7 +37,7 @@ impl Options {
             Options { count: size(COUNT_DEFAULT), ef: size(EF_DEFAULT), ..Options::default() };
         while index < argc {
             let has_value = index + 1 < argc;
-            let word = |word| is_word(argv, index, word);
+            let word = |word| is_keyword(argv, index, word);
             if word("WITHSCORES") {
                 options.scores = true;
             } else if word("WITHATTRIBS") {
@@ -92,8 +92,8 @@ impl Options {
             Some(filter) => set.attributes(element).is_some_and(|text| filter.accepts(text)),
         });
         // Compare as `f32`, like the distances, so that the bound is inclusive.
-        let farthest = self.epsilon.map_or(f32::INFINITY, |epsilon| (2.0 * epsilon) as f32);
-        let near = found.into_iter().take_while(|(_, distance)| *distance <= farthest);
+        let max_distance = self.epsilon.map_or(f32::INFINITY, |epsilon| (2.0 * epsilon) as f32);
+        let near = found.into_iter().take_while(|(_, distance)| *distance <= max_distance);
         near.map(|(element, distance)| (element, similarity(distance))).collect()
     }
 }
@@ -106,7 +106,7 @@ fn syntax_error(error: SyntaxError<'_>) -> CmdError {
 
 /// Parses the query vector or element, and returns it with the next index.
 fn query(argv: Args<'_>, set: &VectorSet) -> Result<(VectorQuery, usize), CmdError> {
-    if is_word(argv, 2, "ELE") {
+    if is_keyword(argv, 2, "ELE") {
         let element = set.find(&argv[3]);
         let element = element.ok_or(CmdError::text("ERR element not found in set"))?;
         return Ok((set.query_of(element), 4));

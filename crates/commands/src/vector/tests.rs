@@ -2,7 +2,7 @@
 
 use slotward_resp::Protocol;
 
-use crate::testing::{Node, check_stream};
+use crate::testing::{Node, assert_propagation};
 
 fn node(commands: &[&str]) -> Node {
     let mut node = Node::new(1, 1_700_000_000_000);
@@ -118,7 +118,7 @@ fn attributes_stay_with_their_element() {
 
 #[test]
 fn commands_propagate_verbatim() {
-    check_stream(
+    assert_propagation(
         "what changes nothing is not propagated",
         &["VADD v VALUES 2 1 0 a CAS", "VREM v x", "VSETATTR v x y", "VSIM v ELE a", "VREM v a"],
         &["VADD v VALUES 2 1 0 a CAS", "VREM v a"],

@@ -82,8 +82,8 @@ impl Options {
 
 pub(super) fn zadd(call: &mut Call<'_>) -> Result<(), CmdError> {
     // Fast path: most calls have no options, and no option starts with a digit.
-    let plain = call.arg(2).first().is_some_and(u8::is_ascii_digit) && call.argv.len() == 4;
-    let options = if plain {
+    let no_options = call.arg(2).first().is_some_and(u8::is_ascii_digit) && call.argv.len() == 4;
+    let options = if no_options {
         Options { score_index: 2, ..Options::default() }
     } else {
         Options::parse(call)?
@@ -118,7 +118,7 @@ fn add(call: &mut Call<'_>, options: Options) -> Result<(), CmdError> {
         return Ok(());
     };
     let mut outcome = AddOutcome::default();
-    let mut failed = None;
+    let mut score_error = None;
     for index in (options.score_index..argv.len()).step_by(2) {
         let given = if index == options.score_index {
             first_score
@@ -127,7 +127,7 @@ fn add(call: &mut Call<'_>, options: Options) -> Result<(), CmdError> {
         };
         set.update(&argv[index + 1], limits, |old| {
             let new = options.new_score(old, given).unwrap_or_else(|error| {
-                failed = Some(error);
+                score_error = Some(error);
                 None
             });
             match (old, new) {
@@ -143,11 +143,11 @@ fn add(call: &mut Call<'_>, options: Options) -> Result<(), CmdError> {
     if changed == 0 {
         call.db.mark_unchanged();
     }
-    if let Some(error) = failed {
+    if let Some(error) = score_error {
         return Err(error);
     }
     if changed > 0 {
-        call.effects.changed(changed);
+        call.effects.add_changes(changed);
         let event = if options.incr { "zincr" } else { "zadd" };
         call.notify(EventClass::ZSET, event, key.bytes);
     }
@@ -162,8 +162,8 @@ fn reply(call: &mut Call<'_>, options: Options, outcome: &AddOutcome) {
             None => call.reply.null(),
         }
     } else {
-        let counted = if options.ch { outcome.added + outcome.updated } else { outcome.added };
-        call.reply.integer(counted as i64);
+        let count = if options.ch { outcome.added + outcome.updated } else { outcome.added };
+        call.reply.integer(count as i64);
     }
 }
 
@@ -176,7 +176,7 @@ pub(super) fn zrem(call: &mut Call<'_>) -> Result<(), CmdError> {
     let removed = argv.from(2).iter().filter(|member| set.remove(member).is_some()).count();
     let emptied = set.is_empty();
     if removed > 0 {
-        call.effects.changed(removed as u64);
+        call.effects.add_changes(removed as u64);
         call.notify(EventClass::ZSET, "zrem", key.bytes);
         delete_if_emptied(call, &key, emptied);
     } else {

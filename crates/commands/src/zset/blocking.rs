@@ -8,16 +8,16 @@ use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Run};
 use crate::error::CmdError;
-use crate::keys::{Access, Keys};
+use crate::keys::{Access, KeySpec};
 
-const BLOCKING: Flags = Flags::WRITE.and(Flags::BLOCKING);
+const BLOCKING: Flags = Flags::WRITE.union(Flags::BLOCKING);
 const KEYS_TIMEOUT: &[Arg] = &[Arg::key("key").multiple(), Arg::double("timeout")];
 const TIMEOUT_HISTORY: &[(&str, &str)] = &[("6.0.0", "Fractional timeouts.")];
 
 /// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
-        keys: &[Keys::range(1, -2, 1, Access::POP)],
+        keys: &[KeySpec::range(1, -2, 1, Access::POP)],
         args: KEYS_TIMEOUT,
         since: "5.0.0",
         summary: "Pops the lowest-scoring member of the first non-empty sorted set, blocking while all are empty.",
@@ -27,10 +27,10 @@ pub(crate) const COMMANDS: &[Command] = &[
         script: "> ZADD {z}2 1.5 a 2 b\n2\n> BZPOPMIN {z}1 {z}2 0\n1) {z}2\n2) a\n3) 1.5\n\
             > BZPOPMIN {z}1 0.1\n(nil)\n> BZPOPMIN {z}1 -1\n(error) ERR timeout is negative\n\
             > BZPOPMIN {z}1 x\n(error) ERR timeout is not a float or out of range\n",
-        ..zset_command("bzpopmin", Arity::AtLeast(3), BLOCKING.and(Flags::FAST))
+        ..zset_command("bzpopmin", Arity::AtLeast(3), BLOCKING.union(Flags::FAST))
     },
     Command {
-        keys: &[Keys::range(1, -2, 1, Access::POP)],
+        keys: &[KeySpec::range(1, -2, 1, Access::POP)],
         args: KEYS_TIMEOUT,
         since: "5.0.0",
         summary: "Pops the highest-scoring member of the first non-empty sorted set, blocking while all are empty.",
@@ -39,10 +39,10 @@ pub(crate) const COMMANDS: &[Command] = &[
         run: Run::Data(bzpopmax),
         script: "> ZADD z 1 a 2 b\n2\n> BZPOPMAX z 0\n1) z\n2) b\n3) 2\n> SET s x\nOK\n> BZPOPMAX s 0\n\
             (error) WRONGTYPE Operation against a key holding the wrong kind of value\n",
-        ..zset_command("bzpopmax", Arity::AtLeast(3), BLOCKING.and(Flags::FAST))
+        ..zset_command("bzpopmax", Arity::AtLeast(3), BLOCKING.union(Flags::FAST))
     },
     Command {
-        keys: &[Keys::counted(2, Access::POP)],
+        keys: &[KeySpec::counted(2, Access::POP)],
         args: &[
             Arg::double("timeout"),
             NUMKEYS,
@@ -75,7 +75,7 @@ fn pop_first(call: &mut Call<'_>, end: End) -> Result<(), CmdError> {
     let deadline = call.timeout_seconds(last)?;
     for index in 1..last {
         let key = call.key(index);
-        if !call.is_held(&key) || call.db.zset(&key)?.is_none() {
+        if !call.is_locked(&key) || call.db.zset(&key)?.is_none() {
             continue;
         }
         call.reply.array(3);

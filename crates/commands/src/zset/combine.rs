@@ -30,12 +30,12 @@ enum Aggregate {
 }
 
 impl Aggregate {
-    fn apply(self, one: f64, other: f64) -> f64 {
+    fn apply(self, a: f64, b: f64) -> f64 {
         match self {
             // The sum of opposite infinities is NaN; Redis uses zero.
-            Aggregate::Sum | Aggregate::Count => zero_if_nan(one + other),
-            Aggregate::Min => one.min(other),
-            Aggregate::Max => one.max(other),
+            Aggregate::Sum | Aggregate::Count => zero_if_nan(a + b),
+            Aggregate::Min => a.min(b),
+            Aggregate::Max => a.max(b),
         }
     }
 
@@ -83,13 +83,13 @@ impl Options {
         let accepts_weights = op != SetOp::Diff && output != OutputMode::Count;
         while index < call.argv.len() {
             let remaining = call.argv.len() - index - 1;
-            if accepts_weights && remaining >= inputs && call.is_word(index, "WEIGHTS") {
+            if accepts_weights && remaining >= inputs && call.is_keyword(index, "WEIGHTS") {
                 for (at, weight) in options.weights.iter_mut().enumerate() {
                     *weight = parse_double(call.arg(index + 1 + at))
                         .ok_or(CmdError::text("ERR weight value is not a float"))?;
                 }
                 index += inputs;
-            } else if accepts_weights && remaining >= 1 && call.is_word(index, "AGGREGATE") {
+            } else if accepts_weights && remaining >= 1 && call.is_keyword(index, "AGGREGATE") {
                 options.aggregate = match call.arg(index + 1).to_ascii_uppercase().as_slice() {
                     b"SUM" => Aggregate::Sum,
                     b"MIN" => Aggregate::Min,
@@ -98,9 +98,11 @@ impl Options {
                     _ => return Err(CmdError::Syntax),
                 };
                 index += 1;
-            } else if output == OutputMode::Reply && call.is_word(index, "WITHSCORES") {
+            } else if output == OutputMode::Reply && call.is_keyword(index, "WITHSCORES") {
                 options.with_scores = true;
-            } else if output == OutputMode::Count && remaining >= 1 && call.is_word(index, "LIMIT")
+            } else if output == OutputMode::Count
+                && remaining >= 1
+                && call.is_keyword(index, "LIMIT")
             {
                 let limit = parse_integer(call.arg(index + 1)).filter(|limit| *limit >= 0);
                 options.limit =
@@ -141,7 +143,7 @@ impl<'v> Input<'v> {
         }
     }
 
-    /// The score of a member; all members of a plain set have 1.
+    /// Returns a member's score. Members of an unsorted set score 1.
     fn score(&self, text: &[u8]) -> Option<f64> {
         match self {
             Input::Absent => None,
@@ -288,8 +290,8 @@ fn intersection_len(mut inputs: Vec<Input<'_>>, limit: usize) -> usize {
     let Some((smallest, rest)) = inputs.split_first() else { return 0 };
     let mut count = 0;
     smallest.visit(&mut |item, _| {
-        let shared = item.with_bytes(|text| rest.iter().all(|input| input.score(text).is_some()));
-        count += usize::from(shared);
+        let in_all = item.with_bytes(|text| rest.iter().all(|input| input.score(text).is_some()));
+        count += usize::from(in_all);
         count != limit || limit == 0
     });
     count

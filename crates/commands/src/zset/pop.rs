@@ -60,7 +60,7 @@ pub(super) fn pop_members(
         });
     }
     let emptied = set.is_empty();
-    call.effects.changed(count as u64);
+    call.effects.add_changes(count as u64);
     let event = if end == End::Front { "zpopmin" } else { "zpopmax" };
     call.notify(EventClass::ZSET, event, key.bytes);
     delete_if_emptied(call, key, emptied);
@@ -89,7 +89,7 @@ pub(super) fn parse_pop_many(
     };
     let count = match call.argv.len() - keys_end {
         1 => 1,
-        3 if call.is_word(keys_end + 1, "COUNT") => {
+        3 if call.is_keyword(keys_end + 1, "COUNT") => {
             let count = call.int(keys_end + 2).ok().filter(|count| *count > 0);
             count.ok_or(CmdError::text("ERR count should be greater than 0"))? as usize
         }
@@ -107,7 +107,7 @@ pub(super) fn pop_first_non_empty(
 ) -> Result<bool, CmdError> {
     for index in keys {
         let key = call.key(index);
-        if !call.is_held(&key) {
+        if !call.is_locked(&key) {
             continue;
         }
         let Some(len) = call.db.zset(&key)?.map(|set| set.len()) else { continue };

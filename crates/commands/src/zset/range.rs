@@ -57,16 +57,16 @@ impl<'a> Query<'a> {
         let mut index = first + 2;
         while index < call.argv.len() {
             let remaining = call.argv.len() - index - 1;
-            if !implied.is_store && call.is_word(index, "WITHSCORES") {
+            if !implied.is_store && call.is_keyword(index, "WITHSCORES") {
                 with_scores = true;
-            } else if remaining >= 2 && call.is_word(index, "LIMIT") {
+            } else if remaining >= 2 && call.is_keyword(index, "LIMIT") {
                 (offset, limit) = (call.int(index + 1)?, call.int(index + 2)?);
                 index += 2;
-            } else if reverse.is_none() && call.is_word(index, "REV") {
+            } else if reverse.is_none() && call.is_keyword(index, "REV") {
                 reverse = Some(true);
-            } else if by.is_none() && call.is_word(index, "BYLEX") {
+            } else if by.is_none() && call.is_keyword(index, "BYLEX") {
                 by = Some(RangeKind::Lex);
-            } else if by.is_none() && call.is_word(index, "BYSCORE") {
+            } else if by.is_none() && call.is_keyword(index, "BYSCORE") {
                 by = Some(RangeKind::Score);
             } else {
                 return Err(CmdError::Syntax);
@@ -241,10 +241,10 @@ pub(super) fn store(
     let len = stored.len();
     if len > 0 {
         call.db.insert(target, Value::ZSet(stored), None);
-        call.effects.changed(1);
+        call.effects.add_changes(1);
         call.notify(EventClass::ZSET, event, target.bytes);
     } else if call.db.remove(target) {
-        call.effects.changed(1);
+        call.effects.add_changes(1);
         call.notify(EventClass::GENERIC, "del", target.bytes);
     }
     call.reply.integer(len as i64);
@@ -279,7 +279,7 @@ fn remove(call: &mut Call<'_>, by: RangeKind, event: &'static str) -> Result<(),
         }
         set.remove_ranks(ranks);
         let emptied = set.is_empty();
-        call.effects.changed(count as u64);
+        call.effects.add_changes(count as u64);
         call.notify(EventClass::ZSET, event, key.bytes);
         delete_if_emptied(call, &key, emptied);
     }

@@ -1,4 +1,4 @@
-//! Commands that read single members, all of them, or random ones.
+//! Sorted set lookups, scans and random sampling.
 
 use slotward_keyspace::{Item, SortedSet};
 use slotward_resp::format_double;
@@ -50,7 +50,7 @@ pub(super) fn zrevrank(call: &mut Call<'_>) -> Result<(), CmdError> {
 fn rank(call: &mut Call<'_>, reverse: bool) -> Result<(), CmdError> {
     let with_score = match call.argv.len() {
         3 => false,
-        4 if call.is_word(3, "WITHSCORE") => true,
+        4 if call.is_keyword(3, "WITHSCORE") => true,
         _ => return Err(CmdError::Syntax),
     };
     let (key, name) = (call.key(1), call.arg(2));
@@ -86,7 +86,7 @@ pub(super) fn zrandmember(call: &mut Call<'_>) -> Result<(), CmdError> {
     let count = call.int(2)?;
     let with_scores = match call.argv.len() {
         3 => false,
-        4 if call.is_word(3, "WITHSCORES") => true,
+        4 if call.is_keyword(3, "WITHSCORES") => true,
         _ => return Err(CmdError::Syntax),
     };
     let sample = Sample::from_count(count)?;
@@ -128,19 +128,19 @@ pub(super) fn zscan(call: &mut Call<'_>) -> Result<(), CmdError> {
         return Ok(());
     }
     let options = ScanOptions::parse(call, ScanKind::SetOrZset)?;
-    let (mut found, mut seen) = (Vec::new(), 0);
+    let (mut found, mut scanned) = (Vec::new(), 0);
     if let Some(set) = call.db.zset(&key)? {
         let mut visit = |item: Item<'_>, score: f64| {
-            seen += 1;
+            scanned += 1;
             if item.with_bytes(|name| options.matches(name)) {
                 found.extend([item.to_vec(), format_double(score).into_bytes()]);
             }
-            seen
+            scanned
         };
         loop {
-            let mut enough = false;
-            at = set.scan(at, &mut |item, score| enough = visit(item, score) >= options.count);
-            if at == 0 || enough {
+            let mut page_full = false;
+            at = set.scan(at, &mut |item, score| page_full = visit(item, score) >= options.count);
+            if at == 0 || page_full {
                 break;
             }
         }

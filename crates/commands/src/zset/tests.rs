@@ -2,7 +2,7 @@
 
 use slotward_resp::Protocol;
 
-use crate::testing::{Node, check_stream};
+use crate::testing::{Node, assert_propagation};
 
 #[test]
 fn commands_propagate_their_outcome() {
@@ -23,7 +23,7 @@ fn commands_propagate_their_outcome() {
         ),
         ("an empty result for a missing key is not propagated", &["ZUNIONSTORE {z}1 1 {z}2"], &[]),
     ] {
-        check_stream(why, commands, want);
+        assert_propagation(why, commands, want);
     }
 }
 

@@ -14,13 +14,14 @@ use crate::user_client::UserClient;
 
 /// Interval between progress events.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
-/// Time budget per request. The page then gets partial results and requests more.
+/// Time budget per request. The browser then gets partial results and requests more.
 const MEMORY_TIME_BUDGET: Duration = Duration::from_secs(1);
 /// Maximum number of groups per response, largest first.
 const GROUPS_MAX: usize = 500;
-/// The first keys of each group are all measured; after that, one in `MEASURED_EVERY`.
-const MEASURED_FIRST: u64 = 10;
-const MEASURED_EVERY: u64 = 20;
+/// The first `SAMPLE_FIRST_KEYS` keys of each group are all measured; after that, one in
+/// `SAMPLE_INTERVAL`.
+const SAMPLE_FIRST_KEYS: u64 = 10;
+const SAMPLE_INTERVAL: u64 = 20;
 
 /// Deletes or counts the keys that match a pattern. Stops when the browser disconnects.
 pub(super) async fn delete(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
@@ -41,7 +42,7 @@ pub(super) async fn delete(ctx: &RequestContext<'_>) -> Result<Response, ApiErro
         let scan =
             DeleteScan { client, filter, is_dry_run, total, found: 0, deleted: 0, scanned: 0 };
         let (event, text) = match scan.run(&events).await {
-            Ok(last) => ("end", last),
+            Ok(summary) => ("end", summary),
             Err(error) => ("problem", json!({"error": error.text()})),
         };
         events.send_named(event, &text.to_string()).await;
@@ -81,9 +82,9 @@ impl DeleteScan {
             }
         }
         self.scanned = self.total;
-        let last = self.progress(true);
-        events.send(&last.to_string()).await;
-        Ok(last)
+        let summary = self.progress(true);
+        events.send(&summary.to_string()).await;
+        Ok(summary)
     }
 
     async fn remove(&mut self, batch: &ScanBatch) -> Result<(), ApiError> {
@@ -111,18 +112,19 @@ impl DeleteScan {
 
 /// Keys with a common prefix.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-struct Group {
+struct PrefixGroup {
     keys: u64,
     /// Number of keys measured.
-    measured: u64,
+    sampled_keys: u64,
     /// Total size of the measured keys.
-    bytes: u64,
+    sampled_bytes: u64,
 }
 
-impl Group {
+impl PrefixGroup {
     /// The group's total size, extrapolated from the measured keys.
     fn estimated_bytes(&self) -> u64 {
-        (u128::from(self.bytes) * u128::from(self.keys) / u128::from(self.measured.max(1))) as u64
+        (u128::from(self.sampled_bytes) * u128::from(self.keys)
+            / u128::from(self.sampled_keys.max(1))) as u64
     }
 }
 
@@ -139,7 +141,7 @@ pub(super) async fn memory(ctx: &RequestContext<'_>) -> Result<Response, ApiErro
         })?),
     };
     let (started, mut scanned) = (Instant::now(), 0);
-    let mut groups: BTreeMap<Vec<u8>, Group> = BTreeMap::new();
+    let mut groups: BTreeMap<Vec<u8>, PrefixGroup> = BTreeMap::new();
     while let Some(at) = cursor.take() {
         let batch = filter.scan_batch(client, &at, SCAN_COUNT).await.map_err(|it| it.0)?;
         let Some(batch) = batch else { break };
@@ -150,12 +152,12 @@ pub(super) async fn memory(ctx: &RequestContext<'_>) -> Result<Response, ApiErro
             break;
         }
     }
-    let mut groups: Vec<(Vec<u8>, Group)> = groups.into_iter().collect();
+    let mut groups: Vec<(Vec<u8>, PrefixGroup)> = groups.into_iter().collect();
     groups.sort_by_key(|(_, group)| std::cmp::Reverse(group.estimated_bytes()));
     let omitted = groups.len().saturating_sub(GROUPS_MAX);
     groups.truncate(GROUPS_MAX);
     let shown = groups.iter().map(|(prefix, group)| {
-        json!({"prefix": bytes(prefix), "keys": group.keys, "bytes": group.estimated_bytes(), "sampled": group.measured})
+        json!({"prefix": bytes(prefix), "keys": group.keys, "bytes": group.estimated_bytes(), "sampled": group.sampled_keys})
     });
     let total = super::command::total_keys(client).await?;
     Ok(json_response(&super::without_nulls(json!({
@@ -168,8 +170,8 @@ pub(super) async fn memory(ctx: &RequestContext<'_>) -> Result<Response, ApiErro
     }))))
 }
 
-/// Returns a key's prefix up to the next separator. Keys without one are grouped under the parent
-/// prefix.
+/// Returns a key's prefix up to the next separator. Keys without a further separator are grouped
+/// under the parent prefix.
 fn group_of(key: &[u8], prefix_len: usize, separator: &str) -> Vec<u8> {
     let rest = key.get(prefix_len..).unwrap_or_default();
     let at = rest.windows(separator.len()).position(|part| part == separator.as_bytes());
@@ -180,29 +182,29 @@ fn group_of(key: &[u8], prefix_len: usize, separator: &str) -> Vec<u8> {
 async fn measure(
     client: &UserClient,
     batch: &ScanBatch,
-    groups: &mut BTreeMap<Vec<u8>, Group>,
+    groups: &mut BTreeMap<Vec<u8>, PrefixGroup>,
     group_of: impl Fn(&[u8]) -> Vec<u8>,
 ) -> Result<(), ApiError> {
-    let mut measured = Vec::new();
+    let mut sampled_keys = Vec::new();
     for key in &batch.keys {
         let name = group_of(key);
         let group = groups.entry(name.clone()).or_default();
-        if group.keys < MEASURED_FIRST || group.keys.is_multiple_of(MEASURED_EVERY) {
-            measured.push((key, name));
+        if group.keys < SAMPLE_FIRST_KEYS || group.keys.is_multiple_of(SAMPLE_INTERVAL) {
+            sampled_keys.push((key, name));
         }
         group.keys += 1;
     }
-    if measured.is_empty() {
+    if sampled_keys.is_empty() {
         return Ok(());
     }
     // Without `READONLY`, a cluster replica redirects to its master.
     let mut commands: Vec<Vec<&[u8]>> = vec![vec![b"READONLY"]];
-    commands.extend(measured.iter().map(|(key, _)| vec![&b"MEMORY"[..], b"USAGE", key]));
+    commands.extend(sampled_keys.iter().map(|(key, _)| vec![&b"MEMORY"[..], b"USAGE", key]));
     let replies = client.pipeline(&batch.node.address, &commands).await?;
-    for ((_, name), reply) in measured.iter().zip(replies.into_iter().skip(1)) {
+    for ((_, name), reply) in sampled_keys.iter().zip(replies.into_iter().skip(1)) {
         if let (Some(group), Some(bytes)) = (groups.get_mut(name), reply.as_integer()) {
-            group.measured += 1;
-            group.bytes += bytes.unsigned_abs();
+            group.sampled_keys += 1;
+            group.sampled_bytes += bytes.unsigned_abs();
         }
     }
     Ok(())
@@ -213,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_grouped_by_their_next_part() {
+    fn keys_are_grouped_by_next_segment() {
         for (key, prefix_len, want) in [
             ("user:1:name", 0, "user:"),
             ("user:1:name", 5, "user:1:"),
@@ -228,7 +230,10 @@ mod tests {
 
     #[test]
     fn group_size_is_extrapolated() {
-        assert_eq!(Group { keys: 100, measured: 10, bytes: 500 }.estimated_bytes(), 5000);
-        assert_eq!(Group { keys: 5, measured: 0, bytes: 0 }.estimated_bytes(), 0);
+        assert_eq!(
+            PrefixGroup { keys: 100, sampled_keys: 10, sampled_bytes: 500 }.estimated_bytes(),
+            5000
+        );
+        assert_eq!(PrefixGroup { keys: 5, sampled_keys: 0, sampled_bytes: 0 }.estimated_bytes(), 0);
     }
 }

@@ -14,16 +14,14 @@ use crate::user_client::{NodeResults, UserClient};
 /// Returns the overview.
 pub(super) async fn show(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
     let cluster = ctx.client.cluster().await?;
-    let reported = ctx.client.fan_out(cluster.nodes.clone(), query_node).await;
-    let moves: Vec<Value> = reported
+    let results = ctx.client.fan_out(cluster.nodes.clone(), query_node).await;
+    let moves: Vec<Value> = results
         .iter()
-        .filter_map(|(_, reported)| reported.as_ref().ok())
-        .map(|it| it.1.clone())
+        .filter_map(|(_, results)| results.as_ref().ok())
+        .map(|replies| replies.1.clone())
         .collect();
-    let infos = reported
-        .into_iter()
-        .map(|(node, reported)| (node, reported.map(|(info, _)| info)))
-        .collect();
+    let infos =
+        results.into_iter().map(|(node, results)| (node, results.map(|(info, _)| info))).collect();
     Ok(json_response(&document(&cluster, &infos, &moves)))
 }
 
@@ -31,23 +29,23 @@ pub(super) async fn show(ctx: &RequestContext<'_>) -> Result<Response, ApiError>
 async fn query_node(client: UserClient, node: Node) -> Result<(Info, Value), ApiError> {
     let commands: [Vec<&[u8]>; 2] = [vec![b"INFO"], vec![b"CLUSTER", b"GETSLOTMIGRATIONS"]];
     let count = if node.is_master { 2 } else { 1 };
-    let mut reported = client.pipeline(&node.address, &commands[..count]).await?.into_iter();
-    match reported.next() {
+    let mut replies = client.pipeline(&node.address, &commands[..count]).await?.into_iter();
+    match replies.next() {
         Some(Value::Error(text)) => Err(ApiError::from_reply(text)),
         info => {
             let info = info.as_ref().and_then(Value::as_str).unwrap_or_default().to_owned();
             // Servers without slot moves return an error, which counts as no moves.
-            Ok((Info(info), reported.next().unwrap_or(Value::Null)))
+            Ok((Info(info), replies.next().unwrap_or(Value::Null)))
         }
     }
 }
 
 /// Parses a master's running outgoing moves from `CLUSTER GETSLOTMIGRATIONS`.
-fn moves(cluster: &Cluster, reported: &Value) -> Vec<Json> {
+fn moves(cluster: &Cluster, reply: &Value) -> Vec<Json> {
     let parse_move = |entry: &Value| {
         let fields = pairs(entry);
-        let field = |wanted: &str| {
-            fields.iter().find(|(name, _)| name.as_str() == Some(wanted)).map(|(_, value)| *value)
+        let field = |key: &str| {
+            fields.iter().find(|(name, _)| name.as_str() == Some(key)).map(|(_, value)| *value)
         };
         let text = |name| field(name).and_then(Value::as_str);
         let has_ended = ["success", "failed", "cancelled"].contains(&text("state")?);
@@ -71,10 +69,10 @@ fn moves(cluster: &Cluster, reported: &Value) -> Vec<Json> {
             "keysTotal": keys("keys_total"),
         })))
     };
-    reported.as_array().unwrap_or_default().iter().filter_map(parse_move).collect()
+    reply.as_array().unwrap_or_default().iter().filter_map(parse_move).collect()
 }
 
-fn document(cluster: &Cluster, reported: &NodeResults<Info>, moving: &[Value]) -> Json {
+fn document(cluster: &Cluster, results: &NodeResults<Info>, slot_moves: &[Value]) -> Json {
     let mode = match cluster.mode {
         Mode::Cluster => "cluster",
         Mode::Group => "group",
@@ -83,17 +81,17 @@ fn document(cluster: &Cluster, reported: &NodeResults<Info>, moving: &[Value]) -
     let shards = cluster.shards.iter().map(|shard| {
         without_nulls(json!({
             "id": shard.id, "epoch": shard.epoch, "master": shard.master, "slots": shard.slots,
-            "serving": shard.serving, "takeovers": shard.takeovers,
+            "serving": shard.serving, "takeovers": shard.failovers,
         }))
     });
-    let mut moving: Vec<Json> =
-        moving.iter().flat_map(|reported| moves(cluster, reported)).collect();
-    if moving.is_empty() {
+    let mut slot_moves: Vec<Json> =
+        slot_moves.iter().flat_map(|results| moves(cluster, results)).collect();
+    if slot_moves.is_empty() {
         // The sentinels know of a move as soon as it is committed.
-        let decided = cluster.moves.iter().enumerate().map(|(index, one)| {
-            json!({"id": index, "from": one.from, "to": one.to, "slots": one.slots, "state": "begins"})
+        let committed = cluster.moves.iter().enumerate().map(|(index, entry)| {
+            json!({"id": index, "from": entry.from, "to": entry.to, "slots": entry.slots, "state": "begins"})
         });
-        moving.extend(decided);
+        slot_moves.extend(committed);
     }
     let name = cluster.shards.first().filter(|_| cluster.mode != Mode::Cluster);
     without_nulls(json!({
@@ -101,10 +99,10 @@ fn document(cluster: &Cluster, reported: &NodeResults<Info>, moving: &[Value]) -
         "name": name.map(|shard| &shard.id),
         "state": cluster.state(),
         "version": cluster.version,
-        "nodes": reported.iter().map(|(one, info)| node(one, info, reported)).collect::<Vec<_>>(),
+        "nodes": results.iter().map(|(entry, info)| node(entry, info, results)).collect::<Vec<_>>(),
         "shards": shards.collect::<Vec<_>>(),
         "sentinels": cluster.sentinels,
-        "moves": moving,
+        "moves": slot_moves,
     }))
 }
 
@@ -132,7 +130,7 @@ fn node(node: &Node, info: &Result<Info, ApiError>, all: &NodeResults<Info>) -> 
         ("loading", info.get("loading").map(|word| (word == "1").into())),
         ("memory", info.number("used_memory").map(Json::from)),
         ("maxmemory", info.number("maxmemory").map(Json::from)),
-        ("keys", Some(info.keys().into())),
+        ("keys", Some(info.key_count().into())),
         ("opsPerSecond", info.number("instantaneous_ops_per_sec").map(Json::from)),
         ("clients", info.number("connected_clients").map(Json::from)),
         ("version", version.map(Json::from)),
@@ -149,10 +147,10 @@ fn node(node: &Node, info: &Result<Info, ApiError>, all: &NodeResults<Info>) -> 
 }
 
 /// Computes a replica's lag if no sentinel reports it.
-fn lag(node: &Node, info: &Info, all: &NodeResults<Info>) -> Option<u64> {
-    let master = all.iter().find(|(one, _)| one.is_master && one.shard == node.shard)?;
-    let end = master.1.as_ref().ok()?.number("master_repl_offset")?;
-    Some(end.saturating_sub(info.number("slave_repl_offset")?))
+fn lag(node: &Node, info: &Info, infos: &NodeResults<Info>) -> Option<u64> {
+    let master = infos.iter().find(|(entry, _)| entry.is_master && entry.shard == node.shard)?;
+    let master_offset = master.1.as_ref().ok()?.number("master_repl_offset")?;
+    Some(master_offset.saturating_sub(info.number("slave_repl_offset")?))
 }
 
 #[cfg(test)]

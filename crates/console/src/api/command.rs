@@ -9,7 +9,7 @@ use slotward_types::slot_of;
 
 use super::RequestContext;
 use crate::cluster::{Cluster, Mode, Node};
-use crate::commands::{Classification, refusal};
+use crate::commands::{Classification, rejection_reason};
 use crate::fault::{ApiError, json_response};
 use crate::json::{bytes, reply, to_bytes};
 use crate::link::Address;
@@ -37,7 +37,7 @@ impl Command {
             )
         })?;
         let classification = ctx.client.commands().await?.classify(&arguments);
-        if let Some(why) = refusal(&classification.name) {
+        if let Some(why) = rejection_reason(&classification.name) {
             let name = classification.name.to_uppercase().replace('|', " ");
             return Err(ApiError::BadRequest(format!("the console does not send {name}: {why}")));
         }
@@ -59,7 +59,8 @@ impl Command {
         let words = words.into_iter().chain(self.arguments.iter().map(Vec::as_slice));
         let address = client.connect_any().await?;
         let reply = client.reply(&address, &words.collect::<Vec<_>>()).await?;
-        // An error means no keys or an invalid command, which running it reports again.
+        // An error means that the command has no keys or is invalid. Executing it will report the
+        // latter.
         let keys = reply.as_array().unwrap_or_default();
         Ok(keys.iter().filter_map(Value::as_bytes).map(<[u8]>::to_vec).collect())
     }
@@ -123,7 +124,7 @@ async fn send(
         if command.classification.keeps_connection_clean {
             client.session.return_link(&node.address, link);
         }
-        let Some((word, address)) = redirection(&result).filter(|_| !is_pinned) else {
+        let Some((word, address)) = parse_redirect(&result).filter(|_| !is_pinned) else {
             return Ok((node, result));
         };
         asking = word == "ASK";
@@ -141,7 +142,7 @@ async fn send(
 }
 
 /// Parses `MOVED 5 HOST:PORT` or `ASK 5 HOST:PORT`.
-fn redirection(reply: &Value) -> Option<(&str, Address)> {
+fn parse_redirect(reply: &Value) -> Option<(&str, Address)> {
     let Value::Error(text) = reply else { return None };
     let mut words = text.split(' ');
     let word = words.next().filter(|word| ["MOVED", "ASK"].contains(word))?;
@@ -159,12 +160,12 @@ pub(super) async fn explain(ctx: &RequestContext<'_>) -> Result<Response, ApiErr
 }
 
 async fn explanation(client: &UserClient, command: &Command) -> Result<Json, ApiError> {
-    let (keys, what) = describe_effect(client, command).await?;
+    let (keys, description) = describe_effect(client, command).await?;
     Ok(json!({
         "writes": command.classification.may_write,
         "dangerous": command.classification.info.is_dangerous,
         "keys": keys.iter().map(|key| bytes(key)).collect::<Vec<_>>(),
-        "what": what,
+        "what": description,
     }))
 }
 
@@ -180,7 +181,7 @@ async fn describe_effect(
         return Ok((keys, format!("{name} names keys of several slots: a cluster refuses that.")));
     }
     let existing = existing(client, &keys).await?;
-    let what = match (classification.may_write, keys.len()) {
+    let description = match (classification.may_write, keys.len()) {
         (false, 0) => format!("{name} only reads."),
         (false, 1) => format!("{name} only reads, one key."),
         (false, count) => format!("{name} only reads, {count} keys."),
@@ -195,13 +196,13 @@ async fn describe_effect(
         (true, 1) => format!("{name} changes one key, which does not exist."),
         (true, count) => format!("{name} changes up to {count} keys, of which {existing} exist."),
     };
-    Ok((keys, what))
+    Ok((keys, description))
 }
 
 /// Counts the keys that exist.
 async fn existing(client: &UserClient, keys: &[Vec<u8>]) -> Result<u64, ApiError> {
     let mut count = 0;
-    // They are in one slot, or the command fails.
+    // The keys share one slot; otherwise the command fails anyway.
     if let Some(first) = keys.first() {
         let commands = keys.iter().map(|key| vec![&b"EXISTS"[..], key]).collect::<Vec<_>>();
         let replies = client.pipeline_to_owner(first, &commands).await?;
@@ -231,15 +232,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn redirections_are_read() {
+    fn redirects_are_parsed() {
         let result = |text: &str| Value::Error(text.to_owned());
         let address = Address::parse("h:7").expect("an address");
-        assert_eq!(redirection(&result("MOVED 5 h:7")), Some(("MOVED", address.clone())));
-        assert_eq!(redirection(&result("ASK 5 h:7")), Some(("ASK", address)));
+        assert_eq!(parse_redirect(&result("MOVED 5 h:7")), Some(("MOVED", address.clone())));
+        assert_eq!(parse_redirect(&result("ASK 5 h:7")), Some(("ASK", address)));
         for other in
             [result("ERR MOVED 5 h:7"), result("MOVED"), Value::Simple("MOVED 5 h:7".to_owned())]
         {
-            assert_eq!(redirection(&other), None);
+            assert_eq!(parse_redirect(&other), None);
         }
     }
 }

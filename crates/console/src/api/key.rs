@@ -36,7 +36,7 @@ enum Paging {
     Hash,
     Stream,
     Json,
-    /// The reply of the type's info command.
+    /// Not paginated: shows the reply of the type's info command.
     Summary,
 }
 
@@ -87,18 +87,19 @@ pub(super) async fn show(ctx: &RequestContext<'_>) -> Result<Response, ApiError>
         "ttlMs": result[2].as_integer().filter(|ms| *ms >= 0),
         "bytes": result[3].as_integer(),
     });
-    let at = ctx.body["cursor"].as_str().unwrap_or_default();
+    let cursor = ctx.body["cursor"].as_str().unwrap_or_default();
     let Some(kind) = KEY_TYPES.iter().find(|kind| kind.name == name) else {
         document["value"] = Json::Null;
         return Ok(json_response(&document));
     };
-    let reader = Reader { client, key: &key, count: ctx.count("count", COUNT_DEFAULT, COUNT_MAX) };
+    let reader =
+        ValueReader { client, key: &key, count: ctx.count("count", COUNT_DEFAULT, COUNT_MAX) };
     if !matches!(kind.paging, Paging::Json | Paging::Summary) {
         document["length"] = reply(&reader.query(&[kind.length_command.as_bytes(), &key]).await?);
     }
-    let shown = reader.page(kind, at).await?;
-    document["value"] = shown.value;
-    document["cursor"] = shown.next.into();
+    let value_page = reader.page(kind, cursor).await?;
+    document["value"] = value_page.value;
+    document["cursor"] = value_page.next.into();
     if let Paging::Stream = kind.paging {
         document["groups"] = reply(&reader.query(&[b"XINFO", b"GROUPS", &key]).await?);
     }
@@ -111,13 +112,13 @@ pub(super) async fn show(ctx: &RequestContext<'_>) -> Result<Response, ApiError>
     Ok(json_response(&document))
 }
 
-struct Reader<'v> {
+struct ValueReader<'v> {
     client: &'v UserClient,
     key: &'v [u8],
     count: usize,
 }
 
-impl Reader<'_> {
+impl ValueReader<'_> {
     async fn query(&self, words: &[&[u8]]) -> Result<Value, ApiError> {
         let mut replies = self.client.pipeline_to_owner(self.key, &[words.to_vec()]).await?;
         match replies.pop() {

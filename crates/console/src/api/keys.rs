@@ -29,7 +29,7 @@ pub(super) struct Cursor {
     first_slot: u16,
     /// The node's `SCAN` cursor.
     scan: String,
-    /// The node that issued that cursor, which is not valid on any other.
+    /// The node that issued the `SCAN` cursor. The cursor is not valid on other nodes.
     node_id: String,
 }
 
@@ -77,15 +77,15 @@ impl Cursor {
         let mut shards = cluster.shards.iter();
         let shard =
             shards.find(|it| first(&it.slots).is_some_and(|first| first >= self.first_slot))?;
-        let mut others = cluster.nodes.iter().filter(|node| !node.is_master && node.is_online);
-        let replica = others.find(|node| on_replicas && node.shard.as_ref() == Some(&shard.id));
+        let mut replicas = cluster.nodes.iter().filter(|node| !node.is_master && node.is_online);
+        let replica = replicas.find(|node| on_replicas && node.shard.as_ref() == Some(&shard.id));
         let node = replica.or_else(|| cluster.node(&shard.master))?;
         let scan = if node.id == self.node_id { self.scan.as_str() } else { "0" };
         Some((node, first(&shard.slots)?, scan))
     }
 
-    /// The beginning of the shard after this slot.
-    fn after(cluster: &Cluster, first_slot: u16) -> Option<Cursor> {
+    /// Returns a cursor at the start of the next shard, if any.
+    fn next_shard(cluster: &Cluster, first_slot: u16) -> Option<Cursor> {
         let next = Cursor { first_slot: first_slot + 1, ..Cursor::start() };
         next.position(cluster, false).is_some().then_some(next)
     }
@@ -136,7 +136,7 @@ impl KeyFilter {
         if let Some(kind) = &self.kind {
             words.extend([b"TYPE", kind.as_bytes()]);
         }
-        let after = || Cursor::after(&cluster, from);
+        let after = || Cursor::next_shard(&cluster, from);
         let reply = client.query(node, &words).await.map_err(|error| (error, after()))?;
         let Some([next, keys]) = reply.as_array() else {
             return Err((ApiError::Node("unexpected reply to SCAN".to_owned()), after()));
@@ -173,13 +173,13 @@ pub(super) async fn page(ctx: &RequestContext<'_>) -> Result<Response, ApiError>
         let scan_count = if is_unfiltered { (count - keys.len()) as u64 } else { SCAN_COUNT };
         match key_filter.scan_batch(client, &at, scan_count).await {
             Ok(None) => break,
-            Ok(Some(step)) => {
-                scanned += scan_count.max(step.keys.len() as u64);
+            Ok(Some(batch)) => {
+                scanned += scan_count.max(batch.keys.len() as u64);
                 match with_sizes {
-                    true => keys.extend(describe(client, &step.node, &step.keys, true).await?),
-                    false => keys.extend(step.keys.iter().map(|key| json!({"name": bytes(key)}))),
+                    true => keys.extend(describe(client, &batch.node, &batch.keys, true).await?),
+                    false => keys.extend(batch.keys.iter().map(|key| json!({"name": bytes(key)}))),
                 }
-                cursor = step.next;
+                cursor = batch.next;
             }
             Err((error @ (ApiError::Unauthorized(_) | ApiError::Forbidden(_)), _)) => {
                 return Err(error);
@@ -227,9 +227,9 @@ async fn describe(
     client: &UserClient,
     node: &Node,
     keys: &[Vec<u8>],
-    sizes: bool,
+    with_sizes: bool,
 ) -> Result<Vec<Json>, ApiError> {
-    let commands_per_key = if sizes { 3 } else { 2 };
+    let commands_per_key = if with_sizes { 3 } else { 2 };
     let commands = keys.iter().flat_map(|key| {
         let all: [Vec<&[u8]>; 3] =
             [vec![b"TYPE", key], vec![b"PTTL", key], vec![b"MEMORY", b"USAGE", key]];
@@ -273,9 +273,9 @@ mod tests {
         let on_the_way = Cursor::parse("0 77 aa").expect("a cursor");
         assert_eq!(position(&on_the_way), at("aa", 0, "77"));
         assert_eq!(position(&Cursor { node_id: "cc".to_owned(), ..on_the_way }), at("aa", 0, "0"));
-        let second = Cursor::after(&cluster, 0).expect("another shard");
+        let second = Cursor::next_shard(&cluster, 0).expect("another shard");
         assert_eq!(position(&second), at("bb", 100, "0"));
-        assert_eq!(Cursor::after(&cluster, 100), None);
+        assert_eq!(Cursor::next_shard(&cluster, 100), None);
         assert_eq!(Cursor::parse(&second.encode()), Some(second));
         for invalid in ["", "1", "1 2", "1 x aa", "70000 1 aa", "1  aa"] {
             assert_eq!(Cursor::parse(invalid), None, "{invalid}");

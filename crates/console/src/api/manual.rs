@@ -19,7 +19,7 @@ const DEPTH_MAX: usize = 8;
 /// once.
 pub(super) async fn show(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
     let table = ctx.client.commands().await?;
-    let mut cached = ctx.client.console.manual.lock().await;
+    let mut cached = ctx.client.console.command_docs.lock().await;
     if cached.is_none() {
         let address = ctx.client.connect_any().await?;
         match ctx.client.reply(&address, &["COMMAND", "DOCS"]).await? {
@@ -36,14 +36,19 @@ pub(super) async fn show(ctx: &RequestContext<'_>) -> Result<Response, ApiError>
 }
 
 fn manual(docs: &Value, table: &Commands) -> Json {
-    let mut all = BTreeMap::new();
+    let mut entries = BTreeMap::new();
     for (name, fields) in pairs(docs) {
-        add(name, fields, table, &mut all);
+        add_command(name, fields, table, &mut entries);
     }
-    json!(all)
+    json!(entries)
 }
 
-fn add(name: &Value, fields: &Value, table: &Commands, all: &mut BTreeMap<String, Json>) {
+fn add_command(
+    name: &Value,
+    fields: &Value,
+    table: &Commands,
+    entries: &mut BTreeMap<String, Json>,
+) {
     let Some(name) = name.as_str().map(|name| name.to_uppercase().replace('|', " ")) else {
         return;
     };
@@ -52,7 +57,7 @@ fn add(name: &Value, fields: &Value, table: &Commands, all: &mut BTreeMap<String
         fields.iter().find(|(name, _)| name.as_str() == Some(wanted)).map(|(_, value)| *value)
     };
     for (name, fields) in field("subcommands").map(pairs).unwrap_or_default() {
-        add(name, fields, table, all);
+        add_command(name, fields, table, entries);
     }
     let words: Vec<&str> = name.split(' ').collect();
     let syntax = field("arguments").map(|arguments| syntax(arguments, " ", 0)).unwrap_or_default();
@@ -62,7 +67,7 @@ fn add(name: &Value, fields: &Value, table: &Commands, all: &mut BTreeMap<String
         "syntax": format!("{name} {syntax}").trim_end(),
         "writes": table.classify(&words).may_write,
     }));
-    all.insert(name, entry);
+    entries.insert(name, entry);
 }
 
 /// Formats an argument synopsis: `key [EX seconds | PX ms] [member ...]`.
@@ -112,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn arguments_are_shown_as_in_manuals() {
+    fn argument_synopsis_is_formatted() {
         let list = |items: &[Value]| Value::Array(items.to_vec());
         let plain = |name| map(&[("name", text(name)), ("type", text("string"))]);
         let token = |name, token| {

@@ -125,7 +125,7 @@ pub(crate) async fn handle(
     (endpoint.handle)(&ctx).await
 }
 
-/// The body as JSON.
+/// Reads the request body and parses it as JSON.
 async fn read_json(request: &Request, bytes_max: usize) -> Result<Json, ApiError> {
     let body =
         request.body(bytes_max).await.map_err(|rejection| ApiError::Http(Box::new(rejection)))?;

@@ -12,7 +12,7 @@ use crate::cluster::{Cluster, Mode, Shard};
 use crate::fault::{ApiError, json_response};
 use crate::user_client::UserClient;
 
-/// Starts a change, or describes it if it is not confirmed.
+/// Starts a slot move, rebalance or failover. An unconfirmed request is a dry run.
 pub(super) async fn begin(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
     let (client, body) = (&ctx.client, &ctx.body);
     let is_confirmed = body["confirm"] == true;
@@ -37,7 +37,7 @@ pub(super) async fn begin(ctx: &RequestContext<'_>) -> Result<Response, ApiError
     };
     if !is_confirmed {
         let count: usize = steps.iter().map(|step| step.slots.len()).sum();
-        let what = match count {
+        let description = match count {
             0 => "Nothing to do.".to_owned(),
             1 => "1 slot moves to another shard, with its keys. Clients are not interrupted."
                 .to_owned(),
@@ -48,7 +48,7 @@ pub(super) async fn begin(ctx: &RequestContext<'_>) -> Result<Response, ApiError
             }
         };
         let steps: Vec<String> = steps.iter().map(describe).collect();
-        return Ok(json_response(&json!({"what": what, "steps": steps})));
+        return Ok(json_response(&json!({"what": description, "steps": steps})));
     }
     for step in &steps {
         start_move(client, &cluster, step).await?;
@@ -78,12 +78,12 @@ async fn fail_over(
         ));
     }
     if !is_confirmed {
-        let how = match is_forced {
+        let consequence = match is_forced {
             false => "The handover is coordinated, so nothing is lost; clients pause briefly.",
             true => "Its master is not consulted: unreplicated writes may be lost.",
         };
-        let what = format!("{} takes over from its master. {how}", node.address);
-        return Ok(json_response(&json!({"what": what})));
+        let description = format!("{} takes over from its master. {consequence}", node.address);
+        return Ok(json_response(&json!({"what": description})));
     }
     if cluster.mode == Mode::Cluster {
         let words = ["CLUSTER", "FAILOVER", "FORCE"];
@@ -174,7 +174,7 @@ fn plan_rebalance(shards: &[Shard]) -> Vec<Transfer> {
         can_receive: true,
     };
     let mut owners: Vec<Owner> = shards.iter().map(owner).collect();
-    // With equal weights it fails only if there are no shards.
+    // With equal weights, balancing fails only if there are no shards.
     rebalance::balance(&mut owners, &vec![1.0; Slot::COUNT.into()], 0.0).unwrap_or_default()
 }
 
@@ -189,13 +189,13 @@ mod tests {
             master: String::new(),
             slots: vec![*slots],
             serving: true,
-            takeovers: Json::Null,
+            failovers: Json::Null,
         };
         owned.iter().enumerate().map(shard).collect()
     }
 
     #[test]
-    fn shares_become_equal_and_nothing_moves_twice() {
+    fn rebalance_is_even_and_moves_no_slot_twice() {
         for owned in [
             vec![(0, 16383)],
             vec![(0, 8191), (8192, 16383)],

@@ -103,7 +103,7 @@ pub(super) async fn clients(ctx: &RequestContext<'_>) -> Result<Response, ApiErr
     Ok(json_response(&json!({"entries": entries, "total": text.lines().count()})))
 }
 
-/// A line of `CLIENT LIST`.
+/// Parses a line of `CLIENT LIST`.
 fn client(line: &str) -> Json {
     let pairs = line.split(' ').filter_map(|pair| pair.split_once('='));
     let value = |text: &str| text.parse::<i64>().map_or_else(|_| text.into(), Json::from);
@@ -114,9 +114,9 @@ fn client(line: &str) -> Json {
 pub(super) async fn settings(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
     let result = ctx.client.query(&ctx.node().await?, &["CONFIG", "GET", "*"]).await?;
     let entries = pairs(&result).into_iter().map(|(name, value)| {
-        let hidden = name.as_str().is_some_and(slotward_config::is_secret)
+        let is_redacted = name.as_str().is_some_and(slotward_config::is_secret)
             && value.as_bytes().is_some_and(|value| !value.is_empty());
-        json!({"name": reply(name), "value": if hidden { "••••".into() } else { reply(value) }})
+        json!({"name": reply(name), "value": if is_redacted { "••••".into() } else { reply(value) }})
     });
     Ok(json_response(&json!({"entries": entries.collect::<Vec<_>>()})))
 }
@@ -125,11 +125,11 @@ pub(super) async fn settings(ctx: &RequestContext<'_>) -> Result<Response, ApiEr
 pub(super) async fn users(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
     let result = ctx.client.query(&ctx.node().await?, &["ACL", "LIST"]).await?;
     let lines = result.as_array().unwrap_or_default().iter().filter_map(Value::as_str);
-    let entries: Vec<String> = lines.map(without_digests).collect();
+    let entries: Vec<String> = lines.map(redact_digests).collect();
     Ok(json_response(&json!({"entries": entries})))
 }
 
-fn without_digests(rules: &str) -> String {
+fn redact_digests(rules: &str) -> String {
     let words = rules.split(' ').map(|word| if word.starts_with('#') { "#…" } else { word });
     words.collect::<Vec<_>>().join(" ")
 }
@@ -153,15 +153,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_become_fields() {
+    fn lines_are_parsed_into_fields() {
         let result = client("id=3 addr=127.0.0.1:5 name= cmd=client|list user=default");
         let want = json!({"id": 3, "addr": "127.0.0.1:5", "name": "", "cmd": "client|list", "user": "default"});
         assert_eq!(result, want);
-        assert_eq!(without_digests("user a on #0123 ~* +@all"), "user a on #… ~* +@all");
+        assert_eq!(redact_digests("user a on #0123 ~* +@all"), "user a on #… ~* +@all");
     }
 
     #[test]
-    fn slow_commands_of_old_servers_have_no_client() {
+    fn legacy_slowlog_entries_have_no_client() {
         let info = crate::info::Info::default();
         let address = crate::link::Address { host: "h".to_owned(), port: 1 };
         let node = &crate::cluster::Cluster::from_master_info(&info, &address).nodes[0];

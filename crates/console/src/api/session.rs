@@ -22,14 +22,14 @@ const BODY_BYTES_MAX: usize = 16 << 10;
 /// `ACL LOG`.
 pub(super) async fn log_in(console: &Arc<Shared>, request: &Request) -> Result<Response, ApiError> {
     let body = read_json(request, BODY_BYTES_MAX).await?;
-    let word = |name: &str| match &body[name] {
+    let field = |name: &str| match &body[name] {
         Json::Null => Ok(Vec::new()),
         value => {
             to_bytes(value).ok_or_else(|| ApiError::BadRequest(format!("'{name}' is not a string")))
         }
     };
-    let login = credentials(word("user")?, word("password")?);
-    let throttle = || console.login_throttle.lock().expect("no holder of this lock panics");
+    let login = credentials(field("user")?, field("password")?);
+    let throttle = || console.login_throttle.lock().expect("lock is not poisoned");
     let attempt = throttle().attempt(request.peer, Instant::now());
     attempt.map_err(|wait| ApiError::RateLimited(wait.as_secs().max(1)))?;
     if !console.allows_anonymous(request) {

@@ -68,8 +68,8 @@ async fn fetch_metric(
     }
     let mut slots = vec![0; SLOT_COUNT];
     for (slot, amount) in result.iter().filter_map(|(_, result)| result.as_ref().ok()).flatten() {
-        if let Some(known) = slots.get_mut(*slot) {
-            *known = *amount;
+        if let Some(value) = slots.get_mut(*slot) {
+            *value = *amount;
         }
     }
     Ok((slots, super::nodes::failed_nodes(&result)))
@@ -77,13 +77,13 @@ async fn fetch_metric(
 
 /// Parses one metric per slot from a `CLUSTER SLOT-STATS` reply.
 fn parse_slot_stats(result: &Value, metric: &str) -> Vec<(usize, i64)> {
-    let of_slot = |entry: &Value| {
+    let parse_entry = |entry: &Value| {
         let [slot, metrics] = entry.as_array()? else { return None };
         let metrics = pairs(metrics);
         let (_, amount) = metrics.iter().find(|(name, _)| name.as_str() == Some(metric))?;
         Some((usize::try_from(slot.as_integer()?).ok()?, amount.as_integer()?))
     };
-    result.as_array().unwrap_or_default().iter().filter_map(of_slot).collect()
+    result.as_array().unwrap_or_default().iter().filter_map(parse_entry).collect()
 }
 
 /// Counts keys slot by slot, for masters without `CLUSTER SLOT-STATS`.

@@ -30,7 +30,7 @@ pub(super) async fn live(ctx: &RequestContext<'_>) -> Result<Response, ApiError>
     // The sampler is shared, so check each subscriber's permission first.
     ctx.client.info(&ctx.node().await?, "stats").await?;
     let (events, response) = open(ctx)?;
-    let mut samples = ctx.client.console.live.subscribe(&ctx.client);
+    let mut samples = ctx.client.console.sampler.subscribe(&ctx.client);
     tokio::spawn(async move {
         loop {
             tokio::select! {
@@ -82,23 +82,24 @@ pub(super) async fn monitor(ctx: &RequestContext<'_>) -> Result<Response, ApiErr
     Ok(response)
 }
 
-/// Keeps reading even if the browser is slow, since unread output would pile up on the node.
+/// Forwards `MONITOR` output. Keeps reading even if the browser is slow, so that the node's output
+/// buffer does not grow.
 async fn forward_monitor(link: &mut NodeClient, events: &Events, filter: &str) {
-    let (mut since, mut shown, mut skipped) = (Instant::now(), 0, 0_u64);
+    let (mut window_start, mut sent, mut skipped) = (Instant::now(), 0, 0_u64);
     while let Ok(reply) = link.read().await {
         let Some(line) = reply.as_str() else { continue };
         if !filter.is_empty() && !line.to_lowercase().contains(filter) {
             continue;
         }
-        if since.elapsed() >= Duration::from_secs(1) {
+        if window_start.elapsed() >= Duration::from_secs(1) {
             if skipped > 0 {
                 events.try_send(&json!({"skipped": skipped}).to_string());
             }
-            (since, shown, skipped) = (Instant::now(), 0, 0);
+            (window_start, sent, skipped) = (Instant::now(), 0, 0);
         }
-        let event = (shown < EVENTS_PER_SECOND_MAX).then(|| parse_monitor_line(line)).flatten();
+        let event = (sent < EVENTS_PER_SECOND_MAX).then(|| parse_monitor_line(line)).flatten();
         match event {
-            Some(event) if events.try_send(&event.to_string()) => shown += 1,
+            Some(event) if events.try_send(&event.to_string()) => sent += 1,
             _ => skipped += 1,
         }
     }
@@ -146,11 +147,11 @@ fn arguments(text: &str) -> Vec<Vec<u8>> {
 
 /// Streams the messages of channels and patterns.
 pub(super) async fn subscribe(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
-    let named = |wanted: &str| -> Vec<&str> {
+    let params = |wanted: &str| -> Vec<&str> {
         let pairs = ctx.request.query.iter().filter(|(name, _)| name == wanted);
         pairs.map(|(_, value)| value.as_str()).filter(|value| !value.is_empty()).collect()
     };
-    let subscriptions = [("SUBSCRIBE", named("channel")), ("PSUBSCRIBE", named("pattern"))];
+    let subscriptions = [("SUBSCRIBE", params("channel")), ("PSUBSCRIBE", params("pattern"))];
     let count: usize = subscriptions.iter().map(|(_, names)| names.len()).sum();
     if !(1..=CHANNELS_MAX).contains(&count) {
         let why =
@@ -160,7 +161,7 @@ pub(super) async fn subscribe(ctx: &RequestContext<'_>) -> Result<Response, ApiE
     let mut link = ctx.client.link(&ctx.node().await?.address).await?;
     for (command, names) in subscriptions.iter().filter(|(_, names)| !names.is_empty()) {
         let words: Vec<&str> = [*command].into_iter().chain(names.iter().copied()).collect();
-        // The first confirmation, or a refusal.
+        // The reply is the first subscription confirmation or an error.
         if let Value::Error(text) = link.request(&words).await? {
             return Err(ApiError::from_reply(text));
         }
@@ -201,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_of_monitor_are_read() {
+    fn monitor_lines_are_parsed() {
         let line = r#"1339518083.107 [3 [::1]:60866] "set" "a\"b" "\xff\n\\" """#;
         let want = json!({
             "atMs": 1_339_518_083_107_u64, "db": 3, "client": "[::1]:60866",

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use slotward_topology::{CommonKind, Shard, SlotRanges, Topology};
+use slotward_topology::{Shard, SharedStateKind, SlotRanges, Topology};
 use slotward_types::NodeId;
 
 use super::{ClusterEvent, EventKind, SlotTransfer, address, address_of};
@@ -33,7 +33,9 @@ pub(crate) fn changes(
     }
     diff_slots(before, after, &mut events);
     diff_moves(before, after, &mut events);
-    events.extend(CommonKind::ALL.into_iter().filter_map(|kind| diff_common(before, after, kind)));
+    events.extend(
+        SharedStateKind::ALL.into_iter().filter_map(|kind| diff_shared_state(before, after, kind)),
+    );
     if before.timing != after.timing {
         let text = "the failover timing has changed";
         events.push(ClusterEvent::new(EventKind::Settings, text));
@@ -101,10 +103,10 @@ fn diff_shard(
         emit(EventKind::NotPromotable, node, text);
     }
     if old.master.node != shard.master.node {
-        events.push(promoted((before, old), (after, shard), is_down));
+        events.push(promotion_event((before, old), (after, shard), is_down));
     }
     for takeover in shard.takeovers.iter().filter(|takeover| {
-        let is_known = |old: &&slotward_topology::Takeover| old.epoch == takeover.epoch;
+        let is_known = |old: &&slotward_topology::PromotionRecord| old.epoch == takeover.epoch;
         let known = old.takeovers.iter().find(is_known);
         takeover.cut.exact && known.is_some_and(|known| !known.cut.exact)
     }) {
@@ -121,13 +123,13 @@ fn diff_shard(
     }
 }
 
-fn promoted(
+fn promotion_event(
     (before, old): (&Topology, &Shard),
     (after, shard): (&Topology, &Shard),
     is_down: &impl Fn(NodeId) -> bool,
 ) -> ClusterEvent {
     let (to, from) = (address_of(after, shard.master.node), address_of(before, old.master.node));
-    let takeover = shard.last_takeover().filter(|takeover| takeover.epoch == shard.epoch);
+    let takeover = shard.last_promotion().filter(|takeover| takeover.epoch == shard.epoch);
     let cut = takeover.map(|takeover| takeover.cut);
     // Derive the reason from the log where possible, so that all sentinels report the same one.
     let has_restarted =
@@ -154,8 +156,8 @@ fn diff_slots(before: &Topology, after: &Topology, events: &mut Vec<ClusterEvent
     let name = |shard: &Shard| Some(shard.name.clone());
     let changed =
         |shard: &&Shard| before.shards.get(&shard.id).is_none_or(|old| old.slots != shard.slots);
-    let mut emit = |moved: SlotTransfer, shard: &Shard| {
-        events.push(ClusterEvent::slots_moved(moved).with_shard(shard));
+    let mut emit = |transfer: SlotTransfer, shard: &Shard| {
+        events.push(ClusterEvent::slots_moved(transfer).with_shard(shard));
     };
     for shard in after.shards.values().filter(changed) {
         let mut gained = shard.slots.clone();
@@ -174,8 +176,8 @@ fn diff_slots(before: &Topology, after: &Topology, events: &mut Vec<ClusterEvent
         }
     }
     for old in before.shards.values() {
-        let now = after.shards.get(&old.id);
-        if now.is_some_and(|now| now.slots == old.slots) {
+        let current = after.shards.get(&old.id);
+        if current.is_some_and(|current| current.slots == old.slots) {
             continue;
         }
         let mut released = old.slots.clone();
@@ -206,11 +208,11 @@ fn diff_moves(before: &Topology, after: &Topology, events: &mut Vec<ClusterEvent
             format!("slots {} started moving from {from} to {to} (move {id})", slot_move.slots);
         emit(EventKind::SlotsMoving, after.shards.get(&slot_move.target), text);
     }
-    let has_arrived = |slots: &SlotRanges, shard| {
+    let owns_slots = |slots: &SlotRanges, shard| {
         after.shards.get(&shard).is_some_and(|shard: &Shard| shard.slots.includes(slots))
     };
     for (id, slot_move) in previous.iter().filter(|(id, _)| !current.contains_key(id)) {
-        if !has_arrived(&slot_move.slots, slot_move.target) {
+        if !owns_slots(&slot_move.slots, slot_move.target) {
             let from = name(before, slot_move.source);
             let text = format!("slots {} stay with {from} (move {id} cancelled)", slot_move.slots);
             emit(EventKind::SlotsStayed, after.shards.get(&slot_move.source), text);
@@ -220,27 +222,31 @@ fn diff_moves(before: &Topology, after: &Topology, events: &mut Vec<ClusterEvent
 
 /// Returns the event for a change to cluster-wide state. Lists only names, because values may be
 /// secret.
-fn diff_common(before: &Topology, after: &Topology, kind: CommonKind) -> Option<ClusterEvent> {
-    let (old, new) = (before.common(kind), after.common(kind));
+fn diff_shared_state(
+    before: &Topology,
+    after: &Topology,
+    kind: SharedStateKind,
+) -> Option<ClusterEvent> {
+    let (old, new) = (before.shared_state(kind), after.shared_state(kind));
     if old.version == new.version {
         return None;
     }
     let (event, column) = match kind {
-        CommonKind::Functions => {
+        SharedStateKind::Functions => {
             return Some(ClusterEvent::new(EventKind::Functions, "the functions have changed"));
         }
-        CommonKind::Indexes => {
+        SharedStateKind::Indexes => {
             return Some(ClusterEvent::new(EventKind::Indexes, "the search indexes have changed"));
         }
-        CommonKind::AuthKeys => {
+        SharedStateKind::AuthKeys => {
             return Some(ClusterEvent::new(
                 EventKind::Settings,
                 "the member authentication keys have changed",
             ));
         }
         // ACL lines have the form `user NAME …`, configuration lines `NAME …`.
-        CommonKind::Users => (EventKind::Users, 1),
-        CommonKind::Settings => (EventKind::Settings, 0),
+        SharedStateKind::Users => (EventKind::Users, 1),
+        SharedStateKind::Settings => (EventKind::Settings, 0),
     };
     let lines = |payload| -> BTreeSet<&[u8]> { <[u8]>::split(payload, |b| *b == b'\n').collect() };
     let (previous, current) = (lines(&old.payload), lines(&new.payload));
@@ -250,22 +256,22 @@ fn diff_common(before: &Topology, after: &Topology, kind: CommonKind) -> Option<
     };
     let names: BTreeSet<String> =
         previous.symmetric_difference(&current).filter_map(word).collect();
-    let more = names.len().saturating_sub(NAMES_MAX);
-    let mut shown = names.into_iter().take(NAMES_MAX).collect::<Vec<_>>().join(", ");
-    if more > 0 {
-        shown += &format!(" and {more} more");
+    let omitted_count = names.len().saturating_sub(NAMES_MAX);
+    let mut name_list = names.into_iter().take(NAMES_MAX).collect::<Vec<_>>().join(", ");
+    if omitted_count > 0 {
+        name_list += &format!(" and {omitted_count} more");
     }
     let text = match old.version {
         // Before the first version, each node used its local state.
-        0 => format!("these {kind} are now cluster-wide: {shown}"),
-        _ => format!("{kind} have changed: {shown}"),
+        0 => format!("these {kind} are now cluster-wide: {name_list}"),
+        _ => format!("{kind} have changed: {name_list}"),
     };
     Some(ClusterEvent::new(event, text))
 }
 
 #[cfg(test)]
 mod tests {
-    use slotward_topology::{ClientEndpoints, Cut, Member, NodeKind};
+    use slotward_topology::{ClientEndpoints, DivergencePoint, Member, NodeKind};
     use slotward_types::{Epoch, Incarnation, ReplOffset};
 
     use super::*;
@@ -305,7 +311,7 @@ mod tests {
             version,
             payload: text.as_bytes().to_vec(),
         };
-        let cut = Cut { taken: ReplOffset(90), end: ReplOffset(100), exact: false };
+        let cut = DivergencePoint { taken: ReplOffset(90), end: ReplOffset(100), exact: false };
         let (shard, epoch) = (slotward_topology::ShardId(1), Epoch(1));
         let steps: [(Entry, &[&str]); 12] = [
             (register(1), &["Joined: h:1 registered"]),
@@ -353,15 +359,15 @@ mod tests {
                 &["SlotsMoved: shard-1 released slots 8-9"],
             ),
             (
-                common(CommonKind::Settings, 0, "maxmemory 1gb\nmasterauth secret\n"),
+                common(SharedStateKind::Settings, 0, "maxmemory 1gb\nmasterauth secret\n"),
                 &["Settings: these settings are now cluster-wide: masterauth, maxmemory"],
             ),
             (
-                common(CommonKind::Settings, 1, "maxmemory 2gb\nmasterauth secret\n"),
+                common(SharedStateKind::Settings, 1, "maxmemory 2gb\nmasterauth secret\n"),
                 &["Settings: settings have changed: maxmemory"],
             ),
             (
-                common(CommonKind::Users, 0, "user alice on\nuser default on\n"),
+                common(SharedStateKind::Users, 0, "user alice on\nuser default on\n"),
                 &["Users: these users are now cluster-wide: alice, default"],
             ),
         ];
@@ -378,16 +384,16 @@ mod tests {
 
     #[test]
     fn consecutive_slot_transfers_merge_into_one_event() {
-        let moved = |slot, from: &str| {
+        let transfer = |slot, from: &str| {
             ClusterEvent::slots_moved(SlotTransfer {
                 slots: slots(slot, slot),
                 from: Some(from.to_owned()),
                 to: Some("b".to_owned()),
             })
         };
-        let mut event = moved(1, "a");
-        assert!(event.try_merge(&moved(2, "a")) && event.try_merge(&moved(4, "a")));
-        assert!(!event.try_merge(&moved(5, "c")), "of another shard");
+        let mut event = transfer(1, "a");
+        assert!(event.try_merge(&transfer(2, "a")) && event.try_merge(&transfer(4, "a")));
+        assert!(!event.try_merge(&transfer(5, "c")), "of another shard");
         assert_eq!(event.text, "slots 1-2 4 moved from a to b");
     }
 }

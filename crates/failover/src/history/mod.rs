@@ -1,7 +1,7 @@
 //! The cluster history: a human-readable event log.
 //!
-//! Every sentinel observes events, and the leader stores its own in the Raft log. Events are
-//! informational only.
+//! Every sentinel observes events, and the leader stores its observations in the Raft log. Events
+//! are informational only.
 
 mod changes;
 

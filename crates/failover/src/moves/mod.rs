@@ -1,16 +1,17 @@
 //! The slot move state machine, for both the source and the target shard.
 //!
-//! A move is an entry of the sentinels' log ([`Entry::BeginMove`]) and ends with another one: a
-//! commit, a cancel, or a new epoch of either shard. In between:
+//! A move starts with a Raft log entry ([`Entry::BeginMove`]) and ends with a commit, a cancel, or
+//! a new epoch of either shard. In between:
 //!
-//! 1. Source: `OpenStream` to the target's master: the slots' snapshot, then the effects on them.
+//! 1. Source: `OpenStream` to the target's master: a snapshot of the slots, then subsequent writes
+//!    to them.
 //! 2. Target: appends the stream to its own log as staged data, which is replicated like any other
 //!    write.
 //! 3. Target: reports its offset to the source, and whether its in-sync set holds the snapshot.
 //! 4. Source, once the lag is small enough: `Pause`, under the worker barrier; then the last
 //!    effects and [`Piece::Final`].
-//! 5. Target: once the copy is sealed (and in in-sync mode held by the whole set), proposes
-//!    [`Entry::CommitMove`].
+//! 5. Target: once the copy is sealed (and, in in-sync mode, replicated to the whole in-sync set),
+//!    proposes [`Entry::CommitMove`].
 //! 6. Both learn the outcome from the topology. Target: `Install`, and serves. Source: `Leave`, and
 //!    replies `MOVED` to waiting clients; or `Resume`.
 //!
@@ -61,7 +62,7 @@ pub struct MoveConfig {
     /// Maximum time without progress before the source reconnects.
     pub stall_max: Millis,
     /// The retry interval.
-    pub retry: Millis,
+    pub retry_interval: Millis,
     /// Maximum number of connection attempts by a source.
     pub attempts_max: u32,
 }
@@ -76,7 +77,7 @@ pub struct MoveOffsets {
     /// The offset recoverable from a snapshot or the AOF; the log's end if persistence is off.
     pub saved: ReplOffset,
     /// The offset fsynced to the AOF; the log's end if there is no AOF.
-    pub synced: ReplOffset,
+    pub fsynced: ReplOffset,
 }
 
 /// An input to the slot move state machine.
@@ -121,7 +122,7 @@ pub enum MoveEvent {
         attempt: u32,
         /// The offset in our log that the target has staged.
         upto: ReplOffset,
-        /// Whether its in-sync set holds the snapshot.
+        /// Whether the target's in-sync set holds the snapshot.
         replicated: bool,
     },
     /// Target: a source opened a connection.
@@ -204,7 +205,8 @@ pub enum MoveEffect {
     Flush {
         /// The move.
         id: MoveId,
-        /// Whether the move waits for [`MoveOffsets::saved`] rather than only [`MoveOffsets::synced`].
+        /// Whether the move waits for [`MoveOffsets::saved`] rather than only
+        /// [`MoveOffsets::fsynced`].
         needs_snapshot: bool,
     },
     /// Refuse or close this incoming connection.
@@ -254,11 +256,11 @@ pub struct MoveMachine {
     stages: Stages,
     sources: BTreeMap<MoveId, Source>,
     targets: BTreeMap<MoveId, Target>,
-    /// Slots in moves from or to this shard seen by this incarnation. Any keys left in them here
-    /// also exist on another shard.
-    moved: SlotRanges,
-    /// Slots reassigned without a move, and when this master learned of it.
-    reassigned: VecDeque<(Millis, SlotRanges)>,
+    /// Slots that this incarnation has seen in a move from or to this shard. Any local keys left in
+    /// these slots also exist on another shard.
+    moved_slots: SlotRanges,
+    /// Slots reassigned without a move, and when this master learned of the reassignment.
+    reassigned_slots: VecDeque<(Millis, SlotRanges)>,
 }
 
 /// Applies a record to the stages and appends it to the log.
@@ -277,8 +279,8 @@ impl MoveMachine {
             stages: Stages::default(),
             sources: BTreeMap::new(),
             targets: BTreeMap::new(),
-            moved: SlotRanges::new(),
-            reassigned: VecDeque::new(),
+            moved_slots: SlotRanges::new(),
+            reassigned_slots: VecDeque::new(),
         }
     }
 
@@ -298,7 +300,7 @@ impl MoveMachine {
             source.tick(now, &self.config, effects);
         }
         for target in self.targets.values_mut() {
-            target.settle(now, me, offsets, &self.config, &self.stages, effects);
+            target.advance(now, me, offsets, &self.config, &self.stages, effects);
         }
         self.check_invariants();
     }
@@ -308,7 +310,7 @@ impl MoveMachine {
         self.sources.is_empty()
             && self.targets.is_empty()
             && self.stages.is_empty()
-            && self.reassigned.is_empty()
+            && self.reassigned_slots.is_empty()
     }
 
     /// The copies staged on this node.
@@ -330,16 +332,17 @@ impl MoveMachine {
         }
         assert!(
             !self.stages.0.iter().any(|(key, stage)| {
-                let arrived = self.topology.moves.received_slots(key.id, shard.id);
-                stage.slots.contains(slot) && arrived.is_some_and(|slots| slots.contains(slot))
+                let received_slots = self.topology.moves.received_slots(key.id, shard.id);
+                stage.slots.contains(slot)
+                    && received_slots.is_some_and(|slots| slots.contains(slot))
             }),
             "slot {slot} would be served while its imported data is still staged (rule 11)"
         );
         Admission::Execute(epoch)
     }
 
-    /// Returns the shard and epoch if this node is both the master in the topology and acting as
-    /// one.
+    /// Returns the shard and epoch if this node is the master both in the topology and in its local
+    /// role.
     fn mastered_shard(&self) -> Option<(&Shard, Epoch)> {
         let shard = self.topology.shard_of(self.config.me.node)?;
         let epoch = self.master_epoch?;
@@ -364,7 +367,7 @@ impl MoveMachine {
             MoveEvent::BecameMaster(epoch) => self.on_became_master(now, epoch, effects),
             MoveEvent::NotMaster => {
                 self.master_epoch = None;
-                self.abandon(effects);
+                self.abandon_moves(effects);
             }
 
             MoveEvent::Paused { id, end } => {
@@ -428,17 +431,17 @@ impl MoveMachine {
     }
 
     fn on_became_master(&mut self, now: Millis, epoch: Epoch, effects: &mut Vec<MoveEffect>) {
-        self.abandon(effects);
+        self.abandon_moves(effects);
         self.master_epoch = Some(epoch);
         if self.mastered_shard().is_none() {
             return;
         }
         // The previous master may have failed before dropping the data of slots that moved away.
         let mut foreign_slots = self.foreign_slots();
-        let left = foreign_slots.intersection(&self.moved);
-        foreign_slots.remove(&left);
-        if !left.is_empty() {
-            record(&mut self.stages, effects, MoveRecord::Leave { slots: left });
+        let moved_away = foreign_slots.intersection(&self.moved_slots);
+        foreign_slots.remove(&moved_away);
+        if !moved_away.is_empty() {
+            record(&mut self.stages, effects, MoveRecord::Leave { slots: moved_away });
         }
         if !foreign_slots.is_empty() {
             record(&mut self.stages, effects, MoveRecord::Discard { slots: foreign_slots });
@@ -446,7 +449,7 @@ impl MoveMachine {
         self.apply_decisions(now, effects);
     }
 
-    /// The slots of other shards that this one does not import.
+    /// Returns the slots owned by other shards, excluding slots being imported.
     fn foreign_slots(&self) -> SlotRanges {
         let mut foreign_slots = SlotRanges::new();
         let Some(shard) = self.topology.shard_of(self.config.me.node) else { return foreign_slots };
@@ -461,10 +464,10 @@ impl MoveMachine {
     /// Discards the keys left in reassigned slots. They would reappear if the slot came back.
     fn discard_reassigned(&mut self, now: Millis, effects: &mut Vec<MoveEffect>) {
         while let Some((_, slots)) =
-            self.reassigned.pop_front_if(|(at, _)| now.since(*at) >= REASSIGNED_GRACE)
+            self.reassigned_slots.pop_front_if(|(at, _)| now.since(*at) >= REASSIGNED_GRACE)
         {
             let mut slots = slots.intersection(&self.foreign_slots());
-            slots.remove(&self.moved);
+            slots.remove(&self.moved_slots);
             if !slots.is_empty() {
                 record(&mut self.stages, effects, MoveRecord::Discard { slots });
             }
@@ -473,13 +476,13 @@ impl MoveMachine {
 
     /// Drops the move state of this node's epoch as master. Staged keys remain for the next master
     /// to handle.
-    fn abandon(&mut self, effects: &mut Vec<MoveEffect>) {
+    fn abandon_moves(&mut self, effects: &mut Vec<MoveEffect>) {
         for &id in self.sources.keys() {
             effects.push(MoveEffect::CloseStream { id });
         }
         self.sources.clear();
         self.targets.clear();
-        self.reassigned.clear();
+        self.reassigned_slots.clear();
         if !planted(Plant::MoveStagesOutliveEpoch) {
             self.stages = Stages::default();
         }
@@ -500,37 +503,37 @@ impl MoveMachine {
         }
         self.topology = topology;
         self.track_moved_slots();
-        lost_slots.remove(&self.moved);
+        lost_slots.remove(&self.moved_slots);
         self.mastered_shard().into_iter().for_each(|(shard, _)| lost_slots.remove(&shard.slots));
         if !lost_slots.is_empty() {
-            self.reassigned.push_back((now, lost_slots));
+            self.reassigned_slots.push_back((now, lost_slots));
         }
-        // If deposed, neither resume nor finish any move: `admit` refuses the slots, and the order
-        // to step down follows.
+        // If deposed, neither resume nor finish any move: `admit` rejects the slots, and the node
+        // is about to step down.
         if self.mastered_shard().is_some() {
             self.apply_decisions(now, effects);
         } else {
-            self.abandon(effects);
+            self.abandon_moves(effects);
         }
     }
 
     fn track_moved_slots(&mut self) {
         let Some(shard) = self.topology.shard_of(self.config.me.node) else { return };
-        self.moved.remove(&self.moved.intersection(&shard.slots));
+        self.moved_slots.remove(&self.moved_slots.intersection(&shard.slots));
         let running = self.topology.moves.running.values();
         for slot_move in
             running.filter(|slot_move| [slot_move.source, slot_move.target].contains(&shard.id))
         {
-            self.moved.extend(&slot_move.slots);
+            self.moved_slots.extend(&slot_move.slots);
         }
     }
 
-    /// Applies the log's decisions that concern this node.
+    /// Applies the move starts, commits and cancels in the topology that concern this node.
     fn apply_decisions(&mut self, now: Millis, effects: &mut Vec<MoveEffect>) {
         let topology = Arc::clone(&self.topology);
         let me = topology.shard_of(self.config.me.node).expect("this node is a shard's master");
-        self.settle_sources(me, effects);
-        self.settle_stages(me, effects);
+        self.finish_outgoing(me, effects);
+        self.finish_incoming(me, effects);
         for (&id, slot_move) in &topology.moves.running {
             let master_of = |shard: ShardId| topology.shards[&shard].master;
             if slot_move.source == me.id && slot_move.source_epoch == me.epoch {
@@ -545,11 +548,11 @@ impl MoveMachine {
     }
 
     /// Applies the outcomes of outgoing moves.
-    fn settle_sources(&mut self, me: &Shard, effects: &mut Vec<MoveEffect>) {
+    fn finish_outgoing(&mut self, me: &Shard, effects: &mut Vec<MoveEffect>) {
         let running = &Arc::clone(&self.topology).moves.running;
-        let settled: Vec<MoveId> =
+        let finished_ids: Vec<MoveId> =
             self.sources.keys().filter(|id| !running.contains_key(id)).copied().collect();
-        for id in settled {
+        for id in finished_ids {
             let source = self.sources.remove(&id).expect("listed above");
             effects.push(MoveEffect::CloseStream { id });
             let slots = source.slot_move.slots;
@@ -557,8 +560,9 @@ impl MoveMachine {
                 effects.push(MoveEffect::Resume { id });
                 continue;
             }
-            // Slots released after a cancel are treated like a committed move. Any that have
-            // returned since then came in a move that this node has yet to install.
+            // Slots released after a cancel are treated like a committed move. If the shard has
+            // since regained any of them, it did so through a move that this node has yet to
+            // install.
             record(&mut self.stages, effects, MoveRecord::Leave { slots });
             effects.push(MoveEffect::Redirect { id });
         }
@@ -566,7 +570,7 @@ impl MoveMachine {
 
     /// Applies the outcomes of incoming moves: each staged copy is installed, kept while its move
     /// runs, or dropped.
-    fn settle_stages(&mut self, me: &Shard, effects: &mut Vec<MoveEffect>) {
+    fn finish_incoming(&mut self, me: &Shard, effects: &mut Vec<MoveEffect>) {
         let topology = Arc::clone(&self.topology);
         let keys: Vec<StageKey> = self.stages.0.keys().copied().collect();
         for key in keys {

@@ -12,7 +12,7 @@ use crate::plant::{Plant, planted};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
     /// No connection to the target's master.
-    Waiting { from: Millis },
+    Waiting { retry_at: Millis },
     /// Sending the snapshot and subsequent writes.
     Streaming,
     /// The pause was requested. The final offset is unknown until it takes effect.
@@ -27,27 +27,27 @@ pub(super) enum Phase {
 pub(super) struct Source {
     pub(super) id: MoveId,
     pub(super) slot_move: Move,
-    to: Member,
+    target_master: Member,
     pub(super) phase: Phase,
     attempt: u32,
     /// When the target last showed progress.
     last_progress: Millis,
-    staged: Option<ReplOffset>,
+    staged_offset: Option<ReplOffset>,
     /// When a cancel was last proposed.
     cancel_proposed_at: Option<Millis>,
 }
 
 impl Source {
-    pub(super) fn new(now: Millis, id: MoveId, slot_move: Move, to: Member) -> Self {
-        let phase = Phase::Waiting { from: now };
+    pub(super) fn new(now: Millis, id: MoveId, slot_move: Move, target_master: Member) -> Self {
+        let phase = Phase::Waiting { retry_at: now };
         Source {
             id,
             slot_move,
-            to,
+            target_master,
             phase,
             attempt: 0,
             last_progress: now,
-            staged: None,
+            staged_offset: None,
             cancel_proposed_at: None,
         }
     }
@@ -63,17 +63,22 @@ impl Source {
 
     pub(super) fn tick(&mut self, now: Millis, config: &MoveConfig, effects: &mut Vec<MoveEffect>) {
         match self.phase {
-            Phase::Waiting { from } if now >= from => {
+            Phase::Waiting { retry_at } if now >= retry_at => {
                 if self.attempt == config.attempts_max {
                     return self.propose_cancel(now, config, effects);
                 }
                 self.attempt += 1;
                 self.last_progress = now;
-                self.staged = None;
+                self.staged_offset = None;
                 self.phase = Phase::Streaming;
                 let (key, attempt) = (self.key(), self.attempt);
                 let slots = self.slot_move.slots.clone();
-                effects.push(MoveEffect::OpenStream { key, attempt, to: self.to, slots });
+                effects.push(MoveEffect::OpenStream {
+                    key,
+                    attempt,
+                    to: self.target_master,
+                    slots,
+                });
             }
             Phase::Waiting { .. } => {}
             Phase::Streaming if now.since(self.last_progress) >= config.stall_max => {
@@ -91,7 +96,7 @@ impl Source {
     /// Proposes a cancel. Regardless of the reply, only the outcome in the log ends the pause: a
     /// commit may be in flight (rule 11).
     fn propose_cancel(&mut self, now: Millis, config: &MoveConfig, effects: &mut Vec<MoveEffect>) {
-        if self.cancel_proposed_at.is_none_or(|last| now.since(last) >= config.retry) {
+        if self.cancel_proposed_at.is_none_or(|last| now.since(last) >= config.retry_interval) {
             self.cancel_proposed_at = Some(now);
             effects.push(MoveEffect::Propose(Entry::CancelMove { id: self.id }));
         }
@@ -101,7 +106,7 @@ impl Source {
     /// Planted bug: the source resumes without waiting for the outcome.
     fn plant_resumption(&mut self, effects: &mut Vec<MoveEffect>) {
         if planted(Plant::MoveSourceResumes) && self.is_paused() {
-            self.phase = Phase::Waiting { from: Millis(u64::MAX) };
+            self.phase = Phase::Waiting { retry_at: Millis(u64::MAX) };
             effects.push(MoveEffect::Resume { id: self.id });
         }
     }
@@ -122,7 +127,7 @@ impl Source {
             Phase::Waiting { .. } => {}
             Phase::Streaming => {
                 effects.push(MoveEffect::CloseStream { id: self.id });
-                self.phase = Phase::Waiting { from: now + config.retry };
+                self.phase = Phase::Waiting { retry_at: now + config.retry_interval };
             }
             Phase::Pausing { .. } | Phase::Paused { .. } => {
                 self.propose_cancel(now, config, effects)
@@ -145,16 +150,16 @@ impl Source {
         now: Millis,
         config: &MoveConfig,
         offsets: MoveOffsets,
-        (attempt, upto, replicated): (u32, ReplOffset, bool),
+        (attempt, staged_offset, replicated): (u32, ReplOffset, bool),
         effects: &mut Vec<MoveEffect>,
     ) {
         if attempt != self.attempt || self.phase != Phase::Streaming {
             return;
         }
-        let is_caught_up = offsets.end.0.saturating_sub(upto.0) <= config.lag_bytes_max;
+        let is_caught_up = offsets.end.0.saturating_sub(staged_offset.0) <= config.lag_bytes_max;
         // A target that has caught up and is waiting for its replicas is not stalled.
-        if is_caught_up || self.staged.is_none_or(|before| before < upto) {
-            self.staged = Some(upto);
+        if is_caught_up || self.staged_offset.is_none_or(|before| before < staged_offset) {
+            self.staged_offset = Some(staged_offset);
             self.last_progress = now;
         }
         if replicated && is_caught_up {

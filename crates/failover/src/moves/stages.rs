@@ -6,11 +6,11 @@ use serde::{Deserialize, Serialize};
 use slotward_topology::{MoveId, SlotRanges};
 use slotward_types::{Epoch, ReplOffset};
 
-/// Identifies a staged copy. Includes the epoch because a later master of the source may have a
-/// different history.
+/// Identifies a staged copy. Includes the epoch because a later master of the source shard may have
+/// a diverged replication log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct StageKey {
-    /// The move it is staged for.
+    /// The slot move's ID.
     pub id: MoveId,
     /// The source's epoch.
     pub source_epoch: Epoch,
@@ -85,7 +85,7 @@ pub struct Stage {
     pub next_part: u32,
     /// The offset in the source's log up to which the copy is complete. Set once the whole snapshot
     /// has arrived.
-    pub upto: Option<ReplOffset>,
+    pub staged_offset: Option<ReplOffset>,
     /// Whether the final piece has arrived.
     pub sealed: bool,
 }
@@ -102,9 +102,9 @@ pub(super) enum PieceOrder {
 
 impl Stage {
     /// Classifies `piece`. `upto` is the last offset received from the source, which is ahead of
-    /// the stage's after empty ranges.
+    /// the staged offset after empty ranges.
     pub(super) fn classify(&self, upto: Option<ReplOffset>, piece: Piece) -> PieceOrder {
-        let reached = |offset: ReplOffset| match upto {
+        let order_of = |offset: ReplOffset| match upto {
             None => PieceOrder::Gap,
             Some(upto) if offset == upto => PieceOrder::Next,
             Some(upto) if offset < upto => PieceOrder::Duplicate,
@@ -116,21 +116,25 @@ impl Stage {
                 PieceOrder::Next
             }
             Piece::Part(..) => PieceOrder::Gap,
-            Piece::Entries(from, to) if to > from => reached(from),
+            Piece::Entries(from, to) if to > from => order_of(from),
             Piece::Entries(..) => PieceOrder::Duplicate,
             Piece::Final(_) if self.sealed => PieceOrder::Duplicate,
             // The source sends its final offset only after all preceding data.
             Piece::Final(end) if upto.is_some_and(|upto| upto > end) => PieceOrder::Gap,
-            Piece::Final(end) => reached(end),
+            Piece::Final(end) => order_of(end),
         }
     }
 
     /// Whether `piece` starts where the stage ends.
     fn continues_with(&self, piece: Piece) -> bool {
         match piece {
-            Piece::Part(number, _) => number == self.next_part && self.upto.is_none(),
-            Piece::Entries(from, to) => self.upto == Some(from) && to > from && !self.sealed,
-            Piece::Final(end) => self.upto.is_some_and(|upto| upto <= end) && !self.sealed,
+            Piece::Part(number, _) => number == self.next_part && self.staged_offset.is_none(),
+            Piece::Entries(from, to) => {
+                self.staged_offset == Some(from) && to > from && !self.sealed
+            }
+            Piece::Final(end) => {
+                self.staged_offset.is_some_and(|staged_offset| staged_offset <= end) && !self.sealed
+            }
         }
     }
 
@@ -138,9 +142,9 @@ impl Stage {
         match piece {
             Piece::Part(number, at) => {
                 self.next_part = number + 1;
-                self.upto = at;
+                self.staged_offset = at;
             }
-            Piece::Entries(_, to) => self.upto = Some(to),
+            Piece::Entries(_, to) => self.staged_offset = Some(to),
             Piece::Final(_) => self.sealed = true,
         }
     }
@@ -159,7 +163,8 @@ impl Stages {
         match record {
             MoveRecord::Begin { key, slots, attempt } => {
                 let (slots, attempt) = (slots.clone(), *attempt);
-                let stage = Stage { slots, attempt, next_part: 0, upto: None, sealed: false };
+                let stage =
+                    Stage { slots, attempt, next_part: 0, staged_offset: None, sealed: false };
                 self.0.insert(*key, stage);
             }
             MoveRecord::Piece { key, piece } => {
@@ -196,7 +201,7 @@ mod tests {
             slots: SlotRanges::full(),
             attempt: 1,
             next_part,
-            upto: upto.map(ReplOffset),
+            staged_offset: upto.map(ReplOffset),
             sealed,
         };
         for (why, stage, piece, want) in [
@@ -232,7 +237,7 @@ mod tests {
             ("the end", stage(1, Some(6), false), Piece::Final(at(6)), PieceOrder::Next),
             ("the end again", stage(1, Some(6), true), Piece::Final(at(6)), PieceOrder::Duplicate),
         ] {
-            assert_eq!(stage.classify(stage.upto, piece), want, "{why}");
+            assert_eq!(stage.classify(stage.staged_offset, piece), want, "{why}");
         }
     }
 }

@@ -33,7 +33,7 @@ impl RecordPosition {
 
     /// Whether the record is durable, given that the log is on disk up to `end`.
     fn is_on_disk(self, end: ReplOffset) -> bool {
-        self.is_before(end) || planted(Plant::MoveDiskNotAwaited)
+        self.is_before(end) || planted(Plant::MoveSkipsDiskWait)
     }
 }
 
@@ -42,27 +42,27 @@ impl RecordPosition {
 pub(super) struct Target {
     id: MoveId,
     slot_move: Move,
-    from: Member,
+    source_master: Member,
     attempt: u32,
     /// The last offset received from the source. Set once the whole snapshot has arrived.
-    upto: Option<ReplOffset>,
-    snapshot: RecordPosition,
-    sealed: RecordPosition,
+    received_offset: Option<ReplOffset>,
+    snapshot_record: RecordPosition,
+    final_record: RecordPosition,
     /// The last progress report sent to the source.
     last_report: Option<(ReplOffset, bool, Millis)>,
     commit_proposed_at: Option<Millis>,
 }
 
 impl Target {
-    pub(super) fn new(id: MoveId, slot_move: Move, from: Member) -> Self {
+    pub(super) fn new(id: MoveId, slot_move: Move, source_master: Member) -> Self {
         Target {
             id,
             slot_move,
-            from,
+            source_master,
             attempt: 0,
-            upto: None,
-            snapshot: RecordPosition::Absent,
-            sealed: RecordPosition::Absent,
+            received_offset: None,
+            snapshot_record: RecordPosition::Absent,
+            final_record: RecordPosition::Absent,
             last_report: None,
             commit_proposed_at: None,
         }
@@ -81,16 +81,16 @@ impl Target {
         stages: &mut Stages,
         effects: &mut Vec<MoveEffect>,
     ) -> bool {
-        if key != self.key() || from != self.from || attempt <= self.attempt {
+        if key != self.key() || from != self.source_master || attempt <= self.attempt {
             return false;
         }
         // A sealed copy must not be replaced: its commit may already be proposed.
-        if self.sealed != RecordPosition::Absent {
+        if self.final_record != RecordPosition::Absent {
             return false;
         }
         self.attempt = attempt;
-        self.upto = None;
-        self.snapshot = RecordPosition::Absent;
+        self.received_offset = None;
+        self.snapshot_record = RecordPosition::Absent;
         self.last_report = None;
         let slots = self.slot_move.slots.clone();
         record(stages, effects, MoveRecord::Begin { key, slots, attempt });
@@ -108,28 +108,28 @@ impl Target {
     ) -> bool {
         let key = self.key();
         let Some(stage) = stages.get(key) else { return false };
-        match stage.classify(self.upto, piece) {
+        match stage.classify(self.received_offset, piece) {
             PieceOrder::Duplicate => return true,
             PieceOrder::Gap => return false,
             PieceOrder::Next => {}
         }
         let staged = match piece {
             Piece::Part(_, at) => {
-                self.upto = at;
+                self.received_offset = at;
                 if at.is_some() {
-                    self.snapshot = RecordPosition::Appended;
+                    self.snapshot_record = RecordPosition::Appended;
                 }
                 piece
             }
             Piece::Entries(_, to) => {
-                self.upto = Some(to);
+                self.received_offset = Some(to);
                 if empty {
                     return true;
                 }
-                Piece::Entries(stage.upto.expect("entries follow the snapshot"), to)
+                Piece::Entries(stage.staged_offset.expect("entries follow the snapshot"), to)
             }
             Piece::Final(_) => {
-                self.sealed = RecordPosition::Appended;
+                self.final_record = RecordPosition::Appended;
                 piece
             }
         };
@@ -145,13 +145,13 @@ impl Target {
 
     /// Resolves the offsets of records appended in the previous step. Called before every event.
     pub(super) fn resolve_offset(&mut self, offsets: MoveOffsets) {
-        self.snapshot.resolve_offset(offsets);
-        self.sealed.resolve_offset(offsets);
+        self.snapshot_record.resolve_offset(offsets);
+        self.final_record.resolve_offset(offsets);
     }
 
     /// Reports progress to the source, and proposes the commit when ready. Called after every
     /// event.
-    pub(super) fn settle(
+    pub(super) fn advance(
         &mut self,
         now: Millis,
         me: Member,
@@ -160,30 +160,31 @@ impl Target {
         stages: &Stages,
         effects: &mut Vec<MoveEffect>,
     ) {
-        let upto = self.upto;
-        // The source removes the keys after the commit, and its next snapshot lacks them.
-        let replicated =
-            self.snapshot.is_before(offsets.replicated) && self.snapshot.is_on_disk(offsets.saved);
+        let upto = self.received_offset;
+        // The copy must be durable here, because the source deletes the keys after the commit.
+        let replicated = self.snapshot_record.is_before(offsets.replicated)
+            && self.snapshot_record.is_on_disk(offsets.saved);
         let is_reported = |upto| {
             self.last_report.is_some_and(|(before, was_replicated, at)| {
-                (before, was_replicated) == (upto, replicated) && now.since(at) < config.retry
+                (before, was_replicated) == (upto, replicated)
+                    && now.since(at) < config.retry_interval
             })
         };
         if let Some(upto) = upto
             && !is_reported(upto)
         {
             self.last_report = Some((upto, replicated, now));
-            let (id, attempt, to) = (self.id, self.attempt, self.from);
+            let (id, attempt, to) = (self.id, self.attempt, self.source_master);
             effects.push(MoveEffect::ReportStaged { id, attempt, to, upto, replicated });
         }
         if !self.may_commit(offsets, config) {
             return;
         }
-        if self.commit_proposed_at.is_none_or(|last| now.since(last) >= config.retry) {
+        if self.commit_proposed_at.is_none_or(|last| now.since(last) >= config.retry_interval) {
             self.commit_proposed_at = Some(now);
             assert!(
                 stages.get(self.key()).is_some_and(|stage| stage.sealed),
-                "a commit of move {} without its whole copy",
+                "move {} must be sealed before its commit",
                 self.id
             );
             effects.push(MoveEffect::Propose(Entry::CommitMove {
@@ -198,13 +199,14 @@ impl Target {
     /// Rule 11: in in-sync mode, every promotable replica must hold the whole copy. Otherwise the
     /// snapshot suffices, and later writes can be lost like any other unreplicated tail.
     fn may_commit(&self, offsets: MoveOffsets, config: &MoveConfig) -> bool {
-        match self.sealed {
+        match self.final_record {
             RecordPosition::Absent => false,
-            _ if planted(Plant::MoveSetNotAwaited) => true,
+            _ if planted(Plant::MoveSkipsReplicaWait) => true,
             RecordPosition::Appended => !config.in_sync,
             RecordPosition::At(_) if !config.in_sync => true,
             RecordPosition::At(_) => {
-                self.sealed.is_before(offsets.replicated) && self.sealed.is_on_disk(offsets.synced)
+                self.final_record.is_before(offsets.replicated)
+                    && self.final_record.is_on_disk(offsets.fsynced)
             }
         }
     }

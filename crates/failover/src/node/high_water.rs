@@ -16,39 +16,39 @@ use crate::plant::{Plant, planted};
 #[derive(Debug, Default)]
 pub struct HighWater {
     epoch: Epoch,
-    awaited: Vec<Member>,
-    acked: BTreeMap<Member, ReplOffset>,
+    required_replicas: Vec<Member>,
+    acked_offsets: BTreeMap<Member, ReplOffset>,
 }
 
 impl HighWater {
     /// Sets the replicas whose acknowledgements are required. A new epoch discards all earlier
     /// acknowledgements (rule 8).
-    pub fn set_awaited(&mut self, epoch: Epoch, members: Vec<Member>) {
+    pub fn set_required(&mut self, epoch: Epoch, members: Vec<Member>) {
         if epoch != self.epoch {
             self.epoch = epoch;
-            self.acked.clear();
+            self.acked_offsets.clear();
         }
-        self.awaited = members;
+        self.required_replicas = members;
     }
 
     /// Records an acknowledgement received on a link of this epoch. It counts only for its sender.
     pub fn on_ack(&mut self, epoch: Epoch, from: Member, offset: ReplOffset) {
         if epoch == self.epoch {
-            let acked = self.acked.entry(from).or_default();
+            let acked = self.acked_offsets.entry(from).or_default();
             *acked = offset.max(*acked);
         }
     }
 
     /// The replicas whose acknowledgements are required.
-    pub fn awaited(&self) -> &[Member] {
-        &self.awaited
+    pub fn required_replicas(&self) -> &[Member] {
+        &self.required_replicas
     }
 
     /// The lowest offset acknowledged by the required replicas; `u64::MAX` if there are none.
     /// Decreases when a lagging replica starts to join.
     pub fn mark(&self) -> ReplOffset {
-        let acked = |member| self.acked.get(member).copied().unwrap_or(unacked_offset());
-        self.awaited.iter().map(acked).min().unwrap_or(ReplOffset(u64::MAX))
+        let acked = |member| self.acked_offsets.get(member).copied().unwrap_or(unacked_offset());
+        self.required_replicas.iter().map(acked).min().unwrap_or(ReplOffset(u64::MAX))
     }
 }
 
@@ -68,17 +68,17 @@ mod tests {
             |id| Member { node: NodeId::from_bytes([id; 20]), incarnation: Incarnation(1) };
         let (a, b) = (member(1), member(2));
         let mut water = HighWater::default();
-        water.set_awaited(Epoch(3), vec![]);
+        water.set_required(Epoch(3), vec![]);
         assert_eq!(water.mark(), ReplOffset(u64::MAX), "no replica may be promoted");
         water.on_ack(Epoch(3), a, ReplOffset(10));
-        water.set_awaited(Epoch(3), vec![a, b]);
+        water.set_required(Epoch(3), vec![a, b]);
         assert_eq!(water.mark(), ReplOffset(0), "b has not reported");
         water.on_ack(Epoch(3), b, ReplOffset(7));
         water.on_ack(Epoch(3), b, ReplOffset(5));
         assert_eq!(water.mark(), ReplOffset(7), "what was held is held");
         water.on_ack(Epoch(2), b, ReplOffset(20));
         assert_eq!(water.mark(), ReplOffset(7), "a report from another epoch");
-        water.set_awaited(Epoch(4), vec![a]);
+        water.set_required(Epoch(4), vec![a]);
         assert_eq!(water.mark(), ReplOffset(0), "a new epoch inherits nothing");
     }
 }

@@ -1,7 +1,7 @@
 //! The data node's state machine.
 //!
-//! After every event, [`NodeMachine::settle`] reconciles the node's role with the topology and its
-//! own promises. It raises the epoch first, and acts only once that is durable.
+//! After every event, [`NodeMachine::reconcile_role`] reconciles the node's role with the topology
+//! and the node's promises. A new epoch is persisted before the node acts in it.
 
 mod heartbeat;
 mod link;
@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use slotward_topology::{
-    Features, Member, NodeKind, Phase, Shard, ShardId, Takeover, Timing, Topology,
+    Features, Member, NodeKind, Phase, PromotionRecord, Shard, ShardId, Timing, Topology,
 };
 use slotward_types::{Epoch, Millis, NodeId, ReplOffset};
 
@@ -23,8 +23,8 @@ use super::{
 };
 use crate::entry::Entry;
 use crate::message::{
-    Ack, FailoverMode, FailoverRequest, History, LeaseAck, LeasePing, LinkState, NodeRole, Prepare,
-    Prepared, SentinelId, ToNode, ToSentinel,
+    Ack, FailoverMode, FailoverRequest, LeaseAck, LeasePing, LinkState, NodeRole, Prepare,
+    Prepared, ReplPosition, SentinelId, ToNode, ToSentinel,
 };
 use crate::plant::enforced;
 use crate::promise_for;
@@ -43,7 +43,7 @@ enum RoleState {
     /// Not in a shard.
     Unassigned,
     /// Neither serving nor replicating, until the log decides the next epoch.
-    Halted { halting: Option<HaltId> },
+    Halted { pending_halt: Option<HaltId> },
     /// Replicating from a master.
     Replica { epoch: Epoch, master: Member, host: String, port: u16, link: LinkState },
     /// Master in this epoch.
@@ -71,16 +71,16 @@ struct LostLink {
     closed_at: Millis,
     probed_at: Millis,
     /// Whether the last probe connected.
-    reached: bool,
+    probe_connected: bool,
     /// The master's process has exited.
-    gone: bool,
+    master_exited: bool,
 }
 
 /// The data node's state machine.
 #[derive(Debug)]
 pub struct NodeMachine {
     config: NodeConfig,
-    started: Millis,
+    started_at: Millis,
     topology: Option<Arc<Topology>>,
     /// The time since which only stale topologies have arrived.
     stale_since: Option<Millis>,
@@ -89,27 +89,27 @@ pub struct NodeMachine {
     /// The features supported by all sentinels.
     features: Features,
     timing: Timing,
-    voters: u32,
+    voter_count: u32,
     sentinels: BTreeSet<SentinelId>,
     /// The state on disk. `desired` is the state to persist.
     durable: NodeState,
     desired: NodeState,
-    persisting: Option<(PersistId, NodeState)>,
+    pending_persist: Option<(PersistId, NodeState)>,
     role_state: RoleState,
     /// The lease announced to the data plane; `None` while writes are refused.
     announced_lease: Option<(Epoch, Millis)>,
     /// The required replicas last announced to the data plane.
-    awaited: Option<(Epoch, Vec<Member>)>,
-    /// The newest epoch whose master's history ours is a prefix of (rule 5).
+    required_replicas: Option<(Epoch, Vec<Member>)>,
+    /// The epoch of the last entry in this node's replication log (rule 5).
     history_epoch: Epoch,
     /// For each epoch, the expiry time of our promise to its master (rule 6).
     promises: BTreeMap<Epoch, Millis>,
     lost_link: Option<LostLink>,
     /// Sentinels waiting for a reply to the current prepare.
     pending_prepares: BTreeSet<SentinelId>,
-    reported_gone: bool,
+    reported_exit: bool,
     /// A promise deferred until this node has caught up.
-    catching_up: Option<(SentinelId, Prepare, ReplOffset)>,
+    deferred_prepare: Option<(SentinelId, Prepare, ReplOffset)>,
     seq: u64,
     sent_heartbeats: VecDeque<(u64, Epoch, Millis)>,
     next_heartbeat_at: Millis,
@@ -120,12 +120,12 @@ pub struct NodeMachine {
     /// Re-evaluate the in-sync set without waiting for the next heartbeat.
     update_in_sync_now: bool,
     register_at: Millis,
-    registering: Option<ProposalId>,
+    register_proposal: Option<ProposalId>,
     /// Whether the topology matches this node's registration.
     is_registered: bool,
     stopping: Option<GracefulStop>,
     stopped: bool,
-    /// Our final offset as a deposed master, kept until the log has recorded it.
+    /// This node's final offset as a deposed master, kept until it is committed to the Raft log.
     final_offset: Option<FinalOffset>,
     last_id: u64,
 }
@@ -134,19 +134,19 @@ pub struct NodeMachine {
 #[derive(Debug)]
 struct FirstWrite {
     /// The end offset of the last write before the master started serving.
-    written: ReplOffset,
+    last_write_offset: ReplOffset,
     /// Until this time, the first write triggers an immediate heartbeat.
-    until: Millis,
+    deadline: Millis,
 }
 
 /// This node's final offset as a master.
 #[derive(Debug)]
 struct FinalOffset {
     shard: ShardId,
-    /// The epoch it was master in.
+    /// The epoch in which this node was master.
     epoch: Epoch,
     end: ReplOffset,
-    /// When it was last proposed.
+    /// When the offset was last proposed.
     proposed_at: Option<Millis>,
 }
 
@@ -154,26 +154,26 @@ impl NodeMachine {
     /// Creates the state machine at node startup. The node does not serve until it has a topology.
     pub fn new(now: Millis, config: NodeConfig) -> Self {
         NodeMachine {
-            started: now,
+            started_at: now,
             topology: None,
             stale_since: None,
             leader_behind_since: None,
             features: Features::NONE,
             timing: Timing::default(),
-            voters: config.sentinels,
+            voter_count: config.sentinel_count,
             sentinels: BTreeSet::new(),
             durable: config.state,
             desired: config.state,
-            persisting: None,
-            role_state: RoleState::Halted { halting: None },
+            pending_persist: None,
+            role_state: RoleState::Halted { pending_halt: None },
             announced_lease: None,
-            awaited: None,
+            required_replicas: None,
             history_epoch: config.history_epoch,
             promises: BTreeMap::new(),
             lost_link: None,
             pending_prepares: BTreeSet::new(),
-            reported_gone: false,
-            catching_up: None,
+            reported_exit: false,
+            deferred_prepare: None,
             seq: 0,
             sent_heartbeats: VecDeque::new(),
             next_heartbeat_at: now,
@@ -181,7 +181,7 @@ impl NodeMachine {
             first_write: None,
             update_in_sync_now: false,
             register_at: now,
-            registering: None,
+            register_proposal: None,
             is_registered: false,
             stopping: None,
             stopped: false,
@@ -205,16 +205,16 @@ impl NodeMachine {
         let before = self.desired;
         self.on_event(now, data, event, effects);
         self.on_caught_up(data, effects);
-        self.settle(now, effects);
+        self.reconcile_role(now, effects);
         self.reply_to_prepare(data, effects);
         self.probe_lost_link(now, effects);
         self.maintain_in_sync_set(now, data, effects);
         self.announce_lease(now, data, effects);
         // Must follow `announce_lease`, so that another term's in-sync set cannot release replies
         // to writes made under an expired lease.
-        self.announce_awaited(effects);
+        self.announce_required_replicas(effects);
         self.register(now, effects);
-        self.report_end(now, effects);
+        self.report_final_offset(now, effects);
         self.stop(now, effects);
         self.detect_first_write(now, data);
         self.send_heartbeat(now, data, effects);
@@ -234,10 +234,10 @@ impl NodeMachine {
             && !self.heartbeat_due
             && self.first_write.is_none()
             && !self.update_in_sync_now
-            && self.persisting.is_none()
+            && self.pending_persist.is_none()
             && self.lost_link.is_none()
             && self.pending_prepares.is_empty()
-            && self.catching_up.is_none()
+            && self.deferred_prepare.is_none()
             && self.stopping.is_none()
             && self.final_offset.is_none();
         match self.announced_lease {
@@ -249,7 +249,7 @@ impl NodeMachine {
 
     /// The shard and newest epoch of this node's data. Persist them with the data, and pass the
     /// epoch to the next incarnation ([`NodeConfig::history_epoch`]) if it is in the same shard.
-    pub fn history(&self) -> (Option<ShardId>, Epoch) {
+    pub fn data_epoch(&self) -> (Option<ShardId>, Epoch) {
         (self.desired.shard, self.history_epoch)
     }
 
@@ -273,7 +273,7 @@ impl NodeMachine {
     }
 
     /// The epoch and expiry time of the write lease; `None` if writes are refused.
-    pub fn serving(&self) -> Option<(Epoch, Millis)> {
+    pub fn write_lease(&self) -> Option<(Epoch, Millis)> {
         self.announced_lease
     }
 
@@ -332,7 +332,7 @@ impl NodeMachine {
             let RoleState::Master(master) = &self.role_state else {
                 panic!("accepting writes of epoch {epoch} without being master");
             };
-            assert_eq!(master.epoch, epoch, "accepting writes in another epoch than the master's");
+            assert_eq!(master.epoch, epoch, "lease epoch must match the master's epoch");
             enforced!(
                 7,
                 self.desired.epoch == epoch,
@@ -370,10 +370,10 @@ impl NodeMachine {
             NodeEvent::Persisted(id) => self.on_persisted(id),
             NodeEvent::Proposed(id, outcome) => self.on_proposed(id, &outcome),
             NodeEvent::Halted(id) => {
-                if let RoleState::Halted { halting } = &mut self.role_state
-                    && *halting == Some(id)
+                if let RoleState::Halted { pending_halt } = &mut self.role_state
+                    && *pending_halt == Some(id)
                 {
-                    *halting = None;
+                    *pending_halt = None;
                     self.heartbeat_due = true;
                 }
             }
@@ -390,8 +390,8 @@ impl NodeMachine {
             NodeEvent::LeaseAck(ack) => {
                 if let RoleState::Master(master) = &mut self.role_state {
                     master.on_replica_ack(now, data.offset, ack);
-                    // Do not wait for the next heartbeat: until the replica is in the set, a
-                    // failover may have no candidate.
+                    // Do not wait for the next heartbeat: until the replica is in the in-sync set,
+                    // a failover may have no candidate.
                     self.update_in_sync_now |=
                         !is_in_sync_member(self.topology.as_deref(), ack.from);
                 }
@@ -403,7 +403,7 @@ impl NodeMachine {
             }
             NodeEvent::FailoverRequested(mode) => self.on_failover_requested(mode, effects),
             NodeEvent::StopRequested => {
-                self.stopping.get_or_insert(GracefulStop { began: now, last_request: None });
+                self.stopping.get_or_insert(GracefulStop { started_at: now, last_request: None });
             }
             NodeEvent::StopCancelled => self.stopping = self.stopping.filter(|_| self.stopped),
         }
@@ -420,7 +420,7 @@ impl NodeMachine {
         match message {
             ToNode::Ack(ack) => self.on_ack(now, ack),
             ToNode::Topology(topology) => self.on_topology(now, topology, effects),
-            // Only displayed, by the I/O layer.
+            // Node health is only for display; the I/O layer handles it.
             ToNode::Health(_) => {}
             // A decision by sentinels with a stale log would be ignored, leaving the node halted
             // forever.
@@ -433,10 +433,10 @@ impl NodeMachine {
         if ack.incarnation != self.member().incarnation {
             return;
         }
-        self.voters = self.voters.max(ack.voters);
-        if let Some((leader_version, own)) = ack.leader_topology.zip(self.topology.as_ref()) {
+        self.voter_count = self.voter_count.max(ack.voters);
+        if let Some((leader_version, topology)) = ack.leader_topology.zip(self.topology.as_ref()) {
             let since = self.leader_behind_since.or(Some(now));
-            self.leader_behind_since = since.filter(|_| leader_version < own.version);
+            self.leader_behind_since = since.filter(|_| leader_version < topology.version);
         }
         if ack.voters > 0 {
             self.features = ack.features;
@@ -445,14 +445,14 @@ impl NodeMachine {
         let RoleState::Master(master) = &mut self.role_state else { return };
         // Rule 8: count only heartbeats that this incarnation sent, and that were acknowledged, in
         // this epoch.
-        let sent_heartbeats = self
+        let sent = self
             .sent_heartbeats
             .iter()
             .find(|(seq, epoch, _)| *seq == ack.seq && *epoch == master.epoch);
-        if let (Some(epoch), Some(&(_, _, sent_heartbeats))) = (ack.lease, sent_heartbeats)
+        if let (Some(epoch), Some(&(_, _, sent))) = (ack.lease, sent)
             && epoch == master.epoch
         {
-            master.on_sentinel_ack(now, ack.sentinel, sent_heartbeats);
+            master.on_sentinel_ack(now, ack.sentinel, sent);
         }
     }
 
@@ -464,8 +464,8 @@ impl NodeMachine {
         // Acting on a stale topology would serve slots that have moved away and discard slots that
         // have arrived.
         let known = self.topology.as_ref().or(self.config.last_topology.as_ref());
-        let is_placed = |known: &&Arc<Topology>| known.shard_of(self.me()).is_some();
-        if known.filter(is_placed).is_some_and(|known| topology.is_behind(known)) {
+        let is_in_shard = |known: &&Arc<Topology>| known.shard_of(self.me()).is_some();
+        if known.filter(is_in_shard).is_some_and(|known| topology.is_behind(known)) {
             self.stale_since.get_or_insert(now);
             return;
         }
@@ -477,28 +477,29 @@ impl NodeMachine {
         self.stale_since = None;
         self.config.last_topology = None;
         self.timing = topology.timing.clone();
-        let listed = self.shard().map(|shard| shard.in_sync.members.clone()).unwrap_or_default();
+        let old_in_sync =
+            self.shard().map(|shard| shard.in_sync.members.clone()).unwrap_or_default();
         self.topology = Some(Arc::clone(&topology));
         if let (RoleState::Master(master), Some(shard)) =
             (&mut self.role_state, topology.shard_of(self.config.registration.member.node))
         {
-            master.on_topology(&listed, shard);
+            master.on_topology(&old_in_sync, shard);
         }
         effects.push(NodeEffect::Publish(topology));
     }
 
     fn on_persisted(&mut self, id: PersistId) {
-        if let Some((pending, state)) = self.persisting
+        if let Some((pending, state)) = self.pending_persist
             && pending == id
         {
             self.durable = state;
-            self.persisting = None;
+            self.pending_persist = None;
         }
     }
 
     fn on_proposed(&mut self, id: ProposalId, outcome: &Outcome) {
-        if self.registering == Some(id) {
-            self.registering = None;
+        if self.register_proposal == Some(id) {
+            self.register_proposal = None;
         }
         if let RoleState::Master(master) = &mut self.role_state {
             master.on_proposed(id, outcome);
@@ -558,15 +559,15 @@ impl NodeMachine {
             && epoch.next() == prepare.epoch
             && data.offset < offset
         {
-            self.catching_up = Some((from, prepare, offset));
+            self.deferred_prepare = Some((from, prepare, offset));
             return;
         }
         self.promise(from, prepare, effects);
     }
 
-    /// Replies to a prepare that a later promise already covers. The log is this far behind only
-    /// after a restore or rebuild, and without a reply it would never elect a master. Once it has
-    /// one, confirmations raise the epoch to the promised one (rule 7).
+    /// Replies to a prepare that a later promise already covers. This happens only after the Raft
+    /// log was restored or rebuilt, and without a reply the sentinels would never elect a master.
+    /// After the election, confirmations raise the shard's epoch to the promised epoch (rule 7).
     fn reply_to_older_prepare(
         &self,
         data: DataPlane,
@@ -574,8 +575,9 @@ impl NodeMachine {
         prepare: Prepare,
         effects: &mut Vec<NodeEffect>,
     ) {
-        if matches!(self.role_state, RoleState::Halted { halting: None }) && self.is_durable() {
-            let history = History { epoch: self.history_epoch, offset: data.offset };
+        if matches!(self.role_state, RoleState::Halted { pending_halt: None }) && self.is_durable()
+        {
+            let history = ReplPosition { epoch: self.history_epoch, offset: data.offset };
             let Prepare { shard, epoch, .. } = prepare;
             let prepared = Prepared {
                 from: self.member(),
@@ -591,7 +593,7 @@ impl NodeMachine {
 
     fn on_caught_up(&mut self, data: DataPlane, effects: &mut Vec<NodeEffect>) {
         if let Some((from, prepare, _)) =
-            self.catching_up.take_if(|(_, _, offset)| data.offset >= *offset)
+            self.deferred_prepare.take_if(|(_, _, offset)| data.offset >= *offset)
         {
             self.promise(from, prepare, effects);
         }
@@ -599,19 +601,19 @@ impl NodeMachine {
 
     /// Permanently stops acting in older epochs (rule 7) and schedules the promise to be persisted.
     fn promise(&mut self, from: SentinelId, prepare: Prepare, effects: &mut Vec<NodeEffect>) {
-        self.catching_up = None;
+        self.deferred_prepare = None;
         let promised = NodeState { shard: Some(prepare.shard), epoch: prepare.epoch };
         if self.desired != promised {
-            self.raise(promised);
+            self.raise_epoch(promised);
             self.pending_prepares.clear();
-            self.reported_gone = false;
+            self.reported_exit = false;
         }
         self.pending_prepares.insert(from);
         self.halt(effects);
     }
 
     /// The only place that changes the epoch to persist. Within a shard it never decreases.
-    fn raise(&mut self, state: NodeState) {
+    fn raise_epoch(&mut self, state: NodeState) {
         assert!(
             state.shard != self.desired.shard || state.epoch >= self.desired.epoch,
             "rule 1: {state:?} would lower {:?}",
@@ -632,7 +634,7 @@ impl NodeMachine {
         // The halt gives up the lease after replying to the commands executed under it.
         self.announced_lease = None;
         let id = HaltId(self.next_id());
-        self.role_state = RoleState::Halted { halting: Some(id) };
+        self.role_state = RoleState::Halted { pending_halt: Some(id) };
         self.heartbeat_due = true;
         effects.push(NodeEffect::Halt(id));
     }
@@ -646,7 +648,7 @@ impl NodeMachine {
     /// Returns the role that the topology and the node's promises currently allow.
     fn desired_role(&self) -> DesiredRole {
         let Some(topology) = &self.topology else { return DesiredRole::Wait };
-        if self.released().is_some() {
+        if self.release_record().is_some() {
             return DesiredRole::Released;
         }
         let member = self.member();
@@ -660,7 +662,7 @@ impl NodeMachine {
             None => return DesiredRole::Unassigned,
         }
         let Some(shard) = topology.shard_of(member.node) else { return DesiredRole::Unassigned };
-        if self.awaits_newer(shard) {
+        if self.awaits_newer_epoch(shard) {
             return DesiredRole::Wait;
         }
         let epoch = shard.epoch;
@@ -679,7 +681,7 @@ impl NodeMachine {
     }
 
     /// Transitions to the desired role: persists the epoch first, then acts.
-    fn settle(&mut self, now: Millis, effects: &mut Vec<NodeEffect>) {
+    fn reconcile_role(&mut self, now: Millis, effects: &mut Vec<NodeEffect>) {
         let desired_role = self.desired_role();
         let still_master = matches!(
             (&self.role_state, &desired_role),
@@ -692,9 +694,9 @@ impl NodeMachine {
         if let DesiredRole::Replica { epoch, .. } | DesiredRole::Master { epoch } = desired_role {
             let state = NodeState { shard: self.shard().map(|shard| shard.id), epoch };
             if self.must_persist(state) {
-                self.raise(state);
+                self.raise_epoch(state);
                 self.pending_prepares.clear();
-                self.catching_up = None;
+                self.deferred_prepare = None;
             }
         }
         self.persist(effects);
@@ -706,10 +708,10 @@ impl NodeMachine {
     }
 
     fn persist(&mut self, effects: &mut Vec<NodeEffect>) {
-        let submitted = self.persisting.map_or(self.durable, |(_, state)| state);
+        let submitted = self.pending_persist.map_or(self.durable, |(_, state)| state);
         if self.desired != submitted {
             let id = PersistId(self.next_id());
-            self.persisting = Some((id, self.desired));
+            self.pending_persist = Some((id, self.desired));
             effects.push(NodeEffect::Persist(id, self.desired));
         }
     }
@@ -722,7 +724,7 @@ impl NodeMachine {
     ) {
         match desired_role {
             DesiredRole::Wait => self.halt(effects),
-            DesiredRole::Released => self.leave(now, effects),
+            DesiredRole::Released => self.leave_group(now, effects),
             DesiredRole::Unassigned => {
                 if !matches!(self.role_state, RoleState::Unassigned) {
                     self.role_state = RoleState::Unassigned;
@@ -762,7 +764,7 @@ impl NodeMachine {
             return;
         }
         self.refuse_writes(effects);
-        let serve_from = self.promises_end(epoch);
+        let serve_from = self.promise_expiry(epoch);
         self.lost_link = None;
         self.history_epoch = epoch;
         self.role_state = RoleState::Master(Mastership::new(now, epoch, self.member(), serve_from));
@@ -772,10 +774,10 @@ impl NodeMachine {
 
     /// Replies to pending prepares, once the promise is durable and the data plane has halted.
     fn reply_to_prepare(&mut self, data: DataPlane, effects: &mut Vec<NodeEffect>) {
-        if self.pending_prepares.is_empty() && (self.reported_gone || self.lost_link.is_none()) {
+        if self.pending_prepares.is_empty() && (self.reported_exit || self.lost_link.is_none()) {
             return;
         }
-        let RoleState::Halted { halting: None } = self.role_state else { return };
+        let RoleState::Halted { pending_halt: None } = self.role_state else { return };
         let (Some(shard), true) = (self.desired.shard, self.is_durable()) else { return };
         let epoch = self.desired.epoch;
         if self.shard().is_none_or(|known| known.id != shard || known.epoch >= epoch) {
@@ -784,18 +786,18 @@ impl NodeMachine {
         let master_gone = self
             .lost_link
             .as_ref()
-            .is_some_and(|lost_link| lost_link.gone && lost_link.epoch.next() == epoch);
+            .is_some_and(|lost_link| lost_link.master_exited && lost_link.epoch.next() == epoch);
         let prepared = Prepared {
             from: self.member(),
             shard,
             epoch,
-            history: History { epoch: self.history_epoch, offset: data.offset },
+            history: ReplPosition { epoch: self.history_epoch, offset: data.offset },
             master_gone,
             was_master: self.shard().is_some_and(|known| known.master == self.member()),
         };
-        if master_gone && !self.reported_gone {
+        if master_gone && !self.reported_exit {
             // Also update the sentinels that already received a reply.
-            self.reported_gone = true;
+            self.reported_exit = true;
             self.pending_prepares.clear();
             effects.push(NodeEffect::Broadcast(ToSentinel::Prepared(prepared)));
             return;
@@ -830,14 +832,14 @@ impl NodeMachine {
         {
             let waiting =
                 |(_, at): (ProposalId, Millis)| now.since(at) < topology.timing.down_after;
-            if !master.first_serve.is_some_and(waiting) {
-                master.first_serve = Some((id, now));
+            if !master.serve_proposal.is_some_and(waiting) {
+                master.serve_proposal = Some((id, now));
                 let entry = Entry::Serve { shard: shard.id, epoch: master.epoch, by };
                 effects.push(NodeEffect::Propose(id, entry));
             }
             return;
         }
-        let entry = master.propose_set(now, &topology, shard, data, lag_bytes_max, id);
+        let entry = master.propose_in_sync(now, &topology, shard, data, lag_bytes_max, id);
         self.update_in_sync_now |= master.has_new_joiner();
         effects.extend(entry.map(|entry| NodeEffect::Propose(id, entry)));
     }
@@ -854,13 +856,17 @@ impl NodeMachine {
             _ => None,
         };
         if let Some((epoch, until)) = until {
-            let longest = now + self.timing.lease;
+            let max_expiry = now + self.timing.lease;
             enforced!(
                 2,
-                until <= longest || until == FOREVER,
+                until <= max_expiry || until == FOREVER,
                 "lease exceeds the configured duration"
             );
-            enforced!(6, now >= self.promises_end(epoch), "lease held before own promises expired");
+            enforced!(
+                6,
+                now >= self.promise_expiry(epoch),
+                "lease held before own promises expired"
+            );
         }
         match (until.filter(|&(_, until)| until > now), self.announced_lease) {
             (None, Some(_)) => self.refuse_writes(effects),
@@ -868,8 +874,10 @@ impl NodeMachine {
                 self.announced_lease = Some((epoch, until));
                 self.heartbeat_due = true;
                 let report_deadline = now + FIRST_WRITE_WAIT;
-                self.first_write =
-                    Some(FirstWrite { written: data.written, until: report_deadline });
+                self.first_write = Some(FirstWrite {
+                    last_write_offset: data.last_write_offset,
+                    deadline: report_deadline,
+                });
                 effects.push(NodeEffect::AcceptWrites { epoch, until });
             }
             (Some((epoch, until)), Some(before)) if before != (epoch, until) => {
@@ -880,7 +888,7 @@ impl NodeMachine {
         }
     }
 
-    fn announce_awaited(&mut self, effects: &mut Vec<NodeEffect>) {
+    fn announce_required_replicas(&mut self, effects: &mut Vec<NodeEffect>) {
         let (RoleState::Master(master), Some(shard)) = (&self.role_state, self.shard()) else {
             return;
         };
@@ -891,9 +899,9 @@ impl NodeMachine {
             (master.epoch, master.required_replicas(shard).collect::<Vec<_>>());
         members.sort_unstable();
         members.dedup();
-        let awaited = Some((epoch, members.clone()));
-        if self.awaited != awaited {
-            self.awaited = awaited;
+        let required = Some((epoch, members.clone()));
+        if self.required_replicas != required {
+            self.required_replicas = required;
             effects.push(NodeEffect::Await { epoch, members });
         }
     }
@@ -907,35 +915,38 @@ impl NodeMachine {
     }
 
     fn majority(&self) -> usize {
-        self.voters as usize / 2 + 1
+        self.voter_count as usize / 2 + 1
     }
 
     /// Retries registration until the topology has this incarnation at this address.
     fn register(&mut self, now: Millis, effects: &mut Vec<NodeEffect>) {
         let desired = &self.config.registration;
-        let known = self.topology.as_ref().and_then(|all| all.nodes.get(&desired.member.node));
+        let known =
+            self.topology.as_ref().and_then(|topology| topology.nodes.get(&desired.member.node));
         let registered = known.is_some_and(|known| *known == desired.to_node(Some(known)));
         self.is_registered = registered;
-        let reachable = !self.sentinels.is_empty() || self.config.sentinels == 0;
-        let reachable = reachable && self.released().is_none() && !self.must_defer_registration();
-        if registered || !reachable || now < self.register_at || self.registering.is_some() {
+        let reachable = !self.sentinels.is_empty() || self.config.sentinel_count == 0;
+        let reachable =
+            reachable && self.release_record().is_none() && !self.must_defer_registration();
+        if registered || !reachable || now < self.register_at || self.register_proposal.is_some() {
             return;
         }
         self.register_at = now + self.timing.heartbeat + self.timing.heartbeat;
         let id = ProposalId(self.next_id());
-        self.registering = Some(id);
+        self.register_proposal = Some(id);
         effects.push(NodeEffect::Propose(id, Entry::Register(self.config.registration.clone())));
     }
 
     /// On a deposed master, proposes its final offset until the log has recorded it.
-    fn report_end(&mut self, now: Millis, effects: &mut Vec<NodeEffect>) {
+    fn report_final_offset(&mut self, now: Millis, effects: &mut Vec<NodeEffect>) {
         let (me, retry_interval) = (self.member(), self.timing.down_after);
         let Some(final_offset) = &self.final_offset else { return };
         let shard = self.shard().filter(|shard| shard.id == final_offset.shard);
         let takeover = shard.and_then(|shard| {
-            let mine =
-                |takeover: &&Takeover| takeover.from == me && takeover.epoch > final_offset.epoch;
-            shard.takeovers.iter().find(mine)
+            let deposed_this_node = |takeover: &&PromotionRecord| {
+                takeover.from == me && takeover.epoch > final_offset.epoch
+            };
+            shard.takeovers.iter().find(deposed_this_node)
         });
         let Some(epoch) = takeover.filter(|found| !found.cut.exact).map(|found| found.epoch) else {
             self.final_offset = None;

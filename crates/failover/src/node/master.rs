@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use slotward_topology::{Member, Shard, Takeover, Timing, Topology};
+use slotward_topology::{Member, PromotionRecord, Shard, Timing, Topology};
 use slotward_types::{Epoch, Millis, ReplOffset};
 
 use super::{DataPlane, Outcome, ProposalId};
@@ -20,9 +20,9 @@ pub(super) const FOREVER: Millis = Millis(u64::MAX);
 #[derive(Debug, Clone, Copy)]
 struct ReplicaProgress {
     /// The time the ping was sent, on the master's clock.
-    sent: Millis,
+    sent_at: Millis,
     /// The time the acknowledgement arrived, on the master's clock.
-    received: Millis,
+    received_at: Millis,
     offset: ReplOffset,
     /// The replica's lag when the acknowledgement arrived.
     lag_bytes: u64,
@@ -35,7 +35,7 @@ struct ReplicaProgress {
 impl ReplicaProgress {
     /// The last time the replica was healthy: responsive and, in in-sync mode, caught up.
     fn last_healthy(&self, in_sync: bool) -> Millis {
-        if in_sync { self.caught_up_at } else { self.received }
+        if in_sync { self.caught_up_at } else { self.received_at }
     }
 }
 
@@ -50,14 +50,15 @@ fn lease_ends_with_stream() -> bool {
     !planted(Plant::LeaseOutlivesStream)
 }
 
-/// Rule 3: whether a member's promise is required before its addition to the set is committed.
+/// Rule 3: whether a member's promise is required before its addition to the in-sync set is
+/// committed.
 fn is_required_when_proposed() -> bool {
-    !planted(Plant::ProposedNotNeeded)
+    !planted(Plant::IgnoresProposedMembers)
 }
 
 /// Rule 3: the time until which all replicas have promised not to serve.
 fn common_lease(mut leases: impl Iterator<Item = Millis>) -> Millis {
-    if planted(Plant::AnyReplica) {
+    if planted(Plant::LeaseFromAnyReplica) {
         return leases.max().unwrap_or(FOREVER);
     }
     let least = |least: Millis, lease| (lease > Millis(0)).then(|| least.min(lease));
@@ -72,13 +73,14 @@ fn ack_timeout(topology: &Topology) -> Millis {
 /// Proposed in-sync set changes whose outcome is not known yet.
 #[derive(Debug)]
 struct PendingSetChange {
-    /// The version they would change. Only one proposal per version can be applied.
+    /// The in-sync set version that the proposals expect. Only one proposal per version can be
+    /// applied.
     version: u64,
     /// The union of all proposed members (rule 3: required as soon as they are proposed).
     members: BTreeSet<Member>,
     last_id: ProposalId,
     proposed_at: Millis,
-    /// Whether the outcome of an earlier one is unknown.
+    /// Whether the outcome of an earlier proposal is unknown.
     outcome_unknown: bool,
 }
 
@@ -88,7 +90,7 @@ struct PendingSetChange {
 pub(super) struct Mastership {
     pub(super) epoch: Epoch,
     me: Member,
-    began: Millis,
+    started_at: Millis,
     /// The expiry time of this node's promises to earlier masters (rule 6).
     pub(super) serve_from: Millis,
     /// Per sentinel, when the newest acknowledged heartbeat was sent.
@@ -98,8 +100,8 @@ pub(super) struct Mastership {
     /// log when its acknowledgements became required. The offset is unknown until the next step.
     joining: BTreeMap<Member, Option<ReplOffset>>,
     pending: Option<PendingSetChange>,
-    /// The proposal to begin to serve a new shard.
-    pub(super) first_serve: Option<(ProposalId, Millis)>,
+    /// The pending [`Entry::Serve`] proposal of a new shard.
+    pub(super) serve_proposal: Option<(ProposalId, Millis)>,
 }
 
 impl Mastership {
@@ -107,13 +109,13 @@ impl Mastership {
         Mastership {
             epoch,
             me,
-            began: now,
+            started_at: now,
             serve_from,
             sentinel_acks: BTreeMap::new(),
             replicas: BTreeMap::new(),
             joining: BTreeMap::new(),
             pending: None,
-            first_serve: None,
+            serve_proposal: None,
         }
     }
 
@@ -143,34 +145,34 @@ impl Mastership {
 
     /// Records a replica's acknowledgement. Only replies to pings from this epoch and incarnation
     /// count.
-    pub(super) fn on_replica_ack(&mut self, now: Millis, own_offset: ReplOffset, ack: LeaseAck) {
+    pub(super) fn on_replica_ack(&mut self, now: Millis, master_offset: ReplOffset, ack: LeaseAck) {
         if ack.epoch != self.epoch || ack.sent > now {
             return;
         }
-        let lag_bytes = own_offset.0.saturating_sub(ack.offset.0);
+        let lag_bytes = master_offset.0.saturating_sub(ack.offset.0);
         let (sent, offset) = (ack.sent, ack.offset);
         let new = ReplicaProgress {
-            sent,
-            received: now,
+            sent_at: sent,
+            received_at: now,
             offset,
             lag_bytes,
-            log_end: own_offset,
+            log_end: master_offset,
             caught_up_at: now,
         };
         let progress = self.replicas.entry(ack.from).or_insert(new);
         if offset >= progress.log_end {
-            progress.caught_up_at = progress.received;
+            progress.caught_up_at = progress.received_at;
         }
-        progress.sent = progress.sent.max(sent);
+        progress.sent_at = progress.sent_at.max(sent);
         progress.offset = progress.offset.max(offset);
-        progress.received = now;
+        progress.received_at = now;
         progress.lag_bytes = lag_bytes;
-        progress.log_end = own_offset;
+        progress.log_end = master_offset;
     }
 
     /// The replicas whose promises and acknowledgements are required (rule 3): the last known
-    /// committed set, including members whose removal has not been seen yet, plus all proposed and
-    /// joining members.
+    /// committed in-sync set, including members whose removal has not been seen yet, plus all
+    /// proposed and joining members.
     pub(super) fn required_replicas<'a>(
         &'a self,
         shard: &'a Shard,
@@ -183,7 +185,8 @@ impl Mastership {
 
     /// The time until which no other node can accept writes, as far as this node knows.
     ///
-    /// With `stale_failover` every replica is a possible successor, so their promises count only if all are in the set.
+    /// With `stale_failover` every replica is a possible successor, so replica promises count only
+    /// if all replicas are in sync.
     pub(super) fn lease_until(
         &self,
         shard: &Shard,
@@ -212,7 +215,7 @@ impl Mastership {
     /// expires if the master has no possible successor.
     fn replica_lease(&self, shard: &Shard, timing: &Timing) -> Millis {
         let lease_of = |member: Member| match self.replicas.get(&member) {
-            Some(progress) => progress.sent + timing.lease,
+            Some(progress) => progress.sent_at + timing.lease,
             None => Millis(0),
         };
         common_lease(self.required_replicas(shard).map(lease_of))
@@ -221,21 +224,22 @@ impl Mastership {
     /// Whether a live replica is promotable, or will be once added to the in-sync set, so that a
     /// graceful shutdown can hand over.
     pub(super) fn has_successor(&self, now: Millis, topology: &Topology, shard: &Shard) -> bool {
-        let recent = |member: &Member| {
+        let is_live = |member: &Member| {
             self.replicas
                 .get(member)
-                .is_some_and(|progress| now.since(progress.received) < topology.timing.lease)
+                .is_some_and(|progress| now.since(progress.received_at) < topology.timing.lease)
         };
         let nodes = shard.replicas().filter_map(|id| topology.nodes.get(&id));
-        nodes.filter(|node| node.priority > 0).any(|node| recent(&node.member()))
+        nodes.filter(|node| node.priority > 0).any(|node| is_live(&node.member()))
     }
 
-    /// Handles a new topology. A new set version resolves all proposals for the previous one.
-    pub(super) fn on_topology(&mut self, set_before: &BTreeSet<Member>, shard: &Shard) {
+    /// Handles a new topology. A new in-sync set version resolves all proposals for the previous
+    /// version.
+    pub(super) fn on_topology(&mut self, old_in_sync: &BTreeSet<Member>, shard: &Shard) {
         // A member that left must not rejoin based on its last acknowledgement: writes would wait
         // for it.
-        for left in set_before.difference(&shard.in_sync.members) {
-            self.replicas.remove(left);
+        for removed_member in old_in_sync.difference(&shard.in_sync.members) {
+            self.replicas.remove(removed_member);
         }
         if self.pending.as_ref().is_some_and(|pending| pending.version < shard.in_sync.version) {
             self.pending = None;
@@ -245,8 +249,9 @@ impl Mastership {
 
     /// Handles a proposal's outcome, which may be unknown.
     pub(super) fn on_proposed(&mut self, id: ProposalId, outcome: &Outcome) {
-        if self.first_serve.is_some_and(|(first, _)| first == id) && *outcome != Outcome::Applied {
-            self.first_serve = None;
+        if self.serve_proposal.is_some_and(|(first, _)| first == id) && *outcome != Outcome::Applied
+        {
+            self.serve_proposal = None;
         }
         let Some(pending) = self.pending.as_mut().filter(|pending| pending.last_id == id) else {
             return;
@@ -262,11 +267,11 @@ impl Mastership {
     /// Whether a new shard's master is still waiting for its previous replicas. Any member can
     /// replace it before it has served, but only in-sync members afterwards.
     pub(super) fn awaits_replicas(&self, now: Millis, shard: &Shard, replica_count: usize) -> bool {
-        shard.in_sync.members.len() <= replica_count && now.since(self.began) < REPLICAS_WAIT
+        shard.in_sync.members.len() <= replica_count && now.since(self.started_at) < REPLICAS_WAIT
     }
 
     /// Returns the in-sync set change to propose, if any. Called once per heartbeat.
-    pub(super) fn propose_set(
+    pub(super) fn propose_in_sync(
         &mut self,
         now: Millis,
         topology: &Topology,
@@ -283,7 +288,7 @@ impl Mastership {
             from.get_or_insert(data.offset);
         }
         self.choose_joining(now, topology, shard, data.in_sync, lag_bytes_max);
-        let desired = self.desired_set(now, topology, shard, data.in_sync);
+        let desired = self.desired_in_sync(now, topology, shard, data.in_sync);
         if desired == shard.in_sync.members {
             return None;
         }
@@ -322,10 +327,10 @@ impl Mastership {
         in_sync: bool,
         lag_bytes_max: u64,
     ) {
-        let recent = ack_timeout(topology);
+        let timeout = ack_timeout(topology);
         let is_eligible = |member: &Member, replicas: &BTreeMap<Member, ReplicaProgress>| {
             replicas.get(member).is_some_and(|progress| {
-                now.since(progress.last_healthy(in_sync)) <= recent
+                now.since(progress.last_healthy(in_sync)) <= timeout
                     && progress.lag_bytes <= lag_bytes_max
             })
         };
@@ -346,33 +351,33 @@ impl Mastership {
     /// The desired in-sync set. Adds caught-up joiners, and removes old incarnations, departed
     /// members and those silent for `down_after`. In in-sync mode, also removes members that lag
     /// for that long, and a failed predecessor.
-    fn desired_set(
+    fn desired_in_sync(
         &self,
         now: Millis,
         topology: &Topology,
         shard: &Shard,
         in_sync: bool,
     ) -> BTreeSet<Member> {
-        // A predecessor with an exact cut handed over and will reconnect shortly. Any other has
-        // failed.
-        let deposed = shard.last_takeover().filter(|last| in_sync && last.epoch == self.epoch);
-        let grace = |takeover: &Takeover| {
+        // A predecessor whose final offset is exact handed over and will reconnect shortly.
+        // Otherwise the predecessor has failed.
+        let deposed = shard.last_promotion().filter(|last| in_sync && last.epoch == self.epoch);
+        let grace = |takeover: &PromotionRecord| {
             if takeover.cut.exact { ack_timeout(topology) } else { Millis(0) }
         };
-        let stays = |member: &Member| {
+        let should_keep = |member: &Member| {
             let is_registered =
                 topology.nodes.get(&member.node).is_some_and(|n| n.member() == *member);
             let (last, timeout) = match self.replicas.get(member) {
                 Some(progress) => (progress.last_healthy(in_sync), topology.timing.down_after),
                 None => {
                     let deposed = deposed.filter(|takeover| takeover.from == *member);
-                    (self.began, deposed.map_or(topology.timing.down_after, grace))
+                    (self.started_at, deposed.map_or(topology.timing.down_after, grace))
                 }
             };
             *member == self.me || (is_registered && now.since(last) < timeout)
         };
         let mut set: BTreeSet<Member> =
-            shard.in_sync.members.iter().filter(|member| stays(member)).copied().collect();
+            shard.in_sync.members.iter().filter(|member| should_keep(member)).copied().collect();
         let joined = self.joining.iter().filter(|(member, from)| {
             let progress = self.replicas.get(member).map(|progress| progress.offset);
             from.is_some_and(|from| progress >= Some(from))

@@ -10,7 +10,7 @@ pub use machine::NodeMachine;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use slotward_topology::{Member, Released, ShardId, Topology};
+use slotward_topology::{Member, ReleasedGroup, ShardId, Topology};
 use slotward_types::{Epoch, Millis, ReplId, ReplOffset};
 
 use crate::entry::{Entry, Registration, Rejected};
@@ -54,17 +54,16 @@ pub struct NodeState {
 pub struct NodeConfig {
     /// The node's registration. `member.incarnation` is already incremented and persisted.
     pub registration: Registration,
-    /// The number of configured sentinels. With 0, the node is its own authority and needs no
-    /// lease.
-    pub sentinels: u32,
+    /// The number of configured sentinels. With 0, the node owns its topology and needs no lease.
+    pub sentinel_count: u32,
     /// The state loaded from disk.
     pub state: NodeState,
-    /// The newest epoch of the data it still holds; 0 if it starts empty.
+    /// The newest epoch of the node's loaded data; 0 if the node starts empty.
     pub history_epoch: Epoch,
     /// Maximum lag at which a replica is proposed for the in-sync set.
     pub lag_bytes_max: u64,
     /// Maximum time that a graceful shutdown waits for a successor.
-    pub stop_wait: Millis,
+    pub handover_timeout: Millis,
     /// The number of replicas this node had when it was taken over. A new shard's master waits
     /// briefly for them to become promotable, so that it does not serve without successors.
     pub replica_count: usize,
@@ -90,14 +89,15 @@ pub enum NodeEvent {
     /// Replication or serving has halted as requested; nothing more will be applied.
     Halted(HaltId),
     /// The data plane was demoted from master of this epoch. It executed nothing after this offset,
-    /// and now discards anything beyond the new master's history.
+    /// and now discards any writes that the new master lacks.
     HistoryEnded {
         /// The epoch.
         epoch: Epoch,
         /// The final log offset.
         end: ReplOffset,
     },
-    /// The link to the master of this epoch has synchronised: our history is a prefix of its.
+    /// The node has synchronised with the master of this epoch: the local log is a prefix of the
+    /// master's.
     LinkUp {
         /// The epoch in which the handshake was made.
         epoch: Epoch,
@@ -153,8 +153,8 @@ pub enum NodeEffect {
     Send(SentinelId, ToSentinel),
     /// Propose to the sentinels, then report [`NodeEvent::Proposed`].
     Propose(ProposalId, Entry),
-    /// Follow this master in this epoch (partial resynchronisation if the history is a prefix);
-    /// refuse handshakes of other epochs. Replaces any earlier order.
+    /// Replicate from this master in this epoch, with a partial resync if possible, and reject
+    /// handshakes of other epochs. Supersedes any earlier role change.
     Follow {
         /// The epoch that the handshake carries.
         epoch: Epoch,
@@ -165,7 +165,7 @@ pub enum NodeEffect {
         /// The master's port.
         port: u16,
     },
-    /// Apply everything received, begin a history of our own in this epoch. Writes are still
+    /// Apply all received data and start a new replication ID in this epoch. Writes are still
     /// refused until [`NodeEffect::AcceptWrites`].
     BecomeMaster {
         /// The epoch.
@@ -174,7 +174,7 @@ pub enum NodeEffect {
     /// Become an unassigned master, outside any shard.
     Detach,
     /// The group was released: continue as a plain master or replica. Always the last effect.
-    Release(Released),
+    Release(ReleasedGroup),
     /// Stop replicating, apply everything received, then report [`NodeEvent::Halted`]. As a master:
     /// stop executing commands, send pending replies under the current lease, give up the lease,
     /// then report; replicas stay connected for the rest of the log. No promise is sent before the
@@ -199,7 +199,7 @@ pub enum NodeEffect {
     /// Replies to writes that must survive a failover wait for acknowledgements from these members
     /// ([`HighWater`]): all that are promotable or about to be.
     Await {
-        /// The epoch in which it is master.
+        /// The epoch in which this node is master.
         epoch: Epoch,
         /// The required replicas.
         members: Vec<Member>,
@@ -212,7 +212,7 @@ pub enum NodeEffect {
     ReplyToMaster(LeaseAck),
     /// Try to connect to the master's address, then report [`NodeEvent::MasterProbed`].
     ProbeMaster {
-        /// The epoch it is master of.
+        /// The master's epoch.
         epoch: Epoch,
         /// The master's host.
         host: String,
@@ -231,7 +231,7 @@ pub struct DataPlane {
     /// The end of the log (on a replica: received and applied).
     pub offset: ReplOffset,
     /// The end offset of the last data command. Only keepalives follow it.
-    pub written: ReplOffset,
+    pub last_write_offset: ReplOffset,
     /// Whether replies wait for the whole in-sync set. If so, lagging replicas are removed from the
     /// set, because they would stall all clients.
     pub in_sync: bool,

@@ -63,7 +63,7 @@ pub(super) fn publish_new_epoch(
     }
 }
 
-/// Publishes the data lost in a takeover: an estimate at promotion, and the exact amount once the
+/// Publishes the data lost in a failover: an estimate at promotion, and the exact amount once the
 /// old master has reported its final offset.
 pub(super) fn publish_data_loss(
     effects: &mut Vec<SentinelEffect>,

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use slotward_topology::{Cut, Features, Member, Phase, Shard, ShardId, Topology};
+use slotward_topology::{DivergencePoint, Features, Member, Phase, Shard, ShardId, Topology};
 use slotward_types::{Epoch, Millis, NodeId, ReplOffset};
 
 use super::announce::{instance, publish, publish_master};
@@ -13,8 +13,8 @@ use super::watch::WatchedNode;
 use super::{MasterOffsets, SentinelEffect};
 use crate::entry::{Entry, PromotionBasis};
 use crate::message::{
-    FailoverMode, FailoverRequest, History, LinkState, PeerMessage, Prepare, Prepared, SentinelId,
-    ToNode, Vote,
+    FailoverMode, FailoverRequest, LinkState, PeerMessage, Prepare, Prepared, ReplPosition,
+    SentinelId, ToNode, Vote,
 };
 use crate::node::{Outcome, ProposalId};
 use crate::plant::{Plant, planted};
@@ -158,10 +158,10 @@ impl Failover {
 pub(super) struct LeaderState {
     failovers: BTreeMap<ShardId, Failover>,
     requests: Vec<FailoverRequest>,
-    /// The last request for each shard. It arrives once through every sentinel.
+    /// The last request for each shard, to drop the duplicates forwarded by other sentinels.
     last_requests: BTreeMap<ShardId, FailoverRequest>,
     /// When slot moves of shards without a master were last cancelled.
-    cancelled_at: Millis,
+    moves_cancelled_at: Millis,
 }
 
 /// A failover's next action.
@@ -177,7 +177,7 @@ impl LeaderState {
             failovers: BTreeMap::new(),
             requests: Vec::new(),
             last_requests: BTreeMap::new(),
-            cancelled_at: Millis(0),
+            moves_cancelled_at: Millis(0),
         }
     }
 
@@ -264,7 +264,7 @@ impl LeaderState {
     }
 
     /// Cancels the moves of shards stuck in failover. A new epoch would cancel them, but a shard
-    /// without a successor never gets one.
+    /// without a successor never reaches a new epoch.
     fn cancel_stuck_moves(
         &mut self,
         now: Millis,
@@ -272,7 +272,7 @@ impl LeaderState {
         last_id: &mut u64,
         effects: &mut Vec<SentinelEffect>,
     ) {
-        if now.since(self.cancelled_at) < PROPOSAL_TIMEOUT {
+        if now.since(self.moves_cancelled_at) < PROPOSAL_TIMEOUT {
             return;
         }
         let is_stuck = |shard| {
@@ -285,7 +285,7 @@ impl LeaderState {
                 *last_id += 1;
                 effects
                     .push(SentinelEffect::Propose(ProposalId(*last_id), Entry::CancelMove { id }));
-                self.cancelled_at = now;
+                self.moves_cancelled_at = now;
             }
         }
     }
@@ -305,7 +305,7 @@ impl LeaderState {
         if view.is_down(shard) {
             publish_master(effects, "+try-failover", view.topology, shard, "");
             self.failovers.insert(shard.id, Failover::new(now, shard.epoch, Reason::Down));
-        } else if epoch_is_over(now, view, shard) && view.is_reachable(now, shard.master) {
+        } else if must_end_epoch(now, view, shard) && view.is_reachable(now, shard.master) {
             self.failovers.insert(shard.id, Failover::new(now, shard.epoch, Reason::Confirm));
         }
     }
@@ -355,7 +355,7 @@ impl LeaderState {
     }
 }
 
-/// The member that a takeover names, if only a forced promotion can make it master.
+/// Returns the target of a `TAKEOVER` request, if it needs a forced promotion.
 fn forced_takeover_target(
     view: &LeaderView<'_>,
     shard: &Shard,
@@ -363,15 +363,16 @@ fn forced_takeover_target(
 ) -> Option<NodeId> {
     let member = view.member_of(request.to?)?;
     let is_eligible = shard.in_sync.members.contains(&member) && view.priority(member.node) > 0;
-    let is_outside = !is_eligible && member != shard.master && shard.members.contains(&member.node);
+    let needs_force =
+        !is_eligible && member != shard.master && shard.members.contains(&member.node);
     let is_possible = view.features.includes(Features::FORCED_PROMOTION);
-    (request.mode == FailoverMode::Takeover && is_outside && is_possible).then_some(member.node)
+    (request.mode == FailoverMode::Takeover && needs_force && is_possible).then_some(member.node)
 }
 
 /// Whether the epoch must end even if its master is alive: a sentinel that can reach the master has
-/// revoked it, or a reachable member has promised a newer one.
-fn epoch_is_over(now: Millis, view: &LeaderView<'_>, shard: &Shard) -> bool {
-    if planted(Plant::PreparedForEver) {
+/// revoked the epoch, or a reachable member has promised a newer epoch.
+fn must_end_epoch(now: Millis, view: &LeaderView<'_>, shard: &Shard) -> bool {
+    if planted(Plant::PrepareNeverResolved) {
         return false;
     }
     let promised = |node: &NodeId| {
@@ -389,7 +390,7 @@ fn epoch_is_over(now: Millis, view: &LeaderView<'_>, shard: &Shard) -> bool {
 /// replicas whose link is up qualify.
 fn best_replica(now: Millis, view: &LeaderView<'_>, shard: &Shard) -> Option<NodeId> {
     let master_reachable = view.is_reachable(now, shard.master);
-    let history = |member: &&Member| {
+    let position_of = |member: &&Member| {
         let beat = view.nodes.get(&member.node).and_then(|watched| watched.heartbeat.as_ref());
         beat.filter(|beat| beat.link == LinkState::Up || !master_reachable).map(|beat| beat.history)
     };
@@ -397,14 +398,14 @@ fn best_replica(now: Millis, view: &LeaderView<'_>, shard: &Shard) -> Option<Nod
         member.node != shard.master.node
             && view.is_reachable(now, **member)
             && view.priority(member.node) > 0
-            && history(member).is_some()
+            && position_of(member).is_some()
     };
     shard
         .in_sync
         .members
         .iter()
         .filter(eligible)
-        .max_by_key(|member| (history(member), std::cmp::Reverse(view.priority(member.node))))
+        .max_by_key(|member| (position_of(member), std::cmp::Reverse(view.priority(member.node))))
         .map(|member| member.node)
 }
 
@@ -507,12 +508,13 @@ impl Failover {
     ) -> Decision {
         let consent =
             self.replies.get(&shard.master.node).filter(|p| p.from == shard.master).copied();
-        let ready = self.replies.get(&to).copied().filter(|p| view.member_of(to) == Some(p.from));
-        if let (Some(consent), Some(ready)) = (consent, ready) {
-            let caught_up = ready.history >= consent.history;
-            let member = shard.in_sync.members.contains(&ready.from);
-            return if caught_up && member {
-                Decision::Commit(ready.from, PromotionBasis::Consent)
+        let successor =
+            self.replies.get(&to).copied().filter(|p| view.member_of(to) == Some(p.from));
+        if let (Some(consent), Some(successor)) = (consent, successor) {
+            let caught_up = successor.history >= consent.history;
+            let is_in_sync = shard.in_sync.members.contains(&successor.from);
+            return if caught_up && is_in_sync {
+                Decision::Commit(successor.from, PromotionBasis::Consent)
             } else {
                 Decision::Commit(shard.master, PromotionBasis::Confirmed)
             };
@@ -566,17 +568,17 @@ impl Failover {
         if !self.all_replied(now, view, shard) && now.since(since) < REPLIES_TIMEOUT {
             return Decision::Wait;
         }
-        let best = self.best(view, shard, &candidates);
+        let best = self.best_candidate(view, shard, &candidates);
         if best.from == shard.master || plant_confirms_by_offset(view, shard, &best) {
             return Decision::Commit(best.from, PromotionBasis::Confirmed);
         }
         if shard.phase == Phase::New {
             return Decision::Commit(best.from, PromotionBasis::NeverServed);
         }
-        let gone = view.count_votes(shard, |vote| vote.gone) >= view.majority()
+        let master_exited = view.count_votes(shard, |vote| vote.gone) >= view.majority()
             && !view.topology.timing.fencing_strict
             && saw_master_exit(view, &best, self.epoch);
-        match (restarted, gone, lease_expired) {
+        match (restarted, master_exited, lease_expired) {
             (true, _, true) => Decision::Commit(best.from, PromotionBasis::AllRestarted),
             (false, true, _) => Decision::Commit(best.from, PromotionBasis::Gone),
             (false, false, true) => Decision::Commit(best.from, PromotionBasis::RanOut),
@@ -584,24 +586,24 @@ impl Failover {
         }
     }
 
-    /// Selects a member outside the in-sync set: the one named by an operator or, after a delay,
-    /// one with the best copy or `stale-replica-failover`. It has made no promise, so the master's
-    /// lease from other replicas must expire first.
+    /// Selects a member outside the in-sync set: the operator's choice or, after a delay, a member
+    /// with the most data or with `stale-replica-failover`. Such a member has made no promise, so
+    /// the master's lease from other replicas must expire first.
     fn choose_forced(&self, now: Millis, view: &LeaderView<'_>, shard: &Shard) -> Decision {
         let timing = &view.topology.timing;
         let may_be_forced = |reply: &Prepared| {
             let node = reply.from.node;
             let beat = view.nodes.get(&node).and_then(|watched| watched.heartbeat.as_ref());
             let accepts_loss = beat.is_some_and(|beat| beat.stale_failover);
-            view.priority(node) > 0 && (accepts_loss || self.has_best_copy(now, view, shard, reply))
+            view.priority(node) > 0 && (accepts_loss || self.has_most_data(now, view, shard, reply))
         };
-        let (wait, named) = match self.reason {
+        let (wait, requested_node) = match self.reason {
             Reason::Takeover { to } => (timing.promise(), Some(to)),
             Reason::Down => (timing.down_after + timing.down_after, None),
             _ => return Decision::Wait,
         };
         let is_eligible = |reply: &&Prepared| {
-            named.map_or_else(|| may_be_forced(reply), |to| reply.from.node == to)
+            requested_node.map_or_else(|| may_be_forced(reply), |to| reply.from.node == to)
         };
         let candidates: Vec<Prepared> =
             self.valid_replies(view, shard).filter(is_eligible).copied().collect();
@@ -615,19 +617,19 @@ impl Failover {
         {
             return Decision::Wait;
         }
-        Decision::Commit(self.best(view, shard, &candidates).from, PromotionBasis::Forced)
+        Decision::Commit(self.best_candidate(view, shard, &candidates).from, PromotionBasis::Forced)
     }
 
-    /// Whether a restarted in-sync member has all of the set's surviving data: every other member
-    /// has reported no more, or has lost its directory.
-    fn has_best_copy(
+    /// Whether a restarted in-sync member has all surviving data: no other member has reported a
+    /// later write, and every in-sync member has replied or lost its directory.
+    fn has_most_data(
         &self,
         now: Millis,
         view: &LeaderView<'_>,
         shard: &Shard,
         candidate: &Prepared,
     ) -> bool {
-        let (set, replies) = (&shard.in_sync.members, || self.valid_replies(view, shard));
+        let (in_sync, replies) = (&shard.in_sync.members, || self.valid_replies(view, shard));
         let is_accounted_for = |member: &Member| {
             replies().any(|reply| reply.from.node == member.node)
                 || view.is_replaced(now, member.node)
@@ -637,12 +639,12 @@ impl Failover {
             let beat =
                 view.nodes.get(&reply.from.node).and_then(|watched| watched.heartbeat.as_ref());
             let beat =
-                beat.filter(|beat| set.contains(&beat.from) && beat.history == reply.history);
-            beat.map_or(reply.history, |beat| History { offset: beat.written, ..beat.history })
+                beat.filter(|beat| in_sync.contains(&beat.from) && beat.history == reply.history);
+            beat.map_or(reply.history, |beat| ReplPosition { offset: beat.written, ..beat.history })
         };
-        set.iter().any(|member| member.node == candidate.from.node)
+        in_sync.iter().any(|member| member.node == candidate.from.node)
             && candidate.history.offset > ReplOffset(0)
-            && set.iter().all(is_accounted_for)
+            && in_sync.iter().all(is_accounted_for)
             && replies().all(|reply| last_write(reply) <= candidate.history)
     }
 
@@ -660,8 +662,8 @@ impl Failover {
     }
 
     /// Returns the in-sync members that have not restarted (rule 4). If all have restarted and
-    /// replied, returns every node that replied: a replica that had not yet joined the set may have
-    /// more data than they recovered from disk.
+    /// replied, returns every node that replied, and `true`: a replica that was not yet in sync may
+    /// have more data than the in-sync members recovered from disk.
     fn candidates(&self, view: &LeaderView<'_>, shard: &Shard) -> (Vec<Prepared>, bool) {
         let is_electable =
             |reply: &&Prepared| view.priority(reply.from.node) > 0 || reply.from == shard.master;
@@ -671,11 +673,11 @@ impl Failover {
                 false,
             );
         }
-        let set = &shard.in_sync.members;
+        let in_sync = &shard.in_sync.members;
         let mut unrestarted: Vec<Prepared> = self
             .valid_replies(view, shard)
             .filter(|reply| {
-                is_candidate(set, reply.from) || plant_confirms_by_offset(view, shard, reply)
+                is_candidate(in_sync, reply.from) || plant_confirms_by_offset(view, shard, reply)
             })
             .filter(is_electable)
             .copied()
@@ -690,21 +692,22 @@ impl Failover {
         let replies: Vec<Prepared> = self
             .valid_replies(view, shard)
             .filter(|reply| {
-                is_electable(reply) || set.iter().any(|member| member.node == reply.from.node)
+                is_electable(reply) || in_sync.iter().any(|member| member.node == reply.from.node)
             })
             .copied()
             .collect();
-        let all = set.iter().all(|member| {
+        let all_restarted = in_sync.iter().all(|member| {
             replies
                 .iter()
                 .any(|a| a.from.node == member.node && a.from.incarnation > member.incarnation)
         });
-        if !all {
+        if !all_restarted {
             return (Vec::new(), false);
         }
-        // An AOF written by version 0.2 has no offset after a crash. Such an in-sync member has
-        // more data than a replica outside the set.
-        let is_member = |reply: &Prepared| set.iter().any(|member| member.node == reply.from.node);
+        // An AOF written by version 0.2 has no offset after a crash. Such an in-sync member still
+        // has more data than an out-of-sync replica.
+        let is_member =
+            |reply: &Prepared| in_sync.iter().any(|member| member.node == reply.from.node);
         let unknown = replies
             .iter()
             .filter(|reply| is_member(reply) && reply.history.offset == ReplOffset(0));
@@ -718,7 +721,12 @@ impl Failover {
 
     /// Ranks candidates by last epoch and offset (rule 5). Ties go to the old master, then by
     /// priority, then to the old master's zone.
-    fn best(&self, view: &LeaderView<'_>, shard: &Shard, candidates: &[Prepared]) -> Prepared {
+    fn best_candidate(
+        &self,
+        view: &LeaderView<'_>,
+        shard: &Shard,
+        candidates: &[Prepared],
+    ) -> Prepared {
         if let Reason::Forced { to: Some(to) } = self.reason
             && let Some(wanted) = candidates.iter().find(|reply| reply.from.node == to)
         {
@@ -754,21 +762,22 @@ impl Failover {
         if let Some(node) = view.topology.nodes.get(&to.node).filter(|_| to != shard.master) {
             publish(effects, "+promoted-slave", instance(view.topology, shard, node));
         }
-        let cut = self.cut(view, shard, to, basis);
-        let entry = Entry::Promote { shard: shard.id, epoch: self.epoch, to, basis, cut };
+        let divergence = self.divergence(view, shard, to, basis);
+        let entry =
+            Entry::Promote { shard: shard.id, epoch: self.epoch, to, basis, cut: divergence };
         effects.push(SentinelEffect::Propose(id, entry));
     }
 
-    /// The part of the old master's history that the new one lacks. Exact if the old master has
-    /// replied that it halted; otherwise a lower bound from its last heartbeat and the other
+    /// Returns the range of the old master's log that the new master lacks. Exact if the old master
+    /// has replied that it halted; otherwise a lower bound from its last heartbeat and the other
     /// replicas' offsets.
-    fn cut(
+    fn divergence(
         &self,
         view: &LeaderView<'_>,
         shard: &Shard,
         to: Member,
         basis: PromotionBasis,
-    ) -> Option<Cut> {
+    ) -> Option<DivergencePoint> {
         if to == shard.master || basis == PromotionBasis::NeverServed {
             return None;
         }
@@ -776,20 +785,24 @@ impl Failover {
         let taken = shard.common_offset(new.history.epoch, new.history.offset);
         let old = self.replies.get(&shard.master.node).filter(|old| old.from == shard.master);
         if let Some(old) = old.filter(|old| old.was_master) {
-            return Some(Cut { taken, end: old.history.offset.max(taken), exact: true });
+            return Some(DivergencePoint {
+                taken,
+                end: old.history.offset.max(taken),
+                exact: true,
+            });
         }
         // An AOF written by version 0.2 has no replication offset after a crash.
         if new.history.epoch > Epoch(0) && new.history.offset == ReplOffset(0) {
-            return Some(Cut { taken, end: taken, exact: false });
+            return Some(DivergencePoint { taken, end: taken, exact: false });
         }
-        let master_offsets =
+        let last_reported =
             view.master_offsets.get(&shard.id).filter(|(epoch, _)| *epoch == shard.epoch);
         let same_epoch = self.replies.values().filter(|reply| reply.history.epoch == shard.epoch);
         let end = same_epoch
             .map(|reply| reply.history.offset)
-            .chain(master_offsets.map(|(_, offset)| *offset))
+            .chain(last_reported.map(|(_, offset)| *offset))
             .fold(taken, ReplOffset::max);
-        Some(Cut { taken, end, exact: false })
+        Some(DivergencePoint { taken, end, exact: false })
     }
 }
 
@@ -800,15 +813,20 @@ fn acks_expired(view: &LeaderView<'_>, shard: &Shard) -> bool {
 }
 
 /// Rule 5: the epoch of the last entry takes precedence over the offset.
-fn comparison_key(history: History) -> History {
-    if planted(Plant::LongestWins) { History { epoch: Epoch(0), ..history } } else { history }
+fn comparison_key(position: ReplPosition) -> ReplPosition {
+    if planted(Plant::HighestOffsetWins) {
+        ReplPosition { epoch: Epoch(0), ..position }
+    } else {
+        position
+    }
 }
 
 /// Rule 4: membership is per incarnation.
-fn is_candidate(set: &BTreeSet<Member>, candidate: Member) -> bool {
-    set.contains(&candidate)
-        || planted(Plant::SetEnlargedByLeader)
-        || (planted(Plant::MemberByName) && set.iter().any(|member| member.node == candidate.node))
+fn is_candidate(in_sync: &BTreeSet<Member>, candidate: Member) -> bool {
+    in_sync.contains(&candidate)
+        || planted(Plant::PromotesAnyReplica)
+        || (planted(Plant::IgnoresIncarnation)
+            && in_sync.iter().any(|member| member.node == candidate.node))
 }
 
 /// Planted bug: confirms a restarted master if it has the highest offset last reported by any other

@@ -53,14 +53,14 @@ pub struct SentinelMachine {
     /// The highest revoked epoch per shard. `durable` is the copy on disk (rule 1).
     revoked: Revocations,
     durable: Revocations,
-    persisting: Option<(PersistId, Revocations)>,
+    pending_persist: Option<(PersistId, Revocations)>,
     /// For each shard, the expiry time of our last acknowledgement. Missing shards count from
     /// startup (rule 2).
     ack_expiry: BTreeMap<ShardId, Millis>,
-    started: Millis,
+    started_at: Millis,
     /// When the group's voters last changed; zero if they never have.
     voters_changed_at: Millis,
-    /// Votes of all sentinels, in their shard's present epoch.
+    /// The votes of all sentinels for each shard's current epoch.
     votes: BTreeMap<ShardId, BTreeMap<SentinelId, Vote>>,
     /// Shards for which `+odown` has been published.
     odown: BTreeSet<ShardId>,
@@ -69,18 +69,19 @@ pub struct SentinelMachine {
     /// New masters with no observed write yet, and the end offset of the last write before their
     /// promotion.
     awaiting_first_write: BTreeMap<ShardId, (Epoch, ReplOffset)>,
-    /// The last log index at startup. Replaying up to it produces no history events.
+    /// The last Raft log index at startup. Replaying up to this index adds no events to the cluster
+    /// history.
     log_end: u64,
     leader_state: Option<LeaderState>,
-    /// The last reported epoch and offset of each shard's master: a lower bound on its history if
-    /// it never reports again.
+    /// The last reported epoch and offset of each shard's master: a lower bound on the master's
+    /// final offset if it fails.
     master_offsets: MasterOffsets,
     /// The last saved copy of `master_offsets`.
     saved_offsets: MasterOffsets,
     save_offsets_at: Millis,
-    vote_at: Millis,
+    next_vote_at: Millis,
     vote_now: bool,
-    health_at: Millis,
+    next_health_at: Millis,
     /// The time of the last scan of all nodes.
     scanned_at: Millis,
     last_id: u64,
@@ -102,9 +103,9 @@ impl SentinelMachine {
             streams: BTreeMap::new(),
             durable: config.revoked.clone(),
             revoked: config.revoked,
-            persisting: None,
+            pending_persist: None,
             ack_expiry: BTreeMap::new(),
-            started: now,
+            started_at: now,
             voters_changed_at: Millis(0),
             votes: BTreeMap::new(),
             odown: BTreeSet::new(),
@@ -115,9 +116,9 @@ impl SentinelMachine {
             saved_offsets: config.master_offsets.clone(),
             master_offsets: config.master_offsets,
             save_offsets_at: now,
-            vote_at: now,
+            next_vote_at: now,
             vote_now: false,
-            health_at: now,
+            next_health_at: now,
             scanned_at: Millis(0),
             last_id: 0,
         }
@@ -135,7 +136,7 @@ impl SentinelMachine {
         self.detect_failures(now, effects);
         self.persist(effects);
         self.vote(now, effects);
-        self.lead(now, effects);
+        self.step_leader(now, effects);
         self.probe(now, effects);
         self.broadcast_health(now, effects);
         self.save_offsets(now, effects);
@@ -203,7 +204,7 @@ impl SentinelMachine {
                 loading: heartbeat.is_some_and(|beat| beat.link == LinkState::Syncing),
                 waiting: liveness == Liveness::Online
                     && masters.get(node).is_some_and(|id| {
-                        !heartbeat.is_some_and(|beat| serves(&self.topology.shards[id], beat))
+                        !heartbeat.is_some_and(|beat| is_serving(&self.topology.shards[id], beat))
                     }),
             }
         };
@@ -233,8 +234,8 @@ impl SentinelMachine {
     /// Detects a stall of this sentinel, so that the heartbeats it missed do not count against the
     /// nodes.
     fn detect_stall(&mut self, now: Millis) {
-        let longest = Millis(self.topology.timing.down_after.0 / 2);
-        if now.since(self.last_step) > longest {
+        let stall_threshold = Millis(self.topology.timing.down_after.0 / 2);
+        if now.since(self.last_step) > stall_threshold {
             self.listening_since = now;
         }
         self.last_step = now;
@@ -265,13 +266,15 @@ impl SentinelMachine {
                     leader_state.on_proposed(now, id, &outcome);
                 }
             }
-            SentinelEvent::Probed(node, master_offsets) => {
+            SentinelEvent::Probed(node, is_reachable) => {
                 if let Some(watched) = self.nodes.get_mut(&node) {
-                    watched.on_probed(master_offsets);
+                    watched.on_probed(is_reachable);
                 }
             }
             SentinelEvent::Persisted(id) => {
-                if let Some((_, revoked)) = self.persisting.take_if(|(pending, _)| *pending == id) {
+                if let Some((_, revoked)) =
+                    self.pending_persist.take_if(|(pending, _)| *pending == id)
+                {
                     self.durable = revoked;
                     self.vote_now = true;
                 }
@@ -373,17 +376,17 @@ impl SentinelMachine {
         self.track_master_offset(&beat);
         let delay = self.health_delay();
         if let Some(watched) = self.nodes.get_mut(&node) {
-            let served = |beat: &Heartbeat| beat.serving.then_some(beat.epoch);
-            if watched.heartbeat.as_ref().and_then(served) != served(&beat) {
-                self.health_at = self.health_at.min(now + delay);
+            let serving_epoch = |beat: &Heartbeat| beat.serving.then_some(beat.epoch);
+            if watched.heartbeat.as_ref().and_then(serving_epoch) != serving_epoch(&beat) {
+                self.next_health_at = self.next_health_at.min(now + delay);
             }
             watched.on_heartbeat(now, beat);
         }
     }
 
-    /// The one place where a lease is acknowledged (rules 1 and 4): only to a master, in an epoch
-    /// above every revoked one and not below the applied one. The acknowledgement is a promise that
-    /// counts from this receipt (rule 2).
+    /// The only place that grants a lease (rules 1 and 4): only to a master, in an epoch above all
+    /// revoked epochs and not below the topology's. The acknowledgement is a promise, measured from
+    /// the heartbeat's arrival (rule 2).
     ///
     /// A non-voter (one with a new disk that has not rejoined yet) promises nothing: it may replace
     /// a sentinel that had revoked the epoch, and would create a false majority.
@@ -499,8 +502,9 @@ impl SentinelMachine {
         }
     }
 
-    /// A majority of the new voters may not overlap with one that has just acknowledged, so after a
-    /// membership change every voter acts as if it had acknowledged at that time (rule 2).
+    /// Handles a leader or voter change. A majority of the new voters may not overlap with the
+    /// majority that last granted a lease, so after a membership change every voter acts as if it
+    /// had just granted a lease (rule 2).
     fn on_leader(&mut self, now: Millis, leader: Option<SentinelId>, voters: BTreeSet<SentinelId>) {
         if !self.voters.is_empty() && self.voters != voters {
             self.voters_changed_at = now;
@@ -531,7 +535,7 @@ impl SentinelMachine {
             if old.epoch < shard.epoch {
                 publish_new_epoch(effects, (&before, old), (&topology, shard));
                 self.awaiting_serve.insert(shard.id, shard.epoch);
-                self.health_at = self.health_at.min(now + self.health_delay());
+                self.next_health_at = self.next_health_at.min(now + self.health_delay());
                 // A new epoch resets the down state.
                 self.odown.remove(&shard.id);
             }
@@ -554,9 +558,9 @@ impl SentinelMachine {
         self.awaiting_serve.retain(|id, _| topology.shards.contains_key(id));
         self.odown.retain(|id| topology.shards.contains_key(id));
         // During log replay at startup, the saved offsets are ahead of the topology.
-        let is_gone =
+        let is_removed =
             |id: &ShardId| before.shards.contains_key(id) && !topology.shards.contains_key(id);
-        self.master_offsets.retain(|id, _| !is_gone(id));
+        self.master_offsets.retain(|id, _| !is_removed(id));
         for node in topology.nodes.values() {
             self.nodes.entry(node.id).or_insert_with(|| WatchedNode::new(now, node.incarnation));
         }
@@ -580,7 +584,7 @@ impl SentinelMachine {
         let events = changes(before, &self.topology, is_down);
         effects.extend(events.into_iter().map(SentinelEffect::RecordEvent));
         for shard in self.topology.shards.values() {
-            let takeover = shard.last_takeover().filter(|takeover| takeover.epoch == shard.epoch);
+            let takeover = shard.last_promotion().filter(|takeover| takeover.epoch == shard.epoch);
             let old = before.shards.get(&shard.id);
             if let Some(takeover) = takeover.filter(|_| old.is_some_and(|o| o.epoch < shard.epoch))
             {
@@ -600,10 +604,10 @@ impl SentinelMachine {
                 .entry(node.id)
                 .or_insert_with(|| WatchedNode::new(now, node.incarnation));
             let down = watched.is_timed_out(now, listening_since, &topology.timing)
-                || watched.is_gone(now, &topology.timing);
+                || watched.has_exited(now, &topology.timing);
             if down != watched.sdown {
                 watched.sdown = down;
-                self.health_at = now;
+                self.next_health_at = now;
                 effects.push(SentinelEffect::RecordEvent(reachability_event(
                     node,
                     topology.shard_of(node.id),
@@ -639,7 +643,7 @@ impl SentinelMachine {
     }
 
     fn persist(&mut self, effects: &mut Vec<SentinelEffect>) {
-        let submitted = self.persisting.as_ref().map_or(&self.durable, |(_, revoked)| revoked);
+        let submitted = self.pending_persist.as_ref().map_or(&self.durable, |(_, revoked)| revoked);
         if *submitted != self.revoked {
             for (id, epoch) in &self.revoked {
                 let shard = self.topology.shards.get(id).filter(|shard| shard.epoch == *epoch);
@@ -649,7 +653,7 @@ impl SentinelMachine {
             }
             self.last_id += 1;
             let id = PersistId(self.last_id);
-            self.persisting = Some((id, self.revoked.clone()));
+            self.pending_persist = Some((id, self.revoked.clone()));
             effects.push(SentinelEffect::Persist(id, self.revoked.clone()));
         }
     }
@@ -661,10 +665,10 @@ impl SentinelMachine {
             return;
         }
         let topology = Arc::clone(&self.topology);
-        let due = now >= self.vote_at || self.vote_now;
+        let due = now >= self.next_vote_at || self.vote_now;
         let mut own_votes = Vec::new();
         for shard in topology.shards.values() {
-            if self.votable().get(&shard.id) >= Some(&shard.epoch) {
+            if self.durable_revocations().get(&shard.id) >= Some(&shard.epoch) {
                 let vote = self.my_vote(now, shard);
                 let known = self.votes.get(&shard.id).and_then(|votes| votes.get(&self.id));
                 // Send changes that matter to the leader immediately.
@@ -679,7 +683,7 @@ impl SentinelMachine {
         }
         if due {
             self.vote_now = false;
-            self.vote_at = now + topology.timing.heartbeat;
+            self.next_vote_at = now + topology.timing.heartbeat;
         }
         for vote in own_votes {
             let durable = self.durable.get(&vote.shard).copied().unwrap_or_default();
@@ -692,7 +696,7 @@ impl SentinelMachine {
     }
 
     /// Rule 1: the durable revocations, the only ones that may be voted on.
-    fn votable(&self) -> &Revocations {
+    fn durable_revocations(&self) -> &Revocations {
         if planted(Plant::RevocationNotDurable) { &self.revoked } else { &self.durable }
     }
 
@@ -706,11 +710,14 @@ impl SentinelMachine {
 
     /// Rule 2: the expiry time of promises unknown to this process: its own from before a restart,
     /// and those of other sentinels from before a membership change.
-    fn unknown_promises_end(&self) -> Millis {
+    fn unknown_promise_expiry(&self) -> Millis {
         let promise = self.topology.timing.promise();
-        let since_start =
-            if planted(Plant::SentinelStartsFree) { Millis(0) } else { self.started + promise };
-        if self.voters_changed_at == Millis(0) || planted(Plant::VotersChangeAtOnce) {
+        let since_start = if planted(Plant::SentinelSkipsStartupWait) {
+            Millis(0)
+        } else {
+            self.started_at + promise
+        };
+        if self.voters_changed_at == Millis(0) || planted(Plant::NoVoterChangeWait) {
             return since_start;
         }
         since_start.max(self.voters_changed_at + promise)
@@ -719,11 +726,11 @@ impl SentinelMachine {
     fn my_vote(&self, now: Millis, shard: &Shard) -> Vote {
         let timing = &self.topology.timing;
         let known = self.ack_expiry.get(&shard.id).copied().unwrap_or_default();
-        let until = known.max(self.unknown_promises_end());
+        let until = known.max(self.unknown_promise_expiry());
         let watched = self.nodes.get(&shard.master.node);
         let incarnation = shard.master.incarnation;
         let has_exited = |watched: &WatchedNode| {
-            watched.incarnation > incarnation || watched.is_gone(now, timing)
+            watched.incarnation > incarnation || watched.has_exited(now, timing)
         };
         Vote {
             shard: shard.id,
@@ -745,7 +752,7 @@ impl SentinelMachine {
         let down = votes.values().filter(is_down_vote).count();
         let quorum = self.voters.len() / 2 + 1;
         if down >= quorum && self.odown.insert(shard.id) {
-            self.health_at = Millis(0);
+            self.next_health_at = Millis(0);
             let quorum = format!(" #quorum {down}/{quorum}");
             publish_master(effects, "+odown", &self.topology, shard, &quorum);
             if let Some(node) = self.topology.nodes.get(&shard.master.node) {
@@ -760,7 +767,7 @@ impl SentinelMachine {
         }
     }
 
-    fn lead(&mut self, now: Millis, effects: &mut Vec<SentinelEffect>) {
+    fn step_leader(&mut self, now: Millis, effects: &mut Vec<SentinelEffect>) {
         let Some(leader_state) = &mut self.leader_state else { return };
         let view = LeaderView {
             me: self.id,
@@ -795,12 +802,11 @@ impl SentinelMachine {
     }
 
     fn broadcast_health(&mut self, now: Millis, effects: &mut Vec<SentinelEffect>) {
-        if now < self.health_at {
+        if now < self.next_health_at {
             return;
         }
-        let hundreds =
-            (self.topology.nodes.len() as u64).div_ceil(NODES_PER_HEALTH_INTERVAL).max(1);
-        self.health_at = now + Millis(HEALTH_INTERVAL.0 * hundreds);
+        let scale = (self.topology.nodes.len() as u64).div_ceil(NODES_PER_HEALTH_INTERVAL).max(1);
+        self.next_health_at = now + Millis(HEALTH_INTERVAL.0 * scale);
         let health = Arc::new(self.health());
         for &node in self.streams.values() {
             effects.push(SentinelEffect::ToNode(node, ToNode::Health(Arc::clone(&health))));
@@ -808,15 +814,15 @@ impl SentinelMachine {
     }
 }
 
-/// Builds the event for a reachability change. `absence` is the time unreachable and whether the
+/// Builds the event for a reachability change. `downtime` is the time unreachable and whether the
 /// connection was closed; `None` means reachable again.
 fn reachability_event(
     node: &Node,
     shard: Option<&Shard>,
-    absence: Option<(Millis, bool)>,
+    downtime: Option<(Millis, bool)>,
 ) -> ClusterEvent {
     let name = address(node);
-    let event = match absence {
+    let event = match downtime {
         None => ClusterEvent::new(EventKind::Heard, format!("{name} is reachable again")),
         Some((time, is_closed)) => {
             let text = if is_closed {
@@ -838,8 +844,8 @@ fn revoked(topology: &Topology, shard: &Shard) -> ClusterEvent {
     ClusterEvent::new(EventKind::Revoked, text).with_address(name).with_shard(shard)
 }
 
-/// Whether this heartbeat shows the shard's master serving in the shard's epoch, or in one that is not known here yet.
-fn serves(shard: &Shard, beat: &Heartbeat) -> bool {
+/// Whether this heartbeat shows the shard's master serving in the shard's epoch or a newer epoch.
+fn is_serving(shard: &Shard, beat: &Heartbeat) -> bool {
     beat.serving && beat.epoch >= shard.epoch
 }
 
@@ -847,16 +853,16 @@ fn serves(shard: &Shard, beat: &Heartbeat) -> bool {
 fn is_above_revoked(epoch: Epoch, revoked: Epoch) -> bool {
     epoch > revoked
         || planted(Plant::AckRevoked)
-        || (planted(Plant::NotEqualForGreater) && epoch != revoked)
+        || (planted(Plant::RevokesExactEpochOnly) && epoch != revoked)
 }
 
 /// Rule 4: whether the sender is the incarnation that the log made master, or is in an epoch not
 /// yet known here.
 fn is_appointed_master(shard: &Shard, beat: &Heartbeat) -> bool {
-    beat.epoch > shard.epoch || shard.master == beat.from || planted(Plant::RestartedMasterGoesOn)
+    beat.epoch > shard.epoch || shard.master == beat.from || planted(Plant::RestartKeepsMasterRole)
 }
 
 /// Rule 4: whether a restart ends a master's term.
 fn restart_ends_term() -> bool {
-    !planted(Plant::RestartedMasterGoesOn)
+    !planted(Plant::RestartKeepsMasterRole)
 }

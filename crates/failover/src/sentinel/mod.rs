@@ -106,9 +106,9 @@ pub enum SentinelEffect {
 /// A sentinel's view of a node, for `SENTINEL MASTERS` and similar commands.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeStatus {
-    /// The last heartbeat of its current incarnation, if any.
+    /// The last heartbeat from the node's current incarnation, if any.
     pub heartbeat: Option<Heartbeat>,
-    /// The time since that heartbeat, or since the sentinel started.
+    /// The time since the last heartbeat, or since the sentinel started.
     pub since_heartbeat: Millis,
     /// Whether a stream is open.
     pub connected: bool,
@@ -129,7 +129,7 @@ pub struct SentinelConfig {
     pub revoked: Revocations,
     /// The masters' saved offsets, if any.
     pub master_offsets: MasterOffsets,
-    /// The topology that its log holds so far.
+    /// The topology applied from the Raft log so far.
     pub topology: Arc<Topology>,
     /// The last log index at startup. Entries up to it are replays.
     pub log_end: u64,

@@ -11,7 +11,7 @@ use crate::message::Heartbeat;
 pub(super) struct WatchedNode {
     /// The newest known incarnation.
     pub(super) incarnation: Incarnation,
-    /// The time of its last heartbeat, or the start of monitoring.
+    /// The time of the node's last heartbeat, or the start of monitoring.
     pub(super) last_seen: Millis,
     pub(super) heartbeat: Option<Heartbeat>,
     pub(super) stream: Option<StreamId>,
@@ -27,7 +27,7 @@ pub(super) struct WatchedNode {
 struct ClosedStream {
     at: Millis,
     probed_at: Millis,
-    reached: bool,
+    probe_connected: bool,
 }
 
 impl WatchedNode {
@@ -63,13 +63,14 @@ impl WatchedNode {
         true
     }
 
-    /// The stream ended: a probe is due at once.
+    /// Records that a stream closed. Returns true if it was the current stream, so that a probe is
+    /// due.
     pub(super) fn on_closed(&mut self, now: Millis, stream: StreamId) -> bool {
         if self.stream != Some(stream) {
             return false;
         }
         self.stream = None;
-        self.closed = Some(ClosedStream { at: now, probed_at: now, reached: false });
+        self.closed = Some(ClosedStream { at: now, probed_at: now, probe_connected: false });
         true
     }
 
@@ -80,7 +81,7 @@ impl WatchedNode {
 
     pub(super) fn on_probed(&mut self, reached: bool) {
         if let Some(closed) = &mut self.closed {
-            closed.reached = reached;
+            closed.probe_connected = reached;
         }
     }
 
@@ -92,11 +93,13 @@ impl WatchedNode {
 
     /// Whether to probe again: the last probe connected, but no stream has been opened.
     pub(super) fn probe_due(&mut self, now: Millis, timing: &Timing) -> bool {
-        let pause = Millis((self.reconnect_wait(timing).0 / 2).max(1));
+        let probe_interval = Millis((self.reconnect_wait(timing).0 / 2).max(1));
         match &mut self.closed {
-            Some(closed) if closed.reached && now.since(closed.probed_at) >= pause => {
+            Some(closed)
+                if closed.probe_connected && now.since(closed.probed_at) >= probe_interval =>
+            {
                 closed.probed_at = now;
-                closed.reached = false;
+                closed.probe_connected = false;
                 true
             }
             _ => false,
@@ -105,12 +108,12 @@ impl WatchedNode {
 
     /// Whether the process is known to have exited: its stream closed, no new one opened within the
     /// reconnect wait, and the last probe did not connect in time.
-    pub(super) fn is_gone(&self, now: Millis, timing: &Timing) -> bool {
-        let pause = Millis((self.reconnect_wait(timing).0 / 2).max(1));
+    pub(super) fn has_exited(&self, now: Millis, timing: &Timing) -> bool {
+        let probe_interval = Millis((self.reconnect_wait(timing).0 / 2).max(1));
         self.closed.as_ref().is_some_and(|closed| {
-            !closed.reached
+            !closed.probe_connected
                 && now.since(closed.at) >= self.reconnect_wait(timing)
-                && now.since(closed.probed_at) >= pause
+                && now.since(closed.probed_at) >= probe_interval
         })
     }
 

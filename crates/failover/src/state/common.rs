@@ -1,6 +1,6 @@
 //! Updates to cluster-wide state.
 
-use slotward_topology::{COMMON_BYTES_MAX, Common, CommonKind, Topology};
+use slotward_topology::{SHARED_STATE_BYTES_MAX, SharedState, SharedStateKind, Topology};
 
 use super::{ApplyResult, refused};
 use crate::entry::{Change, Rejected};
@@ -8,12 +8,12 @@ use crate::entry::{Change, Rejected};
 /// Replaces the middle of the payload, if `version` is current.
 pub(super) fn patch(
     topology: &mut Topology,
-    kind: CommonKind,
+    kind: SharedStateKind,
     version: u64,
     (prefix, suffix): (u64, u64),
     middle: &[u8],
 ) -> ApplyResult {
-    let old = topology.common(kind);
+    let old = topology.shared_state(kind);
     if old.version != version {
         return Err(Rejected::StaleCommon { kind, version: old.version });
     }
@@ -28,18 +28,18 @@ pub(super) fn patch(
 /// Replaces the payload, if `version` is current.
 pub(super) fn set(
     topology: &mut Topology,
-    kind: CommonKind,
+    kind: SharedStateKind,
     version: u64,
     payload: &[u8],
 ) -> ApplyResult {
-    let common = topology.common_mut(kind);
+    let common = topology.shared_state_mut(kind);
     if common.version != version {
         return Err(Rejected::StaleCommon { kind, version: common.version });
     }
-    if payload.len() > COMMON_BYTES_MAX {
+    if payload.len() > SHARED_STATE_BYTES_MAX {
         return refused(&format!("the {kind} are too long for a cluster"));
     }
-    *common = Common { version: version + 1, payload: payload.to_vec() };
+    *common = SharedState { version: version + 1, payload: payload.to_vec() };
     Ok(vec![Change::Common(kind)])
 }
 
@@ -50,18 +50,18 @@ mod tests {
 
     #[test]
     fn second_concurrent_update_is_rejected() {
-        for kind in CommonKind::ALL {
+        for kind in SharedStateKind::ALL {
             let mut topology = Topology::default();
             let mut change = |index, version, payload: &[u8]| {
                 let entry = Entry::SetCommon { kind, version, payload: payload.to_vec() };
                 let outcome = apply(&mut topology, index, &entry);
-                (outcome, topology.common(kind).clone())
+                (outcome, topology.shared_state(kind).clone())
             };
-            let first = Common { version: 1, payload: b"one".to_vec() };
+            let first = SharedState { version: 1, payload: b"one".to_vec() };
             assert_eq!(change(1, 0, b"one"), (Ok(vec![Change::Common(kind)]), first.clone()));
             let stale = Rejected::StaleCommon { kind, version: 1 };
             assert_eq!(change(2, 0, b"two"), (Err(stale), first.clone()));
-            let (outcome, common) = change(3, 1, &vec![0; COMMON_BYTES_MAX + 1]);
+            let (outcome, common) = change(3, 1, &vec![0; SHARED_STATE_BYTES_MAX + 1]);
             assert!(matches!(outcome, Err(Rejected::Refused(_))), "{outcome:?}");
             assert_eq!(common, first);
         }
@@ -73,14 +73,17 @@ mod tests {
         let old = [&a[..], b"xyz", &b].concat();
         for middle in [&b""[..], b"xyz", b"a", b"ab", b"longer than before"] {
             let mut topology = Topology::default();
-            set(&mut topology, CommonKind::Users, 0, &old).unwrap();
+            set(&mut topology, SharedStateKind::Users, 0, &old).unwrap();
             let payload = [&a[..], middle, &b].concat();
-            let whole =
-                Entry::SetCommon { kind: CommonKind::Users, version: 1, payload: payload.clone() };
+            let whole = Entry::SetCommon {
+                kind: SharedStateKind::Users,
+                version: 1,
+                payload: payload.clone(),
+            };
             let delta = whole.as_delta(&topology).expect("most of it stays");
             apply(&mut topology, 1, &delta).unwrap();
-            assert_eq!(topology.users, Common { version: 2, payload });
-            assert_eq!(topology.features_used, slotward_topology::Features::COMMON_DELTAS);
+            assert_eq!(topology.users, SharedState { version: 2, payload });
+            assert_eq!(topology.features_used, slotward_topology::Features::SHARED_STATE_DELTAS);
             assert!(matches!(apply(&mut topology, 2, &delta), Err(Rejected::StaleCommon { .. })));
         }
     }
@@ -88,6 +91,6 @@ mod tests {
     #[test]
     fn a_delta_that_does_not_fit_is_refused() {
         let mut topology = Topology::default();
-        assert!(patch(&mut topology, CommonKind::Users, 0, (u64::MAX, 1), b"").is_err());
+        assert!(patch(&mut topology, SharedStateKind::Users, 0, (u64::MAX, 1), b"").is_err());
     }
 }

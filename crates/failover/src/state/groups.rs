@@ -11,7 +11,7 @@
 //! it is claimed, and the log's management stops when it is released. So a registration in flight
 //! when a claim is dropped cannot create a second master beside one elected in the meantime.
 
-use slotward_topology::{FormerMaster, Member, NodeKind, Released, Topology};
+use slotward_topology::{FormerMaster, Member, NodeKind, ReleasedGroup, Topology};
 use slotward_types::{Epoch, NodeId};
 
 use super::{ApplyResult, create_shard, refused};
@@ -44,7 +44,8 @@ pub(super) fn register(topology: &mut Topology, new: &Registration) -> ApplyResu
     Ok(changes)
 }
 
-/// A node may not turn from a cluster node into a plain one, nor a plain group take a shard's name.
+/// Rejects a shard member that switches between cluster and plain mode, and a plain group with the
+/// name of a cluster shard.
 fn check_kind(topology: &Topology, new: &Registration) -> Result<(), Rejected> {
     if let Some(known) = topology.nodes.get(&new.member.node)
         && known.kind != new.kind
@@ -56,16 +57,16 @@ fn check_kind(topology: &Topology, new: &Registration) -> Result<(), Rejected> {
     if group.is_empty() {
         return refused("the group of a plain node needs a name");
     }
-    let taken = topology.shards.values().find(|shard| shard.name == *group);
+    let same_name = topology.shards.values().find(|shard| shard.name == *group);
     let plain = |node: &NodeId| topology.nodes.get(node).is_some_and(|node| !node.is_cluster());
-    if taken.is_some_and(|shard| !shard.members.iter().all(plain)) {
+    if same_name.is_some_and(|shard| !shard.members.iter().all(plain)) {
         return refused("a shard of the cluster has the group's name");
     }
     Ok(())
 }
 
-/// Removes a stale node registered at the same address, if it is in no shard and was never met.
-/// This happens when a node restarts with an empty directory.
+/// Removes a stale node registered at the same address, if it is in no shard and never joined
+/// through `CLUSTER MEET`. This happens when a node restarts with an empty directory.
 fn forget_stale_node(topology: &mut Topology, new: &Registration) -> Vec<Change> {
     let stale = topology
         .node_at(&new.host, new.port)
@@ -108,10 +109,10 @@ pub(super) fn claim(topology: &mut Topology, group: &str) -> ApplyResult {
 /// Releases a group and records its last master. That master continues without a lease, since no
 /// more promotions can happen, and the other nodes replicate it.
 pub(super) fn release(topology: &mut Topology, group: &str, epoch: Epoch) -> ApplyResult {
-    let named = topology.shards.values().find(|shard| shard.name == group);
-    let Some(shard) = named else {
+    let group_shard = topology.shards.values().find(|shard| shard.name == group);
+    let Some(shard) = group_shard else {
         return if topology.unmanaged.claimed.remove(group) {
-            topology.unmanaged.released.insert(group.to_owned(), Released::default());
+            topology.unmanaged.released.insert(group.to_owned(), ReleasedGroup::default());
             Ok(vec![Change::Group(group.to_owned())])
         } else if topology.unmanaged.released.contains_key(group) {
             Ok(Vec::new())
@@ -136,11 +137,11 @@ pub(super) fn release(topology: &mut Topology, group: &str, epoch: Epoch) -> App
     });
     topology.shards.remove(&id);
     topology.nodes.retain(|node, _| !members.contains(node));
-    topology.unmanaged.released.insert(group.to_owned(), Released { epoch, master });
-    let gone = members.into_iter().map(Change::NodeForgotten);
+    topology.unmanaged.released.insert(group.to_owned(), ReleasedGroup { epoch, master });
+    let removed_nodes = members.into_iter().map(Change::NodeForgotten);
     Ok([Change::ShardDissolved(id), Change::Group(group.to_owned())]
         .into_iter()
-        .chain(gone)
+        .chain(removed_nodes)
         .collect())
 }
 
@@ -158,7 +159,7 @@ pub(super) fn check_invariants(topology: &Topology) {
 mod tests {
     use std::collections::BTreeSet;
 
-    use slotward_topology::{ClientEndpoints, ShardId, Unmanaged};
+    use slotward_topology::{ClientEndpoints, ShardId, UnmanagedGroups};
     use slotward_types::Incarnation;
 
     use super::super::apply;
@@ -238,7 +239,7 @@ mod tests {
         log.apply(&claim()).unwrap();
         log.apply(&register(incarnation_of(3, 2))).unwrap();
         assert_eq!(log.0.plain_group("mymaster").unwrap().master, incarnation_of(3, 2));
-        assert_eq!(log.0.unmanaged, Unmanaged::default(), "it is taken over again");
+        assert_eq!(log.0.unmanaged, UnmanagedGroups::default(), "it is taken over again");
     }
 
     #[test]

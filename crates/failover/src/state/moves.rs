@@ -1,6 +1,9 @@
-//! Slot moves in the log (rule 11): a move names both shards' epochs, and ends with either.
+//! Slot moves in the Raft log (rule 11): a move records both shards' epochs, and is cancelled if
+//! either changes.
 
-use slotward_topology::{Arrival, MOVES_MAX, Member, Move, MoveId, Phase, SlotRanges, Topology};
+use slotward_topology::{
+    CommittedMove, MOVES_MAX, Member, Move, MoveId, Phase, SlotRanges, Topology,
+};
 use slotward_types::Epoch;
 
 use super::{ApplyResult, refused, registered_node, shard_at_epoch, shard_mut};
@@ -75,7 +78,7 @@ pub(super) fn commit(
     target.slots.extend(&slot_move.slots);
     shard_mut(topology, slot_move.source).slots.remove(&slot_move.slots);
     topology.moves.running.remove(&id);
-    let arrival = Arrival { shard: slot_move.target, slots: slot_move.slots };
+    let arrival = CommittedMove { shard: slot_move.target, slots: slot_move.slots };
     topology.moves.arrived.insert(id, arrival);
     Ok(vec![
         Change::MoveCommitted(id),
@@ -98,11 +101,11 @@ fn check_epochs(
     if !ends_with_epoch() {
         return Ok(());
     }
-    for (ours, theirs) in
+    for (expected, actual) in
         [(slot_move.source_epoch, source_epoch), (slot_move.target_epoch, target_epoch)]
     {
-        if ours != theirs {
-            return Err(Rejected::StaleEpoch(ours));
+        if expected != actual {
+            return Err(Rejected::StaleEpoch(expected));
         }
     }
     shard_at_epoch(topology, slot_move.source, source_epoch)?;
@@ -128,9 +131,9 @@ pub(super) fn cancel(topology: &mut Topology, id: MoveId) -> ApplyResult {
     cancelled.map_or(Err(Rejected::UnknownMove(id)), |_| Ok(vec![Change::MoveCancelled(id)]))
 }
 
-/// Runs after every entry. Cancels moves whose source or target epoch changed, and prunes arrival
-/// records of slots that have left their shard.
-pub(super) fn settle(topology: &mut Topology) -> Vec<Change> {
+/// Runs after every entry. Cancels moves whose source or target epoch changed, and prunes slots
+/// that have left their shard from the records of committed moves.
+pub(super) fn prune_stale(topology: &mut Topology) -> Vec<Change> {
     let mut cancelled = Vec::new();
     if ends_with_epoch() {
         let shards = &topology.shards;

@@ -32,19 +32,19 @@ pub(super) fn set_open(
         (OpenSlot::Importing(_), true) => {
             return refused(&format!("I'm already the owner of hash slot {slot}"));
         }
-        // It is about to hold keys, so only its in-sync set may be promoted.
+        // The shard is about to hold keys, so only its in-sync members may be promoted.
         (OpenSlot::Importing(_), false) => shard_mut(topology, id).phase = Phase::Served,
         (OpenSlot::Migrating(_), true) => {}
     }
     topology.moves.open.insert((id, slot), open);
-    // Count it as a move, so that nodes can detect an older topology (`Topology::is_behind`).
+    // Count this as a move, so that nodes can detect an older topology (`Topology::is_behind`).
     topology.moves.ever += 1;
     Ok(vec![Change::Slots(id)])
 }
 
 /// Runs after every entry. Ends a key-by-key migration when the slot changes owner or the other
 /// shard is removed.
-pub(super) fn close_settled(topology: &mut Topology) {
+pub(super) fn close_finished_migrations(topology: &mut Topology) {
     let shards = &topology.shards;
     topology.moves.open.retain(|(id, slot), open| {
         let (OpenSlot::Migrating(other) | OpenSlot::Importing(other)) = *open;
@@ -56,7 +56,7 @@ pub(super) fn close_settled(topology: &mut Topology) {
     });
 }
 
-/// Gives slots to a node, from any previous owner.
+/// Assigns slots to a node, removing them from any previous owner.
 pub(super) fn reassign(
     topology: &mut Topology,
     by: Member,

@@ -9,13 +9,13 @@ fn id(number: u8) -> NodeId {
     NodeId::from_bytes([number; 20])
 }
 
-fn run(number: u8, incarnation: u64) -> Member {
+fn member_at(number: u8, incarnation: u64) -> Member {
     Member { node: id(number), incarnation: Incarnation(incarnation) }
 }
 
 fn registration(number: u8, incarnation: u64, kind: NodeKind) -> Entry {
     Entry::Register(Registration {
-        member: run(number, incarnation),
+        member: member_at(number, incarnation),
         host: "127.0.0.1".to_owned(),
         port: 7000 + u16::from(number),
         cport: 17000 + u16::from(number),
@@ -67,15 +67,15 @@ impl Log {
     /// A served shard of three members, all in sync.
     fn shard_of_three() -> (Self, ShardId) {
         let mut log = Log::new(3);
-        log.ok(Entry::AddSlots { node: run(1, 1), slots: SlotRanges::full() });
+        log.ok(Entry::AddSlots { node: member_at(1, 1), slots: SlotRanges::full() });
         log.meet_all();
         for number in [2, 3] {
-            log.ok(Entry::Replicate { node: run(number, 1), master: id(1) });
+            log.ok(Entry::Replicate { node: member_at(number, 1), master: id(1) });
         }
         let shard = *log.0.shards.keys().next().unwrap();
-        log.ok(Entry::Serve { shard, epoch: Epoch(1), by: run(1, 1) });
-        let members = BTreeSet::from([run(1, 1), run(2, 1), run(3, 1)]);
-        let by = run(1, 1);
+        log.ok(Entry::Serve { shard, epoch: Epoch(1), by: member_at(1, 1) });
+        let members = BTreeSet::from([member_at(1, 1), member_at(2, 1), member_at(3, 1)]);
+        let by = member_at(1, 1);
         log.ok(Entry::SetInSync { shard, epoch: Epoch(1), version: 1, by, members });
         (log, shard)
     }
@@ -85,17 +85,17 @@ impl Log {
 fn redis_cli_creates_a_cluster() {
     let mut log = Log::new(6);
     for (number, start, end) in [(1, 0, 5460), (2, 5461, 10922), (3, 10923, 16383)] {
-        log.ok(Entry::AddSlots { node: run(number, 1), slots: ranges(start, end) });
+        log.ok(Entry::AddSlots { node: member_at(number, 1), slots: ranges(start, end) });
     }
     for number in 1..=6 {
         let epoch = Epoch(u64::from(number));
-        log.ok(Entry::SetConfigEpoch { node: run(number, 1), epoch });
+        log.ok(Entry::SetConfigEpoch { node: member_at(number, 1), epoch });
     }
     assert_eq!(log.0.visible_to(Some(id(2))).len(), 1, "alone until it is met");
     log.meet_all();
     assert_eq!(log.0.visible_to(Some(id(2))).len(), 6);
     for (replica, master) in [(4, 1), (5, 2), (6, 3)] {
-        log.ok(Entry::Replicate { node: run(replica, 1), master: id(master) });
+        log.ok(Entry::Replicate { node: member_at(replica, 1), master: id(master) });
     }
     let epochs: BTreeSet<Epoch> = log.0.shards.values().map(|shard| shard.epoch).collect();
     assert_eq!(epochs.len(), 3, "epochs come out distinct");
@@ -113,8 +113,8 @@ fn a_plain_group_forms_by_registering() {
         log.ok(registration(number, 1, plain()));
     }
     let shard = log.0.shard_named("mymaster").unwrap();
-    assert_eq!((shard.master, shard.members.len()), (run(1, 1), 3));
-    assert_eq!(shard.in_sync.members, BTreeSet::from([run(1, 1)]));
+    assert_eq!((shard.master, shard.members.len()), (member_at(1, 1), 3));
+    assert_eq!(shard.in_sync.members, BTreeSet::from([member_at(1, 1)]));
     let other = registration(4, 1, NodeKind::Plain { group: String::new() });
     assert!(log.apply(other).is_err(), "a group needs a name");
 }
@@ -126,27 +126,27 @@ fn invalid_client_requests_are_rejected() {
     let table = [
         (
             "slots that have an owner",
-            Entry::AddSlots { node: run(1, 1), slots: one() },
+            Entry::AddSlots { node: member_at(1, 1), slots: one() },
             "ERR Slot 0 is already busy",
         ),
         (
             "a replica takes no slots",
-            Entry::AddSlots { node: run(2, 1), slots: one() },
+            Entry::AddSlots { node: member_at(2, 1), slots: one() },
             "ERR not the master of this shard",
         ),
         (
             "an unregistered incarnation",
-            Entry::DelSlots { node: run(1, 2), slots: one() },
+            Entry::DelSlots { node: member_at(1, 2), slots: one() },
             "ERR this incarnation of the node is not registered",
         ),
         (
             "an owner of slots follows nobody",
-            Entry::Replicate { node: run(1, 1), master: id(2) },
+            Entry::Replicate { node: member_at(1, 1), master: id(2) },
             "ERR I can only replicate a master, not a replica.",
         ),
         (
             "itself",
-            Entry::Replicate { node: run(1, 1), master: id(1) },
+            Entry::Replicate { node: member_at(1, 1), master: id(1) },
             "ERR Can't replicate myself",
         ),
         ("its master", Entry::Forget { by: id(2), node: id(1) }, "ERR Can't forget my master!"),
@@ -173,36 +173,42 @@ fn stale_promotions_are_rejected() {
         Entry::Promote { shard, epoch, to, basis, cut }
     };
     let (mut log, shard) = Log::shard_of_three();
-    let unknown = promote(ShardId(9), Epoch(1), run(2, 1), PromotionBasis::RanOut);
+    let unknown = promote(ShardId(9), Epoch(1), member_at(2, 1), PromotionBasis::RanOut);
     assert_eq!(log.apply(unknown), Err(Rejected::UnknownShard));
     log.ok(registration(3, 2, NodeKind::Cluster));
     for (why, epoch, to, basis, want) in [
-        ("a stale epoch", 0, run(2, 1), PromotionBasis::RanOut, Rejected::StaleEpoch(Epoch(1))),
-        ("an earlier run", 1, run(3, 1), PromotionBasis::RanOut, Rejected::StaleIncarnation),
-        ("a restarted member", 1, run(3, 2), PromotionBasis::Gone, Rejected::NotInSync),
-        ("not the master", 1, run(2, 1), PromotionBasis::Confirmed, Rejected::NotInSync),
+        (
+            "a stale epoch",
+            0,
+            member_at(2, 1),
+            PromotionBasis::RanOut,
+            Rejected::StaleEpoch(Epoch(1)),
+        ),
+        ("an earlier run", 1, member_at(3, 1), PromotionBasis::RanOut, Rejected::StaleIncarnation),
+        ("a restarted member", 1, member_at(3, 2), PromotionBasis::Gone, Rejected::NotInSync),
+        ("not the master", 1, member_at(2, 1), PromotionBasis::Confirmed, Rejected::NotInSync),
         (
             "a member has not restarted",
             1,
-            run(3, 2),
+            member_at(3, 2),
             PromotionBasis::AllRestarted,
             Rejected::NotInSync,
         ),
-        ("it has served", 1, run(2, 1), PromotionBasis::NeverServed, Rejected::NotInSync),
+        ("it has served", 1, member_at(2, 1), PromotionBasis::NeverServed, Rejected::NotInSync),
     ] {
         assert_eq!(log.apply(promote(shard, Epoch(epoch), to, basis)), Err(want), "{why}");
     }
-    log.ok(promote(shard, Epoch(1), run(2, 1), PromotionBasis::Gone));
+    log.ok(promote(shard, Epoch(1), member_at(2, 1), PromotionBasis::Gone));
     let after = &log.0.shards[&shard];
-    assert_eq!((after.epoch, after.master, after.waived), (Epoch(2), run(2, 1), true));
-    assert!(after.in_sync.members.contains(&run(1, 1)), "the old master stays in the set");
-    let again = promote(shard, Epoch(1), run(1, 1), PromotionBasis::Gone);
+    assert_eq!((after.epoch, after.master, after.waived), (Epoch(2), member_at(2, 1), true));
+    assert!(after.in_sync.members.contains(&member_at(1, 1)), "the old master stays in the set");
+    let again = promote(shard, Epoch(1), member_at(1, 1), PromotionBasis::Gone);
     assert_eq!(log.apply(again), Err(Rejected::StaleEpoch(Epoch(2))), "decided twice");
 }
 
-/// A promotion of `to`, with the cut estimated from the old master's last heartbeat.
+/// A promotion of `to`, with the data loss estimated from the old master's last heartbeat.
 fn promote_with(shard: ShardId, epoch: u64, to: Member, taken: u64, end: u64) -> Entry {
-    let cut = Cut { taken: ReplOffset(taken), end: ReplOffset(end), exact: false };
+    let cut = DivergencePoint { taken: ReplOffset(taken), end: ReplOffset(end), exact: false };
     Entry::Promote { shard, epoch: Epoch(epoch), to, basis: PromotionBasis::Gone, cut: Some(cut) }
 }
 
@@ -210,12 +216,12 @@ fn promote_with(shard: ShardId, epoch: u64, to: Member, taken: u64, end: u64) ->
 fn promotion_gets_highest_config_epoch() {
     let (mut log, shard) = Log::shard_of_three();
     log.ok(registration(4, 1, NodeKind::Cluster));
-    log.ok(Entry::SetConfigEpoch { node: run(4, 1), epoch: Epoch(7) });
-    log.ok(promote_with(shard, 1, run(2, 1), 1, 1));
+    log.ok(Entry::SetConfigEpoch { node: member_at(4, 1), epoch: Epoch(7) });
+    log.ok(promote_with(shard, 1, member_at(2, 1), 1, 1));
     let promoted = &log.0.shards[&shard];
     assert_eq!((promoted.epoch, log.0.config_epoch(promoted)), (Epoch(2), Epoch(8)));
     log.ok(registration(5, 1, NodeKind::Cluster));
-    let set_epoch = |epoch| Entry::SetConfigEpoch { node: run(5, 1), epoch: Epoch(epoch) };
+    let set_epoch = |epoch| Entry::SetConfigEpoch { node: member_at(5, 1), epoch: Epoch(epoch) };
     assert!(log.apply(set_epoch(8)).is_err(), "it is shown for another");
     log.ok(set_epoch(2));
 }
@@ -225,27 +231,27 @@ fn stopping_replica_leaves_in_sync_set() {
     let (mut log, shard) = Log::shard_of_three();
     let version = |log: &Log| log.0.shards[&shard].in_sync.version;
     let before = version(&log);
-    assert!(log.apply(Entry::StepBack { node: run(1, 1) }).is_err(), "the master");
-    let other_run = log.apply(Entry::StepBack { node: run(2, 7) });
+    assert!(log.apply(Entry::StepBack { node: member_at(1, 1) }).is_err(), "the master");
+    let other_run = log.apply(Entry::StepBack { node: member_at(2, 7) });
     assert_eq!(other_run, Err(Rejected::StaleIncarnation));
-    assert_eq!(log.ok(Entry::StepBack { node: run(2, 1) }), [Change::InSync(shard)]);
+    assert_eq!(log.ok(Entry::StepBack { node: member_at(2, 1) }), [Change::InSync(shard)]);
     assert_eq!(version(&log), before + 1);
-    assert_eq!(log.ok(Entry::StepBack { node: run(2, 1) }), [], "it is out already");
-    let to = run(2, 1);
+    assert_eq!(log.ok(Entry::StepBack { node: member_at(2, 1) }), [], "it is out already");
+    let to = member_at(2, 1);
     let promoted = log.apply(promote_with(shard, 1, to, 1, 1));
     assert_eq!(promoted, Err(Rejected::NotInSync));
 }
 
 #[test]
-fn takeover_records_data_loss() {
+fn promotion_records_data_loss() {
     let (mut log, shard) = Log::shard_of_three();
-    let (m, r) = (run(1, 1), run(2, 1));
+    let (m, r) = (member_at(1, 1), member_at(2, 1));
     let report =
         |epoch, by, end| Entry::ReportEnd { shard, epoch: Epoch(epoch), by, end: ReplOffset(end) };
     log.ok(promote_with(shard, 1, r, 100, 120));
     for (why, entry, want) in [
         ("another node", report(2, r, 130), Rejected::NotMaster),
-        ("another run", report(2, run(1, 2), 130), Rejected::NotMaster),
+        ("another run", report(2, member_at(1, 2), 130), Rejected::NotMaster),
         (
             "no such shard",
             Entry::ReportEnd { shard: ShardId(9), epoch: Epoch(2), by: m, end: ReplOffset(1) },
@@ -255,7 +261,7 @@ fn takeover_records_data_loss() {
         assert_eq!(log.apply(entry), Err(want), "{why}");
     }
     assert!(log.apply(report(1, m, 130)).is_err(), "no master was deposed by that epoch");
-    let cut = |log: &Log| log.0.shards[&shard].last_takeover().unwrap().cut;
+    let cut = |log: &Log| log.0.shards[&shard].last_promotion().unwrap().cut;
     assert_eq!((cut(&log).lost_bytes(), cut(&log).exact), (20, false));
     let changed = log.ok(report(2, m, 135));
     assert_eq!(changed, [Change::Takeover { shard, epoch: Epoch(2) }]);
@@ -268,10 +274,10 @@ fn takeover_records_data_loss() {
 }
 
 #[test]
-fn history_diverges_at_first_missed_takeover() {
+fn log_diverges_at_first_missed_promotion() {
     let (mut log, shard) = Log::shard_of_three();
-    log.ok(promote_with(shard, 1, run(2, 1), 100, 120));
-    log.ok(promote_with(shard, 2, run(1, 1), 90, 300));
+    log.ok(promote_with(shard, 1, member_at(2, 1), 100, 120));
+    log.ok(promote_with(shard, 2, member_at(1, 1), 90, 300));
     let shared =
         |epoch, offset| log.0.shards[&shard].common_offset(Epoch(epoch), ReplOffset(offset)).0;
     for (why, epoch, offset, want) in [
@@ -286,14 +292,14 @@ fn history_diverges_at_first_missed_takeover() {
 }
 
 #[test]
-fn only_the_last_takeovers_are_remembered() {
+fn only_recent_promotion_records_are_kept() {
     let (mut log, shard) = Log::shard_of_three();
-    for epoch in 1..=TAKEOVERS_MAX as u64 + 3 {
-        let to = if epoch % 2 == 1 { run(2, 1) } else { run(1, 1) };
+    for epoch in 1..=PROMOTIONS_MAX as u64 + 3 {
+        let to = if epoch % 2 == 1 { member_at(2, 1) } else { member_at(1, 1) };
         log.ok(promote_with(shard, epoch, to, epoch, epoch));
     }
     let takeovers = &log.0.shards[&shard].takeovers;
-    assert_eq!(takeovers.len(), TAKEOVERS_MAX);
+    assert_eq!(takeovers.len(), PROMOTIONS_MAX);
     assert_eq!(takeovers[0].epoch, Epoch(5), "the oldest go first");
 }
 
@@ -303,7 +309,7 @@ fn full_restart_resets_in_sync_set() {
     for number in 1..=3 {
         log.ok(registration(number, 2, NodeKind::Cluster));
     }
-    let to = run(3, 2);
+    let to = member_at(3, 2);
     let basis = PromotionBasis::AllRestarted;
     log.ok(Entry::Promote { shard, epoch: Epoch(1), to, basis, cut: None });
     assert_eq!(log.0.shards[&shard].in_sync.members, BTreeSet::from([to]));
@@ -319,12 +325,12 @@ fn in_sync_change_requires_master_and_current_version() {
         by,
         members: members.iter().copied().collect(),
     };
-    let (m, r) = (run(1, 1), run(2, 1));
+    let (m, r) = (member_at(1, 1), member_at(2, 1));
     for (why, entry, want) in [
         ("a replica", set(1, 2, r, &[m, r]), Rejected::NotMaster),
         ("an old version", set(1, 1, m, &[m]), Rejected::StaleVersion(2)),
         ("an old epoch", set(0, 2, m, &[m]), Rejected::StaleEpoch(Epoch(1))),
-        ("an unknown incarnation", set(1, 2, m, &[m, run(2, 7)]), Rejected::StaleIncarnation),
+        ("an unknown incarnation", set(1, 2, m, &[m, member_at(2, 7)]), Rejected::StaleIncarnation),
     ] {
         assert_eq!(log.apply(entry), Err(want), "{why}");
     }
@@ -336,7 +342,7 @@ fn in_sync_change_requires_master_and_current_version() {
 }
 
 #[test]
-fn new_node_replaces_unmet_node_at_same_address() {
+fn new_node_replaces_unjoined_node_at_same_address() {
     let mut log = Log::new(1);
     let Entry::Register(mut reregistration) = registration(9, 1, NodeKind::Cluster) else {
         panic!()

@@ -136,7 +136,7 @@ impl<'d> Evaluator<'d> {
                 _ if step.is_recursive => return self.descend(location, step, rest),
                 // A filter tests a container's members, but tests a scalar directly.
                 (Select::Filter(condition), None) => {
-                    self.holds(condition, value)?.then_some(location)
+                    self.satisfies(condition, value)?.then_some(location)
                 }
                 (_, None) => None,
                 (Select::Name(name), Some(members)) => self.name(location, members, name)?,
@@ -160,7 +160,7 @@ impl<'d> Evaluator<'d> {
         let value = self.value(location);
         let Some(members) = value.members() else {
             if let Select::Filter(condition) = &step.select
-                && self.holds(condition, value)?
+                && self.satisfies(condition, value)?
             {
                 self.follow(location, rest)?;
             }
@@ -220,7 +220,7 @@ impl<'d> Evaluator<'d> {
             Select::Filter(condition) => {
                 for member in members {
                     self.spend(0)?;
-                    if self.holds(condition, member.value)? {
+                    if self.satisfies(condition, member.value)? {
                         self.follow(Location::of(&member, parent), rest)?;
                     }
                 }
@@ -264,7 +264,7 @@ impl<'d> Evaluator<'d> {
         Ok(())
     }
 
-    fn holds(
+    fn satisfies(
         &mut self,
         condition: &Condition<'_>,
         value: Value<'d>,
@@ -272,7 +272,7 @@ impl<'d> Evaluator<'d> {
         match condition {
             Condition::Any(any) => {
                 for condition in any {
-                    if self.holds(condition, value)? {
+                    if self.satisfies(condition, value)? {
                         return Ok(true);
                     }
                 }
@@ -280,7 +280,7 @@ impl<'d> Evaluator<'d> {
             }
             Condition::All(all) => {
                 for condition in all {
-                    if !self.holds(condition, value)? {
+                    if !self.satisfies(condition, value)? {
                         return Ok(false);
                     }
                 }

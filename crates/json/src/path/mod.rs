@@ -1,8 +1,8 @@
 //! JSON paths.
 //!
 //! Redis has two dialects with one grammar. A path that is `$`, or begins with `$.` or `$[`,
-//! returns all matches. Any other is a *legacy* path: `a.b` and `.a.b` mean `$.a.b`, and commands
-//! return a single value for it.
+//! returns all matches. All other paths are *legacy* paths, which return a single value: `a.b` and
+//! `.a.b` mean `$.a.b`.
 
 mod evaluate;
 mod filter;

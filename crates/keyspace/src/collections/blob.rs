@@ -64,7 +64,7 @@ impl Blob {
     }
 
     /// Allocation size in bytes.
-    pub(crate) fn allocated(&self) -> usize {
+    pub(crate) fn allocated_bytes(&self) -> usize {
         size_class(self.len())
     }
 
@@ -114,10 +114,10 @@ impl Blob {
         } else {
             let new = layout(to);
             // SAFETY: the current allocation has size class `from`, and the new size is nonzero.
-            let moved = unsafe {
+            let new_ptr = unsafe {
                 if from == 0 { alloc(new) } else { realloc(self.address(), layout(from), to) }
             };
-            let Some(at) = NonNull::new(moved) else { handle_alloc_error(new) };
+            let Some(at) = NonNull::new(new_ptr) else { handle_alloc_error(new) };
             self.word = at;
         }
         self.word = self.word.map_addr(|address| address | tag);
@@ -135,7 +135,7 @@ fn layout(class: usize) -> Layout {
 }
 
 /// Lets transparent wrappers of a blob be variants of a [`OneOf`](super::one_of::OneOf).
-macro_rules! parts {
+macro_rules! impl_taggable {
     ($($name:ty),*) => {$(
         const _: () = assert!(size_of::<$name>() == size_of::<Blob>());
 
@@ -174,7 +174,7 @@ macro_rules! parts {
 }
 
 // All of these are `repr(transparent)`.
-parts!(Blob, Pack, IntSet);
+impl_taggable!(Blob, Pack, IntSet);
 
 impl Deref for Blob {
     type Target = [u8];
@@ -202,7 +202,7 @@ impl Drop for Blob {
     fn drop(&mut self) {
         // Only the owner may drop a tagged blob, and it clears the tag first.
         assert_eq!(self.tag(), 0, "a blob with an owner was replaced");
-        let class = self.allocated();
+        let class = self.allocated_bytes();
         if class > 0 {
             // SAFETY: allocated with this layout.
             unsafe { dealloc(self.address(), layout(class)) };
@@ -239,8 +239,8 @@ mod tests {
                     *blob.last_mut().unwrap() = round as u8;
                 }
                 prop_assert_eq!(&*blob, &*model);
-                prop_assert_eq!(blob.allocated() == 0, len == 0);
-                prop_assert!(len == 0 || blob.allocated() >= HEADER_BYTES + len);
+                prop_assert_eq!(blob.allocated_bytes() == 0, len == 0);
+                prop_assert!(len == 0 || blob.allocated_bytes() >= HEADER_BYTES + len);
                 prop_assert_eq!(&*blob.clone(), &*model);
             }
         }
@@ -258,7 +258,7 @@ mod tests {
     fn memory_is_released() {
         let mut blob = Blob::copy_of(&[7; 10_000]);
         blob.resize(10);
-        assert!(blob.allocated() <= 16, "{}", blob.allocated());
+        assert!(blob.allocated_bytes() <= 16, "{}", blob.allocated_bytes());
         assert_eq!(*blob, [7; 10]);
     }
 }

@@ -86,7 +86,7 @@ impl Chunk {
         self.count as usize
     }
 
-    pub(crate) fn used(&self) -> usize {
+    pub(crate) fn used_bytes(&self) -> usize {
         (self.end - self.start) as usize
     }
 
@@ -98,7 +98,7 @@ impl Chunk {
     #[inline]
     pub(crate) fn packed_len(&self) -> usize {
         match self.width {
-            0 => self.used(),
+            0 => self.used_bytes(),
             width => self.count() * codec::encoded_len_of_text(width as usize),
         }
     }
@@ -150,7 +150,7 @@ impl Chunk {
     #[inline]
     pub(crate) fn fits(&self, item: Item<'_>, limit: ChunkLimit) -> bool {
         let bytes = if self.matches_width(item) {
-            self.used() + self.width as usize
+            self.used_bytes() + self.width as usize
         } else {
             self.packed_len() + codec::encoded_len(item) + LISTPACK_OVERHEAD
         };
@@ -158,7 +158,7 @@ impl Chunk {
     }
 
     /// Whether the chunk is within `limit`.
-    pub(crate) fn within(&self, limit: ChunkLimit) -> bool {
+    pub(crate) fn is_within(&self, limit: ChunkLimit) -> bool {
         self.packed_len() + LISTPACK_OVERHEAD <= limit.bytes && self.count() <= limit.count
     }
 
@@ -188,19 +188,19 @@ impl Chunk {
         }
     }
 
-    /// Converts to listpack encoding, with spare capacity for `more` bytes at the end.
+    /// Converts to listpack encoding, with spare capacity for `additional` bytes at the end.
     #[cold]
-    fn make_packed(&mut self, more: usize) {
+    fn make_packed(&mut self, additional: usize) {
         let len = self.packed_len();
-        let mut buffer = alloc_buffer(len + more);
+        let mut buffer = alloc_buffer(len + additional);
         pack_into(self.iter(), &mut buffer);
         *self = Chunk { buffer, start: 0, end: to_u32(len), count: self.count, width: 0 };
     }
 
-    /// Writes an element over the `need` bytes at `at`, in the current encoding.
+    /// Writes an element over the `size` bytes at `at`, in the current encoding.
     #[inline]
-    fn put(&mut self, at: usize, need: usize, item: Item<'_>) {
-        let out = &mut self.buffer[at..at + need];
+    fn put(&mut self, at: usize, size: usize, item: Item<'_>) {
+        let out = &mut self.buffer[at..at + size];
         match item {
             Item::Bytes(text) if self.width != 0 => out.copy_from_slice(text),
             _ => codec::write(out, item),
@@ -218,37 +218,37 @@ impl Chunk {
 
     #[inline]
     pub(crate) fn push_back(&mut self, item: Item<'_>) {
-        let need = self.prepare_for(item);
-        if self.buffer.len() - (self.end as usize) < need {
-            self.reserve(need, false);
+        let size = self.prepare_for(item);
+        if self.buffer.len() - (self.end as usize) < size {
+            self.reserve(size, false);
         }
-        self.put(self.end as usize, need, item);
-        self.end += to_u32(need);
+        self.put(self.end as usize, size, item);
+        self.end += to_u32(size);
         self.count += 1;
     }
 
     #[inline]
     pub(crate) fn push_front(&mut self, item: Item<'_>) {
-        let need = self.prepare_for(item);
-        if (self.start as usize) < need {
-            self.reserve(need, true);
+        let size = self.prepare_for(item);
+        if (self.start as usize) < size {
+            self.reserve(size, true);
         }
-        self.start -= to_u32(need);
-        self.put(self.start as usize, need, item);
+        self.start -= to_u32(size);
+        self.put(self.start as usize, size, item);
         self.count += 1;
     }
 
-    /// Reserves `need` bytes at one end. Slides the elements to the other end if the buffer is
+    /// Reserves `size` bytes at one end. Slides the elements to the other end if the buffer is
     /// large enough; otherwise reallocates, putting all spare capacity at the requested end.
     #[cold]
-    fn reserve(&mut self, need: usize, at_front: bool) {
-        let (used, required) = (self.used(), self.used() + need);
+    fn reserve(&mut self, size: usize, at_front: bool) {
+        let (used_bytes, required) = (self.used_bytes(), self.used_bytes() + size);
         let (start, end) = (self.start as usize, self.end as usize);
         if required <= self.buffer.len() {
-            let to = if at_front { self.buffer.len() - used } else { 0 };
+            let to = if at_front { self.buffer.len() - used_bytes } else { 0 };
             self.buffer.copy_within(start..end, to);
             self.start = to_u32(to);
-            self.end = to_u32(to + used);
+            self.end = to_u32(to + used_bytes);
         } else {
             self.move_to(alloc_buffer(required), at_front);
         }
@@ -256,24 +256,25 @@ impl Chunk {
 
     /// Moves the elements to the start or end of a new buffer.
     fn move_to(&mut self, mut buffer: Box<[u8]>, to_end: bool) {
-        let used = self.used();
-        let to = if to_end { buffer.len() - used } else { 0 };
-        buffer[to..to + used].copy_from_slice(&self.buffer[self.start as usize..self.end as usize]);
-        (self.buffer, self.start, self.end) = (buffer, to_u32(to), to_u32(to + used));
+        let used_bytes = self.used_bytes();
+        let to = if to_end { buffer.len() - used_bytes } else { 0 };
+        buffer[to..to + used_bytes]
+            .copy_from_slice(&self.buffer[self.start as usize..self.end as usize]);
+        (self.buffer, self.start, self.end) = (buffer, to_u32(to), to_u32(to + used_bytes));
     }
 
     /// Shrinks the buffer if that saves at least an eighth of it.
     pub(crate) fn shrink_excess(&mut self) {
-        if round_up(self.used()) <= self.buffer.len() / 8 * 7 {
-            self.move_to(alloc_buffer(self.used()), false);
+        if round_up(self.used_bytes()) <= self.buffer.len() / 8 * 7 {
+            self.move_to(alloc_buffer(self.used_bytes()), false);
         }
     }
 
     /// Creates an empty chunk for `item`. Preallocates up to the limit if similar elements are
     /// expected to fill it.
     pub(crate) fn preallocated(item: Item<'_>, limit: ChunkLimit, at_front: bool) -> Chunk {
-        let fills = limit.count == usize::MAX && codec::encoded_len(item) <= limit.bytes / 4;
-        let capacity = if fills { limit.bytes } else { 0 };
+        let will_fill = limit.count == usize::MAX && codec::encoded_len(item) <= limit.bytes / 4;
+        let capacity = if will_fill { limit.bytes } else { 0 };
         let start = if at_front { to_u32(capacity) } else { 0 };
         Chunk { buffer: vec![0; capacity].into(), start, end: start, count: 0, width: 0 }
     }
@@ -420,10 +421,10 @@ fn uniform_short_strings(elements: &[u8]) -> Option<(usize, usize)> {
     let code = *elements.first()?;
     let width = codec::short_text_len(code).filter(|width| *width > 0)?;
     let back = to_u32(width + 1) as u8;
-    let all = elements.chunks_exact(width + 2);
-    let count = all.len();
-    let is_uniform = all.remainder().is_empty()
-        && all.into_iter().all(|element| element[0] == code && element[width + 1] == back);
+    let entries = elements.chunks_exact(width + 2);
+    let count = entries.len();
+    let is_uniform = entries.remainder().is_empty()
+        && entries.into_iter().all(|element| element[0] == code && element[width + 1] == back);
     is_uniform.then_some((count, width))
 }
 
@@ -433,12 +434,12 @@ fn count_and_width(elements: &[u8]) -> Result<(usize, usize), InvalidPack> {
     let (mut at, mut count, mut width) = (0, 0, None);
     while at < elements.len() {
         let end = codec::checked_end(elements, at).ok_or(InvalidPack)?;
-        let here = match codec::read_bare(elements, at).0 {
+        let len = match codec::read_bare(elements, at).0 {
             // The fixed-width copy assumes the shortest header.
             Item::Bytes(text) if end - at == codec::encoded_len_of_text(text.len()) => text.len(),
             _ => 0,
         };
-        width = Some(if width.is_none_or(|width| width == here) { here } else { 0 });
+        width = Some(if width.is_none_or(|width| width == len) { len } else { 0 });
         (at, count) = (end, count + 1);
     }
     Ok((count, width.unwrap_or(0)))
@@ -476,7 +477,7 @@ fn pack_into<'a>(items: impl Iterator<Item = Item<'a>>, out: &mut [u8]) {
     }
 }
 
-/// Special `width` value that denotes bare elements.
+/// Special `width` value for bare elements, which have no back length.
 const BARE: usize = usize::MAX;
 
 /// Double-ended iterator over a chunk or a packed list.

@@ -10,12 +10,12 @@ pub(crate) enum Expiries {
     /// Packed entries of expiry time, name length and name, earliest first.
     Packed(Vec<u8>),
     /// The indexed encoding, for many fields or long names.
-    Indexed(Box<Maps>),
+    Indexed(Box<ExpiryMaps>),
 }
 
 /// Expiry times indexed by field and by time.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Maps {
+pub(crate) struct ExpiryMaps {
     by_field: BTreeMap<Box<[u8]>, i64>,
     by_time: BTreeSet<(i64, Box<[u8]>)>,
     /// Total size of the field names in both maps.
@@ -57,7 +57,7 @@ impl Default for Expiries {
     }
 }
 
-impl Maps {
+impl ExpiryMaps {
     fn set(&mut self, field: &[u8], at: i64) {
         self.remove(field);
         self.by_field.insert(field.into(), at);
@@ -68,8 +68,8 @@ impl Maps {
     fn remove(&mut self, field: &[u8]) {
         if let Some((field, at)) = self.by_field.remove_entry(field) {
             self.name_bytes -= 2 * field.len();
-            let was_there = self.by_time.remove(&(at, field));
-            assert!(was_there, "both maps have the same fields");
+            let existed = self.by_time.remove(&(at, field));
+            assert!(existed, "both maps have the same fields");
         }
     }
 }
@@ -86,7 +86,7 @@ impl Expiries {
         match self {
             Expiries::Packed(packed) => packed.capacity(),
             Expiries::Indexed(maps) => {
-                size_of::<Maps>() + maps.name_bytes + maps.by_field.len() * ENTRY_BYTES
+                size_of::<ExpiryMaps>() + maps.name_bytes + maps.by_field.len() * ENTRY_BYTES
             }
         }
     }
@@ -149,9 +149,9 @@ impl Expiries {
     }
 
     /// Converts to the indexed encoding if necessary and returns the maps.
-    fn maps(&mut self) -> &mut Maps {
+    fn maps(&mut self) -> &mut ExpiryMaps {
         if let Expiries::Packed(packed) = self {
-            let mut maps = Box::<Maps>::default();
+            let mut maps = Box::<ExpiryMaps>::default();
             packed_entries(packed).for_each(|(at, field)| maps.set(field, at));
             *self = Expiries::Indexed(maps);
         }
@@ -206,7 +206,7 @@ impl Expiries {
 
     /// Iterates over fields and their expiry times, sorted by name.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&[u8], UnixMillis)> {
-        let mut all: Vec<(&[u8], UnixMillis)> = match self {
+        let mut entries: Vec<(&[u8], UnixMillis)> = match self {
             Expiries::Packed(packed) => {
                 packed_entries(packed).map(|(at, field)| (field, UnixMillis(at))).collect()
             }
@@ -214,8 +214,8 @@ impl Expiries {
                 maps.by_field.iter().map(|(field, at)| (&**field, UnixMillis(*at))).collect()
             }
         };
-        all.sort_unstable();
-        all.into_iter()
+        entries.sort_unstable();
+        entries.into_iter()
     }
 }
 

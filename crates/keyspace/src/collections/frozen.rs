@@ -69,7 +69,7 @@ impl ValueRef<'_> {
             ValueRef::VectorSet(set) => set.heap_bytes() >= BYTES_MIN,
             ValueRef::Sketch(sketch) => sketch.heap_bytes() >= BYTES_MIN,
             ValueRef::Json(document) => document.heap_bytes() >= BYTES_MIN,
-            // Its chunks are shared, not copied.
+            // Cloning a time series shares its chunks instead of copying them.
             ValueRef::Series(series) => series.heap_bytes() >= BYTES_MIN,
             ValueRef::Suggestions(texts) => texts.heap_bytes() >= BYTES_MIN,
         };

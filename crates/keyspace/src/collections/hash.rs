@@ -24,11 +24,11 @@ pub struct Hash {
     body: Body,
 }
 
-type Body = OneOf<Pack, Box<Index<FieldRecord>>, Box<Expiring>>;
+type Body = OneOf<Pack, Box<Index<FieldRecord>>, Box<HashWithTtls>>;
 
 /// A hash that has had fields with a TTL.
 #[derive(Clone)]
-struct Expiring {
+struct HashWithTtls {
     /// Always packed or large.
     plain: Hash,
     expiries: Expiries,
@@ -81,7 +81,7 @@ impl Hash {
         let large = pack.len() / 2 > limits.hash_max_listpack_entries || pack.iter().any(too_long);
         let mut hash = Hash { body: Body::packed(pack) };
         if large {
-            hash.make_table();
+            hash.convert_to_table();
         }
         Ok(hash)
     }
@@ -148,10 +148,12 @@ impl Hash {
     /// Heap usage in bytes.
     pub fn heap_bytes(&self) -> usize {
         match self.body.get() {
-            Form::Packed(pack) => pack.allocated(),
+            Form::Packed(pack) => pack.allocated_bytes(),
             Form::Large(table) => table.heap_bytes(),
             Form::Special(expiring) => {
-                size_of::<Expiring>() + expiring.plain.heap_bytes() + expiring.expiries.heap_bytes()
+                size_of::<HashWithTtls>()
+                    + expiring.plain.heap_bytes()
+                    + expiring.expiries.heap_bytes()
             }
         }
     }
@@ -212,19 +214,19 @@ impl Hash {
                     pack.replace(at, Item::of(value));
                     return false;
                 }
-                let more = field.len() + value.len() + 16;
+                let added_bytes = field.len() + value.len() + 16;
                 if pack.len() / 2 < limits.hash_max_listpack_entries
-                    && pack.used() + more <= PACK_BYTES_MAX
+                    && pack.used_bytes() + added_bytes <= PACK_BYTES_MAX
                 {
                     pack.insert(pack.end(), &[Item::of(field), Item::of(value)]);
                     return true;
                 }
             }
-            self.make_table();
+            self.convert_to_table();
         }
         match self.body.get_mut() {
             Form::Large(table) => set_in_table(table, field, value),
-            Form::Packed(_) | Form::Special(_) => unreachable!("the hash was made a table"),
+            Form::Packed(_) | Form::Special(_) => unreachable!("converted to a table above"),
         }
     }
 
@@ -271,7 +273,7 @@ impl Hash {
                 let mut expiries = Expiries::default();
                 expiries.set(field, at);
                 let plain = std::mem::take(self);
-                self.body = Body::special(Box::new(Expiring { plain, expiries }));
+                self.body = Body::special(Box::new(HashWithTtls { plain, expiries }));
             }
         }
     }
@@ -373,7 +375,7 @@ impl Hash {
         }
     }
 
-    fn make_table(&mut self) {
+    fn convert_to_table(&mut self) {
         let Form::Packed(pack) = self.body.get() else { return };
         let mut table = Box::new(Index::new());
         for (field, value) in Pairs(pack.iter()) {

@@ -13,7 +13,7 @@ use crate::table::mix;
 #[derive(Debug, Clone, Copy)]
 pub struct HashView<'a> {
     hash: &'a Hash,
-    /// Fields that expired before this time are hidden. `None` if there are none.
+    /// Fields that expired before this time are hidden. `None` if no field is hidden.
     hidden_before: Option<UnixMillis>,
 }
 
@@ -57,8 +57,8 @@ impl<'a> HashView<'a> {
     /// All fields with their values.
     pub fn iter(self) -> impl Iterator<Item = (Item<'a>, Item<'a>)> {
         // Collecting the expired fields once is faster than an expiry lookup per field.
-        let due = self.hidden_before.map(|now| self.hash.expired(now)).unwrap_or_default();
-        let hidden: BTreeSet<Box<[u8]>> = due.into_iter().collect();
+        let expired = self.hidden_before.map(|now| self.hash.expired(now)).unwrap_or_default();
+        let hidden: BTreeSet<Box<[u8]>> = expired.into_iter().collect();
         self.hash.iter().filter(move |(field, _)| {
             hidden.is_empty() || !field.with_bytes(|field| hidden.contains(field))
         })
@@ -80,10 +80,10 @@ impl<'a> HashView<'a> {
         if self.hidden_before.is_none() {
             return self.hash.random(random);
         }
-        let mut drawn =
+        let mut samples =
             (0..SAMPLES_MAX).filter_map(|draw| self.hash.random(mix(random ^ mix(draw))));
-        let shown = drawn.find(|(field, _)| !field.with_bytes(|field| self.hides(field)));
-        shown.or_else(|| {
+        let visible = samples.find(|(field, _)| !field.with_bytes(|field| self.hides(field)));
+        visible.or_else(|| {
             let index = random.checked_rem(self.len() as u64)?;
             self.iter().nth(index as usize)
         })
@@ -139,9 +139,9 @@ mod tests {
                     assert_eq!(view.field_expiry(&field), left.field_expiry(&field));
                 }
                 for random in 0..50 {
-                    let drawn = view.random(random).map(|(field, _)| field.to_vec());
-                    assert_eq!(drawn.is_none(), want.is_empty());
-                    assert!(drawn.is_none_or(|field| want.contains_key(&field)));
+                    let samples = view.random(random).map(|(field, _)| field.to_vec());
+                    assert_eq!(samples.is_none(), want.is_empty());
+                    assert!(samples.is_none_or(|field| want.contains_key(&field)));
                 }
             }
         }

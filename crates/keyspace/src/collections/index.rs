@@ -15,7 +15,8 @@ pub(crate) struct Index<R: Record> {
     table: Table<R>,
     /// Total allocation size of the records.
     record_bytes: usize,
-    /// Alive while a frozen view exists: see [`Index::freeze`].
+    /// Records kept alive for frozen views. Upgradable only while a view exists: see
+    /// [`Index::freeze`].
     retired: Mutex<Weak<RetiredRecords<R>>>,
 }
 
@@ -34,20 +35,20 @@ impl<R: Record> Index<R> {
             *weak = Arc::downgrade(&retired);
             retired
         });
-        // SAFETY: every mutation, and `drop`, checks `readers` first and retires shared records
-        // instead of changing or freeing them.
+        // SAFETY: every mutation, and `drop`, checks `retired_list` first and retires shared
+        // records instead of changing or freeing them.
         unsafe { FrozenRecords::new(self.table.copy_groups(), retired) }
     }
 
     /// Returns the list of retired records if a frozen view exists.
     #[inline]
-    pub(crate) fn readers(&mut self) -> Option<Arc<RetiredRecords<R>>> {
+    pub(crate) fn retired_list(&mut self) -> Option<Arc<RetiredRecords<R>>> {
         // Fast path: there are almost never readers, so the weak pointer is unset.
-        if self.retired.get_mut().ptr_eq(&Weak::new()) { None } else { self.upgrade_readers() }
+        if self.retired.get_mut().ptr_eq(&Weak::new()) { None } else { self.upgrade_retired() }
     }
 
     #[cold]
-    fn upgrade_readers(&mut self) -> Option<Arc<RetiredRecords<R>>> {
+    fn upgrade_retired(&mut self) -> Option<Arc<RetiredRecords<R>>> {
         let retired = self.retired.get_mut().upgrade();
         if retired.is_none() {
             // The readers' accesses must happen before the mutation that follows.
@@ -76,15 +77,15 @@ impl<R: Record> Index<R> {
         self.table.find(hash, key)
     }
 
-    /// Prefetches the records for `keys`. All home groups are prefetched first, so that the first
-    /// is cached by the time its record pointer is needed.
+    /// Prefetches the records for `keys`. All buckets are prefetched first, so that the first is
+    /// cached by the time its record pointer is needed.
     pub(crate) fn prefetch(&self, keys: &[&[u8]]) {
         const BATCH_SIZE: usize = 16;
         for keys in keys.chunks(BATCH_SIZE) {
             let mut hashes = [0; BATCH_SIZE];
             for (hash, key) in hashes.iter_mut().zip(keys) {
                 *hash = self.hash(key);
-                self.table.prefetch_home(*hash);
+                self.table.prefetch_bucket(*hash);
             }
             hashes[..keys.len()].iter().for_each(|hash| self.table.prefetch_entry(*hash));
         }
@@ -94,12 +95,12 @@ impl<R: Record> Index<R> {
     /// `false` if there is no such record.
     #[inline]
     pub(crate) fn update(&mut self, hash: u64, key: &[u8], change: impl FnOnce(R) -> R) -> bool {
-        let readers = self.readers();
+        let retired_list = self.retired_list();
         let Some(mut occupied) = self.table.find_mut(hash, key) else { return false };
         let bytes = &mut self.record_bytes;
         occupied.update(|record| {
             *bytes -= record.size();
-            let record = change(match &readers {
+            let record = change(match &retired_list {
                 None => record,
                 Some(retired) => {
                     let copy = record.duplicate();
@@ -123,7 +124,7 @@ impl<R: Record> Index<R> {
     pub(crate) fn remove(&mut self, hash: u64, key: &[u8]) -> Option<R> {
         let record = self.table.remove(hash, key)?;
         self.record_bytes -= record.size();
-        let Some(retired) = self.readers() else { return Some(record) };
+        let Some(retired) = self.retired_list() else { return Some(record) };
         let copy = record.duplicate();
         retired.retire(record);
         Some(copy)
@@ -144,7 +145,7 @@ impl<R: Record> Index<R> {
 
 impl<R: Record> Drop for Index<R> {
     fn drop(&mut self) {
-        if let Some(retired) = self.readers() {
+        if let Some(retired) = self.retired_list() {
             retired.retire_all(std::mem::replace(&mut self.table, Table::new(0)));
         }
     }

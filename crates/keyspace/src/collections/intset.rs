@@ -59,8 +59,8 @@ impl IntSet {
             return Err(InvalidPack);
         }
         let set = IntSet::from_numbers(width, numbers);
-        let ascends = (1..count).all(|index| set.at(index - 1) < set.at(index));
-        if ascends { Ok(set) } else { Err(InvalidPack) }
+        let is_sorted = (1..count).all(|index| set.at(index - 1) < set.at(index));
+        if is_sorted { Ok(set) } else { Err(InvalidPack) }
     }
 
     fn from_numbers(width: usize, numbers: &[u8]) -> IntSet {
@@ -136,8 +136,8 @@ impl IntSet {
     }
 
     /// Allocation size in bytes.
-    pub(crate) fn allocated(&self) -> usize {
-        self.bytes.allocated()
+    pub(crate) fn allocated_bytes(&self) -> usize {
+        self.bytes.allocated_bytes()
     }
 
     fn width(&self) -> usize {

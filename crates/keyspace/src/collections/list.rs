@@ -30,7 +30,7 @@ const SMALL_BYTES: usize = 256;
 struct QuickList {
     len: usize,
     /// Total capacity of all chunk buffers.
-    reserved: usize,
+    buffer_bytes: usize,
     /// Never contains an empty chunk.
     chunks: VecDeque<Chunk>,
 }
@@ -99,11 +99,11 @@ impl List {
     /// Heap usage in bytes.
     pub fn heap_bytes(&self) -> usize {
         match self.body.get() {
-            Form::Packed(pack) => pack.allocated(),
+            Form::Packed(pack) => pack.allocated_bytes(),
             Form::Special(chunk) => size_of::<Chunk>() + chunk.capacity(),
             Form::Large(quicklist) => {
                 size_of::<QuickList>()
-                    + quicklist.reserved
+                    + quicklist.buffer_bytes
                     + quicklist.chunks.capacity() * size_of::<Chunk>()
             }
         }
@@ -114,7 +114,8 @@ impl List {
     pub fn prepare(&mut self, count: usize, bytes: usize, limits: &EncodingLimits) {
         let limit = ChunkLimit::from_setting(limits.list_max_listpack_size);
         if let Form::Packed(pack) = self.body.get()
-            && (pack.used() + bytes > SMALL_BYTES || pack.len().saturating_add(count) > limit.count)
+            && (pack.used_bytes() + bytes > SMALL_BYTES
+                || pack.len().saturating_add(count) > limit.count)
         {
             self.make_chunk();
         }
@@ -236,7 +237,7 @@ impl List {
     /// Inserts an element before the one with this index (at the end, for the index `len`).
     pub fn insert(&mut self, index: usize, text: &[u8], limits: &EncodingLimits) {
         let len = self.len();
-        assert!(index <= len, "insertion at {index} in a list of {len}");
+        assert!(index <= len, "insertion index {index} exceeds length {len}");
         if index == 0 || index == len {
             let end = if index == 0 { End::Front } else { End::Back };
             return self.push(end, text, limits);
@@ -265,8 +266,8 @@ impl List {
         }
     }
 
-    /// Removes elements equal to `text`: the first `count`, the last `-count`, or all for zero.
-    /// Returns how many.
+    /// Removes elements equal to `text`: the first `count`, the last `-count`, or all if `count` is
+    /// zero. Returns the number removed.
     pub fn remove(&mut self, count: i64, text: &[u8], limits: &EncodingLimits) -> usize {
         let needle = Needle::new(text);
         let mut budget = match count {
@@ -303,8 +304,8 @@ impl List {
         let len = self.len();
         let stop = stop.min(len);
         let start = start.min(stop);
-        self.drop_many(End::Back, len - stop);
-        self.drop_many(End::Front, start);
+        self.trim_end(End::Back, len - stop);
+        self.trim_end(End::Front, start);
     }
 
     /// Iterates forwards from `index`.
@@ -367,7 +368,7 @@ impl List {
         // Dropping the back length at most halves an element's size.
         if self.is_empty() && listpack.len() <= 2 * SMALL_BYTES + LISTPACK_OVERHEAD {
             let pack = Pack::from_untrusted(listpack)?;
-            if pack.used() <= SMALL_BYTES && pack.len() <= limit.count {
+            if pack.used_bytes() <= SMALL_BYTES && pack.len() <= limit.count {
                 self.body = Body::packed(pack);
                 return Ok(());
             }
@@ -376,13 +377,13 @@ impl List {
         if chunk.count() == 0 {
             return Ok(());
         }
-        if self.is_empty() && chunk.within(limit) {
+        if self.is_empty() && chunk.is_within(limit) {
             self.body = Body::special(Box::new(chunk));
             return Ok(());
         }
         let quicklist = self.make_large();
         quicklist.len += chunk.count();
-        quicklist.reserved += chunk.capacity();
+        quicklist.buffer_bytes += chunk.capacity();
         quicklist.chunks.push_back(chunk);
         Ok(())
     }
@@ -392,7 +393,7 @@ impl List {
         let limit = ChunkLimit::from_setting(limits.list_max_listpack_size).half();
         if let Form::Large(QuickList { chunks, .. }) = self.body.get_mut()
             && chunks.len() <= 1
-            && chunks.front().is_none_or(|chunk| chunk.within(limit))
+            && chunks.front().is_none_or(|chunk| chunk.is_within(limit))
         {
             let mut chunk = chunks.pop_front().unwrap_or_default();
             chunk.shrink_excess();
@@ -405,7 +406,7 @@ impl List {
                 let mut pack = Pack::new();
                 pack.append(chunk.iter());
                 self.body = Body::packed(pack);
-            } else if chunk.used() < chunk.capacity() / 4 {
+            } else if chunk.used_bytes() < chunk.capacity() / 4 {
                 chunk.shrink_excess();
             }
         }
@@ -425,7 +426,7 @@ impl List {
             let mut quicklist = Box::new(QuickList::default());
             if chunk.count() > 0 {
                 quicklist.len = chunk.count();
-                quicklist.reserved = chunk.capacity();
+                quicklist.buffer_bytes = chunk.capacity();
                 quicklist.chunks.push_back(std::mem::take(chunk));
             }
             self.body = Body::large(quicklist);
@@ -452,7 +453,7 @@ impl List {
         }
     }
 
-    fn drop_many(&mut self, end: End, count: usize) {
+    fn trim_end(&mut self, end: End, count: usize) {
         match self.body.get_mut() {
             Form::Packed(pack) => {
                 let from = if end == End::Front { 0 } else { pack.len() - count };
@@ -460,7 +461,7 @@ impl List {
                 pack.remove(at, count);
             }
             Form::Special(chunk) => chunk.trim(end, count),
-            Form::Large(quicklist) => quicklist.drop_many(end, count),
+            Form::Large(quicklist) => quicklist.trim_end(end, count),
         }
     }
 
@@ -475,17 +476,17 @@ impl List {
 
 /// Whether the pack stays within `SMALL_BYTES` after adding `item`.
 fn fits_in_pack(pack: &Pack, item: Item<'_>) -> bool {
-    pack.used() + codec::body_len(item) <= SMALL_BYTES
+    pack.used_bytes() + codec::body_len(item) <= SMALL_BYTES
 }
 
 /// Removes up to `budget` elements matching `needle`, after skipping the first `skip` matches.
 fn remove_from_pack(pack: &mut Pack, needle: Needle<'_>, skip: usize, budget: usize) -> usize {
-    let (mut at, mut seen, mut removed) = (pack.start(), 0, 0);
+    let (mut at, mut match_count, mut removed) = (pack.start(), 0, 0);
     while at < pack.end() && removed < budget {
         let (item, next) = pack.read(at);
         let is_match = needle.matches(item);
-        seen += usize::from(is_match);
-        if is_match && seen > skip {
+        match_count += usize::from(is_match);
+        if is_match && match_count > skip {
             pack.remove(at, 1);
             removed += 1;
         } else {
@@ -513,30 +514,30 @@ impl QuickList {
     #[inline]
     fn push(&mut self, end: End, item: Item<'_>, limit: ChunkLimit) {
         let chunks = &mut self.chunks;
-        let edge = if end == End::Front { chunks.front_mut() } else { chunks.back_mut() };
-        if !edge.as_ref().is_some_and(|chunk| chunk.fits(item, limit)) {
-            if let Some(full) = edge {
+        let end_chunk = if end == End::Front { chunks.front_mut() } else { chunks.back_mut() };
+        if !end_chunk.as_ref().is_some_and(|chunk| chunk.fits(item, limit)) {
+            if let Some(full) = end_chunk {
                 let before = full.capacity();
                 full.shrink_excess();
-                self.reserved = self.reserved + full.capacity() - before;
+                self.buffer_bytes = self.buffer_bytes + full.capacity() - before;
             }
             let chunk = Chunk::preallocated(item, limit, end == End::Front);
-            self.reserved += chunk.capacity();
+            self.buffer_bytes += chunk.capacity();
             if end == End::Front { chunks.push_front(chunk) } else { chunks.push_back(chunk) }
         }
         let chunk = self.end_chunk_mut(end);
         let before = chunk.capacity();
         chunk.push(end, item);
         let after = chunk.capacity();
-        self.reserved = self.reserved + after - before;
+        self.buffer_bytes = self.buffer_bytes + after - before;
         self.len += 1;
     }
 
     #[inline]
     fn end_chunk_mut(&mut self, end: End) -> &mut Chunk {
         let chunks = &mut self.chunks;
-        let edge = if end == End::Front { chunks.front_mut() } else { chunks.back_mut() };
-        edge.expect("a non-empty list has chunks")
+        let end_chunk = if end == End::Front { chunks.front_mut() } else { chunks.back_mut() };
+        end_chunk.expect("a non-empty list has chunks")
     }
 
     /// Inserts before element `inner` of chunk `at`.
@@ -556,7 +557,7 @@ impl QuickList {
         let mut target = at;
         if inner > 0 {
             let rest = self.chunks[at].split_off(inner);
-            self.reserved += rest.capacity();
+            self.buffer_bytes += rest.capacity();
             self.chunks.insert(at + 1, rest);
             target = at + 1;
         }
@@ -576,22 +577,22 @@ impl QuickList {
         let before = chunk.capacity();
         change(chunk);
         let after = chunk.capacity();
-        self.reserved = self.reserved + after - before;
+        self.buffer_bytes = self.buffer_bytes + after - before;
     }
 
     fn drop_end_chunk(&mut self, end: End) {
         let chunks = &mut self.chunks;
-        let edge = if end == End::Front { chunks.pop_front() } else { chunks.pop_back() };
-        self.reserved -= edge.map_or(0, |chunk| chunk.capacity());
+        let end_chunk = if end == End::Front { chunks.pop_front() } else { chunks.pop_back() };
+        self.buffer_bytes -= end_chunk.map_or(0, |chunk| chunk.capacity());
     }
 
-    fn drop_many(&mut self, end: End, mut count: usize) {
+    fn trim_end(&mut self, end: End, mut count: usize) {
         self.len -= count;
         while count > 0 {
             let chunk = self.end_chunk_mut(end);
-            let here = chunk.count().min(count);
-            chunk.trim(end, here);
-            count -= here;
+            let trim_count = chunk.count().min(count);
+            chunk.trim(end, trim_count);
+            count -= trim_count;
             if chunk.count() == 0 {
                 self.drop_end_chunk(end);
             }
@@ -613,7 +614,7 @@ impl QuickList {
                 _ => merged.push_back(chunk),
             }
         }
-        self.reserved = merged.iter().map(Chunk::capacity).sum();
+        self.buffer_bytes = merged.iter().map(Chunk::capacity).sum();
         self.chunks = merged;
     }
 
@@ -950,8 +951,8 @@ mod tests {
             }
             prop_assert_eq!(&texts(&list), &model);
             if let Form::Large(quicklist) = list.body.get() {
-                let reserved: usize = quicklist.chunks.iter().map(Chunk::capacity).sum();
-                prop_assert_eq!(quicklist.reserved, reserved);
+                let buffer_bytes: usize = quicklist.chunks.iter().map(Chunk::capacity).sum();
+                prop_assert_eq!(quicklist.buffer_bytes, buffer_bytes);
             }
             for at in 0..model.len() {
                 prop_assert_eq!(list.get(at).map(Item::to_vec), Some(model[at].clone()));

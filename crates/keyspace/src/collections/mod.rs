@@ -38,8 +38,8 @@ pub use list::{End, List, ListIter, ListIterBack, ListNode};
 pub use pack::{InvalidPack, Pack, PackIter};
 pub use set::Set;
 pub use stream::{
-    Entries, EntriesBack, Idempotency, Pending, References, Stream, StreamConsumer, StreamEntry,
-    StreamGroup, StreamId, StreamLog, StreamTooLong, Trim, TrimTo,
+    Entries, EntriesBack, Idempotency, PendingEntry, RefPolicy, Stream, StreamConsumer,
+    StreamEntry, StreamGroup, StreamId, StreamLog, StreamTooLong, Trim, TrimThreshold,
 };
 pub use vector::{
     DIM_MAX, InvalidVectors, LINKS_DEFAULT, LINKS_MAX, LINKS_MIN, Projection, Quantization,

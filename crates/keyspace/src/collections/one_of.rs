@@ -81,13 +81,13 @@ unsafe impl<T> Taggable for Box<T> {
     }
 
     unsafe fn from_word(word: NonNull<u8>) -> Self {
-        // SAFETY: the word was a box.
+        // SAFETY: the word came from `Box::leak` in `into_word`.
         unsafe { Box::from_raw(word.as_ptr().cast()) }
     }
 
     #[inline]
     unsafe fn lend(word: &NonNull<u8>) -> &T {
-        // SAFETY: the word is a box that lives as long as the reference to it.
+        // SAFETY: the word owns a box, which outlives this borrow.
         unsafe { untagged(*word).cast().as_ref() }
     }
 
@@ -130,9 +130,9 @@ pub(crate) struct OneOf<P: Taggable, L: Taggable, S: Taggable> {
     owns: PhantomData<(P, L, S)>,
 }
 
-// SAFETY: it owns one of the three and nothing else.
+// SAFETY: a `OneOf` owns only a `P`, an `L` or an `S`, all of which are `Send`.
 unsafe impl<P: Taggable + Send, L: Taggable + Send, S: Taggable + Send> Send for OneOf<P, L, S> {}
-// SAFETY: a shared reference only gives shared access to one of the three.
+// SAFETY: a shared reference gives only shared access to the active variant, which is `Sync`.
 unsafe impl<P: Taggable + Sync, L: Taggable + Sync, S: Taggable + Sync> Sync for OneOf<P, L, S> {}
 
 /// A shared borrow of the active variant.

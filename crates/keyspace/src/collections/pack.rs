@@ -36,7 +36,7 @@ pub(crate) fn split_listpack(listpack: &[u8]) -> Result<(&[u8], u16), InvalidPac
     let (&END, elements) = rest.split_last().ok_or(InvalidPack)? else {
         return Err(InvalidPack);
     };
-    let [a, b, c, d, e, f] = *header else { unreachable!("a header of six bytes") };
+    let [a, b, c, d, e, f] = *header else { unreachable!("the header is six bytes long") };
     let total = u32::from_le_bytes([a, b, c, d]) as usize;
     if total != listpack.len() || total > PACK_BYTES_MAX {
         return Err(InvalidPack);
@@ -91,15 +91,15 @@ impl Pack {
     /// When the bytes are not exactly one well-formed listpack; every element is checked.
     pub fn from_untrusted(listpack: &[u8]) -> Result<Pack, InvalidPack> {
         let (elements, declared_count) = split_listpack(listpack)?;
-        let (mut at, mut count, mut bare) = (0, 0usize, HEADER);
+        let (mut at, mut count, mut pack_len) = (0, 0usize, HEADER);
         while at < elements.len() {
             let end = codec::checked_end(elements, at).ok_or(InvalidPack)?;
-            bare += codec::skip_bare(elements, at) - at;
+            pack_len += codec::skip_bare(elements, at) - at;
             (at, count) = (end, count + 1);
         }
         check_count(declared_count, count)?;
         let mut bytes = Blob::new();
-        bytes.resize(bare);
+        bytes.resize(pack_len);
         bytes[..HEADER]
             .copy_from_slice(&u16::try_from(count).unwrap_or(COUNT_UNKNOWN).to_le_bytes());
         let (mut from, mut to) = (0, HEADER);
@@ -140,7 +140,7 @@ impl Pack {
             at = next;
         }
         out.push(END);
-        let total = u32::try_from(out.len() - begin).expect("a packed form is below 4 GiB");
+        let total = u32::try_from(out.len() - begin).expect("a listpack is below 4 GiB");
         out[begin..begin + 4].copy_from_slice(&total.to_le_bytes());
         out[begin + 4..begin + 6].copy_from_slice(&self.header_count().to_le_bytes());
     }
@@ -151,7 +151,7 @@ impl Pack {
     }
 
     /// Bytes in use.
-    pub(crate) fn used(&self) -> usize {
+    pub(crate) fn used_bytes(&self) -> usize {
         self.bytes.len()
     }
 
@@ -179,8 +179,8 @@ impl Pack {
     }
 
     /// Allocation size in bytes.
-    pub(crate) fn allocated(&self) -> usize {
-        self.bytes.allocated()
+    pub(crate) fn allocated_bytes(&self) -> usize {
+        self.bytes.allocated_bytes()
     }
 
     /// Offset of the first element, or [`Pack::end`] if empty.
@@ -246,21 +246,21 @@ impl Pack {
         /// Small batches are encoded into a scratch buffer of this size, to avoid a second pass.
         const SCRATCH: usize = 128;
         let mut scratch = [0; SCRATCH];
-        let (mut added, mut count, mut listpack_bytes) = (0, 0, 0);
+        let (mut added_bytes, mut count, mut listpack_bytes) = (0, 0, 0);
         for item in items.clone() {
             let body = codec::body_len(item);
-            if added + body <= SCRATCH {
-                codec::write_body(&mut scratch[added..], item);
+            if added_bytes + body <= SCRATCH {
+                codec::write_body(&mut scratch[added_bytes..], item);
             }
-            added += body;
+            added_bytes += body;
             listpack_bytes += body + codec::back_len(body);
             count += 1;
         }
         let (end, header) = (self.end(), self.header_count());
-        self.bytes.resize(end + added);
+        self.bytes.resize(end + added_bytes);
         let dest = &mut self.bytes[end..];
-        if added <= SCRATCH {
-            dest.copy_from_slice(&scratch[..added]);
+        if added_bytes <= SCRATCH {
+            dest.copy_from_slice(&scratch[..added_bytes]);
         } else {
             let mut to = 0;
             for item in items {
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn a_known_listpack() {
+    fn encoding_matches_known_listpack() {
         let pack = pack_of(&["a", "1024"]);
         assert_eq!(listpack(&pack), [13, 0, 0, 0, 2, 0, 0x81, b'a', 2, 0xc4, 0, 2, 0xff]);
     }

@@ -150,7 +150,7 @@ macro_rules! record {
             fn duplicate(&self) -> Self {
                 let size = self.size();
                 let at = allocate(size);
-                // SAFETY: both allocations have that many bytes, and one of them is new.
+                // SAFETY: both allocations are `size` bytes long and do not overlap.
                 unsafe { at.as_ptr().copy_from_nonoverlapping(self.0.as_ptr(), size) };
                 Self(at)
             }
@@ -241,14 +241,14 @@ impl FieldRecord {
         unsafe { Self::view_at(self.0) }
     }
 
-    /// Overwrites the value in place if the length is unchanged. Returns whether it did.
+    /// Overwrites the value in place. Returns `false`, without writing, if the length differs.
     pub(crate) fn overwrite(&mut self, value: &[u8]) -> bool {
         let old = self.view().value;
         if old.len() != value.len() {
             return false;
         }
         let at = old.as_ptr().cast_mut();
-        // SAFETY: `at` points to that many bytes of our own allocation, which is mutably borrowed.
+        // SAFETY: `at` points to `value.len()` bytes of this record, which is mutably borrowed.
         unsafe { at.copy_from(value.as_ptr(), value.len()) }
         true
     }
@@ -265,8 +265,8 @@ impl FieldRecord {
         // SAFETY: `new` wrote two lengths and then the field.
         unsafe {
             let (len, width) = read_len(raw.as_ptr());
-            let (_, second) = read_len(raw.as_ptr().add(width));
-            std::slice::from_raw_parts(raw.as_ptr().add(width + second), len)
+            let (_, value_width) = read_len(raw.as_ptr().add(width));
+            std::slice::from_raw_parts(raw.as_ptr().add(width + value_width), len)
         }
     }
 
@@ -277,8 +277,8 @@ impl FieldRecord {
         // SAFETY: `new` wrote two lengths, the field and then the value.
         unsafe {
             let (field, width) = read_len(raw.as_ptr());
-            let (value, second) = read_len(raw.as_ptr().add(width));
-            let texts = raw.as_ptr().add(width + second);
+            let (value, value_width) = read_len(raw.as_ptr().add(width));
+            let texts = raw.as_ptr().add(width + value_width);
             FieldView {
                 field: std::slice::from_raw_parts(texts, field),
                 value: std::slice::from_raw_parts(texts.add(field), value),
@@ -347,9 +347,9 @@ impl ScoreRecord {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ScorePtr(NonNull<u8>);
 
-// SAFETY: it is used only by the sorted set that owns the record.
+// SAFETY: the pointer is used only by the sorted set that owns the record.
 unsafe impl Send for ScorePtr {}
-// SAFETY: it only reads the member, which never changes.
+// SAFETY: the pointer is used only to read the member, which is immutable.
 unsafe impl Sync for ScorePtr {}
 
 impl MemberPtr for ScorePtr {

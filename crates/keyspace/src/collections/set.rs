@@ -64,7 +64,7 @@ impl Set {
         let large = ints.len() > limits.set_max_intset_entries;
         let mut set = Set { body: Body::special(ints) };
         if large {
-            set.make_table();
+            set.convert_to_table();
         }
         set
     }
@@ -81,7 +81,7 @@ impl Set {
             || pack.iter().any(|item| item.len() > limits.set_max_listpack_value);
         let mut set = Set { body: Body::packed(pack) };
         if large {
-            set.make_table();
+            set.convert_to_table();
         }
         Ok(set)
     }
@@ -134,8 +134,8 @@ impl Set {
     /// Heap usage in bytes.
     pub fn heap_bytes(&self) -> usize {
         match self.body.get() {
-            Form::Special(ints) => ints.allocated(),
-            Form::Packed(pack) => pack.allocated(),
+            Form::Special(ints) => ints.allocated_bytes(),
+            Form::Packed(pack) => pack.allocated_bytes(),
             Form::Large(table) => table.heap_bytes(),
         }
     }
@@ -185,27 +185,27 @@ impl Set {
                 if let Some(number) = parse_int(member) {
                     let added = ints.insert(number);
                     if ints.len() > limits.set_max_intset_entries.min(INTSET_ENTRIES_MAX) {
-                        self.make_table();
+                        self.convert_to_table();
                     }
                     return added;
                 }
-                if ints_fit_a_pack(ints, limits) && fits_a_pack(ints.len(), member, limits) {
-                    self.make_pack();
+                if ints_fit_in_pack(ints, limits) && fits_in_pack(ints.len(), member, limits) {
+                    self.convert_to_pack();
                 } else {
-                    self.make_table();
+                    self.convert_to_table();
                 }
             }
             Form::Packed(pack) => {
                 if pack.find(member, 1).is_some() {
                     return false;
                 }
-                if fits_a_pack(pack.len(), member, limits)
-                    && pack.used() + member.len() + 16 <= PACK_BYTES_MAX
+                if fits_in_pack(pack.len(), member, limits)
+                    && pack.used_bytes() + member.len() + 16 <= PACK_BYTES_MAX
                 {
                     pack.push_back(Item::of(member));
                     return true;
                 }
-                self.make_table();
+                self.convert_to_table();
             }
             Form::Large(table) => return add_to_table(table, member),
         }
@@ -278,13 +278,13 @@ impl Set {
         Some(visit(&member))
     }
 
-    fn make_pack(&mut self) {
+    fn convert_to_pack(&mut self) {
         let mut pack = Pack::new();
         self.iter().for_each(|item| pack.push_back(item));
         self.body = Body::packed(pack);
     }
 
-    fn make_table(&mut self) {
+    fn convert_to_table(&mut self) {
         let mut table = Box::new(Index::new());
         for item in self.iter() {
             item.with_bytes(|member| {
@@ -305,12 +305,12 @@ fn add_to_table(table: &mut Index<MemberRecord>, member: &[u8]) -> bool {
     true
 }
 
-fn fits_a_pack(len: usize, member: &[u8], limits: &EncodingLimits) -> bool {
+fn fits_in_pack(len: usize, member: &[u8], limits: &EncodingLimits) -> bool {
     len < limits.set_max_listpack_entries && member.len() <= limits.set_max_listpack_value
 }
 
 /// Whether the integers' string forms fit in a pack. The longest is the minimum or the maximum.
-fn ints_fit_a_pack(ints: &IntSet, limits: &EncodingLimits) -> bool {
+fn ints_fit_in_pack(ints: &IntSet, limits: &EncodingLimits) -> bool {
     [0, ints.len().wrapping_sub(1)]
         .into_iter()
         .filter_map(|index| ints.get(index))

@@ -8,7 +8,7 @@
 
 use std::cmp::Ordering;
 
-/// A pointer to a member's text, valid as long as it is in a tree.
+/// A pointer to a member's bytes. Must stay valid while stored in a tree.
 pub(crate) trait MemberPtr: Copy {
     /// The member's bytes.
     fn member(&self) -> &[u8];
@@ -16,12 +16,12 @@ pub(crate) trait MemberPtr: Copy {
 
 /// A score and a pointer to its member.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Ranked<P> {
+pub(crate) struct TreeEntry<P> {
     pub(crate) score: f64,
     pub(crate) ptr: P,
 }
 
-impl<P: MemberPtr> Ranked<P> {
+impl<P: MemberPtr> TreeEntry<P> {
     /// Compares this entry with `(score, member)`.
     #[inline]
     fn order(&self, score: f64, member: &[u8]) -> Ordering {
@@ -38,20 +38,20 @@ const INNER_MAX: usize = 64;
 /// Leaf capacity grows in steps of this size, to limit waste.
 const LEAF_STEP: usize = 16;
 
-/// The tree. See the module.
+/// An order-statistic B+tree, sorted by score and then by member.
 pub(crate) struct Tree<P> {
     root: Node<P>,
     len: usize,
 }
 
 enum Node<P> {
-    Leaf(Vec<Ranked<P>>),
+    Leaf(Vec<TreeEntry<P>>),
     Inner(Vec<Child<P>>),
 }
 
 struct Child<P> {
     count: usize,
-    first: Ranked<P>,
+    first: TreeEntry<P>,
     node: Node<P>,
 }
 
@@ -65,7 +65,7 @@ impl<P: MemberPtr> Tree<P> {
     }
 
     /// Adds a member that is not in the tree.
-    pub(crate) fn insert(&mut self, entry: Ranked<P>) {
+    pub(crate) fn insert(&mut self, entry: TreeEntry<P>) {
         self.len += 1;
         if let Some(right) = self.root.insert(entry, true) {
             let left = std::mem::replace(&mut self.root, Node::Inner(Vec::with_capacity(4)));
@@ -95,7 +95,7 @@ impl<P: MemberPtr> Tree<P> {
             Removal::Rescored => true,
             Removal::Removed(entry) => {
                 self.finish_removal();
-                self.insert(Ranked { score: new, ptr: entry.ptr });
+                self.insert(TreeEntry { score: new, ptr: entry.ptr });
                 true
             }
         }
@@ -105,8 +105,8 @@ impl<P: MemberPtr> Tree<P> {
     ///
     /// # Panics
     /// If `rank` is out of range.
-    pub(crate) fn remove_at(&mut self, rank: usize) -> Ranked<P> {
-        assert!(rank < self.len, "rank {rank} in a tree of {}", self.len);
+    pub(crate) fn remove_at(&mut self, rank: usize) -> TreeEntry<P> {
+        assert!(rank < self.len, "rank {rank} out of range for length {}", self.len);
         let removed = self.root.remove_at(rank);
         self.finish_removal();
         removed
@@ -129,7 +129,7 @@ impl<P: MemberPtr> Tree<P> {
     }
 
     /// Number of members that satisfy `before`, which must hold for a prefix of the order.
-    pub(crate) fn partition_point(&self, before: impl Fn(&Ranked<P>) -> bool) -> usize {
+    pub(crate) fn partition_point(&self, before: impl Fn(&TreeEntry<P>) -> bool) -> usize {
         let mut node = &self.root;
         let mut rank = 0;
         loop {
@@ -146,16 +146,16 @@ impl<P: MemberPtr> Tree<P> {
 
     /// Iterates forwards from `rank`.
     pub(crate) fn iter_from(&self, rank: usize) -> TreeIter<'_, P> {
-        TreeIter { tree: self, next: rank, leaf: [].iter() }
+        TreeIter { tree: self, next_rank: rank, leaf: [].iter() }
     }
 
-    /// The members before this rank, backwards.
+    /// Iterates in reverse over the members with ranks below `end`.
     pub(crate) fn iter_back_from(&self, end: usize) -> TreeIterBack<'_, P> {
         TreeIterBack { tree: self, end: end.min(self.len), leaf: [].iter() }
     }
 
     /// Returns the leaf containing `rank` and the index within it.
-    fn leaf_of(&self, rank: usize) -> (&[Ranked<P>], usize) {
+    fn leaf_of(&self, rank: usize) -> (&[TreeEntry<P>], usize) {
         let (mut node, mut rank) = (&self.root, rank);
         loop {
             match node {
@@ -202,7 +202,7 @@ impl<P: MemberPtr> Node<P> {
         }
     }
 
-    fn first(&self) -> Ranked<P> {
+    fn first(&self) -> TreeEntry<P> {
         match self {
             Node::Leaf(entries) => entries[0],
             Node::Inner(children) => children[0].first,
@@ -214,7 +214,7 @@ impl<P: MemberPtr> Node<P> {
     }
 
     /// Inserts into this subtree. Returns the new right sibling if the node splits.
-    fn insert(&mut self, entry: Ranked<P>, rightmost: bool) -> Option<Child<P>> {
+    fn insert(&mut self, entry: TreeEntry<P>, rightmost: bool) -> Option<Child<P>> {
         match self {
             Node::Leaf(entries) => insert_in_leaf(entries, entry, rightmost),
             Node::Inner(children) => {
@@ -235,14 +235,14 @@ impl<P: MemberPtr> Node<P> {
                 if children.len() <= INNER_MAX {
                     return None;
                 }
-                let keep = if rightmost { INNER_MAX } else { INNER_MAX / 2 };
-                let right = children.split_off(keep);
+                let split_at = if rightmost { INNER_MAX } else { INNER_MAX / 2 };
+                let right = children.split_off(split_at);
                 Some(Node::Inner(right).into_child())
             }
         }
     }
 
-    fn remove_at(&mut self, rank: usize) -> Ranked<P> {
+    fn remove_at(&mut self, rank: usize) -> TreeEntry<P> {
         match self {
             Node::Leaf(entries) => entries.remove(rank),
             Node::Inner(children) => {
@@ -292,7 +292,7 @@ impl<P: MemberPtr> Node<P> {
     #[cfg(test)]
     fn heap_bytes(&self) -> usize {
         match self {
-            Node::Leaf(entries) => entries.capacity() * size_of::<Ranked<P>>(),
+            Node::Leaf(entries) => entries.capacity() * size_of::<TreeEntry<P>>(),
             Node::Inner(children) => {
                 children.capacity() * size_of::<Child<P>>()
                     + children.iter().map(|child| child.node.heap_bytes()).sum::<usize>()
@@ -305,11 +305,11 @@ impl<P: MemberPtr> Node<P> {
 enum Removal<P> {
     Absent,
     Rescored,
-    Removed(Ranked<P>),
+    Removed(TreeEntry<P>),
 }
 
 fn remove_or_rescore_in_leaf<P: MemberPtr>(
-    entries: &mut Vec<Ranked<P>>,
+    entries: &mut Vec<TreeEntry<P>>,
     score: f64,
     member: &[u8],
     new: Option<f64>,
@@ -332,8 +332,8 @@ fn remove_or_rescore_in_leaf<P: MemberPtr>(
 }
 
 fn insert_in_leaf<P: MemberPtr>(
-    entries: &mut Vec<Ranked<P>>,
-    entry: Ranked<P>,
+    entries: &mut Vec<TreeEntry<P>>,
+    entry: TreeEntry<P>,
     rightmost: bool,
 ) -> Option<Child<P>> {
     let member = entry.ptr.member();
@@ -346,11 +346,11 @@ fn insert_in_leaf<P: MemberPtr>(
         return None;
     }
     // Ascending inserts leave full leaves.
-    let keep = if rightmost && at == entries.len() { entries.len() } else { LEAF_MAX / 2 };
-    let mut right = Vec::with_capacity((entries.len() - keep + LEAF_STEP).min(LEAF_MAX));
-    right.extend(entries.drain(keep..));
-    if at > keep || right.is_empty() {
-        right.insert(at - keep, entry);
+    let split_at = if rightmost && at == entries.len() { entries.len() } else { LEAF_MAX / 2 };
+    let mut right = Vec::with_capacity((entries.len() - split_at + LEAF_STEP).min(LEAF_MAX));
+    right.extend(entries.drain(split_at..));
+    if at > split_at || right.is_empty() {
+        right.insert(at - split_at, entry);
     } else {
         entries.insert(at, entry);
     }
@@ -373,9 +373,9 @@ fn merge_if_underfull<P: MemberPtr>(children: &mut Vec<Child<P>>, at: usize) {
         return;
     };
     let right = children.remove(left + 1);
-    let joined = &mut children[left];
-    joined.count += right.count;
-    match (&mut joined.node, right.node) {
+    let merged = &mut children[left];
+    merged.count += right.count;
+    match (&mut merged.node, right.node) {
         (Node::Leaf(entries), Node::Leaf(more)) => entries.extend(more),
         (Node::Inner(nodes), Node::Inner(more)) => nodes.extend(more),
         _ => unreachable!("siblings have the same height"),
@@ -385,23 +385,23 @@ fn merge_if_underfull<P: MemberPtr>(children: &mut Vec<Child<P>>, at: usize) {
 /// Forward iterator in rank order.
 pub(crate) struct TreeIter<'a, P> {
     tree: &'a Tree<P>,
-    next: usize,
-    leaf: std::slice::Iter<'a, Ranked<P>>,
+    next_rank: usize,
+    leaf: std::slice::Iter<'a, TreeEntry<P>>,
 }
 
 impl<'a, P: MemberPtr> Iterator for TreeIter<'a, P> {
-    type Item = &'a Ranked<P>;
+    type Item = &'a TreeEntry<P>;
 
     #[inline]
-    fn next(&mut self) -> Option<&'a Ranked<P>> {
+    fn next(&mut self) -> Option<&'a TreeEntry<P>> {
         if self.leaf.len() == 0 {
-            if self.next >= self.tree.len {
+            if self.next_rank >= self.tree.len {
                 return None;
             }
-            let (leaf, at) = self.tree.leaf_of(self.next);
+            let (leaf, at) = self.tree.leaf_of(self.next_rank);
             self.leaf = leaf[at..].iter();
         }
-        self.next += 1;
+        self.next_rank += 1;
         self.leaf.next()
     }
 }
@@ -410,14 +410,14 @@ impl<'a, P: MemberPtr> Iterator for TreeIter<'a, P> {
 pub(crate) struct TreeIterBack<'a, P> {
     tree: &'a Tree<P>,
     end: usize,
-    leaf: std::slice::Iter<'a, Ranked<P>>,
+    leaf: std::slice::Iter<'a, TreeEntry<P>>,
 }
 
 impl<'a, P: MemberPtr> Iterator for TreeIterBack<'a, P> {
-    type Item = &'a Ranked<P>;
+    type Item = &'a TreeEntry<P>;
 
     #[inline]
-    fn next(&mut self) -> Option<&'a Ranked<P>> {
+    fn next(&mut self) -> Option<&'a TreeEntry<P>> {
         if self.end == 0 {
             return None;
         }
@@ -437,9 +437,9 @@ mod tests {
 
     /// A member whose bytes are a big-endian number, stored in a static table.
     #[derive(Debug, Clone, Copy)]
-    struct Numbered(&'static [u8; 2]);
+    struct TestMember(&'static [u8; 2]);
 
-    impl MemberPtr for Numbered {
+    impl MemberPtr for TestMember {
         fn member(&self) -> &[u8] {
             self.0
         }
@@ -455,11 +455,11 @@ mod tests {
         texts
     };
 
-    fn ranked(score: i32, number: u16) -> Ranked<Numbered> {
-        Ranked { score: f64::from(score), ptr: Numbered(&TEXTS[number as usize]) }
+    fn tree_entry(score: i32, number: u16) -> TreeEntry<TestMember> {
+        TreeEntry { score: f64::from(score), ptr: TestMember(&TEXTS[number as usize]) }
     }
 
-    fn check(node: &Node<Numbered>, root: bool) -> usize {
+    fn check(node: &Node<TestMember>, root: bool) -> usize {
         assert!(root || node.len() > 0, "an empty node");
         assert!(node.len() <= LEAF_MAX.max(INNER_MAX), "an overfull node");
         if let Node::Inner(children) = node {
@@ -472,13 +472,13 @@ mod tests {
         node.count()
     }
 
-    fn list(tree: &Tree<Numbered>) -> Vec<(i32, u16)> {
+    fn list(tree: &Tree<TestMember>) -> Vec<(i32, u16)> {
         tree.iter_from(0)
             .map(|entry| (entry.score as i32, u16::from_be_bytes(*entry.ptr.0)))
             .collect()
     }
 
-    fn compare(tree: &Tree<Numbered>, model: &[(i32, u16)]) {
+    fn compare(tree: &Tree<TestMember>, model: &[(i32, u16)]) {
         assert_eq!(check(&tree.root, true), model.len());
         assert_eq!(list(tree), model);
         let mut back: Vec<_> = tree
@@ -493,7 +493,7 @@ mod tests {
     fn ascending_inserts_leave_full_leaves() {
         let mut tree = Tree::new();
         for number in 0..4096 {
-            tree.insert(ranked(i32::from(number), number));
+            tree.insert(tree_entry(i32::from(number), number));
         }
         let each = tree.heap_bytes() as f64 / 4096.0;
         assert!(each < 18.0, "{each} bytes a member");
@@ -504,7 +504,7 @@ mod tests {
         let (mut tree, mut model) = (Tree::new(), Vec::new());
         for step in 0..4096u32 {
             let number = (step * 2741 % 4096) as u16;
-            tree.insert(ranked(i32::from(number % 16), number));
+            tree.insert(tree_entry(i32::from(number % 16), number));
             model.push((i32::from(number % 16), number));
         }
         model.sort_unstable();
@@ -532,7 +532,7 @@ mod tests {
                 let known = model.iter().position(|&(_, other)| other == number);
                 match (kind, known) {
                     (0..=6, None) => {
-                        tree.insert(ranked(score, number));
+                        tree.insert(tree_entry(score, number));
                         model.push((score, number));
                         model.sort_unstable();
                     }

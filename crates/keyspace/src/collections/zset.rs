@@ -1,8 +1,8 @@
 //! Sorted sets: members ordered by score, then lexicographically.
 //!
-//! A small one is a sorted pack of alternating members and scores. A large one has a hash table for
-//! score lookups and an order-statistic tree for ranks and ranges. The table's records own the
-//! members; the tree points to them.
+//! A small sorted set is an ordered pack of alternating members and scores. A large one has a hash
+//! table for score lookups and an order-statistic tree for ranks and ranges. The table's records
+//! own the members; the tree points to them.
 //!
 //! **Invariant:** a record is in the table exactly as long as a pointer to it is in the tree.
 
@@ -19,7 +19,7 @@ use super::list::End;
 use super::one_of::{Form, Never, OneOf};
 use super::pack::{InvalidPack, PACK_BYTES_MAX, Pack, PackIter};
 use super::record::{ScorePtr, ScoreRecord, ScoreView};
-use super::tree::{MemberPtr, Ranked, Tree, TreeIter, TreeIterBack};
+use super::tree::{MemberPtr, Tree, TreeEntry, TreeIter, TreeIterBack};
 use crate::value::{Encoding, EncodingLimits};
 
 /// Members with scores, which are never NaN.
@@ -27,10 +27,10 @@ pub struct SortedSet {
     body: Body,
 }
 
-type Body = OneOf<Pack, Box<Large>, Never>;
+type Body = OneOf<Pack, Box<LargeZSet>, Never>;
 
-struct Large {
-    // Declared first so that it is dropped first: it points into the records.
+struct LargeZSet {
+    // The tree points into the records, so it is declared (and dropped) first.
     tree: Tree<ScorePtr>,
     index: Index<ScoreRecord>,
 }
@@ -182,7 +182,7 @@ impl SortedSet {
     /// Heap usage in bytes. The tree's share is estimated.
     pub fn heap_bytes(&self) -> usize {
         match self.body.get() {
-            Form::Packed(pack) => pack.allocated(),
+            Form::Packed(pack) => pack.allocated_bytes(),
             // A leaf entry takes 16 bytes, and leaves are about three quarters full.
             Form::Large(large) => large.index.heap_bytes() + large.tree.len() * 22,
         }
@@ -211,8 +211,8 @@ impl SortedSet {
     /// Inserts a member or updates its score. Returns the previous score.
     pub fn insert(&mut self, member: &[u8], score: f64, limits: &EncodingLimits) -> Option<f64> {
         let mut old = None;
-        self.update(member, limits, |present| {
-            old = present;
+        self.update(member, limits, |current| {
+            old = current;
             Some(score)
         });
         old
@@ -239,7 +239,7 @@ impl SortedSet {
                 match at {
                     Some(_) if old == Some(score) => return,
                     Some(at) => pack.remove(at, 2),
-                    None if fits_a_pack(pack, member, limits) => {}
+                    None if fits_in_pack(pack, member, limits) => {}
                     None => {
                         let large = self.make_large();
                         return large.add(large.index.hash(member), member, score);
@@ -290,7 +290,7 @@ impl SortedSet {
                 |_, score| min.begins_after(score),
                 |_, score| max.ends_at_or_after(score),
             ),
-            Form::Large(large) => ascending(
+            Form::Large(large) => clamped_range(
                 large.tree.partition_point(|entry| min.begins_after(entry.score)),
                 large.tree.partition_point(|entry| max.ends_at_or_after(entry.score)),
             ),
@@ -304,7 +304,7 @@ impl SortedSet {
                 |member, _| member.with_bytes(|text| min.begins_after(text)),
                 |member, _| member.with_bytes(|text| max.ends_at_or_after(text)),
             ),
-            Form::Large(large) => ascending(
+            Form::Large(large) => clamped_range(
                 large.tree.partition_point(|entry| min.begins_after(entry.ptr.member())),
                 large.tree.partition_point(|entry| max.ends_at_or_after(entry.ptr.member())),
             ),
@@ -317,11 +317,11 @@ impl SortedSet {
         in_or_before: impl Fn(Item<'_>, f64) -> bool,
     ) -> Range<usize> {
         let start = self.iter().take_while(|&(member, score)| before(member, score)).count();
-        let inside = self
+        let count = self
             .iter_from(start)
             .take_while(|&(member, score)| in_or_before(member, score))
             .count();
-        start..start + inside
+        start..start + count
     }
 
     /// All members with their scores, ascending.
@@ -403,15 +403,15 @@ impl SortedSet {
         self.iter_from(rank).next()
     }
 
-    fn to_large(&self) -> Box<Large> {
-        let mut large = Box::new(Large { tree: Tree::new(), index: Index::new() });
+    fn to_large(&self) -> Box<LargeZSet> {
+        let mut large = Box::new(LargeZSet { tree: Tree::new(), index: Index::new() });
         for (member, score) in self.iter() {
             member.with_bytes(|member| large.add(large.index.hash(member), member, score));
         }
         large
     }
 
-    fn make_large(&mut self) -> &mut Large {
+    fn make_large(&mut self) -> &mut LargeZSet {
         self.body = Body::large(self.to_large());
         match self.body.get_mut() {
             Form::Large(large) => large,
@@ -420,7 +420,7 @@ impl SortedSet {
     }
 }
 
-impl Large {
+impl LargeZSet {
     #[inline]
     fn update(&mut self, member: &[u8], decide: impl FnOnce(Option<f64>) -> Option<f64>) {
         let hash = self.index.hash(member);
@@ -429,7 +429,7 @@ impl Large {
         match old {
             None => self.add(hash, member, score),
             Some(old) if old == score => {}
-            Some(old) if self.index.readers().is_some() => {
+            Some(old) if self.index.retired_list().is_some() => {
                 // A frozen view may share the record, so replace it instead of updating in place.
                 assert!(self.tree.remove(old, member), "every record is in the tree");
                 self.index.remove(hash, member);
@@ -449,7 +449,7 @@ impl Large {
         let record = ScoreRecord::new(member, score);
         let ptr = record.view().ptr;
         self.index.insert(hash, record);
-        self.tree.insert(Ranked { score, ptr });
+        self.tree.insert(TreeEntry { score, ptr });
     }
 
     fn remove_at<R>(&mut self, rank: usize, visit: impl FnOnce(&[u8], f64) -> R) -> R {
@@ -468,14 +468,14 @@ fn normalize_score(score: f64) -> f64 {
     score + 0.0
 }
 
-fn ascending(start: usize, end: usize) -> Range<usize> {
+fn clamped_range(start: usize, end: usize) -> Range<usize> {
     start..end.max(start)
 }
 
-fn fits_a_pack(pack: &Pack, member: &[u8], limits: &EncodingLimits) -> bool {
+fn fits_in_pack(pack: &Pack, member: &[u8], limits: &EncodingLimits) -> bool {
     pack.len() / 2 < limits.zset_max_listpack_entries
         && member.len() <= limits.zset_max_listpack_value
-        && pack.used() + member.len() + 40 <= PACK_BYTES_MAX
+        && pack.used_bytes() + member.len() + 40 <= PACK_BYTES_MAX
 }
 
 fn insert_in_pack(pack: &mut Pack, member: &[u8], score: f64) {
@@ -492,9 +492,9 @@ fn insert_in_pack(pack: &mut Pack, member: &[u8], score: f64) {
 }
 
 /// Compares an entry with `(score, member)`.
-fn order(one: (Item<'_>, f64), score: f64, member: &[u8]) -> Ordering {
-    match one.1.partial_cmp(&score) {
-        Some(Ordering::Equal) | None => one.0.with_bytes(|text| text.cmp(member)),
+fn order(entry: (Item<'_>, f64), score: f64, member: &[u8]) -> Ordering {
+    match entry.1.partial_cmp(&score) {
+        Some(Ordering::Equal) | None => entry.0.with_bytes(|text| text.cmp(member)),
         Some(order) => order,
     }
 }
@@ -531,7 +531,7 @@ enum Either<P, T> {
     Tree(T),
 }
 
-fn item_of(entry: &Ranked<ScorePtr>) -> (Item<'_>, f64) {
+fn item_of(entry: &TreeEntry<ScorePtr>) -> (Item<'_>, f64) {
     (Item::Bytes(entry.ptr.member()), entry.score)
 }
 
@@ -742,7 +742,7 @@ mod tests {
             for (exclusive, width) in [(false, 3), (true, 0), (true, 4), (false, -1)] {
                 let min = ScoreBound { value: f64::from(bound) / 2.0, exclusive };
                 let max = ScoreBound { value: f64::from(bound + width) / 2.0, exclusive };
-                let inside = |score: f64| {
+                let count = |score: f64| {
                     if exclusive {
                         score > min.value && score < max.value
                     } else {
@@ -750,7 +750,7 @@ mod tests {
                     }
                 };
                 let want: Model =
-                    model.iter().filter(|(score, _)| inside(*score)).cloned().collect();
+                    model.iter().filter(|(score, _)| count(*score)).cloned().collect();
                 let ranks = set.ranks_by_score(min, max);
                 let got = all(set.iter_from(ranks.start).take(ranks.len()));
                 assert_eq!(got, want);

@@ -9,7 +9,7 @@ use crate::entry::{Entry, EntryView, VOLATILE};
 use crate::expiry::{ExpiryIndex, KeyDeadline};
 use crate::hash::Key;
 use crate::keyspace::DbIndex;
-use crate::table::{Thin, home_of};
+use crate::table::{Thin, bucket_of};
 
 /// Maximum number of fields that active expiry removes from one hash per call.
 const FIELD_EXPIRY_BATCH: usize = 256;
@@ -23,8 +23,8 @@ impl<'a> Db<'a> {
     fn expiry_index(&mut self, db: DbIndex, slot: Slot) -> Option<&'a mut ExpiryIndex> {
         self.assert_held(slot);
         let expiry_index = self.keyspace.slots.expiry_index(db, slot)?;
-        // SAFETY: the slot is held for 'a, and no method keeps the reference while another obtains
-        // one.
+        // SAFETY: the slot is locked for 'a, and no method keeps the reference across a call that
+        // creates another.
         unsafe { (*expiry_index).as_deref_mut() }
     }
 
@@ -95,7 +95,8 @@ impl<'a> Db<'a> {
     /// Removes up to `budget` expired keys found in the index.
     fn expire_indexed(&mut self, db: DbIndex, slot: Slot, budget: usize) -> usize {
         for removed in 0..budget {
-            // The first key was prefetched in a batch across slots, and is often the only one.
+            // The first key was already prefetched in a cross-slot batch, and is often the only
+            // expired key.
             if removed % PREFETCH_BATCH == 1 {
                 self.prefetch_due(db, slot);
             }
@@ -124,7 +125,7 @@ impl<'a> Db<'a> {
             return;
         };
         let hashes = || expiry_index.due(self.now).take(PREFETCH_BATCH).map(KeyDeadline::hash);
-        hashes().for_each(|hash| table.prefetch_home(hash));
+        hashes().for_each(|hash| table.prefetch_bucket(hash));
         hashes().for_each(|hash| table.prefetch_entry(hash));
     }
 
@@ -140,7 +141,7 @@ impl<'a> Db<'a> {
             let entry: EntryView<'_> = unsafe { <Entry as Thin>::view(raw) };
             entry.expires_at().map(KeyDeadline::clamp_time) == Some(deadline.at())
         };
-        // The index stores enough hash bits to determine the home and the tag.
+        // The index stores enough hash bits to determine the bucket and the tag.
         let hash = deadline.hash();
         self.without_actor(|db_view| {
             db_view.take_entry_by(db, slot, hash, |table| {
@@ -152,43 +153,43 @@ impl<'a> Db<'a> {
     /// Advances the table sweep, if one is due, over about `budget` keys with a TTL. Returns the
     /// number removed.
     fn expire_by_sweep(&mut self, db: DbIndex, slot: Slot, budget: usize) -> usize {
-        let (mut removed, mut left) = (0, budget);
-        while left > 0 {
-            let Some(table) = self.table_at(db, slot).filter(|table| table.homes() > 0) else {
+        let (mut removed, mut remaining) = (0, budget);
+        while remaining > 0 {
+            let Some(table) = self.table_at(db, slot).filter(|table| table.buckets() > 0) else {
                 break;
             };
-            let (len, homes) = (table.len(), table.homes());
+            let (len, buckets) = (table.len(), table.buckets());
             let cursor = self
                 .expiry_index(db, slot)
                 .and_then(|expiry_index| expiry_index.sweep_cursor(self.now, len));
             let Some(cursor) = cursor else { break };
-            let home = home_of(homes, u64::from(cursor));
-            let (seen, due) = self.sweep_home(db, slot, home);
-            // Advance the cursor before removing keys: removals merge homes, and the step depends
+            let bucket = bucket_of(buckets, u64::from(cursor));
+            let (scanned, due) = self.sweep_bucket(db, slot, bucket);
+            // Advance the cursor before removing keys: removals merge buckets, and the step depends
             // on their count.
             let next =
                 self.table_at(db, slot).map_or(0, |table| table.scan_next(u64::from(cursor)));
             self.expiry_index(db, slot)
                 .into_iter()
                 .for_each(|expiry_index| expiry_index.advance_sweep(next as u32));
-            left = left.saturating_sub(seen + 1);
+            remaining = remaining.saturating_sub(scanned + 1);
             removed += due.len();
             due.iter().for_each(|key| self.expire(db, &self.keyspace.key(key)));
         }
         removed
     }
 
-    /// Indexes the expiry times in one home. Returns the number of keys with a TTL, and the expired
-    /// keys.
-    fn sweep_home(&mut self, db: DbIndex, slot: Slot, home: u32) -> (usize, Vec<Box<[u8]>>) {
-        let (mut seen, mut due) = (0, Vec::new());
+    /// Indexes the expiry times in one bucket. Returns the number of keys with a TTL, and the
+    /// expired keys.
+    fn sweep_bucket(&mut self, db: DbIndex, slot: Slot, bucket: u32) -> (usize, Vec<Box<[u8]>>) {
+        let (mut scanned, mut due) = (0, Vec::new());
         let now = self.now;
         let Some(expiry_index) = self.expiry_index(db, slot) else { return (0, due) };
         let Some(table) = self.table_at(db, slot) else { return (0, due) };
-        table.prefetch_entries(home);
+        table.prefetch_entries(bucket);
         // The pointer tag avoids dereferencing entries without a TTL.
-        for raw in table.raws(home).filter(|raw| raw & VOLATILE != 0) {
-            seen += 1;
+        for raw in table.raws(bucket).filter(|raw| raw & VOLATILE != 0) {
+            scanned += 1;
             // SAFETY: the entry is in a table whose slot is held.
             let entry: EntryView<'_> = unsafe { <Entry as Thin>::view(raw) };
             let Some(at) = entry.expires_at() else { continue };
@@ -198,7 +199,7 @@ impl<'a> Db<'a> {
                 expiry_index.add_swept(table.hash(entry.key()), at, now);
             }
         }
-        (seen, due)
+        (scanned, due)
     }
 
     /// Removes an expired key and records it for propagation.
@@ -219,7 +220,7 @@ impl<'a> Db<'a> {
 
     fn record_expired(&mut self, db: DbIndex, entry: Entry) {
         if self.records_expired {
-            self.cold().expired.push((db, entry.view().key().into()));
+            self.cold().expired_keys.push((db, entry.view().key().into()));
         }
         self.discard(entry);
     }
@@ -228,7 +229,7 @@ impl<'a> Db<'a> {
     /// count. Does nothing if the key is not a hash.
     pub(super) fn expire_fields(&mut self, db: DbIndex, key: &Key<'_>, max: usize) -> usize {
         self.end_borrow();
-        let selected = std::mem::replace(&mut self.index, db);
+        let selected_db = std::mem::replace(&mut self.index, db);
         let actor = std::mem::take(&mut self.actor);
         let (now, mut removed) = (self.now, 0);
         let raw = self.table_mut(db, key.slot).find_mut(key.hash, key.bytes).map(|cell| cell.raw());
@@ -249,10 +250,15 @@ impl<'a> Db<'a> {
             }
             if !fields.is_empty() {
                 let key = key.bytes.into();
-                self.cold().expired_fields.push(ExpiredFields { db, key, fields, emptied });
+                self.cold().expired_fields.push(ExpiredFields {
+                    db,
+                    key,
+                    fields,
+                    key_deleted: emptied,
+                });
             }
         }
-        self.index = selected;
+        self.index = selected_db;
         self.actor = actor;
         removed
     }

@@ -27,11 +27,11 @@ use crate::value::EncodingLimits;
 /// How to treat an expired key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExpiryPolicy {
-    /// On a master: delete it on access and report it in [`Db::take_expired`].
+    /// On a master: delete the key on access and report it in [`Db::take_expired`].
     Delete,
-    /// On a replica: treat it as absent until the master deletes it.
+    /// On a replica: treat the key as absent until the master deletes it.
     Hide,
-    /// When applying the replication stream or loading: treat it as live.
+    /// When applying the replication stream or loading: treat the key as live.
     Ignore,
 }
 
@@ -56,7 +56,7 @@ pub struct ExpiredFields {
     /// The fields, earliest first.
     pub fields: Vec<Box<[u8]>>,
     /// Whether the hash became empty and its key was deleted.
-    pub emptied: bool,
+    pub key_deleted: bool,
 }
 
 /// An outstanding mutable borrow of a collection, with the state needed for bookkeeping when it
@@ -76,7 +76,7 @@ struct MutBorrow {
 /// State that most operations never need.
 #[derive(Default)]
 struct ColdState {
-    expired: Vec<(DbIndex, Box<[u8]>)>,
+    expired_keys: Vec<(DbIndex, Box<[u8]>)>,
     expired_fields: Vec<ExpiredFields>,
     /// On a replica, a temporary copy of a hash without its expired fields.
     filtered_hash: Option<Box<Hash>>,
@@ -92,8 +92,8 @@ pub struct Db<'a> {
     /// Computes the LRU/LFU bits of accessed entries.
     clock: AccessClock,
     limits: &'a EncodingLimits,
-    borrowed: Option<MutBorrow>,
-    /// Boxed together, so that most operations only check for `None`.
+    active_borrow: Option<MutBorrow>,
+    /// Rarely used state, boxed so that most operations only check for `None`.
     cold: Option<Box<ColdState>>,
     hits: u32,
     misses: u32,
@@ -110,7 +110,7 @@ impl<'a> Db<'a> {
     /// a time.
     ///
     /// # Panics
-    /// When the slots are another keyspace's, or there is no such database.
+    /// If the slots belong to another keyspace, or the database does not exist.
     #[inline]
     pub fn new(
         keyspace: &'a Keyspace,
@@ -130,7 +130,7 @@ impl<'a> Db<'a> {
             now,
             clock: AccessClock::new(keyspace.access_rule.get(), now),
             limits,
-            borrowed: None,
+            active_borrow: None,
             cold: None,
             hits: 0,
             misses: 0,
@@ -140,7 +140,7 @@ impl<'a> Db<'a> {
         }
     }
 
-    /// The database.
+    /// The selected database.
     #[inline]
     pub fn index(&self) -> DbIndex {
         self.index
@@ -206,7 +206,7 @@ impl<'a> Db<'a> {
         self.locked.holds(slot)
     }
 
-    /// The key with its slot and hash.
+    /// Computes the key's slot and hash.
     #[inline]
     pub fn key<'b>(&self, bytes: &'b [u8]) -> Key<'b> {
         self.keyspace.key(bytes)
@@ -222,7 +222,7 @@ impl<'a> Db<'a> {
     #[inline]
     pub fn has_expired(&self) -> bool {
         let has_any =
-            |cold: &ColdState| !(cold.expired.is_empty() && cold.expired_fields.is_empty());
+            |cold: &ColdState| !(cold.expired_keys.is_empty() && cold.expired_fields.is_empty());
         self.cold.as_deref().is_some_and(has_any)
     }
 
@@ -235,7 +235,7 @@ impl<'a> Db<'a> {
     /// before the operation's own effects.
     #[inline]
     pub fn take_expired(&mut self) -> Vec<(DbIndex, Box<[u8]>)> {
-        self.cold.as_mut().map(|cold| std::mem::take(&mut cold.expired)).unwrap_or_default()
+        self.cold.as_mut().map(|cold| std::mem::take(&mut cold.expired_keys)).unwrap_or_default()
     }
 
     /// Like [`Db::take_expired`], for hash fields.
@@ -253,8 +253,8 @@ impl<'a> Db<'a> {
     /// Declares that the collection from the last `…_mut` or `…_or_new` call was not modified, so
     /// watchers are not notified.
     pub fn mark_unchanged(&mut self) {
-        if let Some(borrowed) = &mut self.borrowed {
-            borrowed.unchanged = true;
+        if let Some(active_borrow) = &mut self.active_borrow {
+            active_borrow.unchanged = true;
         }
     }
 
@@ -283,26 +283,31 @@ impl<'a> Db<'a> {
     /// Ends the outstanding mutable borrow, if any, and updates counters and watches.
     #[inline]
     fn end_borrow(&mut self) {
-        if let Some(borrowed) = self.borrowed.take() {
-            self.account_borrow(&borrowed);
+        if let Some(active_borrow) = self.active_borrow.take() {
+            self.account_borrow(&active_borrow);
         }
     }
 
-    fn account_borrow(&self, borrowed: &MutBorrow) {
+    fn account_borrow(&self, active_borrow: &MutBorrow) {
         // SAFETY: every method that moves or drops an entry calls `end_borrow` first, and the slot
         // is held for this view's lifetime.
-        let view: EntryView<'_> = unsafe { <Entry as Thin>::view(borrowed.raw) };
-        self.count_bytes(borrowed.db, borrowed.memory_before, view.memory());
+        let view: EntryView<'_> = unsafe { <Entry as Thin>::view(active_borrow.raw) };
+        self.count_bytes(active_borrow.db, active_borrow.memory_before, view.memory());
         let expiry = view.field_expiry();
         self.field_expiry_changed(
-            borrowed.slot,
-            borrowed.db,
+            active_borrow.slot,
+            active_borrow.db,
             view.key(),
-            borrowed.expiry_before,
+            active_borrow.expiry_before,
             expiry,
         );
-        if !borrowed.unchanged {
-            self.keyspace.watches.changed(borrowed.slot, borrowed.db, view.key(), self.actor);
+        if !active_borrow.unchanged {
+            self.keyspace.watches.changed(
+                active_borrow.slot,
+                active_borrow.db,
+                view.key(),
+                self.actor,
+            );
         }
     }
 }

@@ -17,13 +17,13 @@ use crate::value::{Kind, ObjectInfo, Str, ValueRef, WrongType};
 impl Db<'_> {
     /// The key's stored entry, even if expired.
     #[inline]
-    fn stored(&self, key: &Key<'_>) -> Option<EntryView<'_>> {
+    fn stored_entry(&self, key: &Key<'_>) -> Option<EntryView<'_>> {
         self.table_at(self.index, key.slot)?.find(key.hash, key.bytes)
     }
 
     /// Returns the key's raw entry pointer, after applying the expiry policy.
     #[inline]
-    pub(super) fn live(&mut self, key: &Key<'_>) -> Option<u64> {
+    pub(super) fn live_entry(&mut self, key: &Key<'_>) -> Option<u64> {
         self.end_borrow();
         let occupied = self.table_mut(self.index, key.slot).find_mut(key.hash, key.bytes)?;
         let view = occupied.view();
@@ -59,21 +59,21 @@ impl Db<'_> {
     /// Under `Hide`, prepares a copy of the key's hash without its expired fields. Returns `true`
     /// if the caller must use that copy.
     fn prepare_filtered_hash(&mut self, key: &Key<'_>) -> bool {
-        if self.policy != ExpiryPolicy::Hide || self.live(key).is_none() {
+        if self.policy != ExpiryPolicy::Hide || self.live_entry(key).is_none() {
             return false;
         }
-        let hash = self.stored(key).and_then(EntryView::hash);
+        let hash = self.stored_entry(key).and_then(EntryView::hash);
         let due = hash.filter(|hash| hash.has_expired_fields(self.now));
         let filtered_hash = due.map(|hash| {
             let mut filtered_hash = hash.clone();
             filtered_hash.take_expired(self.now);
             Box::new(filtered_hash)
         });
-        let hides = filtered_hash.is_some();
-        if hides || self.cold.is_some() {
+        let is_filtered = filtered_hash.is_some();
+        if is_filtered || self.cold.is_some() {
             self.cold().filtered_hash = filtered_hash;
         }
-        hides
+        is_filtered
     }
 
     /// The copy made by [`Db::prepare_filtered_hash`].
@@ -94,10 +94,10 @@ impl Db<'_> {
         }
     }
 
-    /// Like `live`, but counts a hit or a miss.
+    /// Like `live_entry`, but counts a hit or a miss.
     #[inline]
     pub(super) fn lookup(&mut self, key: &Key<'_>) -> Option<u64> {
-        let found = self.live(key);
+        let found = self.live_entry(key);
         if found.is_some() {
             self.hits += 1;
         } else {
@@ -122,15 +122,15 @@ impl Db<'_> {
         self.lookup_and_touch(key).is_some()
     }
 
-    /// Whether the key exists. Does not touch it.
+    /// Whether the key exists. Does not update its LRU/LFU metadata.
     pub fn exists(&mut self, key: &Key<'_>) -> bool {
         self.lookup(key).is_some()
     }
 
     /// The key's type, if it exists. Does not touch it or count a hit or miss.
     pub fn kind(&mut self, key: &Key<'_>) -> Option<Kind> {
-        self.live(key)?;
-        self.stored(key).map(|view| view.value().kind())
+        self.live_entry(key)?;
+        self.stored_entry(key).map(|view| view.value().kind())
     }
 
     /// The value of the key, whatever its type.
@@ -149,16 +149,21 @@ impl Db<'_> {
         if is_filtered {
             return self.filtered_hash().map(ValueRef::Hash);
         }
-        self.stored(key).map(EntryView::value)
+        self.stored_entry(key).map(EntryView::value)
     }
 
-    /// The values of several keys at once, which may repeat.
+    /// Returns the values of several keys. Duplicate keys are allowed.
     pub fn values(&mut self, keys: &[Key<'_>]) -> Vec<Option<ValueRef<'_>>> {
         // Remove expired keys first: nothing may change while values are borrowed.
-        let live: Vec<bool> = keys.iter().map(|key| self.lookup_and_touch(key).is_some()).collect();
-        let pairs = keys.iter().zip(live);
+        let is_live: Vec<bool> =
+            keys.iter().map(|key| self.lookup_and_touch(key).is_some()).collect();
+        let pairs = keys.iter().zip(is_live);
         pairs
-            .map(|(key, live)| if live { self.stored(key).map(EntryView::value) } else { None })
+            .map(
+                |(key, is_live)| {
+                    if is_live { self.stored_entry(key).map(EntryView::value) } else { None }
+                },
+            )
             .collect()
     }
 
@@ -269,14 +274,14 @@ impl Db<'_> {
 
     /// The time series at the key, if any. Does not touch the key or count a hit or miss.
     pub fn peek_series(&mut self, key: &Key<'_>) -> Option<&Series> {
-        self.live(key)?;
+        self.live_entry(key)?;
         self.stored_series(key)
     }
 
     /// Returns a time series that this operation has already looked up. Takes `&self`, so several
     /// can be borrowed at once.
     pub fn stored_series(&self, key: &Key<'_>) -> Option<&Series> {
-        self.stored(key)?.series()
+        self.stored_entry(key)?.series()
     }
 
     /// The time series at the key.
@@ -290,13 +295,13 @@ impl Db<'_> {
     /// The key's expiry time: `None` if the key does not exist, `Some(None)` if it has no TTL.
     pub fn expires_at(&mut self, key: &Key<'_>) -> Option<Option<UnixMillis>> {
         self.lookup(key)?;
-        self.stored(key).map(EntryView::expires_at)
+        self.stored_entry(key).map(EntryView::expires_at)
     }
 
     /// Metadata of the key's value. Does not touch the key.
     pub fn object_info(&mut self, key: &Key<'_>) -> Option<ObjectInfo> {
-        self.live(key)?;
-        let view = self.stored(key)?;
+        self.live_entry(key)?;
+        let view = self.stored_entry(key)?;
         let serialized_bytes = view.value().content_bytes();
         Some(ObjectInfo {
             encoding: view.encoding(),

@@ -25,7 +25,7 @@ impl Db<'_> {
             || !entry.is_expired(self.now) && !entry.hash().is_some_and(is_expired)
     }
 
-    /// Visits the home group at `cursor` (0 to start) and returns the next cursor, or 0 when done.
+    /// Visits the bucket at `cursor` (0 to start) and returns the next cursor, or 0 when done.
     /// Entries present throughout a scan are visited at least once, even if the table resizes.
     /// Expired keys are skipped but not removed.
     pub fn scan_slot(
@@ -48,13 +48,13 @@ impl Db<'_> {
     pub fn measure_slot(&mut self, slot: Slot, mut cursor: u64, budget: usize) -> (usize, u64) {
         self.end_borrow();
         let Some(table) = self.table_at(self.index, slot) else { return (0, 0) };
-        let (mut bytes, mut seen) = (if cursor == 0 { table.heap_bytes() } else { 0 }, 0);
+        let (mut bytes, mut scanned) = (if cursor == 0 { table.heap_bytes() } else { 0 }, 0);
         loop {
             cursor = table.scan(cursor, |entry| {
                 bytes += entry.memory();
-                seen += 1;
+                scanned += 1;
             });
-            if cursor == 0 || seen >= budget {
+            if cursor == 0 || scanned >= budget {
                 return (bytes, cursor);
             }
         }
@@ -71,16 +71,16 @@ impl Db<'_> {
     ) -> (Option<(Vec<u8>, usize)>, u64) {
         self.end_borrow();
         let Some(table) = self.table_at(self.index, slot) else { return (None, 0) };
-        let (mut largest, mut seen) = (None, 0);
+        let (mut largest, mut scanned) = (None, 0);
         loop {
             cursor = table.scan(cursor, |entry| {
-                seen += 1;
+                scanned += 1;
                 if entry.memory() > threshold {
                     threshold = entry.memory();
                     largest = Some((entry.key().to_vec(), threshold));
                 }
             });
-            if cursor == 0 || seen >= budget {
+            if cursor == 0 || scanned >= budget {
                 return (largest, cursor);
             }
         }
@@ -92,7 +92,7 @@ impl Db<'_> {
         const SAMPLES_MAX: u64 = 32;
         self.end_borrow();
         let table = self.table_at(self.index, slot)?;
-        let drawn = (0..SAMPLES_MAX).filter_map(|draw| table.random(mix(random ^ mix(draw))));
-        drawn.chain(table.iter()).find(|entry| self.is_visible(*entry)).map(EntryView::entry_ref)
+        let samples = (0..SAMPLES_MAX).filter_map(|draw| table.random(mix(random ^ mix(draw))));
+        samples.chain(table.iter()).find(|entry| self.is_visible(*entry)).map(EntryView::entry_ref)
     }
 }

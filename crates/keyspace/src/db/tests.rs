@@ -3,23 +3,25 @@
 use proptest::prelude::*;
 use slotward_json::Document;
 use slotward_sketch::{Bloom, TDigest};
-use slotward_timeseries::{Encoding as ChunkEncoding, Ignore, Label, Matcher, Series, Settings};
+use slotward_timeseries::{
+    Encoding as ChunkEncoding, IgnoreThresholds, Label, Matcher, Series, Settings,
+};
 
 use super::*;
 use crate::value::{Str, Value, WrongType};
 use crate::{DbSet, Encoding, StrBuf, Watch};
 
 /// A test keyspace with single-key helpers.
-pub(super) struct World {
+pub(super) struct Fixture {
     pub(super) keyspace: Keyspace,
     limits: EncodingLimits,
     pub(super) now: UnixMillis,
     pub(super) policy: ExpiryPolicy,
 }
 
-impl World {
+impl Fixture {
     pub(super) fn new() -> Self {
-        World {
+        Fixture {
             keyspace: Keyspace::new(3, 42),
             limits: EncodingLimits::default(),
             now: UnixMillis(1_000_000),
@@ -74,7 +76,7 @@ fn at(millis: i64) -> SetExpiry {
 
 #[test]
 fn strings_are_set_read_and_removed() {
-    let world = World::new();
+    let world = Fixture::new();
     let long = "x".repeat(5000);
     for value in ["", "a", "12", "-12", "012", "hello", &long, &"y".repeat(1024)] {
         world.set("key", value, SetExpiry::Clear);
@@ -93,8 +95,8 @@ fn strings_are_set_read_and_removed() {
 }
 
 #[test]
-fn edits_work_in_place_whatever_the_length() {
-    let world = World::new();
+fn strings_of_any_length_are_edited_in_place() {
+    let world = Fixture::new();
     let append = |text: &str| {
         world.with("k", |db, key| {
             db.string_edit(key, |bytes| {
@@ -121,7 +123,7 @@ fn edits_work_in_place_whatever_the_length() {
 
 #[test]
 fn set_clears_keeps_or_replaces_the_ttl() {
-    let world = World::new();
+    let world = Fixture::new();
     for (why, first, second, want) in [
         ("cleared", at(2_000_000), SetExpiry::Clear, None),
         ("kept", at(2_000_000), SetExpiry::Keep, Some(2_000_000)),
@@ -140,13 +142,13 @@ fn set_clears_keeps_or_replaces_the_ttl() {
 }
 
 #[test]
-fn an_expired_key_is_treated_by_policy() {
+fn expiry_policy_is_applied() {
     for (policy, visible, removed) in [
         (ExpiryPolicy::Delete, false, true),
         (ExpiryPolicy::Hide, false, false),
         (ExpiryPolicy::Ignore, true, false),
     ] {
-        let mut world = World::new();
+        let mut world = Fixture::new();
         world.set("k", "v", at(1_000_000));
         assert!(world.get("k").is_some(), "not yet: it expires after that millisecond");
         world.now = UnixMillis(1_000_001);
@@ -169,7 +171,7 @@ fn an_expired_key_is_treated_by_policy() {
 #[test]
 fn writing_an_expired_key_recreates_it() {
     for policy in [ExpiryPolicy::Delete, ExpiryPolicy::Hide] {
-        let mut world = World::new();
+        let mut world = Fixture::new();
         world.policy = policy;
         world.set("k", "v", at(1_000_000));
         world.now = UnixMillis(1_000_001);
@@ -180,7 +182,7 @@ fn writing_an_expired_key_recreates_it() {
         world.with("k", |db, key| db.string_edit(key, |bytes| bytes.push(b'n'))).unwrap();
         assert_eq!(world.get("k").as_deref(), Some("n"), "{policy:?}");
     }
-    let mut world = World::new();
+    let mut world = Fixture::new();
     world.set("k", "v", at(1_000_000));
     world.now = UnixMillis(1_000_001);
     world.with("k", |db, key| {
@@ -192,7 +194,7 @@ fn writing_an_expired_key_recreates_it() {
 
 #[test]
 fn wrong_type_is_rejected() {
-    let world = World::new();
+    let world = Fixture::new();
     world.set("s", "v", SetExpiry::Clear);
     world.with("s", |db, key| {
         assert_eq!(db.list(key).err(), Some(WrongType));
@@ -217,7 +219,7 @@ fn wrong_type_is_rejected() {
 
 #[test]
 fn sketch_kinds_are_distinct_types() {
-    let world = World::new();
+    let world = Fixture::new();
     world.with("s", |db, key| {
         let filter = Bloom::new(1_000_000, 0.01, Some(2)).unwrap();
         db.insert(key, Value::Sketch(Box::new(filter.into())), None);
@@ -239,7 +241,7 @@ fn sketch_kinds_are_distinct_types() {
 
 fn series(value: &str) -> Value {
     let encoding = ChunkEncoding::Compressed;
-    let ignore = Ignore::default();
+    let ignore = IgnoreThresholds::default();
     let settings = Settings { retention: 0, chunk_bytes: 48, encoding, policy: None, ignore };
     Value::Series(Box::new(Series::new(settings, labels(value))))
 }
@@ -250,7 +252,7 @@ fn labels(value: &str) -> Vec<Label> {
 
 #[test]
 fn label_index_tracks_live_series() {
-    let world = World::new();
+    let world = Fixture::new();
     let found = |value: &str| {
         let matcher = Matcher::parse(format!("l={value}").as_bytes()).unwrap();
         let mut keys = world.keyspace.find_series(DbIndex(0), &[matcher]);
@@ -273,7 +275,7 @@ fn label_index_tracks_live_series() {
 
 #[test]
 fn a_document_is_changed_in_place() {
-    let world = World::new();
+    let world = Fixture::new();
     world.with("j", |db, key| {
         db.insert(key, Value::Json(Document::parse("[1]").unwrap()), None);
         let text = format!("\"{}\"", "x".repeat(2_000_000));
@@ -290,8 +292,8 @@ fn a_document_is_changed_in_place() {
 }
 
 #[test]
-fn memory_follows_collections_as_they_are_changed() {
-    let world = World::new();
+fn memory_accounting_tracks_collection_writes() {
+    let world = Fixture::new();
     let fill = |db: &mut Db<'_>, key: &Key<'_>, count: u32| {
         let limits = db.limits();
         let set = db.set_or_new(key).unwrap();
@@ -315,7 +317,7 @@ fn memory_follows_collections_as_they_are_changed() {
 
 #[test]
 fn slot_is_measured_incrementally() {
-    let world = World::new();
+    let world = Fixture::new();
     for number in 0..100 {
         world.with(&format!("{{a}}{number}"), |db, key| {
             db.set_string(key, &vec![b'x'; number], SetExpiry::Clear);
@@ -337,7 +339,7 @@ fn slot_is_measured_incrementally() {
 
 #[test]
 fn values_are_taken_and_put_back() {
-    let world = World::new();
+    let world = Fixture::new();
     world.with("l", |db, key| {
         let limits = db.limits();
         db.list_or_new(key).unwrap().push_back(b"a", limits);
@@ -356,7 +358,7 @@ fn values_are_taken_and_put_back() {
 
 #[test]
 fn databases_are_isolated_and_swappable() {
-    let world = World::new();
+    let world = Fixture::new();
     let (zero, two) = (DbIndex(0), DbIndex(2));
     world.set("a", "in zero", SetExpiry::Clear);
     world.with_in(two, "b", |db, key| db.set_string(key, b"in two", at(5_000_000)));
@@ -383,10 +385,10 @@ fn databases_are_isolated_and_swappable() {
 
 #[test]
 fn loaded_keyspace_replaces_the_data() {
-    let world = World::new();
+    let world = Fixture::new();
     world.set("old", "1", SetExpiry::Clear);
     world.set("both", "1", SetExpiry::Clear);
-    let loaded = World { keyspace: world.keyspace.new_staging(), ..World::new() };
+    let loaded = Fixture { keyspace: world.keyspace.new_staging(), ..Fixture::new() };
     loaded.set("both", "2", at(900_000));
     loaded.with_in(DbIndex(2), "new", |db, key| db.set_string(key, b"2", SetExpiry::Clear));
     let memory = loaded.memory();
@@ -445,7 +447,7 @@ fn watches_see_changes_of_their_key_only() {
         ),
     ];
     for (why, act, dirty) in rows {
-        let world = World::new();
+        let world = Fixture::new();
         world.set("k", "v", SetExpiry::Clear);
         let key = world.keyspace.key(b"k");
         let guard = world.keyspace.try_lock(key.slot).unwrap();
@@ -455,7 +457,7 @@ fn watches_see_changes_of_their_key_only() {
         world.with("k", act);
         assert_eq!(watch.is_dirty(), dirty, "{why}");
     }
-    let world = World::new();
+    let world = Fixture::new();
     let key = world.keyspace.key(b"s");
     world.with("s", |db, key| drop(db.set_or_new(key)));
     let watch = world.keyspace.watch(&world.keyspace.try_lock(key.slot).unwrap(), DbIndex(0), &key);
@@ -469,8 +471,8 @@ fn watches_see_changes_of_their_key_only() {
 }
 
 #[test]
-fn flushed_and_swapped_databases_dirty_the_keys_they_had() {
-    let world = World::new();
+fn flush_and_swap_dirty_watches_on_existing_keys() {
+    let world = Fixture::new();
     world.set("k", "v", SetExpiry::Clear);
     let watch = |name: &str| {
         let key = world.keyspace.key(name.as_bytes());
@@ -490,8 +492,8 @@ fn flushed_and_swapped_databases_dirty_the_keys_they_had() {
 }
 
 #[test]
-fn due_keys_are_found_by_slot_in_all_databases() {
-    let mut world = World::new();
+fn expired_keys_are_found_in_all_databases() {
+    let mut world = Fixture::new();
     for number in 0..100 {
         world.set(&format!("{{tag}}{number}"), "v", at(2_000_000 + number));
     }
@@ -524,8 +526,8 @@ fn due_keys_are_found_by_slot_in_all_databases() {
 
 #[test]
 #[should_panic(expected = "without being held")]
-fn a_slot_that_is_not_held_is_not_touched() {
-    World::new().with("a", |db, _| db.exists(&db.key(b"b")));
+fn access_requires_the_slot_lock() {
+    Fixture::new().with("a", |db, _| db.exists(&db.key(b"b")));
 }
 
 proptest! {
@@ -534,7 +536,7 @@ proptest! {
     /// The counters match the contents after any sequence of operations.
     #[test]
     fn counts_are_exact(steps in prop::collection::vec((0..40u8, 0..7u8, 0..2000usize), 1..300)) {
-        let world = World::new();
+        let world = Fixture::new();
         let mut model = std::collections::BTreeMap::new();
         for (key, step, len) in steps {
             let name = format!("{{x}}{key}");
@@ -581,7 +583,7 @@ proptest! {
     }
 }
 
-fn with_fields(world: &World, key: &str, expiry_times: &[(&str, Option<i64>)]) {
+fn with_fields(world: &Fixture, key: &str, expiry_times: &[(&str, Option<i64>)]) {
     world.with(key, |db, key| {
         let limits = db.limits();
         let hash = db.hash_or_new(key).unwrap();
@@ -592,13 +594,13 @@ fn with_fields(world: &World, key: &str, expiry_times: &[(&str, Option<i64>)]) {
     });
 }
 
-fn fields(world: &World, key: &str) -> Option<usize> {
+fn fields(world: &Fixture, key: &str) -> Option<usize> {
     world.with(key, |db, key| db.hash(key).unwrap().map(crate::HashView::len))
 }
 
 #[test]
 fn expired_fields_are_never_visible() {
-    let mut world = World::new();
+    let mut world = Fixture::new();
     let now = world.now.0;
     with_fields(&world, "h", &[("a", Some(now)), ("b", Some(now + 10)), ("c", None)]);
     assert_eq!(fields(&world, "h"), Some(3), "in its last millisecond a field is there");
@@ -613,12 +615,12 @@ fn expired_fields_are_never_visible() {
         db.take_expired_fields()
     });
     assert_eq!(expired.len(), 1);
-    assert_eq!((&*expired[0].fields[0], expired[0].emptied), (&b"a"[..], false));
+    assert_eq!((&*expired[0].fields[0], expired[0].key_deleted), (&b"a"[..], false));
 }
 
 #[test]
 fn fully_expired_hash_is_deleted() {
-    let mut world = World::new();
+    let mut world = Fixture::new();
     let now = world.now.0;
     with_fields(&world, "h", &[("a", Some(now)), ("b", Some(now + 1))]);
     world.now.0 += 2;
@@ -630,12 +632,12 @@ fn fully_expired_hash_is_deleted() {
         assert_eq!(fields(&world, "h").is_some(), there, "{policy:?}");
     }
     assert_eq!(world.keyspace.dbsize(DbIndex(0)), 0);
-    assert_eq!(world.memory(), World::new().memory());
+    assert_eq!(world.memory(), Fixture::new().memory());
 }
 
 #[test]
 fn fields_are_actively_expired() {
-    let mut world = World::new();
+    let mut world = Fixture::new();
     let now = world.now.0;
     with_fields(&world, "{t}1", &[("a", Some(now + 5)), ("b", Some(now + 500)), ("c", None)]);
     with_fields(&world, "{t}2", &[("a", Some(now + 7))]);
@@ -643,7 +645,7 @@ fn fields_are_actively_expired() {
     // Later changes must be tracked too.
     world.with("{t}3", |db, key| db.hash_mut(key).unwrap().unwrap().set_field_expiry(b"a", None));
     let slot = world.keyspace.key(b"{t}1").slot;
-    let expire = |world: &World| {
+    let expire = |world: &Fixture| {
         world.with("{t}1", |db, _| {
             db.expire_due(slot, 100);
             let expired = db.take_expired_fields();
@@ -664,7 +666,7 @@ fn fields_are_actively_expired() {
 }
 
 /// Watches on `k`, indexed by database (0 and 1).
-fn watches_of_k(world: &World) -> [Watch; 2] {
+fn watches_of_k(world: &Fixture) -> [Watch; 2] {
     let key = world.keyspace.key(b"k");
     let guard = world.keyspace.try_lock(key.slot).unwrap();
     [0, 1].map(|db| world.keyspace.watch(&guard, DbIndex(db), &key))
@@ -681,7 +683,7 @@ fn swap_dirties_watches_unless_expired_on_both_sides() {
         ("both have one", [Some(over), Some(SetExpiry::Clear)], [true, true]),
     ];
     for (why, [zero, one], want) in rows {
-        let mut world = World::new();
+        let mut world = Fixture::new();
         for (db, expiry) in [(0, zero), (1, one)] {
             if let Some(expiry) = expiry {
                 let set = |db: &mut Db<'_>, key: &Key<'_>| db.set_string(key, b"v", expiry);
@@ -697,7 +699,7 @@ fn swap_dirties_watches_unless_expired_on_both_sides() {
 
 #[test]
 fn removing_a_swapped_in_expired_key_does_not_dirty_watches() {
-    let mut world = World::new();
+    let mut world = Fixture::new();
     let set = |db: &mut Db<'_>, key: &Key<'_>| db.set_string(key, b"v", at(1_000_000));
     world.with_in(DbIndex(1), "k", set);
     let [watch, _] = watches_of_k(&world);

@@ -1,5 +1,5 @@
-//! Write accessors. Every write captures its group for running snapshots, marks watches and updates
-//! counters.
+//! Write accessors. Every write captures its bucket for running snapshots, dirties watches and
+//! updates counters.
 
 use std::mem::ManuallyDrop;
 use std::ptr::NonNull;
@@ -17,7 +17,7 @@ use crate::entry::{Collection, Entry, EntryView, Foreign, Payload, collection_at
 use crate::hash::Key;
 use crate::keyspace::DbIndex;
 use crate::listen::DbEvent;
-use crate::table::{Home, OccupiedEntry, Table, Thin};
+use crate::table::{Bucket, OccupiedEntry, Table, Thin};
 use crate::value::{Str, Value, ValueRef, WrongType, parse_int};
 
 /// Values with at least this many elements are freed lazily, via
@@ -55,7 +55,7 @@ impl<'a> Db<'a> {
     /// Whether the string's reported encoding was overridden by [`Db::set_raw_string`],
     /// [`Db::set_text`] or an edit. The flag is lost when the value is taken or copied.
     pub fn has_encoding_override(&mut self, key: &Key<'_>) -> bool {
-        self.live(key).is_some_and(|raw| {
+        self.live_entry(key).is_some_and(|raw| {
             // SAFETY: the entry is live; the view is not kept.
             unsafe { <Entry as Thin>::view(raw) }.has_encoding_override()
         })
@@ -63,7 +63,7 @@ impl<'a> Db<'a> {
 
     /// Restores the encoding override on a string that was just stored at the key.
     pub fn set_encoding_override(&mut self, key: &Key<'_>) {
-        if let Some(raw) = self.live(key) {
+        if let Some(raw) = self.live_entry(key) {
             // SAFETY: the entry is live; the view is not kept.
             Entry::set_encoding_override(unsafe { <Entry as Thin>::view(raw) });
         }
@@ -99,8 +99,8 @@ impl<'a> Db<'a> {
         Ok(new)
     }
 
-    /// Edits the string at the key in place, beginning with an empty one if there is none. Keeps
-    /// the expiry.
+    /// Edits the key's string in place, creating an empty string if the key is missing. Keeps the
+    /// TTL.
     ///
     /// # Errors
     /// When the key holds another type.
@@ -109,7 +109,7 @@ impl<'a> Db<'a> {
         key: &Key<'_>,
         edit: impl FnOnce(&mut Vec<u8>) -> R,
     ) -> Result<R, WrongType> {
-        let Some(raw) = self.live(key) else {
+        let Some(raw) = self.live_entry(key) else {
             self.drop_hidden(key);
             let mut bytes = Vec::new();
             let result = edit(&mut bytes);
@@ -145,7 +145,7 @@ impl<'a> Db<'a> {
 
     /// Removes the key. Returns whether it existed.
     pub fn remove(&mut self, key: &Key<'_>) -> bool {
-        if self.live(key).is_none() {
+        if self.live_entry(key).is_none() {
             return false;
         }
         let entry = self.take_entry(self.index, key).expect("the key is live");
@@ -155,13 +155,13 @@ impl<'a> Db<'a> {
 
     /// Removes the key and returns its value and expiry time.
     pub fn take(&mut self, key: &Key<'_>) -> Option<(Value, Option<UnixMillis>)> {
-        self.live(key)?;
+        self.live_entry(key)?;
         self.take_entry(self.index, key).map(Entry::into_value)
     }
 
     /// Sets an imported key's idle time or LFU counter, whichever the current access rule tracks.
     pub fn restore_access(&mut self, key: &Key<'_>, idle_seconds: Option<u32>, count: Option<u8>) {
-        if let Some(raw) = self.live(key) {
+        if let Some(raw) = self.live_entry(key) {
             // SAFETY: the entry is live; the view is not kept.
             let view = unsafe { <Entry as Thin>::view(raw) };
             Entry::touch(view, self.clock.restored(idle_seconds, count));
@@ -171,7 +171,7 @@ impl<'a> Db<'a> {
     /// Sets or clears the key's expiry time. Returns `false` if the key does not exist. For a time
     /// in the past, the caller should use [`Db::remove`] instead.
     pub fn set_expires_at(&mut self, key: &Key<'_>, at: Option<UnixMillis>) -> bool {
-        if self.live(key).is_none() {
+        if self.live_entry(key).is_none() {
             return false;
         }
         let mut occupied = self.entry_for_write(key).expect("the key is live");
@@ -350,7 +350,7 @@ impl<'a> Db<'a> {
         self.collection_or_new(key)
     }
 
-    /// Removes the key if it holds an empty collection. True if it did.
+    /// Removes the key if it holds an empty collection. Returns whether the key was removed.
     pub fn remove_if_empty(&mut self, key: &Key<'_>) -> bool {
         self.end_borrow();
         let Some(occupied) = self.table_mut(self.index, key.slot).find_mut(key.hash, key.bytes)
@@ -386,7 +386,7 @@ impl<'a> Db<'a> {
         &mut self,
         key: &Key<'_>,
     ) -> Result<Option<&mut C>, WrongType> {
-        let Some(raw) = self.live(key) else { return Ok(None) };
+        let Some(raw) = self.live_entry(key) else { return Ok(None) };
         self.collection_mut_raw(key, raw).map(Some)
     }
 
@@ -403,7 +403,7 @@ impl<'a> Db<'a> {
         // SAFETY: the entry is live; the view is not kept.
         let view: EntryView<'_> = unsafe { <Entry as Thin>::view(raw) };
         Entry::touch(view, self.clock.after_write(view.access()));
-        self.borrowed = Some(MutBorrow {
+        self.active_borrow = Some(MutBorrow {
             slot: key.slot,
             db: self.index,
             raw,
@@ -416,12 +416,12 @@ impl<'a> Db<'a> {
     }
 
     fn collection_or_new<C: Collection>(&mut self, key: &Key<'_>) -> Result<&mut C, WrongType> {
-        let raw = match self.live(key) {
+        let raw = match self.live_entry(key) {
             Some(raw) => raw,
             None => {
                 self.drop_hidden(key);
                 self.add(key, C::empty().payload(), None);
-                self.live(key).expect("added above")
+                self.live_entry(key).expect("added above")
             }
         };
         self.collection_mut_raw(key, raw)
@@ -429,33 +429,33 @@ impl<'a> Db<'a> {
 
     // --- write primitives
 
-    /// Captures the key's home for running snapshots, then looks up its entry.
+    /// Captures the key's bucket for running snapshots, then looks up its entry.
     #[inline]
     fn entry_for_write(&mut self, key: &Key<'_>) -> Option<OccupiedEntry<'a, Entry>> {
         self.capture_key(key);
         self.table_mut(self.index, key.slot).find_mut(key.hash, key.bytes)
     }
 
-    /// Captures the key's home for running snapshots, if there are any.
+    /// Captures the key's bucket for running snapshots, if there are any.
     #[inline]
     fn capture_key(&mut self, key: &Key<'_>) {
         if self.keyspace.snapshots.newest() != 0 {
-            self.capture_home_of(key);
+            self.capture_bucket_of(key);
         }
     }
 
     #[cold]
-    fn capture_home_of(&mut self, key: &Key<'_>) {
+    fn capture_bucket_of(&mut self, key: &Key<'_>) {
         let index = self.index;
         let table = self.table_mut(index, key.slot);
-        if let Some(home) = table.home(key.hash) {
-            self.capture(index, table, home);
+        if let Some(bucket) = table.bucket(key.hash) {
+            self.capture(index, table, bucket);
         }
     }
 
     #[inline]
-    fn capture(&self, db: DbIndex, table: &mut Table<Entry>, home: Home) {
-        self.keyspace.snapshots.capture(|| self.keyspace.slots.content_id(db), table, home);
+    fn capture(&self, db: DbIndex, table: &mut Table<Entry>, bucket: Bucket) {
+        self.keyspace.snapshots.capture(|| self.keyspace.slots.content_id(db), table, bucket);
     }
 
     /// Sets the key to a payload, replacing any value.
@@ -473,12 +473,12 @@ impl<'a> Db<'a> {
                 self.overwrite_with_events(key, occupied, payload, expiry);
             }
             Some(occupied) => {
-                let expiry_stays = match expiry {
+                let ttl_unchanged = match expiry {
                     SetExpiry::Clear => occupied.view().expires_at().is_none(),
                     SetExpiry::Keep => true,
                     SetExpiry::At(_) => false,
                 };
-                if expiry_stays && Entry::overwrite(occupied.view(), &payload) {
+                if ttl_unchanged && Entry::overwrite(occupied.view(), &payload) {
                     self.record_write(key, occupied.view());
                 } else {
                     self.overwrite(key, occupied, payload, expiry);
@@ -495,7 +495,7 @@ impl<'a> Db<'a> {
         self.keyspace.watches.changed(key.slot, self.index, key.bytes, self.actor);
     }
 
-    /// Replaces an entry's payload. Its home must already be captured.
+    /// Replaces an entry's payload. Its bucket must already be captured.
     #[inline]
     fn overwrite(
         &mut self,
@@ -567,11 +567,11 @@ impl<'a> Db<'a> {
         let index = self.index;
         let table = self.table_mut(index, key.slot);
         let groups_before = table.heap_bytes();
-        match table.home(key.hash) {
-            Some(home) => self.capture(index, table, home),
+        match table.bucket(key.hash) {
+            Some(bucket) => self.capture(index, table, bucket),
             None => self.keyspace.slots.set_used(index, key.slot, true),
         }
-        let is_new_table = table.homes() == 0;
+        let is_new_table = table.buckets() == 0;
         let entry = Entry::new(key.bytes, payload, at, self.clock.initial());
         let (bytes, field_expiry) = (entry.view().memory(), entry.view().field_expiry());
         if let Some(series) = entry.view().series() {
@@ -599,7 +599,7 @@ impl<'a> Db<'a> {
         self.take_entry_by(db, key.slot, key.hash, |table| table.find_mut(key.hash, key.bytes))
     }
 
-    /// Removes and returns the entry that `find` locates in the home of `hash`.
+    /// Removes and returns the entry that `find` locates in the bucket of `hash`.
     pub(super) fn take_entry_by(
         &mut self,
         db: DbIndex,
@@ -608,8 +608,8 @@ impl<'a> Db<'a> {
         find: impl FnOnce(&mut Table<Entry>) -> Option<OccupiedEntry<'_, Entry>>,
     ) -> Option<Entry> {
         let table = self.table_mut(db, slot);
-        let home = table.home(hash)?;
-        self.capture(db, table, home);
+        let bucket = table.bucket(hash)?;
+        self.capture(db, table, bucket);
         let groups_before = table.heap_bytes();
         let entry = find(table)?.remove();
         self.shrink(db, slot, table);
@@ -627,10 +627,10 @@ impl<'a> Db<'a> {
         Some(entry)
     }
 
-    /// Merges homes as needed after a removal.
+    /// Merges buckets as needed after a removal.
     fn shrink(&self, db: DbIndex, slot: Slot, table: &mut Table<Entry>) {
-        while let Some((into, last)) = table.homes_to_merge() {
-            // Homes can only be merged if the same snapshots have captured both.
+        while let Some((into, last)) = table.buckets_to_merge() {
+            // Buckets can only be merged if the same snapshots have captured both.
             if table.stamp(into) != table.stamp(last) {
                 self.capture(db, table, into);
                 self.capture(db, table, last);
@@ -648,7 +648,7 @@ impl<'a> Db<'a> {
 
     /// Drops an entry, or queues it for lazy freeing if that would be slow.
     pub(super) fn discard(&self, entry: Entry) {
-        let elements = match entry.view().value() {
+        let free_effort = match entry.view().value() {
             ValueRef::String(Str::Int(_) | Str::Bytes(_)) => return,
             // Chunks are large and cheap to free, and replacing a long list reuses the memory
             // immediately.
@@ -657,16 +657,16 @@ impl<'a> Db<'a> {
             ValueRef::Set(set) => set.len(),
             ValueRef::ZSet(zset) => zset.len(),
             ValueRef::Array(array) => usize::try_from(array.count()).unwrap_or(usize::MAX),
-            // Weighted higher: these are separate allocations, unlike most elements of other types.
+            // Weighted higher: stream blocks and pending entries are separate allocations.
             ValueRef::Stream(stream) => stream.allocation_count() * 8,
             ValueRef::VectorSet(set) => set.len() * 4,
-            // Few allocations, but with many pages.
+            // Weighted by size: few allocations, but each spans many pages.
             ValueRef::Sketch(sketch) => sketch.heap_bytes() >> 10,
             ValueRef::Json(document) => document.heap_bytes() >> 10,
             ValueRef::Series(series) => series.chunk_count() * 2,
             ValueRef::Suggestions(suggestions) => suggestions.len() * 2,
         };
-        if elements >= LAZY_FREE_MIN {
+        if free_effort >= LAZY_FREE_MIN {
             self.keyspace.push_lazy_free(entry.into_value().0);
         }
     }

@@ -122,8 +122,7 @@ impl Collection for Foreign<Series> {
     }
 
     unsafe fn downcast(payload: NonNull<u8>) -> Option<NonNull<Self>> {
-        // SAFETY: the payload is a box, and a box is a pointer that is never null. What it points to has
-        // the same layout as this type.
+        // SAFETY: the payload is a `Box`, so it is non-null, and `Foreign` is `repr(transparent)`.
         Some(unsafe { payload.cast::<NonNull<Self>>().read() })
     }
 
@@ -140,8 +139,7 @@ impl Collection for Foreign<Suggestions> {
     }
 
     unsafe fn downcast(payload: NonNull<u8>) -> Option<NonNull<Self>> {
-        // SAFETY: the payload is a box, and a box is a pointer that is never null. What it points to has
-        // the same layout as this type.
+        // SAFETY: the payload is a `Box`, so it is non-null, and `Foreign` is `repr(transparent)`.
         Some(unsafe { payload.cast::<NonNull<Self>>().read() })
     }
 

@@ -43,7 +43,7 @@ pub(super) fn with_length_flags(shape: u8, key_len: usize, inline_len: usize) ->
     }
 }
 
-/// The allocation of an entry of this shape.
+/// The allocation layout of an entry with this shape.
 #[inline]
 pub(super) fn layout(shape: u8, key_len: usize, inline_len: usize) -> Layout {
     let bytes = key_offset(shape) + key_len + inline_len;

@@ -2,9 +2,9 @@
 //! rest.
 //!
 //! A key that expires within [`NEAR_MS`] is indexed immediately. For the rest, only the earliest
-//! expiry time is stored. When it passes, an incremental *sweep* of the table indexes the eighth of
-//! the keys that expire next. Each key is thus examined only a few times, whatever its TTL, and
-//! long-lived keys use almost no memory here. Keys without a TTL cost nothing.
+//! expiry time is stored. When that time passes, an incremental *sweep* of the table indexes the
+//! 1/8 of the keys that expire next. Each key is thus examined only a few times, whatever its TTL,
+//! and long-lived keys use almost no index memory. Keys without a TTL cost nothing.
 //!
 //! **Invariant:** every key with a TTL is either indexed or expires no earlier than
 //! [`ExpiryIndex::next`]. Clock jumps cannot break this, because all times are absolute.
@@ -20,7 +20,7 @@ use self::queue::Queue;
 const NEAR_MS: i64 = 10_000;
 /// A sweep indexes one in this many of the table's keys.
 const SWEEP_DIVISOR: usize = 8;
-/// Number of keys that a sweep indexes in addition to that share.
+/// Number of keys that a sweep indexes in addition to the `SWEEP_DIVISOR` fraction.
 const SWEEP_KEYS_MIN: usize = 16;
 
 /// Later than any expiry time.
@@ -45,9 +45,9 @@ pub(crate) struct ExpiryIndex {
     /// Lower bound on the expiry times of unindexed keys.
     far_from: i64,
     /// Index size limit for keys that expire more than [`NEAR_MS`] from now.
-    near_max: u32,
+    near_len_max: u32,
     /// Number of keys with a TTL.
-    keys: u32,
+    key_count: u32,
     sweep: Option<Sweep>,
 }
 
@@ -57,8 +57,8 @@ impl Default for ExpiryIndex {
             near: Queue::EMPTY,
             near_until: i64::MIN,
             far_from: NEVER,
-            near_max: SWEEP_KEYS_MIN as u32,
-            keys: 0,
+            near_len_max: SWEEP_KEYS_MIN as u32,
+            key_count: 0,
             sweep: None,
         }
     }
@@ -76,40 +76,40 @@ impl ExpiryIndex {
         now: UnixMillis,
     ) {
         if let Some(at) = old.map(KeyDeadline::clamp_time) {
-            self.keys -= 1;
+            self.key_count -= 1;
             if at.0 <= self.near_until {
                 self.near.remove(KeyDeadline::new(at, hash));
             }
         }
         if let Some(at) = new {
-            self.keys += 1;
+            self.key_count += 1;
             self.add(hash, KeyDeadline::clamp_time(at), now);
-        } else if self.keys == 0 {
+        } else if self.key_count == 0 {
             *self = ExpiryIndex::default();
         }
     }
 
     /// Whether any key has a TTL.
     pub(crate) fn has_keys(&self) -> bool {
-        self.keys > 0
+        self.key_count > 0
     }
 
     /// Tracks a key, either in the index or through the lower bound.
     fn add(&mut self, hash: u64, at: UnixMillis, now: UnixMillis) {
-        let soon = now.0.saturating_add(NEAR_MS);
-        if at.0 > soon && at.0 > self.near_until {
+        let horizon = now.0.saturating_add(NEAR_MS);
+        if at.0 > horizon && at.0 > self.near_until {
             return self.track_unindexed(at);
         }
         self.near.insert(KeyDeadline::new(at, hash));
         self.near_until = self.near_until.max(at.0);
-        if at.0 > soon && self.near.len() > self.near_max as usize {
-            self.drop_last(soon);
+        if at.0 > horizon && self.near.len() > self.near_len_max as usize {
+            self.drop_last(horizon);
         }
     }
 
     /// Drops the key that expires last from the index, unless it expires soon.
-    fn drop_last(&mut self, soon: i64) {
-        if let Some(last) = self.near.last().filter(|last| last.at().0 > soon) {
+    fn drop_last(&mut self, horizon: i64) {
+        if let Some(last) = self.near.last().filter(|last| last.at().0 > horizon) {
             self.near.remove(last);
             self.near_until = last.at().0;
             self.track_unindexed(last.at());
@@ -127,7 +127,7 @@ impl ExpiryIndex {
     /// Lower bound on the next expiry time; `None` if no key has a TTL.
     pub(crate) fn next(&self) -> Option<UnixMillis> {
         let near = self.near.first().map_or(NEVER, |deadline| deadline.at().0);
-        (self.keys > 0).then(|| UnixMillis(near.min(self.far_from)))
+        (self.key_count > 0).then(|| UnixMillis(near.min(self.far_from)))
     }
 
     /// Prefetches the index.
@@ -173,7 +173,7 @@ impl ExpiryIndex {
             // Admit all keys; the latest to expire are dropped again when the index is full.
             self.near_until = NEVER;
             let max = self.near.len() + len / SWEEP_DIVISOR + SWEEP_KEYS_MIN;
-            self.near_max = u32::try_from(max).unwrap_or(u32::MAX);
+            self.near_len_max = u32::try_from(max).unwrap_or(u32::MAX);
         }
         self.sweep.map(|sweep| sweep.cursor)
     }
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_live_long_take_no_memory() {
+    fn long_lived_keys_use_no_index_memory() {
         let times: Vec<i64> = (0..10_000).map(|key| DAY + key).collect();
         let index = with_expiry_times(&times);
         assert_eq!((index.near.len(), index.next()), (0, Some(UnixMillis(DAY))));

@@ -56,7 +56,7 @@ impl KeyDeadline {
         UnixMillis((self.bits() >> (96 - TIME_BITS)) as i64)
     }
 
-    /// A hash that leads to the same home and has the same tag as the key's.
+    /// Reconstructs a hash with the same bucket and tag as the key's hash.
     pub(crate) fn hash(self) -> u64 {
         let (tag, low) = ((self.bits() >> LOW_BITS) as u64, self.bits() as u64 % (1 << LOW_BITS));
         tag << (64 - TAG_BITS) | low
@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn deadline_preserves_time_tag_and_home() {
+    fn deadline_preserves_time_tag_and_bucket() {
         for at in [0, 1, 1_800_000_000_000, TIME_MAX] {
             for hash in [0, u64::MAX, 0xab12_3456_789a_bcde] {
                 let deadline = KeyDeadline::new(UnixMillis(at), hash);
@@ -188,7 +188,7 @@ mod tests {
         for round in 0..20_000 {
             seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             let deadline = KeyDeadline::new(UnixMillis((seed >> 33) as i64 % 500), seed >> 50 & 1);
-            // It grows for a while, then shrinks.
+            // The queue grows, then shrinks.
             if round / 500 % 2 == 0 {
                 queue.insert(deadline);
                 model.insert(deadline);

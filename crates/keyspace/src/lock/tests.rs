@@ -26,7 +26,7 @@ fn slot(number: u64) -> Slot {
 }
 
 #[test]
-fn trying_a_taken_lock_leaves_it_taken() {
+fn failed_try_lock_does_not_unlock() {
     let keyspace = Keyspace::new(1, 1);
     let guard = keyspace.try_lock(Slot::ZERO).expect("the slot is unlocked");
     for attempt in 0..3 {

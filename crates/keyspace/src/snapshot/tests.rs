@@ -41,7 +41,7 @@ struct RunningWalk {
     want: Contents,
 }
 
-struct World {
+struct Fixture {
     keyspace: Keyspace,
     limits: EncodingLimits,
     model: Contents,
@@ -72,9 +72,9 @@ fn name(number: u16) -> Vec<u8> {
         .into_bytes()
 }
 
-impl World {
+impl Fixture {
     fn new() -> Self {
-        World {
+        Fixture {
             keyspace: Keyspace::new(DATABASES, 99),
             limits: EncodingLimits::default(),
             model: Contents::new(),
@@ -248,8 +248,8 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(if cfg!(miri) { 2 } else { 192 }))]
 
     #[test]
-    fn a_snapshot_is_the_state_at_its_beginning(steps in steps()) {
-        let mut world = World::new();
+    fn snapshot_is_point_in_time(steps in steps()) {
+        let mut world = Fixture::new();
         for step in &steps {
             world.step(step);
         }
@@ -258,8 +258,8 @@ proptest! {
 }
 
 #[test]
-fn numbers_start_over_while_snapshots_run() {
-    let mut world = World::new();
+fn running_snapshots_survive_renumbering() {
+    let mut world = Fixture::new();
     (0..100).for_each(|key| world.put(DbIndex(0), key, 1));
     world.begin();
     for round in 0..3 * u32::from(NUMBER_MAX) {
@@ -275,8 +275,8 @@ fn numbers_start_over_while_snapshots_run() {
 }
 
 #[test]
-fn an_ended_snapshot_gets_nothing_more() {
-    let mut world = World::new();
+fn ended_snapshot_receives_no_entries() {
+    let mut world = Fixture::new();
     world.put(DbIndex(0), 1, 1);
     world.begin();
     let mut ended = world.running.pop().unwrap();
@@ -289,7 +289,7 @@ fn an_ended_snapshot_gets_nothing_more() {
 /// The walk and the writers run concurrently on the same slots.
 #[test]
 fn walk_is_consistent_under_concurrent_writes() {
-    let mut world = World::new();
+    let mut world = Fixture::new();
     (0..400).for_each(|key| world.put(DbIndex(0), key, 6));
     for _ in 0..if cfg!(miri) { 1 } else { 20 } {
         world.begin();
@@ -325,7 +325,7 @@ fn walk_is_consistent_under_concurrent_writes() {
 
 #[test]
 fn walk_can_be_restricted_to_slots() {
-    let mut world = World::new();
+    let mut world = Fixture::new();
     (0..40).for_each(|key| world.put(DbIndex(0), key, 6));
     (0..40).for_each(|key| world.put(DbIndex(2), key, 6));
     let slot_of = |key: &[u8]| world.keyspace.key(key).slot;
@@ -346,16 +346,16 @@ fn walk_can_be_restricted_to_slots() {
     assert_eq!(*sink.0.lock(), want);
 }
 
-/// A sink that contends for the slot whenever a home is delivered.
+/// A sink that contends for the slot whenever a bucket is delivered.
 struct ContendingSink {
     keyspace: Weak<Keyspace>,
-    homes: AtomicUsize,
+    buckets: AtomicUsize,
     entries: AtomicUsize,
 }
 
 impl SnapshotSink for ContendingSink {
     fn group(&self, _db: DbIndex, entries: &mut dyn Iterator<Item = EntryRef<'_>>) {
-        self.homes.fetch_add(1, Ordering::Relaxed);
+        self.buckets.fetch_add(1, Ordering::Relaxed);
         self.entries.fetch_add(entries.count(), Ordering::Relaxed);
         let keyspace = self.keyspace.upgrade().unwrap();
         keyspace.snapshots.request_yield(keyspace.key(b"{tag}").slot);
@@ -364,18 +364,18 @@ impl SnapshotSink for ContendingSink {
 
 #[test]
 fn walk_yields_a_contended_slot() {
-    let mut world = World::new();
+    let mut world = Fixture::new();
     (0..200).filter(|number| number % 8 != 0).for_each(|number| world.put(DbIndex(0), number, 1));
     let keyspace = Arc::new(world.keyspace);
     let sink = Arc::new(ContendingSink {
         keyspace: Arc::downgrade(&keyspace),
-        homes: AtomicUsize::new(0),
+        buckets: AtomicUsize::new(0),
         entries: AtomicUsize::new(0),
     });
     let id = keyspace.begin_snapshot(sink.clone());
     let mut cursor = WalkCursor::default();
     let mut step = || keyspace.walk_snapshot(id, &mut cursor, 1000);
-    let delivered = || sink.homes.swap(0, Ordering::Relaxed);
+    let delivered = || sink.buckets.swap(0, Ordering::Relaxed);
     {
         let _held = keyspace.try_lock(keyspace.key(b"{tag}").slot);
         assert_eq!((step(), delivered()), (WalkStep::Contended, 0), "it does not wait");
@@ -383,7 +383,7 @@ fn walk_yields_a_contended_slot() {
     for turn in 1..YIELDS_MAX {
         assert_eq!((step(), delivered()), (WalkStep::Contended, 1), "turn {turn}");
     }
-    let insisting = (WalkStep::Contended, HOMES_PER_LOCK + 1);
+    let insisting = (WalkStep::Contended, BUCKETS_PER_LOCK + 1);
     assert_eq!((step(), delivered()), insisting, "what it insists on, and one more");
     while keyspace.walk_snapshot(id, &mut cursor, 1000) != WalkStep::Done {}
     assert_eq!(sink.entries.load(Ordering::Relaxed), 175);

@@ -1,5 +1,5 @@
-//! A group is the bucket for one home. Its first eight entries are stored in one cache line, the
-//! rest in an overflow array.
+//! A group stores the entries of one bucket: the first eight in one cache line, the rest in an
+//! overflow array.
 //!
 //! ```text
 //! byte  0..8   tags: 0 = empty, else from the hash's high bits
@@ -8,7 +8,8 @@
 //!      62..64  stamp
 //! ```
 //!
-//! The overflow is an array of exactly as many words as it has entries. So an entry costs eight bytes wherever it is.
+//! The overflow array has one word per entry and no spare capacity, so every entry costs eight
+//! bytes.
 //!
 //! **Invariant:** occupied positions are contiguous, starting at 0.
 #![allow(unsafe_code)]
@@ -45,13 +46,13 @@ pub(super) fn tag_of(hash: u64) -> u8 {
 
 /// A tagged entry reference: the tag in the high byte, the reference in the low 48 bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Tagged(u64);
+pub(super) struct TaggedPtr(u64);
 
-impl Tagged {
+impl TaggedPtr {
     #[inline]
-    pub(super) fn new(tag: u8, raw: u64) -> Tagged {
-        assert!(raw & !REF_MASK == 0, "a reference of more than 48 bits: {raw:#x}");
-        Tagged(u64::from(tag) << 56 | raw)
+    pub(super) fn new(tag: u8, raw: u64) -> TaggedPtr {
+        assert!(raw & !REF_MASK == 0, "reference exceeds 48 bits: {raw:#x}");
+        TaggedPtr(u64::from(tag) << 56 | raw)
     }
 
     #[inline]
@@ -65,7 +66,7 @@ impl Tagged {
     }
 }
 
-/// Positions in a line, as bits 7, 15, 23… of a word.
+/// Positions in a group's cache line, as bits 7, 15, 23… of a word.
 #[derive(Clone, Copy)]
 pub(super) struct Positions(u64);
 
@@ -115,7 +116,7 @@ impl Group {
 
     /// The references in the overflow.
     pub(super) fn overflow_raws(&self) -> impl Iterator<Item = u64> {
-        Entries { position: WIDTH, ..self.entries() }.map(Tagged::raw)
+        Entries { position: WIDTH, ..self.entries() }.map(TaggedPtr::raw)
     }
 
     /// A copy without the overflow.
@@ -147,26 +148,26 @@ impl Group {
     /// Replaces the entry at `position`.
     ///
     /// # Safety
-    /// The position is in use.
+    /// `position` must be occupied.
     #[inline]
-    pub(super) unsafe fn set(&mut self, position: usize, entry: Tagged) {
+    pub(super) unsafe fn set(&mut self, position: usize, entry: TaggedPtr) {
         if position < WIDTH {
             return self.set_in_line(position, entry);
         }
-        // SAFETY: the overflow has this position, and is ours.
+        // SAFETY: `position` is within the overflow array, which this group owns.
         let word = unsafe { &mut *self.overflow().add(position - WIDTH) };
         *word = *word & LAST | entry.0;
     }
 
     #[inline]
-    fn set_in_line(&mut self, position: usize, entry: Tagged) {
+    fn set_in_line(&mut self, position: usize, entry: TaggedPtr) {
         self.tags[position] = entry.tag();
         self.refs[position].copy_from_slice(&entry.0.to_le_bytes()[..6]);
     }
 
     /// Appends an entry. Returns `true` if it went to the overflow.
     #[inline]
-    pub(super) fn push(&mut self, entry: Tagged) -> bool {
+    pub(super) fn push(&mut self, entry: TaggedPtr) -> bool {
         let len = self.line_len();
         if len < WIDTH {
             self.set_in_line(len, entry);
@@ -179,7 +180,8 @@ impl Group {
         true
     }
 
-    /// Removes an entry; the last one takes its position. True if the overflow has become shorter.
+    /// Removes an entry and moves the last entry into its position. Returns `true` if the overflow
+    /// array shrank.
     pub(super) fn swap_remove(&mut self, position: usize) -> bool {
         let mut words = self.take_overflow();
         let Some(last) = words.pop() else {
@@ -190,7 +192,7 @@ impl Group {
             return false;
         };
         match position.checked_sub(WIDTH) {
-            None => self.set_in_line(position, Tagged(last)),
+            None => self.set_in_line(position, TaggedPtr(last)),
             Some(at) if at == words.len() => {}
             Some(at) => words[at] = last,
         }
@@ -199,16 +201,16 @@ impl Group {
     }
 
     /// Removes all entries and returns them with the overflow's length. Keeps the stamp.
-    pub(super) fn drain(&mut self) -> (usize, impl Iterator<Item = Tagged> + use<>) {
+    pub(super) fn drain(&mut self) -> (usize, impl Iterator<Item = TaggedPtr> + use<>) {
         let (line, words) = (self.copy_line(), self.take_overflow());
         self.tags = [0; WIDTH];
         let first = (0..line.line_len()).map(move |position| line.line_entry(position));
-        (words.len(), first.chain(words.into_iter().map(Tagged)))
+        (words.len(), first.chain(words.into_iter().map(TaggedPtr)))
     }
 
     #[inline]
-    fn line_entry(&self, position: usize) -> Tagged {
-        Tagged(u64::from(self.tags[position]) << 56 | self.line_raw(position))
+    fn line_entry(&self, position: usize) -> TaggedPtr {
+        TaggedPtr(u64::from(self.tags[position]) << 56 | self.line_raw(position))
     }
 
     /// Pointer to the overflow, or null.
@@ -237,7 +239,7 @@ impl Group {
         let Some(last) = words.last_mut() else { return };
         *last |= LAST;
         let address = Box::into_raw(words.into_boxed_slice()).expose_provenance() as u64;
-        assert!(address & !REF_MASK == 0, "an address of more than 48 bits: {address:#x}");
+        assert!(address & !REF_MASK == 0, "address exceeds 48 bits: {address:#x}");
         self.tail[..6].copy_from_slice(&address.to_le_bytes()[..6]);
     }
 
@@ -262,10 +264,10 @@ pub(super) struct Entries<'a> {
 }
 
 impl Iterator for Entries<'_> {
-    type Item = Tagged;
+    type Item = TaggedPtr;
 
     #[inline]
-    fn next(&mut self) -> Option<Tagged> {
+    fn next(&mut self) -> Option<TaggedPtr> {
         if self.position < WIDTH && self.group.tags[self.position] != 0 {
             self.position += 1;
             return Some(self.group.line_entry(self.position - 1));
@@ -273,7 +275,7 @@ impl Iterator for Entries<'_> {
         // SAFETY: the group is borrowed, so its overflow is valid up to the word marked `LAST`.
         let word = *unsafe { self.word.as_ref() }?;
         self.word = if word & LAST == 0 { self.word.wrapping_add(1) } else { ptr::null() };
-        Some(Tagged(word & !LAST))
+        Some(TaggedPtr(word & !LAST))
     }
 }
 
@@ -281,8 +283,8 @@ impl Iterator for Entries<'_> {
 mod tests {
     use super::*;
 
-    fn entry(number: usize) -> Tagged {
-        Tagged::new([1, 0x80, 0xff, 2, 1, 0x7f, 0x81][number % 7], 1 << 47 | number as u64)
+    fn entry(number: usize) -> TaggedPtr {
+        TaggedPtr::new([1, 0x80, 0xff, 2, 1, 0x7f, 0x81][number % 7], 1 << 47 | number as u64)
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! The core hash table: linear hashing over groups of eight entries, growing one group at a time.
 //!
-//! A hash's low bits select its *home*, a group (bucket) in the table's array. Above eight entries
-//! per home, one home is split in two; at low load, the last is merged back. So there is never a
-//! full rehash, and a home's index determines exactly which hashes it holds, which scans and
-//! snapshots rely on.
+//! A hash's low bits select its bucket, which is stored as one group in the table's array. Above
+//! eight entries per bucket, one bucket is split in two; at low load, the last is merged back. So
+//! there is never a full rehash, and a bucket's index determines exactly which hashes it holds,
+//! which scans and snapshots rely on.
 #![allow(unsafe_code)]
 
 mod group;
@@ -13,7 +13,7 @@ use std::marker::PhantomData;
 
 use slotward_types::prefetch;
 
-use self::group::{Entries, Group, Tagged, WIDTH, tag_of};
+use self::group::{Entries, Group, TaggedPtr, WIDTH, tag_of};
 use self::root::Root;
 use crate::hash::hash_bytes;
 
@@ -61,21 +61,21 @@ pub(crate) unsafe trait Thin: Sized {
 const ENTRY_BYTES_LIKELY: usize = 40;
 
 /// A bucket index.
-pub(crate) type Home = u32;
+pub(crate) type Bucket = u32;
 
-/// The home of `hash` in a table with `homes` homes.
+/// The bucket of `hash` in a table with `buckets` buckets.
 #[inline]
-pub(crate) fn home_of(homes: u32, hash: u64) -> Home {
-    debug_assert!(homes > 0);
-    let mask = u32::MAX >> homes.leading_zeros();
-    let home = hash as u32 & mask;
-    if home < homes { home } else { home & (mask >> 1) }
+pub(crate) fn bucket_of(buckets: u32, hash: u64) -> Bucket {
+    debug_assert!(buckets > 0);
+    let mask = u32::MAX >> buckets.leading_zeros();
+    let bucket = hash as u32 & mask;
+    if bucket < buckets { bucket } else { bucket & (mask >> 1) }
 }
 
-/// Address of the hash's home group in a flat array, for prefetching.
+/// Address of the hash's bucket in a flat array, for prefetching.
 #[inline]
-pub(crate) fn head_address(groups: *const u8, homes: u32, hash: u64) -> *const u8 {
-    groups.wrapping_add(home_of(homes, hash) as usize * size_of::<Group>())
+pub(crate) fn head_address(groups: *const u8, buckets: u32, hash: u64) -> *const u8 {
+    groups.wrapping_add(bucket_of(buckets, hash) as usize * size_of::<Group>())
 }
 
 /// A hash table of thin entries. Takes 32 bytes and does not allocate while empty.
@@ -83,9 +83,9 @@ pub(crate) struct Table<E: Thin> {
     root: Root,
     seed: u64,
     len: usize,
-    homes: u32,
-    /// Entries in the overflows of all groups.
-    overflows: u32,
+    buckets: u32,
+    /// Total number of entries in overflow arrays.
+    overflow_len: u32,
     entries: PhantomData<E>,
 }
 
@@ -99,7 +99,7 @@ unsafe impl<E: Thin + Sync> Sync for Table<E> {}
 impl<E: Thin> Table<E> {
     /// An empty table that hashes under this seed.
     pub(crate) const fn new(seed: u64) -> Self {
-        Self { root: Root::NONE, seed, len: 0, homes: 0, overflows: 0, entries: PhantomData }
+        Self { root: Root::NONE, seed, len: 0, buckets: 0, overflow_len: 0, entries: PhantomData }
     }
 
     /// Number of entries.
@@ -122,7 +122,7 @@ impl<E: Thin> Table<E> {
 
     /// Bytes of the groups (not of the entries). O(1).
     pub(crate) fn heap_bytes(&self) -> usize {
-        Root::heap_bytes(self.homes) + self.overflows as usize * size_of::<Tagged>()
+        Root::heap_bytes(self.buckets) + self.overflow_len as usize * size_of::<TaggedPtr>()
     }
 
     /// The entry with this key.
@@ -131,7 +131,7 @@ impl<E: Thin> Table<E> {
         // SAFETY: entries in the table are live; the view borrows the table.
         unsafe {
             let is_match = |raw| keys_equal(E::key(raw), key);
-            let (_, raw) = self.group(self.home(hash)?).find(tag_of(hash), is_match)?;
+            let (_, raw) = self.group(self.bucket(hash)?).find(tag_of(hash), is_match)?;
             Some(E::view(raw))
         }
     }
@@ -143,16 +143,17 @@ impl<E: Thin> Table<E> {
         self.find_mut_by(hash, |raw| keys_equal(unsafe { E::key(raw) }, key))
     }
 
-    /// Returns a handle to the entry in the hash's home that has its tag and satisfies `is_match`.
+    /// Returns a handle to the entry in the hash's bucket that has its tag and satisfies
+    /// `is_match`.
     #[inline]
     pub(crate) fn find_mut_by(
         &mut self,
         hash: u64,
         is_match: impl Fn(u64) -> bool,
     ) -> Option<OccupiedEntry<'_, E>> {
-        let (home, tag) = (self.home(hash)?, tag_of(hash));
-        let (position, raw) = self.group(home).find(tag, is_match)?;
-        Some(OccupiedEntry { table: self, home, position, tag, raw })
+        let (bucket, tag) = (self.bucket(hash)?, tag_of(hash));
+        let (position, raw) = self.group(bucket).find(tag, is_match)?;
+        Some(OccupiedEntry { table: self, bucket, position, tag, raw })
     }
 
     /// Inserts an entry. Its key must not be present.
@@ -171,130 +172,132 @@ impl<E: Thin> Table<E> {
 
     /// All entries, in arbitrary order.
     pub(crate) fn iter(&self) -> Iter<'_, E> {
-        Iter { table: self, next_home: 0, entries: None }
+        Iter { table: self, next_bucket: 0, entries: None }
     }
 
-    /// The entries of one home.
-    pub(crate) fn entries(&self, home: Home) -> Iter<'_, E> {
-        Iter { table: self, next_home: u32::MAX, entries: Some(self.group(home).entries()) }
+    /// The entries of one bucket.
+    pub(crate) fn entries(&self, bucket: Bucket) -> Iter<'_, E> {
+        Iter { table: self, next_bucket: u32::MAX, entries: Some(self.group(bucket).entries()) }
     }
 
-    /// Visits the home at `cursor` (0 to start) and returns the next cursor, or 0 when done.
+    /// Visits the bucket at `cursor` (0 to start) and returns the next cursor, or 0 when done.
     /// Entries present throughout a scan are visited at least once, regardless of inserts and
     /// removals between calls.
     ///
     /// The cursor counts in reverse binary, so the visited hashes form a prefix in bit-reversed
     /// order. Splits and merges can cause duplicates but never omissions.
     pub(crate) fn scan(&self, cursor: u64, mut visit: impl FnMut(E::View<'_>)) -> u64 {
-        if self.homes == 0 {
+        if self.buckets == 0 {
             return 0;
         }
-        self.entries(home_of(self.homes, cursor)).for_each(&mut visit);
+        self.entries(bucket_of(self.buckets, cursor)).for_each(&mut visit);
         self.scan_next(cursor)
     }
 
     /// Returns the next cursor. The table must not be empty.
     pub(crate) fn scan_next(&self, cursor: u64) -> u64 {
-        let wide = u32::MAX >> self.homes.leading_zeros();
+        let wide = u32::MAX >> self.buckets.leading_zeros();
         let narrow = wide >> 1;
-        let home = home_of(self.homes, cursor);
-        // A home uses the wide mask if it was split, or created by a split, in this round.
-        let split = home > narrow || home + narrow + 1 < self.homes;
-        let passed = cursor as u32 | !if split { wide } else { narrow };
-        u64::from(passed.reverse_bits().wrapping_add(1).reverse_bits())
+        let bucket = bucket_of(self.buckets, cursor);
+        // A bucket uses the wide mask if it was split, or created by a split, in this round.
+        let split = bucket > narrow || bucket + narrow + 1 < self.buckets;
+        let masked = cursor as u32 | !if split { wide } else { narrow };
+        u64::from(masked.reverse_bits().wrapping_add(1).reverse_bits())
     }
 
-    /// Returns a random entry. The distribution is uniform except for very full homes.
+    /// Returns a random entry. The distribution is uniform except for very full buckets.
     pub(crate) fn random(&self, mut random: u64) -> Option<E::View<'_>> {
-        /// Larger homes are very rare; their entries are slightly undersampled.
-        const HOME_LEN_MAX: u64 = 24;
+        /// Larger buckets are very rare; their entries are slightly undersampled.
+        const BUCKET_LEN_MAX: u64 = 24;
         if self.len == 0 {
             return None;
         }
         for _ in 0..256 {
             random = random.wrapping_add(0x9e37_79b9_7f4a_7c15);
             let draw = mix(random);
-            let home = ((u128::from(draw) * u128::from(self.homes)) >> 64) as u32;
-            let length = self.entries(home).count() as u64;
-            if mix(draw) % HOME_LEN_MAX < length {
-                return self.entries(home).nth((mix(draw ^ random) % length) as usize);
+            let bucket = ((u128::from(draw) * u128::from(self.buckets)) >> 64) as u32;
+            let length = self.entries(bucket).count() as u64;
+            if mix(draw) % BUCKET_LEN_MAX < length {
+                return self.entries(bucket).nth((mix(draw ^ random) % length) as usize);
             }
         }
-        let start = ((u128::from(mix(random)) * u128::from(self.homes)) >> 64) as u32;
-        (start..self.homes).chain(0..start).find_map(|home| self.entries(home).next())
+        let start = ((u128::from(mix(random)) * u128::from(self.buckets)) >> 64) as u32;
+        (start..self.buckets).chain(0..start).find_map(|bucket| self.entries(bucket).next())
     }
 
-    // --- home-level access
+    // --- bucket-level access
 
-    /// Number of homes.
+    /// Number of buckets.
     #[inline]
-    pub(crate) fn homes(&self) -> u32 {
-        self.homes
+    pub(crate) fn buckets(&self) -> u32 {
+        self.buckets
     }
 
-    /// The home of a hash; `None` while the table has none.
+    /// The bucket of a hash; `None` while the table has none.
     #[inline]
-    pub(crate) fn home(&self, hash: u64) -> Option<Home> {
-        (self.homes > 0).then(|| home_of(self.homes, hash))
+    pub(crate) fn bucket(&self, hash: u64) -> Option<Bucket> {
+        (self.buckets > 0).then(|| bucket_of(self.buckets, hash))
     }
 
-    /// The raw pointers of one home's entries.
-    pub(crate) fn raws(&self, home: Home) -> impl Iterator<Item = u64> {
-        self.group(home).entries().map(Tagged::raw)
+    /// The raw pointers of one bucket's entries.
+    pub(crate) fn raws(&self, bucket: Bucket) -> impl Iterator<Item = u64> {
+        self.group(bucket).entries().map(TaggedPtr::raw)
     }
 
     /// Copies all groups, as a cheap snapshot of the entry pointers.
     pub(crate) fn copy_groups(&self) -> Groups {
-        /// Prefetch distance for overflows, in homes.
+        /// Prefetch distance for overflows, in buckets.
         const PREFETCH_DISTANCE: u32 = 16;
-        let mut lines = Vec::with_capacity(self.homes as usize);
-        let mut overflows = Vec::with_capacity(self.overflows as usize);
-        for home in 0..self.homes {
-            prefetch(self.group((home + PREFETCH_DISTANCE).min(self.homes - 1)).overflow().cast());
-            lines.push(self.group(home).copy_line());
-            overflows.extend(self.group(home).overflow_raws());
+        let mut lines = Vec::with_capacity(self.buckets as usize);
+        let mut overflow_len = Vec::with_capacity(self.overflow_len as usize);
+        for bucket in 0..self.buckets {
+            prefetch(
+                self.group((bucket + PREFETCH_DISTANCE).min(self.buckets - 1)).overflow().cast(),
+            );
+            lines.push(self.group(bucket).copy_line());
+            overflow_len.extend(self.group(bucket).overflow_raws());
         }
-        Groups { lines, overflows, len: self.len }
+        Groups { lines, overflows: overflow_len, len: self.len }
     }
 
-    /// The home's stamp.
+    /// The bucket's snapshot stamp.
     #[inline]
-    pub(crate) fn stamp(&self, home: Home) -> u16 {
-        self.group(home).stamp()
+    pub(crate) fn stamp(&self, bucket: Bucket) -> u16 {
+        self.group(bucket).stamp()
     }
 
-    /// Sets the home's stamp.
+    /// Sets the bucket's stamp.
     #[inline]
-    pub(crate) fn set_stamp(&mut self, home: Home, stamp: u16) {
-        self.group_mut(home).set_stamp(stamp);
+    pub(crate) fn set_stamp(&mut self, bucket: Bucket, stamp: u16) {
+        self.group_mut(bucket).set_stamp(stamp);
     }
 
-    /// Prefetch hint: the flat array of homes (null if segmented) and the home count.
+    /// Prefetch hint: the flat array of buckets (null if segmented) and the bucket count.
     #[inline]
     pub(crate) fn prefetch_hint(&self) -> (*const u8, u32) {
-        (self.root.array(self.homes), self.homes)
+        (self.root.array(self.buckets), self.buckets)
     }
 
-    /// Prefetches the group of the hash's home.
+    /// Prefetches the group of the hash's bucket.
     #[inline]
-    pub(crate) fn prefetch_home(&self, hash: u64) {
-        if let Some(home) = self.home(hash) {
-            prefetch(std::ptr::from_ref(self.group(home)).cast());
+    pub(crate) fn prefetch_bucket(&self, hash: u64) {
+        if let Some(bucket) = self.bucket(hash) {
+            prefetch(std::ptr::from_ref(self.group(bucket)).cast());
         }
     }
 
-    /// Prefetches the first eight entries of a home, if there is such a home.
-    pub(crate) fn prefetch_entries(&self, home: Home) {
-        if home < self.homes {
-            self.group(home).line_raws().for_each(Self::prefetch_raw);
+    /// Prefetches the first eight entries of a bucket, if there is such a bucket.
+    pub(crate) fn prefetch_entries(&self, bucket: Bucket) {
+        if bucket < self.buckets {
+            self.group(bucket).line_raws().for_each(Self::prefetch_raw);
         }
     }
 
     /// Prefetches the entry that likely matches `hash`.
     #[inline]
     pub(crate) fn prefetch_entry(&self, hash: u64) {
-        let Some(home) = self.home(hash) else { return };
-        let (group, mut found) = (self.group(home), false);
+        let Some(bucket) = self.bucket(hash) else { return };
+        let (group, mut found) = (self.group(bucket), false);
         for position in group.candidates(tag_of(hash)) {
             Self::prefetch_raw(group.line_raw(position));
             found = true;
@@ -311,57 +314,57 @@ impl<E: Thin> Table<E> {
         prefetch(E::address(raw).wrapping_add(ENTRY_BYTES_LIKELY));
     }
 
-    /// Like [`Table::insert`], but never splits a home.
+    /// Like [`Table::insert`], but never splits a bucket.
     pub(crate) fn insert_no_grow(&mut self, hash: u64, entry: E) {
-        if self.homes == 0 {
-            // SAFETY: there are no homes.
+        if self.buckets == 0 {
+            // SAFETY: there are no buckets.
             unsafe { self.root.push(0) };
-            self.homes = 1;
+            self.buckets = 1;
         }
-        self.push(home_of(self.homes, hash), Tagged::new(tag_of(hash), entry.into_raw()));
+        self.push(bucket_of(self.buckets, hash), TaggedPtr::new(tag_of(hash), entry.into_raw()));
         self.len += 1;
     }
 
-    /// Splits a home if the load exceeds eight entries per home. Both halves keep its stamp.
+    /// Splits a bucket if the load exceeds eight entries per bucket. Both halves keep its stamp.
     #[inline]
     pub(crate) fn grow_if_full(&mut self) {
-        if self.len > self.homes as usize * WIDTH {
+        if self.len > self.buckets as usize * WIDTH {
             self.split();
         }
     }
 
-    /// The two homes to merge if the table is underfull, or the same home twice if an empty table
-    /// should free its last one.
+    /// The two buckets to merge if the table is underfull, or the same bucket twice if an empty
+    /// table should free its last one.
     #[inline]
-    pub(crate) fn homes_to_merge(&self) -> Option<(Home, Home)> {
+    pub(crate) fn buckets_to_merge(&self) -> Option<(Bucket, Bucket)> {
         // Hysteresis: far below the growth threshold, so that a fluctuating length causes no
         // resizing.
-        if self.homes == 0 || self.len > 0 && self.len >= self.homes as usize * 3 {
+        if self.buckets == 0 || self.len > 0 && self.len >= self.buckets as usize * 3 {
             return None;
         }
-        let last = self.homes - 1;
+        let last = self.buckets - 1;
         match last {
             0 => (self.len == 0).then_some((0, 0)),
             _ => Some((last - (1 << last.ilog2()), last)),
         }
     }
 
-    /// Merges the homes returned by [`Table::homes_to_merge`]. The surviving home gets the larger
-    /// stamp.
+    /// Merges the buckets returned by [`Table::buckets_to_merge`]. The surviving bucket gets the
+    /// larger stamp.
     pub(crate) fn merge(&mut self) {
-        let Some((into, last)) = self.homes_to_merge() else { return };
+        let Some((into, last)) = self.buckets_to_merge() else { return };
         if into != last {
             self.set_stamp(into, self.stamp(into).max(self.stamp(last)));
             self.drain(last).for_each(|entry| self.push(into, entry));
         }
-        // SAFETY: `homes` is counted exactly.
-        unsafe { self.root.pop(self.homes) };
-        self.homes -= 1;
+        // SAFETY: `self.buckets` is the current bucket count.
+        unsafe { self.root.pop(self.buckets) };
+        self.buckets -= 1;
     }
 
     fn shrink(&mut self) {
         // Keep merging if the table is empty, so that it frees all its memory.
-        while self.homes_to_merge().is_some() {
+        while self.buckets_to_merge().is_some() {
             self.merge();
             if self.len > 0 {
                 break;
@@ -370,58 +373,58 @@ impl<E: Thin> Table<E> {
     }
 
     #[inline]
-    fn group(&self, home: Home) -> &Group {
-        assert!(home < self.homes, "home {home} of {}", self.homes);
-        // SAFETY: the home exists, and the reference borrows the table.
-        unsafe { &*self.root.group(self.homes, home) }
+    fn group(&self, bucket: Bucket) -> &Group {
+        assert!(bucket < self.buckets, "bucket {bucket} out of range 0..{}", self.buckets);
+        // SAFETY: the bucket exists, and the reference borrows the table.
+        unsafe { &*self.root.group(self.buckets, bucket) }
     }
 
     #[inline]
-    fn group_mut(&mut self, home: Home) -> &mut Group {
-        assert!(home < self.homes, "home {home} of {}", self.homes);
-        // SAFETY: the home exists, and `&mut self` guarantees exclusive access.
-        unsafe { &mut *self.root.group(self.homes, home) }
+    fn group_mut(&mut self, bucket: Bucket) -> &mut Group {
+        assert!(bucket < self.buckets, "bucket {bucket} out of range 0..{}", self.buckets);
+        // SAFETY: the bucket exists, and `&mut self` guarantees exclusive access.
+        unsafe { &mut *self.root.group(self.buckets, bucket) }
     }
 
-    /// Puts an entry into a home.
+    /// Puts an entry into a bucket.
     #[inline]
-    fn push(&mut self, home: Home, entry: Tagged) {
-        self.overflows += u32::from(self.group_mut(home).push(entry));
+    fn push(&mut self, bucket: Bucket, entry: TaggedPtr) {
+        self.overflow_len += u32::from(self.group_mut(bucket).push(entry));
     }
 
-    /// Takes all entries out of a home.
-    fn drain(&mut self, home: Home) -> impl Iterator<Item = Tagged> + use<E> {
-        let (in_overflow, entries) = self.group_mut(home).drain();
-        self.overflows -= in_overflow as u32;
+    /// Takes all entries out of a bucket.
+    fn drain(&mut self, bucket: Bucket) -> impl Iterator<Item = TaggedPtr> + use<E> {
+        let (in_overflow, entries) = self.group_mut(bucket).drain();
+        self.overflow_len -= in_overflow as u32;
         entries
     }
 
-    /// Splits the next home in linear hashing order.
+    /// Splits the next bucket in linear hashing order.
     fn split(&mut self) {
-        let new_home = self.homes;
-        let bit = 1u64 << new_home.ilog2();
-        let home = new_home - bit as u32;
-        // SAFETY: `homes` is counted exactly.
-        unsafe { self.root.push(self.homes) };
-        self.homes += 1;
-        self.set_stamp(new_home, self.stamp(home));
-        self.raws(home).for_each(|raw| prefetch(E::address(raw)));
-        for entry in self.drain(home) {
+        let new_bucket = self.buckets;
+        let bit = 1u64 << new_bucket.ilog2();
+        let bucket = new_bucket - bit as u32;
+        // SAFETY: `self.buckets` is the current bucket count.
+        unsafe { self.root.push(self.buckets) };
+        self.buckets += 1;
+        self.set_stamp(new_bucket, self.stamp(bucket));
+        self.raws(bucket).for_each(|raw| prefetch(E::address(raw)));
+        for entry in self.drain(bucket) {
             // SAFETY: entries in the table are live.
             let hash = self.hash(unsafe { E::key(entry.raw()) });
-            self.push(if hash & bit == 0 { home } else { new_home }, entry);
+            self.push(if hash & bit == 0 { bucket } else { new_bucket }, entry);
         }
     }
 }
 
 impl<E: Thin> Drop for Table<E> {
     fn drop(&mut self) {
-        for home in 0..self.homes {
+        for bucket in 0..self.buckets {
             // SAFETY: the pointers have been removed from the table.
-            self.drain(home).for_each(|entry| drop(unsafe { E::from_raw(entry.raw()) }));
+            self.drain(bucket).for_each(|entry| drop(unsafe { E::from_raw(entry.raw()) }));
         }
-        // SAFETY: `homes` is counted exactly; nothing uses the table after its drop.
-        unsafe { self.root.free(self.homes) };
+        // SAFETY: `self.buckets` is the current bucket count, and the table is not used again.
+        unsafe { self.root.free(self.buckets) };
     }
 }
 
@@ -429,8 +432,8 @@ impl<E: Thin> std::fmt::Debug for Table<E> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Table")
             .field("len", &self.len)
-            .field("homes", &self.homes)
-            .field("overflows", &self.overflows)
+            .field("buckets", &self.buckets)
+            .field("overflows", &self.overflow_len)
             .finish_non_exhaustive()
     }
 }
@@ -483,7 +486,7 @@ impl Groups {
 /// An exclusive handle to an entry in a table.
 pub(crate) struct OccupiedEntry<'t, E: Thin> {
     table: &'t mut Table<E>,
-    home: Home,
+    bucket: Bucket,
     position: usize,
     tag: u8,
     raw: u64,
@@ -526,10 +529,10 @@ impl<'t, E: Thin> OccupiedEntry<'t, E> {
         std::mem::forget(abort);
     }
 
-    /// Removes the entry. The caller is responsible for shrinking ([`Table::homes_to_merge`]).
+    /// Removes the entry. The caller is responsible for shrinking ([`Table::buckets_to_merge`]).
     pub(crate) fn remove(self) -> E {
-        let overflow_shrank = self.table.group_mut(self.home).swap_remove(self.position);
-        self.table.overflows -= u32::from(overflow_shrank);
+        let overflow_shrank = self.table.group_mut(self.bucket).swap_remove(self.position);
+        self.table.overflow_len -= u32::from(overflow_shrank);
         self.table.len -= 1;
         // SAFETY: the pointer has been removed from the table.
         unsafe { E::from_raw(self.raw) }
@@ -537,15 +540,17 @@ impl<'t, E: Thin> OccupiedEntry<'t, E> {
 
     fn set_raw(&mut self, raw: u64) {
         self.raw = raw;
-        // SAFETY: the position was found in this home, and the table is borrowed exclusively.
-        unsafe { self.table.group_mut(self.home).set(self.position, Tagged::new(self.tag, raw)) };
+        // SAFETY: the position was found in this bucket, and the table is borrowed exclusively.
+        unsafe {
+            self.table.group_mut(self.bucket).set(self.position, TaggedPtr::new(self.tag, raw))
+        };
     }
 }
 
-/// The entries of a table, or of one home.
+/// The entries of a table, or of one bucket.
 pub(crate) struct Iter<'a, E: Thin> {
     table: &'a Table<E>,
-    next_home: Home,
+    next_bucket: Bucket,
     entries: Option<Entries<'a>>,
 }
 
@@ -558,11 +563,11 @@ impl<'a, E: Thin> Iterator for Iter<'a, E> {
                 // SAFETY: the table is borrowed, so its groups and entries stay alive.
                 return Some(unsafe { E::view(entry.raw()) });
             }
-            if self.next_home >= self.table.homes {
+            if self.next_bucket >= self.table.buckets {
                 return None;
             }
-            self.entries = Some(self.table.group(self.next_home).entries());
-            self.next_home += 1;
+            self.entries = Some(self.table.group(self.next_bucket).entries());
+            self.next_bucket += 1;
         }
     }
 }

@@ -1,31 +1,31 @@
-//! Storage for a table's home groups: unallocated, one array of up to 64 KiB, or a directory of 64
-//! KiB segments. The home count alone determines the layout, so nothing else is stored.
+//! Storage for a table's buckets: unallocated, one array of up to 64 KiB, or a directory of 64 KiB
+//! segments. The bucket count alone determines the layout, so nothing else is stored.
 #![allow(unsafe_code)]
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error, realloc};
 
 use super::group::Group;
 
-/// Homes in the largest array, and in a segment.
-pub(super) const SEGMENT_HOMES: u32 = 1024;
+/// Number of buckets per segment, which is also the maximum for a flat array.
+pub(super) const SEGMENT_BUCKETS: u32 = 1024;
 /// Keeps all index arithmetic within 32 bits.
-const HOMES_MAX: u32 = 1 << 30;
+const BUCKETS_MAX: u32 = 1 << 30;
 
-/// The home groups. Their number is passed to every function by the table that owns them.
+/// The bucket storage. The owning table passes the bucket count to every method.
 pub(super) struct Root(*mut u8);
 
-/// Array capacity for `homes` homes: exact up to eight, then four steps per doubling, matching the
-/// allocator's size classes.
-fn array_capacity(homes: u32) -> u32 {
-    if homes <= 8 {
-        return homes;
+/// Array capacity for `buckets` buckets: exact up to eight, then four steps per doubling, matching
+/// the allocator's size classes.
+fn array_capacity(buckets: u32) -> u32 {
+    if buckets <= 8 {
+        return buckets;
     }
-    let step = (1 << (homes - 1).ilog2()) / 4;
-    homes.div_ceil(step) * step
+    let step = (1 << (buckets - 1).ilog2()) / 4;
+    buckets.div_ceil(step) * step
 }
 
-fn segments(homes: u32) -> u32 {
-    homes.div_ceil(SEGMENT_HOMES)
+fn segments(buckets: u32) -> u32 {
+    buckets.div_ceil(SEGMENT_BUCKETS)
 }
 
 fn groups_layout(groups: u32) -> Layout {
@@ -38,7 +38,7 @@ fn directory_layout(segments: u32) -> Layout {
 }
 
 fn allocate(layout: Layout) -> *mut u8 {
-    // SAFETY: no layout of this module has size zero: homes are at least one.
+    // SAFETY: every layout in this module covers at least one bucket, so its size is nonzero.
     let memory = unsafe { alloc(layout) };
     if memory.is_null() {
         handle_alloc_error(layout);
@@ -54,57 +54,57 @@ unsafe fn resize(memory: *mut u8, old: Layout, new: Layout) -> *mut u8 {
         return memory;
     }
     // SAFETY: guaranteed by the caller.
-    let moved = unsafe { realloc(memory, old, new.size()) };
-    if moved.is_null() {
+    let new_ptr = unsafe { realloc(memory, old, new.size()) };
+    if new_ptr.is_null() {
         handle_alloc_error(new);
     }
-    moved
+    new_ptr
 }
 
 impl Root {
-    /// No homes.
+    /// No buckets.
     pub(super) const NONE: Root = Root(std::ptr::null_mut());
 
-    /// The group of a home.
+    /// The group of a bucket.
     ///
     /// # Safety
-    /// There are `homes` homes, and `home` is one of them.
+    /// `buckets` must be the current bucket count, and `bucket` must be less than `buckets`.
     #[inline]
-    pub(super) unsafe fn group(&self, homes: u32, home: u32) -> *mut Group {
-        debug_assert!(home < homes);
-        if homes <= SEGMENT_HOMES {
-            // SAFETY: the array has at least `homes` groups.
-            return unsafe { self.0.cast::<Group>().add(home as usize) };
+    pub(super) unsafe fn group(&self, buckets: u32, bucket: u32) -> *mut Group {
+        debug_assert!(bucket < buckets);
+        if buckets <= SEGMENT_BUCKETS {
+            // SAFETY: the array has at least `buckets` groups.
+            return unsafe { self.0.cast::<Group>().add(bucket as usize) };
         }
-        // SAFETY: the directory has a segment for each 1024 homes.
+        // SAFETY: the directory has a segment for each 1024 buckets.
         unsafe {
-            let segment = *self.0.cast::<*mut Group>().add((home / SEGMENT_HOMES) as usize);
-            segment.add((home % SEGMENT_HOMES) as usize)
+            let segment = *self.0.cast::<*mut Group>().add((bucket / SEGMENT_BUCKETS) as usize);
+            segment.add((bucket % SEGMENT_BUCKETS) as usize)
         }
     }
 
     /// Pointer to the flat array, or null if the table is segmented.
-    pub(super) fn array(&self, homes: u32) -> *const u8 {
-        if homes <= SEGMENT_HOMES { self.0 } else { std::ptr::null() }
+    pub(super) fn array(&self, buckets: u32) -> *const u8 {
+        if buckets <= SEGMENT_BUCKETS { self.0 } else { std::ptr::null() }
     }
 
-    /// Adds an empty home at the end.
+    /// Adds an empty bucket at the end.
     ///
     /// # Safety
-    /// `homes` must be the current home count; the caller must then increment it.
-    pub(super) unsafe fn push(&mut self, homes: u32) {
-        assert!(homes < HOMES_MAX, "table cannot grow beyond {homes} groups");
-        // SAFETY: layouts are derived from the caller's home count, and pointers are updated
+    /// `buckets` must be the current bucket count; the caller must then increment it.
+    pub(super) unsafe fn push(&mut self, buckets: u32) {
+        assert!(buckets < BUCKETS_MAX, "table cannot grow beyond {buckets} groups");
+        // SAFETY: layouts are derived from the caller's bucket count, and pointers are updated
         // immediately after reallocation.
         unsafe {
-            if homes == 0 {
+            if buckets == 0 {
                 self.0 = allocate(groups_layout(1));
-            } else if homes < SEGMENT_HOMES {
-                let (old, new) = (array_capacity(homes), array_capacity(homes + 1));
+            } else if buckets < SEGMENT_BUCKETS {
+                let (old, new) = (array_capacity(buckets), array_capacity(buckets + 1));
                 self.0 = resize(self.0, groups_layout(old), groups_layout(new));
-            } else if homes.is_multiple_of(SEGMENT_HOMES) {
-                let segment = allocate(groups_layout(SEGMENT_HOMES)).cast::<Group>();
-                let count = segments(homes);
+            } else if buckets.is_multiple_of(SEGMENT_BUCKETS) {
+                let segment = allocate(groups_layout(SEGMENT_BUCKETS)).cast::<Group>();
+                let count = segments(buckets);
                 let (old, new) = (directory_layout(count), directory_layout(count + 1));
                 if count == 1 {
                     let first = self.0.cast::<Group>();
@@ -115,32 +115,32 @@ impl Root {
                 }
                 self.0.cast::<*mut Group>().add(count as usize).write(segment);
             }
-            self.group(homes + 1, homes).write(Group::EMPTY);
+            self.group(buckets + 1, buckets).write(Group::EMPTY);
         }
     }
 
-    /// Removes the last home.
+    /// Removes the last bucket.
     ///
     /// # Safety
-    /// `homes` must be the current, nonzero home count; the caller must then decrement it. The last
-    /// home must be empty.
-    pub(super) unsafe fn pop(&mut self, homes: u32) {
-        let left = homes - 1;
+    /// `buckets` must be the current, nonzero bucket count; the caller must then decrement it. The
+    /// last bucket must be empty.
+    pub(super) unsafe fn pop(&mut self, buckets: u32) {
+        let remaining = buckets - 1;
         // SAFETY: as in `push`.
         unsafe {
-            if left == 0 {
+            if remaining == 0 {
                 dealloc(self.0, groups_layout(array_capacity(1)));
                 self.0 = std::ptr::null_mut();
-            } else if left < SEGMENT_HOMES {
-                let (old, new) = (array_capacity(homes), array_capacity(left));
+            } else if remaining < SEGMENT_BUCKETS {
+                let (old, new) = (array_capacity(buckets), array_capacity(remaining));
                 self.0 = resize(self.0, groups_layout(old), groups_layout(new));
-            } else if left.is_multiple_of(SEGMENT_HOMES) {
-                let count = segments(homes);
+            } else if remaining.is_multiple_of(SEGMENT_BUCKETS) {
+                let count = segments(buckets);
                 let directory = self.0.cast::<*mut Group>();
                 let last = *directory.add(count as usize - 1);
-                dealloc(last.cast(), groups_layout(SEGMENT_HOMES));
+                dealloc(last.cast(), groups_layout(SEGMENT_BUCKETS));
                 let (old, new) = (directory_layout(count), directory_layout(count - 1));
-                if left == SEGMENT_HOMES {
+                if remaining == SEGMENT_BUCKETS {
                     let first = *directory;
                     dealloc(self.0, old);
                     self.0 = first.cast();
@@ -151,34 +151,34 @@ impl Root {
         }
     }
 
-    /// Frees all homes, which are empty.
+    /// Frees all buckets, which must be empty.
     ///
     /// # Safety
-    /// `homes` must be the current home count. No home may be accessed afterwards.
-    pub(super) unsafe fn free(&mut self, homes: u32) {
+    /// `buckets` must be the current bucket count. No bucket may be accessed afterwards.
+    pub(super) unsafe fn free(&mut self, buckets: u32) {
         // SAFETY: as in `push`.
         unsafe {
-            if homes > SEGMENT_HOMES {
-                let count = segments(homes);
+            if buckets > SEGMENT_BUCKETS {
+                let count = segments(buckets);
                 for index in 0..count as usize {
                     let segment = *self.0.cast::<*mut Group>().add(index);
-                    dealloc(segment.cast(), groups_layout(SEGMENT_HOMES));
+                    dealloc(segment.cast(), groups_layout(SEGMENT_BUCKETS));
                 }
                 dealloc(self.0, directory_layout(count));
-            } else if homes > 0 {
-                dealloc(self.0, groups_layout(array_capacity(homes)));
+            } else if buckets > 0 {
+                dealloc(self.0, groups_layout(array_capacity(buckets)));
             }
             self.0 = std::ptr::null_mut();
         }
     }
 
     /// Heap usage in bytes.
-    pub(super) fn heap_bytes(homes: u32) -> usize {
-        if homes <= SEGMENT_HOMES {
-            return array_capacity(homes) as usize * size_of::<Group>();
+    pub(super) fn heap_bytes(buckets: u32) -> usize {
+        if buckets <= SEGMENT_BUCKETS {
+            return array_capacity(buckets) as usize * size_of::<Group>();
         }
-        segments(homes) as usize * groups_layout(SEGMENT_HOMES).size()
-            + directory_layout(segments(homes)).size()
+        segments(buckets) as usize * groups_layout(SEGMENT_BUCKETS).size()
+            + directory_layout(segments(buckets)).size()
     }
 }
 
@@ -187,25 +187,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn homes_keep_their_contents_across_resizes() {
+    fn buckets_keep_their_contents_across_resizes() {
         let mut root = Root::NONE;
-        let top = 5 * SEGMENT_HOMES + 3;
-        let check = |root: &Root, homes: u32| {
-            for home in [0, homes / 2, homes - 1] {
-                // SAFETY: `home` is below `homes`.
-                assert_eq!(unsafe { (*root.group(homes, home)).stamp() }, home as u16);
+        let top = 5 * SEGMENT_BUCKETS + 3;
+        let check = |root: &Root, buckets: u32| {
+            for bucket in [0, buckets / 2, buckets - 1] {
+                // SAFETY: `bucket` is below `buckets`.
+                assert_eq!(unsafe { (*root.group(buckets, bucket)).stamp() }, bucket as u16);
             }
         };
-        // SAFETY: the number of homes is counted exactly.
+        // SAFETY: the number of buckets is counted exactly.
         unsafe {
-            for homes in 0..top {
-                root.push(homes);
-                (*root.group(homes + 1, homes)).set_stamp(homes as u16);
-                check(&root, homes + 1);
+            for buckets in 0..top {
+                root.push(buckets);
+                (*root.group(buckets + 1, buckets)).set_stamp(buckets as u16);
+                check(&root, buckets + 1);
             }
-            for homes in (2..=top).rev() {
-                root.pop(homes);
-                check(&root, homes - 1);
+            for buckets in (2..=top).rev() {
+                root.pop(buckets);
+                check(&root, buckets - 1);
             }
             root.pop(1);
             root.free(0);

@@ -175,7 +175,7 @@ fn large_table_resizes_by_segments() {
         hashes.push(table.hash(&key));
         table.insert(hashes[number as usize], Pair(Box::new((key, number))));
     }
-    assert!(table.homes() > 4 * 1024);
+    assert!(table.buckets() > 4 * 1024);
     assert_eq!(table.iter().count(), 40_000);
     for number in 0..40_000u64 {
         let key = number.to_le_bytes();
@@ -184,12 +184,12 @@ fn large_table_resizes_by_segments() {
             assert!(table.remove(hashes[number as usize], &key).is_some());
         }
     }
-    assert!(table.homes() < 2 * 1024, "{table:?}");
+    assert!(table.buckets() < 2 * 1024, "{table:?}");
     assert_eq!(table.iter().count(), 5_000);
 }
 
 #[test]
-fn an_entry_costs_the_table_less_than_eleven_bytes() {
+fn overhead_is_under_eleven_bytes_per_entry() {
     let mut table = Table::new(SEED);
     for len in 1..=if cfg!(miri) { 200 } else { 4000 } {
         add(&mut table, len, 0);
@@ -201,8 +201,8 @@ fn an_entry_costs_the_table_less_than_eleven_bytes() {
 }
 
 #[test]
-fn homes_split_and_merge_in_order() {
-    for (homes, hash, want) in [
+fn buckets_split_and_merge_in_order() {
+    for (buckets, hash, want) in [
         (1, 0b11, 0),
         (2, 0b11, 1),
         (3, 0b10, 2),
@@ -211,12 +211,12 @@ fn homes_split_and_merge_in_order() {
         (5, 0b100, 4),
         (5, 0b101, 1),
     ] {
-        assert_eq!(home_of(homes, hash), want, "hash {hash:b} in {homes} homes");
+        assert_eq!(bucket_of(buckets, hash), want, "hash {hash:b} in {buckets} buckets");
     }
 }
 
 #[test]
-fn random_choice_reaches_every_entry_about_evenly() {
+fn random_sampling_is_roughly_uniform() {
     let mut table = Table::new(SEED);
     (0..100).for_each(|number| add(&mut table, number, u64::from(number)));
     let mut counts = [0u32; 100];

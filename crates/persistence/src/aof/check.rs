@@ -114,11 +114,11 @@ pub fn check(disk: &dyn Disk, name: &str, until: Option<i64>) -> io::Result<AofC
     Ok(report)
 }
 
-/// Whether this is an annotation with a later time.
+/// Whether `unit` is a timestamp annotation later than `until`.
 fn is_after(unit: &[u8], until: i64) -> bool {
-    let second = unit.strip_prefix(b"#TS:").map(<[u8]>::trim_ascii);
-    let second = second.and_then(|text| std::str::from_utf8(text).ok()?.parse().ok());
-    second.is_some_and(|second: i64| second > until)
+    let timestamp = unit.strip_prefix(b"#TS:").map(<[u8]>::trim_ascii);
+    let timestamp = timestamp.and_then(|text| std::str::from_utf8(text).ok()?.parse().ok());
+    timestamp.is_some_and(|timestamp: i64| timestamp > until)
 }
 
 /// Counts the keys in the RDB preamble. Returns the offset of its end.

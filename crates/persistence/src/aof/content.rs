@@ -18,7 +18,7 @@ const RDB_MAGICS: [&[u8]; 3] = [b"REDIS", b"VALKE", b"VCS"];
 /// Whether the file starts with an RDB magic.
 ///
 /// # Errors
-/// When it cannot be read.
+/// If the file cannot be read.
 pub fn has_rdb_magic(source: &mut dyn FileSource) -> io::Result<bool> {
     let mut magic = [0; 5];
     source.seek(SeekFrom::Start(0))?;
@@ -33,7 +33,7 @@ pub fn has_rdb_magic(source: &mut dyn FileSource) -> io::Result<bool> {
     Ok(RDB_MAGICS.iter().any(|known| magic[..read].starts_with(known)))
 }
 
-/// A file of commands, read unit by unit.
+/// An AOF file, read one unit (a command, transaction or annotation) at a time.
 pub struct CommandFile {
     source: Box<dyn FileSource>,
     parser: StreamParser,
@@ -41,12 +41,12 @@ pub struct CommandFile {
     /// The current read offset.
     offset: u64,
     /// Start of the trailing zeros that a crash may leave.
-    end: u64,
+    data_end: u64,
     len: u64,
 }
 
 impl CommandFile {
-    /// The commands from offset `from` on.
+    /// Creates a reader that starts at offset `from`.
     ///
     /// # Errors
     /// When the file cannot be read.
@@ -56,11 +56,11 @@ impl CommandFile {
         databases: u16,
     ) -> io::Result<CommandFile> {
         let len = source.len()?;
-        let end = end_of_data(&mut *source, from, len)?;
+        let data_end = end_of_data(&mut *source, from, len)?;
         source.seek(SeekFrom::Start(from))?;
         let limits = StreamLimits { unit_bytes_max: UNIT_BYTES_MAX, databases, annotated: true };
         let parser = StreamParser::new(ReplOffset(from), 0, limits);
-        Ok(CommandFile { source, parser, chunk: vec![0; CHUNK_BYTES], offset: from, end, len })
+        Ok(CommandFile { source, parser, chunk: vec![0; CHUNK_BYTES], offset: from, data_end, len })
     }
 
     /// Feeds the next chunk to the parser. Returns `false` at EOF. Consume the parsed units before
@@ -69,7 +69,7 @@ impl CommandFile {
     /// # Errors
     /// When the file cannot be read.
     pub fn read_chunk(&mut self) -> io::Result<bool> {
-        let read_len = (self.end - self.offset).min(CHUNK_BYTES as u64) as usize;
+        let read_len = (self.data_end - self.offset).min(CHUNK_BYTES as u64) as usize;
         let read = self.source.read(&mut self.chunk[..read_len])?;
         self.parser.feed(&self.chunk[..read]);
         self.offset += read as u64;
@@ -83,8 +83,8 @@ impl CommandFile {
 
     /// Returns the offset to truncate at if the tail is incomplete. Valid only after EOF.
     pub fn torn_at(&self) -> Option<u64> {
-        let whole = self.parser.offset().0;
-        (whole < self.len).then_some(whole)
+        let valid_len = self.parser.offset().0;
+        (valid_len < self.len).then_some(valid_len)
     }
 }
 
@@ -138,9 +138,9 @@ mod tests {
 
     #[test]
     fn every_kind_of_torn_tail_is_detected() {
-        let whole = commands(&["SELECT 0", "SET a 1"]);
-        let at = whole.len() as u64;
-        let with = |tail: &[u8]| [&whole, tail].concat();
+        let valid_len = commands(&["SELECT 0", "SET a 1"]);
+        let at = valid_len.len() as u64;
+        let with = |tail: &[u8]| [&valid_len, tail].concat();
         for (why, bytes, want) in [
             ("nothing is missing", with(b""), (1, None)),
             ("half a command", with(b"*3\r\n$3\r\nSE"), (1, Some(at))),

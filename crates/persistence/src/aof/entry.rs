@@ -9,7 +9,7 @@ const ELEMENTS_MAX: usize = 64;
 
 /// Appends commands that recreate the key. Types that commands cannot fully recreate use `RESTORE`.
 pub fn write_entry(out: &mut Vec<u8>, key: &[u8], value: &Value, expires_at: Option<UnixMillis>) {
-    let mut elements = ElementBatcher { out, key, words: Vec::new(), name: b"", width: 1 };
+    let mut elements = ElementBatcher { out, key, args: Vec::new(), name: b"", width: 1 };
     match value {
         Value::String(text) => {
             text.as_str().with_bytes(|text| encode_command(elements.out, [&b"SET"[..], key, text]));
@@ -37,8 +37,8 @@ pub fn write_entry(out: &mut Vec<u8>, key: &[u8], value: &Value, expires_at: Opt
             elements.flush();
             for (field, at) in hash.field_expiries() {
                 let at = at.0.to_string();
-                let words = [b"HPEXPIREAT", key, at.as_bytes(), b"FIELDS", b"1", field];
-                encode_command(elements.out, words);
+                let args = [b"HPEXPIREAT", key, at.as_bytes(), b"FIELDS", b"1", field];
+                encode_command(elements.out, args);
             }
         }
         Value::Json(document) => {
@@ -73,7 +73,7 @@ struct ElementBatcher<'o> {
     name: &'static [u8],
     /// Arguments per element.
     width: usize,
-    words: Vec<Vec<u8>>,
+    args: Vec<Vec<u8>>,
 }
 
 impl ElementBatcher<'_> {
@@ -82,19 +82,19 @@ impl ElementBatcher<'_> {
         self.width = width;
     }
 
-    fn push(&mut self, words: &[&[u8]]) {
-        self.words.extend(words.iter().map(|word| word.to_vec()));
-        if self.words.len() == ELEMENTS_MAX * self.width {
+    fn push(&mut self, args: &[&[u8]]) {
+        self.args.extend(args.iter().map(|word| word.to_vec()));
+        if self.args.len() == ELEMENTS_MAX * self.width {
             self.flush();
         }
     }
 
     fn flush(&mut self) {
-        if !self.words.is_empty() {
-            let mut words: Vec<&[u8]> = vec![self.name, self.key];
-            words.extend(self.words.iter().map(Vec::as_slice));
-            encode_command(self.out, words);
-            self.words.clear();
+        if !self.args.is_empty() {
+            let mut args: Vec<&[u8]> = vec![self.name, self.key];
+            args.extend(self.args.iter().map(Vec::as_slice));
+            encode_command(self.out, args);
+            self.args.clear();
         }
     }
 }
@@ -109,9 +109,8 @@ mod tests {
         let mut out = Vec::new();
         write_entry(&mut out, b"k", value, expires_at.map(UnixMillis));
         let text = String::from_utf8_lossy(&out).into_owned();
-        let words = text.split("\r\n").filter(|line| !line.starts_with('$'));
-        words
-            .map(|word| if word.starts_with('*') { "|" } else { word })
+        let args = text.split("\r\n").filter(|line| !line.starts_with('$'));
+        args.map(|word| if word.starts_with('*') { "|" } else { word })
             .collect::<Vec<_>>()
             .join(" ")
     }

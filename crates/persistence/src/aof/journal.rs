@@ -1,8 +1,8 @@
 //! Manages the AOF's files, ordering writes to survive crashes and disk errors.
 //!
 //! The manifest lists only existing files, and a file is removed only when no manifest that could
-//! survive a crash lists it. After a failed fsync the AOF is left untouched and a new one is
-//! started beside it: a new base, and an increment that has a temporary name until the base is
+//! survive a crash lists it. After a failed fsync the old AOF is left untouched and a new AOF is
+//! started: a new base, and a *provisional* increment, which has a temporary name until the base is
 //! complete.
 
 use std::io::{self, Write};
@@ -81,7 +81,7 @@ impl Journal {
     /// When the disk fails.
     ///
     /// # Panics
-    /// If there is neither. An empty AOF needs a rewrite instead.
+    /// If the AOF has no files. An empty AOF needs a rewrite instead.
     pub fn resume(&mut self) -> io::Result<()> {
         assert!(!self.manifest.is_empty(), "cannot resume an AOF without files");
         let Some(last) = self.manifest.increments.last().cloned() else {
@@ -140,9 +140,9 @@ impl Journal {
         if open.broken {
             return Err(broken());
         }
-        let synced = open.sink.sync();
-        open.broken = synced.is_err();
-        synced
+        let result = open.sink.sync();
+        open.broken = result.is_err();
+        result
     }
 
     /// Rotates to a new increment, starting with `head`, for the writes after a snapshot that has
@@ -162,7 +162,7 @@ impl Journal {
         let mut manifest = self.manifest.clone();
         manifest.increments.push(part.clone());
         // If the last step fails, a crash may leave either manifest. The current increment stays in
-        // use, and an empty one after it is harmless.
+        // use, and a trailing empty increment is harmless.
         self.write_manifest(manifest)?;
         let sequence = Some(part.sequence);
         self.open = Some(Increment { sink, sequence, bytes: head.len() as u64, broken: false });
@@ -189,7 +189,7 @@ impl Journal {
         if let Some(mut open) = self.open.take() {
             if open.sequence.is_none() {
                 // A leftover file is replaced when the name is next used.
-                let _remains = self.disk.remove(&self.names.increment_temporary());
+                let _result = self.disk.remove(&self.names.increment_temporary());
             } else if !open.broken {
                 // Best effort: callers that need durability have already fsynced.
                 let _unknown = open.sink.sync();
@@ -208,8 +208,8 @@ impl Journal {
         self.open.as_ref().and_then(|open| open.sequence)
     }
 
-    /// Installs a base that replaces everything before increment `from`. With a provisional
-    /// increment it replaces everything before that one; with a closed AOF, everything.
+    /// Installs a base that replaces all files before increment `from`, or before the provisional
+    /// increment if one is open. If the AOF is closed, the base replaces all files.
     ///
     /// # Errors
     /// On an I/O error. The previous files remain valid; a provisional increment is marked broken.
@@ -219,11 +219,11 @@ impl Journal {
             manifest.replace_base(base, from.unwrap_or(u64::MAX));
             return self.write_manifest(manifest);
         }
-        let installed = self.install_provisional(manifest, base);
+        let result = self.install_provisional(manifest, base);
         if let Some(open) = &mut self.open {
-            open.broken |= installed.is_err();
+            open.broken |= result.is_err();
         }
-        installed
+        result
     }
 
     fn install_provisional(&mut self, mut manifest: Manifest, base: AofPart) -> io::Result<()> {
@@ -240,11 +240,11 @@ impl Journal {
     }
 
     /// Obsolete files that are safe to remove even if a crash follows.
-    pub fn removable(&self) -> &[AofPart] {
+    pub fn removable_files(&self) -> &[AofPart] {
         if self.is_manifest_durable { &self.manifest.history } else { &[] }
     }
 
-    /// Drops removed files from the manifest's history.
+    /// Drops removed files from the manifest's list of obsolete files.
     ///
     /// # Errors
     /// When the disk fails.
@@ -266,20 +266,20 @@ impl Journal {
     fn write_manifest(&mut self, next: Manifest) -> io::Result<()> {
         let name = self.names.manifest();
         let temporary = self.names.manifest_temporary();
-        let written = self
+        let result = self
             .remove_leftover(&temporary)
             .and_then(|()| Replacement::begin(self.disk.clone(), &temporary))
             .and_then(|mut file| {
                 file.write_all(next.render().as_bytes())?;
                 file.commit(&name)
             });
-        let is_visible = written.is_ok()
+        let is_visible = result.is_ok()
             || read(&*self.disk, &name).is_ok_and(|bytes| bytes == next.render().as_bytes());
         if is_visible {
             self.manifest = next;
-            self.is_manifest_durable = written.is_ok();
+            self.is_manifest_durable = result.is_ok();
         }
-        written
+        result
     }
 }
 

@@ -172,8 +172,7 @@ impl Manifest {
         let increments = self.increments.iter().map(|part| (part, 'i'));
         let mut text = String::new();
         for (AofPart { name, sequence }, kind) in base.chain(history).chain(increments) {
-            let _infallible =
-                writeln!(text, "file {} seq {sequence} type {kind}", quote_word(name));
+            let _result = writeln!(text, "file {} seq {sequence} type {kind}", quote_word(name));
         }
         text
     }
@@ -203,9 +202,9 @@ impl Manifest {
     /// Replaces the old base, and the increments before sequence `from`, with a new base.
     pub fn replace_base(&mut self, base: AofPart, from: u64) {
         let index = self.increments.partition_point(|part| part.sequence < from);
-        let covered = self.increments.drain(..index).chain(self.base.replace(base));
+        let obsolete = self.increments.drain(..index).chain(self.base.replace(base));
         // Redis puts the newest first: the increments, then the base that they followed.
-        let mut history: Vec<AofPart> = covered.collect();
+        let mut history: Vec<AofPart> = obsolete.collect();
         let base_at = history.len().saturating_sub(1);
         history[..base_at].reverse();
         history.append(&mut self.history);

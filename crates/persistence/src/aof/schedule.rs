@@ -38,7 +38,8 @@ pub struct GrowthLimits {
 }
 
 impl GrowthLimits {
-    /// Whether an AOF of this size needs a rewrite. `bytes_before` is its size after the last one.
+    /// Whether an AOF of this size needs a rewrite. `bytes_before` is the size after the last
+    /// rewrite.
     pub fn are_exceeded(&self, bytes: u64, bytes_before: u64) -> bool {
         let growth = bytes.saturating_sub(bytes_before.max(1));
         self.percentage > 0

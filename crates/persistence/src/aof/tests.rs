@@ -104,7 +104,7 @@ impl Server {
         if self.journal.open_sequence() == Some(from) {
             self.journal.install_base(base?, Some(from))?;
         }
-        let removable = self.journal.removable().to_vec();
+        let removable = self.journal.removable_files().to_vec();
         for part in &removable {
             match self.disk.remove(&part.name) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -176,7 +176,7 @@ fn acknowledged_writes_survive_any_failed_call() {
     {
         for seed in 0..10 {
             let disk = MemoryDisk::new();
-            disk.fail(call, fault);
+            disk.inject_fault(call, fault);
             let mut server = Server::start(&disk);
             run(&mut server, &steps);
             if fault != Fault::Halt {
@@ -212,7 +212,7 @@ proptest! {
             for (call, kind) in faults {
                 let error = Fault::Error(io::ErrorKind::StorageFull);
                 let fault = [error, Fault::Short, Fault::Halt][usize::from(kind)];
-                disk.fail(disk.calls() + call, fault);
+                disk.inject_fault(disk.calls() + call, fault);
             }
             run(&mut server, &steps);
             server = crash_and_start(server, seed);

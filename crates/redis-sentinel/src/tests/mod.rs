@@ -14,7 +14,7 @@ fn event_count(world: &World, channel: &str) -> usize {
 }
 
 #[test]
-fn a_dead_master_is_succeeded_by_the_replica_with_the_most_data() {
+fn failover_promotes_replica_with_highest_offset() {
     let mut world = World::new(1, 3, 3);
     world.run(Millis(5000));
     assert_eq!(world.agreed_master(), Some(0));
@@ -26,7 +26,7 @@ fn a_dead_master_is_succeeded_by_the_replica_with_the_most_data() {
         world.run(Millis(10));
         assert!(world.now.since(died) < Millis(2000), "{:?}", world.emitted);
     }
-    // Down after a second; the rest is a matter of milliseconds.
+    // Failure detection takes a second; the failover takes milliseconds.
     assert!(world.now.since(died) < Millis(1500), "{:?}", world.now.since(died));
     assert_eq!(
         (event_count(&world, "+elected-leader"), event_count(&world, "+promoted-slave")),
@@ -34,7 +34,7 @@ fn a_dead_master_is_succeeded_by_the_replica_with_the_most_data() {
     );
     world.start_server(0);
     world.run(Millis(10_000));
-    assert!(world.is_settled(), "the old master follows the new one");
+    assert!(world.has_converged(), "the old master follows the new one");
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn a_reset_keeps_replicas_not_yet_reconfigured() {
         world.with_monitor(sentinel, |monitor| monitor.reset(now, GROUP.as_bytes()));
     }
     world.run(Millis(20_000));
-    assert!(world.is_settled(), "{:?}", world.emitted);
+    assert!(world.has_converged(), "{:?}", world.emitted);
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn time_without_groups_does_not_trigger_tilt() {
 }
 
 #[test]
-fn nothing_happens_without_a_quorum_or_a_majority() {
+fn failover_requires_quorum_and_majority() {
     let mut world = World::new(2, 3, 3);
     world.run(Millis(5000));
     for sentinel in &mut world.sentinels {
@@ -121,7 +121,7 @@ fn manual_failover_demotes_the_old_master_immediately() {
     assert_eq!(world.with_monitor(0, fail_over), Ok(()));
     assert_eq!(world.with_monitor(0, fail_over), Err(FailoverRefused::InProgress));
     world.run(Millis(1000));
-    assert!(world.is_settled(), "{:?}", world.emitted);
+    assert!(world.has_converged(), "{:?}", world.emitted);
     assert_ne!(world.agreed_master(), Some(0));
     // It was the only replica that may be promoted.
     let mut world = World::new(4, 3, 2);
@@ -133,7 +133,7 @@ fn manual_failover_demotes_the_old_master_immediately() {
 }
 
 #[test]
-fn a_sentinel_votes_once_per_epoch_restarts_included() {
+fn sentinel_votes_once_per_epoch_across_restarts() {
     let mut world = World::new(5, 3, 2);
     world.run(Millis(3000));
     let (master, now) = (Address::new("s0", 1), world.now);
@@ -155,7 +155,7 @@ fn a_sentinel_votes_once_per_epoch_restarts_included() {
 }
 
 #[test]
-fn a_group_that_is_watched_again_gets_no_second_vote() {
+fn re_adding_a_group_allows_no_second_vote() {
     let mut world = World::new(8, 3, 2);
     world.run(Millis(3000));
     let (master, now) = (Address::new("s0", 1), world.now);
@@ -230,7 +230,7 @@ fn misconfigured_servers_are_fixed() {
     world.servers[1].follows = None;
     world.servers[2].follows = Some(Address::new("elsewhere", 1));
     world.run(Millis(20_000));
-    assert!(world.is_settled());
+    assert!(world.has_converged());
     assert!(
         event_count(&world, "+convert-to-slave") > 0
             && event_count(&world, "+fix-slave-config") > 0
@@ -245,7 +245,7 @@ fn run_with_faults(seed: u64, votes_for_all: bool) -> World {
     world.sentinels.iter_mut().for_each(|sentinel| sentinel.votes_for_all = votes_for_all);
     world.run(Millis(5000));
     for _ in 0..25 {
-        world.fault();
+        world.inject_fault();
         world.run(Millis(3000));
     }
     world
@@ -253,16 +253,16 @@ fn run_with_faults(seed: u64, votes_for_all: bool) -> World {
 
 /// At most one server is promoted per epoch, and the group converges once the faults stop.
 #[test]
-fn under_random_faults_one_master_per_epoch_and_one_in_the_end() {
+fn random_faults_converge_with_one_master_per_epoch() {
     let (mut promotions, mut elections) = (0, 0);
     for seed in 0..100 {
         let mut world = run_with_faults(seed, false);
         world.heal();
         let healed = world.now;
-        while !world.is_settled() {
+        while !world.has_converged() {
             world.run(Millis(500));
             let waited = world.now.since(healed);
-            assert!(waited < Millis(120_000), "seed {seed}: {:#?}", world.tail());
+            assert!(waited < Millis(120_000), "seed {seed}: {:#?}", world.recent_events());
         }
         promotions += event_count(&world, "+promoted-slave");
         elections += event_count(&world, "+elected-leader");
@@ -272,7 +272,7 @@ fn under_random_faults_one_master_per_epoch_and_one_in_the_end() {
 
 /// The simulation detects a violation of one vote per epoch.
 #[test]
-fn two_votes_in_one_epoch_are_noticed() {
+fn double_voting_is_detected() {
     let broken = |seed| std::panic::catch_unwind(|| run_with_faults(seed, true)).is_err();
     assert!((0..300).any(broken));
 }

@@ -20,7 +20,7 @@ pub(super) fn settings() -> Settings {
         failover_timeout: Millis(10_000),
         parallel_syncs: 1,
         reboot_down_after: None,
-        renamed: BTreeMap::new(),
+        renamed_commands: BTreeMap::new(),
     }
 }
 
@@ -195,8 +195,8 @@ impl World {
             }
             Effect::Connect(link, to) => self.send(index, Delivery::Connect(link, to)),
             Effect::Disconnect(link) => drop(self.links.remove(&(index, link))),
-            Effect::Request { link, request: request_kind, words } => {
-                self.send(index, Delivery::Request(link, request_kind, words));
+            Effect::Request { link, request: request_kind, words: argv } => {
+                self.send(index, Delivery::Request(link, request_kind, argv));
             }
             Effect::Publish { channel, message, .. } => {
                 self.emitted.push((index, channel, message))
@@ -204,7 +204,7 @@ impl World {
             Effect::MasterChanged { is_leader: true, to, .. } => {
                 let epoch = self.sentinels[index].disk.groups[GROUP].config_epoch;
                 let first = self.promoted.entry(epoch).or_insert_with(|| to.clone()).clone();
-                assert_eq!(first, to, "two masters in epoch {epoch}: {:#?}", self.tail());
+                assert_eq!(first, to, "two masters in epoch {epoch}: {:#?}", self.recent_events());
             }
             Effect::MasterChanged { .. } => {}
             Effect::Crash => self.kill_sentinel(index),
@@ -309,14 +309,14 @@ impl World {
                     Event::Closed(link)
                 }
             }
-            Delivery::Request(link, request_kind, words) => {
+            Delivery::Request(link, request_kind, argv) => {
                 let Some(&(place, _)) = self.links.get(&(index, link)) else { return };
                 if self.is_partitioned(here, place) {
                     return;
                 }
                 let reply = match place {
-                    Endpoint::Server(number) => self.serve(number, &words),
-                    Endpoint::Sentinel(number) => self.sentinel_reply(number, &words),
+                    Endpoint::Server(number) => self.serve(number, &argv),
+                    Endpoint::Sentinel(number) => self.sentinel_reply(number, &argv),
                 };
                 if let Some(reply) = reply {
                     self.send(index, Delivery::Reply(link, request_kind, reply));
@@ -335,12 +335,12 @@ impl World {
     }
 
     /// A server's reply to a request.
-    fn serve(&mut self, number: usize, words: &[String]) -> Option<Value> {
+    fn serve(&mut self, number: usize, argv: &[String]) -> Option<Value> {
         if !self.servers[number].up {
             return None;
         }
-        let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        match words[..] {
+        let argv: Vec<&str> = argv.iter().map(String::as_str).collect();
+        match argv[..] {
             ["PING"] => return Some(Value::Simple("PONG".into())),
             ["INFO"] => return Some(Value::Bulk(self.info(number).into_bytes())),
             ["SLAVEOF", "NO", "ONE"] => self.servers[number].follows = None,
@@ -385,10 +385,10 @@ impl World {
     }
 
     /// A sentinel's reply to a request.
-    fn sentinel_reply(&mut self, number: usize, words: &[String]) -> Option<Value> {
+    fn sentinel_reply(&mut self, number: usize, argv: &[String]) -> Option<Value> {
         self.sentinels[number].monitor.as_ref()?;
-        let (now, words) = (self.now, words.iter().map(String::as_str).collect::<Vec<_>>());
-        match words[..] {
+        let (now, argv) = (self.now, argv.iter().map(String::as_str).collect::<Vec<_>>());
+        match argv[..] {
             ["SENTINEL", _, host, port, epoch, candidate] => {
                 let master = Address::new(host, port.parse().unwrap());
                 let (epoch, candidate) = (epoch.parse().unwrap(), candidate.parse().ok());
@@ -417,7 +417,7 @@ impl World {
     }
 
     /// Injects or repairs a random fault, or requests a manual failover.
-    pub(super) fn fault(&mut self) {
+    pub(super) fn inject_fault(&mut self) {
         let server = self.random_below(self.servers.len() as u64) as usize;
         let sentinel = self.random_below(self.sentinels.len() as u64) as usize;
         match self.random_below(8) {
@@ -433,7 +433,7 @@ impl World {
             5 => self.cuts.clear(),
             6 if self.sentinels[sentinel].monitor.is_some() => {
                 let now = self.now;
-                // Refused if one is in progress or no replica is eligible.
+                // Refused if a failover is in progress or no replica is eligible.
                 let _ = self.with_monitor(sentinel, |monitor| monitor.fail_over(now, GROUP));
             }
             _ => self.heal(),
@@ -466,7 +466,7 @@ impl World {
     }
 
     /// Whether the sentinels agree and all other servers replicate from that master.
-    pub(super) fn is_settled(&self) -> bool {
+    pub(super) fn has_converged(&self) -> bool {
         let Some(master) = self.agreed_master() else { return false };
         let follows = |server: &Server| self.server_at(server.follows.as_ref()) == Some(master);
         let mut others = self.servers.iter().enumerate().filter(|(index, _)| *index != master);
@@ -474,7 +474,7 @@ impl World {
     }
 
     /// The most recent events.
-    pub(super) fn tail(&self) -> &[(usize, &'static str, String)] {
+    pub(super) fn recent_events(&self) -> &[(usize, &'static str, String)] {
         &self.emitted[self.emitted.len().saturating_sub(80)..]
     }
 }

@@ -182,7 +182,7 @@ fn unpack_limit(stack: Stack<'_>) -> c_int {
 fn unpack(stack: Stack<'_>, limit: i64, offset: i64) -> c_int {
     let data = stack.check_bytes(1);
     let len = data.len() as c_int;
-    let all = limit == 0 && offset == 0;
+    let unpack_all = limit == 0 && offset == 0;
     if limit < 0 || offset < 0 {
         // Like Redis, the message reports the length instead of the limit.
         let offset = offset as c_int;
@@ -202,11 +202,11 @@ fn unpack(stack: Stack<'_>, limit: i64, offset: i64) -> c_int {
         budget: YieldBudget::default(),
     };
     let mut count = 0;
-    while !reader.rest.is_empty() && (all || count < limit) {
+    while !reader.rest.is_empty() && (unpack_all || count < limit) {
         reader.value();
         count += 1;
     }
-    if all {
+    if unpack_all {
         return count as c_int;
     }
     let next = if reader.rest.is_empty() { -1 } else { (data.len() - reader.rest.len()) as i64 };
@@ -242,14 +242,14 @@ impl<'a> Reader<'a> {
             self.budget.spend(self.stack, 1);
             match self.item() {
                 Some(level) if level.remaining > 0 => self.levels.push(level),
-                _ if self.complete() => return,
+                _ if self.store_in_parent() => return,
                 _ => {}
             }
         }
     }
 
     /// Stores the top value in its parent. Returns true once the top-level value is complete.
-    fn complete(&mut self) -> bool {
+    fn store_in_parent(&mut self) -> bool {
         while let Some(level) = self.levels.last_mut() {
             level.remaining -= 1;
             if let Some(index) = &mut level.index {

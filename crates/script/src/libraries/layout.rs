@@ -90,7 +90,7 @@ impl<'a> Format<'a> {
     }
 
     /// Applies an option that has no associated value.
-    fn control(&mut self, letter: u8) {
+    fn apply_modifier(&mut self, letter: u8) {
         match letter {
             b' ' => {}
             b'>' => self.big_endian = true,
@@ -102,7 +102,7 @@ impl<'a> Format<'a> {
                 }
                 self.align = align;
             }
-            _ => self.stack.raise_option(letter),
+            _ => self.stack.raise_bad_option(letter),
         }
     }
 
@@ -159,7 +159,7 @@ fn pack(stack: Stack<'_>) -> c_int {
                 }
             }
             letter => {
-                format.control(letter);
+                format.apply_modifier(letter);
                 continue;
             }
         }
@@ -225,7 +225,7 @@ fn unpack(stack: Stack<'_>) -> c_int {
                 consumed = end + 1;
             }
             letter => {
-                format.control(letter);
+                format.apply_modifier(letter);
                 continue;
             }
         }
@@ -252,7 +252,7 @@ fn size(stack: Stack<'_>) -> c_int {
             }
             // Only `size` ignores unknown letters.
             letter if letter.is_ascii_alphanumeric() => {}
-            letter => format.control(letter),
+            letter => format.apply_modifier(letter),
         }
         position = position.wrapping_add(item.size);
     }

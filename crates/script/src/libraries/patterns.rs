@@ -53,7 +53,7 @@ struct Matcher<'a> {
     /// Whether the match has to begin where the search does.
     is_anchored: bool,
     captures: [Capture; CAPTURES_MAX],
-    count: usize,
+    capture_count: usize,
     depth: u32,
     budget: YieldBudget,
 }
@@ -62,7 +62,16 @@ impl<'a> Matcher<'a> {
     fn new(stack: Stack<'a>, text: &'a [u8], pattern: &'a [u8]) -> Self {
         let captures = [Capture { start: 0, len: Length::Open }; CAPTURES_MAX];
         let budget = YieldBudget::default();
-        Self { stack, text, pattern, is_anchored: false, captures, count: 0, depth: 0, budget }
+        Self {
+            stack,
+            text,
+            pattern,
+            is_anchored: false,
+            captures,
+            capture_count: 0,
+            depth: 0,
+            budget,
+        }
     }
 
     /// Treats a leading `^` as an anchor. Not used for `gmatch`.
@@ -75,7 +84,7 @@ impl<'a> Matcher<'a> {
 
     /// The end of the match that begins at `start`, if there is one.
     fn match_at(&mut self, start: usize) -> Option<usize> {
-        (self.count, self.depth) = (0, 0);
+        (self.capture_count, self.depth) = (0, 0);
         self.rest(start, 0)
     }
 
@@ -193,21 +202,21 @@ impl<'a> Matcher<'a> {
     }
 
     fn open(&mut self, at: usize, item: usize, len: Length) -> Option<usize> {
-        if self.count == CAPTURES_MAX {
+        if self.capture_count == CAPTURES_MAX {
             self.stack.raise(format_args!("too many captures"));
         }
-        self.captures[self.count] = Capture { start: at, len };
-        self.count += 1;
+        self.captures[self.capture_count] = Capture { start: at, len };
+        self.capture_count += 1;
         let found = self.rest(at, item);
         if found.is_none() {
-            self.count -= 1;
+            self.capture_count -= 1;
         }
         found
     }
 
     fn close(&mut self, at: usize, item: usize) -> Option<usize> {
         let is_open = |capture: &Capture| matches!(capture.len, Length::Open);
-        let Some(index) = self.captures[..self.count].iter().rposition(is_open) else {
+        let Some(index) = self.captures[..self.capture_count].iter().rposition(is_open) else {
             self.stack.raise(format_args!("invalid pattern capture"));
         };
         if !self.may_match(at, self.literal(item)) {
@@ -255,7 +264,7 @@ impl<'a> Matcher<'a> {
     /// `%1`: matches a backreference.
     fn backreference(&self, at: usize, digit: u8) -> Option<usize> {
         let index = usize::from(digit).wrapping_sub(usize::from(b'1'));
-        let capture = self.captures[..self.count].get(index);
+        let capture = self.captures[..self.capture_count].get(index);
         let Some((capture, false)) = capture.map(|capture| (capture, capture.is_open())) else {
             self.stack.raise(format_args!("invalid capture index"));
         };
@@ -331,7 +340,7 @@ impl<'a> Matcher<'a> {
 
     /// Returns a capture of the match `start..end`. Without captures, index 0 is the whole match.
     fn capture_value(&self, index: usize, start: usize, end: usize) -> CaptureValue<'a> {
-        match self.captures[..self.count].get(index) {
+        match self.captures[..self.capture_count].get(index) {
             None if index == 0 => CaptureValue::Bytes(&self.text[start..end]),
             None => self.stack.raise(format_args!("invalid capture index")),
             Some(Capture { len: Length::Open, .. }) => {
@@ -352,12 +361,12 @@ impl<'a> Matcher<'a> {
     }
 
     /// Pushes `count` captures.
-    fn push_captures(&self, count: usize, start: usize, end: usize) -> c_int {
-        if !self.stack.try_reserve(count as c_int) {
+    fn push_captures(&self, capture_count: usize, start: usize, end: usize) -> c_int {
+        if !self.stack.try_reserve(capture_count as c_int) {
             self.stack.raise(format_args!("stack overflow (too many captures)"));
         }
-        (0..count).for_each(|index| self.push_capture(index, start, end));
-        count as c_int
+        (0..capture_count).for_each(|index| self.push_capture(index, start, end));
+        capture_count as c_int
     }
 }
 
@@ -409,11 +418,11 @@ fn find(stack: Stack<'_>, returns_position: bool) -> c_int {
         return 1;
     };
     if !returns_position {
-        return matcher.push_captures(matcher.count.max(1), start, end);
+        return matcher.push_captures(matcher.capture_count.max(1), start, end);
     }
     stack.push_number((start + 1) as f64);
     stack.push_number(end as f64);
-    matcher.push_captures(matcher.count, start, end) + 2
+    matcher.push_captures(matcher.capture_count, start, end) + 2
 }
 
 /// `gmatch`: returns an iterator over the matches.
@@ -435,7 +444,7 @@ fn next(stack: Stack<'_>) -> c_int {
     let Some((start, end)) = matcher.search(stack.number(POSITION) as usize) else { return 0 };
     stack.push_number(end.max(start + 1) as f64);
     stack.replace(POSITION);
-    matcher.push_captures(matcher.count.max(1), start, end)
+    matcher.push_captures(matcher.capture_count.max(1), start, end)
 }
 
 /// `gsub`: returns the substituted string and the number of matches.
@@ -481,7 +490,7 @@ fn add_replacement(matcher: &Matcher<'_>, result: &mut Buffer<'_, u8>, start: us
         }
         Kind::Function => {
             stack.push_copy(3);
-            let count = matcher.push_captures(matcher.count.max(1), start, end);
+            let count = matcher.push_captures(matcher.capture_count.max(1), start, end);
             stack.call(count, 1);
         }
         _ => return add_template(matcher, result, start, end),

@@ -65,8 +65,8 @@ pub(super) const fn function<F>(_: F) -> lua_CFunction
 where
     F: Fn(Stack<'_>) -> c_int + Copy + 'static,
 {
-    const { assert!(size_of::<F>() == 0, "a plain function, not a closure") };
-    unsafe extern "C-unwind" fn enter<F>(state: *mut lua_State) -> c_int
+    const { assert!(size_of::<F>() == 0, "the function must not capture variables") };
+    unsafe extern "C-unwind" fn trampoline<F>(state: *mut lua_State) -> c_int
     where
         F: Fn(Stack<'_>) -> c_int + Copy + 'static,
     {
@@ -76,7 +76,7 @@ where
         let state = unsafe { NonNull::new_unchecked(state) };
         library_function(Stack { state, call: PhantomData })
     }
-    enter::<F>
+    trampoline::<F>
 }
 
 /// Runs `work` on the stack of `lua` and returns what it leaves there.
@@ -92,7 +92,8 @@ pub(super) fn run<R: mlua::FromLuaMulti>(
     }
 }
 
-// The state is live while a `Stack` exists: only the functions above make one, for the length of a call.
+// The Lua state outlives every `Stack`: only the functions above construct a `Stack`, and only for
+// the duration of a call.
 impl<'a> Stack<'a> {
     fn raw(self) -> *mut lua_State {
         self.state.as_ptr()
@@ -409,7 +410,7 @@ impl<'a> Stack<'a> {
     }
 
     /// Raises the error for an unknown format option, which may be any byte.
-    pub(super) fn raise_option(self, letter: u8) -> ! {
+    pub(super) fn raise_bad_option(self, letter: u8) -> ! {
         // SAFETY: the text is nul-terminated, and the jump skips no destructor (see the invariant).
         unsafe {
             let format = c"invalid format option '%c'".as_ptr();
@@ -430,7 +431,7 @@ impl<'a> Stack<'a> {
 /// Counts the work done by a long-running function, and yields periodically.
 #[derive(Default)]
 pub(super) struct YieldBudget {
-    spent: usize,
+    steps_used: usize,
 }
 
 impl YieldBudget {
@@ -439,9 +440,9 @@ impl YieldBudget {
 
     #[inline]
     pub(super) fn spend(&mut self, stack: Stack<'_>, steps: usize) {
-        self.spent += steps;
-        if self.spent >= Self::STEPS {
-            self.spent = 0;
+        self.steps_used += steps;
+        if self.steps_used >= Self::STEPS {
+            self.steps_used = 0;
             stack.call_hook();
         }
     }

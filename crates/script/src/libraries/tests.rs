@@ -162,7 +162,7 @@ fn settings_are_reset_between_scripts() {
 }
 
 #[test]
-fn messages_are_packed_and_unpacked() {
+fn msgpack_round_trips() {
     check(&[
         ("cmsgpack.pack(1, 'a', {1}, {a=1})", r"\x01\xa1a\x91\x01\x81\xa1a\x01"),
         ("cmsgpack.pack(2^63)", r"\xca_\x00\x00\x00"),
@@ -300,7 +300,7 @@ fn unbounded_results_are_rejected() {
 
 /// A Lua error skips our frames, so anything a library function owned would leak.
 #[test]
-fn library_functions_own_nothing() {
+fn library_functions_own_no_heap_memory() {
     let sources = [
         ("bit", include_str!("bit.rs")),
         ("cjson", include_str!("cjson/mod.rs")),

@@ -122,7 +122,7 @@ impl Function {
             },
             Function::ToStr => Value::text(first.bytes()),
             Function::Exists | Function::Case | Function::MatchedTerms => {
-                unreachable!("expressions evaluate these themselves")
+                unreachable!("handled by Expression::evaluate")
             }
             Function::GeoDistance => geo_distance(arguments)?,
             Function::TimeFmt => {
@@ -164,7 +164,7 @@ impl Function {
     /// trailing bytes.
     fn substr(self, arguments: &[Value]) -> Result<Value, SearchError> {
         let text = self.text(arguments, 0)?;
-        let int_arg = |number: usize| match arguments[number].number() {
+        let int_arg = |index: usize| match arguments[index].number() {
             Some(value) => Ok(value as i64),
             None => Err(SearchError::new("Invalid arguments for function 'substr'")),
         };

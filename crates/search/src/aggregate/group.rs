@@ -70,7 +70,7 @@ impl Grouping {
         if self.keys.iter().any(is_list) {
             return self.add_expanded(row);
         }
-        self.add_to(None, row);
+        self.add_to_group(None, row);
         Ok(())
     }
 
@@ -95,13 +95,13 @@ impl Grouping {
                 .flat_map(|group| values.iter().map(|value| with(group, value)).collect::<Vec<_>>())
                 .collect();
         }
-        groups.iter().for_each(|keys| self.add_to(Some(keys), row));
+        groups.iter().for_each(|keys| self.add_to_group(Some(keys), row));
         Ok(())
     }
 
-    /// Adds a row to the group for `keys`, which default to the row's own.
+    /// Adds a row to the group for `keys`, or for the row's key columns if `keys` is `None`.
     #[inline]
-    fn add_to(&mut self, keys: Option<&[Value]>, row: &[Value]) {
+    fn add_to_group(&mut self, keys: Option<&[Value]>, row: &[Value]) {
         let number = match (keys, &self.keys[..]) {
             (Some(keys), _) => self.group_index(keys.len(), |number| &keys[number]),
             (None, &[index]) => self.single_key_index(&row[index]),
@@ -125,8 +125,8 @@ impl Grouping {
         let mixed = (text.as_ptr().addr() as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let index = (mixed >> (u64::BITS - CACHE_ENTRIES.ilog2())) as usize;
         let cached = self.cache[index] as usize;
-        let known = self.groups.get(cached).and_then(|group| group.keys.first());
-        if matches!(known, Some(Value::Text(known)) if Arc::ptr_eq(known, text)) {
+        let cached_key = self.groups.get(cached).and_then(|group| group.keys.first());
+        if matches!(cached_key, Some(Value::Text(cached_key)) if Arc::ptr_eq(cached_key, text)) {
             return cached;
         }
         let number = self.group_index(1, |_| key);
@@ -144,11 +144,11 @@ impl Grouping {
         let hasher = &self.hasher;
         let hash = hash_all(hasher, key_values());
         let (groups, table) = (&mut self.groups, &mut self.table);
-        let is_same = |number: &u32| {
-            groups[*number as usize].keys.iter().zip(key_values()).all(|(a, b)| is_same_key(a, b))
+        let is_same = |index: &u32| {
+            groups[*index as usize].keys.iter().zip(key_values()).all(|(a, b)| is_same_key(a, b))
         };
-        if let Some(number) = table.find(hash, is_same) {
-            return *number as usize;
+        if let Some(index) = table.find(hash, is_same) {
+            return *index as usize;
         }
         let keys: Box<[Value]> = key_values().cloned().collect();
         let key_bytes: usize = keys.iter().map(|key| size_of::<Value>() + key.heap_bytes()).sum();
@@ -156,12 +156,12 @@ impl Grouping {
         let states =
             self.reducers.iter().map(|reducer| reducer.initial_state(&self.hasher)).collect();
         groups.push(Group { keys, states });
-        let number =
+        let index =
             u32::try_from(groups.len() - 1).expect("the memory limit bounds the group count");
-        table.insert_unique(hash, number, |number| {
-            hash_all(hasher, groups[*number as usize].keys.iter())
+        table.insert_unique(hash, index, |index| {
+            hash_all(hasher, groups[*index as usize].keys.iter())
         });
-        number as usize
+        index as usize
     }
 
     /// Emits the next group after all rows have been added: its keys, then the reducer results.

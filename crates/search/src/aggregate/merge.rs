@@ -32,9 +32,9 @@ impl Aggregation {
         self.role = Role::Shard;
         let end = self.first_stateful_step();
         self.steps.truncate(if self.knn.is_some() { 0 } else { end + 1 });
-        if let Some(Step::Limit { skip, remaining: left }) = self.steps.last_mut() {
+        if let Some(Step::Limit { skip, remaining: count }) = self.steps.last_mut() {
             // The offset can only be applied after merging.
-            (*skip, *left) = (0, skip.saturating_add(*left));
+            (*skip, *count) = (0, skip.saturating_add(*count));
         }
         self
     }
@@ -165,11 +165,11 @@ impl Reducer {
             State::Variance { count, mean, squares } => {
                 let [other_count, other_mean, other_squares] =
                     [number(values.first())?, number(values.get(1))?, number(values.get(2))?];
-                let (own, all) = (*count as f64, *count as f64 + other_count);
+                let (old_count, total) = (*count as f64, *count as f64 + other_count);
                 if other_count > 0.0 {
                     let delta = other_mean - *mean;
-                    *mean += delta * other_count / all;
-                    *squares += other_squares + delta * delta * own * other_count / all;
+                    *mean += delta * other_count / total;
+                    *squares += other_squares + delta * delta * old_count * other_count / total;
                     *count += other_count as u64;
                 }
             }
@@ -204,16 +204,16 @@ fn merge_samples(
     (mut others_seen, others): (u64, &[Value]),
     random: &mut u64,
 ) {
-    let (mut own, mut others) = (VecDeque::from(std::mem::take(sample)), others.iter().cloned());
+    let (mut local, mut others) = (VecDeque::from(std::mem::take(sample)), others.iter().cloned());
     while sample.len() < size {
         *random ^= *random << 13;
         *random ^= *random >> 7;
         *random ^= *random << 17;
-        let from_own = *random % (seen + others_seen).max(1) < seen;
-        let next = if from_own { own.pop_front() } else { others.next() };
-        let count = if from_own { &mut seen } else { &mut others_seen };
+        let from_local = *random % (seen + others_seen).max(1) < seen;
+        let next = if from_local { local.pop_front() } else { others.next() };
+        let count = if from_local { &mut seen } else { &mut others_seen };
         *count = count.saturating_sub(1);
-        match next.or_else(|| own.pop_front()).or_else(|| others.next()) {
+        match next.or_else(|| local.pop_front()).or_else(|| others.next()) {
             Some(value) => sample.push(value),
             None => break,
         }

@@ -242,7 +242,7 @@ impl Aggregation {
         for step in self.steps.iter().rev() {
             match step {
                 Step::Limit { .. } => is_limited = true,
-                Step::Sort(sorter) => return Some(sorter.added()),
+                Step::Sort(sorter) => return Some(sorter.input_count()),
                 Step::Group(grouping) => return is_limited.then_some(grouping.groups.len() as u64),
                 Step::Filter(_) | Step::Apply(..) => {}
             }
@@ -262,13 +262,13 @@ impl Aggregation {
         true
     }
 
-    /// Whether some rows are [ready](Aggregation::ready).
+    /// Whether [`drain_ready`](Aggregation::drain_ready) has rows to return.
     pub fn has_ready(&self) -> bool {
         !self.out.is_empty()
     }
 
     /// Drains the rows that are ready before the input has ended.
-    pub fn ready(&mut self) -> impl Iterator<Item = Row> + '_ {
+    pub fn drain_ready(&mut self) -> impl Iterator<Item = Row> + '_ {
         self.out.drain(..)
     }
 

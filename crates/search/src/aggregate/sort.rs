@@ -85,7 +85,7 @@ pub(crate) struct Sorter {
     top_k: BinaryHeap<HeapEntry>,
     /// Min-heap for output, filled after all rows have been added.
     sorted: BinaryHeap<Reverse<HeapEntry>>,
-    added: u64,
+    input_count: u64,
     bytes: usize,
 }
 
@@ -102,7 +102,7 @@ impl Sorter {
             limit,
             top_k: BinaryHeap::new(),
             sorted: BinaryHeap::new(),
-            added: 0,
+            input_count: 0,
             bytes: 0,
         }
     }
@@ -114,7 +114,7 @@ impl Sorter {
 
     /// Takes the row if it ranks within the limit.
     pub(crate) fn add(&mut self, row: &mut Row) {
-        self.added += 1;
+        self.input_count += 1;
         if self.top_k.len() >= self.limit {
             let Some(worst) = self.top_k.peek() else { return };
             let order = self.order.compare(row, &worst.row);
@@ -126,7 +126,7 @@ impl Sorter {
         }
         let row = std::mem::take(row);
         self.bytes += row.bytes();
-        self.top_k.push(HeapEntry { row, seq: self.added, order: self.order.clone() });
+        self.top_k.push(HeapEntry { row, seq: self.input_count, order: self.order.clone() });
     }
 
     /// Returns whether the heap is full, and its worst row.
@@ -140,8 +140,8 @@ impl Sorter {
     }
 
     /// Number of rows added, including discarded ones.
-    pub(crate) fn added(&self) -> u64 {
-        self.added
+    pub(crate) fn input_count(&self) -> u64 {
+        self.input_count
     }
 
     /// Returns the next row after all have been added. Pops lazily, to avoid stalling on a full
@@ -176,7 +176,7 @@ mod tests {
             let score = seq as f64;
             sorter.add(&mut Row { locator: None, score, values: vec![value] });
         }
-        assert_eq!(sorter.added(), 5);
+        assert_eq!(sorter.input_count(), 5);
         let rows: Vec<Row> = std::iter::from_fn(|| sorter.next()).collect();
         assert_eq!(sorter.bytes(), 0);
         rows.iter().map(|row| row.values[0].number()).collect()

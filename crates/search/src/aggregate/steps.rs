@@ -52,7 +52,7 @@ pub(crate) struct Steps<'d> {
 }
 
 /// Until the next `GROUPBY`, `SORTBY` and `LIMIT` form one unit, even with other steps between
-/// them. The later one takes effect at the position of the earlier one.
+/// them. Both run at the position of whichever comes first.
 #[derive(Debug, Clone, Copy)]
 struct SortLimit {
     step_index: usize,
@@ -100,8 +100,8 @@ impl<'d> Steps<'d> {
         } else if arguments.consume("SORTBY") {
             self.sort(arguments)?;
         } else if arguments.consume("LIMIT") {
-            let (skip, left) = limit(arguments)?;
-            self.limit(skip, left);
+            let (skip, count) = limit(arguments)?;
+            self.limit(skip, count);
         } else {
             return Ok(false);
         }
@@ -141,7 +141,7 @@ impl<'d> Steps<'d> {
     // --- names
 
     fn column_of(&self, name: &[u8]) -> Option<usize> {
-        self.names.iter().position(|column_of| **column_of == *name)
+        self.names.iter().position(|other| **other == *name)
     }
 
     /// Resolves a property to its column, adding an input column if no step produces it.
@@ -234,9 +234,8 @@ impl<'d> Steps<'d> {
         let max = arguments.consume("MAX").then(|| arguments.number("MAX")).transpose()?;
         let max = max.map(|max| if max == 0 { DEFAULT_SORT_LIMIT } else { max });
         let last_is_descending = matches!(keys.last(), Some(SortKey::Value(_, true)));
-        let null_is_least = self.width.is_some();
-        let order =
-            Order { keys, null_is_smallest: null_is_least, reverse_ties: last_is_descending };
+        let is_grouped = self.width.is_some();
+        let order = Order { keys, null_is_smallest: is_grouped, reverse_ties: last_is_descending };
         let sorter = Sorter::new(order, usize::MAX);
         match self.sort_limit {
             Some(SortLimit { is_sorted: true, .. }) => {
@@ -247,9 +246,9 @@ impl<'d> Steps<'d> {
             Some(SortLimit { step_index: position, is_sorted: false }) => {
                 self.steps.insert(position, Step::Sort(sorter));
                 self.sort_limit = Some(SortLimit { step_index: position, is_sorted: true });
-                if let Step::Limit { skip, remaining: left } = self.steps[position + 1] {
-                    // The later of the two sets the count, unless the limit is 0.
-                    self.limit(skip, max.filter(|_| left > 0).unwrap_or(left));
+                if let Step::Limit { skip, remaining: count } = self.steps[position + 1] {
+                    // A later `MAX` overrides the `LIMIT` count, unless that count is 0.
+                    self.limit(skip, max.filter(|_| count > 0).unwrap_or(count));
                 }
             }
             None => {
@@ -263,8 +262,8 @@ impl<'d> Steps<'d> {
     }
 
     /// Sets the stage's offset and row count.
-    fn limit(&mut self, skip: usize, left: usize) {
-        let limit = Step::Limit { skip, remaining: left };
+    fn limit(&mut self, skip: usize, count: usize) {
+        let limit = Step::Limit { skip, remaining: count };
         match self.sort_limit {
             None => {
                 let step_index = self.steps.len();
@@ -273,7 +272,7 @@ impl<'d> Steps<'d> {
             }
             Some(SortLimit { step_index, is_sorted }) => {
                 if let Step::Sort(sorter) = &mut self.steps[step_index] {
-                    sorter.set_limit(skip.saturating_add(left));
+                    sorter.set_limit(skip.saturating_add(count));
                 }
                 self.steps[step_index + usize::from(is_sorted)] = limit;
             }

@@ -73,8 +73,8 @@ fn errors_report_position() {
     }
 }
 
-/// `*`
-fn all(definition: &Definition) -> Query {
+/// The match-all query, `*`.
+fn match_all(definition: &Definition) -> Query {
     Query::parse(b"*", definition, &QueryOptions::default()).unwrap()
 }
 
@@ -94,7 +94,8 @@ fn expression_stack_and_memory_are_bounded() {
     for _ in 0..60 {
         steps.extend([&b"APPLY"[..], b"format('%s%s',@x,@x)", b"AS", b"x"]);
     }
-    let mut aggregation = Aggregation::parse(&steps, &definition, &all(&definition), 1).unwrap();
+    let mut aggregation =
+        Aggregation::parse(&steps, &definition, &match_all(&definition), 1).unwrap();
     let mut batch = Batch { rows: vec![(Locator(1), 1.0)], ..Batch::default() };
     let error = aggregation.add(&mut batch).unwrap_err();
     assert_eq!(error.to_string(), "format: the result would be too long");
@@ -108,7 +109,8 @@ fn group_memory_is_limited() {
         &[b"SORTBY", b"1", b"@n", b"LIMIT", b"0", b"100000"],
         &[b"GROUPBY", b"0", b"REDUCE", b"TOLIST", b"1", b"@n"],
     ] {
-        let mut aggregation = Aggregation::parse(steps, &definition, &all(&definition), 1).unwrap();
+        let mut aggregation =
+            Aggregation::parse(steps, &definition, &match_all(&definition), 1).unwrap();
         aggregation.limit_bytes(1_000_000);
         let add = |n: u64| {
             let rows = vec![(Locator(n), 0.0)];

@@ -51,7 +51,7 @@ pub struct TextOptions {
     /// `NOSTEM`.
     pub no_stem: bool,
     /// `WITHSUFFIXTRIE`: speeds up suffix and infix queries.
-    pub suffixes: bool,
+    pub suffix_trie: bool,
     /// `PHONETIC`: enables phonetic matching.
     pub phonetic: bool,
 }
@@ -64,7 +64,7 @@ pub struct TagOptions {
     /// `CASESENSITIVE`.
     pub case_sensitive: bool,
     /// `WITHSUFFIXTRIE`.
-    pub suffixes: bool,
+    pub suffix_trie: bool,
 }
 
 impl FieldKind {

@@ -68,7 +68,8 @@ impl Definition {
                 }
             }
             b"PREFIX" => {
-                self.prefixes = arguments.list("PREFIX")?.iter().map(|&one| one.into()).collect();
+                self.prefixes =
+                    arguments.list("PREFIX")?.iter().map(|&prefix| prefix.into()).collect();
             }
             b"FILTER" => self.filter = Some(arguments.value("FILTER")?.into()),
             b"LANGUAGE" => self.language = parse_language(arguments.value("LANGUAGE")?)?,
@@ -148,7 +149,7 @@ impl Definition {
                 return Err(SearchError::new(format!("Invalid field type for field `{name}`")));
             }
         };
-        while options.read_missing(arguments) {}
+        while options.read_index_missing(arguments) {}
         let keeps_case = matches!(&kind, FieldKind::Tag(tag) if tag.case_sensitive);
         let mut field = Field {
             source: source.into(),
@@ -160,14 +161,13 @@ impl Definition {
             kind,
             sortable: false,
             no_index: false,
-            index_missing: options.missing,
-            index_empty: options.empty,
+            index_missing: options.index_missing,
+            index_empty: options.index_empty,
         };
-        // These come last, so they can be followed by a field named like one of the other options.
-        loop {
-            if matches!(field.kind, FieldKind::Vector(_)) {
-                break;
-            } else if arguments.consume("SORTABLE") {
+        // `SORTABLE` and `NOINDEX` come last, so the next field may have the name of any other
+        // option.
+        while !matches!(field.kind, FieldKind::Vector(_)) {
+            if arguments.consume("SORTABLE") {
                 field.sortable = true;
                 if field.kind != FieldKind::Geo {
                     field.unnormalized |= arguments.consume("UNF");
@@ -200,7 +200,7 @@ impl Definition {
             return Err(SearchError::new(text));
         }
         let mut options =
-            TextOptions { bit, weight: 1.0, no_stem: false, suffixes: false, phonetic: false };
+            TextOptions { bit, weight: 1.0, no_stem: false, suffix_trie: false, phonetic: false };
         loop {
             if arguments.consume("WEIGHT") {
                 options.weight = arguments.number("weight")?;
@@ -210,12 +210,12 @@ impl Definition {
             } else if arguments.consume("NOSTEM") {
                 options.no_stem = true;
             } else if arguments.consume("WITHSUFFIXTRIE") {
-                options.suffixes = true;
+                options.suffix_trie = true;
             } else if arguments.consume("PHONETIC") {
                 let missing = SearchError::new("PHONETIC requires an argument");
-                check_matcher(arguments.next().ok_or(missing)?)?;
+                check_phonetic_matcher(arguments.next().ok_or(missing)?)?;
                 options.phonetic = true;
-            } else if !common.read_missing(arguments) && !common.read_empty(arguments) {
+            } else if !common.read_index_missing(arguments) && !common.read_index_empty(arguments) {
                 return Ok(options);
             }
         }
@@ -227,7 +227,7 @@ impl Definition {
         common: &mut CommonOptions,
     ) -> Result<TagOptions, SearchError> {
         let separator = if self.key_type == KeyType::Json { None } else { Some(b',') };
-        let mut options = TagOptions { separator, case_sensitive: false, suffixes: false };
+        let mut options = TagOptions { separator, case_sensitive: false, suffix_trie: false };
         loop {
             if arguments.consume("SEPARATOR") {
                 let given = arguments.next();
@@ -242,8 +242,8 @@ impl Definition {
             } else if arguments.consume("CASESENSITIVE") {
                 options.case_sensitive = true;
             } else if arguments.consume("WITHSUFFIXTRIE") {
-                options.suffixes = true;
-            } else if !common.read_missing(arguments) && !common.read_empty(arguments) {
+                options.suffix_trie = true;
+            } else if !common.read_index_missing(arguments) && !common.read_index_empty(arguments) {
                 return Ok(options);
             }
         }
@@ -253,26 +253,26 @@ impl Definition {
 /// Options shared by several field types, interleaved with the type-specific ones.
 #[derive(Default)]
 struct CommonOptions {
-    missing: bool,
-    empty: bool,
+    index_missing: bool,
+    index_empty: bool,
 }
 
 impl CommonOptions {
-    fn read_missing(&mut self, arguments: &mut Arguments<'_>) -> bool {
+    fn read_index_missing(&mut self, arguments: &mut Arguments<'_>) -> bool {
         let found = arguments.consume("INDEXMISSING");
-        self.missing |= found;
+        self.index_missing |= found;
         found
     }
 
-    fn read_empty(&mut self, arguments: &mut Arguments<'_>) -> bool {
+    fn read_index_empty(&mut self, arguments: &mut Arguments<'_>) -> bool {
         let found = arguments.consume("INDEXEMPTY");
-        self.empty |= found;
+        self.index_empty |= found;
         found
     }
 }
 
 /// Redis supports one algorithm and accepts four languages, which it treats identically.
-fn check_matcher(name: &[u8]) -> Result<(), SearchError> {
+fn check_phonetic_matcher(name: &[u8]) -> Result<(), SearchError> {
     if [&b"dm:en"[..], b"dm:fr", b"dm:pt", b"dm:es"].contains(&name) {
         return Ok(());
     }

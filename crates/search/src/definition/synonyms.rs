@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::error::SearchError;
 use crate::text::normalize;
 
-/// Maximum group size: a query for one word expands to all of them.
+/// Maximum group size: a query term expands to every word in its group.
 const GROUP_WORDS_MAX: usize = 1000;
 
 /// The groups of `FT.SYNUPDATE`. A query term also matches the other words in its groups.
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_have_all_their_groups() {
+    fn word_can_belong_to_several_groups() {
         let mut synonyms = Synonyms::default();
         synonyms.update(b"g1", &[b"Boy", b"child"]).unwrap();
         synonyms.update(b"g2", &[b"child", b"offspring"]).unwrap();

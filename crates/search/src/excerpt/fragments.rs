@@ -15,7 +15,7 @@ const WORD_BYTES: usize = 6;
 struct Fragment {
     /// Range of indexes into the marks.
     marks: std::ops::Range<usize>,
-    /// Sum of the IDFs of its distinct terms.
+    /// Sum of the IDFs of the fragment's distinct terms.
     score: f64,
 }
 
@@ -32,9 +32,9 @@ pub(super) fn render(excerpt: &Excerpt, text: &str, marks: &[Mark]) -> Vec<u8> {
         copy_collapsed(leading_words(summary, text).as_bytes(), &mut out);
         return out;
     }
-    for fragment in best(fragments(marks), summary.fragments_max) {
+    for fragment in top_fragments(fragments(marks), summary.fragments_max) {
         let marks = &marks[fragment.marks];
-        let bytes = context_range(text, marks, summary.words);
+        let bytes = context_range(text, marks, summary.fragment_words);
         write(&mut out, text.as_bytes(), bytes, marks, tags, copy_collapsed);
         out.extend_from_slice(&summary.separator);
     }
@@ -76,7 +76,7 @@ fn write(
 
 /// The summary of a text without matches: its first words.
 fn leading_words<'t>(summary: &Summary, text: &'t str) -> &'t str {
-    let words = summary.words.saturating_mul(summary.fragments_max).saturating_add(1);
+    let words = summary.fragment_words.saturating_mul(summary.fragments_max).saturating_add(1);
     let bytes = words.saturating_mul(WORD_BYTES);
     if text.len() <= bytes {
         return text;
@@ -88,14 +88,14 @@ fn leading_words<'t>(summary: &Summary, text: &'t str) -> &'t str {
 fn fragments(marks: &[Mark]) -> Vec<Fragment> {
     let mut fragments: Vec<Fragment> = Vec::new();
     let mut terms = Vec::new();
-    for (number, mark) in marks.iter().enumerate() {
-        let is_near = number > 0 && mark.position - marks[number - 1].position <= GAP_MAX;
+    for (index, mark) in marks.iter().enumerate() {
+        let is_near = index > 0 && mark.position - marks[index - 1].position <= GAP_MAX;
         if !is_near {
             terms.clear();
-            fragments.push(Fragment { marks: number..number, score: 0.0 });
+            fragments.push(Fragment { marks: index..index, score: 0.0 });
         }
         let fragment = fragments.last_mut().expect("the first mark starts a fragment");
-        fragment.marks.end = number + 1;
+        fragment.marks.end = index + 1;
         // Repeated terms do not add to the score.
         if !terms.contains(&mark.term) {
             terms.push(mark.term);
@@ -106,7 +106,7 @@ fn fragments(marks: &[Mark]) -> Vec<Fragment> {
 }
 
 /// The highest-scoring fragments, in text order.
-fn best(mut fragments: Vec<Fragment>, count: usize) -> Vec<Fragment> {
+fn top_fragments(mut fragments: Vec<Fragment>, count: usize) -> Vec<Fragment> {
     fragments.sort_by(|a, b| b.score.total_cmp(&a.score));
     fragments.truncate(count);
     fragments.sort_unstable_by_key(|fragment| fragment.marks.start);
@@ -117,11 +117,11 @@ fn best(mut fragments: Vec<Fragment>, count: usize) -> Vec<Fragment> {
 fn context_range(text: &str, marks: &[Mark], words: usize) -> std::ops::Range<usize> {
     let (first, last) = (&marks[0], &marks[marks.len() - 1]);
     let between = last.position - first.position + 1 - marks.len();
-    let left = words.saturating_sub(between);
-    if left == 0 {
+    let context_words = words.saturating_sub(between);
+    if context_words == 0 {
         return first.start..last.end;
     }
-    let bytes = (left / 2).saturating_mul(WORD_BYTES);
+    let bytes = (context_words / 2).saturating_mul(WORD_BYTES);
     let text = text.as_bytes();
     let is_gap = |at: usize| text.get(at).is_none_or(|&byte| is_separator(byte));
     // Cut only at word boundaries.

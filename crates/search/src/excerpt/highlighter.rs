@@ -32,7 +32,7 @@ pub struct Highlighter {
 #[derive(Debug, Clone, Copy)]
 struct QueryTerm {
     /// Mask of the text fields that the term applies to.
-    fields: u128,
+    field_mask: u128,
     /// Inverse document frequency.
     idf: f64,
     id: usize,
@@ -93,13 +93,16 @@ impl Highlighter {
                 self.add_term(index, TermKind::Stem, &expansion.stem, fields);
                 let synonyms = expansion.groups.iter().flat_map(|group| group.words.iter());
                 synonyms.for_each(|word| self.add_term(index, TermKind::Word, word, fields));
-                if let Some(sound) = &expansion.phonetic_code {
-                    self.add_term(index, TermKind::Phonetic, sound, fields);
+                if let Some(code) = &expansion.phonetic_code {
+                    self.add_term(index, TermKind::Phonetic, code, fields);
                 }
             }
             Kind::Pattern(pattern) if self.patterns.len() < PATTERNS_MAX => {
-                let number = self.count();
-                self.patterns.push((pattern.clone(), QueryTerm { fields, idf: 1.0, id: number }));
+                let term_id = self.term_count();
+                self.patterns.push((
+                    pattern.clone(),
+                    QueryTerm { field_mask: fields, idf: 1.0, id: term_id },
+                ));
             }
             Kind::Phrase(nodes) | Kind::And(nodes) | Kind::Or(nodes) => {
                 nodes.iter().for_each(|node| self.add(index, node));
@@ -110,15 +113,15 @@ impl Highlighter {
     }
 
     fn add_term(&mut self, index: &Index, kind: TermKind, term: &str, fields: u128) {
-        let number = self.count();
+        let term_id = self.term_count();
         let documents = index.text.postings(kind, term.as_bytes()).map_or(0, |found| found.len());
         let idf = idf(index.len(), documents.into());
-        let query_term = QueryTerm { fields: 0, idf, id: number };
-        self.terms[kind as usize].entry(term.into()).or_insert(query_term).fields |= fields;
+        let query_term = QueryTerm { field_mask: 0, idf, id: term_id };
+        self.terms[kind as usize].entry(term.into()).or_insert(query_term).field_mask |= fields;
     }
 
     /// Number of terms and patterns.
-    fn count(&self) -> usize {
+    fn term_count(&self) -> usize {
         self.terms.iter().map(BTreeMap::len).sum::<usize>() + self.patterns.len()
     }
 
@@ -142,9 +145,9 @@ impl Highlighter {
                 continue;
             }
             position += 1;
-            if let Some(QueryTerm { id: number, idf, .. }) = self.find(word, field) {
+            if let Some(QueryTerm { id: term_id, idf, .. }) = self.find(word, field) {
                 let (start, end) = words.span();
-                marks.push(Mark { start, end, position, term: number, idf });
+                marks.push(Mark { start, end, position, term: term_id, idf });
             }
         }
         marks
@@ -164,7 +167,7 @@ impl Highlighter {
     }
 
     fn find(&self, word: &str, field: &TextOptions) -> Option<QueryTerm> {
-        let applies = |query_term: &&QueryTerm| query_term.fields >> field.bit & 1 != 0;
+        let applies = |query_term: &&QueryTerm| query_term.field_mask >> field.bit & 1 != 0;
         let term = |kind: TermKind, term: &str| {
             self.terms[kind as usize].get(term).filter(applies).copied()
         };

@@ -46,14 +46,14 @@ pub struct Summary {
     /// `FRAGS`: maximum number of fragments.
     pub fragments_max: usize,
     /// `LEN`: words per fragment.
-    pub words: usize,
+    pub fragment_words: usize,
     /// `SEPARATOR`: appended to each fragment.
     pub separator: Box<[u8]>,
 }
 
 impl Default for Summary {
     fn default() -> Summary {
-        Summary { fragments_max: 3, words: 20, separator: b"... "[..].into() }
+        Summary { fragments_max: 3, fragment_words: 20, separator: b"... "[..].into() }
     }
 }
 
@@ -123,9 +123,9 @@ impl Excerpts {
 }
 
 impl Excerpt {
-    fn merge(&mut self, read: Excerpt) {
-        self.tags = read.tags.or(self.tags.take());
-        self.summary = read.summary.or(self.summary.take());
+    fn merge(&mut self, other: Excerpt) {
+        self.tags = other.tags.or(self.tags.take());
+        self.summary = other.summary.or(self.summary.take());
     }
 }
 
@@ -141,7 +141,7 @@ fn summary(arguments: &mut Arguments<'_>) -> Result<Summary, SearchError> {
         if arguments.consume("FRAGS") {
             summary.fragments_max = arguments.number("FRAGS")?;
         } else if arguments.consume("LEN") {
-            summary.words = arguments.number("LEN")?;
+            summary.fragment_words = arguments.number("LEN")?;
         } else if arguments.consume("SEPARATOR") {
             summary.separator = arguments.value("SEPARATOR")?.into();
         } else {

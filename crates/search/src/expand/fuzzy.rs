@@ -11,14 +11,14 @@ pub(super) fn check_match(word: &str, distance: u8, text: &[u8]) -> MatchResult 
     let Ok(text) = std::str::from_utf8(text) else { return MatchResult::NoMatch };
     let distance = usize::from(distance);
     let mut edits = Levenshtein::new(word);
-    for (at, letter) in text.char_indices() {
+    for (at, ch) in text.char_indices() {
         // Custom dictionaries preserve case.
-        letter.to_lowercase().for_each(|letter| edits.push(letter));
+        ch.to_lowercase().for_each(|ch| edits.push(ch));
         if edits.lower_bound() > distance {
-            let bytes = at + letter.len_utf8() - 1;
+            let last_index = at + ch.len_utf8() - 1;
             return MatchResult::SkipTo {
-                prefix_len: bytes,
-                next_byte: next_byte(word, text.as_bytes()[bytes]),
+                prefix_len: last_index,
+                next_byte: next_byte(word, text.as_bytes()[last_index]),
             };
         }
     }

@@ -31,12 +31,12 @@ pub(super) enum MatchResult {
 
 impl Pattern {
     /// Maps the pattern's text, except for fuzzy patterns.
-    pub(crate) fn map_text(&self, map_text: impl Fn(&[u8]) -> Box<[u8]>) -> Pattern {
+    pub(crate) fn map_text(&self, convert: impl Fn(&[u8]) -> Box<[u8]>) -> Pattern {
         match self {
-            Pattern::Prefix(literal) => Pattern::Prefix(map_text(literal)),
-            Pattern::Suffix(literal) => Pattern::Suffix(map_text(literal)),
-            Pattern::Infix(literal) => Pattern::Infix(map_text(literal)),
-            Pattern::Wildcard(pattern) => Pattern::Wildcard(map_text(pattern)),
+            Pattern::Prefix(literal) => Pattern::Prefix(convert(literal)),
+            Pattern::Suffix(literal) => Pattern::Suffix(convert(literal)),
+            Pattern::Infix(literal) => Pattern::Infix(convert(literal)),
+            Pattern::Wildcard(pattern) => Pattern::Wildcard(convert(pattern)),
             Pattern::Fuzzy(..) => self.clone(),
         }
     }

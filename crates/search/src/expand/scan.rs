@@ -12,7 +12,7 @@ pub(crate) struct Scan {
     pattern: Pattern,
     /// Maximum number of matches.
     limit: usize,
-    found: Vec<Arc<[u8]>>,
+    matches: Vec<Arc<[u8]>>,
     next: ResumeAt,
 }
 
@@ -28,7 +28,7 @@ enum ResumeAt {
 impl Scan {
     pub(crate) fn new(pattern: Pattern, limit: usize) -> Scan {
         let next = ResumeAt::Text(pattern.prefix().into());
-        Scan { pattern, limit, found: Vec::new(), next }
+        Scan { pattern, limit, matches: Vec::new(), next }
     }
 
     /// Collects matching terms until the budget runs out. Returns whether the scan is complete.
@@ -41,7 +41,7 @@ impl Scan {
     ) -> bool {
         // With a prefix, a range scan of the sorted terms beats trigrams.
         if let (ResumeAt::Text(_), [], Some(_)) = (&self.next, self.pattern.prefix(), trigrams)
-            && self.found.is_empty()
+            && self.matches.is_empty()
             && Trigrams::can_find(self.pattern.literal())
         {
             self.next = ResumeAt::TermId(0);
@@ -61,11 +61,11 @@ impl Scan {
 
     /// Takes the matches, sorted.
     pub(crate) fn take_matches(&mut self) -> Vec<Arc<[u8]>> {
-        let mut found = std::mem::take(&mut self.found);
-        found.sort_unstable();
+        let mut matches = std::mem::take(&mut self.matches);
+        matches.sort_unstable();
         // A term that was reinserted under a new ID may appear twice.
-        found.dedup();
-        found
+        matches.dedup();
+        matches
     }
 
     fn read(
@@ -77,7 +77,7 @@ impl Scan {
     ) {
         let (mut texts, mut next) = (dictionary.iter_from(from), Vec::new());
         while let Some((text, term_id)) = texts.next() {
-            if !text.starts_with(self.pattern.prefix()) || self.found.len() == self.limit {
+            if !text.starts_with(self.pattern.prefix()) || self.matches.len() == self.limit {
                 return;
             }
             if *budget == 0 {
@@ -87,13 +87,13 @@ impl Scan {
             *budget = budget.saturating_sub(self.pattern.cost(text));
             match self.pattern.check_match(text) {
                 MatchResult::Match if accepts(term_id) => {
-                    self.found.push(dictionary.shared(term_id).clone());
+                    self.matches.push(dictionary.text_arc(term_id).clone());
                 }
                 MatchResult::Match => {}
                 MatchResult::NoMatch => {}
-                MatchResult::SkipTo { prefix_len: bytes, next_byte: then } => {
+                MatchResult::SkipTo { prefix_len: len, next_byte: byte } => {
                     next.clear();
-                    next.extend(text[..bytes].iter().chain([&then]));
+                    next.extend(text[..len].iter().chain([&byte]));
                     texts.skip_to(&next);
                 }
             }
@@ -109,17 +109,17 @@ impl Scan {
     ) {
         let candidates = trigrams.candidates(self.pattern.literal());
         for term_id in candidates.range(from..) {
-            if self.found.len() == self.limit {
+            if self.matches.len() == self.limit {
                 return;
             }
             if *budget == 0 {
                 self.next = ResumeAt::TermId(term_id);
                 return;
             }
-            let text = dictionary.shared(term_id);
+            let text = dictionary.text_arc(term_id);
             *budget = budget.saturating_sub(self.pattern.cost(text));
             if self.pattern.check_match(text) == MatchResult::Match {
-                self.found.push(text.clone());
+                self.matches.push(text.clone());
             }
         }
     }
@@ -159,17 +159,17 @@ mod tests {
             Pattern::Fuzzy("wärd77".into(), 2),
             Pattern::Fuzzy("xyrd3".into(), 3),
         ] {
-            let found = find(&pattern, false, u32::MAX, usize::MAX);
+            let matches = find(&pattern, false, u32::MAX, usize::MAX);
             let (dictionary, _) = dictionary();
             let plain = dictionary
                 .iter_from(b"")
                 .filter(|(text, _)| pattern.check_match(text) == MatchResult::Match);
             assert!(
-                plain.map(|(text, _)| text.to_vec()).eq(found.iter().map(|text| text.to_vec()))
+                plain.map(|(text, _)| text.to_vec()).eq(matches.iter().map(|text| text.to_vec()))
             );
-            assert!(!found.is_empty(), "{pattern:?}");
-            assert_eq!(find(&pattern, true, 7, usize::MAX), found, "{pattern:?}");
-            assert_eq!(find(&pattern, false, 1, 3).len(), found.len().min(3), "{pattern:?}");
+            assert!(!matches.is_empty(), "{pattern:?}");
+            assert_eq!(find(&pattern, true, 7, usize::MAX), matches, "{pattern:?}");
+            assert_eq!(find(&pattern, false, 1, 3).len(), matches.len().min(3), "{pattern:?}");
         }
     }
 }

@@ -100,7 +100,7 @@ impl GeoField {
         area.cover.iter().map(|range| self.cells.count(range)).sum()
     }
 
-    /// The documents in this circle, and some near it.
+    /// Candidate documents for the circle, including false positives near the boundary.
     pub(crate) fn docs_near(&self, area: &Area) -> impl Iterator<Item = u32> + '_ {
         area.cover.clone().into_iter().flat_map(|range| self.cells.docs(range))
     }

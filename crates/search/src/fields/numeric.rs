@@ -51,7 +51,7 @@ struct Point {
     doc: u32,
 }
 
-// One per value: padding would make it a third larger.
+// There is a `Point` per value, and padding would add a third to its size.
 const _: () = assert!(size_of::<Point>() == 12);
 
 impl NumericField {

@@ -30,7 +30,7 @@ impl StringColumn {
 
     /// A document's value.
     pub(crate) fn get(&self, doc: u32) -> Option<&Arc<[u8]>> {
-        Some(self.values.shared(self.value_id(doc)?))
+        Some(self.values.text_arc(self.value_id(doc)?))
     }
 
     pub(crate) fn set(&mut self, doc: u32, value: Option<&[u8]>) {

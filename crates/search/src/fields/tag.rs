@@ -48,7 +48,7 @@ impl TagField {
         index_empty: bool,
         is_json: bool,
     ) -> TagField {
-        let TagOptions { separator, case_sensitive, suffixes } = *options;
+        let TagOptions { separator, case_sensitive, suffix_trie: suffixes } = *options;
         TagField {
             splitter: TagSplitter { separator, case_sensitive, index_empty, is_json },
             dictionary: Dictionary::new(seed),
@@ -62,13 +62,13 @@ impl TagField {
 
     /// A document's raw value.
     pub(crate) fn get(&self, doc: u32) -> Option<&Arc<[u8]>> {
-        Some(self.dictionary.shared(self.by_doc.get(doc)?.checked_sub(1)?))
+        Some(self.dictionary.text_arc(self.by_doc.get(doc)?.checked_sub(1)?))
     }
 
     /// Replaces a document's values.
-    pub(crate) fn set(&mut self, doc: u32, ref_counts: &[Cow<'_, [u8]>]) {
+    pub(crate) fn set(&mut self, doc: u32, values: &[Cow<'_, [u8]>]) {
         let joined;
-        let value = match ref_counts {
+        let value = match values {
             [] => None,
             [one] => Some(&**one),
             many => {
@@ -159,10 +159,10 @@ impl TagField {
         }
     }
 
-    fn update_docs(&mut self, id: u32, update_docs: impl FnOnce(&mut DocSet)) {
+    fn update_docs(&mut self, id: u32, update: impl FnOnce(&mut DocSet)) {
         let docs = &mut self.doc_sets[id];
         self.doc_sets_bytes -= docs.heap_bytes();
-        update_docs(docs);
+        update(docs);
         self.doc_sets_bytes += docs.heap_bytes();
     }
 
@@ -211,7 +211,7 @@ mod tests {
     use super::*;
 
     fn field(separator: Option<u8>, case_sensitive: bool) -> TagField {
-        let options = TagOptions { separator, case_sensitive, suffixes: true };
+        let options = TagOptions { separator, case_sensitive, suffix_trie: true };
         TagField::new(1, &options, false, separator.is_none())
     }
 

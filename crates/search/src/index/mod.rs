@@ -102,7 +102,7 @@ impl Index {
     /// Creates an empty index. The seed protects against hash flooding.
     pub fn new(definition: Definition, seed: u64) -> Index {
         let has_suffixes = |field: &Field| {
-            matches!(&field.kind, FieldKind::Text(TextOptions { suffixes: true, .. }))
+            matches!(&field.kind, FieldKind::Text(TextOptions { suffix_trie: true, .. }))
         };
         let suffixes = definition.fields.iter().any(has_suffixes);
         let mut index = Index {
@@ -185,8 +185,8 @@ impl Index {
         self.documents.find(id)
     }
 
-    /// Inserts a document, or updates the one with `existing_id`. Returns its ID, which may have
-    /// changed.
+    /// Inserts a document, or updates document `existing_id`. Returns the document's ID, which an
+    /// update may change.
     ///
     /// # Errors
     /// If a field value is invalid. The document is then absent from the index.

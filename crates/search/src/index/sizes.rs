@@ -65,12 +65,12 @@ impl Index {
     }
 
     /// Number of terms.
-    pub fn terms(&self) -> usize {
+    pub fn term_count(&self) -> usize {
         self.text.term_count()
     }
 
     /// Number of postings plus vectors.
-    pub fn records(&self) -> u64 {
+    pub fn record_count(&self) -> u64 {
         let vectors = self.fields.iter().map(|field| match &field.columns {
             Columns::Vector(vectors) => vectors.len() as u64,
             _ => 0,

@@ -1,8 +1,8 @@
 //! Synonyms that apply only to documents written later: `FT.SYNUPDATE … SKIPINITIALSCAN`.
 //!
-//! Synonyms are expanded at query time, so adding one needs no reindexing. To exclude older
-//! documents, each such update gets a sequence number, and each document records the latest one
-//! when it is written.
+//! Synonyms are expanded at query time, so updates need no reindexing. To exclude older documents,
+//! each such update gets a sequence number, and each document write records the latest sequence
+//! number.
 
 use std::collections::BTreeMap;
 
@@ -14,15 +14,15 @@ use crate::store::ChunkedVec;
 #[derive(Debug, Default)]
 pub(crate) struct LateSynonyms {
     last_update: u32,
-    /// By group and word.
+    /// The update's sequence number, by group and word.
     updates: BTreeMap<Box<[u8]>, BTreeMap<Box<str>, u32>>,
-    documents: ChunkedVec<u32>,
+    update_by_doc: ChunkedVec<u32>,
 }
 
 impl LateSynonyms {
     /// Records a write to the document.
     pub(super) fn record_write(&mut self, doc: u32) {
-        self.documents.set_sparse(doc, self.last_update, 0);
+        self.update_by_doc.set_sparse(doc, self.last_update, 0);
     }
 
     /// The update that added a word to a group, if it excludes older documents.
@@ -32,11 +32,11 @@ impl LateSynonyms {
 
     /// Whether a document was last written before an update.
     pub(crate) fn predates(&self, doc: u32, update: u32) -> bool {
-        self.documents.get(doc).is_none_or(|last_update| *last_update < update)
+        self.update_by_doc.get(doc).is_none_or(|last_update| *last_update < update)
     }
 
     pub(super) fn heap_bytes(&self) -> usize {
-        self.documents.heap_bytes()
+        self.update_by_doc.heap_bytes()
     }
 }
 

@@ -40,9 +40,8 @@ impl<'i> Builder<'i> {
             Kind::Word(word) => self.term(TermKind::Word, word.as_bytes(), fields),
             Kind::Expanded(expansion) => return self.expanded(expansion, fields, weight),
             Kind::Pattern(_) => {
-                let next_terms = self.next_terms().iter();
-                let cursors =
-                    next_terms.map(|term| self.term(TermKind::Word, term, fields)).collect();
+                let terms = self.next_terms().iter();
+                let cursors = terms.map(|term| self.term(TermKind::Word, term, fields)).collect();
                 return Cursor::first_match(cursors, weight);
             }
             Kind::Phrase(nodes) => {
@@ -70,16 +69,14 @@ impl<'i> Builder<'i> {
             }
             Kind::Numeric(..) | Kind::Geo(..) => self.range(&node.kind),
             Kind::Shape(filter) => match self.next_docs().zip(self.columns(&filter.field)) {
-                Some((next_docs, _)) => {
-                    Cursor::new(CursorKind::Docs(next_docs.iter()), next_docs.len())
-                }
+                Some((docs, _)) => Cursor::new(CursorKind::Docs(docs.iter()), docs.len()),
                 None => Cursor::empty(),
             },
             Kind::Tag(name, values) => return self.tags(name, values, weight),
             Kind::Missing(name) => self.missing(name),
-            Kind::Within(_) => match self.prepared.next() {
-                Some(PreparedNode::Near(near)) => {
-                    Cursor::new(CursorKind::Near(near), near.len() as u64)
+            Kind::VectorRange(_) => match self.prepared.next() {
+                Some(PreparedNode::VectorRange(near)) => {
+                    Cursor::new(CursorKind::VectorRange(near), near.len() as u64)
                 }
                 _ => panic!("expected a prepared vector range"),
             },
@@ -89,13 +86,12 @@ impl<'i> Builder<'i> {
 
     /// The union of a word and its expansions.
     fn expanded(&self, expansion: &'i Expansion, fields: u128, weight: f64) -> Cursor<'i> {
-        let Expansion { word, stem, groups, phonetic_code: sound } = expansion;
+        let Expansion { word, stem, groups, phonetic_code: code } = expansion;
         let mut cursors =
             vec![self.term(TermKind::Word, word.as_bytes(), fields).with_weight(weight)];
-        cursors
-            .extend(groups.iter().map(|synonym_group| self.synonym_group(synonym_group, fields)));
-        if let Some(sound) = sound {
-            cursors.push(self.term(TermKind::Phonetic, sound.as_bytes(), fields));
+        cursors.extend(groups.iter().map(|group| self.synonym_group(group, fields)));
+        if let Some(code) = code {
+            cursors.push(self.term(TermKind::Phonetic, code.as_bytes(), fields));
         }
         cursors.push(self.term(TermKind::Stem, stem.as_bytes(), fields));
         if stem != word {
@@ -105,19 +101,21 @@ impl<'i> Builder<'i> {
     }
 
     /// Synonyms are scored as one term.
-    fn synonym_group(&self, synonym_group: &Group, fields: u128) -> Cursor<'i> {
+    fn synonym_group(&self, group: &Group, fields: u128) -> Cursor<'i> {
         let postings = |word: &str| self.index.text.postings(TermKind::Word, word.as_bytes());
         let found: Vec<_> =
-            synonym_group.words.iter().filter_map(|word| Some((word, postings(word)?))).collect();
+            group.words.iter().filter_map(|word| Some((word, postings(word)?))).collect();
         let doc_frequency = found.iter().map(|(_, postings)| u64::from(postings.len())).sum();
         let idf = Idf::new(self.index.len(), doc_frequency);
         let late = &self.index.late_synonyms;
         let cursors = found.into_iter().map(|(word, postings)| {
             let cursor = term_cursor(postings, fields, idf);
-            let Some(update) = late.update_of(&synonym_group.name, word) else { return cursor };
+            let Some(update) = late.update_of(&group.name, word) else { return cursor };
             // Only probed for documents that contain the word.
-            let older =
-                Cursor::new(CursorKind::Column(Source::Before(late, update), None), u64::MAX);
+            let older = Cursor::new(
+                CursorKind::Column(Source::PredatesSynonyms(late, update), None),
+                u64::MAX,
+            );
             let newer = Cursor::new(CursorKind::Not(older.into()), u64::MAX);
             Cursor::intersection(vec![cursor, newer], None)
         });
@@ -132,7 +130,7 @@ impl<'i> Builder<'i> {
 
     /// A cursor for values within a range.
     fn range(&mut self, kind: &Kind) -> Cursor<'i> {
-        let next_docs = self.next_docs();
+        let docs = self.next_docs();
         let (source, count) = match kind {
             Kind::Numeric(name, range) => match self.columns(name) {
                 Some(Columns::Numeric(field)) => {
@@ -150,13 +148,13 @@ impl<'i> Builder<'i> {
             },
             _ => return Cursor::empty(),
         };
-        Cursor::new(CursorKind::Column(source, next_docs), count as u64)
+        Cursor::new(CursorKind::Column(source, docs), count as u64)
     }
 
     fn missing(&self, name: &[u8]) -> Cursor<'i> {
         let field = self.index.definition.field(name);
         match field.and_then(|field| self.index.fields[field].missing.as_ref()) {
-            Some(next_docs) => Cursor::new(CursorKind::Docs(next_docs.iter()), next_docs.len()),
+            Some(docs) => Cursor::new(CursorKind::Docs(docs.iter()), docs.len()),
             None => Cursor::empty(),
         }
     }
@@ -167,15 +165,13 @@ impl<'i> Builder<'i> {
             TagValue::Pattern(_) => None,
         });
         let is_merged = tags.clone().count() > super::prepare::TAG_CURSORS_MAX;
-        let next_docs = if is_merged { self.next_docs() } else { None };
-        let patterns = values.len() - tags.clone().count();
-        let found: Vec<_> = (0..patterns).map(|_| self.next_terms()).collect();
+        let docs = if is_merged { self.next_docs() } else { None };
+        let pattern_count = values.len() - tags.clone().count();
+        let found: Vec<_> = (0..pattern_count).map(|_| self.next_terms()).collect();
         let Some(Columns::Tag(field)) = self.columns(name) else { return Cursor::empty() };
         let mut cursors = Vec::new();
-        match next_docs {
-            Some(next_docs) => {
-                cursors.push(Cursor::new(CursorKind::Docs(next_docs.iter()), next_docs.len()))
-            }
+        match docs {
+            Some(docs) => cursors.push(Cursor::new(CursorKind::Docs(docs.iter()), docs.len())),
             None => cursors.extend(tags.map(|tag| self.tag(field, &field.normalize(tag)))),
         }
         for tag in found.into_iter().flatten() {
@@ -185,14 +181,14 @@ impl<'i> Builder<'i> {
     }
 
     fn tag(&self, field: &'i TagField, tag: &[u8]) -> Cursor<'i> {
-        let next_docs = field.docs(tag);
-        let idf = Idf::new(self.index.len(), next_docs.len());
-        let kind = match next_docs {
+        let doc_set = field.docs(tag);
+        let idf = Idf::new(self.index.len(), doc_set.len());
+        let kind = match doc_set {
             DocSet::Empty => return Cursor::empty(),
-            DocSet::One(doc) => CursorKind::OneTag(*doc, idf),
-            DocSet::Many(next_docs) => CursorKind::Tag(next_docs.iter(), idf),
+            DocSet::One(doc) => CursorKind::SingleDocTag(*doc, idf),
+            DocSet::Many(doc_set) => CursorKind::Tag(doc_set.iter(), idf),
         };
-        Cursor::new(kind, next_docs.len())
+        Cursor::new(kind, doc_set.len())
     }
 
     /// The columns of a searchable field.
@@ -204,14 +200,14 @@ impl<'i> Builder<'i> {
 
     fn next_terms(&mut self) -> &'i [std::sync::Arc<[u8]>] {
         match self.prepared.next() {
-            Some(PreparedNode::Terms(next_terms)) => next_terms,
+            Some(PreparedNode::Terms(terms)) => terms,
             _ => panic!("expected a prepared pattern"),
         }
     }
 
     fn next_docs(&mut self) -> Option<&'i roaring::RoaringBitmap> {
         match self.prepared.next() {
-            Some(PreparedNode::Docs(next_docs)) => Some(next_docs),
+            Some(PreparedNode::Docs(docs)) => Some(docs),
             Some(PreparedNode::Column) => None,
             _ => panic!("expected a prepared range"),
         }

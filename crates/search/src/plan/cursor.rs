@@ -36,21 +36,21 @@ pub(crate) struct Cursor<'i> {
 
 pub(super) enum Kind<'i> {
     Empty,
-    /// All IDs. The caller filters out unused ones.
+    /// All document IDs. The caller filters out unused IDs.
     All,
     /// A term in text fields.
     Term(Reader<'i>, u128, Idf),
     Tag(Iter<'i>, Idf),
-    OneTag(u32, Idf),
+    SingleDocTag(u32, Idf),
     Docs(Iter<'i>),
     /// Documents with distances.
-    Near(&'i [(u32, f64)]),
+    VectorRange(&'i [(u32, f64)]),
     /// A column scan, optionally restricted to a superset of the matches.
     Column(Source<'i>, Option<&'i RoaringBitmap>),
     /// Intersection, with an optional slop and in-order flag.
     And(Vec<Cursor<'i>>, Option<(u32, bool)>),
     Or(Vec<Cursor<'i>>, ChildHeads),
-    /// A pattern's expansions. As in Redis, only the first one that a document contains is scored.
+    /// A pattern's expansions. As in Redis, only the first matching expansion is scored.
     First(Vec<Cursor<'i>>, ChildHeads),
     Not(Box<Cursor<'i>>),
     Optional(Box<Cursor<'i>>),
@@ -63,7 +63,7 @@ pub(super) enum Source<'i> {
     Numeric(&'i NumericField, Range),
     Geo(&'i GeoField, Area),
     /// Documents that were written before an update of synonyms.
-    Before(&'i LateSynonyms, u32),
+    PredatesSynonyms(&'i LateSynonyms, u32),
 }
 
 impl Source<'_> {
@@ -71,7 +71,7 @@ impl Source<'_> {
         match self {
             Source::Numeric(field, range) => field.matches(doc, range),
             Source::Geo(field, area) => field.matches(doc, area),
-            Source::Before(synonyms, update) => synonyms.predates(doc, *update),
+            Source::PredatesSynonyms(synonyms, update) => synonyms.predates(doc, *update),
         }
     }
 
@@ -80,7 +80,7 @@ impl Source<'_> {
         match self {
             Source::Numeric(field, _) => field.end(),
             Source::Geo(field, _) => field.cells().end(),
-            Source::Before(..) => u32::MAX,
+            Source::PredatesSynonyms(..) => u32::MAX,
         }
     }
 }
@@ -163,8 +163,8 @@ impl<'i> Cursor<'i> {
                 docs.advance_to(target);
                 at(docs.next())
             }
-            Kind::OneTag(doc, _) => at((*doc >= target).then_some(*doc)),
-            Kind::Near(near) => {
+            Kind::SingleDocTag(doc, _) => at((*doc >= target).then_some(*doc)),
+            Kind::VectorRange(near) => {
                 *near = &near[near.partition_point(|(doc, _)| *doc < target)..];
                 at(near.first().map(|(doc, _)| *doc))
             }
@@ -216,12 +216,12 @@ impl<'i> Cursor<'i> {
                 out.extend(reader.current().into_iter().flat_map(|entry| entry.positions()));
                 true
             }
-            Kind::Tag(..) | Kind::OneTag(..) => true,
+            Kind::Tag(..) | Kind::SingleDocTag(..) => true,
             Kind::And(cursors, _) => {
-                cursors.iter().fold(false, |union, child| union | child.positions(doc, out))
+                cursors.iter().fold(false, |any, child| any | child.positions(doc, out))
             }
             Kind::Or(cursors, heads) => children_at(cursors, heads, doc)
-                .fold(false, |union, child| union | child.positions(doc, out)),
+                .fold(false, |any, child| any | child.positions(doc, out)),
             Kind::First(cursors, heads) => {
                 let first_match = first_child_at(cursors, heads, doc);
                 first_match.is_some_and(|cursor| cursor.positions(doc, out))

@@ -41,15 +41,15 @@ fn ordered_match(positions: &[Positions], slop: u32) -> bool {
     let Some((first, others)) = positions.split_first() else { return false };
     let mut next = SmallVec::<[usize; 4]>::from_elem(0, others.len());
     'start: for &start in first {
-        let (mut last, mut between) = (start, 0);
+        let (mut last, mut gap) = (start, 0);
         for (positions, next) in others.iter().zip(&mut next) {
             // Later starts cannot use earlier positions.
             while positions.get(*next).is_some_and(|position| *position <= last) {
                 *next += 1;
             }
             let Some(&position) = positions.get(*next) else { return false };
-            between += position - last - 1;
-            if between > slop {
+            gap += position - last - 1;
+            if gap > slop {
                 continue 'start;
             }
             last = position;
@@ -109,10 +109,10 @@ pub(super) fn distance<'c>(cursors: impl Iterator<Item = &'c Cursor<'c>> + Clone
 /// The minimum distance between elements of two sorted lists.
 fn min_gap(a: &[u32], b: &[u32]) -> u32 {
     let (mut a, mut b) = (a.iter().peekable(), b.iter().peekable());
-    let mut least = u32::MAX;
+    let mut min = u32::MAX;
     while let (Some(&&x), Some(&&y)) = (a.peek(), b.peek()) {
-        least = least.min(x.abs_diff(y));
-        if least <= 1 {
+        min = min.min(x.abs_diff(y));
+        if min <= 1 {
             break;
         }
         if y > x {
@@ -121,7 +121,7 @@ fn min_gap(a: &[u32], b: &[u32]) -> u32 {
             b.next()
         };
     }
-    least
+    min
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use roaring::RoaringBitmap;
 use crate::expand::{Pattern, Scan};
 use crate::fields::{Circle, NumericField, Range};
 use crate::index::{Columns, Index};
-use crate::query::{Kind, Node, PatternLimits, TagValue, Within};
+use crate::query::{Kind, Node, PatternLimits, TagValue, VectorRange};
 use crate::shape::ShapeSearch;
 use crate::vector::{DocFilter, SearchGoal, VectorField, VectorSearch};
 
@@ -24,7 +24,7 @@ pub(crate) enum PreparedNode {
     /// The terms or tags that match a pattern, sorted.
     Terms(Vec<Arc<[u8]>>),
     /// Documents and their distances, sorted by ID.
-    Near(Vec<(u32, f64)>),
+    VectorRange(Vec<(u32, f64)>),
     /// Candidate documents, possibly a superset of the matches.
     Docs(RoaringBitmap),
     /// Nothing precomputed: a column scan is cheaper.
@@ -71,9 +71,11 @@ impl Preparation {
                 let search = ShapeSearch::new(filter.relation, filter.shape.clone());
                 self.tasks.push_back(Task::Shapes(filter.field.clone(), search));
             }
-            Kind::Within(Within { field, radius, vector, epsilon, distance_as, .. }) => {
-                let named = distance_as.iter().map(|name| (name.clone(), self.tasks.len()));
-                self.distances.extend(named);
+            Kind::VectorRange(VectorRange {
+                field, radius, vector, epsilon, distance_as, ..
+            }) => {
+                let aliases = distance_as.iter().map(|name| (name.clone(), self.tasks.len()));
+                self.distances.extend(aliases);
                 let goal = SearchGoal::Within { radius: *radius, epsilon: *epsilon };
                 let search = VectorSearch::new(vector, goal, DocFilter::All);
                 self.tasks.push_back(Task::Within(field.clone(), search));
@@ -115,7 +117,7 @@ impl Preparation {
             }
             let Some(prepared) = task.run(index, budget) else { return false };
             if let PreparedNode::Terms(terms) = &prepared {
-                self.truncated |= terms.len() == self.patterns.words_max;
+                self.truncated |= terms.len() == self.patterns.expansions_max;
             }
             self.results.push(prepared);
             self.tasks.pop_front();
@@ -131,7 +133,7 @@ impl Preparation {
     /// Index of the result that holds the distances with this alias.
     pub(crate) fn distance_index(&self, name: &[u8]) -> Option<usize> {
         let found = self.distances.iter().find(|(known, _)| **known == *name);
-        found.map(|(_, number)| *number)
+        found.map(|(_, index)| *index)
     }
 
     /// Whether a pattern reached the expansion limit.
@@ -145,11 +147,11 @@ impl Preparation {
 fn scan(pattern: &Pattern, limits: PatternLimits) -> Scan {
     let limit = match pattern {
         Pattern::Prefix(part) | Pattern::Suffix(part) | Pattern::Infix(part)
-            if part.len() < limits.bytes_min =>
+            if part.len() < limits.prefix_len_min =>
         {
             0
         }
-        _ => limits.words_max,
+        _ => limits.expansions_max,
     };
     Scan::new(pattern.clone(), limit)
 }
@@ -160,22 +162,24 @@ impl Task {
         match self {
             Task::Words(scan) => {
                 let (words, trigrams) = index.text.words();
-                let results = scan.run(words, trigrams, |_| true, budget);
-                results.then(|| PreparedNode::Terms(scan.take_matches()))
+                let is_done = scan.run(words, trigrams, |_| true, budget);
+                is_done.then(|| PreparedNode::Terms(scan.take_matches()))
             }
             Task::Tags(name, scan) => {
                 let Some(Columns::Tag(field)) = index.columns(name) else {
                     return Some(PreparedNode::Terms(Vec::new()));
                 };
                 let (tags, trigrams) = field.tags();
-                let results = scan.run(tags, trigrams, |text| field.is_tag(text), budget);
-                results.then(|| PreparedNode::Terms(scan.take_matches()))
+                let is_done = scan.run(tags, trigrams, |text| field.is_tag(text), budget);
+                is_done.then(|| PreparedNode::Terms(scan.take_matches()))
             }
             Task::Within(name, search) => {
                 let Some(Columns::Vector(field)) = index.columns(name) else {
-                    return Some(PreparedNode::Near(Vec::new()));
+                    return Some(PreparedNode::VectorRange(Vec::new()));
                 };
-                search.run(field, budget).then(|| PreparedNode::Near(sorted_by_doc(search, field)))
+                search
+                    .run(field, budget)
+                    .then(|| PreparedNode::VectorRange(sorted_by_doc(search, field)))
             }
             Task::Numeric(name, range) => {
                 let Some(Columns::Numeric(field)) = index.columns(name) else {

@@ -39,7 +39,7 @@ pub enum Scorer {
 
 impl Scorer {
     /// Looks up a scorer by name.
-    pub fn named(name: &[u8]) -> Option<Scorer> {
+    pub fn from_name(name: &[u8]) -> Option<Scorer> {
         const NAMES: [(&str, Scorer); 9] = [
             ("TFIDF", Scorer::Tfidf),
             ("TFIDF.DOCNORM", Scorer::TfidfDocNorm),
@@ -67,10 +67,10 @@ pub(super) struct Idf {
 
 impl Idf {
     pub(super) fn new(documents: usize, doc_frequency: u64) -> Idf {
-        let (all, doc_frequency) = (documents as f64, doc_frequency.max(1) as f64);
-        let bm25 = (1.0 + (all - doc_frequency + 0.5).max(0.0) / (doc_frequency + 0.5)).ln();
+        let (total, doc_frequency) = (documents as f64, doc_frequency.max(1) as f64);
+        let bm25 = (1.0 + (total - doc_frequency + 0.5).max(0.0) / (doc_frequency + 0.5)).ln();
         // Redis counts one document more here.
-        Idf { tfidf: (1.0 + (all + 1.0) / doc_frequency).log2().floor(), bm25 }
+        Idf { tfidf: (1.0 + (total + 1.0) / doc_frequency).log2().floor(), bm25 }
     }
 }
 
@@ -114,17 +114,21 @@ impl Scoring {
 
     /// Scores the cursor's current document.
     pub(crate) fn score(&self, cursor: &Cursor<'_>, doc: u32, weights: &Weights) -> f64 {
-        let words = || self.words(cursor, doc, weights);
-        let near = || slop(cursor, doc);
+        let base = || self.node_score(cursor, doc, weights);
+        let proximity = || slop(cursor, doc);
         let doc_score = f64::from(weights.score);
         match self.scorer {
-            Scorer::Tfidf => words() * doc_score / f64::from(weights.frequency_max.max(1)) / near(),
-            Scorer::TfidfDocNorm => words() * doc_score / f64::from(weights.length.max(1)) / near(),
-            Scorer::Bm25 => words() * doc_score / near(),
-            Scorer::Bm25Std | Scorer::Bm25StdTanh | Scorer::Bm25StdNorm => {
-                self.final_score(words(), weights)
+            Scorer::Tfidf => {
+                base() * doc_score / f64::from(weights.frequency_max.max(1)) / proximity()
             }
-            Scorer::DisMax => words(),
+            Scorer::TfidfDocNorm => {
+                base() * doc_score / f64::from(weights.length.max(1)) / proximity()
+            }
+            Scorer::Bm25 => base() * doc_score / proximity(),
+            Scorer::Bm25Std | Scorer::Bm25StdTanh | Scorer::Bm25StdNorm => {
+                self.final_score(base(), weights)
+            }
+            Scorer::DisMax => base(),
             Scorer::DocScore => doc_score,
             // Payloads are compared elsewhere. A query without a payload scores 0.
             Scorer::Hamming => 0.0,
@@ -153,13 +157,13 @@ impl Scoring {
         weight: f64,
         weights: &Weights,
     ) -> f64 {
-        weight * idf.bm25 * self.saturated(frequency, weights)
+        weight * idf.bm25 * self.saturated_tf(frequency, weights)
     }
 
     /// `BM25STD`: the contribution of `*` to the score.
     #[inline]
     pub(super) fn wildcard_score(&self, weights: &Weights) -> f64 {
-        self.saturated(1.0, weights)
+        self.saturated_tf(1.0, weights)
     }
 
     /// Explains a score, one line per node. Children are indented by one more space.
@@ -179,10 +183,10 @@ impl Scoring {
             _ if self.applies_tanh => Some(format!(" / {TANH_FACTOR}, then tanh")),
             _ => Some(String::new()),
         };
-        let (name, words) = (self.family(), self.words(cursor, doc, weights));
+        let (name, base) = (self.family(), self.node_score(cursor, doc, weights));
         let mut lines: Vec<String> = Vec::from_iter(divisors.map(|divisors| {
             format!(
-                "Final {name} : words {name} {words:.2} * document score {doc_score:.2}{divisors}"
+                "Final {name} : words {name} {base:.2} * document score {doc_score:.2}{divisors}"
             )
         }));
         self.explain_node(cursor, (doc, weights), lines.len(), &mut lines);
@@ -205,24 +209,24 @@ impl Scoring {
         lines: &mut Vec<String>,
     ) {
         let (name, weight, value) =
-            (self.family(), cursor.weight, self.words(cursor, doc, weights));
+            (self.family(), cursor.weight, self.node_score(cursor, doc, weights));
         let term = |frequency: u32, idf: &Idf| {
-            let (Idf { tfidf: steps, bm25: smooth }, average) = (idf, self.length_average);
+            let (Idf { tfidf: idf_value, bm25: bm25_idf }, average) = (idf, self.length_average);
             match self.scorer {
                 Scorer::Tfidf | Scorer::TfidfDocNorm => {
                     format!(
-                        "(TFIDF {value:.2} = Weight {weight:.2} * TF {frequency} * IDF {steps:.2})"
+                        "(TFIDF {value:.2} = Weight {weight:.2} * TF {frequency} * IDF {idf_value:.2})"
                     )
                 }
                 Scorer::DisMax => {
                     format!("DISMAX {value:.2} = Weight {weight:.2} * Frequency {frequency}")
                 }
                 Scorer::Bm25 => format!(
-                    "({value:.2} = IDF {steps:.2} * F {frequency} / (F {frequency} + k1 1.2 * \
+                    "({value:.2} = IDF {idf_value:.2} * F {frequency} / (F {frequency} + k1 1.2 * \
                      (1 - b 0.5 + b 0.5 * Average Len {average:.2})))"
                 ),
                 _ => format!(
-                    "({value:.2} = Weight {weight:.2} * IDF {smooth:.2} * (F {frequency} * (k1 1.2 + 1)) / \
+                    "({value:.2} = Weight {weight:.2} * IDF {bm25_idf:.2} * (F {frequency} * (k1 1.2 + 1)) / \
                      (F {frequency} + k1 1.2 * (1 - b 0.75 + b 0.75 * Doc Len {} / Average Doc Len {average:.2})))",
                     weights.length
                 ),
@@ -242,7 +246,7 @@ impl Scoring {
             Kind::Term(reader, _, idf) => {
                 term(reader.current().map_or(0, |entry| entry.posting.frequency), idf)
             }
-            Kind::Tag(_, idf) | Kind::OneTag(_, idf) => term(1, idf),
+            Kind::Tag(_, idf) | Kind::SingleDocTag(_, idf) => term(1, idf),
             Kind::All if name == "TFIDF" => {
                 format!("(TFIDF {value:.2} = Weight {weight:.2} * Frequency 1)")
             }
@@ -267,33 +271,33 @@ impl Scoring {
     }
 
     /// The combined score of the query terms for a document.
-    fn words(&self, cursor: &Cursor<'_>, doc: u32, weights: &Weights) -> f64 {
+    fn node_score(&self, cursor: &Cursor<'_>, doc: u32, weights: &Weights) -> f64 {
         if !cursor.is_at(doc) {
             return 0.0;
         }
         let weight = cursor.weight;
-        let words = |part: &Cursor<'_>| self.words(part, doc, weights);
+        let child_score = |part: &Cursor<'_>| self.node_score(part, doc, weights);
         match &cursor.kind {
             Kind::Term(reader, _, idf) => {
                 let frequency = reader.current().map_or(0, |entry| entry.posting.frequency);
                 self.term(frequency.into(), *idf, weight, weights)
             }
-            Kind::Tag(_, idf) | Kind::OneTag(_, idf) => self.term(1.0, *idf, weight, weights),
-            Kind::And(cursors, _) => weight * cursors.iter().map(words).sum::<f64>(),
+            Kind::Tag(_, idf) | Kind::SingleDocTag(_, idf) => self.term(1.0, *idf, weight, weights),
+            Kind::And(cursors, _) => weight * cursors.iter().map(child_score).sum::<f64>(),
             Kind::Or(cursors, heads) => {
-                let each = children_at(cursors, heads, doc).map(words);
+                let scores = children_at(cursors, heads, doc).map(child_score);
                 weight
                     * if self.scorer == Scorer::DisMax {
-                        each.fold(0.0, f64::max)
+                        scores.fold(0.0, f64::max)
                     } else {
-                        each.sum()
+                        scores.sum()
                     }
             }
             Kind::First(cursors, heads) => {
                 let first = first_child_at(cursors, heads, doc);
-                weight * first.map_or(0.0, |cursor| self.words(cursor, doc, weights))
+                weight * first.map_or(0.0, |cursor| self.node_score(cursor, doc, weights))
             }
-            Kind::Optional(cursor) => self.words(cursor, doc, weights),
+            Kind::Optional(cursor) => self.node_score(cursor, doc, weights),
             Kind::Empty | Kind::Not(_) => 0.0,
             Kind::All if self.scorer == Scorer::Bm25Std => self.wildcard_score(weights),
             // Numeric, geo and similar filters have no term frequency.
@@ -322,7 +326,7 @@ impl Scoring {
     }
 
     #[inline]
-    fn saturated(&self, frequency: f64, weights: &Weights) -> f64 {
+    fn saturated_tf(&self, frequency: f64, weights: &Weights) -> f64 {
         let length_norm =
             BM25_K1 * (1.0 - BM25_B) + self.length_penalty * f64::from(weights.length);
         frequency * (BM25_K1 + 1.0) / (frequency + length_norm)

@@ -18,17 +18,18 @@ const WORDS: usize = WINDOW as usize / 64;
 
 /// Windows are used if at least one in this many documents matches.
 const SPARSE_RATIO: u64 = 16;
-/// Maximum number of nodes in such a query, since each visits every window.
+/// Maximum number of query nodes for windowed evaluation, since each node visits every window.
 const NODES_MAX: usize = 24;
 /// Denser queries get a higher node limit, since per-document iteration would visit every node
 /// anyway.
 const DENSE_RATIO: u64 = 4;
 const DENSE_NODES_MAX: usize = 1024;
 /// Fixed budget cost per node and window, in addition to the cost per document.
-const NODE_STEPS: u32 = 24;
-/// Lower for terms, which do no work for non-matching documents. At a higher cost, a wide union
-/// would spend most of each time slice rebuilding its cursors.
-const TERM_STEPS: u32 = 4;
+const NODE_COST: u32 = 24;
+/// Fixed budget cost per term and window. Lower than `NODE_COST`, since terms do no work for
+/// non-matching documents. At a higher cost, a wide union would spend most of each time slice
+/// rebuilding its cursors.
+const TERM_COST: u32 = 4;
 
 /// A bit for each document of a window.
 pub(crate) type Marks = [u64; WORDS];
@@ -43,7 +44,7 @@ pub(crate) struct Window<'w> {
     /// Sum of term scores per document. Empty if nothing was scored.
     sums: Vec<f64>,
     /// Budget consumed.
-    pub(crate) steps: u32,
+    pub(crate) cost: u32,
 }
 
 impl Cursor<'_> {
@@ -66,8 +67,8 @@ impl Cursor<'_> {
             Kind::Not(cursor) | Kind::Optional(cursor) => Some(1 + cursor.node_count()?),
             Kind::And(..)
             | Kind::First(..)
-            | Kind::Near(_)
-            | Kind::Column(Source::Geo(..) | Source::Before(..), _) => None,
+            | Kind::VectorRange(_)
+            | Kind::Column(Source::Geo(..) | Source::PredatesSynonyms(..), _) => None,
             _ => Some(1),
         }
     }
@@ -81,7 +82,7 @@ impl<'w> Window<'w> {
         scoring: Option<&'w Scoring>,
     ) -> Window<'w> {
         let weights = documents.weights_from(docs.start / WINDOW * WINDOW);
-        Window { docs, documents, weights, scoring, sums: Vec::new(), steps: 0 }
+        Window { docs, documents, weights, scoring, sums: Vec::new(), cost: 0 }
     }
 
     /// The document ID of bit 0.
@@ -125,29 +126,31 @@ impl<'w> Window<'w> {
     /// Windows must be read in ascending order.
     pub(crate) fn read(&mut self, cursor: &mut Cursor<'_>) -> Marks {
         let (docs, weight, mut marks) = (self.docs.clone(), cursor.weight, [0; WORDS]);
-        self.steps += if matches!(cursor.kind, Kind::Term(..)) { TERM_STEPS } else { NODE_STEPS };
+        self.cost += if matches!(cursor.kind, Kind::Term(..)) { TERM_COST } else { NODE_COST };
         match &mut cursor.kind {
             Kind::Empty => {}
             Kind::All => {
                 marks = self.all();
-                docs.for_each(|doc| self.add(doc, |scoring, own| scoring.wildcard_score(own)));
+                docs.for_each(|doc| {
+                    self.add(doc, |scoring, weights| scoring.wildcard_score(weights))
+                });
             }
             Kind::Term(reader, fields, idf) => {
                 marks = self.read_term(reader, *fields, *idf, weight)
             }
             Kind::Tag(tagged, idf) => within(tagged, docs).for_each(|doc| {
-                self.steps += 1;
+                self.cost += 1;
                 mark(&mut marks, doc);
-                self.add(doc, |scoring, own| scoring.term_score(1.0, *idf, weight, own));
+                self.add(doc, |scoring, weights| scoring.term_score(1.0, *idf, weight, weights));
             }),
-            Kind::OneTag(doc, idf) if docs.contains(doc) => {
+            Kind::SingleDocTag(doc, idf) if docs.contains(doc) => {
                 mark(&mut marks, *doc);
-                self.add(*doc, |scoring, own| scoring.term_score(1.0, *idf, weight, own));
+                self.add(*doc, |scoring, weights| scoring.term_score(1.0, *idf, weight, weights));
             }
-            Kind::OneTag(..) => {}
+            Kind::SingleDocTag(..) => {}
             Kind::Docs(found) => within(found, docs).for_each(|doc| mark(&mut marks, doc)),
-            Kind::Column(source, Some(among)) => {
-                let matching = among.range(docs).filter(|doc| source.matches(*doc));
+            Kind::Column(source, Some(candidates)) => {
+                let matching = candidates.range(docs).filter(|doc| source.matches(*doc));
                 matching.for_each(|doc| mark(&mut marks, doc));
             }
             Kind::Column(Source::Numeric(field, range), None) => {
@@ -159,10 +162,10 @@ impl<'w> Window<'w> {
             Kind::Not(cursor) => {
                 let mut unscored = Window::new(docs, self.documents, None);
                 marks = intersect(self.all(), unscored.read(cursor).map(|word| !word));
-                self.steps += unscored.steps;
+                self.cost += unscored.cost;
             }
             Kind::Optional(cursor) => marks = union(self.read(cursor), self.all()),
-            Kind::And(..) | Kind::First(..) | Kind::Near(_) | Kind::Column(..) => {
+            Kind::And(..) | Kind::First(..) | Kind::VectorRange(_) | Kind::Column(..) => {
                 unreachable!("this cursor does not support windows")
             }
         }
@@ -176,13 +179,13 @@ impl<'w> Window<'w> {
         if reader.seek(self.docs.start).is_none_or(|doc| doc >= self.docs.end) {
             return [0; WORDS];
         }
-        let (mut found, mut count, mut steps) = ([(0, 0); WINDOW as usize], 0, 0);
-        reader.each(self.docs.clone(), fields, |brief| {
-            found[count % WINDOW as usize] = (brief.doc, brief.frequency);
-            count += usize::from(brief.matches_fields);
-            steps += 1;
+        let (mut found, mut count, mut cost) = ([(0, 0); WINDOW as usize], 0, 0);
+        reader.for_each_in(self.docs.clone(), fields, |posting| {
+            found[count % WINDOW as usize] = (posting.doc, posting.frequency);
+            count += usize::from(posting.matches_fields);
+            cost += 1;
         });
-        self.steps += steps;
+        self.cost += cost;
         let (found, mut marks) = (&found[..count], [0; WORDS]);
         let Some(scoring) = self.scoring.filter(|_| count > 0).copied() else {
             found.iter().for_each(|(doc, _)| mark(&mut marks, *doc));
@@ -259,12 +262,12 @@ fn mark(marks: &mut Marks, doc: u32) {
     marks[window_offset(doc) / 64] |= 1 << (doc % 64);
 }
 
-fn intersect(one: Marks, other: Marks) -> Marks {
-    std::array::from_fn(|word| one[word] & other[word])
+fn intersect(a: Marks, b: Marks) -> Marks {
+    std::array::from_fn(|word| a[word] & b[word])
 }
 
-fn union(one: Marks, other: Marks) -> Marks {
-    std::array::from_fn(|word| one[word] | other[word])
+fn union(a: Marks, b: Marks) -> Marks {
+    std::array::from_fn(|word| a[word] | b[word])
 }
 
 /// Iterates over the marked documents. Bit 0 is `base`.

@@ -3,7 +3,7 @@
 use super::lexer::Token;
 use super::parser::{Parser, unescape};
 use super::values::{not_a_number, option_error};
-use super::{Kind, Nearest, Node, Within};
+use super::{Kind, KnnClause, Node, VectorRange};
 use crate::arguments::parse;
 use crate::definition::{VectorAlgorithm, VectorOptions};
 use crate::error::{SearchError, text};
@@ -40,7 +40,7 @@ impl<'q> Parser<'q> {
                     attributes.phonetic.is_some()
                 }
                 b"yield_distance_as" | b"epsilon" | b"ef_runtime" => {
-                    let Kind::Within(within) = &mut node.kind else {
+                    let Kind::VectorRange(within) = &mut node.kind else {
                         return Err(invalid_attribute(name));
                     };
                     let options = self.vector_options(&within.field);
@@ -70,7 +70,7 @@ impl<'q> Parser<'q> {
 
     /// Parses `[KNN count @field $vector …]` after `=>`. Some options are valid only with a
     /// pre-filter.
-    pub(super) fn read_nearest(&mut self, is_filtered: bool) -> Result<Nearest, SearchError> {
+    pub(super) fn read_nearest(&mut self, is_filtered: bool) -> Result<KnnClause, SearchError> {
         self.expect(b'[')?;
         let items = self.items()?;
         let [(knn, at), count, (field, field_at), vector, rest @ ..] = &items[..] else {
@@ -93,21 +93,21 @@ impl<'q> Parser<'q> {
             return Err(self.error_at(*field_at));
         };
         let (param, vector) = self.vector(&field, *vector)?;
-        let mut nearest = Nearest {
+        let mut nearest = KnnClause {
             count: usize::try_from(count).unwrap_or(usize::MAX),
             vector,
             param,
-            candidates: None,
+            ef_runtime: None,
             distance_as: [b"__", &field[..], b"_score"].concat().into(),
             field: field.into(),
         };
         let options = self.vector_options(&nearest.field);
-        let mut given = KnnOptions { is_filtered, ..KnnOptions::default() };
+        let mut seen = KnnOptions { is_filtered, ..KnnOptions::default() };
         for pair in rest.chunks(2) {
             let [(name, _), (value, _)] = pair else {
                 return Err(self.error_at(self.lexer.at - 1));
             };
-            let is_known = nearest.set(&mut given, name, self.item_value(value)?, options)?;
+            let is_known = nearest.set(&mut seen, name, self.item_value(value)?, options)?;
             if !is_known {
                 return Err(option_error("Invalid option"));
             }
@@ -116,13 +116,13 @@ impl<'q> Parser<'q> {
             for (name, value) in self.pairs()? {
                 let value = self.item_value(value)?;
                 if !name.eq_ignore_ascii_case(b"weight")
-                    && !nearest.set(&mut given, name, value, options)?
+                    && !nearest.set(&mut seen, name, value, options)?
                 {
                     return Err(invalid_attribute(name));
                 }
             }
         }
-        given.check()?;
+        seen.check()?;
         self.check_distance_name(Some(&nearest.distance_as))?;
         Ok(nearest)
     }
@@ -162,7 +162,7 @@ struct KnnOptions {
     /// Whether `HYBRID_POLICY` selects brute force (`ADHOC_BF`).
     is_ad_hoc: Option<bool>,
     has_batch_size: bool,
-    has_candidates: bool,
+    has_ef_runtime: bool,
     distance_as: Option<Box<[u8]>>,
 }
 
@@ -174,10 +174,10 @@ impl KnnOptions {
         let irrelevant =
             |what: &str| option_error(&format!("'{what}' is irrelevant for 'ADHOC_BF' policy"));
         if (self.is_ad_hoc.is_some() || self.has_batch_size) && !self.is_filtered {
-            let why = "hybrid query attributes were sent for a non-hybrid query";
-            return Err(option_error(why));
+            let reason = "hybrid query attributes were sent for a non-hybrid query";
+            return Err(option_error(reason));
         }
-        match (is_ad_hoc, self.has_batch_size, self.has_candidates) {
+        match (is_ad_hoc, self.has_batch_size, self.has_ef_runtime) {
             (true, true, _) => Err(irrelevant("batch size")),
             (true, _, true) => Err(irrelevant("EF_RUNTIME")),
             _ => Ok(()),
@@ -185,11 +185,11 @@ impl KnnOptions {
     }
 }
 
-impl Nearest {
+impl KnnClause {
     /// Sets an option. Returns whether the name is known.
     fn set(
         &mut self,
-        given: &mut KnnOptions,
+        seen: &mut KnnOptions,
         name: &[u8],
         value: &[u8],
         options: Option<&VectorOptions>,
@@ -198,7 +198,7 @@ impl Nearest {
             || parse::<usize>(value).filter(|value| *value > 0).ok_or_else(invalid_option_value);
         let is_duplicate = match name.to_ascii_lowercase().as_slice() {
             b"as" | b"yield_distance_as" => {
-                if let Some(first) = given.distance_as.replace(value.into()) {
+                if let Some(first) = seen.distance_as.replace(value.into()) {
                     return Err(SearchError::new(format!(
                         "Distance field was specified twice for vector query: {} and {}",
                         text(&first),
@@ -212,27 +212,27 @@ impl Nearest {
                 if is_flat(options) {
                     return Err(option_error("Invalid option"));
                 }
-                self.candidates = Some(positive()?);
-                std::mem::replace(&mut given.has_candidates, true)
+                self.ef_runtime = Some(positive()?);
+                std::mem::replace(&mut seen.has_ef_runtime, true)
             }
             b"hybrid_policy" => {
                 let is_ad_hoc = match value.to_ascii_uppercase().as_slice() {
                     b"ADHOC_BF" => true,
                     b"BATCHES" => false,
-                    _ if given.is_filtered => {
+                    _ if seen.is_filtered => {
                         return Err(option_error("invalid hybrid policy was given"));
                     }
                     _ => false,
                 };
-                given.is_ad_hoc.replace(is_ad_hoc).is_some()
+                seen.is_ad_hoc.replace(is_ad_hoc).is_some()
             }
             b"batch_size" => {
                 positive()?;
-                std::mem::replace(&mut given.has_batch_size, true)
+                std::mem::replace(&mut seen.has_batch_size, true)
             }
             b"epsilon" => {
-                let why = "range query attributes were sent for a non-range query";
-                return Err(option_error(why));
+                let reason = "range query attributes were sent for a non-range query";
+                return Err(option_error(reason));
             }
             _ => return Ok(false),
         };
@@ -240,7 +240,7 @@ impl Nearest {
     }
 }
 
-impl Within {
+impl VectorRange {
     fn set(
         &mut self,
         name: &[u8],

@@ -21,7 +21,7 @@ pub(super) struct Expander<'d> {
     definition: &'d Definition,
     language: Language,
     /// Mask of the phonetic fields.
-    phonetic: u128,
+    phonetic_mask: u128,
 }
 
 impl<'d> Expander<'d> {
@@ -30,7 +30,7 @@ impl<'d> Expander<'d> {
             FieldKind::Text(options) if options.phonetic => Some(1 << options.bit),
             _ => None,
         });
-        Expander { definition, language, phonetic: bits.fold(0, |all, bit: u128| all | bit) }
+        Expander { definition, language, phonetic_mask: bits.fold(0, |all, bit: u128| all | bit) }
     }
 
     /// Expands all words under a node, except in phrases and under `-` or `~`.
@@ -42,14 +42,14 @@ impl<'d> Expander<'d> {
         use_phonetic: Option<bool>,
     ) -> Result<(), SearchError> {
         let use_phonetic = node.attributes.phonetic.or(use_phonetic);
-        let phonetic = self.phonetic & node.fields.unwrap_or(u128::MAX) != 0;
+        let is_phonetic = self.phonetic_mask & node.fields.unwrap_or(u128::MAX) != 0;
         match &mut node.kind {
             Kind::Word(word) => {
-                if use_phonetic == Some(true) && !phonetic {
+                if use_phonetic == Some(true) && !is_phonetic {
                     return Err(SearchError::new("field does not support phonetics"));
                 }
                 let word = std::mem::take(word);
-                let wants_phonetic = phonetic && use_phonetic != Some(false);
+                let wants_phonetic = is_phonetic && use_phonetic != Some(false);
                 node.kind = Kind::Expanded(Box::new(Expansion {
                     stem: self.language.stem(&word).into(),
                     groups: self.definition.synonyms.groups(&word),

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use super::{Attributes, Dialect, Expansion, Kind, Nearest, Node, Query, TagValue, Within};
+use super::{Attributes, Dialect, Expansion, Kind, KnnClause, Node, Query, TagValue, VectorRange};
 use crate::definition::{Definition, FieldKind};
 use crate::error::text;
 use crate::expand::Pattern;
@@ -59,15 +59,15 @@ impl Writer<'_> {
             Kind::All => self.line("<WILDCARD>"),
             Kind::Word(word) => self.word(node, &fields, word),
             Kind::Expanded(expansion) => {
-                let Expansion { word, stem, groups, phonetic_code: sound } = &**expansion;
+                let Expansion { word, stem, groups, phonetic_code: code } = &**expansion;
                 self.line(&format!("{fields}UNION {{"));
                 self.depth += 1;
                 self.word(node, &fields, word);
                 for group in groups {
                     self.line(&format!("{fields}~{}(expanded)", text(&group.name)));
                 }
-                if let Some(sound) = sound {
-                    self.line(&format!("{fields}<{sound}(expanded)"));
+                if let Some(code) = code {
+                    self.line(&format!("{fields}<{code}(expanded)"));
                 }
                 self.line(&format!("{fields}+{stem}(expanded)"));
                 if stem != word {
@@ -89,7 +89,7 @@ impl Writer<'_> {
             Kind::Not(node) => self.block(&format!("{fields}NOT{{"), [&**node], &close),
             Kind::Optional(node) => self.block(&format!("{fields}OPTIONAL{{"), [&**node], &close),
             Kind::Numeric(name, range) => {
-                let less = |with: bool| if with { "<=" } else { "<" };
+                let less = |inclusive: bool| if inclusive { "<=" } else { "<" };
                 self.line(&format!(
                     "NUMERIC {{{} {} @{} {} {}}}{attributes}",
                     number(range.min),
@@ -113,7 +113,7 @@ impl Writer<'_> {
             }
             Kind::Tag(name, values) => self.tags(&text(name), values, &close),
             Kind::Missing(name) => self.line(&format!("ISMISSING{{{}}}", text(name))),
-            Kind::Within(within) => self.line(&format!("VECTOR {{{within}}}{attributes}")),
+            Kind::VectorRange(within) => self.line(&format!("VECTOR {{{within}}}{attributes}")),
         }
     }
 
@@ -147,9 +147,9 @@ impl Writer<'_> {
 
     /// Formats the node's field restriction.
     fn fields(&self, node: &Node) -> String {
-        let Some(wanted) = node.fields else { return String::new() };
+        let Some(mask) = node.fields else { return String::new() };
         let names = self.definition.fields.iter().filter(|field| match &field.kind {
-            FieldKind::Text(options) => wanted >> options.bit & 1 != 0,
+            FieldKind::Text(options) => mask >> options.bit & 1 != 0,
             _ => false,
         });
         let names: Vec<_> = names.map(|field| text(&field.name)).collect();
@@ -190,25 +190,25 @@ impl std::fmt::Display for Pattern {
     }
 }
 
-impl std::fmt::Display for Nearest {
+impl std::fmt::Display for KnnClause {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Nearest { field, count, param, .. } = self;
+        let KnnClause { field, count, param, .. } = self;
         write!(
             f,
             "K={count} nearest vectors to `${}` in vector index associated with field @{}",
             text(param),
             text(field)
         )?;
-        if let Some(candidates) = self.candidates {
+        if let Some(candidates) = self.ef_runtime {
             write!(f, ", EF_RUNTIME = {candidates}")?;
         }
         write!(f, ", yields distance as `{}`", text(&self.distance_as))
     }
 }
 
-impl std::fmt::Display for Within {
+impl std::fmt::Display for VectorRange {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Within { field, radius, param, .. } = self;
+        let VectorRange { field, radius, param, .. } = self;
         write!(
             f,
             "Vectors that are within {radius} distance radius from `${}` in vector index associated \

@@ -61,15 +61,15 @@ impl Dialect {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PatternLimits {
     /// `MAXEXPANSIONS`: maximum number of terms or tags per pattern. Further matches are ignored.
-    pub words_max: usize,
+    pub expansions_max: usize,
     /// `MINPREFIX`: a shorter prefix, suffix or infix matches nothing. Wildcard patterns are
     /// exempt.
-    pub bytes_min: usize,
+    pub prefix_len_min: usize,
 }
 
 impl Default for PatternLimits {
     fn default() -> PatternLimits {
-        PatternLimits { words_max: 200, bytes_min: 2 }
+        PatternLimits { expansions_max: 200, prefix_len_min: 2 }
     }
 }
 
@@ -101,7 +101,7 @@ pub struct QueryOptions<'a> {
 pub struct Query {
     /// `None` if the query has only stop words.
     pub(crate) root: Option<Node>,
-    pub(crate) nearest: Option<Nearest>,
+    pub(crate) nearest: Option<KnnClause>,
     /// Default slop for nodes without a `$slop` attribute.
     pub(crate) slop: Option<u32>,
     pub(crate) in_order: bool,
@@ -167,13 +167,13 @@ impl Query {
 
 /// `=>[KNN …]`: the nearest neighbours among the matching documents.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Nearest {
+pub(crate) struct KnnClause {
     pub(crate) field: Box<[u8]>,
     pub(crate) count: usize,
     pub(crate) vector: Box<[u8]>,
     /// Name of the vector parameter.
     pub(crate) param: Box<[u8]>,
-    pub(crate) candidates: Option<usize>,
+    pub(crate) ef_runtime: Option<usize>,
     /// The distance's field name in the reply.
     pub(crate) distance_as: Box<[u8]>,
 }
@@ -211,12 +211,12 @@ pub(crate) enum Kind {
     Tag(Box<[u8]>, Vec<TagValue>),
     Missing(Box<[u8]>),
     /// `[VECTOR_RANGE …]`
-    Within(Within),
+    VectorRange(VectorRange),
 }
 
 /// A vector range query.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Within {
+pub(crate) struct VectorRange {
     pub(crate) field: Box<[u8]>,
     pub(crate) radius: f64,
     pub(crate) vector: Box<[u8]>,
@@ -290,7 +290,7 @@ impl Node {
 
     fn distance_names(&self, names: &mut Vec<Box<[u8]>>) {
         match &self.kind {
-            Kind::Within(within) => names.extend(within.distance_as.clone()),
+            Kind::VectorRange(within) => names.extend(within.distance_as.clone()),
             Kind::Phrase(nodes) | Kind::And(nodes) | Kind::Or(nodes) => {
                 nodes.iter().for_each(|node| node.distance_names(names));
             }

@@ -21,7 +21,7 @@ pub struct Subquery<'q> {
     pub kind: &'static str,
     /// The search term of a leaf.
     pub term: Option<String>,
-    whole: &'q Query,
+    root_query: &'q Query,
     /// `None` for the whole query.
     node: Option<&'q Node>,
 }
@@ -29,8 +29,8 @@ pub struct Subquery<'q> {
 impl Subquery<'_> {
     /// A standalone query for this subtree.
     pub fn query(&self) -> Arc<Query> {
-        let Some(node) = self.node else { return self.whole.clone().into() };
-        Query { root: Some(node.clone()), nearest: None, ..*self.whole }.into()
+        let Some(node) = self.node else { return self.root_query.clone().into() };
+        Query { root: Some(node.clone()), nearest: None, ..*self.root_query }.into()
     }
 }
 
@@ -40,7 +40,7 @@ impl Query {
         let mut subqueries = Vec::new();
         if self.nearest.is_some() || self.root.is_none() {
             let kind = if self.nearest.is_some() { "VECTOR" } else { "EMPTY" };
-            subqueries.push(Subquery { depth: 0, kind, term: None, whole: self, node: None });
+            subqueries.push(Subquery { depth: 0, kind, term: None, root_query: self, node: None });
         }
         let root = self.root.iter().filter(|root| self.nearest.is_none() || root.kind != Kind::All);
         root.for_each(|root| self.add_subqueries(root, subqueries.len(), &mut subqueries));
@@ -54,7 +54,7 @@ impl Query {
         subqueries: &mut Vec<Subquery<'q>>,
     ) {
         let (kind, term, children) = describe(&node.kind);
-        subqueries.push(Subquery { depth, kind, term, whole: self, node: Some(node) });
+        subqueries.push(Subquery { depth, kind, term, root_query: self, node: Some(node) });
         for node in children {
             if subqueries.len() < SUBQUERIES_MAX {
                 self.add_subqueries(node, depth + 1, subqueries);
@@ -75,12 +75,19 @@ fn describe(kind: &Kind) -> (&'static str, Option<String>, &[Node]) {
         Kind::Expanded(expansion) => ("TEXT", expansion.word.to_string()),
         Kind::Pattern(pattern) => ("TEXT", pattern.to_string()),
         Kind::Numeric(_, range) => ("NUMERIC", format!("{} - {}", range.min, range.max)),
-        Kind::Geo(_, at) => {
-            ("GEO", format!("{},{} - {} {}", at.longitude, at.latitude, at.radius, at.unit.name()))
-        }
+        Kind::Geo(_, circle) => (
+            "GEO",
+            format!(
+                "{},{} - {} {}",
+                circle.longitude,
+                circle.latitude,
+                circle.radius,
+                circle.unit.name()
+            ),
+        ),
         Kind::Shape(filter) => ("GEOSHAPE", text(&filter.field).into_owned()),
         Kind::Missing(field) => ("MISSING", text(field).into_owned()),
-        Kind::Within(within) => ("METRIC - VECTOR DISTANCE", text(&within.field).into_owned()),
+        Kind::VectorRange(within) => ("METRIC - VECTOR DISTANCE", text(&within.field).into_owned()),
         Kind::Tag(_, values) => {
             let tags = values.iter().take(TAGS_MAX).map(|value| match value {
                 TagValue::Tag(tag) => text(tag).into_owned(),

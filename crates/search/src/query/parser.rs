@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use super::expansion::Expander;
 use super::lexer::{Lexer, Text, Token};
-use super::{Dialect, Kind, NODES_MAX, Nearest, Node, Query, QueryOptions};
+use super::{Dialect, Kind, KnnClause, NODES_MAX, Node, Query, QueryOptions};
 use crate::definition::{Definition, FieldKind, Language};
 use crate::error::{SearchError, text};
 use crate::expand::Pattern;
@@ -30,7 +30,8 @@ pub(super) struct Parser<'q> {
     pub(super) shape_bytes: usize,
     /// Whether the last operand ended with attributes.
     has_attributes: bool,
-    /// Whether the parser is inside a field modifier. From dialect 2 on, these cannot be nested.
+    /// Whether the parser is inside a field modifier. From dialect 2 on, field modifiers cannot be
+    /// nested.
     is_in_field: bool,
 }
 
@@ -237,7 +238,7 @@ impl<'q> Parser<'q> {
             Token::Word(Text::Word(word))
                 if !self.is_first_dialect() && word.eq_ignore_ascii_case(b"ismissing") =>
             {
-                self.word_or_missing()?
+                self.word_or_ismissing()?
             }
             Token::Word(_) => self.words()?,
             Token::Starred(part, before, after) => {
@@ -359,7 +360,7 @@ impl<'q> Parser<'q> {
     }
 
     /// `ismissing(@name)`, or the word itself.
-    fn word_or_missing(&mut self) -> Result<Option<Node>, SearchError> {
+    fn word_or_ismissing(&mut self) -> Result<Option<Node>, SearchError> {
         let mut ahead = self.lexer.clone();
         if ahead.next().0 != Token::Punct(b'(') || !matches!(ahead.next().0, Token::Field(_)) {
             return self.words();
@@ -386,7 +387,7 @@ impl<'q> Parser<'q> {
             self.take();
             self.count_node()?;
             let value = self.value(word)?;
-            let one = match word {
+            let term = match word {
                 _ if self.options.language == Language::Chinese && !value.is_ascii() => {
                     self.chinese_word(value)?
                 }
@@ -394,7 +395,7 @@ impl<'q> Parser<'q> {
                 // A parameter is a single term, even if it contains separators.
                 Text::Param(_) => Some(Node::new(Kind::Word(self.lower(word)?.into()))),
             };
-            node = Node::and(node, one);
+            node = Node::and(node, term);
             if !self.is_first_dialect() {
                 break;
             }
@@ -406,8 +407,9 @@ impl<'q> Parser<'q> {
     fn chinese_word(&mut self, word: &[u8]) -> Result<Option<Node>, SearchError> {
         let mut node = self.phrase(word)?;
         let groups = self.definition.synonyms.groups(&self.lower(Text::Word(word))?);
-        let others: BTreeSet<_> = groups.iter().flat_map(|group| group.words.iter()).collect();
-        for other in others {
+        let alternatives: BTreeSet<_> =
+            groups.iter().flat_map(|group| group.words.iter()).collect();
+        for other in alternatives {
             if !self.options.verbatim && other.as_bytes() != word {
                 node = Node::or(node, self.phrase(other.as_bytes())?);
             }
@@ -468,7 +470,7 @@ impl<'q> Parser<'q> {
     }
 
     /// Parses an optional `=>[KNN …]`.
-    fn nearest(&mut self, is_filtered: bool) -> Result<Option<Nearest>, SearchError> {
+    fn nearest(&mut self, is_filtered: bool) -> Result<Option<KnnClause>, SearchError> {
         if self.peek() != Token::Arrow || !self.nearest_follows() || self.is_first_dialect() {
             return Ok(None);
         }
@@ -496,7 +498,7 @@ pub(super) fn unescape(name: &[u8]) -> Vec<u8> {
     out
 }
 
-/// The text of a token that has one.
+/// The token's text, if any.
 fn text_of(token: Token<'_>) -> Option<&[u8]> {
     match token {
         Token::Word(text)

@@ -59,7 +59,7 @@ fn each_word_of_a_tag_can_be_a_parameter() {
 }
 
 #[test]
-fn a_vector_has_the_length_of_the_field() {
+fn query_vector_size_must_match_field() {
     assert_eq!(
         explain(2, "*=>[KNN 3 @v $a]"),
         "(error) Error parsing vector similarity query: query vector blob size (3) does not match \
@@ -149,7 +149,7 @@ fn query_stack_and_memory_are_bounded() {
 
 proptest::proptest! {
     #[test]
-    fn no_query_makes_the_parser_panic(
+    fn parser_never_panics(
         parts in proptest::collection::vec(
             proptest::sample::select(vec![
                 "a", "the", "hello", " ", "|", "(", ")", "-", "~", "@t", "@n", "@g", ":", "[", "]", "{", "}",

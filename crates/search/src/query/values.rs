@@ -2,7 +2,7 @@
 
 use super::lexer::Token;
 use super::parser::Parser;
-use super::{Kind, Node, SHAPE_BYTES_MAX, ShapeFilter, TAGS_MAX, TagValue, Within};
+use super::{Kind, Node, SHAPE_BYTES_MAX, ShapeFilter, TAGS_MAX, TagValue, VectorRange};
 use crate::arguments::parse;
 use crate::definition::{FieldKind, VectorOptions};
 use crate::error::{SearchError, text};
@@ -34,8 +34,8 @@ impl<'q> Parser<'q> {
                 let (param, vector) = self.vector(&name, (vector, at))?;
                 let epsilon = None;
                 let within =
-                    Within { field: name, radius, vector, param, epsilon, distance_as: None };
-                Ok(Node::new(Kind::Within(within)))
+                    VectorRange { field: name, radius, vector, param, epsilon, distance_as: None };
+                Ok(Node::new(Kind::VectorRange(within)))
             }
             [one] if self.options.dialect != super::Dialect::One => {
                 let value = self.number(one)?;
@@ -43,7 +43,7 @@ impl<'q> Parser<'q> {
             }
             [(word, _), shape]
                 if self.options.dialect != super::Dialect::One
-                    && let Some(relation) = Relation::named(word) =>
+                    && let Some(relation) = Relation::from_name(word) =>
             {
                 self.shape(name, relation, shape)
             }
@@ -89,8 +89,9 @@ impl<'q> Parser<'q> {
             Some(FieldKind::Shape(surface)) => *surface,
             _ => Surface::Flat,
         };
-        let shape = Shape::parse(wkt, surface)
-            .map_err(|why| SearchError::new(format!("Error querying geoshape index: {why}")))?;
+        let shape = Shape::parse(wkt, surface).map_err(|reason| {
+            SearchError::new(format!("Error querying geoshape index: {reason}"))
+        })?;
         let filter = ShapeFilter { field, relation, shape: shape.into(), wkt: wkt.into() };
         Ok(Node::new(Kind::Shape(filter.into())))
     }
@@ -227,7 +228,7 @@ impl<'q> Parser<'q> {
             let tag = self.tag()?;
             match &tag {
                 TagValue::Pattern(_) => self.count_node()?,
-                // A parameter may be end-user input, so an empty one is not an error.
+                // A parameter may be end-user input, so an empty value is not an error.
                 TagValue::Tag(tag) if tag.is_empty() && !is_param => self.check_empty(&[name])?,
                 TagValue::Tag(_) => {}
             }
@@ -361,11 +362,11 @@ pub(super) fn not_a_number(value: &[u8], name: &[u8]) -> SearchError {
     ))
 }
 
-pub(super) fn vector_error(why: impl AsRef<str>) -> SearchError {
-    SearchError::new(format!("Error parsing vector similarity query: {}", why.as_ref()))
+pub(super) fn vector_error(reason: impl AsRef<str>) -> SearchError {
+    SearchError::new(format!("Error parsing vector similarity query: {}", reason.as_ref()))
 }
 
 /// The error for an unknown or inapplicable vector search option.
-pub(super) fn option_error(why: &str) -> SearchError {
-    SearchError::new(format!("Error parsing vector similarity parameters: {why}"))
+pub(super) fn option_error(reason: &str) -> SearchError {
+    SearchError::new(format!("Error parsing vector similarity parameters: {reason}"))
 }

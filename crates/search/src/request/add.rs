@@ -22,7 +22,7 @@ pub struct AddRequest<'a> {
 }
 
 impl<'a> AddRequest<'a> {
-    /// Whether it has an `IF`, which reads the document.
+    /// Whether the request has an `IF` condition, which reads the document.
     pub fn has_condition(&self) -> bool {
         self.condition.is_some()
     }
@@ -77,8 +77,7 @@ impl<'a> AddRequest<'a> {
         Ok(request)
     }
 
-    /// Whether `IF` allows replacing an existing document. False if a value that it needs is
-    /// missing.
+    /// Whether `IF` allows replacing an existing document. False if a referenced value is missing.
     ///
     /// # Errors
     /// If the condition is not a valid expression over schema fields, or fails to evaluate.

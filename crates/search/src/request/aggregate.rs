@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::options::{OptionsParser, RequestOptions, Settings, query, unknown};
+use super::options::{OptionsParser, RequestOptions, Settings, query, unknown_argument};
 use crate::aggregate::{Aggregation, next_step};
 use crate::arguments::Arguments;
 use crate::definition::Definition;
@@ -55,12 +55,12 @@ impl AggregateRequest {
             if let Some(step) = next_step(&mut rest) {
                 // Redis accepts query options only before the first step other than `LIMIT` or
                 // `SORTBY`.
-                is_past_options |= !["LIMIT", "SORTBY"].iter().any(|one| is_keyword(word, one));
+                is_past_options |= !["LIMIT", "SORTBY"].iter().any(|name| is_keyword(word, name));
                 steps.extend_from_slice(step);
             } else if rest.consume("WITHCURSOR") {
                 cursor = Some(read_cursor(&mut rest)?);
             } else if let Some(word) =
-                ["RETURN", "SUMMARIZE", "HIGHLIGHT"].iter().find(|one| is_keyword(word, one))
+                ["RETURN", "SUMMARIZE", "HIGHLIGHT"].iter().find(|name| is_keyword(word, name))
             {
                 return Err(SearchError::new(format!("{word} is not supported on FT.AGGREGATE")));
             } else if !is_past_options && rest.consume("ADDSCORES") {
@@ -68,7 +68,7 @@ impl AggregateRequest {
             } else if !(reader.read_anywhere(&mut rest)?
                 || !is_past_options && reader.read(&mut rest)?)
             {
-                return Err(unknown(arguments, &rest));
+                return Err(unknown_argument(arguments, &rest));
             }
         }
         let (query, options) = reader.finish(query_text)?;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::aggregate::{AggregateRequest, CursorOptions, read_cursor};
-use super::options::{OptionsParser, RequestOptions, Settings, unknown};
+use super::options::{OptionsParser, RequestOptions, Settings, unknown_argument};
 use super::search::{SearchRequest, SortBy};
 use crate::aggregate::{Aggregation, next_step};
 use crate::arguments::{Arguments, OUT_OF_BOUNDS, parse};
@@ -11,7 +11,7 @@ use crate::definition::{Definition, FieldKind, Metric, VectorOptions};
 use crate::error::{SearchError, text};
 use crate::excerpt::Excerpts;
 use crate::fusion::Fusion;
-use crate::query::{Dialect, Kind, Nearest, Query, Within};
+use crate::query::{Dialect, Kind, KnnClause, Query, VectorRange};
 use crate::value::Value;
 
 /// Default for both `K` and the number of returned rows.
@@ -46,7 +46,7 @@ pub struct Candidate {
     pub score: f64,
     /// One value per input column of the pipeline.
     pub values: Vec<Value>,
-    /// `LOAD *`: all its fields.
+    /// `LOAD *`: all fields of the document.
     pub fields: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
@@ -56,7 +56,7 @@ struct VsimClause<'a> {
     field: &'a [u8],
     vector: &'a [u8],
     count: Option<usize>,
-    candidates: Option<usize>,
+    ef_runtime: Option<usize>,
     radius: Option<f64>,
     epsilon: Option<f64>,
     filter: Option<&'a [u8]>,
@@ -94,7 +94,7 @@ impl HybridRequest {
         let mut tail = Tail::default();
         while !rest.is_empty() {
             if !tail.read(&mut rest)? && !reader.read_anywhere(&mut rest)? {
-                return Err(unknown(arguments, &rest));
+                return Err(unknown_argument(arguments, &rest));
             }
         }
         let score_names = [text_as, vsim.score_as, tail.score_as];
@@ -128,7 +128,7 @@ impl HybridRequest {
     /// Keeps the top candidates of each search, which may come from several nodes.
     pub fn keep_best(&self, found: &mut [Vec<Candidate>; 2]) {
         for (found, request) in found.iter_mut().zip([&self.text, &self.vector]) {
-            found.sort_by(|one, other| other.score.total_cmp(&one.score));
+            found.sort_by(|a, b| b.score.total_cmp(&a.score));
             found.truncate(request.count);
         }
     }
@@ -146,9 +146,10 @@ impl HybridRequest {
         };
         let [text_as, vector_as, fused_as] = self.score_names.each_ref().map(Option::as_deref);
         let (mut fused, mut positions) = (Vec::<Candidate>::new(), BTreeMap::new());
-        for (order, (is_text, name)) in found.into_iter().zip([(true, text_as), (false, vector_as)])
+        for (ranking, (is_text, name)) in
+            found.into_iter().zip([(true, text_as), (false, vector_as)])
         {
-            for (rank, mut candidate) in order.into_iter().enumerate() {
+            for (rank, mut candidate) in ranking.into_iter().enumerate() {
                 let score = std::mem::take(&mut candidate.score);
                 let position = *positions.entry(candidate.key.clone()).or_insert(fused.len());
                 if position == fused.len() {
@@ -161,7 +162,7 @@ impl HybridRequest {
                 set(&mut fused[position].values, name, score.into());
             }
         }
-        fused.sort_by(|one, other| other.score.total_cmp(&one.score));
+        fused.sort_by(|a, b| b.score.total_cmp(&a.score));
         for Candidate { values, score, .. } in &mut fused {
             set(values, Some(SCORE), (*score).into());
             set(values, fused_as, (*score).into());
@@ -253,7 +254,7 @@ impl<'a> VsimClause<'a> {
             vsim.read_method(method, &mut Arguments::new(rest.list(method)?))?;
         }
         loop {
-            // Another `FILTER` is a step.
+            // A second `FILTER` is a pipeline step.
             if vsim.filter.is_none() && rest.consume("FILTER") {
                 vsim.filter = Some(read_filter(rest)?);
             } else if rest.consume("YIELD_SCORE_AS") {
@@ -268,7 +269,7 @@ impl<'a> VsimClause<'a> {
         while let Some(word) = list.next() {
             match (method, word.to_ascii_uppercase().as_slice()) {
                 ("KNN", b"K") => self.count = Some(list.positive("K")?),
-                ("KNN", b"EF_RUNTIME") => self.candidates = Some(list.positive("EF_RUNTIME")?),
+                ("KNN", b"EF_RUNTIME") => self.ef_runtime = Some(list.positive("EF_RUNTIME")?),
                 // Ignored: each master returns the full K.
                 ("KNN", b"SHARD_K_RATIO") => drop(list.positive::<f64>("SHARD_K_RATIO")?),
                 ("RANGE", b"RADIUS") => self.radius = Some(list.number("RADIUS")?),
@@ -307,7 +308,7 @@ impl<'a> VsimClause<'a> {
         let mut count = window;
         if let Some(radius) = self.radius {
             let (epsilon, distance_as) = (self.epsilon, Some(distance_as));
-            query.add_filter(Kind::Within(Within {
+            query.add_filter(Kind::VectorRange(VectorRange {
                 field,
                 radius,
                 vector,
@@ -317,8 +318,9 @@ impl<'a> VsimClause<'a> {
             }));
         } else {
             count = count.min(self.count.unwrap_or(DEFAULT_COUNT));
-            let candidates = self.candidates;
-            query.nearest = Some(Nearest { field, count, vector, param, candidates, distance_as });
+            let ef_runtime = self.ef_runtime;
+            query.nearest =
+                Some(KnnClause { field, count, vector, param, ef_runtime, distance_as });
         }
         let sort_by = Some(SortBy { name: DISTANCE.into(), descending: false });
         Ok((SearchRequest { sort_by, ..search(query, options, count) }, metric))
@@ -418,7 +420,7 @@ mod tests {
             let mut found = [texts.to_vec(), vectors.to_vec()];
             request.keep_best(&mut found);
             let fused = request.fuse(found);
-            let keys: Vec<u8> = fused.iter().map(|one| one.key[0]).collect();
+            let keys: Vec<u8> = fused.iter().map(|a| a.key[0]).collect();
             assert_eq!((&*keys, fused[0].score), (want.as_bytes(), best), "{options}");
         }
     }

@@ -192,7 +192,7 @@ impl<'a> OptionsParser<'a> {
         } else if arguments.consume("SCORER") {
             let name = arguments.value("SCORER")?;
             let unknown = || SearchError::new(format!("No such scorer {}", text(name)));
-            self.options.scorer = Scorer::named(name).ok_or_else(unknown)?;
+            self.options.scorer = Scorer::from_name(name).ok_or_else(unknown)?;
         } else if arguments.consume("EXPANDER") {
             // Clients pass an unknown name to disable expansion.
             let known = [&b"DEFAULT"[..], b"SBSTEM", b"SYNONYM", b"PHONETIC"];
@@ -275,7 +275,7 @@ pub(super) fn query<'a>(arguments: &mut Arguments<'a>) -> Result<&'a [u8], Searc
 }
 
 /// The error for an unknown argument.
-pub(super) fn unknown(all: &[&[u8]], rest: &Arguments<'_>) -> SearchError {
+pub(super) fn unknown_argument(all: &[&[u8]], rest: &Arguments<'_>) -> SearchError {
     let position = all.len() - rest.len();
     let word = text(all[position]);
     SearchError::new(format!("Unknown argument `{word}` at position {position} for <main>"))

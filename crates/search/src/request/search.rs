@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::options::{OptionsParser, RequestOptions, Settings, query, unknown};
+use super::options::{OptionsParser, RequestOptions, Settings, query, unknown_argument};
 use crate::arguments::{Arguments, parse};
 use crate::definition::Definition;
 use crate::error::{SearchError, text};
@@ -73,7 +73,7 @@ impl SearchRequest {
         let mut parsed = SearchOnlyOptions::default();
         while !rest.is_empty() {
             if !parsed.read(&mut rest, definition, settings)? && !reader.read(&mut rest)? {
-                return Err(unknown(arguments, &rest));
+                return Err(unknown_argument(arguments, &rest));
             }
         }
         let (mut query, mut options) = reader.finish(query_text)?;
@@ -232,7 +232,7 @@ fn numeric_filter(arguments: &mut Arguments<'_>) -> Result<Kind, SearchError> {
 /// `GEOFILTER field longitude latitude radius unit`
 fn geo_filter(arguments: &mut Arguments<'_>) -> Result<Kind, SearchError> {
     let [name, longitude, latitude, radius, unit] = arguments.take("GEOFILTER")?;
-    let number = |arg: &[u8], of: &str| Arguments::new(&[arg]).number::<f64>(of);
+    let number = |arg: &[u8], label: &str| Arguments::new(&[arg]).number::<f64>(label);
     let longitude = number(longitude, "<lon>")?;
     let latitude = number(latitude, "<lat>")?;
     let radius = number(radius, "<radius>")?;

@@ -22,7 +22,7 @@ fn aggregate(arguments: &str) -> Result<AggregateRequest, SearchError> {
 }
 
 /// The keys of the matching documents, in order.
-fn found(bench: &Bench, arguments: &str) -> String {
+fn matching_keys(bench: &Bench, arguments: &str) -> String {
     let definition = bench.index.definition();
     let request = SearchRequest::parse(&words(arguments), definition, &Settings::default());
     let request = request.unwrap();
@@ -60,13 +60,13 @@ fn options_filter_documents() {
         ("hello INFIELDS 0", "ab"),
         ("$word PARAMS 2 word world DIALECT 2", "a"),
     ] {
-        assert_eq!(found(&bench, options), want, "{options}");
+        assert_eq!(matching_keys(&bench, options), want, "{options}");
     }
 }
 
 /// As in Redis 8.
 #[test]
-fn scores_can_be_kept_below_one() {
+fn normalizing_scorers_cap_scores_at_one() {
     let mut bench = Bench::new("SCHEMA t TEXT");
     for (key, text) in [("a", "fox"), ("b", "fox fox dog dog"), ("c", "dog")] {
         bench.set(key, &format!("t={text}")).unwrap();
@@ -94,8 +94,8 @@ fn payloads_are_scored_by_hamming_distance() {
     for (key, payload) in [("a", "aaaa"), ("b", "aaab"), ("c", "aaa"), ("d", "aabb")] {
         bench.set(key, &format!("t=x|p={payload}")).unwrap();
     }
-    assert_eq!(found(&bench, "x SCORER HAMMING PAYLOAD aabb LIMIT 0 3"), "dba");
-    assert_eq!(found(&bench, "x SCORER HAMMING"), "abcd");
+    assert_eq!(matching_keys(&bench, "x SCORER HAMMING PAYLOAD aabb LIMIT 0 3"), "dba");
+    assert_eq!(matching_keys(&bench, "x SCORER HAMMING"), "abcd");
 }
 
 #[test]
@@ -211,7 +211,7 @@ fn field_options_are_applied() {
     assert!(parse("RETURN 0").options.no_content);
     // Global options are the defaults for per-field options.
     let excerpts = parse("SUMMARIZE LEN 1 HIGHLIGHT FIELDS 1 t TAGS [ ]").excerpts;
-    let summary = Some(Summary { words: 1, ..Summary::default() });
+    let summary = Some(Summary { fragment_words: 1, ..Summary::default() });
     let tags = Some(Tags { open: b"["[..].into(), close: b"]"[..].into() });
     assert_eq!(excerpts.for_field(b"t"), Some(Excerpt { tags, summary }));
     assert_eq!(excerpts.for_field(b"n"), None);

@@ -30,7 +30,7 @@ pub(crate) struct ShapeField {
 
 fn box_key(bounds: &Bounds) -> [[u64; 3]; 2] {
     // The R-tree treats positive and negative zero as equal.
-    [bounds.lower(), bounds.upper()].map(|corner| corner.map(|one| (one + 0.0).to_bits()))
+    [bounds.lower(), bounds.upper()].map(|corner| corner.map(|coord| (coord + 0.0).to_bits()))
 }
 
 fn size_of_shape(shape: &Shape) -> usize {
@@ -76,7 +76,7 @@ impl ShapeField {
         if relation != Relation::Disjoint {
             for found in near.by_ref().take(COLLECTED_MAX) {
                 let bounds = Bounds::from_corners(found.lower(), found.upper());
-                self.by_box.get(&box_key(&bounds)).iter().for_each(|own| own.add_to(&mut docs));
+                self.by_box.get(&box_key(&bounds)).iter().for_each(|set| set.add_to(&mut docs));
                 *budget = budget.saturating_sub(1);
             }
         }

@@ -34,7 +34,7 @@ pub(crate) enum Relation {
 }
 
 impl Relation {
-    pub(crate) fn named(name: &[u8]) -> Option<Relation> {
+    pub(crate) fn from_name(name: &[u8]) -> Option<Relation> {
         Some(match name.to_ascii_uppercase().as_slice() {
             b"CONTAINS" => Relation::Contains,
             b"WITHIN" => Relation::Within,
@@ -149,7 +149,7 @@ impl Shape {
         Ok(())
     }
 
-    /// Returns the point, if the shape is one.
+    /// Returns the coordinates if the shape is a point.
     fn point(&self) -> Option<Point> {
         if let [point] = self.rings[0][..] { Some(point) } else { None }
     }
@@ -190,8 +190,8 @@ impl Shape {
     }
 
     fn locate(&self, point: Point) -> Regions {
-        if let Some(own) = self.point() {
-            let inside = is_same_point(own, point);
+        if let Some(vertex) = self.point() {
+            let inside = is_same_point(vertex, point);
             return Regions { inside, border: false, outside: !inside };
         }
         let near = self.edges_near((point, point));
@@ -208,8 +208,8 @@ impl Shape {
         Regions { inside, border: false, outside: !inside }
     }
 
-    /// Whether the boundaries of two polygons may touch. Usually one polygon is small and they do
-    /// not.
+    /// Whether the boundaries of two polygons may touch. Usually false, since one of the polygons
+    /// is typically small.
     fn may_touch(&self, other: &Shape) -> bool {
         other.has_edges_in(&self.bounds) && self.has_edges_in(&other.bounds)
     }
@@ -255,13 +255,13 @@ impl Shape {
             return false;
         }
         let may_touch = self.may_touch(other);
-        let own = self.classify_boundary(other, may_touch);
-        if own.outside {
+        let regions = self.classify_boundary(other, may_touch);
+        if regions.outside {
             return false;
         }
-        // It may cover a hole of the other one, or fill one exactly.
-        let others = other.classify_boundary(self, may_touch);
-        !others.inside && (own.inside || !others.outside)
+        // This polygon may cover or exactly fill a hole of `other`.
+        let other_regions = other.classify_boundary(self, may_touch);
+        !other_regions.inside && (regions.inside || !other_regions.outside)
     }
 
     fn intersects(&self, other: &Shape) -> bool {
@@ -271,8 +271,8 @@ impl Shape {
             (_, Some(point)) => !self.locate(point).outside,
             (None, None) => {
                 let may_touch = self.may_touch(other);
-                let own = self.classify_boundary(other, may_touch);
-                own.inside || own.border || other.classify_boundary(self, may_touch).inside
+                let regions = self.classify_boundary(other, may_touch);
+                regions.inside || regions.border || other.classify_boundary(self, may_touch).inside
             }
         }
     }

@@ -49,8 +49,8 @@ fn tolerance(points: &[Point]) -> f64 {
         * points
             .as_flattened()
             .iter()
-            .map(|one| one.abs())
-            .fold(0.0, |max, one| if one > max { one } else { max })
+            .map(|coord| coord.abs())
+            .fold(0.0, |max, coord| if coord > max { coord } else { max })
 }
 
 pub(super) fn is_same_point(a: Point, b: Point) -> bool {
@@ -92,7 +92,7 @@ impl Surface {
     pub(super) fn midpoint(self, (from, to): Edge) -> Point {
         let sum = plus(from, to);
         let divisor = if self == Surface::Flat { 2.0 } else { length(sum) };
-        sum.map(|one| one / divisor)
+        sum.map(|coord| coord / divisor)
     }
 
     /// An edge's bounding box, padded by the tolerance.
@@ -115,7 +115,7 @@ impl Surface {
         dot(left, minus(point, from)) / length(left)
     }
 
-    /// 1 for a point to the left of the line through an edge, -1 for one to the right, 0 for one on it.
+    /// Returns 1 if the point is left of the edge's line, -1 if right, and 0 if collinear.
     fn side(self, edge: Edge, point: Point) -> i8 {
         let (left, tolerance) =
             (self.signed_distance(edge, point), tolerance(&[edge.0, edge.1, point]));
@@ -133,13 +133,13 @@ impl Surface {
     }
 
     /// Whether two edges cross, away from their ends.
-    pub(super) fn cross(self, one: Edge, other: Edge) -> bool {
-        let side = self.side(one, other.0);
+    pub(super) fn cross(self, edge: Edge, other: Edge) -> bool {
+        let side = self.side(edge, other.0);
         // The signs also rule out the great circles' antipodal intersection.
         side != 0
-            && self.side(one, other.1) == -side
-            && self.side(other, one.1) == side
-            && self.side(other, one.0) == -side
+            && self.side(edge, other.1) == -side
+            && self.side(other, edge.1) == side
+            && self.side(other, edge.0) == -side
     }
 
     /// Whether the edge crosses a ray cast due north from the point.
@@ -157,13 +157,13 @@ impl Surface {
     /// Whether a ring encloses the north pole. A ring that separates the poles encloses the nearer
     /// one.
     pub(super) fn encloses_north(self, ring: &[Point]) -> bool {
-        let (mut turned, mut height) = (0.0, 0.0);
+        let (mut winding, mut height) = (0.0, 0.0);
         for pair in ring.windows(2).filter(|_| self == Surface::Spherical) {
             let (from, to) = (pair[0], pair[1]);
             let turn = cross(from, to)[2].atan2(from[0] * to[0] + from[1] * to[1]);
-            turned += turn;
+            winding += turn;
             height += turn * (from[2] + to[2]);
         }
-        f64::abs(turned) > std::f64::consts::PI && height / turned > 0.0
+        f64::abs(winding) > std::f64::consts::PI && height / winding > 0.0
     }
 }

@@ -12,7 +12,7 @@ fn shape(text: &str, surface: Surface) -> Shape {
     Shape::parse(text.as_bytes(), surface).unwrap()
 }
 
-/// Whether the first is within the second, and whether they intersect.
+/// Returns whether the first shape is within the second, and whether the shapes intersect.
 fn relate(one: &str, other: &str, surface: Surface) -> (bool, bool) {
     let (one, other) = (shape(one, surface), shape(other, surface));
     assert_eq!(one.intersects(&other), other.intersects(&one));

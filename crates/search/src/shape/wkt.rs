@@ -11,7 +11,7 @@ const POINTS_MAX: usize = 20_000;
 /// # Errors
 /// If the text is invalid.
 pub(super) fn read(text: &[u8], surface: Surface) -> Result<Vec<Vec<Point>>, &'static str> {
-    let mut reader = Reader { rest: text, surface, points: 0 };
+    let mut reader = Reader { rest: text, surface, point_count: 0 };
     let kind = reader.word();
     let rings = if kind.eq_ignore_ascii_case(b"POINT") {
         reader.expect(b'(')?;
@@ -29,7 +29,7 @@ pub(super) fn read(text: &[u8], surface: Surface) -> Result<Vec<Vec<Point>>, &'s
 struct Reader<'t> {
     rest: &'t [u8],
     surface: Surface,
-    points: usize,
+    point_count: usize,
 }
 
 impl<'t> Reader<'t> {
@@ -68,8 +68,8 @@ impl<'t> Reader<'t> {
     }
 
     fn point(&mut self) -> Result<Point, &'static str> {
-        self.points += 1;
-        if self.points > POINTS_MAX {
+        self.point_count += 1;
+        if self.point_count > POINTS_MAX {
             return Err("invalid geometry: Geometry has more than 20000 points");
         }
         let (Some(x), Some(y)) = (parse(self.word()), parse(self.word())) else {
@@ -82,7 +82,7 @@ impl<'t> Reader<'t> {
     fn ring(&mut self) -> Result<Vec<Point>, &'static str> {
         let mut ring = self.list(Reader::point)?;
         let first = ring[0];
-        ring.dedup_by(|one, before| is_same_point(*one, *before));
+        ring.dedup_by(|point, previous| is_same_point(*point, *previous));
         while ring.pop_if(|last| is_same_point(*last, first)).is_some() {}
         if ring.len() < 3 {
             return Err("invalid geometry: Geometry has too few points");

@@ -27,7 +27,7 @@ pub struct SpellCheck {
     /// `DIALECT`
     pub dialect: Dialect,
     /// `FULLSCOREINFO`: scores are document counts instead of fractions.
-    pub counts_documents: bool,
+    pub full_score_info: bool,
     distance: u8,
     include: Vec<Box<[u8]>>,
     exclude: Vec<Box<[u8]>>,
@@ -56,19 +56,19 @@ impl Misspelled {
         let total = shards.iter().map(|(documents, _)| documents).sum::<u64>().max(1) as f64;
         let mut by_word: BTreeMap<usize, Vec<(u64, &Misspelled)>> = BTreeMap::new();
         for (documents, words) in &shards {
-            words.iter().for_each(|one| {
-                by_word.entry(one.words_after).or_default().push((*documents, one))
+            words.iter().for_each(|report| {
+                by_word.entry(report.words_after).or_default().push((*documents, report))
             });
         }
         let merge = |reports: Vec<(u64, &Misspelled)>| {
             let mut counts: BTreeMap<&[u8], f64> = BTreeMap::new();
-            for (documents, one) in &reports {
-                for (fraction, word) in &one.suggestions {
+            for (documents, report) in &reports {
+                for (fraction, word) in &report.suggestions {
                     *counts.entry(word).or_default() += (fraction * *documents as f64).round();
                 }
             }
-            let each = counts.into_iter().map(|(word, count)| (count / total, word.into()));
-            let mut suggestions = each.collect();
+            let scored = counts.into_iter().map(|(word, count)| (count / total, word.into()));
+            let mut suggestions = scored.collect();
             keep_best(&mut suggestions);
             Misspelled {
                 suggestions,
@@ -97,7 +97,7 @@ impl SpellCheck {
         let query = rest.next().ok_or(SearchError::new("No query string provided"))?;
         let mut check = SpellCheck {
             dialect: settings.dialect,
-            counts_documents: false,
+            full_score_info: false,
             distance: 1,
             include: Vec::new(),
             exclude: Vec::new(),
@@ -113,8 +113,8 @@ impl SpellCheck {
                 let distance = parse(rest.next().ok_or(SearchError::new(missing))?);
                 let invalid =
                     "bad distance given, distance must be a natural number between 1 to 4";
-                let fits = distance.filter(|distance| (1..=4).contains(distance));
-                check.distance = fits.ok_or(SearchError::new(invalid))?;
+                let valid = distance.filter(|distance| (1..=4).contains(distance));
+                check.distance = valid.ok_or(SearchError::new(invalid))?;
             } else if rest.consume("TERMS") {
                 let missing =
                     |_| SearchError::new("TERM arg is given but no TERM params comes after");
@@ -138,7 +138,7 @@ impl SpellCheck {
                 check.dialect =
                     parse(number).and_then(Dialect::new).ok_or(SearchError::new(invalid))?;
             } else if rest.consume("FULLSCOREINFO") {
-                check.counts_documents = true;
+                check.full_score_info = true;
             } else {
                 // Redis ignores unknown arguments.
                 rest.next();
@@ -260,8 +260,8 @@ impl SpellCheck {
 fn keep_best(suggestions: &mut Vec<(f64, Box<[u8]>)>) {
     suggestions.sort_by(|a, b| b.0.total_cmp(&a.0).then_with(|| a.1.cmp(&b.1)));
     // Custom dictionaries may duplicate the index's terms.
-    let mut known = std::collections::BTreeSet::new();
-    suggestions.retain(|(_, word)| known.insert(word.clone()));
+    let mut seen = std::collections::BTreeSet::new();
+    suggestions.retain(|(_, word)| seen.insert(word.clone()));
     suggestions.truncate(SUGGESTIONS_MAX);
 }
 

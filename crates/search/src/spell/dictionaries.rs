@@ -34,8 +34,8 @@ impl Dictionaries {
         let Some(dictionary) = self.by_name.get_mut(name) else { return 0 };
         let before = dictionary.len();
         for word in words {
-            if let Some(number) = dictionary.find(word) {
-                dictionary.remove(number);
+            if let Some(id) = dictionary.find(word) {
+                dictionary.remove(id);
             }
         }
         before - dictionary.len()

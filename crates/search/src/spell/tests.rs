@@ -42,7 +42,7 @@ fn check(arguments: &str, budget: u32) -> Result<String, SearchError> {
 }
 
 #[test]
-fn similar_words_are_suggested_by_their_frequency() {
+fn suggestions_are_ranked_by_frequency() {
     for (arguments, want) in [
         ("hello", ""),
         ("helo", "helo hello:0.33 held:0.11 hell:0.11 help:0.11"),

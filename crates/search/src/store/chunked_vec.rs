@@ -57,7 +57,7 @@ impl<T> ChunkedVec<T> {
         self.get_mut(index).expect("the vector was grown to this index")
     }
 
-    /// Sets an item, treating items past the end as `implicit`. Those use no memory.
+    /// Sets an item. Items past the end have the value `implicit` and use no memory.
     pub(crate) fn set_sparse(&mut self, index: u32, item: T, implicit: T)
     where
         T: Copy + PartialEq,

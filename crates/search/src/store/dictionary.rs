@@ -33,21 +33,21 @@ impl Dictionary {
     }
 
     /// Like `text`, as a shared pointer.
-    pub(crate) fn shared(&self, id: u32) -> &Arc<[u8]> {
-        self.texts.shared(id)
+    pub(crate) fn text_arc(&self, id: u32) -> &Arc<[u8]> {
+        self.texts.text_arc(id)
     }
 
     /// Interns a string. Returns its ID and whether it is new.
     pub(crate) fn find_or_add(
         &mut self,
         text: &[u8],
-        shared: impl FnOnce() -> Arc<[u8]>,
+        make_arc: impl FnOnce() -> Arc<[u8]>,
     ) -> (u32, bool) {
         if let Some(id) = self.texts.find(text) {
             return (id, false);
         }
         let position = self.order.find(|&other| self.texts.text(other) < text);
-        let id = self.texts.add(shared());
+        let id = self.texts.add(make_arc());
         self.order.insert(position, id);
         (id, true)
     }

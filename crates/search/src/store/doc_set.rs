@@ -15,9 +15,9 @@ impl DocSet {
     pub(crate) fn insert(&mut self, doc: u32) {
         match self {
             DocSet::Empty => *self = DocSet::One(doc),
-            DocSet::One(one) if *one == doc => {}
-            DocSet::One(one) => {
-                let both = RoaringBitmap::from_iter([*one, doc]);
+            DocSet::One(id) if *id == doc => {}
+            DocSet::One(id) => {
+                let both = RoaringBitmap::from_iter([*id, doc]);
                 *self = DocSet::Many(Box::new(both));
             }
             DocSet::Many(docs) => drop(docs.insert(doc)),
@@ -26,7 +26,7 @@ impl DocSet {
 
     pub(crate) fn remove(&mut self, doc: u32) {
         match self {
-            DocSet::One(one) if *one == doc => *self = DocSet::Empty,
+            DocSet::One(id) if *id == doc => *self = DocSet::Empty,
             DocSet::Many(docs) => {
                 docs.remove(doc);
                 if docs.len() == 1 {
@@ -49,11 +49,11 @@ impl DocSet {
         *self == DocSet::Empty
     }
 
-    /// Adds its documents to a bitmap.
+    /// Adds the set's documents to a bitmap.
     pub(crate) fn add_to(&self, docs: &mut RoaringBitmap) {
         match self {
             DocSet::Empty => {}
-            DocSet::One(one) => drop(docs.insert(*one)),
+            DocSet::One(id) => drop(docs.insert(*id)),
             DocSet::Many(many) => *docs |= &**many,
         }
     }

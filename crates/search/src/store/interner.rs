@@ -48,11 +48,11 @@ impl Interner {
 
     /// The string for an ID, which must be in use.
     pub(crate) fn text(&self, id: u32) -> &[u8] {
-        self.shared(id)
+        self.text_arc(id)
     }
 
     /// Like `text`, as a shared pointer.
-    pub(crate) fn shared(&self, id: u32) -> &Arc<[u8]> {
+    pub(crate) fn text_arc(&self, id: u32) -> &Arc<[u8]> {
         self.texts[id].as_ref().expect("the ID is in use")
     }
 

@@ -49,14 +49,14 @@ impl<T: Copy> Sorted<T> {
     /// nearby results.
     pub(crate) fn find_from(&self, from: Position, is_before: impl Fn(&T) -> bool) -> Position {
         let items = self.chunks.get(from.chunk).map_or(&[][..], |chunk| &chunk[from.index..]);
-        let (mut passed, mut step) = (0, 1);
-        while passed < items.len() {
-            let end = (passed + step).min(items.len());
+        let (mut start, mut step) = (0, 1);
+        while start < items.len() {
+            let end = (start + step).min(items.len());
             if !is_before(&items[end - 1]) {
-                let index = from.index + passed + items[passed..end - 1].partition_point(is_before);
+                let index = from.index + start + items[start..end - 1].partition_point(is_before);
                 return Position { index, ..from };
             }
-            (passed, step) = (end, step * 4);
+            (start, step) = (end, step * 4);
         }
         self.find(is_before)
     }
@@ -176,7 +176,7 @@ mod tests {
         sorted.insert(sorted.find(|&other| other < item), item);
     }
 
-    fn measured(sorted: &Sorted<u32>) -> usize {
+    fn measured_bytes(sorted: &Sorted<u32>) -> usize {
         vec_bytes(&sorted.chunks) + sorted.chunks.iter().map(vec_bytes).sum::<usize>()
     }
 
@@ -185,7 +185,7 @@ mod tests {
         let mut sorted = Sorted::default();
         (0..10_000).for_each(|item| add(&mut sorted, item));
         assert_eq!(sorted.chunks.len(), 10_000usize.div_ceil(CHUNK_MAX));
-        assert_eq!(sorted.heap_bytes(), measured(&sorted));
+        assert_eq!(sorted.heap_bytes(), measured_bytes(&sorted));
     }
 
     proptest! {
@@ -210,7 +210,7 @@ mod tests {
             }
             prop_assert_eq!(sorted.rank(middle), model.range(..1500).count());
             prop_assert!(sorted.iter_from(middle).eq(model.range(1500..).copied()));
-            prop_assert_eq!(sorted.heap_bytes(), measured(&sorted));
+            prop_assert_eq!(sorted.heap_bytes(), measured_bytes(&sorted));
         }
     }
 }

@@ -42,8 +42,9 @@ fn bulk_index_matches_sequential_index() {
     let numbers =
         batches.into_iter().flat_map(|some| bulk.index.insert_batch(some, &ReverseRunner));
     assert_eq!(numbers.map(|number| number.is_some()).collect::<Vec<_>>(), fits);
-    let figures =
-        |index: &Index| (index.len(), index.terms(), index.records(), index.sizes().postings);
+    let figures = |index: &Index| {
+        (index.len(), index.term_count(), index.record_count(), index.sizes().postings)
+    };
     assert_eq!(figures(&bulk.index), figures(&single.index));
     for query in [
         "run",

@@ -45,7 +45,7 @@ fn sizes_are_exact() {
             let mut index = Index::new(Definition::parse(&words(schema)).unwrap(), 1);
             let mut hash = Hash::default();
             for n in 0..documents {
-                // Twenty words, of which few are frequent and many rare.
+                // Twenty words with a skewed frequency distribution.
                 let word = |k: u64| {
                     let mixed = (n * 20 + k).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 33;
                     format!("word{}", 20_000 / (1 + mixed % 20_000))

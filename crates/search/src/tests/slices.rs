@@ -17,7 +17,7 @@ fn results_are_independent_of_budget() {
 }
 
 /// Runs a query to completion, applying changes between its time slices.
-fn search_while(
+fn search_during_writes(
     bench: &mut Bench,
     query: &str,
     budget: u32,
@@ -40,7 +40,7 @@ fn search_while(
 }
 
 #[test]
-fn each_document_is_found_once_while_all_change() {
+fn documents_match_once_despite_concurrent_updates() {
     for query in [
         "word",
         "*",
@@ -59,7 +59,7 @@ fn each_document_is_found_once_while_all_change() {
         for n in 0..100 {
             bench.delete(&format!("d{n}"));
         }
-        let found = search_while(&mut bench, query, 20, |bench, step| {
+        let found = search_during_writes(&mut bench, query, 20, |bench, step| {
             for n in 0..40 {
                 let n = 100 + (step * 37 + n * 7) % 200;
                 bench.set(&format!("d{n}"), &format!("t=word then{step}")).unwrap();

@@ -24,13 +24,13 @@ const QUERIES: [&str; 15] = [
      | @g:{only} | @n:[1 1] | @n:[2 2] | @n:[3 3] | @n:[4 4] | @n:[5 5] | @n:[6 6] | @n:[7 7] | @n:[8 8] | (red sun)",
 ];
 
-fn mixed(number: u64) -> u64 {
+fn mix_bits(number: u64) -> u64 {
     number.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 37
 }
 
 fn hash(number: u64, round: u64) -> Hash {
     const WORDS: [&str; 7] = ["red", "red", "sea", "sun", "runs", "running", "other"];
-    let any = |of: u64| mixed(mixed(number * 32 + of) + round);
+    let any = |of: u64| mix_bits(mix_bits(number * 32 + of) + round);
     let words = |from: u64| -> Vec<_> {
         (from..=from + any(from) % 6).map(|at| WORDS[any(at + 1) as usize % 7]).collect()
     };
@@ -49,7 +49,7 @@ fn locator(number: u64) -> Locator {
 }
 
 /// An index with updated and deleted documents, and their IDs.
-fn filled() -> (Bench, Vec<Option<DocId>>) {
+fn populated_index() -> (Bench, Vec<Option<DocId>>) {
     let mut bench = Bench::new("SCHEMA t TEXT u TEXT WEIGHT 2 g TAG n NUMERIC INDEXMISSING");
     let put = |number| bench.index.put(None, locator(number), &hash(number, 0)).ok();
     let mut numbers: Vec<_> = (0..DOCUMENTS).map(put).collect();
@@ -59,7 +59,7 @@ fn filled() -> (Bench, Vec<Option<DocId>>) {
 
 fn change(index: &mut Index, numbers: &mut [Option<DocId>], round: u64) {
     for number in
-        (0..DOCUMENTS).filter(|number| mixed(number + round * DOCUMENTS).is_multiple_of(13))
+        (0..DOCUMENTS).filter(|number| mix_bits(number + round * DOCUMENTS).is_multiple_of(13))
     {
         let known = numbers[number as usize].take();
         if number.is_multiple_of(3) {
@@ -88,7 +88,7 @@ fn all_rows(bench: &Bench, mut run: Run) -> Batch {
 
 #[test]
 fn windows_give_the_same_rows_and_scores() {
-    let (bench, _) = filled();
+    let (bench, _) = populated_index();
     for (query, is_partitioned) in QUERIES.iter().flat_map(|query| [(query, false), (query, true)])
     {
         let want = all_rows(&bench, begin(&bench, query, &[b"n"], is_partitioned));
@@ -108,7 +108,7 @@ fn windows_give_the_same_rows_and_scores() {
 
 #[test]
 fn top_k_matches_full_sort() {
-    let (bench, _) = filled();
+    let (bench, _) = populated_index();
     let orders: [fn() -> Hits; 4] = [
         || Hits::by_score(3, 10),
         || Hits::by_score(0, 0),
@@ -131,7 +131,7 @@ fn top_k_matches_full_sort() {
 #[test]
 fn windows_read_the_initial_snapshot() {
     for query in ["*", "red", "red -sea"] {
-        let (mut bench, mut numbers) = filled();
+        let (mut bench, mut numbers) = populated_index();
         let found = |batch: Batch| batch.rows.iter().map(|row| row.0).collect::<Vec<_>>();
         let want = found(all_rows(&bench, begin(&bench, query, &[], false)));
         let (mut run, mut batch, mut round) =

@@ -91,11 +91,11 @@ impl Analysis {
 
     /// The document's highest term frequency.
     pub(crate) fn frequency_max(&self, options: IndexOptions) -> u32 {
-        let each = self
+        let frequencies = self
             .occurrences
             .chunk_by(is_same_term)
             .map(|group| posting(0, group, options).frequency);
-        each.max().unwrap_or(0)
+        frequencies.max().unwrap_or(0)
     }
 
     /// The document's term IDs in this range, once per occurrence.
@@ -104,7 +104,7 @@ impl Analysis {
         kind: TermKind,
         terms: &Range<u32>,
     ) -> impl Iterator<Item = u32> + use<'_> {
-        self.within(kind, terms).iter().map(|occurrences| occurrences.term)
+        self.in_term_range(kind, terms).iter().map(|occurrence| occurrence.term)
     }
 
     /// Calls `visit` with the ID, posting and positions of each term in this range.
@@ -115,29 +115,29 @@ impl Analysis {
         positions: &mut Vec<u32>,
         mut visit: impl FnMut(u32, Posting, &[u32]),
     ) {
-        for group in self.within(kind, terms).chunk_by(is_same_term) {
+        for group in self.in_term_range(kind, terms).chunk_by(is_same_term) {
             positions.clear();
             if !options.no_offsets {
-                positions.extend(group.iter().map(|occurrences| occurrences.position));
+                positions.extend(group.iter().map(|occurrence| occurrence.position));
             }
             visit(group[0].term, posting(doc, group, options), positions);
         }
     }
 
-    fn within(&self, kind: TermKind, terms: &Range<u32>) -> &[Occurrence] {
+    fn in_term_range(&self, kind: TermKind, terms: &Range<u32>) -> &[Occurrence] {
         let lower_bound =
-            |term| self.occurrences.partition_point(|one| (one.kind, one.term) < (kind, term));
+            |term| self.occurrences.partition_point(|item| (item.kind, item.term) < (kind, term));
         &self.occurrences[lower_bound(terms.start)..lower_bound(terms.end)]
     }
 }
 
-fn is_same_term(one: &Occurrence, other: &Occurrence) -> bool {
-    (one.kind, one.term) == (other.kind, other.term)
+fn is_same_term(a: &Occurrence, b: &Occurrence) -> bool {
+    (a.kind, a.term) == (b.kind, b.term)
 }
 
 fn posting(doc: u32, group: &[Occurrence], options: IndexOptions) -> Posting {
-    let frequency = group.iter().fold(0, |sum: u32, found| sum.saturating_add(found.frequency));
-    let fields = group.iter().fold(0, |fields, found| fields | 1 << found.field);
+    let frequency = group.iter().fold(0, |sum: u32, item| sum.saturating_add(item.frequency));
+    let fields = group.iter().fold(0, |fields, item| fields | 1 << item.field);
     Posting {
         doc,
         frequency: if options.no_frequencies { 1 } else { frequency },

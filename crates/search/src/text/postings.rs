@@ -100,8 +100,8 @@ impl Postings {
         self.len
     }
 
-    /// Prefetch stages for [`insert`](Postings::insert). Each reads what the previous one fetched,
-    /// so run each stage over many terms at once.
+    /// Prefetch stages for [`insert`](Postings::insert). Each stage reads the memory fetched by the
+    /// previous stage, so run a stage over many terms at once.
     pub(crate) const PREFETCHES: [fn(&Postings); 3] = [
         |postings| prefetch((&raw const *postings).cast()),
         |postings| {
@@ -125,14 +125,14 @@ impl Postings {
         }
         let entry = Entry { posting, positions: &encoded };
         let before = vec_bytes(&self.blocks);
-        let changed = if self.blocks.last().is_some_and(|last| last.last >= posting.doc) {
+        let bytes_delta = if self.blocks.last().is_some_and(|last| last.last >= posting.doc) {
             let at = self.blocks.partition_point(|block| block.last < posting.doc);
             self.insert_out_of_order(at, entry)
         } else {
             match self.blocks.last_mut() {
                 Some(block) if block.count < BLOCK_MAX => block.push(entry),
                 last => {
-                    let full = last.map_or(0, Block::shrink);
+                    let shrink_delta = last.map_or(0, Block::shrink);
                     // Most terms are rare and need only one block.
                     if self.blocks.is_empty() {
                         self.blocks.reserve_exact(1);
@@ -140,11 +140,11 @@ impl Postings {
                     let block = Block::from_entries(&[entry]);
                     let added = vec_bytes(&block.bytes) as isize;
                     self.blocks.push(block);
-                    full + added
+                    shrink_delta + added
                 }
             }
         };
-        changed + vec_bytes(&self.blocks) as isize - before as isize
+        bytes_delta + vec_bytes(&self.blocks) as isize - before as isize
     }
 
     /// Inserts out of order, as needed for a reused document ID.
@@ -284,21 +284,21 @@ impl<'i> Reader<'i> {
         None
     }
 
-    /// Calls `each` for the postings in `docs` and advances past them. `field_mask` selects the
+    /// Calls `visit` for the postings in `docs` and advances past them. `field_mask` selects the
     /// fields.
     #[inline]
-    pub(crate) fn each(
+    pub(crate) fn for_each_in(
         &mut self,
         docs: Range<u32>,
         field_mask: u128,
-        mut each: impl FnMut(CompactPosting),
+        mut visit: impl FnMut(CompactPosting),
     ) {
         self.seek(docs.start);
         while let (Some(entry), Some(first)) = (self.current, self.first) {
             if entry.posting.doc >= docs.end {
                 return;
             }
-            each(entry.posting.compact(field_mask));
+            visit(entry.posting.compact(field_mask));
             let (mut rest, mut last, template) =
                 (self.rest, entry.posting.doc, first.compact(field_mask));
             while !rest.is_empty() {
@@ -312,7 +312,7 @@ impl<'i> Reader<'i> {
                     self.rest = before;
                     return;
                 }
-                each(compact);
+                visit(compact);
                 last = compact.doc;
             }
             self.blocks = &self.blocks[1..];
@@ -330,7 +330,7 @@ impl<'i> Reader<'i> {
     }
 }
 
-/// Decodes an entry. `first` is the block's first posting, unless that is being decoded.
+/// Decodes an entry. `first` is the block's first posting, or `None` for the first entry itself.
 #[inline(always)]
 fn read_entry<'b>(input: &mut &'b [u8], last: u32, first: Option<Posting>) -> Entry<'b> {
     let head = read_varint(input);
@@ -364,7 +364,7 @@ fn read_short(
     let &[head, frequency, fields, fourth] = input.first_chunk()?;
     let is_same = u64::from(head) & SAME_AS_FIRST != 0;
     let next = select_unpredictable(is_same, frequency, fourth);
-    // The lowest bit of the fields indicates that more follow.
+    // The lowest bit of `fields` is a continuation flag.
     let shape = select_unpredictable(is_same, 0, frequency | fields | fields << 7);
     if (head | shape | next) >= 0x80 {
         return None;
@@ -403,7 +403,7 @@ fn write_entry(out: &mut Vec<u8>, last: u32, first: Option<Posting>, entry: Entr
 #[inline]
 fn read_varint(input: &mut &[u8]) -> u64 {
     match input.split_first() {
-        // Nearly all are small.
+        // Fast path: nearly all varints are one byte.
         Some((&byte, rest)) if byte < 0x80 => {
             *input = rest;
             byte.into()
@@ -496,7 +496,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn ranges_of_documents_have_the_same_postings(
+        fn range_reads_return_the_same_postings(
             docs in prop::collection::vec((1u32..40, 0usize..8, 0u32..4, 0u32..150), 1..400),
             width in 1u32..700,
             wanted in prop::sample::select(vec![1, 2, 64, 1 << 70, u128::MAX]),
@@ -511,7 +511,7 @@ mod tests {
             }
             let (mut reader, mut found) = (postings.reader(), Vec::new());
             for first in (0..=doc).step_by(width as usize) {
-                reader.each(first..first + width, wanted, |compact| found.push(compact));
+                reader.for_each_in(first..first + width, wanted, |compact| found.push(compact));
             }
             prop_assert!(found.into_iter().eq(all(&postings).into_iter().map(|(posting, _)| posting.compact(wanted))));
         }
@@ -524,7 +524,7 @@ mod tests {
         ) {
             let (mut postings, mut model, mut bytes) = (Postings::default(), BTreeMap::new(), 0);
             for (doc, frequency, fields, count) in docs {
-                // Most postings of a block look alike.
+                // Most postings in a block share their frequency and fields.
                 let fields = if frequency == 1 { 1 } else { fields };
                 let posting = Posting { doc, frequency, fields };
                 let positions: Vec<u32> = (0..count as u32).map(|n| n * 200 + doc % 7).collect();

@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_english_words_are_found() {
+    fn default_list_contains_english_words() {
         let words = StopWords::default();
         for word in ENGLISH {
             assert!(words.contains(word), "{word}");

@@ -7,7 +7,7 @@ const WORD_BYTES_MAX: usize = 128;
 
 /// Whether this byte separates words unless escaped.
 ///
-/// Unlike Redis, which joins the words around a line break, this treats it as a separator.
+/// A line break is a separator, unlike in Redis, which joins the surrounding words.
 pub(crate) fn is_separator(byte: u8) -> bool {
     byte.is_ascii_control()
         || byte == b' '
@@ -15,13 +15,13 @@ pub(crate) fn is_separator(byte: u8) -> bool {
 }
 
 /// Whether this is a Chinese character.
-fn is_han(letter: char) -> bool {
-    matches!(letter, '\u{3400}'..='\u{9fff}' | '\u{f900}'..='\u{faff}' | '\u{20000}'..='\u{3ffff}')
+fn is_han(ch: char) -> bool {
+    matches!(ch, '\u{3400}'..='\u{9fff}' | '\u{f900}'..='\u{faff}' | '\u{20000}'..='\u{3ffff}')
 }
 
 /// Whether this is non-ASCII punctuation, such as the Chinese comma.
-fn is_non_ascii_punctuation(letter: char) -> bool {
-    !letter.is_ascii() && !letter.is_alphanumeric()
+fn is_non_ascii_punctuation(ch: char) -> bool {
+    !ch.is_ascii() && !ch.is_alphanumeric()
 }
 
 /// Splits text into lowercase words.
@@ -78,39 +78,39 @@ impl<'t> Tokenizer<'t> {
 }
 
 /// End offset of the text's first word.
-fn word_end(letters: &str, is_chinese: bool) -> usize {
-    let (text, mut at) = (letters.as_bytes(), 0);
-    let ends = |letter: char| is_han(letter) || is_non_ascii_punctuation(letter);
-    while let Some(&byte) = text.get(at) {
+fn word_end(input: &str, is_chinese: bool) -> usize {
+    let (bytes, mut at) = (input.as_bytes(), 0);
+    let ends_word = |ch: char| is_han(ch) || is_non_ascii_punctuation(ch);
+    while let Some(&byte) = bytes.get(at) {
         match byte {
-            b'\\' if text.get(at + 1).is_some_and(u8::is_ascii) => at += 2,
+            b'\\' if bytes.get(at + 1).is_some_and(u8::is_ascii) => at += 2,
             _ if is_separator(byte) => break,
-            _ if is_chinese && letters.get(at..).is_some_and(|rest| rest.starts_with(ends)) => {
+            _ if is_chinese && input.get(at..).is_some_and(|rest| rest.starts_with(ends_word)) => {
                 break;
             }
             _ => at += 1,
         }
     }
-    at.min(text.len())
+    at.min(bytes.len())
 }
 
 /// Lowercases, unescapes and truncates a word.
 pub(crate) fn normalize(word: &str, out: &mut String) {
     out.clear();
     let mut escaped = false;
-    for letter in word.chars() {
-        if letter == '\\' && !escaped {
+    for ch in word.chars() {
+        if ch == '\\' && !escaped {
             escaped = true;
             continue;
         }
         escaped = false;
-        if out.len() + letter.len_utf8() > WORD_BYTES_MAX {
+        if out.len() + ch.len_utf8() > WORD_BYTES_MAX {
             break;
         }
-        if letter.is_ascii() {
-            out.push(letter.to_ascii_lowercase());
+        if ch.is_ascii() {
+            out.push(ch.to_ascii_lowercase());
         } else {
-            out.extend(letter.to_lowercase());
+            out.extend(ch.to_lowercase());
         }
     }
 }
@@ -124,8 +124,8 @@ mod tests {
         std::iter::from_fn(|| words.next().map(str::to_owned)).collect()
     }
 
-    /// Matches Redis Stack, except for line breaks and non-ASCII letters, which it leaves
-    /// unchanged.
+    /// Matches Redis Stack, except that Redis neither splits at line breaks nor lowercases
+    /// non-ASCII letters.
     #[test]
     fn tokens_match_redis() {
         for (text, want) in [

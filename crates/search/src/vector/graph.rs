@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use slotward_hnsw::{self as hnsw, Links, LinksMut, Neighbour, Rows, Target, Walk};
+use slotward_hnsw::{self as hnsw, GraphSearch, Links, LinksMut, Neighbour, Rows, Target};
 use slotward_types::prefetch;
 
 /// The highest layer.
@@ -16,7 +16,7 @@ const BUILD_BEAM_DIVISOR: usize = 12;
 
 /// Distances between rows.
 pub(super) trait Space {
-    fn between(&self, a: u32, b: u32) -> f64;
+    fn row_distance(&self, a: u32, b: u32) -> f64;
     /// A search target for this row's vector.
     fn target_at(&self, row: u32) -> Box<dyn Target + '_>;
 }
@@ -47,7 +47,7 @@ pub(crate) struct Placement {
 struct Neighbours {
     found: Vec<Neighbour>,
     /// The candidates selected for linking.
-    chosen: Vec<Neighbour>,
+    selected: Vec<Neighbour>,
 }
 
 impl Placement {
@@ -79,7 +79,7 @@ impl Graph {
         accept: impl FnMut(u32) -> bool,
     ) -> Vec<Neighbour> {
         let Some(entry) = self.entry else { return Vec::new() };
-        let mut walk = Walk::new(self, target, entry);
+        let mut walk = GraphSearch::new(self, target, entry);
         walk.distance_budget = *visit_budget;
         for layer in (1..=self.level(entry)).rev() {
             walk.search_layer(layer, beam_width / SEARCH_BEAM_DIVISOR + 1, |_| true);
@@ -103,15 +103,15 @@ impl Graph {
         let Some(entry) = self.entry else { return placement };
         let layers = self.shared_layers(row);
         let target = space.target_at(row);
-        let mut walk = Walk::new(self, &*target, entry);
+        let mut walk = GraphSearch::new(self, &*target, entry);
         for layer in (layers..=self.level(entry)).rev() {
             walk.search_layer(layer, candidates / BUILD_BEAM_DIVISOR + 1, |_| true);
         }
         for layer in (0..layers).rev() {
             let found = walk.search_layer(layer, candidates, |_| true);
-            let chosen =
-                hnsw::select_neighbours(&found, self.links_max, |a, b| space.between(a, b));
-            placement.layers.push(Neighbours { chosen, found });
+            let selected =
+                hnsw::select_neighbours(&found, self.links_max, |a, b| space.row_distance(a, b));
+            placement.layers.push(Neighbours { selected, found });
         }
         placement.layers.reverse();
         placement
@@ -139,8 +139,8 @@ impl Graph {
         }
         self.upper[row as usize] = lists;
         for (layer, neighbours) in placement.layers.iter().enumerate() {
-            hnsw::connect(self, row, layer, &neighbours.chosen, &neighbours.found, |_, a, b| {
-                space.between(a, b)
+            hnsw::connect(self, row, layer, &neighbours.selected, &neighbours.found, |_, a, b| {
+                space.row_distance(a, b)
             });
         }
         if self.entry.is_none_or(|entry| level > self.level(entry)) {
@@ -162,7 +162,7 @@ impl Graph {
     /// Removes a row and reconnects its neighbours.
     pub(super) fn remove(&mut self, row: u32, space: &(impl Space + ?Sized)) {
         for layer in 0..=self.level(row) {
-            hnsw::disconnect(self, row, layer, |_, a, b| space.between(a, b));
+            hnsw::disconnect(self, row, layer, |_, a, b| space.row_distance(a, b));
         }
         let lists = std::mem::take(&mut self.upper[row as usize]);
         let links: usize = lists.iter().map(Vec::capacity).sum();
@@ -240,7 +240,7 @@ impl LinksMut for Graph {
 
     fn remove_one_way(&mut self, from: u32, to: u32, layer: usize) {
         let at = self.links(from, layer).iter().position(|link| *link == to);
-        let at = at.expect("links go both ways");
+        let at = at.expect("links are bidirectional");
         match layer.checked_sub(1) {
             None => {
                 let links = self.base.row_mut(from as usize);

@@ -5,7 +5,7 @@
 //! missed. Linking can be parallelized: [`VectorField::place`] is read-only, and
 //! [`VectorField::link_at`] is short.
 //!
-//! A JSON document can have several vectors. Its distance is that of the nearest one.
+//! A JSON document can have several vectors. The nearest vector determines the document's distance.
 
 mod graph;
 mod number;
@@ -78,8 +78,8 @@ impl VectorField {
     }
 
     /// Encodes numbers in the field's element type.
-    pub(crate) fn encode(&self, numbers: &[f64]) -> Vec<u8> {
-        self.vectors.encode(numbers)
+    pub(crate) fn encode(&self, id_bytes: &[f64]) -> Vec<u8> {
+        self.vectors.encode(id_bytes)
     }
 
     fn row(&self, doc: u32) -> Option<u32> {
@@ -170,8 +170,8 @@ impl VectorField {
 
     /// Links one pending vector. Returns whether there was one.
     pub(crate) fn link(&mut self) -> bool {
-        let placed = self.unlinked.first().and_then(|row| self.place(*row));
-        placed.is_some_and(|placed| self.link_at(&placed))
+        let pending = self.unlinked.first().and_then(|row| self.place(*row));
+        pending.is_some_and(|pending| self.link_at(&pending))
     }
 
     /// Finds a row's neighbours, if it is still unlinked.
@@ -186,10 +186,10 @@ impl VectorField {
         &mut self,
         PendingLink { placement: place, removals }: &PendingLink,
     ) -> bool {
-        let is_unchanged = |near: &Neighbour| {
-            self.docs[near.node as usize] != NO_DOC
-                && !self.unlinked.contains(&near.node)
-                && self.vectors.between(place.row, near.node) == near.distance
+        let is_unchanged = |hit: &Neighbour| {
+            self.docs[hit.node as usize] != NO_DOC
+                && !self.unlinked.contains(&hit.node)
+                && self.vectors.row_distance(place.row, hit.node) == hit.distance
         };
         // After a removal, a candidate row may be unused or hold a different vector.
         let is_valid = *removals == self.removals || place.candidates().all(is_unchanged);
@@ -212,10 +212,10 @@ impl VectorField {
     /// Heap usage in bytes.
     pub(crate) fn heap_bytes(&self) -> usize {
         let graph = self.graph.as_ref().map_or(0, Graph::heap_bytes);
-        let numbers = vec_bytes(&self.docs) + vec_bytes(&self.rows) + vec_bytes(&self.free);
+        let id_bytes = vec_bytes(&self.docs) + vec_bytes(&self.rows) + vec_bytes(&self.free);
         // Including node overhead, a set entry takes 8 bytes and a map entry about 48.
         self.vectors.heap_bytes()
-            + numbers
+            + id_bytes
             + graph
             + self.unlinked.len() * 8
             + self.extra_rows.len() * 48

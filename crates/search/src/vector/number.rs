@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn sums_of_the_longest_vectors_of_bytes_are_exact() {
+    fn byte_kernels_are_exact_at_max_dimensions() {
         let most = 32_768.0 * 255.0 * 255.0;
         assert_eq!(u8::dot(&[255; 32_768], &[255; 32_768]), most);
         assert_eq!(i8::square(&i8::read(&[0x80; 32_768]), &[127; 32_768]), most);
@@ -256,15 +256,15 @@ mod tests {
 
     proptest! {
         #[test]
-        fn sums_are_right(pairs in prop::collection::vec((-1f64..1.0, -1f64..1.0), 1..200)) {
-            fn check<N: Number>(pairs: &[(f64, f64)], within: f64) {
+        fn kernels_match_scalar_reference(pairs in prop::collection::vec((-1f64..1.0, -1f64..1.0), 1..200)) {
+            fn check<N: Number>(pairs: &[(f64, f64)], tolerance: f64) {
                 let (a, b): (Vec<f64>, Vec<f64>) = pairs.iter().copied().unzip();
                 let [a, b] = [a, b].map(|all| all.into_iter().map(N::from_f64).collect::<Vec<N>>());
                 let dot: f64 = pairs.iter().map(|(a, b)| a * b).sum();
                 let square: f64 = pairs.iter().map(|(a, b)| (a - b).powi(2)).sum();
-                let within = within * pairs.len() as f64;
-                assert!((N::dot(&a, &b) - dot).abs() < within);
-                assert!((N::square(&a, &b) - square).abs() < within);
+                let tolerance = tolerance * pairs.len() as f64;
+                assert!((N::dot(&a, &b) - dot).abs() < tolerance);
+                assert!((N::square(&a, &b) - square).abs() < tolerance);
             }
             check::<f64>(&pairs, 1e-12);
             check::<f32>(&pairs, 1e-6);

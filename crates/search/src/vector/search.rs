@@ -18,7 +18,7 @@ pub(crate) enum SearchGoal {
     Nearest {
         count: usize,
         /// The query's `EF_RUNTIME`, if given.
-        candidates: Option<usize>,
+        ef_runtime: Option<usize>,
     },
     /// All vectors within a radius.
     Within { radius: f64, epsilon: Option<f64> },
@@ -46,7 +46,7 @@ impl DocFilter {
 pub(crate) struct VectorSearch {
     vector: Box<[u8]>,
     goal: SearchGoal,
-    accepted: DocFilter,
+    filter: DocFilter,
     found: BinaryHeap<VectorHit>,
     /// Multi-vector documents already visited, so that each is returned once.
     seen: RoaringBitmap,
@@ -82,10 +82,10 @@ enum ResumeAt {
 
 impl VectorSearch {
     /// `vector` must have the field's dimensions.
-    pub(crate) fn new(vector: &[u8], goal: SearchGoal, accepted: DocFilter) -> VectorSearch {
+    pub(crate) fn new(vector: &[u8], goal: SearchGoal, filter: DocFilter) -> VectorSearch {
         let vector = vector.into();
         let (found, seen) = (BinaryHeap::new(), RoaringBitmap::new());
-        VectorSearch { vector, goal, accepted, found, seen, next: ResumeAt::Begin }
+        VectorSearch { vector, goal, filter, found, seen, next: ResumeAt::Begin }
     }
 
     /// Visits about `budget` vectors. Returns whether the search is complete.
@@ -95,7 +95,8 @@ impl VectorSearch {
         if let ResumeAt::Begin = self.next {
             self.next = self.first_step(field);
         }
-        // Unlinked rows first: one that is linked in the meantime is then found in the graph.
+        // Scan unlinked rows first, so that a row linked in the meantime is still found in the
+        // graph.
         if let ResumeAt::Unlinked(first) = self.next {
             let rows = field.unlinked.range(first..).copied();
             if let Some(row) = self.scan_rows(field, target, rows, budget) {
@@ -104,25 +105,25 @@ impl VectorSearch {
             }
             if let Some(found) = self.search_graph(field, target) {
                 let mut known: Vec<u32> =
-                    self.found.iter().map(|VectorHit(near)| near.node).collect();
+                    self.found.iter().map(|VectorHit(hit)| hit.node).collect();
                 known.sort_unstable();
-                let new = found.into_iter().filter(|near| known.binary_search(&near.node).is_err());
-                new.for_each(|near| self.offer(field, target, near));
+                let new = found.into_iter().filter(|hit| known.binary_search(&hit.node).is_err());
+                new.for_each(|hit| self.offer(field, target, hit));
                 return true;
             }
             self.found.clear();
             self.seen.clear();
             self.next = ResumeAt::Row(0);
         }
-        let rest = match (self.next, &self.accepted) {
+        let rest = match (self.next, &self.filter) {
             (ResumeAt::Doc(first), DocFilter::Only(docs)) => {
                 let docs: Vec<u32> =
                     docs.range(first..).take((*budget as usize).saturating_add(1)).collect();
-                let (now, later) = docs.split_at(docs.len().min(*budget as usize));
-                *budget -= now.len() as u32;
-                let rows = now.iter().filter_map(|doc| field.row(*doc));
+                let (batch, remaining) = docs.split_at(docs.len().min(*budget as usize));
+                *budget -= batch.len() as u32;
+                let rows = batch.iter().filter_map(|doc| field.row(*doc));
                 rows.for_each(|row| self.visit(field, target, row));
-                later.first().copied().map(ResumeAt::Doc)
+                remaining.first().copied().map(ResumeAt::Doc)
             }
             (ResumeAt::Row(first), _) => self
                 .scan_rows(field, target, first..field.docs.len() as u32, budget)
@@ -155,21 +156,21 @@ impl VectorSearch {
     /// search.
     pub(crate) fn found(&self, field: &VectorField) -> Vec<(u32, f64)> {
         let found = self.found.clone().into_sorted_vec();
-        let doc = |VectorHit(near)| (field.docs[near.node as usize], near.distance);
-        found.into_iter().map(doc).filter(|(doc, _)| self.accepted.contains(*doc)).collect()
+        let doc = |VectorHit(hit)| (field.docs[hit.node as usize], hit.distance);
+        found.into_iter().map(doc).filter(|(doc, _)| self.filter.contains(*doc)).collect()
     }
 
     /// Uses brute force for a selective filter, where a graph search would mostly visit rejected
     /// rows.
     fn first_step(&self, field: &VectorField) -> ResumeAt {
-        let DocFilter::Only(docs) = &self.accepted else {
+        let DocFilter::Only(docs) = &self.filter else {
             return if field.hnsw().is_some() { ResumeAt::Unlinked(0) } else { ResumeAt::Row(0) };
         };
         let len = docs.len() as usize;
         let Some((hnsw, _)) = field.hnsw() else { return ResumeAt::Doc(0) };
         let graph_visits = match self.goal {
-            SearchGoal::Nearest { count, candidates } => {
-                let beam_width = candidates.unwrap_or(hnsw.ef_runtime).max(count);
+            SearchGoal::Nearest { count, ef_runtime } => {
+                let beam_width = ef_runtime.unwrap_or(hnsw.ef_runtime).max(count);
                 beam_width * hnsw.links * (field.len() / len.max(1) + 1)
             }
             SearchGoal::Within { .. } => GRAPH_VISITS_MAX,
@@ -182,17 +183,17 @@ impl VectorSearch {
         let (hnsw, graph) = field.hnsw()?;
         let mut visit_budget = GRAPH_VISITS_MAX;
         // Each row of the graph has a document.
-        let is_unfiltered = matches!(self.accepted, DocFilter::All);
-        let accept = |row: u32| is_unfiltered || self.accepted.contains(field.docs[row as usize]);
+        let is_unfiltered = matches!(self.filter, DocFilter::All);
+        let accept = |row: u32| is_unfiltered || self.filter.contains(field.docs[row as usize]);
         match self.goal {
-            SearchGoal::Nearest { count, candidates } => {
-                let mut beam_width = candidates.unwrap_or(hnsw.ef_runtime).max(count);
+            SearchGoal::Nearest { count, ef_runtime } => {
+                let mut beam_width = ef_runtime.unwrap_or(hnsw.ef_runtime).max(count);
                 loop {
                     let mut found = graph.search(target, beam_width, &mut visit_budget, accept);
                     let is_exhausted = found.len() < beam_width;
                     if !field.extra_rows.is_empty() {
                         let mut docs = RoaringBitmap::new();
-                        found.retain(|near| docs.insert(field.docs[near.node as usize]));
+                        found.retain(|hit| docs.insert(field.docs[hit.node as usize]));
                     }
                     if visit_budget == 0 || is_exhausted || found.len() >= count {
                         found.truncate(count);
@@ -212,7 +213,7 @@ impl VectorSearch {
                     if found.len() < beam_width
                         || found.last().is_some_and(|last| last.distance > outer_radius)
                     {
-                        found.retain(|near| near.distance <= radius);
+                        found.retain(|hit| hit.distance <= radius);
                         return Some(found);
                     }
                     beam_width *= 4;
@@ -222,38 +223,38 @@ impl VectorSearch {
     }
 
     fn visit(&mut self, field: &VectorField, target: &dyn Target, row: u32) {
-        if self.accepted.contains(field.docs[row as usize]) {
+        if self.filter.contains(field.docs[row as usize]) {
             self.offer(field, target, Neighbour { distance: target.distance(row), node: row });
         }
     }
 
     /// Offers a row as a result, or the nearest row of a multi-vector document.
     #[inline]
-    fn offer(&mut self, field: &VectorField, target: &dyn Target, near: Neighbour) {
-        let doc = field.docs[near.node as usize];
+    fn offer(&mut self, field: &VectorField, target: &dyn Target, hit: Neighbour) {
+        let doc = field.docs[hit.node as usize];
         if !field.extra_rows.contains_key(&doc) {
-            self.keep(near);
+            self.keep(hit);
         } else if self.seen.insert(doc) {
             let all = field
                 .rows_of(doc)
                 .map(|row| Neighbour { distance: target.distance(row), node: row });
-            self.keep(all.fold(near, Neighbour::min));
+            self.keep(all.fold(hit, Neighbour::min));
         }
     }
 
-    fn keep(&mut self, near: Neighbour) {
-        let near = VectorHit(near);
+    fn keep(&mut self, hit: Neighbour) {
+        let hit = VectorHit(hit);
         match self.goal {
             SearchGoal::Nearest { count, .. } => {
                 let is_full = self.found.len() >= count;
-                if !is_full || self.found.peek().is_some_and(|worst| near < *worst) {
-                    self.found.push(near);
+                if !is_full || self.found.peek().is_some_and(|worst| hit < *worst) {
+                    self.found.push(hit);
                     if is_full {
                         self.found.pop();
                     }
                 }
             }
-            SearchGoal::Within { radius, .. } if near.0.distance <= radius => self.found.push(near),
+            SearchGoal::Within { radius, .. } if hit.0.distance <= radius => self.found.push(hit),
             SearchGoal::Within { .. } => {}
         }
     }

@@ -75,7 +75,7 @@ fn norm<N: Number>(vector: &[N]) -> f64 {
 }
 
 impl<N: Number> Space for TypedVectors<N> {
-    fn between(&self, a: u32, b: u32) -> f64 {
+    fn row_distance(&self, a: u32, b: u32) -> f64 {
         self.distance(self.at(a), self.at(b))
     }
 

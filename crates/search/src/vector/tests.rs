@@ -47,7 +47,7 @@ fn graph_search_has_high_recall() {
             flat.set(doc, Some(&vector(doc)));
             graph.set(doc, Some(&vector(doc)));
         }
-        // Some are removed, some changed, some not linked yet.
+        // Include removed, updated and unlinked vectors.
         (0..1250).for_each(|_| assert!(graph.link()));
         for doc in (0..1500).step_by(3) {
             let new = (doc % 2 == 0).then(|| vector(doc + 50_000));
@@ -56,7 +56,7 @@ fn graph_search_has_high_recall() {
         }
         (0..50).for_each(|_| assert!(graph.link()));
         assert!(graph.unlinked() > 0);
-        let wanted = SearchGoal::Nearest { count: 20, candidates: None };
+        let wanted = SearchGoal::Nearest { count: 20, ef_runtime: None };
         let want = search(&flat, wanted, DocFilter::All, 100);
         let found = search(&graph, wanted, DocFilter::All, 100);
         assert_eq!((want.len(), found.len()), (20, 20));
@@ -83,14 +83,14 @@ fn graph_search_has_high_recall() {
 fn a_document_with_several_vectors_counts_once() {
     let (mut flat, mut graph) = (field(false, Metric::L2), field(true, Metric::L2));
     for doc in 0..100 {
-        // They lie close together, so the nearest rows belong to few documents.
+        // A document's vectors are close together, so the nearest rows belong to few documents.
         let mut vectors = vector(doc).repeat(20);
         vectors.chunks_mut(DIMENSIONS * 4).zip(0..).for_each(|(one, number)| one[0] = number);
         flat.set(doc, Some(&vectors));
         graph.set(doc, Some(&vectors));
     }
     while graph.link() {}
-    let wanted = SearchGoal::Nearest { count: 10, candidates: None };
+    let wanted = SearchGoal::Nearest { count: 10, ef_runtime: None };
     let (want, found) =
         (search(&flat, wanted, DocFilter::All, 7), search(&graph, wanted, DocFilter::All, 7));
     for nearest in [&want, &found] {
@@ -108,7 +108,7 @@ fn vectors_that_are_linked_during_a_search_are_found_once() {
         flat.set(doc, Some(&vector(doc)));
         graph.set(doc, Some(&vector(doc)));
     }
-    let wanted = SearchGoal::Nearest { count: 20, candidates: Some(300) };
+    let wanted = SearchGoal::Nearest { count: 20, ef_runtime: Some(300) };
     let (mut slow, mut time_slices) =
         (VectorSearch::new(&vector(1_000_000), wanted, DocFilter::All), 0);
     while !slow.run(&graph, &mut 10) {
@@ -127,7 +127,7 @@ fn a_graph_can_become_empty_and_grow_again() {
             field.set(doc, Some(&vector(doc)));
             field.link();
         }
-        let wanted = SearchGoal::Nearest { count: 200, candidates: None };
+        let wanted = SearchGoal::Nearest { count: 200, ef_runtime: None };
         assert_eq!(search(&field, wanted, DocFilter::All, 1000).len(), 200);
         (0..200).for_each(|doc| field.set(doc, None));
         assert!(search(&field, wanted, DocFilter::All, 1000).is_empty());
@@ -149,7 +149,7 @@ fn distances_match_redis() {
         };
         let mut field = VectorField::new(1, &options);
         field.set(0, Some(&bytes([1.0, 2.0])));
-        let wanted = SearchGoal::Nearest { count: 1, candidates: None };
+        let wanted = SearchGoal::Nearest { count: 1, ef_runtime: None };
         let mut search = VectorSearch::new(&bytes([3.0, 4.0]), wanted, DocFilter::All);
         assert!(search.run(&field, &mut 10));
         let found = search.found(&field);
@@ -179,7 +179,7 @@ fn vectors_linked_in_parallel_are_found() {
         assert!(!graph.link_at(&placements[0]), "nothing is linked twice");
     }
     assert!((15..400).contains(&refused), "{refused}");
-    let wanted = SearchGoal::Nearest { count: 20, candidates: None };
+    let wanted = SearchGoal::Nearest { count: 20, ef_runtime: None };
     let (want, found) =
         (search(&flat, wanted, DocFilter::All, 100), search(&graph, wanted, DocFilter::All, 100));
     assert!(found.iter().filter(|near| want.contains(near)).count() >= 18);
@@ -188,7 +188,7 @@ fn vectors_linked_in_parallel_are_found() {
 }
 
 #[test]
-fn the_right_one_of_many_clusters_is_found() {
+fn search_finds_the_nearest_cluster() {
     const CLUSTERS: u32 = 200;
     // Clusters are larger than the insertion beam, so few links leave them.
     let hnsw = HnswOptions { links: 8, ef_construction: 24, ..HnswOptions::default() };
@@ -203,7 +203,7 @@ fn the_right_one_of_many_clusters_is_found() {
     (0..CLUSTERS * 120).for_each(|doc| field.set(doc, Some(&point(doc))));
     while field.link() {}
     let is_found = |doc: &u32| {
-        let wanted = SearchGoal::Nearest { count: 1, candidates: Some(20) };
+        let wanted = SearchGoal::Nearest { count: 1, ef_runtime: Some(20) };
         let mut search = VectorSearch::new(&point(*doc), wanted, DocFilter::All);
         assert!(search.run(&field, &mut 1));
         search.found(&field)[0].0 % CLUSTERS == doc % CLUSTERS
@@ -219,7 +219,7 @@ fn f64_cosine_keeps_double_precision() {
         VectorOptions { algorithm, element_type: number, dimensions: 2, metric: Metric::Cosine };
     let mut field = VectorField::new(1, &options);
     field.set(0, Some(&field.encode(&[0.1, 0.2])));
-    let wanted = SearchGoal::Nearest { count: 1, candidates: None };
+    let wanted = SearchGoal::Nearest { count: 1, ef_runtime: None };
     let mut search = VectorSearch::new(&field.encode(&[0.1, 0.1]), wanted, DocFilter::All);
     assert!(search.run(&field, &mut 10));
     let (_, distance) = search.found(&field)[0];

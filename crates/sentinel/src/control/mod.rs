@@ -4,7 +4,8 @@
 //! It only feeds events to the state machine and executes the effects. Its thread never blocks on
 //! disk, so heartbeats are acknowledged while the Raft log is fsynced.
 //!
-//! **Invariant:** a topology reaches the machine before the outcome of the proposal that made it.
+//! **Invariant:** the state machine receives a new topology before the outcome of the proposal that
+//! produced it.
 
 mod clock;
 mod master_offsets;
@@ -115,7 +116,7 @@ enum Message {
     /// An event for the cluster history.
     Record(ClusterEvent),
     /// Whether the proposed history events were committed.
-    Recorded(bool),
+    RecordResult(bool),
     /// The requester of the change that produced this topology version.
     RequestedBy(u64, String),
 }
@@ -178,9 +179,9 @@ impl Control {
     }
 
     /// Records the requester of the change that produced `version`.
-    pub(crate) async fn record_requester(&self, version: u64, by: String) {
+    pub(crate) async fn record_requester(&self, version: u64, requester: String) {
         // Fails only when the task has ended.
-        let _ = self.inbox.send(Message::RequestedBy(version, by)).await;
+        let _ = self.inbox.send(Message::RequestedBy(version, requester)).await;
     }
 
     /// Sets the timing that this sentinel proposes whenever it is the leader.
@@ -209,7 +210,7 @@ impl Control {
 
 /// The resources that the task needs to execute effects.
 pub(crate) struct TaskContext {
-    /// Guards the gRPC port.
+    /// Authenticates connections to the gRPC port.
     pub(crate) auth: Arc<crate::auth::Authenticator>,
     pub(crate) control: Control,
     pub(crate) group: Group,
@@ -228,7 +229,7 @@ struct Task {
     deltas: DeltaCache,
     effects: Vec<SentinelEffect>,
     pending_events: PendingEvents,
-    fast_until: Millis,
+    fast_tick_until: Millis,
     /// Whether this sentinel is a voter.
     is_voter: bool,
     /// The group's features, as last reported to the state machine.
@@ -254,8 +255,8 @@ impl DeltaCache {
     ) -> SentinelMessage {
         let Some(last_sent) = last_sent.filter(|last_sent| last_sent.version <= topology.version)
         else {
-            let whole = ToNode::Topology(Arc::clone(topology));
-            return (&FromSentinel::Protocol(whole)).into();
+            let full = ToNode::Topology(Arc::clone(topology));
+            return (&FromSentinel::Protocol(full)).into();
         };
         let versions = Some((last_sent.version, topology.version));
         if self.versions != versions {
@@ -274,7 +275,7 @@ struct Stream {
     last_sent: Option<Arc<Topology>>,
 }
 
-/// Runs until its thread ends.
+/// Runs the control task until shutdown.
 pub(crate) async fn run(
     context: TaskContext,
     mut inbox: Inbox,
@@ -295,7 +296,7 @@ pub(crate) async fn run(
         deltas: DeltaCache::default(),
         effects: Vec::new(),
         pending_events: PendingEvents::default(),
-        fast_until: now,
+        fast_tick_until: now,
         is_voter: false,
         features: Features::NONE,
         leader: None,
@@ -333,7 +334,7 @@ impl Task {
     /// Returns the current tick interval.
     fn tick_interval(&self) -> Duration {
         let heartbeat = Duration::from_millis(self.machine.topology().timing.heartbeat.0);
-        match (clock::now() < self.fast_until, self.is_voter) {
+        match (clock::now() < self.fast_tick_until, self.is_voter) {
             (true, _) => TICK_FAST,
             (false, true) => heartbeat / 4,
             // No decision depends on a non-voter.
@@ -350,9 +351,9 @@ impl Task {
                 self.step(event);
             }
             Message::Opened { stream, node, outbox, accepted } => {
-                let is_clone = self.machine.has_other_live_incarnation(clock::now(), node);
-                // The node may have gone.
-                if accepted.send(!is_clone).is_err() || is_clone {
+                let is_duplicate = self.machine.has_other_live_incarnation(clock::now(), node);
+                // The node may have disconnected.
+                if accepted.send(!is_duplicate).is_err() || is_duplicate {
                     return;
                 }
                 let open = self.streams.get(&node.node);
@@ -377,8 +378,10 @@ impl Task {
                 });
             }
             Message::Record(event) => self.pending_events.add(clock::now(), event),
-            Message::Recorded(is_committed) => self.pending_events.on_proposed(is_committed),
-            Message::RequestedBy(version, by) => self.pending_events.set_requester(version, &by),
+            Message::RecordResult(is_committed) => self.pending_events.on_proposed(is_committed),
+            Message::RequestedBy(version, requester) => {
+                self.pending_events.set_requester(version, &requester)
+            }
             Message::SentinelView(reply) => {
                 // The caller may be gone.
                 let _ = reply.send(self.view());
@@ -398,7 +401,7 @@ impl Task {
         let status = group.status();
         let unreachable: BTreeSet<RaftId> =
             status.members.keys().copied().filter(|id| peers.liveness_of(*id).1).collect();
-        if !status.leading || unreachable.is_empty() {
+        if !status.is_leader || unreachable.is_empty() {
             return;
         }
         tokio::spawn(async move {
@@ -414,7 +417,7 @@ impl Task {
 
     fn on_closed(&mut self, stream: StreamId) {
         self.streams.retain(|_, open| open.id != stream);
-        self.fast_until = clock::now() + Millis(FAST_TICK_PERIOD.as_millis() as u64);
+        self.fast_tick_until = clock::now() + Millis(FAST_TICK_PERIOD.as_millis() as u64);
     }
 
     fn on_status(&mut self, status: &Status) {
@@ -425,7 +428,7 @@ impl Task {
             self.leader = status.leader;
             let address = status.leader.and_then(|leader| status.members.get(&leader));
             match address {
-                _ if status.leading => {
+                _ if status.is_leader => {
                     tracing::info!(term = status.term, "this sentinel now leads the group");
                     let resp = &self.context.group.me().resp;
                     let text = format!("sentinel {resp} became leader in term {}", status.term);
@@ -474,7 +477,7 @@ impl Task {
         tokio::spawn(async move {
             let outcome = group.propose(history_entry(&events), PROPOSE_TIMEOUT).await;
             // Fails only when the task has ended.
-            let _ = control.inbox.send(Message::Recorded(outcome.is_ok())).await;
+            let _ = control.inbox.send(Message::RecordResult(outcome.is_ok())).await;
         });
     }
 

@@ -102,7 +102,7 @@ impl Peers {
         loop {
             ticks.tick().await;
             group.update_time_scale();
-            let Status { leading, mut members, voters, .. } = group.status();
+            let Status { is_leader: leading, mut members, voters, .. } = group.status();
             members.retain(|id, _| *id != group.raft_id() && (leading || voters.contains(id)));
             let Some(view) = control.view().await else { return };
             let down_after = Duration::from_millis(view.topology.timing.down_after.0);
@@ -160,11 +160,11 @@ impl Peers {
 
     async fn send_hello(self, group: Group, id: RaftId, member: Member) {
         let Some(channel) = self.channel(&member.grpc) else { return };
-        let request = HelloRequest { from: Some(group.introduction()) };
+        let request = HelloRequest { from: Some(group.local_identity()) };
         let mut client = RaftClient::new(channel);
         let sent_at = Instant::now();
         let Ok(Ok(reply)) = timeout(HELLO_TIMEOUT, client.hello(request)).await else { return };
-        group.note_reply(reply.get_ref());
+        group.record_hello_reply(reply.get_ref());
         let remote = reply.into_inner().sentinel.map(Member::try_from);
         // A different id at the same address is a different sentinel.
         if remote.is_some_and(|remote| remote.is_ok_and(|remote| remote.id == member.id)) {

@@ -1,4 +1,4 @@
-//! History events that this sentinel has observed but that are not committed yet.
+//! Cluster history events that this sentinel has observed but that are not committed yet.
 //!
 //! Every sentinel observes nearly all events. The leader commits them in batches, so that a
 //! failover does not wait for them. Followers buffer theirs for a while in case they become the
@@ -25,13 +25,13 @@ pub(super) struct PendingEvents {
     pending: VecDeque<(Millis, ClusterEvent)>,
     /// The events of the in-flight proposal.
     proposed: Vec<(Millis, ClusterEvent)>,
-    /// Whether the log may already contain some of them, from another sentinel or a proposal with
-    /// an unknown outcome.
+    /// Whether the log may already contain some pending events, from another sentinel or a proposal
+    /// with an unknown outcome.
     needs_dedup: bool,
     /// Whether an empty proposal is in flight.
     is_syncing: bool,
     /// Whether the last proposal of this term has been applied, and so everything before it.
-    is_current: bool,
+    is_caught_up: bool,
     is_leader: bool,
 }
 
@@ -48,10 +48,10 @@ impl PendingEvents {
     }
 
     /// Sets the requester on the events of this topology version.
-    pub(super) fn set_requester(&mut self, version: u64, by: &str) {
+    pub(super) fn set_requester(&mut self, version: u64, requester: &str) {
         let is_of_version = |event: &&mut ClusterEvent| event.version == version;
         let pending = self.pending.iter_mut().map(|(_, event)| event);
-        pending.filter(is_of_version).for_each(|event| event.by = Some(by.to_owned()));
+        pending.filter(is_of_version).for_each(|event| event.by = Some(requester.to_owned()));
     }
 
     /// Returns the batch to propose now, if any.
@@ -71,12 +71,12 @@ impl PendingEvents {
             Leader::Unknown => return None,
         }
         self.needs_dedup |= !was_leader;
-        self.is_current &= was_leader;
+        self.is_caught_up &= was_leader;
         let is_due = self.pending.front().is_some_and(|(at, _)| now.since(*at) >= BATCH_DELAY);
         if !is_due || self.is_syncing || !self.proposed.is_empty() {
             return None;
         }
-        if self.needs_dedup && !self.is_current {
+        if self.needs_dedup && !self.is_caught_up {
             // Earlier entries may not be applied yet. Propose an empty one as a barrier.
             self.is_syncing = true;
             return Some(Vec::new());
@@ -94,7 +94,7 @@ impl PendingEvents {
     /// Handles the outcome of the last proposal. Events that may not be committed are retried.
     pub(super) fn on_proposed(&mut self, is_committed: bool) {
         let proposed = std::mem::take(&mut self.proposed);
-        (self.is_syncing, self.is_current) = (false, is_committed);
+        (self.is_syncing, self.is_caught_up) = (false, is_committed);
         if !is_committed {
             self.needs_dedup = true;
             proposed.into_iter().rev().for_each(|event| self.pending.push_front(event));
@@ -179,7 +179,7 @@ mod tests {
         assert_eq!(texts(notes.next_batch(Millis(11_100), Leader::Me, known)), ["b", "c"]);
         notes.on_proposed(true);
         assert!(notes.uncommitted().is_empty());
-        // The same node once more, under the same leader.
+        // A second event for the same node, under the same leader.
         notes.add(Millis(12_000), silent("a"));
         assert_eq!(texts(notes.next_batch(Millis(13_000), Leader::Me, known)), ["a"]);
     }
@@ -191,8 +191,8 @@ mod tests {
         notes.add(Millis(0), event);
         notes.add(Millis(0), ClusterEvent::new(EventKind::Silent, "y"));
         notes.set_requester(7, "alice");
-        let by: Vec<Option<String>> =
+        let requester: Vec<Option<String>> =
             notes.uncommitted().into_iter().map(|event| event.by).collect();
-        assert_eq!(by, [Some("alice".to_owned()), None]);
+        assert_eq!(requester, [Some("alice".to_owned()), None]);
     }
 }

@@ -56,7 +56,7 @@ pub(super) async fn submit(
         let remaining = deadline.saturating_duration_since(Instant::now());
         let leader = current.leader.and_then(|leader| current.members.get(&leader));
         let result = match leader {
-            _ if current.leading => propose_locally(group, entry.clone(), remaining).await,
+            _ if current.is_leader => propose_locally(group, entry.clone(), remaining).await,
             Some(leader) if !forwarded => {
                 forward(peers, &leader.grpc, (&entry, by), remaining).await
             }

@@ -53,7 +53,7 @@ impl Revocations {
         let dir = dir.to_owned();
         std::thread::Builder::new()
             .name("sentinel-disk".into())
-            .spawn(move || write_all(&dir, &queue, &control, &failure))?;
+            .spawn(move || run_writer(&dir, &queue, &control, &failure))?;
         Ok(Revocations { initial, offsets, jobs })
     }
 
@@ -79,7 +79,7 @@ impl Revocations {
     }
 }
 
-fn write_all(dir: &Path, queue: &Receiver<Job>, control: &Control, failure: &Failure) {
+fn run_writer(dir: &Path, queue: &Receiver<Job>, control: &Control, failure: &Failure) {
     while let Ok(job) = queue.recv() {
         let (id, revoked) = match job {
             Job::Revoked(id, revoked) => (id, revoked),

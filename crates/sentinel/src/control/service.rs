@@ -112,7 +112,12 @@ impl Service for ControlService {
             )));
         }
         self.auth.on_attached(stream, node.node, peer);
-        tokio::spawn(listen(self.control.clone(), Arc::clone(&self.auth), stream, incoming));
+        tokio::spawn(forward_node_messages(
+            self.control.clone(),
+            Arc::clone(&self.auth),
+            stream,
+            incoming,
+        ));
         Ok(Response::new(ReceiverStream::new(outgoing)))
     }
 
@@ -207,13 +212,13 @@ impl Service for ControlService {
 
 /// Forwards the node's messages until its stream closes. Reporting the close immediately is the
 /// fast path of failure detection.
-async fn listen(
+async fn forward_node_messages(
     control: Control,
     auth: Arc<Authenticator>,
     stream: StreamId,
     mut incoming: Streaming<NodeMessage>,
 ) {
-    let mut round_trip = 0;
+    let mut rtt_ms = 0;
     loop {
         let mut message = match incoming.message().await {
             Ok(Some(message)) => message,
@@ -222,9 +227,9 @@ async fn listen(
         if let Some(announcement) = message.auth.take() {
             auth.on_announcement(stream, announcement);
         }
-        if message.round_trip_ms != round_trip {
-            round_trip = message.round_trip_ms;
-            let rtt = Millis(round_trip.min(ROUND_TRIP_MS_MAX).into());
+        if message.round_trip_ms != rtt_ms {
+            rtt_ms = message.round_trip_ms;
+            let rtt = Millis(rtt_ms.min(ROUND_TRIP_MS_MAX).into());
             control.send_event(SentinelEvent::RoundTrip(stream, rtt)).await;
         }
         match FromNode::try_from(message) {

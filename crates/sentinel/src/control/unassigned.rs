@@ -21,17 +21,17 @@ pub(crate) async fn forget_unassigned_nodes(control: Control) {
         let Some(view) = control.view().await else { return };
         for (by, node) in stale_nodes(&view).into_iter().take(BATCH_MAX) {
             // If rejected, the next pass retries if needed.
-            let _refused = control.propose(Entry::Forget { by, node }).await;
+            let _result = control.propose(Entry::Forget { by, node }).await;
         }
     }
 }
 
-/// Returns the nodes to remove, each preceded by another node on whose behalf it is removed.
+/// Returns `(requester, node)` for each node to remove. The requester is an arbitrary other node.
 fn stale_nodes(view: &SentinelView) -> Vec<(NodeId, NodeId)> {
-    if !view.group.leading {
+    if !view.group.is_leader {
         return Vec::new();
     }
-    let is_gone = |node: &&slotward_topology::Node| {
+    let is_stale = |node: &&slotward_topology::Node| {
         let status = view.nodes.get(&node.id);
         node.is_cluster()
             && !node.met
@@ -40,6 +40,6 @@ fn stale_nodes(view: &SentinelView) -> Vec<(NodeId, NodeId)> {
                 .is_some_and(|seen| !seen.connected && seen.since_heartbeat.0 >= GRACE_PERIOD_MS)
     };
     let other = |node: NodeId| view.topology.nodes.keys().find(|other| **other != node).copied();
-    let unassigned = view.topology.nodes.values().filter(is_gone);
+    let unassigned = view.topology.nodes.values().filter(is_stale);
     unassigned.filter_map(|node| Some((other(node.id)?, node.id))).collect()
 }

@@ -20,7 +20,7 @@ pub(crate) async fn assign(group: Group, control: Control) {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let Some(view) = control.view().await else { return };
         let nodes_before = std::mem::replace(&mut nodes, view.topology.nodes.len());
-        if !view.group.leading {
+        if !view.group.is_leader {
             continue;
         }
         if nodes < nodes_before {
@@ -30,7 +30,7 @@ pub(crate) async fn assign(group: Group, control: Control) {
         }
         let voters = voters(&view, group.raft_id());
         if voters != view.group.voters
-            && let Err(error) = group.choose_voters(voters).await
+            && let Err(error) = group.set_voters(voters).await
         {
             log.info(|| format!("cannot change the voters: {error}"));
         }
@@ -79,7 +79,7 @@ mod tests {
             };
             let status = Status {
                 leader: Some(1),
-                leading: true,
+                is_leader: true,
                 term: 1,
                 members: (1..=members).map(member).collect(),
                 voters: voters.iter().copied().collect(),

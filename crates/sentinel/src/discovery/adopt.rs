@@ -49,10 +49,9 @@ impl Discovery {
         // A server at the configured address that is not in the shard has lost its data directory
         // or changed its address, and should rejoin as a replica. It refuses if it has data of its
         // own.
-        let watched = (monitor.host.clone(), monitor.port);
-        if shard.phase == Phase::Served && !addresses.iter().any(|(address, _)| *address == watched)
-        {
-            addresses.push((watched, "REJOIN"));
+        let seed = (monitor.host.clone(), monitor.port);
+        if shard.phase == Phase::Served && !addresses.iter().any(|(address, _)| *address == seed) {
+            addresses.push((seed, "REJOIN"));
         }
         let is_due = |address: &Address| {
             let before = invitations.sent.get(address);
@@ -102,12 +101,12 @@ impl Discovery {
             // The node may know only the hash of this password. Older versions reply with an error.
             link.request(&[&b"SLOTWARD"[..], b"INVITE", &monitor.password]).await?;
         }
-        let watched = (&monitor.host, monitor.port) == (host, *port);
-        let announced = if watched && self.announce_hostnames { host.as_str() } else { "" };
+        let is_configured = (&monitor.host, monitor.port) == (host, *port);
+        let announced = if is_configured && self.announce_hostnames { host.as_str() } else { "" };
         let group = group.to_string();
-        let mut words = vec!["SLOTWARD", subcommand, &group, &monitor.name, announced];
-        words.extend(sentinels.iter().map(String::as_str));
-        match link.request(&words).await? {
+        let mut argv = vec!["SLOTWARD", subcommand, &group, &monitor.name, announced];
+        argv.extend(sentinels.iter().map(String::as_str));
+        match link.request(&argv).await? {
             Value::Error(text) => Err(io::Error::other(text)),
             _ => Ok(()),
         }
@@ -116,7 +115,8 @@ impl Discovery {
 
 /// Returns the group members' addresses in the format that nodes parse.
 pub(super) fn sentinels(view: &SentinelView) -> Vec<String> {
-    let mut sentinels: Vec<String> = view.group.members.values().map(Member::both_ports).collect();
+    let mut sentinels: Vec<String> =
+        view.group.members.values().map(Member::full_address).collect();
     sentinels.sort();
     sentinels
 }
@@ -138,8 +138,8 @@ async fn nodes(
             nodes.push(address);
         }
     };
-    // These have the master's data. Any other replica that registered before the master first
-    // served could be promoted while empty.
+    // The surveyed replicas have the master's data. Any other replica that registered before the
+    // master first served could be promoted while empty.
     let known = survey.into_iter().flat_map(|survey| &survey.replicas);
     known.for_each(|replica| add((replica.host.clone(), replica.port)));
     let is_scan_due = invitations.scanned_at.is_none_or(|at| at.elapsed() >= REPLICA_SCAN_INTERVAL);
@@ -148,18 +148,18 @@ async fn nodes(
         && let Some(master) = address_of(shard.master.node)
     {
         invitations.scanned_at = Some(Instant::now());
-        let replicas = report_of(monitor, &master).await.map(|report| report.replicas);
+        let replicas = fetch_report(monitor, &master).await.map(|report| report.replicas);
         let replicas = replicas.unwrap_or_default().into_iter();
         replicas.for_each(|replica| add((replica.host, replica.port)));
     }
     nodes
 }
 
-/// The watched server, or if it is a replica, the master at the end of the chain.
-pub(super) async fn master_of(monitor: &Monitor) -> io::Result<Address> {
+/// Returns the master's address, following the replication chain from the monitored server.
+pub(super) async fn resolve_master(monitor: &Monitor) -> io::Result<Address> {
     let mut address = (monitor.host.clone(), monitor.port);
     for _ in 0..CHAIN_MAX {
-        let report = report_of(monitor, &address).await?;
+        let report = fetch_report(monitor, &address).await?;
         if report.is_managed {
             return Err(io::Error::other(format!("{} is already managed by sentinels", address.0)));
         }
@@ -173,7 +173,7 @@ pub(super) async fn master_of(monitor: &Monitor) -> io::Result<Address> {
     Err(io::Error::other("a chain of replicas without a master"))
 }
 
-pub(super) async fn report_of(monitor: &Monitor, (host, port): &Address) -> io::Result<Report> {
+pub(super) async fn fetch_report(monitor: &Monitor, (host, port): &Address) -> io::Result<Report> {
     let info =
         link::open(host, *port, monitor).await?.request_text(&["INFO", "replication"]).await?;
     Report::parse(&info).ok_or_else(|| io::Error::other("INFO reports no role"))

@@ -23,9 +23,9 @@ pub(crate) struct Hello {
     pub(crate) sentinel: Member,
     /// The sender's Raft group, if any.
     pub(crate) group: Option<GroupId>,
-    /// The highest epoch that it knows.
+    /// The highest epoch known to the sender.
     pub(crate) epoch: u64,
-    /// The name of the master that it watches.
+    /// The name of the monitored master.
     pub(crate) master: String,
     /// The master's host.
     pub(crate) master_host: String,

@@ -8,7 +8,7 @@
 //! failover works from the start. Once all its servers are Slotward nodes, the Raft group takes it
 //! over (`takeover`), and the leader invites the nodes to attach (`adopt`).
 //!
-//! **Invariant:** at any log index, only one of the two manages a group.
+//! **Invariant:** at any log index, a group is managed by either `watched` or Raft, never both.
 
 mod adopt;
 mod hello;
@@ -27,7 +27,7 @@ use crate::control::Control;
 use crate::link;
 use crate::raft::Group;
 use crate::report::RateLimitedLog;
-use crate::watched::Watched;
+use crate::watched::MonitoredGroups;
 use hello::Hello;
 
 /// Hello intervals before and after the Raft group has formed.
@@ -46,7 +46,7 @@ pub(crate) struct Discovery {
     pub(crate) announce_hostnames: bool,
     pub(crate) group: Group,
     pub(crate) control: Control,
-    pub(crate) watched: Watched,
+    pub(crate) watched: MonitoredGroups,
 }
 
 /// The server through which sentinels discover each other.
@@ -59,7 +59,7 @@ enum Rendezvous {
 }
 
 impl Discovery {
-    /// Runs until its thread ends.
+    /// Runs the discovery tasks of each monitored group until shutdown.
     pub(crate) async fn run(self) {
         let mut running: BTreeMap<String, [JoinHandle<()>; 3]> = BTreeMap::new();
         loop {
@@ -160,7 +160,7 @@ impl Discovery {
         if let Some(hello) = Hello::parse(text)
             && hello.master == monitor.name
         {
-            self.group.meet(hello.sentinel);
+            self.group.record_direct_peer(hello.sentinel);
         }
     }
 

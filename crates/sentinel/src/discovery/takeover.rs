@@ -22,7 +22,7 @@ use slotward_types::NodeId;
 use tokio::task::JoinSet;
 
 use super::Discovery;
-use super::adopt::{Address, Invitations, master_of, report_of, sentinels};
+use super::adopt::{Address, Invitations, fetch_report, resolve_master, sentinels};
 use crate::config::Monitor;
 use crate::control::SentinelView;
 use crate::report::RateLimitedLog;
@@ -92,7 +92,7 @@ impl Discovery {
             backoff: CLAIM_BACKOFF.0,
         };
         while let Some(current) =
-            self.watched.adoptable().into_iter().find(|one| one.name == monitor.name)
+            self.watched.adoptable().into_iter().find(|other| other.name == monitor.name)
         {
             let monitor =
                 Monitor { user: current.user, password: current.password, ..monitor.clone() };
@@ -120,7 +120,7 @@ impl Discovery {
         ownership: Ownership<'_>,
         state: &mut TakeoverState,
     ) -> io::Result<()> {
-        let (name, is_leader) = (&monitor.name, view.group.leading);
+        let (name, is_leader) = (&monitor.name, view.group.is_leader);
         state.leader_since = view
             .group
             .leader
@@ -136,7 +136,7 @@ impl Discovery {
             Ownership::Shard(shard) => {
                 self.watched.suspend_failover(name, true);
                 let survey = self.watched.survey(name);
-                let invited = if is_leader {
+                let result = if is_leader {
                     let group = (shard, survey.as_ref());
                     self.invite_all(monitor, view, group, &mut state.invitations).await
                 } else {
@@ -146,7 +146,7 @@ impl Discovery {
                 if survey.is_none_or(|survey| is_fully_adopted(shard, &survey)) {
                     self.watched.hand_over(name);
                 }
-                invited
+                result
             }
             Ownership::Claimed => {
                 self.watched.suspend_failover(name, true);
@@ -154,8 +154,8 @@ impl Discovery {
             }
             Ownership::Released => {
                 self.watched.hand_over(name);
-                let how = "it was released: SENTINEL SET name adopt yes adopts it again";
-                Err(io::Error::other(how))
+                let reason = "it was released: SENTINEL SET name adopt yes adopts it again";
+                Err(io::Error::other(reason))
             }
             Ownership::Watched => {
                 // The local topology may lag behind the log.
@@ -166,10 +166,11 @@ impl Discovery {
                 }
                 if !self.watched.has_group(name) {
                     // As in Redis, a configured server that is down is assumed to be the master.
-                    let found = master_of(monitor).await;
+                    let found = resolve_master(monitor).await;
                     let (host, port) =
                         found.unwrap_or_else(|_| (monitor.host.clone(), monitor.port));
-                    self.watched.watch_at(name, slotward_redis_sentinel::Address::new(host, port));
+                    self.watched
+                        .watch_with_master(name, slotward_redis_sentinel::Address::new(host, port));
                 }
                 self.watched.suspend_failover(name, false);
                 if is_leader { self.claim(name, view, state).await } else { Ok(()) }
@@ -189,7 +190,7 @@ impl Discovery {
         else {
             return Ok(());
         };
-        let is_ours =
+        let is_member =
             |id: &NodeId| view.group.members.values().any(|member| member.id == id.to_string());
         match survey.composition {
             Composition::Mixed(other) => {
@@ -198,7 +199,7 @@ impl Discovery {
                 );
                 Err(io::Error::other(why))
             }
-            Composition::Slotward if !survey.sentinels.iter().all(is_ours) => {
+            Composition::Slotward if !survey.sentinels.iter().all(is_member) => {
                 Err(io::Error::other("sentinels outside this group watch it, too"))
             }
             Composition::Slotward if survey.is_stable => {
@@ -257,14 +258,15 @@ impl Discovery {
         self.invite(monitor, ("ATTEND", group), &master, &sentinels(view)).await
     }
 
-    /// A failover that started before the claim may have promoted a replica.
+    /// Checks that the master is unchanged: a failover that started before the claim may have
+    /// promoted a replica.
     async fn check_roles(
         &self,
         monitor: &Monitor,
         master: &Address,
         survey: &Survey,
     ) -> io::Result<()> {
-        if report_of(monitor, master).await?.role != Role::Master {
+        if fetch_report(monitor, master).await?.role != Role::Master {
             return Err(io::Error::other("its master has just changed"));
         }
         // Concurrently, since clients are blocked meanwhile.
@@ -272,7 +274,7 @@ impl Discovery {
         for replica in survey.replicas.clone() {
             let monitor = monitor.clone();
             checks.spawn(async move {
-                let report = report_of(&monitor, &(replica.host.clone(), replica.port)).await;
+                let report = fetch_report(&monitor, &(replica.host.clone(), replica.port)).await;
                 report.is_ok_and(|report| report.role == Role::Master).then_some(replica)
             });
         }
@@ -285,7 +287,7 @@ impl Discovery {
     async fn propose(&self, entry: Entry) -> io::Result<()> {
         match self.group.propose(entry, PROPOSE_TIMEOUT).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(refused)) => Err(io::Error::other(refused)),
+            Ok(Err(rejection)) => Err(io::Error::other(rejection)),
             Err(error) => Err(io::Error::other(error)),
         }
     }

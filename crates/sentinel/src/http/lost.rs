@@ -21,11 +21,11 @@ impl LostBytes {
         let totals = totals.get_or_insert_default();
         totals.retain(|id, _| topology.shards.contains_key(id));
         for (id, shard) in &topology.shards {
-            let (counted, sum) = totals.entry(*id).or_default();
-            for takeover in shard.takeovers.iter().filter(|takeover| takeover.epoch > *counted) {
+            let (last_epoch, sum) = totals.entry(*id).or_default();
+            for takeover in shard.takeovers.iter().filter(|takeover| takeover.epoch > *last_epoch) {
                 *sum += if is_first { 0 } else { takeover.cut.lost_bytes() };
             }
-            *counted = shard.takeovers.iter().map(|it| it.epoch).max().unwrap_or(*counted);
+            *last_epoch = shard.takeovers.iter().map(|it| it.epoch).max().unwrap_or(*last_epoch);
         }
         totals.iter().map(|(id, (_, sum))| (*id, *sum)).collect()
     }

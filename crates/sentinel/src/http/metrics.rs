@@ -20,13 +20,13 @@ pub(super) async fn handle(http: &Http) -> Response {
     let info = resp::run_command(&http.server, &view, &["INFO"]);
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let mut out = slotward_metrics::node(info.as_str().unwrap_or_default(), now.as_secs_f64());
-    masters(http, &view, &mut out);
-    shards(http, &view, &mut out);
+    add_master_metrics(http, &view, &mut out);
+    add_shard_metrics(http, &view, &mut out);
     Response::ok(slotward_metrics::CONTENT_TYPE, out.render())
 }
 
 /// Adds the per-master metrics that exporters collect from a sentinel.
-fn masters(http: &Http, view: &SentinelView, out: &mut Exposition) {
+fn add_master_metrics(http: &Http, view: &SentinelView, out: &mut Exposition) {
     let query = |words: &[&str]| resp::run_command(&http.server, view, words);
     let is_healthy = |fields: &Vec<(String, String)>| {
         let flags = fields.iter().find(|(name, _)| name == "flags").map_or("", |(_, flags)| flags);
@@ -34,8 +34,11 @@ fn masters(http: &Http, view: &SentinelView, out: &mut Exposition) {
     };
     for fields in entries(&query(&["SENTINEL", "MASTERS"])) {
         let Some((_, name)) = fields.iter().find(|(name, _)| name == "name") else { continue };
-        let count_healthy = |what| {
-            entries(&query(&["SENTINEL", what, name])).iter().filter(|e| is_healthy(e)).count()
+        let count_healthy = |subcommand| {
+            entries(&query(&["SENTINEL", subcommand, name]))
+                .iter()
+                .filter(|e| is_healthy(e))
+                .count()
         };
         let quorum = query(&["SENTINEL", "CKQUORUM", name]);
         let quorum = match &quorum {
@@ -58,16 +61,16 @@ pub(super) fn entries(reply: &Value) -> Vec<Vec<(String, String)>> {
 }
 
 /// Adds the shard and node metrics from the topology.
-fn shards(http: &Http, view: &SentinelView, out: &mut Exposition) {
-    let flag = |holds: bool| f64::from(u8::from(holds));
+fn add_shard_metrics(http: &Http, view: &SentinelView, out: &mut Exposition) {
+    let flag = |value: bool| f64::from(u8::from(value));
     out.add(&metrics::HAS_LEADER, &[], flag(view.has_quorum()));
-    let lost = http.lost.count(&view.topology);
+    let lost = http.lost_bytes.count(&view.topology);
     for (id, shard) in &view.topology.shards {
         let name = shard.name.as_str();
         let serves = status::shard_state(view, shard) == "ok";
         out.add(&metrics::SHARD_SERVING, &[name], flag(serves));
         out.add(&metrics::SHARD_REPLICAS, &[name], shard.replicas().count() as f64);
-        out.add(&metrics::SHARD_PROMOTABLE, &[name], promotable(view, shard) as f64);
+        out.add(&metrics::SHARD_PROMOTABLE, &[name], count_promotable(view, shard) as f64);
         out.add(&metrics::SHARD_EPOCH, &[name], shard.epoch.0 as f64);
         out.add(&metrics::SHARD_SLOTS, &[name], shard.slots.count() as f64);
         out.add(&metrics::LOST_BYTES, &[name], lost.get(id).copied().unwrap_or(0) as f64);
@@ -81,8 +84,8 @@ fn shards(http: &Http, view: &SentinelView, out: &mut Exposition) {
 }
 
 /// Counts the reachable in-sync replicas.
-fn promotable(view: &SentinelView, shard: &Shard) -> usize {
+fn count_promotable(view: &SentinelView, shard: &Shard) -> usize {
     let members = shard.in_sync.members.iter().filter(|member| member.node != shard.master.node);
     let online = members.filter_map(|member| view.nodes.get(&member.node));
-    online.filter(|seen| seen.connected && !seen.sdown).count()
+    online.filter(|status| status.connected && !status.sdown).count()
 }

@@ -17,7 +17,7 @@ use slotward_http::{AccessDenied, Request, Route, Security, Site};
 use crate::config::SentinelConfig;
 use crate::resp::{self, Server};
 use lost::LostBytes;
-use scrape::Access;
+use scrape::ScrapeConfig;
 
 /// Lower priority than the threads that monitor the nodes.
 const NICENESS: i32 = 10;
@@ -28,8 +28,8 @@ struct Http {
     security: Security,
     /// The accepted host names.
     allowed_hosts: Vec<String>,
-    lost: LostBytes,
-    access: Access,
+    lost_bytes: LostBytes,
+    access: ScrapeConfig,
     console: Console,
     has_console: bool,
 }
@@ -63,21 +63,21 @@ pub(crate) async fn serve(
             allows_plaintext: config.tls_port() != Some(config.port),
         },
         allowed_hosts: announced.into_iter().chain(&settings.http_hosts).cloned().collect(),
-        lost: LostBytes::default(),
-        access: Access::new(&config),
+        lost_bytes: LostBytes::default(),
+        access: ScrapeConfig::new(&config),
         console,
         has_console: settings.http_console,
     });
-    let mut serving = tokio::task::JoinSet::new();
+    let mut accept_loops = tokio::task::JoinSet::new();
     for listener in listeners {
         match tokio::net::TcpListener::from_std(listener) {
             Ok(listener) => {
-                drop(serving.spawn(slotward_http::serve(Arc::clone(&site), listener)));
+                drop(accept_loops.spawn(slotward_http::serve(Arc::clone(&site), listener)));
             }
             Err(error) => tracing::error!("cannot serve HTTP: {error}"),
         }
     }
-    serving.join_all().await;
+    accept_loops.join_all().await;
 }
 
 impl Site for Http {

@@ -17,7 +17,7 @@ use crate::control::SentinelView;
 use crate::{link, resp};
 
 /// TLS settings and default credentials for scraping nodes.
-pub(super) struct Access {
+pub(super) struct ScrapeConfig {
     tls: Option<Arc<Tls>>,
     /// Whether plaintext connections to nodes are disabled.
     only_tls: bool,
@@ -26,10 +26,10 @@ pub(super) struct Access {
     servers_tls: Option<Arc<Tls>>,
 }
 
-impl Access {
-    pub(super) fn new(config: &SentinelConfig) -> Access {
+impl ScrapeConfig {
+    pub(super) fn new(config: &SentinelConfig) -> ScrapeConfig {
         let settings = config.settings.settings();
-        Access {
+        ScrapeConfig {
             tls: config.security.as_ref().map(|security| Arc::clone(&security.tls)),
             only_tls: config.links_tls().is_some(),
             login: Credentials {
@@ -125,8 +125,8 @@ fn parse(target: &str) -> Option<(&str, u16)> {
 fn targets(http: &Http, view: &SentinelView) -> Vec<Target> {
     let (access, topology) = (&http.access, &view.topology);
     let mut targets: Vec<Target> = topology.nodes.values().map(|node| access.node(node)).collect();
-    let query = |what: &str, name: &str| {
-        entries(&resp::run_command(&http.server, view, &["SENTINEL", what, name]))
+    let query = |subcommand: &str, name: &str| {
+        entries(&resp::run_command(&http.server, view, &["SENTINEL", subcommand, name]))
     };
     for master in entries(&resp::run_command(&http.server, view, &["SENTINEL", "MASTERS"])) {
         let name = field(&master, "name").to_owned();
@@ -155,7 +155,7 @@ fn field<'f>(fields: &'f [(String, String)], name: &str) -> &'f str {
     fields.iter().find(|(known, _)| known == name).map_or("", |(_, value)| value)
 }
 
-impl Access {
+impl ScrapeConfig {
     fn node(&self, node: &Node) -> Target {
         let uses_tls = node.port == 0 || (self.only_tls && node.tls_port != 0);
         Target {
@@ -168,9 +168,9 @@ impl Access {
 }
 
 /// Fetches the server's `INFO`, using the configured credentials or else those of the request.
-async fn query(target: &Target, requested: Option<&Credentials>) -> io::Result<String> {
+async fn query(target: &Target, request_login: Option<&Credentials>) -> io::Result<String> {
     let mut client = link::connect(&target.host, target.port, target.tls.as_deref()).await?;
-    let login = Some(&target.login).filter(|login| !login.password.is_empty()).or(requested);
+    let login = Some(&target.login).filter(|login| !login.password.is_empty()).or(request_login);
     if let Some(Credentials { user, password }) = login {
         // A server without a password rejects `AUTH`, but still serves `INFO`.
         client.log_in(user, password).await?;

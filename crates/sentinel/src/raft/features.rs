@@ -55,13 +55,13 @@ impl Group {
     }
 
     /// This sentinel's identity, features and key serial, as sent to peers.
-    pub(crate) fn introduction(&self) -> Sentinel {
+    pub(crate) fn local_identity(&self) -> Sentinel {
         let keys_serial = self.inner.network.connector.keyring.stored_serial();
         Sentinel { features: Features::ALL.0, keys_serial, ..self.me().into() }
     }
 
     /// Records a peer's announced features and key serial.
-    pub(super) fn note_features(&self, sentinel: &Sentinel) {
+    pub(super) fn record_features(&self, sentinel: &Sentinel) {
         if let Ok(member) = Member::try_from(sentinel.clone()) {
             self.announced().by_member.insert(raft_id(&member), Features(sentinel.features));
             self.announced().keys_serials.insert(raft_id(&member), sentinel.keys_serial);
@@ -69,11 +69,11 @@ impl Group {
     }
 
     /// Records the features and term from a hello reply.
-    pub(crate) fn note_reply(&self, reply: &HelloReply) {
+    pub(crate) fn record_hello_reply(&self, reply: &HelloReply) {
         let Some(sentinel) = &reply.sentinel else { return };
-        self.note_features(sentinel);
+        self.record_features(sentinel);
         if self.name().is_some_and(|name| name.to_string() == reply.group) {
-            self.note_term(reply.term);
+            self.record_term(reply.term);
             if reply.leader_id == sentinel.id {
                 self.announced().common = Features(reply.group_features);
             }
@@ -83,7 +83,7 @@ impl Group {
     /// The serial of the authentication keys that a member has stored, if it has announced support for them.
     pub(crate) fn keys_serial(&self, member: RaftId) -> Option<u64> {
         if member == self.raft_id() {
-            return Some(self.introduction().keys_serial);
+            return Some(self.local_identity().keys_serial);
         }
         let announced = self.announced();
         let is_supported = announced.for_member(member).includes(Features::MEMBER_AUTH);
@@ -103,7 +103,7 @@ impl Group {
     /// Converts the entry to the form to append to the log.
     ///
     /// # Errors
-    /// When a member could not decode it.
+    /// If a member could not decode the entry.
     pub(super) fn negotiate(&self, entry: Entry) -> Result<Entry, Rejected> {
         let (features, required) = (self.features(), entry.required_features());
         if !features.includes(required) {
@@ -116,7 +116,7 @@ impl Group {
                 "this needs the feature {required}: upgrade the sentinels {outdated} first"
             )));
         }
-        let may_patch = features.includes(Features::COMMON_DELTAS);
+        let may_patch = features.includes(Features::SHARED_STATE_DELTAS);
         let delta = may_patch.then(|| entry.as_delta(&self.inner.machine.topology())).flatten();
         Ok(delta.unwrap_or(entry))
     }

@@ -189,7 +189,7 @@ impl Formation {
     }
 
     /// Starts an attempt that needs `quorum` acceptors, including this sentinel. Returns `None` if
-    /// it already belongs to a group.
+    /// this sentinel already belongs to a group.
     pub(crate) fn begin(&mut self, quorum: usize, preferred: Plan) -> Option<PaxosRequest> {
         assert!(
             quorum > 0 && preferred.members.contains_key(&self.id),
@@ -225,9 +225,10 @@ impl Formation {
         }
     }
 
-    /// Joins this group after contact with a member. Returns `false` if it belongs to another.
+    /// Joins `group` after contact with a member. Returns `false` if this sentinel belongs to
+    /// another group.
     pub(crate) fn bind_to_group(&mut self, group: GroupId, plan: Option<Plan>) -> bool {
-        if self.ledger.group.is_some_and(|mine| mine != group) {
+        if self.ledger.group.is_some_and(|current| current != group) {
             return false;
         }
         self.attempt = None;

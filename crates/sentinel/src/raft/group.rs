@@ -37,7 +37,7 @@ pub(crate) struct GroupConfig {
     pub(crate) dir: PathBuf,
     /// The gRPC addresses of all members, this one included; empty if they find each other.
     pub(crate) peers: BTreeSet<String>,
-    /// The gRPC addresses of some others.
+    /// The gRPC addresses of the seed sentinels.
     pub(crate) seeds: BTreeSet<String>,
     /// Opens connections to other members.
     pub(crate) connector: Connector,
@@ -45,15 +45,15 @@ pub(crate) struct GroupConfig {
     pub(crate) open_membership: bool,
     /// Set if this sentinel, and so every member, is embedded in a data node.
     pub(crate) embedded: Option<EmbeddedMode>,
-    /// Whether there is a rendezvous server for peer discovery.
-    pub(crate) has_rendezvous: bool,
+    /// Whether peers are discovered through the monitored masters.
+    pub(crate) discovers_via_masters: bool,
     /// Minimum number of sentinels needed to form a group.
     pub(crate) quorum: usize,
     /// Milliseconds between a leader's heartbeats.
     pub(crate) heartbeat_ms: u64,
     /// Minimum and maximum election timeout in milliseconds, on top of the leader's lease.
     pub(crate) election_ms: (u64, u64),
-    /// Entries between two snapshots.
+    /// Number of log entries between snapshots.
     pub(crate) snapshot_every: u64,
 }
 
@@ -89,10 +89,10 @@ pub enum GroupError {
 /// The reason a proposal has no outcome.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ProposeError {
-    /// It was not accepted and does not take effect.
+    /// The proposal was not accepted and has no effect.
     #[error("this sentinel is not the leader")]
     NotLeader,
-    /// It may take effect, now or later, or never.
+    /// The proposal may or may not be committed.
     #[error("the outcome is unknown: {0}")]
     Unknown(String),
 }
@@ -102,8 +102,8 @@ pub(crate) enum ProposeError {
 pub(crate) struct Status {
     /// The leader, if one is known.
     pub(crate) leader: Option<RaftId>,
-    /// Whether this member leads.
-    pub(crate) leading: bool,
+    /// Whether this member is the leader.
+    pub(crate) is_leader: bool,
     /// The Raft term.
     pub(crate) term: u64,
     /// All members by Raft id.
@@ -113,10 +113,10 @@ pub(crate) struct Status {
 }
 
 impl Status {
-    /// Returns the voters' addresses, [in the format that nodes parse](Member::both_ports).
+    /// Returns the voters' addresses, [in the format that nodes parse](Member::full_address).
     pub(crate) fn voter_addresses(&self) -> Vec<String> {
         let voter_addresses = self.members.iter().filter(|(id, _)| self.voters.contains(id));
-        voter_addresses.map(|(_, member)| member.both_ports()).collect()
+        voter_addresses.map(|(_, member)| member.full_address()).collect()
     }
 }
 
@@ -133,13 +133,13 @@ pub(super) struct Inner {
     pub(super) seeds: BTreeSet<String>,
     pub(super) open_membership: bool,
     pub(super) embedded: Option<EmbeddedMode>,
-    pub(super) has_rendezvous: bool,
+    pub(super) discovers_via_masters: bool,
     pub(super) quorum: usize,
     pub(super) dir: PathBuf,
     /// The minimum election timeout.
     pub(super) election_timeout: Duration,
     /// Operator-supplied member addresses that have not replied yet, with the time each was added.
-    pub(super) introduced: Mutex<BTreeMap<String, Instant>>,
+    pub(super) peer_hints: Mutex<BTreeMap<String, Instant>>,
     pub(super) machine: StateMachine,
     /// The Paxos state. Locked while it is persisted.
     pub(super) formation: tokio::sync::Mutex<Formation>,
@@ -154,7 +154,7 @@ pub(super) struct Inner {
     /// Limits the warnings about a leader with a restored log.
     pub(super) rollback_log: Mutex<RateLimitedLog>,
     /// The highest term that another member has reported.
-    pub(super) newest_term: AtomicU64,
+    pub(super) highest_term: AtomicU64,
     raft: Raft,
     pub(super) log: LogStore,
     /// The last log index at startup.
@@ -190,10 +190,10 @@ impl Group {
         let network = Network::new(raft_id, Arc::clone(&name), config.connector.clone());
         let listed =
             log.member(raft_id).or_else(|| machine.membership().get_node(&raft_id).cloned());
-        if let Some(before) = listed.filter(|before| before.grpc != config.me.grpc)
-            && is_running(&network, &before).await
+        if let Some(previous) = listed.filter(|previous| previous.grpc != config.me.grpc)
+            && is_running(&network, &previous).await
         {
-            return Err(GroupError::Cloned { dir: config.dir, original: before.resp });
+            return Err(GroupError::Cloned { dir: config.dir, original: previous.resp });
         }
         let applied = machine.clone();
         let raft_config = raft_config(&config).map_err(GroupError::Raft)?;
@@ -211,14 +211,14 @@ impl Group {
             seeds: config.seeds,
             open_membership: config.open_membership,
             embedded: config.embedded,
-            has_rendezvous: config.has_rendezvous,
+            discovers_via_masters: config.discovers_via_masters,
             announced: Mutex::new(AnnouncedFeatures::read(&config.dir)),
-            newest_term: AtomicU64::new(0),
+            highest_term: AtomicU64::new(0),
             rollback_log: Mutex::new(RateLimitedLog::new(Duration::from_secs(30))),
             quorum: config.quorum,
             dir: config.dir,
             election_timeout: Duration::from_millis(config.election_ms.0),
-            introduced: Mutex::default(),
+            peer_hints: Mutex::default(),
             machine: applied,
             formation: tokio::sync::Mutex::new(formation),
             name,
@@ -233,7 +233,7 @@ impl Group {
         };
         let group = Group { inner: Arc::new(inner) };
         tokio::spawn(group.clone().maintain_membership());
-        tokio::spawn(group.clone().upkeep());
+        tokio::spawn(group.clone().run_maintenance());
         Ok((group, topology))
     }
 
@@ -276,13 +276,13 @@ impl Group {
         self.inner.status.clone()
     }
 
-    /// Proposes an entry, if this member leads. Waits at most `limit` for the outcome.
+    /// Proposes an entry if this member is the leader. Waits at most `limit` for the outcome.
     pub(crate) async fn propose(
         &self,
         entry: Entry,
         limit: Duration,
     ) -> Result<RaftOutcome, ProposeError> {
-        if !self.inner.status.borrow().leading {
+        if !self.inner.status.borrow().is_leader {
             return Err(ProposeError::NotLeader);
         }
         let entry = match self.negotiate(entry) {
@@ -290,7 +290,7 @@ impl Group {
             Err(rejected) => return Ok(Err(rejected)),
         };
         match timeout(limit, self.raft().client_write(Proposal(entry))).await {
-            Ok(Ok(written)) => Ok(written.data),
+            Ok(Ok(response)) => Ok(response.data),
             Ok(Err(error)) => Err(propose_error(error)),
             Err(_) => Err(ProposeError::Unknown("timed out waiting for a majority".into())),
         }
@@ -300,7 +300,7 @@ impl Group {
     /// election timeout. Does nothing on a follower.
     pub(crate) async fn transfer_leadership(&self, is_reachable: impl Fn(RaftId) -> bool) {
         let status = self.status();
-        if !status.leading {
+        if !status.is_leader {
             return;
         }
         if let Some(&successor) =
@@ -308,7 +308,7 @@ impl Group {
         {
             let _ = self.raft().trigger().transfer_leader(successor).await;
             let mut changes = self.watch();
-            let stepped_down = changes.wait_for(|status| !status.leading);
+            let stepped_down = changes.wait_for(|status| !status.is_leader);
             let limit = Duration::from_millis(500) + self.rtt(successor) * 4;
             let _ = timeout(limit, stepped_down).await;
         }
@@ -335,7 +335,7 @@ fn raft_config(config: &GroupConfig) -> Result<Config, String> {
         election_timeout_max: config.election_ms.1,
         install_snapshot_timeout: 10_000,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(config.snapshot_every),
-        // For members that lag a little.
+        // Lets a slightly lagging member catch up without a snapshot.
         max_in_snapshot_log_to_keep: config.snapshot_every / 4,
         // More than the snapshot interval, or a member that lags a little gets snapshots for ever.
         replication_lag_threshold: config.snapshot_every * 2,
@@ -365,7 +365,7 @@ fn watch_status(raft: &Raft, failure: Failure) -> watch::Receiver<Status> {
                 Status {
                     leader: metrics.current_leader,
                     // A candidate whose vote has just been granted may not propose yet.
-                    leading: metrics.state == ServerState::Leader
+                    is_leader: metrics.state == ServerState::Leader
                         && metrics.current_leader == Some(metrics.id),
                     term: metrics.current_term,
                     members: membership.nodes().map(|(id, node)| (*id, node.clone())).collect(),

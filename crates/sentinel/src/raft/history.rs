@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! entry     Entry::SetCommon { version: u64::MAX, payload: JSON array of events }
-//! snapshot  JSON array of events, behind the topology
+//! snapshot  JSON array of events, after the topology
 //! ```
 //!
 //! There is no dedicated entry type, because older sentinels would halt on it and stall the group
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_jumps_changes_neither_order_nor_answers() {
+    fn clock_jumps_do_not_affect_order_or_queries() {
         let mut history = ClusterHistory::default();
         history.add(7, vec![event(1000, "a"), event(1_000_000, "ahead")]);
         history.add(9, vec![event(1100, "back"), event(1200, "b")]);

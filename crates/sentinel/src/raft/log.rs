@@ -88,7 +88,7 @@ impl LogStore {
         inner.check_contiguous(dir)?;
         let thread = std::thread::Builder::new()
             .name("sentinel-log".into())
-            .spawn(move || write_all(wal, &queue))
+            .spawn(move || run_writer(wal, &queue))
             .map_err(|source| WalError::Io { path: dir.to_owned(), source })?;
         let shared = Shared { inner: Mutex::new(inner), writer: Mutex::new(Some(thread)) };
         Ok(LogStore { shared: Arc::new(shared) })
@@ -293,7 +293,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 }
 
 /// The writer thread: drains the queue, writes the batch, and fsyncs once if any job needs it.
-fn write_all(mut wal: Wal, queue: &Receiver<Job>) {
+fn run_writer(mut wal: Wal, queue: &Receiver<Job>) {
     while let Ok(first) = queue.recv() {
         let jobs: Vec<Job> = std::iter::once(first).chain(queue.try_iter()).collect();
         let result = write_jobs(&mut wal, &jobs);

@@ -132,8 +132,8 @@ impl StateMachine {
         Ok(StoredSnapshot { meta, topology })
     }
 
-    /// Persists and caches a snapshot, unless the current one is at least as new. Returns the one
-    /// that is retained.
+    /// Persists and caches a snapshot, unless the current snapshot is at least as new. Returns the
+    /// newer of the two.
     pub(super) async fn store(&self, stored: StoredSnapshot) -> io::Result<StoredSnapshot> {
         let _guard = self.write_lock.lock().await;
         let current = self.lock().snapshot.clone();

@@ -26,10 +26,10 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const FORM_TIMEOUT: Duration = Duration::from_secs(1);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The group is formed once no new peer has appeared for this long. Later peers join it.
-const SETTLED_AFTER: Duration = Duration::from_millis(700);
+const SETTLE_TIME: Duration = Duration::from_millis(700);
 /// Delay before forming a single-member group.
 const SINGLE_MEMBER_DELAY: Duration = Duration::from_secs(5);
-/// Extra delay per sentinel with a lower id, so that those propose first.
+/// Extra delay per sentinel with a lower id, so that lower ids propose first.
 const RANK_DELAY: Duration = Duration::from_millis(1500);
 /// Time after which an unseen peer is no longer counted or contacted.
 const PEER_TTL: Duration = Duration::from_secs(30);
@@ -45,7 +45,7 @@ const VOTERS_MAX: usize = 7;
 #[derive(Debug, Default)]
 pub(super) struct KnownPeers {
     /// By gRPC address.
-    seen: BTreeMap<String, KnownPeer>,
+    by_address: BTreeMap<String, KnownPeer>,
     /// Time of the last reply from a rendezvous server.
     pub(super) rendezvous_at: Option<Instant>,
 }
@@ -61,30 +61,30 @@ struct KnownPeer {
 
 impl KnownPeers {
     fn record_peer(&mut self, member: Member, is_direct: bool) {
-        if !is_direct && self.seen.contains_key(&member.grpc) {
+        if !is_direct && self.by_address.contains_key(&member.grpc) {
             return;
         }
-        let seen = KnownPeer { seen_at: Instant::now(), member, is_direct };
-        self.seen.insert(seen.member.grpc.clone(), seen);
-        while self.seen.len() > KNOWN_PEERS_MAX {
-            let oldest = self.seen.iter().min_by_key(|(_, seen)| seen.seen_at);
+        let by_address = KnownPeer { seen_at: Instant::now(), member, is_direct };
+        self.by_address.insert(by_address.member.grpc.clone(), by_address);
+        while self.by_address.len() > KNOWN_PEERS_MAX {
+            let oldest = self.by_address.iter().min_by_key(|(_, by_address)| by_address.seen_at);
             let oldest = oldest.map(|(address, _)| address.clone()).expect("the map is not empty");
-            self.seen.remove(&oldest);
+            self.by_address.remove(&oldest);
         }
     }
 
     fn remove_expired(&mut self) {
-        self.seen.retain(|_, seen| seen.seen_at.elapsed() < PEER_TTL);
+        self.by_address.retain(|_, by_address| by_address.seen_at.elapsed() < PEER_TTL);
     }
 }
 
 /// State carried between iterations of the membership task.
-struct Round {
+struct MembershipState {
     /// The sentinels without a group that were present in the last round.
     present: BTreeSet<RaftId>,
-    since: Instant,
+    stable_since: Instant,
     /// Earliest time of the next attempt.
-    not_before: Instant,
+    next_attempt_at: Instant,
     wait_log: RateLimitedLog,
     conflict_log: RateLimitedLog,
 }
@@ -107,7 +107,7 @@ impl Group {
     }
 
     /// Records a peer that announced itself.
-    pub(crate) fn meet(&self, member: Member) {
+    pub(crate) fn record_direct_peer(&self, member: Member) {
         self.record_peer(member, true);
     }
 
@@ -131,7 +131,7 @@ impl Group {
     pub(super) fn known_peers(&self) -> Vec<Member> {
         let mut known = self.lock_known_peers();
         known.remove_expired();
-        let direct = known.seen.values().filter(|seen| seen.is_direct);
+        let direct = known.by_address.values().filter(|seen| seen.is_direct);
         direct.map(|seen| seen.member.clone()).collect()
     }
 
@@ -143,8 +143,8 @@ impl Group {
     /// Whether the sentinel is a member at this address and, unless embedded, a voter.
     fn is_full_member(&self, id: RaftId, member: &Member) -> bool {
         let status = self.status();
-        let votes = status.voters.contains(&id) || self.inner.embedded.is_some();
-        votes && status.members.get(&id) == Some(member)
+        let may_vote = status.voters.contains(&id) || self.inner.embedded.is_some();
+        may_vote && status.members.get(&id) == Some(member)
     }
 
     /// Updates the Paxos state and persists it before returning. A write error is fatal, since the
@@ -176,8 +176,8 @@ impl Group {
 
     /// Joins `group` on contact from one of its members. Returns `false` if we belong to another.
     pub(super) async fn bind_to_group(&self, group: GroupId) -> io::Result<bool> {
-        if let Some(mine) = self.name() {
-            return Ok(mine == group);
+        if let Some(own_group) = self.name() {
+            return Ok(own_group == group);
         }
         self.update_formation(|formation| formation.bind_to_group(group, None)).await
     }
@@ -186,7 +186,7 @@ impl Group {
     /// or a member with a new address.
     pub(crate) async fn admit(&self, member: Member) -> Result<(), ProposeError> {
         let status = self.status();
-        if !status.leading {
+        if !status.is_leader {
             return Err(ProposeError::NotLeader);
         }
         let id = raft_id(&member);
@@ -215,9 +215,9 @@ impl Group {
             .map(|(old, _)| *old)
             .collect();
         // Embedded sentinels join as learners. Voters are selected later.
-        let votes = self.inner.embedded.is_none() || !predecessors.is_disjoint(&status.voters);
+        let may_vote = self.inner.embedded.is_none() || !predecessors.is_disjoint(&status.voters);
         let remaining = status.voters.difference(&predecessors).copied();
-        let voters: BTreeSet<RaftId> = remaining.chain(votes.then_some(id)).collect();
+        let voters: BTreeSet<RaftId> = remaining.chain(may_vote.then_some(id)).collect();
         if voters.len() > VOTERS_MAX {
             let why = format!("the group has {VOTERS_MAX} sentinels already");
             return Err(ProposeError::Unknown(why));
@@ -258,15 +258,19 @@ impl Group {
     }
 
     /// Removes permanently failed sentinels from the group. Works only on the leader.
-    pub(crate) async fn remove_members(&self, gone: BTreeSet<RaftId>) -> Result<(), ProposeError> {
-        let voters: BTreeSet<RaftId> = self.status().voters.difference(&gone).copied().collect();
-        if gone.is_empty() || voters.is_empty() {
+    pub(crate) async fn remove_members(
+        &self,
+        failed_ids: BTreeSet<RaftId>,
+    ) -> Result<(), ProposeError> {
+        let voters: BTreeSet<RaftId> =
+            self.status().voters.difference(&failed_ids).copied().collect();
+        if failed_ids.is_empty() || voters.is_empty() {
             return Ok(());
         }
-        tracing::info!(count = gone.len(), "removing unreachable sentinels from the group");
+        tracing::info!(count = failed_ids.len(), "removing unreachable sentinels from the group");
         self.change_members(ChangeMembers::ReplaceAllVoters(voters)).await?;
         let listed: BTreeSet<RaftId> =
-            self.status().members.into_keys().filter(|id| gone.contains(id)).collect();
+            self.status().members.into_keys().filter(|id| failed_ids.contains(id)).collect();
         if listed.is_empty() {
             Ok(())
         } else {
@@ -275,7 +279,7 @@ impl Group {
     }
 
     /// Makes these members the voters, and the others learners.
-    pub(crate) async fn choose_voters(&self, voters: BTreeSet<RaftId>) -> Result<(), ProposeError> {
+    pub(crate) async fn set_voters(&self, voters: BTreeSet<RaftId>) -> Result<(), ProposeError> {
         let change = ChangeMembers::ReplaceAllVoters(voters);
         self.raft().change_membership(change, true).await.map(drop).map_err(propose_error)
     }
@@ -290,10 +294,10 @@ impl Group {
     /// Joins or forms a group, then keeps this sentinel's address in it current. Runs forever.
     pub(super) async fn maintain_membership(self) {
         let now = Instant::now();
-        let mut round = Round {
+        let mut round = MembershipState {
             present: BTreeSet::new(),
-            since: now,
-            not_before: now,
+            stable_since: now,
+            next_attempt_at: now,
             wait_log: RateLimitedLog::new(Duration::from_secs(10)),
             conflict_log: RateLimitedLog::new(Duration::from_secs(10)),
         };
@@ -302,7 +306,7 @@ impl Group {
             let status = self.status();
             if self.is_settled() && status.leader.is_some() && !self.is_superseded(status.term) {
                 // A peer that receives our hello learns our address and requests to join.
-                if !self.introduced().is_empty() {
+                if !self.peer_hints().is_empty() {
                     self.broadcast_hello().await;
                 }
                 tokio::time::sleep(CHECK_INTERVAL).await;
@@ -332,25 +336,25 @@ impl Group {
         }
     }
 
-    async fn join_or_form(&self, round: &mut Round, replies: &Replies) {
+    async fn join_or_form(&self, round: &mut MembershipState, replies: &Replies) {
         let groups: BTreeSet<GroupId> =
             replies.values().filter_map(|(_, reply)| GroupId::parse(&reply.group)).collect();
-        if let Some(mine) = self.name() {
-            if groups.iter().any(|group| *group != mine) {
+        if let Some(own_group) = self.name() {
+            if groups.iter().any(|group| *group != own_group) {
                 round.conflict_log.warn(|| {
                     format!(
-                        "other sentinels belong to another group than this one ({mine}): \
+                        "other sentinels belong to another group than this one ({own_group}): \
                              the two were formed independently; stop the \
                              sentinels of one and empty their directories"
                     )
                 });
             }
-            if self.status().leading && !self.is_superseded(self.status().term) {
+            if self.status().is_leader && !self.is_superseded(self.status().term) {
                 if let Err(error) = self.admit(self.me().clone()).await {
                     tracing::info!("the group does not know this sentinel's address yet: {error}");
                 }
             } else {
-                self.request_join(mine, replies).await;
+                self.request_join(own_group, replies).await;
             }
             return;
         }
@@ -364,18 +368,18 @@ impl Group {
     }
 
     /// Adds an operator-supplied gRPC address of a possible member.
-    pub(crate) fn introduce(&self, grpc: &str) {
-        let mut introduced = self.inner.introduced.lock().expect("the lock is not poisoned");
-        if introduced.len() < KNOWN_PEERS_MAX {
-            introduced.insert(grpc.to_owned(), Instant::now());
+    pub(crate) fn add_peer_hint(&self, grpc: &str) {
+        let mut peer_hints = self.inner.peer_hints.lock().expect("the lock is not poisoned");
+        if peer_hints.len() < KNOWN_PEERS_MAX {
+            peer_hints.insert(grpc.to_owned(), Instant::now());
         }
     }
 
     /// Returns the operator-supplied addresses that have not replied yet.
-    fn introduced(&self) -> Vec<String> {
-        let mut introduced = self.inner.introduced.lock().expect("the lock is not poisoned");
-        introduced.retain(|_, since| since.elapsed() < PEER_TTL);
-        introduced.keys().cloned().collect()
+    fn peer_hints(&self) -> Vec<String> {
+        let mut peer_hints = self.inner.peer_hints.lock().expect("the lock is not poisoned");
+        peer_hints.retain(|_, since| since.elapsed() < PEER_TTL);
+        peer_hints.keys().cloned().collect()
     }
 
     /// Returns the embedded sentinels' addresses by their nodes' announced hostnames, which survive
@@ -392,10 +396,10 @@ impl Group {
     /// Sends a hello to every known address. Returns the replies by address.
     pub(super) async fn broadcast_hello(&self) -> Replies {
         let mut addresses: BTreeSet<String> = self.inner.peers.clone();
-        addresses.extend(self.introduced());
+        addresses.extend(self.peer_hints());
         addresses.extend(self.hostname_addresses());
         addresses.extend(self.inner.seeds.iter().cloned());
-        addresses.extend(self.lock_known_peers().seen.keys().cloned());
+        addresses.extend(self.lock_known_peers().by_address.keys().cloned());
         addresses.extend(self.status().members.into_values().map(|member| member.grpc));
         addresses.remove(&self.me().grpc);
         let mut asked = tokio::task::JoinSet::new();
@@ -403,7 +407,7 @@ impl Group {
             let group = self.clone();
             asked.spawn(async move {
                 let channel = group.inner.network.channel(&address).ok()?;
-                let request = HelloRequest { from: Some(group.introduction()) };
+                let request = HelloRequest { from: Some(group.local_identity()) };
                 let mut client = RaftClient::new(channel);
                 let asked = Instant::now();
                 let reply = timeout(HELLO_TIMEOUT, client.hello(request)).await.ok()?.ok()?;
@@ -418,10 +422,10 @@ impl Group {
             if member.id == self.me().id {
                 continue;
             }
-            self.inner.network.met(raft_id(&member), &address);
-            self.inner.introduced.lock().expect("the lock is not poisoned").remove(&address);
-            self.meet(member.clone());
-            self.note_reply(&reply);
+            self.inner.network.record_address(raft_id(&member), &address);
+            self.inner.peer_hints.lock().expect("the lock is not poisoned").remove(&address);
+            self.record_direct_peer(member.clone());
+            self.record_hello_reply(&reply);
             for other in reply.known.iter().chain(&reply.members).take(KNOWN_PEERS_MAX) {
                 if let Ok(other) = Member::try_from(other.clone()) {
                     self.record_peer(other, false);
@@ -435,15 +439,15 @@ impl Group {
     /// Sends a join request to the leader, because this sentinel is not yet a full member under its
     /// current address.
     async fn request_join(&self, group: GroupId, replies: &Replies) {
-        let introduction = self.introduction();
+        let introduction = self.local_identity();
         let is_current = |reply: &HelloReply| {
             GroupId::parse(&reply.group) == Some(group) && !self.is_superseded(reply.term)
         };
         let current_replies = || replies.iter().filter(|(_, (_, reply))| is_current(reply));
         let leaders: BTreeSet<_> =
             current_replies().map(|(_, (_, reply))| &reply.leader_id).collect();
-        let leads = |member: &Member| leaders.contains(&Sentinel::from(member).id);
-        let leader = current_replies().find(|(_, (member, _))| leads(member));
+        let is_leader = |member: &Member| leaders.contains(&Sentinel::from(member).id);
+        let leader = current_replies().find(|(_, (member, _))| is_leader(member));
         let Some((address, (leader, _))) = leader else { return };
         let Ok(channel) = self.inner.network.channel(address) else { return };
         let mut client = RaftClient::new(channel);
@@ -468,7 +472,7 @@ impl Group {
 
     /// Called when no reachable peer has a group. Forms one once a quorum is present, the peer set
     /// is stable, and peers with lower ids have had their turn.
-    async fn form_if_ready(&self, round: &mut Round, replies: &Replies) {
+    async fn form_if_ready(&self, round: &mut MembershipState, replies: &Replies) {
         if self.inner.embedded == Some(EmbeddedMode::Join) {
             round.wait_log.info(|| "waiting for a member of the group to reply".to_owned());
             return;
@@ -479,7 +483,7 @@ impl Group {
         let present: BTreeSet<RaftId> = members.keys().copied().collect();
         if present != round.present {
             round.present = present;
-            round.since = Instant::now();
+            round.stable_since = Instant::now();
         }
         let quorum = self.formation_quorum(members.len());
         if members.len() < quorum {
@@ -492,33 +496,33 @@ impl Group {
             });
             return;
         }
-        let alone = members.len() == 1 && self.inner.open_membership;
-        let complete = !self.inner.open_membership && members.len() == self.inner.peers.len();
+        let is_alone = members.len() == 1 && self.inner.open_membership;
+        let is_complete = !self.inner.open_membership && members.len() == self.inner.peers.len();
         let settle_time = match () {
             () if self.inner.embedded.is_some() => Duration::ZERO,
-            () if alone => SINGLE_MEMBER_DELAY,
-            () if complete => Duration::ZERO,
-            () => SETTLED_AFTER,
+            () if is_alone => SINGLE_MEMBER_DELAY,
+            () if is_complete => Duration::ZERO,
+            () => SETTLE_TIME,
         };
         let rank = members.keys().filter(|id| **id < self.raft_id()).count() as u32;
         let now = Instant::now();
-        if now < round.not_before
-            || now.duration_since(round.since) < settle_time + RANK_DELAY * rank
+        if now < round.next_attempt_at
+            || now.duration_since(round.stable_since) < settle_time + RANK_DELAY * rank
         {
             return;
         }
         // Before forming a group alone, check the rendezvous server for peers.
         let rendezvous_at = self.lock_known_peers().rendezvous_at;
-        if alone
-            && self.inner.has_rendezvous
-            && rendezvous_at.is_none_or(|rendezvous_at| rendezvous_at < round.since)
+        if is_alone
+            && self.inner.discovers_via_masters
+            && rendezvous_at.is_none_or(|rendezvous_at| rendezvous_at < round.stable_since)
         {
             round
                 .wait_log
                 .info(|| "waiting for the monitored server to list the other sentinels".to_owned());
             return;
         }
-        round.not_before = now + RANK_DELAY / 2 + RANK_DELAY * members.len() as u32;
+        round.next_attempt_at = now + RANK_DELAY / 2 + RANK_DELAY * members.len() as u32;
         if let Err(error) = self.run_paxos(quorum, members).await {
             tracing::error!("cannot form the group: {error}");
         }

@@ -55,7 +55,7 @@ pub(crate) struct Member {
 
 impl Member {
     /// The address in the format that nodes parse: `host:port@grpcport`.
-    pub(crate) fn both_ports(&self) -> String {
+    pub(crate) fn full_address(&self) -> String {
         let port = host_port::port(&self.grpc).unwrap_or("0");
         format!("{}@{port}", self.resp)
     }
@@ -97,7 +97,7 @@ impl TryFrom<wire::Sentinel> for Member {
     }
 }
 
-/// `host:port`.
+/// Whether `text` is a valid `host:port`.
 fn is_address(text: &str) -> bool {
     let host_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:[]%".contains(&byte);
     host_port::split(text).is_some_and(|(host, port)| {

@@ -47,48 +47,51 @@ pub(crate) struct Network {
     id: RaftId,
     group: Arc<OnceLock<GroupId>>,
     pub(super) connector: Connector,
-    channels: Arc<Mutex<BTreeMap<(String, Size), Channel>>>,
-    met: Arc<Mutex<BTreeMap<RaftId, String>>>,
+    channels: Arc<Mutex<BTreeMap<(String, SizeClass), Channel>>>,
+    observed_addresses: Arc<Mutex<BTreeMap<RaftId, String>>>,
     pub(super) rtts: RttTracker,
 }
 
 /// A channel's message size class.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Size {
+enum SizeClass {
     Small,
     Large,
 }
 
-impl Size {
-    fn of(bytes: usize) -> Size {
-        if bytes <= SMALL_BYTES { Size::Small } else { Size::Large }
+impl SizeClass {
+    fn of(bytes: usize) -> SizeClass {
+        if bytes <= SMALL_BYTES { SizeClass::Small } else { SizeClass::Large }
     }
 }
 
 impl Network {
-    /// Creates the transport for member `id`. `group` is set once it belongs to one.
+    /// Creates the transport for member `id`. `group` is set when the member joins a group.
     pub(crate) fn new(id: RaftId, group: Arc<OnceLock<GroupId>>, connector: Connector) -> Self {
-        let (channels, met, rtts) = Default::default();
-        Network { id, group, connector, channels, met, rtts }
+        let (channels, observed_addresses, rtts) = Default::default();
+        Network { id, group, connector, channels, observed_addresses, rtts }
     }
 
     /// Records the gRPC address at which a member just replied. It overrides the address in the
     /// log, since addresses change on restart and updating the log requires connectivity.
-    pub(crate) fn met(&self, id: RaftId, grpc: &str) {
-        self.met.lock().expect("the lock is not poisoned").insert(id, grpc.to_owned());
+    pub(crate) fn record_address(&self, id: RaftId, grpc: &str) {
+        self.observed_addresses
+            .lock()
+            .expect("the lock is not poisoned")
+            .insert(id, grpc.to_owned());
     }
 
     fn address_of(&self, id: RaftId, node: &Member) -> String {
-        let met = self.met.lock().expect("the lock is not poisoned");
-        met.get(&id).unwrap_or(&node.grpc).clone()
+        let addresses = self.observed_addresses.lock().expect("the lock is not poisoned");
+        addresses.get(&id).unwrap_or(&node.grpc).clone()
     }
 
     /// Returns the shared channel to this address.
     pub(crate) fn channel(&self, grpc: &str) -> Result<Channel, tonic::transport::Error> {
-        self.channel_for(grpc, Size::Small)
+        self.channel_for(grpc, SizeClass::Small)
     }
 
-    fn channel_for(&self, grpc: &str, size: Size) -> Result<Channel, tonic::transport::Error> {
+    fn channel_for(&self, grpc: &str, size: SizeClass) -> Result<Channel, tonic::transport::Error> {
         let mut channels = self.channels.lock().expect("the lock is not poisoned");
         let key = (grpc.to_owned(), size);
         if let Some(channel) = channels.get(&key) {
@@ -148,7 +151,7 @@ impl Peer {
         Ok(RaftMessage { to: self.target, payload: payload.into(), group: self.group()? })
     }
 
-    fn client(&self, size: Size) -> Result<RaftClient<Channel>, RpcError> {
+    fn client(&self, size: SizeClass) -> Result<RaftClient<Channel>, RpcError> {
         let grpc = self.network.address_of(self.target, &self.node);
         let channel = self.network.channel_for(&grpc, size).map_err(|error| {
             let why = format!("{grpc} cannot be used as an address: {error}");
@@ -166,8 +169,8 @@ impl Peer {
     ) -> Result<R, RpcError> {
         let message = self.message(value)?;
         let bytes = message.payload.len();
-        let mut client = self.client(Size::of(bytes))?;
-        self.reply(action, (bytes, Duration::ZERO), call(&mut client, message)).await
+        let mut client = self.client(SizeClass::of(bytes))?;
+        self.await_reply(action, (bytes, Duration::ZERO), call(&mut client, message)).await
     }
 
     fn group(&self) -> Result<String, RpcError> {
@@ -177,7 +180,7 @@ impl Peer {
     }
 
     /// Awaits a reply, with the timeout for a request of `bytes` plus `extra`.
-    async fn reply<R: DeserializeOwned>(
+    async fn await_reply<R: DeserializeOwned>(
         &self,
         action: RPCTypes,
         (bytes, extra): (usize, Duration),
@@ -185,7 +188,7 @@ impl Peer {
     ) -> Result<R, RpcError> {
         let limit = rpc_timeout(bytes, self.network.rtts.get(self.target)) + extra;
         match tokio::time::timeout(limit, call).await {
-            Ok(Ok(reply)) => decode(&reply.get_ref().payload).map_err(network_error),
+            Ok(Ok(response)) => decode(&response.get_ref().payload).map_err(network_error),
             Ok(Err(status)) if is_connect_error(&status) => {
                 Err(RPCError::Unreachable(Unreachable::from_string(status.message())))
             }
@@ -234,13 +237,14 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let mut client = self.client(Size::Large)?;
-        let size = (snapshot.snapshot.len(), INSTALL_TIMEOUT);
+        let mut client = self.client(SizeClass::Large)?;
+        let timeout_params = (snapshot.snapshot.len(), INSTALL_TIMEOUT);
         let head = encode(&(vote, snapshot.meta)).map_err(network_error)?;
-        let pieces = pieces(self.target, &self.group()?, head, &snapshot.snapshot);
-        let call = client.install_snapshot(Request::new(tokio_stream::iter(pieces)));
+        let snapshot_chunks =
+            snapshot_chunks(self.target, &self.group()?, head, &snapshot.snapshot);
+        let call = client.install_snapshot(Request::new(tokio_stream::iter(snapshot_chunks)));
         tokio::select! {
-            reply = self.reply(RPCTypes::InstallSnapshot, size, call) => Ok(reply?),
+            response = self.await_reply(RPCTypes::InstallSnapshot, timeout_params, call) => Ok(response?),
             closed = cancel => Err(StreamingError::Closed(closed)),
         }
     }
@@ -261,16 +265,16 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     }
 }
 
-fn pieces(to: RaftId, group: &str, head: Vec<u8>, data: &[u8]) -> Vec<SnapshotPiece> {
-    let piece = |head: Vec<u8>, data: &[u8]| SnapshotPiece {
+fn snapshot_chunks(to: RaftId, group: &str, head: Vec<u8>, data: &[u8]) -> Vec<SnapshotPiece> {
+    let chunk = |head: Vec<u8>, data: &[u8]| SnapshotPiece {
         to,
         group: group.to_owned(),
         head: head.into(),
         data: data.to_vec().into(),
     };
-    let mut pieces = vec![piece(head, &[])];
-    pieces.extend(data.chunks(CHUNK_BYTES).map(|data| piece(Vec::new(), data)));
-    pieces
+    let mut snapshot_chunks = vec![chunk(head, &[])];
+    snapshot_chunks.extend(data.chunks(CHUNK_BYTES).map(|data| chunk(Vec::new(), data)));
+    snapshot_chunks
 }
 
 fn network_error(why: impl ToString) -> RpcError {

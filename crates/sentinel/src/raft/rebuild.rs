@@ -3,8 +3,8 @@
 //! One sentinel installs a snapshot with that topology, in which it is the only voter. Its term and index are the next
 //! multiple of [`GENERATION_STEP`], so it supersedes every log of the group. The others join as after a lost disk.
 //!
-//! **Invariant:** a member of an older generation never learns the new term through its own requests. With it, members
-//! that come back could elect a leader under the old membership.
+//! **Invariant:** a member of an older generation never learns the new term through its own
+//! requests. Otherwise returning members could elect a leader under the old membership.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -35,23 +35,23 @@ impl Group {
     ///
     /// # Errors
     /// When the disk fails, or this sentinel is not elected afterwards.
-    pub(crate) async fn rebuild(&self, from_nodes: Topology) -> Result<(), Status> {
+    pub(crate) async fn rebuild(&self, node_topology: Topology) -> Result<(), Status> {
         let replies = self.broadcast_hello().await;
         let peer_group = replies.values().find_map(|(_, reply)| GroupId::parse(&reply.group));
         let fresh = GroupId(u128::from_le_bytes(slotward_system::random_bytes()?));
         let name = self.name().or(peer_group).unwrap_or(fresh);
         self.bind_to_group(name).await?;
 
-        let own = self.inner.machine.topology();
-        let is_newer = own.version > from_nodes.version && !own.is_behind(&from_nodes);
-        let mut topology = if is_newer { Topology::clone(&own) } else { from_nodes };
+        let local = self.inner.machine.topology();
+        let is_newer = local.version > node_topology.version && !local.is_behind(&node_topology);
+        let mut topology = if is_newer { Topology::clone(&local) } else { node_topology };
         let terms = replies.values().map(|(_, reply)| reply.term);
-        let highest = terms.chain([self.status().term, own.version, topology.version]).max();
+        let highest = terms.chain([self.status().term, local.version, topology.version]).max();
         let start = (highest.unwrap_or(0) / GENERATION_STEP + 1) * GENERATION_STEP;
         topology.version = start;
 
-        let is_ours = |group: &str| GroupId::parse(group).is_none_or(|group| group == name);
-        let others = replies.into_values().filter(|(_, reply)| is_ours(&reply.group));
+        let is_same_group = |group: &str| GroupId::parse(group).is_none_or(|group| group == name);
+        let others = replies.into_values().filter(|(_, reply)| is_same_group(&reply.group));
         let members = others.map(|(member, _)| member).chain([self.me().clone()]);
         let members: std::collections::BTreeMap<_, _> =
             members.map(|member| (raft_id(&member), member)).collect();
@@ -71,21 +71,21 @@ impl Group {
         );
         self.raft().install_full_snapshot(vote, snapshot).await.map_err(internal)?;
         let mut status = self.watch();
-        let elected = status.wait_for(|status| status.leading && status.term > start);
+        let elected = status.wait_for(|status| status.is_leader && status.term > start);
         let is_elected = timeout(ELECTION_TIMEOUT, elected).await.is_ok_and(|seen| seen.is_ok());
         if is_elected { Ok(()) } else { Err(internal("the rebuilt group has elected no leader")) }
     }
 
     /// Records the term of another member.
-    pub(super) fn note_term(&self, term: u64) {
-        self.inner.newest_term.fetch_max(term, Ordering::Relaxed);
+    pub(super) fn record_term(&self, term: u64) {
+        self.inner.highest_term.fetch_max(term, Ordering::Relaxed);
     }
 
     /// Whether `term` belongs to an older generation than the newest one seen.
     pub(super) fn is_superseded(&self, term: u64) -> bool {
-        let own = self.inner.status.borrow().term;
+        let local = self.inner.status.borrow().term;
         term / GENERATION_STEP
-            < self.inner.newest_term.load(Ordering::Relaxed).max(own) / GENERATION_STEP
+            < self.inner.highest_term.load(Ordering::Relaxed).max(local) / GENERATION_STEP
     }
 
     /// Rejects entries that conflict with committed ones, which means that a majority restored from
@@ -98,7 +98,7 @@ impl Group {
         let committed = self.inner.log.committed().max(self.inner.machine.applied());
         let mut ids =
             request.prev_log_id.into_iter().chain(request.entries.iter().map(RaftEntry::log_id));
-        if committed.is_some_and(|own| ids.any(|id| id.index() <= own.index() && id > own)) {
+        if committed.is_some_and(|local| ids.any(|id| id.index() <= local.index() && id > local)) {
             self.inner.rollback_log.lock().expect("the lock is not poisoned").warn(|| {
 "the leader lacks entries that the group has committed: most sentinels were restored from old directories. \
 Run `slotward cluster recover`".to_owned()

@@ -62,7 +62,7 @@ impl RttTracker {
 
     /// Returns the RTT to a majority of the voters (counting `me`), and to all responsive voters.
     /// `None` if too few respond.
-    pub(super) fn of_voters(
+    pub(super) fn voter_rtts(
         &self,
         me: RaftId,
         voters: &BTreeSet<RaftId>,
@@ -92,7 +92,7 @@ impl Group {
     /// Scales Raft's timeouts to the RTT between the voters.
     pub(crate) fn update_time_scale(&self) {
         let voters = self.status().voters;
-        let rtts = self.inner.network.rtts.of_voters(self.raft_id(), &voters);
+        let rtts = self.inner.network.rtts.voter_rtts(self.raft_id(), &voters);
         let Some((majority, all)) = rtts else { return };
         let time_scale = TimeScale::for_rtts(majority, all, self.inner.election_timeout);
         let before = time_scale.set();
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_is_as_near_as_its_farthest_member() {
+    fn majority_rtt_is_that_of_its_slowest_member() {
         let distances = RttTracker::default();
         for (id, rtt) in [(2, 1), (3, 150), (4, 80), (5, 300)] {
             (0..2).for_each(|_| distances.record_rtt(id, ms(rtt)));
@@ -156,7 +156,7 @@ mod tests {
         ] {
             let voters = voters.iter().copied().collect();
             let want = want.map(|(majority, all)| (ms(majority), ms(all)));
-            assert_eq!(distances.of_voters(1, &voters), want, "{why}");
+            assert_eq!(distances.voter_rtts(1, &voters), want, "{why}");
         }
     }
 

@@ -173,8 +173,8 @@ impl AsyncRuntime for ScaledRuntime {
         deadline: ScaledInstant,
         future: F,
     ) -> Self::Timeout<R, F> {
-        let left = deadline - <ScaledInstant as openraft::Instant>::now();
-        tokio::time::timeout(TimeScale::now().to_real(left), future)
+        let remaining = deadline - <ScaledInstant as openraft::Instant>::now();
+        tokio::time::timeout(TimeScale::now().to_real(remaining), future)
     }
 
     fn is_panic(error: &Self::JoinError) -> bool {

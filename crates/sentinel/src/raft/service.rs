@@ -82,8 +82,8 @@ impl RaftService for Group {
         &self,
         request: Request<Streaming<SnapshotPiece>>,
     ) -> RpcResult<RaftMessage> {
-        let mut pieces = request.into_inner();
-        let first = pieces
+        let mut chunks = request.into_inner();
+        let first = chunks
             .message()
             .await?
             .ok_or_else(|| Status::invalid_argument("missing snapshot header"))?;
@@ -93,11 +93,11 @@ impl RaftService for Group {
             decode(&first.head).map_err(|error| Status::invalid_argument(error.to_string()))?;
         self.check_generation(&vote)?;
         let mut snapshot = first.data.to_vec();
-        while let Some(piece) = pieces.message().await? {
-            if snapshot.len() + piece.data.len() > SNAPSHOT_BYTES_MAX {
+        while let Some(chunk) = chunks.message().await? {
+            if snapshot.len() + chunk.data.len() > SNAPSHOT_BYTES_MAX {
                 return Err(Status::resource_exhausted("the snapshot is too large"));
             }
-            snapshot.extend_from_slice(&piece.data);
+            snapshot.extend_from_slice(&chunk.data);
         }
         let snapshot = Snapshot { meta, snapshot };
         respond(&self.raft().install_full_snapshot(vote, snapshot).await.map_err(internal_error)?)
@@ -126,14 +126,14 @@ impl RaftService for Group {
 
     async fn hello(&self, request: Request<HelloRequest>) -> RpcResult<HelloReply> {
         if let Some(from) = request.into_inner().from {
-            self.note_features(&from);
-            Member::try_from(from).into_iter().for_each(|from| self.meet(from));
+            self.record_features(&from);
+            Member::try_from(from).into_iter().for_each(|from| self.record_direct_peer(from));
         }
         let status = self.status();
         let leader = status.leader.and_then(|leader| status.members.get(&leader));
         let group = self.name().map(|group| group.to_string()).unwrap_or_default();
         Ok(Response::new(HelloReply {
-            sentinel: Some(self.introduction()),
+            sentinel: Some(self.local_identity()),
             group_features: self.features().0,
             term: status.term,
             initialized: !group.is_empty(),
@@ -151,7 +151,7 @@ impl RaftService for Group {
                 "the group's log needs the features {used}: upgrade this sentinel"
             )));
         }
-        self.note_features(request.get_ref());
+        self.record_features(request.get_ref());
         let member = Member::try_from(request.into_inner())
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         self.admit(member).await.map_err(|error| match error {

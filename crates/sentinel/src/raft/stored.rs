@@ -86,7 +86,7 @@ pub(super) fn decode(bytes: &[u8]) -> io::Result<(Topology, Option<ClusterHistor
 #[cfg(test)]
 mod tests {
     use slotward_failover::{ClusterEvent, Entry, EventKind};
-    use slotward_topology::{Common, Released};
+    use slotward_topology::{ReleasedGroup, SharedState};
 
     use super::*;
 
@@ -94,7 +94,7 @@ mod tests {
     fn snapshots_of_both_versions_decode() {
         let mut topology = Topology { version: 7, ..Topology::default() };
         topology.unmanaged.claimed.insert("a".to_owned());
-        topology.unmanaged.released.insert("b".to_owned(), Released::default());
+        topology.unmanaged.released.insert("b".to_owned(), ReleasedGroup::default());
         let mut history = ClusterHistory::default();
         history.add(3, vec![ClusterEvent::new(EventKind::Silent, "somebody")]);
         let bytes = encode(&topology, &history).unwrap();
@@ -111,7 +111,7 @@ mod tests {
         assert_eq!(decode(&no_history).unwrap(), (topology.clone(), None));
         assert!(decode(&bytes[..bytes.len() - 1]).is_err(), "truncated");
         assert!(decode(&[&before[..], &[9, 0]].concat()).is_err(), "a later version");
-        let indexes = Common { version: 2, payload: b"x".to_vec() };
+        let indexes = SharedState { version: 2, payload: b"x".to_vec() };
         let with_indexes = Topology { auth_keys: indexes.clone(), indexes, ..topology };
         let longer = encode(&with_indexes, &history).unwrap();
         assert!(longer.starts_with(&no_history), "a version that knows no indexes reads the rest");

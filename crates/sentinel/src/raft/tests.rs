@@ -9,7 +9,7 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::vote::RaftLeaderId;
 use openraft::{EntryPayload, RaftLogReader, RaftSnapshotBuilder, StorageError};
 use slotward_failover::Entry;
-use slotward_topology::{CommonKind, Timing};
+use slotward_topology::{SharedStateKind, Timing};
 use slotward_types::Millis;
 
 use super::log::LogStore;
@@ -73,7 +73,7 @@ async fn batch_size_is_limited() {
     // Sizes typical of ACL changes: one entry more than fits in a batch, then one that exceeds a
     // batch alone.
     for (index, bytes) in [400_000, 400_000, 400_000, 3_000_000, 10].into_iter().enumerate() {
-        let (kind, payload) = (CommonKind::Users, vec![7; bytes]);
+        let (kind, payload) = (SharedStateKind::Users, vec![7; bytes]);
         let proposal = Proposal(Entry::SetCommon { kind, version: 0, payload });
         let id = LogIdOf::<TypeConfig>::new(LeaderId::new(1, 7).to_committed(), index as u64);
         let entry: EntryOf<TypeConfig> =

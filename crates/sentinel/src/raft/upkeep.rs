@@ -18,14 +18,14 @@ const LOG_BYTES_MAX: usize = 8 << 20;
 
 impl Group {
     /// Runs as long as the sentinel does.
-    pub(super) async fn upkeep(self) {
+    pub(super) async fn run_maintenance(self) {
         loop {
             tokio::time::sleep(INTERVAL).await;
             self.store_features().await;
             self.compact().await;
-            if self.status().leading {
+            if self.status().is_leader {
                 // A timeout is retried in the next iteration.
-                let _unfinished = timeout(CHANGE_TIMEOUT, self.finish_membership_change()).await;
+                let _result = timeout(CHANGE_TIMEOUT, self.finish_membership_change()).await;
             }
         }
     }
@@ -42,12 +42,12 @@ impl Group {
             let address = |id: &RaftId| membership.get_node(id).map(|member| &member.grpc);
             let is_replaced =
                 |id: &RaftId| membership.voter_ids().any(|voter| address(&voter) == address(id));
-            let is_gone = |id: &RaftId| is_replaced(id) && !self.is_known_peer(*id);
-            let gone: BTreeSet<RaftId> = membership.learner_ids().filter(is_gone).collect();
-            if gone.is_empty() {
+            let is_stale = |id: &RaftId| is_replaced(id) && !self.is_known_peer(*id);
+            let stale_ids: BTreeSet<RaftId> = membership.learner_ids().filter(is_stale).collect();
+            if stale_ids.is_empty() {
                 return;
             }
-            ChangeMembers::RemoveNodes(gone)
+            ChangeMembers::RemoveNodes(stale_ids)
         };
         match self.raft().change_membership(change, self.inner.embedded.is_some()).await {
             Ok(_) => tracing::info!("finished an interrupted membership change"),

@@ -122,7 +122,7 @@ pub(crate) struct Wal {
     durable: u64,
     sealed: VecDeque<Segment>,
     /// The last vote, purge and commit, which start each new segment.
-    carried: [Option<Record>; 3],
+    preamble: [Option<Record>; 3],
     purged: Option<u64>,
     poisoned: bool,
 }
@@ -173,12 +173,12 @@ impl Wal {
         tail: Tail,
         records: &[Record],
     ) -> Result<Wal, WalError> {
-        let mut carried = [None, None, None];
-        records.iter().for_each(|record| carry(&mut carried, record));
+        let mut preamble = [None, None, None];
+        records.iter().for_each(|record| update_preamble(&mut preamble, record));
         let purged =
             records.iter().filter(|record| record.kind == Kind::Purge).map(|r| r.index).max();
         let Some(last) = sealed.pop_back() else {
-            let (file, bytes) = create_segment(dir, 1, &carried)?;
+            let (file, bytes) = create_segment(dir, 1, &preamble)?;
             let active = Segment { number: 1, index_max: None };
             let durable = bytes;
             let dir = dir.to_owned();
@@ -190,7 +190,7 @@ impl Wal {
                 bytes,
                 durable,
                 sealed,
-                carried,
+                preamble,
                 purged,
                 poisoned,
             });
@@ -208,7 +208,7 @@ impl Wal {
             bytes: tail.offset(),
             durable: tail.offset(),
             sealed,
-            carried,
+            preamble,
             purged,
             poisoned: false,
         };
@@ -218,7 +218,7 @@ impl Wal {
             Tail::Torn(_) => wal.rotate()?,
             Tail::PartialHeader(_) => {
                 fs::remove_file(&path).map_err(io_error(&path))?;
-                (wal.file, wal.bytes) = create_segment(dir, last.number, &wal.carried)?;
+                (wal.file, wal.bytes) = create_segment(dir, last.number, &wal.preamble)?;
                 wal.durable = wal.bytes;
             }
         }
@@ -231,7 +231,7 @@ impl Wal {
     /// A failed write or fsync poisons the log: it is unknown how much reached the disk, so all
     /// later writes fail.
     pub(crate) fn append(&mut self, records: &[Record]) -> Result<(), WalError> {
-        self.refuse_if_poisoned()?;
+        self.check_not_poisoned()?;
         if self.bytes >= SEGMENT_BYTES {
             self.sync()?;
             self.rotate().inspect_err(|_| self.poisoned = true)?;
@@ -239,7 +239,7 @@ impl Wal {
         let mut bytes = Vec::new();
         for record in records {
             encode(&mut bytes, record, self.durable);
-            carry(&mut self.carried, record);
+            update_preamble(&mut self.preamble, record);
             if record.kind == Kind::Entry {
                 self.active.index_max = self.active.index_max.max(Some(record.index));
             }
@@ -258,7 +258,7 @@ impl Wal {
 
     /// Makes everything appended so far durable.
     pub(crate) fn sync(&mut self) -> Result<(), WalError> {
-        self.refuse_if_poisoned()?;
+        self.check_not_poisoned()?;
         let path = segment_path(&self.dir, self.active.number);
         self.file.sync_data().inspect_err(|_| self.poisoned = true).map_err(io_error(&path))?;
         self.durable = self.bytes;
@@ -269,7 +269,7 @@ impl Wal {
     /// their corruption is detected.
     pub(crate) fn finish(&mut self) -> Result<(), WalError> {
         self.sync()?;
-        let Some(record) = self.carried.iter().flatten().last().cloned() else { return Ok(()) };
+        let Some(record) = self.preamble.iter().flatten().last().cloned() else { return Ok(()) };
         self.append(&[record])?;
         self.sync()
     }
@@ -290,7 +290,7 @@ impl Wal {
     fn rotate(&mut self) -> Result<(), WalError> {
         assert_eq!(self.durable, self.bytes, "a segment must be fsynced before rotation");
         let number = self.active.number + 1;
-        let (file, bytes) = create_segment(&self.dir, number, &self.carried)?;
+        let (file, bytes) = create_segment(&self.dir, number, &self.preamble)?;
         let path = segment_path(&self.dir, self.active.number);
         let mut seal = Vec::new();
         encode(&mut seal, &SEAL, self.durable);
@@ -304,7 +304,7 @@ impl Wal {
         self.delete_purged()
     }
 
-    fn refuse_if_poisoned(&self) -> Result<(), WalError> {
+    fn check_not_poisoned(&self) -> Result<(), WalError> {
         if self.poisoned {
             let source = io::Error::other("an earlier write failed; restart the sentinel");
             return Err(WalError::Io { path: self.dir.clone(), source });
@@ -313,13 +313,13 @@ impl Wal {
     }
 }
 
-/// How a segment ends.
+/// The state of a segment's end.
 enum Tail {
-    /// With a whole record, at this offset.
+    /// The last record is complete and ends at this offset.
     Clean(u64),
-    /// With a record that was being written when the process or machine died.
+    /// A crash left a partial record at this offset.
     Torn(u64),
-    /// Before its header is complete.
+    /// The segment header is incomplete.
     PartialHeader(u64),
 }
 
@@ -370,11 +370,11 @@ fn is_torn_seal(bytes: &[u8], offset: u64) -> bool {
 }
 
 /// Whether a later record shows that the invalid one at `bad` was fsynced.
-fn synced_later(bytes: &[u8], bad: usize) -> bool {
-    (bad + 1..bytes.len().saturating_sub(RECORD_HEADER_BYTES - 1)).any(|at| {
+fn synced_later(bytes: &[u8], bad_offset: usize) -> bool {
+    (bad_offset + 1..bytes.len().saturating_sub(RECORD_HEADER_BYTES - 1)).any(|at| {
         let durable = u64::from_le_bytes(bytes[at + 17..at + 25].try_into().expect("8 bytes"));
         // A cheap filter before the checksum, which garbage rarely passes.
-        durable > bad as u64 && durable <= at as u64 && decode(&bytes[at..]).is_some()
+        durable > bad_offset as u64 && durable <= at as u64 && decode(&bytes[at..]).is_some()
     })
 }
 
@@ -420,11 +420,11 @@ fn segment_header(number: u64) -> [u8; SEGMENT_HEADER_BYTES] {
 fn create_segment(
     dir: &Path,
     number: u64,
-    carried: &[Option<Record>],
+    preamble: &[Option<Record>],
 ) -> Result<(File, u64), WalError> {
     let path = segment_path(dir, number);
     let mut bytes = segment_header(number).to_vec();
-    carried.iter().flatten().for_each(|record| encode(&mut bytes, record, 0));
+    preamble.iter().flatten().for_each(|record| encode(&mut bytes, record, 0));
     let create = || {
         let mut file = OpenOptions::new().append(true).create_new(true).mode(0o600).open(&path)?;
         file.write_all(&bytes)?;
@@ -435,14 +435,14 @@ fn create_segment(
     Ok((create().map_err(io_error(&path))?, bytes.len() as u64))
 }
 
-fn carry(carried: &mut [Option<Record>; 3], record: &Record) {
+fn update_preamble(preamble: &mut [Option<Record>; 3], record: &Record) {
     let index = match record.kind {
         Kind::Vote => 0,
         Kind::Purge => 1,
         Kind::Committed => 2,
         Kind::Entry | Kind::Truncate | Kind::Sealed => return,
     };
-    carried[index] = Some(record.clone());
+    preamble[index] = Some(record.clone());
 }
 
 fn index_max(records: &[Record]) -> Option<u64> {

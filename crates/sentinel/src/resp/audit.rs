@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use slotward_commands::{AuditLimit, CommandId, Flags, audited_error, audited_text};
+use slotward_commands::{AuditLimit, CommandId, Flags, format_audit_command, format_audit_error};
 use slotward_types::UnixMillis;
 
 use super::commands::{Call, HandlerResult, printable};
@@ -35,20 +35,24 @@ impl Audit {
 
 /// Logs an executed command if it is audited.
 pub(super) fn record(call: &Call<'_>, id: CommandId, result: &HandlerResult) {
-    let is_audited = TABLE.registry.command(id).flags.has(Flags::AUDITED) && !call.skip_audit;
+    let is_audited = TABLE.registry.command(id).flags.contains(Flags::AUDITED) && !call.skip_audit;
     if !is_audited || !call.server.audit.should_log(id) {
         return;
     }
     let session = &*call.session;
     let user = session.user.as_deref().map(|name| printable(name, 128));
     tracing::info!(
-        command = audited_text(&TABLE.registry, id, call.args),
+        command = format_audit_command(&TABLE.registry, id, call.args),
         user,
         client = session.id,
         address = session.address,
         name = session.name,
-        error =
-            result.as_ref().err().map(|error| audited_error(&TABLE.registry, id, call.args, error)),
+        error = result.as_ref().err().map(|error| format_audit_error(
+            &TABLE.registry,
+            id,
+            call.args,
+            error
+        )),
         "audit"
     );
 }

@@ -57,7 +57,7 @@ pub(crate) struct Client {
     address: String,
     info: Mutex<ClientInfo>,
     /// Notified to close the connection.
-    pub(super) killed: Notify,
+    pub(super) kill_signal: Notify,
 }
 
 impl Client {
@@ -183,7 +183,7 @@ fn kill(call: &mut Call<'_>) -> HandlerResult {
             continue;
         }
         if client.id != call.session.id {
-            client.killed.notify_one();
+            client.kill_signal.notify_one();
         } else if skip_me {
             continue;
         } else {

@@ -76,7 +76,7 @@ pub(super) static COMMANDS: &[Row] = &[
     Row::new(
         "ping",
         -1,
-        FAST.and(Flags::WHILE_SUBSCRIBED),
+        FAST.union(Flags::WHILE_SUBSCRIBED),
         ("1.0.0", "Checks that the sentinel is responsive."),
         ping,
     ),
@@ -87,14 +87,14 @@ pub(super) static COMMANDS: &[Row] = &[
     Row::new(
         "quit",
         -1,
-        NO_AUTH.and(Flags::WHILE_SUBSCRIBED),
+        NO_AUTH.union(Flags::WHILE_SUBSCRIBED),
         ("1.0.0", "Disconnects the client."),
         quit,
     ),
     Row::new(
         "reset",
         1,
-        NO_AUTH.and(Flags::WHILE_SUBSCRIBED),
+        NO_AUTH.union(Flags::WHILE_SUBSCRIBED),
         ("6.2.0", "Restores the connection's initial state."),
         reset,
     ),
@@ -181,10 +181,10 @@ fn admit(call: &Call<'_>) -> Result<CommandId, String> {
     if !command.arity.accepts(call.args.len()) {
         return Err(registry.arity_error(id).to_string());
     }
-    if !command.flags.has(Flags::NO_AUTH) {
+    if !command.flags.contains(Flags::NO_AUTH) {
         users::check(call, id)?;
     }
-    let allowed = command.flags.has(Flags::WHILE_SUBSCRIBED);
+    let allowed = command.flags.contains(Flags::WHILE_SUBSCRIBED);
     if call.session.is_subscribed() && call.session.protocol == Protocol::Resp2 && !allowed {
         return Err(format!(
             "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET \
@@ -361,30 +361,30 @@ fn psubscribe(call: &mut Call<'_>) -> HandlerResult {
 }
 
 fn unsubscribe(call: &mut Call<'_>) -> HandlerResult {
-    let named: Vec<Vec<u8>> = match call.args.len() {
+    let names: Vec<Vec<u8>> = match call.args.len() {
         1 => call.session.channels.iter().cloned().collect(),
         _ => call.args.from(1).iter().map(<[u8]>::to_vec).collect(),
     };
-    for channel in &named {
+    for channel in &names {
         call.session.channels.remove(channel);
         confirm_subscription(call, b"unsubscribe", Some(channel));
     }
-    if named.is_empty() {
+    if names.is_empty() {
         confirm_subscription(call, b"unsubscribe", None);
     }
     Ok(())
 }
 
 fn punsubscribe(call: &mut Call<'_>) -> HandlerResult {
-    let named: Vec<Vec<u8>> = match call.args.len() {
+    let names: Vec<Vec<u8>> = match call.args.len() {
         1 => call.session.patterns.iter().cloned().collect(),
         _ => call.args.from(1).iter().map(<[u8]>::to_vec).collect(),
     };
-    for pattern in &named {
+    for pattern in &names {
         call.session.patterns.remove(pattern);
         confirm_subscription(call, b"punsubscribe", Some(pattern));
     }
-    if named.is_empty() {
+    if names.is_empty() {
         confirm_subscription(call, b"punsubscribe", None);
     }
     Ok(())
@@ -425,7 +425,7 @@ fn info(call: &mut Call<'_>) -> HandlerResult {
 }
 
 fn info_server(call: &Call<'_>) -> String {
-    let uptime = call.server.started.elapsed().as_secs();
+    let uptime = call.server.started_at.elapsed().as_secs();
     let fields = [
         ("redis_version", REDIS_VERSION.to_owned()),
         ("slotward_version", SLOTWARD_VERSION.to_owned()),
@@ -440,7 +440,7 @@ fn info_server(call: &Call<'_>) -> String {
     ];
     let configs = call.server.tls.as_ref().and_then(|tls| tls.configs());
     let expiry =
-        configs.map(|configs| ("slotward_tls_certificate_expires", configs.expires.to_string()));
+        configs.map(|configs| ("slotward_tls_certificate_expires", configs.expires_at.to_string()));
     section("Server", &fields.into_iter().chain(expiry).collect::<Vec<_>>())
 }
 

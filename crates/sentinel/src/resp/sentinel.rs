@@ -202,8 +202,8 @@ fn ckquorum(call: &mut Call<'_>) -> HandlerResult {
     let quorum = match lookup_master(call)? {
         MasterRef::Shard(_) => {
             let usable = usable(call.view);
-            let enough = usable >= majority(call.view);
-            Some(Quorum { usable, can_agree: enough, can_elect: enough })
+            let has_majority = usable >= majority(call.view);
+            Some(Quorum { usable, can_agree: has_majority, can_elect: has_majority })
         }
         MasterRef::Group(name) => call.server.watched.with(|state| state.monitor.quorum(&name)),
     };
@@ -282,15 +282,16 @@ pub(crate) fn info(call: &Call<'_>) -> String {
     let lines = shards.chain(watched::info_lines(call)).enumerate();
     let lines: Vec<(String, String)> =
         lines.map(|(index, line)| (format!("master{index}"), line)).collect();
-    let tilted = watched::tilt_duration(call);
+    let tilt_duration = watched::tilt_duration(call);
     let jobs = call.server.watched.jobs();
     let running = jobs.iter().filter(|job| job.pid.is_some()).count();
     let crashes = call.server.watched.with(|state| *state.monitor.crashes());
     let crashes = u8::from(crashes.after_election) + 2 * u8::from(crashes.after_promotion);
-    let seconds = tilted.map_or_else(|| "-1".to_owned(), |since| (since.0 / 1000).to_string());
+    let seconds =
+        tilt_duration.map_or_else(|| "-1".to_owned(), |since| (since.0 / 1000).to_string());
     let mut fields: Vec<(&str, String)> = vec![
         ("sentinel_masters", lines.len().to_string()),
-        ("sentinel_tilt", u8::from(tilted.is_some()).to_string()),
+        ("sentinel_tilt", u8::from(tilt_duration.is_some()).to_string()),
         ("sentinel_tilt_since_seconds", seconds),
         ("sentinel_running_scripts", running.to_string()),
         ("sentinel_scripts_queue_length", jobs.len().to_string()),
@@ -364,10 +365,10 @@ fn replica_fields(view: &SentinelView, shard: &Shard, node: &Node) -> Fields {
     let mut fields = common_fields(view, &name, node, "slave", status);
     let beat = status.and_then(|status| status.heartbeat.as_ref());
     let up = beat.is_some_and(|beat| matches!(beat.link, LinkState::Up | LinkState::Syncing));
-    let silence = status.map_or(0, |status| status.since_heartbeat.0);
+    let idle_time = status.map_or(0, |status| status.since_heartbeat.0);
     let master = view.topology.nodes.get(&shard.master.node);
     fields.extend([
-        ("master-link-down-time", if up { 0 } else { silence }.to_string()),
+        ("master-link-down-time", if up { 0 } else { idle_time }.to_string()),
         ("master-link-status", if up { "ok" } else { "err" }.into()),
         ("master-host", master.map_or_else(|| "?".into(), |master| master.host.clone())),
         ("master-port", master.map_or(0, |master| master.port).to_string()),
@@ -386,7 +387,7 @@ fn common_fields(
     kind: &str,
     status: Option<&NodeStatus>,
 ) -> Fields {
-    let silence = status.map_or(0, |status| status.since_heartbeat.0).to_string();
+    let idle_time = status.map_or(0, |status| status.since_heartbeat.0).to_string();
     let sdown = status.is_some_and(|status| status.sdown);
     let mut fields = vec![
         ("name", name.to_owned()),
@@ -401,9 +402,9 @@ fn common_fields(
         fields.push(("failover-state", "select_slave".into()));
     }
     fields.extend([
-        ("last-ping-sent", if sdown { silence.clone() } else { "0".into() }),
-        ("last-ok-ping-reply", silence.clone()),
-        ("last-ping-reply", silence.clone()),
+        ("last-ping-sent", if sdown { idle_time.clone() } else { "0".into() }),
+        ("last-ok-ping-reply", idle_time.clone()),
+        ("last-ping-reply", idle_time.clone()),
     ]);
     let down_after = view.topology.timing.down_after.0;
     let down_for = status.map_or(0, |status| status.since_heartbeat.0.saturating_sub(down_after));
@@ -415,9 +416,9 @@ fn common_fields(
     }
     fields.extend([
         ("down-after-milliseconds", down_after.to_string()),
-        ("info-refresh", silence.clone()),
+        ("info-refresh", idle_time.clone()),
         ("role-reported", reported_role(kind, status).into()),
-        ("role-reported-time", silence),
+        ("role-reported-time", idle_time),
     ]);
     fields
 }
@@ -447,9 +448,9 @@ fn flags(kind: &str, status: Option<&NodeStatus>) -> String {
 }
 
 fn sentinel_fields(view: &SentinelView, id: u64, member: &Member) -> Fields {
-    let (silence, down) = view.liveness.get(&id).copied().unwrap_or_default();
+    let (idle_time, down) = view.liveness.get(&id).copied().unwrap_or_default();
     let (host, port) = host_port::split(&member.resp).unwrap_or((&member.resp, "0"));
-    let silence = silence.as_millis().to_string();
+    let idle_time = idle_time.as_millis().to_string();
     let leader = view.group.leader.and_then(|leader| view.group.members.get(&leader));
     let mut fields = vec![
         ("name", member.id.clone()),
@@ -459,16 +460,16 @@ fn sentinel_fields(view: &SentinelView, id: u64, member: &Member) -> Fields {
         ("flags", if down { "s_down,sentinel,disconnected" } else { "sentinel" }.into()),
         ("link-pending-commands", "0".into()),
         ("link-refcount", "1".into()),
-        ("last-ping-sent", if down { silence.clone() } else { "0".into() }),
-        ("last-ok-ping-reply", silence.clone()),
-        ("last-ping-reply", silence.clone()),
+        ("last-ping-sent", if down { idle_time.clone() } else { "0".into() }),
+        ("last-ok-ping-reply", idle_time.clone()),
+        ("last-ping-reply", idle_time.clone()),
     ];
     if down {
-        fields.push(("s-down-time", silence.clone()));
+        fields.push(("s-down-time", idle_time.clone()));
     }
     fields.extend([
         ("down-after-milliseconds", view.topology.timing.down_after.0.to_string()),
-        ("last-hello-message", silence),
+        ("last-hello-message", idle_time),
         ("voted-leader", leader.map_or_else(|| "?".into(), |leader| leader.id.clone())),
         ("voted-leader-epoch", view.group.term.to_string()),
     ]);

@@ -29,7 +29,7 @@ use crate::control::{Control, PublishedEvent};
 use crate::process::SentinelError;
 use crate::raft::Member;
 use crate::report::RateLimitedLog;
-use crate::watched::Watched;
+use crate::watched::MonitoredGroups;
 
 /// Request size limits. Sentinel commands are short.
 const LIMITS: Limits =
@@ -54,7 +54,7 @@ pub(crate) struct Server {
     /// Per-client overrides of the announced hosts.
     pub(crate) announce_to: slotward_config::ClientHosts,
     /// The groups monitored with the Redis Sentinel protocol.
-    pub(crate) watched: Watched,
+    pub(crate) watched: MonitoredGroups,
     /// The ACL users.
     users: Mutex<Arc<Users>>,
     /// The audit log.
@@ -70,7 +70,7 @@ pub(crate) struct Server {
     /// The sentinel's certificates.
     pub(super) tls: Option<Arc<Tls>>,
     /// When the process started.
-    pub(crate) started: Instant,
+    pub(crate) started_at: Instant,
     /// Set when shutdown is requested.
     pub(crate) stop: watch::Sender<bool>,
     /// The connections that sent `SHUTDOWN`. They stay open until exit, so that a script can then
@@ -88,7 +88,7 @@ impl Server {
         config: &SentinelConfig,
         me: Member,
         control: Control,
-        watched: Watched,
+        watched: MonitoredGroups,
     ) -> Result<Server, SentinelError> {
         let settings = config.settings.settings();
         let users = users::from_settings(settings).map_err(SentinelError::Users)?;
@@ -107,7 +107,7 @@ impl Server {
             auth_timeout: Some(Duration::from_secs(settings.auth_timeout))
                 .filter(|limit| !limit.is_zero()),
             tls: config.security.as_ref().map(|security| Arc::clone(&security.tls)),
-            started: Instant::now(),
+            started_at: Instant::now(),
             stop: watch::Sender::new(false),
             shutdown_clients: Mutex::default(),
             total_connections: AtomicU64::new(0),
@@ -150,7 +150,7 @@ impl Server {
             clients.filter(|client| client.id <= last_id && client.info().user.is_none());
         unauthenticated
             .skip(UNAUTHENTICATED_MAX.min(self.clients_max / 2))
-            .for_each(|client| client.killed.notify_one());
+            .for_each(|client| client.kill_signal.notify_one());
     }
 
     /// Closes the connections of deleted users.
@@ -158,7 +158,7 @@ impl Server {
         let users = self.users();
         for client in self.clients() {
             if client.info().user.is_some_and(|user| users.get(&user).is_none()) {
-                client.killed.notify_one();
+                client.kill_signal.notify_one();
             }
         }
     }
@@ -171,12 +171,12 @@ pub(crate) async fn serve(server: Arc<Server>, tls: Option<Arc<Tls>>, listener: 
     // A TLS client cannot be sent an error without a handshake.
     let reply: &[u8] = if tls.is_some() { b"" } else { MAX_CLIENTS_ERROR };
     let mut audit_timer = tokio::time::interval(Duration::from_secs(60));
-    let (mut grace, mut last_id) = (tokio::time::interval(AUTH_GRACE), 0);
+    let (mut grace_timer, mut last_id) = (tokio::time::interval(AUTH_GRACE), 0);
     let mut handshakes = Handshakes::default();
     loop {
         handshakes.wait_for_capacity().await;
         let accepted = tokio::select! {
-            _ = grace.tick() => {
+            _ = grace_timer.tick() => {
                 server.limit_unauthenticated(last_id);
                 last_id = server.total_connections.load(Ordering::Relaxed);
                 continue;
@@ -285,7 +285,7 @@ impl Connection {
                     0 => Next::Close,
                     _ => self.execute().await?,
                 },
-                () = self.client.killed.notified() => Next::Close,
+                () = self.client.kill_signal.notified() => Next::Close,
                 () = sleep_or_pending(idle_timeout) => Next::Close,
                 event = next_event(&mut self.events) => match event {
                     Ok(event) => self.deliver(&event).await?,

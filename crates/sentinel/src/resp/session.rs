@@ -31,7 +31,7 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    /// Whether it has any subscriptions.
+    /// Whether the client has any subscriptions.
     pub(crate) fn is_subscribed(&self) -> bool {
         self.subscriptions() > 0
     }

@@ -21,17 +21,17 @@ pub(super) struct Row {
 }
 
 /// Flags common to all commands: a sentinel has no data that could be loading or stale.
-const ANYTIME: Flags = Flags::ANYTIME.and(Flags::NOSCRIPT);
+const ANYTIME: Flags = Flags::ANYTIME.union(Flags::NOSCRIPT);
 /// An admin command.
-pub(super) const ADMIN: Flags = ANYTIME.and(Flags::ADMIN);
+pub(super) const ADMIN: Flags = ANYTIME.union(Flags::ADMIN);
 /// An audited admin command.
-pub(super) const AUDITED: Flags = ADMIN.and(Flags::AUDITED);
+pub(super) const AUDITED: Flags = ADMIN.union(Flags::AUDITED);
 /// A non-admin command.
-pub(super) const FAST: Flags = ANYTIME.and(Flags::FAST);
+pub(super) const FAST: Flags = ANYTIME.union(Flags::FAST);
 /// Allowed before authentication.
-pub(super) const NO_AUTH: Flags = FAST.and(Flags::NO_AUTH);
+pub(super) const NO_AUTH: Flags = FAST.union(Flags::NO_AUTH);
 /// Allowed on a subscribed RESP2 connection.
-pub(super) const PUBSUB: Flags = ANYTIME.and(Flags::PUBSUB).and(Flags::WHILE_SUBSCRIBED);
+pub(super) const PUBSUB: Flags = ANYTIME.union(Flags::PUBSUB).union(Flags::WHILE_SUBSCRIBED);
 
 impl Row {
     /// Creates a row. `arity` is as in `COMMAND`: the argument count including the name, negated if
@@ -83,7 +83,7 @@ pub(super) static TABLE: LazyLock<Table> = LazyLock::new(|| {
         let subcommands: Vec<Command> = row.subcommands.iter().map(|row| row.command).collect();
         Box::leak(Box::new(Command { subcommands: subcommands.leak(), ..row.command }))
     };
-    // The registry numbers them in this order.
+    // Handlers are ordered by command id.
     let handlers =
         commands::COMMANDS.iter().flat_map(|row| std::iter::once(row).chain(row.subcommands));
     let handlers = handlers.map(|row| row.run).collect();

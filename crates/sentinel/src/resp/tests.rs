@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use expect_test::{Expect, expect};
 use slotward_failover::{
-    ClusterEvent, EventKind, Heartbeat, History, LinkState, NodeRole, NodeStatus,
+    ClusterEvent, EventKind, Heartbeat, LinkState, NodeRole, NodeStatus, ReplPosition,
 };
 use slotward_resp::{OwnedArgs, Protocol, Reply};
 use slotward_topology::{
-    ClientEndpoints, Cut, Health, InSyncSet, Member as Run, Node, NodeKind, Phase, Shard, ShardId,
-    SlotRanges, Takeover, Topology, Viewpoint,
+    ClientEndpoints, DivergencePoint, Health, InSyncSet, Member as Run, Node, NodeKind, Phase,
+    PromotionRecord, Shard, ShardId, SlotRanges, Topology, Viewpoint,
 };
 use slotward_types::{Epoch, Incarnation, Millis, NodeId, ReplId, ReplOffset};
 
@@ -23,7 +23,7 @@ use crate::control::{Control, SentinelView};
 use crate::raft::{Member, Status};
 use crate::report::Failure;
 use crate::testing::TempDir;
-use crate::watched::{StartOptions, Watched};
+use crate::watched::{MonitoredGroups, StartOptions};
 
 fn id(byte: u8) -> NodeId {
     NodeId::from_bytes([byte; 20])
@@ -60,7 +60,7 @@ fn status(byte: u8, role: NodeRole, offset: u64) -> NodeStatus {
             promised: Epoch(3),
             role,
             repl_id: ReplId::from_bytes([7; 20]),
-            history: History { epoch: Epoch(3), offset: ReplOffset(offset) },
+            history: ReplPosition { epoch: Epoch(3), offset: ReplOffset(offset) },
             written: ReplOffset(offset),
             link: if role == NodeRole::Master { LinkState::None } else { LinkState::Up },
             lease: Millis(1000),
@@ -91,11 +91,11 @@ fn view() -> SentinelView {
         in_sync: InSyncSet { version: 2, members: BTreeSet::from([run(1), run(2)]) },
         slots: SlotRanges::new(),
         phase: Phase::Served,
-        takeovers: vec![Takeover {
+        takeovers: vec![PromotionRecord {
             epoch: Epoch(3),
             from: run(2),
             to: run(1),
-            cut: Cut { taken: ReplOffset(900), end: ReplOffset(950), exact: false },
+            cut: DivergencePoint { taken: ReplOffset(900), end: ReplOffset(950), exact: false },
         }],
     };
     let topology = Topology {
@@ -119,7 +119,7 @@ fn view() -> SentinelView {
         health: Health::default(),
         group: Status {
             leader: Some(1),
-            leading: true,
+            is_leader: true,
             term: 5,
             members: (1..=3).map(|n| (n.into(), member(n))).collect(),
             voters: BTreeSet::from([1, 2, 3]),
@@ -148,7 +148,7 @@ fn server(requirepass: Option<&str>) -> Server {
     let (control, _) = Control::new();
     let me = view().group.members[&1].clone();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let watched = Watched::start(StartOptions {
+    let watched = MonitoredGroups::start(StartOptions {
         config: settings.clone(),
         file: None,
         dir: dir.path().to_owned(),
@@ -215,7 +215,7 @@ fn check(command: &str, want: &Expect) {
 }
 
 #[test]
-fn the_address_of_a_master() {
+fn master_address_reply() {
     let mut client = Client::new();
     assert_eq!(
         client.raw_reply("SENTINEL get-master-addr-by-name mymaster"),
@@ -227,7 +227,7 @@ fn the_address_of_a_master() {
 }
 
 #[test]
-fn a_master() {
+fn master_reply() {
     check(
         "SENTINEL master mymaster",
         &expect![[r#"
@@ -249,7 +249,7 @@ fn a_master() {
 }
 
 #[test]
-fn a_master_that_is_down() {
+fn master_reply_when_down() {
     let mut client = Client::new();
     let master = client.view.nodes.get_mut(&id(1)).unwrap();
     (master.sdown, master.odown, master.connected) = (true, true, false);
@@ -329,7 +329,7 @@ fn miscellaneous_commands() {
 }
 
 #[test]
-fn too_few_sentinels() {
+fn replies_without_quorum() {
     let mut client = Client::new();
     client.view.liveness.insert(3, (Duration::from_millis(5000), true));
     let reply = client.raw_reply("SENTINEL ckquorum mymaster");
@@ -337,7 +337,7 @@ fn too_few_sentinels() {
 }
 
 #[test]
-fn a_failover_goes_to_the_task() {
+fn failover_is_sent_to_the_control_task() {
     let mut client = Client::new();
     assert_eq!(client.raw_reply("SENTINEL FAILOVER mymaster"), "+OK\n");
     assert!(matches!(client.then, FollowUp::FailOver(request) if request.shard == ShardId(1)));
@@ -421,7 +421,7 @@ fn the_history_is_a_json_array() {
 }
 
 #[test]
-fn the_status_document() {
+fn status_json() {
     let reply = Client::new().raw_reply("SENTINEL SLOTWARD-STATUS");
     let (_, text) = reply.split_once('\n').unwrap();
     let value: serde_json::Value = serde_json::from_str(text).unwrap();

@@ -10,7 +10,7 @@ use crate::control::SentinelView;
 
 /// Translates the view's addresses for this client.
 pub(super) fn view(mut view: SentinelView, client: &Viewpoint) -> SentinelView {
-    view.topology = view.topology.seen_from(client);
+    view.topology = view.topology.for_client(client);
     let Some(host) = &client.host else { return view };
     for member in view.group.members.values_mut() {
         for address in [&mut member.resp, &mut member.grpc] {

@@ -1,6 +1,6 @@
 //! Authentication and permissions, using the rules of the `acl` crate.
 
-use slotward_acl::{AclRequest, DEFAULT_USER, Defaults, Denied, User, Users, valid_name};
+use slotward_acl::{AclRequest, DEFAULT_USER, Defaults, Denied, User, Users, is_valid_name};
 use slotward_commands::{ACL_CATEGORIES, CommandId, Secrets, category};
 use slotward_config::Settings;
 
@@ -16,7 +16,7 @@ pub(super) static ACL: &[Row] = &[
     Row::new("list", 2, ADMIN, ("6.0.0", "Lists each user with its rules."), |call| {
         let users = call.server.users();
         call.reply.array(users.iter().len());
-        users.iter().for_each(|(name, user)| call.reply.bulk(&user.line(name)));
+        users.iter().for_each(|(name, user)| call.reply.bulk(&user.to_acl_line(name)));
         Ok(())
     }),
     Row::new("setuser", -3, AUDITED, ("6.0.0", "Creates or changes a user."), setuser)
@@ -39,8 +39,8 @@ pub(super) fn from_settings(settings: &Settings) -> Result<Users, String> {
     let mut default = User::unlimited(registry);
     if !settings.requirepass.is_empty() {
         let rule = [b">", settings.requirepass.as_slice()].concat();
-        let set = default.apply(registry, Defaults::default(), &rule);
-        set.map_err(|error| error.to_string())?;
+        let result = default.apply(registry, Defaults::default(), &rule);
+        result.map_err(|error| error.to_string())?;
     }
     let lines: Vec<_> = settings.user.bytes().collect();
     let users = lines
@@ -131,7 +131,7 @@ fn cat(call: &mut Call<'_>) -> HandlerResult {
 
 fn setuser(call: &mut Call<'_>) -> HandlerResult {
     let name = &call.args[2];
-    if !valid_name(name) {
+    if !is_valid_name(name) {
         return Err("ERR Usernames can't contain spaces or null characters".into());
     }
     let (registry, defaults) = (&TABLE.registry, Defaults::default());

@@ -23,7 +23,7 @@ pub(super) fn names(call: &Call<'_>) -> Vec<String> {
     names.into_iter().filter(|name| topology.shard_named(name).is_none()).collect()
 }
 
-/// The group that a command names.
+/// Returns the group name argument, if that group is monitored.
 pub(super) fn group_name(call: &Call<'_>) -> Result<String, String> {
     text(&call.args[2])
         .filter(|name| call.server.watched.has_group(name))
@@ -45,8 +45,8 @@ pub(super) fn translate_hosts(call: &Call<'_>, mut fields: Fields) -> Fields {
 
 /// `SENTINEL FAILOVER` for a watched group.
 pub(super) fn failover(call: &mut Call<'_>, name: &str) -> HandlerResult {
-    let started = call.server.watched.with(|state| state.monitor.fail_over(now(), name));
-    started.map_err(|refused| match refused {
+    let result = call.server.watched.with(|state| state.monitor.fail_over(now(), name));
+    result.map_err(|error| match error {
         FailoverRefused::Unknown => "ERR No such master with that name".to_owned(),
         FailoverRefused::InProgress => "INPROG Failover already in progress".to_owned(),
         FailoverRefused::NoReplica => "NOGOODSLAVE No suitable replica to promote".to_owned(),
@@ -88,7 +88,7 @@ pub(super) fn monitor(call: &mut Call<'_>) -> HandlerResult {
         return Err("ERR Duplicate master name.".into());
     }
     let watched = &call.server.watched;
-    // It may have been removed through another sentinel, and still be in our settings.
+    // The group may have been removed through another sentinel, and still be in the local settings.
     let is_released = call.view.topology.unmanaged.released.contains_key(name);
     if is_released {
         watched.hand_over(name);
@@ -114,7 +114,7 @@ pub(super) fn remove(call: &mut Call<'_>) -> HandlerResult {
     let name = text(&call.args[2]).unwrap_or_default();
     let topology = &call.view.topology;
     if let Some(shard) = topology.plain_group(name) {
-        if has_successor(call.view, shard) {
+        if is_failover_imminent(call.view, shard) {
             return Err(
                 "INPROG its master is down and a replica is about to take over: try again".into()
             );
@@ -136,7 +136,7 @@ pub(super) fn remove(call: &mut Call<'_>) -> HandlerResult {
 }
 
 /// Whether the master is down and a replica is about to be promoted.
-fn has_successor(view: &SentinelView, shard: &Shard) -> bool {
+fn is_failover_imminent(view: &SentinelView, shard: &Shard) -> bool {
     let is_down = |node: &NodeId| view.nodes.get(node).is_some_and(|status| status.sdown);
     let is_eligible = |member: &Member| {
         let node = view.topology.nodes.get(&member.node);
@@ -156,7 +156,7 @@ fn remove_monitor(server: &Server, name: &str) {
     });
 }
 
-/// Releases a group from Raft management. Its nodes learn of it from any sentinel.
+/// Releases a group from Raft management. Any sentinel then notifies the group's nodes.
 pub(super) async fn release(server: &Server, group: &str, epoch: Epoch) -> Result<(), String> {
     server.control.propose(Entry::Release { group: group.to_owned(), epoch }).await?;
     remove_monitor(server, group);
@@ -194,13 +194,13 @@ fn write_config(server: &Server) -> Result<(), String> {
         let included_rules = included.iter().filter_map(|line| line.split_first());
         let included_rules =
             included_rules.map(|(name, rules)| (name.as_slice(), rules.iter().map(Vec::as_slice)));
-        let (own, changed) =
+        let (local_users, changed) =
             users.without_included(&TABLE.registry, Defaults::default(), included_rules);
-        let lines = own.iter().map(|(name, user)| user.line(name)).map(|line| {
+        let lines = local_users.iter().map(|(name, user)| user.to_acl_line(name)).map(|line| {
             let line = text_of(&line);
             line.split(' ').skip(1).map(str::to_owned).collect()
         });
-        let only_default = own.iter().len() == 1 && own.get(DEFAULT_USER).is_some();
+        let only_default = local_users.iter().len() == 1 && local_users.get(DEFAULT_USER).is_some();
         if !only_default {
             state.config.set_users(lines.collect());
         }
@@ -223,7 +223,7 @@ pub(super) fn set(call: &mut Call<'_>) -> HandlerResult {
     let words: Vec<String> = call.args.from(3).iter().map(text_of).collect();
     let mut words = words.iter().map(String::as_str);
     let mut changes = Vec::new();
-    let (at, timing) = call.server.watched.with(|state| -> Result<_, String> {
+    let (address, timing) = call.server.watched.with(|state| -> Result<_, String> {
         let mut lines = state.config.settings().sentinel.clone();
         if lines.monitor(name).is_none() {
             return Err("ERR No such master with that name".to_owned());
@@ -258,17 +258,18 @@ pub(super) fn set(call: &mut Call<'_>) -> HandlerResult {
         let timing = changes_timing.then(|| timing(state.config.settings(), down_after));
         Ok((state.monitor.master_address(name), timing))
     })?;
-    let at = at.map_or_else(String::new, |at| format!("{} {}", at.host, at.port));
+    let address =
+        address.map_or_else(String::new, |address| format!("{} {}", address.host, address.port));
     for change in changes {
-        call.server.control.publish("+set", format!("master {name} {at} {change}"));
+        call.server.control.publish("+set", format!("master {name} {address} {change}"));
     }
     let topology = &call.view.topology;
-    let is_adopted = call.server.watched.is_adoptable(name);
+    let is_adoptable = call.server.watched.is_adoptable(name);
     let released = topology.unmanaged.released.get(name);
-    if is_adopted && released.is_some_and(|released| released.master.is_some()) {
+    if is_adoptable && released.is_some_and(|released| released.master.is_some()) {
         call.follow_up = FollowUp::ForgetRelease(name.to_owned());
     } else if let Some(timing) = timing
-        && (is_adopted || topology.shard_named(name).is_some())
+        && (is_adoptable || topology.shard_named(name).is_some())
     {
         call.follow_up = FollowUp::SetTiming(timing);
     }
@@ -402,7 +403,7 @@ fn config_set(call: &mut Call<'_>) -> HandlerResult {
             seen_names.push(name);
         }
         state.config = config;
-        state.announce();
+        state.apply_announce_settings();
         if seen_names.iter().any(|name| name.starts_with("sentinel-")) {
             state.monitor.reconnect_peers();
         }
@@ -542,7 +543,7 @@ pub(super) fn debug(call: &mut Call<'_>) -> HandlerResult {
     })
 }
 
-/// The lines of `INFO sentinel` about these groups.
+/// Returns the `INFO sentinel` lines of the groups that Raft does not manage.
 pub(super) fn info_lines(call: &Call<'_>) -> Vec<String> {
     let names = names(call);
     call.server

@@ -11,8 +11,8 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use slotward_config::{
-    Config, Lines, SentinelLines, bytes_of, for_redis, included_masters_changed, included_users,
-    rewrite_only, text_of,
+    Config, Lines, SentinelLines, bytes_of, included_masters_changed, included_users, rewrite_only,
+    strip_for_redis, text_of,
 };
 use slotward_redis_sentinel::{Address, Monitor, PersistentState};
 
@@ -113,7 +113,7 @@ impl Files {
         }
         slotward_system::replace(path, &bytes_of(&written))?;
         // For migrating back: Redis Sentinel rejects Slotward-only settings.
-        disk::replace(&self.dir, REDIS_CONFIG_FILE, &bytes_of(&for_redis(&written)))?;
+        disk::replace(&self.dir, REDIS_CONFIG_FILE, &bytes_of(&strip_for_redis(&written)))?;
         let changed = included_masters_changed(&text, config);
         if !changed.is_empty() {
             return Err(io::Error::other(format!(

@@ -14,7 +14,7 @@ use slotward_resp::Value;
 use slotward_tls::{Tls, Wire};
 use tokio::sync::mpsc::UnboundedReceiver;
 
-use super::Watched;
+use super::MonitoredGroups;
 use crate::link;
 
 /// The credentials for a connection.
@@ -45,20 +45,20 @@ impl Login {
 
 /// Connects, then relays the monitor's requests and their replies until either side closes.
 pub(super) async fn run(
-    watched: &Watched,
+    watched: &MonitoredGroups,
     id: LinkId,
     address: &Address,
-    subscribes: bool,
+    is_pubsub: bool,
     (tls, login): (Option<Arc<Tls>>, Login),
     mut requests: UnboundedReceiver<(RequestKind, Vec<String>)>,
 ) -> io::Result<()> {
     let mut link = link::connect(&address.host, address.port, tls.as_deref()).await?;
-    handshake(&mut link, &login, subscribes).await?;
+    handshake(&mut link, &login, is_pubsub).await?;
     let socket = link.stream().socket();
     let ip = |end: SocketAddr| end.ip().to_canonical().to_string();
     let addresses =
         LinkAddresses { local: ip(socket.local_addr()?), remote: ip(socket.peer_addr()?) };
-    if subscribes && let Value::Error(text) = link.request(&["SUBSCRIBE", CHANNEL]).await? {
+    if is_pubsub && let Value::Error(text) = link.request(&["SUBSCRIBE", CHANNEL]).await? {
         return Err(io::Error::other(text));
     }
     watched.step(Event::Opened(id, addresses));
@@ -66,13 +66,13 @@ pub(super) async fn run(
     loop {
         tokio::select! {
             request = requests.recv() => {
-                let Some((kind, words)) = request else { return Ok(()) };
-                link.send(&words).await?;
+                let Some((kind, argv)) = request else { return Ok(()) };
+                link.send(&argv).await?;
                 pending.push_back(kind);
             }
             value = link.read() => {
                 let value = value?;
-                if subscribes {
+                if is_pubsub {
                     if let [_, _, text] = value.as_array().unwrap_or_default()
                         && let Some(text) = text.as_str()
                     {
@@ -93,10 +93,10 @@ pub(super) async fn run(
 async fn handshake(
     link: &mut RespClient<Wire>,
     Login { user, password }: &Login,
-    subscribes: bool,
+    is_pubsub: bool,
 ) -> io::Result<()> {
     let _refusal = link.log_in(user, password).await?;
-    let name = if subscribes { "sentinel-pubsub" } else { "sentinel-cmd" };
+    let name = if is_pubsub { "sentinel-pubsub" } else { "sentinel-cmd" };
     link.request(&["CLIENT", "SETNAME", name]).await?;
     match link.request(&["PING"]).await? {
         Value::Error(text) if text.starts_with("NOAUTH") || text.starts_with("NOPERM") => {

@@ -1,8 +1,8 @@
 //! The I/O driver of [`slotward_redis_sentinel::Monitor`], for groups whose servers are not
 //! Slotward nodes or are excluded from adoption.
 //!
-//! Client tasks, connections and the timer all go through [`Watched::with`], which executes the
-//! effects before releasing its lock. A vote is therefore durable before its reply is sent.
+//! Client tasks, connections and the timer all go through [`MonitoredGroups::with`], which executes
+//! the effects before releasing its lock. A vote is therefore durable before its reply is sent.
 
 mod files;
 mod link;
@@ -36,7 +36,7 @@ pub(crate) use settings::Defaults;
 
 const TICK: Duration = Duration::from_millis(50);
 
-/// The parameters of [`Watched::start`].
+/// The parameters of [`MonitoredGroups::start`].
 pub(crate) struct StartOptions {
     pub(crate) config: Config,
     /// The config file, if any.
@@ -54,7 +54,7 @@ pub(crate) struct StartOptions {
 
 /// A cloneable handle to the monitor.
 #[derive(Clone)]
-pub(crate) struct Watched(Arc<Shared>);
+pub(crate) struct MonitoredGroups(Arc<Shared>);
 
 struct Shared {
     state: Mutex<State>,
@@ -67,7 +67,7 @@ struct Shared {
     group_added: Notify,
 }
 
-/// The state guarded by [`Watched::with`].
+/// The state guarded by [`MonitoredGroups::with`].
 pub(crate) struct State {
     pub(crate) monitor: Monitor,
     /// The settings. Their [`SentinelLines`] configure the monitored groups.
@@ -82,9 +82,9 @@ pub(crate) struct State {
     links: BTreeMap<LinkId, mpsc::UnboundedSender<(RequestKind, Vec<String>)>>,
 }
 
-impl Watched {
+impl MonitoredGroups {
     /// Starts monitoring the groups in the state file and those excluded from adoption.
-    pub(crate) fn start(start: StartOptions) -> std::io::Result<Watched> {
+    pub(crate) fn start(start: StartOptions) -> std::io::Result<MonitoredGroups> {
         let StartOptions { mut config, file, dir, id, port, tls, control, failure, handle } = start;
         let (files, stored) = Files::open(dir, file)?;
         if let Some(lines) = stored.lines.filter(|_| config.settings().sentinel.is_empty()) {
@@ -106,7 +106,7 @@ impl Watched {
         let scripts = Scripts::default();
         let group_added = Notify::new();
         let state = Mutex::new(state);
-        let watched = Watched(Arc::new(Shared {
+        let watched = MonitoredGroups(Arc::new(Shared {
             state,
             control,
             tls,
@@ -115,7 +115,7 @@ impl Watched {
             scripts,
             group_added,
         }));
-        watched.with(|state| state.announce());
+        watched.with(|state| state.apply_announce_settings());
         for monitor in &lines.monitors {
             let configured = Address::new(&monitor.host, monitor.port);
             let persisted = stored.memory.groups.get(&monitor.name);
@@ -123,8 +123,8 @@ impl Watched {
                 persisted.filter(|_| stored.told.get(&monitor.name) == Some(&configured)).cloned();
             if persisted.is_some() || !watched.is_adoptable(&monitor.name) {
                 watched.watch(&monitor.name, persisted);
-                // Suspend failover until we know that the Raft group has not adopted it in the
-                // meantime.
+                // Suspend failover until we know that Raft did not adopt the group while this
+                // sentinel was down.
                 watched.suspend_failover(&monitor.name, true);
             }
         }
@@ -168,7 +168,7 @@ impl Watched {
     }
 
     /// Starts monitoring a configured group with this master, unless it is already monitored.
-    pub(crate) fn watch_at(&self, name: &str, master: Address) {
+    pub(crate) fn watch_with_master(&self, name: &str, master: Address) {
         let persisted = {
             let state = self.lock();
             let monitor = state.config.settings().sentinel.monitor(name);
@@ -306,7 +306,7 @@ impl State {
     }
 
     /// Applies the announce settings to the monitor.
-    pub(crate) fn announce(&mut self) {
+    pub(crate) fn apply_announce_settings(&mut self) {
         let lines = &self.config.settings().sentinel;
         let me = Myself {
             id: self.monitor.me().id,

@@ -96,7 +96,7 @@ fn start(job: &mut Job, child: &mut Option<Child>) {
     command.args(&job.argv[1..]).stdin(Stdio::null()).stdout(Stdio::null());
     job.start_at = Instant::now();
     match command.spawn() {
-        Ok(started) => (job.pid, *child) = (Some(started.id()), Some(started)),
+        Ok(process) => (job.pid, *child) = (Some(process.id()), Some(process)),
         Err(error) => {
             tracing::warn!("cannot run {}: {error}", job.argv[0]);
             retry(job);
@@ -111,7 +111,7 @@ fn is_done(job: &mut Job, child: &mut Option<Child>) -> bool {
         Ok(None) if job.start_at.elapsed() < RUN_TIME_MAX => return false,
         Ok(None) => {
             tracing::warn!("{} timed out; killing it", job.argv[0]);
-            // It may have just exited.
+            // The process may have just exited.
             let _ = process.kill();
             let _ = process.wait();
             None

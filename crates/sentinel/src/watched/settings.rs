@@ -26,7 +26,7 @@ impl Defaults {
             failover_timeout: monitor.failover_timeout_ms.map_or(self.failover_timeout, Millis),
             parallel_syncs: monitor.parallel_syncs.unwrap_or(1),
             reboot_down_after: monitor.reboot_down_after_ms.map(Millis),
-            renamed: monitor.renamed_commands.clone(),
+            renamed_commands: monitor.renamed_commands.clone(),
         }
     }
 }

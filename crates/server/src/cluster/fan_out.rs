@@ -40,7 +40,7 @@ pub(crate) trait ShardQuery: Sized {
     type Part;
 
     /// Parses the query.
-    fn parse(words: Args<'_>) -> Result<Self, CmdError>;
+    fn parse(args: Args<'_>) -> Result<Self, CmdError>;
 
     /// Evaluates the query on the locally served subset of `slots`, and returns that subset with
     /// the results.
@@ -61,16 +61,15 @@ pub(crate) trait ShardQuery: Sized {
 pub(crate) struct ShardReply<P> {
     /// The slots covered.
     pub(crate) slots: SlotRanges,
-    /// The items found in them.
+    /// The items found in the covered slots.
     pub(crate) parts: Vec<P>,
 }
 
-/// Runs a query on all slots of the node or its cluster. `words` are the arguments it was parsed
-/// from.
+/// Runs a query on all slots of the node or its cluster. `args` are the query's unparsed arguments.
 pub(crate) async fn query_all<Q: ShardQuery>(
     call: &mut NodeCall<'_>,
     query: &Q,
-    words: Args<'_>,
+    args: Args<'_>,
 ) -> Result<Vec<Q::Part>, CmdError> {
     if !call.live.settings.cluster_enabled {
         return Ok(query.run_local(call, &SlotRanges::full()).await?.parts);
@@ -89,7 +88,7 @@ pub(crate) async fn query_all<Q: ShardQuery>(
         let others = plan
             .remotes
             .into_iter()
-            .map(|other| other.spawn_query(&coordinator, (Q::KIND, words), deadline));
+            .map(|other| other.spawn_query(&coordinator, (Q::KIND, args), deadline));
         let others: Vec<_> = others.collect();
         let mut replies = Vec::new();
         if !plan.local.is_empty() {
@@ -176,17 +175,17 @@ impl Plan {
         let (mut plan, mut owned) =
             (Plan { local: SlotRanges::new(), remotes: Vec::new() }, SlotRanges::new());
         for shard in topology.shards.values() {
-            let wanted = shard.slots.intersection(slots);
-            owned.extend(&wanted);
-            if wanted.is_empty() {
+            let shard_slots = shard.slots.intersection(slots);
+            owned.extend(&shard_slots);
+            if shard_slots.is_empty() {
                 continue;
             }
             let id = shard.master.node;
             if map.me() == Some(id) {
-                plan.local = wanted;
+                plan.local = shard_slots;
             } else if let Some(node) = topology.nodes.get(&id) {
                 let (host, port) = (node.host.clone(), node.port_for(settings.tls_cluster));
-                plan.remotes.push(RemoteNode { id, host, port, slots: wanted });
+                plan.remotes.push(RemoteNode { id, host, port, slots: shard_slots });
             }
         }
         if owned != *slots {
@@ -209,15 +208,15 @@ impl RemoteNode {
     ) -> PendingReply {
         let mut out = Vec::new();
         let live = coordinator.node.live.load();
-        let (user, password) = live.settings.member_login();
+        let (user, password) = live.settings.peer_credentials();
         if !password.is_empty() {
             encode_command(&mut out, [&b"AUTH"[..], user, password]);
         }
         let (db, slots) = (coordinator.db.0.to_string(), self.slots.to_string());
-        let mut words: Vec<&[u8]> =
+        let mut args: Vec<&[u8]> =
             vec![b"SLOTWARD", b"ASK", kind.as_bytes(), db.as_bytes(), slots.as_bytes()];
-        words.extend(query.iter());
-        encode_command(&mut out, words);
+        args.extend(query.iter());
+        encode_command(&mut out, args);
         let count = if password.is_empty() { 1 } else { 2 };
         let bytes_max = live.data.string_bytes_max + SLOT_LIST_BYTES_MAX;
         let (sender, receiver) = oneshot::channel();
@@ -228,7 +227,7 @@ impl RemoteNode {
                 tracing::debug!(%error, node = %self.id, "fan-out query failed");
             });
             // The coordinator may have stopped waiting.
-            let _gone = sender.send(reply.ok());
+            let _result = sender.send(reply.ok());
         });
         receiver
     }

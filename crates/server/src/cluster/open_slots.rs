@@ -25,9 +25,9 @@ use crate::platform::clock;
 /// A slot's migration state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OpenSlotState {
-    /// Migrating to this node.
+    /// Migrating to the given node.
     Migrating(NodeId),
-    /// Importing from this node.
+    /// Importing from the given node.
     Importing(NodeId),
 }
 
@@ -35,7 +35,7 @@ pub(crate) enum OpenSlotState {
 #[derive(Debug, Default)]
 pub(crate) struct OpenSlots {
     open: Mutex<BTreeMap<Slot, (OpenSlotState, Origin)>>,
-    /// Slots of another shard that the last `DELSLOTS` here has named.
+    /// Slots of another shard that were passed to the last `DELSLOTS` on this node.
     disowned: Mutex<SlotRanges>,
     /// The last slot that changed its owner while it was migrating.
     last_migrated: Mutex<Option<Slot>>,
@@ -109,11 +109,11 @@ impl OpenSlots {
     pub(crate) fn nodes_suffix(&self) -> String {
         let mut text = String::new();
         for (slot, (open, _)) in self.open.lock().iter() {
-            let written = match open {
+            let result = match open {
                 OpenSlotState::Migrating(to) => write!(text, " [{slot}->-{to}]"),
                 OpenSlotState::Importing(from) => write!(text, " [{slot}-<-{from}]"),
             };
-            written.expect("writing to a String cannot fail");
+            result.expect("writing to a String cannot fail");
         }
         text
     }
@@ -152,7 +152,7 @@ pub(crate) fn publish(node: &Node, map: &SlotMap) {
     slots.retain(|slot, (open, origin)| {
         if matches!(open, OpenSlotState::Migrating(_)) && !is_ours(slot) {
             *node.open_slots.last_migrated.lock() = Some(*slot);
-            node.moves.note_removal(*slot);
+            node.moves.record_removal(*slot);
         }
         *origin == Origin::ThisNode && matches!(open, OpenSlotState::Migrating(_)) == is_ours(slot)
     });
@@ -207,7 +207,7 @@ impl ExecutionContext<'_> {
     /// an open slot: `redis-cli --cluster fix` sends imported keys back.
     pub(crate) fn route_node_command(&self, slots: &[Slot], flags: Flags) -> Result<(), CmdError> {
         match *slots {
-            [slot] if flags.has(Flags::WRITE) && self.node.open_slots.is_open(slot) => Ok(()),
+            [slot] if flags.contains(Flags::WRITE) && self.node.open_slots.is_open(slot) => Ok(()),
             _ => self.route_all(slots, flags),
         }
     }
@@ -277,7 +277,7 @@ impl ExecutionContext<'_> {
                 || node.open_slots.in_flight.lock().contains(&(self.conn.db, key.to_vec()))
         };
         let found = keys.iter().filter(exists).count();
-        let is_asking = is_asking || flags.has(Flags::ASKING);
+        let is_asking = is_asking || flags.contains(Flags::ASKING);
         if found == 0 && matches!(open, OpenSlotState::Migrating(_)) && self.conn.awaits_in_sync {
             // `ASK` implies that the keys have migrated. A successor that still had them would undo
             // the client's next write.
@@ -300,7 +300,7 @@ impl ExecutionContext<'_> {
     /// Returns a command's keys. Extraction errors are left for its handler to report.
     pub(crate) fn keys_of<'a>(&self, id: CommandId, argv: Args<'a>) -> Vec<&'a [u8]> {
         let mut indexes = Vec::new();
-        let _ = self.node.commands.registry().keys_of(id, argv, &mut indexes);
+        let _ = self.node.commands.registry().key_indexes(id, argv, &mut indexes);
         indexes.into_iter().filter_map(|index| argv.get(index)).collect()
     }
 }

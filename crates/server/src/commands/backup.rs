@@ -20,7 +20,7 @@ pub(super) fn times(call: &mut NodeCall<'_>) -> CommandResult {
     let seconds = u64::try_from(call.int(2)?).map_err(|_| CmdError::NotAnInteger)?;
     let node = call.node;
     let role = node.role.load();
-    if !role.is_master() || !node.role.holds_lease(role) || !node.replication.wants_writes() {
+    if !role.is_master() || !node.role.holds_lease(role) || !node.replication.is_propagating() {
         return Err(CmdError::text(
             "ERR This node is not currently writing to its replication log",
         ));
@@ -43,9 +43,9 @@ pub(super) fn export(call: &mut NodeCall<'_>) -> CommandResult {
         return Err(CmdError::Syntax);
     };
     call.reply.array(commands.len());
-    for words in commands {
-        call.reply.array(words.len());
-        words.iter().for_each(|word| call.reply.bulk(word));
+    for argv in commands {
+        call.reply.array(argv.len());
+        argv.iter().for_each(|word| call.reply.bulk(word));
     }
     Ok(())
 }
@@ -55,7 +55,7 @@ pub(super) fn record_backup_time(call: &mut NodeCall<'_>) -> CommandResult {
     let at = u64::try_from(call.int(2)?).map_err(|_| CmdError::NotAnInteger)?;
     // A time from a clock that is ahead would silence the alert for old backups.
     let at = at.min(clock::unix_now().0.unsigned_abs() / 1000);
-    if call.node.backed_up_at.fetch_max(at, Ordering::Relaxed) < at {
+    if call.node.last_backup_s.fetch_max(at, Ordering::Relaxed) < at {
         call.node.spawn_on(0, |worker| async move {
             let node = Arc::clone(&worker.node);
             drop(tokio::task::spawn_blocking(move || store_backup_time(&node)));
@@ -70,9 +70,9 @@ fn path(node: &Node) -> PathBuf {
 }
 
 fn store_backup_time(node: &Node) {
-    static WRITING: Mutex<()> = Mutex::new(());
-    let _guard = WRITING.lock();
-    let text = format!("{}\n", node.backed_up_at.load(Ordering::Relaxed));
+    static WRITE_LOCK: Mutex<()> = Mutex::new(());
+    let _guard = WRITE_LOCK.lock();
+    let text = format!("{}\n", node.last_backup_s.load(Ordering::Relaxed));
     if let Err(error) = slotward_system::replace(&path(node), text.as_bytes()) {
         tracing::debug!(%error, "cannot store the time of the last backup");
     }
@@ -81,5 +81,5 @@ fn store_backup_time(node: &Node) {
 /// Loads the persisted time of the last backup.
 pub(crate) fn load_backup_time(node: &Node) {
     let text = std::fs::read_to_string(path(node)).unwrap_or_default();
-    node.backed_up_at.store(text.trim().parse().unwrap_or(0), Ordering::Relaxed);
+    node.last_backup_s.store(text.trim().parse().unwrap_or(0), Ordering::Relaxed);
 }

@@ -338,7 +338,7 @@ fn list(call: &mut NodeCall<'_>) -> CommandResult {
 fn kill(call: &mut NodeCall<'_>) -> CommandResult {
     let old_form = call.argv.len() == 3;
     let filter =
-        if old_form { Filter::of_address(call.text(2)) } else { Filter::parse(call, true)? };
+        if old_form { Filter::by_address(call.text(2)) } else { Filter::parse(call, true)? };
     let victims = filter.find(call);
     for client in &victims {
         if client.id == call.conn.client.id {
@@ -372,7 +372,7 @@ fn reply(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-fn on_or_off(call: &NodeCall<'_>) -> Result<bool, CmdError> {
+fn parse_on_off(call: &NodeCall<'_>) -> Result<bool, CmdError> {
     if call.is_word(2, "ON") {
         Ok(true)
     } else if call.is_word(2, "OFF") {
@@ -383,14 +383,14 @@ fn on_or_off(call: &NodeCall<'_>) -> Result<bool, CmdError> {
 }
 
 fn no_evict(call: &mut NodeCall<'_>) -> CommandResult {
-    let on = on_or_off(call)?;
+    let on = parse_on_off(call)?;
     call.conn.client.set_flag(mark::NO_EVICT, on);
     call.reply.ok();
     Ok(())
 }
 
 fn no_touch(call: &mut NodeCall<'_>) -> CommandResult {
-    let on = on_or_off(call)?;
+    let on = parse_on_off(call)?;
     call.conn.client.set_flag(mark::NO_TOUCH, on);
     call.conn.no_touch = on;
     call.reply.ok();
@@ -417,7 +417,7 @@ fn write_acks(call: &mut NodeCall<'_>) -> CommandResult {
         return Err(CmdError::text(NO_IN_SYNC_SET));
     }
     call.conn.set_write_acks(call.node, acks);
-    call.conn.refresh_ack_mode(call.role, call.live.in_sync);
+    call.conn.refresh_ack_mode(call.role, call.live.waits_in_sync);
     call.reply.ok();
     Ok(())
 }

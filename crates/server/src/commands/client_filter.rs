@@ -14,7 +14,7 @@ enum Condition {
     Kind(&'static str),
     User(String),
     Address(String),
-    Local(String),
+    LocalAddress(String),
     Ip(String),
     Name(String),
     LibName(String),
@@ -40,7 +40,7 @@ const OPTIONS: &[(&str, bool, ParseValue)] = &[
         }
     }),
     ("ADDR", true, |call, at| Ok(Condition::Address(call.text(at)))),
-    ("LADDR", true, |call, at| Ok(Condition::Local(call.text(at)))),
+    ("LADDR", true, |call, at| Ok(Condition::LocalAddress(call.text(at)))),
     ("IP", true, |call, at| Ok(Condition::Ip(call.text(at)))),
     ("NAME", true, |call, at| Ok(Condition::Name(call.text(at)))),
     ("LIB-NAME", true, |call, at| Ok(Condition::LibName(call.text(at)))),
@@ -87,7 +87,7 @@ fn client_kind(call: &NodeCall<'_>, index: usize) -> Result<&'static str, CmdErr
     }
 }
 
-/// The conditions of a command.
+/// A parsed client filter.
 pub(super) struct Filter {
     /// Pairs of (negated, condition).
     conditions: Vec<(bool, Condition)>,
@@ -96,7 +96,7 @@ pub(super) struct Filter {
 
 impl Filter {
     /// Matches by address only, including the calling connection.
-    pub(super) fn of_address(address: String) -> Filter {
+    pub(super) fn by_address(address: String) -> Filter {
         Filter { conditions: vec![(false, Condition::Address(address))], skip_me: false }
     }
 
@@ -130,8 +130,8 @@ impl Filter {
                 let known = OPTIONS.iter().find(|(known, may_be_negated, _)| {
                     *known == name && (*may_be_negated || !is_negated)
                 });
-                let (_, _, read) = known.ok_or(CmdError::Syntax)?;
-                filter.conditions.push((is_negated, read(call, at)?));
+                let (_, _, parse_value) = known.ok_or(CmdError::Syntax)?;
+                filter.conditions.push((is_negated, parse_value(call, at)?));
             }
             at += 1;
         }
@@ -170,7 +170,7 @@ fn matches_client(condition: &Condition, client: &Client, call: &NodeCall<'_>) -
         Condition::Kind(kind) => client.kind() == *kind,
         Condition::User(user) => *client.user() == **user,
         Condition::Address(address) => *client.address() == **address,
-        Condition::Local(local) => *client.local() == **local,
+        Condition::LocalAddress(local) => *client.local() == **local,
         Condition::Ip(ip) => {
             host_port::parse(client.address()).is_some_and(|(host, _)| host == *ip)
         }

@@ -13,8 +13,8 @@ use crate::cluster::control::{self, ClusterChange};
 use crate::execution::call::{CommandResult, Handler, HandlerFuture, NodeCall, NodeCommand};
 use crate::services::clients::mark;
 
-const CLUSTER_ADMIN: Flags = Flags::ADMIN.and(Flags::STALE).and(Flags::NO_ASYNC_LOADING);
-const CHANGE: Flags = CLUSTER_ADMIN.and(Flags::AUDITED);
+const CLUSTER_ADMIN: Flags = Flags::ADMIN.union(Flags::STALE).union(Flags::NO_ASYNC_LOADING);
+const TOPOLOGY_CHANGE: Flags = CLUSTER_ADMIN.union(Flags::AUDITED);
 
 const fn cluster(
     name: &'static str,
@@ -50,7 +50,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
     NodeCommand::new(
         connection_row(
             "readonly",
-            ANYTIME.and(Flags::FAST),
+            ANYTIME.union(Flags::FAST),
             "Lets a replica serve this connection's reads.",
         ),
         Handler::Immediate(readonly),
@@ -58,7 +58,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
     NodeCommand::new(
         connection_row(
             "readwrite",
-            ANYTIME.and(Flags::FAST),
+            ANYTIME.union(Flags::FAST),
             "Redirects this connection's reads to the master again.",
         ),
         Handler::Immediate(readwrite),
@@ -125,7 +125,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 cluster(
                     "replicas",
                     3,
-                    ANYTIME.and(Flags::ADMIN),
+                    ANYTIME.union(Flags::ADMIN),
                     "5.0.0",
                     "Lists the replicas of a master.",
                     NODE_ARG,
@@ -137,7 +137,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 cluster(
                     "slaves",
                     3,
-                    ANYTIME.and(Flags::ADMIN),
+                    ANYTIME.union(Flags::ADMIN),
                     "3.0.0",
                     "Lists the replicas of a master.",
                     NODE_ARG,
@@ -195,7 +195,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 cluster(
                     "count-failure-reports",
                     3,
-                    ANYTIME.and(Flags::ADMIN),
+                    ANYTIME.union(Flags::ADMIN),
                     "3.0.0",
                     "Always returns 0, because the sentinels detect failures.",
                     NODE_ARG,
@@ -207,7 +207,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 cluster(
                     "meet",
                     -4,
-                    CHANGE,
+                    TOPOLOGY_CHANGE,
                     "3.0.0",
                     "Joins this node and another into one cluster.",
                     &[
@@ -222,7 +222,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 cluster(
                     "addslots",
                     -3,
-                    CHANGE,
+                    TOPOLOGY_CHANGE,
                     "3.0.0",
                     "Assigns unowned slots to this node.",
                     SLOTS_ARG,
@@ -233,7 +233,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 cluster(
                     "addslotsrange",
                     -4,
-                    CHANGE,
+                    TOPOLOGY_CHANGE,
                     "7.0.0",
                     "Assigns ranges of unowned slots to this node.",
                     RANGES_ARG,
@@ -241,14 +241,14 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 Handler::Async(change),
             ),
             NodeCommand::new(
-                cluster("delslots", -3, CHANGE, "3.0.0", "Unassigns slots.", SLOTS_ARG),
+                cluster("delslots", -3, TOPOLOGY_CHANGE, "3.0.0", "Unassigns slots.", SLOTS_ARG),
                 Handler::Async(change),
             ),
             NodeCommand::new(
                 cluster(
                     "delslotsrange",
                     -4,
-                    CHANGE,
+                    TOPOLOGY_CHANGE,
                     "7.0.0",
                     "Unassigns ranges of slots.",
                     RANGES_ARG,
@@ -259,7 +259,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 cluster(
                     "flushslots",
                     2,
-                    CHANGE,
+                    TOPOLOGY_CHANGE,
                     "3.0.0",
                     "Unassigns all of this node's slots.",
                     &[],
@@ -270,7 +270,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 cluster(
                     "replicate",
                     3,
-                    CHANGE,
+                    TOPOLOGY_CHANGE,
                     "3.0.0",
                     "Makes this node a replica of a master.",
                     NODE_ARG,
@@ -278,14 +278,21 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 Handler::Async(change),
             ),
             NodeCommand::new(
-                cluster("forget", 3, CHANGE, "3.0.0", "Removes a node from the cluster.", NODE_ARG),
+                cluster(
+                    "forget",
+                    3,
+                    TOPOLOGY_CHANGE,
+                    "3.0.0",
+                    "Removes a node from the cluster.",
+                    NODE_ARG,
+                ),
                 Handler::Async(change),
             ),
             NodeCommand::new(
                 cluster(
                     "reset",
                     -2,
-                    Flags::ADMIN.and(Flags::STALE).and(Flags::NOSCRIPT).and(Flags::AUDITED),
+                    Flags::ADMIN.union(Flags::STALE).union(Flags::NOSCRIPT).union(Flags::AUDITED),
                     "3.0.0",
                     "Removes this node from its shard and the cluster.",
                     &[Arg::one_of(
@@ -300,7 +307,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 cluster(
                     "bumpepoch",
                     2,
-                    CHANGE,
+                    TOPOLOGY_CHANGE,
                     "3.0.0",
                     "Makes this shard's epoch the highest.",
                     &[],
@@ -312,7 +319,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 cluster(
                     "set-config-epoch",
                     3,
-                    CHANGE,
+                    TOPOLOGY_CHANGE,
                     "3.0.0",
                     "Sets a new node's config epoch.",
                     &[Arg::integer("config-epoch")],
@@ -323,7 +330,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 cluster(
                     "failover",
                     -2,
-                    CHANGE,
+                    TOPOLOGY_CHANGE,
                     "3.0.0",
                     "Promotes this replica with a manual failover.",
                     &[Arg::one_of(
@@ -338,7 +345,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 cluster(
                     "setslot",
                     -4,
-                    CHANGE,
+                    TOPOLOGY_CHANGE,
                     "3.0.0",
                     "Marks a slot as migrating, importing or stable, or sets its owner.",
                     &[
@@ -360,7 +367,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 cluster(
                     "migrateslots",
                     -4,
-                    CHANGE,
+                    TOPOLOGY_CHANGE,
                     "9.0.0",
                     "Moves slots atomically to other masters (Valkey command).",
                     &[Arg::block(
@@ -394,7 +401,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 cluster(
                     "cancelslotmigrations",
                     2,
-                    CHANGE,
+                    TOPOLOGY_CHANGE,
                     "9.0.0",
                     "Cancels this node's outgoing slot moves (Valkey command).",
                     &[],
@@ -405,7 +412,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 cluster(
                     "migration",
                     -4,
-                    CHANGE,
+                    TOPOLOGY_CHANGE,
                     "8.4.0",
                     "Starts, inspects or cancels an atomic slot import.",
                     &[Arg::one_of(
@@ -504,10 +511,10 @@ fn info(call: &mut NodeCall<'_>) -> CommandResult {
 fn nodes(call: &mut NodeCall<'_>) -> CommandResult {
     view(call, |view, call, _| {
         let mut text = slotward_topology::nodes(view);
-        let open = call.node.open_slots.nodes_suffix();
-        if let Some(line) = text.find("myself").filter(|_| !open.is_empty()) {
+        let open_slots = call.node.open_slots.nodes_suffix();
+        if let Some(line) = text.find("myself").filter(|_| !open_slots.is_empty()) {
             let end = text[line..].find('\n').map_or(text.len(), |end| line + end);
-            text.insert_str(end, &open);
+            text.insert_str(end, &open_slots);
         }
         call.reply.verbatim("txt", text.as_bytes());
     })
@@ -631,13 +638,13 @@ fn port(call: &NodeCall<'_>, index: usize, what: &str) -> Result<u16, CmdError> 
         .ok_or_else(|| text_error(format!("ERR Invalid {what} specified: {}", call.text(index))))
 }
 
-fn slot_list(call: &NodeCall<'_>) -> Result<Vec<Slot>, CmdError> {
+fn parse_slots(call: &NodeCall<'_>) -> Result<Vec<Slot>, CmdError> {
     let slots =
         (2..call.argv.len()).map(|index| slot(call, index)).collect::<Result<Vec<_>, _>>()?;
     reject_duplicates(slots)
 }
 
-fn range_list(call: &NodeCall<'_>) -> Result<Vec<Slot>, CmdError> {
+fn parse_slot_ranges(call: &NodeCall<'_>) -> Result<Vec<Slot>, CmdError> {
     if !call.argv.len().is_multiple_of(2) {
         let name = call.text(1).to_ascii_lowercase();
         return Err(text_error(format!(
@@ -675,10 +682,10 @@ fn parse_change(call: &NodeCall<'_>) -> Result<ClusterChange, CmdError> {
             port: port(call, 3, "base port")?,
             cport: (call.argv.len() > 4).then(|| port(call, 4, "bus port")).transpose()?,
         },
-        "addslots" => ClusterChange::AddSlots(slot_list(call)?),
-        "addslotsrange" => ClusterChange::AddSlots(range_list(call)?),
-        "delslots" => ClusterChange::DelSlots(slot_list(call)?),
-        "delslotsrange" => ClusterChange::DelSlots(range_list(call)?),
+        "addslots" => ClusterChange::AddSlots(parse_slots(call)?),
+        "addslotsrange" => ClusterChange::AddSlots(parse_slot_ranges(call)?),
+        "delslots" => ClusterChange::DelSlots(parse_slots(call)?),
+        "delslotsrange" => ClusterChange::DelSlots(parse_slot_ranges(call)?),
         "flushslots" => ClusterChange::FlushSlots,
         "replicate" => ClusterChange::Replicate(node_id(call, 2)?),
         "forget" => ClusterChange::Forget(node_id(call, 2)?),

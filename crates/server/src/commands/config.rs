@@ -77,7 +77,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
 
 /// Whether the value of a setting is a password.
 pub(super) fn is_secret(name: &[u8]) -> bool {
-    // An unknown name may be a misspelled secret one.
+    // Redact unknown settings too: the name may be a misspelling of a secret setting.
     str::from_utf8(name).ok().and_then(slotward_config::find).is_none_or(|row| row.secret)
 }
 
@@ -92,18 +92,18 @@ fn get(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Settings that loading depends on, and that cannot change during it.
-const NOT_WHILE_LOADING: &[&str] = &["dir", "appendonly", "repl-diskless-load"];
+/// Settings that cannot change while the dataset is loading.
+const DENIED_WHILE_LOADING: &[&str] = &["dir", "appendonly", "repl-diskless-load"];
 
 fn set(call: &mut NodeCall<'_>) -> CommandResult {
-    let words: Vec<String> = call.argv.from(2).iter().map(text_of).collect();
-    if !words.len().is_multiple_of(2) {
+    let args: Vec<String> = call.argv.from(2).iter().map(text_of).collect();
+    if !args.len().is_multiple_of(2) {
         return Err(CmdError::WrongArgCount("config|set"));
     }
     let pairs: Vec<(&str, &str)> =
-        words.chunks_exact(2).map(|pair| (pair[0].as_str(), pair[1].as_str())).collect();
+        args.chunks_exact(2).map(|pair| (pair[0].as_str(), pair[1].as_str())).collect();
     let affects_loading = |(name, _): &(&str, &str)| {
-        NOT_WHILE_LOADING.iter().any(|busy| busy.eq_ignore_ascii_case(name))
+        DENIED_WHILE_LOADING.iter().any(|denied| denied.eq_ignore_ascii_case(name))
     };
     if call.node.loading.is_active() && pairs.iter().any(affects_loading) {
         return Err(CmdError::text(LOADING));
@@ -160,16 +160,16 @@ pub(super) fn rewrite_with(call: &mut NodeCall<'_>, render: Rewrite) -> CommandR
     if slotward_config::is_yaml(path) {
         return Err(CmdError::text("ERR Rewriting config file: YAML files are not rewritten"));
     }
-    let failed = |error: &dyn std::fmt::Display| {
+    let rewrite_error = |error: &dyn std::fmt::Display| {
         CmdError::Other(format!("ERR Rewriting config file: {error}").into())
     };
     let skipped_users = write_file(call.node, Path::new(path), render).map_err(|error| {
         tracing::warn!("the configuration file {path} cannot be rewritten: {error}");
-        failed(&error)
+        rewrite_error(&error)
     })?;
     if !skipped_users.is_empty() {
         let users = skipped_users.join("', '");
-        return Err(failed(&format!(
+        return Err(rewrite_error(&format!(
             "written except for the users '{users}', which are defined in an included file. Change them there"
         )));
     }

@@ -4,7 +4,7 @@ use slotward_commands::{AccessScope, Arg, CmdError, Databases, Flags, Group, Sec
 use slotward_keyspace::DbIndex;
 use slotward_resp::Protocol;
 
-use super::module::reply_built_in;
+use super::module::reply_module_list;
 use super::{NODE, db_index, row};
 use crate::execution::admission::MISCONF;
 use crate::execution::call::{CommandResult, Handler, NodeCall, NodeCommand};
@@ -13,7 +13,8 @@ use crate::execution::in_sync::WriteAcks;
 use crate::services::acl;
 use crate::services::clients::mark;
 
-const ALWAYS: Flags = NODE.and(Flags::FAST).and(Flags::NO_AUTH).and(Flags::ALLOW_BUSY);
+const ALWAYS_ALLOWED: Flags =
+    NODE.union(Flags::FAST).union(Flags::NO_AUTH).union(Flags::ALLOW_BUSY);
 
 /// The command table rows of this module.
 pub(crate) const COMMANDS: &[NodeCommand] = &[
@@ -23,7 +24,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             ..row(
                 "ping",
                 -1,
-                Flags::FAST.and(Flags::WHILE_SUBSCRIBED),
+                Flags::FAST.union(Flags::WHILE_SUBSCRIBED),
                 Group::Connection,
                 "1.0.0",
                 "Replies with PONG or the given message.",
@@ -38,7 +39,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             ..row(
                 "echo",
                 2,
-                Flags::FAST.and(super::ANYTIME),
+                Flags::FAST.union(super::ANYTIME),
                 Group::Connection,
                 "1.0.0",
                 "Replies with the given message.",
@@ -50,7 +51,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
         row(
             "quit",
             -1,
-            ALWAYS.and(Flags::NOT_QUEUED).and(Flags::WHILE_SUBSCRIBED),
+            ALWAYS_ALLOWED.union(Flags::NOT_QUEUED).union(Flags::WHILE_SUBSCRIBED),
             Group::Connection,
             "1.0.0",
             "Closes this connection after replying.",
@@ -61,7 +62,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
         row(
             "reset",
             1,
-            ALWAYS.and(Flags::NOT_QUEUED).and(Flags::WHILE_SUBSCRIBED),
+            ALWAYS_ALLOWED.union(Flags::NOT_QUEUED).union(Flags::WHILE_SUBSCRIBED),
             Group::Connection,
             "6.2.0",
             "Restores the connection's initial state.",
@@ -75,7 +76,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             ..row(
                 "select",
                 2,
-                Flags::FAST.and(super::ANYTIME),
+                Flags::FAST.union(super::ANYTIME),
                 Group::Connection,
                 "1.0.0",
                 "Switches to another database.",
@@ -96,7 +97,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             ..row(
                 "hello",
                 -1,
-                ALWAYS,
+                ALWAYS_ALLOWED,
                 Group::Connection,
                 "6.0.0",
                 "Selects the protocol, authenticates and returns server properties.",
@@ -108,7 +109,14 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
         slotward_commands::Command {
             args: &[Arg::string("username").optional(), Arg::string("password")],
             secrets: Secrets::From(1),
-            ..row("auth", -2, ALWAYS, Group::Connection, "1.0.0", "Authenticates the connection.")
+            ..row(
+                "auth",
+                -2,
+                ALWAYS_ALLOWED,
+                Group::Connection,
+                "1.0.0",
+                "Authenticates the connection.",
+            )
         },
         Handler::Immediate(auth),
     ),
@@ -160,7 +168,7 @@ fn reset(call: &mut NodeCall<'_>) -> CommandResult {
     call.conn.no_touch = false;
     call.conn.staleness_max = None;
     call.conn.set_write_acks(call.node, WriteAcks::Default);
-    call.conn.refresh_ack_mode(call.role, call.live.in_sync);
+    call.conn.refresh_ack_mode(call.role, call.live.waits_in_sync);
     call.conn.reply_mode = ReplyMode::On;
     call.conn.set_account(call.node.acl.implicit_account());
     call.conn.client.set_flag(mark::READONLY | mark::NO_EVICT | mark::NO_TOUCH, false);
@@ -218,11 +226,11 @@ fn hello(call: &mut NodeCall<'_>) -> CommandResult {
     let (mut name, mut credentials) = (None, None);
     let mut at = 2;
     while at < call.argv.len() {
-        let left = call.argv.len() - at - 1;
-        if call.is_word(at, "AUTH") && left >= 2 {
+        let args_left = call.argv.len() - at - 1;
+        if call.is_word(at, "AUTH") && args_left >= 2 {
             credentials = Some((&call.argv[at + 1], &call.argv[at + 2]));
             at += 3;
-        } else if call.is_word(at, "SETNAME") && left >= 1 {
+        } else if call.is_word(at, "SETNAME") && args_left >= 1 {
             name = Some(super::client::valid_name(&call.argv[at + 1])?);
             at += 2;
         } else {
@@ -272,7 +280,7 @@ fn write_hello(call: &mut NodeCall<'_>) {
         reply.bulk(value.as_bytes());
     }
     reply.bulk(b"modules");
-    reply_built_in(reply);
+    reply_module_list(reply);
     if !zone.is_empty() {
         reply.bulk(b"availability_zone");
         reply.bulk(zone.as_bytes());

@@ -201,7 +201,7 @@ fn protocol(call: &mut NodeCall<'_>) -> CommandResult {
     match kind.as_str() {
         "string" => reply.bulk(b"Hello World"),
         "integer" => reply.integer(12345),
-        // Not pi: the number clients are tested with.
+        // Deliberately not pi: client test suites expect exactly 3.141.
         "double" => reply.double(3141.0 / 1000.0),
         "null" => reply.null(),
         "array" => {

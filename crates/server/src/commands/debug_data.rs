@@ -39,16 +39,17 @@ pub(super) async fn reload(call: &mut NodeCall<'_>) -> CommandResult {
     }
     let node = call.node.clone();
     let _pause = PauseGuard::new(&node).await;
-    let saved_at = save.then(|| node.replication.last_write_offset());
+    let saved_offset = save.then(|| node.replication.last_write_offset());
     if save {
         saves::save(&node).await.map_err(|error| CmdError::Other(error.into()))?;
     }
-    let failed = |error: String| {
+    let load_error = |error: String| {
         CmdError::Other(format!("ERR Error trying to load the RDB dump: {error}").into())
     };
-    let functions =
-        load_snapshot(&node, flush, saved_at).await.map_err(|error| failed(error.to_string()))?;
-    script::reload_functions(call.worker, &functions, (flush, merge)).map_err(failed)?;
+    let functions = load_snapshot(&node, flush, saved_offset)
+        .await
+        .map_err(|error| load_error(error.to_string()))?;
+    script::reload_functions(call.worker, &functions, (flush, merge)).map_err(load_error)?;
     call.reply.ok();
     Ok(())
 }
@@ -74,21 +75,25 @@ impl Drop for PauseGuard {
 async fn load_snapshot(
     node: &Arc<Node>,
     flush: bool,
-    saved_at: Option<slotward_types::ReplOffset>,
+    saved_offset: Option<slotward_types::ReplOffset>,
 ) -> anyhow::Result<Vec<Vec<u8>>> {
     let settings = node.live.load().settings.clone();
     let (folder, name) = saves::rdb_location(&settings)?;
     let file = folder.open(&name)?;
     let (sender, receiver) = oneshot::channel();
-    let loading = node.clone();
+    let thread_node = node.clone();
     std::thread::Builder::new().name("load".into()).spawn(move || {
-        let staging = flush.then(|| loading.keyspace.new_staging());
-        let into: &Keyspace = staging.as_ref().unwrap_or(loading.keyspace);
-        let live = loading.live.load_full();
-        let loaded =
-            load::load(file, (into, &live), (ExpiredKeyPolicy::Keep, 2), &LoadProgress::default());
+        let staging = flush.then(|| thread_node.keyspace.new_staging());
+        let target: &Keyspace = staging.as_ref().unwrap_or(thread_node.keyspace);
+        let live = thread_node.live.load_full();
+        let loaded = load::load(
+            file,
+            (target, &live),
+            (ExpiredKeyPolicy::Keep, 2),
+            &LoadProgress::default(),
+        );
         // The receiver may have been dropped.
-        let _gone = sender.send(loaded.map(|(metadata, ..)| (metadata.functions, staging)));
+        let _ignored = sender.send(loaded.map(|(metadata, ..)| (metadata.functions, staging)));
     })?;
     let (functions, staging) = receiver.await.map_err(|_| LoadError::ThreadExited)??;
     let Some(staging) = staging else { return Ok(functions) };
@@ -96,7 +101,7 @@ async fn load_snapshot(
         .barrier
         .run(|| {
             // The pause does not block the replication stream.
-            if saved_at.is_some_and(|offset| offset != node.replication.last_write_offset()) {
+            if saved_offset.is_some_and(|offset| offset != node.replication.last_write_offset()) {
                 tracing::warn!(
                     "DEBUG RELOAD keeps the data in memory: it has changed since the snapshot"
                 );

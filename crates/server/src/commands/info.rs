@@ -9,7 +9,7 @@ use slotward_commands::{CommandId, Random};
 use slotward_keyspace::DbIndex;
 use slotward_topology::Viewpoint;
 
-use crate::commands::module::BUILT_IN;
+use crate::commands::module::BUILT_IN_MODULES;
 use crate::node::Node;
 use crate::persistence::saves::ActiveSave;
 use crate::platform::memory::{self, human_bytes};
@@ -71,7 +71,7 @@ enum Body {
     /// One field per line.
     Fields(&'static [Field]),
     /// Fixed fields, followed by optional lines.
-    FieldsAnd(&'static [Field], fn(&InfoSnapshot<'_>, &mut String)),
+    FieldsThenLines(&'static [Field], fn(&InfoSnapshot<'_>, &mut String)),
     /// Custom lines.
     Lines(fn(&InfoSnapshot<'_>, &mut String)),
 }
@@ -91,7 +91,7 @@ const SECTIONS: &[Section] = &[
         name: "server",
         title: "Server",
         by_default: true,
-        body: Body::FieldsAnd(SERVER, optional_server_fields),
+        body: Body::FieldsThenLines(SERVER, optional_server_fields),
     },
     Section { name: "clients", title: "Clients", by_default: true, body: Body::Fields(CLIENTS) },
     Section { name: "memory", title: "Memory", by_default: true, body: Body::Fields(MEMORY) },
@@ -155,7 +155,7 @@ const DEBUG: &str = "debug";
 /// Renders the requested sections, or the default ones if none are requested.
 pub(crate) fn render(node: &Arc<Node>, requested: &[String]) -> String {
     let has = |name: &str| requested.iter().any(|requested| requested == name);
-    let everything = has("all") || has("everything");
+    let all_sections = has("all") || has("everything");
     let by_default = requested.is_empty() || has("default");
     let info = InfoSnapshot {
         node,
@@ -164,18 +164,18 @@ pub(crate) fn render(node: &Arc<Node>, requested: &[String]) -> String {
         clients: OnceCell::new(),
         ttl_samples: OnceCell::new(),
     };
-    if everything || by_default || has("memory") {
+    if all_sections || by_default || has("memory") {
         // Sample before allocating the reply.
         node.update_memory_peak(info.memory().allocated);
     }
     let mut out = String::new();
     for section in SECTIONS {
         let is_opt_in = [DEBUG, slotward_metrics::SECTION].contains(&section.name);
-        let wanted = (everything && !is_opt_in)
+        let is_included = (all_sections && !is_opt_in)
             || has(section.name)
             || (section.name == SEARCH && has("modules"))
             || (by_default && section.by_default);
-        if !wanted {
+        if !is_included {
             continue;
         }
         if !out.is_empty() {
@@ -186,7 +186,7 @@ pub(crate) fn render(node: &Arc<Node>, requested: &[String]) -> String {
             Body::Fields(fields) => {
                 write_fields(fields, &info, &mut out);
             }
-            Body::FieldsAnd(fields, lines) => {
+            Body::FieldsThenLines(fields, lines) => {
                 write_fields(fields, &info, &mut out);
                 lines(&info, &mut out);
             }
@@ -208,8 +208,8 @@ fn optional_server_fields(info: &InfoSnapshot<'_>, out: &mut String) {
     if let Some(expires) = info.node.security.cert_expires_at() {
         let _infallible = write!(out, "slotward_tls_certificate_expires:{expires}\r\n");
     }
-    if let Some(left) = info.node.shutdown.milliseconds_left() {
-        let _infallible = write!(out, "shutdown_in_milliseconds:{left}\r\n");
+    if let Some(left_ms) = info.node.shutdown.remaining_ms() {
+        let _infallible = write!(out, "shutdown_in_milliseconds:{left_ms}\r\n");
     }
 }
 
@@ -292,7 +292,7 @@ const CLIENTS: &[Field] = &[
     ("tracking_clients", |info| info.node.tracking.clients().to_string()),
     ("watching_clients", |info| info.clients().watching.to_string()),
     ("clients_in_timeout_table", |info| info.clients().with_timeout.to_string()),
-    ("total_watched_keys", |info| info.clients().watched.to_string()),
+    ("total_watched_keys", |info| info.clients().watched_keys.to_string()),
     ("total_blocking_keys", |info| info.node.keyspace.awaited_keys().0.to_string()),
     ("total_blocking_keys_on_nokey", |info| info.node.keyspace.awaited_keys().1.to_string()),
     ("paused_reason", |info| {
@@ -310,17 +310,17 @@ const CLIENTS: &[Field] = &[
     ("paused_timeout_milliseconds", |info| info.node.pause.remaining().0.to_string()),
 ];
 
-fn peak(info: &InfoSnapshot<'_>) -> u64 {
+fn peak_bytes(info: &InfoSnapshot<'_>) -> u64 {
     info.node.memory_peak.bytes.load(Ordering::Relaxed).max(info.memory().allocated)
 }
 
-fn dataset(info: &InfoSnapshot<'_>) -> u64 {
+fn dataset_bytes(info: &InfoSnapshot<'_>) -> u64 {
     info.node.keyspace.memory_used().min(info.memory().allocated)
 }
 
 /// Memory used by the Lua interpreters.
 fn vm_bytes(info: &InfoSnapshot<'_>) -> u64 {
-    info.node.scripts.memory.load(Ordering::Relaxed) as u64
+    info.node.scripts.memory_bytes.load(Ordering::Relaxed) as u64
 }
 
 fn function_source_bytes(info: &InfoSnapshot<'_>) -> u64 {
@@ -337,19 +337,22 @@ const MEMORY: &[Field] = &[
     ("used_memory_human", |info| human_bytes(info.memory().allocated)),
     ("used_memory_rss", |info| info.memory().resident.to_string()),
     ("used_memory_rss_human", |info| human_bytes(info.memory().resident)),
-    ("used_memory_peak", |info| peak(info).to_string()),
-    ("used_memory_peak_human", |info| human_bytes(peak(info))),
+    ("used_memory_peak", |info| peak_bytes(info).to_string()),
+    ("used_memory_peak_human", |info| human_bytes(peak_bytes(info))),
     ("used_memory_peak_time", |info| {
         info.node.memory_peak.at_s.load(Ordering::Relaxed).to_string()
     }),
     ("used_memory_peak_perc", |info| {
-        format!("{:.2}%", info.memory().allocated as f64 * 100.0 / peak(info).max(1) as f64)
+        format!("{:.2}%", info.memory().allocated as f64 * 100.0 / peak_bytes(info).max(1) as f64)
     }),
-    ("used_memory_overhead", |info| (info.memory().allocated - dataset(info)).to_string()),
+    ("used_memory_overhead", |info| (info.memory().allocated - dataset_bytes(info)).to_string()),
     ("used_memory_startup", |info| info.node.memory_at_start.to_string()),
-    ("used_memory_dataset", |info| dataset(info).to_string()),
+    ("used_memory_dataset", |info| dataset_bytes(info).to_string()),
     ("used_memory_dataset_perc", |info| {
-        format!("{:.2}%", dataset(info) as f64 * 100.0 / info.memory().allocated.max(1) as f64)
+        format!(
+            "{:.2}%",
+            dataset_bytes(info) as f64 * 100.0 / info.memory().allocated.max(1) as f64
+        )
     }),
     ("allocator_allocated", |info| info.memory().allocated.to_string()),
     ("allocator_active", |info| info.memory().active.to_string()),
@@ -384,13 +387,13 @@ const MEMORY: &[Field] = &[
     ("rss_overhead_bytes", |info| difference(info.memory().resident, info.memory().mapped)),
     ("mem_fragmentation_ratio", |info| ratio(info.memory().resident, info.memory().allocated)),
     ("mem_fragmentation_bytes", |info| difference(info.memory().resident, info.memory().allocated)),
-    ("mem_not_counted_for_evict", |info| info.node.replica_bytes().to_string()),
+    ("mem_not_counted_for_evict", |info| info.node.replica_lag_bytes().to_string()),
     ("mem_replication_backlog", |info| info.node.replication.memory_bytes().to_string()),
     ("mem_total_replication_buffers", |info| info.node.replication.memory_bytes().to_string()),
     ("mem_replica_full_sync_buffer", |_| "0".to_owned()),
     ("mem_clients_slaves", |info| {
         let has_replicas = !info.node.replication.replicas.all().is_empty();
-        if has_replicas { info.node.replica_bytes() } else { 0 }.to_string()
+        if has_replicas { info.node.replica_lag_bytes() } else { 0 }.to_string()
     }),
     ("mem_clients_normal", |info| info.clients().memory_bytes.to_string()),
     ("mem_cluster_links", |info| info.node.pubsub.links.buffer_bytes().to_string()),
@@ -446,11 +449,11 @@ const PERSISTENCE: &[Field] = &[
     ("loading", |info| u8::from(info.node.loading.is_active()).to_string()),
     ("async_loading", |info| u8::from(info.node.replication.is_syncing()).to_string()),
     ("current_cow_peak", |info| {
-        active_save_field(info, |save| count(&save.progress.ahead_bytes))
+        active_save_field(info, |save| count(&save.progress.cow_bytes))
             .unwrap_or_else(|| "0".to_owned())
     }),
     ("current_cow_size", |info| {
-        active_save_field(info, |save| count(&save.progress.ahead_bytes))
+        active_save_field(info, |save| count(&save.progress.cow_bytes))
             .unwrap_or_else(|| "0".to_owned())
     }),
     ("current_cow_size_age", |_| "0".to_owned()),
@@ -467,7 +470,7 @@ const PERSISTENCE: &[Field] = &[
             .unwrap_or_else(|| "0".to_owned())
     }),
     ("rdb_changes_since_last_save", |info| {
-        info.node.saves.unsaved(info.totals().changes).to_string()
+        info.node.saves.unsaved_changes(info.totals().changes).to_string()
     }),
     ("rdb_bgsave_in_progress", |info| {
         let for_replicas = info.node.replication.is_snapshotting();
@@ -475,7 +478,7 @@ const PERSISTENCE: &[Field] = &[
     }),
     ("rdb_last_save_time", |info| info.node.saves.state().last_save_s.to_string()),
     ("slotward_last_backup_time", |info| {
-        info.node.backed_up_at.load(Ordering::Relaxed).to_string()
+        info.node.last_backup_s.load(Ordering::Relaxed).to_string()
     }),
     ("slotward_disk_free_bytes", |info| {
         info.node.saves.state().disk_free_bytes.map_or(-1, i128::from).to_string()
@@ -485,14 +488,16 @@ const PERSISTENCE: &[Field] = &[
     }),
     ("rdb_last_bgsave_time_sec", |info| info.node.saves.state().last_duration_s.to_string()),
     ("rdb_current_bgsave_time_sec", |info| {
-        let since = active_save_field(info, |save| {
+        let elapsed_s = active_save_field(info, |save| {
             (clock::unix_now().0 / 1000 - save.started_at_s).to_string()
         });
-        since.unwrap_or_else(|| "-1".to_owned())
+        elapsed_s.unwrap_or_else(|| "-1".to_owned())
     }),
     ("rdb_saves", |info| info.node.saves.state().count.to_string()),
-    ("rdb_last_cow_size", |info| info.node.saves.state().last_ahead_bytes.to_string()),
-    ("rdb_last_load_keys_expired", |info| count(&info.node.loading.current().progress.expired)),
+    ("rdb_last_cow_size", |info| info.node.saves.state().last_cow_bytes.to_string()),
+    ("rdb_last_load_keys_expired", |info| {
+        count(&info.node.loading.current().progress.expired_keys)
+    }),
     ("rdb_last_load_keys_loaded", |info| count(&info.node.loading.current().progress.keys)),
     ("module_fork_in_progress", |_| "0".to_owned()),
     ("module_fork_last_cow_size", |_| "0".to_owned()),
@@ -531,7 +536,7 @@ const STATS: &[Field] = &[
     }),
     ("sync_full", |info| count(&info.node.replication.counters().full)),
     ("sync_partial_ok", |info| count(&info.node.replication.counters().partial)),
-    ("sync_partial_err", |info| count(&info.node.replication.counters().refused)),
+    ("sync_partial_err", |info| count(&info.node.replication.counters().partial_denied)),
     ("expired_subkeys", |info| count(&info.node.stats.shared.expired_fields)),
     ("expired_keys", |info| count(&info.node.stats.shared.expired_keys)),
     ("expired_stale_perc", |info| format!("{:.2}", TtlSample::expired_percent(info.ttl_samples()))),
@@ -544,9 +549,9 @@ const STATS: &[Field] = &[
     ("evicted_scripts", |info| info.node.scripts.counts().2.to_string()),
     ("total_eviction_exceeded_time", |info| {
         let before = info.node.stats.shared.memory_exceeded_ms.load(Ordering::Relaxed);
-        (before + info.node.stats.memory_exceeded_now_ms()).to_string()
+        (before + info.node.stats.current_over_limit_ms()).to_string()
     }),
-    ("current_eviction_exceeded_time", |info| info.node.stats.memory_exceeded_now_ms().to_string()),
+    ("current_eviction_exceeded_time", |info| info.node.stats.current_over_limit_ms().to_string()),
     ("keyspace_hits", |info| info.totals().hits.to_string()),
     ("keyspace_misses", |info| info.totals().misses.to_string()),
     ("pubsub_channels", |info| info.node.pubsub.count(Scope::Channel).to_string()),
@@ -568,11 +573,11 @@ const STATS: &[Field] = &[
     ("tracking_total_prefixes", |info| info.node.tracking.prefixes().to_string()),
     ("unexpected_error_replies", |info| count(&info.node.stats.shared.master_command_errors)),
     ("total_error_replies", |info| info.totals().errors.to_string()),
-    ("acl_access_denied_auth", |info| info.node.acl.denied("auth").to_string()),
-    ("acl_access_denied_cmd", |info| info.node.acl.denied("command").to_string()),
-    ("acl_access_denied_key", |info| info.node.acl.denied("key").to_string()),
-    ("acl_access_denied_channel", |info| info.node.acl.denied("channel").to_string()),
-    ("acl_access_denied_db", |info| info.node.acl.denied("database").to_string()),
+    ("acl_access_denied_auth", |info| info.node.acl.denial_count("auth").to_string()),
+    ("acl_access_denied_cmd", |info| info.node.acl.denial_count("command").to_string()),
+    ("acl_access_denied_key", |info| info.node.acl.denial_count("key").to_string()),
+    ("acl_access_denied_channel", |info| info.node.acl.denial_count("channel").to_string()),
+    ("acl_access_denied_db", |info| info.node.acl.denial_count("database").to_string()),
     ("dump_payload_sanitizations", |_| "0".to_owned()),
     ("total_reads_processed", |info| info.totals().reads.to_string()),
     ("total_writes_processed", |info| info.totals().writes.to_string()),
@@ -629,7 +634,7 @@ const CLUSTER: &[Field] = &[
 ];
 
 fn modules(_: &InfoSnapshot<'_>, out: &mut String) {
-    for (name, version) in BUILT_IN {
+    for (name, version) in BUILT_IN_MODULES {
         let _infallible = write!(
             out,
             "module:name={name},ver={version},api=1,filters=0,usedby=[],using=[],options=[]\r\n"
@@ -686,21 +691,22 @@ fn metrics_fields(info: &InfoSnapshot<'_>, out: &mut String) {
     line("databases", &node.keyspace.databases());
     let limits = slotward_config::find("client-output-buffer-limit").expect("a known setting");
     line("client_output_buffer_limit", &limits.value(&live.settings));
-    if let Some(left) = node.role.lease_left() {
-        line("slotward_lease_left_ms", &left.0);
+    if let Some(left_ms) = node.role.lease_remaining() {
+        line("slotward_lease_left_ms", &left_ms.0);
     }
     let now = clock::unix_now();
     let moves = node.moves.reports.all();
-    let began =
+    let start_times =
         moves.iter().filter(|report| report.ended_at.is_none()).map(|report| report.started_at.0);
-    let oldest = began.clone().min().unwrap_or(now.0);
-    line("slotward_slot_moves", &began.count());
+    let oldest = start_times.clone().min().unwrap_or(now.0);
+    line("slotward_slot_moves", &start_times.count());
     line("slotward_slot_move_age_seconds", &((now.0 - oldest) / 1000));
     for (id, durations) in node.stats.durations() {
-        let steps = durations.cumulative_buckets();
-        let steps: Vec<String> = steps.iter().map(|(at, count)| format!("{at}={count}")).collect();
+        let buckets = durations.cumulative_buckets();
+        let buckets: Vec<String> =
+            buckets.iter().map(|(at, count)| format!("{at}={count}")).collect();
         let name = node.commands.registry().full_name(id);
-        line(&format!("latency_histogram_{name}"), &steps.join(","));
+        line(&format!("latency_histogram_{name}"), &buckets.join(","));
     }
     node.observe.info(&live.settings, out);
     if node.is_cluster() {
@@ -713,8 +719,8 @@ fn metrics_fields(info: &InfoSnapshot<'_>, out: &mut String) {
             now,
             client: &client,
         };
-        let full = live.settings.cluster_require_full_coverage;
-        out.push_str(&slotward_topology::info(&view, full, &node.pubsub.links.traffic()));
+        let full_coverage = live.settings.cluster_require_full_coverage;
+        out.push_str(&slotward_topology::info(&view, full_coverage, &node.pubsub.links.traffic()));
     }
 }
 

@@ -26,7 +26,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             ..row(
                 "dbsize",
                 1,
-                Flags::READ.and(Flags::FAST),
+                Flags::READ.union(Flags::FAST),
                 Group::Server,
                 "1.0.0",
                 "Counts the keys in the current database.",
@@ -56,7 +56,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
         row(
             "randomkey",
             1,
-            Flags::READ.and(Flags::TOUCHES_ARBITRARY_KEYS),
+            Flags::READ.union(Flags::TOUCHES_ARBITRARY_KEYS),
             Group::Generic,
             "1.0.0",
             "Returns a random key.",
@@ -77,7 +77,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             ..row(
                 "flushall",
                 -1,
-                Flags::WRITE.and(Flags::WHOLE_DATABASES).and(Flags::AUDITED),
+                Flags::WRITE.union(Flags::WHOLE_DATABASES).union(Flags::AUDITED),
                 Group::Server,
                 "1.0.0",
                 "Removes all keys in all databases.",
@@ -94,7 +94,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             ..row(
                 "flushdb",
                 -1,
-                Flags::WRITE.and(Flags::WHOLE_DATABASES).and(Flags::AUDITED),
+                Flags::WRITE.union(Flags::WHOLE_DATABASES).union(Flags::AUDITED),
                 Group::Server,
                 "1.0.0",
                 "Removes all keys in the current database.",
@@ -111,7 +111,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             ..row(
                 "swapdb",
                 3,
-                Flags::WRITE.and(Flags::FAST).and(Flags::WHOLE_DATABASES).and(Flags::AUDITED),
+                Flags::WRITE.union(Flags::FAST).union(Flags::WHOLE_DATABASES).union(Flags::AUDITED),
                 Group::Server,
                 "4.0.0",
                 "Exchanges the contents of two databases.",
@@ -135,7 +135,7 @@ fn keys<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
         let pattern = call.argv.get(1).unwrap_or_default();
         let db = call.conn.db;
-        let at = call.reply.deferred_array();
+        let array_header = call.reply.deferred_array();
         let mut count = 0;
         let mut next = Some(Slot::ZERO);
         let mut slots_visited = 0;
@@ -161,7 +161,7 @@ fn keys<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
                 tokio::task::yield_now().await;
             }
         }
-        call.reply.set_len(at, count);
+        call.reply.set_len(array_header, count);
         Ok(())
     })
 }
@@ -169,8 +169,8 @@ fn keys<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 /// Returns a random non-empty slot, if any, and a random number for choosing a key in it.
 fn random_slot(call: &NodeCall<'_>) -> Option<(Slot, u64)> {
     let (start, random) = {
-        let mut source = call.worker.random.borrow_mut();
-        (source.below(u64::from(Slot::COUNT)), source.next_u64())
+        let mut rng = call.worker.random.borrow_mut();
+        (rng.below(u64::from(Slot::COUNT)), rng.next_u64())
     };
     let start = Slot::new(start).expect("the number is a valid slot");
     let next = |from| next_visible_slot(call.node, call.conn.db, from);
@@ -228,11 +228,11 @@ fn check_flush_args(call: &NodeCall<'_>) -> CommandResult {
 fn flush(call: &mut NodeCall<'_>, dbs: DbSet) -> CommandResult {
     check_flush_args(call)?;
     let no_locks = Locked::new();
-    let held = call.locked.as_deref().unwrap_or(&no_locks);
+    let held_locks = call.locked.as_deref().unwrap_or(&no_locks);
     call.node.moves.on_flush();
-    let detached = call.node.keyspace.flush_holding(dbs, held);
+    let detached = call.node.keyspace.flush_holding(dbs, held_locks);
     call.node.lazy_free.drop_later(detached);
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     call.reply.ok();
     Ok(())
 }
@@ -263,10 +263,10 @@ fn swapdb(call: &mut NodeCall<'_>) -> CommandResult {
     let second = index(2, "ERR invalid second DB index")?;
     if first != second {
         let no_locks = Locked::new();
-        let held = call.locked.as_deref().unwrap_or(&no_locks);
-        call.node.keyspace.swap_dbs_holding(first, second, call.now, held);
+        let held_locks = call.locked.as_deref().unwrap_or(&no_locks);
+        call.node.keyspace.swap_dbs_holding(first, second, call.now, held_locks);
     }
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     call.reply.ok();
     Ok(())
 }

@@ -18,7 +18,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::new(
         ..row(
             "lolwut",
             -1,
-            Flags::READ.and(Flags::FAST),
+            Flags::READ.union(Flags::FAST),
             Group::Server,
             "5.0.0",
             "Draws a random pattern and shows the version.",
@@ -43,18 +43,18 @@ fn lolwut(call: &mut NodeCall<'_>) -> CommandResult {
     let seed = call.worker.random.borrow_mut().next_u64();
     let text = format!(
         "{}\nSlots, some of them taken. Redis ver. {REDIS_VERSION}\n",
-        picture(width, height, seed)
+        draw_picture(width, height, seed)
     );
     call.reply.verbatim("txt", text.as_bytes());
     Ok(())
 }
 
 /// Draws the interference pattern of two waves. Higher amplitudes are darker.
-fn picture(width: usize, height: usize, seed: u64) -> String {
+fn draw_picture(width: usize, height: usize, seed: u64) -> String {
     const SHADES: [char; 5] = ['·', '░', '▒', '▓', '█'];
-    let part = |shift: u32| f64::from((seed >> shift) as u16) / f64::from(u16::MAX);
-    let (slow, fast) = (0.05 + part(0) * 0.1, 0.2 + part(16) * 0.3);
-    let (phase, skew) = (part(32) * 6.3, part(48) * 0.6);
+    let seed_fraction = |shift: u32| f64::from((seed >> shift) as u16) / f64::from(u16::MAX);
+    let (slow, fast) = (0.05 + seed_fraction(0) * 0.1, 0.2 + seed_fraction(16) * 0.3);
+    let (phase, skew) = (seed_fraction(32) * 6.3, seed_fraction(48) * 0.6);
     let mut out = String::new();
     for y in 0..height {
         for x in 0..width {
@@ -74,11 +74,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_picture_has_its_size() {
+    fn picture_has_requested_size() {
         for seed in [0, 1, u64::MAX, 0x1234_5678_9abc_def0] {
-            let picture = picture(7, 3, seed);
-            assert_eq!(picture.lines().count(), 3);
-            assert!(picture.lines().all(|line| line.chars().count() == 7));
+            let draw_picture = draw_picture(7, 3, seed);
+            assert_eq!(draw_picture.lines().count(), 3);
+            assert!(draw_picture.lines().all(|line| line.chars().count() == 7));
         }
     }
 }

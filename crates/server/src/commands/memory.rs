@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use slotward_commands::{Access, Arg, CmdError, Command, Flags, Group, Keys};
+use slotward_commands::{Access, Arg, CmdError, Command, Flags, Group, KeySpec};
 use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Locked};
 use slotward_resp::Reply;
 
@@ -27,7 +27,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
     &[
         NodeCommand::new(
             Command {
-                keys: &[Keys::at(2, Access::PEEK)],
+                keys: &[KeySpec::at(2, Access::PEEK)],
                 args: &[Arg::key("key"), Arg::integer("count").token("SAMPLES").optional()],
                 complexity: "O(N) in the number of samples",
                 ..server("usage", -3, Flags::READ, "4.0.0", "Estimates a key's size in bytes.")
@@ -119,7 +119,7 @@ enum StatValue {
     Bytes(u64),
     Ratio(f64),
     /// A database's hash table overhead.
-    Tables(u64),
+    TableOverhead(u64),
 }
 
 impl StatValue {
@@ -127,7 +127,7 @@ impl StatValue {
         match self {
             StatValue::Bytes(bytes) => reply.integer(*bytes as i64),
             StatValue::Ratio(ratio) => reply.double(*ratio),
-            StatValue::Tables(bytes) => {
+            StatValue::TableOverhead(bytes) => {
                 reply.map(2);
                 reply.bulk(b"overhead.hashtable.main");
                 reply.integer(*bytes as i64);
@@ -146,19 +146,19 @@ const SAMPLED_SLOTS: usize = 1024;
 fn table_bytes(call: &NodeCall<'_>, db: DbIndex) -> u64 {
     let keyspace = call.node.keyspace;
     let slots: Vec<_> = keyspace.used_slots(db).collect();
-    let (mut bytes, mut measured) = (0, 0);
+    let (mut bytes, mut slots_sampled) = (0, 0);
     for slot in slots.iter().step_by(slots.len().div_ceil(SAMPLED_SLOTS).max(1)) {
         let Some(guard) = keyspace.try_lock(*slot) else { continue };
         let mut locked = Locked::from(guard);
         let limits = &call.live.data.limits;
         let view = Db::new(keyspace, &mut locked, db, call.now, ExpiryPolicy::Ignore, limits);
-        (bytes, measured) = (bytes + view.table_bytes(*slot), measured + 1);
+        (bytes, slots_sampled) = (bytes + view.table_bytes(*slot), slots_sampled + 1);
     }
-    (bytes * slots.len()).checked_div(measured).unwrap_or(0) as u64
+    (bytes * slots.len()).checked_div(slots_sampled).unwrap_or(0) as u64
 }
 
 fn stats(call: &mut NodeCall<'_>) -> CommandResult {
-    use StatValue::{Bytes, Ratio, Tables};
+    use StatValue::{Bytes, Ratio, TableOverhead};
     let node = call.node;
     let usage = memory::usage();
     let peak = node.memory_peak.bytes.load(Ordering::Relaxed).max(usage.allocated);
@@ -179,14 +179,14 @@ fn stats(call: &mut NodeCall<'_>) -> CommandResult {
         ("replication.backlog", Bytes(node.replication.memory_bytes())),
         // A full sync loads directly from the socket into the keyspace.
         ("replica.fullsync.buffer", Bytes(0)),
-        ("clients.slaves", Bytes(if has_replicas { node.replica_bytes() } else { 0 })),
+        ("clients.slaves", Bytes(if has_replicas { node.replica_lag_bytes() } else { 0 })),
         ("clients.normal", Bytes(clients)),
         ("cluster.links", Bytes(node.pubsub.links.buffer_bytes() as u64)),
         // The AOF is written directly from the replication log.
         ("aof.buffer", Bytes(0)),
         ("lua.caches", Bytes(node.scripts.counts().1 as u64)),
         ("functions.caches", Bytes(functions)),
-        ("script.VMs", Bytes(node.scripts.memory.load(Ordering::Relaxed) as u64)),
+        ("script.VMs", Bytes(node.scripts.memory_bytes.load(Ordering::Relaxed) as u64)),
     ];
     let after_tables = [
         ("overhead.db.hashtable.lut", Bytes(tables.iter().map(|(_, bytes)| bytes).sum())),
@@ -200,7 +200,7 @@ fn stats(call: &mut NodeCall<'_>) -> CommandResult {
         ("dataset.percentage", Ratio(ratio(dataset, usage.allocated) * 100.0)),
         ("peak.percentage", Ratio(ratio(usage.allocated, peak) * 100.0)),
     ];
-    let tables = tables.iter().map(|(name, bytes)| (name.as_str(), Tables(*bytes)));
+    let tables = tables.iter().map(|(name, bytes)| (name.as_str(), TableOverhead(*bytes)));
     let values = before_tables.into_iter().chain(tables).chain(after_tables);
     let values: Vec<_> = values.chain(allocator_stats(&usage)).collect();
     call.reply.map(values.len());

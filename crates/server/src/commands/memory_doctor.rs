@@ -10,12 +10,12 @@ use crate::execution::call::{HandlerFuture, NodeCall};
 use crate::platform::memory::{self, human_bytes};
 use crate::services::clients::ClientTotals;
 
-/// Consumers below the used memory divided by this are not reported.
+/// Consumers smaller than `used_memory / SHARE_DIVISOR` are not reported.
 const SHARE_DIVISOR: u64 = 10;
 /// Minimum size of a reported consumer.
 const BYTES_MIN: u64 = 1 << 20;
 /// Minimum memory growth since startup for producing a report.
-const USED_MIN: u64 = 5 << 20;
+const GROWTH_BYTES_MIN: u64 = 5 << 20;
 /// More cached scripts than this suggest that values are interpolated into their source.
 const SCRIPTS_MAX: usize = 1000;
 /// A higher mean buffer size suggests clients that do not read replies or send too much at once.
@@ -28,16 +28,16 @@ const BATCHES_PER_TURN: usize = 16;
 /// The node's memory usage by consumer.
 struct MemoryStats {
     usage: memory::Usage,
-    peak: u64,
+    peak_bytes: u64,
     clients: ClientTotals,
     replica_bytes: u64,
     backlog_bytes: u64,
-    scripts: usize,
+    script_count: usize,
     /// Script and function source code, plus interpreter memory.
     script_bytes: u64,
     /// Deleted values waiting to be freed in the background.
     lazyfree_pending: u64,
-    largest: Option<LargeKey>,
+    largest_key: Option<LargeKey>,
 }
 
 struct LargeKey {
@@ -51,7 +51,7 @@ type Finding = (&'static str, fn(&MemoryStats) -> Option<String>);
 
 const FINDINGS: &[Finding] = &[
     ("Big key", |stats| {
-        stats.largest.as_ref().map(|key| {
+        stats.largest_key.as_ref().map(|key| {
             let name = key.name[..key.name.len().min(100)].escape_ascii();
             let (bytes, db) = (human_bytes(key.bytes as u64), key.db.0);
             format!(
@@ -61,13 +61,13 @@ const FINDINGS: &[Finding] = &[
     }),
     ("Client buffers", |stats| {
         let (bytes, (largest_bytes, id)) = (stats.clients.memory_bytes, stats.clients.largest);
-        let is_significant =
-            stats.is_significant(bytes) || bytes / stats.clients.all.max(1) > CLIENT_BYTES_MAX;
+        let is_significant = stats.is_significant(bytes)
+            || bytes / stats.clients.connections.max(1) > CLIENT_BYTES_MAX;
         is_significant.then(|| {
             format!(
                 "{} connections hold {}, and the largest, id={id}, has {}. client-output-buffer-limit \
                  and maxmemory-clients set limits.",
-                stats.clients.all,
+                stats.clients.connections,
                 human_bytes(bytes),
                 human_bytes(largest_bytes),
             )
@@ -91,12 +91,12 @@ const FINDINGS: &[Finding] = &[
     }),
     ("Scripts", |stats| {
         let is_significant =
-            stats.is_significant(stats.script_bytes) || stats.scripts > SCRIPTS_MAX;
+            stats.is_significant(stats.script_bytes) || stats.script_count > SCRIPTS_MAX;
         is_significant.then(|| {
             format!(
                 "{} scripts and their interpreters hold {}. Pass values as arguments instead of \
                  embedding them in scripts. SCRIPT FLUSH clears the cache.",
-                stats.scripts,
+                stats.script_count,
                 human_bytes(stats.script_bytes)
             )
         })
@@ -119,10 +119,10 @@ const FINDINGS: &[Finding] = &[
         })
     }),
     ("Peak", |stats| {
-        (stats.peak > stats.usage.allocated / 2 * 3).then(|| {
+        (stats.peak_bytes > stats.usage.allocated / 2 * 3).then(|| {
             format!(
                 "Usage peaked at {} and is now {}.",
-                human_bytes(stats.peak),
+                human_bytes(stats.peak_bytes),
                 human_bytes(stats.usage.allocated)
             )
         })
@@ -134,7 +134,7 @@ impl MemoryStats {
         bytes >= report_threshold(&self.usage)
     }
 
-    fn text(&self) -> String {
+    fn report(&self) -> String {
         let found: Vec<String> = FINDINGS
             .iter()
             .filter_map(|(name, check)| Some(format!(" * {name}: {}\n\n", check(self)?)))
@@ -155,27 +155,27 @@ pub(super) fn doctor<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
         let node = call.node.clone();
         let usage = memory::usage();
-        if usage.allocated.saturating_sub(node.memory_at_start) < USED_MIN {
+        if usage.allocated.saturating_sub(node.memory_at_start) < GROWTH_BYTES_MIN {
             let text = "There is too little data for a memory analysis.\n";
             call.reply.verbatim("txt", text.as_bytes());
             return Ok(());
         }
-        let (scripts, texts, _) = node.scripts.counts();
-        let functions: usize = node.scripts.functions.load().sources().map(<[u8]>::len).sum();
-        let interpreters = node.scripts.memory.load(Ordering::Relaxed);
+        let (scripts, source_bytes, _) = node.scripts.counts();
+        let function_bytes: usize = node.scripts.functions.load().sources().map(<[u8]>::len).sum();
+        let vm_bytes = node.scripts.memory_bytes.load(Ordering::Relaxed);
         let has_replicas = !node.replication.replicas.all().is_empty();
         let stats = MemoryStats {
             usage,
-            peak: node.memory_peak.bytes.load(Ordering::Relaxed).max(usage.allocated),
+            peak_bytes: node.memory_peak.bytes.load(Ordering::Relaxed).max(usage.allocated),
             clients: node.clients.totals(),
-            replica_bytes: if has_replicas { node.replica_bytes() } else { 0 },
+            replica_bytes: if has_replicas { node.replica_lag_bytes() } else { 0 },
             backlog_bytes: node.replication.memory_bytes(),
-            scripts,
-            script_bytes: (texts + functions) as u64 + interpreters as u64,
+            script_count: scripts,
+            script_bytes: (source_bytes + function_bytes) as u64 + vm_bytes as u64,
             lazyfree_pending: node.lazy_free.pending() + node.keyspace.lazy_free_len() as u64,
-            largest: largest_key(call, report_threshold(&usage)).await,
+            largest_key: largest_key(call, report_threshold(&usage)).await,
         };
-        call.reply.verbatim("txt", stats.text().as_bytes());
+        call.reply.verbatim("txt", stats.report().as_bytes());
         Ok(())
     })
 }
@@ -190,7 +190,7 @@ async fn largest_key(call: &mut NodeCall<'_>, min_bytes: u64) -> Option<LargeKey
     for db in (0..keyspace.databases()).map(DbIndex) {
         let (mut next, mut cursor) = (Some(Slot::ZERO), 0);
         while let Some(slot) = next.and_then(|from| next_visible_slot(call.node, db, from)) {
-            let (found, at) = call
+            let (found, next_cursor) = call
                 .in_slot_with_policy(ExpiryPolicy::Ignore, slot, db, |view, _| {
                     view.largest_in_slot(slot, cursor, KEYS_PER_LOCK, min_bytes)
                 })
@@ -199,8 +199,12 @@ async fn largest_key(call: &mut NodeCall<'_>, min_bytes: u64) -> Option<LargeKey
                 min_bytes = bytes;
                 largest = Some(LargeKey { db, name, bytes });
             }
-            cursor = at;
-            next = if at == 0 { Slot::new(u64::from(slot.get()) + 1).ok() } else { Some(slot) };
+            cursor = next_cursor;
+            next = if next_cursor == 0 {
+                Slot::new(u64::from(slot.get()) + 1).ok()
+            } else {
+                Some(slot)
+            };
             batches += 1;
             if batches % BATCHES_PER_TURN == 0 && call.locked.is_none() {
                 tokio::task::yield_now().await;
@@ -217,7 +221,7 @@ mod tests {
     const MB: u64 = 1 << 20;
 
     /// A node that uses 100 MB and has no large consumer.
-    fn healthy() -> MemoryStats {
+    fn healthy_stats() -> MemoryStats {
         let usage = memory::Usage {
             allocated: 100 * MB,
             active: 101 * MB,
@@ -226,19 +230,19 @@ mod tests {
         };
         MemoryStats {
             usage,
-            peak: 110 * MB,
+            peak_bytes: 110 * MB,
             clients: ClientTotals {
-                all: 10,
+                connections: 10,
                 memory_bytes: MB,
                 largest: (MB / 2, 7),
                 ..ClientTotals::default()
             },
             replica_bytes: MB,
             backlog_bytes: MB,
-            scripts: 20,
+            script_count: 20,
             script_bytes: MB,
             lazyfree_pending: 0,
-            largest: None,
+            largest_key: None,
         }
     }
 
@@ -249,7 +253,7 @@ mod tests {
             (
                 |stats| {
                     let name = b"a\xffb".to_vec();
-                    stats.largest = Some(LargeKey { db: DbIndex(3), name, bytes: 30 << 20 });
+                    stats.largest_key = Some(LargeKey { db: DbIndex(3), name, bytes: 30 << 20 });
                 },
                 "Big key",
                 "\"a\\xffb\" in database 3 holds 30.00M",
@@ -261,16 +265,16 @@ mod tests {
             ),
             (|stats| stats.replica_bytes = 20 * MB, "Replica buffers", "20.00M"),
             (|stats| stats.backlog_bytes = 20 * MB, "Replication backlog", "20.00M"),
-            (|stats| stats.scripts = 5000, "Scripts", "5000 scripts"),
+            (|stats| stats.script_count = 5000, "Scripts", "5000 scripts"),
             (|stats| stats.lazyfree_pending = 2, "Lazy freeing", "2 large deleted values"),
             (|stats| stats.usage.resident = 150 * MB, "Fragmentation", "by 50.00M"),
-            (|stats| stats.peak = 200 * MB, "Peak", "peaked at 200.00M"),
+            (|stats| stats.peak_bytes = 200 * MB, "Peak", "peaked at 200.00M"),
         ];
-        assert!(!healthy().text().contains(" * "), "{}", healthy().text());
+        assert!(!healthy_stats().report().contains(" * "), "{}", healthy_stats().report());
         for (change, name, detail) in changes {
-            let mut stats = healthy();
+            let mut stats = healthy_stats();
             change(&mut stats);
-            let text = stats.text();
+            let text = stats.report();
             assert!(text.contains(&format!("\n\n * {name}: ")), "{text}");
             assert!(text.contains(detail) && text.matches(" * ").count() == 1, "{text}");
         }

@@ -5,7 +5,9 @@ mod transfer;
 
 use std::time::Duration;
 
-use slotward_commands::{Access, Arg, Arity, CmdError, Command, Flags, Group, Keys, Run, Secrets};
+use slotward_commands::{
+    Access, Arg, Arity, CmdError, Command, Flags, Group, KeySpec, Run, Secrets,
+};
 use slotward_resp::Args;
 use slotward_types::Epoch;
 
@@ -21,12 +23,12 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::new(
         flags: Flags::WRITE,
         categories: &["dangerous"],
         group: Group::Generic,
-        keys: &[Keys::computed_as(
+        keys: &[KeySpec::computed_as(
             keys,
             Access::POP,
             &[
-                Keys::at(3, Access::POP),
-                Keys::all_after("KEYS", -2, Access::POP.and(Access::INCOMPLETE)),
+                KeySpec::at(3, Access::POP),
+                KeySpec::all_after("KEYS", -2, Access::POP.union(Access::INCOMPLETE)),
             ],
         )],
         tips: &["nondeterministic_output"],
@@ -61,17 +63,17 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::new(
 )];
 
 /// Finds the key arguments: the single key or, if that is empty, those after `KEYS`.
-fn keys(argv: Args<'_>, found: &mut dyn FnMut(usize)) -> bool {
+fn keys(argv: Args<'_>, on_key: &mut dyn FnMut(usize)) -> bool {
     let is_single_key = argv.get(3).is_some_and(|key| !key.is_empty());
     if is_single_key {
-        found(3);
+        on_key(3);
         return true;
     }
     let mut index = 6;
     while let Some(word) = argv.get(index) {
         index += match word.to_ascii_uppercase().as_slice() {
             b"KEYS" => {
-                (index + 1..argv.len()).for_each(found);
+                (index + 1..argv.len()).for_each(on_key);
                 return true;
             }
             // Skip credentials, which may look like options.
@@ -81,7 +83,7 @@ fn keys(argv: Args<'_>, found: &mut dyn FnMut(usize)) -> bool {
         };
     }
     // Without `KEYS`, the empty string is the key.
-    argv.get(3).into_iter().for_each(|_| found(3));
+    argv.get(3).into_iter().for_each(|_| on_key(3));
     true
 }
 
@@ -90,7 +92,7 @@ struct Options {
     copy: bool,
     replace: bool,
     /// The optional username, and the password.
-    login: Option<(Option<Vec<u8>>, Vec<u8>)>,
+    credentials: Option<(Option<Vec<u8>>, Vec<u8>)>,
     keys: Vec<Vec<u8>>,
 }
 
@@ -99,20 +101,20 @@ impl Options {
         let mut options = Options { keys: vec![argv[3].to_vec()], ..Options::default() };
         let mut index = 6;
         while let Some(word) = argv.get(index) {
-            let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
-            let given =
+            let is_option = |name: &[u8]| word.eq_ignore_ascii_case(name);
+            let arg_at =
                 |at: usize| argv.get(index + at).map(<[u8]>::to_vec).ok_or(CmdError::Syntax);
-            if is(b"COPY") {
+            if is_option(b"COPY") {
                 options.copy = true;
-            } else if is(b"REPLACE") {
+            } else if is_option(b"REPLACE") {
                 options.replace = true;
-            } else if is(b"AUTH") {
-                options.login = Some((None, given(1)?));
+            } else if is_option(b"AUTH") {
+                options.credentials = Some((None, arg_at(1)?));
                 index += 1;
-            } else if is(b"AUTH2") {
-                options.login = Some((Some(given(1)?), given(2)?));
+            } else if is_option(b"AUTH2") {
+                options.credentials = Some((Some(arg_at(1)?), arg_at(2)?));
                 index += 2;
-            } else if is(b"KEYS") {
+            } else if is_option(b"KEYS") {
                 if !argv[3].is_empty() {
                     return Err(CmdError::text(
                         "ERR When using MIGRATE KEYS option, the key argument must be set to the \
@@ -141,8 +143,8 @@ fn migrate<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         };
         let target =
             Target { host: call.text(1), port, db, timeout, blocking: call.locked.is_some() };
-        let has_sent = transfer::run(call, &options, target).await?;
-        call.reply.simple(if has_sent { "OK" } else { "NOKEY" });
+        let sent_any = transfer::run(call, &options, target).await?;
+        call.reply.simple(if sent_any { "OK" } else { "NOKEY" });
         Ok(())
     })
 }

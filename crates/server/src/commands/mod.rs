@@ -88,11 +88,11 @@ pub(crate) const fn container(
 }
 
 /// Allowed while loading and on a stale replica.
-pub(crate) const ANYTIME: Flags = Flags::LOADING.and(Flags::STALE);
+pub(crate) const ANYTIME: Flags = Flags::LOADING.union(Flags::STALE);
 /// A connection or node command; not allowed in scripts.
-pub(crate) const NODE: Flags = ANYTIME.and(Flags::NOSCRIPT);
+pub(crate) const NODE: Flags = ANYTIME.union(Flags::NOSCRIPT);
 /// An administrative command.
-pub(crate) const ADMIN: Flags = NODE.and(Flags::ADMIN);
+pub(crate) const ADMIN: Flags = NODE.union(Flags::ADMIN);
 
 /// Parses a database index argument.
 pub(crate) fn db_index(call: &NodeCall<'_>, index: usize) -> Result<DbIndex, CmdError> {

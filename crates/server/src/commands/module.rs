@@ -16,7 +16,7 @@ const fn module(
     row(name, arity, flags, Group::Server, since, summary)
 }
 
-const LOAD: Flags = Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::NO_ASYNC_LOADING);
+const LOAD_FLAGS: Flags = Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::NO_ASYNC_LOADING);
 
 /// The command table rows of this module.
 pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
@@ -26,7 +26,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             module(
                 "list",
                 2,
-                Flags::ADMIN.and(Flags::NOSCRIPT),
+                Flags::ADMIN.union(Flags::NOSCRIPT),
                 "4.0.0",
                 "Lists the built-in modules.",
             )
@@ -36,21 +36,21 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
         NodeCommand::new(
             Command {
                 args: &[Arg::string("path"), Arg::string("arg").optional().multiple()],
-                ..module("load", -3, LOAD, "4.0.0", "Fails: modules cannot be loaded.")
+                ..module("load", -3, LOAD_FLAGS, "4.0.0", "Fails: modules cannot be loaded.")
             },
             Handler::Immediate(refuse),
         ),
         NodeCommand::new(
             Command {
                 args: &[Arg::string("path"), Arg::string("arg").optional().multiple()],
-                ..module("loadex", -3, LOAD, "7.0.0", "Fails: modules cannot be loaded.")
+                ..module("loadex", -3, LOAD_FLAGS, "7.0.0", "Fails: modules cannot be loaded.")
             },
             Handler::Immediate(refuse),
         ),
         NodeCommand::new(
             Command {
                 args: &[Arg::string("name")],
-                ..module("unload", 3, LOAD, "4.0.0", "Fails: modules cannot be unloaded.")
+                ..module("unload", 3, LOAD_FLAGS, "4.0.0", "Fails: modules cannot be unloaded.")
             },
             Handler::Immediate(refuse),
         ),
@@ -66,7 +66,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
 
 /// Names and versions of the command families that Redis ships as modules. Clients and test suites
 /// use this for feature detection, so a family is listed only when complete.
-pub(crate) const BUILT_IN: &[(&str, i64)] = &[
+pub(crate) const BUILT_IN_MODULES: &[(&str, i64)] = &[
     ("vectorset", 1),
     ("bf", 20_802),
     ("timeseries", 11_202),
@@ -75,14 +75,14 @@ pub(crate) const BUILT_IN: &[(&str, i64)] = &[
 ];
 
 fn list(call: &mut NodeCall<'_>) -> CommandResult {
-    reply_built_in(call.reply);
+    reply_module_list(call.reply);
     Ok(())
 }
 
 /// Writes the module list for `MODULE LIST` and `HELLO`.
-pub(crate) fn reply_built_in(reply: &mut Reply) {
-    reply.array(BUILT_IN.len());
-    for (name, version) in BUILT_IN {
+pub(crate) fn reply_module_list(reply: &mut Reply) {
+    reply.array(BUILT_IN_MODULES.len());
+    for (name, version) in BUILT_IN_MODULES {
         reply.map(4);
         reply.bulk(b"name");
         reply.bulk(name.as_bytes());

@@ -6,7 +6,7 @@ use super::{ANYTIME, row};
 use crate::execution::call::{CommandResult, Handler, HandlerFuture, NodeCall, NodeCommand};
 use crate::persistence::saves;
 
-const SAVE_FLAGS: Flags = Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::NO_ASYNC_LOADING);
+const SAVE_FLAGS: Flags = Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::NO_ASYNC_LOADING);
 
 /// The command table rows of this module.
 pub(crate) const COMMANDS: &[NodeCommand] = &[
@@ -16,7 +16,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             ..row(
                 "save",
                 1,
-                SAVE_FLAGS.and(Flags::NO_MULTI),
+                SAVE_FLAGS.union(Flags::NO_MULTI),
                 Group::Server,
                 "1.0.0",
                 "Writes a snapshot to disk and waits for it.",
@@ -46,7 +46,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             ..row(
                 "lastsave",
                 1,
-                ANYTIME.and(Flags::FAST),
+                ANYTIME.union(Flags::FAST),
                 Group::Server,
                 "1.0.0",
                 "Returns the Unix time of the last snapshot.",
@@ -86,8 +86,8 @@ fn bgsave<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             call.reply.simple("Background saving scheduled");
             return Ok(());
         }
-        let begun = saves::begin_for_client(call.node).await;
-        begun.map_err(|refused| CmdError::Other(refused.to_string().into()))?;
+        let result = saves::begin_for_client(call.node).await;
+        result.map_err(|error| CmdError::Other(error.to_string().into()))?;
         call.reply.simple("Background saving started");
         Ok(())
     })

@@ -6,7 +6,7 @@
 
 use std::sync::OnceLock;
 
-use slotward_commands::{Access, Arg, CmdError, Command, Flags, Group, Keys};
+use slotward_commands::{Access, Arg, CmdError, Command, Flags, Group, KeySpec};
 use slotward_keyspace::DbIndex;
 use slotward_topology::Route;
 use slotward_types::{Slot, glob_match, slot_of};
@@ -50,7 +50,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
     NodeCommand::new(
         Command {
             // Not a key, but routed like one: the cursor contains its current slot's hash tag.
-            keys: &[Keys::at(1, Access::NOT_KEY)],
+            keys: &[KeySpec::at(1, Access::NOT_KEY)],
             args: &[
                 Arg::string("cursor"),
                 MATCH,
@@ -77,14 +77,14 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
 struct ScanOptions {
     pattern: Option<Vec<u8>>,
     count: usize,
-    kind: Option<String>,
-    /// Only this slot (`CLUSTERSCAN`).
+    type_name: Option<String>,
+    /// Restricts `CLUSTERSCAN` to one slot.
     slot: Option<Slot>,
 }
 
 impl ScanOptions {
     fn parse(call: &NodeCall<'_>, is_cluster: bool) -> Result<ScanOptions, CmdError> {
-        let mut scan = ScanOptions { pattern: None, count: 10, kind: None, slot: None };
+        let mut scan = ScanOptions { pattern: None, count: 10, type_name: None, slot: None };
         let mut at = 2;
         while at < call.argv.len() {
             if call.is_word(at, "NOVALUES") {
@@ -102,7 +102,7 @@ impl ScanOptions {
                     .filter(|count| *count > 0)
                     .ok_or(CmdError::Syntax)?;
             } else if call.is_word(at, "TYPE") {
-                scan.kind = Some(call.text(at + 1));
+                scan.type_name = Some(call.text(at + 1));
             } else if is_cluster && call.is_word(at, "SLOT") {
                 if scan.slot.is_some() {
                     return Err(CmdError::text("ERR SLOT option can only be specified once"));
@@ -124,7 +124,7 @@ impl ScanOptions {
 struct ScanResults {
     keys: Vec<Vec<u8>>,
     /// The number of keys examined.
-    visited: usize,
+    keys_visited: usize,
 }
 
 /// Scans a slot from `position` until `count` keys are examined. Returns the next position (0 at
@@ -146,16 +146,16 @@ async fn scan_slot(
         let mut position = position;
         loop {
             position = view.scan_slot(slot, position, &mut |entry| {
-                found.visited += 1;
+                found.keys_visited += 1;
                 let is_kind = |kind: &String| kind.eq_ignore_ascii_case(entry.value.type_name());
                 let is_match =
                     scan.pattern.as_ref().is_none_or(|pattern| glob_match(pattern, entry.key))
-                        && scan.kind.as_ref().is_none_or(is_kind);
+                        && scan.type_name.as_ref().is_none_or(is_kind);
                 if is_match {
                     found.keys.push(entry.key.to_vec());
                 }
             });
-            if position == 0 || found.visited >= scan.count {
+            if position == 0 || found.keys_visited >= scan.count {
                 return Some(position);
             }
         }
@@ -180,28 +180,29 @@ fn scan<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         let cursor: u64 = cursor.ok_or(CmdError::text("ERR invalid cursor"))?;
         let scan = ScanOptions::parse(call, false)?;
         let slot = cursor & u64::from(Slot::COUNT - 1);
-        let mut slot = Slot::new(slot).expect("the mask leaves a slot's number");
+        let mut slot = Slot::new(slot).expect("a masked cursor is a valid slot");
         let mut position = cursor >> SLOT_BITS;
         let mut found = ScanResults::default();
         let cursor = loop {
             if position == 0 {
                 match next_visible_slot(call.node, call.conn.db, slot) {
-                    Some(used) => slot = used,
+                    Some(used_slot) => slot = used_slot,
                     None => break 0,
                 }
             }
-            let walked = scan_slot(call, &scan, (slot, position), &mut found, |_| true).await;
-            position = walked.expect("every slot is readable");
+            let next_position =
+                scan_slot(call, &scan, (slot, position), &mut found, |_| true).await;
+            position = next_position.expect("every slot is readable");
             if position == 0 {
                 match next_slot(slot) {
                     Some(next) => slot = next,
                     None => break 0,
                 }
             }
-            if found.visited >= scan.count {
+            if found.keys_visited >= scan.count {
                 assert!(
                     position < 1 << (64 - SLOT_BITS),
-                    "a slot's cursor leaves room for the slot"
+                    "position must leave SLOT_BITS free in the cursor"
                 );
                 break position << SLOT_BITS | u64::from(slot.get());
             }
@@ -268,7 +269,7 @@ fn tag_of(slot: Slot) -> &'static [u8] {
                 }
             }
         }
-        assert_eq!(missing, 0, "three letters reach every slot");
+        assert_eq!(missing, 0, "every slot must have a three-character tag");
         tags
     });
     &tags[slot.index()]
@@ -351,15 +352,15 @@ fn clusterscan<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
                     break ClusterCursor::encode(&own_fingerprint, slot, next_position);
                 }
             }
-            let Some(following) = (if is_single_slot { None } else { next_slot(slot) }) else {
+            let Some(following_slot) = (if is_single_slot { None } else { next_slot(slot) }) else {
                 break "0".into();
             };
             position = 0;
-            slot = match next_relevant_slot(call, following) {
+            slot = match next_relevant_slot(call, following_slot) {
                 Some(next) => next,
                 None => break "0".into(),
             };
-            if found.visited >= scan.count || !is_served(call, slot) {
+            if found.keys_visited >= scan.count || !is_served(call, slot) {
                 break ClusterCursor::encode(&own_fingerprint, slot, 0);
             }
         };
@@ -370,10 +371,10 @@ fn clusterscan<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 
 /// The first slot at or after `from` that has local keys or is served by another node.
 fn next_relevant_slot(call: &NodeCall<'_>, from: Slot) -> Option<Slot> {
-    let used = call.node.keyspace.next_used_slot(call.conn.db, from);
+    let used_slot = call.node.keyspace.next_used_slot(call.conn.db, from);
     let mut slot = Some(from);
     while let Some(at) = slot {
-        if used == Some(at) || !is_served(call, at) {
+        if used_slot == Some(at) || !is_served(call, at) {
             return Some(at);
         }
         slot = next_slot(at);
@@ -386,7 +387,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tags_lead_to_their_slots() {
+    fn tags_hash_to_their_slots() {
         for slot in Slot::all() {
             let cursor = ClusterCursor::encode("abc", slot, 5);
             assert_eq!(slot_of(cursor.as_bytes()), slot, "{cursor}");
@@ -394,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn patterns_of_one_slot() {
+    fn detects_single_slot_patterns() {
         for (why, pattern, want) in [
             ("a tag", "{t}*", Some("t")),
             ("a tag after a prefix", "user:{t}:?", Some("t")),
@@ -413,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn cursors_are_read() {
+    fn parses_cursors() {
         for (why, text, want) in [
             ("the beginning of a slot", "0-{06S}-0", Some(("0", 0))),
             ("a place", "3^7-{t}-278035", Some(("3^7", 278_035))),

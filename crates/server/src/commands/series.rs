@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use slotward_commands::{
-    Arg, CmdError, Command, Flags, Group, Indirect, SeriesMatch, SeriesQueryKind, SeriesSearch,
+    Arg, CmdError, Command, Flags, Group, IndirectAccess, SeriesMatch, SeriesQueryKind,
+    SeriesSearch,
 };
 use slotward_resp::{Args, OwnedArgs};
 use slotward_topology::SlotRanges;
@@ -102,16 +103,16 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
 fn search<'a>(call: &'a mut NodeCall<'_>, kind: SeriesQueryKind) -> HandlerFuture<'a> {
     Box::pin(async move {
         let rest = call.argv.from(1);
-        let words: OwnedArgs = std::iter::once(kind.name().as_bytes()).chain(rest.iter()).collect();
-        let search = SeriesSearch::parse(words.as_args())?;
-        let mut found = query_all(call, &search, words.as_args()).await?;
+        let argv: OwnedArgs = std::iter::once(kind.name().as_bytes()).chain(rest.iter()).collect();
+        let search = SeriesSearch::parse(argv.as_args())?;
+        let mut found = query_all(call, &search, argv.as_args()).await?;
         let may_read =
-            |series: &SeriesMatch| call.allows(call.conn.db, Indirect::Read(series.key()));
+            |series: &SeriesMatch| call.allows(call.conn.db, IndirectAccess::Read(series.key()));
         if search.skips_denied_series() {
             found.retain(may_read);
         } else if !found
             .iter()
-            .all(|series| call.check_access(call.conn.db, Indirect::Read(series.key())))
+            .all(|series| call.check_access(call.conn.db, IndirectAccess::Read(series.key())))
         {
             return Err(CmdError::text("NOPERM No permissions to access a key"));
         }
@@ -124,8 +125,8 @@ impl ShardQuery for SeriesSearch {
     const KIND: &'static str = "series";
     type Part = SeriesMatch;
 
-    fn parse(words: Args<'_>) -> Result<SeriesSearch, CmdError> {
-        SeriesSearch::parse(words)
+    fn parse(argv: Args<'_>) -> Result<SeriesSearch, CmdError> {
+        SeriesSearch::parse(argv)
     }
 
     async fn run_local(
@@ -134,35 +135,35 @@ impl ShardQuery for SeriesSearch {
         slots: &SlotRanges,
     ) -> Result<ShardReply<SeriesMatch>, CmdError> {
         let node = call.node.clone();
-        let before = served_subset(&node, slots);
+        let served_before = served_subset(&node, slots);
         let keys = node.keyspace.find_series(call.conn.db, self.matchers());
         // A slot served both before and after the index lookup was served during it.
-        let mut slots = served_subset(&node, &before);
+        let mut slots = served_subset(&node, &served_before);
         let mut keys: Vec<(Slot, Arc<[u8]>)> =
             keys.into_iter().map(|key| (slot_of(&key), key)).collect();
         keys.sort_unstable_by_key(|(slot, _)| *slot);
-        let (mut parts, mut moved) = (Vec::new(), SlotRanges::new());
+        let (mut parts, mut moved_slots) = (Vec::new(), SlotRanges::new());
         // Each master gets an equal share of the reply size limit.
         let masters = node.slot_map.load().topology().shards.len().max(1);
         let mut bytes_left = call.live.data.string_bytes_max / masters;
-        for (turn, slot_keys) in keys.chunk_by(|(one, _), (next, _)| one == next).enumerate() {
+        for (index, slot_keys) in keys.chunk_by(|(one, _), (next, _)| one == next).enumerate() {
             let slot = slot_keys[0].0;
             if !slots.contains(slot) {
                 continue;
             }
             let Some(found) = read_slot(self, call, slot_keys, &mut bytes_left).await else {
-                moved.insert(slot);
+                moved_slots.insert(slot);
                 continue;
             };
             if bytes_left == 0 {
                 return Err(CmdError::ReplyTooLong);
             }
             parts.extend(found);
-            if turn % SLOTS_PER_TURN == SLOTS_PER_TURN - 1 && call.locked.is_none() {
+            if index % SLOTS_PER_TURN == SLOTS_PER_TURN - 1 && call.locked.is_none() {
                 tokio::task::yield_now().await;
             }
         }
-        slots.remove(&moved);
+        slots.remove(&moved_slots);
         Ok(ShardReply { slots, parts })
     }
 
@@ -175,8 +176,8 @@ impl ShardQuery for SeriesSearch {
     }
 }
 
-/// Reads these series of one slot. Returns `None` if the slot is no longer served here. Sets
-/// `bytes_left` to 0 if the limit is exceeded.
+/// Reads the series in `keys`, which share a slot. Returns `None` if the slot is no longer served
+/// here. Sets `bytes_left` to 0 if the limit is exceeded.
 async fn read_slot(
     search: &SeriesSearch,
     call: &mut NodeCall<'_>,

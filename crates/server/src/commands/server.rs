@@ -46,7 +46,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
         Handler::Immediate(info_command),
     ),
     NodeCommand::new(
-        server("time", 1, ANYTIME.and(Flags::FAST), "2.6.0", "Returns the node's Unix time.")
+        server("time", 1, ANYTIME.union(Flags::FAST), "2.6.0", "Returns the node's Unix time.")
             .with_tips(&["nondeterministic_output"]),
         Handler::Immediate(time),
     ),
@@ -54,7 +54,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
         server(
             "bgrewriteaof",
             1,
-            Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::NO_ASYNC_LOADING),
+            Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::NO_ASYNC_LOADING),
             "1.0.0",
             "Rewrites the append-only file in the background.",
         ),
@@ -66,7 +66,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             ..server(
                 "shutdown",
                 -1,
-                ADMIN.and(Flags::NO_MULTI).and(Flags::ALLOW_BUSY).and(Flags::AUDITED),
+                ADMIN.union(Flags::NO_MULTI).union(Flags::ALLOW_BUSY).union(Flags::AUDITED),
                 "1.0.0",
                 "Shuts the node down.",
             )
@@ -141,7 +141,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
 ];
 
 fn info_command(call: &mut NodeCall<'_>) -> CommandResult {
-    /// Longer than most replies.
+    /// Preallocated capacity, enough for most `INFO` replies.
     const REPLY_BYTES: usize = 16 << 10;
     // Allocate before sampling memory usage, so that consecutive calls report the same value.
     call.reply.buffer_mut().reserve(REPLY_BYTES);

@@ -67,16 +67,16 @@ pub(super) fn setslot<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 /// Stores the slot's state in the topology, so that the shard's next master inherits it.
 async fn store_in_topology(
     node: &Node,
-    by: &Client,
+    client: &Client,
     slot: Slot,
     open: Option<OpenSlotState>,
 ) -> Result<(), CmdError> {
     let map = node.slot_map.load_full();
     let topology = map.topology();
     let shard_of = |id| topology.shard_of(id).map(|shard| shard.id);
-    let mastered =
+    let my_shard =
         map.me().and_then(|me| topology.shard_of(me).filter(|shard| shard.master.node == me));
-    let Some(own) = mastered else { return Ok(()) };
+    let Some(own) = my_shard else { return Ok(()) };
     let open = open.and_then(|open| match open {
         OpenSlotState::Migrating(to) => shard_of(to).map(OpenSlot::Migrating),
         OpenSlotState::Importing(from) => shard_of(from).map(OpenSlot::Importing),
@@ -84,7 +84,7 @@ async fn store_in_topology(
     if topology.moves.open.get(&(own.id, slot.get())).copied() == open {
         return Ok(());
     }
-    change_cluster(node, by, ClusterChange::OpenSlot { slot, open }).await
+    change_cluster(node, client, ClusterChange::OpenSlot { slot, open }).await
 }
 
 fn master_id(call: &NodeCall<'_>, index: usize) -> Result<NodeId, CmdError> {
@@ -104,10 +104,11 @@ fn master_id(call: &NodeCall<'_>, index: usize) -> Result<NodeId, CmdError> {
 }
 
 /// Makes an unassigned node the master of a new shard, since only a master can import keys.
-async fn become_master(node: &Node, by: &Client) -> Result<(), CmdError> {
+async fn become_master(node: &Node, client: &Client) -> Result<(), CmdError> {
     let me = node.slot_map.load().me().ok_or(CmdError::text("ERR this node has no id yet"))?;
     if node.slot_map.load().topology().shard_of(me).is_none() {
-        change_cluster(node, by, ClusterChange::GiveSlots { slots: Vec::new(), to: me }).await?;
+        change_cluster(node, client, ClusterChange::AssignSlots { slots: Vec::new(), to: me })
+            .await?;
     }
     let deadline = Instant::now() + PROMOTION_TIMEOUT;
     while !(node.role.load().is_master() && node.role.holds_lease(node.role.load())) {
@@ -137,7 +138,7 @@ async fn wait_until_cleared(node: &Arc<Node>, slot: Slot) -> Result<(), CmdError
 }
 
 /// Assigns the slot to `to`, after its keys have been migrated.
-async fn assign_slot(node: &Node, by: &Client, slot: Slot, to: NodeId) -> Result<(), CmdError> {
+async fn assign_slot(node: &Node, client: &Client, slot: Slot, to: NodeId) -> Result<(), CmdError> {
     let map = node.slot_map.load_full();
     let owner = map.topology().shards.values().find(|shard| shard.slots.contains(slot));
     if owner.is_some_and(|shard| shard.master.node == to) {
@@ -149,16 +150,16 @@ async fn assign_slot(node: &Node, by: &Client, slot: Slot, to: NodeId) -> Result
              hash slot."
         )));
     }
-    change_cluster(node, by, ClusterChange::GiveSlots { slots: vec![slot], to }).await
+    change_cluster(node, client, ClusterChange::AssignSlots { slots: vec![slot], to }).await
 }
 
 /// Proposes a cluster change on behalf of a client.
 pub(super) async fn change_cluster(
     node: &Node,
-    by: &Client,
+    client: &Client,
     change: ClusterChange,
 ) -> Result<(), CmdError> {
     let control = node.control.get();
     let control = control.ok_or(CmdError::text("ERR the control plane is not running"))?;
-    control.change_for(by, change).await.map(|_| ()).map_err(|refusal| text_error(refusal.text))
+    control.change_for(client, change).await.map(|_| ()).map_err(|refusal| text_error(refusal.text))
 }

@@ -20,7 +20,7 @@ fn invalid_range() -> CmdError {
 }
 
 /// Parses the arguments in `from..to` as pairs of start and end slots.
-fn ranges(call: &NodeCall<'_>, from: usize, to: usize) -> Result<SlotRanges, CmdError> {
+fn parse_ranges(call: &NodeCall<'_>, from: usize, to: usize) -> Result<SlotRanges, CmdError> {
     let mut slots = SlotRanges::new();
     if from == to || !(to - from).is_multiple_of(2) {
         return Err(CmdError::Syntax);
@@ -43,22 +43,23 @@ fn ranges(call: &NodeCall<'_>, from: usize, to: usize) -> Result<SlotRanges, Cmd
 /// Starts moving slots to a node, first making it a master if it is in no shard.
 async fn begin_move(
     node: &Node,
-    by: &Client,
+    client: &Client,
     slots: SlotRanges,
     to: NodeId,
 ) -> Result<(), CmdError> {
     let is_in_shard = || node.slot_map.load().topology().shard_of(to).is_some();
     if !is_in_shard() {
-        change_cluster(node, by, ClusterChange::GiveSlots { slots: Vec::new(), to }).await?;
-        let known = async {
+        change_cluster(node, client, ClusterChange::AssignSlots { slots: Vec::new(), to }).await?;
+        let wait_for_shard = async {
             while !is_in_shard() {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        let known = tokio::time::timeout(PROMOTION_TIMEOUT, known).await;
-        known.map_err(|_| CmdError::text("ERR the target has not become a master in time"))?;
+        let wait_for_shard = tokio::time::timeout(PROMOTION_TIMEOUT, wait_for_shard).await;
+        wait_for_shard
+            .map_err(|_| CmdError::text("ERR the target has not become a master in time"))?;
     }
-    change_cluster(node, by, ClusterChange::MoveSlots { slots, to }).await
+    change_cluster(node, client, ClusterChange::MoveSlots { slots, to }).await
 }
 
 /// `CLUSTER MIGRATESLOTS SLOTSRANGE start end [start end …] NODE id [SLOTSRANGE … NODE id …]`
@@ -69,16 +70,17 @@ pub(super) fn migrateslots<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> 
         let mut moves = Vec::new();
         let (mut at, end) = (2, call.argv.len());
         while at < end {
-            let node = (at..end).find(|index| call.is_word(*index, "NODE"));
-            let node = node.filter(|node| call.is_word(at, "SLOTSRANGE") && node + 1 < end);
-            let node = node.ok_or(CmdError::Syntax)?;
-            let slots = ranges(call, at + 1, node)?;
-            let name = call.text(node + 1);
+            let node_arg = (at..end).find(|index| call.is_word(*index, "NODE"));
+            let node_arg =
+                node_arg.filter(|node_arg| call.is_word(at, "SLOTSRANGE") && node_arg + 1 < end);
+            let node_arg = node_arg.ok_or(CmdError::Syntax)?;
+            let slots = parse_ranges(call, at + 1, node_arg)?;
+            let name = call.text(node_arg + 1);
             let to: Option<NodeId> = name.parse().ok();
             let to = to.filter(|to| call.node.slot_map.load().topology().nodes.contains_key(to));
             let to = to.ok_or_else(|| text_error(format!("ERR Unknown node: {name}")))?;
             moves.push((slots, to));
-            at = node + 2;
+            at = node_arg + 2;
         }
         for (slots, to) in moves {
             begin_move(call.node, &call.conn.client, slots, to).await?;
@@ -89,12 +91,12 @@ pub(super) fn migrateslots<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> 
 }
 
 /// Cancels the matching moves and returns their count.
-async fn cancel(node: &Node, by: &Client, filter: impl Fn(&Report) -> bool) -> usize {
+async fn cancel(node: &Node, client: &Client, filter: impl Fn(&Report) -> bool) -> usize {
     let running = node.moves.reports.all().into_iter();
     let mut count = 0;
     for report in running.filter(|report| report.ended_at.is_none() && filter(report)) {
         // This fails if the move has already finished.
-        let cancelled = change_cluster(node, by, ClusterChange::CancelMove(report.id)).await;
+        let cancelled = change_cluster(node, client, ClusterChange::CancelMove(report.id)).await;
         count += usize::from(cancelled.is_ok());
     }
     count
@@ -117,7 +119,7 @@ fn format_ranges(slots: &SlotRanges) -> String {
 }
 
 /// A move's stable external name.
-fn name_of(id: MoveId) -> String {
+fn move_name(id: MoveId) -> String {
     format!("{:040x}", id.0)
 }
 
@@ -134,11 +136,11 @@ pub(super) fn getslotmigrations(call: &mut NodeCall<'_>) -> CommandResult {
             (Some(_), false) => "cancelled",
         };
         let seconds = |time: slotward_types::UnixMillis| time.0 / 1000;
-        let last = seconds(report.ended_at.unwrap_or(call.now));
+        let updated_at = seconds(report.ended_at.unwrap_or(call.now));
         let (done, total) = report.progress.keys();
         call.reply.map(13);
         let texts = [
-            ("name", name_of(report.id)),
+            ("name", move_name(report.id)),
             ("operation", if report.is_outgoing { "EXPORT" } else { "IMPORT" }.to_owned()),
             ("slot_ranges", format_ranges(&report.slots)),
             ("target_node", report.target.to_string()),
@@ -152,8 +154,8 @@ pub(super) fn getslotmigrations(call: &mut NodeCall<'_>) -> CommandResult {
         }
         let numbers = [
             ("create_time", seconds(report.started_at)),
-            ("last_update_time", last),
-            ("last_ack_time", last),
+            ("last_update_time", updated_at),
+            ("last_ack_time", updated_at),
             ("cow_size", 0),
             ("keys_done", done as i64),
             ("keys_total", total as i64),
@@ -185,7 +187,7 @@ pub(super) fn migration<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             !report.is_outgoing
                 && requested_id
                     .as_ref()
-                    .is_none_or(|requested_id| *requested_id == name_of(report.id))
+                    .is_none_or(|requested_id| *requested_id == move_name(report.id))
         };
         if call.is_word(2, "CANCEL") {
             let count = cancel(call.node, &call.conn.client, is_selected).await;
@@ -204,15 +206,15 @@ pub(super) fn migration<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 }
 
 async fn import(call: &mut NodeCall<'_>) -> CommandResult {
-    let slots = ranges(call, 3, call.argv.len())?;
+    let slots = parse_ranges(call, 3, call.argv.len())?;
     let me = call.node.slot_map.load().me().ok_or(CmdError::text("ERR this node has no id yet"))?;
     begin_move(call.node, &call.conn.client, slots.clone(), me).await?;
     let map = call.node.slot_map.load();
     let running = &map.topology().moves.running;
-    let begun = running.iter().rev().find(|(_, begun)| begun.slots == slots);
+    let slot_move = running.iter().rev().find(|(_, slot_move)| slot_move.slots == slots);
     // If the move has already finished, assume that it was the latest.
-    let id = begun.map_or(MoveId(map.topology().moves.ever), |(id, _)| *id);
-    call.reply.bulk(name_of(id).as_bytes());
+    let id = slot_move.map_or(MoveId(map.topology().moves.ever), |(id, _)| *id);
+    call.reply.bulk(move_name(id).as_bytes());
     Ok(())
 }
 
@@ -222,9 +224,9 @@ fn reply_status(call: &mut NodeCall<'_>, report: &Report) {
         (Some(_), true) => "completed",
         (Some(_), false) => "canceled",
     };
-    let ended = report.ended_at.unwrap_or_default();
+    let ended_at = report.ended_at.unwrap_or_default();
     let fields = [
-        ("id", name_of(report.id)),
+        ("id", move_name(report.id)),
         ("slots", format_ranges(&report.slots)),
         ("source", report.source.to_string()),
         ("dest", report.target.to_string()),
@@ -234,7 +236,7 @@ fn reply_status(call: &mut NodeCall<'_>, report: &Report) {
         ("retries", "0".to_owned()),
         ("create_time", report.started_at.0.to_string()),
         ("start_time", report.started_at.0.to_string()),
-        ("end_time", ended.0.to_string()),
+        ("end_time", ended_at.0.to_string()),
     ];
     call.reply.map(fields.len());
     for (field, text) in fields {

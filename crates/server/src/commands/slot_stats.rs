@@ -100,7 +100,7 @@ fn parse(call: &NodeCall<'_>, stats_enabled: bool) -> Result<Filter, CmdError> {
 }
 
 /// Sorts by a metric. The sort is stable.
-fn rank(rows: &mut [SlotRow], metric: usize, ascending: bool) {
+fn sort_rows(rows: &mut [SlotRow], metric: usize, ascending: bool) {
     match ascending {
         true => rows.sort_by_key(|(_, metrics)| metrics[metric]),
         false => rows.sort_by_key(|(_, metrics)| Reverse(metrics[metric])),
@@ -109,14 +109,14 @@ fn rank(rows: &mut [SlotRow], metric: usize, ascending: bool) {
 
 /// Measures the memory used by a slot's keys. Yields between batches, so that a large slot does not
 /// stall other clients.
-async fn measure(call: &mut NodeCall<'_>, slot: Slot) -> u64 {
+async fn slot_memory_bytes(call: &mut NodeCall<'_>, slot: Slot) -> u64 {
     let mut total = 0;
     for db in (0..call.node.keyspace.databases()).map(DbIndex) {
         let mut cursor = 0;
         loop {
-            let piece =
+            let batch =
                 call.in_slot(slot, db, |view, _| view.measure_slot(slot, cursor, ENTRIES_PER_LOCK));
-            let (bytes, next) = piece.await;
+            let (bytes, next) = batch.await;
             total += bytes as u64;
             maybe_yield(call).await;
             if next == 0 {
@@ -155,7 +155,7 @@ pub(super) fn slot_stats<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
                 (0..databases).map(in_database).sum()
             };
             let keys = call.in_slot(slot, DbIndex(0), count).await;
-            let bytes = if by_memory && keys > 0 { measure(call, slot).await } else { 0 };
+            let bytes = if by_memory && keys > 0 { slot_memory_bytes(call, slot).await } else { 0 };
             let [ticks, bytes_in, bytes_out] = call.node.observe.slot_costs.of(slot);
             rows.push((slot, [keys, clock::ticks_to_micros(ticks), bytes_in, bytes_out, bytes]));
             if rows.len().is_multiple_of(SLOTS_PER_TURN) {
@@ -163,7 +163,7 @@ pub(super) fn slot_stats<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             }
         }
         if let Some((metric, ascending)) = order {
-            rank(&mut rows, metric, ascending);
+            sort_rows(&mut rows, metric, ascending);
         }
         rows.truncate(count);
         let is_shown = |metric: &usize| match *metric {
@@ -171,13 +171,13 @@ pub(super) fn slot_stats<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             MEMORY => by_memory,
             _ => stats_enabled,
         };
-        let shown: Vec<usize> = (0..METRICS.len()).filter(is_shown).collect();
+        let shown_metrics: Vec<usize> = (0..METRICS.len()).filter(is_shown).collect();
         call.reply.array(rows.len());
         for (slot, metrics) in rows {
             call.reply.array(2);
             call.reply.integer(slot.get().into());
-            call.reply.map(shown.len());
-            for metric in &shown {
+            call.reply.map(shown_metrics.len());
+            for metric in &shown_metrics {
                 call.reply.bulk(METRICS[*metric].as_bytes());
                 call.reply.integer(metrics[*metric] as i64);
             }
@@ -191,12 +191,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn equal_slots_are_ranked_by_number() {
+    fn ties_are_ordered_by_slot() {
         let line = |slot, keys| (Slot::new(slot).unwrap(), [keys, 0, 0, 0, 0]);
         let rows = [line(1, 5), line(2, 7), line(3, 5), line(4, 7)];
         let ranked = |ascending| {
             let mut rows = rows;
-            rank(&mut rows, 0, ascending);
+            sort_rows(&mut rows, 0, ascending);
             rows.map(|(slot, _)| slot.get())
         };
         assert_eq!(ranked(false), [2, 4, 1, 3]);

@@ -19,7 +19,7 @@ use crate::execution::call::{CommandResult, Handler, HandlerFuture, NodeCall, No
 use crate::search::commands::fan_out as search;
 use crate::services::pubsub::{Scope, relay};
 
-/// A command that only nodes, sentinels and operators' tools use.
+/// Builds the row of an internal subcommand, used only by nodes, sentinels and admin tools.
 const fn subcommand(
     name: &'static str,
     arity: i16,
@@ -104,7 +104,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
         ),
         NodeCommand::new(
             Command {
-                flags: ADMIN.and(Flags::NO_AUTH).and(Flags::ALLOW_BUSY),
+                flags: ADMIN.union(Flags::NO_AUTH).union(Flags::ALLOW_BUSY),
                 secrets: Secrets::From(2),
                 ..subcommand(
                     "identify",
@@ -160,7 +160,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
         ),
         NodeCommand::new(
             Command {
-                flags: ADMIN.and(Flags::READ),
+                flags: ADMIN.union(Flags::READ),
                 ..subcommand(
                     "ask",
                     -6,
@@ -341,7 +341,7 @@ fn identify(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 fn invite(call: &mut NodeCall<'_>) -> CommandResult {
-    // A member has the cluster key, and must accept no other.
+    // A node that has joined already has the cluster key, and must not accept another.
     if !control::has_sentinels(call.node) {
         call.node.security.keyring.invite(call.arg(2));
     }
@@ -350,14 +350,14 @@ fn invite(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 fn bus(call: &mut NodeCall<'_>) -> CommandResult {
-    call.reply.simple(&control::bus(call.node));
+    call.reply.simple(&control::bus_info_reply(call.node));
     Ok(())
 }
 
 fn hello(call: &mut NodeCall<'_>) -> CommandResult {
-    let others = call.node.sentinel_hellos.exchange(&call.text(2)).map_err(text_error)?;
-    call.reply.array(others.len());
-    others.iter().for_each(|text| call.reply.bulk(text.as_bytes()));
+    let peer_hellos = call.node.sentinel_hellos.exchange(&call.text(2)).map_err(text_error)?;
+    call.reply.array(peer_hellos.len());
+    peer_hellos.iter().for_each(|text| call.reply.bulk(text.as_bytes()));
     Ok(())
 }
 
@@ -374,10 +374,10 @@ fn attend<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         if call.locked.is_some() {
             return Err(CmdError::text("ERR SLOTWARD ATTEND is not allowed in transactions"));
         }
-        let words: Vec<String> = (2..call.argv.len()).map(|index| call.text(index)).collect();
-        let sentinel_group = SentinelGroup::from_args(&words).map_err(text_error)?;
-        let rejoins = call.is_word(1, "rejoin");
-        control::join_sentinels(call.node, sentinel_group, rejoins).await.map_err(text_error)?;
+        let args: Vec<String> = (2..call.argv.len()).map(|index| call.text(index)).collect();
+        let sentinel_group = SentinelGroup::from_args(&args).map_err(text_error)?;
+        let is_rejoin = call.is_word(1, "rejoin");
+        control::join_sentinels(call.node, sentinel_group, is_rejoin).await.map_err(text_error)?;
         call.reply.ok();
         Ok(())
     })
@@ -442,33 +442,35 @@ fn release<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 
 fn meet<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
-        let by = call.text(2).parse().map_err(|_| CmdError::Syntax)?;
-        let words: Vec<String> = (4..call.argv.len()).map(|index| call.text(index)).collect();
-        let theirs = (!words.is_empty()).then(|| SentinelGroup::from_args(&words)).transpose();
-        let theirs = theirs.map_err(text_error)?;
-        let reply =
-            control::on_meet(call.node, by, &call.text(3), theirs).await.map_err(text_error)?;
+        let peer_id = call.text(2).parse().map_err(|_| CmdError::Syntax)?;
+        let args: Vec<String> = (4..call.argv.len()).map(|index| call.text(index)).collect();
+        let peer_group = (!args.is_empty()).then(|| SentinelGroup::from_args(&args)).transpose();
+        let peer_group = peer_group.map_err(text_error)?;
+        let reply = control::on_meet(call.node, peer_id, &call.text(3), peer_group)
+            .await
+            .map_err(text_error)?;
         call.reply.simple(&reply);
         Ok(())
     })
 }
 
-/// Replies with the version in effect on this node, and the names and values.
+/// `SLOTWARD SETTINGS [SET|UNSET …]`. Without arguments, returns the version applied on this node
+/// and the shared settings.
 fn settings<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
-        let words: Vec<String> = call.argv.from(3).iter().map(text_of).collect();
+        let args: Vec<String> = call.argv.from(3).iter().map(text_of).collect();
         let to_error = |error: SetError| CmdError::Other(error.to_string().into());
         if call.argv.len() > 2 && call.locked.is_some() {
             return Err(CmdError::text("ERR Shared settings cannot be changed in transactions"));
-        } else if call.is_word(2, "set") && words.len() >= 2 && words.len().is_multiple_of(2) {
+        } else if call.is_word(2, "set") && args.len() >= 2 && args.len().is_multiple_of(2) {
             shared::change(call.node, &call.conn.client, |settings| {
-                let mut pairs = words.chunks_exact(2);
+                let mut pairs = args.chunks_exact(2);
                 pairs.try_for_each(|pair| settings.set(&pair[0], &pair[1])).map_err(to_error)
             })
             .await?;
-        } else if call.is_word(2, "unset") && !words.is_empty() {
+        } else if call.is_word(2, "unset") && !args.is_empty() {
             shared::change(call.node, &call.conn.client, |settings| {
-                words.iter().try_for_each(|name| settings.unset(name)).map_err(to_error)
+                args.iter().try_for_each(|name| settings.unset(name)).map_err(to_error)
             })
             .await?;
         } else if call.argv.len() > 2 {

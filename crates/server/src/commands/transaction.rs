@@ -2,14 +2,14 @@
 
 use std::sync::atomic::Ordering;
 
-use slotward_commands::{Access, Arg, CmdError, Command, Flags, Group, Keys};
+use slotward_commands::{Access, Arg, CmdError, Command, Flags, Group, KeySpec};
 
 use super::{NODE, row};
 use crate::execution::call::{CommandResult, Handler, HandlerFuture, NodeCall, NodeCommand};
 use crate::execution::transaction::without_multi_error;
 use crate::services::clients::mark;
 
-const FLAGS: Flags = NODE.and(Flags::FAST).and(Flags::ALLOW_BUSY).and(Flags::NOT_QUEUED);
+const FLAGS: Flags = NODE.union(Flags::FAST).union(Flags::ALLOW_BUSY).union(Flags::NOT_QUEUED);
 
 /// The command table rows of this module.
 pub(crate) const COMMANDS: &[NodeCommand] = &[
@@ -21,7 +21,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
         row(
             "exec",
             1,
-            NODE.and(Flags::SKIP_SLOWLOG).and(Flags::NOT_QUEUED).and(Flags::RUNS_QUEUE),
+            NODE.union(Flags::SKIP_SLOWLOG).union(Flags::NOT_QUEUED).union(Flags::RUNS_QUEUE),
             Group::Transactions,
             "1.2.0",
             "Runs the queued commands atomically.",
@@ -34,7 +34,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
     ),
     NodeCommand::new(
         Command {
-            keys: &[Keys::from(1, Access::PEEK)],
+            keys: &[KeySpec::from(1, Access::PEEK)],
             args: &[Arg::key("key").multiple()],
             complexity: "O(N) in the number of keys",
             ..row(
@@ -67,7 +67,7 @@ fn multi(call: &mut NodeCall<'_>) -> CommandResult {
     }
     call.conn.transaction = Some(Box::default());
     call.conn.client.set_flag(mark::MULTI, true);
-    call.conn.client.queued.store(0, Ordering::Relaxed);
+    call.conn.client.queued_commands.store(0, Ordering::Relaxed);
     call.reply.ok();
     Ok(())
 }
@@ -91,7 +91,7 @@ fn discard(call: &mut NodeCall<'_>) -> CommandResult {
 
 fn unwatch(call: &mut NodeCall<'_>) -> CommandResult {
     call.conn.watched.clear();
-    call.conn.client.watched.store(0, Ordering::Relaxed);
+    call.conn.client.watched_keys.store(0, Ordering::Relaxed);
     call.reply.ok();
     Ok(())
 }
@@ -116,7 +116,7 @@ fn watch<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             call.conn.watched.watch(db, bytes, || keyspace.watch(&guard, db, &key));
         }
         let count = u32::try_from(call.conn.watched.len()).unwrap_or(u32::MAX);
-        call.conn.client.watched.store(count, Ordering::Relaxed);
+        call.conn.client.watched_keys.store(count, Ordering::Relaxed);
         call.reply.ok();
         Ok(())
     })

@@ -17,7 +17,7 @@ use crate::connections::connection_limit::ConnectionLimiter;
 use crate::execution::admission::Admission;
 use crate::execution::batch::{Batch, BatchRemainder};
 use crate::execution::blocking::{self, UnblockReply};
-use crate::execution::conn::{CloseReason, Conn, DetachedConnection, Takeover};
+use crate::execution::conn::{CloseReason, Conn, DetachedConnection, TakeoverFn};
 use crate::execution::in_sync::WriteAcks;
 use crate::execution::output_buffer;
 use crate::execution::prepare::PreparedCommand;
@@ -39,22 +39,22 @@ struct QueryBuffer {
     buffer: Vec<u8>,
     spans: Vec<Span>,
     decoder: CommandDecoder,
-    needed: usize,
+    needed_len: usize,
 }
 
 impl QueryBuffer {
     /// Whether the partial command needs more buffer capacity.
     fn is_full(&self) -> bool {
         let len = self.buffer.len();
-        len > 0 && len == self.buffer.capacity() && len < self.needed
+        len > 0 && len == self.buffer.capacity() && len < self.needed_len
     }
 
     /// Publishes the buffer's size to the client's statistics.
     fn publish_size(&self, client: &Client) {
-        let all = self.buffer.len();
+        let len = self.buffer.len();
         // For a large argument, only its received payload counts as pending, as in Redis.
-        let head = self.decoder.large_arg_offset(&self.buffer);
-        client.record_input(all - head, self.buffer.capacity() - all + head);
+        let header_len = self.decoder.large_arg_offset(&self.buffer);
+        client.record_input(len - header_len, self.buffer.capacity() - len + header_len);
     }
 }
 
@@ -100,8 +100,8 @@ pub(crate) async fn serve(
     }
     let end = request_loop(&worker, &mut stream, &mut conn, &mut input).await;
     if conn.output_buffer.is_some() && end != CloseReason::Dropped {
-        // If that fails, the client is gone.
-        let _gone = Box::pin(output_buffer::drain(&worker, &stream, &mut conn)).await;
+        // An error means that the client has disconnected.
+        let _ignored = Box::pin(output_buffer::drain(&worker, &stream, &mut conn)).await;
     }
     if end == CloseReason::Closed {
         limiter.acquire(&worker).await;
@@ -125,8 +125,9 @@ pub(crate) async fn serve(
     }
 }
 
-/// Hands the connection over for use as a link. Links do not use `io_uring`.
-async fn hand_over(mut detached: DetachedConnection, takeover: Takeover) {
+/// Hands the connection over for use as an inter-node link, such as replication. Links do not use
+/// `io_uring`.
+async fn hand_over(mut detached: DetachedConnection, takeover: TakeoverFn) {
     let (node, client) = (detached.worker.node.clone(), detached.client.clone());
     // The socket is closed if it cannot be registered with the runtime.
     client.detach_socket();
@@ -220,14 +221,15 @@ async fn receive(
         worker.node.update_client_memory(&worker.node.live.load(), &conn.client);
     }
     let received = std::future::poll_fn(|context| {
-        let is_written = conn.output_buffer.is_none()
+        let is_flushed = conn.output_buffer.is_none()
             || match output_buffer::poll(worker, stream, conn, context) {
                 Poll::Ready(Ok(())) => true,
                 Poll::Ready(Err(_)) => return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
                 Poll::Pending => false,
             };
         let mut scratch = worker.take_scratch();
-        let buffer = if input.buffer.is_empty() { &mut scratch.read } else { &mut input.buffer };
+        let buffer =
+            if input.buffer.is_empty() { &mut scratch.read_buffer } else { &mut input.buffer };
         match poll_read_vec(stream, context, buffer) {
             Poll::Ready(Ok(mut read)) => {
                 // Read as much of a large argument as is available.
@@ -243,7 +245,7 @@ async fn receive(
             }
             Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
             // Push messages must follow earlier replies.
-            Poll::Pending if is_written && conn.mailbox.has_messages() => Poll::Ready(Ok(None)),
+            Poll::Pending if is_flushed && conn.mailbox.has_messages() => Poll::Ready(Ok(None)),
             Poll::Pending => Poll::Pending,
         }
     })
@@ -263,7 +265,7 @@ fn reserve_input(input: &mut QueryBuffer) {
     // Reserve exactly for a large argument, and grow geometrically for many small ones.
     let is_large = len >= 4 * INPUT_BYTES_STEP && input.decoder.large_arg_offset(&input.buffer) > 0;
     let min_growth = if is_large { 1 } else { INPUT_BYTES_STEP.max(len / 4) };
-    let missing = input.needed.saturating_sub(len).max(min_growth);
+    let missing = input.needed_len.saturating_sub(len).max(min_growth);
     if input.buffer.capacity() - len < INPUT_BYTES_STEP.min(missing) {
         // Slightly exceed the cap to avoid another reallocation.
         let more = if missing <= max_growth + INPUT_BYTES_STEP { missing } else { max_growth };
@@ -281,8 +283,11 @@ async fn serve_batch(
     unblocked: Option<UnblockReply>,
 ) -> Result<(), CloseReason> {
     let uses_query_buffer = !input.buffer.is_empty();
-    let mut buffer =
-        std::mem::take(if uses_query_buffer { &mut input.buffer } else { &mut scratch.read });
+    let mut buffer = std::mem::take(if uses_query_buffer {
+        &mut input.buffer
+    } else {
+        &mut scratch.read_buffer
+    });
     scratch.spans.append(&mut input.spans);
     scratch.reply.set_protocol(conn.protocol);
     conn.client.record_input(buffer.len(), 0);
@@ -303,16 +308,16 @@ async fn serve_batch(
     batch.publish_client_state();
     let remainder = match result {
         Ok(remainder) if !remainder.ends_connection => remainder,
-        ended => {
-            if let (Ok(remainder), Some(_)) = (&ended, &conn.takeover) {
-                input.buffer = buffer.split_off(remainder.at);
+        outcome => {
+            if let (Ok(remainder), Some(_)) = (&outcome, &conn.takeover) {
+                input.buffer = buffer.split_off(remainder.consumed);
             }
             if !uses_query_buffer {
                 buffer.clear();
-                scratch.read = buffer;
+                scratch.read_buffer = buffer;
             }
             let taken_over = conn.takeover.is_some();
-            return Err(match ended {
+            return Err(match outcome {
                 Err(reason) => reason,
                 Ok(_) if taken_over => CloseReason::TakenOver,
                 Ok(_) => CloseReason::Closed,
@@ -361,26 +366,26 @@ fn save_partial_command(
     remainder: &BatchRemainder,
 ) {
     // Rebase the partial command's parsed arguments, which start at `at`.
-    let at = remainder.at as u32;
+    let at = remainder.consumed as u32;
     let from = scratch.group.last().map_or(0, PreparedCommand::spans_end);
     input.spans.extend(
         scratch.spans[from..].iter().map(|span| Span { start: span.start - at, len: span.len }),
     );
-    input.needed = remainder.needed - remainder.at;
+    input.needed_len = remainder.needed - remainder.consumed;
     if uses_query_buffer {
-        if remainder.at < buffer.len() {
-            buffer.drain(..remainder.at);
+        if remainder.consumed < buffer.len() {
+            buffer.drain(..remainder.consumed);
             input.buffer = buffer;
         }
     } else {
-        if remainder.at < buffer.len() {
-            let rest = &buffer[remainder.at..];
-            let capacity = input.needed.clamp(rest.len(), rest.len() + INPUT_BYTES_STEP);
+        if remainder.consumed < buffer.len() {
+            let rest = &buffer[remainder.consumed..];
+            let capacity = input.needed_len.clamp(rest.len(), rest.len() + INPUT_BYTES_STEP);
             input.buffer = Vec::with_capacity(capacity);
             input.buffer.extend_from_slice(rest);
         }
         buffer.clear();
-        scratch.read = buffer;
+        scratch.read_buffer = buffer;
     }
 }
 

@@ -14,7 +14,7 @@ use crate::execution::writing::RoundEnd;
 /// A per-worker limiter and its wait queue.
 #[derive(Debug, Default)]
 pub(crate) struct ConnectionLimiter {
-    waiting: RefCell<VecDeque<Waker>>,
+    waiters: RefCell<VecDeque<Waker>>,
     /// Permits left in this round.
     permits: Cell<u32>,
     is_refilling: Cell<bool>,
@@ -34,7 +34,7 @@ impl ConnectionLimiter {
         std::future::poll_fn(|context| {
             if !is_waiting {
                 is_waiting = true;
-                self.waiting.borrow_mut().push_back(context.waker().clone());
+                self.waiters.borrow_mut().push_back(context.waker().clone());
                 return Poll::Pending;
             }
             Poll::Ready(())
@@ -51,14 +51,14 @@ async fn refill(limiter: Rc<ConnectionLimiter>, worker: Rc<Worker>) {
         // Let this round's replies go out before admitting more connections.
         RoundEnd::default().await;
         let per_round = worker.node.live.load().settings.max_new_connections_per_cycle;
-        let mut waiting = limiter.waiting.borrow_mut();
-        let woken = waiting.len().min(per_round as usize);
+        let mut waiters = limiter.waiters.borrow_mut();
+        let woken = waiters.len().min(per_round as usize);
         if woken == 0 {
             return limiter.is_refilling.set(false);
         }
         // A local client that just got its reply may be waiting for this CPU.
         std::thread::yield_now();
-        waiting.drain(..woken).for_each(Waker::wake);
+        waiters.drain(..woken).for_each(Waker::wake);
         limiter.permits.set(per_round - woken as u32);
     }
 }

@@ -125,7 +125,7 @@ pub(crate) fn start_thread(node: &Arc<Node>, name: &str) -> anyhow::Result<Handl
     std::thread::Builder::new().name(name.to_owned()).spawn(move || {
         // Best effort: without it, new connections slow established ones slightly more.
         let _ = rustix::process::setpriority_process(None, ACCEPT_NICENESS);
-        runtime.block_on(node.shutdown.begun());
+        runtime.block_on(node.shutdown.stopping());
     })?;
     Ok(handle)
 }
@@ -148,13 +148,13 @@ fn open_address(
             Ok(None)
         }
         Err(error) => {
-            let why = if error.kind() == io::ErrorKind::AddrInUse {
+            let reason = if error.kind() == io::ErrorKind::AddrInUse {
                 format!("bind: Address already in use ({error})")
             } else {
                 error.to_string()
             };
-            tracing::warn!("Could not create server TCP listening socket {name}:{port}: {why}");
-            anyhow::bail!("Failed listening on port {port} (tcp), aborting: {why}")
+            tracing::warn!("Could not create server TCP listening socket {name}:{port}: {reason}");
+            anyhow::bail!("Failed listening on port {port} (tcp), aborting: {reason}")
         }
     }
 }
@@ -195,19 +195,20 @@ fn bind(address: SocketAddr, settings: &Settings) -> io::Result<TcpListener> {
 
 fn open_unix(settings: &Settings) -> anyhow::Result<Listener> {
     let path = &settings.unixsocket;
-    let failed = |error: io::Error| anyhow::anyhow!("Failed opening Unix socket {path}: {error}");
-    remove_stale_socket(path).map_err(failed)?;
-    let listener = UnixListener::bind(path).map_err(failed)?;
-    listener.set_nonblocking(true).map_err(failed)?;
+    let open_error =
+        |error: io::Error| anyhow::anyhow!("Failed opening Unix socket {path}: {error}");
+    remove_stale_socket(path).map_err(open_error)?;
+    let listener = UnixListener::bind(path).map_err(open_error)?;
+    listener.set_nonblocking(true).map_err(open_error)?;
     if settings.unixsocketperm != 0 {
         let permissions = std::fs::Permissions::from_mode(settings.unixsocketperm);
-        std::fs::set_permissions(path, permissions).map_err(failed)?;
+        std::fs::set_permissions(path, permissions).map_err(open_error)?;
     }
     if !settings.unixsocketgroup.is_empty() {
-        let group = group_id(&settings.unixsocketgroup).map_err(failed)?;
+        let group = group_id(&settings.unixsocketgroup).map_err(open_error)?;
         std::os::unix::fs::chown(path, None, Some(group)).map_err(|error| {
             let group = &settings.unixsocketgroup;
-            failed(io::Error::other(format!(
+            open_error(io::Error::other(format!(
                 "cannot change its group to '{group}' (this process must be a member): {error}"
             )))
         })?;
@@ -295,8 +296,7 @@ async fn accept_from<L: AsFd + AsRawFd>(
     listener: L,
     accepted: impl Fn(OwnedFd, Option<SocketAddrAny>) -> Option<AcceptedSocket>,
 ) -> io::Result<()> {
-    // SAFETY: the listener owns its descriptor and is owned by the `AsyncFd`, which unregisters it
-    // before it drops it.
+    // SAFETY: the `AsyncFd` owns the listener, and unregisters its descriptor before dropping it.
     let listener = unsafe { AsyncFd::register(listener)? };
     let mut spare = SpareDescriptor::default();
     loop {
@@ -305,7 +305,7 @@ async fn accept_from<L: AsFd + AsRawFd>(
         let accept = |listener: &AsyncFd<L>| Ok(acceptfrom_with(listener.get_ref(), flags)?);
         let (socket, peer) = match ready.try_io(accept) {
             Ok(Ok(accepted)) => accepted,
-            // `CONFIG SET` has closed it.
+            // `CONFIG SET` has closed the listener.
             Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidInput => return Ok(()),
             Ok(Err(error)) => {
                 if reject_if_out_of_fds(
@@ -352,10 +352,10 @@ pub(crate) fn admit(
     accepted: AcceptedSocket,
     send_error: bool,
 ) -> Option<AcceptedSocket> {
-    let refuse = |accepted: AcceptedSocket, why| {
+    let refuse = |accepted: AcceptedSocket, reason| {
         node.stats.connections_refused.fetch_add(1, Ordering::Relaxed);
         if send_error {
-            accepted.reject_with(why);
+            accepted.reject_with(reason);
         }
         None
     };

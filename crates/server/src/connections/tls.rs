@@ -38,8 +38,8 @@ pub(crate) fn on_settings(
     let affects_tls = |name: &&&str| is_tls_setting(name) || **name == "bind";
     let Some(name) = changed.iter().find(affects_tls) else { return Ok(()) };
     let (old, new) = (before.settings(), after.settings());
-    let refuse = |why: String| ((*name).to_owned(), why);
-    node.security.tls.reload(new).map_err(|error| refuse(error.to_string()))?;
+    let setting_error = |reason: String| ((*name).to_owned(), reason);
+    node.security.tls.reload(new).map_err(|error| setting_error(error.to_string()))?;
     if old.tls_port == new.tls_port && old.bind == new.bind {
         return Ok(());
     }
@@ -48,14 +48,14 @@ pub(crate) fn on_settings(
             .accept_runtime
             .lock()
             .as_mut()
-            .map(|accept_runtime| std::mem::take(&mut accept_runtime.loops))
+            .map(|accept_runtime| std::mem::take(&mut accept_runtime.accept_loops))
     };
     let open = |settings: &Settings| match settings.tls_port {
         0 => Ok(()),
         port => listen::open_port(settings, port).and_then(|listeners| serve(node, listeners)),
     };
     // Close first: the new addresses may overlap the old ones.
-    close(&take_loops(node).unwrap_or_default());
+    abort_accept_loops(&take_loops(node).unwrap_or_default());
     if let Err(error) = open(new) {
         tracing::warn!("{error:#}");
         if let Err(error) = open(old) {
@@ -64,17 +64,17 @@ pub(crate) fn on_settings(
         if let Err(error) = node.security.tls.reload(old) {
             tracing::error!("cannot reload the previous TLS files: {error}");
         }
-        return Err(refuse("Unable to listen on this port. Check server logs.".to_owned()));
+        return Err(setting_error("Unable to listen on this port. Check server logs.".to_owned()));
     }
     Ok(())
 }
 
 /// Stops accept loops, and waits up to a second for them to release their port so that it can be
 /// rebound.
-pub(crate) fn close(loops: &[AbortHandle]) {
+pub(crate) fn abort_accept_loops(loops: &[AbortHandle]) {
     loops.iter().for_each(AbortHandle::abort);
     let started_at = clock::boot_now();
-    while loops.iter().any(|accepting| !accepting.is_finished())
+    while loops.iter().any(|task| !task.is_finished())
         && clock::boot_now().since(started_at).0 < 1000
     {
         std::thread::sleep(Duration::from_micros(100));
@@ -91,14 +91,14 @@ pub(crate) fn serve(node: &Arc<Node>, listeners: Vec<TcpListener>) -> anyhow::Re
         Some(accept_runtime) => accept_runtime,
         none => none.insert(AcceptRuntime {
             handle: listen::start_thread(node, "handshakes")?,
-            loops: Vec::new(),
+            accept_loops: Vec::new(),
         }),
     };
     for listener in listeners {
         let _guard = accept_runtime.handle.enter();
         let listener = tokio::net::TcpListener::from_std(listener)?;
         accept_runtime
-            .loops
+            .accept_loops
             .push(accept_runtime.handle.spawn(accept(node.clone(), listener)).abort_handle());
     }
     Ok(())

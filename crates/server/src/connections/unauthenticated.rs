@@ -7,8 +7,9 @@ use crate::node::Node;
 use crate::platform::clock;
 use crate::services::clients::Client;
 
-const COUNT_MAX: usize = 256;
-/// Younger connections do not count: thousands of clients may connect at once and all be about to send `AUTH`.
+const UNAUTHENTICATED_MAX: usize = 256;
+/// Grace period before a connection counts: thousands of clients may connect at once and all be
+/// about to send `AUTH`.
 const GRACE_MS: i64 = 2000;
 
 /// Connections still unauthenticated after the grace period, by ID.
@@ -27,7 +28,7 @@ impl Unauthenticated {
         self.0.retain(|id, client| {
             client.account.load().is_none() && node.clients.get(*id).is_some()
         });
-        let count_max = COUNT_MAX.min(node.live.load().settings.maxclients as usize / 2);
+        let count_max = UNAUTHENTICATED_MAX.min(node.live.load().settings.maxclients as usize / 2);
         while self.0.len() > count_max
             && let Some((_, oldest)) = self.0.pop_first()
         {

@@ -100,14 +100,14 @@ async fn run(
     let worker = Worker::new(&node, index);
     let limiter = Rc::new(ConnectionLimiter::default());
     tokio::task::spawn_local(pubsub::run(worker.clone()));
-    let waking = worker.clone();
+    let task_worker = worker.clone();
     tokio::task::spawn_local(async move {
-        waking.node.held_replies.forward_wakeups(&waking.reply_waiters).await
+        task_worker.node.held_replies.forward_wakeups(&task_worker.reply_waiters).await
     });
     loop {
         let job = tokio::select! {
             job = inbox.recv() => job,
-            () = node.shutdown.begun() => None,
+            () = node.shutdown.stopping() => None,
         };
         match job {
             Some(Job::Serve(accepted)) => {

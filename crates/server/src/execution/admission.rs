@@ -36,7 +36,7 @@ pub(crate) struct Admission {
     /// The error reply for reads, if they are refused.
     read_refusal: Option<&'static str>,
     /// The error reply for all clients while a script is running too long.
-    pub(crate) busy: Option<&'static str>,
+    pub(crate) busy_error: Option<&'static str>,
     /// Whether only commands flagged `STALE`, or `LOADING`, are allowed.
     is_stale: bool,
     is_loading: bool,
@@ -91,7 +91,7 @@ impl Admission {
             && !node.replication.has_good_replicas(settings)
         {
             Some(NO_REPLICAS)
-        } else if live.in_sync && !role.is_managed() {
+        } else if live.waits_in_sync && !role.is_managed() {
             Some(NO_IN_SYNC_SET)
         } else if role.is_master() && node.saves.refuses_writes(settings) {
             Some(MISCONF)
@@ -107,7 +107,7 @@ impl Admission {
             paused,
             limits_memory: settings.maxmemory > 0
                 && (role.is_master() || !settings.replica_ignore_maxmemory),
-            busy: node.scripts.busy().filter(|_| busy_refuses_all(settings)),
+            busy_error: node.scripts.busy().filter(|_| busy_refuses_all(settings)),
             write_refusal,
             read_refusal,
             is_stale,
@@ -123,7 +123,7 @@ impl Admission {
             expiry_policy: ExpiryPolicy::Ignore,
             write_refusal: None,
             read_refusal: None,
-            busy: None,
+            busy_error: None,
             is_stale: false,
             is_loading: false,
             limits_memory: false,
@@ -131,12 +131,12 @@ impl Admission {
         }
     }
 
-    /// The expiry policy for a command. A write on a replica sees an expired key as missing, so it
-    /// must delete it.
+    /// The expiry policy for a command. A write on a replica treats an expired key as missing, so
+    /// the key must be deleted first.
     #[inline]
     pub(crate) fn policy_for(&self, flags: Flags) -> ExpiryPolicy {
         let writes_on_replica = self.expiry_policy == ExpiryPolicy::Hide
-            && flags.has(Flags::WRITE)
+            && flags.contains(Flags::WRITE)
             && !self.role.is_master();
         if writes_on_replica { ExpiryPolicy::Delete } else { self.expiry_policy }
     }
@@ -144,10 +144,10 @@ impl Admission {
     /// The error reply for a command that touches no data, if it is refused.
     #[inline]
     pub(crate) fn stale_refusal(&self, flags: Flags) -> Option<&'static str> {
-        if self.is_loading && !flags.has(Flags::LOADING) {
+        if self.is_loading && !flags.contains(Flags::LOADING) {
             return Some(LOADING);
         }
-        (self.is_stale && !flags.has(Flags::STALE)).then_some(STALE)
+        (self.is_stale && !flags.contains(Flags::STALE)).then_some(STALE)
     }
 
     /// Refuses reads if this replica may exceed the client's staleness limit.
@@ -176,17 +176,17 @@ impl Admission {
     /// The error reply for a command with these flags, if it is refused.
     #[inline]
     pub(crate) fn refusal(&self, flags: Flags) -> Option<&'static str> {
-        if flags.has(Flags::WRITE) { self.write_refusal } else { self.read_refusal }
+        if flags.contains(Flags::WRITE) { self.write_refusal } else { self.read_refusal }
     }
 }
 
 /// Whether a slow script causes `BUSY` for all clients, or only for those it blocks. With `auto`, a
 /// non-default threshold selects Redis's behaviour.
 fn busy_refuses_all(settings: &Settings) -> bool {
-    /// In milliseconds.
-    const THRESHOLD_DEFAULT: u64 = 5000;
+    /// The default `busy-reply-threshold`.
+    const DEFAULT_THRESHOLD_MS: u64 = 5000;
     match settings.busy_reply_scope {
-        "auto" => settings.busy_reply_threshold != THRESHOLD_DEFAULT,
+        "auto" => settings.busy_reply_threshold != DEFAULT_THRESHOLD_MS,
         scope => scope == "all",
     }
 }

@@ -45,11 +45,11 @@ impl ApplyError {
         let name = match node.commands.find_logged(argv) {
             CommandLookup::Command(id) => node.commands.registry().full_name(id).to_owned(),
             found => {
-                let words = if matches!(found, CommandLookup::Unknown) { 1 } else { 2 };
+                let name_parts = if matches!(found, CommandLookup::Unknown) { 1 } else { 2 };
                 let word = |word: &[u8]| {
                     String::from_utf8_lossy(&word[..word.len().min(NAME_BYTES_MAX)]).into_owned()
                 };
-                argv.iter().take(words).map(word).collect::<Vec<_>>().join(" ")
+                argv.iter().take(name_parts).map(word).collect::<Vec<_>>().join(" ")
             }
         };
         ApplyError { name, why: why.to_owned(), is_partial: false }
@@ -80,23 +80,23 @@ impl ApplyError {
 
 fn lock_requirements(node: &Node, commands: &[(DbIndex, Args<'_>)]) -> LockRequirements {
     let table = &node.commands;
-    let mut needs =
+    let mut required =
         LockRequirements { slots: Vec::new(), whole_keyspace: false, dynamic_slots: false };
     let mut indexes = Vec::new();
     for (_, argv) in commands {
         let CommandLookup::Command(id) = table.find_logged(*argv) else { continue };
         indexes.clear();
-        if table.registry().keys_of(id, *argv, &mut indexes).is_ok() {
-            needs.slots.extend(indexes.iter().map(|index| slot_of(&argv[*index])));
+        if table.registry().key_indexes(id, *argv, &mut indexes).is_ok() {
+            required.slots.extend(indexes.iter().map(|index| slot_of(&argv[*index])));
         }
         let info = table.info(id);
-        needs.whole_keyspace |= info.exec.needs_whole_keyspace();
-        needs.dynamic_slots |= follows_cross_slot_rules(node, info.flags);
-        needs.dynamic_slots |= table.registry().may_need_more_slots(id) && !node.is_cluster();
+        required.whole_keyspace |= info.exec.needs_whole_keyspace();
+        required.dynamic_slots |= follows_cross_slot_rules(node, info.flags);
+        required.dynamic_slots |= table.registry().may_need_more_slots(id) && !node.is_cluster();
     }
-    needs.slots.sort_unstable();
-    needs.slots.dedup();
-    needs
+    required.slots.sort_unstable();
+    required.slots.dedup();
+    required
 }
 
 /// The slot of these commands' keys, if they all share one.
@@ -138,7 +138,7 @@ pub(crate) struct SingleKeyCommand<'a> {
 }
 
 impl<'a> SingleKeyCommand<'a> {
-    /// Whether it may need slots besides its key's, which rules out parallel apply.
+    /// Whether the command may need slots besides its key's, which rules out parallel apply.
     pub(crate) fn may_need_more_slots(&self, node: &Node) -> bool {
         follows_cross_slot_rules(node, node.commands.info(self.id).flags)
     }
@@ -206,7 +206,7 @@ impl<'w> Applier<'w> {
     }
 
     /// Runs commands until one finds its slot locked or needs more slots. Returns how many ran. The
-    /// caller is inside the barrier and must check [`Applier::outcome`].
+    /// caller holds a barrier guard and must check [`Applier::outcome`].
     pub(crate) fn apply_single_key(&mut self, commands: &[SingleKeyCommand<'_>]) -> usize {
         self.prefetch(commands);
         self.last_tick = Ticks::now();
@@ -230,7 +230,7 @@ impl<'w> Applier<'w> {
         commands: &[SingleKeyCommand<'_>],
         after: impl FnOnce(),
     ) {
-        let (_inside, guard) = self.worker.lock(commands[0].key.slot).await;
+        let (_barrier, guard) = self.worker.lock(commands[0].key.slot).await;
         self.prefetch(commands);
         self.last_tick = Ticks::now();
         let mut locked = Locked::from(guard);
@@ -243,7 +243,7 @@ impl<'w> Applier<'w> {
 
     fn prefetch(&self, commands: &[SingleKeyCommand<'_>]) {
         for fetch in [Keyspace::prefetch_slot, Keyspace::prefetch_group, Keyspace::prefetch_entry] {
-            commands.iter().for_each(|one| fetch(self.worker.node.keyspace, one.db, &one.key));
+            commands.iter().for_each(|cmd| fetch(self.worker.node.keyspace, cmd.db, &cmd.key));
         }
     }
 
@@ -257,26 +257,28 @@ impl<'w> Applier<'w> {
         {
             return self.apply_in_slot(&[command], after).await;
         }
-        let mut needs = lock_requirements(&self.worker.node, commands);
-        let node = &self.worker.node;
-        if needs.whole_keyspace && needs.dynamic_slots {
-            needs.slots = Slot::all().collect();
+        let mut required = lock_requirements(&self.worker.node, commands);
+        let run_node_command = &self.worker.node;
+        if required.whole_keyspace && required.dynamic_slots {
+            required.slots = Slot::all().collect();
         }
-        if needs.dynamic_slots && !needs.whole_keyspace {
-            return self.apply_with_dynamic_slots(commands, &needs.slots, after).await;
+        if required.dynamic_slots && !required.whole_keyspace {
+            return self.apply_with_dynamic_slots(commands, &required.slots, after).await;
         }
-        if needs.whole_keyspace {
+        if required.whole_keyspace {
             let mut after = Some(after);
-            node.barrier
+            run_node_command
+                .barrier
                 .run_when(|| {
-                    let mut locked = locking::lock_in_action(node, &needs.slots)?;
+                    let mut locked =
+                        locking::try_lock_in_action(run_node_command, &required.slots)?;
                     self.run_all(commands, &mut locked);
                     after.take().map(|after| after())
                 })
                 .await;
             return;
         }
-        let (_multi_slot, _inside, mut locked) = locking::lock(self.worker, &needs.slots).await;
+        let (_multi_slot, _barrier, mut locked) = locking::lock(self.worker, &required.slots).await;
         self.run_all(commands, &mut locked);
         after();
     }
@@ -291,14 +293,14 @@ impl<'w> Applier<'w> {
     ) {
         let worker = self.worker;
         let multi_slot = MultiSlotGuard::exclusive(&worker.node.barrier).await;
-        let (inside, mut locked) = locking::lock_under(&multi_slot, worker, slots).await;
-        let mut inside = Some(inside);
+        let (barrier, mut locked) = locking::lock_under(&multi_slot, worker, slots).await;
+        let mut barrier = Some(barrier);
         self.last_tick = Ticks::now();
         for (db, argv) in commands {
             while !self.run(*db, *argv, None, &mut locked) {
                 for slot in std::mem::take(&mut self.missing_slots) {
                     if !locked.holds(slot) {
-                        locking::lock_one_more(worker, slot, &mut inside, &mut locked).await;
+                        locking::lock_one_more(worker, slot, &mut barrier, &mut locked).await;
                     }
                 }
             }
@@ -316,7 +318,7 @@ impl<'w> Applier<'w> {
         self.serve_blocked(locked);
     }
 
-    /// Readers may wait on a replica too (`XREAD`).
+    /// Serves blocked clients: `XREAD` can block on a replica too.
     fn serve_blocked(&self, locked: &mut Locked<'static>) {
         if self.worker.node.keyspace.has_ready() {
             // A blocked reader needs only its key's slot, so none remains unserved.
@@ -333,9 +335,10 @@ impl<'w> Applier<'w> {
         first_key: Option<Key<'_>>,
         locked: &mut Locked<'static>,
     ) -> bool {
-        let node = &self.worker.node;
-        let CommandLookup::Command(id) = node.commands.find_logged(argv) else {
-            self.failure.get_or_insert_with(|| ApplyError::new(node, argv, "unknown command"));
+        let run_node_command = &self.worker.node;
+        let CommandLookup::Command(id) = run_node_command.commands.find_logged(argv) else {
+            self.failure
+                .get_or_insert_with(|| ApplyError::new(run_node_command, argv, "unknown command"));
             return true;
         };
         self.run_by_id(id, db, argv, first_key, locked)
@@ -349,12 +352,12 @@ impl<'w> Applier<'w> {
         first_key: Option<Key<'_>>,
         locked: &mut Locked<'static>,
     ) -> bool {
-        let node = &self.worker.node;
-        let info = *node.commands.info(id);
+        let run_node_command = &self.worker.node;
+        let info = *run_node_command.commands.info(id);
         let outcome = match info.exec {
             Exec::Data(handler) => self.run_data(handler, db, argv, first_key, locked),
             Exec::Node(Handler::Exclusive(run) | Handler::Immediate(run)) => {
-                self.node(run, db, argv, locked)
+                self.run_node_command(run, db, argv, locked)
             }
             Exec::Script(_) => Err(CmdError::text("ERR a master's scripts are not run here")),
             // Async commands affect only the node, not its data.
@@ -368,15 +371,17 @@ impl<'w> Applier<'w> {
         }
         let has_failed = outcome.is_err();
         if let Err(error) = outcome {
-            node.stats.shared.master_command_errors.fetch_add(1, Ordering::Relaxed);
-            // The master executed it, so this replica has now diverged.
-            self.failure.get_or_insert_with(|| ApplyError::partial(node, argv, &error.to_string()));
+            run_node_command.stats.shared.master_command_errors.fetch_add(1, Ordering::Relaxed);
+            // The command succeeded on the master, so this replica has now diverged.
+            self.failure.get_or_insert_with(|| {
+                ApplyError::partial(run_node_command, argv, &error.to_string())
+            });
         }
         self.record_stats(id, has_failed);
         self.worker.stats.changes.add(self.scratch.effects.changes());
         self.scratch.reply.truncate(0);
         self.scratch.effects.clear();
-        node.tracking.flush();
+        run_node_command.tracking.flush();
         true
     }
 
@@ -420,11 +425,11 @@ impl<'w> Applier<'w> {
             ),
             reply: &mut scratch.reply,
             random: &mut random,
-            settings: &self.live.replayed,
+            settings: &self.live.replay_data,
             effects: &mut scratch.effects,
             fieldsets: &mut fieldsets,
             first_key,
-            allows: None,
+            acl_check: None,
         };
         let event_classes = self.live.data.notify;
         if event_classes.intersects(EventClass::IMPLICIT) {
@@ -433,15 +438,20 @@ impl<'w> Applier<'w> {
         let outcome = handler(&mut call);
         let db_events = call.db.take_events();
         drop(call);
-        let node = &self.worker.node;
-        node.pubsub.notify_db_events(event_classes, db_events, false);
+        let run_node_command = &self.worker.node;
+        run_node_command.pubsub.notify_db_events(event_classes, db_events, false);
         for event in scratch.effects.events() {
-            node.pubsub.notify(event_classes, (event.class, event.name), event.db, &event.key);
+            run_node_command.pubsub.notify(
+                event_classes,
+                (event.class, event.name),
+                event.db,
+                &event.key,
+            );
         }
         outcome
     }
 
-    fn node(
+    fn run_node_command(
         &mut self,
         run: fn(&mut NodeCall<'_>) -> CommandResult,
         db: DbIndex,

@@ -9,7 +9,8 @@ use crate::execution::execute::ExecutionContext;
 impl ExecutionContext<'_> {
     /// Logs an executed node command if it is audited.
     pub(crate) fn audit(&self, id: CommandId, argv: Args<'_>, outcome: &CommandResult) {
-        if self.node.commands.info(id).flags.has(Flags::AUDITED) && !self.effects.query_only() {
+        if self.node.commands.info(id).flags.contains(Flags::AUDITED) && !self.effects.query_only()
+        {
             let error = outcome.as_ref().err().map(ToString::to_string);
             let registry = self.node.commands.registry();
             let client = &self.conn.client;

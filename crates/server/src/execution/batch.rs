@@ -36,7 +36,7 @@ pub(crate) struct Batch<'b> {
     /// When the last command ended.
     pub(crate) last_tick: Ticks,
     /// The buffered replies, if all are replies to queries.
-    queries: Option<QueryReplies>,
+    query_replies: Option<QueryReplies>,
 }
 
 /// Replies to commands that only read and may wait, such as `FT.SEARCH` and `SCAN`.
@@ -55,7 +55,7 @@ impl<'b> Batch<'b> {
         scratch: &'b mut Scratch,
         admission: Admission,
     ) -> Self {
-        Batch { worker, conn, scratch, admission, last_tick: Ticks::now(), queries: None }
+        Batch { worker, conn, scratch, admission, last_tick: Ticks::now(), query_replies: None }
     }
 
     /// Executes all complete commands in the buffer.
@@ -71,11 +71,11 @@ impl<'b> Batch<'b> {
         let mut at = 0;
         let mut slice_start = self.last_tick;
         loop {
-            let found = self.decode_group(buffer, &mut at, decoder);
+            let decoded = self.decode_group(buffer, &mut at, decoder);
             prepare::prepare(&self.worker.node, self.conn.db, buffer, self.scratch);
             self.worker.stats.on_prefetch(self.scratch.group.len());
             self.last_tick = Ticks::now();
-            let ended_after = self.execute_group(stream, buffer).await?;
+            let stop_index = self.execute_group(stream, buffer).await?;
             if std::mem::take(&mut self.conn.has_published) {
                 Box::pin(self.worker.node.pubsub.wait_for_capacity()).await;
             }
@@ -90,17 +90,17 @@ impl<'b> Batch<'b> {
                 Box::pin(self.worker.node.search.pressure().wait_for_capacity()).await;
             }
             self.conn.client.commands.add(self.scratch.group.len() as u64);
-            if let Some(index) = ended_after {
+            if let Some(index) = stop_index {
                 // Do not execute anything after a command that blocked or ended the connection.
                 let end = self.scratch.group[index].end();
                 self.flush(stream).await?;
                 return Ok(BatchRemainder {
-                    at: end,
+                    consumed: end,
                     needed: end,
                     ends_connection: self.conn.blocked.is_none(),
                 });
             }
-            match found {
+            match decoded {
                 Ok(DecodedGroup::Full) => {
                     if self.scratch.reply.len() > REPLY_FLUSH_BYTES {
                         self.flush(stream).await?;
@@ -114,13 +114,13 @@ impl<'b> Batch<'b> {
                     }
                 }
                 Ok(DecodedGroup::Last { needed }) => {
-                    return Ok(BatchRemainder { at, needed, ends_connection: false });
+                    return Ok(BatchRemainder { consumed: at, needed, ends_connection: false });
                 }
                 Err(error) => {
                     self.worker.stats.on_error("ERR");
                     self.scratch.reply.error(&format!("ERR {error}"));
                     self.flush(stream).await?;
-                    return Ok(BatchRemainder { at, needed: at, ends_connection: true });
+                    return Ok(BatchRemainder { consumed: at, needed: at, ends_connection: true });
                 }
             }
         }
@@ -145,7 +145,8 @@ impl<'b> Batch<'b> {
         }
         group.clear();
         slots.clear();
-        // Before authentication, decode one command at a time: it may lift the limits for the next.
+        // Before authentication, decode one command at a time: `AUTH` lifts the limits for the next
+        // command.
         let (limits, group_max) = match self.conn.account {
             Some(_) => (&self.admission.live.limits, PREFETCH_GROUP),
             None => (&Limits::UNAUTHENTICATED, 1),
@@ -211,9 +212,9 @@ impl<'b> Batch<'b> {
     /// Executes commands from `index` until one must wait or ends the connection, or all are done.
     fn execute_some(&mut self, buffer: &[u8], index: &mut usize) -> Flow {
         let worker = self.worker;
-        let mut inside = worker.participant.enter();
+        let mut barrier = worker.participant.enter();
         let Scratch { group, spans, slots, reply, effects, .. } = &mut *self.scratch;
-        worker.staged.open(group.len() - *index);
+        worker.staged_writes.open(group.len() - *index);
         let mut context = ExecutionContext {
             node: &worker.node,
             worker,
@@ -247,9 +248,9 @@ impl<'b> Batch<'b> {
                 *context.reply.buffer_mut() = Vec::new();
                 break;
             }
-            if inside.should_yield() {
+            if barrier.should_yield() {
                 context.append_staged();
-                inside.yield_to_action();
+                barrier.yield_to_action();
             }
         }
         context.end_staging();
@@ -290,7 +291,7 @@ impl<'b> Batch<'b> {
 
     /// Applies the connection's options to the admission state.
     pub(crate) fn apply_conn_options(&mut self) {
-        self.conn.refresh_ack_mode(self.admission.role, self.admission.live.in_sync);
+        self.conn.refresh_ack_mode(self.admission.role, self.admission.live.waits_in_sync);
         self.admission.limit_staleness(&self.worker.node, self.conn.staleness_max);
         // A large command requires a large input buffer.
         let bytes = self.conn.client.input_bytes.load(Ordering::Relaxed);
@@ -308,7 +309,7 @@ impl<'b> Batch<'b> {
         let replies = self.scratch.reply.as_bytes();
         writing::write(self.worker, stream, self.conn, replies, WriteTiming::Immediately).await?;
         self.scratch.reply.truncate(0);
-        self.queries = None;
+        self.query_replies = None;
         output_buffer::apply_backpressure(self.worker, stream, self.conn).await
     }
 
@@ -316,25 +317,25 @@ impl<'b> Batch<'b> {
     /// query would add a fifth to their cost. Replies to writes are never delayed.
     pub(crate) async fn flush_before_query(&mut self, stream: &Stream) -> Result<(), CloseReason> {
         let (bytes, now) = (self.scratch.reply.len(), Ticks::now());
-        let may_coalesce = |queries: QueryReplies| {
-            let is_recent = (now.since(queries.since) as f64)
+        let may_coalesce = |query_replies: QueryReplies| {
+            let is_recent = (now.since(query_replies.since) as f64)
                 < QUERY_COALESCE_MICROS * clock::ticks_per_micro();
-            is_recent && queries.bytes == bytes && bytes <= REPLY_FLUSH_BYTES
+            is_recent && query_replies.bytes == bytes && bytes <= REPLY_FLUSH_BYTES
         };
-        if self.queries.is_some_and(may_coalesce) && !self.conn.awaits_in_sync {
+        if self.query_replies.is_some_and(may_coalesce) && !self.conn.awaits_in_sync {
             // Clear the pending-reply state as a flush would: a handover does not wait for queries.
             return writing::write(self.worker, stream, self.conn, &[], WriteTiming::Immediately)
                 .await;
         }
         self.flush(stream).await?;
-        self.queries = Some(QueryReplies { bytes: 0, since: now });
+        self.query_replies = Some(QueryReplies { bytes: 0, since: now });
         Ok(())
     }
 
     /// Records that a query's reply has been buffered.
     pub(crate) fn record_query_reply(&mut self) {
-        if let Some(queries) = &mut self.queries {
-            queries.bytes = self.scratch.reply.len();
+        if let Some(query_replies) = &mut self.query_replies {
+            query_replies.bytes = self.scratch.reply.len();
         }
     }
 
@@ -365,7 +366,7 @@ enum DecodedGroup {
 /// Where a batch stopped.
 pub(crate) struct BatchRemainder {
     /// Index of the first byte that was not consumed.
-    pub(crate) at: usize,
+    pub(crate) consumed: usize,
     /// The buffer length needed to complete the next command.
     pub(crate) needed: usize,
     /// Whether the connection ends here.

@@ -8,7 +8,7 @@
 //!
 //! **Invariants:** a wait ends exactly once, decided under its lock. A blocked command runs under
 //! the role and locks of the writer that serves it, and its reply is sent only if that role still
-//! holds (rule 10 of the failover protocol).
+//! holds (rule 10 in docs/internals/failover.md).
 //!
 //! **Lock order:** slots, the blocked command, the keyspace's side table. While a blocked command
 //! is locked, only the side table may be waited for.
@@ -59,13 +59,13 @@ pub(crate) struct BlockedCommand {
     db: DbIndex,
     protocol: Protocol,
     deadline: Option<UnixMillis>,
-    /// The slots of all its keys, ascending.
+    /// The slots of all the command's keys, ascending.
     slots: Vec<Slot>,
     /// The slots needed whichever key becomes ready.
     required_slots: Vec<Slot>,
-    /// Set if it waits for acknowledgements of its writes instead of keys.
+    /// Set if the client waits for acknowledgements of its writes instead of keys.
     ack_target: Option<AckTarget>,
-    /// A replica may serve it: it only reads, and the client sent `READONLY`.
+    /// Whether a replica may serve the command: it only reads, and the client sent `READONLY`.
     replica_ok: bool,
     /// The reply on timeout, for a command that accepts a partial result.
     partial_reply: Mutex<Option<Vec<u8>>>,
@@ -83,9 +83,10 @@ struct State {
 /// The reply that ends a wait.
 pub(crate) struct UnblockReply {
     bytes: Vec<u8>,
-    /// The role it was produced in, if it exposes data.
+    /// The node's role when the reply was produced, if the reply exposes data.
     role: Option<RoleWord>,
-    /// The log offset after the command's effect, if it was executed and thus counted.
+    /// The log offset after the command's effect; `Some` also means that the statistics already
+    /// count the command.
     executed_offset: Option<ReplOffset>,
     /// Close the connection after this reply.
     closes: bool,
@@ -120,7 +121,7 @@ impl BlockedCommand {
 
     /// Stores the reply and immediately marks the client as unblocked.
     fn complete(&self, state: &mut State, reply: UnblockReply) -> Option<Waker> {
-        assert!(!state.ended, "a wait ends once");
+        assert!(!state.ended, "the wait has already ended");
         state.ended = true;
         state.reply = Some(reply);
         self.client.clear_blocked();
@@ -179,15 +180,15 @@ impl BlockedCommand {
         })
     }
 
-    /// The redirect or error reply if one of its slots is no longer served here.
+    /// The redirect or error reply if one of the command's slots is no longer served here.
     fn redirect(&self, node: &Node) -> Option<String> {
-        let lost = self.slots.iter().find(|slot| !node.served_slots.contains(**slot))?;
+        let moved_slot = self.slots.iter().find(|slot| !node.served_slots.contains(**slot))?;
         let settings = &node.live.load().settings;
         if !settings.cluster_enabled {
             return None;
         }
         let map = node.slot_map.load();
-        let route = map.route(*lost, self.replica_ok, settings.cluster_require_full_coverage);
+        let route = map.route(*moved_slot, self.replica_ok, settings.cluster_require_full_coverage);
         route.error_reply(&self.client.viewpoint(settings))
     }
 }
@@ -211,7 +212,7 @@ impl ExecutionContext<'_> {
         let keyspace = self.node.keyspace;
         let mut indexes = Vec::new();
         // The keys were validated before execution.
-        let _ = self.node.commands.registry().keys_of(data.id, data.argv, &mut indexes);
+        let _ = self.node.commands.registry().key_indexes(data.id, data.argv, &mut indexes);
         let slots_of = |indexes: &mut dyn Iterator<Item = usize>| {
             let mut slots: Vec<Slot> = indexes.map(|index| slot_of(&data.argv[index])).collect();
             slots.sort_unstable();
@@ -226,8 +227,8 @@ impl ExecutionContext<'_> {
             required_slots: slots_of(&mut others.into_iter()),
             ack_target: None,
             replica_ok: self.conn.readonly
-                && data.flags.has(Flags::READ)
-                && !data.flags.has(Flags::WRITE),
+                && data.flags.contains(Flags::READ)
+                && !data.flags.contains(Flags::WRITE),
             slots,
             db: self.conn.db,
             protocol: self.conn.protocol,
@@ -276,11 +277,11 @@ impl ExecutionContext<'_> {
             }
             for (at, key) in ready.iter().enumerate() {
                 if let Err(slot) = self.serve_key(key, locked) {
-                    let left = &ready[at..];
-                    left.iter().for_each(|key| keyspace.requeue_ready(key));
+                    let unserved = &ready[at..];
+                    unserved.iter().for_each(|key| keyspace.requeue_ready(key));
                     return Err(SlotContended {
                         slot,
-                        ready: left.iter().map(|key| key.slot).collect(),
+                        ready: unserved.iter().map(|key| key.slot).collect(),
                     });
                 }
             }
@@ -289,7 +290,7 @@ impl ExecutionContext<'_> {
 
     fn serve_key(&mut self, key: &ReadyKey, locked: &mut Locked<'static>) -> Result<(), Slot> {
         let node = self.node;
-        let mut after = 0;
+        let mut last_waiter = 0;
         loop {
             let kind = {
                 let (now, limits) = (self.admission.now, &self.admission.live.data.limits);
@@ -298,13 +299,14 @@ impl ExecutionContext<'_> {
                 let mut db = Db::new(node.keyspace, locked, key.db, now, policy, limits);
                 db.kind(&db.key(&key.key))
             };
-            let Some((waiter_id, waiter)) = node.keyspace.next_waiter(key, after, kind) else {
+            let Some((waiter_id, waiter)) = node.keyspace.next_waiter(key, last_waiter, kind)
+            else {
                 return Ok(());
             };
-            after = waiter_id;
+            last_waiter = waiter_id;
             let wait = waiter.downcast::<BlockedCommand>().expect("the waiter is a BlockedCommand");
             let mut state = wait.state.lock();
-            let is_write = node.commands.info(wait.id).flags.has(Flags::WRITE);
+            let is_write = node.commands.info(wait.id).flags.contains(Flags::WRITE);
             let refused = is_write && self.admission.refusal(Flags::WRITE).is_some();
             if state.ended || refused {
                 continue;
@@ -347,9 +349,9 @@ impl ExecutionContext<'_> {
         let actor = wait.client.id;
         let data = DataCall { id: wait.id, flags: info.flags, run, argv, key: None, slot, actor };
         let db = std::mem::replace(&mut self.conn.db, wait.db);
-        let replies = std::mem::replace(&mut self.conn.reply_mode, ReplyMode::On);
-        // Do not track its reads for this connection.
-        let listening = std::mem::replace(&mut self.conn.receives_pushes, false);
+        let reply_mode = std::mem::replace(&mut self.conn.reply_mode, ReplyMode::On);
+        // Do not track the blocked command's reads as this connection's.
+        let receives_pushes = std::mem::replace(&mut self.conn.receives_pushes, false);
         // Attribute the command to the blocked client.
         let client = std::mem::replace(&mut self.conn.client, wait.client.clone());
         let last_write = self.conn.last_write;
@@ -373,8 +375,8 @@ impl ExecutionContext<'_> {
         }
         let executed_offset = Some(self.conn.last_write);
         self.conn.db = db;
-        self.conn.reply_mode = replies;
-        self.conn.receives_pushes = listening;
+        self.conn.reply_mode = reply_mode;
+        self.conn.receives_pushes = receives_pushes;
         self.conn.client = client;
         self.conn.last_write = last_write;
         let role = Some(self.admission.role);
@@ -395,7 +397,7 @@ impl ExecutionContext<'_> {
         stats.on_error(text);
         let mut reply = Reply::new(Vec::new(), wait.protocol);
         reply.error(text);
-        // Mark it as counted, so that delivery does not count it again.
+        // Mark the command as counted, so that delivery does not count it again.
         let executed_offset = Some(ReplOffset(0));
         UnblockReply { bytes: reply.into_buffer(), role: None, executed_offset, closes: false }
     }
@@ -487,7 +489,7 @@ pub(crate) async fn serve_blocked_in(worker: &Rc<Worker>, slots: Vec<Slot>) {
     for slot in slots {
         let mut needed = vec![slot];
         loop {
-            let (_multi_slot, _inside, mut locked) = locking::lock(worker, &needed).await;
+            let (_multi_slot, _barrier, mut locked) = locking::lock(worker, &needed).await;
             let Err(contended) = serve(worker, &mut locked) else { break };
             needed.push(contended.slot);
             needed.sort_unstable();
@@ -575,10 +577,10 @@ pub(crate) async fn sleep(
 async fn read_ahead(worker: &Rc<Worker>, stream: &mut Stream, into: &mut Vec<u8>) -> bool {
     let read = poll_fn(|context| {
         let mut scratch: PooledScratch = worker.take_scratch();
-        let Poll::Ready(result) = poll_read_vec(stream, context, &mut scratch.read) else {
+        let Poll::Ready(result) = poll_read_vec(stream, context, &mut scratch.read_buffer) else {
             return Poll::Pending;
         };
-        into.extend_from_slice(&scratch.read);
+        into.extend_from_slice(&scratch.read_buffer);
         Poll::Ready(result)
     })
     .await;

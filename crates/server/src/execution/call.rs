@@ -14,7 +14,7 @@ use slotward_resp::{Args, OwnedArgs, Reply};
 use slotward_types::{Slot, UnixMillis};
 
 use crate::execution::conn::Conn;
-use crate::execution::renamed::Renamed;
+use crate::execution::renamed::CommandRenames;
 use crate::execution::script::ScriptInvocation;
 use crate::execution::worker::Worker;
 use crate::node::Node;
@@ -140,7 +140,7 @@ impl NodeCall<'_> {
     ) -> R {
         let (node, now, live) = (self.node.clone(), self.now, self.live);
         let limits = &live.data.limits;
-        // A transaction holds its slots, and is inside the barrier, already.
+        // A transaction already holds its slot locks and a barrier guard.
         if let Some(locked) = self.locked.take() {
             let mut view = Db::new(node.keyspace, locked, db, now, policy, limits);
             let result = work(&mut view, self);
@@ -150,7 +150,7 @@ impl NodeCall<'_> {
             return result;
         }
         let worker = self.worker.clone();
-        let (_inside, guard) = worker.lock(slot).await;
+        let (_barrier, guard) = worker.lock(slot).await;
         let mut locked = Locked::from(guard);
         let mut view = Db::new(node.keyspace, &mut locked, db, now, policy, limits);
         let result = work(&mut view, self);
@@ -161,11 +161,11 @@ impl NodeCall<'_> {
     /// Propagates the keys that this view has expired to replicas and the AOF.
     pub(crate) fn propagate_expired(&mut self, view: &mut Db<'_>) {
         match &mut self.conn.pending_effects {
-            // Keep them in order among the transaction's effects, since it may have swapped
-            // databases.
+            // Keep the deletions in order among the effects of the transaction, which may have
+            // swapped databases.
             Some(pending) => {
                 let removed = self.node.take_expired(view).into_iter();
-                pending.extend(removed.map(|removal| (removal.db, removal.command)));
+                pending.extend(removed.map(|expiration| (expiration.db, expiration.command)));
             }
             None => _ = self.node.propagate_expired(view),
         }
@@ -186,7 +186,7 @@ pub(crate) enum Exec {
 }
 
 impl Exec {
-    /// Whether it needs more than the slots of its keys.
+    /// Whether the command needs more than the slots of its keys.
     pub(crate) fn needs_whole_keyspace(&self) -> bool {
         matches!(
             self,
@@ -217,18 +217,18 @@ pub(crate) struct CommandInfo {
 pub(crate) struct CommandTable {
     registry: Registry,
     infos: Vec<CommandInfo>,
-    renamed: Option<Renamed>,
+    renamed: Option<CommandRenames>,
 }
 
 impl CommandTable {
     /// Builds the table from the data commands and the node commands (`families`), applying
-    /// renames: see [`Renamed::new`].
+    /// renames: see [`CommandRenames::new`].
     ///
     /// # Errors
     /// If a rename is invalid.
     ///
     /// # Panics
-    /// If rows and handlers do not fit each other.
+    /// If a command row has no handler.
     pub(crate) fn new(
         families: &[&'static [NodeCommand]],
         renamed: &[Vec<String>],
@@ -253,7 +253,7 @@ impl CommandTable {
                 let flags = registry.flags(id);
                 let member_index = registry.member_index(id).unwrap_or(0);
                 let shape = registry.key_shape(id);
-                let is_fast = flags.has(Flags::FAST) || flags.has(Flags::USUALLY_FAST);
+                let is_fast = flags.contains(Flags::FAST) || flags.contains(Flags::USUALLY_FAST);
                 let fast_argc = match (&exec, shape) {
                     (Exec::Data(_), KeyShape::One(_)) if is_fast => row.arity.min(),
                     _ => 0,
@@ -261,11 +261,11 @@ impl CommandTable {
                 CommandInfo { exec, flags, arity: row.arity, shape, member_index, fast_argc }
             })
             .collect();
-        let renamed = Renamed::new(&registry, renamed)?;
+        let renamed = CommandRenames::new(&registry, renamed)?;
         Ok(CommandTable { registry, infos, renamed })
     }
 
-    /// The rows.
+    /// The registry of command metadata.
     pub(crate) fn registry(&self) -> &Registry {
         &self.registry
     }

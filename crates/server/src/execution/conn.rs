@@ -62,14 +62,14 @@ pub(crate) struct DetachedConnection {
     pub(crate) unread: Vec<u8>,
     /// The client list entry, which remains until the task ends.
     pub(crate) client: Arc<Client>,
-    /// The worker it runs on.
+    /// The worker that owns the socket.
     pub(crate) worker: Rc<Worker>,
     /// The peer's `REPLCONF` options.
     pub(crate) handshake: Option<Box<Peer>>,
 }
 
 /// Takes over a detached socket, which is closed when the future completes.
-pub(crate) type Takeover =
+pub(crate) type TakeoverFn =
     Box<dyn FnOnce(Rc<DetachedConnection>) -> Pin<Box<dyn Future<Output = ()>>>>;
 
 /// The state of a client connection.
@@ -78,13 +78,13 @@ pub(crate) struct Conn {
     pub(crate) client: Arc<Client>,
     /// The selected database.
     pub(crate) db: DbIndex,
-    /// The protocol its replies are written in.
+    /// The RESP version of replies.
     pub(crate) protocol: Protocol,
     /// The authenticated user, if any.
     pub(crate) account: Option<Arc<Account>>,
     /// The user's permissions, if they need checking.
     pub(crate) permissions: CachedPermissions,
-    /// Set by `READONLY`: a replica may serve its reads.
+    /// Set by `READONLY`: a replica may serve the client's reads.
     pub(crate) readonly: bool,
     /// The next command may use a slot that is being imported.
     pub(crate) asking: bool,
@@ -105,7 +105,7 @@ pub(crate) struct Conn {
     /// Close after the replies are written.
     pub(crate) closing: bool,
     /// Hand the socket over after the replies are written.
-    pub(crate) takeover: Option<Takeover>,
+    pub(crate) takeover: Option<TakeoverFn>,
     /// The peer's `REPLCONF` options.
     pub(crate) replconf: Option<Box<Peer>>,
     /// Maximum staleness of reads on a replica.
@@ -116,7 +116,7 @@ pub(crate) struct Conn {
     pub(crate) awaits_in_sync: bool,
     /// The log offset that the unwritten replies depend on.
     pub(crate) reply_offset: ReplOffset,
-    /// The log offset after its last write (`WAIT`).
+    /// The log offset after the client's last write (`WAIT`).
     pub(crate) last_write: ReplOffset,
     /// The effects to propagate, collected while `EXEC` runs.
     pub(crate) pending_effects: Option<Vec<(DbIndex, OwnedArgs)>>,
@@ -146,7 +146,7 @@ pub(crate) struct Conn {
     pub(crate) receives_pushes: bool,
     /// The reply just written is a push message, which is never suppressed.
     pub(crate) is_push_reply: bool,
-    /// Whether it has published a message in this batch.
+    /// Whether the client has published a message in this batch.
     pub(crate) has_published: bool,
     /// Reads do not update the keys' access statistics (`CLIENT NO-TOUCH`).
     pub(crate) no_touch: bool,
@@ -163,7 +163,7 @@ pub(crate) enum CloseReason {
     Closed,
     /// The socket was handed over.
     TakenOver,
-    /// The node may no longer reply in the role under which it executed.
+    /// Pending replies were dropped because the role changed or the lease expired.
     Dropped,
 }
 
@@ -172,8 +172,8 @@ impl Conn {
     /// while they hold (rule 10 of docs/internals/failover.md).
     ///
     /// # Panics
-    /// If replies of another term are pending in the batch, since one lease check cannot cover
-    /// both.
+    /// If replies from another role or epoch are pending in the batch, since one lease check cannot
+    /// cover both.
     #[inline]
     pub(crate) fn pin_role(&mut self, role: RoleWord) {
         self.pin_role_in_slot(role);
@@ -193,7 +193,7 @@ impl Conn {
         let before = self.pending_replies.replace(self.pending_reply_count.add(role));
         assert!(
             before.is_none_or(|before| !before.role.is_managed()),
-            "replies of two terms in one batch"
+            "a batch must not mix replies of different roles or epochs"
         );
     }
 
@@ -244,7 +244,7 @@ impl Conn {
         }
     }
 
-    /// Whether it holds transaction, watch, subscription or tracking state.
+    /// Whether the connection holds transaction, watch, subscription or tracking state.
     #[inline]
     pub(super) fn has_retained_state(&self) -> bool {
         self.receives_pushes || self.transaction.is_some() || !self.watched.is_empty()
@@ -277,8 +277,8 @@ impl Conn {
         self.transaction = None;
         self.watched.clear();
         self.client.set_flag(mark::MULTI | mark::DIRTY, false);
-        self.client.queued.store(-1, Ordering::Relaxed);
-        self.client.watched.store(0, Ordering::Relaxed);
+        self.client.queued_commands.store(-1, Ordering::Relaxed);
+        self.client.watched_keys.store(0, Ordering::Relaxed);
     }
 
     /// Switches the protocol version, starting with the next reply.

@@ -54,15 +54,15 @@ impl ExecutionContext<'_> {
         let mut data = DataCall { id, flags: info.flags, run, argv, key, slot: None, actor };
         match prepared.slots {
             Slots::One(slot) => {
-                let held = self.worker.staged.take_lock(slot, prepared.input_range);
+                let staged_lock = self.worker.staged_writes.take_lock(slot, prepared.input_range);
                 let Some(mut locked) =
-                    held.or_else(|| self.node.keyspace.try_lock(slot).map(Locked::from))
+                    staged_lock.or_else(|| self.node.keyspace.try_lock(slot).map(Locked::from))
                 else {
                     return Flow::Wait(Wait::Slot(slot));
                 };
                 data.slot = Some(slot);
-                let flow = self.data_in_slot(&data, slot, &mut locked);
-                self.worker.staged.keep_lock(slot, locked);
+                let flow = self.run_in_slot(&data, slot, &mut locked);
+                self.worker.staged_writes.keep_lock(slot, locked);
                 flow
             }
             Slots::None => self.call(&data, &mut Locked::new()),
@@ -71,7 +71,7 @@ impl ExecutionContext<'_> {
                 let Some((_multi_slot, mut locked)) = locking::try_lock(self.node, slots) else {
                     return Flow::Wait(Wait::Slots);
                 };
-                self.data_in_slots(&data, slots, &mut locked)
+                self.run_in_slots(&data, slots, &mut locked)
             }
         }
     }
@@ -99,7 +99,7 @@ impl ExecutionContext<'_> {
 
     /// Executes a data command whose one slot is held.
     #[inline]
-    fn data_in_slot(
+    fn run_in_slot(
         &mut self,
         data: &DataCall<'_>,
         slot: Slot,
@@ -108,8 +108,8 @@ impl ExecutionContext<'_> {
         if self.admission.is_outdated(self.node) {
             return Flow::Outdated;
         }
-        if data.flags.has(Flags::ASKING) && self.is_fenced() {
-            return self.reject(data.id, fencing::OUTDATED);
+        if data.flags.contains(Flags::ASKING) && self.is_fenced() {
+            return self.reject(data.id, fencing::STALE_TOKEN_ERROR);
         }
         if !self.node.served_slots.contains(slot)
             && let Err(error) = self.route_command((data.id, data.argv, data.flags), slot, locked)
@@ -119,7 +119,7 @@ impl ExecutionContext<'_> {
         self.call(data, locked)
     }
 
-    fn data_in_slots(
+    fn run_in_slots(
         &mut self,
         data: &DataCall<'_>,
         slots: &[Slot],
@@ -161,10 +161,10 @@ impl ExecutionContext<'_> {
         let data = DataCall { id, flags: info.flags, run, argv, key, slot: None, actor };
         match prepared.slots {
             Slots::One(slot) => {
-                self.data_in_slot(&DataCall { slot: Some(slot), ..data }, slot, locked)
+                self.run_in_slot(&DataCall { slot: Some(slot), ..data }, slot, locked)
             }
             Slots::Many(from, to) => {
-                self.data_in_slots(&data, &slots[from as usize..to as usize], locked)
+                self.run_in_slots(&data, &slots[from as usize..to as usize], locked)
             }
             Slots::None => Flow::Next,
         }
@@ -205,14 +205,14 @@ impl ExecutionContext<'_> {
     ) -> CommandResult {
         self.effects.clear();
         // This changes only in a barrier action, so it is stable until the effects are appended.
-        self.effects.set_propagating(self.node.replication.wants_writes());
+        self.effects.set_propagating(self.node.replication.is_propagating());
         self.conn.pin_role_in_slot(self.admission.role);
         let admission = self.admission;
         let event_classes = admission.live.data.notify;
         let (outcome, expired, db_events, (hits, misses)) = {
             let mut random = self.worker.random.borrow_mut();
             let (node, account, db) = (self.node, &self.conn.account, self.conn.db);
-            let allows = |access: slotward_commands::Indirect<'_>| {
+            let allows = |access: slotward_commands::IndirectAccess<'_>| {
                 account.as_ref().is_none_or(|account| account.allows(node, db, data.argv, access))
             };
             let mut call = Call {
@@ -231,7 +231,7 @@ impl ExecutionContext<'_> {
                 effects: &mut *self.effects,
                 fieldsets: &mut self.conn.fieldsets,
                 first_key: data.key,
-                allows: Some(&allows),
+                acl_check: Some(&allows),
             };
             call.db.set_actor(data.actor);
             if self.conn.no_touch {
@@ -244,10 +244,10 @@ impl ExecutionContext<'_> {
             let expired = take_expirations(&mut call.db, admission.live.data.lazy_free.expire);
             (outcome, expired, call.db.take_events(), call.db.hits_and_misses())
         };
-        if self.conn.receives_pushes && data.flags.has(Flags::READ) {
+        if self.conn.receives_pushes && data.flags.contains(Flags::READ) {
             self.track_read(data);
         }
-        if data.flags.has(Flags::READ) {
+        if data.flags.contains(Flags::READ) {
             self.worker.stats.hits.add(hits.into());
             self.worker.stats.misses.add(misses.into());
         }
@@ -258,7 +258,7 @@ impl ExecutionContext<'_> {
             self.propagate(data.slot, data.argv, expired);
         }
         // Staged writes record the slot's log dependency when they are appended.
-        if self.conn.awaits_in_sync && !self.worker.staged.slot_has_writes() {
+        if self.conn.awaits_in_sync && !self.worker.staged_writes.slot_has_writes() {
             // The effects of a transaction or script are not in the log yet.
             let slot = data.slot.filter(|_| self.conn.pending_effects.is_none());
             self.conn.depend_on_log(slot.map(|slot| self.node.replication.slot_offset(slot)));

@@ -86,7 +86,7 @@ pub(crate) fn enforce_maxmemory(worker: &Worker, live: &LiveSettings) -> bool {
 /// Evicts after the currently ready tasks have run. If nothing is evictable, the next command that
 /// allocates gets the error.
 pub(crate) async fn enforce_maxmemory_soon(worker: Rc<Worker>) {
-    let _inside = worker.participant.enter();
+    let _barrier = worker.participant.enter();
     worker.node.measure_memory();
     enforce_maxmemory(&worker, &worker.node.live.load());
 }
@@ -178,7 +178,7 @@ impl Evictor<'_> {
     /// Samples all keys of consecutive slots, which needs fewer visits when slots are sparse.
     fn sample_consecutive(&mut self, counts: &EvictableCounts, total: u64, samples: usize) {
         let Some((db, mut slot)) = self.pick_slot(counts, total) else { return };
-        let mut seen = 0;
+        let mut sample_count = 0;
         // A slot may be locked, or have no evictable keys by now.
         for _ in 0..8 * samples + 8 {
             // Skip the first slot, which is biased towards slots after a gap. The following ones
@@ -188,17 +188,17 @@ impl Evictor<'_> {
             let Some(guard) = self.node.keyspace.try_lock(slot) else { continue };
             let mut locked = Locked::from(guard);
             let mut db_view = view(self.node, self.live, db, self.now, &mut locked);
-            let has_many = db_view.slot_len(slot) > SAMPLE_KEYS_MAX;
-            let random = if has_many { self.random.next_u64() } else { 0 };
+            let is_large = db_view.slot_len(slot) > SAMPLE_KEYS_MAX;
+            let random = if is_large { self.random.next_u64() } else { 0 };
             let (order, pool) = (self.policy.order, &mut *self.pool);
-            seen += db_view.sample(
+            sample_count += db_view.sample(
                 slot,
                 random,
                 SAMPLE_KEYS_MAX,
                 self.policy.volatile,
                 &mut |sampled| pool.offer_sampled(order, db, &sampled),
             );
-            if seen >= samples {
+            if sample_count >= samples {
                 return;
             }
         }
@@ -206,12 +206,12 @@ impl Evictor<'_> {
 
     /// Samples a few keys from each of several random slots.
     fn sample_scattered(&mut self, counts: &EvictableCounts, total: u64, samples: usize) {
-        let mut seen = 0;
+        let mut sample_count = 0;
         let keys: u64 = self.dbs().map(|db| self.node.keyspace.dbsize(db)).sum();
         let slot_keys_max = 4 * keys / Slot::COUNT as u64 + 2;
         // A slot may be locked, or have no evictable keys by now.
         for _ in 0..8 * samples + 8 {
-            if seen >= samples {
+            if sample_count >= samples {
                 return;
             }
             let Some((db, slot)) = self.pick_slot(counts, total) else { return };
@@ -226,10 +226,10 @@ impl Evictor<'_> {
             if key_count > 0 && random % slot_keys_max >= key_count {
                 continue;
             }
-            seen += db_view.sample(
+            sample_count += db_view.sample(
                 slot,
                 random >> 16,
-                (samples - seen).min(key_count.div_ceil(8) as usize),
+                (samples - sample_count).min(key_count.div_ceil(8) as usize),
                 self.policy.volatile,
                 &mut |sampled| pool.offer_sampled(order, db, &sampled),
             );
@@ -279,7 +279,7 @@ impl Evictor<'_> {
         let order = self.policy.order;
         let mut db_view = view(self.node, self.live, candidate.db, self.now, &mut locked);
         let Some(info) = db_view.object_info(&key) else {
-            // If it expired, that also freed memory.
+            // The key no longer exists. If it has just expired, that also freed memory.
             return self.node.propagate_expired(&mut db_view) > 0;
         };
         let expires_at = db_view.expires_at(&key).flatten();
@@ -289,7 +289,7 @@ impl Evictor<'_> {
             return false;
         }
         let is_removed = db_view.remove(&key);
-        if is_removed && self.node.replication.wants_writes() {
+        if is_removed && self.node.replication.is_propagating() {
             let command: OwnedArgs = [delete_command(self.live.data.lazy_free.eviction), key.bytes]
                 .into_iter()
                 .collect();

@@ -51,7 +51,7 @@ pub(crate) struct ExecutionContext<'t> {
 pub(crate) enum Flow {
     /// Completed or rejected.
     Next,
-    /// It has to wait for something first.
+    /// The command must wait first.
     Wait(Wait),
     /// The role, epoch or pause state changed since admission. Nothing was executed.
     Outdated,
@@ -62,15 +62,15 @@ pub(crate) enum Flow {
 pub(crate) enum Wait {
     /// The command's slot is locked.
     Slot(Slot),
-    /// Several slots.
+    /// One of the command's several slots is locked.
     Slots,
     /// An async or exclusive node command.
     Node(CommandId),
-    /// It runs the queued commands of a transaction.
+    /// `EXEC` must run the queued commands of a transaction.
     Exec,
     /// A pause is in effect. The flag is set if the command may write.
     Pause(bool),
-    /// Additional slots that its handler discovered.
+    /// The command's handler needs additional slots.
     MoreSlots,
     /// A precondition of a script.
     Script(script::ParkReason),
@@ -96,13 +96,13 @@ impl ExecutionContext<'_> {
             return Flow::Next;
         }
         if self.conn.receives_pushes
-            && !info.flags.has(Flags::WHILE_SUBSCRIBED)
+            && !info.flags.contains(Flags::WHILE_SUBSCRIBED)
             && self.conn.is_in_subscriber_mode()
         {
             return self.reject_while_subscribed(id);
         }
-        if let Some(text) = self.admission.busy
-            && !info.flags.has(Flags::ALLOW_BUSY)
+        if let Some(text) = self.admission.busy_error
+            && !info.flags.contains(Flags::ALLOW_BUSY)
         {
             return self.reject_busy(id, info.flags, text);
         }
@@ -111,7 +111,7 @@ impl ExecutionContext<'_> {
         if argv.len() != info.fast_argc {
             self.append_staged();
         }
-        if self.conn.transaction.is_some() && !info.flags.has(Flags::NOT_QUEUED) {
+        if self.conn.transaction.is_some() && !info.flags.contains(Flags::NOT_QUEUED) {
             return self.enqueue(id, &info, prepared, argv, slots);
         }
         match info.exec {
@@ -134,7 +134,7 @@ impl ExecutionContext<'_> {
 
     #[cold]
     fn reject_busy(&mut self, id: CommandId, flags: Flags, text: &str) -> Flow {
-        if !flags.has(Flags::RUNS_QUEUE) || self.conn.transaction.is_none() {
+        if !flags.contains(Flags::RUNS_QUEUE) || self.conn.transaction.is_none() {
             return self.reject(id, text);
         }
         self.conn.end_transaction();
@@ -166,7 +166,7 @@ impl ExecutionContext<'_> {
                 // Eviction messages precede the reply of the command that triggered them.
                 self.deliver_messages();
             }
-            return (!can_allocate && flags.has(Flags::DENYOOM)).then_some(OUT_OF_MEMORY);
+            return (!can_allocate && flags.contains(Flags::DENYOOM)).then_some(OUT_OF_MEMORY);
         }
         refusal
     }
@@ -175,8 +175,14 @@ impl ExecutionContext<'_> {
     pub(crate) fn pause_wait(paused: Paused, flags: Flags) -> Option<Wait> {
         match paused {
             Paused::Nothing => None,
-            Paused::Writes if !flags.has(Flags::WRITE) && !flags.has(Flags::MAY_REPLICATE) => None,
-            _ => Some(Wait::Pause(flags.has(Flags::WRITE) || flags.has(Flags::MAY_REPLICATE))),
+            Paused::Writes
+                if !flags.contains(Flags::WRITE) && !flags.contains(Flags::MAY_REPLICATE) =>
+            {
+                None
+            }
+            _ => Some(Wait::Pause(
+                flags.contains(Flags::WRITE) || flags.contains(Flags::MAY_REPLICATE),
+            )),
         }
     }
 }

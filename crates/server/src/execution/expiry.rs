@@ -49,7 +49,7 @@ const LOCK_TIMEOUT: Duration = Duration::from_millis(5);
 const BLOCK_SLOTS: u16 = 256;
 const BLOCKS: u16 = Slot::COUNT / BLOCK_SLOTS;
 
-// No slot is left out.
+// The blocks cover every slot, and the cursor wraps evenly.
 const _: () = assert!(BLOCKS * BLOCK_SLOTS == Slot::COUNT && 65_536 % BLOCKS as u32 == 0);
 
 type SlotBatch = SmallVec<[Slot; PREFETCH_SLOTS]>;
@@ -79,10 +79,10 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         }
         debt.grow(&worker.node);
         let removed = Cycle::new(&worker, &mut debt).run().await;
-        // Nothing is due any more, whatever was written.
+        // The cycle removed all due keys, so the debt is cleared.
         debt.keys = 0;
-        let left = volatile_count(&worker.node) / worker.node.worker_count() as u64;
-        delay = next_delay(last_cycle.elapsed(), removed, left);
+        let remaining = volatile_count(&worker.node) / worker.node.worker_count() as u64;
+        delay = next_delay(last_cycle.elapsed(), removed, remaining);
         last_cycle = Instant::now();
     }
 }
@@ -101,10 +101,10 @@ fn volatile_count(node: &Node) -> u64 {
     keys + keyspace.hashes_with_expiring_fields() as u64
 }
 
-/// The delay before the next cycle, given that `removed` keys expired within `elapsed` and `left`
-/// volatile keys remain.
-fn next_delay(elapsed: Duration, removed: u64, left: u64) -> Duration {
-    let tolerated = (left / KEYS_PER_STALE).max(STALE_KEYS_MIN);
+/// The delay before the next cycle, given that `removed` keys expired within `elapsed` and
+/// `remaining` volatile keys are left.
+fn next_delay(elapsed: Duration, removed: u64, remaining: u64) -> Duration {
+    let tolerated = (remaining / KEYS_PER_STALE).max(STALE_KEYS_MIN);
     let next = elapsed.as_secs_f64() * tolerated as f64 / removed.max(1) as f64;
     // Keys expire in bursts, so back off gradually after an empty cycle.
     let delay_max = (2 * elapsed).clamp(PERIOD_MIN, PERIOD);
@@ -125,14 +125,14 @@ impl ExpiryDebt {
     fn grow(&mut self, node: &Node) {
         let expired = node.stats.shared.expired_keys.load(Ordering::Relaxed);
         let total = volatile_count(node) + expired;
-        let new = total.saturating_sub(self.last_total) / node.worker_count().max(1) as u64;
+        let added = total.saturating_sub(self.last_total) / node.worker_count().max(1) as u64;
         // Remove more than arrive, so that the backlog shrinks.
-        self.keys += new + new / 4;
+        self.keys += added + added / 4;
         self.last_total = total;
     }
 }
 
-/// One round of a worker through its share of the slots.
+/// One pass of a worker over its share of the slots.
 struct Cycle<'w> {
     worker: &'w Rc<Worker>,
     live: std::sync::Arc<LiveSettings>,
@@ -157,7 +157,7 @@ impl<'w> Cycle<'w> {
         let node = &self.worker.node;
         for _ in 0..usize::from(BLOCKS).div_ceil(node.worker_count().max(1)) {
             // Leave keys that expire from now on for the next cycle, so that this one terminates.
-            let (now, mut slots) = (clock::unix_now(), node.expiry.next_block());
+            let (now, mut slots) = (clock::unix_now(), node.expiry_cursor.next_block());
             let mut due = SlotBatch::new();
             loop {
                 let spare = PREFETCH_SLOTS - due.len();
@@ -180,28 +180,28 @@ impl<'w> Cycle<'w> {
     /// Expires keys in these slots, leaving in `slots` the ones with more to do. Returns the slots
     /// that were locked.
     fn expire_batch(&mut self, slots: &mut SlotBatch, now: UnixMillis) -> SlotBatch {
-        let _inside = self.worker.participant.enter();
+        let _barrier = self.worker.participant.enter();
         let keyspace = self.worker.node.keyspace;
-        let (mut held, mut contended) =
+        let (mut guards, mut contended) =
             (SmallVec::<[SlotGuard<'_>; PREFETCH_SLOTS]>::new(), SlotBatch::new());
         for slot in slots.drain(..) {
             match keyspace.try_lock(slot) {
-                Some(guard) => held.push(guard),
+                Some(guard) => guards.push(guard),
                 None => contended.push(slot),
             }
         }
-        keyspace.prefetch_due(&held);
-        for guard in held {
+        keyspace.prefetch_due(&guards);
+        for guard in guards {
             let slot = guard.slot();
             if let Some(removed) = expire(self.worker, &self.live, guard, KEYS_PER_LOCK, now) {
-                self.count(removed);
+                self.record_removed(removed);
                 slots.extend(keyspace.is_due(slot, now).then_some(slot));
             }
         }
         contended
     }
 
-    fn count(&mut self, removed: usize) {
+    fn record_removed(&mut self, removed: usize) {
         self.removed += removed as u64;
         self.debt.keys = self.debt.keys.saturating_sub(removed as u64);
     }
@@ -211,10 +211,10 @@ impl<'w> Cycle<'w> {
         self.end_slice();
         let held = tokio::time::timeout(LOCK_TIMEOUT, self.worker.lock(slot)).await;
         self.slice_start = Instant::now();
-        if let Ok((_inside, guard)) = held
+        if let Ok((_barrier, guard)) = held
             && let Some(removed) = expire(self.worker, &self.live, guard, KEYS_PER_WAIT, now)
         {
-            self.count(removed);
+            self.record_removed(removed);
         }
     }
 
@@ -243,8 +243,8 @@ impl<'w> Cycle<'w> {
     }
 }
 
-/// Removes a slot's keys that had expired by `now`, examining about `budget`. Returns the count, or
-/// `None` if deletion is currently not allowed. The caller is inside the barrier.
+/// Removes a slot's keys that had expired by `now`, examining about `budget` keys. Returns the
+/// count, or `None` if deletion is currently not allowed. The caller holds a barrier guard.
 fn expire(
     worker: &Worker,
     live: &LiveSettings,
@@ -253,7 +253,7 @@ fn expire(
     now: UnixMillis,
 ) -> Option<usize> {
     let (node, slot) = (&worker.node, guard.slot());
-    // Only the slot's owner expires keys: a copy may be about to get a new TTL.
+    // Only the slot's owner expires keys: during a slot move, the owner may still extend the TTL.
     if node.expiry_policy() != ExpiryPolicy::Delete || node.moves.hides(slot) {
         return None;
     }
@@ -279,8 +279,8 @@ pub(crate) enum ReclaimOutcome {
     Exhausted,
 }
 
-/// Removes expired keys until memory is below the limit or `time_limit` elapses. The caller is
-/// inside the barrier.
+/// Removes expired keys until memory is below the limit or `time_limit` elapses. The caller holds a
+/// barrier guard.
 pub(crate) fn reclaim_expired(
     worker: &Worker,
     live: &LiveSettings,
@@ -292,7 +292,7 @@ pub(crate) fn reclaim_expired(
     }
     let (started_at, mut is_contended) = (Instant::now(), false);
     for _ in 0..BLOCKS {
-        let mut slots = node.expiry.next_block();
+        let mut slots = node.expiry_cursor.next_block();
         while let Some(slot) = node.keyspace.next_due_slot(now, slots.clone()) {
             let held = node.keyspace.try_lock(slot);
             is_contended |= held.is_none();
@@ -322,7 +322,7 @@ mod tests {
     #[test]
     fn interval_shrinks_as_more_keys_expire() {
         let ms = Duration::from_millis;
-        for (why, elapsed, removed, left, want) in [
+        for (why, elapsed, removed, remaining, want) in [
             ("nothing is due", ms(10), 0, 1_000_000, ms(20)),
             ("nor was it before", ms(90), 0, 1_000_000, ms(100)),
             ("few keys", ms(100), 50, 0, ms(100)),
@@ -331,7 +331,7 @@ mod tests {
             ("fewer", ms(5), 625, 100_000, ms(8)),
             ("everything at once", ms(100), 1_000_000, 0, ms(1)),
         ] {
-            let next = next_delay(elapsed, removed, left);
+            let next = next_delay(elapsed, removed, remaining);
             assert!(next.abs_diff(want) < Duration::from_micros(10), "{why}: {next:?}");
         }
     }

@@ -55,8 +55,8 @@ pub(crate) enum WriteAcks {
 pub(crate) struct InSync {
     high_water: Mutex<HighWater>,
     /// The high-water mark: replies that depend on the log up to here may be sent.
-    mark: AtomicU64,
-    /// Number of connections in this mode, plus other users of prompt acknowledgements.
+    acked_offset: AtomicU64,
+    /// Number of connections in `insync` mode, plus other users of immediate acknowledgements.
     prompt_ack_users: AtomicUsize,
     /// Number of connections with held replies.
     waiters: AtomicUsize,
@@ -66,11 +66,11 @@ pub(crate) struct InSync {
 }
 
 impl InSync {
-    /// Creates an empty set. Progress wakes the given held replies.
+    /// Creates an empty in-sync set. Advancing the high-water mark wakes `held_replies`.
     pub(crate) fn new(held_replies: Arc<HeldReplies>) -> InSync {
         InSync {
             high_water: Mutex::default(),
-            mark: AtomicU64::new(0),
+            acked_offset: AtomicU64::new(0),
             prompt_ack_users: AtomicUsize::new(0),
             waiters: AtomicUsize::new(0),
             ticks: AtomicU64::new(0),
@@ -78,15 +78,15 @@ impl InSync {
         }
     }
 
-    /// Whether any connection or the settings use this mode.
+    /// Whether any connection or the settings use `insync` mode.
     #[inline]
     pub(crate) fn is_used(&self, node: &Node) -> bool {
-        self.prompt_ack_users.load(Ordering::Relaxed) > 0 || node.live.load().in_sync
+        self.prompt_ack_users.load(Ordering::Relaxed) > 0 || node.live.load().waits_in_sync
     }
 
     /// Sets the members whose acknowledgements are required.
     pub(crate) fn set_awaited(&self, epoch: Epoch, members: Vec<Member>) {
-        self.update(|high_water| high_water.set_awaited(epoch, members));
+        self.update(|high_water| high_water.set_required(epoch, members));
     }
 
     /// Records a replica's acknowledgement, received on a link of this epoch.
@@ -97,8 +97,9 @@ impl InSync {
     fn update(&self, update: impl FnOnce(&mut HighWater)) {
         let mut high_water = self.high_water.lock();
         update(&mut high_water);
-        let mark = high_water.mark().0;
-        if self.mark.swap(mark, Ordering::SeqCst) < mark && self.waiters.load(Ordering::SeqCst) > 0
+        let acked_offset = high_water.mark().0;
+        if self.acked_offset.swap(acked_offset, Ordering::SeqCst) < acked_offset
+            && self.waiters.load(Ordering::SeqCst) > 0
         {
             self.held_replies.wake_all();
         }
@@ -107,11 +108,11 @@ impl InSync {
     /// Returns the high-water mark and the number of awaited replicas.
     pub(crate) fn status(&self, log_end: ReplOffset) -> (ReplOffset, usize) {
         let high_water = self.high_water.lock();
-        (high_water.mark().min(log_end), high_water.awaited().len())
+        (high_water.mark().min(log_end), high_water.required_replicas().len())
     }
 
     fn is_behind(&self, reply_offset: ReplOffset) -> bool {
-        self.mark.load(Ordering::SeqCst) < reply_offset.0
+        self.acked_offset.load(Ordering::SeqCst) < reply_offset.0
     }
 
     /// Registers or unregisters a request for immediate acknowledgements, even with no waiting
@@ -165,7 +166,7 @@ impl SlotOffsets {
 }
 
 impl Conn {
-    /// Chooses the mode of the connection.
+    /// Sets the connection's `CLIENT WRITE-ACKS` mode.
     pub(crate) fn set_write_acks(&mut self, node: &Node, acks: WriteAcks) {
         let is_in_sync = acks == WriteAcks::InSync;
         if is_in_sync != (self.write_acks == WriteAcks::InSync) {
@@ -176,9 +177,9 @@ impl Conn {
 
     /// Recomputes whether replies wait for the in-sync set.
     #[inline]
-    pub(crate) fn refresh_ack_mode(&mut self, role: RoleWord, by_default: bool) {
+    pub(crate) fn refresh_ack_mode(&mut self, role: RoleWord, default_in_sync: bool) {
         let enabled = match self.write_acks {
-            WriteAcks::Default => by_default,
+            WriteAcks::Default => default_in_sync,
             WriteAcks::Async => false,
             WriteAcks::InSync => true,
         };
@@ -201,8 +202,8 @@ impl Conn {
         }
     }
 
-    /// The offset that the in-sync set must reach before pending replies are sent, unless it
-    /// already has.
+    /// The offset that the in-sync set must reach before pending replies are sent; `None` if there
+    /// is nothing to wait for.
     #[inline]
     pub(crate) fn awaited_offset(&mut self, node: &Node) -> Option<ReplOffset> {
         let reply_offset = std::mem::take(&mut self.reply_offset);

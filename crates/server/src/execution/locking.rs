@@ -2,7 +2,8 @@
 //!
 //! A task that waits for a slot while holding another must hold the multi-slot lock: shared, with
 //! slots taken in ascending order, or exclusive, in any order. This rules out deadlock. A barrier
-//! action holds the lock exclusively, so it finds no slot held by a task outside the barrier.
+//! action holds the lock exclusively, so no task outside the barrier can hold a slot while the
+//! action runs.
 
 use slotward_keyspace::Locked;
 use slotward_types::Slot;
@@ -54,8 +55,8 @@ pub(crate) async fn lock<'w>(
         0 | 1 => MultiSlotGuard::None,
         _ => MultiSlotGuard::shared(&worker.node.barrier).await,
     };
-    let (inside, locked) = lock_under(&multi_slot, worker, slots).await;
-    (multi_slot, inside, locked)
+    let (barrier_guard, locked) = lock_under(&multi_slot, worker, slots).await;
+    (multi_slot, barrier_guard, locked)
 }
 
 /// Like [`lock`], for a caller that already has its multi-slot guard.
@@ -70,30 +71,30 @@ pub(crate) async fn lock_under<'w>(
     let is_held = !matches!(multi_slot, MultiSlotGuard::None);
     assert!(is_held || slots.len() < 2, "locking several slots requires the multi-slot lock");
     let mut locked = Locked::new();
-    let Some((last, first)) = slots.split_last() else {
+    let Some((last, preceding)) = slots.split_last() else {
         return (worker.participant.enter(), locked);
     };
-    for slot in first {
-        let (_inside, guard) = worker.lock(*slot).await;
+    for slot in preceding {
+        let (_barrier_guard, guard) = worker.lock(*slot).await;
         locked.push(guard);
     }
-    let (inside, guard) = worker.lock(*last).await;
+    let (barrier_guard, guard) = worker.lock(*last).await;
     locked.push(guard);
-    (inside, locked)
+    (barrier_guard, locked)
 }
 
 /// Locks another slot. The caller holds the multi-slot lock exclusively and is inside the barrier.
 pub(crate) async fn lock_one_more<'w>(
     worker: &'w Worker,
     slot: Slot,
-    inside: &mut Option<BarrierGuard<'w>>,
+    barrier_guard: &mut Option<BarrierGuard<'w>>,
     locked: &mut Locked<'static>,
 ) {
     // Release the worker's barrier flag, which its other connections use in the meantime.
     let long_guard = worker.node.barrier.long_guard();
-    *inside = None;
-    let (entered, guard) = worker.lock(slot).await;
-    *inside = Some(entered);
+    *barrier_guard = None;
+    let (new_guard, guard) = worker.lock(slot).await;
+    *barrier_guard = Some(new_guard);
     drop(long_guard);
     locked.insert_unordered(guard);
 }
@@ -114,7 +115,7 @@ pub(crate) fn try_lock(node: &Node, slots: &[Slot]) -> Option<(MultiSlotGuard, L
 ///
 /// # Panics
 /// If no barrier action is running.
-pub(crate) fn lock_in_action(node: &Node, slots: &[Slot]) -> Option<Locked<'static>> {
+pub(crate) fn try_lock_in_action(node: &Node, slots: &[Slot]) -> Option<Locked<'static>> {
     assert!(node.barrier.is_raised(), "must be called from a barrier action");
     try_lock_all(node, slots)
 }

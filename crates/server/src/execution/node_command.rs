@@ -8,7 +8,8 @@ use crate::execution::call::{CommandInfo, CommandResult, Handler, NodeCall};
 use crate::execution::execute::{ExecutionContext, Flow, Wait};
 
 impl ExecutionContext<'_> {
-    /// Runs a node command if it can reply immediately; otherwise returns its wait.
+    /// Runs a node command if it can reply immediately; otherwise returns the condition to wait
+    /// for.
     pub(super) fn node_command(
         &mut self,
         id: CommandId,
@@ -22,7 +23,7 @@ impl ExecutionContext<'_> {
         if let Some(wait) = Self::pause_wait(paused, info.flags) {
             return Flow::Wait(wait);
         }
-        let refusal = match info.flags.has(Flags::WRITE) {
+        let refusal = match info.flags.contains(Flags::WRITE) {
             true => self.admission(info.flags),
             false => self.admission.stale_refusal(info.flags),
         };
@@ -30,7 +31,7 @@ impl ExecutionContext<'_> {
             return self.reject(id, refusal);
         }
         let may_wait = !matches!(handler, Handler::Immediate(_));
-        if accesses_data || (may_wait && !info.flags.has(Flags::STALE)) {
+        if accesses_data || (may_wait && !info.flags.contains(Flags::STALE)) {
             self.conn.pin_role(self.admission.role);
         }
         match handler {
@@ -68,7 +69,7 @@ impl ExecutionContext<'_> {
         self.effects.clear();
         let outcome = run(&mut self.node_call(argv, None));
         if self.conn.exec_requested {
-            // Its reply is yet to come.
+            // `EXEC` replies later, once the transaction has run.
             return;
         }
         self.finish_node_command(id, start, outcome, argv);

@@ -37,21 +37,21 @@ pub(crate) struct OutputBuffer {
     /// Chunked, so that growth never reallocates.
     chunks: VecDeque<Vec<u8>>,
     /// Bytes of the first chunk already written.
-    written: usize,
-    bytes: usize,
+    front_offset: usize,
+    pending_bytes: usize,
     /// Total capacity of the chunks.
-    allocated: usize,
+    allocated_bytes: usize,
     /// The role the replies were produced in, if they expose data.
     reply_role: Option<RoleWord>,
     /// The client accepted nothing within the stall timeout.
     is_stalled: bool,
     /// The time buffering started.
-    since: Option<Instant>,
+    started_at: Option<Instant>,
 }
 
 impl OutputBuffer {
     fn put(&mut self, mut replies: &[u8]) {
-        self.bytes += replies.len();
+        self.pending_bytes += replies.len();
         if let Some(last) = self.chunks.back_mut() {
             let spare = (last.capacity() - last.len()).min(replies.len());
             last.extend_from_slice(&replies[..spare]);
@@ -60,31 +60,31 @@ impl OutputBuffer {
         if !replies.is_empty() {
             let mut chunk = Vec::with_capacity(replies.len().max(CHUNK_BYTES));
             chunk.extend_from_slice(replies);
-            self.allocated += chunk.capacity();
+            self.allocated_bytes += chunk.capacity();
             self.chunks.push_back(chunk);
         }
     }
 
     /// Writes as much as the socket accepts. Returns whether anything was written.
     fn write(&mut self, worker: &Worker, stream: &Stream) -> io::Result<bool> {
-        let before = self.bytes;
+        let before = self.pending_bytes;
         while let Some(first) = self.chunks.front() {
-            match stream.try_write(&first[self.written..]) {
+            match stream.try_write(&first[self.front_offset..]) {
                 Ok(count) => self.advance(count),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) => return Err(error),
             }
         }
-        worker.stats.bytes_out.add((before - self.bytes) as u64);
-        Ok(self.bytes < before)
+        worker.stats.bytes_out.add((before - self.pending_bytes) as u64);
+        Ok(self.pending_bytes < before)
     }
 
     fn advance(&mut self, count: usize) {
-        self.bytes -= count;
-        self.written += count;
-        if self.chunks.front().is_some_and(|first| first.len() == self.written) {
-            self.allocated -= self.chunks.pop_front().map_or(0, |first| first.capacity());
-            self.written = 0;
+        self.pending_bytes -= count;
+        self.front_offset += count;
+        if self.chunks.front().is_some_and(|first| first.len() == self.front_offset) {
+            self.allocated_bytes -= self.chunks.pop_front().map_or(0, |first| first.capacity());
+            self.front_offset = 0;
         }
     }
 }
@@ -108,14 +108,14 @@ impl Conn {
         if output.write(worker, stream).map_err(|_| CloseReason::Closed)? {
             output.is_stalled = false;
         }
-        let (left, since) = (output.bytes, output.since);
-        self.client.output_bytes.store(output.allocated as u64, Ordering::Relaxed);
-        if left == 0 {
+        let (remaining, since) = (output.pending_bytes, output.started_at);
+        self.client.output_bytes.store(output.allocated_bytes as u64, Ordering::Relaxed);
+        if remaining == 0 {
             self.output_buffer = None;
             record_output_latency(worker, since);
             self.client.soft_limit_since.store(0, Ordering::Relaxed);
         }
-        Ok(left == 0)
+        Ok(remaining == 0)
     }
 
     /// Closes a client that exceeds its output buffer limit.
@@ -124,14 +124,14 @@ impl Conn {
         if self.client.is_killed() {
             return Err(CloseReason::Closed);
         }
-        let unread = self.output_buffer.as_ref().map_or(0, |output| output.bytes);
+        let unread = self.output_buffer.as_ref().map_or(0, |output| output.pending_bytes);
         if self.account.is_none() && unread > UNAUTHENTICATED_BYTES_MAX {
             return Err(CloseReason::Dropped);
         }
         if self.client.exceeds_output_limit(&limit) {
             record_output_latency(
                 worker,
-                self.output_buffer.as_ref().and_then(|output| output.since),
+                self.output_buffer.as_ref().and_then(|output| output.started_at),
             );
             self.client.kill_for_output_limit(&worker.node.stats, "it does not read its replies");
             return Err(CloseReason::Closed);
@@ -174,10 +174,10 @@ pub(crate) fn enqueue(
     reply_role: Option<RoleWord>,
 ) -> Result<(), CloseReason> {
     let output = conn.output_buffer.get_or_insert_default();
-    output.since.get_or_insert_with(Instant::now);
-    if let (Some(before), Some(now)) = (output.reply_role, reply_role)
-        && before != now
-        && before.is_managed()
+    output.started_at.get_or_insert_with(Instant::now);
+    if let (Some(old_role), Some(new_role)) = (output.reply_role, reply_role)
+        && old_role != new_role
+        && old_role.is_managed()
     {
         return Err(CloseReason::Dropped);
     }
@@ -214,10 +214,10 @@ async fn drain_until_stalled(
             Some(false) => conn.check_output_limit(worker)?,
             None => {
                 conn.output_buffer.iter_mut().for_each(|output| output.is_stalled = true);
-                // Record it now: the client may never read.
+                // Record the latency now: the client may never read.
                 record_output_latency(
                     worker,
-                    conn.output_buffer.as_ref().and_then(|output| output.since),
+                    conn.output_buffer.as_ref().and_then(|output| output.started_at),
                 );
                 return conn.check_output_limit(worker);
             }
@@ -266,15 +266,18 @@ mod tests {
                 wanted.extend_from_slice(&replies);
                 output.put(&replies);
             }
-            assert_eq!(output.bytes, wanted.len());
+            assert_eq!(output.pending_bytes, wanted.len());
             let mut seen = Vec::new();
             while let Some(first) = output.chunks.front() {
-                let rest = &first[output.written..];
+                let rest = &first[output.front_offset..];
                 let count = portion.min(rest.len());
                 seen.extend_from_slice(&rest[..count]);
                 output.advance(count);
             }
-            assert!(seen == wanted && output.bytes == 0 && output.allocated == 0, "by {portion}");
+            assert!(
+                seen == wanted && output.pending_bytes == 0 && output.allocated_bytes == 0,
+                "by {portion}"
+            );
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Commands that cannot be done at once: the connection is parked, and its worker serves others.
+//! Commands that cannot run immediately: the connection is parked, and its worker serves other
+//! clients.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -39,8 +40,9 @@ pub(crate) async fn wait(
         Wait::Slot(slot) => {
             let worker = batch.worker;
             match or_busy(batch, index, Some(&[slot]), worker.lock(slot)).await {
-                Some((inside, guard)) => {
-                    resume(batch, buffer, index, inside, &mut Locked::from(guard)).map(is_done)
+                Some((barrier_guard, guard)) => {
+                    resume(batch, buffer, index, barrier_guard, &mut Locked::from(guard))
+                        .map(is_done)
                 }
                 None => Ok(true),
             }
@@ -68,7 +70,7 @@ pub(crate) async fn wait(
             if !is_done {
                 // This may be slow, so flush earlier replies first.
                 let flags = batch.worker.node.commands.info(id).flags;
-                match flags.has(Flags::READ) {
+                match flags.contains(Flags::READ) {
                     true => batch.flush_before_query(stream).await?,
                     false => batch.flush(stream).await?,
                 }
@@ -79,7 +81,7 @@ pub(crate) async fn wait(
                     batch.conn.depend_on_whole_log(batch.admission.role);
                 }
             }
-            // It may have changed anything (`SWAPDB`).
+            // The command may have made any key ready (`SWAPDB`).
             let keyspace = batch.worker.node.keyspace;
             if keyspace.has_ready() {
                 batch.conn.unserved_slots = keyspace.ready_slots();
@@ -100,10 +102,10 @@ async fn run_script(
     let spans = std::mem::take(&mut batch.scratch.spans);
     let slots = std::mem::take(&mut batch.scratch.slots);
     let argv = prepared.argv(buffer, &spans);
-    let done = script::run_parked(batch, &prepared, argv, &slots, reason).await;
+    let result = script::run_parked(batch, &prepared, argv, &slots, reason).await;
     batch.scratch.spans = spans;
     batch.scratch.slots = slots;
-    done
+    result
 }
 
 /// Locks the slots of a multi-key command and runs it.
@@ -117,8 +119,8 @@ async fn run_multi_slot(
     let slots: Vec<Slot> = slots_of(&prepared, &batch.scratch.slots).to_vec();
     let acquire = locking::lock(worker, &slots);
     match or_busy(batch, index, Some(&slots), acquire).await {
-        Some((_multi_slot, inside, mut locked)) => {
-            resume(batch, buffer, index, inside, &mut locked).map(is_done)
+        Some((_multi_slot, barrier_guard, mut locked)) => {
+            resume(batch, buffer, index, barrier_guard, &mut locked).map(is_done)
         }
         None => Ok(true),
     }
@@ -128,7 +130,7 @@ fn is_done(flow: Flow) -> bool {
     matches!(flow, Flow::Next)
 }
 
-/// Awaits `wait`. If a script blocks it for too long, replies `BUSY` and returns `None`.
+/// Awaits `wait`. If a script delays the wait for too long, replies `BUSY` and returns `None`.
 async fn or_busy<T>(
     batch: &mut Batch<'_>,
     index: usize,
@@ -165,10 +167,11 @@ async fn run_with_dynamic_slots(
         slots.sort_unstable();
         slots.dedup();
         let acquire = locking::lock_under(&multi_slot, worker, &slots);
-        let Some((inside, mut locked)) = or_busy(batch, index, Some(&slots), acquire).await else {
+        let Some((barrier_guard, mut locked)) = or_busy(batch, index, Some(&slots), acquire).await
+        else {
             return Ok(true);
         };
-        match resume(batch, buffer, index, inside, &mut locked)? {
+        match resume(batch, buffer, index, barrier_guard, &mut locked)? {
             Flow::Wait(Wait::MoreSlots) => {}
             flow => return Ok(is_done(flow)),
         }
@@ -179,7 +182,7 @@ fn resume(
     batch: &mut Batch<'_>,
     buffer: &[u8],
     index: usize,
-    _inside: BarrierGuard<'_>,
+    _barrier_guard: BarrierGuard<'_>,
     locked: &mut Locked<'static>,
 ) -> Result<Flow, CloseReason> {
     batch.refresh_admission()?;
@@ -198,7 +201,7 @@ async fn try_exclusive(batch: &mut Batch<'_>, buffer: &[u8], index: usize, id: C
     let node = batch.worker.node.clone();
     let info = node.commands.info(id);
     let Exec::Node(Handler::Exclusive(run)) = info.exec else { return false };
-    let writes = info.flags.has(Flags::WRITE);
+    let writes = info.flags.contains(Flags::WRITE);
     let accesses_data = info.flags.accesses_data();
     let prepared = batch.scratch.group[index];
     let spans = std::mem::take(&mut batch.scratch.spans);
@@ -213,13 +216,13 @@ async fn try_exclusive(batch: &mut Batch<'_>, buffer: &[u8], index: usize, id: C
         }
         let outcome = run(&mut context.node_call(argv, None));
         // A cluster change needs the sentinels, so retry on the async path.
-        let is_decided = context.conn.cluster_change.take().is_none();
-        if is_decided {
+        let is_local = context.conn.cluster_change.take().is_none();
+        if is_local {
             context.finish_node_command(id, start, outcome, argv);
         } else {
             context.reply.truncate(start);
         }
-        is_decided
+        is_local
     });
     batch.scratch.spans = spans;
     let is_done = is_done.unwrap_or(false);
@@ -264,7 +267,7 @@ async fn run_exclusive(
     argv: Args<'_>,
 ) -> bool {
     let flags = node.commands.info(id).flags;
-    let writes = flags.has(Flags::WRITE);
+    let writes = flags.contains(Flags::WRITE);
     let accesses_data = flags.accesses_data();
     let start = batch.scratch.reply.len();
     let retry = ConflictRetry::begin();
@@ -272,12 +275,13 @@ async fn run_exclusive(
         let mut context = batch.context();
         let mut is_paused = false;
         let action = node.barrier.run(|| {
-            // Recheck: a pause also starts inside the barrier, and its initiator relies on it.
+            // Recheck: a pause also starts inside the barrier, and no blocked command may run after
+            // that.
             is_paused = accesses_data && node.pause.blocks(writes);
             if is_paused {
                 return;
             }
-            // The role may have changed while the barrier was waited for.
+            // The role may have changed while waiting for the barrier.
             if context.node.role.load() != context.admission.role
                 && let Some(refusal) = Admission::new(node).refusal(flags)
             {

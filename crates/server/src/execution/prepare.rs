@@ -40,12 +40,12 @@ pub(super) struct PreparedKey {
 pub(super) enum Slots {
     None,
     One(Slot),
-    /// Several: a range of the scratch's `slots`, ascending.
+    /// Several slots: a range of `Scratch::slots`, in ascending order.
     Many(u32, u32),
 }
 
 impl PreparedCommand {
-    /// Creates a command from a range of the scratch's spans, before lookup.
+    /// Creates a command from a range of `Scratch::spans`, before lookup.
     pub(crate) fn new(from: usize, to: usize, input_range: (usize, usize)) -> PreparedCommand {
         PreparedCommand {
             lookup: CommandLookup::Unknown,
@@ -63,18 +63,18 @@ impl PreparedCommand {
         self.lookup
     }
 
-    /// Index of the first span after its own.
+    /// Index just past the command's last argument span.
     pub(crate) fn spans_end(&self) -> usize {
         self.spans.1 as usize
     }
 
-    /// Index of the first byte after it.
+    /// Input offset just past the command.
     pub(crate) fn end(&self) -> usize {
         self.input_range.1
     }
 
-    /// Whether it looks up a member in the same collection as `other`. A hash collision only wastes
-    /// a prefetch.
+    /// Whether this command looks up a member in the same collection as `other`. A hash collision
+    /// only wastes a prefetch.
     #[inline]
     fn shares_collection_with(&self, other: &PreparedCommand) -> bool {
         match (self.key, other.key) {
@@ -149,12 +149,13 @@ pub(crate) fn prepare(node: &Node, db: DbIndex, buffer: &[u8], scratch: &mut Scr
     }
     let mut rest = group.as_slice();
     while let [first, ..] = rest {
-        let run = rest.iter().take_while(|prepared| prepared.shares_collection_with(first)).count();
+        let run_len =
+            rest.iter().take_while(|prepared| prepared.shares_collection_with(first)).count();
         // Prefetching a single member gains nothing.
-        if run > 1 {
-            prefetch_members(node, db, buffer, spans, &rest[..run]);
+        if run_len > 1 {
+            prefetch_members(node, db, buffer, spans, &rest[..run_len]);
         }
-        rest = &rest[run.max(1)..];
+        rest = &rest[run_len.max(1)..];
     }
 }
 
@@ -187,24 +188,24 @@ fn prepare_many(
 ) {
     indexes.clear();
     // Invalid key arguments: the handler reports the error.
-    if node.commands.registry().keys_of(id, argv, indexes).is_err() {
+    if node.commands.registry().key_indexes(id, argv, indexes).is_err() {
         return;
     }
     let start = slots.len();
-    let mut fetched = smallvec::SmallVec::<[Key<'_>; 32]>::new();
+    let mut prefetch_keys = smallvec::SmallVec::<[Key<'_>; 32]>::new();
     for (at, index) in indexes.iter().enumerate() {
         let key = node.keyspace.key(&argv[*index]);
         node.keyspace.prefetch_slot(db, &key);
         if at == 0 {
             prepared.key = Some(PreparedKey::of(&key, *index));
         }
-        if fetched.len() < 32 {
-            fetched.push(key);
+        if prefetch_keys.len() < 32 {
+            prefetch_keys.push(key);
         }
         slots.push(key.slot);
     }
-    fetched.iter().for_each(|key| node.keyspace.prefetch_group(db, key));
-    fetched.iter().for_each(|key| node.keyspace.prefetch_entry(db, key));
+    prefetch_keys.iter().for_each(|key| node.keyspace.prefetch_group(db, key));
+    prefetch_keys.iter().for_each(|key| node.keyspace.prefetch_entry(db, key));
     let first = match slots.get(start) {
         Some(first) => *first,
         None => return,
@@ -215,14 +216,14 @@ fn prepare_many(
         return;
     }
     slots[start..].sort_unstable();
-    let mut kept = start;
+    let mut last_unique = start;
     for at in start + 1..slots.len() {
-        if slots[at] != slots[kept] {
-            kept += 1;
-            slots[kept] = slots[at];
+        if slots[at] != slots[last_unique] {
+            last_unique += 1;
+            slots[last_unique] = slots[at];
         }
     }
-    slots.truncate(kept + 1);
+    slots.truncate(last_unique + 1);
     prepared.slots = Slots::Many(start as u32, slots.len() as u32);
 }
 

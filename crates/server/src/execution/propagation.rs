@@ -20,8 +20,10 @@ impl ExecutionContext<'_> {
         db_events: DbEvents,
     ) {
         let node = self.node;
-        expired.iter().for_each(|removal| node.pubsub.notify_removal(event_classes, removal));
-        node.pubsub.notify_db_events(event_classes, db_events, data.flags.has(Flags::READ));
+        expired
+            .iter()
+            .for_each(|expiration| node.pubsub.notify_expiration(event_classes, expiration));
+        node.pubsub.notify_db_events(event_classes, db_events, data.flags.contains(Flags::READ));
         for event in self.effects.events() {
             node.pubsub.notify(event_classes, (event.class, event.name), event.db, &event.key);
         }
@@ -33,39 +35,40 @@ impl ExecutionContext<'_> {
         &mut self,
         slot: Option<Slot>,
         argv: Args<'_>,
-        removed: Vec<Expiration>,
+        expired: Vec<Expiration>,
     ) {
         let changes = self.effects.changes();
         self.worker.stats.changes.add(changes);
-        if !removed.is_empty() {
-            self.node.stats.shared.on_removed(&removed);
+        if !expired.is_empty() {
+            self.node.stats.shared.on_expirations(&expired);
         }
-        if !self.node.replication.wants_writes() {
+        if !self.node.replication.is_propagating() {
             if !self.admission.role.is_master() {
                 self.node.replica_expiry.track(self.node, self.conn.db, argv);
             }
             return;
         }
-        let is_verbatim = removed.is_empty() && changes > 0 && self.effects.rewritten().is_none();
+        let is_verbatim = expired.is_empty() && changes > 0 && self.effects.rewritten().is_none();
         let is_staged = is_verbatim
             && self.conn.pending_effects.is_none()
             && !self.node.commands.has_renamed()
             && self.stage(slot, argv);
         if !is_staged {
-            self.propagate_now(slot, argv, removed);
+            self.propagate_now(slot, argv, expired);
         }
     }
 
-    /// The slow path, kept separate so that the common one stays short.
+    /// The slow path, kept separate so that the fast path stays short.
     #[inline(never)]
-    fn propagate_now(&mut self, slot: Option<Slot>, argv: Args<'_>, removed: Vec<Expiration>) {
+    fn propagate_now(&mut self, slot: Option<Slot>, argv: Args<'_>, expired: Vec<Expiration>) {
         let changes = self.effects.changes();
         let original = self.node.commands.with_original_name(argv);
         let argv = original.as_ref().map_or(argv, OwnedArgs::as_args);
         let db = self.conn.db;
         if let Some(pending) = &mut self.conn.pending_effects {
             // In a transaction, buffer the effects and append them atomically at the end.
-            pending.extend(removed.into_iter().map(|removal| (removal.db, removal.command)));
+            pending
+                .extend(expired.into_iter().map(|expiration| (expiration.db, expiration.command)));
             match self.effects.rewritten() {
                 Some(commands) => pending.extend(commands.iter().map(|c| (db, c.clone()))),
                 None if changes > 0 => pending.push((db, argv.into())),
@@ -74,8 +77,10 @@ impl ExecutionContext<'_> {
             return;
         }
         self.append_staged();
-        let mut commands: smallvec::SmallVec<[(DbIndex, Args<'_>); 4]> =
-            removed.iter().map(|removal| (removal.db, removal.command.as_args())).collect();
+        let mut commands: smallvec::SmallVec<[(DbIndex, Args<'_>); 4]> = expired
+            .iter()
+            .map(|expiration| (expiration.db, expiration.command.as_args()))
+            .collect();
         match self.effects.rewritten() {
             Some(rewritten) => commands.extend(rewritten.iter().map(|c| (db, c.as_args()))),
             None if changes > 0 => commands.push((db, argv)),

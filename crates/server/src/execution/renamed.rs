@@ -10,15 +10,15 @@ use slotward_config::bytes_of;
 use slotward_resp::{Args, OwnedArgs};
 
 /// Names added (`Some`) or removed (`None`) by the configuration.
-pub(crate) struct Renamed(BTreeMap<Vec<u8>, Option<CommandId>>);
+pub(crate) struct CommandRenames(BTreeMap<Vec<u8>, Option<CommandId>>);
 
-impl Renamed {
+impl CommandRenames {
     /// Parses directives of the form `old new`. Returns `None` if there are none.
     ///
     /// # Errors
     /// When a command is unknown or a name is taken.
     pub(crate) fn new(registry: &Registry, lines: &[Vec<String>]) -> anyhow::Result<Option<Self>> {
-        let mut renamed = Renamed(BTreeMap::new());
+        let mut renamed = CommandRenames(BTreeMap::new());
         for line in lines {
             let [from, to] = &line[..] else {
                 anyhow::bail!("rename-command takes a name and a new name, which may be \"\"");
@@ -41,7 +41,7 @@ impl Renamed {
 
     fn top_level(&self, registry: &Registry, name: &[u8]) -> Option<CommandId> {
         match self.0.get(&name.to_ascii_lowercase()) {
-            Some(given) => *given,
+            Some(id) => *id,
             None if name.contains(&b'|') => None,
             None => registry.by_name(name),
         }
@@ -63,7 +63,7 @@ impl Renamed {
             .map_or(CommandLookup::UnknownSubcommand(id), |id| CommandLookup::Command(*id))
     }
 
-    /// Returns the command under its original name, if it was called by a new one.
+    /// Returns the command under its original name, if it was called by an alias.
     pub(crate) fn with_original_name(
         &self,
         registry: &Registry,
@@ -85,7 +85,7 @@ mod tests {
         let line = |from: &str, to: &str| vec![from.to_owned(), to.to_owned()];
         let lines =
             [line("SET", "put"), line("get", ""), line("object", "thing"), line("del", "set")];
-        let renamed = Renamed::new(&registry, &lines).unwrap().expect("there are some");
+        let renamed = CommandRenames::new(&registry, &lines).unwrap().expect("there are some");
         let id = |name: &str| registry.by_name(name.as_bytes()).map(CommandLookup::Command);
         for (words, want) in [
             ("PUT k v", id("set")),
@@ -108,7 +108,7 @@ mod tests {
             (vec![line("get", "set")], "already exists"),
             (vec![line("get", ""), line("get", "x")], "No such command"),
         ] {
-            let error = Renamed::new(&registry, &lines).err().expect(want).to_string();
+            let error = CommandRenames::new(&registry, &lines).err().expect(want).to_string();
             assert!(error.contains(want), "{error}");
         }
     }

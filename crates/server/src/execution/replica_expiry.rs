@@ -20,10 +20,10 @@ const TIME_SLICE: Duration = Duration::from_micros(500);
 /// Keys written locally on a replica that may have a TTL, ordered by next check time.
 #[derive(Debug, Default)]
 pub(crate) struct ReplicaExpiry {
-    keys: Mutex<BTreeSet<Expiring>>,
+    keys: Mutex<BTreeSet<TrackedKey>>,
 }
 
-type Expiring = (UnixMillis, DbIndex, Vec<u8>);
+type TrackedKey = (UnixMillis, DbIndex, Vec<u8>);
 
 /// Check time of keys whose expiry time is not known yet.
 const CHECK_NOW: UnixMillis = UnixMillis(i64::MIN);
@@ -39,17 +39,17 @@ impl ReplicaExpiry {
     pub(crate) fn track(&self, node: &Node, db: DbIndex, argv: Args<'_>) {
         let CommandLookup::Command(id) = node.commands.find(argv) else { return };
         let mut indexes = Vec::new();
-        if node.commands.registry().keys_of(id, argv, &mut indexes).is_ok() {
+        if node.commands.registry().key_indexes(id, argv, &mut indexes).is_ok() {
             let mut keys = self.keys.lock();
             keys.extend(indexes.into_iter().map(|index| (CHECK_NOW, db, argv[index].to_vec())));
         }
     }
 
     /// Removes and returns the keys due for a check.
-    fn take_due(&self, now: UnixMillis) -> BTreeSet<Expiring> {
+    fn take_due(&self, now: UnixMillis) -> BTreeSet<TrackedKey> {
         let mut keys = self.keys.lock();
-        let later = keys.split_off(&(now, DbIndex(0), Vec::new()));
-        std::mem::replace(&mut *keys, later)
+        let not_due = keys.split_off(&(now, DbIndex(0), Vec::new()));
+        std::mem::replace(&mut *keys, not_due)
     }
 }
 
@@ -77,7 +77,7 @@ pub(crate) async fn tick(worker: &Rc<Worker>) {
 fn expire_if_due(worker: &Worker, db: DbIndex, key: &[u8]) -> Option<UnixMillis> {
     let node = &worker.node;
     let key = node.keyspace.key(key);
-    let _inside = worker.participant.enter();
+    let _barrier_guard = worker.participant.enter();
     let Some(guard) = node.keyspace.try_lock(key.slot) else { return Some(CHECK_NOW) };
     let (mut locked, now, live) = (Locked::from(guard), clock::unix_now(), node.live.load());
     let (policy, limits) = (ExpiryPolicy::Delete, &live.data.limits);

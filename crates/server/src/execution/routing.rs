@@ -21,8 +21,8 @@ impl ExecutionContext<'_> {
             return Ok(());
         }
         let map = self.node.slot_map.load();
-        let is_shard_channel = flags.has(Flags::PUBSUB);
-        let reads = flags.has(Flags::READ) && !flags.has(Flags::WRITE);
+        let is_shard_channel = flags.contains(Flags::PUBSUB);
+        let reads = flags.contains(Flags::READ) && !flags.contains(Flags::WRITE);
         let replica_reads =
             is_shard_channel || (self.conn.readonly && reads && !self.may_lack_keys(&map, slot));
         let full_coverage = settings.cluster_require_full_coverage
@@ -47,12 +47,12 @@ impl ExecutionContext<'_> {
         })
     }
 
-    /// Whether the connection carries the keys of a `MIGRATE` that is outdated.
+    /// Whether the connection belongs to a `MIGRATE` with a stale fencing token.
     #[cold]
     pub(crate) fn is_fenced(&self) -> bool {
         let (node, token) = (self.node, self.conn.fence.as_deref());
         token.is_some_and(|token| {
-            !node.moves.fencing.admits(node.slot_map.load().topology(), *token)
+            !node.moves.fencing.accepts(node.slot_map.load().topology(), *token)
         })
     }
 

@@ -11,8 +11,8 @@ use crate::services::pubsub;
 
 impl ExecutionContext<'_> {
     #[cold]
-    pub(super) fn reject_unknown(&mut self, found: CommandLookup, argv: Args<'_>) -> Flow {
-        let text = self.node.commands.registry().unknown_command_error(found, argv).to_string();
+    pub(super) fn reject_unknown(&mut self, lookup: CommandLookup, argv: Args<'_>) -> Flow {
+        let text = self.node.commands.registry().unknown_command_error(lookup, argv).to_string();
         self.reply_error(&text)
     }
 

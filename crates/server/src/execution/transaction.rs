@@ -35,7 +35,7 @@ pub(crate) struct Transaction {
 impl Transaction {
     /// Queues a command.
     pub(crate) fn queue(&mut self, id: CommandId, args: OwnedArgs) {
-        // The rest of a transaction that cannot succeed need not be kept.
+        // An aborted transaction never runs, so stop queueing.
         if !self.is_aborted {
             self.bytes += args.as_args().bytes_total() as u64;
             self.queue.push((id, args));
@@ -64,19 +64,19 @@ const ABORTED: &str = "EXECABORT Transaction discarded because of previous error
 
 /// The locks and admission flags of a transaction.
 struct LockRequirements {
-    /// The slots of its keys, ascending. This node must serve them.
-    routed: Vec<Slot>,
-    /// The slots to lock, ascending: `routed` plus those of watched keys.
+    /// The slots of the commands' keys, in ascending order. This node must serve them.
+    key_slots: Vec<Slot>,
+    /// The slots to lock, in ascending order: `key_slots` plus the slots of watched keys.
     slots: Vec<Slot>,
     /// Whether a command affects the whole keyspace.
     whole_keyspace: bool,
-    /// Whether one of its commands may have to wait: a script, or one that finds keys as it runs.
+    /// Whether any command may suspend: a script, or a command that discovers keys as it runs.
     may_suspend: bool,
-    /// Whether it has only cluster commands (`redis-cli --cluster fix`).
+    /// Whether only cluster commands are queued (`redis-cli --cluster fix`).
     only_cluster: bool,
-    /// The union of its commands' flags, for admission.
+    /// The union of the commands' flags, for admission.
     flags: Flags,
-    /// Flags that all its commands share.
+    /// Flags shared by all commands.
     common_flags: Flags,
 }
 
@@ -109,13 +109,14 @@ async fn exec_queued(batch: &mut Batch<'_>) -> Result<(), CloseReason> {
     let node = batch.worker.node.clone();
     loop {
         let needs = lock_requirements(&node, &transaction, &watched);
-        let writes = needs.flags.has(Flags::WRITE) || needs.flags.has(Flags::MAY_REPLICATE);
+        let writes =
+            needs.flags.contains(Flags::WRITE) || needs.flags.contains(Flags::MAY_REPLICATE);
         batch.conn.client.set_flag(mark::BLOCKED, true);
         node.pause.wait_if_paused(writes).await;
         batch.conn.client.set_flag(mark::BLOCKED, false);
-        if batch.admission.limits_memory && needs.flags.has(Flags::WRITE) {
+        if batch.admission.limits_memory && needs.flags.contains(Flags::WRITE) {
             let worker = batch.worker;
-            let _inside = worker.participant.enter();
+            let _barrier_guard = worker.participant.enter();
             if let Some(text) = batch.context().admission(needs.flags) {
                 reply_error(batch, &execabort_error(text));
                 return Ok(());
@@ -128,7 +129,7 @@ async fn exec_queued(batch: &mut Batch<'_>) -> Result<(), CloseReason> {
 }
 
 /// Locks and runs the transaction. Returns `false`, with nothing executed, if a pause has started
-/// or it now needs more locks.
+/// or the transaction now needs more locks.
 async fn try_exec(
     batch: &mut Batch<'_>,
     transaction: &Transaction,
@@ -144,7 +145,7 @@ async fn try_exec(
         return try_exec_suspendable(batch, transaction, watched, needs, writes).await;
     }
     if needs.whole_keyspace {
-        let all: Vec<Slot> = Slot::all().collect();
+        let all_slots: Vec<Slot> = Slot::all().collect();
         batch.refresh_admission()?;
         let has_run = node
             .barrier
@@ -152,7 +153,7 @@ async fn try_exec(
                 if node.pause.blocks(writes) {
                     return Some(false);
                 }
-                let mut locked = locking::lock_in_action(&node, &all)?;
+                let mut locked = locking::try_lock_in_action(&node, &all_slots)?;
                 run(batch, transaction, watched, needs, &mut locked);
                 Some(true)
             })
@@ -163,7 +164,7 @@ async fn try_exec(
     let worker = batch.worker;
     let locks = locking::lock(worker, &needs.slots);
     let locks = script::or_busy(&node, Some(&needs.slots), Flags::NONE, locks).await;
-    let (_multi_slot, _inside, mut locked) = match locks {
+    let (_multi_slot, _barrier_guard, mut locked) = match locks {
         Ok(locks) => locks,
         Err(text) => {
             reply_error(batch, &execabort_error(text));
@@ -210,8 +211,8 @@ async fn exec_cluster_only(
     Ok(true)
 }
 
-/// Like `try_exec`, for a transaction with scripts. These may suspend, so it cannot be a barrier
-/// action. The exclusive multi-slot lock plus all slots gives the same isolation.
+/// Like `try_exec`, for a transaction with scripts. Scripts may suspend, so the transaction cannot
+/// run as a barrier action. The exclusive multi-slot lock plus all slots gives the same isolation.
 async fn try_exec_suspendable(
     batch: &mut Batch<'_>,
     transaction: &Transaction,
@@ -224,18 +225,19 @@ async fn try_exec_suspendable(
     let slots = if needs.whole_keyspace { &all } else { &needs.slots };
     let exclusive = needs.whole_keyspace || !batch.admission.live.settings.cluster_enabled;
     let acquire = script::acquire_locks(batch.worker, slots, exclusive);
-    let (inside, locks) = match script::or_busy(&node, Some(slots), Flags::NONE, acquire).await {
-        Ok(locks) => locks,
-        Err(text) => {
-            reply_error(batch, &execabort_error(text));
-            return Ok(true);
-        }
-    };
+    let (barrier_guard, locks) =
+        match script::or_busy(&node, Some(slots), Flags::NONE, acquire).await {
+            Ok(locks) => locks,
+            Err(text) => {
+                reply_error(batch, &execabort_error(text));
+                return Ok(true);
+            }
+        };
     batch.refresh_admission()?;
     if node.pause.blocks(writes) {
         return Ok(false);
     }
-    let (mut inside, mut locks) = (Some(inside), Some(locks));
+    let (mut barrier_guard, mut locks) = (Some(barrier_guard), Some(locks));
     let locked = script::locked(&mut locks);
     if !begin(batch, transaction, watched, needs, locked) {
         return Ok(true);
@@ -246,9 +248,9 @@ async fn try_exec_suspendable(
             continue;
         }
         if let Exec::Script(invocation) = node.commands.info(*id).exec {
-            script::run_queued(batch, *id, invocation, argv, &mut locks, &mut inside).await;
+            script::run_queued(batch, *id, invocation, argv, &mut locks, &mut barrier_guard).await;
         } else {
-            run_queued(batch, *id, argv, script::locked(&mut locks), &mut inside).await;
+            run_queued(batch, *id, argv, script::locked(&mut locks), &mut barrier_guard).await;
         }
     }
     end(batch, script::locked(&mut locks));
@@ -261,20 +263,20 @@ async fn run_queued<'w>(
     id: CommandId,
     argv: Args<'_>,
     locked: &mut Locked<'static>,
-    inside: &mut Option<BarrierGuard<'w>>,
+    barrier_guard: &mut Option<BarrierGuard<'w>>,
 ) {
     let worker = batch.worker;
     loop {
         let start = batch.scratch.reply.len();
         batch.context().run_queued(id, argv, locked);
-        let more = batch.scratch.effects.take_needed_slots();
-        if more.is_empty() {
+        let needed_slots = batch.scratch.effects.take_needed_slots();
+        if needed_slots.is_empty() {
             return;
         }
         batch.scratch.reply.truncate(start);
-        for slot in more {
+        for slot in needed_slots {
             if !locked.holds(slot) {
-                locking::lock_one_more(worker, slot, inside, locked).await;
+                locking::lock_one_more(worker, slot, barrier_guard, locked).await;
             }
         }
     }
@@ -293,7 +295,7 @@ pub(crate) fn execabort_error(refusal: &str) -> String {
 /// Whether a command with these flags may need the destination slots of compaction rules. Stable
 /// while its keys' slots are locked.
 pub(crate) fn follows_cross_slot_rules(node: &Node, flags: Flags) -> bool {
-    flags.has(Flags::FOLLOWS_COMPACTION_RULES)
+    flags.contains(Flags::FOLLOWS_COMPACTION_RULES)
         && node.keyspace.has_cross_slot_rules()
         && !node.is_cluster()
 }
@@ -305,7 +307,7 @@ fn lock_requirements(
 ) -> LockRequirements {
     let registry = node.commands.registry();
     let mut needs = LockRequirements {
-        routed: Vec::new(),
+        key_slots: Vec::new(),
         slots: Vec::new(),
         whole_keyspace: false,
         may_suspend: false,
@@ -319,9 +321,9 @@ fn lock_requirements(
         let argv = args.as_args();
         indexes.clear();
         // A command with invalid key arguments fails when it runs.
-        if registry.keys_of(*id, argv, &mut indexes).is_ok() {
+        if registry.key_indexes(*id, argv, &mut indexes).is_ok() {
             let slots = indexes.iter().map(|index| slotward_types::slot_of(&argv[*index]));
-            needs.routed.extend(slots);
+            needs.key_slots.extend(slots);
         }
         let info = node.commands.info(*id);
         let mut flags = info.flags;
@@ -331,16 +333,16 @@ fn lock_requirements(
         }
         needs.may_suspend |= registry.may_need_more_slots(*id) && !is_cluster;
         needs.may_suspend |= follows_cross_slot_rules(node, flags);
-        needs.flags = needs.flags.and(flags);
-        if !flags.has(Flags::STALE) {
+        needs.flags = needs.flags.union(flags);
+        if !flags.contains(Flags::STALE) {
             needs.common_flags = Flags::NONE;
         }
         needs.whole_keyspace |= info.exec.needs_whole_keyspace();
         needs.only_cluster = needs.only_cluster && registry.command(*id).group == Group::Cluster;
     }
     let watched = watched.iter().map(Watch::slot);
-    needs.slots = needs.routed.iter().copied().chain(watched).collect();
-    for slots in [&mut needs.routed, &mut needs.slots] {
+    needs.slots = needs.key_slots.iter().copied().chain(watched).collect();
+    for slots in [&mut needs.key_slots, &mut needs.slots] {
         slots.sort_unstable();
         slots.dedup();
     }
@@ -366,7 +368,7 @@ fn run(
     }
 }
 
-/// Begins the reply, if the transaction may run.
+/// Checks that the transaction may run, and writes the reply header. Returns `false` if it may not.
 fn begin(
     batch: &mut Batch<'_>,
     transaction: &Transaction,
@@ -390,19 +392,19 @@ fn begin(
         context.reply.null_array();
         return false;
     }
-    let is_write = needs.flags.has(Flags::WRITE);
-    let touches_data = is_write || needs.flags.has(Flags::READ);
+    let is_write = needs.flags.contains(Flags::WRITE);
+    let touches_data = is_write || needs.flags.contains(Flags::READ);
     let refusal = match touches_data {
         true => context.admission.refusal(needs.flags),
         false => context.admission.stale_refusal(needs.common_flags),
     };
     let queue = transaction.queue.iter().map(|(id, args)| (*id, args.as_args()));
     let flags = if is_write { Flags::WRITE } else { Flags::READ };
-    let refused = refusal.map(execabort_error).or_else(|| {
-        let routed = context.route_transaction(queue, &needs.routed, flags, locked);
+    let error_text = refusal.map(execabort_error).or_else(|| {
+        let routed = context.route_transaction(queue, &needs.key_slots, flags, locked);
         routed.err().map(|error| error.to_string())
     });
-    if let Some(text) = refused {
+    if let Some(text) = error_text {
         context.worker.stats.on_error(&text);
         context.reply.error(&text);
         return false;
@@ -465,7 +467,7 @@ impl ExecutionContext<'_> {
         if matches!(info.exec, Exec::Container) {
             return self.reject_container(id, argv);
         }
-        if info.flags.has(Flags::NO_MULTI) {
+        if info.flags.contains(Flags::NO_MULTI) {
             let text = "ERR Command not allowed inside a transaction";
             return self.reject(id, text);
         }
@@ -477,7 +479,7 @@ impl ExecutionContext<'_> {
             Exec::Script(invocation) => script::flags_of(self.node, invocation, argv, info.flags),
             _ => info.flags,
         };
-        if (is_data || flags.has(Flags::WRITE))
+        if (is_data || flags.contains(Flags::WRITE))
             && let Some(refusal) = self.admission(flags)
         {
             return self.reject(id, refusal);
@@ -508,7 +510,7 @@ impl ExecutionContext<'_> {
             }
             Exec::Node(handler) => self.call_queued_node(id, handler, argv, locked),
             Exec::Script(_) | Exec::Container => {
-                unreachable!("scripts are run where they may wait; containers are not queued")
+                unreachable!("scripts use the suspendable path; containers are not queued")
             }
         };
         self.finish_queued(id, start, outcome, argv);
@@ -546,13 +548,13 @@ impl ExecutionContext<'_> {
         outcome: CommandResult,
         argv: Args<'_>,
     ) {
-        let replies = std::mem::replace(&mut self.conn.reply_mode, ReplyMode::On);
+        let reply_mode = std::mem::replace(&mut self.conn.reply_mode, ReplyMode::On);
         self.finish_command(id, start, outcome, argv);
-        self.conn.reply_mode = replies;
+        self.conn.reply_mode = reply_mode;
     }
 }
 
-/// `EXEC` and `DISCARD` need a transaction.
+/// The error for `EXEC` or `DISCARD` outside a transaction.
 pub(crate) fn without_multi_error(command: &str) -> CmdError {
     CmdError::Other(format!("ERR {command} without MULTI").into())
 }

@@ -18,7 +18,7 @@ const AOF_DISABLED: &str =
 pub(crate) struct AckTarget {
     /// The offset to be acknowledged.
     pub(crate) offset: ReplOffset,
-    replicas: usize,
+    min_replicas: usize,
     /// For `WAITAOF`, the required local count. If set, only fsynced data counts.
     local_fsyncs: Option<usize>,
 }
@@ -26,24 +26,24 @@ pub(crate) struct AckTarget {
 impl AckTarget {
     /// Returns the local and replica acknowledgement counts.
     fn count(&self, node: &Node) -> (usize, usize) {
-        let replicas = &node.replication.replicas;
+        let min_replicas = &node.replication.replicas;
         match self.local_fsyncs {
-            None => (0, replicas.count_acked(self.offset)),
+            None => (0, min_replicas.count_acked(self.offset)),
             Some(_) => {
-                let local = node.aof.durable().is_some_and(|durable| durable >= self.offset);
-                (usize::from(local), replicas.count_durable(self.offset))
+                let local = node.aof.durable_offset().is_some_and(|durable| durable >= self.offset);
+                (usize::from(local), min_replicas.count_durable(self.offset))
             }
         }
     }
 
     fn is_met(&self, node: &Node) -> bool {
         let (local, remote) = self.count(node);
-        local >= self.local_fsyncs.unwrap_or(0) && remote >= self.replicas
+        local >= self.local_fsyncs.unwrap_or(0) && remote >= self.min_replicas
     }
 
     /// The error reply if the target can never be met.
     fn refusal(&self, node: &Node) -> Option<&'static str> {
-        let wants_local = self.local_fsyncs.is_some_and(|wanted| wanted > 0);
+        let wants_local = self.local_fsyncs.is_some_and(|required| required > 0);
         (wants_local && node.aof.is_off()).then_some(AOF_DISABLED)
     }
 
@@ -60,10 +60,10 @@ impl AckTarget {
     /// Waits until the target is met.
     ///
     /// # Errors
-    /// The error reply if it never can be.
+    /// The error reply if the target can never be met.
     pub(crate) async fn wait_until_met(&self, node: &Node) -> Result<(), &'static str> {
         loop {
-            let mut acked = pin!(node.replication.replicas.acked().notified());
+            let mut acked = pin!(node.replication.replicas.ack_notify().notified());
             let mut synced = pin!(node.aof.synced().notified());
             // Register before checking, to avoid a lost wakeup.
             acked.as_mut().enable();
@@ -94,7 +94,7 @@ pub(crate) fn wait(call: &mut NodeCall<'_>) -> CommandResult {
         ));
     }
     let offset = call.conn.last_write;
-    wait_for(call, AckTarget { offset, replicas, local_fsyncs: None }, until)
+    wait_for(call, AckTarget { offset, min_replicas: replicas, local_fsyncs: None }, until)
 }
 
 /// `WAITAOF numlocal numreplicas timeout`
@@ -113,7 +113,7 @@ pub(crate) fn waitaof(call: &mut NodeCall<'_>) -> CommandResult {
         ));
     }
     let offset = call.conn.last_write;
-    let target = AckTarget { offset, replicas, local_fsyncs: Some(local) };
+    let target = AckTarget { offset, min_replicas: replicas, local_fsyncs: Some(local) };
     if let Some(refusal) = target.refusal(call.node) {
         return Err(CmdError::text(refusal));
     }
@@ -135,14 +135,14 @@ fn wait_for(
     target: AckTarget,
     until: Option<UnixMillis>,
 ) -> CommandResult {
-    // Acknowledgements are valid only for the current term.
+    // Acknowledgements are valid only while the node keeps its current role.
     call.conn.pin_role(call.role);
     // A transaction holds its slots, so it replies without blocking.
     if target.is_met(call.node) || call.locked.is_some() {
         target.write(call.node, call.reply);
         return Ok(());
     }
-    if target.replicas > 0 {
+    if target.min_replicas > 0 {
         call.node.replication.request_acks();
     }
     blocking::wait_for_acks(call.conn, target, until);

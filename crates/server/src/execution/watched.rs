@@ -7,7 +7,7 @@ use slotward_keyspace::{DbIndex, Watch};
 /// Estimated table overhead per key or channel name.
 pub(crate) const ENTRY_OVERHEAD_BYTES: u64 = 128;
 
-/// Watched keys, each once.
+/// A connection's set of watched keys.
 #[derive(Default)]
 pub(crate) struct WatchedKeys {
     watches: BTreeMap<(DbIndex, Box<[u8]>), Watch>,
@@ -29,10 +29,10 @@ impl WatchedKeys {
     }
 
     /// Watches a key. If it is already watched, the first watch stays in effect.
-    pub(crate) fn watch(&mut self, db: DbIndex, key: &[u8], begin: impl FnOnce() -> Watch) {
+    pub(crate) fn watch(&mut self, db: DbIndex, key: &[u8], create: impl FnOnce() -> Watch) {
         self.watches.entry((db, key.into())).or_insert_with(|| {
             self.bytes += key.len() as u64 + ENTRY_OVERHEAD_BYTES;
-            begin()
+            create()
         });
     }
 
@@ -45,7 +45,7 @@ impl WatchedKeys {
         self.watches.values()
     }
 
-    /// Ends all watches.
+    /// Unwatches all keys.
     pub(crate) fn clear(&mut self) {
         *self = WatchedKeys::default();
     }

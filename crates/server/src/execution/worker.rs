@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use crate::execution::pending_replies::PendingReplyCount;
 use crate::execution::prepare::PreparedCommand;
 use crate::execution::script::InterpreterPool;
-use crate::execution::write_batch::Staged;
+use crate::execution::write_batch::StagedWrites;
 use crate::execution::writing::RoundEnd;
 use crate::node::Node;
 use crate::platform::barrier::{BarrierGuard, Participant};
@@ -45,7 +45,7 @@ pub(crate) enum Job {
     Run(Task),
 }
 
-/// Makes a task, on the worker that is to run it.
+/// A task factory, called on the worker that will run the task.
 pub(crate) type Task = Box<dyn FnOnce(Rc<Worker>) -> Pin<Box<dyn Future<Output = ()>>> + Send>;
 
 /// The sending half of a worker's job queue.
@@ -55,7 +55,7 @@ pub(crate) type Inbox = mpsc::UnboundedSender<Job>;
 pub(crate) struct Worker {
     /// The node.
     pub(crate) node: Arc<Node>,
-    /// The worker's part in the worker barrier. Entered for the length of a batch, never across an await.
+    /// The worker's barrier handle. Entered for the duration of a batch, never across an await.
     pub(crate) participant: Participant,
     /// The worker's statistics.
     pub(crate) stats: Arc<WorkerStats>,
@@ -63,11 +63,11 @@ pub(crate) struct Worker {
     pub(crate) random: RefCell<Random>,
     /// The worker's index.
     pub(crate) index: u16,
-    /// The queue of push messages for its connections.
+    /// The queue of push messages for this worker's connections.
     pub(crate) push_queue: Arc<PushQueue>,
     /// Subscriptions of the worker's connections.
     pub(crate) subscribers: RefCell<LocalSubscribers>,
-    /// The last time it found no expired key in any slot.
+    /// The last time this worker found no expired key in any slot.
     pub(crate) nothing_due_at: Cell<UnixMillis>,
     /// The pool of eviction candidates.
     pub(crate) eviction_pool: RefCell<eviction::Pool>,
@@ -80,27 +80,27 @@ pub(crate) struct Worker {
     /// Connections whose replies are held back.
     pub(crate) reply_waiters: held_replies::ReplyWaiters,
     /// Writes of the current group that are not in the log yet.
-    pub(crate) staged: Staged,
+    pub(crate) staged_writes: StagedWrites,
     /// Number of connections yielding in mid-batch.
-    yielding: Cell<usize>,
+    yielding_count: Cell<usize>,
     /// Number of time slices started after a yield.
-    slices: Cell<u64>,
+    slice_count: Cell<u64>,
     /// Buffers for replies that wait to be written.
     reply_pool: RefCell<Vec<Vec<u8>>>,
-    // Boxed, so that lending moves a pointer.
+    // Boxed, so that taking and returning buffers only moves a pointer.
     #[allow(clippy::vec_box)]
-    pool: RefCell<Vec<Box<Scratch>>>,
+    scratch_pool: RefCell<Vec<Box<Scratch>>>,
 }
 
 /// The buffers that a connection needs only during a batch.
 pub(crate) struct Scratch {
     /// The read buffer.
-    pub(crate) read: Vec<u8>,
+    pub(crate) read_buffer: Vec<u8>,
     /// Argument spans of the current group.
     pub(crate) spans: Vec<Span>,
     /// The commands of the current group.
     pub(crate) group: Vec<PreparedCommand>,
-    /// The slots of its multi-key commands.
+    /// The slots of the group's multi-key commands.
     pub(crate) slots: Vec<Slot>,
     /// Argument indexes of keys.
     pub(crate) keys: Vec<usize>,
@@ -129,10 +129,10 @@ impl Worker {
     /// Takes a permit to yield in mid-batch. Returns `None` if too many connections already hold
     /// buffers that way.
     pub(crate) fn yield_permit(&self) -> Option<YieldPermit<'_>> {
-        let yielding = self.yielding.get();
-        (yielding < SCRATCH_POOL_MAX).then(|| {
-            self.yielding.set(yielding + 1);
-            YieldPermit(&self.yielding)
+        let yielding_count = self.yielding_count.get();
+        (yielding_count < SCRATCH_POOL_MAX).then(|| {
+            self.yielding_count.set(yielding_count + 1);
+            YieldPermit(&self.yielding_count)
         })
     }
 
@@ -141,16 +141,16 @@ impl Worker {
     pub(crate) async fn yield_slice(&self) {
         // Retry at most once, to avoid starvation.
         for _ in 0..2 {
-            let slices = self.slices.get();
+            let slice_count = self.slice_count.get();
             tokio::task::yield_now().await;
             // One round executes new commands; the next submits their replies to the ring.
             RoundEnd::default().await;
             RoundEnd::default().await;
-            if self.slices.get() == slices {
+            if self.slice_count.get() == slice_count {
                 break;
             }
         }
-        self.slices.update(|count| count + 1);
+        self.slice_count.update(|count| count + 1);
     }
 
     /// Creates the worker with this index, on its own thread.
@@ -165,13 +165,13 @@ impl Worker {
             subscribers: RefCell::default(),
             nothing_due_at: Cell::new(UnixMillis(i64::MIN)),
             eviction_pool: RefCell::default(),
-            pool: RefCell::default(),
+            scratch_pool: RefCell::default(),
             deferred_replies: Cell::default(),
             pending_replies: PendingReplyCount::default(),
-            yielding: Cell::default(),
-            slices: Cell::default(),
+            yielding_count: Cell::default(),
+            slice_count: Cell::default(),
             reply_waiters: held_replies::ReplyWaiters::new(number),
-            staged: Staged::default(),
+            staged_writes: StagedWrites::default(),
             reply_pool: RefCell::default(),
             interpreters: InterpreterPool::default(),
             node: node.clone(),
@@ -180,9 +180,9 @@ impl Worker {
 
     /// Takes a set of empty buffers from the pool.
     pub(crate) fn take_scratch(self: &Rc<Self>) -> PooledScratch {
-        let scratch = self.pool.borrow_mut().pop().unwrap_or_else(|| {
+        let scratch = self.scratch_pool.borrow_mut().pop().unwrap_or_else(|| {
             Box::new(Scratch {
-                read: Vec::with_capacity(READ_BYTES),
+                read_buffer: Vec::with_capacity(READ_BYTES),
                 spans: Vec::new(),
                 group: Vec::new(),
                 slots: Vec::new(),
@@ -203,23 +203,23 @@ impl Worker {
         }
     }
 
-    /// Locks a slot and enters the barrier together. Holding the slot outside would block a barrier
-    /// action that needs it.
+    /// Locks a slot and enters the barrier together. Holding the slot outside the barrier would
+    /// block a barrier action that needs the slot.
     pub(crate) async fn lock(&self, slot: Slot) -> (BarrierGuard<'_>, SlotGuard<'static>) {
         let keyspace = self.node.keyspace;
         {
-            let inside = self.participant.enter();
+            let barrier_guard = self.participant.enter();
             if let Some(guard) = keyspace.try_lock(slot) {
-                return (inside, guard);
+                return (barrier_guard, guard);
             }
         }
         self.stats.parked.add(1);
         let started_at = clock::boot_now();
         let mut wait = std::pin::pin!(keyspace.lock(slot));
         let guards = std::future::poll_fn(|context| {
-            let inside = self.participant.enter();
+            let barrier_guard = self.participant.enter();
             match wait.as_mut().poll(context) {
-                Poll::Ready(guard) => Poll::Ready((inside, guard)),
+                Poll::Ready(guard) => Poll::Ready((barrier_guard, guard)),
                 Poll::Pending => Poll::Pending,
             }
         })
@@ -256,12 +256,12 @@ impl DerefMut for PooledScratch {
 impl Drop for PooledScratch {
     fn drop(&mut self) {
         let mut scratch = self.scratch.take().expect("present until drop");
-        let mut pool = self.worker.pool.borrow_mut();
+        let mut pool = self.worker.scratch_pool.borrow_mut();
         // Do not pool a set whose read buffer was taken.
-        if pool.len() >= SCRATCH_POOL_MAX || scratch.read.capacity() < READ_BYTES {
+        if pool.len() >= SCRATCH_POOL_MAX || scratch.read_buffer.capacity() < READ_BYTES {
             return;
         }
-        scratch.read.clear();
+        scratch.read_buffer.clear();
         scratch.spans.clear();
         scratch.group.clear();
         scratch.slots.clear();

@@ -1,8 +1,9 @@
 //! Batches the log appends of small pipelined writes.
 //!
 //! An append costs more than copying a short command, so a worker stages the writes of a group.
-//! **Invariant:** it holds their slots and stays inside the barrier until they are appended. No
-//! client sees a change that the log lacks, and each client's writes are logged in order.
+//! **Invariant:** the worker holds the written slots and stays inside the barrier until the writes
+//! are appended. No client sees a change that the log lacks, and each client's writes are logged in
+//! order.
 
 use std::cell::RefCell;
 use std::ops::Range;
@@ -20,10 +21,10 @@ const COMMAND_BYTES_MAX: usize = 1 << 10;
 
 /// A worker's staged writes for the current group.
 #[derive(Debug, Default)]
-pub(crate) struct Staged(RefCell<Writes>);
+pub(crate) struct StagedWrites(RefCell<StagingState>);
 
 #[derive(Debug, Default)]
-struct Writes {
+struct StagingState {
     /// More commands of the group may follow.
     is_open: bool,
     /// The current command's input range. Empty once it is done, because commands of scripts and
@@ -34,17 +35,17 @@ struct Writes {
     /// The slot and input range of each staged command.
     commands: SmallVec<[(Slot, Range<usize>); PREFETCH_GROUP]>,
     /// The locked slots, except the current command's.
-    held: SmallVec<[(Slot, Locked<'static>); PREFETCH_GROUP]>,
+    locks: SmallVec<[(Slot, Locked<'static>); PREFETCH_GROUP]>,
 }
 
-impl Staged {
+impl StagedWrites {
     /// Enables staging if the group has more than one command.
     pub(crate) fn open(&self, commands: usize) {
         self.0.borrow_mut().is_open = commands > 1;
     }
 
-    /// Starts the command at `input_range`. Returns its slot's lock if staged writes hold it; give
-    /// it back with [`Staged::keep_lock`].
+    /// Starts the command at `input_range`. Returns the slot's lock if it is held for staged
+    /// writes; return the lock with [`StagedWrites::keep_lock`].
     #[inline]
     pub(crate) fn take_lock(
         &self,
@@ -53,9 +54,9 @@ impl Staged {
     ) -> Option<Locked<'static>> {
         let writes = &mut *self.0.borrow_mut();
         writes.input_range = input_range;
-        let index = writes.held.iter().position(|(held, _)| *held == slot)?;
+        let index = writes.locks.iter().position(|(held, _)| *held == slot)?;
         writes.slot_has_writes = true;
-        Some(writes.held.swap_remove(index).1)
+        Some(writes.locks.swap_remove(index).1)
     }
 
     /// Whether the current command's slot has staged writes.
@@ -70,7 +71,7 @@ impl Staged {
         let writes = &mut *self.0.borrow_mut();
         writes.input_range = (0, 0);
         if std::mem::take(&mut writes.slot_has_writes) {
-            writes.held.push((slot, locked));
+            writes.locks.push((slot, locked));
         }
     }
 
@@ -95,7 +96,7 @@ impl ExecutionContext<'_> {
     /// Stages the last command's write. Returns `false` if it must be appended immediately.
     #[inline]
     pub(crate) fn stage(&self, slot: Option<Slot>, argv: Args<'_>) -> bool {
-        let staged = &self.worker.staged;
+        let staged = &self.worker.staged_writes;
         // Release a contended slot immediately.
         slot.is_some_and(|slot| {
             staged.0.borrow().is_open
@@ -108,7 +109,7 @@ impl ExecutionContext<'_> {
     /// potentially slow command, and at the end of the group.
     #[inline]
     pub(crate) fn append_staged(&mut self) {
-        if !self.worker.staged.0.borrow().commands.is_empty() {
+        if !self.worker.staged_writes.0.borrow().commands.is_empty() {
             self.append_all_staged();
         }
     }
@@ -116,11 +117,11 @@ impl ExecutionContext<'_> {
     /// Appends the staged writes and disables staging.
     pub(crate) fn end_staging(&mut self) {
         self.append_staged();
-        self.worker.staged.0.borrow_mut().is_open = false;
+        self.worker.staged_writes.0.borrow_mut().is_open = false;
     }
 
     fn append_all_staged(&mut self) {
-        let writes = &mut *self.worker.staged.0.borrow_mut();
+        let writes = &mut *self.worker.staged_writes.0.borrow_mut();
         let replication = &self.node.replication;
         replication.append_timestamp(self.admission.now);
         let end = replication.append_each(self.conn.db, self.input, &writes.commands);
@@ -129,7 +130,7 @@ impl ExecutionContext<'_> {
             self.conn.depend_on_log(Some(end));
         }
         writes.commands.clear();
-        writes.held.clear();
+        writes.locks.clear();
         writes.slot_has_writes = false;
     }
 }

@@ -1,8 +1,8 @@
 //! Writing replies to a client.
 //!
 //! Small replies are deferred until the worker has executed all connections ready in this round.
-//! Waking a sleeping client costs more than a few commands, and back-to-back writes find it awake.
-//! With `io_uring` they take one system call.
+//! Waking a sleeping client process costs more than a few commands, and back-to-back writes need
+//! only one wakeup. With `io_uring`, the deferred writes share one system call.
 //!
 //! **Invariant:** replies leave in the order of the commands, and only while the role under which
 //! the commands were executed still holds.
@@ -19,7 +19,7 @@ use crate::execution::output_buffer;
 use crate::execution::worker::{PooledScratch, Worker};
 use crate::platform::stream::Stream;
 
-/// Replies beyond this are written before the next group is executed.
+/// Buffered replies are flushed before the next group once they exceed this size.
 pub(crate) const REPLY_FLUSH_BYTES: usize = 128 << 10;
 /// Larger replies are written immediately: a wakeup is cheap compared with copying them.
 const DEFERRED_BYTES_MAX: usize = 16 << 10;
@@ -29,7 +29,7 @@ const DEFERRED_BYTES_MAX: usize = 16 << 10;
 pub(crate) enum WriteTiming {
     /// Before any other connection runs, unless the replies wait for the disk or for replicas.
     Immediately,
-    /// Together with those of the other connections that are ready.
+    /// Batched with the replies of the other ready connections.
     RoundEnd,
 }
 
@@ -55,7 +55,7 @@ pub(crate) async fn finish_batch(
     worker.deferred_replies.update(|count| count + 1);
     // The ring defers to the end of the round by itself, but waking log readers should be deferred
     // too.
-    if !matches!(stream, Stream::Ring(_)) || worker.node.replication.wants_writes() {
+    if !matches!(stream, Stream::Ring(_)) || worker.node.replication.is_propagating() {
         RoundEnd::default().await;
     }
     let written = write(worker, stream, conn, &replies, WriteTiming::RoundEnd).await;
@@ -77,19 +77,19 @@ pub(crate) async fn write(
 ) -> Result<(), CloseReason> {
     let node = &worker.node;
     node.replication.wake();
-    let awaited = conn.awaited_offset(node);
+    let awaited_offset = conn.awaited_offset(node);
     if node.aof.holds_replies(node.replication.offset()) && !replies.is_empty() {
         // Boxed to keep the connection's future small.
         Box::pin(node.aof.wait_until_released(worker, conn.last_write)).await?;
     }
-    // Kept until the replies are with the kernel.
+    // Hold this guard until the replies are handed to the kernel.
     let pending = conn.pending_replies.take();
     let reply_role = pending.as_ref().map(|pending| pending.role);
     if replies.is_empty() {
         return Ok(());
     }
     let confirmed;
-    let replies = match awaited {
+    let replies = match awaited_offset {
         Some(reply_offset) => {
             confirmed =
                 Box::pin(in_sync::wait_confirmed(worker, reply_offset, reply_role, replies))

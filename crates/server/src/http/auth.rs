@@ -16,16 +16,16 @@ pub(super) fn authorize(node: &Node, request: &Request) -> Result<(), AccessDeni
             } else {
                 &credentials.user
             };
-            let login = HttpLogin { from: request.peer, user, password: &credentials.password };
+            let login = HttpLogin { peer_ip: request.peer, user, password: &credentials.password };
             let account = node.acl.log_in(&login, settings);
             account.ok_or(AccessDenied::Unauthenticated(
                 "wrong name or password, or the user is disabled",
             ))?
         }
         None => {
-            let certified =
+            let cert_account =
                 node.acl.account_for_certificate(settings, request.cert_name.as_deref());
-            let known = certified.or_else(|| node.acl.implicit_account());
+            let known = cert_account.or_else(|| node.acl.implicit_account());
             known.ok_or(AccessDenied::Unauthenticated(
                 "log in as a user with permission to run INFO",
             ))?

@@ -23,7 +23,7 @@ impl CheckResult {
     }
 
     /// Fails the check if a worker is stuck.
-    pub(super) fn unless_stuck(self, node: &Node) -> CheckResult {
+    pub(super) fn fail_if_stuck(self, node: &Node) -> CheckResult {
         if node.stalls.is_stuck() { CheckResult::fail("a worker is stuck") } else { self }
     }
 
@@ -36,16 +36,16 @@ impl CheckResult {
 #[derive(Debug, Clone)]
 pub(super) struct HealthState {
     /// Loading progress in percent, while loading.
-    loading: Option<f64>,
+    loading_percent: Option<f64>,
     /// Whether the node is managed by sentinels but in no shard.
     unassigned: bool,
     /// Whether the node is a master.
     master: bool,
-    /// Whether it holds a valid lease.
+    /// Whether the node holds a valid lease.
     has_lease: bool,
-    /// Whether its replication link is up.
+    /// Whether the replication link is up.
     link_up: bool,
-    /// An upper bound on its data's staleness; `None` before the first sync.
+    /// An upper bound on data staleness; `None` before the first sync.
     staleness: Option<Millis>,
 }
 
@@ -54,7 +54,10 @@ pub(super) fn sample(node: &Node) -> HealthState {
     let (role, map) = (node.role.load(), node.slot_map.load());
     let shard = map.me().and_then(|me| map.topology().shard_of(me));
     HealthState {
-        loading: node.loading.is_active().then(|| node.loading.current().fraction_done() * 100.0),
+        loading_percent: node
+            .loading
+            .is_active()
+            .then(|| node.loading.current().fraction_done() * 100.0),
         unassigned: role.is_managed() && shard.is_none(),
         master: role.is_master(),
         has_lease: node.role.holds_lease(role),
@@ -64,9 +67,9 @@ pub(super) fn sample(node: &Node) -> HealthState {
 }
 
 impl HealthState {
-    /// Whether clients may be sent here.
+    /// Checks whether the node is ready for clients.
     pub(super) fn ready(&self) -> CheckResult {
-        if let Some(percent) = self.loading {
+        if let Some(percent) = self.loading_percent {
             return CheckResult::fail(format!("loading data: {percent:.0} %"));
         }
         match self {
@@ -78,11 +81,11 @@ impl HealthState {
         }
     }
 
-    /// Whether writes may be sent here.
+    /// Checks whether the node accepts writes.
     pub(super) fn master(&self) -> CheckResult {
         match self {
             HealthState { master: false, .. } => CheckResult::fail("not a master"),
-            HealthState { loading: Some(_), .. } => {
+            HealthState { loading_percent: Some(_), .. } => {
                 CheckResult::fail("a master that is loading data")
             }
             HealthState { has_lease: false, .. } => CheckResult::fail("a master without a lease"),
@@ -90,7 +93,7 @@ impl HealthState {
         }
     }
 
-    /// Whether replica reads may be sent here. `lag` is the maximum staleness.
+    /// Checks whether the node can serve replica reads. `lag` is the maximum staleness.
     pub(super) fn replica(&self, lag: Option<&str>) -> CheckResult {
         let Some(limit_ms) = lag.map_or(Some(u64::MAX), parse_millis) else {
             let reason = "lag must be a duration: 500ms, 2s, 1m";
@@ -98,7 +101,7 @@ impl HealthState {
         };
         match self {
             HealthState { master: true, .. } => CheckResult::fail("not a replica"),
-            HealthState { loading: Some(_), .. } => {
+            HealthState { loading_percent: Some(_), .. } => {
                 CheckResult::fail("a replica that is loading data")
             }
             HealthState { link_up: false, .. } => {
@@ -113,7 +116,7 @@ impl HealthState {
 }
 
 fn parse_millis(text: &str) -> Option<u64> {
-    let digits = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
+    let digits = text.trim_end_matches(|ch: char| ch.is_ascii_alphabetic());
     let factor = match &text[digits.len()..] {
         "ms" => 1,
         "s" => 1000,
@@ -128,7 +131,7 @@ mod tests {
     use super::*;
 
     const MASTER: HealthState = HealthState {
-        loading: None,
+        loading_percent: None,
         unassigned: false,
         master: true,
         has_lease: true,
@@ -140,11 +143,11 @@ mod tests {
 
     #[test]
     fn check_results_for_each_state() {
-        let loading = Some(45.0);
+        let loading_percent = Some(45.0);
         for (reason, condition, want) in [
             ("a master", MASTER, [200, 200, 503]),
             ("that lost its lease", HealthState { has_lease: false, ..MASTER }, [200, 503, 503]),
-            ("that loads", HealthState { loading, ..MASTER }, [503, 503, 503]),
+            ("that loads", HealthState { loading_percent, ..MASTER }, [503, 503, 503]),
             ("a replica", REPLICA, [200, 503, 200]),
             ("whose master is gone", HealthState { link_up: false, ..REPLICA }, [200, 503, 503]),
             (
@@ -164,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_may_be_too_old() {
+    fn stale_replica_fails_lag_check() {
         for (lag, want) in [
             ("1s", 200),
             ("700ms", 200),

@@ -1,7 +1,7 @@
 //! The node's HTTP port: metrics, health checks and the console.
 //!
-//! A dedicated low-priority thread serves it. It never waits for a lock while holding one that
-//! workers need: the applier worker collects the `INFO` data (`metrics`).
+//! Served by a dedicated low-priority thread. To avoid priority inversion, the applier worker
+//! collects the `INFO` data on that thread's behalf (`metrics`).
 //!
 //! All paths are defined in [`routes`].
 
@@ -45,23 +45,24 @@ struct HttpThread {
 pub(crate) fn start(node: &Arc<Node>) -> anyhow::Result<()> {
     let console = console(node);
     let site = Arc::new(Http { node: Arc::clone(node), metrics: Metrics::default(), console });
-    let serving = Mutex::new(HttpThread::default());
-    node.http_port.set_opener(move |settings| open(&site, &mut serving.lock(), settings));
+    let state = Mutex::new(HttpThread::default());
+    node.http_port.set_bind_callback(move |settings| open(&site, &mut state.lock(), settings));
     node.http_port.open(&node.live.load().settings)
 }
 
-/// Creates the console, which connects to this node as a normal client and discovers the others
-/// through it.
+/// Creates the console, which connects to this node as a normal client and uses it as the seed for
+/// cluster discovery.
 fn console(node: &Node) -> Console {
     let live = node.live.load();
     let settings = &live.settings;
-    let bound = settings.bind.iter().filter_map(|name| name.parse::<IpAddr>().ok());
-    let host = bound.filter(|address| !address.is_unspecified()).map(|address| address.to_string());
+    let bind_ips = settings.bind.iter().filter_map(|name| name.parse::<IpAddr>().ok());
+    let host =
+        bind_ips.filter(|address| !address.is_unspecified()).map(|address| address.to_string());
     let host = host.into_iter().next().unwrap_or_else(|| "127.0.0.1".to_owned());
     let (port, security) = match settings.port {
         0 => {
-            let rules = Arc::clone(&node.security.tls);
-            (settings.tls_port, slotward_console::Security::Server(rules))
+            let tls = Arc::clone(&node.security.tls);
+            (settings.tls_port, slotward_console::Security::Server(tls))
         }
         port => (port, slotward_console::Security::Plaintext),
     };
@@ -76,22 +77,22 @@ fn console(node: &Node) -> Console {
     })
 }
 
-fn open(site: &Arc<Http>, serving: &mut HttpThread, settings: &Settings) -> anyhow::Result<()> {
+fn open(site: &Arc<Http>, state: &mut HttpThread, settings: &Settings) -> anyhow::Result<()> {
     // Close first: the new addresses may overlap the old ones.
-    tls::close(&std::mem::take(&mut serving.accept_loops));
+    tls::abort_accept_loops(&std::mem::take(&mut state.accept_loops));
     if settings.http_port == 0 {
         return Ok(());
     }
     let listeners = listen::open_port(settings, settings.http_port)?;
-    let thread = match &serving.thread {
+    let thread = match &state.thread {
         Some(thread) => thread,
-        None => serving.thread.insert(listen::start_thread(&site.node, "http")?),
+        None => state.thread.insert(listen::start_thread(&site.node, "http")?),
     };
-    let _inside = thread.enter();
+    let _guard = thread.enter();
     for listener in listeners {
         let listener = tokio::net::TcpListener::from_std(listener)?;
-        let accepting = thread.spawn(slotward_http::serve(Arc::clone(site), listener));
-        serving.accept_loops.push(accepting.abort_handle());
+        let accept_loop = thread.spawn(slotward_http::serve(Arc::clone(site), listener));
+        state.accept_loops.push(accept_loop.abort_handle());
     }
     tracing::info!(
         "metrics, health and the console are served over HTTP (port {})",

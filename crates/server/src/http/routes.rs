@@ -42,7 +42,7 @@ pub(super) const ROUTES: &[Route<Http>] = &[
 ];
 
 fn health_response<'a>(http: &Http, result: health::CheckResult) -> ResponseFuture<'a> {
-    let result = result.unless_stuck(&http.node);
+    let result = result.fail_if_stuck(&http.node);
     Box::pin(async move { Response::text(result.status, &result.reason) })
 }
 

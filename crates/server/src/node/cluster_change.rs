@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use slotward_failover::Rejected;
-use slotward_topology::{CommonKind, MoveId, SlotRanges};
+use slotward_topology::{MoveId, SharedStateKind, SlotRanges};
 use slotward_types::{NodeId, Slot};
 
 /// Timeout and interval for retrying a change after a version conflict.
@@ -13,7 +13,7 @@ const CONFLICT_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 /// A cluster change requested by a client.
 #[derive(Debug)]
 pub(crate) enum ClusterChange {
-    /// `MEET`. That node's embedded sentinel listens on the bus port.
+    /// `MEET`. The peer's embedded sentinel listens on the bus port.
     Meet {
         host: String,
         port: u16,
@@ -22,12 +22,13 @@ pub(crate) enum ClusterChange {
     AddSlots(Vec<Slot>),
     DelSlots(Vec<Slot>),
     FlushSlots,
-    /// `SETSLOT … NODE`: assigns the slots to this node. With no slots, just makes it a master.
-    GiveSlots {
+    /// `SETSLOT … NODE`: assigns the slots to node `to`. With no slots, only makes that node a
+    /// master.
+    AssignSlots {
         slots: Vec<Slot>,
         to: NodeId,
     },
-    /// Moves whole slots to this node's shard.
+    /// Moves whole slots to the shard of node `to`.
     MoveSlots {
         slots: SlotRanges,
         to: NodeId,
@@ -49,7 +50,7 @@ pub(crate) enum ClusterChange {
     SetConfigEpoch(u64),
     /// Replaces cluster-wide state if it is still at `version` (compare-and-swap).
     SetCommon {
-        kind: CommonKind,
+        kind: SharedStateKind,
         version: u64,
         payload: Vec<u8>,
     },
@@ -115,7 +116,7 @@ mod tests {
 
     #[test]
     fn only_conflicts_are_retried() {
-        let stale = Rejected::StaleCommon { kind: CommonKind::Users, version: 3 };
+        let stale = Rejected::StaleCommon { kind: SharedStateKind::Users, version: 3 };
         assert!(ClusterChangeError::from(stale).is_conflict);
         assert!(!ClusterChangeError::from(Rejected::StaleVersion(3)).is_conflict);
         assert!(!ClusterChangeError::from("ERR the users have version 3, it says").is_conflict);

@@ -22,7 +22,7 @@ pub(crate) struct LiveSettings {
     pub(crate) data: DataSettings,
     /// Settings for commands replayed from a master or the AOF. These were already accepted once,
     /// possibly under a higher limit.
-    pub(crate) replayed: DataSettings,
+    pub(crate) replay_data: DataSettings,
     /// Request size limits.
     pub(crate) limits: Limits,
     /// Thresholds for the command logs.
@@ -32,7 +32,7 @@ pub(crate) struct LiveSettings {
     /// Limit on the total memory of all clients.
     pub(crate) client_memory_max: Option<u64>,
     /// Whether replies wait for the in-sync set, unless the connection overrides this.
-    pub(crate) in_sync: bool,
+    pub(crate) waits_in_sync: bool,
     /// The output buffer limit of normal clients.
     pub(crate) output_limit: BufferLimit,
 }
@@ -42,7 +42,7 @@ impl LiveSettings {
     pub(crate) fn new(settings: Arc<Settings>) -> LiveSettings {
         let data = data_settings(&settings);
         LiveSettings {
-            replayed: DataSettings { string_bytes_max: data.stored_bytes_max(), ..data.clone() },
+            replay_data: DataSettings { string_bytes_max: data.stored_bytes_max(), ..data.clone() },
             data,
             limits: Limits {
                 bulk_bytes_max: to_usize(settings.proto_max_bulk_len),
@@ -51,7 +51,7 @@ impl LiveSettings {
             log_thresholds: LogThresholds::of(&settings),
             tracks_latency: settings.latency_tracking,
             client_memory_max: settings.maxmemory_clients.to_bytes(settings.maxmemory),
-            in_sync: settings.write_acks == "insync",
+            waits_in_sync: settings.write_acks == "insync",
             output_limit: settings.client_output_buffer_limit.normal,
             settings,
         }

@@ -5,14 +5,14 @@ use std::sync::atomic::Ordering;
 
 use slotward_auth::{Challenge, Credentials, Mode};
 use slotward_client::RespClient;
-use slotward_topology::Common;
+use slotward_topology::SharedState;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{Node, REPLY_TIMEOUT};
 use crate::platform::stream::Stream;
 
 impl Node {
-    /// Reads the keys that an earlier run has stored.
+    /// Loads the member authentication keys persisted by an earlier run.
     pub(crate) fn load_keys(&self) -> io::Result<()> {
         self.update_credentials();
         self.security
@@ -20,8 +20,8 @@ impl Node {
             .load(format!("slotward-keys-{}", self.live.load().settings.own_port()).into())
     }
 
-    /// Applies the keys from the sentinels' log.
-    pub(crate) fn adopt_keys(&self, keys: &Common) {
+    /// Applies the member authentication keys from the sentinels' Raft log.
+    pub(crate) fn adopt_keys(&self, keys: &SharedState) {
         self.security.keyring.adopt(&keys.payload);
         self.security.keys_version.store(keys.version, Ordering::Release);
     }
@@ -39,7 +39,7 @@ impl Node {
         self.security.keyring.configure(Credentials {
             passwords,
             is_restricted: has_secret || !self.acl.grants_everything(b""),
-            mode: Mode::named(settings.cluster_auth),
+            mode: Mode::from_name(settings.cluster_auth),
             protected_mode: settings.protected_mode
                 && self.acl.is_default_nopass()
                 && !settings.tls_cluster,

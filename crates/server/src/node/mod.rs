@@ -88,7 +88,7 @@ pub(crate) struct Node {
     /// The applied version of the cluster-wide settings; 0 if there are none.
     pub(crate) settings_version: AtomicU64,
     /// Time of the last backup reported to this node, in Unix seconds; 0 if none.
-    pub(crate) backed_up_at: AtomicU64,
+    pub(crate) last_backup_s: AtomicU64,
     /// The users.
     pub(crate) acl: Acl,
     /// The data.
@@ -132,7 +132,7 @@ pub(crate) struct Node {
     /// Scripts and functions.
     pub(crate) scripts: Scripts,
     /// The next slots for active expiry to scan.
-    pub(crate) expiry: ExpiryCursor,
+    pub(crate) expiry_cursor: ExpiryCursor,
     /// Expiry of keys that clients wrote to a replica.
     pub(crate) replica_expiry: ReplicaExpiry,
     /// Replication state: the log, the replicas and the master link.
@@ -239,7 +239,7 @@ impl Node {
     pub(crate) fn new(params: NodeParams) -> anyhow::Result<Arc<Node>> {
         let settings = params.config.settings().clone();
         let (managed, seed) = (params.sentinel_group.is_some(), params.seed);
-        // A released node keeps the users it got from its sentinels.
+        // A node released from sentinel control keeps the ACL users that the sentinels distributed.
         let is_released = control::has_release_marker(&settings);
         let (commands, keyspace) = (params.commands, new_keyspace(&settings, seed[3])?);
         let (clients, threads) = (Arc::<Clients>::default(), params.workers + 1);
@@ -264,7 +264,7 @@ impl Node {
             security: Security::new(&settings)?,
             stats: Stats::new(threads, commands.registry().len()),
             settings_version: AtomicU64::new(0),
-            backed_up_at: AtomicU64::new(0),
+            last_backup_s: AtomicU64::new(0),
             acl: Acl::new(commands.registry(), &settings, managed || is_released)?,
             commands,
             cached_sockets: CachedSockets::default(),
@@ -274,7 +274,7 @@ impl Node {
             clients,
             pubsub,
             scripts: Scripts::default(),
-            expiry: ExpiryCursor::default(),
+            expiry_cursor: ExpiryCursor::default(),
             replica_expiry: ReplicaExpiry::default(),
             replication: Replication::new(&settings, managed),
             control: OnceLock::new(),
@@ -320,8 +320,8 @@ impl Node {
 
     /// Registers the workers' inboxes.
     pub(crate) fn set_workers(&self, inboxes: Vec<Inbox>, applier: Inbox) {
-        assert!(self.workers.set(inboxes).is_ok(), "the workers start once");
-        assert!(self.applier.set(applier).is_ok(), "the workers start once");
+        assert!(self.workers.set(inboxes).is_ok(), "workers are already registered");
+        assert!(self.applier.set(applier).is_ok(), "the applier is already registered");
     }
 
     /// The number of workers.
@@ -349,13 +349,13 @@ impl Node {
     }
 
     /// Waits until every worker has finished its current round.
-    pub(crate) async fn workers_caught_up(&self) {
+    pub(crate) async fn wait_for_workers(&self) {
         self.on_each_worker(|_| async {}).await;
     }
 
     /// Waits until the replies to executed data commands are written, as far as the sockets accept
     /// them. Held replies get a short grace period. The caller must block new data commands.
-    pub(crate) async fn replies_written(&self) {
+    pub(crate) async fn flush_replies(&self) {
         self.on_each_worker(|worker| async move { worker.pending_replies.drained().await }).await;
     }
 
@@ -366,12 +366,12 @@ impl Node {
             self.spawn_on(worker, move |worker| async move {
                 task(worker).await;
                 // The receiver is dropped only at shutdown.
-                let _ended = sender.send(());
+                let _ignored = sender.send(());
             });
             receiver
         });
         for receiver in receivers.collect::<Vec<_>>() {
-            let _ended = receiver.await;
+            let _ignored = receiver.await;
         }
     }
 
@@ -396,8 +396,7 @@ impl Node {
 
     /// Returns the policy for expired keys: a master deletes them; a replica hides them until its
     /// master propagates the deletion. Nothing is deleted while writes are paused, or by a master
-    /// without a lease: its log must not advance, so that it can resume from where its successor
-    /// began.
+    /// without a lease: advancing its log would prevent a partial resync with the new master.
     #[inline]
     pub(crate) fn expiry_policy(&self) -> ExpiryPolicy {
         let role = self.role.load();
@@ -422,7 +421,9 @@ impl Node {
 
     /// Whether expired keys must be reported to replicas, subscribers or tracking clients.
     pub(crate) fn has_expiry_listeners(&self) -> bool {
-        self.replication.wants_writes() || self.pubsub.has_subscribers() || self.tracking.is_used()
+        self.replication.is_propagating()
+            || self.pubsub.has_subscribers()
+            || self.tracking.is_used()
     }
 
     /// Propagates expired keys to replicas and notifies subscribers. Call while the slots are still
@@ -433,7 +434,7 @@ impl Node {
             return self.count_expired(keys, &db.take_expired_fields());
         }
         let removed = self.take_expired(db);
-        if self.replication.wants_writes() {
+        if self.replication.is_propagating() {
             for removal in &removed {
                 let slot = slotward_types::slot_of(removal.key());
                 self.replication.append(Some(slot), &[(removal.db, removal.command.as_args())]);
@@ -448,9 +449,9 @@ impl Node {
         let removed = slotward_commands::take_expirations(db, live.data.lazy_free.expire);
         // Keys that expire during loading are counted separately.
         if !removed.is_empty() && !self.loading.is_active() {
-            self.stats.shared.on_removed(&removed);
+            self.stats.shared.on_expirations(&removed);
         }
-        removed.iter().for_each(|removal| self.pubsub.notify_removal(live.data.notify, removal));
+        removed.iter().for_each(|removal| self.pubsub.notify_expiration(live.data.notify, removal));
         self.tracking.flush();
         removed
     }
@@ -488,7 +489,7 @@ impl Node {
     pub(crate) async fn log_in(&self, stream: Stream) -> io::Result<RespClient<Stream>> {
         let settings = self.live.load().settings.clone();
         let mut client = RespClient::new(stream, REPLY_TIMEOUT);
-        let (user, password) = settings.member_login();
+        let (user, password) = settings.peer_credentials();
         match client.log_in(user, password).await? {
             Some(refusal) => Err(io::Error::other(refusal)),
             None => Ok(client),
@@ -536,8 +537,8 @@ impl Node {
         self.keyspace.memory_used().saturating_add_signed(overhead)
     }
 
-    /// Whether memory usage exceeds `limit`. Measures again before returning true, unless it did so
-    /// within `max_age_ms`, since measuring is slow.
+    /// Whether memory usage exceeds `limit`. An estimate above the limit is confirmed by a
+    /// measurement, at most once per `max_age_ms`, since measuring is slow.
     pub(crate) fn exceeds_memory(&self, limit: u64, max_age_ms: u64) -> bool {
         if self.memory_estimate() <= limit {
             return false;
@@ -552,14 +553,14 @@ impl Node {
 
     /// Log bytes retained beyond the backlog for lagging replicas. They do not count towards
     /// eviction, which would only grow the log.
-    pub(crate) fn replica_bytes(&self) -> u64 {
+    pub(crate) fn replica_lag_bytes(&self) -> u64 {
         self.replication.bytes_beyond_backlog(self.live.load().settings.repl_backlog_size)
     }
 
     /// Measures the memory in use outside the dataset.
     pub(crate) fn measure_memory(&self) {
         let used = memory::allocated().unwrap_or_else(memory::resident_bytes);
-        let data = self.keyspace.memory_used() + self.replica_bytes();
+        let data = self.keyspace.memory_used() + self.replica_lag_bytes();
         self.memory_overhead.store(used as i64 - data as i64, Ordering::Relaxed);
         self.update_memory_peak(used);
     }

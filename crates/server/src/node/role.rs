@@ -3,8 +3,8 @@
 //! Written by the control plane (or, in a standalone node, by `REPLICAOF`), read by the workers
 //! with every command. Decides nothing itself.
 //!
-//! **Invariant:** a reply leaves the node only if role and epoch are those under which its command
-//! was executed, and a master's lease still holds (rule 10 of the failover protocol).
+//! **Invariant:** a reply is sent only if the role and epoch have not changed since the command
+//! ran, and a master's lease is still valid (rule 10 in docs/internals/failover.md).
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -56,14 +56,14 @@ impl RoleView {
 
     /// Hands control of the role to the sentinels; the node serves nothing until they assign one.
     /// Call inside the worker barrier, so that earlier commands have completed.
-    pub(crate) fn manage(&self) {
+    pub(crate) fn enter_managed_mode(&self) {
         self.lease_until.store(0, Ordering::SeqCst);
         self.word.store(MANAGED_BIT, Ordering::SeqCst);
     }
 
     /// Ends sentinel control of the role: a master no longer needs a lease. Call inside the worker
     /// barrier, after earlier commands have been replied to.
-    pub(crate) fn release(&self, master: bool) {
+    pub(crate) fn leave_managed_mode(&self, master: bool) {
         self.word.store(if master { MASTER_BIT } else { 0 }, Ordering::SeqCst);
         self.lease_until.store(u64::MAX, Ordering::SeqCst);
     }
@@ -90,8 +90,8 @@ impl RoleView {
         self.word.store(role | (before.0 & MANAGED_BIT) | epoch.0, Ordering::SeqCst);
     }
 
-    /// Sets the lease's expiry time on the monotonic clock. It may move backwards: a master with no
-    /// possible successor holds an unlimited lease until it gets one.
+    /// Sets the lease's expiry time on the monotonic clock. The time may move backwards: a master
+    /// holds an unlimited lease only while no replica could be promoted.
     pub(crate) fn set_lease(&self, until: Millis) {
         self.lease_until.store(until.0, Ordering::SeqCst);
     }
@@ -113,7 +113,7 @@ impl RoleView {
 
     /// Time until the lease expires unless renewed. `None` if the node needs no lease or the lease
     /// is unlimited.
-    pub(crate) fn lease_left(&self) -> Option<Millis> {
+    pub(crate) fn lease_remaining(&self) -> Option<Millis> {
         let word = self.load();
         let until = self.lease_until.load(Ordering::SeqCst);
         let expires = word.is_managed() && word.is_master() && until != u64::MAX;
@@ -206,7 +206,7 @@ mod tests {
     fn newly_managed_master_needs_a_lease() {
         let view = RoleView::new(false);
         let alone = view.load();
-        view.manage();
+        view.enter_managed_mode();
         assert!(view.load().is_managed() && !view.load().is_master());
         view.set_role(true, Epoch(1));
         assert!(!view.holds_lease(view.load()));
@@ -219,11 +219,11 @@ mod tests {
         view.set_role(true, Epoch(3));
         view.set_lease(clock::boot_now() + Millis(60_000));
         let before = view.load();
-        view.release(true);
+        view.leave_managed_mode(true);
         assert!(view.load().is_master() && !view.load().is_managed());
         assert!(view.holds_lease(view.load()) && view.may_reply(view.load()));
         assert!(!view.may_reply(before), "that was answered before");
-        view.release(false);
+        view.leave_managed_mode(false);
         assert!(!view.load().is_master());
     }
 

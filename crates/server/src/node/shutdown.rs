@@ -19,7 +19,7 @@ enum Stage {
     /// An immediate shutdown is requested.
     Immediate,
     /// Workers stop.
-    Begun,
+    Stopping,
 }
 
 /// Options of a shutdown request.
@@ -71,7 +71,7 @@ impl Shutdown {
         self.3.lock().push(connection);
     }
 
-    /// Leaks these connections, so that only process exit closes them.
+    /// Leaks the requesting clients' connections, so that only process exit closes them.
     pub(crate) fn leak_connections(&self) {
         std::mem::forget(std::mem::take(&mut *self.3.lock()));
     }
@@ -87,7 +87,7 @@ impl Shutdown {
     }
 
     /// Milliseconds left to wait for replicas, if shutdown has reached that step.
-    pub(crate) fn milliseconds_left(&self) -> Option<u64> {
+    pub(crate) fn remaining_ms(&self) -> Option<u64> {
         self.catch_up().map(|catch_up| catch_up.deadline.since(clock::boot_now()).0)
     }
 
@@ -134,7 +134,7 @@ impl Shutdown {
 
     /// Begins the shutdown: workers stop.
     pub(crate) fn begin(&self) {
-        self.0.send_replace(Stage::Begun);
+        self.0.send_replace(Stage::Stopping);
     }
 
     /// Whether shutdown has been requested.
@@ -142,14 +142,14 @@ impl Shutdown {
         *self.0.borrow() >= Stage::Requested
     }
 
-    /// Whether shutdown has begun.
-    pub(crate) fn has_begun(&self) -> bool {
-        *self.0.borrow() == Stage::Begun
+    /// Whether the workers are stopping.
+    pub(crate) fn is_stopping(&self) -> bool {
+        *self.0.borrow() == Stage::Stopping
     }
 
-    /// Waits until shutdown begins.
-    pub(crate) async fn begun(&self) {
-        self.wait_for_stage(|stage| stage == Stage::Begun).await;
+    /// Waits until the workers start to stop.
+    pub(crate) async fn stopping(&self) {
+        self.wait_for_stage(|stage| stage == Stage::Stopping).await;
     }
 
     async fn wait_for_stage(&self, predicate: impl Fn(Stage) -> bool) {
@@ -175,6 +175,6 @@ mod tests {
         assert!(!shutdown.cancel(), "too late");
         shutdown.begin();
         shutdown.request(ShutdownOptions { now: true, ..ShutdownOptions::default() });
-        assert_eq!(*shutdown.0.borrow(), Stage::Begun);
+        assert_eq!(*shutdown.0.borrow(), Stage::Stopping);
     }
 }

@@ -32,9 +32,9 @@ const LOGGED_SKIPS_MAX: u64 = 10;
 /// The handling of already expired keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ExpiredKeyPolicy {
-    /// Keep them: the master deletes them.
+    /// Keep expired keys until the master deletes them.
     Keep,
-    /// Drop them, unless replicas may partially resync from the RDB's position.
+    /// Drop expired keys, unless replicas may partially resync from the RDB's position.
     Drop,
 }
 
@@ -46,9 +46,9 @@ pub(crate) struct LoadProgress {
     /// Keys loaded.
     pub(crate) keys: AtomicU64,
     /// Keys dropped because they had expired.
-    pub(crate) expired: AtomicU64,
+    pub(crate) expired_keys: AtomicU64,
     /// Empty collections skipped.
-    empty: AtomicU64,
+    empty_keys: AtomicU64,
     /// Module values and auxiliary data skipped.
     module_records: AtomicU64,
     stopped: AtomicBool,
@@ -70,7 +70,7 @@ impl LoadProgress {
 #[derive(Debug, Default)]
 pub(crate) struct RdbMetadata {
     /// The replication position.
-    pub(crate) stream: Option<ReplicationAux>,
+    pub(crate) repl_position: Option<ReplicationAux>,
     /// Auxiliary fields, by name.
     pub(crate) aux: BTreeMap<String, String>,
     /// Source code of function libraries.
@@ -151,11 +151,11 @@ pub(crate) fn load<R: Read>(
     }
     let mut metadata = RdbMetadata::default();
     std::thread::scope(|scope| {
-        let helpers: Vec<Helper> = (1..threads)
+        let helpers: Vec<HelperQueue> = (1..threads)
             .map(|_| {
-                let (sender, parts) = mpsc::sync_channel(HELPER_QUEUE_CAPACITY);
+                let (sender, chunks) = mpsc::sync_channel(HELPER_QUEUE_CAPACITY);
                 let loader = &loader;
-                scope.spawn(move || loader.run_helper(&parts));
+                scope.spawn(move || loader.run_helper(&chunks));
                 sender
             })
             .collect();
@@ -174,7 +174,7 @@ pub(crate) fn load<R: Read>(
 }
 
 /// The queue of a helper thread.
-type Helper = SyncSender<(DbIndex, RawEntries)>;
+type HelperQueue = SyncSender<(DbIndex, RawEntries)>;
 
 struct Loader<'l> {
     keyspace: &'l Keyspace,
@@ -196,7 +196,7 @@ impl<'l> Loader<'l> {
         &self,
         reader: &mut Reader<'_, R>,
         metadata: &mut RdbMetadata,
-        helpers: &[Helper],
+        helpers: &[HelperQueue],
     ) -> Result<(), LoadError> {
         let (mut db, mut last_helper, mut yielder) = (DbIndex(0), 0, Yielder::new());
         loop {
@@ -215,26 +215,26 @@ impl<'l> Loader<'l> {
                     }
                 }
                 RdbItem::Event(Event::Select(number)) => {
-                    let known = u16::try_from(number).ok();
-                    let known = known.filter(|number| *number < self.keyspace.databases());
-                    db = DbIndex(known.ok_or(LoadError::NoSuchDatabase(number))?);
+                    let index = u16::try_from(number).ok();
+                    let index = index.filter(|number| *number < self.keyspace.databases());
+                    db = DbIndex(index.ok_or(LoadError::NoSuchDatabase(number))?);
                 }
                 RdbItem::Event(Event::Entry(entry)) => self.insert(db, &mut vec![entry]),
                 RdbItem::Event(Event::End) => return Ok(()),
                 RdbItem::Event(Event::ModuleData(data)) => self.on_search(data, metadata)?,
-                RdbItem::Event(event) => self.on_other(event, metadata),
+                RdbItem::Event(event) => self.on_metadata_event(event, metadata),
             }
         }
     }
 
-    fn on_other(&self, event: Event, metadata: &mut RdbMetadata) {
+    fn on_metadata_event(&self, event: Event, metadata: &mut RdbMetadata) {
         match event {
             Event::Aux { name, value } if name == b"lua" => metadata.scripts.push(value),
             Event::Aux { name, value } => {
                 let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
                 metadata.aux.insert(text(&name), text(&value));
-                metadata.stream = stream_of(&metadata.aux);
-                if metadata.stream.is_some() {
+                metadata.repl_position = parse_repl_position(&metadata.aux);
+                if metadata.repl_position.is_some() {
                     // Replicas that hold these keys learn of their expiry only through the log.
                     self.drop_expired.store(false, Ordering::Relaxed);
                 }
@@ -268,8 +268,8 @@ impl<'l> Loader<'l> {
     }
 
     /// Loads chunks until the queue closes or any thread fails.
-    fn run_helper(&self, parts: &Receiver<(DbIndex, RawEntries)>) {
-        for (db, entries) in parts {
+    fn run_helper(&self, chunks: &Receiver<(DbIndex, RawEntries)>) {
+        for (db, entries) in chunks {
             if self.is_stopped() {
                 continue;
             }
@@ -311,7 +311,7 @@ impl<'l> Loader<'l> {
             let before = entries.len();
             entries.retain(|entry| entry.expires_at.is_none_or(|at| at >= self.now));
             let expired = (before - entries.len()) as u64;
-            self.progress.expired.fetch_add(expired, Ordering::Relaxed);
+            self.progress.expired_keys.fetch_add(expired, Ordering::Relaxed);
         }
         self.progress.keys.fetch_add(entries.len() as u64, Ordering::Relaxed);
         let delay = self.live.settings.key_load_delay;
@@ -357,25 +357,25 @@ impl<'l> Loader<'l> {
     }
 }
 
-/// Sends a chunk to a helper with queue capacity. Returns it if there is none.
+/// Sends a chunk to a helper thread. Returns the chunk if all queues are full.
 fn try_dispatch(
-    helpers: &[Helper],
+    helpers: &[HelperQueue],
     last_helper: &mut usize,
-    part: (DbIndex, RawEntries),
+    chunk: (DbIndex, RawEntries),
 ) -> Option<RawEntries> {
-    let mut part = part;
+    let mut chunk = chunk;
     for _ in helpers {
         *last_helper = (*last_helper + 1) % helpers.len();
-        match helpers[*last_helper].try_send(part) {
+        match helpers[*last_helper].try_send(chunk) {
             Ok(()) => return None,
-            Err(TrySendError::Full(back) | TrySendError::Disconnected(back)) => part = back,
+            Err(TrySendError::Full(unsent) | TrySendError::Disconnected(unsent)) => chunk = unsent,
         }
     }
-    Some(part.1)
+    Some(chunk.1)
 }
 
 /// Parses the replication position from the auxiliary fields, if complete.
-fn stream_of(aux: &BTreeMap<String, String>) -> Option<ReplicationAux> {
+fn parse_repl_position(aux: &BTreeMap<String, String>) -> Option<ReplicationAux> {
     let id: ReplId = aux.get("repl-id")?.parse().ok()?;
     let offset = ReplOffset(aux.get("repl-offset")?.parse().ok()?);
     let db = aux.get("repl-stream-db").and_then(|db| db.parse().ok());
@@ -385,7 +385,7 @@ fn stream_of(aux: &BTreeMap<String, String>) -> Option<ReplicationAux> {
 impl LoadProgress {
     #[cold]
     fn on_skipped(&self, key: &[u8], module: Option<&str>) {
-        let count = if module.is_some() { &self.module_records } else { &self.empty };
+        let count = if module.is_some() { &self.module_records } else { &self.empty_keys };
         if count.fetch_add(1, Ordering::Relaxed) >= LOGGED_SKIPS_MAX {
             return;
         }
@@ -399,9 +399,9 @@ impl LoadProgress {
     }
 
     fn log_skipped(&self) {
-        let empty = self.empty.load(Ordering::Relaxed);
-        if empty > 0 {
-            tracing::info!("empty keys skipped: {empty}");
+        let empty_keys = self.empty_keys.load(Ordering::Relaxed);
+        if empty_keys > 0 {
+            tracing::info!("empty keys skipped: {empty_keys}");
         }
         let module_records = self.module_records.load(Ordering::Relaxed);
         if module_records > 0 {

@@ -63,13 +63,13 @@ impl CurrentLoad {
     }
 
     /// Awaits one step of the load, logging progress periodically.
-    pub(crate) async fn with_progress_log<F: Future>(&self, part: F) -> F::Output {
-        let mut part = std::pin::pin!(part);
+    pub(crate) async fn with_progress_log<F: Future>(&self, step: F) -> F::Output {
+        let mut step = std::pin::pin!(step);
         let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
         ticks.tick().await;
         loop {
             tokio::select! {
-                outcome = &mut part => return outcome,
+                outcome = &mut step => return outcome,
                 _ = ticks.tick() => tracing::info!(
                     keys = self.progress.keys.load(Ordering::Relaxed),
                     "loading: {:.0} %, about {} s left", self.fraction_done() * 100.0, self.seconds_left()
@@ -101,20 +101,20 @@ impl Loading {
         current
     }
 
-    /// Clients are served from now on.
+    /// Marks the load as finished, so that clients are served.
     pub(crate) fn end(&self) {
         self.active.store(false, Ordering::Release);
     }
 }
 
-/// A file that was loaded.
+/// The result of loading an RDB file.
 pub(crate) struct LoadedRdb {
     /// The RDB's metadata.
     pub(crate) metadata: RdbMetadata,
     /// The file, positioned where reading stopped.
     pub(crate) file: Box<dyn FileSource>,
     /// Bytes already read past the end of the RDB.
-    pub(crate) rest: Vec<u8>,
+    pub(crate) trailing_bytes: Vec<u8>,
 }
 
 /// Loads the RDB at the start of a file, using all cores. `current` comes from [`Loading::begin`].
@@ -129,10 +129,10 @@ pub(crate) async fn load_rdb(
     let spawned = std::thread::Builder::new().name("load".into()).spawn(move || {
         let live = thread_node.live.load_full();
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
-        let into = (thread_node.keyspace, &*live);
-        let outcome = load::load(file, into, (expired_policy, threads), &thread_load.progress);
+        let target = (thread_node.keyspace, &*live);
+        let outcome = load::load(file, target, (expired_policy, threads), &thread_load.progress);
         // The receiver is gone if the process is shutting down.
-        let _sent = sender.send(outcome);
+        let _ignored = sender.send(outcome);
     });
     spawned.map_err(|_| LoadError::ThreadExited)?;
     let outcome = current.with_progress_log(receiver).await;
@@ -140,7 +140,7 @@ pub(crate) async fn load_rdb(
     install_functions(node, metadata.functions.clone(), metadata.scripts.clone()).await?;
     let search = node.search.apply_loaded(&metadata.search);
     search.map_err(|error| LoadError::Search(error.to_string()))?;
-    Ok(LoadedRdb { metadata, file, rest })
+    Ok(LoadedRdb { metadata, file, trailing_bytes: rest })
 }
 
 /// Replaces the function libraries with the loaded ones, and caches the loaded scripts.
@@ -156,7 +156,7 @@ async fn install_functions(
         let result =
             functions.map(|libraries| worker.node.scripts.install_loaded(Arc::new(libraries)));
         // The receiver is gone if the process is shutting down.
-        let _sent = sender.send(result);
+        let _ignored = sender.send(result);
     });
     receiver.await.map_err(|_| LoadError::ThreadExited)?
 }
@@ -181,10 +181,10 @@ fn remove_temp_files(node: &Node) {
         .and_then(|(folder, _)| snapshot::remove_temp_files(&folder, settings.port));
     let log = if settings.appendonly { aof::remove_temp_files(&settings) } else { Ok(()) };
     // The config and ACL files are also written through temporary files.
-    let others = [&node.config_file, &settings.aclfile];
-    let others = others.into_iter().filter(|file| !file.is_empty());
-    let others = others.map(|file| slotward_system::remove_temp_file(Path::new(file)));
-    for error in [snapshots, log].into_iter().chain(others).filter_map(Result::err) {
+    let config_files = [&node.config_file, &settings.aclfile];
+    let config_files = config_files.into_iter().filter(|file| !file.is_empty());
+    let config_files = config_files.map(|file| slotward_system::remove_temp_file(Path::new(file)));
+    for error in [snapshots, log].into_iter().chain(config_files).filter_map(Result::err) {
         tracing::warn!("cannot remove leftover temporary files: {error}");
     }
 }
@@ -192,7 +192,7 @@ fn remove_temp_files(node: &Node) {
 /// Loads the snapshot file, if there is one.
 ///
 /// # Errors
-/// When it cannot be read.
+/// If the file cannot be read.
 pub(crate) async fn load_snapshot(node: &Arc<Node>) -> anyhow::Result<()> {
     let settings = node.live.load().settings.clone();
     let fatal = |error: &dyn std::fmt::Display| {
@@ -216,22 +216,22 @@ pub(crate) async fn load_snapshot(node: &Arc<Node>) -> anyhow::Result<()> {
         anyhow::anyhow!("{}{advice}", fatal(&error))
     })?;
     if current.progress.has_skipped_modules() {
-        keep_original(Path::new(&settings.dir), &settings.dbfilename)?;
+        back_up_original(Path::new(&settings.dir), &settings.dbfilename)?;
     }
-    if let Some(stream) = loaded.metadata.stream {
+    if let Some(position) = loaded.metadata.repl_position {
         let is_master = expired_policy == ExpiredKeyPolicy::Drop;
-        node.replication.restore_position(stream, is_master);
-        node.replication.set_history(snapshot::history_of(&loaded.metadata.aux));
+        node.replication.restore_position(position, is_master);
+        node.replication.set_shard_epoch(snapshot::parse_epoch_aux(&loaded.metadata.aux));
         if is_master {
             // Replicas that partially resync still hold these keys, so propagate their expiry.
-            current.progress.expired.fetch_add(remove_expired(node), Ordering::Relaxed);
+            current.progress.expired_keys.fetch_add(remove_expired(node), Ordering::Relaxed);
         }
     }
     let seconds = (clock::unix_now().0 - current.started_at_ms) as f64 / 1000.0;
     tracing::info!(
         "Done loading RDB, keys loaded: {}, keys expired: {}.",
         current.progress.keys.load(Ordering::Relaxed),
-        current.progress.expired.load(Ordering::Relaxed)
+        current.progress.expired_keys.load(Ordering::Relaxed)
     );
     tracing::info!("DB loaded from disk: {seconds:.3} seconds");
     node.saves.mark_saved(node.stats.changes());
@@ -242,26 +242,27 @@ pub(crate) async fn load_snapshot(node: &Arc<Node>) -> anyhow::Result<()> {
 /// data.
 ///
 /// # Errors
-/// When that fails. The node must not start then.
-pub(crate) fn keep_original(folder: &Path, name: &str) -> anyhow::Result<()> {
+/// If the backup fails. The node must not start in that case.
+pub(crate) fn back_up_original(folder: &Path, name: &str) -> anyhow::Result<()> {
     let path = folder.join(name);
-    let keep = || {
+    let back_up = || {
         let mtime = fs::metadata(&path)?.modified()?.duration_since(UNIX_EPOCH);
-        // The same file gets the same name at each start.
-        let kept = format!("{name}.with-modules-{}", mtime.map_or(0, |since| since.as_secs()));
-        let backup_path = folder.join(&kept);
+        // Derive the name from the mtime, so that restarts reuse the same backup.
+        let backup_name =
+            format!("{name}.with-modules-{}", mtime.map_or(0, |since| since.as_secs()));
+        let backup_path = folder.join(&backup_name);
         if !backup_path.exists() && fs::hard_link(&path, &backup_path).is_err() {
-            // Not every file system has links.
+            // Fall back to copying on file systems without hard links.
             fs::copy(&path, &backup_path)?;
             fs::File::open(&backup_path)?.sync_all()?;
         }
         Folder::new(folder).sync_dir()?;
-        Ok::<String, io::Error>(kept)
+        Ok::<String, io::Error>(backup_name)
     };
-    let kept = keep().with_context(|| {
+    let backup_name = back_up().with_context(|| {
         format!("{name} holds data of modules, and cannot be kept under another name")
     })?;
-    tracing::warn!("{name} holds data of modules: it is kept as {kept}");
+    tracing::warn!("{name} holds data of modules: it is kept as {backup_name}");
     Ok(())
 }
 

@@ -25,59 +25,65 @@ use crate::services::rollback;
 pub(crate) struct RollbackWriter {
     file: BufWriter<Replacement>,
     db: Option<u16>,
-    count: u64,
-    moves: MoveFilter,
+    command_count: u64,
+    move_filter: MoveFilter,
 }
 
 /// Recognises writes made by slot moves. Replaying them would overwrite or delete keys on the
 /// slot's owner.
 struct MoveFilter {
     node: Arc<Node>,
-    /// The slots that the shard owned or imported when its epoch ended. Their owner has all writes to the others.
-    own: SlotRanges,
-    /// Slots that were migrating or have moved since. A deletion there may only mean that the key
-    /// moved.
-    leaving: SlotRanges,
+    /// The slots that the shard owned or imported when its epoch ended. For any other slot, the
+    /// current owner already has all writes.
+    owned_slots: SlotRanges,
+    /// Slots that were migrating or have moved since. A deletion in these slots may only mean that
+    /// the key moved.
+    outgoing_slots: SlotRanges,
 }
 
 impl MoveFilter {
     fn new(node: Arc<Node>) -> MoveFilter {
-        let (mut own, mut leaving) = (SlotRanges::full(), SlotRanges::new());
-        let history = node.replication.history().filter(|_| node.is_cluster());
+        let (mut owned_slots, mut outgoing_slots) = (SlotRanges::full(), SlotRanges::new());
+        let shard_epoch = node.replication.shard_epoch().filter(|_| node.is_cluster());
         let current = Arc::clone(node.slot_map.load().topology());
         let topology = node.rollbacks.topology.load_full().unwrap_or_else(|| Arc::clone(&current));
-        if let Some(shard) = history.and_then(|(id, _)| topology.shards.get(&id)) {
-            own.clone_from(&shard.slots);
+        if let Some(shard) = shard_epoch.and_then(|(id, _)| topology.shards.get(&id)) {
+            owned_slots.clone_from(&shard.slots);
             // The stored topology may be from just before a move began.
-            leaving.clone_from(&shard.slots);
-            current.shards.get(&shard.id).into_iter().for_each(|now| leaving.remove(&now.slots));
+            outgoing_slots.clone_from(&shard.slots);
+            current
+                .shards
+                .get(&shard.id)
+                .into_iter()
+                .for_each(|now| outgoing_slots.remove(&now.slots));
             for (slot, open) in
                 topology.moves.open_slots_of(shard.id).chain(current.moves.open_slots_of(shard.id))
             {
                 match open {
-                    OpenSlot::Importing(_) => own.insert(slot),
-                    OpenSlot::Migrating(_) => leaving.insert(slot),
+                    OpenSlot::Importing(_) => owned_slots.insert(slot),
+                    OpenSlot::Migrating(_) => outgoing_slots.insert(slot),
                 }
             }
             // The node may have crashed before it stored the commit.
-            for (id, begun) in &topology.moves.running {
+            for (id, slot_move) in &topology.moves.running {
                 match current.moves.arrived.get(id) {
-                    Some(arrival) if arrival.shard == shard.id => own.extend(&arrival.slots),
-                    Some(arrival) => own.remove(&arrival.slots),
-                    None if begun.source == shard.id => leaving.extend(&begun.slots),
+                    Some(commit) if commit.shard == shard.id => owned_slots.extend(&commit.slots),
+                    Some(commit) => owned_slots.remove(&commit.slots),
+                    None if slot_move.source == shard.id => outgoing_slots.extend(&slot_move.slots),
                     None => {}
                 }
             }
         }
-        MoveFilter { node, own, leaving }
+        MoveFilter { node, owned_slots, outgoing_slots }
     }
 
     fn matches(&self, unit: &Unit<'_>) -> bool {
         let commands: Vec<_> = unit.commands().map(|(db, args)| (DbIndex(db), args)).collect();
-        let only_removes =
+        let only_deletes =
             || commands.iter().all(|(_, args)| matches!(&args[0], b"DEL" | b"UNLINK"));
         slot_of_unit(&self.node, &commands).is_some_and(|slot| {
-            !self.own.contains(slot) || (self.leaving.contains(slot) && only_removes())
+            !self.owned_slots.contains(slot)
+                || (self.outgoing_slots.contains(slot) && only_deletes())
         })
     }
 }
@@ -89,7 +95,7 @@ impl RollbackWriter {
             return Ok(());
         }
         let (mut bytes, is_transaction) = (Vec::new(), unit.commands().count() > 1);
-        if self.moves.matches(unit) {
+        if self.move_filter.matches(unit) {
             bytes.extend_from_slice(SLOT_MOVE_MARK);
         }
         for (index, (db, args)) in unit.commands().enumerate() {
@@ -100,7 +106,7 @@ impl RollbackWriter {
                 encode_command(&mut bytes, [b"MULTI".as_slice()]);
             }
             encode_command(&mut bytes, args.iter());
-            self.count += 1;
+            self.command_count += 1;
         }
         if is_transaction {
             encode_command(&mut bytes, [b"EXEC".as_slice()]);
@@ -110,7 +116,7 @@ impl RollbackWriter {
 }
 
 /// Returns the directory and name for a new file, or `None` if rollback files are disabled or an
-/// earlier attempt wrote it.
+/// earlier attempt already wrote the file.
 fn prepare(node: &Node, reason: &str, label: &str) -> io::Result<Option<(Arc<dyn Disk>, String)>> {
     let settings = node.live.load().settings.clone();
     if !settings.rollback_files {
@@ -155,14 +161,22 @@ pub(crate) async fn save_commands(
     let (node, label) = (Arc::clone(node), format!("{label}.aof"));
     let write = move || {
         let Some((disk, name)) = prepare(&node, "tail", &label)? else { return Ok(true) };
-        let temporary = super::snapshot::temporary_name(node.live.load().settings.port);
-        let file = BufWriter::new(Replacement::begin(disk, &temporary)?);
-        let mut commands =
-            RollbackWriter { file, db: None, count: 0, moves: MoveFilter::new(Arc::clone(&node)) };
+        let temp_name = super::snapshot::temporary_name(node.live.load().settings.port);
+        let file = BufWriter::new(Replacement::begin(disk, &temp_name)?);
+        let mut commands = RollbackWriter {
+            file,
+            db: None,
+            command_count: 0,
+            move_filter: MoveFilter::new(Arc::clone(&node)),
+        };
         let is_complete = source(&node, &mut commands)?;
-        if is_complete && commands.count > 0 {
+        if is_complete && commands.command_count > 0 {
             commands.file.into_inner().map_err(io::IntoInnerError::into_error)?.commit(&name)?;
-            report(&node, &name, &format!("{} writes that the new master lacks", commands.count));
+            report(
+                &node,
+                &name,
+                &format!("{} writes that the new master lacks", commands.command_count),
+            );
         }
         anyhow::Ok(is_complete)
     };

@@ -46,15 +46,15 @@ pub(crate) struct SaveStatus {
     /// Unix time in seconds of the last successful save, or of startup if there was none.
     pub(crate) last_save_s: i64,
     /// Start time of the last attempt.
-    last_try_s: i64,
+    last_attempt_s: i64,
     /// Duration of the last save; negative if there was none.
     pub(crate) last_duration_s: i64,
     /// Number of successful saves.
     pub(crate) count: u64,
     /// The node's change count as of the saved snapshot.
     saved_changes: u64,
-    /// Bytes encoded ahead of the walk during the last save.
-    pub(crate) last_ahead_bytes: u64,
+    /// Bytes encoded by copy-on-write during the last save.
+    pub(crate) last_cow_bytes: u64,
     /// Free space in the data directory at the last measurement.
     pub(crate) disk_free_bytes: Option<u64>,
 }
@@ -82,11 +82,11 @@ impl Default for Saves {
         let state = SaveStatus {
             running: None,
             last_save_s: now_s(),
-            last_try_s: 0,
+            last_attempt_s: 0,
             last_duration_s: -1,
             count: 0,
             saved_changes: 0,
-            last_ahead_bytes: 0,
+            last_cow_bytes: 0,
             disk_free_bytes: None,
         };
         Saves {
@@ -127,7 +127,7 @@ impl Saves {
     }
 
     /// The number of unsaved changes, given the node's total change count.
-    pub(crate) fn unsaved(&self, changes: u64) -> u64 {
+    pub(crate) fn unsaved_changes(&self, changes: u64) -> u64 {
         changes.saturating_sub(self.state.lock().saved_changes)
     }
 
@@ -150,20 +150,20 @@ impl Saves {
             return Err(SaveRefused::Busy);
         }
         let progress = Arc::<Progress>::default();
-        state.last_try_s = now_s();
+        state.last_attempt_s = now_s();
         state.running =
-            Some(ActiveSave { started_at_s: state.last_try_s, progress: progress.clone() });
+            Some(ActiveSave { started_at_s: state.last_attempt_s, progress: progress.clone() });
         Ok(progress)
     }
 
     fn on_ended(&self, outcome: Result<u64, &SaveError>) {
         let mut state = self.state.lock();
-        let Some(begun) = state.running.take() else { return };
-        state.last_ahead_bytes = begun.progress.ahead_bytes.load(Ordering::Relaxed);
+        let Some(save) = state.running.take() else { return };
+        state.last_cow_bytes = save.progress.cow_bytes.load(Ordering::Relaxed);
         match outcome {
             Ok(changes) => {
                 state.last_save_s = now_s();
-                state.last_duration_s = state.last_save_s - begun.started_at_s;
+                state.last_duration_s = state.last_save_s - save.started_at_s;
                 state.count += 1;
                 state.saved_changes = changes;
                 self.failed.store(false, Ordering::Relaxed);
@@ -175,14 +175,14 @@ impl Saves {
 
     /// The save point that is due, given the node's total change count.
     fn due_save_point(&self, points: &[SavePoint], changes: u64) -> Option<SavePoint> {
-        let unsaved = self.unsaved(changes);
+        let unsaved_changes = self.unsaved_changes(changes);
         let state = self.state.lock();
         if state.running.is_some()
-            || (self.has_failed() && now_s() - state.last_try_s <= RETRY_DELAY_S)
+            || (self.has_failed() && now_s() - state.last_attempt_s <= RETRY_DELAY_S)
         {
             return None;
         }
-        due_save_point(points, unsaved, now_s() - state.last_save_s)
+        due_save_point(points, unsaved_changes, now_s() - state.last_save_s)
     }
 }
 
@@ -205,8 +205,8 @@ pub(crate) async fn begin(
     let (folder, name) = rdb_location(&settings).map_err(SaveError::Io)?;
     let progress = node.saves.reserve()?;
     let target = SaveTarget { disk: Arc::new(folder), name, is_aof_base: false, progress };
-    let begun = snapshot::begin_save(node, target, || node.stats.changes()).await;
-    let saving = begun.inspect_err(|error| {
+    let result = snapshot::begin_save(node, target, || node.stats.changes()).await;
+    let saving = result.inspect_err(|error| {
         tracing::error!("cannot begin to save the data set: {error}");
         node.saves.on_ended(Err(error));
     })?;
@@ -215,7 +215,7 @@ pub(crate) async fn begin(
     // Use a separate task, since the requesting client may disconnect.
     node.spawn_on_applier(move |_| async move {
         let outcome = finish(&task_node, saving).await;
-        let _sent = result_tx.send(outcome);
+        let _ignored = result_tx.send(outcome);
     });
     Ok(result_rx)
 }
@@ -258,7 +258,7 @@ async fn finish(node: &Node, saving: StartedSave<u64>) -> Result<(), String> {
 /// # Errors
 /// The error reply if the save failed.
 pub(crate) async fn save(node: &Arc<Node>) -> Result<(), String> {
-    let result_rx = begin_for_client(node).await.map_err(|refused| refused.to_string())?;
+    let result_rx = begin_for_client(node).await.map_err(|error| error.to_string())?;
     result_rx.await.unwrap_or_else(|_| Err(STOPPING.to_owned()))
 }
 
@@ -273,7 +273,7 @@ pub(crate) fn tick(node: &Arc<Node>) {
         let node = node.clone();
         node.clone().spawn_on_applier(move |_| async move {
             // On failure, the error was logged or another save is running.
-            let _later = begin(&node).await;
+            let _ignored = begin(&node).await;
         });
     }
 }
@@ -282,9 +282,9 @@ pub(crate) fn tick(node: &Arc<Node>) {
 pub(crate) async fn watch_disk(node: Arc<Node>) {
     loop {
         let dir = node.live.load().settings.dir.clone();
-        let measured = tokio::task::spawn_blocking(move || rustix::fs::statvfs(dir).ok()).await;
+        let stat = tokio::task::spawn_blocking(move || rustix::fs::statvfs(dir).ok()).await;
         // Some file systems report no size at all.
-        let disk = measured.ok().flatten().filter(|disk| disk.f_blocks > 0);
+        let disk = stat.ok().flatten().filter(|disk| disk.f_blocks > 0);
         node.saves.state.lock().disk_free_bytes =
             disk.map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize));
         tokio::time::sleep(DISK_INTERVAL).await;
@@ -298,12 +298,12 @@ pub(crate) fn on_flush_all(node: &Arc<Node>) {
     if node.live.load().settings.save.is_empty() {
         return;
     }
-    // The removal counts as a change after this.
+    // Add 1 for the flush itself, which is counted as a change after this call.
     node.saves.mark_saved(node.stats.changes() + 1);
     node.saves.saving_after_flush.store(true, Ordering::Release);
     let node = node.clone();
     node.clone().spawn_on_applier(move |_| async move {
-        if save_after_others(&node).await.is_err() {
+        if save_when_idle(&node).await.is_err() {
             // Retry at the next save point.
             node.saves.mark_saved(0);
         }
@@ -312,11 +312,11 @@ pub(crate) fn on_flush_all(node: &Arc<Node>) {
 }
 
 /// Like [`save`], but waits for a running save first.
-async fn save_after_others(node: &Arc<Node>) -> Result<(), String> {
+async fn save_when_idle(node: &Arc<Node>) -> Result<(), String> {
     let result_rx = loop {
         match begin(node).await {
             Err(SaveRefused::Busy) => tokio::time::sleep(CANCEL_POLL_INTERVAL).await,
-            begun => break begun.map_err(|refused| refused.to_string())?,
+            result => break result.map_err(|error| error.to_string())?,
         }
     };
     result_rx.await.unwrap_or_else(|_| Err(STOPPING.to_owned()))
@@ -331,10 +331,10 @@ pub(crate) async fn save_on_shutdown(node: &Arc<Node>, request: ShutdownOptions)
     }
     // Writes acknowledged from here on would be missing from the file.
     node.barrier.run(|| node.pause.hold(Paused::Everything, Millis(u64::MAX))).await;
-    node.replies_written().await;
+    node.flush_replies().await;
     tracing::info!("Saving the final RDB snapshot before exiting.");
     let had_failed = node.saves.has_failed();
-    match save_after_others(node).await {
+    match save_when_idle(node).await {
         Ok(()) => true,
         // The error has been logged.
         Err(_) if request.force => {
@@ -393,6 +393,6 @@ mod tests {
         saves.reserve().unwrap();
         saves.on_ended(Ok(7));
         assert!(!saves.refuses_writes(&settings));
-        assert_eq!(saves.unsaved(10), 3);
+        assert_eq!(saves.unsaved_changes(10), 3);
     }
 }

@@ -1,18 +1,18 @@
 //! The worker barrier: runs an action while no command is executing.
 //!
-//! Every thread that executes commands (a worker, a replica's applier, a snapshot walker) is a
-//! [`Participant`] and holds a [`BarrierGuard`] while it does; it is then "inside". An action that
-//! needs the whole keyspace raises a flag. Participants check it between commands and stay outside
-//! while it is up, and the action runs once all have left. If one stays inside for over a
-//! millisecond (a slow command), the flag is lowered and raised again later: the action waits, not
-//! the clients.
+//! Every thread that executes commands (a worker, a replica's applier, a snapshot thread) is a
+//! [`Participant`] and holds a [`BarrierGuard`] while executing. An action that needs the whole
+//! keyspace raises the barrier. Participants check for this between commands and release their
+//! guards until it is lowered; the action runs once all guards are released. If a guard is held for
+//! over a millisecond (a slow command), the barrier is lowered and raised again later, so the
+//! action waits instead of the clients.
 //!
-//! **Invariants:** while an action runs, no [`BarrierGuard`] exists; its effects are visible to
-//! every participant that enters afterwards. A slot is locked only from inside or under
-//! [`Barrier::multi_slot_lock`], so an action can lock any slot without deadlock.
+//! **Invariants:** while an action runs, no [`BarrierGuard`] is held; the action's effects are
+//! visible to every participant that enters afterwards. A slot is locked only under a guard or
+//! under [`Barrier::multi_slot_lock`], so an action can lock any slot without deadlock.
 //!
-//! A suspended script stays inside while its worker does other work. It has its own barrier flag,
-//! and actions are not attempted until it has left.
+//! A suspended script holds a [`LongBarrierGuard`] while its worker does other work. No action is
+//! attempted until that guard is dropped.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -23,11 +23,11 @@ use parking_lot::{Condvar, Mutex, RwLock};
 /// Maximum time an attempt waits for participants before it backs off.
 const ATTEMPT_WINDOW: Duration = Duration::from_millis(1);
 
-/// One flag per cache line: a participant writes its own with every batch.
+/// A participant's flag, padded to avoid false sharing: it is written for every batch.
 #[repr(align(128))]
 #[derive(Debug, Default)]
 struct BarrierFlag {
-    inside: AtomicBool,
+    active: AtomicBool,
 }
 
 /// The barrier of a node.
@@ -36,7 +36,7 @@ pub(crate) struct Barrier {
     raised: AtomicBool,
     flags: RwLock<Vec<Arc<BarrierFlag>>>,
     /// Held shared by operations that hold one slot while waiting for another, and exclusively by
-    /// an action, so that it finds no slot locked from outside the barrier.
+    /// an action, so that no slot is locked while the action runs.
     multi_slot_lock: Arc<tokio::sync::RwLock<()>>,
     /// Number of live [`LongBarrierGuard`]s.
     long_guards: AtomicUsize,
@@ -83,7 +83,7 @@ impl Barrier {
         Participant { barrier: self.clone(), flag }
     }
 
-    /// Runs `action` while no command is executing. The caller must not be inside.
+    /// Runs `action` while no command is executing. The caller must not hold a guard.
     pub(crate) async fn run<R>(&self, action: impl FnOnce() -> R) -> R {
         let mut action = Some(action);
         self.run_when(|| action.take().map(|action| action())).await
@@ -118,7 +118,7 @@ impl Barrier {
         }
     }
 
-    /// Whether an action is pending, so long-running participants should leave soon.
+    /// Whether an action is pending, so long-running participants should release their guards soon.
     #[inline]
     pub(crate) fn has_pending_action(&self) -> bool {
         self.pending_actions.load(Ordering::Relaxed) > 0
@@ -135,7 +135,7 @@ impl Barrier {
     }
 
     /// The multi-slot lock, held by a multi-slot operation for as long as it holds its slots. A
-    /// single-slot operation stays inside throughout and does not need it. Used only by
+    /// single-slot operation holds its barrier guard throughout instead. Used only by
     /// `execution::locking`.
     pub(crate) fn multi_slot_lock(&self) -> &Arc<tokio::sync::RwLock<()>> {
         &self.multi_slot_lock
@@ -176,7 +176,7 @@ impl Barrier {
 impl BarrierFlag {
     fn clears_before(&self, deadline: Instant) -> bool {
         let mut spins = 0u32;
-        while self.inside.load(Ordering::SeqCst) {
+        while self.active.load(Ordering::SeqCst) {
             spins += 1;
             if spins < 64 {
                 std::hint::spin_loop();
@@ -196,16 +196,16 @@ impl Participant {
     /// all).
     ///
     /// # Panics
-    /// When this participant is inside already.
+    /// If this participant already holds a guard.
     #[inline]
     pub(crate) fn enter(&self) -> BarrierGuard<'_> {
-        assert!(!self.flag.inside.load(Ordering::Relaxed), "a participant entered twice");
+        assert!(!self.flag.active.load(Ordering::Relaxed), "a participant entered twice");
         loop {
-            self.flag.inside.store(true, Ordering::SeqCst);
+            self.flag.active.store(true, Ordering::SeqCst);
             if !self.barrier.raised.load(Ordering::SeqCst) {
                 return BarrierGuard { participant: self };
             }
-            self.flag.inside.store(false, Ordering::SeqCst);
+            self.flag.active.store(false, Ordering::SeqCst);
             self.barrier.wait_until_lowered();
         }
     }
@@ -216,19 +216,19 @@ impl Participant {
 pub(crate) struct LongBarrierGuard(Participant);
 
 impl Barrier {
-    /// Takes a separate flag for a caller that is already inside, which may then drop its first
-    /// guard.
+    /// Returns a guard with a separate flag. The caller must hold a [`BarrierGuard`], and may drop
+    /// that afterwards.
     pub(crate) fn long_guard(self: &Arc<Self>) -> LongBarrierGuard {
         let participant = self.participant();
         self.long_guards.fetch_add(1, Ordering::Relaxed);
-        participant.flag.inside.store(true, Ordering::SeqCst);
+        participant.flag.active.store(true, Ordering::SeqCst);
         LongBarrierGuard(participant)
     }
 }
 
 impl Drop for LongBarrierGuard {
     fn drop(&mut self) {
-        self.0.flag.inside.store(false, Ordering::SeqCst);
+        self.0.flag.active.store(false, Ordering::SeqCst);
         self.0.barrier.long_guards.fetch_sub(1, Ordering::Relaxed);
     }
 }
@@ -240,7 +240,7 @@ impl Drop for Participant {
 }
 
 impl BarrierGuard<'_> {
-    /// Whether an action is waiting for participants to leave. Check between commands.
+    /// Whether an action is waiting for guards to be released. Check between commands.
     #[inline]
     pub(crate) fn should_yield(&self) -> bool {
         self.participant.barrier.raised.load(Ordering::Relaxed)
@@ -249,7 +249,7 @@ impl BarrierGuard<'_> {
     /// Lets the waiting action run. The caller holds no slot.
     #[cold]
     pub(crate) fn yield_to_action(&mut self) {
-        self.participant.flag.inside.store(false, Ordering::SeqCst);
+        self.participant.flag.active.store(false, Ordering::SeqCst);
         self.participant.barrier.wait_until_lowered();
         std::mem::forget(self.participant.enter());
     }
@@ -258,7 +258,7 @@ impl BarrierGuard<'_> {
 impl Drop for BarrierGuard<'_> {
     #[inline]
     fn drop(&mut self) {
-        self.participant.flag.inside.store(false, Ordering::Release);
+        self.participant.flag.active.store(false, Ordering::Release);
     }
 }
 
@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn a_departed_participant_does_not_block_actions() {
+    fn a_dropped_participant_does_not_block_actions() {
         let barrier = Arc::new(Barrier::default());
         let participant = barrier.participant();
         std::mem::forget(participant.enter());

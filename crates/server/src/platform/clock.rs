@@ -66,14 +66,14 @@ fn origin() -> &'static (Ticks, Instant) {
 }
 
 /// Starts calibrating the tick rate. Accuracy improves with elapsed time.
-pub(crate) fn start() {
+pub(crate) fn start_calibration() {
     origin();
 }
 
 /// The tick rate per microsecond.
 pub(crate) fn ticks_per_micro() -> f64 {
-    static MEASURED: OnceLock<f64> = OnceLock::new();
-    if let Some(rate) = MEASURED.get() {
+    static CACHED_RATE: OnceLock<f64> = OnceLock::new();
+    if let Some(rate) = CACHED_RATE.get() {
         return *rate;
     }
     let (ticks, instant) = origin();
@@ -85,7 +85,7 @@ pub(crate) fn ticks_per_micro() -> f64 {
     let rate = Ticks::now().since(*ticks) as f64 / (elapsed.as_nanos() as f64 / 1000.0);
     // Cache the rate once the interval is long enough to be accurate.
     if elapsed > Duration::from_millis(100) {
-        return *MEASURED.get_or_init(|| rate.max(1e-6));
+        return *CACHED_RATE.get_or_init(|| rate.max(1e-6));
     }
     rate.max(1e-6)
 }
@@ -106,7 +106,7 @@ pub(crate) struct CpuSeconds {
 
 /// CPU time used by the process.
 pub(crate) fn cpu_seconds() -> CpuSeconds {
-    // SAFETY: a zeroed rusage is a valid one, and the pointer is to a live one of this frame.
+    // SAFETY: an all-zero `rusage` is valid, and the pointer refers to a local variable.
     let usage = unsafe {
         let mut usage: libc::rusage = std::mem::zeroed();
         if libc::getrusage(libc::RUSAGE_SELF, &raw mut usage) != 0 {
@@ -122,12 +122,13 @@ pub(crate) fn cpu_seconds() -> CpuSeconds {
 /// such thread.
 pub(crate) fn thread_cpu_seconds(thread: i32) -> CpuSeconds {
     // SAFETY: `sysconf` takes no pointers and has no memory effects.
-    let per_second = unsafe { libc::sysconf(libc::_SC_CLK_TCK) }.max(1) as f64;
+    let ticks_per_second = unsafe { libc::sysconf(libc::_SC_CLK_TCK) }.max(1) as f64;
     let stat =
         std::fs::read_to_string(format!("/proc/self/task/{thread}/stat")).unwrap_or_default();
     // The name in parentheses may contain anything; user time is the twelfth field after it.
-    let words = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11);
-    let mut seconds = words.map(|ticks| ticks.parse::<u64>().unwrap_or(0) as f64 / per_second);
+    let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11);
+    let mut seconds =
+        fields.map(|ticks| ticks.parse::<u64>().unwrap_or(0) as f64 / ticks_per_second);
     let (user, system) = (seconds.next().unwrap_or(0.0), seconds.next().unwrap_or(0.0));
     CpuSeconds { user, system }
 }
@@ -138,7 +139,7 @@ mod tests {
 
     #[test]
     fn the_clocks_agree_on_elapsed_time() {
-        start();
+        start_calibration();
         assert!(unix_now().0 > 1_600_000_000_000, "later than 2020");
         let (before, after) = (boot_now(), boot_now());
         assert!(after >= before, "the monotonic clock does not go back");

@@ -15,13 +15,13 @@ fn raise_limit(settings: &Settings, workers: usize) -> u32 {
     let http_fds = if settings.http_port == 0 { 0 } else { slotward_http::CONNECTIONS_MAX as u64 };
     let reserved = RESERVED_FDS + http_fds + RESERVED_FDS_PER_WORKER * workers as u64;
     let fd_limit = slotward_system::raise_open_files(u64::from(clients) + reserved);
-    u32::try_from(clients_within(fd_limit, reserved))
+    u32::try_from(max_clients_for(fd_limit, reserved))
         .map_or(clients, |client_limit| client_limit.min(clients))
 }
 
 /// The reserve is generous, so clients get a quarter of the descriptors even under a very low
 /// limit. Excess connections are rejected individually.
-fn clients_within(fd_limit: u64, reserved: u64) -> u64 {
+fn max_clients_for(fd_limit: u64, reserved: u64) -> u64 {
     fd_limit.saturating_sub(reserved).max(fd_limit / 4).max(1)
 }
 
@@ -66,7 +66,7 @@ mod tests {
         for (fd_limit, reserved, want) in
             [(10_100, 100, 10_000), (200, 100, 100), (100, 100, 25), (2, 100, 1)]
         {
-            assert_eq!(clients_within(fd_limit, reserved), want, "{fd_limit}");
+            assert_eq!(max_clients_for(fd_limit, reserved), want, "{fd_limit}");
         }
     }
 }

@@ -78,8 +78,8 @@ pub(crate) fn system_bytes() -> u64 {
 /// The transparent huge page mode: `always`, `madvise` or `never`.
 pub(crate) fn huge_pages() -> String {
     let text = std::fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled");
-    let chosen = |text: &str| Some(text.split_once('[')?.1.split_once(']')?.0.to_owned());
-    text.ok().and_then(|text| chosen(&text)).unwrap_or_default()
+    let selected_mode = |text: &str| Some(text.split_once('[')?.1.split_once(']')?.0.to_owned());
+    text.ok().and_then(|text| selected_mode(&text)).unwrap_or_default()
 }
 
 /// `vm.overcommit_memory`: with 2, the system may refuse memory that is free.

@@ -76,7 +76,7 @@ impl AcceptedSocket {
         let result = match &mut self {
             AcceptedSocket::Tcp(stream, _) => stream.write(text),
             AcceptedSocket::Unix(stream, _) => stream.write(text),
-            // It would have to be encrypted.
+            // A plaintext message cannot be sent on a TLS connection.
             AcceptedSocket::Tls(..) => return,
         };
         if let Err(error) = result {

@@ -36,8 +36,8 @@ pub(crate) fn lower_priority() {
     increase_nice(10);
 }
 
-/// Lowers the priority further, for a thread that holds nothing clients wait for. Threads that
-/// might hold something run first.
+/// Lowers the priority further, for a thread that holds no lock that clients need. Threads that may
+/// hold such a lock run first.
 pub(crate) fn lowest_priority() {
     increase_nice(15);
 }
@@ -103,7 +103,7 @@ impl Yielder {
                 .clamp(self.run_time_min, BACKGROUND_SLICE);
     }
 
-    /// Yields after a step of a keyspace walk.
+    /// Yields after a step of a keyspace scan, or sleeps briefly if the step was contended.
     pub(crate) fn after_walk(&mut self, step: WalkStep) {
         /// Roughly the time a worker needs for one round of requests.
         const BACKOFF: Duration = Duration::from_micros(50);

@@ -22,8 +22,8 @@ impl Default for ReconnectBackoff {
 }
 
 impl ReconnectBackoff {
-    /// The delay after a link failure. `was_up` is whether it reached streaming; `elapsed` is the
-    /// attempt's duration.
+    /// The delay after a link failure. `was_up` is whether the link reached the streaming state;
+    /// `elapsed` is the attempt's duration.
     pub(super) fn after_disconnect(&mut self, was_up: bool, elapsed: Duration) -> Duration {
         if was_up || elapsed > DISCONNECT_DELAY.1 {
             self.after_disconnect = DISCONNECT_DELAY.0;

@@ -17,12 +17,12 @@ use crate::node::Node;
 use crate::platform::threads::{Yielder, lowest_priority};
 use crate::replication::follower::LinkError;
 
-/// Bytes per system call. Small, because the kernel may not preempt one.
+/// Bytes per system call. Small, because the kernel might not preempt a system call.
 const IO_BYTES: usize = 64 << 10;
 /// Interval between cancellation checks.
 const POLL_TIMEOUT: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
 
-/// A thread that writes to a socket. It exits soon after this is dropped.
+/// Handle to a thread that writes to a socket. The thread exits soon after the handle is dropped.
 pub(super) struct RdbSender {
     chunks: mpsc::Sender<Arc<Vec<u8>>>,
     outcome: oneshot::Receiver<io::Result<()>>,
@@ -33,13 +33,13 @@ impl RdbSender {
     /// `TimedOut` if the peer accepts nothing for `stall_timeout`.
     pub(super) fn start(socket: BorrowedFd<'_>, stall_timeout: Duration) -> io::Result<RdbSender> {
         let socket = socket.try_clone_to_owned()?;
-        let (chunks, received) = mpsc::channel(1);
+        let (chunks, chunk_rx) = mpsc::channel(1);
         let (mut result_tx, outcome) = oneshot::channel();
         std::thread::Builder::new().name("bulk".into()).spawn(move || {
             lowest_priority();
-            let written = write_all(&socket, received, &mut result_tx, stall_timeout);
+            let result = write_all(&socket, chunk_rx, &mut result_tx, stall_timeout);
             // The receiver is gone if the link has closed.
-            let _sent = result_tx.send(written);
+            let _sent = result_tx.send(result);
         })?;
         Ok(RdbSender { chunks, outcome })
     }
@@ -72,10 +72,10 @@ fn write_all(
     let mut yielder = Yielder::new();
     while let Some(chunk) = chunks.blocking_recv() {
         // A large chunk on a slow link can take long, so time out only on lack of progress.
-        let (mut left, mut progressed_at) = (&chunk[..], Instant::now());
-        while !left.is_empty() && !result_tx.is_closed() {
-            match send(socket, &left[..left.len().min(IO_BYTES)], SendFlags::NOSIGNAL) {
-                Ok(written) => (left, progressed_at) = (&left[written..], Instant::now()),
+        let (mut remaining, mut progressed_at) = (&chunk[..], Instant::now());
+        while !remaining.is_empty() && !result_tx.is_closed() {
+            match send(socket, &remaining[..remaining.len().min(IO_BYTES)], SendFlags::NOSIGNAL) {
+                Ok(written) => (remaining, progressed_at) = (&remaining[written..], Instant::now()),
                 Err(Errno::AGAIN) if progressed_at.elapsed() > stall_timeout => {
                     return Err(io::ErrorKind::TimedOut.into());
                 }
@@ -99,13 +99,13 @@ fn wait(socket: &OwnedFd, events: PollFlags) -> io::Result<()> {
 /// The bytes received after the RDB, or the error that ended the transfer.
 pub(super) type TransferResult = Result<Vec<u8>, LinkError>;
 
-/// Reads the RDB from the master's socket on the loader thread, as its only reader.
+/// Reads the RDB from the master's socket on the loader thread. Must be the socket's only reader.
 pub(super) struct RdbReceiver {
     node: Arc<Node>,
     socket: OwnedFd,
     payload: Payload,
     /// Received bytes not yet processed.
-    received: Vec<u8>,
+    input: Vec<u8>,
     /// Reports the transfer's result. `None` once it has completed or failed.
     result_tx: Option<oneshot::Sender<TransferResult>>,
 }
@@ -117,32 +117,32 @@ impl RdbReceiver {
         node: Arc<Node>,
         socket: BorrowedFd<'_>,
         payload: Payload,
-        received: Vec<u8>,
+        input: Vec<u8>,
     ) -> io::Result<(RdbReceiver, oneshot::Receiver<TransferResult>)> {
         let (result_tx, result_rx) = oneshot::channel();
         let socket = socket.try_clone_to_owned()?;
-        Ok((RdbReceiver { node, socket, payload, received, result_tx: Some(result_tx) }, result_rx))
+        Ok((RdbReceiver { node, socket, payload, input, result_tx: Some(result_tx) }, result_rx))
     }
 
     /// The next, possibly empty, chunk of the RDB; `None` at the end.
-    pub(super) fn next(&mut self) -> Option<Vec<u8>> {
+    pub(super) fn next_chunk(&mut self) -> Option<Vec<u8>> {
         let mut result_tx = self.result_tx.take()?;
         // The receiver is gone if the replication target changed.
-        if self.received.is_empty()
+        if self.input.is_empty()
             && let Err(error) = self.read(&mut result_tx)
         {
             let _sent = result_tx.send(Err(error));
             return None;
         }
         let mut chunk = Vec::new();
-        let progress = self.payload.feed(&self.received, &mut chunk);
+        let progress = self.payload.feed(&self.input, &mut chunk);
         self.node.replication.link.on_received(self.payload.received());
         match progress {
             PayloadProgress::Done { rest } => {
-                let _sent = result_tx.send(Ok(self.received.split_off(rest)));
+                let _sent = result_tx.send(Ok(self.input.split_off(rest)));
             }
-            PayloadProgress::More => {
-                self.received.clear();
+            PayloadProgress::Incomplete => {
+                self.input.clear();
                 self.result_tx = Some(result_tx);
             }
         }
@@ -152,12 +152,12 @@ impl RdbReceiver {
     /// Blocks until more data arrives.
     fn read(&mut self, result_tx: &mut oneshot::Sender<TransferResult>) -> Result<(), LinkError> {
         let started_at = Instant::now();
-        self.received.resize(IO_BYTES, 0);
+        self.input.resize(IO_BYTES, 0);
         while !result_tx.is_closed() {
-            match recv(&self.socket, &mut *self.received, RecvFlags::empty()) {
+            match recv(&self.socket, &mut *self.input, RecvFlags::empty()) {
                 Ok((0, _)) => return Err(LinkError::Closed),
                 Ok((read, _)) => {
-                    self.received.truncate(read);
+                    self.input.truncate(read);
                     let counter = &self.node.stats.shared.replication_in;
                     counter.fetch_add(read as u64, Ordering::Relaxed);
                     return Ok(());
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn all_chunks_arrive_in_their_order() {
+    async fn chunks_arrive_in_order() {
         let (ours, mut theirs) = pair();
         let reading = std::thread::spawn(move || {
             let mut all = Vec::new();
@@ -216,7 +216,7 @@ mod tests {
         outbound.send(Arc::new(vec![1; 100 * IO_BYTES])).await.unwrap();
         drop((outbound, ours));
         let mut all = Vec::new();
-        // It ends only when the thread has closed its side, too.
+        // The read reaches EOF only once the thread has closed its descriptor too.
         theirs.read_to_end(&mut all).unwrap();
         assert!(all.len() < 100 * IO_BYTES);
     }

@@ -19,11 +19,11 @@ use crate::replication::link::ReplicationTarget;
 use crate::replication::session::{self, SyncRequest};
 
 const REPLICAOF_FLAGS: Flags = Flags::ADMIN
-    .and(Flags::STALE)
-    .and(Flags::NOSCRIPT)
-    .and(Flags::NO_ASYNC_LOADING)
-    .and(Flags::AUDITED);
-const SYNC_FLAGS: Flags = Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::NO_MULTI);
+    .union(Flags::STALE)
+    .union(Flags::NOSCRIPT)
+    .union(Flags::NO_ASYNC_LOADING)
+    .union(Flags::AUDITED);
+const SYNC_FLAGS: Flags = Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::NO_MULTI);
 
 /// The replication commands.
 pub(crate) const COMMANDS: &[NodeCommand] = &[
@@ -61,7 +61,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
         Command {
             name: "role",
             arity: Arity::Exactly(1),
-            flags: Flags::NOSCRIPT.and(Flags::ANYTIME).and(Flags::FAST),
+            flags: Flags::NOSCRIPT.union(Flags::ANYTIME).union(Flags::FAST),
             categories: &["admin", "dangerous"],
             group: Group::Server,
             since: "2.8.12",
@@ -109,10 +109,10 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             name: "replconf",
             arity: Arity::AtLeast(1),
             flags: Flags::ADMIN
-                .and(Flags::NOSCRIPT)
-                .and(Flags::ANYTIME)
-                .and(Flags::ALLOW_BUSY)
-                .and(Flags::REPLICA_LINK),
+                .union(Flags::NOSCRIPT)
+                .union(Flags::ANYTIME)
+                .union(Flags::ALLOW_BUSY)
+                .union(Flags::REPLICA_LINK),
             group: Group::Server,
             since: "3.0.0",
             summary: "Sends a replica's options and acknowledgements to its master. Internal.",
@@ -125,7 +125,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
         Command {
             name: "psync",
             arity: Arity::AtLeast(3),
-            flags: SYNC_FLAGS.and(Flags::NO_ASYNC_LOADING),
+            flags: SYNC_FLAGS.union(Flags::NO_ASYNC_LOADING),
             group: Group::Server,
             args: &[
                 Arg::string("replicationid"),
@@ -143,7 +143,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
         Command {
             name: "sync",
             arity: Arity::Exactly(1),
-            flags: SYNC_FLAGS.and(Flags::NO_ASYNC_LOADING),
+            flags: SYNC_FLAGS.union(Flags::NO_ASYNC_LOADING),
             group: Group::Server,
             since: "1.0.0",
             summary: "Starts a replication link with a full sync. Internal.",
@@ -174,9 +174,9 @@ fn replicaof<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             )
         };
         if call.locked.is_some() {
-            // Defer it: stopping the old link may need the transaction's locks.
-            let follows = matches!(target, ReplicaOf::Master(..));
-            call.node.replication.announce_replica(follows);
+            // Defer the role change: stopping the old link may need the transaction's locks.
+            let is_replica = matches!(target, ReplicaOf::Master(..));
+            call.node.replication.announce_replica(is_replica);
             call.conn.deferred_replicaof = Some(target);
             call.reply.ok();
             return Ok(());
@@ -208,8 +208,8 @@ impl Replication {
 pub(crate) async fn replicate_from(node: &Node, host: String, port: u16) -> bool {
     let target = ReplicationTarget { host, port, members: None };
     let replication = &node.replication;
-    let _switching = replication.role_change_lock.lock().await;
-    if replication.link.current().is_some_and(|current| *current == target) {
+    let _guard = replication.role_change_lock.lock().await;
+    if replication.link.target().is_some_and(|current| *current == target) {
         return false;
     }
     record_master(node, &format!("{} {}", target.host, target.port));
@@ -219,9 +219,9 @@ pub(crate) async fn replicate_from(node: &Node, host: String, port: u16) -> bool
     true
 }
 
-/// Promotes an unmanaged node to master, unless it is one.
+/// Promotes an unmanaged node to master. Does nothing on a master.
 pub(super) async fn become_master(node: &Node) {
-    let _switching = node.replication.role_change_lock.lock().await;
+    let _guard = node.replication.role_change_lock.lock().await;
     if node.replication.is_following() {
         record_master(node, "");
         node.replication.end_following(node).await;

@@ -14,9 +14,9 @@ use crate::persistence::rollback::{self, RollbackWriter};
 const TAIL_BYTES_MAX: u64 = 256 << 20;
 const SELECT: &[u8] = b"*2\r\n$6\r\nSELECT\r\n";
 
-/// How this node's data relate to its master's.
+/// The extent to which the local data diverges from the master's.
 enum Divergence {
-    /// The data is a prefix of the shard's history.
+    /// The local log is a prefix of the shard's log.
     None,
     /// The data diverges after this offset.
     Tail(ReplOffset),
@@ -24,23 +24,23 @@ enum Divergence {
     Whole,
 }
 
-/// Writes the data that the master lacks to a rollback file. `master` is the position of its
-/// snapshot.
+/// Writes the data that the master lacks to a rollback file. `master` is the position of the
+/// master's snapshot.
 pub(super) async fn save(node: &Arc<Node>, master: Resume) -> anyhow::Result<()> {
     let local = node.replication.log.resume_position();
     let label = format!("{:.8}-{}", local.id.to_string(), local.next);
     match divergence(node, local, master) {
         Divergence::None => return Ok(()),
         Divergence::Tail(from) => {
-            let in_memory =
-                move |node: &Node, out: &mut RollbackWriter| from_backlog(node, from, out);
-            if rollback::save_commands(node, &label, in_memory).await? {
+            let read_backlog =
+                move |node: &Node, out: &mut RollbackWriter| copy_backlog(node, from, out);
+            if rollback::save_commands(node, &label, read_backlog).await? {
                 return Ok(());
             }
-            let on_disk = move |node: &Node, out: &mut RollbackWriter| {
+            let read_aof = move |node: &Node, out: &mut RollbackWriter| {
                 aof::read_tail(node, from, local.next, |unit| out.add(unit))
             };
-            if aof::flush(node).await && rollback::save_commands(node, &label, on_disk).await? {
+            if aof::flush(node).await && rollback::save_commands(node, &label, read_aof).await? {
                 return Ok(());
             }
         }
@@ -55,13 +55,13 @@ fn divergence(node: &Node, local: Resume, master: Resume) -> Divergence {
         return Divergence::None;
     }
     let map = node.slot_map.load();
-    let history = node.replication.history().filter(|(_, epoch)| *epoch > Epoch(0));
-    let Some((id, epoch)) = history else { return Divergence::Whole };
+    let shard_epoch = node.replication.shard_epoch().filter(|(_, epoch)| *epoch > Epoch(0));
+    let Some((id, epoch)) = shard_epoch else { return Divergence::Whole };
     let Some(shard) = map.topology().shards.get(&id) else { return Divergence::Whole };
     let is_member = map.me().is_some_and(|me| shard.members.contains(&me));
-    let has_new_master = shard.last_takeover().is_some_and(|takeover| takeover.epoch > epoch);
-    // Under the same master the history would have the same ID. Offset 0 means that the files
-    // recorded no position.
+    let has_new_master = shard.last_promotion().is_some_and(|takeover| takeover.epoch > epoch);
+    // Under the same master, the replication ID would be unchanged. Offset 0 means that the
+    // persistence files recorded no position.
     if (is_member && !has_new_master) || local.next == ReplOffset(0) {
         return Divergence::Whole;
     }
@@ -73,8 +73,9 @@ fn divergence(node: &Node, local: Resume, master: Resume) -> Divergence {
     }
 }
 
-/// Copies the commands from `from` on. False if the backlog does not have them, or their database is not known.
-fn from_backlog(node: &Node, from: ReplOffset, out: &mut RollbackWriter) -> anyhow::Result<bool> {
+/// Copies the commands starting at `from`. Returns `false` if they are not in the backlog, or their
+/// database is unknown.
+fn copy_backlog(node: &Node, from: ReplOffset, out: &mut RollbackWriter) -> anyhow::Result<bool> {
     let log = &node.replication.log;
     let (local, mut bytes) = (log.resume_position(), Vec::new());
     let reader = log

@@ -23,7 +23,7 @@ const HANDOVER_PERMILLE: u64 = 200;
 enum DrainScope {
     /// Every streaming replica.
     All,
-    /// One that the sentinels could promote; the others get the rest from it.
+    /// One promotable replica. The other replicas catch up from it after the failover.
     Successor,
 }
 
@@ -61,7 +61,7 @@ async fn wait(node: &Node, deadline: Millis, scope: DrainScope) {
             node.pause.hold(Paused::Writes, Millis(u64::MAX));
             let end = replication.offset();
             node.shutdown.set_catch_up(Some(ReplicaCatchUp { target_offset: end, deadline }));
-            // Without a lease nothing is appended: a successor may have begun where the log ends.
+            // Do not append without a lease: a new master may already be writing from this offset.
             if node.role.holds_lease(node.role.load()) {
                 replication.request_acks();
             }
@@ -73,12 +73,12 @@ async fn wait(node: &Node, deadline: Millis, scope: DrainScope) {
     }
     tracing::info!("Waiting for replicas before shutting down.");
     loop {
-        let mut acked = std::pin::pin!(replication.replicas.acked().notified());
+        let mut acked = std::pin::pin!(replication.replicas.ack_notify().notified());
         acked.as_mut().enable();
         if is_caught_up(node, end, scope) || clock::boot_now() >= deadline {
             return;
         }
-        let _either = tokio::time::timeout(TICK, acked).await;
+        let _result = tokio::time::timeout(TICK, acked).await;
     }
 }
 
@@ -88,7 +88,7 @@ fn awaited_replicas(node: &Node) -> Vec<std::sync::Arc<Replica>> {
         return Vec::new();
     }
     let mut replicas = node.replication.replicas.all();
-    replicas.retain(|replica| replica.follows);
+    replicas.retain(|replica| replica.is_follower);
     replicas
 }
 
@@ -116,8 +116,10 @@ fn is_caught_up(node: &Node, end: ReplOffset, scope: DrainScope) -> bool {
 pub(crate) fn report_lag(node: &Node) {
     let replicas = awaited_replicas(node);
     // Later log entries are not client writes.
-    let end =
-        node.shutdown.catch_up().map_or(node.replication.offset(), |awaited| awaited.target_offset);
+    let end = node
+        .shutdown
+        .catch_up()
+        .map_or(node.replication.offset(), |catch_up| catch_up.target_offset);
     let mut in_sync = 0;
     for replica in &replicas {
         let behind = end.0.saturating_sub(replica.acked().0);

@@ -83,7 +83,7 @@ impl LinkError {
 }
 
 /// Follows the current replication target, for the node's lifetime.
-pub(crate) async fn manage(worker: Rc<Worker>) {
+pub(crate) async fn run_link(worker: Rc<Worker>) {
     let node = worker.node.clone();
     let link = &node.replication.link;
     let mut targets = link.targets.subscribe();
@@ -134,7 +134,7 @@ impl Follower {
             let started_at = Instant::now();
             let error = self.attempt(targets).await;
             let phase = self.link().phase();
-            let (was_up, up_for) = (phase == LinkPhase::Up, self.link().uptime());
+            let (was_up, uptime) = (phase == LinkPhase::Up, self.link().uptime());
             self.link().set_phase(LinkPhase::Connect);
             if matches!(error, LinkError::Replaced) {
                 return;
@@ -143,7 +143,7 @@ impl Follower {
             self.node.replication.emit_event(NodeEvent::LinkDown { closed });
             *self.link().error.lock() = Some(error.to_string());
             let delay = match error.is_refusal() {
-                true => backoff.after_refusal(up_for),
+                true => backoff.after_refusal(uptime),
                 false => backoff.after_disconnect(was_up, started_at.elapsed()),
             };
             match (phase, &error) {
@@ -195,9 +195,9 @@ impl Follower {
         let mut wire = self.connect().await?;
         self.link().set_phase(LinkPhase::Handshake);
         self.link().on_attempt();
-        let granted = self.handshake(&mut wire).await?;
+        let grant = self.handshake(&mut wire).await?;
         let framed = self.target.members.is_some();
-        let parser = match granted {
+        let parser = match grant {
             SyncGrant::Continue { id } => self.partial_resync(id),
             SyncGrant::Full { id, offset, framing } => {
                 self.full_sync(&mut wire, id, offset, framing).await?
@@ -242,22 +242,22 @@ impl Follower {
         let settings = self.node.live.load().settings.clone();
         let non_empty = |bytes: &[u8]| (!bytes.is_empty()).then(|| bytes.to_vec());
         let (user, password) = match self.target.members {
-            Some(_) => settings.member_login(),
+            Some(_) => settings.peer_credentials(),
             None => (&settings.masteruser[..], &settings.masterauth[..]),
         };
-        let announced = settings.replica_announce_port;
+        let announce_port = settings.replica_announce_port;
         let handover = &self.node.replication.handover;
         let params = HandshakeParams {
             user: non_empty(user),
             password: non_empty(password),
-            listening_port: match announced {
+            listening_port: match announce_port {
                 0 if settings.tls_replication && settings.tls_port != 0 => settings.tls_port,
                 0 => settings.own_port(),
-                announced => announced,
+                announce_port => announce_port,
             },
             announced_ip: (!settings.replica_announce_ip.is_empty())
                 .then(|| settings.replica_announce_ip.clone()),
-            member: self.target.members,
+            identities: self.target.members,
             resume: {
                 let log = &self.node.replication.log;
                 let can_resume =
@@ -265,7 +265,7 @@ impl Follower {
                 can_resume.then(|| log.resume_position())
             },
             requests_failover: handover.is_promoting(),
-            is_copy: false,
+            is_copy_only: false,
         };
         let mut out = Vec::new();
         let mut handshake = Handshake::begin(params, &mut out);
@@ -275,14 +275,14 @@ impl Follower {
                 out.clear();
             }
             let line = wire.line().await?;
-            let granted = handshake.on_line(&line, &mut out);
+            let grant = handshake.on_line(&line, &mut out);
             if handover.is_promoting()
-                && matches!(granted, Ok(Some(_)) | Err(HandshakeError::Refused(_)))
+                && matches!(grant, Ok(Some(_)) | Err(HandshakeError::Refused(_)))
             {
-                handover.on_reply(granted.is_ok());
+                handover.on_reply(grant.is_ok());
             }
-            if let Some(granted) = granted? {
-                return Ok(granted);
+            if let Some(grant) = grant? {
+                return Ok(grant);
             }
         }
     }
@@ -315,8 +315,8 @@ impl Follower {
             // resume from here.
             return;
         }
-        // The data matches no state of the master. Assign a new ID so that no node resumes from it,
-        // not even this one after a restart.
+        // The data matches no state of the master. Assign a new replication ID to prevent any
+        // partial resync from this state, even by this node after a restart.
         let id = random_id();
         let assign_new_id = || {
             let (end, db) = (replication.log.end(), replication.log.db());
@@ -338,7 +338,7 @@ impl Follower {
         let (node, replication) = (&self.node, &self.node.replication);
         tracing::info!(%id, offset = offset.0, "MASTER <-> REPLICA sync: Loading DB in memory");
         self.link().set_phase(LinkPhase::Syncing);
-        self.link().received.store(0, Ordering::Relaxed);
+        self.link().received_bytes.store(0, Ordering::Relaxed);
         if let Some((identity, _)) = self.target.members {
             replication.emit_event(NodeEvent::LinkSyncing { epoch: identity.epoch });
             let saving =
@@ -349,21 +349,21 @@ impl Follower {
         let outcome = match wire.stream.plain_socket() {
             Some(socket) => {
                 let received = std::mem::take(&mut wire.received);
-                let (mut inbound, rest) =
+                let (mut receiver, rest) =
                     RdbReceiver::new(node.clone(), socket, payload, received)?;
-                let outcome = self.load(move || inbound.next())?;
+                let outcome = self.load(move || receiver.next_chunk())?;
                 let Ok(rest) = with_keepalive(wire, rest).await? else {
                     return Err(load_error(outcome).await);
                 };
                 wire.received = rest?;
                 outcome
             }
-            // Only the worker can decrypt it.
+            // With TLS, only the worker can decrypt the stream.
             None => self.receive(wire, payload).await?,
         };
         let loaded =
             with_keepalive(wire, outcome).await?.map_err(|_| LoadError::ThreadExited)??;
-        let keys = loaded.keys;
+        let keys = loaded.key_count;
         let db = loaded.stream_db;
         let functions = Functions::from_rdb(&self.worker, &loaded.functions);
         let functions = Arc::new(functions.map_err(LoadError::Function)?);
@@ -382,13 +382,14 @@ impl Follower {
                         .topology()
                         .shard_of(identity.node)
                         .map(|shard| shard.id);
-                    replication.set_history(shard.map(|shard| (shard, identity.epoch)));
+                    replication.set_shard_epoch(shard.map(|shard| (shard, identity.epoch)));
                 }
                 node.tracking.flush();
                 search.map(|()| old)
             })
             .await;
-        // The log continues the master's by now: a partial sync would hide that indexes are missing.
+        // The log already has the master's ID and offset, so a partial resync would leave the
+        // indexes missing.
         self.link().needs_full_sync.store(old.is_err(), Ordering::Relaxed);
         let old = old.map_err(|error| LoadError::Search(error.to_string()))?;
         node.lazy_free.drop_later((old, loaded));

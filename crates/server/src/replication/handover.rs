@@ -23,7 +23,7 @@ pub(crate) const COMMAND: NodeCommand = NodeCommand::new(
     Command {
         name: "failover",
         arity: Arity::AtLeast(1),
-        flags: Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::STALE).and(Flags::AUDITED),
+        flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::STALE).union(Flags::AUDITED),
         group: Group::Server,
         args: &[
             Arg::block(
@@ -49,8 +49,8 @@ pub(crate) const COMMAND: NodeCommand = NodeCommand::new(
 /// Recheck interval when no acknowledgement arrives.
 const TICK: Duration = Duration::from_millis(100);
 
-/// The handover in progress, if any. An aborted one stays registered until it has resumed writes,
-/// so that it cannot undo the next one's pause.
+/// The handover in progress, if any. An aborted attempt stays registered until it has resumed
+/// writes, so that it cannot lift the next attempt's pause.
 #[derive(Debug, Default)]
 pub(crate) struct Handover {
     current: Mutex<Option<Arc<Attempt>>>,
@@ -63,9 +63,9 @@ struct Attempt {
     /// The new master has refused.
     is_refused: AtomicBool,
     /// Notified when the new master accepts or refuses.
-    replied: Notify,
+    reply_notify: Notify,
     is_aborted: AtomicBool,
-    aborted: Notify,
+    abort_notify: Notify,
 }
 
 impl Attempt {
@@ -97,7 +97,7 @@ impl Handover {
     pub(crate) fn on_reply(&self, accepted: bool) {
         if let Some(attempt) = &*self.current.lock() {
             attempt.is_refused.store(!accepted, Ordering::Release);
-            attempt.replied.notify_one();
+            attempt.reply_notify.notify_one();
         }
     }
 }
@@ -106,7 +106,7 @@ impl Handover {
 #[derive(Debug, Default)]
 struct FailoverRequest {
     /// Address of the replica; `None` for whichever is ready first.
-    to: Option<(String, u16)>,
+    target: Option<(String, u16)>,
     /// Maximum time to wait for the replica, with writes paused.
     timeout: Option<Duration>,
     /// Fail over even after the timeout.
@@ -119,7 +119,7 @@ impl FailoverRequest {
         let has_address = |(host, port): &(String, u16)| {
             replica.ip.eq_ignore_ascii_case(host) && replica.peer.listening_port == *port
         };
-        self.to.as_ref().is_none_or(has_address)
+        self.target.as_ref().is_none_or(has_address)
     }
 }
 
@@ -139,7 +139,7 @@ fn failover(call: &mut NodeCall<'_>) -> CommandResult {
         let attempt = current.as_ref().filter(|attempt| !attempt.is_aborted());
         let attempt = attempt.ok_or(CmdError::text("ERR No failover in progress."))?;
         attempt.is_aborted.store(true, Ordering::Release);
-        attempt.aborted.notify_one();
+        attempt.abort_notify.notify_one();
         call.reply.ok();
         return Ok(());
     }
@@ -154,7 +154,7 @@ fn failover(call: &mut NodeCall<'_>) -> CommandResult {
     if replicas.is_empty() {
         return Err(CmdError::text("ERR FAILOVER requires connected replicas."));
     }
-    if request.to.is_some() {
+    if request.target.is_some() {
         let target = replicas.iter().find(|replica| request.matches(replica));
         let target =
             target.ok_or(CmdError::text("ERR FAILOVER target HOST and PORT is not a replica."))?;
@@ -165,7 +165,7 @@ fn failover(call: &mut NodeCall<'_>) -> CommandResult {
     let attempt = Arc::new(Attempt::default());
     *current = Some(attempt.clone());
     drop(current);
-    tracing::info!(to = ?request.to, "FAILOVER requested");
+    tracing::info!(to = ?request.target, "FAILOVER requested");
     call.node.spawn_on_applier(move |_| async move { run(&node, &attempt, request).await });
     call.reply.ok();
     Ok(())
@@ -174,18 +174,18 @@ fn failover(call: &mut NodeCall<'_>) -> CommandResult {
 fn parse(call: &NodeCall<'_>) -> Result<FailoverRequest, CmdError> {
     let (mut request, mut index) = (FailoverRequest::default(), 1);
     while index < call.argv.len() {
-        let left = call.argv.len() - index - 1;
-        if call.is_word(index, "timeout") && left >= 1 && request.timeout.is_none() {
+        let remaining = call.argv.len() - index - 1;
+        if call.is_word(index, "timeout") && remaining >= 1 && request.timeout.is_none() {
             let millis = call.int(index + 1)?;
             let millis = u64::try_from(millis).ok().filter(|millis| *millis > 0);
             let millis =
                 millis.ok_or(CmdError::text("ERR FAILOVER timeout must be greater than 0"))?;
             request.timeout = Some(Duration::from_millis(millis));
             index += 2;
-        } else if call.is_word(index, "to") && left >= 2 && request.to.is_none() {
+        } else if call.is_word(index, "to") && remaining >= 2 && request.target.is_none() {
             let port = parse_integer(call.arg(index + 2)).and_then(|port| u16::try_from(port).ok());
             let port = port.ok_or(CmdError::NotAnInteger)?;
-            request.to = Some((call.text(index + 1), port));
+            request.target = Some((call.text(index + 1), port));
             index += 3;
         } else if call.is_word(index, "force") && !request.is_forced {
             request.is_forced = true;
@@ -194,7 +194,7 @@ fn parse(call: &NodeCall<'_>) -> Result<FailoverRequest, CmdError> {
             return Err(CmdError::Syntax);
         }
     }
-    if request.is_forced && (request.to.is_none() || request.timeout.is_none()) {
+    if request.is_forced && (request.target.is_none() || request.timeout.is_none()) {
         return Err(CmdError::text(
             "ERR FAILOVER with force option requires both a timeout and target HOST and IP.",
         ));
@@ -208,12 +208,12 @@ async fn run(node: &Arc<Node>, attempt: &Attempt, request: FailoverRequest) {
     let timeout = request.timeout.unwrap_or(Duration::MAX);
     let ready = tokio::select! {
         biased;
-        () = attempt.aborted.notified() => None,
+        () = attempt.abort_notify.notified() => None,
         ready = wait_for_catch_up(node, &request) => Some(ready),
         () = tokio::time::sleep(timeout) => {
             let outcome = if request.is_forced { "failing over" } else { "aborting" };
             tracing::info!("Replica never caught up before timeout: time out exceeded, {outcome}.");
-            request.to.clone().filter(|_| request.is_forced)
+            request.target.clone().filter(|_| request.is_forced)
         }
     };
     match ready {
@@ -229,7 +229,7 @@ async fn wait_for_catch_up(node: &Node, request: &FailoverRequest) -> (String, u
     let replicas = &node.replication.replicas;
     node.replication.request_acks();
     loop {
-        let mut acked = std::pin::pin!(replicas.acked().notified());
+        let mut acked = std::pin::pin!(replicas.ack_notify().notified());
         acked.as_mut().enable();
         let end = node.replication.offset();
         let all = replicas.all();
@@ -239,20 +239,21 @@ async fn wait_for_catch_up(node: &Node, request: &FailoverRequest) -> (String, u
         {
             return (ready.ip.clone(), ready.peer.listening_port);
         }
-        // Expired keys may be removed meanwhile, which the replica has to learn, too.
-        let _either = tokio::time::timeout(TICK, acked).await;
+        // Key expiry may still extend the log, so reread the end offset on each iteration.
+        let _result = tokio::time::timeout(TICK, acked).await;
     }
 }
 
-/// Follows the new master until it agrees to be one.
+/// Follows the target replica and waits for it to accept the promotion. Reverts to master on
+/// refusal or abort.
 async fn hand_over(node: &Arc<Node>, attempt: &Attempt, host: String, port: u16) {
     tracing::info!(host, port, "following the new master");
     attempt.is_promoting.store(true, Ordering::Release);
     replicate_from(node, host, port).await;
     tokio::select! {
         biased;
-        () = attempt.aborted.notified() => {}
-        () = attempt.replied.notified() => {
+        () = attempt.abort_notify.notified() => {}
+        () = attempt.reply_notify.notified() => {
             if !attempt.is_refused.load(Ordering::Acquire) {
                 tracing::info!("FAILOVER is complete");
                 return;

@@ -22,7 +22,7 @@ pub(crate) fn info(node: &Node, out: &mut String) {
     }
     replicas(node, out);
     let status = replication.log.status();
-    let second = status.history.second();
+    let second = status.history.previous();
     line(out, "master_failover_state", replication.handover.state_name());
     line(out, "master_replid", status.history.id());
     match second {
@@ -30,31 +30,32 @@ pub(crate) fn info(node: &Node, out: &mut String) {
         None => line(out, "master_replid2", NO_ID),
     }
     line(out, "master_repl_offset", status.end);
-    // Redis reports the 1-based offset of the first byte after the previous history.
+    // Redis reports the 1-based offset of the first byte not covered by the previous replication
+    // ID.
     let second_offset = second.map_or(-1, |second| second.next.0 as i64 + 1);
     line(out, "second_repl_offset", second_offset);
     line(out, "repl_backlog_active", u8::from(status.active));
     line(out, "repl_backlog_size", node.live.load().settings.repl_backlog_size);
-    let first = if status.active { status.first.0 + 1 } else { 0 };
+    let first = if status.active { status.first_offset.0 + 1 } else { 0 };
     line(out, "repl_backlog_first_byte_offset", first);
-    line(out, "repl_backlog_histlen", status.end.0 - status.first.0);
+    line(out, "repl_backlog_histlen", status.end.0 - status.first_offset.0);
     line(out, "slotward_repl_log_memory", status.memory_bytes);
     if let Some(identity) = *replication.identity.lock() {
         line(out, "slotward_shard_epoch", identity.epoch);
         if node.role.load().is_master() {
-            let (in_sync_offset, others) = node.in_sync.status(status.end);
-            line(out, "slotward_in_sync_replicas", others);
+            let (in_sync_offset, in_sync_replicas) = node.in_sync.status(status.end);
+            line(out, "slotward_in_sync_replicas", in_sync_replicas);
             line(out, "slotward_in_sync_offset", in_sync_offset);
         }
-        last_failover(node, identity.node, out);
+        write_last_failover(node, identity.node, out);
     }
 }
 
 /// Appends the details of the shard's last failover.
-fn last_failover(node: &Node, identity: NodeId, out: &mut String) {
+fn write_last_failover(node: &Node, identity: NodeId, out: &mut String) {
     let map = node.slot_map.load();
     let shard = map.topology().shard_of(identity);
-    let Some(takeover) = shard.and_then(|shard| shard.last_takeover()) else { return };
+    let Some(takeover) = shard.and_then(|shard| shard.last_promotion()) else { return };
     line(out, "slotward_last_failover_epoch", takeover.epoch);
     line(out, "slotward_last_failover_from", takeover.from.node);
     line(out, "slotward_last_failover_taken_offset", takeover.cut.taken);
@@ -69,7 +70,7 @@ fn line(out: &mut String, name: &str, value: impl std::fmt::Display) {
 
 fn write_master_link(node: &Node, out: &mut String) {
     let (link, settings) = (&node.replication.link, node.live.load().settings.clone());
-    let target = link.current();
+    let target = link.target();
     let (host, port) =
         target.map_or((String::new(), 0), |target| (target.host.clone(), target.port));
     let phase = link.phase();
@@ -80,7 +81,7 @@ fn write_master_link(node: &Node, out: &mut String) {
     let idle_seconds = if is_up { link.last_io_seconds() as i64 } else { -1 };
     line(out, "master_last_io_seconds_ago", idle_seconds);
     // Staleness is undefined before the first sync.
-    let staleness = if link.was_synchronised() { link.staleness().0 as i64 } else { -1 };
+    let staleness = if link.has_synced() { link.staleness().0 as i64 } else { -1 };
     line(out, "slotward_staleness_ms", staleness);
     line(out, "master_sync_in_progress", u8::from(phase == LinkPhase::Syncing));
     let applied = node.replication.offset();
@@ -110,9 +111,9 @@ fn write_master_link(node: &Node, out: &mut String) {
         ("slotward_master_link_error", link.error()),
         ("slotward_master_link_refusal", link.refusal()),
     ];
-    for (name, why) in reasons {
-        if let Some(why) = why {
-            line(out, name, why.replace(char::is_control, " "));
+    for (name, reason) in reasons {
+        if let Some(reason) = reason {
+            line(out, name, reason.replace(char::is_control, " "));
         }
     }
     line(out, "slave_priority", settings.replica_priority);
@@ -146,7 +147,7 @@ pub(crate) fn role(call: &mut NodeCall<'_>) -> CommandResult {
     let replication = &call.node.replication;
     let offset = replication.offset().0 as i64;
     if replication.is_following() {
-        let target = replication.link.current();
+        let target = replication.link.target();
         let (host, port) =
             target.map_or((String::new(), 0), |target| (target.host.clone(), target.port));
         let phase = replication.link.phase();

@@ -87,7 +87,7 @@ pub(crate) struct MasterLink {
     /// Sync attempts since the link was last up, and in total.
     attempts: [AtomicU64; 2],
     /// Bytes of the data set received so far.
-    pub(super) received: AtomicU64,
+    pub(super) received_bytes: AtomicU64,
     /// Monotonic time at which the link last came up.
     up_since: AtomicU64,
     /// The local data cannot be resumed from, so the next sync must be full.
@@ -96,7 +96,7 @@ pub(crate) struct MasterLink {
     pub(super) refusal: Mutex<Option<String>>,
     /// The last link or connection error, while the link is down.
     pub(super) error: Mutex<Option<String>>,
-    /// The epoch and master stamp of the lease acknowledgement to send.
+    /// The epoch and the master's timestamp for the pending lease acknowledgement.
     pub(super) lease_ack: Mutex<Option<(Epoch, u64)>>,
     pub(super) notify: Notify,
 }
@@ -112,7 +112,7 @@ impl Default for MasterLink {
             down_since: AtomicU64::new(0),
             total_down_ms: AtomicU64::new(0),
             attempts: Default::default(),
-            received: AtomicU64::new(0),
+            received_bytes: AtomicU64::new(0),
             up_since: AtomicU64::new(0),
             needs_full_sync: AtomicBool::new(false),
             refusal: Mutex::new(None),
@@ -134,7 +134,7 @@ impl MasterLink {
         let version = self.set_target(None);
         let mut active_version = self.active_version.subscribe();
         // The sender lives in `self`, so this cannot fail.
-        let _ended = active_version.wait_for(|active_version| *active_version >= version).await;
+        let _result = active_version.wait_for(|active_version| *active_version >= version).await;
     }
 
     fn set_target(&self, target: Option<Arc<ReplicationTarget>>) -> u64 {
@@ -148,7 +148,7 @@ impl MasterLink {
     }
 
     /// The current replication target.
-    pub(crate) fn current(&self) -> Option<Arc<ReplicationTarget>> {
+    pub(crate) fn target(&self) -> Option<Arc<ReplicationTarget>> {
         self.targets.borrow().target.clone()
     }
 
@@ -168,7 +168,7 @@ impl MasterLink {
     }
 
     /// Whether the node has ever been in sync with its master.
-    pub(crate) fn was_synchronised(&self) -> bool {
+    pub(crate) fn has_synced(&self) -> bool {
         self.fresh_as_of.load(Ordering::Relaxed) > 0
     }
 
@@ -177,7 +177,7 @@ impl MasterLink {
         clock::boot_now().since(Millis(self.fresh_as_of.load(Ordering::Relaxed)))
     }
 
-    /// Seconds for which the link has not been up.
+    /// Seconds since the link went down.
     pub(crate) fn down_seconds(&self) -> u64 {
         clock::boot_now().since(Millis(self.down_since.load(Ordering::Relaxed))).0 / 1000
     }
@@ -189,11 +189,11 @@ impl MasterLink {
 
     /// Total seconds the link was down while a master was configured.
     pub(crate) fn total_down_seconds(&self) -> u64 {
-        let now = match self.phase() {
+        let current_ms = match self.phase() {
             LinkPhase::None | LinkPhase::Up => 0,
             _ => clock::boot_now().since(Millis(self.down_since.load(Ordering::Relaxed))).0,
         };
-        (self.total_down_ms.load(Ordering::Relaxed) + now) / 1000
+        (self.total_down_ms.load(Ordering::Relaxed) + current_ms) / 1000
     }
 
     /// Sync attempts since the link was last up, and in total.
@@ -208,7 +208,7 @@ impl MasterLink {
 
     /// Bytes of the data set received so far.
     pub(crate) fn received_bytes(&self) -> u64 {
-        self.received.load(Ordering::Relaxed)
+        self.received_bytes.load(Ordering::Relaxed)
     }
 
     /// The error if the link is down because this node rejected the master's data.
@@ -256,7 +256,7 @@ impl MasterLink {
 
     /// Records the number of RDB bytes received.
     pub(super) fn on_received(&self, bytes: u64) {
-        self.received.store(bytes, Ordering::Relaxed);
+        self.received_bytes.store(bytes, Ordering::Relaxed);
         self.record_io();
     }
 

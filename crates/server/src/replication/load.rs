@@ -21,10 +21,10 @@ pub(crate) struct LoadedDataSet {
     /// The stream's selected database at the snapshot's offset.
     pub(crate) stream_db: u16,
     /// The number of keys.
-    pub(crate) keys: u64,
+    pub(crate) key_count: u64,
     /// Source code of the function libraries.
     pub(crate) functions: Vec<Vec<u8>>,
-    /// Scripts that an old master may call by their digests.
+    /// Scripts that an old Redis master may call with `EVALSHA`.
     pub(crate) scripts: Vec<Vec<u8>>,
     /// Search index definitions.
     pub(crate) search: StoredSearch,
@@ -35,7 +35,7 @@ pub(crate) type LoadReceiver = oneshot::Receiver<Result<LoadedDataSet, LoadError
 
 /// Starts the loader thread. `next` returns the RDB chunk by chunk, and `None` at the end.
 pub(crate) fn start(
-    into: Keyspace,
+    keyspace: Keyspace,
     live: Arc<LiveSettings>,
     next: impl FnMut() -> Option<Vec<u8>> + Send + 'static,
 ) -> io::Result<LoadReceiver> {
@@ -44,9 +44,9 @@ pub(crate) fn start(
         // Helper threads inherit the low priority. A master on the same machine may be serving
         // clients.
         lowest_priority();
-        let source = ChunkReader { next, chunk: Vec::new(), at: 0 };
+        let source = ChunkReader { next, chunk: Vec::new(), position: 0 };
         // The receiver is gone if the replication target changed.
-        let _sent = result_tx.send(load(into, &live, source));
+        let _sent = result_tx.send(load(keyspace, &live, source));
     })?;
     Ok(outcome)
 }
@@ -55,20 +55,20 @@ pub(crate) fn start(
 struct ChunkReader<N> {
     next: N,
     chunk: Vec<u8>,
-    at: usize,
+    position: usize,
 }
 
 impl<N: FnMut() -> Option<Vec<u8>>> Read for ChunkReader<N> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.at == self.chunk.len() {
+        while self.position == self.chunk.len() {
             match (self.next)() {
-                Some(chunk) => (self.chunk, self.at) = (chunk, 0),
+                Some(chunk) => (self.chunk, self.position) = (chunk, 0),
                 None => return Ok(0),
             }
         }
-        let len = buffer.len().min(self.chunk.len() - self.at);
-        buffer[..len].copy_from_slice(&self.chunk[self.at..self.at + len]);
-        self.at += len;
+        let len = buffer.len().min(self.chunk.len() - self.position);
+        buffer[..len].copy_from_slice(&self.chunk[self.position..self.position + len]);
+        self.position += len;
         Ok(len)
     }
 }
@@ -78,12 +78,12 @@ fn load(
     live: &LiveSettings,
     source: impl Read,
 ) -> Result<LoadedDataSet, LoadError> {
-    let counts = LoadProgress::default();
+    let progress = LoadProgress::default();
     // Only the master deletes expired keys.
     let options = (ExpiredKeyPolicy::Keep, THREADS);
-    let (metadata, _, _) = load::load(source, (&keyspace, live), options, &counts)?;
+    let (metadata, _, _) = load::load(source, (&keyspace, live), options, &progress)?;
     let stream_db = metadata.aux.get("repl-stream-db").and_then(|db| db.parse().ok()).unwrap_or(0);
-    let keys = counts.keys.into_inner();
+    let keys = progress.keys.into_inner();
     let RdbMetadata { functions, scripts, search, .. } = metadata;
-    Ok(LoadedDataSet { keyspace, stream_db, keys, functions, scripts, search })
+    Ok(LoadedDataSet { keyspace, stream_db, key_count: keys, functions, scripts, search })
 }

@@ -3,9 +3,9 @@
 //! The protocol logic is in `slotward_replication`; this module adds sockets and timers. The node's
 //! master is set by `REPLICAOF`, or by the control plane if sentinels manage it.
 //!
-//! **Invariants:** while the node follows, only its master's bytes enter its log; a change between
-//! following and not happens inside the worker barrier; the old copy of the data lives until the
-//! new one is complete.
+//! **Invariants:** a replica's log contains only its master's bytes; switches between master and
+//! replica happen inside the worker barrier; during a full sync, the old data set is kept until the
+//! new data set is fully loaded.
 
 mod backoff;
 mod bulk;
@@ -88,10 +88,10 @@ pub(crate) struct Replication {
     /// This node's identity in a managed shard.
     identity: Mutex<Option<Member>>,
     /// In a managed shard, the shard that the data belongs to and its newest epoch.
-    history: Mutex<Option<(ShardId, Epoch)>>,
+    shard_epoch: Mutex<Option<(ShardId, Epoch)>>,
     /// The log offset of each slot's last change. Set once this node has been a managed master.
     slot_offsets: OnceLock<SlotOffsets>,
-    events: RwLock<Option<EventSink>>,
+    event_sink: RwLock<Option<EventSink>>,
     counters: SyncCounters,
     timestamps: LogTimestamps,
 }
@@ -104,7 +104,7 @@ pub(crate) struct SyncCounters {
     /// Partial resyncs accepted.
     pub(crate) partial: AtomicU64,
     /// Partial resyncs denied.
-    pub(crate) refused: AtomicU64,
+    pub(crate) partial_denied: AtomicU64,
     /// Whether any sync was ever served.
     has_served: AtomicBool,
 }
@@ -117,7 +117,7 @@ impl SyncCounters {
 
     /// Resets the counters.
     pub(crate) fn reset(&self) {
-        for counter in [&self.full, &self.partial, &self.refused] {
+        for counter in [&self.full, &self.partial, &self.partial_denied] {
             counter.store(0, Ordering::Relaxed);
         }
     }
@@ -149,9 +149,9 @@ impl Replication {
             handover: Handover::default(),
             role_change_lock: tokio::sync::Mutex::default(),
             identity: Mutex::new(None),
-            history: Mutex::new(None),
+            shard_epoch: Mutex::new(None),
             slot_offsets: OnceLock::new(),
-            events: RwLock::default(),
+            event_sink: RwLock::default(),
             counters: SyncCounters::default(),
             timestamps: LogTimestamps::default(),
         }
@@ -159,7 +159,7 @@ impl Replication {
 
     /// Whether effects have to be appended.
     #[inline]
-    pub(crate) fn wants_writes(&self) -> bool {
+    pub(crate) fn is_propagating(&self) -> bool {
         self.is_propagating.load(Ordering::Relaxed)
     }
 
@@ -170,7 +170,7 @@ impl Replication {
         slot: Option<Slot>,
         commands: &[(DbIndex, Args<'_>)],
     ) -> ReplOffset {
-        if !self.wants_writes() {
+        if !self.is_propagating() {
             // Writes to a writable replica stay local: its log mirrors its master's.
             return self.offset();
         }
@@ -236,26 +236,27 @@ impl Replication {
     }
 
     /// Appends a control command (`PING`, `REPLCONF GETACK`). The caller is inside the barrier.
-    fn append_signal(&self, words: &[&[u8]]) {
-        if self.wants_writes() {
+    fn append_control(&self, argv: &[&[u8]]) {
+        if self.is_propagating() {
             let mut batch = Batch::new();
             // Stay in the selected database, or use 0 if there is none.
             let db = self.log.db().unwrap_or(0);
-            batch.command(db, Target::Barrier, words.iter().copied());
+            batch.command(db, Target::Barrier, argv.iter().copied());
             self.log.append_control(&batch);
             self.log.wake();
         }
     }
 
     /// The log position, if the log is active. The caller holds the worker barrier.
-    pub(crate) fn point(&self) -> Option<StreamPoint> {
-        self.log.point()
+    pub(crate) fn stream_point(&self) -> Option<StreamPoint> {
+        self.log.snapshot_point()
     }
 
     /// Restores the replication position loaded from disk, before any command runs.
     ///
-    /// A replica resumes from there. A master accepts partial resyncs only up to there, since
-    /// replicas may hold later writes from its previous run under the old ID.
+    /// A replica resumes from this position. A master accepts partial resyncs only up to this
+    /// position, since replicas may hold later writes from the master's previous run under the old
+    /// ID.
     pub(crate) fn restore_position(&self, stream: ReplicationAux, is_master: bool) {
         self.log.restart(stream.id, stream.offset, stream.db);
         if is_master {
@@ -266,35 +267,36 @@ impl Replication {
     }
 
     /// The data's shard and newest epoch, if sentinels manage the shard.
-    pub(crate) fn history(&self) -> Option<(ShardId, Epoch)> {
-        *self.history.lock()
+    pub(crate) fn shard_epoch(&self) -> Option<(ShardId, Epoch)> {
+        *self.shard_epoch.lock()
     }
 
     /// Sets the data's shard and epoch.
-    pub(crate) fn set_history(&self, history: Option<(ShardId, Epoch)>) {
-        *self.history.lock() = history;
+    pub(crate) fn set_shard_epoch(&self, shard_epoch: Option<(ShardId, Epoch)>) {
+        *self.shard_epoch.lock() = shard_epoch;
     }
 
     /// Updates the shard and epoch from the control plane, which may be unaware of a recent full
     /// sync. The old value stays while the node waits for another shard's data.
-    pub(crate) fn advance_history(&self, next: Option<(ShardId, Epoch)>) {
-        let mut history = self.history.lock();
-        let keep_old = history.zip(next).is_some_and(|((shard, epoch), (to, at))| {
-            at == Epoch(0) || (shard == to && at < epoch)
-        });
+    pub(crate) fn advance_shard_epoch(&self, next: Option<(ShardId, Epoch)>) {
+        let mut shard_epoch = self.shard_epoch.lock();
+        let keep_old =
+            shard_epoch.zip(next).is_some_and(|((shard, epoch), (next_shard, next_epoch))| {
+                next_epoch == Epoch(0) || (shard == next_shard && next_epoch < epoch)
+            });
         if !keep_old {
-            *history = next;
+            *shard_epoch = next;
         }
     }
 
-    /// Whether any other node has or had this stream.
-    pub(crate) fn is_shared(&self) -> bool {
+    /// Whether this node is a replica or has ever served a sync.
+    pub(crate) fn is_log_shared(&self) -> bool {
         self.is_following() || self.counters.has_served.load(Ordering::Relaxed)
     }
 
     /// Requests an acknowledgement from all replicas.
     pub(crate) fn request_acks(&self) {
-        self.append_signal(&[b"REPLCONF", b"GETACK", b"*"]);
+        self.append_control(&[b"REPLCONF", b"GETACK", b"*"]);
     }
 
     /// Attaches a reader at the log's end for the AOF, activating the log on a master. Call inside
@@ -319,7 +321,7 @@ impl Replication {
     }
 
     /// Collects the ranges of control commands between two offsets.
-    pub(crate) fn signals(
+    pub(crate) fn control_ranges(
         &self,
         from: ReplOffset,
         to: ReplOffset,
@@ -344,7 +346,7 @@ impl Replication {
         let log = self.log.status();
         let unwritten =
             self.replicas.all().iter().map(|replica| replica.output_bytes()).sum::<u64>();
-        log.memory_bytes + unwritten - backlog.min(log.end.0 - log.first.0)
+        log.memory_bytes + unwritten - backlog.min(log.end.0 - log.first_offset.0)
     }
 
     /// Whether a snapshot for replicas is being made.
@@ -369,7 +371,7 @@ impl Replication {
 
     /// As a replica: the staleness of the data, or `None` before the first sync.
     pub(crate) fn data_age(&self) -> Option<Millis> {
-        self.link.was_synchronised().then(|| self.link.staleness())
+        self.link.has_synced().then(|| self.link.staleness())
     }
 
     /// As a replica: whether the link to the master is up.
@@ -397,43 +399,43 @@ impl Replication {
 
     /// Sets the receiver of acknowledgements, lease pings and link state changes.
     pub(crate) fn set_event_sink(&self, sink: EventSink) {
-        *self.events.write() = Some(sink);
+        *self.event_sink.write() = Some(sink);
     }
 
     /// Puts the node's role under the sentinels' control.
-    pub(crate) async fn manage(&self, node: &Node) {
+    pub(crate) async fn enter_managed_mode(&self, node: &Node) {
         let new_id = random_id();
         node.barrier
             .run(|| {
                 self.log.activate(new_id);
                 self.is_propagating.store(!self.is_following(), Ordering::SeqCst);
-                node.role.manage();
+                node.role.enter_managed_mode();
             })
             .await;
     }
 
     /// Leaves the sentinels' control, as a master or as a replica of `master`. All replies must
     /// have been sent, and no command may be running.
-    pub(crate) async fn release(&self, node: &Node, master: Option<(String, u16)>) {
+    pub(crate) async fn leave_managed_mode(&self, node: &Node, master: Option<(String, u16)>) {
         *self.identity.lock() = None;
-        *self.events.write() = None;
-        self.set_history(None);
+        *self.event_sink.write() = None;
+        self.set_shard_epoch(None);
         match master {
             Some((host, port)) => {
-                node.barrier.run(|| node.role.release(false)).await;
+                node.barrier.run(|| node.role.leave_managed_mode(false)).await;
                 commands::replicate_from(node, host, port).await;
             }
             None => {
                 // Do this before allowing writes, so that they are logged.
                 self.end_following(node).await;
                 commands::record_master(node, "");
-                node.barrier.run(|| node.role.release(true)).await;
+                node.barrier.run(|| node.role.leave_managed_mode(true)).await;
             }
         }
     }
 
     fn emit_event(&self, event: NodeEvent) {
-        if let Some(sink) = &*self.events.read() {
+        if let Some(sink) = &*self.event_sink.read() {
             sink(event);
         }
     }
@@ -533,8 +535,8 @@ impl Replication {
 
     /// Reports the node as a replica immediately when a transaction has deferred a
     /// `REPLICAOF host port`.
-    fn announce_replica(&self, follows: bool) {
-        if follows {
+    fn announce_replica(&self, is_replica: bool) {
+        if is_replica {
             self.following.store(true, Ordering::Release);
         }
     }
@@ -542,11 +544,11 @@ impl Replication {
     async fn begin_following(&self, node: &Node, target: ReplicationTarget) -> ReplOffset {
         self.following.store(true, Ordering::Release);
         // Stop appending local writes.
-        let stopped = || {
+        let stop_appends = || {
             self.is_propagating.store(false, Ordering::SeqCst);
             self.log.end()
         };
-        let end = node.barrier.run(stopped).await;
+        let end = node.barrier.run(stop_appends).await;
         // In a managed shard, replicas must handshake again in the new epoch.
         if target.members.is_some() {
             self.replicas.disconnect_all();
@@ -578,13 +580,13 @@ impl Replication {
 
 /// Starts the background tasks: the link to the master, and replica pings.
 pub(crate) fn start(node: &Arc<Node>) {
-    node.spawn_on_applier(follower::manage);
+    node.spawn_on_applier(follower::run_link);
     node.spawn_on_applier(session::keep_alive);
     let settings = node.live.load().settings.clone();
     if let Some(master) = settings.replicaof.clone().filter(|_| !node.role.load().is_managed()) {
-        let starting = node.clone();
+        let task_node = node.clone();
         node.spawn_on_applier(move |_| async move {
-            commands::replicate_from(&starting, master.host, master.port).await;
+            commands::replicate_from(&task_node, master.host, master.port).await;
         });
     }
 }

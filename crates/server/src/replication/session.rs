@@ -1,7 +1,7 @@
 //! The master's side of a replica's link: the initial sync, then streaming the log.
 //!
-//! Runs as a task on the connection's worker. The log wakes it at most once per batch of commands,
-//! and it sends all new bytes.
+//! Runs as a task on the connection's worker. The task is woken at most once per batch of commands,
+//! and sends all new log bytes.
 
 use std::io;
 use std::pin::Pin;
@@ -33,7 +33,7 @@ use crate::platform::clock;
 use crate::platform::random::random_id;
 use crate::platform::stream::Stream;
 use crate::replication::bulk::RdbSender;
-use crate::replication::snapshot::{Body, Chunk, StartedSnapshot, new_eof_mark};
+use crate::replication::snapshot::{Chunk, RdbBody, StartedSnapshot, new_eof_mark};
 use crate::services::clients::mark;
 
 /// Maximum log bytes copied and written at a time.
@@ -79,17 +79,18 @@ pub(crate) struct Replica {
     pub(crate) peer: Peer,
     /// The displayed address.
     pub(crate) ip: String,
-    /// Whether it streams and acknowledges after the RDB. Some backup tools do not.
-    pub(crate) follows: bool,
+    /// Whether the replica consumes and acknowledges the stream after the RDB. Some backup tools do
+    /// not.
+    pub(crate) is_follower: bool,
     state: AtomicU8,
     acked: AtomicU64,
-    /// The fsynced offset plus 1; 0 if it has no AOF.
+    /// The fsynced offset plus 1; 0 if the replica has no AOF.
     durable: AtomicU64,
     /// Monotonic time of the last acknowledgement.
     acked_at: AtomicU64,
-    /// Capacity of its output buffer.
+    /// Capacity of the link's output buffer.
     output_bytes: AtomicU64,
-    /// The master's clock and lease that are to be sent next.
+    /// The timestamp and lease duration of the next lease ping.
     pending_ping: Mutex<Option<(u64, u64)>>,
     must_disconnect: AtomicBool,
     notify: Notify,
@@ -114,17 +115,17 @@ impl Replica {
         ReplOffset(self.acked.load(Ordering::Acquire))
     }
 
-    /// Memory used by its output buffer.
+    /// Memory used by the link's output buffer.
     pub(crate) fn output_bytes(&self) -> u64 {
         self.output_bytes.load(Ordering::Relaxed)
     }
 
-    /// The fsynced offset, if it has an AOF.
+    /// The fsynced offset, if the replica has an AOF.
     fn durable(&self) -> Option<ReplOffset> {
         self.durable.load(Ordering::Acquire).checked_sub(1).map(ReplOffset)
     }
 
-    /// Seconds since it last acknowledged.
+    /// Seconds since the last acknowledgement.
     pub(crate) fn lag_seconds(&self) -> u64 {
         clock::boot_now().since(Millis(self.acked_at.load(Ordering::Relaxed))).0 / 1000
     }
@@ -140,7 +141,7 @@ impl Replica {
 pub(crate) struct Replicas {
     connected: RwLock<Vec<Arc<Replica>>>,
     /// Notified of every acknowledgement.
-    acked: Notify,
+    ack_notify: Notify,
 }
 
 impl Replicas {
@@ -171,8 +172,8 @@ impl Replicas {
     }
 
     /// Notified of every acknowledgement.
-    pub(crate) fn acked(&self) -> &Notify {
-        &self.acked
+    pub(crate) fn ack_notify(&self) -> &Notify {
+        &self.ack_notify
     }
 
     /// Disconnects all replicas, forcing a new handshake.
@@ -200,7 +201,7 @@ impl Replicas {
         let replica = Arc::new(Replica {
             client_id: detached.client.id,
             ip,
-            follows: psync && !peer.is_copy && !peer.rdb_only,
+            is_follower: psync && !peer.is_copy_only && !peer.rdb_only,
             peer,
             state: AtomicU8::new(ReplicaState::Waiting as u8),
             acked: AtomicU64::new(0),
@@ -261,7 +262,7 @@ enum SessionError {
 }
 
 impl SessionError {
-    fn from_outbound(error: io::Error) -> SessionError {
+    fn from_send_error(error: io::Error) -> SessionError {
         if error.kind() == io::ErrorKind::TimedOut {
             SessionError::TimedOut
         } else {
@@ -283,7 +284,7 @@ pub(crate) async fn serve(detached: Rc<DetachedConnection>, request: SyncRequest
     );
     let mut session = Session {
         node: node.clone(),
-        detached: detached.clone(),
+        connection: detached.clone(),
         replica: replica.clone(),
         request,
         input: Input { buffer: detached.unread.clone(), decoder: CommandDecoder::default() },
@@ -296,11 +297,11 @@ pub(crate) async fn serve(detached: Rc<DetachedConnection>, request: SyncRequest
     if matches!(result, Err(SessionError::TimedOut)) && replica.state() != ReplicaState::Online {
         tracing::warn!(replica = replica.ip, "Disconnecting timedout replica (full sync)");
     }
-    if let Err(ended) = result {
+    if let Err(error) = result {
         tracing::info!(
             replica = replica.ip,
             port = replica.peer.listening_port,
-            "the link to a replica ended: {ended}"
+            "the link to a replica ended: {error}"
         );
     }
     node.replication.replicas.unregister(&replica);
@@ -329,7 +330,7 @@ struct Input {
 
 struct Session {
     node: Arc<Node>,
-    detached: Rc<DetachedConnection>,
+    connection: Rc<DetachedConnection>,
     replica: Arc<Replica>,
     request: SyncRequest,
     input: Input,
@@ -384,13 +385,13 @@ impl Session {
         let refusal = if replication.is_following() && !replication.is_link_up() {
             Some("-NOMASTERLINK Can't SYNC while not connected with my master\r\n".to_owned())
         } else {
-            let ours = *replication.identity.lock();
+            let local = *replication.identity.lock();
             // The epoch may have changed since the replica's `REPLCONF`.
             let stale = self
                 .replica
                 .peer
                 .member
-                .filter(|member| ours.is_none_or(|ours| ours.epoch != member.epoch));
+                .filter(|member| local.is_none_or(|local| local.epoch != member.epoch));
             stale.map(|member| format!("-STALEEPOCH this node left epoch {}\r\n", member.epoch))
         };
         match refusal {
@@ -411,7 +412,7 @@ impl Session {
         if reader.is_some() {
             replication.counters.on_sync_served(&replication.counters.partial);
         } else if self.request.resume.is_some() {
-            replication.counters.refused.fetch_add(1, Ordering::Relaxed);
+            replication.counters.partial_denied.fetch_add(1, Ordering::Relaxed);
         }
         reader
     }
@@ -431,17 +432,17 @@ impl Session {
         self.send_fullresync(&started.point).await?;
         let StartedSnapshot { reader, body, .. } = started;
         match body {
-            Body::Streamed { mark, mut chunks } => {
+            RdbBody::Streamed { mark, mut chunks } => {
                 self.write_all(&[b"$EOF:", &mark[..], b"\r\n"].concat()).await?;
-                let mut outbound = self.outbound()?;
+                let mut rdb_sender = self.rdb_sender()?;
                 while let Some(chunk) = self.next_chunk(&mut chunks, &reader).await? {
-                    self.send(&mut outbound, chunk.map_err(SessionError::Snapshot)?).await?;
+                    self.send(&mut rdb_sender, chunk.map_err(SessionError::Snapshot)?).await?;
                 }
-                self.finish(outbound).await?;
+                self.finish(rdb_sender).await?;
                 self.write_all(&mark).await?;
                 self.wait_for_ack().await?;
             }
-            Body::Spooled(spooled) => {
+            RdbBody::Spooled(spooled) => {
                 let mut spooled = std::pin::pin!(spooled);
                 let spool = self.keep_alive_until(spooled.as_mut()).await?;
                 let (file, len) = spool
@@ -474,7 +475,7 @@ impl Session {
             .barrier
             .run(|| {
                 let (reader, point) = node.replication.attach_reader(new_id);
-                (reader, point, prepared.without_keys(point, with_functions))
+                (reader, point, prepared.empty_rdb(point, with_functions))
             })
             .await;
         self.send_fullresync(&point).await?;
@@ -492,18 +493,18 @@ impl Session {
     /// input would reset the connection and lose in-flight data.
     async fn close_gracefully(&mut self) -> Result<(), SessionError> {
         tracing::info!(replica = self.replica.ip, "RDB-only transfer complete, closing the link");
-        let Some(socket) = self.detached.stream.plain_socket() else { return Ok(()) };
+        let Some(socket) = self.connection.stream.plain_socket() else { return Ok(()) };
         SockRef::from(&socket).shutdown(std::net::Shutdown::Write)?;
         match timeout(CLOSE_TIMEOUT, self.until_closed()).await {
             Ok(SessionError::Closed) | Err(_) => Ok(()),
-            Ok(ended) => Err(ended),
+            Ok(error) => Err(error),
         }
     }
 
     /// Drains the replica's input until it disconnects.
     async fn until_closed(&mut self) -> SessionError {
         loop {
-            if let Err(error) = self.detached.stream.readable().await {
+            if let Err(error) = self.connection.stream.readable().await {
                 return error.into();
             }
             if let Err(ended) = self.receive() {
@@ -519,7 +520,7 @@ impl Session {
         reader: &LogReader,
     ) -> Result<Option<Chunk>, SessionError> {
         loop {
-            let stream = &self.detached.stream;
+            let stream = &self.connection.stream;
             tokio::select! {
                 biased;
                 chunk = chunks.recv() => return Ok(chunk),
@@ -538,41 +539,42 @@ impl Session {
 
     async fn send_file(&mut self, file: &std::fs::File, len: u64) -> Result<(), SessionError> {
         use std::os::unix::fs::FileExt;
-        let (mut outbound, mut at) = (self.outbound()?, 0);
+        let (mut rdb_sender, mut at) = (self.rdb_sender()?, 0);
         while at < len {
             let chunk_len = usize::try_from(len - at).unwrap_or(usize::MAX).min(CHUNK_BYTES);
             let mut chunk = vec![0; chunk_len];
-            // Written a moment ago: it comes from the page cache.
+            // The file was just written, so this read hits the page cache.
             file.read_exact_at(&mut chunk, at)?;
-            self.send(&mut outbound, Arc::new(chunk)).await?;
+            self.send(&mut rdb_sender, Arc::new(chunk)).await?;
             at += chunk_len as u64;
         }
-        self.finish(outbound).await
+        self.finish(rdb_sender).await
     }
 
-    /// A thread that sends the data set, unless the worker has to encrypt it.
-    fn outbound(&self) -> Result<Option<RdbSender>, SessionError> {
+    /// Starts the RDB sender thread. Returns `None` with TLS, where the worker must encrypt the
+    /// data.
+    fn rdb_sender(&self) -> Result<Option<RdbSender>, SessionError> {
         let start = |socket| RdbSender::start(socket, self.repl_timeout());
-        Ok(self.detached.stream.plain_socket().map(start).transpose()?)
+        Ok(self.connection.stream.plain_socket().map(start).transpose()?)
     }
 
     async fn send(
         &self,
-        outbound: &mut Option<RdbSender>,
+        rdb_sender: &mut Option<RdbSender>,
         chunk: Arc<Vec<u8>>,
     ) -> Result<(), SessionError> {
-        match outbound {
-            Some(outbound) => {
+        match rdb_sender {
+            Some(rdb_sender) => {
                 self.on_written(chunk.len());
-                outbound.send(chunk).await.map_err(SessionError::from_outbound)
+                rdb_sender.send(chunk).await.map_err(SessionError::from_send_error)
             }
             None => self.write_all(&chunk).await,
         }
     }
 
-    async fn finish(&self, outbound: Option<RdbSender>) -> Result<(), SessionError> {
-        match outbound {
-            Some(outbound) => outbound.finish().await.map_err(SessionError::from_outbound),
+    async fn finish(&self, rdb_sender: Option<RdbSender>) -> Result<(), SessionError> {
+        match rdb_sender {
+            Some(rdb_sender) => rdb_sender.finish().await.map_err(SessionError::from_send_error),
             None => Ok(()),
         }
     }
@@ -580,12 +582,12 @@ impl Session {
     /// Awaits a slow operation while sending empty lines as keepalives.
     async fn keep_alive_until<T>(
         &mut self,
-        mut awaited: Pin<&mut impl Future<Output = T>>,
+        mut future: Pin<&mut impl Future<Output = T>>,
     ) -> Result<T, SessionError> {
         loop {
-            let stream = &self.detached.stream;
+            let stream = &self.connection.stream;
             tokio::select! {
-                result = &mut awaited => return Ok(result),
+                result = &mut future => return Ok(result),
                 ready = stream.readable() => {
                     ready?;
                     self.receive()?;
@@ -593,7 +595,7 @@ impl Session {
                 () = self.replica.notify.notified() => self.check_disconnect()?,
                 _ = self.ticks.tick() => {
                     // A node stalled in the barrier must not send keepalives.
-                    drop(self.detached.worker.participant.enter());
+                    drop(self.connection.worker.participant.enter());
                     self.write_all(b"\n").await?;
                 }
             }
@@ -609,7 +611,7 @@ impl Session {
         // Loading has no time limit as long as the replica sends keepalives.
         let mut last_io = Instant::now();
         while !self.has_acked {
-            let stream = &self.detached.stream;
+            let stream = &self.connection.stream;
             tokio::select! {
                 ready = stream.readable() => {
                     ready?;
@@ -654,7 +656,7 @@ impl Session {
         }
     }
 
-    /// Fills the output buffer: any pending stamp, then new log bytes.
+    /// Fills the output buffer: any pending lease ping, then new log bytes.
     fn fill(
         &mut self,
         reader: &mut LogReader,
@@ -676,12 +678,12 @@ impl Session {
         }
         let frame = framed.then(|| begin_stream_frame(out));
         let read = reader.read(CHUNK_BYTES, out).map_err(|_| SessionError::TooFarBehind)?;
-        // Bytes of a new history must not reach a replica that has only the old ID, or it could not
-        // resume.
+        // Bytes logged under a new replication ID must not reach a replica that knows only the old
+        // ID, or its next partial resync would fail.
         self.check_disconnect()?;
         if let Some(begin) = frame {
             end_stream_frame(out, begin);
-            debug_assert!(read > 0, "a frame has bytes");
+            debug_assert!(read > 0, "stream frame must not be empty");
             let is_awaited = self.node.in_sync.is_used(&self.node);
             self.ack_requested = is_awaited.then(|| (reader.position(), Instant::now()));
             if is_awaited {
@@ -691,12 +693,12 @@ impl Session {
         Ok(())
     }
 
-    /// While an acknowledgement is outstanding, new writes are batched for the next one. Returns
+    /// While an acknowledgement is outstanding, new writes are batched for the next send. Returns
     /// the deadline, which the runtime's timer rounds up to a millisecond.
     fn coalesce_until(&self, reader: &LogReader) -> Option<Instant> {
-        let (upto, at) = self.ack_requested?;
-        let until = at + COALESCE_WINDOW;
-        let coalesces = self.replica.acked() < upto
+        let (offset, requested_at) = self.ack_requested?;
+        let until = requested_at + COALESCE_WINDOW;
+        let coalesces = self.replica.acked() < offset
             && reader.lag_bytes() < CHUNK_BYTES as u64
             && Instant::now() < until;
         coalesces.then_some(until)
@@ -707,9 +709,9 @@ impl Session {
         reader: &LogReader,
         has_pending_output: bool,
     ) -> Result<Event, SessionError> {
-        let stream = &self.detached.stream;
+        let stream = &self.connection.stream;
         let coalesce_until = self.coalesce_until(reader);
-        let more = async {
+        let log_ready = async {
             if let Some(until) = coalesce_until {
                 tokio::time::sleep_until(until).await;
             }
@@ -723,7 +725,7 @@ impl Session {
             ready = stream.writable(), if has_pending_output => {
                 ready.map(|()| Event::Writable).map_err(SessionError::Io)
             }
-            () = more => Ok(Event::LogReady),
+            () = log_ready => Ok(Event::LogReady),
             () = self.replica.notify.notified() => Ok(Event::Notified),
             _ = self.ticks.tick() => Ok(Event::Tick),
         }
@@ -771,14 +773,14 @@ impl Session {
 
     /// Writes all bytes. Fails if the replica accepts nothing for `repl-timeout`.
     async fn write_all(&self, bytes: &[u8]) -> Result<(), SessionError> {
-        let mut left = bytes;
-        while !left.is_empty() {
-            match timeout(self.repl_timeout(), self.detached.stream.writable()).await {
+        let mut remaining = bytes;
+        while !remaining.is_empty() {
+            match timeout(self.repl_timeout(), self.connection.stream.writable()).await {
                 Ok(ready) => ready?,
                 Err(_) => return Err(SessionError::TimedOut),
             }
-            let piece = &left[..left.len().min(WRITE_BYTES_PER_TURN)];
-            left = &left[self.write_some(piece)?..];
+            let chunk = &remaining[..remaining.len().min(WRITE_BYTES_PER_TURN)];
+            remaining = &remaining[self.write_some(chunk)?..];
             tokio::task::yield_now().await;
         }
         Ok(())
@@ -786,13 +788,13 @@ impl Session {
 
     /// Writes without blocking.
     fn write_some(&self, bytes: &[u8]) -> io::Result<usize> {
-        let written = try_write(&self.detached.stream, bytes)?;
+        let written = try_write(&self.connection.stream, bytes)?;
         self.on_written(written);
         Ok(written)
     }
 
     fn on_written(&self, bytes: usize) {
-        self.detached.client.bytes_out.add(bytes as u64);
+        self.connection.client.bytes_out.add(bytes as u64);
         self.node.stats.shared.replication_out.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
@@ -800,10 +802,10 @@ impl Session {
     fn receive(&mut self) -> Result<(), SessionError> {
         let mut chunk = [0; 4096];
         loop {
-            match self.detached.stream.try_read(&mut chunk) {
+            match self.connection.stream.try_read(&mut chunk) {
                 Ok(0) => return Err(SessionError::Closed),
                 Ok(read) => {
-                    self.detached.client.bytes_in.add(read as u64);
+                    self.connection.client.bytes_in.add(read as u64);
                     self.input.buffer.extend_from_slice(&chunk[..read]);
                     if self.input.buffer.len() > INPUT_BYTES_MAX {
                         self.parse_input()?;
@@ -847,7 +849,7 @@ impl Session {
         }
         let table = &self.node.commands;
         match table.find(args) {
-            CommandLookup::Command(id) if table.info(id).flags.has(Flags::REPLICA_LINK) => {}
+            CommandLookup::Command(id) if table.info(id).flags.contains(Flags::REPLICA_LINK) => {}
             CommandLookup::Command(id) => {
                 return Err(SessionError::UnexpectedCommand(
                     table.registry().full_name(id).to_owned(),
@@ -866,12 +868,13 @@ impl Session {
         self.replica.acknowledge(offset);
         let durable = durable.map_or(0, |durable| durable.min(offset).0 + 1);
         self.replica.durable.store(durable, Ordering::Release);
-        self.node.replication.replicas.acked.notify_waiters();
+        self.node.replication.replicas.ack_notify.notify_waiters();
         let Some(member) = self.replica.peer.member else { return Ok(()) };
         let epoch = member.epoch;
         let from = slotward_topology::Member { node: member.node, incarnation: member.incarnation };
-        let on_disk = self.node.live.load().settings.insync_durable;
-        let effective_offset = if on_disk { ReplOffset(durable.saturating_sub(1)) } else { offset };
+        let needs_fsync = self.node.live.load().settings.insync_durable;
+        let effective_offset =
+            if needs_fsync { ReplOffset(durable.saturating_sub(1)) } else { offset };
         self.node.in_sync.on_ack(epoch, from, effective_offset);
         if let Some(sent) = stamp {
             // A replica with a stalled disk lags, and leaves the in-sync set.
@@ -901,14 +904,18 @@ async fn yield_to_coalesce(reader: &LogReader, lag_before: &mut u64, is_awaited:
         return;
     }
     *lag_before = u64::MAX;
-    let begin = Instant::now();
+    let started_at = Instant::now();
     loop {
         tokio::task::yield_now().await;
-        let now = reader.lag_bytes();
-        if is_awaited || now == lag || !is_small(now) || begin.elapsed() > COALESCE_WINDOW {
+        let new_lag = reader.lag_bytes();
+        if is_awaited
+            || new_lag == lag
+            || !is_small(new_lag)
+            || started_at.elapsed() > COALESCE_WINDOW
+        {
             return;
         }
-        lag = now;
+        lag = new_lag;
     }
 }
 
@@ -941,13 +948,13 @@ pub(crate) async fn keep_alive(worker: Rc<Worker>) {
             continue;
         }
         last_ping = Instant::now();
-        if node.replication.wants_writes() && !node.replication.replicas.online().is_empty() {
-            let _inside = worker.participant.enter();
-            // Without a lease nothing is appended: a successor may have begun where the log ends.
+        if node.replication.is_propagating() && !node.replication.replicas.online().is_empty() {
+            let _barrier_guard = worker.participant.enter();
+            // Do not append without a lease: a new master may already be writing from this offset.
             if !node.role.holds_lease(node.role.load()) {
                 continue;
             }
-            node.replication.append_signal(&[b"PING"]);
+            node.replication.append_control(&[b"PING"]);
         }
     }
 }

@@ -21,7 +21,7 @@ use crate::platform::clock;
 use crate::platform::random::{random_bytes, random_id};
 use crate::platform::threads::lower_priority;
 
-/// Chunks queued per replica before the walk blocks.
+/// Chunks queued per replica before the snapshot thread blocks.
 const QUEUED_CHUNKS_MAX: usize = 8;
 /// Poll interval while waiting for the slowest replica.
 const SEND_POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -39,11 +39,11 @@ pub(super) type Chunk = Result<Arc<Vec<u8>>, String>;
 /// The whole data set in a file, and its length.
 type Spool = Result<(Arc<File>, u64), String>;
 
-/// How a replica gets its data set.
-pub(crate) enum Body {
+/// The transfer mode of a replica's RDB.
+pub(crate) enum RdbBody {
     /// Streamed as it is generated, and terminated by a marker.
     Streamed {
-        /// Forty random characters.
+        /// The random EOF marker.
         mark: [u8; 40],
         /// The RDB chunks.
         chunks: mpsc::Receiver<Chunk>,
@@ -59,13 +59,13 @@ pub(crate) struct StartedSnapshot {
     /// Reads the log from that position.
     pub(crate) reader: LogReader,
     /// The data set.
-    pub(crate) body: Body,
+    pub(crate) body: RdbBody,
 }
 
 struct WaitingReplica {
     supports_eof: bool,
-    reads_valkey: bool,
-    start: oneshot::Sender<StartedSnapshot>,
+    supports_valkey_rdb: bool,
+    start_tx: oneshot::Sender<StartedSnapshot>,
 }
 
 /// Replicas that wait for the next snapshot.
@@ -89,13 +89,13 @@ impl FullSyncs {
         let (start, started) = oneshot::channel();
         let is_first = {
             let mut waiting = self.waiting.lock();
-            let Peer { supports_eof, reads_valkey, .. } = *peer;
-            waiting.push(WaitingReplica { supports_eof, reads_valkey, start });
+            let Peer { supports_eof, supports_valkey_rdb, .. } = *peer;
+            waiting.push(WaitingReplica { supports_eof, supports_valkey_rdb, start_tx: start });
             waiting.len() == 1
         };
         if is_first {
-            let shared = node.clone();
-            node.spawn_on_applier(move |_| start_shared_snapshot(shared));
+            let task_node = node.clone();
+            node.spawn_on_applier(move |_| start_shared_snapshot(task_node));
         }
         started.await
     }
@@ -110,15 +110,15 @@ impl FullSyncs {
         self.running.lock().iter().for_each(|progress| progress.stop());
     }
 
-    /// Whether a waiting replica needs a spooled RDB. As in Redis, that starts immediately: old
-    /// tools expect a prompt first line.
+    /// Whether a waiting replica needs a spooled RDB. As in Redis, such a snapshot starts
+    /// immediately: old tools expect the reply header without delay.
     fn needs_spool(&self) -> bool {
         self.waiting.lock().iter().any(|waiting| !waiting.supports_eof)
     }
 
     /// Number of connected replicas waiting for the next snapshot.
     fn waiting_count(&self) -> usize {
-        self.waiting.lock().iter().filter(|waiting| !waiting.start.is_closed()).count()
+        self.waiting.lock().iter().filter(|waiting| !waiting.start_tx.is_closed()).count()
     }
 }
 
@@ -149,7 +149,7 @@ async fn start_shared_snapshot(node: Arc<Node>) {
         tokio::time::sleep(DELAY_POLL_INTERVAL).await;
     }
     let mut waiting = std::mem::take(&mut *node.replication.full_syncs.waiting.lock());
-    waiting.retain(|waiting| !waiting.start.is_closed());
+    waiting.retain(|waiting| !waiting.start_tx.is_closed());
     let count = waiting.len();
     if count == 0 {
         return;
@@ -157,7 +157,7 @@ async fn start_shared_snapshot(node: Arc<Node>) {
     let progress = Arc::<Progress>::default();
     node.replication.full_syncs.running.lock().push(progress.clone());
     let mut prepared = PreparedSnapshot::new(&node, progress.clone());
-    if waiting.iter().all(|waiting| waiting.reads_valkey) {
+    if waiting.iter().all(|waiting| waiting.supports_valkey_rdb) {
         prepared.set_dialect(Dialect::Valkey);
     }
     let new_id = random_id();
@@ -180,7 +180,7 @@ async fn start_shared_snapshot(node: Arc<Node>) {
     for (waiting, (reader, point)) in waiting.into_iter().zip(readers) {
         let body = sinks.open(waiting.supports_eof);
         // A disconnected replica is detected when its chunk channel closes.
-        let _gone = waiting.start.send(StartedSnapshot { point, reader, body });
+        let _sent = waiting.start_tx.send(StartedSnapshot { point, reader, body });
     }
     let thread = std::thread::Builder::new().name("snapshot".into());
     let running = RunningSnapshot { node: node.clone(), progress };
@@ -210,19 +210,19 @@ struct ReplicaSinks {
     /// The spill file for slow replicas.
     spill: Option<File>,
     /// Number of replicas still connected at the end.
-    served: usize,
+    served_count: usize,
 }
 
 impl ReplicaSinks {
-    fn open(&mut self, supports_eof: bool) -> Body {
+    fn open(&mut self, supports_eof: bool) -> RdbBody {
         if supports_eof {
             let (sender, chunks) = mpsc::channel(QUEUED_CHUNKS_MAX);
             self.streams.push(sender);
-            Body::Streamed { mark: new_eof_mark(), chunks }
+            RdbBody::Streamed { mark: new_eof_mark(), chunks }
         } else {
             let (sender, spooled) = oneshot::channel();
             self.spools.push(sender);
-            Body::Spooled(spooled)
+            RdbBody::Spooled(spooled)
         }
     }
 
@@ -248,17 +248,17 @@ fn run(running: &RunningSnapshot, snapshot: Snapshot, mut sinks: ReplicaSinks) {
     let took = clock::boot_now().since(started_at).0;
     match outcome {
         Ok(bytes) => {
-            let (replicas, took_ms) = (sinks.served, took);
+            let (replicas, took_ms) = (sinks.served_count, took);
             tracing::info!(bytes, replicas, took_ms, "a snapshot for replicas is complete");
         }
         Err(error) => {
             tracing::warn!("a snapshot for replicas failed: {error}");
             for stream in sinks.streams.drain(..) {
                 // Ignore replicas that have disconnected.
-                let _gone = stream.blocking_send(Err(error.to_string()));
+                let _sent = stream.blocking_send(Err(error.to_string()));
             }
             for spool in sinks.spools.drain(..) {
-                let _gone = spool.send(Err(error.to_string()));
+                let _sent = spool.send(Err(error.to_string()));
             }
         }
     }
@@ -268,18 +268,18 @@ impl ReplicaSinks {
     fn serve(&mut self, node: &Node, snapshot: Snapshot) -> io::Result<u64> {
         let dir = node.live.load().settings.dir.clone();
         let mut file = if self.spools.is_empty() { None } else { Some(spool_file(&dir)?) };
-        let bytes = snapshot.walk(|chunk| {
+        let bytes = snapshot.encode(|chunk| {
             if let Some(file) = &mut file {
                 file.write_all(&chunk)?;
             }
             self.spools.retain(|spool| !spool.is_closed());
             self.stream(chunk, &node.pressure, &dir)
         })?;
-        self.served = self.streams.len() + self.spools.len();
+        self.served_count = self.streams.len() + self.spools.len();
         if let Some(file) = file {
             let file = Arc::new(file);
             for spool in self.spools.drain(..) {
-                let _gone = spool.send(Ok((file.clone(), bytes)));
+                let _sent = spool.send(Ok((file.clone(), bytes)));
             }
         }
         self.stream_spilled()?;

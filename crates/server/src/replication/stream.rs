@@ -67,7 +67,7 @@ impl Streaming<'_> {
                     }
                 }
                 () = self.follower.node.aof.synced().notified(), if self.pending_fsync_ack.is_some() => {
-                    if self.follower.node.aof.durable() >= self.pending_fsync_ack {
+                    if self.follower.node.aof.durable_offset() >= self.pending_fsync_ack {
                         self.pending_fsync_ack = None;
                         self.acknowledge(None).await?;
                     }
@@ -121,7 +121,7 @@ impl Streaming<'_> {
                 let parser = &mut self.parser;
                 frames.feed(&received, |event| match event {
                     LinkEvent::Stream(bytes) => parser.feed(bytes),
-                    LinkEvent::Stamp { sent, lease, log_end } => {
+                    LinkEvent::Stamp { sent_ms: sent, lease_ms: lease, log_end } => {
                         self.freshness.on_stamp(received_at, sent, log_end);
                         stamp = Some((sent, lease));
                     }
@@ -169,7 +169,7 @@ impl Streaming<'_> {
             let node = &self.follower.node;
             let end = node.replication.log.end();
             self.pending_fsync_ack =
-                node.aof.durable().filter(|durable| *durable < end).map(|_| end);
+                node.aof.durable_offset().filter(|durable| *durable < end).map(|_| end);
         }
         Ok(())
     }
@@ -235,7 +235,7 @@ impl Streaming<'_> {
     pub(super) async fn acknowledge(&self, sent: Option<u64>) -> Result<(), LinkError> {
         let node = &self.follower.node;
         let offset = node.replication.log.end();
-        let durable = node.aof.durable();
+        let durable = node.aof.durable_offset();
         let mut words = vec![b"REPLCONF".to_vec(), b"ACK".to_vec(), offset.to_string().into()];
         if let Some(durable) = durable {
             words.extend([b"FACK".to_vec(), durable.to_string().into()]);

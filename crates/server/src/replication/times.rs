@@ -89,7 +89,7 @@ impl Replication {
     pub(crate) fn append_timestamp(&self, now: UnixMillis) {
         if self.timestamps.is_due(now) {
             self.timestamps
-                .append_if_due(now, |mark| self.append_signal(&[b"PING", mark.as_bytes()]));
+                .append_if_due(now, |mark| self.append_control(&[b"PING", mark.as_bytes()]));
         }
     }
 

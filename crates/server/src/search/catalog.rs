@@ -26,20 +26,20 @@ impl Catalog {
         }
     }
 
-    /// The index of this name or alias.
+    /// Looks up an index by name or alias.
     pub(super) fn find(&self, name: &[u8]) -> Option<&Arc<SearchIndex>> {
         self.indexes.get(name).or_else(|| self.indexes.get(self.aliases.get(name)?))
     }
 
     /// Adds an index, replacing any with the same name.
     pub(super) fn insert(&mut self, index: Arc<SearchIndex>) -> Option<Arc<SearchIndex>> {
-        let before = self.take(&index.name);
+        let replaced = self.take(&index.name);
         let prefixes: BTreeSet<Box<[u8]>> = index.definition().prefixes.iter().cloned().collect();
         for prefix in prefixes {
             self.prefixes.entry(prefix).or_default().push(index.clone());
         }
         self.indexes.insert(index.name.clone(), index);
-        before
+        replaced
     }
 
     /// Removes an index with its aliases.
@@ -61,24 +61,25 @@ impl Catalog {
         Some(index)
     }
 
-    /// The prefixes that a key begins with, longest first.
+    /// Returns the indexes registered for each prefix of `key`, longest prefix first.
     fn prefixes_of<'c>(&'c self, key: &'c [u8]) -> impl Iterator<Item = &'c [Arc<SearchIndex>]> {
         let mut bound = Some((key, true));
         std::iter::from_fn(move || {
             loop {
-                let (end, includes) = bound?;
-                let end_at = if includes { Bound::Included(end) } else { Bound::Excluded(end) };
+                let (end, is_inclusive) = bound?;
+                let end_at = if is_inclusive { Bound::Included(end) } else { Bound::Excluded(end) };
                 let below = self.prefixes.range::<[u8], _>((Bound::Unbounded, end_at));
                 let (prefix, indexes) = below.into_iter().next_back()?;
                 if key.starts_with(prefix) {
-                    // Shorter prefixes sort before this one, interleaved with ones that do not
-                    // match.
+                    // Shorter prefixes sort before this entry, interleaved with non-matching
+                    // entries.
                     bound = Some((&key[..prefix.len()], false));
                     return Some(&**indexes);
                 }
                 // Any remaining prefix of the key is also a prefix of this entry.
-                let common = prefix.iter().zip(key).take_while(|(one, other)| one == other).count();
-                bound = Some((&key[..common], true));
+                let common_len =
+                    prefix.iter().zip(key).take_while(|(one, other)| one == other).count();
+                bound = Some((&key[..common_len], true));
             }
         })
     }
@@ -89,7 +90,7 @@ impl Catalog {
     }
 
     /// The indexes that cover this key, without duplicates.
-    pub(super) fn covering(&self, key: &[u8]) -> Vec<Arc<SearchIndex>> {
+    pub(super) fn indexes_for_key(&self, key: &[u8]) -> Vec<Arc<SearchIndex>> {
         let mut found: Vec<Arc<SearchIndex>> = Vec::new();
         for index in self.prefixes_of(key).flatten() {
             if !found.iter().any(|other| Arc::ptr_eq(other, index)) {
@@ -114,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_finds_the_indexes_of_all_its_prefixes() {
+    fn lookup_returns_indexes_for_all_matching_prefixes() {
         let mut catalog = Catalog::new(1);
         for (name, prefixes) in
             [("1", &["a"][..]), ("2", &["ab", "abc"]), ("3", &["ad:"]), ("4", &["b", "ab"])]
@@ -122,7 +123,7 @@ mod tests {
             catalog.insert(index(name, prefixes));
         }
         let found = |catalog: &Catalog, key: &str| {
-            let indexes = catalog.covering(key.as_bytes());
+            let indexes = catalog.indexes_for_key(key.as_bytes());
             assert_eq!(catalog.covers(key.as_bytes()), !indexes.is_empty());
             let mut names: Vec<u8> = indexes.iter().map(|index| index.name[0]).collect();
             names.sort_unstable();

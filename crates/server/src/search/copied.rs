@@ -12,7 +12,7 @@ pub(super) struct Sources {
     key_type: KeyType,
     /// Hash field names or JSON paths, sorted.
     names: Vec<Box<[u8]>>,
-    /// Copy all fields, because the index's filter may refer to any.
+    /// Whether to copy all fields, because the index's filter may refer to any field.
     copy_all: bool,
 }
 
@@ -46,7 +46,7 @@ impl Sources {
                 self.names.iter().filter_map(|name| field(name)).collect()
             }
             (KeyType::Json, ValueRef::Json(document)) => {
-                let field = |name: &[u8]| (name.into(), at_path(document, name));
+                let field = |name: &[u8]| (name.into(), content_at_path(document, name));
                 self.names.iter().map(|name| field(name)).collect()
             }
             _ => return None,
@@ -103,16 +103,16 @@ pub(super) fn path_matches<'d>(document: &'d Json, path: &[u8]) -> Vec<Value<'d>
     found.into_iter().map(|position| document.at(position)).collect()
 }
 
-fn at_path(document: &Json, path: &[u8]) -> Content<'static> {
+fn content_at_path(document: &Json, path: &[u8]) -> Content<'static> {
     let found = path_matches(document, path);
     match found[..] {
         [] => Content::Missing,
-        [one] => match one.get() {
+        [value] => match value.get() {
             JsonValue::Null => Content::Missing,
             JsonValue::Array(members) => {
                 Content::List(members.filter_map(|member| item(member.value)).collect())
             }
-            _ => item(one).map_or(Content::Missing, Content::One),
+            _ => item(value).map_or(Content::Missing, Content::One),
         },
         _ => Content::List(found.into_iter().filter_map(item).collect()),
     }
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     fn read(json: &str, path: &str) -> Content<'static> {
-        at_path(&Json::parse(json).unwrap(), path.as_bytes())
+        content_at_path(&Json::parse(json).unwrap(), path.as_bytes())
     }
 
     #[test]

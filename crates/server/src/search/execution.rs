@@ -187,9 +187,9 @@ impl RunningQuery {
             return true;
         }
         let started = Instant::now();
-        let was_free = self.loader.try_load_slice(search, &participant.enter(), batch);
+        let got_lock = self.loader.try_load_slice(search, &participant.enter(), batch);
         self.timings.loads += started.elapsed();
-        was_free
+        got_lock
     }
 
     /// Searches the index for one time slice, filling an empty batch.
@@ -227,8 +227,8 @@ impl RunningQuery {
     }
 }
 
-/// Call before loading each document, with the remaining keys (starting with its own) and the
-/// number already loaded. Periodically yields and prefetches the next documents.
+/// Periodically yields and prefetches the next documents. Call before loading each document: `keys`
+/// starts with that document's key, and `loaded` counts the documents already loaded.
 pub(super) async fn prepare_loads(call: &NodeCall<'_>, keys: &[Option<Box<[u8]>>], loaded: usize) {
     if !loaded.is_multiple_of(LOADS_PER_SLICE) || call.locked.is_some() {
         return;

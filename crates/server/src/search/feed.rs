@@ -1,8 +1,8 @@
 //! The indexer: feeds changed documents into the indexes.
 //!
 //! The inbox is drained by a dedicated thread, and by queries, which must see earlier writes. Only
-//! one drains it at a time. The indexer uses `try_lock` on slots, so it cannot deadlock with a
-//! slot's holder, and it holds no lock while it waits for one.
+//! one thread drains it at a time. The indexer uses `try_lock` on slots and holds no lock while
+//! waiting, so it cannot deadlock with a slot's holder.
 
 use std::cell::LazyCell;
 use std::collections::HashSet;
@@ -60,22 +60,22 @@ impl Search {
         if !self.inbox.has_pending_before(until) && self.in_flight.try_read().is_some() {
             return IndexProgress::Done;
         }
-        let _feeding = (self.indexing.lock(), self.in_flight.write());
+        let _guards = (self.indexing.lock(), self.in_flight.write());
         let started = Instant::now();
         while self.inbox.has_pending_before(until) {
             let Some(key) = self.inbox.take() else { break };
             let slot = self.keyspace.key(&key).slot;
             let copies = match &mut held {
-                Some(locked) if locked.holds(slot) => self.copy(&key, locked),
+                Some(locked) if locked.holds(slot) => self.copy_document(&key, locked),
                 _ => match self.keyspace.try_lock(slot) {
-                    Some(guard) => self.copy(&key, &mut Locked::from(guard)),
+                    Some(guard) => self.copy_document(&key, &mut Locked::from(guard)),
                     None => {
                         self.inbox.put_back(key);
                         return IndexProgress::Blocked(slot);
                     }
                 },
             };
-            self.put(&key, copies);
+            self.update_indexes(&key, copies);
             if started.elapsed() > TIME_SLICE {
                 return IndexProgress::More;
             }
@@ -84,7 +84,7 @@ impl Search {
     }
 
     /// Updates each index with its copy of a written key.
-    fn put(&self, key: &[u8], copies: DocumentCopies) {
+    fn update_indexes(&self, key: &[u8], copies: DocumentCopies) {
         for (index, document) in copies {
             index.change(|content| {
                 if content.put(key, document.as_ref()) {
@@ -103,13 +103,13 @@ impl Search {
     }
 
     /// Copies the key's fields for each covering index. Its slot must be locked.
-    fn copy(&self, key: &[u8], locked: &mut Locked<'static>) -> DocumentCopies {
-        let indexes = self.catalog.read().covering(key);
+    fn copy_document(&self, key: &[u8], locked: &mut Locked<'static>) -> DocumentCopies {
+        let indexes = self.catalog.read().indexes_for_key(key);
         let mut view = self.view(locked);
-        let found = view.key(key);
-        let value = view.peek(&found);
-        let copy = |index: &SearchIndex| index.sources.read().copy(key, value.as_ref()?);
-        indexes.into_iter().map(|index| (index.clone(), copy(&index))).collect()
+        let hashed_key = view.key(key);
+        let value = view.peek(&hashed_key);
+        let copy_document = |index: &SearchIndex| index.sources.read().copy(key, value.as_ref()?);
+        indexes.into_iter().map(|index| (index.clone(), copy_document(&index))).collect()
     }
 
     /// Runs deferred index work for one time slice. Returns whether more remains.

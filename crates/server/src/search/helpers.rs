@@ -14,8 +14,8 @@ pub(super) fn thread_count() -> usize {
     thread::available_parallelism().map_or(1, NonZero::get).min(THREADS_MAX)
 }
 
-/// A thread pool that includes its creating thread, which therefore never waits for a job that has
-/// not started. The other threads inherit its low priority.
+/// A thread pool that includes its creating thread, so the creator never waits for a job that has
+/// not started. The other threads inherit the creator's low priority.
 pub(super) struct IndexingPool(ThreadPool);
 
 impl IndexingPool {

@@ -17,7 +17,7 @@ const KEY_WEIGHT_BYTES: u64 = 4 << 10;
 pub(super) struct Inbox {
     queue: Mutex<Queue>,
     /// Total number of keys ever added.
-    added: AtomicU64,
+    total_added: AtomicU64,
     /// Applies backpressure to writers when the backlog is too large.
     pressure: Pressure,
 }
@@ -37,14 +37,14 @@ impl Inbox {
             queue.queued.insert(key.clone());
             self.pressure.add(weight(&key));
             queue.keys.push_back(key);
-            self.added.fetch_add(1, Ordering::Release);
+            self.total_added.fetch_add(1, Ordering::Release);
         }
         queue.keys.len()
     }
 
     /// The sequence number after the last change: see [`Inbox::has_pending_before`].
     pub(super) fn end(&self) -> u64 {
-        self.added.load(Ordering::Acquire)
+        self.total_added.load(Ordering::Acquire)
     }
 
     /// Whether keys added before `end` are still queued. The last dequeued key must already be

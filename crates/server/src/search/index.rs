@@ -13,7 +13,7 @@ use super::copied::{DocumentCopy, Sources};
 use super::keys::Keys;
 use crate::platform::clock;
 
-/// A named index. Its users keep it alive even if it is dropped meanwhile.
+/// A named index. Running queries and cursors keep it alive after it is dropped.
 pub(crate) struct SearchIndex {
     /// The index name.
     pub(crate) name: Box<[u8]>,
@@ -28,14 +28,14 @@ pub(crate) struct SearchIndex {
     /// A query helped with the scan and ran out of time.
     pub(super) is_slow_to_build: AtomicBool,
     /// The number of commands that have used the index.
-    pub(crate) uses: AtomicU64,
+    pub(crate) use_count: AtomicU64,
     /// One bit per dialect used in queries.
     dialects: AtomicU8,
     /// Time of last use, on the monotonic clock.
     pub(crate) used_at: AtomicU64,
     /// Time spent indexing, in microseconds.
     pub(super) indexing_micros: AtomicU64,
-    /// Whether it has been dropped.
+    /// Whether the index has been dropped.
     pub(crate) dropped: AtomicBool,
     /// Held while the definition changes.
     pub(super) alter_lock: Mutex<()>,
@@ -64,7 +64,7 @@ impl SearchIndex {
             }),
             complete_at: AtomicU64::new(0),
             is_slow_to_build: AtomicBool::new(false),
-            uses: AtomicU64::new(0),
+            use_count: AtomicU64::new(0),
             dialects: AtomicU8::new(0),
             used_at: AtomicU64::new(clock::boot_now().0),
             indexing_micros: AtomicU64::new(0),
@@ -105,7 +105,7 @@ impl SearchIndex {
 
     /// Adds fields from `FT.ALTER` arguments.
     pub(super) fn extend(&self, arguments: &[&[u8]]) -> Result<(), SearchError> {
-        let _changing = self.alter_lock.lock();
+        let _guard = self.alter_lock.lock();
         let mut content = self.content.write();
         content.index.extend(arguments)?;
         *self.sources.write() = Sources::of(content.index.definition());
@@ -120,7 +120,7 @@ impl SearchIndex {
         words: &[&[u8]],
         include_existing: bool,
     ) -> Result<(), SearchError> {
-        let _changing = self.alter_lock.lock();
+        let _guard = self.alter_lock.lock();
         let mut content = self.content.write();
         content.index.update_synonyms(group, words, include_existing)?;
         *self.definition.write() = Arc::new(content.index.definition().clone());
@@ -132,17 +132,17 @@ impl SearchIndex {
         self.complete_at.load(Ordering::Relaxed) <= position
     }
 
-    /// Whether the index needs the slot at this scan position. It gets each slot exactly once, in
-    /// full.
+    /// Whether the index needs the slot at this scan position. Each slot is scanned exactly once
+    /// per index, in full.
     pub(super) fn needs_scan(&self, position: u64) -> bool {
-        let left = self.complete_at.load(Ordering::Relaxed).saturating_sub(position);
-        (1..=u64::from(Slot::COUNT)).contains(&left)
+        let slots_left = self.complete_at.load(Ordering::Relaxed).saturating_sub(position);
+        (1..=u64::from(Slot::COUNT)).contains(&slots_left)
     }
 
     /// Progress of the initial scan, from 0 to 1.
     pub(super) fn scan_progress(&self, position: u64) -> f64 {
-        let missing = self.complete_at.load(Ordering::Relaxed).saturating_sub(position);
-        1.0 - (missing as f64 / f64::from(Slot::COUNT)).min(1.0)
+        let slots_left = self.complete_at.load(Ordering::Relaxed).saturating_sub(position);
+        1.0 - (slots_left as f64 / f64::from(Slot::COUNT)).min(1.0)
     }
 }
 
@@ -150,18 +150,18 @@ impl Content {
     /// Indexes a key's document, or removes it for `None`. Returns false if indexing fails.
     pub(super) fn put(&mut self, key: &[u8], document: Option<&DocumentCopy>) -> bool {
         let Some(document) = document.filter(|document| self.index.passes_filter(*document)) else {
-            if let Some(number) = self.keys.remove(key) {
-                self.index.remove(number);
+            if let Some(doc_id) = self.keys.remove(key) {
+                self.index.remove(doc_id);
             }
             return true;
         };
-        let (known, locator) = (self.keys.number(key), self.keys.add(key));
-        let Ok(number) = self.index.put(known, locator, document) else {
+        let (old_id, locator) = (self.keys.doc_id(key), self.keys.add(key));
+        let Ok(doc_id) = self.index.put(old_id, locator, document) else {
             // The index has recorded the error.
             self.keys.remove(key);
             return false;
         };
-        self.keys.set_number(locator, number);
+        self.keys.set_doc_id(locator, doc_id);
         true
     }
 
@@ -171,26 +171,26 @@ impl Content {
         documents: &[DocumentCopy],
         threads: Option<&dyn Threads>,
     ) {
-        let (mut new, mut others) = (Vec::new(), Vec::new());
-        for document in documents.iter().filter(|one| !self.failed_keys.contains(&one.key)) {
+        let (mut new, mut serial) = (Vec::new(), Vec::new());
+        for document in documents.iter().filter(|doc| !self.failed_keys.contains(&doc.key)) {
             if threads.is_some()
                 && !self.keys.has(&document.key)
                 && self.index.passes_filter(document)
             {
                 new.push((self.keys.add(&document.key), document));
             } else {
-                others.push(document);
+                serial.push(document);
             }
         }
-        let numbers =
+        let doc_ids =
             threads.map(|threads| self.index.insert_batch(&new, threads)).unwrap_or_default();
-        for ((locator, document), number) in new.into_iter().zip(numbers) {
-            match number {
-                Some(number) => self.keys.set_number(locator, number),
-                None => others.push(document),
+        for ((locator, document), doc_id) in new.into_iter().zip(doc_ids) {
+            match doc_id {
+                Some(doc_id) => self.keys.set_doc_id(locator, doc_id),
+                None => serial.push(document),
             }
         }
-        for document in others {
+        for document in serial {
             self.put(&document.key, Some(document));
         }
     }
@@ -200,9 +200,9 @@ impl Content {
         self.keys.key(locator)
     }
 
-    /// The number of the document at a key.
-    pub(crate) fn number(&self, key: &[u8]) -> Option<DocId> {
-        self.keys.number(key)
+    /// The ID of the document stored at `key`.
+    pub(crate) fn doc_id(&self, key: &[u8]) -> Option<DocId> {
+        self.keys.doc_id(key)
     }
 
     /// The keys of all documents.

@@ -1,4 +1,4 @@
-//! The key table: maps an index's keys to document numbers and locators.
+//! The key table: maps an index's keys to document IDs and locators.
 
 use std::hash::BuildHasher;
 
@@ -16,23 +16,23 @@ const _: () = assert!(32 + Generation::BITS <= Locator::PARTITION_SHIFT);
 
 /// Keys up to this length are stored inline.
 const INLINE_BYTES_MAX: usize = 16;
-/// Sentinel for "no document number". No index grows this large.
-const NO_NUMBER: u32 = u32::MAX;
+/// Marks an entry without a document ID. No index grows this large.
+const NO_DOC_ID: u32 = u32::MAX;
 
 /// A bidirectional map between keys and locators.
 pub(super) struct Keys {
     by_key: HashTable<u32>,
     entries: Vec<Entry>,
-    free: Vec<u32>,
+    free_list: Vec<u32>,
     /// Total size of the heap-allocated keys.
-    long_bytes: usize,
+    long_key_bytes: usize,
     hasher: FixedState,
 }
 
 /// A key and its metadata. Both variants have the same size.
 enum Entry {
-    Short { number: u32, generation: Generation, len: u8, key: [u8; INLINE_BYTES_MAX] },
-    Long { number: u32, generation: Generation, key: Box<[u8]> },
+    Short { doc_id: u32, generation: Generation, len: u8, key: [u8; INLINE_BYTES_MAX] },
+    Long { doc_id: u32, generation: Generation, key: Box<[u8]> },
 }
 
 const _: () = assert!(size_of::<Entry>() == 24);
@@ -41,10 +41,10 @@ impl Entry {
     fn new(text: &[u8], generation: Generation) -> Entry {
         let mut key = [0; INLINE_BYTES_MAX];
         let Some(inline) = key.get_mut(..text.len()) else {
-            return Entry::Long { number: NO_NUMBER, generation, key: text.into() };
+            return Entry::Long { doc_id: NO_DOC_ID, generation, key: text.into() };
         };
         inline.copy_from_slice(text);
-        Entry::Short { number: NO_NUMBER, generation, len: text.len() as u8, key }
+        Entry::Short { doc_id: NO_DOC_ID, generation, len: text.len() as u8, key }
     }
 
     fn key(&self) -> &[u8] {
@@ -54,9 +54,9 @@ impl Entry {
         }
     }
 
-    fn number(&self) -> Option<DocId> {
-        let (Entry::Short { number, .. } | Entry::Long { number, .. }) = self;
-        (*number != NO_NUMBER).then_some(DocId(*number))
+    fn doc_id(&self) -> Option<DocId> {
+        let (Entry::Short { doc_id, .. } | Entry::Long { doc_id, .. }) = self;
+        (*doc_id != NO_DOC_ID).then_some(DocId(*doc_id))
     }
 
     fn heap_bytes(&self) -> usize {
@@ -77,8 +77,8 @@ impl Keys {
         Keys {
             by_key: HashTable::new(),
             entries: Vec::new(),
-            free: Vec::new(),
-            long_bytes: 0,
+            free_list: Vec::new(),
+            long_key_bytes: 0,
             hasher: FixedState::with_seed(seed),
         }
     }
@@ -93,24 +93,24 @@ impl Keys {
         self.find(key).is_some()
     }
 
-    /// The document's number, if there is such a document.
-    pub(super) fn number(&self, key: &[u8]) -> Option<DocId> {
-        self.entries[self.find(key)? as usize].number()
+    /// The ID of the document stored at `key`, if any.
+    pub(super) fn doc_id(&self, key: &[u8]) -> Option<DocId> {
+        self.entries[self.find(key)? as usize].doc_id()
     }
 
     /// Inserts the key if absent, and returns its locator.
     pub(super) fn add(&mut self, key: &[u8]) -> Locator {
         let index = self.find(key).unwrap_or_else(|| {
-            let index = self.free.pop().unwrap_or_else(|| {
+            let index = self.free_list.pop().unwrap_or_else(|| {
                 if self.entries.len() == self.entries.capacity() {
                     self.entries.reserve_exact(self.entries.len() / 8 + 4);
                 }
                 self.entries.push(Entry::new(b"", 0));
-                u32::try_from(self.entries.len() - 1).expect("document numbers fit in 32 bits")
+                u32::try_from(self.entries.len() - 1).expect("document IDs fit in 32 bits")
             });
             let entry = &mut self.entries[index as usize];
             *entry = Entry::new(key, entry.generation());
-            self.long_bytes += entry.heap_bytes();
+            self.long_key_bytes += entry.heap_bytes();
             let Keys { by_key, entries, hasher, .. } = self;
             by_key.insert_unique(hasher.hash_one(key), index, |other| {
                 hasher.hash_one(entries[*other as usize].key())
@@ -122,27 +122,27 @@ impl Keys {
         Locator(slot | u64::from(generation) << 32 | u64::from(index))
     }
 
-    /// Sets the document number for a locator.
-    pub(super) fn set_number(&mut self, Locator(locator): Locator, new: DocId) {
-        let (Entry::Short { number, .. } | Entry::Long { number, .. }) =
+    /// Sets the document ID for a locator.
+    pub(super) fn set_doc_id(&mut self, Locator(locator): Locator, new: DocId) {
+        let (Entry::Short { doc_id, .. } | Entry::Long { doc_id, .. }) =
             &mut self.entries[locator as u32 as usize];
-        *number = new.0;
+        *doc_id = new.0;
     }
 
-    /// Removes a key and returns its document number.
+    /// Removes a key and returns its document ID.
     pub(super) fn remove(&mut self, key: &[u8]) -> Option<DocId> {
-        let Keys { by_key, entries, free, long_bytes, hasher } = self;
+        let Keys { by_key, entries, free_list, long_key_bytes, hasher } = self;
         let is_match = |index: &u32| entries[*index as usize].key() == key;
         let (index, _) = by_key.find_entry(hasher.hash_one(key), is_match).ok()?.remove();
         let entry = &mut entries[index as usize];
-        let number = entry.number();
-        *long_bytes -= entry.heap_bytes();
+        let doc_id = entry.doc_id();
+        *long_key_bytes -= entry.heap_bytes();
         *entry = Entry::new(b"", entry.generation() + 1);
         // An entry that has exhausted its generations is never reused.
         if entry.generation() < Generation::MAX {
-            free.push(index);
+            free_list.push(index);
         }
-        number
+        doc_id
     }
 
     /// The key of a document. `None` if it was deleted.
@@ -158,7 +158,7 @@ impl Keys {
 
     /// Heap memory used by the table.
     pub(super) fn heap_bytes(&self) -> usize {
-        self.long_bytes
+        self.long_key_bytes
             + self.entries.capacity() * size_of::<Entry>()
             + self.by_key.allocation_size()
     }
@@ -169,20 +169,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_locator_leads_to_its_key_and_to_no_other() {
+    fn locator_resolves_only_to_its_own_key() {
         let mut keys = Keys::new(3);
         let locators: Vec<Locator> = (0..100u32).map(|n| keys.add(&n.to_le_bytes())).collect();
-        for (number, locator) in (0u32..).zip(&locators) {
-            keys.set_number(*locator, DocId(number));
-            assert_eq!(keys.key(*locator), Some(&number.to_le_bytes()[..]));
-            assert_eq!(keys.add(&number.to_le_bytes()), *locator, "it is there already");
+        for (doc_id, locator) in (0u32..).zip(&locators) {
+            keys.set_doc_id(*locator, DocId(doc_id));
+            assert_eq!(keys.key(*locator), Some(&doc_id.to_le_bytes()[..]));
+            assert_eq!(keys.add(&doc_id.to_le_bytes()), *locator, "it is there already");
         }
         assert_eq!(keys.remove(&7u32.to_le_bytes()), Some(DocId(7)));
         assert_eq!(keys.remove(&7u32.to_le_bytes()), None);
         let new = keys.add(b"new");
         assert_eq!(new.0 as u32, locators[7].0 as u32, "the position is reused");
         assert_eq!((keys.key(locators[7]), keys.key(new)), (None, Some(&b"new"[..])));
-        assert_eq!((keys.number(b"new"), keys.iter().count()), (None, 100));
+        assert_eq!((keys.doc_id(b"new"), keys.iter().count()), (None, 100));
     }
 
     #[test]
@@ -196,6 +196,6 @@ mod tests {
             assert_eq!((keys.key(locator), keys.key(first)), (Some(&key[..]), None));
             keys.remove(&key);
         }
-        assert_eq!((keys.entries.len(), keys.long_bytes), (2, 0));
+        assert_eq!((keys.entries.len(), keys.long_key_bytes), (2, 0));
     }
 }

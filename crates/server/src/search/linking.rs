@@ -15,8 +15,8 @@ const VECTORS_MIN: usize = 256;
 /// Maximum vectors per pass, after which the threads exit and other work can run.
 const VECTORS_MAX: usize = 2048;
 
-/// Links pending vectors if there are enough, until `should_stop` returns true. Returns whether it
-/// ran.
+/// Links pending vectors until `should_stop` returns true. Returns false, without linking, if the
+/// backlog is too small.
 pub(super) fn link_vector_backlog(
     index: &SearchIndex,
     should_stop: impl Fn() -> bool + Sync,

@@ -11,19 +11,19 @@ use crate::platform::barrier::BarrierGuard;
 /// Documents loaded per time slice.
 pub(super) const LOADS_PER_SLICE: usize = 32;
 
-/// Completes a batch, row by row.
+/// Fills in a batch's values from the documents, row by row.
 pub(super) struct Loader {
     /// The columns to load, with their source fields.
     sources: Vec<(usize, Box<[u8]>)>,
     width: usize,
     dialect: Dialect,
     /// For each processed row, whether its document exists.
-    found: Vec<bool>,
+    row_exists: Vec<bool>,
     pending: std::vec::IntoIter<Option<Box<[u8]>>>,
 }
 
 impl Loader {
-    /// For rows with these columns and names.
+    /// Creates a loader for rows with the given columns and names.
     pub(super) fn new(
         definition: &Definition,
         columns: &[Column],
@@ -34,7 +34,7 @@ impl Loader {
             .filter(|(_, (column, _))| **column == Column::Load)
             .map(|(at, (_, name))| (at, source_of(definition, name).into()));
         let (sources, width) = (sources.collect(), columns.len());
-        Loader { sources, width, dialect, found: Vec::new(), pending: Default::default() }
+        Loader { sources, width, dialect, row_exists: Vec::new(), pending: Default::default() }
     }
 
     /// Whether any column needs loading.
@@ -45,10 +45,10 @@ impl Loader {
     /// Starts a batch whose rows have these keys. `None` marks a deleted document.
     pub(super) fn begin(&mut self, keys: Vec<Option<Box<[u8]>>>) {
         self.pending = keys.into_iter();
-        self.found.clear();
+        self.row_exists.clear();
     }
 
-    /// The keys of the rows that are not complete yet.
+    /// The keys of the rows that have not been loaded yet.
     pub(super) fn pending(&self) -> &[Option<Box<[u8]>>] {
         self.pending.as_slice()
     }
@@ -57,19 +57,20 @@ impl Loader {
     /// missing.
     pub(super) fn load_next(&mut self, view: Option<&mut Db<'_>>, batch: &mut Batch) {
         let key = self.pending.next().flatten();
-        let values = &mut batch.values[self.found.len() * self.width..];
+        let values = &mut batch.values[self.row_exists.len() * self.width..];
         let read = key.zip(view).and_then(|(key, view)| {
-            let found = view.key(&key);
-            let document = view.peek(&found)?;
+            let row_exists = view.key(&key);
+            let document = view.peek(&row_exists)?;
             for (at, source) in &self.sources {
                 values[*at] = value_at(&key, &document, source, self.dialect);
             }
             Some(())
         });
-        self.found.push(read.is_some());
-        if self.pending().is_empty() && self.found.contains(&false) {
-            let mut rows = self.found.iter();
-            let mut values = rows.clone().flat_map(|found| std::iter::repeat_n(found, self.width));
+        self.row_exists.push(read.is_some());
+        if self.pending().is_empty() && self.row_exists.contains(&false) {
+            let mut rows = self.row_exists.iter();
+            let mut values =
+                rows.clone().flat_map(|row_exists| std::iter::repeat_n(row_exists, self.width));
             batch.rows.retain(|_| rows.next() == Some(&true));
             batch.values.retain(|_| values.next() == Some(&true));
         }

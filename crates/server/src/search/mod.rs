@@ -4,7 +4,7 @@
 //! the latest before the next query ([`feed`]). So a write never waits for an index, a query sees
 //! all earlier writes, and repeated changes to a document are coalesced.
 //!
-//! Database 0 alone is indexed, as in Redis.
+//! Only database 0 is indexed, as in Redis.
 //!
 //! **Invariants:** definitions change in the worker barrier. No thread waits for a slot while
 //! holding an index lock. A key leaves the inbox when it is indexed.
@@ -52,7 +52,7 @@ pub(crate) struct Search {
     inbox: Inbox,
     /// Held by the thread that is indexing.
     indexing: Mutex<Scan>,
-    /// Held as well while a key has left the inbox and is not indexed yet.
+    /// Held together with `indexing` while a dequeued key is not yet indexed.
     in_flight: RwLock<()>,
     /// The scan's current and target positions, counted in slots.
     scan_position: AtomicU64,
@@ -82,12 +82,12 @@ impl Wakeup {
         self.changed.notify_one();
     }
 
-    /// Waits for a notification, for at most `period`. Returns whether it was notified.
-    fn wait(&self, period: Option<Duration>) -> bool {
+    /// Waits for a notification, for at most `timeout`. Returns whether it was notified.
+    fn wait(&self, timeout: Option<Duration>) -> bool {
         let mut notified = self.notified.lock();
         if !*notified {
-            match period {
-                Some(period) => drop(self.changed.wait_for(&mut notified, period)),
+            match timeout {
+                Some(timeout) => drop(self.changed.wait_for(&mut notified, timeout)),
                 None => self.changed.wait(&mut notified),
             }
         }
@@ -158,7 +158,7 @@ impl Search {
 
     // --- indexes
 
-    /// The index of this name or alias.
+    /// Looks up an index by name or alias.
     pub(crate) fn find(&self, name: &[u8]) -> Option<Arc<SearchIndex>> {
         self.catalog.read().find(name).cloned()
     }
@@ -176,8 +176,8 @@ impl Search {
     /// The aliases of an index.
     pub(crate) fn aliases(&self, name: &[u8]) -> Vec<Box<[u8]>> {
         let catalog = self.catalog.read();
-        let own = catalog.aliases.iter().filter(|(_, index)| ***index == *name);
-        own.map(|(alias, _)| alias.clone()).collect()
+        let aliases = catalog.aliases.iter().filter(|(_, index)| ***index == *name);
+        aliases.map(|(alias, _)| alias.clone()).collect()
     }
 
     /// All indexes, by name.
@@ -213,18 +213,18 @@ impl Search {
         if self.has(name) {
             return false;
         }
-        let scans = !definition.options.skip_initial_scan;
-        self.put_index(name, definition, scans);
+        let should_scan = !definition.options.skip_initial_scan;
+        self.put_index(name, definition, should_scan);
         true
     }
 
-    fn put_index(&self, name: &[u8], definition: Definition, scans: bool) {
+    fn put_index(&self, name: &[u8], definition: Definition, should_scan: bool) {
         let index = Arc::new(SearchIndex::new(name, definition, self.seed));
-        if scans {
+        if should_scan {
             self.schedule_scan(&index);
         }
-        let before = self.catalog.write().insert(index);
-        self.discard(before);
+        let replaced = self.catalog.write().insert(index);
+        self.discard(replaced);
         self.keyspace.observe(true);
         self.wakeup.notify();
     }
@@ -246,10 +246,10 @@ impl Search {
         &self,
         index: &SearchIndex,
         fields: &[&[u8]],
-        scans: bool,
+        should_scan: bool,
     ) -> Result<(), SearchError> {
         index.extend(fields)?;
-        if scans {
+        if should_scan {
             self.schedule_scan(index);
             self.wakeup.notify();
         }
@@ -297,9 +297,12 @@ impl Search {
     }
 
     /// The words of a dictionary, if it has any.
-    pub(crate) fn words(&self, name: &[u8]) -> Option<Vec<Box<[u8]>>> {
+    pub(crate) fn dictionary_words(&self, name: &[u8]) -> Option<Vec<Box<[u8]>>> {
         let catalog = self.catalog.read();
-        catalog.dictionaries.words(name).map(|words| words.map(Box::from).collect())
+        catalog
+            .dictionaries
+            .words(name)
+            .map(|dictionary_words| dictionary_words.map(Box::from).collect())
     }
 }
 

@@ -27,10 +27,10 @@ pub(super) fn value_at(
             hash.get(source).map_or(Value::Null, |text| text.with_bytes(|text| Value::text(text)))
         }
         ValueRef::Json(json) if dialect >= Dialect::Three => {
-            let Some(all) = json_text(json, source, dialect) else { return Value::Null };
+            let Some(matches) = json_text(json, source, dialect) else { return Value::Null };
             let first =
-                path_matches(json, source).first().map_or(Value::Null, |one| first_of(*one));
-            Value::Matches(Matches { first, json: all.into() }.into())
+                path_matches(json, source).first().map_or(Value::Null, |value| first_of(*value));
+            Value::Matches(Matches { first, json: matches.into() }.into())
         }
         ValueRef::Json(json) => {
             match path_matches(json, source).first().map(|matched| matched.get()) {
@@ -71,10 +71,10 @@ pub(super) fn reply_expanded(reply: &mut Reply, matches: &[u8]) {
     }
 }
 
-/// A field of the reply.
+/// A reply field's name and value.
 pub(super) type ReplyField = (Box<[u8]>, Vec<u8>);
 
-/// A field of the document.
+/// Returns the value of a document's field or JSON path.
 pub(super) fn field_at(
     key: &[u8],
     document: &ValueRef<'_>,
@@ -110,7 +110,7 @@ pub(super) fn visible_fields(
     dialect: Dialect,
 ) -> Vec<ReplyField> {
     let mut fields = all_fields(document, dialect);
-    fields.retain(|(name, _)| definition.metadata_sources().all(|own| *own != **name));
+    fields.retain(|(name, _)| definition.metadata_sources().all(|source| *source != **name));
     fields
 }
 
@@ -147,9 +147,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_shows_its_first_value_or_all() {
+    fn path_renders_first_or_all_matches_by_dialect() {
         let json = Json::parse(r#"{"a":"x","t":["y",{"b":1}],"z":null}"#).unwrap();
-        for (path, first, all) in [
+        for (path, first, matches) in [
             ("$.a", Some("x"), Some(r#"["x"]"#)),
             ("$.t", Some(r#"["y",{"b":1}]"#), Some(r#"[["y",{"b":1}]]"#)),
             ("$.t[*]", Some("y"), Some(r#"["y",{"b":1}]"#)),
@@ -161,7 +161,7 @@ mod tests {
                     .map(|text| String::from_utf8(text).unwrap())
             };
             assert_eq!(shown(Dialect::Two).as_deref(), first, "{path}");
-            assert_eq!(shown(Dialect::Three).as_deref(), all, "{path}");
+            assert_eq!(shown(Dialect::Three).as_deref(), matches, "{path}");
         }
     }
 }

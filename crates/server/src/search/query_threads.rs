@@ -35,7 +35,7 @@ struct State {
     /// The run queue.
     jobs: VecDeque<Job>,
     /// The number of running jobs.
-    running: usize,
+    running_jobs: usize,
     threads: usize,
 }
 
@@ -48,7 +48,7 @@ impl QueryThreads {
         work: W,
         step: fn(&mut W, &Participant) -> bool,
     ) -> W {
-        let (sender, done) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         {
             let mut state = self.state.lock();
             if !self.ensure_thread(&mut state, barrier) {
@@ -62,20 +62,20 @@ impl QueryThreads {
             }));
         }
         self.has_jobs.notify_one();
-        done.await.expect("a thread ends only when there are no jobs")
+        receiver.await.expect("pool threads drain the queue before exiting")
     }
 
     /// Spawns a thread if all are busy and the limit allows. Returns whether any thread exists.
     fn ensure_thread(self: &Arc<Self>, state: &mut State, barrier: &Arc<Barrier>) -> bool {
         let cpus = || thread::available_parallelism().map_or(1, NonZero::get);
         let limit =
-            *self.threads_max.get_or_init(|| Some(cpus()).filter(|all| *all > 1).unwrap_or(0));
-        if state.threads < limit.min(state.running + state.jobs.len() + 1) {
+            *self.threads_max.get_or_init(|| Some(cpus()).filter(|count| *count > 1).unwrap_or(0));
+        if state.threads < limit.min(state.running_jobs + state.jobs.len() + 1) {
             let (threads, barrier) = (self.clone(), barrier.clone());
-            let started = thread::Builder::new()
+            let spawned = thread::Builder::new()
                 .name("query".into())
                 .spawn(move || threads.serve(&barrier.participant()));
-            state.threads += usize::from(started.is_ok());
+            state.threads += usize::from(spawned.is_ok());
         }
         state.threads > 0
     }
@@ -95,7 +95,7 @@ impl QueryThreads {
                 }
                 continue;
             };
-            state.running += 1;
+            state.running_jobs += 1;
             let unfinished = MutexGuard::unlocked(&mut state, || {
                 let deadline = Instant::now() + TIME_SLICE;
                 while job(participant) {
@@ -106,7 +106,7 @@ impl QueryThreads {
                 }
                 None
             });
-            state.running -= 1;
+            state.running_jobs -= 1;
             state.jobs.extend(unfinished);
         }
     }
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn without_threads_the_work_comes_back_untouched() {
+    async fn empty_pool_returns_work_unchanged() {
         let (threads, barrier) = threads(0);
         assert_eq!(threads.run(&barrier, 7, |_, _| panic!("the job must not start")).await, 7);
     }

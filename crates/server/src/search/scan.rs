@@ -83,9 +83,9 @@ impl Search {
         }
     }
 
-    /// Whether a query that has run for `elapsed` should help with the scan. The first one does, so
-    /// a small index completes immediately. Later ones help only while the scan thread is starved
-    /// of CPU.
+    /// Whether a query that has run for `elapsed` should help with the scan. The first query helps,
+    /// so a small index completes immediately. Later queries help only while the scan thread is
+    /// starved of CPU.
     pub(super) fn should_help_scan(&self, index: &SearchIndex, elapsed: Duration) -> bool {
         if !self.is_scanning(index) {
             return false;
@@ -114,20 +114,20 @@ impl Search {
         if *position >= self.scan_target.load(Ordering::Relaxed) {
             return IndexProgress::Done;
         }
-        let at = (*position % u64::from(Slot::COUNT)) as u16;
-        let at = Slot::new(at.into()).expect("the remainder is a valid slot");
-        let next = self.keyspace.next_used_slot(DbIndex(0), at);
-        let skipped = next.map_or(usize::from(Slot::COUNT), Slot::index) - at.index();
+        let slot = (*position % u64::from(Slot::COUNT)) as u16;
+        let slot = Slot::new(slot.into()).expect("the remainder is a valid slot");
+        let next = self.keyspace.next_used_slot(DbIndex(0), slot);
+        let skipped = next.map_or(usize::from(Slot::COUNT), Slot::index) - slot.index();
         if skipped > 0 {
             (*position, scan.cursor) = (*position + skipped as u64, 0);
             return IndexProgress::More;
         }
-        let from = (at, *position, scan.cursor);
+        let from = (slot, *position, scan.cursor);
         scan.cursor = match held {
-            Some(locked) if locked.holds(at) => self.copy_batch(from, locked, copies),
-            _ => match self.keyspace.try_lock(at) {
+            Some(locked) if locked.holds(slot) => self.copy_batch(from, locked, copies),
+            _ => match self.keyspace.try_lock(slot) {
                 Some(guard) => self.copy_batch(from, &mut Locked::from(guard), copies),
-                None => return IndexProgress::Blocked(at),
+                None => return IndexProgress::Blocked(slot),
             },
         };
         *position += u64::from(scan.cursor == 0);
@@ -152,8 +152,10 @@ impl Search {
             {
                 return;
             }
-            for index in
-                catalog.covering(entry.key).into_iter().filter(|one| one.needs_scan(position))
+            for index in catalog
+                .indexes_for_key(entry.key)
+                .into_iter()
+                .filter(|one| one.needs_scan(position))
             {
                 let Some(copy) = index.sources.read().copy(entry.key, &entry.value) else {
                     continue;

@@ -104,12 +104,12 @@ const NO_TIMEOUT: u64 = (-1000i64).cast_unsigned();
 /// The initial vector capacity that Redis reserves.
 const VECTOR_CAPACITY: u64 = 1024;
 
-/// An index as it was stored.
+/// A serialized index definition.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct StoredIndex {
     pub(crate) name: Vec<u8>,
     /// The `FT.CREATE` arguments after the name.
-    pub(crate) words: Vec<Vec<u8>>,
+    pub(crate) args: Vec<Vec<u8>>,
     pub(crate) aliases: Vec<Vec<u8>>,
     /// Terms and their synonym groups.
     pub(crate) synonyms: Vec<(Vec<u8>, Vec<Vec<u8>>)>,
@@ -117,8 +117,8 @@ pub(crate) struct StoredIndex {
 
 impl StoredIndex {
     fn definition(&self) -> Result<Definition, SearchError> {
-        let words: Vec<&[u8]> = self.words.iter().map(Vec::as_slice).collect();
-        let mut definition = Definition::parse(&words)?;
+        let args: Vec<&[u8]> = self.args.iter().map(Vec::as_slice).collect();
+        let mut definition = Definition::parse(&args)?;
         for (word, group) in self.groups() {
             definition.synonyms.update(group, &[word])?;
         }
@@ -147,11 +147,11 @@ pub(crate) enum Change<'a> {
         name: &'a [u8],
         words: &'a [&'a [u8]],
     },
-    /// Adds fields. `scans` also reindexes existing documents.
+    /// Adds fields. If `should_scan` is set, existing documents are reindexed.
     Alter {
         name: &'a [u8],
         words: &'a [&'a [u8]],
-        scans: bool,
+        should_scan: bool,
     },
     Remove(&'a [u8]),
     Alias {
@@ -164,7 +164,8 @@ pub(crate) enum Change<'a> {
         name: &'a [u8],
         group: &'a [u8],
         words: &'a [&'a [u8]],
-        /// Also applies to existing documents. Stored synonyms always do.
+        /// Whether the synonyms also apply to existing documents. Always true for persisted
+        /// synonyms.
         include_existing: bool,
     },
     /// Adds or removes dictionary terms.
@@ -175,7 +176,7 @@ pub(crate) enum Change<'a> {
     },
 }
 
-fn owned(words: &[&[u8]]) -> Vec<Vec<u8>> {
+fn to_owned_args(words: &[&[u8]]) -> Vec<Vec<u8>> {
     words.iter().map(|word| word.to_vec()).collect()
 }
 
@@ -184,21 +185,22 @@ impl StoredSearch {
         match *change {
             Change::Create { name, words } => self.indexes.push(StoredIndex {
                 name: name.to_vec(),
-                words: owned(words),
+                args: to_owned_args(words),
                 aliases: Vec::new(),
                 synonyms: Vec::new(),
             }),
-            // Fields come last.
+            // Appending works because the schema is the last part of the arguments.
             Change::Alter { name, words, .. } => {
                 let index = self.indexes.iter_mut().filter(|index| index.name == name);
-                // With `AS`, the first new field cannot be mistaken for an option of the last old one.
+                // With `AS`, the first new field cannot be mistaken for an option of the preceding
+                // field.
                 let words = match words {
                     [source, next, ..] if !next.eq_ignore_ascii_case(b"AS") => {
                         [&[*source, b"AS"], words].concat()
                     }
                     _ => words.to_vec(),
                 };
-                index.for_each(|index| index.words.extend(owned(&words)));
+                index.for_each(|index| index.args.extend(to_owned_args(&words)));
             }
             Change::Remove(name) => self.indexes.retain(|index| index.name != name),
             Change::Alias { alias, name } => {
@@ -208,9 +210,9 @@ impl StoredSearch {
             }
             Change::Unalias(alias) => self.unalias(alias),
             Change::Synonyms { name, group, words, .. } => {
-                let more = words.iter().map(|word| (word.to_vec(), vec![group.to_vec()]));
+                let entries = words.iter().map(|word| (word.to_vec(), vec![group.to_vec()]));
                 if let Some(index) = self.indexes.iter_mut().find(|index| index.name == name) {
-                    index.synonyms.extend(more);
+                    index.synonyms.extend(entries);
                 }
             }
             Change::Dictionary { name, words, adds } => {
@@ -221,7 +223,7 @@ impl StoredSearch {
                 });
                 let known = &mut self.dictionaries[at].1;
                 if adds {
-                    known.extend(owned(words));
+                    known.extend(to_owned_args(words));
                 } else {
                     let removed: BTreeSet<&[u8]> = words.iter().copied().collect();
                     known.retain(|word| !removed.contains(word.as_slice()));
@@ -232,17 +234,18 @@ impl StoredSearch {
     }
 
     fn unalias(&mut self, alias: &[u8]) {
-        self.indexes.iter_mut().for_each(|index| index.aliases.retain(|one| one != alias));
+        self.indexes.iter_mut().for_each(|index| index.aliases.retain(|name| name != alias));
     }
 
     /// Encodes the cluster payload.
     fn to_payload(&self) -> Vec<u8> {
         let index = |index: &StoredIndex| {
-            let StoredIndex { name, words, aliases, synonyms } = index.clone();
+            let StoredIndex { name, args: words, aliases, synonyms } = index.clone();
             (name, words, aliases, synonyms)
         };
         let indexes: Vec<_> = self.indexes.iter().map(index).collect();
-        postcard::to_allocvec(&(PAYLOAD_VERSION, indexes, &self.dictionaries)).expect("plain data")
+        postcard::to_allocvec(&(PAYLOAD_VERSION, indexes, &self.dictionaries))
+            .expect("serializable")
     }
 
     /// Decodes the output of [`StoredSearch::to_payload`]. `None` if the format is unknown.
@@ -253,7 +256,7 @@ impl StoredSearch {
         let [PAYLOAD_VERSION, rest @ ..] = payload else { return None };
         let (indexes, dictionaries): Payload = postcard::from_bytes(rest).ok()?;
         let index =
-            |(name, words, aliases, synonyms)| StoredIndex { name, words, aliases, synonyms };
+            |(name, words, aliases, synonyms)| StoredIndex { name, args: words, aliases, synonyms };
         Some(StoredSearch { indexes: indexes.into_iter().map(index).collect(), dictionaries })
     }
 
@@ -300,7 +303,7 @@ impl StoredSearch {
         let mut commands = Vec::new();
         for index in &self.indexes {
             let create = [word("FT.CREATE"), index.name.clone()];
-            commands.push(create.into_iter().chain(index.words.iter().cloned()).collect());
+            commands.push(create.into_iter().chain(index.args.iter().cloned()).collect());
             for alias in &index.aliases {
                 commands.push(vec![word("FT.ALIASADD"), alias.clone(), index.name.clone()]);
             }
@@ -320,7 +323,7 @@ impl StoredSearch {
 /// The commands that recreate the indexes or dictionaries of a snapshot.
 ///
 /// # Errors
-/// When they are in an unknown format.
+/// If the data is in an unknown format.
 pub fn index_commands(data: ModuleData) -> Result<Vec<Vec<Vec<u8>>>, InvalidParts> {
     let mut search = StoredSearch::default();
     search.read(data)?;
@@ -397,7 +400,7 @@ fn read_index<R: ReadParts>(parts: &mut R) -> Result<StoredIndex, R::Error> {
     words.append(&mut fields);
     let count = parts.number()?;
     let aliases = (0..count).map(|_| text(parts)).collect::<Result<Vec<_>, _>>()?;
-    Ok(StoredIndex { name, words, aliases, synonyms })
+    Ok(StoredIndex { name, args: words, aliases, synonyms })
 }
 
 fn read_field<R: ReadParts>(parts: &mut R, words: &mut Vec<Vec<u8>>) -> Result<(), R::Error> {
@@ -551,9 +554,9 @@ impl Search {
             Change::Create { name, words } => {
                 self.create(name, Definition::parse(words)?);
             }
-            Change::Alter { name, words, scans } => {
+            Change::Alter { name, words, should_scan } => {
                 if let Some(index) = self.find(name) {
-                    self.alter(&index, words, scans)?;
+                    self.alter(&index, words, should_scan)?;
                 }
             }
             Change::Remove(name) => {
@@ -610,14 +613,14 @@ impl Search {
                 tracing::error!(%name, "cannot parse a cluster index definition");
                 continue;
             };
-            let is_same = |known: &Arc<SearchIndex>| {
+            let is_same = |existing: &Arc<SearchIndex>| {
                 let synonyms = definition.synonyms.clone();
-                Definition { synonyms, ..Definition::clone(&known.definition()) } == definition
+                Definition { synonyms, ..Definition::clone(&existing.definition()) } == definition
             };
             match self.find(&index.name).filter(is_same) {
-                Some(known) => {
+                Some(existing) => {
                     for (word, group) in index.groups() {
-                        if let Err(error) = known.update_synonyms(group, &[word], true) {
+                        if let Err(error) = existing.update_synonyms(group, &[word], true) {
                             tracing::error!(%error, "cannot apply a cluster synonym");
                         }
                     }
@@ -650,7 +653,7 @@ impl Search {
                 let name = String::from_utf8_lossy(&index.name);
                 SearchError::new(format!("index {name}: {error}"))
             })?;
-            // Its keys are loaded with it.
+            // Always scan, because the keys were loaded with the definition.
             self.put_index(&index.name, definition, true);
             for alias in &index.aliases {
                 self.change(&Change::Alias { alias, name: &index.name })?;
@@ -688,9 +691,9 @@ fn index_flags(definition: &Definition) -> u64 {
         many_text_fields,
         skip_initial_scan,
     } = definition.options;
-    let any = |fits: fn(&Field) -> bool| definition.fields.iter().any(fits);
+    let any = |predicate: fn(&Field) -> bool| definition.fields.iter().any(predicate);
     let has_suffixes =
-        |field: &Field| matches!(&field.kind, FieldKind::Text(options) if options.suffixes);
+        |field: &Field| matches!(&field.kind, FieldKind::Text(options) if options.suffix_trie);
     let has_texts = |field: &Field| {
         matches!(&field.kind, FieldKind::Text(_) | FieldKind::Tag(_)) && !field.index_empty
     };
@@ -734,7 +737,7 @@ fn write_index(out: &mut dyn WriteParts, name: &[u8], definition: &Definition, a
     out.double(definition.score);
     let language = definition.language.name();
     let number = LANGUAGES.iter().position(|known| *known == language);
-    out.number(number.expect("every language has a number") as u64);
+    out.number(number.expect("every language has an ID") as u64);
     if let Some(words) = definition.stop_words.custom() {
         out.number(words.len() as u64);
         words.iter().for_each(|word| out.string(word.as_bytes()));
@@ -766,8 +769,8 @@ fn write_field(
     write_optional_text(out, (field.name != field.source).then_some(&*field.source));
     let is_phonetic = matches!(&field.kind, FieldKind::Text(options) if options.phonetic);
     let (kind, no_stem, suffixes) = match &field.kind {
-        FieldKind::Text(options) => (kind::TEXT, options.no_stem, options.suffixes),
-        FieldKind::Tag(options) => (kind::TAG, false, options.suffixes),
+        FieldKind::Text(options) => (kind::TEXT, options.no_stem, options.suffix_trie),
+        FieldKind::Tag(options) => (kind::TAG, false, options.suffix_trie),
         FieldKind::Numeric => (kind::NUMERIC, false, false),
         FieldKind::Geo => (kind::GEO, false, false),
         FieldKind::Shape(_) => (kind::SHAPE, false, false),
@@ -809,7 +812,7 @@ fn write_field(
 }
 
 fn write_vector(out: &mut dyn WriteParts, options: &VectorOptions) {
-    let to_id = |found: Option<usize>| found.expect("every kind has a number") as u64;
+    let to_id = |found: Option<usize>| found.expect("every variant has an ID") as u64;
     let number = to_id(NUMBER_TYPES.iter().position(|known| *known == options.element_type));
     let metric = to_id(METRICS.iter().position(|known| *known == options.metric));
     out.number((options.dimensions * options.element_type.bytes()) as u64);
@@ -880,7 +883,7 @@ mod tests {
         ] {
             let parse = |words: &[&[u8]]| Definition::parse(words).unwrap();
             let stored = stored(words);
-            let again: Vec<&[u8]> = stored.words.iter().map(Vec::as_slice).collect();
+            let again: Vec<&[u8]> = stored.args.iter().map(Vec::as_slice).collect();
             let words: Vec<&[u8]> = words.split(' ').map(str::as_bytes).collect();
             assert_eq!(parse(&again), parse(&words));
             assert_eq!(stored.aliases, [b"other"]);

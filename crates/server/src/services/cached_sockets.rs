@@ -12,8 +12,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of cached connections.
 const CACHED_MAX: usize = 64;
 
-/// A connection's purpose. Purposes do not share connections, since an authenticated one carries
-/// permissions that others must not get.
+/// A connection's purpose. Each purpose has separate connections, so that authenticated sessions do
+/// not leak between them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
     /// `MIGRATE`.

@@ -64,7 +64,7 @@ pub(crate) mod mark {
     /// Connected over IPv6.
     pub(crate) const IPV6: u32 = 1 << 17;
     /// Blocked with a timeout.
-    pub(crate) const TIMED: u32 = 1 << 18;
+    pub(crate) const HAS_TIMEOUT: u32 = 1 << 18;
 }
 
 /// The letter that `CLIENT LIST` shows for each flag.
@@ -95,7 +95,7 @@ pub(crate) struct Client {
     /// The formatted addresses, computed lazily.
     address: OnceLock<Box<str>>,
     local: OnceLock<Box<str>>,
-    /// When it connected.
+    /// Time at which the client connected.
     pub(crate) connected_at: UnixMillis,
     /// Cleared before the socket is closed, so that a reused descriptor is never shut down by
     /// mistake.
@@ -103,7 +103,7 @@ pub(crate) struct Client {
     killed: AtomicBool,
     /// See [`mark`].
     pub(crate) flags: AtomicU32,
-    /// The database it has selected.
+    /// The selected database.
     pub(crate) db: AtomicU16,
     /// The RESP version: 2 or 3.
     pub(crate) protocol: AtomicU8,
@@ -112,9 +112,9 @@ pub(crate) struct Client {
     /// Time of the last request.
     pub(crate) last_active: AtomicI64,
     /// Number of queued commands; -1 outside `MULTI`.
-    pub(crate) queued: AtomicI32,
+    pub(crate) queued_commands: AtomicI32,
     /// Number of watched keys.
-    pub(crate) watched: AtomicU32,
+    pub(crate) watched_keys: AtomicU32,
     /// Bytes received that are not executed yet.
     pub(crate) input_bytes: AtomicU32,
     /// Spare capacity of the input buffer.
@@ -137,9 +137,9 @@ pub(crate) struct Client {
     pub(crate) mailbox_bytes: AtomicU64,
     /// Subscription counts, by `Scope::index`.
     pub(crate) subscriptions: [AtomicU32; 3],
-    /// ID of the client that receives its invalidations; 0 for itself.
-    pub(crate) redirect: AtomicU64,
-    /// The worker that serves it.
+    /// ID of the client that invalidations are redirected to; 0 if there is no redirect.
+    pub(crate) redirect_id: AtomicU64,
+    /// Index of the worker that serves the client.
     pub(crate) worker: u16,
     /// The host reported to this client for every node, overriding their announced addresses.
     pub(crate) announced_host: OnceLock<Arc<str>>,
@@ -222,8 +222,8 @@ impl Client {
             protocol: AtomicU8::new(2),
             last_command: AtomicU16::new(u16::MAX),
             last_active: AtomicI64::new(now.0),
-            queued: AtomicI32::new(-1),
-            watched: AtomicU32::new(0),
+            queued_commands: AtomicI32::new(-1),
+            watched_keys: AtomicU32::new(0),
             input_bytes: AtomicU32::new(0),
             input_spare: AtomicU32::new(0),
             queued_bytes: AtomicU64::new(0),
@@ -236,7 +236,7 @@ impl Client {
             output_bytes: AtomicU64::new(0),
             mailbox_bytes: AtomicU64::new(0),
             subscriptions: Default::default(),
-            redirect: AtomicU64::new(0),
+            redirect_id: AtomicU64::new(0),
             worker,
             announced_host: OnceLock::new(),
             certificate_name: OnceLock::new(),
@@ -287,11 +287,11 @@ impl Client {
 
     fn with_socket<T>(&self, action: impl FnOnce(BorrowedFd<'_>) -> Option<T>) -> Option<T> {
         let socket = self.socket.lock();
-        // SAFETY: the socket is open as long as it is here, and the lock keeps it here.
+        // SAFETY: the descriptor is open while stored in `self.socket`, whose lock is held.
         action(unsafe { BorrowedFd::borrow_raw((*socket)?) })
     }
 
-    /// Whether it comes from this machine.
+    /// Whether the client connected from this machine.
     pub(crate) fn is_local(&self) -> bool {
         match self.peer {
             Peer::Tcp(peer) => peer.ip().to_canonical().is_loopback(),
@@ -350,17 +350,16 @@ impl Client {
         if self.has_flag(mark::BLOCKED) { self.blocked.lock().as_ref()?.upgrade() } else { None }
     }
 
-    /// Marks the client as blocked until [`Client::clear_blocked`]. `is_timed` means the wait has a
-    /// timeout.
-    pub(crate) fn set_blocked(&self, wait: Weak<dyn Any + Send + Sync>, is_timed: bool) {
+    /// Marks the client as blocked until [`Client::clear_blocked`].
+    pub(crate) fn set_blocked(&self, wait: Weak<dyn Any + Send + Sync>, has_timeout: bool) {
         *self.blocked.lock() = Some(wait);
-        self.set_flag(mark::TIMED, is_timed);
+        self.set_flag(mark::HAS_TIMEOUT, has_timeout);
         self.set_flag(mark::BLOCKED, true);
     }
 
     /// Marks the client as no longer blocked.
     pub(crate) fn clear_blocked(&self) {
-        self.set_flag(mark::BLOCKED | mark::TIMED, false);
+        self.set_flag(mark::BLOCKED | mark::HAS_TIMEOUT, false);
     }
 
     /// Kills the connection from another task by shutting its socket down; its own task then reads
@@ -369,8 +368,8 @@ impl Client {
         self.killed.store(true, Ordering::Release);
         let socket = self.socket.lock();
         if let Some(fd) = *socket {
-            // SAFETY: `fd` is open as long as it is here, and the lock keeps it here; shutting a
-            // socket down has no memory effects.
+            // SAFETY: `fd` is open while stored in `self.socket`, whose lock is held; `shutdown`
+            // has no memory effects.
             let status = unsafe { libc::shutdown(fd, libc::SHUT_RDWR) };
             if status != 0 {
                 tracing::debug!(client = self.id, "the killed client had already disconnected");
@@ -407,7 +406,7 @@ impl Client {
     /// The reply to `CLIENT GETREDIR`: -1 without tracking.
     pub(crate) fn redirection(&self) -> i64 {
         if self.has_flag(mark::TRACKING) {
-            self.redirect.load(Ordering::Relaxed) as i64
+            self.redirect_id.load(Ordering::Relaxed) as i64
         } else {
             -1
         }
@@ -468,7 +467,7 @@ impl Client {
             seconds(self.last_active.load(Ordering::Relaxed)),
             self.flag_letters(),
             self.db.load(Ordering::Relaxed),
-            self.queued.load(Ordering::Relaxed),
+            self.queued_commands.load(Ordering::Relaxed),
             self.input_spare.load(Ordering::Relaxed),
             self.queued_bytes.load(Ordering::Relaxed),
             u32::from(output > 0),
@@ -479,7 +478,7 @@ impl Client {
             self.protocol.load(Ordering::Relaxed),
             names.lib_name,
             names.lib_version,
-            self.watched.load(Ordering::Relaxed),
+            self.watched_keys.load(Ordering::Relaxed),
             self.worker,
         )
     }
@@ -498,7 +497,7 @@ pub(crate) struct Clients {
     registered_count: AtomicUsize,
     /// Connections accepted but not yet registered.
     pub(crate) pending_count: AtomicUsize,
-    /// Whether workers serve them through `io_uring`.
+    /// Whether workers serve connections through `io_uring`.
     pub(crate) uses_io_uring: AtomicBool,
 }
 
@@ -550,13 +549,13 @@ impl Clients {
         self.registered.read().values().cloned().collect()
     }
 
-    /// Returns up to `limit` clients with IDs above the cursor `after`, and advances it. The cursor
-    /// wraps to 0 at the end.
-    pub(crate) fn next_batch(&self, after: &mut u64, limit: usize) -> Vec<Arc<Client>> {
+    /// Returns up to `limit` clients with IDs above `cursor`, and advances the cursor, which wraps
+    /// to 0 at the end.
+    pub(crate) fn next_batch(&self, cursor: &mut u64, limit: usize) -> Vec<Arc<Client>> {
         let registered = self.registered.read();
         let batch: Vec<_> =
-            registered.range(*after + 1..).take(limit).map(|(_, client)| client.clone()).collect();
-        *after = batch.last().filter(|_| batch.len() == limit).map_or(0, |client| client.id);
+            registered.range(*cursor + 1..).take(limit).map(|(_, client)| client.clone()).collect();
+        *cursor = batch.last().filter(|_| batch.len() == limit).map_or(0, |client| client.id);
         batch
     }
 
@@ -573,7 +572,7 @@ impl Clients {
 #[derive(Debug, Default)]
 pub(crate) struct ClientTotals {
     /// All connections.
-    pub(crate) all: u64,
+    pub(crate) connections: u64,
     /// Connections other than replicas and the master.
     pub(crate) clients: u64,
     /// Blocked clients.
@@ -584,7 +583,7 @@ pub(crate) struct ClientTotals {
     pub(crate) subscribed: u64,
     /// Clients watching keys, and the number of watched keys.
     pub(crate) watching: u64,
-    pub(crate) watched: u64,
+    pub(crate) watched_keys: u64,
     /// Largest pending input of any client.
     pub(crate) input_max: u64,
     /// Largest pending output of any client.
@@ -599,15 +598,16 @@ pub(crate) struct ClientTotals {
 
 impl ClientTotals {
     fn add(&mut self, client: &Client) {
-        let is = |bits| u64::from(client.has_flag(bits));
-        let watched = u64::from(client.watched.load(Ordering::Relaxed));
-        self.all += 1;
-        self.clients += u64::from(!client.is_killed() && is(mark::REPLICA) + is(mark::MASTER) == 0);
-        self.blocked += is(mark::BLOCKED);
-        self.with_timeout += is(mark::BLOCKED | mark::TIMED);
-        self.subscribed += is(mark::SUBSCRIBED);
-        self.watching += u64::from(watched > 0);
-        self.watched += watched;
+        let flag = |bits| u64::from(client.has_flag(bits));
+        let watched_keys = u64::from(client.watched_keys.load(Ordering::Relaxed));
+        self.connections += 1;
+        self.clients +=
+            u64::from(!client.is_killed() && flag(mark::REPLICA) + flag(mark::MASTER) == 0);
+        self.blocked += flag(mark::BLOCKED);
+        self.with_timeout += flag(mark::BLOCKED | mark::HAS_TIMEOUT);
+        self.subscribed += flag(mark::SUBSCRIBED);
+        self.watching += u64::from(watched_keys > 0);
+        self.watched_keys += watched_keys;
         self.input_max = self.input_max.max(client.input_bytes.load(Ordering::Relaxed).into());
         self.output_max = self.output_max.max(client.output_bytes.load(Ordering::Relaxed));
         let bytes = client.memory_bytes();
@@ -632,9 +632,9 @@ mod tests {
             clients.register(7, Peer::Named("".into()), UnixMillis(0), 0);
         }
         clients.unregister(4);
-        let mut after = 0;
+        let mut cursor = 0;
         let mut batch = || -> Vec<u64> {
-            clients.next_batch(&mut after, 2).iter().map(|client| client.id).collect()
+            clients.next_batch(&mut cursor, 2).iter().map(|client| client.id).collect()
         };
         assert_eq!([batch(), batch(), batch()], [vec![1, 2], vec![3, 5], vec![]]);
         assert_eq!(batch(), [1, 2], "and again");

@@ -50,14 +50,14 @@ impl Policy {
 pub(crate) fn access_rule(settings: &Settings) -> AccessRule {
     let name = settings.maxmemory_policy;
     if name.ends_with("-lfu") {
-        AccessRule::Count {
+        AccessRule::Frequency {
             log_factor: settings.lfu_log_factor,
             decay_minutes: settings.lfu_decay_time,
         }
     } else if name.ends_with("-lrm") {
-        AccessRule::LastChange
+        AccessRule::LastModified
     } else {
-        AccessRule::LastUse
+        AccessRule::LastAccess
     }
 }
 
@@ -74,7 +74,7 @@ pub(crate) struct Candidate {
 #[derive(Debug, Default)]
 pub(crate) struct Pool {
     pub(crate) candidates: Vec<Candidate>,
-    /// The order they were scored for.
+    /// The eviction order that the candidates were scored for.
     pub(crate) order: Option<Order>,
 }
 
@@ -97,7 +97,7 @@ impl Pool {
 
     /// Scores and offers a key from a slot's sample.
     pub(crate) fn offer_sampled(&mut self, order: Order, db: DbIndex, sampled: &SampledKey<'_>) {
-        let score = score(order, sampled.idle_seconds, sampled.count, sampled.expires_at);
+        let score = score(order, sampled.idle_seconds, sampled.lfu_count, sampled.expires_at);
         self.offer(score, db, sampled.key);
     }
 }
@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_pool_keeps_the_best() {
+    fn pool_keeps_the_highest_scores() {
         let mut pool = Pool::default();
         for score in 0..100u64 {
             // Insert in unsorted order.

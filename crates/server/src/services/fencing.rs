@@ -1,7 +1,7 @@
 //! Fencing tokens of `MIGRATE`: a request that the network has delayed must not overwrite what was written since.
 //!
-//! The source sends `SLOTWARD FENCE <node> <epoch> <attempt>` before its keys. The target refuses them once it knows
-//! of a later epoch of that shard, or of a later attempt.
+//! The source sends `SLOTWARD FENCE <node> <epoch> <attempt>` before its keys. The target rejects
+//! the keys if it has seen a later epoch or attempt from the source's shard.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,7 +11,7 @@ use slotward_topology::{ShardId, Topology};
 use slotward_types::{Epoch, NodeId};
 
 /// The error for keys with an outdated token.
-pub(crate) const OUTDATED: &str =
+pub(crate) const STALE_TOKEN_ERROR: &str =
     "TRYAGAIN the source has failed over or timed out since it sent this key";
 
 /// A fencing token: the source node, epoch and attempt of a `MIGRATE` request.
@@ -23,11 +23,11 @@ pub(crate) struct Token {
     pub(crate) attempt: u64,
 }
 
-/// A node's state as a source and as a target.
+/// A node's fencing state, both as migration source and as target.
 #[derive(Debug, Default)]
 pub(crate) struct Fencing {
     attempt: AtomicU64,
-    newest: Mutex<BTreeMap<ShardId, (Epoch, u64)>>,
+    latest_tokens: Mutex<BTreeMap<ShardId, (Epoch, u64)>>,
 }
 
 impl Fencing {
@@ -41,13 +41,13 @@ impl Fencing {
         self.attempt.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Whether keys with this token may be stored. Those from another cluster always may.
-    pub(crate) fn admits(&self, topology: &Topology, token: Token) -> bool {
+    /// Whether keys with this token may be stored. Tokens from another cluster are always accepted.
+    pub(crate) fn accepts(&self, topology: &Topology, token: Token) -> bool {
         let Some(shard) = topology.shard_of(token.source) else { return true };
-        let mut by_shard = self.newest.lock();
-        let (newest, offered) =
+        let mut by_shard = self.latest_tokens.lock();
+        let (latest_tokens, offered) =
             (by_shard.entry(shard.id).or_default(), (token.epoch, token.attempt));
-        *newest = offered.max(*newest).max((shard.epoch, 0));
-        *newest == offered
+        *latest_tokens = offered.max(*latest_tokens).max((shard.epoch, 0));
+        *latest_tokens == offered
     }
 }

@@ -5,22 +5,22 @@ use std::sync::OnceLock;
 
 use slotward_config::Settings;
 
-type OpenPortFn = Box<dyn Fn(&Settings) -> anyhow::Result<()> + Send + Sync>;
+type BindCallback = Box<dyn Fn(&Settings) -> anyhow::Result<()> + Send + Sync>;
 
 /// Opens the configured port, replacing the previous one.
 #[derive(Default)]
-pub(crate) struct HttpPort(OnceLock<OpenPortFn>);
+pub(crate) struct HttpPort(OnceLock<BindCallback>);
 
 impl HttpPort {
     /// Registers the callback.
-    pub(crate) fn set_opener(
+    pub(crate) fn set_bind_callback(
         &self,
         open: impl Fn(&Settings) -> anyhow::Result<()> + Send + Sync + 'static,
     ) {
-        assert!(self.0.set(Box::new(open)).is_ok(), "the HTTP opener is set once");
+        assert!(self.0.set(Box::new(open)).is_ok(), "bind callback is already set");
     }
 
-    /// Serves the port of these settings and no other.
+    /// Binds the HTTP port in `settings`, closing the previous listener.
     ///
     /// # Errors
     /// If listening fails. No port is served then.

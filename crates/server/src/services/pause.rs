@@ -28,7 +28,7 @@ const CLIENT_PAUSE_MASK: u8 = (1 << HELD_SHIFT) - 1;
 #[derive(Debug, Default)]
 pub(crate) struct Pause {
     state: AtomicU8,
-    until: AtomicU64,
+    paused_until: AtomicU64,
     held_until: AtomicU64,
     changed: Notify,
 }
@@ -39,7 +39,7 @@ impl Pause {
     pub(crate) fn client_mode(&self) -> Paused {
         match self.state.load(Ordering::Relaxed) & CLIENT_PAUSE_MASK {
             0 => Paused::Nothing,
-            state => self.check(state),
+            state => self.client_mode_from(state),
         }
     }
 
@@ -47,7 +47,7 @@ impl Pause {
     pub(crate) fn remaining(&self) -> Millis {
         match self.client_mode() {
             Paused::Nothing => Millis(0),
-            _ => Millis(self.until.load(Ordering::Acquire)).since(clock::boot_now()),
+            _ => Millis(self.paused_until.load(Ordering::Acquire)).since(clock::boot_now()),
         }
     }
 
@@ -70,13 +70,13 @@ impl Pause {
     }
 
     #[cold]
-    fn check(&self, state: u8) -> Paused {
-        Self::unless_expired(state, &self.until)
+    fn client_mode_from(&self, state: u8) -> Paused {
+        Self::unless_expired(state, &self.paused_until)
     }
 
-    fn unless_expired(state: u8, until: &AtomicU64) -> Paused {
+    fn unless_expired(state: u8, paused_until: &AtomicU64) -> Paused {
         match state {
-            _ if clock::boot_now().0 >= until.load(Ordering::Acquire) => Paused::Nothing,
+            _ if clock::boot_now().0 >= paused_until.load(Ordering::Acquire) => Paused::Nothing,
             0 => Paused::Nothing,
             1 => Paused::Writes,
             _ => Paused::Everything,
@@ -90,8 +90,8 @@ impl Pause {
     }
 
     /// Holds data commands until they are released or the deadline passes.
-    pub(crate) fn hold(&self, state: Paused, until: Millis) {
-        self.held_until.store(until.0, Ordering::Release);
+    pub(crate) fn hold(&self, state: Paused, paused_until: Millis) {
+        self.held_until.store(paused_until.0, Ordering::Release);
         self.state.fetch_or((state as u8) << HELD_SHIFT, Ordering::AcqRel);
     }
 
@@ -104,14 +104,14 @@ impl Pause {
 
     /// Starts or extends a pause; the stricter mode wins. Call inside the worker barrier, so that
     /// no command is still executing afterwards.
-    pub(crate) fn begin(&self, state: Paused, until: Millis) {
+    pub(crate) fn begin(&self, state: Paused, paused_until: Millis) {
         let current = self.client_mode();
-        let until = if current == Paused::Nothing {
-            until.0
+        let paused_until = if current == Paused::Nothing {
+            paused_until.0
         } else {
-            until.0.max(self.until.load(Ordering::Acquire))
+            paused_until.0.max(self.paused_until.load(Ordering::Acquire))
         };
-        self.until.store(until, Ordering::Release);
+        self.paused_until.store(paused_until, Ordering::Release);
         self.set(current.max(state));
         // Make existing waiters pick up the new deadline.
         self.changed.notify_waiters();
@@ -144,10 +144,10 @@ impl Pause {
                 return;
             }
             let is_held = self.hold_mode() > if writes { Paused::Nothing } else { Paused::Writes };
-            let until = if is_held { &self.held_until } else { &self.until };
-            let remaining = Millis(until.load(Ordering::Acquire)).since(clock::boot_now());
+            let paused_until = if is_held { &self.held_until } else { &self.paused_until };
+            let remaining = Millis(paused_until.load(Ordering::Acquire)).since(clock::boot_now());
             let remaining = std::time::Duration::from_millis(remaining.0 + 1);
-            let _either = tokio::time::timeout(remaining, changed).await;
+            let _timed_out = tokio::time::timeout(remaining, changed).await;
         }
     }
 }
@@ -157,14 +157,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_longer_and_the_stricter_pause_holds() {
+    fn longer_and_stricter_pause_wins() {
         let pause = Pause::default();
         assert_eq!(pause.client_mode(), Paused::Nothing);
         let soon = clock::boot_now() + Millis(100_000);
         pause.begin(Paused::Everything, soon + Millis(100_000));
         pause.begin(Paused::Writes, soon);
         assert_eq!(pause.client_mode(), Paused::Everything, "a weaker pause does not weaken");
-        assert_eq!(pause.until.load(Ordering::Relaxed), soon.0 + 100_000, "nor shorten");
+        assert_eq!(pause.paused_until.load(Ordering::Relaxed), soon.0 + 100_000, "nor shorten");
         pause.end();
         assert_eq!(pause.client_mode(), Paused::Nothing);
         pause.begin(Paused::Writes, Millis(0));

@@ -9,7 +9,8 @@ const BYTES_MAX: u64 = 64 << 20;
 const WAIT_MAX: Duration = Duration::from_millis(100);
 const WAIT_STEP: Duration = Duration::from_millis(1);
 
-/// Bytes encoded ahead of the walks of running snapshots and not yet consumed.
+/// Bytes that writers have encoded for running snapshots, ahead of the keyspace scan, and that are
+/// not yet consumed.
 #[derive(Debug, Default)]
 pub(crate) struct Pressure(AtomicU64);
 

@@ -41,7 +41,8 @@ impl ReplicaSlots {
         }
     }
 
-    /// Whether keys of this slot may be missing here for longer than `limit`, although the data are only `age` old.
+    /// Whether a slot move may have made this slot staler than `limit`, even though the replication
+    /// lag is only `age`.
     pub(crate) fn may_lack_keys(
         &self,
         now: Millis,

@@ -20,7 +20,7 @@ use slotward_types::UnixMillis;
 /// Maximum size of a `SLOTWARD ROLLBACK READ` reply.
 const READ_BYTES_MAX: u64 = 1 << 20;
 /// Maximum number of reports queued for the sentinels.
-const UNREPORTED_MAX: usize = 64;
+const PENDING_REPORTS_MAX: usize = 64;
 
 /// One rollback file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,8 +37,9 @@ pub(crate) struct RollbackFile {
 pub(crate) struct Rollbacks {
     count: AtomicU32,
     /// Pending cluster history events: time and message.
-    unreported: Mutex<Vec<(UnixMillis, String)>>,
-    /// The last topology that the node knew in the epoch of its data. It determines which writes were part of a slot move.
+    pending_reports: Mutex<Vec<(UnixMillis, String)>>,
+    /// The last known topology of the epoch that the node's data belongs to. Used to identify
+    /// writes that were part of a slot move.
     pub(crate) topology: ArcSwapOption<Topology>,
 }
 
@@ -73,7 +74,7 @@ fn path_of(settings: &Settings, name: &str) -> io::Result<PathBuf> {
     Ok(folder(settings).join(file.name))
 }
 
-/// The part of a file from `offset` on; empty at its end.
+/// Reads a chunk of a file at `offset`; empty at EOF.
 pub(crate) fn read(settings: &Settings, name: &str, offset: u64) -> io::Result<Vec<u8>> {
     let (mut file, mut bytes) = (std::fs::File::open(path_of(settings, name)?)?, Vec::new());
     file.seek(SeekFrom::Start(offset))?;
@@ -113,7 +114,7 @@ impl Rollbacks {
         Ok(())
     }
 
-    /// Applies the retention, and counts what is left.
+    /// Removes files beyond the retention limits and updates the file count.
     pub(crate) fn prune(&self, settings: &Settings, now: UnixMillis) -> io::Result<()> {
         let files = list(settings)?;
         let excess =
@@ -131,14 +132,14 @@ impl Rollbacks {
 
     /// Queues reports for the cluster's history.
     pub(crate) fn report(&self, reports: Vec<(UnixMillis, String)>) {
-        let mut unreported = self.unreported.lock();
-        let spare = UNREPORTED_MAX.saturating_sub(unreported.len());
-        unreported.extend(reports.into_iter().take(spare));
+        let mut pending_reports = self.pending_reports.lock();
+        let spare = PENDING_REPORTS_MAX.saturating_sub(pending_reports.len());
+        pending_reports.extend(reports.into_iter().take(spare));
     }
 
     /// Takes the queued reports.
     pub(crate) fn take_reports(&self) -> Vec<(UnixMillis, String)> {
-        std::mem::take(&mut self.unreported.lock())
+        std::mem::take(&mut self.pending_reports.lock())
     }
 }
 
@@ -147,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_go_first_and_size_never_removes_the_newest() {
+    fn pruning_is_oldest_first_and_size_limit_keeps_the_newest() {
         let file = |seconds: i64| RollbackFile {
             name: String::new(),
             bytes: 100,

@@ -10,8 +10,8 @@ pub(crate) struct Stalls {
 }
 
 impl Stalls {
-    /// Whether a worker has yet to run the watchdog's last probe. It reads no replica
-    /// acknowledgements meanwhile.
+    /// Whether a worker has yet to run the watchdog's last probe. A blocked worker reads no replica
+    /// acknowledgements.
     pub(crate) fn is_blocked(&self) -> bool {
         self.is_blocked.load(Ordering::Relaxed)
     }

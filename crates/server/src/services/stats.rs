@@ -219,7 +219,7 @@ impl Totals {
         ] {
             *total -= base;
         }
-        // `changes` counts towards saving, which a reset of statistics does not touch.
+        // `changes` drives the save points, so it is not reset.
         for (total, base) in self.by_command.iter_mut().zip(&base.by_command) {
             for (total, base) in total.iter_mut().zip(base) {
                 *total -= base;
@@ -267,9 +267,9 @@ impl SharedCounters {
 
     /// Counts these expirations.
     #[cold]
-    pub(crate) fn on_removed(&self, removals: &[Expiration]) {
-        let fields: usize = removals.iter().map(Expiration::fields).sum();
-        let keys = removals.iter().filter(|removal| removal.fields() == 0).count();
+    pub(crate) fn on_expirations(&self, expirations: &[Expiration]) {
+        let fields: usize = expirations.iter().map(Expiration::field_count).sum();
+        let keys = expirations.iter().filter(|expiration| expiration.field_count() == 0).count();
         self.on_expired(keys, fields);
     }
 
@@ -284,8 +284,8 @@ impl SharedCounters {
 #[derive(Debug)]
 pub(crate) struct Stats {
     workers: Vec<Arc<WorkerStats>>,
-    base: Mutex<Totals>,
-    durations_base: Mutex<BTreeMap<CommandId, Durations>>,
+    baseline: Mutex<Totals>,
+    durations_baseline: Mutex<BTreeMap<CommandId, Durations>>,
     /// Connections accepted.
     pub(crate) connections: AtomicU64,
     /// Connections rejected by the connection limit.
@@ -310,7 +310,7 @@ pub(crate) struct Stats {
 #[derive(Debug, Default)]
 struct Rates {
     last_ms: i64,
-    last: [u64; 7],
+    last_counts: [u64; 7],
     per_second: [f64; 7],
 }
 
@@ -333,8 +333,8 @@ impl Stats {
     pub(crate) fn new(workers: usize, commands: usize) -> Self {
         Stats {
             workers: (0..workers).map(|_| Arc::new(WorkerStats::new(commands))).collect(),
-            base: Mutex::default(),
-            durations_base: Mutex::default(),
+            baseline: Mutex::default(),
+            durations_baseline: Mutex::default(),
             connections: AtomicU64::new(0),
             connections_refused: AtomicU64::new(0),
             clients_evicted: AtomicU64::new(0),
@@ -362,17 +362,17 @@ impl Stats {
     /// The sums since the start or the last reset.
     pub(crate) fn totals(&self) -> Totals {
         let mut totals = self.sums();
-        totals.subtract(&self.base.lock());
+        totals.subtract(&self.baseline.lock());
         totals
     }
 
     /// Per-command latency histograms since startup or the last reset.
     pub(crate) fn durations(&self) -> Vec<(CommandId, Durations)> {
-        let base = self.durations_base.lock();
+        let baseline = self.durations_baseline.lock();
         let mut durations = self.all_durations();
         for (id, durations) in &mut durations {
-            if let Some(base) = base.get(id) {
-                durations.subtract(base);
+            if let Some(baseline) = baseline.get(id) {
+                durations.subtract(baseline);
             }
         }
         durations.retain(|(_, durations)| durations.count() > 0);
@@ -401,9 +401,9 @@ impl Stats {
 
     /// Resets the statistics.
     pub(crate) fn reset(&self) {
-        *self.durations_base.lock() = self.all_durations().into_iter().collect();
-        let mut base = self.base.lock();
-        *base = self.sums();
+        *self.durations_baseline.lock() = self.all_durations().into_iter().collect();
+        let mut baseline = self.baseline.lock();
+        *baseline = self.sums();
         for counter in [
             &self.connections,
             &self.connections_refused,
@@ -451,7 +451,7 @@ impl Stats {
     }
 
     /// Milliseconds in the current period above the memory limit.
-    pub(crate) fn memory_exceeded_now_ms(&self) -> u64 {
+    pub(crate) fn current_over_limit_ms(&self) -> u64 {
         match self.memory_exceeded_since.load(Ordering::Relaxed) {
             0 => 0,
             since => clock::boot_now().since(Millis(since)).0,
@@ -496,16 +496,16 @@ impl Stats {
         let mut rates = self.rates.lock();
         let elapsed_ms = now_ms - rates.last_ms;
         if rates.last_ms != 0 && elapsed_ms > 0 {
-            let last = rates.last;
-            let each = rates.per_second.iter_mut().zip(counts).zip(last);
-            for ((per_second, count), last) in each {
+            let last = rates.last_counts;
+            let samples = rates.per_second.iter_mut().zip(counts).zip(last);
+            for ((per_second, count), last) in samples {
                 // The counts start over with CONFIG RESETSTAT.
                 let rate = count.saturating_sub(last) as f64 * 1000.0 / elapsed_ms as f64;
                 // Smooth with a moving average over a second or two.
                 *per_second = *per_second * 0.9 + rate * 0.1;
             }
         }
-        rates.last = counts;
+        rates.last_counts = counts;
         rates.last_ms = now_ms;
     }
 

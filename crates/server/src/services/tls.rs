@@ -28,7 +28,7 @@ pub(crate) struct Security {
     pub(crate) accept_runtime: Mutex<Option<AcceptRuntime>>,
     pub(crate) failures: HandshakeFailures,
     reloader: Mutex<Reloader>,
-    /// The keys for member authentication, and the version that the sentinels' log has for them.
+    /// The keys for member authentication, and their version in the sentinels' Raft log.
     pub(crate) keyring: Arc<Keyring>,
     pub(crate) keys_version: AtomicU64,
 }
@@ -37,20 +37,20 @@ pub(crate) struct Security {
 #[derive(Debug)]
 pub(crate) struct AcceptRuntime {
     pub(crate) handle: Handle,
-    pub(crate) loops: Vec<AbortHandle>,
+    pub(crate) accept_loops: Vec<AbortHandle>,
 }
 
 /// Rate-limits the logging of failed handshakes, which any peer can cause.
 #[derive(Debug, Default)]
 pub(crate) struct HandshakeFailures {
-    unlogged: AtomicU64,
-    logged_at: AtomicU64,
+    suppressed_count: AtomicU64,
+    logged_at_ms: AtomicU64,
 }
 
 impl Security {
     /// The earliest certificate expiry time, in Unix seconds; `None` if TLS is off.
     pub(crate) fn cert_expires_at(&self) -> Option<u64> {
-        Some(self.tls.configs()?.expires)
+        Some(self.tls.configs()?.expires_at)
     }
 
     /// Loads the TLS configuration from the settings.
@@ -111,13 +111,13 @@ impl Security {
 impl HandshakeFailures {
     /// Records a failed handshake.
     pub(crate) fn record(&self, peer: SocketAddr, error: &io::Error) {
-        let count = self.unlogged.fetch_add(1, Ordering::Relaxed) + 1;
+        let count = self.suppressed_count.fetch_add(1, Ordering::Relaxed) + 1;
         let now = clock::boot_now().0;
-        let logged_at = self.logged_at.load(Ordering::Relaxed);
+        let logged_at_ms = self.logged_at_ms.load(Ordering::Relaxed);
         tracing::debug!(%peer, %error, "TLS handshake failed");
-        if logged_at == 0 || now.saturating_sub(logged_at) > LOG_INTERVAL_MS {
-            self.logged_at.store(now.max(1), Ordering::Relaxed);
-            self.unlogged.store(0, Ordering::Relaxed);
+        if logged_at_ms == 0 || now.saturating_sub(logged_at_ms) > LOG_INTERVAL_MS {
+            self.logged_at_ms.store(now.max(1), Ordering::Relaxed);
+            self.suppressed_count.store(0, Ordering::Relaxed);
             tracing::warn!(
                 "Error accepting a client connection: {error} (addr={peer}, {count} since the last \
                  such line)"

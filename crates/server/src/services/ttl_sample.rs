@@ -36,10 +36,10 @@ impl TtlSample {
             return sampled;
         }
         let (started_at, keys) = (Instant::now(), keyspace.dbsize(db).max(1));
-        let from = Slot::new(random.below(Slot::COUNT.into())).expect("the slot is in range");
-        for (seen, slot) in keyspace.volatile_slots(db, from).enumerate() {
+        let start_slot = Slot::new(random.below(Slot::COUNT.into())).expect("the slot is in range");
+        for (slots_seen, slot) in keyspace.volatile_slots(db, start_slot).enumerate() {
             if sampled.unexpired + sampled.expired >= SAMPLE_KEYS
-                || seen >= SLOTS_MIN && started_at.elapsed() > TIME_LIMIT
+                || slots_seen >= SLOTS_MIN && started_at.elapsed() > TIME_LIMIT
             {
                 break;
             }
@@ -47,8 +47,8 @@ impl TtlSample {
             let mut locked = Locked::from(guard);
             let mut view = Db::new(keyspace, &mut locked, db, now, ExpiryPolicy::Ignore, limits);
             // Sample each slot in proportion to its key count.
-            let share = (SAMPLE_KEYS * view.slot_len(slot) as u64).div_ceil(keys);
-            view.sample(slot, random.next_u64(), share as usize, true, &mut |key| {
+            let sample_size = (SAMPLE_KEYS * view.slot_len(slot) as u64).div_ceil(keys);
+            view.sample(slot, random.next_u64(), sample_size as usize, true, &mut |key| {
                 sampled.add(key.expires_at, now);
             });
         }
@@ -58,8 +58,9 @@ impl TtlSample {
     fn add(&mut self, expires_at: Option<UnixMillis>, now: UnixMillis) {
         match expires_at.map(|at| i128::from(at.0) - i128::from(now.0)) {
             None => {}
-            Some(left @ 1..) => {
-                (self.unexpired, self.total_ttl_ms) = (self.unexpired + 1, self.total_ttl_ms + left)
+            Some(ttl_ms @ 1..) => {
+                (self.unexpired, self.total_ttl_ms) =
+                    (self.unexpired + 1, self.total_ttl_ms + ttl_ms)
             }
             Some(_) => self.expired += 1,
         }
@@ -71,9 +72,9 @@ impl TtlSample {
     }
 
     /// The percentage of keys with a TTL that have already expired.
-    pub(crate) fn expired_percent(all: &[TtlSample]) -> f64 {
-        let expired: u64 = all.iter().map(|sampled| sampled.expired).sum();
-        let unexpired: u64 = all.iter().map(|sampled| sampled.unexpired).sum();
+    pub(crate) fn expired_percent(samples: &[TtlSample]) -> f64 {
+        let expired: u64 = samples.iter().map(|sampled| sampled.expired).sum();
+        let unexpired: u64 = samples.iter().map(|sampled| sampled.unexpired).sum();
         expired as f64 * 100.0 / (expired + unexpired).max(1) as f64
     }
 }
@@ -85,13 +86,13 @@ mod tests {
 
     const NOW: UnixMillis = UnixMillis(1_700_000_000_000);
 
-    fn set(keyspace: &Keyspace, db: u16, key: &str, left_ms: Option<i64>) {
+    fn set(keyspace: &Keyspace, db: u16, key: &str, ttl_ms: Option<i64>) {
         let key = keyspace.key(key.as_bytes());
         let mut locked = Locked::from(keyspace.lock_blocking(key.slot));
         let limits = EncodingLimits::default();
         let policy = ExpiryPolicy::Ignore;
         let mut view = Db::new(keyspace, &mut locked, DbIndex(db), NOW, policy, &limits);
-        let expiry = left_ms.map_or(SetExpiry::Clear, |ms| SetExpiry::At(UnixMillis(NOW.0 + ms)));
+        let expiry = ttl_ms.map_or(SetExpiry::Clear, |ms| SetExpiry::At(UnixMillis(NOW.0 + ms)));
         view.set_string(&key, b"v", expiry);
     }
 

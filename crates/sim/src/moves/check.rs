@@ -16,7 +16,7 @@ impl World {
     /// Checks that a node executes commands only for its shard's slots, and has all their
     /// acknowledged writes.
     pub(super) fn check(&mut self, index: usize) {
-        if !self.nodes[index].up || !self.has_lease(index) {
+        if !self.nodes[index].is_up || !self.has_lease(index) {
             return;
         }
         for slot in 0..SLOTS {
@@ -27,7 +27,7 @@ impl World {
                 let violation = format!(
                     "slot {slot} has two owners: shard {owner}, and n{index} that executes"
                 );
-                return self.violated(violation);
+                return self.report_violation(violation);
             }
             let live = node.live.get(&slot);
             let missing = self.acked.get(&slot).and_then(|acked| {
@@ -37,7 +37,7 @@ impl World {
                 let violation = format!(
                     "write {write} was acknowledged, and n{index} serves slot {slot} without it"
                 );
-                return self.violated(violation);
+                return self.report_violation(violation);
             }
         }
     }
@@ -48,7 +48,9 @@ impl World {
         let slots = self.topology.shards[&shard].slots.clone();
         for (&id, arrival) in &self.topology.moves.arrived.clone() {
             if arrival.shard == shard && !self.nodes[to].has_snapshot(id) {
-                self.violated(format!("n{to} may be promoted without the slots of move {id}"));
+                self.report_violation(format!(
+                    "n{to} may be promoted without the slots of move {id}"
+                ));
             }
         }
         for slot in slots.slots().map(Slot::get).filter(|&slot| slot < SLOTS) {
@@ -57,7 +59,7 @@ impl World {
                 acked.iter().copied().filter(|&write| !self.has_write(to, slot, write)).collect();
             for write in missing {
                 if self.in_sync {
-                    self.violated(format!(
+                    self.report_violation(format!(
                         "n{to} may be promoted without write {write} of slot {slot}"
                     ));
                 }

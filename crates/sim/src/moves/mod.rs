@@ -38,9 +38,9 @@ pub const PLANTS: &[Plant] = &[
     Plant::MoveSourceResumes,
     Plant::MoveCommitWithoutEpochs,
     Plant::MoveCommitWithoutId,
-    Plant::MoveSetNotAwaited,
+    Plant::MoveSkipsReplicaWait,
     Plant::MoveStagesOutliveEpoch,
-    Plant::MoveDiskNotAwaited,
+    Plant::MoveSkipsDiskWait,
     Plant::MoveStreamUnchecked,
     Plant::MoveOwnerBeforeLock,
     Plant::MoveReplyOfOlderEpoch,
@@ -51,10 +51,10 @@ pub const PLANTS: &[Plant] = &[
 /// # Errors
 /// The first invariant violation.
 pub fn run(seed: u64) -> Result<Report, String> {
-    catching_panics(|| {
+    catch_panic(|| {
         let mut random = Random::new(seed);
         let mut world = random_world(&mut random);
-        random_walk(&mut world, &mut random);
+        run_random_steps(&mut world, &mut random);
         finish(&mut world)
     })
 }
@@ -64,15 +64,15 @@ pub fn trace(seed: u64) -> (Vec<String>, Result<Report, String>) {
     let mut random = Random::new(seed);
     let mut world = random_world(&mut random);
     world.trace = Some(Vec::new());
-    let outcome = catching_panics(|| {
-        random_walk(&mut world, &mut random);
+    let outcome = catch_panic(|| {
+        run_random_steps(&mut world, &mut random);
         finish(&mut world)
     });
     (world.trace.unwrap_or_default(), outcome)
 }
 
 /// Reports a failed assertion as a violation.
-fn catching_panics(run: impl FnOnce() -> Result<Report, String>) -> Result<Report, String> {
+fn catch_panic(run: impl FnOnce() -> Result<Report, String>) -> Result<Report, String> {
     catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
         let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
@@ -94,7 +94,7 @@ fn finish(world: &mut World) -> Result<Report, String> {
         while let Some(violation) = world.convergence_blocker() {
             rounds += 1;
             if rounds > ROUNDS_MAX {
-                world.violated(violation);
+                world.report_violation(violation);
                 break;
             }
             let shards: Vec<ShardId> = world.topology.shards.keys().copied().collect();
@@ -102,7 +102,7 @@ fn finish(world: &mut World) -> Result<Report, String> {
                 world.replace_lost_master(shard);
                 world.update_in_sync_set(shard, None);
             }
-            world.round(&|_| false);
+            world.run_round(&|_| false);
         }
         world.check_all();
     }
@@ -113,11 +113,11 @@ fn finish(world: &mut World) -> Result<Report, String> {
     }
 }
 
-fn random_walk(world: &mut World, random: &mut Random) {
+fn run_random_steps(world: &mut World, random: &mut Random) {
     // Vary the fault rate: in some runs, hardly any move completes.
     let fault_skip_rate = random.one_of(&[0, 500, 900, 970]);
     for _ in 0..20 {
-        world.round(&|_| false);
+        world.run_round(&|_| false);
     }
     for _ in 0..STEPS {
         random_step(world, random, fault_skip_rate);
@@ -170,15 +170,15 @@ fn random_step(world: &mut World, random: &mut Random, fault_skip_rate: u64) {
         }
         969..978 => {
             let shard = any_shard(world, random);
-            let set: Vec<usize> = in_sync(world, shard);
-            let to = random.one_of(&set);
+            let members: Vec<usize> = in_sync(world, shard);
+            let to = random.one_of(&members);
             world.fail_over(shard, to);
         }
         978..986 => {
             let node = any_node(world, random);
             let shard = world.nodes[node].shard;
-            let out = random.chance(300).then_some(node);
-            world.update_in_sync_set(shard, out);
+            let excluded = random.chance(300).then_some(node);
+            world.update_in_sync_set(shard, excluded);
         }
         986..993 => {
             let node = any_node(world, random);
@@ -198,7 +198,7 @@ fn in_sync(world: &World, shard: ShardId) -> Vec<usize> {
     let members = world.topology.shards[&shard].in_sync.members.iter();
     members
         .map(|member| (index_of(member.node), *member))
-        .filter(|&(index, member)| world.nodes[index].up && world.nodes[index].member == member)
+        .filter(|&(index, member)| world.nodes[index].is_up && world.nodes[index].member == member)
         .map(|(index, _)| index)
         .collect()
 }
@@ -221,24 +221,24 @@ fn deliver_random(world: &mut World, random: &mut Random) {
     let at = if random.chance(100) { random.below(count) } else { random.below(count.min(4)) };
     let at = at as usize;
     if world.in_flight[at].to().is_some_and(|to| world.nodes[to].frozen) {
-        // Requeue it, so that it does not block other events.
-        let flight = world.in_flight.remove(at);
-        world.in_flight.push(flight);
+        // Requeue the event, so that it does not block the others.
+        let event = world.in_flight.remove(at);
+        world.in_flight.push(event);
         return;
     }
     if random.chance(60) {
-        let flight = world.in_flight.remove(at);
-        world.in_flight.push(flight);
+        let event = world.in_flight.remove(at);
+        world.in_flight.push(event);
         return;
     }
     let lossy = world.in_flight[at].is_message();
-    let flight = if lossy && random.chance(15) {
+    let event = if lossy && random.chance(15) {
         world.in_flight[at].clone()
     } else {
         world.in_flight.remove(at)
     };
     if !(lossy && random.chance(10)) {
-        world.deliver(flight);
+        world.deliver(event);
     }
 }
 
@@ -246,9 +246,9 @@ fn deliver_random(world: &mut World, random: &mut Random) {
 /// log.
 fn crash_or_restart(world: &mut World, random: &mut Random) {
     let node = random.below(world.nodes.len() as u64) as usize;
-    if !world.nodes[node].up {
-        let all = world.nodes[node].log.len() as u64;
-        let keep = random.one_of(&[0, all, all]).min(all);
+    if !world.nodes[node].is_up {
+        let log_len = world.nodes[node].log.len() as u64;
+        let keep = random.one_of(&[0, log_len, log_len]).min(log_len);
         let keep = if random.chance(300) { random.below(keep + 1) } else { keep };
         return world.restart(node, keep as usize);
     }
@@ -270,13 +270,13 @@ mod tests {
         let mut total = Report::default();
         for seed in 0..400 {
             let report = run(seed).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
-            total.begun += report.begun;
+            total.started += report.started;
             total.committed += report.committed;
             total.failovers += report.failovers;
             total.acknowledged += report.acknowledged;
             total.lost_writes += report.lost_writes;
         }
-        assert!(total.begun > 1_000 && total.committed > 300, "dull: {total:?}");
+        assert!(total.started > 1_000 && total.committed > 300, "dull: {total:?}");
         assert!(total.failovers > 500 && total.acknowledged > 3_000, "dull: {total:?}");
         assert!(total.lost_writes > 0, "nothing was ever left behind: {total:?}");
     }

@@ -8,12 +8,12 @@ use slotward_topology::{Member, MoveId, ShardId, SlotRanges};
 use slotward_types::{Epoch, ReplOffset};
 
 /// The writes in each slot.
-pub(super) type Data = BTreeMap<u16, BTreeSet<u64>>;
+pub(super) type SlotData = BTreeMap<u16, BTreeSet<u64>>;
 
 /// One record of a log.
 #[derive(Debug, Clone)]
 pub(super) struct Record {
-    /// Unique, so logs with the same record at an index are identical up to it.
+    /// A unique id. Two logs with the same record at an index are identical up to that index.
     pub(super) serial: u64,
     pub(super) operation: Operation,
 }
@@ -26,21 +26,21 @@ pub(super) enum Operation {
         write: u64,
     },
     /// The data is empty unless the record is a piece.
-    Move(MoveRecord, Arc<Data>),
+    Move(MoveRecord, Arc<SlotData>),
 }
 
-/// A copy that is being sent.
+/// The source's state of a slot move stream.
 #[derive(Debug)]
-pub(super) struct Outgoing {
+pub(super) struct OutgoingStream {
     pub(super) key: StageKey,
     pub(super) attempt: u32,
     pub(super) to: usize,
     pub(super) slots: SlotRanges,
     /// The snapshot's parts, and its log position.
-    parts: Vec<Arc<Data>>,
-    at: usize,
+    parts: Vec<Arc<SlotData>>,
+    snapshot_index: usize,
     next_part: usize,
-    sent: usize,
+    sent_index: usize,
     pub(super) end: Option<usize>,
     done: bool,
 }
@@ -51,7 +51,7 @@ pub(super) struct Reply {
     pub(super) slot: u16,
     pub(super) write: u64,
     /// The write's log index.
-    pub(super) at: usize,
+    pub(super) log_index: usize,
     pub(super) epoch: Epoch,
 }
 
@@ -60,20 +60,20 @@ pub(super) struct Reply {
 pub(super) struct Node {
     pub(super) member: Member,
     pub(super) shard: ShardId,
-    pub(super) up: bool,
+    pub(super) is_up: bool,
     pub(super) frozen: bool,
     /// Incremented on every start. Events for an earlier run are dropped.
     pub(super) run: u64,
     pub(super) machine: MoveMachine,
     pub(super) log: Vec<Record>,
-    pub(super) live: Data,
+    pub(super) live: SlotData,
     /// The slots of each staged copy. Their keys are in `live`, as in the server.
     pub(super) staged: BTreeMap<StageKey, SlotRanges>,
     /// The durable log length, and whether the disk is full.
     pub(super) saved: usize,
     pub(super) disk_full: bool,
     pub(super) flushing: bool,
-    /// The newest epoch whose role it has applied, and the epoch in which it is master.
+    /// The epoch of the last applied role change, and the epoch in which this node is master.
     pub(super) role_epoch: Epoch,
     pub(super) master_epoch: Option<Epoch>,
     pub(super) following: Option<(Epoch, usize)>,
@@ -81,9 +81,9 @@ pub(super) struct Node {
     pub(super) in_sync_replicas: BTreeSet<usize>,
     pub(super) acked: BTreeMap<usize, usize>,
     pub(super) high_water: usize,
-    /// The log length at the start of its epoch. Any of that may have been acknowledged.
-    pub(super) inherited: usize,
-    pub(super) streams: BTreeMap<MoveId, Outgoing>,
+    /// The log length at promotion. The previous master may have acknowledged any of those records.
+    pub(super) inherited_len: usize,
+    pub(super) streams: BTreeMap<MoveId, OutgoingStream>,
 }
 
 impl Node {
@@ -92,7 +92,7 @@ impl Node {
         let mut node = Node {
             member: config.me,
             shard,
-            up: true,
+            is_up: true,
             frozen: false,
             run,
             machine: MoveMachine::new(config),
@@ -100,7 +100,7 @@ impl Node {
             disk_full: false,
             flushing: false,
             log: Vec::new(),
-            live: Data::new(),
+            live: SlotData::new(),
             staged: BTreeMap::new(),
             role_epoch: Epoch(0),
             master_epoch: None,
@@ -108,7 +108,7 @@ impl Node {
             in_sync_replicas: BTreeSet::new(),
             acked: BTreeMap::new(),
             high_water: 0,
-            inherited: 0,
+            inherited_len: 0,
             streams: BTreeMap::new(),
         };
         for record in log {
@@ -118,7 +118,7 @@ impl Node {
     }
 
     pub(super) fn is_running(&self) -> bool {
-        self.up && !self.frozen
+        self.is_up && !self.frozen
     }
 
     pub(super) fn end(&self) -> ReplOffset {
@@ -142,7 +142,7 @@ impl Node {
             end: self.end(),
             replicated: ReplOffset(replicated as u64),
             saved,
-            synced: saved,
+            fsynced: saved,
         }
     }
 
@@ -180,17 +180,17 @@ impl Node {
         match self.log.last() {
             None => true,
             Some(last) => {
-                other.get(self.log.len() - 1).is_some_and(|theirs| theirs.serial == last.serial)
+                other.get(self.log.len() - 1).is_some_and(|record| record.serial == last.serial)
             }
         }
     }
 
-    /// Whether this node holds the whole snapshot of a move that has arrived: staged or installed.
+    /// Whether this node holds the move's whole snapshot, staged or installed.
     pub(super) fn has_snapshot(&self, id: MoveId) -> bool {
         self.has_snapshot_within(id, self.log.len())
     }
 
-    /// Whether the first `records` of its log contain the move's whole snapshot.
+    /// Whether the first `records` log records contain the move's whole snapshot.
     pub(super) fn has_snapshot_within(&self, id: MoveId, records: usize) -> bool {
         self.log.iter().take(records).any(|record| match &record.operation {
             Operation::Move(MoveRecord::Piece { key, piece: Piece::Part(_, Some(_)) }, _) => {
@@ -208,19 +208,29 @@ impl Node {
         to: usize,
         slots: SlotRanges,
     ) {
-        let inside: Data = self
+        let slot_data: SlotData = self
             .live
             .iter()
             .filter(|(slot, _)| contains(&slots, **slot))
             .map(|(&slot, writes)| (slot, writes.clone()))
             .collect();
-        let middle = inside.keys().nth(inside.len() / 2).copied().unwrap_or(0);
-        let (low, high) = inside.into_iter().partition(|&(slot, _)| slot < middle);
+        let middle = slot_data.keys().nth(slot_data.len() / 2).copied().unwrap_or(0);
+        let (low, high) = slot_data.into_iter().partition(|&(slot, _)| slot < middle);
         let at = self.log.len();
         let parts = vec![Arc::new(low), Arc::new(high)];
         let (next_part, end, done) = (0, None, false);
-        let outgoing =
-            Outgoing { key, attempt, to, slots, parts, at, next_part, sent: at, end, done };
+        let outgoing = OutgoingStream {
+            key,
+            attempt,
+            to,
+            slots,
+            parts,
+            snapshot_index: at,
+            next_part,
+            sent_index: at,
+            end,
+            done,
+        };
         self.streams.insert(key.id, outgoing);
     }
 
@@ -229,21 +239,21 @@ impl Node {
         &mut self,
         id: MoveId,
         records_max: usize,
-    ) -> Option<(Piece, Arc<Data>)> {
+    ) -> Option<(Piece, Arc<SlotData>)> {
         let end = self.log.len();
         let out = self.streams.get_mut(&id)?;
         let offset = |index: usize| ReplOffset(index as u64);
         if out.next_part < out.parts.len() {
             let number = out.next_part;
             out.next_part += 1;
-            let last = (out.next_part == out.parts.len()).then_some(offset(out.at));
+            let last = (out.next_part == out.parts.len()).then_some(offset(out.snapshot_index));
             return Some((Piece::Part(number as u32, last), Arc::clone(&out.parts[number])));
         }
-        let upto = out.end.unwrap_or(end).min(out.sent.saturating_add(records_max));
-        if upto > out.sent {
-            let from = out.sent;
-            out.sent = upto;
-            let mut data = Data::new();
+        let upto = out.end.unwrap_or(end).min(out.sent_index.saturating_add(records_max));
+        if upto > out.sent_index {
+            let from = out.sent_index;
+            out.sent_index = upto;
+            let mut data = SlotData::new();
             for record in &self.log[from..upto] {
                 if let Operation::Write { slot, write } = record.operation
                     && contains(&out.slots, slot)
@@ -253,9 +263,9 @@ impl Node {
             }
             return Some((Piece::Entries(offset(from), offset(upto)), Arc::new(data)));
         }
-        if out.end == Some(out.sent) && !out.done {
+        if out.end == Some(out.sent_index) && !out.done {
             out.done = true;
-            return Some((Piece::Final(offset(out.sent)), Arc::default()));
+            return Some((Piece::Final(offset(out.sent_index)), Arc::default()));
         }
         None
     }

@@ -9,13 +9,13 @@ use slotward_topology::MoveId;
 use slotward_types::{Epoch, ReplOffset};
 
 use super::world::{InFlight, Report, World, shard, to_slot};
-use super::{catching_panics, finish};
+use super::{catch_panic, finish};
 
 type Script = fn(&mut World);
 
 fn run_script(script: Script, in_sync: bool, bug: Option<Plant>) -> Result<Report, String> {
     plant(bug);
-    let outcome = catching_panics(|| {
+    let outcome = catch_panic(|| {
         let mut world = World::new(2, 2, in_sync);
         world.run_rounds(20, &|_| false);
         script(&mut world);
@@ -45,39 +45,39 @@ impl World {
     /// Runs fault-free rounds, delaying the events that match `held_back`.
     fn run_rounds(&mut self, rounds: u32, held_back: &dyn Fn(&InFlight) -> bool) {
         for _ in 0..rounds {
-            self.round(held_back);
+            self.run_round(held_back);
         }
     }
 
-    /// Runs a round until the step budget `left` is used up.
-    fn part_of_round(&mut self, left: &mut u32) {
-        let mut step = || left.checked_sub(1).map(|less| *left = less).is_some();
-        let mut flights = std::mem::take(&mut self.in_flight).into_iter();
-        while flights.len() > 0 && step() {
-            flights.next().into_iter().for_each(|flight| self.deliver(flight));
+    /// Runs a round until `steps_left` reaches zero.
+    fn run_partial_round(&mut self, steps_left: &mut u32) {
+        let mut step = || steps_left.checked_sub(1).map(|rest| *steps_left = rest).is_some();
+        let mut events = std::mem::take(&mut self.in_flight).into_iter();
+        while events.len() > 0 && step() {
+            events.next().into_iter().for_each(|event| self.deliver(event));
         }
-        self.in_flight.extend(flights);
+        self.in_flight.extend(events);
         for index in 0..self.nodes.len() {
             if !step() {
                 return;
             }
-            self.turn(index);
+            self.run_turn(index);
         }
         self.now += 5;
     }
 
     /// Writes to the slot's owner and waits for the reply.
-    fn write_through(&mut self, slot: u16) {
+    fn write_and_wait(&mut self, slot: u16) {
         let owner = self.master_of(self.owner_of(slot));
         self.write(owner, slot);
-        self.run_rounds(4, &|flight| !touches_data(flight));
+        self.run_rounds(4, &|event| !touches_data(event));
     }
 
-    fn begin_one(&mut self) -> MoveId {
+    fn begin_move(&mut self) -> MoveId {
         self.begin(&[0], shard(1), shard(2)).expect("the move can start")
     }
 
-    fn executes(&self, node: usize) -> bool {
+    fn serves_slot(&self, node: usize) -> bool {
         matches!(self.nodes[node].machine.admit(to_slot(0)), Admission::Execute(_))
     }
 
@@ -90,50 +90,57 @@ impl World {
 
     /// Runs until the target proposes the commit, which is held back.
     fn run_until_commit(&mut self) {
-        self.begin_one();
+        self.begin_move();
         self.run_rounds(20, &is_commit);
         assert!(self.in_flight.iter().any(is_commit), "the target never proposed the commit");
-        assert!(!self.executes(0) && !self.executes(2), "paused");
+        assert!(
+            !self.serves_slot(0) && !self.serves_slot(2),
+            "the slot must be paused on both sides"
+        );
     }
 }
 
-fn touches_data(flight: &InFlight) -> bool {
-    matches!(flight, InFlight::Execute { .. } | InFlight::Reply { .. })
+fn touches_data(event: &InFlight) -> bool {
+    matches!(event, InFlight::Execute { .. } | InFlight::Reply { .. })
 }
 
-fn is_commit(flight: &InFlight) -> bool {
-    matches!(flight, InFlight::Propose(Entry::CommitMove { .. }))
+fn is_commit(event: &InFlight) -> bool {
+    matches!(event, InFlight::Propose(Entry::CommitMove { .. }))
 }
 
-fn is_execution(flight: &InFlight) -> bool {
-    matches!(flight, InFlight::Execute { .. })
+fn is_execution(event: &InFlight) -> bool {
+    matches!(event, InFlight::Execute { .. })
 }
 
-fn is_proposal(flight: &InFlight) -> bool {
-    matches!(flight, InFlight::Propose(_))
+fn is_proposal(event: &InFlight) -> bool {
+    matches!(event, InFlight::Propose(_))
 }
 
-fn is_final(flight: &InFlight) -> bool {
-    matches!(flight, InFlight::Piece { piece: Piece::Final(_), .. })
+fn is_final(event: &InFlight) -> bool {
+    matches!(event, InFlight::Piece { piece: Piece::Final(_), .. })
 }
 
 fn is_topology_for(node: usize) -> impl Fn(&InFlight) -> bool {
-    move |flight| matches!(flight, InFlight::Topology { to, .. } if *to == node)
+    move |event| matches!(event, InFlight::Topology { to, .. } if *to == node)
 }
 
 #[test]
 fn a_fault_free_move_transfers_the_data() {
     assert_passes(|world| {
-        (0..5).for_each(|_| world.write_through(0));
-        world.begin_one();
+        (0..5).for_each(|_| world.write_and_wait(0));
+        world.begin_move();
         world.run_rounds(3, &|_| false);
-        world.write_through(0);
+        world.write_and_wait(0);
         world.run_rounds(20, &|_| false);
-        assert!(world.topology.moves.running.is_empty() && world.executes(2) && !world.executes(0));
+        assert!(
+            world.topology.moves.running.is_empty()
+                && world.serves_slot(2)
+                && !world.serves_slot(0)
+        );
         assert_eq!(world.nodes[2].live[&0].len(), 6);
-        assert!(!world.nodes[0].live.contains_key(&0), "the source keeps nothing");
-        world.write_through(0);
-        // And back.
+        assert!(!world.nodes[0].live.contains_key(&0), "the source must delete the slot");
+        world.write_and_wait(0);
+        // Move the slot back.
         world.begin(&[0], shard(2), shard(1)).expect("the move back can start");
         world.run_rounds(30, &|_| false);
         assert_eq!(world.nodes[0].live[&0].len(), 7);
@@ -143,34 +150,39 @@ fn a_fault_free_move_transfers_the_data() {
 #[test]
 fn the_source_stays_paused_until_commit_or_cancel() {
     let script: Script = |world| {
-        world.write_through(0);
+        world.write_and_wait(0);
         world.run_until_commit();
         world.now += 1_000;
         world.run_rounds(4, &is_proposal);
-        // Its timeout has long expired, but it may only propose a cancellation.
-        world.write_through(0);
-        let late = world.intercept(&is_commit);
+        // The source's timeout has expired, but the source may only propose a cancellation.
+        world.write_and_wait(0);
+        let delayed = world.intercept(&is_commit);
         world.intercept(&is_proposal);
-        late.into_iter().for_each(|commit| world.deliver(commit));
+        delayed.into_iter().for_each(|commit| world.deliver(commit));
     };
     assert_detects(script, false, Plant::MoveSourceResumes, "two owners");
     assert_detects(script, true, Plant::MoveSourceResumes, "two owners");
 }
 
 #[test]
-fn a_copy_may_take_longer_than_a_stall() {
+fn a_progressing_copy_may_exceed_the_stall_timeout() {
     assert_passes(|world| {
-        (0..3).for_each(|slot| world.write_through(slot));
+        (0..3).for_each(|slot| world.write_and_wait(slot));
         let id = world.begin(&[0, 1, 2], shard(1), shard(2)).expect("the move can start");
         while world.nodes[0].streams.is_empty() {
             world.run_rounds(1, &|_| false);
         }
-        let (key, begun) = (StageKey { id, source_epoch: Epoch(1) }, world.now);
-        while world.nodes[2].machine.stages().get(key).is_none_or(|stage| stage.upto.is_none()) {
+        let (key, started_at) = (StageKey { id, source_epoch: Epoch(1) }, world.now);
+        while world.nodes[2]
+            .machine
+            .stages()
+            .get(key)
+            .is_none_or(|stage| stage.staged_offset.is_none())
+        {
             world.now += 290;
             world.run_rounds(1, &|_| false);
         }
-        assert!(world.now - begun > 300, "the copy was too quick");
+        assert!(world.now - started_at > 300, "the copy was too quick");
         assert_eq!(world.nodes[0].streams.values().next().map(|out| out.attempt), Some(1));
     });
 }
@@ -178,26 +190,26 @@ fn a_copy_may_take_longer_than_a_stall() {
 #[test]
 fn a_timeout_cancels_the_move_and_the_source_resumes() {
     assert_passes(|world| {
-        world.begin_one();
-        world.run_rounds(8, &|flight| is_final(flight) || is_proposal(flight));
-        assert!(!world.executes(0), "it is paused");
+        world.begin_move();
+        world.run_rounds(8, &|event| is_final(event) || is_proposal(event));
+        assert!(!world.serves_slot(0), "the source must be paused");
         world.now += 1_000;
         world.run_rounds(4, &is_final);
-        assert!(world.topology.moves.running.is_empty() && world.executes(0));
-        world.write_through(0);
+        assert!(world.topology.moves.running.is_empty() && world.serves_slot(0));
+        world.write_and_wait(0);
     });
 }
 
 #[test]
-fn a_commit_from_before_the_sources_failover_comes_too_late() {
+fn a_commit_from_an_older_source_epoch_is_rejected() {
     let script: Script = |world| {
-        world.write_through(0);
+        world.write_and_wait(0);
         world.run_until_commit();
-        let late = world.intercept(&is_commit);
+        let delayed = world.intercept(&is_commit);
         world.fail_over(shard(1), 1);
         world.run_rounds(4, &is_commit);
-        world.write_through(0);
-        late.into_iter().for_each(|commit| world.deliver(commit));
+        world.write_and_wait(0);
+        delayed.into_iter().for_each(|commit| world.deliver(commit));
         world.run_rounds(4, &|_| false);
     };
     assert_detects(script, true, Plant::MoveCommitWithoutEpochs, "two owners");
@@ -206,16 +218,16 @@ fn a_commit_from_before_the_sources_failover_comes_too_late() {
 #[test]
 fn a_commit_applies_only_to_its_own_move() {
     let script: Script = |world| {
-        world.write_through(0);
+        world.write_and_wait(0);
         world.run_until_commit();
-        let late = world.intercept(&is_commit);
+        let delayed = world.intercept(&is_commit);
         let id = MoveId(world.topology.moves.ever);
         world.deliver(InFlight::Propose(Entry::CancelMove { id }));
         world.run_rounds(2, &|_| false);
-        world.write_through(0);
-        world.begin_one();
+        world.write_and_wait(0);
+        world.begin_move();
         world.run_rounds(1, &|_| false);
-        late.into_iter().for_each(|commit| world.deliver(commit));
+        delayed.into_iter().for_each(|commit| world.deliver(commit));
         world.run_rounds(4, &|_| false);
     };
     assert_detects(
@@ -229,12 +241,12 @@ fn a_commit_applies_only_to_its_own_move() {
 #[test]
 fn the_targets_replica_has_the_slot_before_the_commit() {
     let script: Script = |world| {
-        world.begin_one();
-        // A write that has looked its owner up, and is executed just before the barrier.
-        let barrier = |flight: &InFlight| matches!(flight, InFlight::Barrier { .. });
+        world.begin_move();
+        // A write that has been routed already, and is executed just before the barrier.
+        let barrier = |event: &InFlight| matches!(event, InFlight::Barrier { .. });
         world.write(0, 0);
         let write = world.intercept(&is_execution);
-        let sent = |flight: &InFlight| matches!(flight, InFlight::Notify { .. }) || barrier(flight);
+        let sent = |event: &InFlight| matches!(event, InFlight::Notify { .. }) || barrier(event);
         world.run_rounds(8, &sent);
         world.nodes[3].frozen = true;
         write.into_iter().for_each(|write| world.deliver(write));
@@ -243,18 +255,18 @@ fn the_targets_replica_has_the_slot_before_the_commit() {
         world.nodes[3].frozen = false;
         world.run_rounds(6, &|_| false);
     };
-    assert_detects(script, true, Plant::MoveSetNotAwaited, "n3 may be promoted without write");
+    assert_detects(script, true, Plant::MoveSkipsReplicaWait, "n3 may be promoted without write");
 }
 
 #[test]
 fn a_late_topology_does_not_wipe_the_staged_copy() {
     let script: Script = |world| {
-        world.write_through(0);
-        world.begin_one();
-        let late = world.intercept(&is_topology_for(3));
-        world.run_rounds(8, &|flight| is_commit(flight) || is_topology_for(3)(flight));
+        world.write_and_wait(0);
+        world.begin_move();
+        let delayed = world.intercept(&is_topology_for(3));
+        world.run_rounds(8, &|event| is_commit(event) || is_topology_for(3)(event));
         // The replica has replicated the whole copy before it learns of the move.
-        late.into_iter().for_each(|topology| world.deliver(topology));
+        delayed.into_iter().for_each(|topology| world.deliver(topology));
         world.run_rounds(3, &is_commit);
         // The master crashes right after the commit, so its follow-up records never reach the
         // replica.
@@ -263,21 +275,22 @@ fn a_late_topology_does_not_wipe_the_staged_copy() {
         commit.into_iter().take(1).for_each(|commit| world.deliver(commit));
         world.fail_over(shard(2), 3);
         world.run_rounds(6, &|_| false);
-        world.write_through(0);
+        world.write_and_wait(0);
     };
     assert_passes(script);
 }
 
 #[test]
-fn a_master_that_returns_keeps_what_arrived_in_its_absence() {
+fn a_reelected_master_keeps_slots_imported_as_a_replica() {
     let script: Script = |world| {
-        world.write_through(0);
-        world.begin_one();
+        world.write_and_wait(0);
+        world.begin_move();
         world.run_rounds(8, &is_commit);
-        // The move ends with the target's epoch, and the next one brings the slot to its successor.
+        // The target's failover cancels the move. A second move transfers the slot to the new
+        // master.
         world.fail_over(shard(2), 3);
         world.run_rounds(8, &|_| false);
-        world.begin_one();
+        world.begin_move();
         world.run_rounds(20, &|_| false);
         world.fail_over(shard(2), 2);
         world.run_rounds(8, &|_| false);
@@ -288,58 +301,54 @@ fn a_master_that_returns_keeps_what_arrived_in_its_absence() {
 #[test]
 fn the_copy_is_on_the_targets_disk_before_the_commit() {
     let script: Script = |world| {
-        world.write_through(0);
+        world.write_and_wait(0);
         world.nodes[2].disk_full = true;
-        world.begin_one();
+        world.begin_move();
         world.run_rounds(12, &|_| false);
         world.nodes[2].disk_full = false;
         world.run_rounds(12, &|_| false);
     };
-    assert_detects(script, true, Plant::MoveDiskNotAwaited, "a power cut would lose");
+    assert_detects(script, true, Plant::MoveSkipsDiskWait, "a power cut would lose");
 }
 
 #[test]
 fn a_deposed_sources_entries_are_rejected() {
     let script: Script = |world| {
-        let from_old = |flight: &InFlight| {
-            matches!(flight, InFlight::Piece { from: (0, _), piece: Piece::Entries(..), .. })
+        let from_old = |event: &InFlight| {
+            matches!(event, InFlight::Piece { from: (0, _), piece: Piece::Entries(..), .. })
         };
-        world.begin_one();
-        world.run_rounds(4, &|flight| {
-            matches!(flight, InFlight::Notify { .. }) || is_commit(flight)
-        });
+        world.begin_move();
+        world.run_rounds(4, &|event| matches!(event, InFlight::Notify { .. }) || is_commit(event));
         // n0 executes a write that n1 never gets, and sends it to the target.
         world.nodes[1].frozen = true;
         world.write(0, 0);
-        world
-            .run_rounds(2, &|flight| matches!(flight, InFlight::Notify { .. }) || from_old(flight));
-        let late = world.intercept(&from_old);
-        assert_eq!(late.len(), 1, "the entry is in flight");
+        world.run_rounds(2, &|event| matches!(event, InFlight::Notify { .. }) || from_old(event));
+        let delayed = world.intercept(&from_old);
+        assert_eq!(delayed.len(), 1, "the entry is in flight");
         world.nodes[0].frozen = true;
         world.nodes[1].frozen = false;
         world.fail_over(shard(1), 1);
         world.run_rounds(6, &|_| false);
-        world.begin_one();
-        world.run_rounds(5, &|flight| {
-            matches!(flight, InFlight::Notify { .. }) || is_commit(flight)
-        });
-        // The copy of the new source is exactly as long as the old source's history was.
+        world.begin_move();
+        world.run_rounds(5, &|event| matches!(event, InFlight::Notify { .. }) || is_commit(event));
+        // The new source's snapshot ends at the offset where the old source's delayed entry starts.
         let stages = world.nodes[2].machine.stages();
         let key = StageKey { id: MoveId(2), source_epoch: Epoch(2) };
-        let upto = stages.get(key).and_then(|stage| stage.upto).expect("the snapshot is staged");
+        let upto =
+            stages.get(key).and_then(|stage| stage.staged_offset).expect("the snapshot is staged");
         world.write(1, 0);
         world.intercept(&is_execution).into_iter().for_each(|write| world.deliver(write));
-        late.into_iter().for_each(|piece| world.deliver(at_offset(piece, upto)));
+        delayed.into_iter().for_each(|piece| world.deliver(at_offset(piece, upto)));
         world.nodes[0].frozen = false;
         world.run_rounds(20, &|_| false);
-        world.write_through(0);
+        world.write_and_wait(0);
     };
     assert_detects(script, false, Plant::MoveStreamUnchecked, "without it");
 }
 
-/// Moves the entries to another offset, since two histories may diverge anywhere.
-fn at_offset(flight: InFlight, upto: ReplOffset) -> InFlight {
-    match flight {
+/// Moves the entries to another offset, since two logs may diverge anywhere.
+fn at_offset(event: InFlight, upto: ReplOffset) -> InFlight {
+    match event {
         InFlight::Piece { from, to, key, attempt, piece: Piece::Entries(..), data } => {
             let piece = Piece::Entries(upto, ReplOffset(upto.0 + 1));
             InFlight::Piece { from, to, key, attempt, piece, data }
@@ -354,9 +363,9 @@ fn ownership_is_checked_under_the_slot_lock() {
         world.write(0, 0);
         // The worker has looked up the owner, and stalls before taking the lock.
         let frozen = world.intercept(&is_execution);
-        world.begin_one();
+        world.begin_move();
         world.run_rounds(20, &|_| false);
-        assert!(world.executes(2), "the slot has moved");
+        assert!(world.serves_slot(2), "the slot has moved");
         frozen.into_iter().for_each(|write| world.deliver(write));
         world.run_rounds(4, &|_| false);
     };
@@ -373,14 +382,14 @@ fn a_reelected_master_drops_replies_of_earlier_epochs() {
         world.intercept(&is_execution).into_iter().for_each(|write| {
             world.deliver(write);
         });
-        let reply = world.intercept(&|flight| matches!(flight, InFlight::Reply { .. }));
+        let reply = world.intercept(&|event| matches!(event, InFlight::Reply { .. }));
         assert_eq!(reply.len(), 1, "the write was executed");
         world.nodes[1].frozen = false;
         world.fail_over(shard(1), 1);
         world.run_rounds(6, &|_| false);
-        world.begin_one();
+        world.begin_move();
         world.run_rounds(20, &|_| false);
-        assert!(world.executes(2), "the slot has moved");
+        assert!(world.serves_slot(2), "the slot has moved");
         world.update_in_sync_set(shard(1), None);
         world.fail_over(shard(1), 0);
         world.run_rounds(6, &|_| false);
@@ -394,50 +403,50 @@ fn a_reelected_master_drops_replies_of_earlier_epochs() {
 #[test]
 fn the_targets_failover_before_the_commit_cancels() {
     assert_passes(|world| {
-        world.write_through(0);
+        world.write_and_wait(0);
         world.run_until_commit();
         world.fail_over(shard(2), 3);
         assert!(world.topology.moves.running.is_empty());
         world.run_rounds(6, &|_| false);
-        assert!(world.executes(0), "the source resumes");
+        assert!(world.serves_slot(0), "the source resumes");
         assert!(!world.nodes[3].live.contains_key(&0), "the staged copy is dropped");
-        world.write_through(0);
+        world.write_and_wait(0);
     });
 }
 
 #[test]
 fn a_source_restart_cancels_the_move() {
     assert_passes(|world| {
-        world.write_through(0);
-        world.begin_one();
+        world.write_and_wait(0);
+        world.begin_move();
         world.run_rounds(4, &is_commit);
         world.crash(0);
         world.restart(0, usize::MAX);
         world.run_rounds(10, &is_commit);
-        assert!(!world.executes(0), "it is not master");
+        assert!(!world.serves_slot(0), "a restarted source must not serve");
         world.replace_lost_master(shard(1));
         world.run_rounds(6, &|_| false);
-        assert!(world.executes(1) && world.topology.moves.running.is_empty());
-        world.write_through(0);
+        assert!(world.serves_slot(1) && world.topology.moves.running.is_empty());
+        world.write_and_wait(0);
     });
 }
 
 #[test]
 fn concurrent_moves_finish_independently() {
     assert_passes(|world| {
-        (0..6).for_each(|slot| world.write_through(slot));
-        let first = world.begin_one();
+        (0..6).for_each(|slot| world.write_and_wait(slot));
+        let first = world.begin_move();
         let second = world.begin(&[1], shard(1), shard(2)).expect("a second move can start");
         let back = world
             .begin(&[3, 4], shard(2), shard(1))
             .expect("a move in the opposite direction can start");
-        assert!(world.begin(&[0, 2], shard(1), shard(2)).is_none(), "slot 0 moves already");
+        assert!(world.begin(&[0, 2], shard(1), shard(2)).is_none(), "slot 0 is already moving");
         world.run_rounds(2, &|_| false);
         world.deliver(InFlight::Propose(Entry::CancelMove { id: second }));
         world.run_rounds(30, &|_| false);
         let arrived: Vec<MoveId> = world.topology.moves.arrived.keys().copied().collect();
         assert_eq!(arrived, [first, back]);
-        (0..6).for_each(|slot| world.write_through(slot));
+        (0..6).for_each(|slot| world.write_and_wait(slot));
     });
 }
 
@@ -451,16 +460,16 @@ fn fail_over_after(
     in_sync: bool,
 ) -> Result<bool, String> {
     let mut had_finished = false;
-    catching_panics(|| {
+    catch_panic(|| {
         let mut world = World::new(2, 2, in_sync);
         world.run_rounds(20, &|_| false);
-        (0..3).for_each(|_| world.write_through(0));
-        world.begin_one();
-        let mut left = steps;
-        while left > 0 {
+        (0..3).for_each(|_| world.write_and_wait(0));
+        world.begin_move();
+        let mut steps_left = steps;
+        while steps_left > 0 {
             let owner = world.master_of(world.owner_of(0));
             world.write(owner, 0);
-            world.part_of_round(&mut left);
+            world.run_partial_round(&mut steps_left);
         }
         had_finished = world.topology.moves.running.is_empty();
         for &side in sides {
@@ -471,7 +480,7 @@ fn fail_over_after(
             world.fail_over(shard(side), replica);
         }
         world.run_rounds(30, &|_| false);
-        world.write_through(0);
+        world.write_and_wait(0);
         finish(&mut world)
     })?;
     Ok(had_finished)

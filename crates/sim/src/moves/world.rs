@@ -10,7 +10,7 @@ use slotward_failover::{
 use slotward_topology::{ClientEndpoints, Member, MoveId, NodeKind, ShardId, SlotRanges, Topology};
 use slotward_types::{Epoch, Incarnation, Millis, NodeId, Slot};
 
-use super::node::{Data, Node, Operation, Record, Reply};
+use super::node::{Node, Operation, Record, Reply, SlotData};
 
 /// Number of slots with data, initially split evenly among the shards.
 pub(super) const SLOTS: u16 = 6;
@@ -23,7 +23,7 @@ pub(super) enum InFlight {
         run: u64,
         topology: Arc<Topology>,
     },
-    /// To the sentinels' log.
+    /// A proposal for the sentinels' log.
     Propose(Entry),
     /// The role change that follows a topology, once the node's epoch is durable.
     Role {
@@ -49,15 +49,15 @@ pub(super) enum InFlight {
         key: StageKey,
         attempt: u32,
         piece: Piece,
-        data: Arc<Data>,
+        data: Arc<SlotData>,
     },
-    /// From a target to a source.
+    /// A notification from a target to a source.
     Notify {
         to: usize,
         run: u64,
         event: MoveEvent,
     },
-    /// A command between the look-up of the owner and the slot's lock.
+    /// A command that has been routed but has not locked its slot yet.
     Execute {
         to: usize,
         run: u64,
@@ -87,7 +87,7 @@ impl InFlight {
         }
     }
 
-    /// Whether the network can drop or duplicate it.
+    /// Whether the network can drop or duplicate this event.
     pub(super) fn is_message(&self) -> bool {
         !matches!(
             self,
@@ -103,10 +103,10 @@ impl InFlight {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Report {
     /// Moves begun.
-    pub begun: u64,
+    pub started: u64,
     /// Moves committed.
     pub committed: u64,
-    /// Promotions, of another master or the same.
+    /// Promotions, including reconfirmations of the current master.
     pub failovers: u64,
     /// Writes acknowledged.
     pub acknowledged: u64,
@@ -132,7 +132,7 @@ pub(super) struct World {
     writes: u64,
     executed: BTreeMap<u64, Execution>,
     /// Per slot: the acknowledged writes that must not be lost.
-    pub(super) acked: Data,
+    pub(super) acked: SlotData,
     committed: BTreeSet<MoveId>,
     pub(super) report: Report,
     /// The first invariant violation.
@@ -157,7 +157,7 @@ impl World {
             serial: 0,
             writes: 0,
             executed: BTreeMap::new(),
-            acked: Data::new(),
+            acked: SlotData::new(),
             committed: BTreeSet::new(),
             report: Report::default(),
             violation: None,
@@ -173,10 +173,11 @@ impl World {
             let port = 7000 + index as u16;
             world.commit(&Entry::Meet { by, host, port }).expect("the node is registered");
         }
-        let share = SLOTS / shards as u16;
+        let slots_per_shard = SLOTS / shards as u16;
         for number in 0..shards {
-            let first = number as u16 * share;
-            let slots = SlotRanges::try_from(vec![(first, first + share - 1)]).expect("a range");
+            let first = number as u16 * slots_per_shard;
+            let slots =
+                SlotRanges::try_from(vec![(first, first + slots_per_shard - 1)]).expect("a range");
             let master = world.nodes[number * per_shard].member;
             world.commit(&Entry::AddSlots { node: master, slots }).expect("free slots");
             let id = world.topology.shard_of(master.node).expect("just created").id;
@@ -209,7 +210,7 @@ impl World {
             lag_bytes_max: 1,
             pause_max: Millis(200),
             stall_max: Millis(300),
-            retry: Millis(50),
+            retry_interval: Millis(50),
             attempts_max: 4,
         }
     }
@@ -220,7 +221,7 @@ impl World {
         self.trace = Some(trace);
     }
 
-    pub(super) fn violated(&mut self, violation: String) {
+    pub(super) fn report_violation(&mut self, violation: String) {
         self.trace_line(|_| format!("VIOLATION {violation}"));
         self.violation.get_or_insert(violation);
     }
@@ -255,7 +256,7 @@ impl World {
         if self.topology.version > before {
             self.committed.extend(self.topology.moves.arrived.keys());
             for to in 0..self.nodes.len() {
-                if self.nodes[to].up {
+                if self.nodes[to].is_up {
                     self.send_topology(to);
                 }
             }
@@ -287,14 +288,14 @@ impl World {
         &mut self,
         index: usize,
         event: MoveEvent,
-        data: &Arc<Data>,
+        data: &Arc<SlotData>,
         peer: (usize, u64),
     ) {
         let mut effects = Vec::new();
         let now = Millis(self.now);
         let node = &mut self.nodes[index];
         let position = node.data();
-        self.trace_line(|_| format!("n{index} <- {}", brief(&event)));
+        self.trace_line(|_| format!("n{index} <- {}", describe_event(&event)));
         let node = &mut self.nodes[index];
         node.machine.step(now, position, event, &mut effects);
         for effect in effects {
@@ -304,7 +305,13 @@ impl World {
         self.check(index);
     }
 
-    fn perform(&mut self, index: usize, effect: MoveEffect, data: &Arc<Data>, peer: (usize, u64)) {
+    fn perform(
+        &mut self,
+        index: usize,
+        effect: MoveEffect,
+        data: &Arc<SlotData>,
+        peer: (usize, u64),
+    ) {
         let node = &mut self.nodes[index];
         let (run, me) = (node.run, (index, node.run));
         match effect {
@@ -312,7 +319,7 @@ impl World {
                 if let Entry::CommitMove { id, .. } = entry
                     && !node.has_snapshot_within(id, node.saved)
                 {
-                    self.violated(format!(
+                    self.report_violation(format!(
                         "n{index} commits move {id}, which a power cut would lose"
                     ));
                 }
@@ -324,7 +331,7 @@ impl World {
                     && !self.committed.contains(&key.id)
                 {
                     let id = key.id;
-                    self.violated(format!(
+                    self.report_violation(format!(
                         "n{index} shows the copy of move {id} before its commit"
                     ));
                 }
@@ -370,14 +377,14 @@ impl World {
 
     /// Delivers an event.
     pub(super) fn deliver(&mut self, flight: InFlight) {
-        let none = Arc::default();
+        let no_data = Arc::default();
         let is_current_run =
-            |world: &World, to: usize, run| world.nodes[to].up && world.nodes[to].run == run;
+            |world: &World, to: usize, run| world.nodes[to].is_up && world.nodes[to].run == run;
         match flight {
             InFlight::Propose(entry) => drop(self.commit(&entry)),
             InFlight::Topology { to, run, topology } if is_current_run(self, to, run) => {
                 let epoch = topology.shards[&self.nodes[to].shard].epoch;
-                self.step(to, MoveEvent::Topology(topology), &none, (to, run));
+                self.step(to, MoveEvent::Topology(topology), &no_data, (to, run));
                 if epoch > self.nodes[to].role_epoch {
                     self.in_flight.push(InFlight::Role { to, run, epoch });
                 }
@@ -387,19 +394,19 @@ impl World {
             }
             InFlight::Barrier { to, run, id } if is_current_run(self, to, run) => {
                 let end = self.nodes[to].end();
-                self.step(to, MoveEvent::Paused { id, end }, &none, (to, run));
+                self.step(to, MoveEvent::Paused { id, end }, &no_data, (to, run));
             }
-            InFlight::Open { from, to, key, attempt } if self.nodes[to].up => {
+            InFlight::Open { from, to, key, attempt } if self.nodes[to].is_up => {
                 let event =
                     MoveEvent::StreamOpened { key, attempt, from: self.nodes[from.0].member };
-                self.step(to, event, &none, from);
+                self.step(to, event, &no_data, from);
             }
-            InFlight::Piece { from, to, key, attempt, piece, data } if self.nodes[to].up => {
+            InFlight::Piece { from, to, key, attempt, piece, data } if self.nodes[to].is_up => {
                 let empty = matches!(piece, Piece::Entries(..)) && data.is_empty();
                 self.step(to, MoveEvent::Piece { key, attempt, piece, empty }, &data, from);
             }
             InFlight::Notify { to, run, event } if is_current_run(self, to, run) => {
-                self.step(to, event, &none, (to, run));
+                self.step(to, event, &no_data, (to, run));
             }
             InFlight::Execute { to, run, slot, write, routed } if is_current_run(self, to, run) => {
                 self.execute(to, slot, write, routed);
@@ -417,7 +424,7 @@ impl World {
         if epoch <= self.nodes[index].role_epoch {
             return;
         }
-        // An epoch's master is the one that the promotion named, whatever happened since.
+        // Skip the role change if a newer epoch has superseded it.
         let Some((master, set)) = self.promotion(index, epoch) else { return };
         let run = self.nodes[index].run;
         let node = &mut self.nodes[index];
@@ -428,7 +435,7 @@ impl World {
             node.in_sync_replicas = set.into_iter().filter(|&other| other != index).collect();
             node.acked.clear();
             node.high_water = 0;
-            node.inherited = node.log.len();
+            node.inherited_len = node.log.len();
             MoveEvent::BecameMaster(epoch)
         } else {
             (node.master_epoch, node.following) = (None, Some((epoch, index_of(master.node))));
@@ -437,14 +444,14 @@ impl World {
         self.step(index, event, &Arc::default(), (index, run));
     }
 
-    /// The master and the in-sync set of an epoch that is still the newest.
+    /// Returns the master and the in-sync set, if `epoch` is still current.
     fn promotion(&self, index: usize, epoch: Epoch) -> Option<(Member, BTreeSet<usize>)> {
         let shard = &self.topology.shards[&self.nodes[index].shard];
         let set = shard.in_sync.members.iter().map(|member| index_of(member.node)).collect();
         (shard.epoch == epoch).then_some((shard.master, set))
     }
 
-    /// A client's write reaches a node: the owner is looked up, the lock not taken yet.
+    /// Routes a client's write on a node. The slot is locked in a later step.
     pub(super) fn write(&mut self, to: usize, slot: u16) {
         if !self.nodes[to].is_running() {
             return;
@@ -473,7 +480,7 @@ impl World {
         let at = self.nodes[index].log.len();
         self.append(index, Operation::Write { slot, write });
         let run = self.nodes[index].run;
-        let reply = Reply { slot, write, at, epoch };
+        let reply = Reply { slot, write, log_index: at, epoch };
         self.in_flight.push(InFlight::Reply { to: index, run, reply });
     }
 
@@ -494,7 +501,7 @@ impl World {
             }
             return;
         }
-        if self.in_sync && node.replicated() <= reply.at {
+        if self.in_sync && node.replicated() <= reply.log_index {
             self.in_flight.push(InFlight::Reply { to, run, reply });
             return;
         }
@@ -503,7 +510,7 @@ impl World {
         self.report.acknowledged += 1;
         self.acked.entry(slot).or_default().insert(write);
         if !self.executed[&write].by_owner {
-            self.violated(format!(
+            self.report_violation(format!(
                 "write {write}, executed by n{to}, not the owner of slot {slot}, is acknowledged"
             ));
         }
@@ -574,16 +581,16 @@ impl World {
         let (source_epoch, target_epoch) = (epoch(source), epoch(target));
         let entry = Entry::BeginMove { slots, source, source_epoch, target, target_epoch };
         self.commit(&entry).ok()?;
-        self.report.begun += 1;
+        self.report.started += 1;
         Some(MoveId(self.topology.moves.ever))
     }
 
     /// Promotes an in-sync member, or confirms the current master.
     pub(super) fn fail_over(&mut self, shard: ShardId, to: usize) {
-        let known = &self.topology.shards[&shard];
+        let current = &self.topology.shards[&shard];
         let member = self.nodes[to].member;
-        let confirmed = known.master == member;
-        if !known.in_sync.members.contains(&member) {
+        let confirmed = current.master == member;
+        if !current.in_sync.members.contains(&member) {
             return;
         }
         if !confirmed {
@@ -598,40 +605,40 @@ impl World {
         self.report.failovers += 1;
     }
 
-    /// Updates the in-sync set: removes stopped runs and `out`, and adds replicas that have caught
-    /// up.
-    pub(super) fn update_in_sync_set(&mut self, shard: ShardId, out: Option<usize>) {
+    /// Updates the in-sync set: removes dead incarnations and `excluded`, and adds replicas that
+    /// have caught up.
+    pub(super) fn update_in_sync_set(&mut self, shard: ShardId, excluded: Option<usize>) {
         let master = self.master_of(shard);
         let node = &self.nodes[master];
         let Some(epoch) = node.master_epoch.filter(|_| node.is_running() && self.has_lease(master))
         else {
             return;
         };
-        let known = &self.topology.shards[&shard];
-        let held = node.high_water.max(node.inherited).max(node.replicated());
+        let current = &self.topology.shards[&shard];
+        let required_len = node.high_water.max(node.inherited_len).max(node.replicated());
         let is_caught_up = |index: usize| {
             let replica = &self.nodes[index];
-            replica.up
+            replica.is_up
                 && replica.following == Some((epoch, master))
                 && replica.is_prefix_of(&node.log)
-                && replica.log.len() >= held
-                && node.acked.get(&index).is_some_and(|&acked| acked >= held)
+                && replica.log.len() >= required_len
+                && node.acked.get(&index).is_some_and(|&acked| acked >= required_len)
         };
-        let members: BTreeSet<Member> = known
+        let members: BTreeSet<Member> = current
             .members
             .iter()
             .map(|&id| index_of(id))
             .filter(|&index| {
                 let member = self.nodes[index].member;
-                let stays = known.in_sync.members.contains(&member) && self.nodes[index].up;
-                index == master || Some(index) != out && (stays || is_caught_up(index))
+                let stays = current.in_sync.members.contains(&member) && self.nodes[index].is_up;
+                index == master || Some(index) != excluded && (stays || is_caught_up(index))
             })
             .map(|index| self.nodes[index].member)
             .collect();
-        if members == known.in_sync.members {
+        if members == current.in_sync.members {
             return;
         }
-        let (version, by) = (known.in_sync.version, known.master);
+        let (version, by) = (current.in_sync.version, current.master);
         let set = members.iter().map(|member| index_of(member.node));
         let set: BTreeSet<usize> = set.filter(|&index| index != master).collect();
         // Rule 3 is tested elsewhere. Here the master and the log change atomically.
@@ -641,7 +648,7 @@ impl World {
     }
 
     pub(super) fn crash(&mut self, index: usize) {
-        self.nodes[index].up = false;
+        self.nodes[index].is_up = false;
         self.trace_line(|_| format!("n{index} dies"));
     }
 
@@ -658,7 +665,7 @@ impl World {
     }
 
     /// Runs one fault-free round, delivering all events that are not held back.
-    pub(super) fn round(&mut self, held_back: &dyn Fn(&InFlight) -> bool) {
+    pub(super) fn run_round(&mut self, held_back: &dyn Fn(&InFlight) -> bool) {
         let (delayed, ready) = std::mem::take(&mut self.in_flight).into_iter().partition(held_back);
         self.in_flight = delayed;
         let (for_frozen, ready): (Vec<InFlight>, Vec<InFlight>) = ready
@@ -669,13 +676,13 @@ impl World {
             self.deliver(flight);
         }
         for index in 0..self.nodes.len() {
-            self.turn(index);
+            self.run_turn(index);
         }
         self.now += 5;
     }
 
     /// Runs one node's part of a round.
-    pub(super) fn turn(&mut self, index: usize) {
+    pub(super) fn run_turn(&mut self, index: usize) {
         self.pull(index, usize::MAX);
         let streams: Vec<MoveId> = self.nodes[index].streams.keys().copied().collect();
         for id in streams {
@@ -688,7 +695,7 @@ impl World {
     pub(super) fn heal(&mut self) {
         for index in 0..self.nodes.len() {
             self.nodes[index].frozen = false;
-            if !self.nodes[index].up {
+            if !self.nodes[index].is_up {
                 let keep = self.nodes[index].log.len();
                 self.restart(index, keep);
             }
@@ -704,14 +711,14 @@ impl World {
 
     /// Promotes an in-sync member if the shard's master has stopped.
     pub(super) fn replace_lost_master(&mut self, shard: ShardId) {
-        let known = &self.topology.shards[&shard];
-        let master = index_of(known.master.node);
-        if self.nodes[master].up && self.nodes[master].member == known.master {
+        let current = &self.topology.shards[&shard];
+        let master = index_of(current.master.node);
+        if self.nodes[master].is_up && self.nodes[master].member == current.master {
             return;
         }
-        let candidate = known.in_sync.members.iter().find(|member| {
+        let candidate = current.in_sync.members.iter().find(|member| {
             let node = &self.nodes[index_of(member.node)];
-            node.up && node.member == **member
+            node.is_up && node.member == **member
         });
         if let Some(candidate) = candidate {
             self.fail_over(shard, index_of(candidate.node));
@@ -735,7 +742,7 @@ pub(super) fn to_slot(slot: u16) -> Slot {
     Slot::new(u64::from(slot)).expect("the slot is in range")
 }
 
-fn brief(event: &MoveEvent) -> String {
+fn describe_event(event: &MoveEvent) -> String {
     match event {
         MoveEvent::Topology(topology) => format!("topology {}", topology.version),
         other => format!("{other:?}"),

@@ -4,7 +4,7 @@
 
 use super::plane::WorkerRole;
 use super::{Event, MS, Proc, World};
-use crate::history::{KEYS, Mark, Write};
+use crate::history::{KEYS, LogMark, Write};
 use crate::register::Call;
 use slotward_failover::{Plant, planted};
 
@@ -23,11 +23,11 @@ pub(super) struct Op {
     is_write: bool,
     /// Whether the reply waits until every in-sync member has the data read or written.
     in_sync: bool,
-    began: u64,
-    ended: u64,
+    started_at: u64,
+    ended_at: u64,
     stage: Stage,
     value: u64,
-    mark: Mark,
+    mark: LogMark,
     /// Whether the lease was actually held at the check after execution.
     lease_held: bool,
 }
@@ -46,8 +46,8 @@ enum Stage {
 
 impl World {
     /// Issues new operations.
-    pub(super) fn clients(&mut self) {
-        if self.idle {
+    pub(super) fn issue_client_ops(&mut self) {
+        if self.clients_paused {
             return;
         }
         for shard in 0..self.plan.shards.len() {
@@ -57,7 +57,7 @@ impl World {
                 Some(target) if !self.random.chance(30) => target,
                 _ => nodes.start + self.random.below(count) as usize,
             };
-            if !self.alive(target) {
+            if !self.is_alive(target) {
                 self.clients[shard].target = None;
                 continue;
             }
@@ -69,15 +69,15 @@ impl World {
                 key,
                 is_write,
                 in_sync,
-                began: self.now,
-                ended: u64::MAX,
+                started_at: self.now,
+                ended_at: u64::MAX,
                 stage: Stage::Sent,
                 value: id,
-                mark: Mark::default(),
+                mark: LogMark::default(),
                 lease_held: false,
             });
-            let after = 50 + self.random.below(MS);
-            self.schedule_local(after, target, Event::Op(id));
+            let delay = 50 + self.random.below(MS);
+            self.schedule_local(delay, target, Event::Op(id));
         }
     }
 
@@ -90,7 +90,7 @@ impl World {
         let role = self.procs[proc].plane.role;
         let stage = self.op(id).stage;
         match stage {
-            Stage::Sent if role.master && self.holds_lease(proc) => {
+            Stage::Sent if role.is_master && self.holds_lease(proc) => {
                 self.op(id).stage = Stage::Admitted(role);
                 self.schedule_op(proc, id);
             }
@@ -100,16 +100,16 @@ impl World {
                 self.clients[shard].target = None;
             }
             // The role changed before the slot lock was taken, so start over.
-            Stage::Admitted(before) if before != role => {
+            Stage::Admitted(old_role) if old_role != role => {
                 self.op(id).stage = Stage::Sent;
                 self.schedule_op(proc, id);
             }
             Stage::Admitted(_) => self.execute(proc, id, role),
-            Stage::Executed(before) => {
-                let has_lease = before == role && self.holds_lease(proc);
-                if has_lease || planted(Plant::ReplyWithoutTest) {
+            Stage::Executed(old_role) => {
+                let has_lease = old_role == role && self.holds_lease(proc);
+                if has_lease || planted(Plant::ReplyWithoutLeaseCheck) {
                     self.op(id).lease_held = has_lease;
-                    self.op(id).stage = Stage::Rechecked(before);
+                    self.op(id).stage = Stage::Rechecked(old_role);
                     self.schedule_op(proc, id);
                 } else {
                     // The connection is closed without a reply.
@@ -123,8 +123,8 @@ impl World {
 
     fn schedule_op(&mut self, proc: Proc, id: u64) {
         let delay_max = if self.random.chance(self.faults.stall) { 1500 * MS } else { 300 };
-        let after = 1 + self.random.below(delay_max);
-        self.schedule_local(after, proc, Event::Op(id));
+        let delay = 1 + self.random.below(delay_max);
+        self.schedule_local(delay, proc, Event::Op(id));
     }
 
     fn execute(&mut self, proc: Proc, id: u64, role: WorkerRole) {
@@ -143,14 +143,14 @@ impl World {
         op.stage = Stage::Executed(role);
         if in_sync {
             self.procs[proc].plane.held_replies.push(id);
-            self.release_waiting(proc);
+            self.release_held_replies(proc);
         } else {
             self.schedule_op(proc, id);
         }
     }
 
     /// Releases the held replies that the replicas have acknowledged.
-    pub(super) fn release_waiting(&mut self, proc: Proc) {
+    pub(super) fn release_held_replies(&mut self, proc: Proc) {
         let role = self.procs[proc].plane.role;
         let replicated = self.procs[proc].plane.high_water.mark();
         let waiting = std::mem::take(&mut self.procs[proc].plane.held_replies);
@@ -159,7 +159,7 @@ impl World {
             let required = op.mark.len() as u64 * crate::history::WRITE_BYTES;
             match op.stage {
                 // Demotion drops all pending replies.
-                Stage::Executed(before) if before != role => op.stage = Stage::Done,
+                Stage::Executed(old_role) if old_role != role => op.stage = Stage::Done,
                 Stage::Executed(_) if replicated.0 >= required => self.schedule_op(proc, id),
                 Stage::Executed(_) => self.procs[proc].plane.held_replies.push(id),
                 _ => {}
@@ -170,7 +170,7 @@ impl World {
     fn reply(&mut self, proc: Proc, id: u64, role: WorkerRole) {
         let now = self.now;
         let op = self.op(id);
-        op.ended = now;
+        op.ended_at = now;
         op.stage = Stage::Done;
         let (shard, mark, in_sync, lease_held) = (op.shard, op.mark, op.in_sync, op.lease_held);
         self.clients[shard].target = Some(proc);
@@ -181,7 +181,7 @@ impl World {
                 self.name(proc),
                 role.epoch
             );
-            self.violate(text);
+            self.report_violation(text);
         }
         self.on_acknowledged(shard, role.epoch, in_sync.then_some(mark));
     }
@@ -194,22 +194,22 @@ impl World {
     }
 
     /// Returns one key's client history. Values written before `since` count as the initial value.
-    pub(crate) fn calls(&self, shard: usize, key: usize, since: u64) -> Vec<Call> {
+    pub(crate) fn key_history(&self, shard: usize, key: usize, since: u64) -> Vec<Call> {
         let ops = &self.ops;
         let value = |of: u64| match of {
             0 => 0,
-            id if ops[id as usize - 1].began < since => 0,
+            id if ops[id as usize - 1].started_at < since => 0,
             id => id,
         };
         let relevant = ops.iter().filter(|op| op.shard == shard && op.key == key);
         relevant
-            .filter(|op| op.began >= since)
-            .filter(|op| op.is_write || (op.in_sync && op.ended < u64::MAX))
+            .filter(|op| op.started_at >= since)
+            .filter(|op| op.is_write || (op.in_sync && op.ended_at < u64::MAX))
             .map(|op| Call {
                 value: value(op.value),
                 is_write: op.is_write,
-                began: op.began,
-                ended: if op.in_sync { op.ended } else { u64::MAX },
+                started_at: op.started_at,
+                ended_at: if op.in_sync { op.ended_at } else { u64::MAX },
             })
             .collect()
     }

@@ -4,25 +4,25 @@ use super::{MS, Proc, World};
 
 impl World {
     /// Backs up the node's persisted state.
-    pub(crate) fn copy_folder(&mut self, proc: Proc) {
+    pub(crate) fn back_up_dir(&mut self, proc: Proc) {
         self.procs[proc].disk.backup = self.procs[proc].disk.state;
     }
 
     /// Kills the node and restarts it from the backup with `kept_per_mille` of its data. Later
     /// promises are lost.
-    pub(crate) fn restore_folder(&mut self, proc: Proc, kept_per_mille: u64) {
+    pub(crate) fn restore_dir(&mut self, proc: Proc, kept_per_mille: u64) {
         self.kill(proc);
         self.trace_line(|world| format!("{} is restored from a backup", world.name(proc)));
         self.procs[proc].disk.state = self.procs[proc].disk.backup;
         self.checker.highest_epochs.remove(&proc);
-        self.start_with(proc, kept_per_mille);
+        self.start_with_data_permille(proc, kept_per_mille);
     }
 
     /// Fills the disk for `ms` milliseconds. Writes are retried until they succeed.
     pub(crate) fn fill_disk(&mut self, proc: Proc, ms: u64) {
         self.trace_line(|world| format!("the disk of {} is full for {ms} ms", world.name(proc)));
         let disk = &mut self.procs[proc].disk;
-        disk.free_at = disk.free_at.max(self.now + ms * MS);
+        disk.busy_until = disk.busy_until.max(self.now + ms * MS);
     }
 
     /// Whether every sentinel would reject a process started from a copy of this node's directory.

@@ -46,7 +46,7 @@ impl Group {
         }
     }
 
-    pub(super) fn newest(&self) -> &Arc<Topology> {
+    pub(super) fn latest_topology(&self) -> &Arc<Topology> {
         self.versions.last().expect("the initial topology exists")
     }
 
@@ -60,7 +60,7 @@ impl Group {
 }
 
 impl World {
-    fn leads_majority(&self, leader: Proc) -> bool {
+    fn reaches_majority(&self, leader: Proc) -> bool {
         let reachable = self
             .sentinels()
             .filter(|&s| self.is_running(s) && (s == leader || self.net.is_connected(s, leader)))
@@ -69,12 +69,12 @@ impl World {
     }
 
     pub(super) fn elect(&mut self) {
-        let leads = self.leads_majority(self.group.leader);
-        if leads && !self.random.chance(self.faults.leader_change) {
+        let has_majority = self.reaches_majority(self.group.leader);
+        if has_majority && !self.random.chance(self.faults.leader_change) {
             return;
         }
         let eligible: BTreeSet<Proc> =
-            self.sentinels().filter(|&s| self.leads_majority(s)).collect();
+            self.sentinels().filter(|&s| self.reaches_majority(s)).collect();
         let others: Vec<Proc> =
             eligible.iter().copied().filter(|&s| s != self.group.leader).collect();
         if others.is_empty() {
@@ -83,9 +83,9 @@ impl World {
         self.group.leader = self.random.one_of(&others);
         self.trace_line(|world| format!("{} leads the group", world.name(world.group.leader)));
         for sentinel in self.sentinels() {
-            if self.alive(sentinel) {
-                let after = 50 * MS + self.random.below(150 * MS);
-                self.schedule_local(after, sentinel, Event::Elected);
+            if self.is_alive(sentinel) {
+                let delay = 50 * MS + self.random.below(150 * MS);
+                self.schedule_local(delay, sentinel, Event::Elected);
             }
         }
     }
@@ -95,40 +95,40 @@ impl World {
         let reachable = from == leader || self.net.is_connected(from, leader);
         let not_leading = self.is_sentinel(from) && from != leader;
         let lost = self.random.chance(self.faults.loss);
-        if !reachable || not_leading || lost || !self.leads_majority(leader) {
+        if !reachable || not_leading || lost || !self.reaches_majority(leader) {
             self.send_outcome(800 * MS, from, id, Outcome::Unknown);
             return;
         }
-        let mut after = 500 + self.random.below(self.faults.delay_max.max(MS) * 2);
+        let mut delay = 500 + self.random.below(self.faults.delay_max_us.max(MS) * 2);
         if self.random.chance(self.faults.long_delay) {
-            after += self.random.below(3000 * MS);
+            delay += self.random.below(3000 * MS);
         }
         let run = self.procs[from].run;
-        self.schedule(after, Scheduled::Commit(Proposal { from, run, id, entry, leader }));
+        self.schedule(delay, Scheduled::Commit(Proposal { from, run, id, entry, leader }));
     }
 
-    fn send_outcome(&mut self, after: u64, to: Proc, id: ProposalId, outcome: Outcome) {
+    fn send_outcome(&mut self, delay: u64, to: Proc, id: ProposalId, outcome: Outcome) {
         let event = if self.is_sentinel(to) {
             Event::Sentinel(SentinelEvent::Proposed(id, outcome))
         } else {
             Event::Node(NodeEvent::Proposed(id, outcome))
         };
-        self.schedule_local(after, to, event);
+        self.schedule_local(delay, to, event);
     }
 
     pub(super) fn commit(&mut self, proposal: Proposal) {
         let Proposal { from, run, id, entry, leader } = proposal;
-        let same_run = self.alive(from) && self.procs[from].run == run;
+        let same_run = self.is_alive(from) && self.procs[from].run == run;
         // An entry appended by a former leader may survive or be lost.
         let lost = leader != self.group.leader && self.random.chance(500);
-        if lost || !self.leads_majority(self.group.leader) {
+        if lost || !self.reaches_majority(self.group.leader) {
             if same_run {
                 self.send_outcome(MS, from, id, Outcome::Unknown);
             }
             return;
         }
         self.group.index += 1;
-        let mut topology = Topology::clone(self.group.newest());
+        let mut topology = Topology::clone(self.group.latest_topology());
         let outcome = match apply(&mut topology, self.group.index, &entry) {
             Ok(_) => Outcome::Applied,
             Err(rejected) => Outcome::Rejected(rejected),
@@ -137,7 +137,7 @@ impl World {
             format!("log {}: {}", world.group.index, describe_outcome(world, &entry, &outcome))
         });
         if outcome == Outcome::Applied && topology.version == self.group.index {
-            self.checker.on_topology(self.group.newest(), &topology);
+            self.checker.on_topology(self.group.latest_topology(), &topology);
             self.group.versions.push(Arc::new(topology));
             if let Entry::Promote { shard, basis, .. } = &entry {
                 self.group.promotions.push((self.now, *shard, *basis));
@@ -147,8 +147,8 @@ impl World {
         let is_outcome_known = !self.random.chance(self.faults.loss);
         if same_run {
             let outcome = if is_outcome_known { outcome } else { Outcome::Unknown };
-            let after = 50 + self.random.below(self.faults.delay_max.max(MS));
-            self.send_outcome(after, from, id, outcome);
+            let delay = 50 + self.random.below(self.faults.delay_max_us.max(MS));
+            self.send_outcome(delay, from, id, outcome);
         }
         self.catch_up_log(self.group.leader);
         for sentinel in self.sentinels() {
@@ -162,10 +162,10 @@ impl World {
         if matches!(basis, PromotionBasis::AllRestarted | PromotionBasis::Forced) {
             // No node that acknowledged writes is left.
             let name = &self.topology().shards[&shard].name;
-            let lost = (0..self.plan.shards.len()).find(|&s| World::group_name(s) == *name);
-            let lost = lost.expect("every shard was planned");
-            self.checker.reset_guarantees(lost, self.now);
-            self.abandon_ops(lost);
+            let shard_index = (0..self.plan.shards.len()).find(|&s| World::group_name(s) == *name);
+            let shard_index = shard_index.expect("every shard was planned");
+            self.checker.reset_guarantees(shard_index, self.now);
+            self.abandon_ops(shard_index);
         }
     }
 
@@ -177,7 +177,7 @@ impl World {
         if applied_before == committed
             || !reachable
             || !self.is_running(sentinel)
-            || !self.leads_majority(leader)
+            || !self.reaches_majority(leader)
         {
             return;
         }
@@ -191,7 +191,7 @@ impl World {
     /// Commits an entry immediately (for scenarios).
     pub(crate) fn append(&mut self, entry: &Entry) -> Outcome {
         self.group.index += 1;
-        let mut topology = Topology::clone(self.group.newest());
+        let mut topology = Topology::clone(self.group.latest_topology());
         let outcome = match apply(&mut topology, self.group.index, entry) {
             Ok(_) => Outcome::Applied,
             Err(rejected) => Outcome::Rejected(rejected),

@@ -23,7 +23,7 @@ pub struct Meter {
     /// Bytes that each process has sent and received on these streams.
     pub bytes: BTreeMap<Proc, u64>,
     /// CPU time that each process has spent in its state machine.
-    pub busy: BTreeMap<Proc, Duration>,
+    pub cpu_time: BTreeMap<Proc, Duration>,
     /// The last topology sent on each stream, as the I/O drivers track it.
     last_sent: BTreeMap<(Proc, Proc), Arc<Topology>>,
     /// Cached sizes of the last topology delta and health message, which all nodes share.
@@ -37,7 +37,7 @@ impl Meter {
             clock,
             messages: BTreeMap::new(),
             bytes: BTreeMap::new(),
-            busy: BTreeMap::new(),
+            cpu_time: BTreeMap::new(),
             last_sent: BTreeMap::new(),
             last_topology: Default::default(),
             last_health: Default::default(),
@@ -104,7 +104,7 @@ impl Meter {
 
     pub(super) fn record_cpu_time(&mut self, proc: Proc, since: Duration) {
         let elapsed = self.now() - since;
-        *self.busy.entry(proc).or_default() += elapsed;
+        *self.cpu_time.entry(proc).or_default() += elapsed;
     }
 }
 

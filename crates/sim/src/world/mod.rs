@@ -32,12 +32,12 @@ use clients::Client;
 use group::Group;
 pub use meter::{Meter, RealClock};
 use net::{ConnId, Net, Tcp};
-use plane::{LinkMessage, Plane};
+use plane::{LinkMessage, NodeDataPlane};
 
 /// A process index. Sentinels come first, then the nodes in shard order.
 pub type Proc = usize;
 
-/// A millisecond.
+/// One millisecond, in microseconds.
 pub(crate) const MS: u64 = 1000;
 
 const TICK: u64 = 10 * MS;
@@ -59,8 +59,8 @@ pub struct Plan {
     /// Maximum clock drift between processes, in percent. The protocol tolerates up to the margin
     /// in `timing`.
     pub drift_percent: u64,
-    /// The replication link's idle timeout.
-    pub repl_timeout: u64,
+    /// The replication link's idle timeout, in microseconds.
+    pub repl_timeout_us: u64,
 }
 
 impl Plan {
@@ -73,7 +73,7 @@ impl Plan {
             shards: vec![nodes],
             timing: Timing::default(),
             drift_percent: 8,
-            repl_timeout: 6_000 * MS,
+            repl_timeout_us: 6_000 * MS,
         }
     }
 }
@@ -94,7 +94,7 @@ struct Disk {
     incarnation: u64,
     /// In-flight writes, in order.
     pending_writes: VecDeque<DiskWrite>,
-    free_at: u64,
+    busy_until: u64,
 }
 
 #[derive(Debug, Clone)]
@@ -118,13 +118,13 @@ struct Process {
     clock: Clock,
     disk: Disk,
     /// Events received while the process was frozen.
-    waiting: VecDeque<Event>,
+    deferred_events: VecDeque<Event>,
     /// Open streams: a node's to sentinels, or a sentinel's to nodes.
     streams: BTreeMap<Proc, ConnId>,
     /// Time of the last message from each peer.
     last_received: BTreeMap<Proc, u64>,
     /// A node's data plane. Unused in a sentinel.
-    plane: Plane,
+    plane: NodeDataPlane,
 }
 
 #[derive(Debug, Clone)]
@@ -134,7 +134,7 @@ enum Event {
     Elected,
     Sentinel(SentinelEvent),
     Node(NodeEvent),
-    Written(PersistId),
+    DiskWriteDone(PersistId),
     /// A message on a stream between a node and a sentinel.
     ToSentinel(ConnId, ToSentinel),
     ToNode(ConnId, ToNode),
@@ -204,9 +204,9 @@ pub struct World {
     clients: Vec<Client>,
     ops: Vec<clients::Op>,
     pub(crate) checker: Checker,
-    stops: BTreeSet<Proc>,
+    ready_to_exit: BTreeSet<Proc>,
     /// Whether clients are paused.
-    pub(crate) idle: bool,
+    pub(crate) clients_paused: bool,
     pub(crate) published: Vec<(u64, &'static str, String)>,
     trace: Option<Tracer>,
     /// Number of events processed.
@@ -236,10 +236,10 @@ impl World {
                     rate: clock_rate(&mut random, plan.drift_percent),
                 },
                 disk: Disk::default(),
-                waiting: VecDeque::new(),
+                deferred_events: VecDeque::new(),
                 streams: BTreeMap::new(),
                 last_received: BTreeMap::new(),
-                plane: Plane::new(proc, &mut random),
+                plane: NodeDataPlane::new(proc, &mut random),
             })
             .collect();
         let mut world = World {
@@ -256,8 +256,8 @@ impl World {
             clients: plan.shards.iter().map(|_| Client::default()).collect(),
             ops: Vec::new(),
             checker: Checker::new(plan.shards.len()),
-            stops: BTreeSet::new(),
-            idle: false,
+            ready_to_exit: BTreeSet::new(),
+            clients_paused: false,
             published: Vec::new(),
             trace: None,
             events: 0,
@@ -273,8 +273,8 @@ impl World {
     }
 
     /// Enables tracing.
-    pub fn set_tracer(&mut self, to: impl FnMut(&str) + 'static) {
-        self.trace = Some(Box::new(to));
+    pub fn set_tracer(&mut self, tracer: impl FnMut(&str) + 'static) {
+        self.trace = Some(Box::new(tracer));
     }
 
     fn trace_line(&mut self, line: impl FnOnce(&World) -> String) {
@@ -347,12 +347,12 @@ impl World {
     }
 
     /// Whether the process runs (frozen or not).
-    pub fn alive(&self, proc: Proc) -> bool {
+    pub fn is_alive(&self, proc: Proc) -> bool {
         self.procs[proc].machine.is_some()
     }
 
     fn is_running(&self, proc: Proc) -> bool {
-        self.alive(proc) && !self.procs[proc].frozen
+        self.is_alive(proc) && !self.procs[proc].frozen
     }
 
     fn local_time(&self, proc: Proc) -> Millis {
@@ -372,7 +372,7 @@ impl World {
 
     // --- time
 
-    fn schedule(&mut self, after: u64, item: Scheduled) {
+    fn schedule(&mut self, delay: u64, item: Scheduled) {
         self.sequence += 1;
         let index = match self.free_indexes.pop() {
             Some(index) => {
@@ -384,13 +384,13 @@ impl World {
                 self.scheduled.len() - 1
             }
         };
-        self.queue.push(Reverse((self.now + after, self.sequence, index)));
+        self.queue.push(Reverse((self.now + delay, self.sequence, index)));
     }
 
     /// Schedules a process-local event.
-    fn schedule_local(&mut self, after: u64, to: Proc, event: Event) {
+    fn schedule_local(&mut self, delay: u64, to: Proc, event: Event) {
         let run = self.procs[to].run;
-        self.schedule(after, Scheduled::Due { to, run, event });
+        self.schedule(delay, Scheduled::Due { to, run, event });
     }
 
     fn run_to(&mut self, until: u64) {
@@ -421,12 +421,12 @@ impl World {
     }
 
     /// Runs until the condition holds, for at most `ms` milliseconds. Returns whether it holds.
-    pub(crate) fn run_until(&mut self, ms: u64, holds: impl Fn(&World) -> bool) -> bool {
+    pub(crate) fn run_until(&mut self, ms: u64, condition: impl Fn(&World) -> bool) -> bool {
         let until = self.now + ms * MS;
-        while !holds(self) && self.now < until && self.checker.violation.is_none() {
+        while !condition(self) && self.now < until && self.checker.violation.is_none() {
             self.run_to(self.now + 50);
         }
-        holds(self)
+        condition(self)
     }
 
     /// Elapsed simulated time, in milliseconds.
@@ -450,23 +450,23 @@ impl World {
                 self.schedule(MAINTENANCE_INTERVAL, Scheduled::Maintain);
             }
             Scheduled::Clients => {
-                self.clients();
-                let after = 2 * MS + self.random.below(14 * MS);
-                self.schedule(after, Scheduled::Clients);
+                self.issue_client_ops();
+                let delay = 2 * MS + self.random.below(14 * MS);
+                self.schedule(delay, Scheduled::Clients);
             }
         }
     }
 
     /// Delivers an event unless the process has restarted. Queues it while the process is frozen.
     fn deliver(&mut self, to: Proc, run: u64, event: Event) {
-        if !self.alive(to) || self.procs[to].run != run {
+        if !self.is_alive(to) || self.procs[to].run != run {
             return;
         }
         if self.procs[to].frozen {
             if matches!(event, Event::Tick) {
                 self.schedule_local(TICK, to, event);
             } else {
-                self.procs[to].waiting.push_back(event);
+                self.procs[to].deferred_events.push_back(event);
             }
         } else {
             self.handle(to, event);
@@ -499,7 +499,7 @@ impl World {
             }
             Event::Sentinel(event) => self.step_sentinel(proc, event),
             Event::Node(event) => self.step_node(proc, event),
-            Event::Written(id) => self.on_written(proc, id),
+            Event::DiskWriteDone(id) => self.on_written(proc, id),
             Event::ToSentinel(conn, message) => {
                 let stream = slotward_failover::StreamId(conn.0);
                 self.step_sentinel(proc, SentinelEvent::FromNode(stream, message));
@@ -517,7 +517,7 @@ impl World {
 
     /// Starts a process; a node starts empty.
     pub fn start(&mut self, proc: Proc) {
-        self.start_with(proc, 0);
+        self.start_with_data_permille(proc, 0);
     }
 
     /// Starts a sentinel whose topology is `changes` versions behind.
@@ -527,11 +527,11 @@ impl World {
     }
 
     /// Starts a process. A node recovers `kept_per_mille` of its data.
-    pub(crate) fn start_with(&mut self, proc: Proc, kept_per_mille: u64) {
-        assert!(!self.alive(proc), "{proc} is already running");
+    pub(crate) fn start_with_data_permille(&mut self, proc: Proc, kept_per_mille: u64) {
+        assert!(!self.is_alive(proc), "{proc} is already running");
         self.procs[proc].run += 1;
         self.procs[proc].frozen = false;
-        self.procs[proc].waiting.clear();
+        self.procs[proc].deferred_events.clear();
         self.trace_line(|world| format!("{} starts", world.name(proc)));
         let machine = if self.is_sentinel(proc) {
             Machine::Sentinel(Box::new(self.new_sentinel(proc)))
@@ -550,10 +550,10 @@ impl World {
         if self.terminate(proc) {
             self.trace_line(|world| format!("{} is killed", world.name(proc)));
             for (other, conn) in std::mem::take(&mut self.procs[proc].streams) {
-                self.close_to(proc, other, conn);
+                self.send_close(proc, other, conn);
             }
             for (other, conn) in self.procs[proc].plane.take_links() {
-                self.close_to(proc, other, conn);
+                self.send_close(proc, other, conn);
             }
         }
     }
@@ -599,7 +599,7 @@ impl World {
         }
         self.trace_line(|world| format!("{} thaws", world.name(proc)));
         self.procs[proc].frozen = false;
-        let waiting = std::mem::take(&mut self.procs[proc].waiting);
+        let waiting = std::mem::take(&mut self.procs[proc].deferred_events);
         let (workers, control): (Vec<Event>, Vec<Event>) =
             waiting.into_iter().partition(|event| matches!(event, Event::Op(_)));
         let (first, second) =
@@ -612,7 +612,7 @@ impl World {
     }
 
     /// Blocks traffic in one direction.
-    pub fn cut(&mut self, from: Proc, to: Proc) {
+    pub fn cut_link(&mut self, from: Proc, to: Proc) {
         if self.net.cuts.insert((from, to)) {
             self.trace_line(|world| {
                 format!("traffic blocked from {} to {}", world.name(from), world.name(to))
@@ -621,7 +621,7 @@ impl World {
     }
 
     /// Restores traffic in one direction, and delivers TCP's retransmissions.
-    pub fn uncut(&mut self, from: Proc, to: Proc) {
+    pub fn restore_link(&mut self, from: Proc, to: Proc) {
         if self.net.cuts.remove(&(from, to)) {
             self.trace_line(|world| {
                 format!("traffic restored from {} to {}", world.name(from), world.name(to))
@@ -632,8 +632,8 @@ impl World {
 
     /// Blocks traffic in both directions.
     pub fn partition(&mut self, one: Proc, other: Proc) {
-        self.cut(one, other);
-        self.cut(other, one);
+        self.cut_link(one, other);
+        self.cut_link(other, one);
     }
 
     /// Partitions a process from all others.
@@ -651,8 +651,8 @@ impl World {
     /// Heals all partitions of a process.
     pub fn rejoin(&mut self, proc: Proc) {
         for other in self.procs() {
-            self.uncut(proc, other);
-            self.uncut(other, proc);
+            self.restore_link(proc, other);
+            self.restore_link(other, proc);
         }
     }
 
@@ -661,11 +661,11 @@ impl World {
         self.trace_line(|_| "--- the faults end".to_owned());
         self.faults = Faults::none();
         for (from, to) in self.net.cuts.clone() {
-            self.uncut(from, to);
+            self.restore_link(from, to);
         }
         for proc in self.procs() {
             self.thaw(proc);
-            if !self.alive(proc) {
+            if !self.is_alive(proc) {
                 self.start(proc);
             }
         }
@@ -674,17 +674,17 @@ impl World {
     // --- disks
 
     fn persist(&mut self, proc: Proc, id: PersistId, write: DiskWrite) {
-        let latency = self.random.below(self.faults.disk_max.max(MS)) + 200;
+        let latency = self.random.below(self.faults.disk_max_us.max(MS)) + 200;
         let disk = &mut self.procs[proc].disk;
         disk.pending_writes.push_back(write);
-        disk.free_at = disk.free_at.max(self.now) + latency;
-        let after = disk.free_at - self.now;
-        self.schedule_local(after, proc, Event::Written(id));
+        disk.busy_until = disk.busy_until.max(self.now) + latency;
+        let delay = disk.busy_until - self.now;
+        self.schedule_local(delay, proc, Event::DiskWriteDone(id));
     }
 
     /// Stalls the process's disk for `ms` milliseconds.
     pub(crate) fn stall_disk(&mut self, proc: Proc, ms: u64) {
-        self.procs[proc].disk.free_at = self.now + ms * MS;
+        self.procs[proc].disk.busy_until = self.now + ms * MS;
     }
 
     fn on_written(&mut self, proc: Proc, id: PersistId) {
@@ -715,12 +715,12 @@ impl World {
     }
 
     fn can_connect(&self, from: Proc, to: Proc) -> bool {
-        self.alive(to) && self.net.is_connected(from, to)
+        self.is_alive(to) && self.net.is_connected(from, to)
     }
 
     /// The topology as committed.
     pub(crate) fn topology(&self) -> &Arc<Topology> {
-        self.group.newest()
+        self.group.latest_topology()
     }
 
     /// The promotions so far: time, shard and basis.

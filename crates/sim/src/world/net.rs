@@ -29,10 +29,10 @@ pub(super) struct Net {
     /// When the last message of a connection arrives, per direction.
     last_arrival: BTreeMap<(ConnId, Proc), u64>,
     /// Messages waiting for a partition to heal.
-    held: BTreeMap<(Proc, Proc), VecDeque<(u64, Event)>>,
+    held_messages: BTreeMap<(Proc, Proc), VecDeque<(u64, Event)>>,
     /// Earliest delivery time per direction (for scenarios).
-    pub(super) slow: BTreeMap<(Proc, Proc), u64>,
-    conns: u64,
+    pub(super) delayed_until: BTreeMap<(Proc, Proc), u64>,
+    last_conn_id: u64,
 }
 
 impl Net {
@@ -47,13 +47,13 @@ impl Net {
     pub(super) fn hold_back(&mut self, from: Proc, to: Proc, run: u64, event: Event) {
         // Datagrams are not retransmitted.
         if Tcp::of(&event).is_some() {
-            self.held.entry((from, to)).or_default().push_back((run, event));
+            self.held_messages.entry((from, to)).or_default().push_back((run, event));
         }
     }
 
     pub(super) fn new_conn(&mut self) -> ConnId {
-        self.conns += 1;
-        ConnId(self.conns)
+        self.last_conn_id += 1;
+        ConnId(self.last_conn_id)
     }
 }
 
@@ -62,7 +62,7 @@ impl World {
         if self.random.chance(self.faults.long_delay) {
             return 200 * MS + self.random.below(3000 * MS);
         }
-        50 + self.random.below(self.faults.delay_max.max(MS))
+        50 + self.random.below(self.faults.delay_max_us.max(MS))
     }
 
     /// Sends on a connection: reliable and in order.
@@ -106,7 +106,7 @@ impl World {
     }
 
     fn not_before(&self, from: Proc, to: Proc, at: u64) -> u64 {
-        self.net.slow.get(&(from, to)).map_or(at, |&slow| at.max(slow))
+        self.net.delayed_until.get(&(from, to)).map_or(at, |&until| at.max(until))
     }
 
     fn schedule_arrival(&mut self, after: u64, from: Proc, to: Proc, event: Event) {
@@ -115,11 +115,11 @@ impl World {
     }
 
     /// Delays new messages in this direction until `ms` milliseconds from now.
-    pub(crate) fn slow(&mut self, from: Proc, to: Proc, ms: u64) {
-        self.net.slow.insert((from, to), self.now + ms * MS);
+    pub(crate) fn delay_link(&mut self, from: Proc, to: Proc, ms: u64) {
+        self.net.delayed_until.insert((from, to), self.now + ms * MS);
     }
 
-    /// Receives a message. One for an unknown connection triggers a reset.
+    /// Receives a message. A message for an unknown connection triggers a reset.
     pub(super) fn receive(&mut self, from: Proc, to: Proc, run: u64, event: Event) {
         let Some(conn) = Tcp::of(&event) else {
             self.deliver(to, run, event);
@@ -131,19 +131,19 @@ impl World {
             }
             self.deliver(to, run, event);
         } else if !matches!(event, Event::Closed(_)) && !self.net.powered_off.contains(&to) {
-            self.close_to(to, from, conn);
+            self.send_close(to, from, conn);
         }
     }
 
     /// Whether this end has the connection. A listening socket accepts new links.
     fn has_conn(&self, proc: Proc, other: Proc, conn: ConnId) -> bool {
-        self.alive(proc)
+        self.is_alive(proc)
             && (self.procs[proc].streams.get(&other) == Some(&conn)
                 || self.procs[proc].plane.has_conn(conn))
     }
 
     /// Notifies the peer that this end has closed.
-    pub(super) fn close_to(&mut self, from: Proc, to: Proc, conn: ConnId) {
+    pub(super) fn send_close(&mut self, from: Proc, to: Proc, conn: ConnId) {
         self.send_on(conn, from, to, Event::Closed(conn));
     }
 
@@ -152,13 +152,13 @@ impl World {
         let stream = self.procs[proc].streams.iter().find(|(_, known)| **known == conn);
         if let Some((&other, _)) = stream {
             self.procs[proc].streams.remove(&other);
-            self.stream_ended(proc, other, conn);
+            self.on_stream_closed(proc, other, conn);
         } else {
             self.link_closed(proc, conn);
         }
     }
 
-    fn stream_ended(&mut self, proc: Proc, other: Proc, conn: ConnId) {
+    fn on_stream_closed(&mut self, proc: Proc, other: Proc, conn: ConnId) {
         if self.is_sentinel(proc) {
             self.step_sentinel(proc, SentinelEvent::StreamClosed(StreamId(conn.0)));
         } else {
@@ -167,9 +167,9 @@ impl World {
     }
 
     pub(super) fn release_held(&mut self, from: Proc, to: Proc) {
-        let Some(held) = self.net.held.remove(&(from, to)) else { return };
-        for (run, event) in held {
-            // Immediately, so that later messages cannot overtake it.
+        let Some(messages) = self.net.held_messages.remove(&(from, to)) else { return };
+        for (run, event) in messages {
+            // Deliver immediately, so that later messages cannot overtake this one.
             self.receive(from, to, run, event);
         }
     }
@@ -188,8 +188,8 @@ impl World {
                         let timed_out = self.now - received_at > IDLE_TIMEOUT;
                         if timed_out || self.random.chance(self.faults.reset) {
                             self.procs[node].streams.remove(&sentinel);
-                            self.close_to(node, sentinel, conn);
-                            self.stream_ended(node, sentinel, conn);
+                            self.send_close(node, sentinel, conn);
+                            self.on_stream_closed(node, sentinel, conn);
                         }
                     }
                     None => self.open_stream(node, sentinel),

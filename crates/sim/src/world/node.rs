@@ -8,7 +8,7 @@ use slotward_topology::{ClientEndpoints, NodeKind};
 use slotward_types::Millis;
 
 use super::net::ConnId;
-use super::plane::{Plane, RoleChange};
+use super::plane::{NodeDataPlane, RoleChange};
 use super::{DiskWrite, Event, MS, Machine, Meter, Proc, World};
 use crate::history::WRITE_BYTES;
 
@@ -18,9 +18,9 @@ const LAG_BYTES_MAX: u64 = 10 * WRITE_BYTES;
 impl World {
     pub(super) fn new_node(&mut self, proc: Proc, kept_per_mille: u64) -> NodeMachine {
         self.net.powered_off.remove(&proc);
-        let before = &self.procs[proc].plane;
-        let len = before.history.len() * kept_per_mille as usize / 1000;
-        let plane = Plane::restarted(proc, &mut self.random, before, len);
+        let old_plane = &self.procs[proc].plane;
+        let len = old_plane.history.len() * kept_per_mille as usize / 1000;
+        let plane = NodeDataPlane::restarted(proc, &mut self.random, old_plane, len);
         let history_epoch = plane.history.last_epoch();
         self.procs[proc].plane = plane;
         self.procs[proc].disk.incarnation += 1;
@@ -37,11 +37,11 @@ impl World {
                 priority: 100,
                 for_clients: ClientEndpoints::default(),
             },
-            sentinels: self.plan.voters as u32,
+            sentinel_count: self.plan.voters as u32,
             state: self.procs[proc].disk.state,
             history_epoch,
             lag_bytes_max: LAG_BYTES_MAX,
-            stop_wait: Millis(5000),
+            handover_timeout: Millis(5000),
             replica_count: 0,
             last_topology: None,
         };
@@ -54,7 +54,7 @@ impl World {
         let data = DataPlane {
             repl_id: resume.id,
             offset: resume.next,
-            written: resume.next,
+            last_write_offset: resume.next,
             in_sync: !self.plan.seed.is_multiple_of(4),
             stale_failover: false,
             rollback_files: 0,
@@ -74,7 +74,7 @@ impl World {
             self.perform_node(proc, effect);
         }
         if !self.procs[proc].plane.held_replies.is_empty() {
-            self.release_waiting(proc);
+            self.release_held_replies(proc);
         }
     }
 
@@ -107,7 +107,7 @@ impl World {
                 self.trace_line(|world| {
                     format!("{} accepts writes in epoch {epoch}", world.name(proc))
                 });
-                self.checker.served.push((self.now, proc, epoch));
+                self.checker.serving_starts.push((self.now, proc, epoch));
                 self.set_lease(proc, Some((epoch, until)));
             }
             NodeEffect::Lease { epoch, until } => self.set_lease(proc, Some((epoch, until))),
@@ -116,20 +116,20 @@ impl World {
                 self.set_lease(proc, None);
             }
             NodeEffect::Await { epoch, members } => {
-                self.procs[proc].plane.high_water.set_awaited(epoch, members);
+                self.procs[proc].plane.high_water.set_required(epoch, members);
             }
             NodeEffect::Publish(_) => {}
             NodeEffect::PingReplicas(ping) => self.ping_replicas(proc, ping),
             NodeEffect::ReplyToMaster(ack) => self.ack_lease(proc, ack),
             NodeEffect::ProbeMaster { epoch, port, .. } => {
                 let reached = self.can_connect(proc, usize::from(port));
-                let after = MS + self.random.below(20 * MS);
+                let delay = MS + self.random.below(20 * MS);
                 let event = Event::Node(NodeEvent::MasterProbed { epoch, reached });
-                self.schedule_local(after, proc, event);
+                self.schedule_local(delay, proc, event);
             }
             NodeEffect::Stop => {
                 self.trace_line(|world| format!("{} may stop", world.name(proc)));
-                self.stops.insert(proc);
+                self.ready_to_exit.insert(proc);
                 self.schedule_local(MS, proc, Event::Exit);
             }
         }
@@ -162,7 +162,7 @@ impl World {
 
     #[cfg(test)]
     /// Whether the node has signalled that it is ready to exit.
-    pub(crate) fn stopped(&self, proc: Proc) -> bool {
-        self.stops.contains(&proc)
+    pub(crate) fn is_ready_to_exit(&self, proc: Proc) -> bool {
+        self.ready_to_exit.contains(&proc)
     }
 }

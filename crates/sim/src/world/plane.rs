@@ -18,11 +18,11 @@ use slotward_types::{Epoch, Millis, ReplId, ReplOffset};
 
 use super::net::ConnId;
 use super::{Event, MS, Proc, World};
-use crate::history::{History, WRITE_BYTES, Write};
+use crate::history::{WRITE_BYTES, Write, WriteLog};
 use crate::random::Random;
 
 /// Number of chunks in a full sync.
-const COPY_PARTS: u32 = 4;
+const SNAPSHOT_CHUNKS: u32 = 4;
 
 /// A message on a replication link.
 #[derive(Debug, Clone)]
@@ -32,13 +32,13 @@ pub(super) enum LinkMessage {
     /// The master's handshake replies.
     Lines(Vec<String>),
     /// A master-local event: send this chunk of the dataset.
-    Sending(u32, Arc<History>),
-    /// A piece of the master's data set.
-    Copy(u32, Arc<History>),
+    SendChunk(u32, Arc<WriteLog>),
+    /// A chunk of the master's snapshot.
+    Chunk(u32, Arc<WriteLog>),
     /// New writes, starting at this index.
     Data(usize, Vec<Write>),
     /// The master's clock and lease.
-    Stamp(Millis, Millis),
+    Ping(Millis, Millis),
     /// The replica's offset, with the echoed timestamp.
     Ack(ReplOffset, Option<Millis>),
 }
@@ -55,7 +55,7 @@ pub(super) enum RoleChange {
 /// Role and epoch as the workers see them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct WorkerRole {
-    pub(super) master: bool,
+    pub(super) is_master: bool,
     pub(super) epoch: Epoch,
 }
 
@@ -91,20 +91,20 @@ struct Session {
     last_received: u64,
 }
 
-pub(super) struct Plane {
+pub(super) struct NodeDataPlane {
     pub(super) log: Arc<Log>,
-    pub(super) history: History,
+    pub(super) history: WriteLog,
     pub(super) role: WorkerRole,
     /// The lease as the workers see it, and as the state machine granted it.
     pub(super) lease_until: Millis,
     granted_lease: Option<(Epoch, Millis)>,
     role_changes: VecDeque<RoleChange>,
     running_change: Option<u64>,
-    /// The epoch in which it was master before the current role change.
+    /// The epoch in which this node was master before the current role change.
     former_epoch: Option<Epoch>,
     role_change_seq: u64,
     identity: Option<LinkMember>,
-    following: bool,
+    is_following: bool,
     follow: Option<Follow>,
     link: Option<ReplicaLink>,
     retry_at: u64,
@@ -128,14 +128,14 @@ fn new_id(proc: Proc, random: &mut Random) -> ReplId {
     ReplId::from_bytes(bytes)
 }
 
-impl Plane {
-    pub(super) fn new(proc: Proc, random: &mut Random) -> Plane {
+impl NodeDataPlane {
+    pub(super) fn new(proc: Proc, random: &mut Random) -> NodeDataPlane {
         let log = Arc::new(Log::new(new_id(proc, random), Retention::default()));
         log.activate(new_id(proc, random));
-        Plane {
+        NodeDataPlane {
             log,
-            history: History::default(),
-            role: WorkerRole { master: true, epoch: Epoch(0) },
+            history: WriteLog::default(),
+            role: WorkerRole { is_master: true, epoch: Epoch(0) },
             lease_until: Millis(0),
             granted_lease: None,
             role_changes: VecDeque::new(),
@@ -143,7 +143,7 @@ impl Plane {
             former_epoch: None,
             role_change_seq: 0,
             identity: None,
-            following: false,
+            is_following: false,
             follow: None,
             link: None,
             retry_at: 0,
@@ -155,8 +155,13 @@ impl Plane {
     }
 
     /// Creates the data plane after a restart, keeping the first `len` writes.
-    pub(super) fn restarted(proc: Proc, random: &mut Random, before: &Plane, len: usize) -> Plane {
-        let mut plane = Plane::new(proc, random);
+    pub(super) fn restarted(
+        proc: Proc,
+        random: &mut Random,
+        before: &NodeDataPlane,
+        len: usize,
+    ) -> NodeDataPlane {
+        let mut plane = NodeDataPlane::new(proc, random);
         if len > 0 {
             let (id, mut history) = (before.log.resume_position().id, before.history.clone());
             history.truncate(len);
@@ -164,7 +169,7 @@ impl Plane {
             plane.history = history;
             // Other nodes may have the lost writes under this replication id, so a promotion must
             // generate a new one.
-            plane.following = true;
+            plane.is_following = true;
         }
         plane
     }
@@ -207,7 +212,7 @@ impl World {
         plane.granted_lease = lease;
         match lease {
             None => plane.lease_until = Millis(0),
-            Some((epoch, until)) if plane.role == (WorkerRole { master: true, epoch }) => {
+            Some((epoch, until)) if plane.role == (WorkerRole { is_master: true, epoch }) => {
                 plane.lease_until = until;
                 self.check_lease(proc);
             }
@@ -220,7 +225,7 @@ impl World {
         self.checker.on_role(proc, shard, epoch);
         let plane = &mut self.procs[proc].plane;
         plane.lease_until = Millis(0);
-        plane.role = WorkerRole { master, epoch };
+        plane.role = WorkerRole { is_master: master, epoch };
         let granted_lease = plane.granted_lease;
         self.set_lease(proc, granted_lease);
     }
@@ -228,7 +233,7 @@ impl World {
     /// Whether the workers would send replies as master now.
     pub(super) fn holds_lease(&self, proc: Proc) -> bool {
         let plane = &self.procs[proc].plane;
-        self.alive(proc) && plane.role.master && self.local_time(proc) < plane.lease_until
+        self.is_alive(proc) && plane.role.is_master && self.local_time(proc) < plane.lease_until
     }
 
     // --- role changes
@@ -250,7 +255,7 @@ impl World {
         match change {
             RoleChange::Follow { epoch, .. } => {
                 let before = self.procs[proc].plane.role;
-                self.procs[proc].plane.former_epoch = before.master.then_some(before.epoch);
+                self.procs[proc].plane.former_epoch = before.is_master.then_some(before.epoch);
                 self.set_role(proc, false, epoch);
             }
             RoleChange::BecomeMaster { epoch } => {
@@ -261,8 +266,8 @@ impl World {
             RoleChange::Detach | RoleChange::Halt(_) => {}
         }
         let delay_max = if self.random.chance(self.faults.stall * 10) { 80 * MS } else { 2 * MS };
-        let after = 50 + self.random.below(delay_max);
-        self.schedule_local(after, proc, Event::RoleChangeDone(number));
+        let delay = 50 + self.random.below(delay_max);
+        self.schedule_local(delay, proc, Event::RoleChangeDone(number));
     }
 
     pub(super) fn role_change_done(&mut self, proc: Proc, number: u64) {
@@ -285,7 +290,7 @@ impl World {
                 let plane = &mut self.procs[proc].plane;
                 plane.identity =
                     Some(LinkMember { node: me.node, incarnation: me.incarnation, epoch });
-                plane.following = true;
+                plane.is_following = true;
                 plane.follow = Some(Follow { epoch, master, proc: to });
                 plane.retry_at = 0;
                 let end = plane.log.end();
@@ -296,18 +301,18 @@ impl World {
                 }
             }
             RoleChange::BecomeMaster { epoch } => {
-                self.end_following(proc);
+                self.stop_following(proc);
                 self.disconnect_replicas(proc);
                 self.set_role(proc, true, epoch);
             }
             RoleChange::Detach => {
                 self.procs[proc].plane.identity = None;
-                self.end_following(proc);
+                self.stop_following(proc);
                 self.disconnect_replicas(proc);
                 self.set_role(proc, true, Epoch(0));
             }
             RoleChange::Halt(id) => {
-                self.give_up_lease(proc);
+                self.drop_lease(proc);
                 self.procs[proc].plane.follow = None;
                 self.drop_link(proc);
                 self.step_node(proc, NodeEvent::Halted(id));
@@ -316,35 +321,35 @@ impl World {
         self.start_role_change(proc);
     }
 
-    /// A master that halts gives up its lease, unless that is of a later epoch.
-    fn give_up_lease(&mut self, proc: Proc) {
+    /// Drops a halting master's lease. A lease granted for a later epoch is kept.
+    fn drop_lease(&mut self, proc: Proc) {
         let plane = &mut self.procs[proc].plane;
-        if plane.role.master {
+        if plane.role.is_master {
             plane.lease_until = Millis(0);
             plane.granted_lease =
                 plane.granted_lease.filter(|(epoch, _)| *epoch != plane.role.epoch);
         }
     }
 
-    fn end_following(&mut self, proc: Proc) {
+    fn stop_following(&mut self, proc: Proc) {
         self.procs[proc].plane.follow = None;
         self.drop_link(proc);
         let id = new_id(proc, &mut self.random);
         let plane = &mut self.procs[proc].plane;
-        if std::mem::replace(&mut plane.following, false) {
+        if std::mem::replace(&mut plane.is_following, false) {
             plane.log.promote(id);
         }
     }
 
     fn disconnect_replicas(&mut self, proc: Proc) {
         for (conn, session) in std::mem::take(&mut self.procs[proc].plane.sessions) {
-            self.close_to(proc, session.replica, conn);
+            self.send_close(proc, session.replica, conn);
         }
     }
 
     fn drop_link(&mut self, proc: Proc) {
         if let Some(link) = self.procs[proc].plane.link.take() {
-            self.close_to(proc, link.proc, link.conn);
+            self.send_close(proc, link.proc, link.conn);
         }
     }
 
@@ -353,12 +358,12 @@ impl World {
     /// Connects to the master if needed, and drops timed-out links on both ends.
     pub(super) fn maintain_link(&mut self, proc: Proc) {
         self.close_idle_sessions(proc);
-        let timeout = self.plan.repl_timeout;
+        let timeout = self.plan.repl_timeout_us;
         let Some(follow) = self.procs[proc].plane.follow else { return };
         if let Some(link) = &self.procs[proc].plane.link {
             if self.now - link.last_received > timeout {
                 self.drop_link(proc);
-                self.link_ended(proc, false);
+                self.on_link_down(proc, false);
             }
             return;
         }
@@ -366,7 +371,7 @@ impl World {
             return;
         }
         if !self.can_connect(proc, follow.proc) {
-            self.link_ended(proc, false);
+            self.on_link_down(proc, false);
             return;
         }
         let conn = self.net.new_conn();
@@ -376,14 +381,14 @@ impl World {
             incarnation: member.incarnation,
             epoch: follow.epoch,
         };
-        let introduction = HandshakeParams {
+        let params = HandshakeParams {
             listening_port: 1,
-            member: Some((member(me), member(follow.master))),
+            identities: Some((member(me), member(follow.master))),
             resume: Some(self.procs[proc].plane.log.resume_position()),
             ..HandshakeParams::default()
         };
         let mut out = Vec::new();
-        let handshake = Handshake::begin(introduction, &mut out);
+        let handshake = Handshake::begin(params, &mut out);
         self.procs[proc].plane.link = Some(ReplicaLink {
             conn,
             proc: follow.proc,
@@ -402,7 +407,7 @@ impl World {
         self.send_on(conn, proc, follow.proc, Event::LinkMessage(conn, LinkMessage::Commands(out)));
     }
 
-    fn link_ended(&mut self, proc: Proc, closed: bool) {
+    fn on_link_down(&mut self, proc: Proc, closed: bool) {
         let pause = 20 * MS + self.random.below(200 * MS);
         self.procs[proc].plane.retry_at = self.now + pause;
         self.step_node(proc, NodeEvent::LinkDown { closed });
@@ -416,7 +421,7 @@ impl World {
         }
         if let Some(link) = plane.link.take_if(|link| link.conn == conn) {
             let closed = matches!(link.state, LinkState::Up);
-            self.link_ended(proc, closed);
+            self.on_link_down(proc, closed);
         }
     }
 
@@ -433,8 +438,8 @@ impl World {
         match message {
             LinkMessage::Commands(bytes) => self.handle_handshake(proc, conn, bytes),
             LinkMessage::Lines(lines) => self.on_lines(proc, conn, &lines),
-            LinkMessage::Sending(part, snapshot) => self.send_copy(proc, conn, part, snapshot),
-            LinkMessage::Copy(part, snapshot) => self.on_copy(proc, part, &snapshot),
+            LinkMessage::SendChunk(part, snapshot) => self.send_chunk(proc, conn, part, snapshot),
+            LinkMessage::Chunk(part, snapshot) => self.on_chunk(proc, part, &snapshot),
             LinkMessage::Data(from, writes) => {
                 let plane = &mut self.procs[proc].plane;
                 assert_eq!(plane.history.len(), from, "a link has no gaps");
@@ -442,7 +447,7 @@ impl World {
                 // Held replies may be waiting for this acknowledgement.
                 self.send_ack(proc, None);
             }
-            LinkMessage::Stamp(sent, lease) => {
+            LinkMessage::Ping(sent, lease) => {
                 let Some(link) = &self.procs[proc].plane.link else { return };
                 let ping = LeasePing { from: link.master, epoch: link.epoch, sent, lease };
                 self.step_node(proc, NodeEvent::LeasePing(ping));
@@ -462,16 +467,16 @@ impl World {
                 Ok(Some(SyncGrant::Continue { id })) => self.resume_partial_sync(proc, epoch, id),
                 Ok(Some(SyncGrant::Full { id, offset, .. })) => {
                     link.state = LinkState::Syncing { id, offset };
-                    if planted(Plant::CopyDroppedFirst) {
+                    if planted(Plant::FlushBeforeFullSync) {
                         let plane = &mut self.procs[proc].plane;
-                        plane.history = History::default();
+                        plane.history = WriteLog::default();
                         plane.log.restart(id, ReplOffset(0), Some(0));
                     }
                     self.step_node(proc, NodeEvent::LinkSyncing { epoch });
                 }
                 Err(_) => {
                     self.drop_link(proc);
-                    self.link_ended(proc, false);
+                    self.on_link_down(proc, false);
                     return;
                 }
             }
@@ -491,18 +496,18 @@ impl World {
         self.link_up(proc, epoch);
     }
 
-    fn on_copy(&mut self, proc: Proc, part: u32, snapshot: &Arc<History>) {
+    fn on_chunk(&mut self, proc: Proc, part: u32, snapshot: &Arc<WriteLog>) {
         let plane = &mut self.procs[proc].plane;
         let Some(ReplicaLink { state: LinkState::Syncing { id, offset }, epoch, .. }) = &plane.link
         else {
             return;
         };
-        if part < COPY_PARTS {
+        if part < SNAPSHOT_CHUNKS {
             return;
         }
         let (id, offset, epoch) = (*id, *offset, *epoch);
         assert_eq!(snapshot.offset(), offset, "the snapshot matches the announced offset");
-        plane.history = History::clone(snapshot);
+        plane.history = WriteLog::clone(snapshot);
         plane.log.restart(id, offset, Some(0));
         self.disconnect_replicas(proc);
         self.checker.full_syncs += 1;
@@ -537,8 +542,8 @@ impl World {
             self.procs[proc].plane.link
         {
             // A planted bug acknowledges on behalf of another node.
-            let after = self.random.below(MS);
-            self.schedule_local(after, to, Event::Node(NodeEvent::LeaseAck(ack)));
+            let delay = self.random.below(MS);
+            self.schedule_local(delay, to, Event::Node(NodeEvent::LeaseAck(ack)));
         }
     }
 
@@ -561,7 +566,7 @@ impl World {
     // --- the master's end
 
     fn close_idle_sessions(&mut self, proc: Proc) {
-        let (now, timeout) = (self.now, self.plan.repl_timeout);
+        let (now, timeout) = (self.now, self.plan.repl_timeout_us);
         let reset = self.random.chance(self.faults.reset * 3);
         let sessions = &mut self.procs[proc].plane.sessions;
         let mut ended: Vec<(ConnId, Proc)> = sessions
@@ -581,10 +586,13 @@ impl World {
     pub(super) fn end_session(&mut self, proc: Proc, conn: ConnId, replica: Proc) {
         let Some(session) = self.procs[proc].plane.sessions.remove(&conn) else { return };
         if let Some(member) = session.peer.member {
-            let of = Member { node: member.node, incarnation: member.incarnation };
-            self.step_node(proc, NodeEvent::ReplicaGone { member: of, epoch: member.epoch });
+            let replica_member = Member { node: member.node, incarnation: member.incarnation };
+            self.step_node(
+                proc,
+                NodeEvent::ReplicaGone { member: replica_member, epoch: member.epoch },
+            );
         }
-        self.close_to(proc, replica, conn);
+        self.send_close(proc, replica, conn);
     }
 
     fn handle_handshake(&mut self, proc: Proc, conn: ConnId, mut bytes: Vec<u8>) {
@@ -625,10 +633,10 @@ impl World {
         let plane = &self.procs[proc].plane;
         let session = &plane.sessions[&conn];
         let to = session.replica;
-        let ours = plane.identity.map(|identity| identity.epoch);
+        let local_epoch = plane.identity.map(|identity| identity.epoch);
         let in_sync = plane.link.as_ref().is_some_and(|link| matches!(link.state, LinkState::Up));
-        let stale = session.peer.member.is_some_and(|member| ours != Some(member.epoch));
-        let refusal = if plane.following && !in_sync {
+        let stale = session.peer.member.is_some_and(|member| local_epoch != Some(member.epoch));
+        let refusal = if plane.is_following && !in_sync {
             Some("-NOMASTERLINK no link")
         } else if stale && !planted(Plant::StaleEpochLink) {
             Some("-STALEEPOCH not ours")
@@ -639,17 +647,17 @@ impl World {
             let lines = LinkMessage::Lines(vec![line.to_owned()]);
             self.send_on(conn, proc, to, Event::LinkMessage(conn, lines));
             self.procs[proc].plane.sessions.remove(&conn);
-            self.close_to(proc, to, conn);
+            self.send_close(proc, to, conn);
             return;
         }
-        if let (true, Some(ours), Some(member)) = (stale, ours, session.peer.member) {
+        if let (true, Some(local_epoch), Some(member)) = (stale, local_epoch, session.peer.member) {
             let text = format!(
                 "{} of epoch {} takes a replica of epoch {} (rule 9)",
                 self.name(proc),
-                ours,
+                local_epoch,
                 member.epoch
             );
-            self.violate(text);
+            self.report_violation(text);
             return;
         }
         let plane = &self.procs[proc].plane;
@@ -668,7 +676,7 @@ impl World {
             None => {
                 let snapshot = Arc::new(plane.history.clone());
                 let offset = plane.log.end();
-                let sending = Event::LinkMessage(conn, LinkMessage::Sending(1, snapshot));
+                let sending = Event::LinkMessage(conn, LinkMessage::SendChunk(1, snapshot));
                 self.schedule_local(MS, proc, sending);
                 vec![format!("+FULLRESYNC {id} {offset}"), "$8".to_owned()]
             }
@@ -682,28 +690,28 @@ impl World {
     }
 
     fn check_prefix(&mut self, master: Proc, replica: Proc, from: Resume) {
-        let (ours, theirs) = (&self.procs[master].plane, &self.procs[replica].plane);
+        let (source, target) = (&self.procs[master].plane, &self.procs[replica].plane);
         let len = (from.next.0 / WRITE_BYTES) as usize;
-        if theirs.history.len() == len && !theirs.history.is_prefix_of(&ours.history) {
+        if target.history.len() == len && !target.history.is_prefix_of(&source.history) {
             let text = format!(
                 "{} lets {} resume at {len} with a divergent history (rule 9)",
                 self.name(master),
                 self.name(replica)
             );
-            self.violate(text);
+            self.report_violation(text);
         }
     }
 
-    fn send_copy(&mut self, proc: Proc, conn: ConnId, part: u32, snapshot: Arc<History>) {
+    fn send_chunk(&mut self, proc: Proc, conn: ConnId, part: u32, snapshot: Arc<WriteLog>) {
         let to = self.session(proc, conn).replica;
-        let copy = LinkMessage::Copy(part, snapshot.clone());
+        let copy = LinkMessage::Chunk(part, snapshot.clone());
         self.send_on(conn, proc, to, Event::LinkMessage(conn, copy));
-        if part < COPY_PARTS {
-            let after = MS + self.random.below(60 * MS);
+        if part < SNAPSHOT_CHUNKS {
+            let delay = MS + self.random.below(60 * MS);
             self.schedule_local(
-                after,
+                delay,
                 proc,
-                Event::LinkMessage(conn, LinkMessage::Sending(part + 1, snapshot)),
+                Event::LinkMessage(conn, LinkMessage::SendChunk(part + 1, snapshot)),
             );
         } else {
             self.session(proc, conn).writes_sent = Some(snapshot.len());
@@ -729,17 +737,17 @@ impl World {
     }
 
     pub(super) fn ping_replicas(&mut self, proc: Proc, ping: LeasePing) {
-        let of_epoch = |session: &&Session| {
+        let is_in_epoch = |session: &&Session| {
             session.writes_sent.is_some()
                 && session.peer.member.is_some_and(|member| member.epoch == ping.epoch)
         };
         let sessions = self.procs[proc].plane.sessions.iter();
         let to: Vec<(ConnId, Proc)> = sessions
-            .filter(|(_, session)| of_epoch(session))
+            .filter(|(_, session)| is_in_epoch(session))
             .map(|(conn, session)| (*conn, session.replica))
             .collect();
         for (conn, replica) in to {
-            let stamp = LinkMessage::Stamp(ping.sent, ping.lease);
+            let stamp = LinkMessage::Ping(ping.sent, ping.lease);
             self.send_on(conn, proc, replica, Event::LinkMessage(conn, stamp));
         }
     }
@@ -754,7 +762,7 @@ impl World {
             let ack = LeaseAck { from, epoch: member.epoch, sent, offset };
             self.step_node(proc, NodeEvent::LeaseAck(ack));
         } else {
-            self.release_waiting(proc);
+            self.release_held_replies(proc);
         }
     }
 

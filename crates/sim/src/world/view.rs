@@ -5,7 +5,7 @@ use slotward_types::Epoch;
 
 use super::plane::RoleChange;
 use super::{Event, MS, Machine, Proc, World};
-use crate::history::Mark;
+use crate::history::LogMark;
 
 impl World {
     pub(crate) fn trace_text(&mut self, text: &str) {
@@ -24,7 +24,7 @@ impl World {
         self.procs[proc].plane.role.epoch
     }
 
-    pub(crate) fn history_includes(&self, proc: Proc, mark: Mark) -> bool {
+    pub(crate) fn log_includes(&self, proc: Proc, mark: LogMark) -> bool {
         self.procs[proc].plane.history.includes(mark)
     }
 
@@ -80,16 +80,16 @@ impl World {
             return false;
         };
         let history = &self.procs[master].plane.history;
-        let settled = |node: Proc| self.procs[node].disk.state.epoch == shard.epoch;
-        let follows = |node: Proc| {
+        let is_in_epoch = |node: Proc| self.procs[node].disk.state.epoch == shard.epoch;
+        let is_caught_up = |node: Proc| {
             let plane = &self.procs[node].plane;
             plane.is_linked()
                 && plane.history.len() + 20 > history.len()
                 && plane.history.is_prefix_of(history)
         };
         shard.in_sync.members.len() == self.shard_nodes(index).len()
-            && self.shard_nodes(index).all(|node| self.is_running(node) && settled(node))
-            && self.shard_nodes(index).filter(|&node| node != master).all(follows)
+            && self.shard_nodes(index).all(|node| self.is_running(node) && is_in_epoch(node))
+            && self.shard_nodes(index).filter(|&node| node != master).all(is_caught_up)
     }
 
     /// Runs until the cluster converges, for at most `ms` milliseconds.
@@ -101,7 +101,7 @@ impl World {
             }
             // A node may exit only now from an earlier stop request. Restart it, as its supervisor
             // would.
-            for proc in self.procs().filter(|&proc| !self.alive(proc)).collect::<Vec<_>>() {
+            for proc in self.procs().filter(|&proc| !self.is_alive(proc)).collect::<Vec<_>>() {
                 self.start(proc);
             }
             self.run_for(20);
@@ -118,14 +118,14 @@ impl World {
     pub fn dump_state(&self) -> String {
         let mut text = format!("leader {}\n", self.name(self.group.leader));
         for shard in self.topology().shards.values() {
-            let set: Vec<String> =
+            let in_sync: Vec<String> =
                 shard.in_sync.members.iter().map(|m| self.member_name(*m)).collect();
             text.push_str(&format!(
                 "{}: epoch {} master {} set {} (version {}) {:?}\n",
                 shard.name,
                 shard.epoch,
                 self.member_name(shard.master),
-                set.join(" "),
+                in_sync.join(" "),
                 shard.in_sync.version,
                 shard.phase,
             ));
@@ -198,7 +198,7 @@ impl World {
         let me = self.name(proc);
         match event {
             Event::Elected => format!("{me} learns that {} leads", self.name(self.group.leader)),
-            Event::Written(_) => format!("{me} completes a disk write"),
+            Event::DiskWriteDone(_) => format!("{me} completes a disk write"),
             Event::ToSentinel(_, ToSentinel::Prepared(p)) => format!(
                 "{me} receives: {} has promised epoch {}, is at {} of epoch {}{}",
                 self.member_name(p.from),

@@ -175,7 +175,7 @@ impl<'a> Cluster<'a> {
         }
         match call_with_quorum(&mut self.masters[0].client, &build_command("SLOTWARD SETTINGS SET"))
         {
-            Err(ClientError::Refused(_, text))
+            Err(ClientError::ErrorReply(_, text))
                 if text.contains("has no sentinels") || text.contains("unknown command") =>
             {
                 for node in self.access.live_nodes()? {
@@ -209,7 +209,7 @@ fn call_with_quorum(client: &mut Client, words: &[impl AsRef<[u8]>]) -> Result<(
     };
     loop {
         match client.call_bytes(words) {
-            Err(ClientError::Refused(_, text))
+            Err(ClientError::ErrorReply(_, text))
                 if is_transient(&text) && Instant::now() < deadline && !stop::is_requested() =>
             {
                 stop::sleep(Duration::from_millis(200));
@@ -244,7 +244,7 @@ fn set_indexes(
     replaces: bool,
 ) -> anyhow::Result<()> {
     let mut present = match client.call(&["FT._LIST"]) {
-        Err(ClientError::Refused(..)) if definitions.indexes.is_empty() => return Ok(()),
+        Err(ClientError::ErrorReply(..)) if definitions.indexes.is_empty() => return Ok(()),
         reply => strings(&reply?),
     };
     if replaces {

@@ -83,7 +83,7 @@ impl ScratchNode {
                             _process: process,
                         });
                     }
-                    Err(ClientError::Refused(..) | ClientError::Broken(..)) => {}
+                    Err(ClientError::ErrorReply(..) | ClientError::Io(..)) => {}
                     Err(error) => return Err(error.into()),
                 }
             }

@@ -169,7 +169,7 @@ fn adapt_definitions(
 /// Fails if the server would refuse this command with any arguments.
 fn probe(client: &mut Client, words: &[impl AsRef<[u8]>]) -> Result<(), ClientError> {
     match client.call_bytes(words) {
-        Err(ClientError::Refused(_, text))
+        Err(ClientError::ErrorReply(_, text))
             if !FATAL_ERRORS.iter().any(|code| text.starts_with(code)) =>
         {
             Ok(())
@@ -260,7 +260,7 @@ fn check_types(cluster: &mut Cluster<'_>, index: usize, stats: &MasterStats) -> 
             master.address
         );
         match master.client.call_bytes(&[&b"RESTORE"[..], &unused, b"1", payload, b"ABSTTL"]) {
-            Err(ClientError::Refused(_, text))
+            Err(ClientError::ErrorReply(_, text))
                 if is_slotward && (text.starts_with("OOM") || text.starts_with("NOPERM")) => {}
             outcome => drop(outcome.with_context(|| {
                 format!("the target cannot take the key {} of type {name}", key.escape_ascii())

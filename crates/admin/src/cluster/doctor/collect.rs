@@ -114,7 +114,8 @@ fn nodes(access: &Access) -> anyhow::Result<(bool, Vec<Node>)> {
     match access.nodes() {
         Ok(lines) => return Ok((true, Facts::cluster_nodes(&lines))),
         Err(error) => match error.downcast_ref() {
-            Some(ClientError::Refused(_, text)) if text.contains("cluster support disabled") => {}
+            Some(ClientError::ErrorReply(_, text)) if text.contains("cluster support disabled") => {
+            }
             _ => return Err(error),
         },
     }
@@ -142,7 +143,7 @@ fn pipeline(
     }
     client.send(&request)?;
     let reply = |_| match client.receive() {
-        Err(ClientError::Refused(_, text)) => {
+        Err(ClientError::ErrorReply(_, text)) => {
             // Older or other servers do not know all of these commands.
             if text.starts_with("NOPERM") && !refused.contains(&text) {
                 refused.push(text);

@@ -56,7 +56,7 @@ fn refused_replica(node: &Node) -> Option<String> {
     let setting = |name| diagnostics.setting(name).filter(|value| !value.is_empty());
     let login = ["AUTH", setting("masteruser").unwrap_or("default"), setting("masterauth")?];
     let reply = client::connect(node.master.as_ref()?, TIMEOUT).ok()?.call(&login);
-    matches!(reply, Err(ClientError::Refused(_, text)) if text.starts_with("WRONGPASS"))
+    matches!(reply, Err(ClientError::ErrorReply(_, text)) if text.starts_with("WRONGPASS"))
         .then(|| node.address.clone())
 }
 

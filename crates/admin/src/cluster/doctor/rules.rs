@@ -144,7 +144,7 @@ fn slots_without_master(facts: &Facts) -> Vec<RuleHit> {
 }
 
 fn shard_without_master(facts: &Facts) -> Vec<RuleHit> {
-    let shards = facts.status.iter().flat_map(Report::without_master);
+    let shards = facts.status.iter().flat_map(Report::unavailable_shards);
     let finding = shards.map(|(shard, what)| {
         let master = shard.members.iter().take(1).map(|node| node.address.clone()).collect();
         let advice = format!(
@@ -245,7 +245,7 @@ fn sentinels(facts: &Facts) -> Vec<RuleHit> {
     ));
     down.extend(members.iter().filter(|member| member.down).map(|member| member.address.clone()));
     let no_quorum = match &facts.status {
-        Some(status) => status.no_quorum(),
+        Some(status) => status.quorum_problem(),
         None => (!facts.sentinels.is_empty()).then(|| "the sentinels have no leader".to_owned()),
     };
     if let Some(why) = no_quorum {

@@ -233,7 +233,7 @@ fn live_member(status: &Status, except: &str) -> Option<Target> {
 /// Whether a request that failed with this error should be retried until the deadline.
 fn is_retryable(error: &anyhow::Error) -> bool {
     match error.downcast_ref() {
-        Some(ClientError::Refused(_, text)) => {
+        Some(ClientError::ErrorReply(_, text)) => {
             is_temporary(text) || is_uncertain(text) || text.contains("being moved")
         }
         other => other.is_some(),

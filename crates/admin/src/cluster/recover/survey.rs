@@ -258,7 +258,7 @@ pub(crate) fn in_parallel<T: Send>(
 /// Connects for commands that may take long, but gives up early on a frozen node.
 pub(crate) fn connect(access: &Access, address: &str) -> Result<Client, ClientError> {
     match access.connect_with_timeout(address, PROBE_TIMEOUT)?.call(&["PING"]) {
-        Ok(_) | Err(ClientError::Refused(..)) => access.connect(address),
+        Ok(_) | Err(ClientError::ErrorReply(..)) => access.connect(address),
         Err(error) => Err(error),
     }
 }
@@ -266,7 +266,9 @@ pub(crate) fn connect(access: &Access, address: &str) -> Result<Client, ClientEr
 /// Sends a command that older versions do not have.
 pub(crate) fn call(client: &mut Client, words: &[&str]) -> anyhow::Result<Value> {
     client.call(words).map_err(|error| match error {
-        ClientError::Refused(address, text) if text.to_lowercase().starts_with("err unknown") => {
+        ClientError::ErrorReply(address, text)
+            if text.to_lowercase().starts_with("err unknown") =>
+        {
             let command = words[..2].join(" ");
             anyhow!("{address} does not support {command}: upgrade it to this version of Slotward")
         }
@@ -283,7 +285,7 @@ pub(super) fn stored(access: &Access, address: &str) -> anyhow::Result<StoredTop
         .with_context(|| format!("the topology of {address} cannot be read"))?;
     if !stored.quorum
         && stored.nodes.len() <= 1
-        && let Err(ClientError::Refused(_, text)) = client.call(&["SLOTWARD", "STATUS"])
+        && let Err(ClientError::ErrorReply(_, text)) = client.call(&["SLOTWARD", "STATUS"])
         && text.contains("has no sentinels")
     {
         bail!("{address} has no sentinels");
@@ -324,7 +326,7 @@ pub(super) fn probes(access: &Access, status: &Status) -> BTreeMap<String, Probe
     let (addresses, endpoints): (Vec<_>, Vec<_>) = endpoints.into_iter().unzip();
     let replies = in_parallel(&endpoints, |endpoint| match probe(access, endpoint) {
         Ok(probe) => Some(probe),
-        Err(ClientError::Refused(_, text)) => {
+        Err(ClientError::ErrorReply(_, text)) => {
             Some(Probe { loading: text.starts_with("LOADING"), ..Probe::default() })
         }
         Err(_) => None,

@@ -15,7 +15,7 @@ use super::router::{ErrorReply, Request, Router};
 const LIMITS: StreamLimits =
     StreamLimits { unit_bytes_max: 1 << 30, databases: u16::MAX, annotated: true };
 const CHUNK_BYTES: usize = 1 << 20;
-/// Limits of one pipeline of keys.
+/// Maximum key count and size of one `RESTORE` pipeline.
 const BATCH_KEYS: usize = 512;
 const BATCH_BYTES: usize = 1 << 20;
 /// Maximum number of messages kept. Further failures are only counted.
@@ -57,7 +57,7 @@ pub(super) struct Summary {
 }
 
 impl Summary {
-    fn message(&mut self, text: String) {
+    fn add_message(&mut self, text: String) {
         if self.messages.len() < MESSAGES_MAX {
             self.messages.push(text);
         }
@@ -71,7 +71,7 @@ impl Summary {
             }
             Some(text) => {
                 self.failed += 1;
-                self.message(format!("Failed: {}: {text}", request.label));
+                self.add_message(format!("Failed: {}: {text}", request.label));
             }
         }
     }
@@ -97,7 +97,7 @@ impl Summary {
     }
 }
 
-/// Reads the whole file and sends nothing.
+/// Validates the whole file without sending any request.
 pub(super) fn check(format: Format, source: impl Read) -> anyhow::Result<Summary> {
     let mut summary = Summary::default();
     match format {
@@ -136,23 +136,24 @@ fn read_commands(
     mut send: impl FnMut(&mut Summary, &Request) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let mut parser = StreamParser::new(ReplOffset(0), 0, LIMITS);
-    let (mut chunk, mut bytes, mut intact) = (vec![0; CHUNK_BYTES], 0, 0);
+    let (mut chunk, mut bytes, mut valid_bytes) = (vec![0; CHUNK_BYTES], 0, 0);
     let mut is_slot_move = false;
     loop {
         let read = source.read(&mut chunk)?;
         if read == 0 {
             ensure!(
-                intact == bytes,
-                "it ends inside the command or transaction at offset {intact}"
+                valid_bytes == bytes,
+                "it ends inside the command or transaction at offset {valid_bytes}"
             );
             return Ok(());
         }
         bytes += read as u64;
         parser.feed(&chunk[..read]);
-        while let Some(unit) =
-            parser.next_unit().with_context(|| format!("it is damaged after offset {intact}"))?
+        while let Some(unit) = parser
+            .next_unit()
+            .with_context(|| format!("it is damaged after offset {valid_bytes}"))?
         {
-            intact = unit.end.0;
+            valid_bytes = unit.end.0;
             let commands: Vec<(u16, Vec<&[u8]>)> =
                 unit.commands().map(|(db, args)| (db, args.iter().collect())).collect();
             if commands.is_empty() {
@@ -164,12 +165,12 @@ fn read_commands(
                 summary.slot_moves += 1;
                 continue;
             }
-            let has = |name: &&str| {
+            let has_command = |name: &&str| {
                 commands.iter().any(|(_, words)| words[0].eq_ignore_ascii_case(name.as_bytes()))
             };
-            if let Some(name) = NOT_REPLAYED.into_iter().find(has) {
+            if let Some(name) = NOT_REPLAYED.into_iter().find(has_command) {
                 summary.skipped += 1;
-                summary.message(format!("Skipped: {name}, which would also affect newer data"));
+                summary.add_message(format!("Skipped: {name}, which would also affect newer data"));
             } else {
                 send(summary, &Request::new(&commands))?;
             }
@@ -191,7 +192,7 @@ fn read_keys(
             Event::Select(number) => db = u16::try_from(number).context("no such database")?,
             Event::Entry(entry) => {
                 summary.total += 1;
-                // With REPLACE, restoring an expired key would delete the present one.
+                // With REPLACE, restoring an expired key would delete the existing key.
                 if entry.expires_at.is_some_and(|at| at.0 <= Timestamp::now().as_millisecond()) {
                     summary.expired += 1;
                 } else {
@@ -228,7 +229,7 @@ fn restore_keys(
         let mut words = vec![&b"RESTORE"[..], &entry.key, expiry.as_bytes(), &value, b"ABSTTL"];
         words.extend(replace.then_some(&b"REPLACE"[..]));
         let request = Request::new(&[(db, words)]);
-        bytes += request.bytes();
+        bytes += request.encoded_len();
         batch.push(request);
         Ok(())
     })?;

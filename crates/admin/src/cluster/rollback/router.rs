@@ -11,7 +11,7 @@ use slotward_types::{Slot, slot_of};
 use crate::access::Access;
 use crate::client::{Client, ClientError};
 
-/// Timeout for one reply. A large value may take long.
+/// Reply timeout, long enough to restore a large value.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
 /// Maximum time for redirects and retries of one request, for example during a failover.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
@@ -19,37 +19,38 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A command or a transaction.
 pub(super) struct Request {
-    /// The database that it starts in.
+    /// The database of the first command.
     db: u16,
-    /// The database that it ends in.
+    /// The database of the last command.
     last_db: u16,
-    /// The slot of its first argument, which is a key in most commands. A redirect corrects it.
+    /// The slot of the first argument, which is a key in most commands. A redirect corrects a wrong
+    /// guess.
     slot: usize,
     encoded: Vec<u8>,
-    commands: usize,
+    command_count: usize,
     /// The request's first command and argument, for messages.
     pub(super) label: String,
 }
 
 impl Request {
-    /// Several commands become a transaction. Each comes with its database.
+    /// Builds a request from `(database, argv)` pairs. Multiple commands become a transaction.
     pub(super) fn new(commands: &[(u16, Vec<&[u8]>)]) -> Request {
         let (db, first) = &commands[0];
         let key = first.get(1).copied().unwrap_or_default();
-        let (name, shown) = (first[0].escape_ascii(), key[..key.len().min(80)].escape_ascii());
+        let (name, key_prefix) = (first[0].escape_ascii(), key[..key.len().min(80)].escape_ascii());
         let mut request = Request {
             db: *db,
             last_db: *db,
             slot: usize::from(slot_of(key).get()),
             encoded: Vec::new(),
-            commands: 0,
-            label: format!("{name} {shown}"),
+            command_count: 0,
+            label: format!("{name} {key_prefix}"),
         };
-        for (db, words) in commands {
+        for (db, argv) in commands {
             if std::mem::replace(&mut request.last_db, *db) != *db {
                 request.push(&[b"SELECT", db.to_string().as_bytes()]);
             }
-            request.push(words);
+            request.push(argv);
         }
         if commands.len() > 1 {
             request.push(&[b"EXEC"]);
@@ -58,12 +59,12 @@ impl Request {
         request
     }
 
-    fn push(&mut self, words: &[&[u8]]) {
-        encode_command(&mut self.encoded, words.iter().copied());
-        self.commands += 1;
+    fn push(&mut self, argv: &[&[u8]]) {
+        encode_command(&mut self.encoded, argv.iter().copied());
+        self.command_count += 1;
     }
 
-    pub(super) fn bytes(&self) -> usize {
+    pub(super) fn encoded_len(&self) -> usize {
         self.encoded.len()
     }
 }
@@ -91,8 +92,9 @@ impl Connection {
         if asking {
             self.client.call(&["ASKING"])?;
         }
-        if request.commands > 1 {
-            // Not pipelined: if it is refused, the commands must not run one by one.
+        if request.command_count > 1 {
+            // Not pipelined: if `MULTI` is rejected, the commands must not run outside a
+            // transaction.
             self.client.call(&["MULTI"])?;
         }
         if request.last_db != request.db {
@@ -100,7 +102,7 @@ impl Connection {
         }
         self.client.send(&request.encoded)?;
         let mut first = None;
-        for _ in 0..request.commands {
+        for _ in 0..request.command_count {
             first = first.or(self.receive()?);
         }
         Ok(first)
@@ -109,12 +111,12 @@ impl Connection {
     fn receive(&mut self) -> Result<ErrorReply, ClientError> {
         match self.client.receive() {
             Ok(Value::Array(replies)) => Ok(replies.into_iter().find_map(|reply| match reply {
-                // The prefix keeps it from being retried: the rest of the transaction has run.
+                // The prefix prevents a retry, since the rest of the transaction has run.
                 Value::Error(text) => Some(format!("applied in part: {text}")),
                 _ => None,
             })),
             Ok(_) => Ok(None),
-            Err(ClientError::Refused(_, text)) => Ok(Some(text)),
+            Err(ClientError::ErrorReply(_, text)) => Ok(Some(text)),
             Err(error) => Err(error),
         }
     }
@@ -159,10 +161,10 @@ impl Router {
         let (mut address, mut asking) = (self.owners[request.slot].clone(), false);
         let mut redirects = 0;
         loop {
-            let sent = self.connection(&address).and_then(|it| it.send(request, asking));
-            let text = match sent {
+            let result = self.connection(&address).and_then(|it| it.send(request, asking));
+            let text = match result {
                 Ok(None) => return Ok(None),
-                Ok(Some(text)) | Err(ClientError::Refused(_, text)) => text,
+                Ok(Some(text)) | Err(ClientError::ErrorReply(_, text)) => text,
                 Err(error @ ClientError::Unreachable(..)) => format!("TRYAGAIN {error}"),
                 Err(error) => bail!("{} may or may not have run: {error}", request.label),
             };
@@ -180,7 +182,7 @@ impl Router {
                 }
                 _ => {
                     thread::sleep(RETRY_DELAY);
-                    // The old map stays if there is no new one yet.
+                    // Keep the old slot map if the refresh fails.
                     let _ = self.refresh();
                     (address, asking, redirects) = (self.owners[request.slot].clone(), false, 0);
                 }

@@ -26,17 +26,19 @@ pub(super) fn document(access: &Access) -> anyhow::Result<Value> {
     let shards = topology.shards.iter().enumerate().map(|(index, shard)| {
         let members = [&shard.master].into_iter().chain(&shard.replicas);
         let members: Vec<Value> = members.map(|address| member(access, address)).collect();
-        let end = members[0]["offset"].as_u64();
+        let master_offset = members[0]["offset"].as_u64();
         let with_lag = members.into_iter().map(|mut member| {
-            member["lag"] =
-                end.zip(member["offset"].as_u64()).map(|(a, b)| a.saturating_sub(b)).into();
+            member["lag"] = master_offset
+                .zip(member["offset"].as_u64())
+                .map(|(a, b)| a.saturating_sub(b))
+                .into();
             member
         });
         let members: Vec<Value> = with_lag.collect();
-        let serves = members[0]["serving"] == true;
+        let is_serving = members[0]["serving"] == true;
         json!({
             "name": format!("shard-{}", index + 1),
-            "state": if serves { "ok" } else { "down" },
+            "state": if is_serving { "ok" } else { "down" },
             "epoch": 0,
             "slots": if topology.is_cluster { shard.slots.clone() } else { Vec::new() },
             "members": members,
@@ -44,8 +46,9 @@ pub(super) fn document(access: &Access) -> anyhow::Result<Value> {
     });
     let shards: Vec<Value> = shards.collect();
     let count = |(first, last): &(u16, u16)| usize::from(last - first) + 1;
-    let all = topology.shards.iter().flat_map(|shard| &shard.slots).map(count).sum::<usize>();
-    let slots = if topology.is_cluster { all } else { 0 };
+    let slot_count =
+        topology.shards.iter().flat_map(|shard| &shard.slots).map(count).sum::<usize>();
+    let slots = if topology.is_cluster { slot_count } else { 0 };
     Ok(json!({
         "leader": null, "term": 0, "version": 0, "slots_assigned": slots,
         "sentinels": [], "shards": shards, "unassigned": [],
@@ -86,7 +89,7 @@ fn member(access: &Access, address: &str) -> Value {
     })
 }
 
-/// Merges a node's view of the shards into the status of sentinels that have none.
+/// Merges a node's view of the shards into a sentinel status that lists no shards.
 pub(super) fn add_shards(document: &mut Value, mut node_view: Value) {
     let mut unassigned = document["unassigned"].as_array().cloned().unwrap_or_default();
     let shards = node_view["shards"].as_array_mut().into_iter().flatten();

@@ -42,17 +42,17 @@ pub(crate) struct Status {
 pub(crate) fn status(access: &Access, options: &Status) -> anyhow::Result<()> {
     let source = options.sentinels.source(access);
     let Some(seconds) = options.watch else { return print(&source, options) };
-    let pause =
+    let interval =
         Duration::try_from_secs_f64(seconds).context("--watch needs a number of seconds")?;
     loop {
         if std::io::stdout().is_terminal() {
-            // Clear the screen and start at its top.
+            // Clear the screen and move the cursor to the top.
             let _ = write!(std::io::stdout(), "\x1b[2J\x1b[H");
         }
         if let Err(error) = print(&source, options) {
             print_line(&format!("{error:#}"))?;
         }
-        thread::sleep(pause);
+        thread::sleep(interval);
     }
 }
 

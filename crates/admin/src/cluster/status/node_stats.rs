@@ -55,7 +55,7 @@ impl NodeStats {
             is_db.then(|| rest.split(',').next()?.parse::<u64>().ok())?
         };
         let is_ok = |name| field(info, name).is_none_or(|word| word == "ok");
-        let saved = field(info, "rdb_last_bgsave_status").is_some();
+        let has_save_status = field(info, "rdb_last_bgsave_status").is_some();
         let is_up = field(info, "master_link_status").is_none_or(|word| word == "up");
         let error = field(info, "slotward_master_link_error").map(str::to_owned);
         NodeStats {
@@ -65,7 +65,7 @@ impl NodeStats {
             ops_per_second: number("instantaneous_ops_per_sec"),
             evicted_keys: number("evicted_keys"),
             last_save: number("rdb_last_save_time"),
-            last_save_ok: saved
+            last_save_ok: has_save_status
                 .then(|| is_ok("rdb_last_bgsave_status") && is_ok("aof_last_write_status")),
             last_backup: number("slotward_last_backup_time"),
             open_slots: number("slotward_open_slots"),
@@ -75,9 +75,9 @@ impl NodeStats {
     }
 
     fn query(access: &Access, address: &str, timeout: Duration) -> NodeStats {
-        let reported =
+        let reply =
             access.connect_with_timeout(address, timeout).and_then(|mut node| node.text(&["INFO"]));
-        match reported {
+        match reply {
             Ok(info) => NodeStats::from_info(&info),
             Err(error) => NodeStats { silent: Some(error.to_string()), ..NodeStats::default() },
         }
@@ -95,7 +95,7 @@ pub(super) fn add(document: &mut Value, access: &Access, timeout: Duration) {
             _ => reported,
         }
     };
-    each_node(document, |node| nodes.push(address(node)));
+    for_each_node(document, |node| nodes.push(address(node)));
     let (next, reported) = (AtomicUsize::new(0), Mutex::new(BTreeMap::new()));
     thread::scope(|scope| {
         for _ in 0..nodes.len().min(CONCURRENCY) {
@@ -108,7 +108,7 @@ pub(super) fn add(document: &mut Value, access: &Access, timeout: Duration) {
         }
     });
     let mut reported = reported.into_inner();
-    each_node(document, |node| {
+    for_each_node(document, |node| {
         let stats = reported.remove(&address(node)).unwrap_or_default();
         if let (Value::Object(node), Ok(Value::Object(stats))) = (node, serde_json::to_value(stats))
         {
@@ -117,7 +117,7 @@ pub(super) fn add(document: &mut Value, access: &Access, timeout: Duration) {
     });
 }
 
-fn each_node(document: &mut Value, mut visit: impl FnMut(&mut Value)) {
+fn for_each_node(document: &mut Value, mut visit: impl FnMut(&mut Value)) {
     for shard in items(document.get_mut("shards")) {
         items(shard.get_mut("members")).for_each(&mut visit);
     }

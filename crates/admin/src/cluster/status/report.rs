@@ -32,12 +32,13 @@ pub(crate) struct Report {
     /// Whether sentinels are configured but none replies. The report then comes from the nodes.
     #[serde(default)]
     pub(crate) sentinels_silent: bool,
-    /// Whether the sentinels know no shard although nodes own slots: then the shards come from the nodes.
+    /// Whether the sentinels list no shards although nodes own slots. If so, `shards` comes from
+    /// the nodes.
     #[serde(default)]
     pub(crate) sentinels_empty: bool,
 }
 
-/// A sentinel, as one of them sees it.
+/// A sentinel, as seen by the reporting sentinel.
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct SentinelReport {
     /// The sentinel's client address.
@@ -45,9 +46,9 @@ pub(crate) struct SentinelReport {
     /// The sentinel's gRPC address, used by nodes and sentinels.
     #[serde(default)]
     pub(crate) grpc_address: String,
-    /// Whether it is unreachable.
+    /// Whether the sentinel is unreachable.
     pub(crate) down: bool,
-    /// Whether it counts towards the majority.
+    /// Whether the sentinel counts towards the majority.
     #[serde(default = "yes")]
     pub(crate) voter: bool,
 }
@@ -79,7 +80,7 @@ pub(crate) struct TakeoverReport {
     pub(crate) from: String,
     /// The new master.
     pub(crate) to: String,
-    /// The offset up to which both histories agree.
+    /// The offset at which the two masters' replication logs diverge.
     pub(crate) taken: u64,
     /// The old master's final offset.
     pub(crate) end: u64,
@@ -112,27 +113,27 @@ pub(crate) struct NodeReport {
     pub(crate) role: String,
     /// The node's state.
     pub(crate) state: String,
-    /// The state of its replication link.
+    /// The state of the node's replication link.
     pub(crate) link: Option<String>,
     /// The node's replication offset.
     pub(crate) offset: Option<u64>,
     /// The node's replication lag in bytes.
     pub(crate) lag: Option<u64>,
-    /// Whether it accepts writes.
+    /// Whether the node accepts writes.
     pub(crate) serving: bool,
-    /// The remaining time of its lease.
+    /// The remaining lease time.
     pub(crate) lease_ms_left: u64,
-    /// Whether it may be promoted.
+    /// Whether the node is eligible for promotion.
     #[serde(default)]
     pub(crate) promotable: bool,
-    /// Whether it is a cluster member. Nodes that have not joined or have left are ignored.
+    /// Whether the node is a cluster member. Nodes that have not joined or have left are ignored.
     #[serde(default = "yes")]
     pub(crate) met: bool,
     /// The node's TLS port, if it has one.
     pub(crate) tls_port: Option<u16>,
     /// Number of rollback files. Older versions do not report it.
     pub(crate) rollback_files: Option<u64>,
-    /// Whether it knows a newer topology than the sentinels. Older versions do not report it.
+    /// Whether the node has a newer topology than the sentinels. Not reported by older versions.
     pub(crate) ahead: Option<bool>,
     /// Statistics queried from the node itself.
     #[serde(flatten)]
@@ -174,12 +175,18 @@ impl Report {
     /// the majority's.
     pub(crate) fn recency(&self) -> impl Ord + use<> {
         let has_group = !self.sentinels.is_empty();
-        (!self.shards.is_empty(), has_group, self.version, self.no_quorum().is_none(), self.term)
+        (
+            !self.shards.is_empty(),
+            has_group,
+            self.version,
+            self.quorum_problem().is_none(),
+            self.term,
+        )
     }
 
-    /// Returns why the sentinels have no quorum, if so. A leader that has lost its majority still
-    /// reports itself as leader.
-    pub(crate) fn no_quorum(&self) -> Option<String> {
+    /// Returns why the sentinels have no quorum, or `None` if they have one. A leader that has lost
+    /// its majority still reports itself as leader.
+    pub(crate) fn quorum_problem(&self) -> Option<String> {
         if self.sentinels_silent {
             return Some("no sentinel answers".to_owned());
         }
@@ -191,12 +198,13 @@ impl Report {
         if up <= all / 2 {
             return Some(format!("the sentinels have lost their majority, {up} of {all} are up"));
         }
-        let leads = |one: &SentinelReport| !one.down && self.leader.as_ref() == Some(&one.address);
-        (!self.sentinels.iter().any(leads)).then(|| "the sentinels have no leader".to_owned())
+        let is_leader =
+            |one: &SentinelReport| !one.down && self.leader.as_ref() == Some(&one.address);
+        (!self.sentinels.iter().any(is_leader)).then(|| "the sentinels have no leader".to_owned())
     }
 
     /// The shards with data whose master accepts no writes, each with a description.
-    pub(crate) fn without_master(&self) -> impl Iterator<Item = (&ShardReport, String)> {
+    pub(crate) fn unavailable_shards(&self) -> impl Iterator<Item = (&ShardReport, String)> {
         let has_data = |shard: &&ShardReport| self.slots_assigned == 0 || !shard.slots.is_empty();
         self.shards.iter().filter(has_data).filter_map(|shard| {
             let why = match shard.state.as_str() {
@@ -211,8 +219,8 @@ impl Report {
 
     /// Returns the problems that need an operator's attention, one line each, most severe first.
     pub(crate) fn problems(&self) -> Vec<String> {
-        let mut lines: Vec<String> = self.without_master().map(|(_, what)| what).collect();
-        lines.extend(self.no_quorum().map(|why| format!("{why}: no failover is possible")));
+        let mut lines: Vec<String> = self.unavailable_shards().map(|(_, what)| what).collect();
+        lines.extend(self.quorum_problem().map(|why| format!("{why}: no failover is possible")));
         if self.sentinels_empty {
             lines.push("the nodes know more than the sentinels, which have no shards".to_owned());
         }
@@ -240,12 +248,12 @@ impl Report {
     }
 
     /// Whether every shard has a serving master and promotable replicas.
-    pub(crate) fn is_settled(&self) -> bool {
-        self.unsettled().is_empty()
+    pub(crate) fn is_ready(&self) -> bool {
+        self.readiness_problems().is_empty()
     }
 
-    /// Lists the shards and nodes that are not settled yet, with their states.
-    pub(crate) fn unsettled(&self) -> Vec<String> {
+    /// Lists the shards and nodes that are not ready yet, with their states.
+    pub(crate) fn readiness_problems(&self) -> Vec<String> {
         let mut pending = Vec::new();
         if self.sentinels_silent {
             pending.push("the sentinels (none answers)".to_owned());
@@ -292,10 +300,10 @@ mod tests {
     #[test]
     fn quorum_needs_a_leader_and_a_majority() {
         assert_eq!(group(1, &[false, false, true]).problems(), [""; 0]);
-        assert_eq!(Report::default().no_quorum(), None, "a server without sentinels");
-        let lost = group(1, &[false, true, true, false, false]).no_quorum();
+        assert_eq!(Report::default().quorum_problem(), None, "a server without sentinels");
+        let lost = group(1, &[false, true, true, false, false]).quorum_problem();
         assert!(lost.unwrap().contains("1 of 3"), "learners do not count");
-        assert!(group(1, &[true, false, false]).no_quorum().unwrap().contains("no leader"));
+        assert!(group(1, &[true, false, false]).quorum_problem().unwrap().contains("no leader"));
     }
 
     #[test]

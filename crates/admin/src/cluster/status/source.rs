@@ -19,8 +19,8 @@ use crate::cluster::CALL_TIMEOUT;
 /// Timeout for node statistics, so that a hung node delays the output only briefly.
 const STATS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Time to wait for further replies once one has shards.
-const GRACE: Duration = Duration::from_secs(1);
+/// Time to wait for further replies after the first reply that lists shards.
+const LATE_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Default addresses: the processes that `slotward cluster up` starts.
 const DEFAULT_ADDRESSES: [&str; 4] =
@@ -52,9 +52,10 @@ impl SentinelOptions {
 
     /// Returns the source selected by `--sentinels`, `--cluster` or the defaults.
     pub(crate) fn source(&self, access: &Access) -> Source {
-        let named = [&self.sentinels[..], access.seeds()].into_iter().find(|all| !all.is_empty());
+        let configured =
+            [&self.sentinels[..], access.seeds()].into_iter().find(|all| !all.is_empty());
         let addresses =
-            named.map_or_else(|| DEFAULT_ADDRESSES.map(str::to_owned).to_vec(), <[_]>::to_vec);
+            configured.map_or_else(|| DEFAULT_ADDRESSES.map(str::to_owned).to_vec(), <[_]>::to_vec);
         let password = self.sentinel_pass.clone();
         Source { access: access.clone(), sentinel_password: password, addresses }
     }
@@ -100,15 +101,15 @@ impl Source {
     /// Returns the report of the first address that replies within `timeout`.
     ///
     /// # Errors
-    /// Fails if none does, listing each error.
+    /// Fails if no address replies, listing each error.
     pub(crate) fn report(&self, timeout: Duration) -> anyhow::Result<Report> {
         serde_json::from_value(self.document(timeout)?).context("the status cannot be read")
     }
 
-    /// Lists what is pending before every shard serves and could survive a master failure.
-    pub(crate) fn unsettled(&self) -> Vec<String> {
+    /// Lists the reasons why the cluster is not yet available and fault tolerant.
+    pub(crate) fn readiness_problems(&self) -> Vec<String> {
         match self.report(CALL_TIMEOUT) {
-            Ok(report) => report.unsettled(),
+            Ok(report) => report.readiness_problems(),
             Err(error) => vec![format!("{error:#}")],
         }
     }
@@ -188,7 +189,7 @@ impl Source {
         }
         drop(sender);
         let (mut results, mut deadline) = (Vec::new(), None::<Instant>);
-        // Each thread ends by its own timeouts.
+        // Every query has a timeout, so this loop terminates.
         while let Some((index, reply)) = match deadline {
             Some(with_addresses) => {
                 receiver.recv_timeout(with_addresses.saturating_duration_since(Instant::now())).ok()
@@ -196,7 +197,7 @@ impl Source {
             None => receiver.recv().ok(),
         } {
             if reply.as_ref().is_ok_and(|reply| !reply.report.shards.is_empty()) {
-                deadline.get_or_insert_with(|| Instant::now() + GRACE);
+                deadline.get_or_insert_with(|| Instant::now() + LATE_REPLY_TIMEOUT);
             }
             results.push((index, reply));
         }
@@ -225,7 +226,7 @@ impl Source {
     }
 
     /// Sends `sentinel_command` or `node_command`, depending on what runs at the address.
-    pub(crate) fn text(
+    pub(crate) fn call_sentinel_or_node(
         &self,
         address: &str,
         timeout: Duration,
@@ -248,7 +249,7 @@ impl Source {
     /// Fetches the status from a sentinel or a node.
     fn query(&self, address: &str, timeout: Duration) -> anyhow::Result<Value> {
         let commands = (["SENTINEL", "SLOTWARD-STATUS"], ["SLOTWARD", "STATUS"]);
-        let reply = self.text(address, timeout, &commands.0, &commands.1);
+        let reply = self.call_sentinel_or_node(address, timeout, &commands.0, &commands.1);
         // Non-Slotward servers, standalone nodes, and nodes whose sentinels are down.
         let no_sentinel_errors = ["ERR unknown", "ERR this node has no sentinels", "NOQUORUM"];
         if let Err(error) = &reply
@@ -288,6 +289,6 @@ pub(crate) fn sentinel_addresses(setting: &str) -> impl Iterator<Item = String> 
 
 /// Whether this is an error reply with one of these prefixes.
 fn is_error_reply(error: &ClientError, prefixes: &[&str]) -> bool {
-    let ClientError::Refused(_, text) = error else { return false };
+    let ClientError::ErrorReply(_, text) = error else { return false };
     prefixes.iter().any(|prefix| text.starts_with(prefix))
 }

@@ -30,9 +30,9 @@ const COLUMNS: [Column; 15] = [
 pub(super) fn render(report: &Report, wide: bool, now: u64) -> String {
     let mut table = Table::new();
     table.load_style(presets::UTF8_FULL_CONDENSED);
-    let shown = |index: &usize| wide || !COLUMNS[*index].2;
+    let is_visible = |index: &usize| wide || !COLUMNS[*index].2;
     let select = |cells: Vec<String>| {
-        let cells = cells.into_iter().enumerate().filter(|(index, _)| shown(index));
+        let cells = cells.into_iter().enumerate().filter(|(index, _)| is_visible(index));
         cells.map(|(_, cell)| cell).collect::<Vec<_>>()
     };
     table.set_header(select(COLUMNS.iter().map(|column| column.0.to_owned()).collect()));
@@ -51,7 +51,7 @@ pub(super) fn render(report: &Report, wide: bool, now: u64) -> String {
         let shard_cells = ["-".to_owned(), String::new(), String::new()];
         table.add_row(select([shard_cells.to_vec(), node_cells(node, "unassigned", now)].concat()));
     }
-    for (position, index) in (0..COLUMNS.len()).filter(shown).enumerate() {
+    for (position, index) in (0..COLUMNS.len()).filter(is_visible).enumerate() {
         if COLUMNS[index].1
             && let Some(column) = table.column_mut(position)
         {
@@ -85,7 +85,9 @@ fn notes(report: &Report, now: u64) -> Vec<String> {
     lines.extend(report.shards.iter().filter_map(last_failover));
     match report.nodes().filter_map(|node| node.figures.last_backup).max() {
         Some(0) => lines.push("no backup since the nodes started".to_owned()),
-        Some(at) => lines.push(format!("last backup: {} ago", duration(now.saturating_sub(at)))),
+        Some(at) => {
+            lines.push(format!("last backup: {} ago", format_duration(now.saturating_sub(at))))
+        }
         None => {}
     }
     lines.extend(report.problems());
@@ -131,12 +133,14 @@ fn node_cells(node: &NodeReport, role: &str, now: u64) -> Vec<String> {
     let lag = if role == "replica" { number(node.lag) } else { String::new() };
     let stats = &node.figures;
     let memory = match (stats.memory_bytes, stats.memory_limit_bytes) {
-        (Some(used), Some(limit @ 1..)) => format!("{} of {}", bytes(used), bytes(limit)),
-        (used, _) => used.map_or_else(String::new, bytes),
+        (Some(used), Some(limit @ 1..)) => {
+            format!("{} of {}", format_bytes(used), format_bytes(limit))
+        }
+        (used, _) => used.map_or_else(String::new, format_bytes),
     };
     let saved = match (stats.last_save_ok, stats.last_save) {
         (Some(false), _) => "failed".to_owned(),
-        (_, Some(at @ 1..)) => duration(now.saturating_sub(at)),
+        (_, Some(at @ 1..)) => format_duration(now.saturating_sub(at)),
         _ => String::new(),
     };
     vec![
@@ -156,7 +160,7 @@ fn node_cells(node: &NodeReport, role: &str, now: u64) -> Vec<String> {
 }
 
 /// Formats a byte count compactly.
-fn bytes(count: u64) -> String {
+fn format_bytes(count: u64) -> String {
     const UNITS: [&str; 5] = ["B", "K", "M", "G", "T"];
     let unit = (0..UNITS.len() - 1).find(|unit| count >> (10 * unit) < 1024).unwrap_or(4);
     match count as f64 / (1_u64 << (10 * unit)) as f64 {
@@ -166,7 +170,7 @@ fn bytes(count: u64) -> String {
 }
 
 /// Formats a duration in its largest unit.
-fn duration(seconds: u64) -> String {
+fn format_duration(seconds: u64) -> String {
     match seconds {
         0..120 => format!("{seconds} s"),
         120..7200 => format!("{} min", seconds / 60),
@@ -197,7 +201,7 @@ fn sentinel_summary(report: &Report) -> String {
         return "no sentinel answers: no failover or topology change is possible".to_owned();
     }
     if report.sentinels.is_empty() {
-        return report.no_quorum().unwrap_or_else(|| "no sentinels".to_owned());
+        return report.quorum_problem().unwrap_or_else(|| "no sentinels".to_owned());
     }
     let members: Vec<String> = report
         .sentinels
@@ -207,7 +211,7 @@ fn sentinel_summary(report: &Report) -> String {
             false => sentinel.address.clone(),
         })
         .collect();
-    let leader = match (&report.leader, report.no_quorum()) {
+    let leader = match (&report.leader, report.quorum_problem()) {
         (Some(leader), None) => leader,
         _ => "none",
     };
@@ -241,7 +245,7 @@ mod tests {
               "takeovers":[{"epoch":4,"from":"fedcba9876543210","to":"0123456789abcdef",
                "taken":70,"end":90,"lost_bytes":20,"exact":true}]}]}"#;
         let report: Report = serde_json::from_str(json).unwrap();
-        assert!(!report.is_settled());
+        assert!(!report.is_ready());
         let text = render(&report, true, 4600);
         for part in [
             "0-5460 9000",

@@ -4,18 +4,20 @@ use slotward_topology::Features;
 use slotward_types::{Epoch, Millis};
 
 use super::{NodeMachine, RoleState};
-use crate::message::{Heartbeat, History, LeasePing, LinkState, ToSentinel};
+use crate::message::{Heartbeat, LeasePing, LinkState, ReplPosition, ToSentinel};
 use crate::node::{DataPlane, NodeEffect};
 
 /// Maximum number of sent heartbeats kept for matching acknowledgements.
-const SENT_MAX: usize = 256;
+const SENT_HEARTBEATS_MAX: usize = 256;
 
 impl NodeMachine {
     /// Triggers a heartbeat on a new master's first write, so that the sentinels can timestamp it.
     pub(super) fn detect_first_write(&mut self, now: Millis, data: DataPlane) {
         if self
             .first_write
-            .take_if(|first| data.written > first.written || now >= first.until)
+            .take_if(|first| {
+                data.last_write_offset > first.last_write_offset || now >= first.deadline
+            })
             .is_some()
         {
             self.heartbeat_due = true;
@@ -46,7 +48,7 @@ impl NodeMachine {
         }
         self.seq += 1;
         self.sent_heartbeats.push_back((self.seq, self.epoch(), now));
-        if self.sent_heartbeats.len() > SENT_MAX {
+        if self.sent_heartbeats.len() > SENT_HEARTBEATS_MAX {
             self.sent_heartbeats.pop_front();
         }
         effects.push(NodeEffect::Broadcast(ToSentinel::Heartbeat(self.heartbeat(now, data))));
@@ -55,7 +57,7 @@ impl NodeMachine {
     fn heartbeat(&self, now: Millis, data: DataPlane) -> Heartbeat {
         let link = match (&self.role_state, &self.lost_link) {
             (RoleState::Replica { link, .. }, _) => *link,
-            (RoleState::Halted { .. }, Some(loss)) if loss.gone => LinkState::Gone,
+            (RoleState::Halted { .. }, Some(loss)) if loss.master_exited => LinkState::Gone,
             _ => LinkState::None,
         };
         let shard = self.shard().map(|shard| shard.id);
@@ -67,8 +69,8 @@ impl NodeMachine {
             promised: if self.durable.shard == shard { self.durable.epoch } else { Epoch(0) },
             role: self.role(),
             repl_id: data.repl_id,
-            history: History { epoch: self.history_epoch, offset: data.offset },
-            written: data.written,
+            history: ReplPosition { epoch: self.history_epoch, offset: data.offset },
+            written: data.last_write_offset,
             link,
             lease: self.timing.lease,
             serving: self.announced_lease.is_some(),

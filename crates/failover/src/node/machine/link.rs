@@ -40,8 +40,8 @@ impl NodeMachine {
                 port,
                 closed_at: now,
                 probed_at: now,
-                reached: false,
-                gone: false,
+                probe_connected: false,
+                master_exited: false,
             };
             self.lost_link = Some(lost_link);
         }
@@ -51,18 +51,19 @@ impl NodeMachine {
     /// process has exited.
     pub(super) fn probe_lost_link(&mut self, now: Millis, effects: &mut Vec<NodeEffect>) {
         let wait = self.timing.reconnect_wait;
-        let Some(lost_link) = self.lost_link.as_mut().filter(|lost_link| !lost_link.gone) else {
+        let Some(lost_link) = self.lost_link.as_mut().filter(|lost_link| !lost_link.master_exited)
+        else {
             return;
         };
-        if lost_link.reached && now.since(lost_link.probed_at) >= Millis(wait.0 / 2) {
+        if lost_link.probe_connected && now.since(lost_link.probed_at) >= Millis(wait.0 / 2) {
             lost_link.probed_at = now;
             let (epoch, host, port) = (lost_link.epoch, lost_link.host.clone(), lost_link.port);
             effects.push(NodeEffect::ProbeMaster { epoch, host, port });
-        } else if !lost_link.reached
+        } else if !lost_link.probe_connected
             && now.since(lost_link.closed_at) >= wait
             && now.since(lost_link.probed_at) >= Millis(wait.0 / 2)
         {
-            lost_link.gone = true;
+            lost_link.master_exited = true;
             if let RoleState::Replica { epoch, link, .. } = &mut self.role_state
                 && *epoch == lost_link.epoch
             {
@@ -74,7 +75,7 @@ impl NodeMachine {
 
     pub(super) fn on_master_probed(&mut self, epoch: Epoch, reached: bool) {
         if let Some(link) = self.lost_link.as_mut().filter(|link| link.epoch == epoch) {
-            link.reached = reached;
+            link.probe_connected = reached;
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Turns a node into a plain server when its group is released.
 
-use slotward_topology::{NodeKind, Released};
+use slotward_topology::{NodeKind, ReleasedGroup};
 use slotward_types::Millis;
 
 use super::{NodeMachine, RoleState};
@@ -8,7 +8,7 @@ use crate::node::NodeEffect;
 
 impl NodeMachine {
     /// The release record of this node's group, if any.
-    pub(super) fn released(&self) -> Option<&Released> {
+    pub(super) fn release_record(&self) -> Option<&ReleasedGroup> {
         let NodeKind::Plain { group } = &self.config.registration.kind else { return None };
         self.topology.as_ref()?.unmanaged.released.get(group)
     }
@@ -21,25 +21,29 @@ impl NodeMachine {
         else {
             return false;
         };
-        let is_gone = |shard| !topology.shards.contains_key(&shard);
-        topology.unmanaged.claimed.contains(group) && self.config.state.shard.is_some_and(is_gone)
+        let is_removed = |shard| !topology.shards.contains_key(&shard);
+        topology.unmanaged.claimed.contains(group)
+            && self.config.state.shard.is_some_and(is_removed)
     }
 
     /// Leaves the released group. No more promotions can happen, so the last master needs no lease.
-    /// A serving master continues without a pause. One that has not served since its promotion
-    /// first waits for its own promises to expire (rule 6), and makes no new ones.
-    pub(super) fn leave(&mut self, now: Millis, effects: &mut Vec<NodeEffect>) {
-        let Some(released) = self.released().cloned() else { return };
+    /// A serving master continues without a pause. A master that has not served since its promotion
+    /// first waits for its promises to expire (rule 6), and makes no new promises.
+    pub(super) fn leave_group(&mut self, now: Millis, effects: &mut Vec<NodeEffect>) {
+        let Some(release_record) = self.release_record().cloned() else { return };
         let is_master =
-            released.master.as_ref().is_some_and(|master| master.member.node == self.me());
-        if is_master && self.announced_lease.is_none() && now < self.promises_end(released.epoch) {
+            release_record.master.as_ref().is_some_and(|master| master.member.node == self.me());
+        if is_master
+            && self.announced_lease.is_none()
+            && now < self.promise_expiry(release_record.epoch)
+        {
             self.halt(effects);
             return;
         }
         // The I/O layer replies to the commands executed under the lease before giving it up.
         self.announced_lease = None;
         self.role_state = RoleState::Released;
-        effects.push(NodeEffect::Release(released));
+        effects.push(NodeEffect::Release(release_record));
     }
 }
 
@@ -59,13 +63,13 @@ mod tests {
     const DATA: DataPlane = DataPlane {
         repl_id: ReplId::from_bytes([1; 20]),
         offset: ReplOffset(9),
-        written: ReplOffset(9),
+        last_write_offset: ReplOffset(9),
         in_sync: false,
         stale_failover: false,
         rollback_files: 0,
     };
 
-    fn run(number: u8) -> Member {
+    fn test_member(number: u8) -> Member {
         Member { node: NodeId::from_bytes([number; 20]), incarnation: Incarnation(1) }
     }
 
@@ -85,12 +89,12 @@ mod tests {
 
     fn config(state: NodeState) -> NodeConfig {
         NodeConfig {
-            registration: registration(run(2)),
-            sentinels: 3,
+            registration: registration(test_member(2)),
+            sentinel_count: 3,
             state,
             history_epoch: Epoch(0),
             lag_bytes_max: 0,
-            stop_wait: Millis(0),
+            handover_timeout: Millis(0),
             replica_count: 0,
             last_topology: None,
         }
@@ -102,9 +106,9 @@ mod tests {
     impl Fixture {
         fn new(master: u8) -> Fixture {
             let mut topology = Topology::default();
-            let others = [run(master), run(2), run(1)];
+            let others = [test_member(master), test_member(2), test_member(1)];
             let entries = others.map(|member| Entry::Register(registration(member)));
-            let (shard, by) = (ShardId(1), run(master));
+            let (shard, by) = (ShardId(1), test_member(master));
             let serve = Entry::Serve { shard, epoch: Epoch(1), by };
             for entry in entries.into_iter().chain([serve]) {
                 let version = topology.version + 1;
@@ -137,10 +141,10 @@ mod tests {
         }
 
         /// Releases the group with the given master.
-        fn release(&mut self, master: u8) -> Released {
-            let member = run(master);
+        fn release(&mut self, master: u8) -> ReleasedGroup {
+            let member = test_member(master);
             let master = FormerMaster { member, host: "h".to_owned(), port: 7000, tls_port: 0 };
-            let released = Released { epoch: Epoch(2), master: Some(master) };
+            let released = ReleasedGroup { epoch: Epoch(2), master: Some(master) };
             self.1.version += 1;
             (self.1.shards, self.1.nodes) = Default::default();
             self.1.unmanaged.released.insert(NAME.to_owned(), released.clone());
@@ -151,7 +155,7 @@ mod tests {
     #[test]
     fn serving_master_continues_without_a_pause() {
         let mut case = Fixture::new(2);
-        assert!(case.0.serving().is_some());
+        assert!(case.0.write_lease().is_some());
         let released = case.release(2);
         let effects = case.deliver_topology();
         let stops =
@@ -164,8 +168,12 @@ mod tests {
     #[test]
     fn node_promoted_and_released_at_once_keeps_its_promises() {
         let mut case = Fixture::new(1);
-        let ping =
-            LeasePing { from: run(1), epoch: Epoch(1), sent: Millis(1), lease: Millis(1000) };
+        let ping = LeasePing {
+            from: test_member(1),
+            epoch: Epoch(1),
+            sent: Millis(1),
+            lease: Millis(1000),
+        };
         case.step(NodeEvent::LeasePing(ping));
         let released = case.release(2);
         let is_left =

@@ -17,33 +17,34 @@ impl NodeMachine {
     /// Rule 4: a restarted master is not the master, even if the topology still names its node id.
     pub(super) fn is_master_of(&self, shard: &Shard) -> bool {
         shard.master == self.member()
-            || (planted(Plant::RestartedMasterGoesOn) && shard.master.node == self.me())
+            || (planted(Plant::RestartKeepsMasterRole) && shard.master.node == self.me())
     }
 
     /// Rule 6: the expiry time of this node's promises to masters before `epoch`. After a restart,
     /// assumes that the previous incarnation made a promise just before exiting (rule 2).
-    pub(super) fn promises_end(&self, epoch: Epoch) -> Millis {
+    pub(super) fn promise_expiry(&self, epoch: Epoch) -> Millis {
         let is_waived = self.shard().is_some_and(|shard| shard.waived);
-        let known = self.promises.iter().filter(|(at, _)| binds(**at, epoch, is_waived));
-        let known = known.map(|(_, &until)| until).max().unwrap_or_default();
-        let at_start = self.started + self.timing.promise();
-        if self.may_have_promised() { known.max(at_start) } else { known }
+        let expiry = self.promises.iter().filter(|(at, _)| promise_applies(**at, epoch, is_waived));
+        let expiry = expiry.map(|(_, &until)| until).max().unwrap_or_default();
+        let startup_expiry = self.started_at + self.timing.promise();
+        if self.may_have_promised() { expiry.max(startup_expiry) } else { expiry }
     }
 
     /// Rule 2: whether a previous incarnation may have followed a master.
     fn may_have_promised(&self) -> bool {
         self.config.state.shard.is_some()
-            && !planted(Plant::ReplicaStartsFree)
+            && !planted(Plant::ReplicaSkipsStartupWait)
             && !planted(Plant::NoPromiseWait)
     }
 
-    /// Rule 7: a newer epoch, promised or seen, ends this one before it is even on disk.
+    /// Rule 7: whether `state` has the current epoch. Promising or seeing a newer epoch ends the
+    /// old epoch immediately, even before the new epoch is persisted.
     pub(super) fn is_current(&self, state: NodeState) -> bool {
         self.desired == state || planted(Plant::ConsentWithdrawn)
     }
 
     /// Rule 7: whether this node has promised an epoch newer than the shard's and must wait for it.
-    pub(super) fn awaits_newer(&self, shard: &Shard) -> bool {
+    pub(super) fn awaits_newer_epoch(&self, shard: &Shard) -> bool {
         let withdrawn = planted(Plant::ConsentWithdrawn) && shard.master == self.member();
         self.desired.shard == Some(shard.id) && self.desired.epoch > shard.epoch && !withdrawn
     }
@@ -59,7 +60,7 @@ impl NodeMachine {
     /// Rule 8: a replica acknowledges only for itself. The planted bug also acknowledges for all
     /// other replicas.
     pub(super) fn plant_acks_of_others(&self, ack: LeaseAck, effects: &mut Vec<NodeEffect>) {
-        if !planted(Plant::HeadSpeaksForChain) {
+        if !planted(Plant::AcksForOtherReplicas) {
             return;
         }
         let Some(topology) = &self.topology else { return };
@@ -70,9 +71,9 @@ impl NodeMachine {
     }
 }
 
-/// Rule 6: whether a promise to the master of the epoch `at` keeps a node from serving in `epoch`. A waiver covers
-/// those made to the master of the epoch just before, never older ones.
-fn binds(at: Epoch, epoch: Epoch, is_waived: bool) -> bool {
-    let is_covered = at.next() == epoch || planted(Plant::OlderPromiseWaived);
-    at < epoch && !(is_waived && is_covered) && !planted(Plant::NoPromiseWait)
+/// Rule 6: whether a promise made in `promise_epoch` prevents a node from serving in `epoch`. A
+/// waiver covers only promises made in the immediately preceding epoch.
+fn promise_applies(promise_epoch: Epoch, epoch: Epoch, is_waived: bool) -> bool {
+    let is_covered = promise_epoch.next() == epoch || planted(Plant::OlderPromiseWaived);
+    promise_epoch < epoch && !(is_waived && is_covered) && !planted(Plant::NoPromiseWait)
 }

@@ -9,12 +9,12 @@ use crate::message::{FailoverMode, FailoverRequest, ToSentinel};
 use crate::node::{NodeEffect, ProposalId};
 
 /// Maximum time that a stopping replica waits to be removed from the in-sync set.
-const LEAVE_SET_TIMEOUT: Millis = Millis(1000);
+const LEAVE_IN_SYNC_TIMEOUT: Millis = Millis(1000);
 
 /// A graceful shutdown in progress.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct GracefulStop {
-    pub(super) began: Millis,
+    pub(super) started_at: Millis,
     /// The last request sent to the sentinels, and its time.
     pub(super) last_request: Option<(StopPrecondition, Millis)>,
 }
@@ -63,14 +63,14 @@ impl NodeMachine {
     }
 
     fn stop_precondition(&self, now: Millis, stopping: GracefulStop) -> StopPrecondition {
-        let waited = now.since(stopping.began);
+        let elapsed = now.since(stopping.started_at);
         let Some((topology, shard)) = self.topology.as_ref().zip(self.shard()) else {
             return StopPrecondition::Nothing;
         };
         if shard.master != self.member() {
-            let listed = shard.in_sync.members.contains(&self.member());
-            let reachable = !self.sentinels.is_empty() && waited < LEAVE_SET_TIMEOUT;
-            return if listed && reachable {
+            let is_in_sync = shard.in_sync.members.contains(&self.member());
+            let reachable = !self.sentinels.is_empty() && elapsed < LEAVE_IN_SYNC_TIMEOUT;
+            return if is_in_sync && reachable {
                 StopPrecondition::LeaveInSyncSet
             } else {
                 StopPrecondition::Nothing
@@ -82,11 +82,11 @@ impl NodeMachine {
                 self.sentinels.len() >= self.majority()
                     && master.has_successor(now, topology, shard)
             }
-            // Has consented, and waits for the log to name the successor.
+            // The master has consented and is waiting for the promotion to commit.
             RoleState::Halted { .. } => true,
             RoleState::Replica { .. } | RoleState::Unassigned | RoleState::Released => false,
         };
-        if can_hand_over && waited < self.config.stop_wait {
+        if can_hand_over && elapsed < self.config.handover_timeout {
             StopPrecondition::HandOver(shard.id, shard.epoch)
         } else {
             StopPrecondition::Nothing

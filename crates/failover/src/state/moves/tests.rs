@@ -14,7 +14,7 @@ const B: ShardId = ShardId(2);
 /// A shard that owns nothing and has never served.
 const C: ShardId = ShardId(3);
 
-fn run(number: u8) -> Member {
+fn test_member(number: u8) -> Member {
     Member { node: NodeId::from_bytes([number; 20]), incarnation: Incarnation(1) }
 }
 
@@ -30,7 +30,7 @@ impl Log {
         let mut log = Log(Topology::default(), 0);
         for number in 1..=6 {
             log.ok(Entry::Register(Registration {
-                member: run(number),
+                member: test_member(number),
                 host: "127.0.0.1".to_owned(),
                 port: 7000 + u16::from(number),
                 cport: 17000 + u16::from(number),
@@ -40,20 +40,27 @@ impl Log {
                 priority: 100,
                 for_clients: ClientEndpoints::default(),
             }));
-            log.ok(Entry::Meet { by: run(1).node, host: "127.0.0.1".to_owned(), port: 7001 });
+            log.ok(Entry::Meet {
+                by: test_member(1).node,
+                host: "127.0.0.1".to_owned(),
+                port: 7001,
+            });
             let port = 7000 + u16::from(number);
-            log.ok(Entry::Meet { by: run(1).node, host: "127.0.0.1".to_owned(), port });
+            log.ok(Entry::Meet { by: test_member(1).node, host: "127.0.0.1".to_owned(), port });
         }
-        log.ok(Entry::AddSlots { node: run(1), slots: ranges(0, 99) });
-        log.ok(Entry::AddSlots { node: run(2), slots: ranges(100, 199) });
+        log.ok(Entry::AddSlots { node: test_member(1), slots: ranges(0, 99) });
+        log.ok(Entry::AddSlots { node: test_member(2), slots: ranges(100, 199) });
         for (replica, master) in [(3, 1), (4, 2), (6, 5)] {
-            log.ok(Entry::Replicate { node: run(replica), master: run(master).node });
+            log.ok(Entry::Replicate {
+                node: test_member(replica),
+                master: test_member(master).node,
+            });
         }
         for (shard, master, replica) in [(A, 1, 3), (B, 2, 4)] {
-            let by = run(master);
+            let by = test_member(master);
             let epoch = log.0.shards[&shard].epoch;
             log.ok(Entry::Serve { shard, epoch, by });
-            let members = BTreeSet::from([by, run(replica)]);
+            let members = BTreeSet::from([by, test_member(replica)]);
             log.ok(Entry::SetInSync { shard, epoch, version: 1, by, members });
         }
         log
@@ -95,7 +102,7 @@ impl Log {
     fn fail_over(&mut self, shard: ShardId, to: u8) -> Vec<Change> {
         let epoch = self.epoch(shard);
         let basis = PromotionBasis::RanOut;
-        self.ok(Entry::Promote { shard, epoch, to: run(to), basis, cut: None })
+        self.ok(Entry::Promote { shard, epoch, to: test_member(to), basis, cut: None })
     }
 }
 
@@ -119,21 +126,24 @@ fn a_commit_changes_the_owner() {
     assert_eq!(log.0.moves.received_slots(MoveId(1), B), Some(&ranges(15, 19)));
     assert_eq!(log.0.moves.received_slots(MoveId(2), A), Some(&ranges(10, 14)));
     log.ok(Entry::DelSlots {
-        node: run(2),
+        node: test_member(2),
         slots: ranges(0, 199).intersection(&log.0.shards[&B].slots),
     });
     assert_eq!(log.0.moves.received_slots(MoveId(1), B), None, "given up altogether");
 }
 
 #[test]
-fn an_emptied_master_follows_with_its_replicas() {
+fn master_without_slots_changes_shard_with_its_replicas() {
     let mut log = Log::new();
-    let follow = || Entry::Replicate { node: run(1), master: run(2).node };
+    let follow = || Entry::Replicate { node: test_member(1), master: test_member(2).node };
     assert!(log.apply(follow()).is_err(), "it has slots");
-    log.ok(Entry::GiveSlots { by: run(1), slots: ranges(0, 99), to: run(2).node });
+    log.ok(Entry::GiveSlots { by: test_member(1), slots: ranges(0, 99), to: test_member(2).node });
     log.ok(follow());
     assert!(!log.0.shards.contains_key(&A));
-    assert_eq!(log.0.shards[&B].members, [1, 2, 3, 4].map(|number| run(number).node).into());
+    assert_eq!(
+        log.0.shards[&B].members,
+        [1, 2, 3, 4].map(|number| test_member(number).node).into()
+    );
 }
 
 #[test]
@@ -179,7 +189,7 @@ fn invalid_moves_are_rejected() {
     ] {
         assert_eq!(log.apply(entry), Err(want), "{why}");
     }
-    let given_up = Entry::DelSlots { node: run(1), slots: ranges(19, 20) };
+    let given_up = Entry::DelSlots { node: test_member(1), slots: ranges(19, 20) };
     assert_eq!(log.apply(given_up), Err(Rejected::SlotMoving(19)), "not while they move");
     log.ok(log.begin(ranges(20, 29), A, B));
     log.ok(log.begin(ranges(100, 100), B, A));
@@ -200,12 +210,12 @@ fn a_failover_of_either_side_cancels() {
     let mut log = Log::new();
     log.ok(log.begin(ranges(10, 19), A, B));
     log.ok(log.begin(ranges(20, 29), A, C));
-    log.ok(Entry::BumpEpoch { node: run(1) });
+    log.ok(Entry::BumpEpoch { node: test_member(1) });
     assert!(log.0.moves.running.is_empty(), "a new epoch of the same master is a new epoch");
 }
 
 #[test]
-fn a_commit_names_id_epochs_and_the_targets_master() {
+fn commit_checks_id_epochs_and_target_master() {
     let mut log = Log::new();
     log.ok(log.begin(ranges(10, 19), A, B));
     let (a, b) = (log.epoch(A), log.epoch(B));
@@ -216,10 +226,10 @@ fn a_commit_names_id_epochs_and_the_targets_master() {
         by,
     };
     for (why, entry, want) in [
-        ("another id", commit(2, a, b, run(2)), Rejected::UnknownMove(MoveId(2))),
-        ("another source epoch", commit(1, a.next(), b, run(2)), Rejected::StaleEpoch(a)),
-        ("another target epoch", commit(1, a, b.next(), run(2)), Rejected::StaleEpoch(b)),
-        ("the source", commit(1, a, b, run(1)), Rejected::NotMaster),
+        ("another id", commit(2, a, b, test_member(2)), Rejected::UnknownMove(MoveId(2))),
+        ("another source epoch", commit(1, a.next(), b, test_member(2)), Rejected::StaleEpoch(a)),
+        ("another target epoch", commit(1, a, b.next(), test_member(2)), Rejected::StaleEpoch(b)),
+        ("the source", commit(1, a, b, test_member(1)), Rejected::NotMaster),
     ] {
         assert_eq!(log.apply(entry), Err(want), "{why}");
     }
@@ -235,7 +245,7 @@ fn a_commit_names_id_epochs_and_the_targets_master() {
 fn a_shard_that_received_slots_has_served() {
     let mut log = Log::new();
     // C was created by `CLUSTER REPLICATE`: it has two members and no data.
-    let (c, replica) = (run(5), run(6));
+    let (c, replica) = (test_member(5), test_member(6));
     assert_eq!((log.0.shards[&C].master, log.0.shards[&C].phase), (c, Phase::New));
     log.ok(log.begin(ranges(0, 0), A, C));
     log.ok(log.commit(1, A, C));

@@ -14,12 +14,12 @@ pub enum ArrayElement<'a> {
 }
 
 impl ArrayElement<'_> {
-    /// Calls `with` on the element's string form.
-    pub fn with_bytes<R>(self, with: impl FnOnce(&[u8]) -> R) -> R {
+    /// Calls `f` on the element's string form.
+    pub fn with_bytes<R>(self, f: impl FnOnce(&[u8]) -> R) -> R {
         match self {
-            ArrayElement::Int(number) => with(itoa::Buffer::new().format(number).as_bytes()),
-            ArrayElement::Decimal(decimal) => with(decimal.to_string().as_bytes()),
-            ArrayElement::Bytes(bytes) => with(bytes),
+            ArrayElement::Int(number) => f(itoa::Buffer::new().format(number).as_bytes()),
+            ArrayElement::Decimal(decimal) => f(decimal.to_string().as_bytes()),
+            ArrayElement::Bytes(bytes) => f(bytes),
         }
     }
 
@@ -109,7 +109,7 @@ impl Decimal {
     /// The nearest double.
     pub fn to_f64(self) -> f64 {
         if self.digits.unsigned_abs() <= Decimal::EXACT_MAX {
-            // Both are exact, so that the quotient is rounded once.
+            // Both operands are exact, so the result is rounded only once.
             return self.digits as f64 / 10f64.powi(i32::from(self.places));
         }
         self.to_string().parse().expect("a decimal parses as f64")

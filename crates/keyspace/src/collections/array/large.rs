@@ -13,19 +13,20 @@ const SLICE_BYTES: usize = (8 + size_of::<Slice>()) * 3 / 2;
 
 /// An array stored as a tree of slices.
 #[derive(Debug, Default)]
-pub(super) struct Large {
+pub(super) struct LargeArray {
     slices: BTreeMap<u64, Slice>,
     count: u64,
     /// Heap bytes owned by the slices and their elements.
     bytes: usize,
 }
 
-impl Clone for Large {
-    fn clone(&self) -> Large {
+impl Clone for LargeArray {
+    fn clone(&self) -> LargeArray {
         let slices = self.slices.clone();
         // A clone does not inherit the original's spare capacity.
-        let bytes = slices.values().map(|slice| slice.own_bytes() + slice.element_bytes()).sum();
-        Large { slices, count: self.count, bytes }
+        let bytes =
+            slices.values().map(|slice| slice.shallow_bytes() + slice.element_bytes()).sum();
+        LargeArray { slices, count: self.count, bytes }
     }
 }
 
@@ -33,13 +34,13 @@ fn split_index(index: u64) -> (u64, u16) {
     (index / SLICE_SIZE, (index % SLICE_SIZE) as u16)
 }
 
-impl Large {
+impl LargeArray {
     pub(super) fn count(&self) -> u64 {
         self.count
     }
 
     /// The highest occupied index.
-    pub(super) fn last(&self) -> Option<u64> {
+    pub(super) fn last_index(&self) -> Option<u64> {
         let (number, slice) = self.slices.last_key_value()?;
         Some(number * SLICE_SIZE + u64::from(slice.last()))
     }
@@ -49,7 +50,7 @@ impl Large {
     }
 
     pub(super) fn heap_bytes(&self) -> usize {
-        size_of::<Large>() + self.slices.len() * SLICE_BYTES + self.bytes
+        size_of::<LargeArray>() + self.slices.len() * SLICE_BYTES + self.bytes
     }
 
     pub(super) fn get(&self, index: u64) -> Option<ArrayElement<'_>> {
@@ -66,9 +67,9 @@ impl Large {
             self.count += 1;
             return None;
         };
-        let before = slice.own_bytes();
+        let before = slice.shallow_bytes();
         let old = slice.set(offset, word);
-        self.bytes = self.bytes + slice.own_bytes() - before;
+        self.bytes = self.bytes + slice.shallow_bytes() - before;
         match &old {
             Some(old) => self.bytes -= old.heap_bytes(),
             None => self.count += 1,
@@ -81,9 +82,9 @@ impl Large {
         let (number, offset) = split_index(index);
         let slice = self.slices.get_mut(&number)?;
         let word = if slice.count() > 1 {
-            let before = slice.own_bytes();
+            let before = slice.shallow_bytes();
             let word = slice.remove(offset)?;
-            self.bytes = self.bytes + slice.own_bytes() - before;
+            self.bytes = self.bytes + slice.shallow_bytes() - before;
             word
         } else if slice.last() == offset {
             self.slices.remove(&number).expect("found above").into_word()
@@ -97,23 +98,24 @@ impl Large {
 
     /// Removes the elements in `low..=high` and returns their count.
     pub(super) fn remove_range(&mut self, low: u64, high: u64) -> u64 {
-        let ((first, low_offset), (last, high_offset)) = (split_index(low), split_index(high));
+        let ((first, low_offset), (last_index, high_offset)) =
+            (split_index(low), split_index(high));
         let (mut removed, mut text_bytes) = (0, 0);
         let mut next = first;
-        while let Some((&number, _)) = self.slices.range(next..=last).next() {
+        while let Some((&number, _)) = self.slices.range(next..=last_index).next() {
             let slice = self.slices.remove(&number).expect("found above");
-            self.bytes -= slice.own_bytes();
+            self.bytes -= slice.shallow_bytes();
             let from = if number == first { low_offset } else { 0 };
-            let to = if number == last { high_offset } else { SLICE_SIZE as u16 - 1 };
+            let to = if number == last_index { high_offset } else { SLICE_SIZE as u16 - 1 };
             let rest = slice.remove_range(from, to, &mut |word| {
                 removed += 1;
                 text_bytes += word.heap_bytes();
             });
             if let Some(rest) = rest {
-                self.bytes += rest.own_bytes();
+                self.bytes += rest.shallow_bytes();
                 self.slices.insert(number, rest);
             }
-            if number == last {
+            if number == last_index {
                 break;
             }
             next = number + 1;
@@ -131,25 +133,30 @@ impl Large {
         descending: bool,
         visit: &mut dyn FnMut(u64, ArrayElement<'s>) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
-        let ((first, low_offset), (last, high_offset)) = (split_index(low), split_index(high));
-        let mut slices = self.slices.range(first..=last);
-        let mut one = |(number, slice): (&u64, &'s Slice)| {
+        let ((first, low_offset), (last_index, high_offset)) =
+            (split_index(low), split_index(high));
+        let mut slices = self.slices.range(first..=last_index);
+        let mut visit_slice = |(number, slice): (&u64, &'s Slice)| {
             let from = if *number == first { low_offset } else { 0 };
-            let to = if *number == last { high_offset } else { SLICE_SIZE as u16 - 1 };
+            let to = if *number == last_index { high_offset } else { SLICE_SIZE as u16 - 1 };
             let base = number * SLICE_SIZE;
             slice.visit(from, to, descending, &mut |offset, element| {
                 visit(base + u64::from(offset), element)
             })
         };
-        if descending { slices.rev().try_for_each(one) } else { slices.try_for_each(&mut one) }
+        if descending {
+            slices.rev().try_for_each(visit_slice)
+        } else {
+            slices.try_for_each(&mut visit_slice)
+        }
     }
 
     /// Recomputes the expected memory usage from scratch.
     #[cfg(test)]
     pub(super) fn recount_bytes(&self) -> usize {
-        let of = |slice: &Slice| slice.own_bytes() + slice.element_bytes();
-        size_of::<Large>()
+        let slice_bytes = |slice: &Slice| slice.shallow_bytes() + slice.element_bytes();
+        size_of::<LargeArray>()
             + self.slices.len() * SLICE_BYTES
-            + self.slices.values().map(of).sum::<usize>()
+            + self.slices.values().map(slice_bytes).sum::<usize>()
     }
 }

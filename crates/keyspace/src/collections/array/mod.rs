@@ -18,7 +18,7 @@ pub use element::{ArrayElement, Decimal};
 use super::codec;
 use super::item::Item;
 use super::pack::Pack;
-use large::Large;
+use large::LargeArray;
 use slice::SLICE_SIZE;
 use word::Word;
 
@@ -26,7 +26,7 @@ use word::Word;
 const SMALL_COUNT_MAX: usize = 64;
 const SMALL_BYTES_MAX: usize = 1024;
 
-/// A sparse array. See the module.
+/// A sparse array. See the module documentation for the encodings.
 #[derive(Debug, Clone)]
 pub struct Array {
     repr: Repr,
@@ -40,7 +40,7 @@ const NO_CURSOR: u64 = u64::MAX;
 enum Repr {
     /// Index/element pairs in ascending index order. An index is bit-cast to `i64` for packing.
     Small(Pack),
-    Large(Box<Large>),
+    Large(Box<LargeArray>),
 }
 
 /// Statistics on an array's storage layout.
@@ -55,7 +55,7 @@ pub struct ArrayLayout {
     pub dense_slices: u64,
     /// Average number of cells per dense slice.
     pub dense_size: f64,
-    /// Fraction of those cells that are occupied.
+    /// Fraction of the dense slices' cells that are occupied.
     pub dense_fill: f64,
     /// Number of sparse slices, which store a list of their elements.
     pub sparse_slices: u64,
@@ -97,7 +97,7 @@ impl Array {
     pub fn len(&self) -> u64 {
         let last = match &self.repr {
             Repr::Small(pack) => PackedPairs(pack).last().map(|(index, _)| index),
-            Repr::Large(large) => large.last(),
+            Repr::Large(large) => large.last_index(),
         };
         last.map_or(0, |index| index + 1)
     }
@@ -180,13 +180,13 @@ impl Array {
                 let begin = PackedPairs(pack).find(low).unwrap_or_else(|at| at);
                 let found =
                     PackedPairs(pack).starting_at(begin).take_while(|(index, _)| *index <= high);
-                let mut one = |(index, item): (u64, Item<'s>)| visit(index, item.into());
+                let mut visit_pair = |(index, item): (u64, Item<'s>)| visit(index, item.into());
                 if descending {
                     let found: Vec<_> = found.collect();
-                    found.into_iter().rev().try_for_each(one)
+                    found.into_iter().rev().try_for_each(visit_pair)
                 } else {
                     let mut found = found;
-                    found.try_for_each(&mut one)
+                    found.try_for_each(&mut visit_pair)
                 }
             }
             Repr::Large(large) => large.visit(low, high, descending, visit),
@@ -232,8 +232,8 @@ impl Array {
         assert!(size > 0, "ring size must be nonzero");
         let len = self.len();
         let next = self.cursor().map(|at| at + 1);
-        // A partly filled ring is just a shorter array and needs no change. One that has wrapped
-        // around must be unrolled before it can grow.
+        // A partly filled ring is just a shorter array and needs no change. A wrapped ring must be
+        // unrolled before it can grow.
         let has_wrapped = next.is_some_and(|next| next < len);
         if size >= len && (size == len || !has_wrapped) {
             return;
@@ -246,17 +246,17 @@ impl Array {
             newest_first.push(word);
             at = at.checked_sub(1).unwrap_or(len - 1);
         }
-        let kept = newest_first.len() as u64;
+        let new_len = newest_first.len() as u64;
         *self = Array::new();
-        for (index, word) in (0..kept).zip(newest_first.into_iter().rev()) {
+        for (index, word) in (0..new_len).zip(newest_first.into_iter().rev()) {
             word.element().with_bytes(|text| self.set(index, text));
         }
-        self.set_cursor(kept.checked_sub(1));
+        self.set_cursor(new_len.checked_sub(1));
     }
 
     /// Index of the newest element, the origin for counting backwards: the last append, or else the
     /// highest index. `None` if empty.
-    pub fn newest(&self) -> Option<u64> {
+    pub fn newest_index(&self) -> Option<u64> {
         let last = self.len().checked_sub(1)?;
         Some(self.cursor().unwrap_or(last))
     }
@@ -266,7 +266,7 @@ impl Array {
     /// Heap usage in bytes.
     pub fn heap_bytes(&self) -> usize {
         match &self.repr {
-            Repr::Small(pack) => pack.allocated(),
+            Repr::Small(pack) => pack.allocated_bytes(),
             Repr::Large(large) => large.heap_bytes(),
         }
     }
@@ -278,10 +278,10 @@ impl Array {
         match &self.repr {
             // Report a small array as the equivalent sparse slices.
             Repr::Small(pack) => {
-                let mut before = None;
+                let mut prev_slice = None;
                 for (index, _) in PackedPairs(pack).starting_at(pack.start()) {
-                    layout.sparse_slices += u64::from(before != Some(index / SLICE_SIZE));
-                    before = Some(index / SLICE_SIZE);
+                    layout.sparse_slices += u64::from(prev_slice != Some(index / SLICE_SIZE));
+                    prev_slice = Some(index / SLICE_SIZE);
                     sparse += 1;
                 }
             }
@@ -310,9 +310,9 @@ impl Array {
     }
 
     /// Converts to the large encoding if necessary and returns it.
-    fn large(&mut self) -> &mut Large {
+    fn large(&mut self) -> &mut LargeArray {
         if let Repr::Small(pack) = &self.repr {
-            let mut large = Large::default();
+            let mut large = LargeArray::default();
             for (index, item) in PackedPairs(pack).starting_at(pack.start()) {
                 large.set(index, item.with_bytes(Word::new));
             }

@@ -171,13 +171,13 @@ impl Slice {
         Some(word)
     }
 
-    /// Removes the elements in `low..=high`, passing each to `removed`. Returns the slice unless it
-    /// is now empty.
+    /// Removes the elements in `low..=high`, passing each to `on_remove`. Returns the slice unless
+    /// it is now empty.
     pub(super) fn remove_range(
         mut self,
         low: u16,
         high: u16,
-        removed: &mut dyn FnMut(Word),
+        on_remove: &mut dyn FnMut(Word),
     ) -> Option<Slice> {
         match &mut self {
             Slice::One(offset, _) => {
@@ -185,14 +185,14 @@ impl Slice {
                     return Some(self);
                 }
                 let Slice::One(_, word) = self else { unreachable!("matched above") };
-                removed(word);
+                on_remove(word);
                 return None;
             }
             Slice::Sparse(sparse) => {
                 let begin = sparse.offsets.partition_point(|offset| *offset < low);
                 let end = sparse.offsets.partition_point(|offset| *offset <= high);
                 sparse.offsets.drain(begin..end);
-                sparse.words.drain(begin..end).for_each(removed);
+                sparse.words.drain(begin..end).for_each(on_remove);
                 if sparse.offsets.is_empty() {
                     return None;
                 }
@@ -204,7 +204,7 @@ impl Slice {
                 for cell in &mut dense.cells[begin..end] {
                     if let Some(word) = cell.take() {
                         dense.count -= 1;
-                        removed(word);
+                        on_remove(word);
                     }
                 }
                 if dense.count == 0 {
@@ -234,31 +234,32 @@ impl Slice {
                 let begin = sparse.offsets.partition_point(|offset| *offset < low);
                 let end = sparse.offsets.partition_point(|offset| *offset <= high);
                 let mut pairs = sparse.offsets[begin..end].iter().zip(&sparse.words[begin..end]);
-                let mut one = |(offset, word): (&u16, &'s Word)| visit(*offset, word.element());
+                let mut visit_one =
+                    |(offset, word): (&u16, &'s Word)| visit(*offset, word.element());
                 if descending {
-                    pairs.rev().try_for_each(one)
+                    pairs.rev().try_for_each(visit_one)
                 } else {
-                    pairs.try_for_each(&mut one)
+                    pairs.try_for_each(&mut visit_one)
                 }
             }
             Slice::Dense(dense) => {
                 let (begin, end) = dense.cell_range(low, high);
                 let mut cells = dense.cells[begin..end].iter().enumerate();
-                let mut one = |(at, cell): (usize, &'s Option<Word>)| match cell {
+                let mut visit_one = |(at, cell): (usize, &'s Option<Word>)| match cell {
                     Some(word) => visit(dense.base + (begin + at) as u16, word.element()),
                     None => ControlFlow::Continue(()),
                 };
                 if descending {
-                    cells.rev().try_for_each(one)
+                    cells.rev().try_for_each(visit_one)
                 } else {
-                    cells.try_for_each(&mut one)
+                    cells.try_for_each(&mut visit_one)
                 }
             }
         }
     }
 
     /// Heap bytes of the slice, excluding those of its elements.
-    pub(super) fn own_bytes(&self) -> usize {
+    pub(super) fn shallow_bytes(&self) -> usize {
         match self {
             Slice::One(..) => 0,
             Slice::Sparse(sparse) => {
@@ -310,8 +311,8 @@ impl Slice {
             Slice::Dense(dense) => {
                 let base = dense.base;
                 let found = dense.cells.into_iter().enumerate();
-                let taken = found.filter_map(|(at, word)| Some((base + at as u16, word?)));
-                taken.unzip()
+                let occupied = found.filter_map(|(at, word)| Some((base + at as u16, word?)));
+                occupied.unzip()
             }
         }
     }
@@ -377,7 +378,7 @@ impl Sparse {
 impl Dense {
     /// The offset one past the window's end.
     fn end(&self) -> u16 {
-        // A slice covers 4096 offsets.
+        // Cannot overflow: a slice covers only 4096 offsets.
         self.base + self.cells.len() as u16
     }
 

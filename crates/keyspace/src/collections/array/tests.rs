@@ -77,7 +77,7 @@ fn apply(step: &Step, array: &mut Array, model: &mut Model) {
             assert_eq!(array.remove_range(low, high), (before - model.len()) as u64);
         }
         Step::Ring(size) => {
-            let cursor = ring_of_model(model, array.cursor(), *size);
+            let cursor = resize_model_ring(model, array.cursor(), *size);
             array.make_ring(*size);
             assert_eq!(array.cursor(), cursor);
         }
@@ -86,7 +86,7 @@ fn apply(step: &Step, array: &mut Array, model: &mut Model) {
 }
 
 /// Resizes the model as a ring and returns the index of its newest element.
-fn ring_of_model(model: &mut Model, cursor: Option<u64>, size: u64) -> Option<u64> {
+fn resize_model_ring(model: &mut Model, cursor: Option<u64>, size: u64) -> Option<u64> {
     let len = model.last_key_value().map_or(0, |(index, _)| index + 1);
     let grows = size > len && cursor.is_some_and(|at| at + 1 < len);
     if size >= len && !grows {
@@ -168,7 +168,7 @@ proptest! {
     }
 }
 
-fn filled(indexes: impl Iterator<Item = u64>, text: impl Fn(u64) -> String) -> Array {
+fn build_array(indexes: impl Iterator<Item = u64>, text: impl Fn(u64) -> String) -> Array {
     let mut array = Array::new();
     indexes.for_each(|index| _ = array.set(index, text(index).as_bytes()));
     array
@@ -177,13 +177,13 @@ fn filled(indexes: impl Iterator<Item = u64>, text: impl Fn(u64) -> String) -> A
 #[test]
 fn numbers_and_short_texts_take_little_memory() {
     for (why, array, per_element_max) in [
-        ("ten counters", filled(0..10, |i| i.to_string()), 9),
-        ("many numbers side by side", filled(0..100_000, |i| i.to_string()), 11),
-        ("measurements", filled(0..100_000, |i| format!("{}.{:02}", i % 977, i % 100)), 11),
-        ("words", filled(0..100_000, |_| "word".to_owned()), 11),
-        ("every tenth index", filled((0..100_000).map(|i| i * 10), |i| i.to_string()), 14),
-        ("giant indexes", filled((0..10_000).map(|i| i << 40), |i| i.to_string()), 40),
-        ("backwards", filled((0..100_000).rev(), |i| i.to_string()), 11),
+        ("ten counters", build_array(0..10, |i| i.to_string()), 9),
+        ("many numbers side by side", build_array(0..100_000, |i| i.to_string()), 11),
+        ("measurements", build_array(0..100_000, |i| format!("{}.{:02}", i % 977, i % 100)), 11),
+        ("words", build_array(0..100_000, |_| "word".to_owned()), 11),
+        ("every tenth index", build_array((0..100_000).map(|i| i * 10), |i| i.to_string()), 14),
+        ("giant indexes", build_array((0..10_000).map(|i| i << 40), |i| i.to_string()), 40),
+        ("backwards", build_array((0..100_000).rev(), |i| i.to_string()), 11),
     ] {
         let per_element = array.heap_bytes() as u64 / array.count();
         assert!(per_element <= per_element_max, "{why}: {per_element} bytes for each");
@@ -192,7 +192,7 @@ fn numbers_and_short_texts_take_little_memory() {
 
 #[test]
 fn memory_is_released() {
-    let mut array = filled(0..100_000, |_| "a text that needs memory of its own".to_owned());
+    let mut array = build_array(0..100_000, |_| "a text that needs memory of its own".to_owned());
     assert_eq!(array.remove_range(10, 99_989), 99_980);
     assert_eq!(array.count(), 20);
     assert!(array.heap_bytes() < 5000, "{}", array.heap_bytes());
@@ -204,7 +204,7 @@ fn memory_is_released() {
 
 #[test]
 fn visit_stops_on_break() {
-    for array in [filled(0..5, |i| i.to_string()), filled(0..5000, |i| i.to_string())] {
+    for array in [build_array(0..5, |i| i.to_string()), build_array(0..5000, |i| i.to_string())] {
         for (from, to, want) in [(1, 4, [1, 2]), (4, 1, [4, 3])] {
             let mut seen = Vec::new();
             let flow = array.visit(from, to, &mut |index, _| {
@@ -226,10 +226,10 @@ fn cursor_stops_at_the_maximum_index() {
         ("the highest", Some(Array::INDEX_MAX), None, None),
     ] {
         array.set_cursor(cursor);
-        assert_eq!((array.next_index(), array.newest()), (next, newest), "{why}");
+        assert_eq!((array.next_index(), array.newest_index()), (next, newest), "{why}");
     }
     array.set(7, b"x");
-    assert_eq!(array.newest(), Some(Array::INDEX_MAX), "from the cursor on");
+    assert_eq!(array.newest_index(), Some(Array::INDEX_MAX), "from the cursor on");
     array.set_cursor(None);
-    assert_eq!(array.newest(), Some(7), "from the end on");
+    assert_eq!(array.newest_index(), Some(7), "from the end on");
 }

@@ -9,8 +9,8 @@
 //! 11  an inline string: length in bits 2..5, data in the upper seven bytes
 //! ```
 //!
-//! Strings round-trip exactly: one is stored as a number only if formatting the number reproduces
-//! it.
+//! Strings round-trip exactly: a string is stored as a number only if formatting the number
+//! reproduces it.
 #![allow(unsafe_code)]
 
 use std::marker::PhantomData;
@@ -74,7 +74,7 @@ impl Word {
     }
 
     fn from_bits(bits: u64) -> Word {
-        let bits = NonZeroUsize::new(bits as usize).expect("no element is zero");
+        let bits = NonZeroUsize::new(bits as usize).expect("a tagged word is nonzero");
         Word { bits: NonNull::without_provenance(bits), owns: PhantomData }
     }
 
@@ -82,7 +82,7 @@ impl Word {
         self.bits.addr().get() as u64
     }
 
-    /// The blob, if it owns one.
+    /// Returns the blob if the element is heap-allocated.
     fn blob(&self) -> Option<&Blob> {
         // SAFETY: this tag denotes a blob pointer, and the borrow does not outlive the word.
         (self.bits() & TAG_MASK == 0).then(|| unsafe { Blob::lend(&self.bits) })
@@ -112,7 +112,7 @@ impl Word {
 
     /// Heap usage in bytes.
     pub(super) fn heap_bytes(&self) -> usize {
-        self.blob().map_or(0, Blob::allocated)
+        self.blob().map_or(0, Blob::allocated_bytes)
     }
 }
 

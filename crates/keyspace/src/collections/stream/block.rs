@@ -24,14 +24,14 @@ const SAME_FIELDS: i64 = 2;
 struct BlockHeader {
     live: u64,
     deleted: u64,
-    fields: usize,
+    field_count: usize,
     /// Offset of the first common field.
     fields_at: usize,
 }
 
 fn read_int(bytes: &[u8], at: usize) -> (i64, usize) {
     let (item, next) = codec::read_bare(bytes, at);
-    (item.as_int().expect("this element of a block is a number"), next)
+    (item.as_int().expect("block metadata is an integer"), next)
 }
 
 fn header(pack: &Pack) -> BlockHeader {
@@ -39,13 +39,18 @@ fn header(pack: &Pack) -> BlockHeader {
     let (live, at) = read_int(bytes, pack.start());
     let (deleted, at) = read_int(bytes, at);
     let (fields, fields_at) = read_int(bytes, at);
-    BlockHeader { live: live as u64, deleted: deleted as u64, fields: fields as usize, fields_at }
+    BlockHeader {
+        live: live as u64,
+        deleted: deleted as u64,
+        field_count: fields as usize,
+        fields_at,
+    }
 }
 
 /// Offset of the first entry.
 fn entries_at(pack: &Pack, header: &BlockHeader) -> usize {
-    // One more for the zero that ends the common fields.
-    (0..=header.fields).fold(header.fields_at, |at, _| pack.skip(at))
+    // The inclusive range also skips the zero that terminates the common fields.
+    (0..=header.field_count).fold(header.fields_at, |at, _| pack.skip(at))
 }
 
 /// Number of live entries.
@@ -73,27 +78,27 @@ pub(super) fn new(fields: &[&[u8]]) -> Pack {
 /// and the entry's offset.
 pub(super) fn append(
     pack: &mut Pack,
-    first: StreamId,
+    first_id: StreamId,
     id: StreamId,
     fields: &[&[u8]],
 ) -> (usize, usize) {
     let header = header(pack);
     let mut at = header.fields_at;
-    let same_fields = fields.len() / 2 == header.fields
+    let same_fields = fields.len() / 2 == header.field_count
         && fields.iter().step_by(2).all(|field| {
             let (common, next) = pack.read(at);
             at = next;
             Needle::new(field).matches(common)
         });
-    let (live, more) = (Item::Int(header.live as i64), Item::Int(header.live as i64 + 1));
-    pack.replace(pack.start(), more);
+    let (live, new_live) = (Item::Int(header.live as i64), Item::Int(header.live as i64 + 1));
+    pack.replace(pack.start(), new_live);
     let offset = pack.end();
-    let pushed = push(pack, if same_fields { SAME_FIELDS } else { 0 }, first, id, fields);
-    (codec::encoded_len(more) - codec::encoded_len(live) + pushed, offset)
+    let entry_bytes = push(pack, if same_fields { SAME_FIELDS } else { 0 }, first_id, id, fields);
+    (codec::encoded_len(new_live) - codec::encoded_len(live) + entry_bytes, offset)
 }
 
-fn push(pack: &mut Pack, flags: i64, first: StreamId, id: StreamId, fields: &[&[u8]]) -> usize {
-    let (ms, seq) = (id.ms.wrapping_sub(first.ms), id.seq.wrapping_sub(first.seq));
+fn push(pack: &mut Pack, flags: i64, first_id: StreamId, id: StreamId, fields: &[&[u8]]) -> usize {
+    let (ms, seq) = (id.ms.wrapping_sub(first_id.ms), id.seq.wrapping_sub(first_id.seq));
     let count = fields.len() / 2;
     let header = [Item::Int(flags), Item::Int(ms as i64), Item::Int(seq as i64)].into_iter();
     if flags & SAME_FIELDS != 0 {
@@ -169,7 +174,7 @@ impl std::fmt::Debug for StreamEntry<'_> {
 #[derive(Clone, Copy)]
 pub(super) struct Cursor<'a> {
     bytes: &'a [u8],
-    first: StreamId,
+    first_id: StreamId,
     header: BlockHeader,
     /// Start and end offsets of the remaining entries.
     front: usize,
@@ -177,11 +182,11 @@ pub(super) struct Cursor<'a> {
 }
 
 impl<'a> Cursor<'a> {
-    pub(super) fn new(first: StreamId, pack: &'a Pack) -> Cursor<'a> {
+    pub(super) fn new(first_id: StreamId, pack: &'a Pack) -> Cursor<'a> {
         let header = header(pack);
         Cursor {
             bytes: pack.raw_bytes(),
-            first,
+            first_id,
             header,
             front: entries_at(pack, &header),
             end: pack.end(),
@@ -192,11 +197,13 @@ impl<'a> Cursor<'a> {
         let (flags, next) = read_int(self.bytes, at);
         let (ms, next) = read_int(self.bytes, next);
         let (seq, next) = read_int(self.bytes, next);
-        let first = self.first;
-        let id =
-            StreamId::new(first.ms.wrapping_add(ms as u64), first.seq.wrapping_add(seq as u64));
+        let first_id = self.first_id;
+        let id = StreamId::new(
+            first_id.ms.wrapping_add(ms as u64),
+            first_id.seq.wrapping_add(seq as u64),
+        );
         let (pairs, fields_at, data_at) = if flags & SAME_FIELDS != 0 {
-            (self.header.fields, self.header.fields_at, next)
+            (self.header.field_count, self.header.fields_at, next)
         } else {
             let (pairs, data_at) = read_int(self.bytes, next);
             (pairs as usize, data_at, data_at)
@@ -256,7 +263,7 @@ impl<'a> CursorBack<'a> {
             (None, None) => self.offsets.insert(self.cursor.offsets()).pop()? as usize,
             (None, Some(last)) => {
                 let entry = self.cursor.read(last);
-                // The remaining entries are the ones before it.
+                // Only the entries before `last` remain.
                 self.cursor.end = last;
                 self.last = None;
                 return Some(entry);
@@ -266,15 +273,15 @@ impl<'a> CursorBack<'a> {
     }
 }
 
-/// The id of the block's last entry, removed or not.
-pub(super) fn last_id(first: StreamId, pack: &Pack) -> StreamId {
-    let mut cursor = Cursor::new(first, pack);
-    std::iter::from_fn(|| cursor.next_stored()).last().map_or(first, |entry| entry.id)
+/// The ID of the block's last entry, including tombstones.
+pub(super) fn last_id(first_id: StreamId, pack: &Pack) -> StreamId {
+    let mut cursor = Cursor::new(first_id, pack);
+    std::iter::from_fn(|| cursor.next_stored()).last().map_or(first_id, |entry| entry.id)
 }
 
 /// Offset of the live entry with this ID.
-pub(super) fn find(first: StreamId, pack: &Pack, id: StreamId) -> Option<usize> {
-    let mut cursor = Cursor::new(first, pack);
+pub(super) fn find(first_id: StreamId, pack: &Pack, id: StreamId) -> Option<usize> {
+    let mut cursor = Cursor::new(first_id, pack);
     std::iter::from_fn(|| cursor.next())
         .take_while(|entry| entry.id <= id)
         .find(|entry| entry.id == id)
@@ -286,7 +293,7 @@ pub(super) fn remove(pack: &mut Pack, offsets: &[usize]) {
     let before = header(pack);
     for &at in offsets {
         let (flags, _) = read_int(pack.raw_bytes(), at);
-        debug_assert_eq!(flags & DELETED, 0, "an entry is removed once");
+        debug_assert_eq!(flags & DELETED, 0, "entry must not be deleted twice");
         // All flags fit in one byte, so no offset shifts.
         pack.replace(at, Item::Int(flags | DELETED));
     }
@@ -297,7 +304,7 @@ pub(super) fn remove(pack: &mut Pack, offsets: &[usize]) {
 }
 
 /// Validates all block invariants that this module relies on. Returns the last entry's ID.
-pub(super) fn check(first: StreamId, pack: &Pack) -> Result<StreamId, InvalidPack> {
+pub(super) fn validate(first_id: StreamId, pack: &Pack) -> Result<StreamId, InvalidPack> {
     let end = pack.end();
     let item = |at: usize| if at < end { Ok(pack.read(at)) } else { Err(InvalidPack) };
     let number = |at: usize| {
@@ -331,8 +338,8 @@ pub(super) fn check(first: StreamId, pack: &Pack) -> Result<StreamId, InvalidPac
         }
         let (ms, next) = number(next)?;
         let (seq, next) = number(next)?;
-        let ms = first.ms.checked_add(ms.cast_unsigned());
-        let id = StreamId::new(ms.ok_or(InvalidPack)?, first.seq.wrapping_add(seq as u64));
+        let ms = first_id.ms.checked_add(ms.cast_unsigned());
+        let id = StreamId::new(ms.ok_or(InvalidPack)?, first_id.seq.wrapping_add(seq as u64));
         let (data_elements, expected_lp_count, next) = if flags & SAME_FIELDS != 0 {
             (fields, fields.checked_add(3), next)
         } else {
@@ -341,7 +348,7 @@ pub(super) fn check(first: StreamId, pack: &Pack) -> Result<StreamId, InvalidPac
             (data_elements, data_elements.checked_add(4), next)
         };
         let (lp_count, next) = count_at(skip(data_elements, next)?)?;
-        let in_order = if last.is_none() { id >= first } else { Some(id) > last };
+        let in_order = if last.is_none() { id >= first_id } else { Some(id) > last };
         if !(0..=3).contains(&flags) || Some(lp_count) != expected_lp_count || !in_order {
             return Err(InvalidPack);
         }

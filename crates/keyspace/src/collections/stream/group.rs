@@ -8,7 +8,7 @@ use super::id::StreamId;
 
 /// Estimated memory per pending entry in the group and consumer PELs, including overhead.
 const PENDING_BYTES: usize = 96;
-/// Estimated memory per entry in the redelivery queue, if that exists.
+/// Estimated memory per entry in the redelivery queue.
 const QUEUE_ENTRY_BYTES: usize = 40;
 /// Estimated memory per consumer, excluding its name.
 const CONSUMER_BYTES: usize = 160;
@@ -27,7 +27,7 @@ enum Owner {
 
 /// An entry that was delivered and not acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Pending {
+pub struct PendingEntry {
     owner: Owner,
     /// Time of the last delivery.
     pub delivered_at: UnixMillis,
@@ -35,11 +35,11 @@ pub struct Pending {
     pub deliveries: u64,
 }
 
-impl Pending {
+impl PendingEntry {
     /// Index of the owning consumer, if any.
     fn consumer(&self) -> Option<u32> {
         match self.owner {
-            Owner::Consumer(number) => Some(number),
+            Owner::Consumer(index) => Some(index),
             Owner::Released { .. } => None,
         }
     }
@@ -90,11 +90,11 @@ impl StreamConsumer {
 /// PEL.
 #[derive(Debug, Clone, Default)]
 pub struct StreamGroup {
-    /// The last id that was delivered as new.
+    /// The group's last delivered ID.
     pub last_id: StreamId,
     /// Number of entries read up to `last_id`, if known.
     pub entries_read: Option<u64>,
-    pending: BTreeMap<StreamId, Pending>,
+    pending: BTreeMap<StreamId, PendingEntry>,
     /// Pending entries in redelivery order, built on first use.
     redelivery_queue: Option<BTreeSet<DeliveryOrder>>,
     release_seq: u32,
@@ -111,28 +111,28 @@ impl StreamGroup {
         StreamGroup { last_id, entries_read, ..StreamGroup::default() }
     }
 
-    /// The consumers, by name.
+    /// Iterates over the consumers, sorted by name.
     pub fn consumers(&self) -> impl ExactSizeIterator<Item = &StreamConsumer> {
-        self.names.values().map(|number| self.consumer_at(*number))
+        self.names.values().map(|index| self.consumer_at(*index))
     }
 
-    fn consumer_at(&self, number: u32) -> &StreamConsumer {
-        self.consumers[number as usize].as_ref().expect("consumer index is valid")
+    fn consumer_at(&self, index: u32) -> &StreamConsumer {
+        self.consumers[index as usize].as_ref().expect("consumer index is valid")
     }
 
-    fn consumer_at_mut(&mut self, number: u32) -> &mut StreamConsumer {
-        self.consumers[number as usize].as_mut().expect("consumer index is valid")
+    fn consumer_at_mut(&mut self, index: u32) -> &mut StreamConsumer {
+        self.consumers[index as usize].as_mut().expect("consumer index is valid")
     }
 
     /// Looks up a consumer by name.
     pub fn consumer(&self, name: &[u8]) -> Option<&StreamConsumer> {
-        self.names.get(name).map(|number| self.consumer_at(*number))
+        self.names.get(name).map(|index| self.consumer_at(*index))
     }
 
     /// Looks up a consumer by name, mutably.
     pub fn consumer_mut(&mut self, name: &[u8]) -> Option<&mut StreamConsumer> {
-        let number = *self.names.get(name)?;
-        Some(self.consumer_at_mut(number))
+        let index = *self.names.get(name)?;
+        Some(self.consumer_at_mut(index))
     }
 
     /// Adds a consumer. Returns `false` if it already exists.
@@ -146,22 +146,22 @@ impl StreamGroup {
             active_at: None,
             pending: BTreeSet::new(),
         };
-        let number = self.free_indexes.pop().unwrap_or_else(|| {
+        let index = self.free_indexes.pop().unwrap_or_else(|| {
             self.consumers.push(None);
             u32::try_from(self.consumers.len() - 1).expect("fewer than 2^32 consumers")
         });
-        self.consumers[number as usize] = Some(consumer);
-        self.names.insert(name.into(), number);
+        self.consumers[index as usize] = Some(consumer);
+        self.names.insert(name.into(), index);
         self.name_bytes += name.len();
         true
     }
 
     /// Removes a consumer and its pending entries, and returns their count.
     pub fn remove_consumer(&mut self, name: &[u8]) -> Option<usize> {
-        let number = self.names.remove(name)?;
+        let index = self.names.remove(name)?;
         self.name_bytes -= name.len();
-        let consumer = self.consumers[number as usize].take().expect("consumer index is valid");
-        self.free_indexes.push(number);
+        let consumer = self.consumers[index as usize].take().expect("consumer index is valid");
+        self.free_indexes.push(index);
         for id in &consumer.pending {
             let pending =
                 self.pending.remove(id).expect("consumer PEL is a subset of the group PEL");
@@ -178,7 +178,7 @@ impl StreamGroup {
     }
 
     /// Looks up a pending entry.
-    pub fn pending(&self, id: StreamId) -> Option<&Pending> {
+    pub fn pending(&self, id: StreamId) -> Option<&PendingEntry> {
         self.pending.get(&id)
     }
 
@@ -186,13 +186,13 @@ impl StreamGroup {
     pub fn pending_from(
         &self,
         start: StreamId,
-    ) -> impl DoubleEndedIterator<Item = (StreamId, &Pending)> {
+    ) -> impl DoubleEndedIterator<Item = (StreamId, &PendingEntry)> {
         self.pending.range(start..).map(|(id, pending)| (*id, pending))
     }
 
     /// The consumer that owns a pending entry.
-    pub fn owner(&self, pending: &Pending) -> Option<&StreamConsumer> {
-        pending.consumer().map(|number| self.consumer_at(number))
+    pub fn owner(&self, pending: &PendingEntry) -> Option<&StreamConsumer> {
+        pending.consumer().map(|index| self.consumer_at(index))
     }
 
     /// The pending entries that were released or last delivered at or before `until`: released
@@ -206,7 +206,7 @@ impl StreamGroup {
     }
 
     /// Inserts or replaces a pending entry and returns the previous one.
-    fn put(&mut self, id: StreamId, new: Pending) -> Option<Pending> {
+    fn put(&mut self, id: StreamId, new: PendingEntry) -> Option<PendingEntry> {
         let old = self.pending.insert(id, new);
         if let Some(redelivery_queue) = &mut self.redelivery_queue {
             if let Some(old) = old {
@@ -227,18 +227,18 @@ impl StreamGroup {
     /// # Panics
     /// When there is no such consumer.
     pub fn assign(&mut self, id: StreamId, name: &[u8], at: UnixMillis, deliveries: u64) {
-        let number = *self.names.get(name).expect("the consumer exists");
-        // Replies and `XCLAIM … RETRYCOUNT` have signed integers.
+        let index = *self.names.get(name).expect("the consumer exists");
+        // Clamp, because replies and `XCLAIM … RETRYCOUNT` use signed integers.
         let deliveries = deliveries.min(i64::MAX as u64);
-        let new = Pending { owner: Owner::Consumer(number), delivered_at: at, deliveries };
+        let new = PendingEntry { owner: Owner::Consumer(index), delivered_at: at, deliveries };
         let old = self.put(id, new).and_then(|old| old.consumer());
-        if old == Some(number) {
+        if old == Some(index) {
             return;
         }
         if let Some(old) = old {
             self.consumer_at_mut(old).pending.remove(&id);
         }
-        self.consumer_at_mut(number).pending.insert(id);
+        self.consumer_at_mut(index).pending.insert(id);
     }
 
     /// Releases an entry for any consumer to claim, queued after earlier releases.
@@ -246,7 +246,7 @@ impl StreamGroup {
         // Saturation only loses the release order.
         self.release_seq = self.release_seq.saturating_add(1);
         let owner = Owner::Released { order: self.release_seq };
-        let new = Pending { owner, delivered_at: at, deliveries };
+        let new = PendingEntry { owner, delivered_at: at, deliveries };
         let old = self.put(id, new).and_then(|old| old.consumer());
         if let Some(old) = old {
             self.consumer_at_mut(old).pending.remove(&id);
@@ -259,8 +259,8 @@ impl StreamGroup {
         if let Some(redelivery_queue) = &mut self.redelivery_queue {
             redelivery_queue.remove(&pending.redelivery_key(id));
         }
-        if let Some(number) = pending.consumer() {
-            self.consumer_at_mut(number).pending.remove(&id);
+        if let Some(index) = pending.consumer() {
+            self.consumer_at_mut(index).pending.remove(&id);
         }
         true
     }

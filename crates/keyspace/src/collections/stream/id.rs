@@ -22,7 +22,7 @@ impl StreamId {
         StreamId { ms, seq }
     }
 
-    /// The id after this one, unless this is the last.
+    /// The next ID, or `None` on overflow.
     pub fn next(self) -> Option<StreamId> {
         match (self.ms.checked_add(1), self.seq.checked_add(1)) {
             (_, Some(seq)) => Some(StreamId { ms: self.ms, seq }),
@@ -31,7 +31,7 @@ impl StreamId {
         }
     }
 
-    /// The id before this one, unless this is the first.
+    /// The previous ID, or `None` on underflow.
     pub fn previous(self) -> Option<StreamId> {
         match (self.ms.checked_sub(1), self.seq.checked_sub(1)) {
             (_, Some(seq)) => Some(StreamId { ms: self.ms, seq }),
@@ -47,8 +47,8 @@ impl StreamId {
 
     /// The inverse of [`StreamId::to_bytes`].
     pub fn from_bytes(bytes: [u8; 16]) -> StreamId {
-        let both = u128::from_be_bytes(bytes);
-        StreamId { ms: (both >> 64) as u64, seq: both as u64 }
+        let bits = u128::from_be_bytes(bytes);
+        StreamId { ms: (bits >> 64) as u64, seq: bits as u64 }
     }
 }
 
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn neighbours() {
+    fn next_and_previous_ids() {
         let top = u64::MAX;
         for (why, id, next) in [
             ("within a millisecond", StreamId::new(1, 2), Some(StreamId::new(1, 3))),

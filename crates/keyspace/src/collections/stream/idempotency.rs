@@ -26,9 +26,9 @@ pub struct Idempotency {
     producers: BTreeMap<Box<[u8]>, Producer>,
     /// The last producer swept.
     sweep_cursor: Box<[u8]>,
-    iids: usize,
+    iid_count: usize,
     bytes: usize,
-    added: u64,
+    iids_added: u64,
     duplicates: u64,
 }
 
@@ -46,9 +46,9 @@ impl Default for Idempotency {
             iids_max: 100,
             producers: BTreeMap::new(),
             sweep_cursor: Box::default(),
-            iids: 0,
+            iid_count: 0,
             bytes: 0,
-            added: 0,
+            iids_added: 0,
             duplicates: 0,
         }
     }
@@ -76,13 +76,13 @@ impl Idempotency {
     }
 
     /// Number of tracked IIDs.
-    pub fn iids(&self) -> usize {
-        self.iids
+    pub fn iid_count(&self) -> usize {
+        self.iid_count
     }
 
     /// Total number of IIDs ever recorded.
-    pub fn added(&self) -> u64 {
-        self.added
+    pub fn iids_added(&self) -> u64 {
+        self.iids_added
     }
 
     /// Number of entries skipped as duplicates.
@@ -97,7 +97,7 @@ impl Idempotency {
         assert!((1..=Self::DURATION_S_MAX).contains(&self.duration_s), "duration out of range");
         assert!((1..=Self::IIDS_MAX).contains(&self.iids_max), "IID limit out of range");
         self.producers.clear();
-        (self.iids, self.bytes) = (0, 0);
+        (self.iid_count, self.bytes) = (0, 0);
     }
 
     /// Returns the entry that `producer` added with this IID, unless the IID has expired.
@@ -124,7 +124,7 @@ impl Idempotency {
             && state.by_iid.remove(iid).is_some()
         {
             state.order.retain(|(_, other)| **other != *iid);
-            self.iids -= 1;
+            self.iid_count -= 1;
             self.bytes -= IID_BYTES + 2 * iid.len();
         }
         self.evict(producer, now, self.iids_max - 1);
@@ -135,9 +135,9 @@ impl Idempotency {
         let old = state.by_iid.insert(iid.into(), id);
         assert!(old.is_none(), "an IID maps to one entry");
         state.order.push_back((now, iid.into()));
-        self.iids += 1;
+        self.iid_count += 1;
         self.bytes += IID_BYTES + 2 * iid.len();
-        self.added += 1;
+        self.iids_added += 1;
         for _ in 0..SWEEP_BATCH {
             let after = (Bound::Excluded(&*self.sweep_cursor), Bound::Unbounded);
             let next = self.producers.range::<[u8], _>(after).next();
@@ -157,7 +157,7 @@ impl Idempotency {
             if *at >= cutoff && state.order.len() <= iids_max {
                 return;
             }
-            self.iids -= 1;
+            self.iid_count -= 1;
             self.bytes -= IID_BYTES + 2 * iid.len();
             state.by_iid.remove(iid).expect("every queued IID is indexed");
             state.order.pop_front();
@@ -197,16 +197,16 @@ mod tests {
         }
         kept.record(b"p", b"c", id(4), UnixMillis(6_000));
         assert_eq!(kept.find(b"p", b"a", UnixMillis(6_000)), None, "the third takes its place");
-        assert_eq!((kept.producers(), kept.iids(), kept.added()), (2, 3, 4));
+        assert_eq!((kept.producers(), kept.iid_count(), kept.iids_added()), (2, 3, 4));
         // An evicted IID can be reused.
         kept.record(b"p", b"a", id(5), UnixMillis(30_000));
         assert_eq!(kept.find(b"p", b"a", UnixMillis(30_000)), Some(id(5)));
-        assert_eq!((kept.producers(), kept.iids()), (1, 1), "others are dropped gradually");
+        assert_eq!((kept.producers(), kept.iid_count()), (1, 1), "others are dropped gradually");
         kept.record(b"p", b"a", id(6), UnixMillis(30_000));
         assert_eq!(kept.find(b"p", b"a", UnixMillis(30_000)), Some(id(6)));
-        assert_eq!(kept.iids(), 1, "the later one has the name");
+        assert_eq!(kept.iid_count(), 1, "the later one has the name");
         kept.configure(None, Some(5));
-        assert_eq!((kept.iids(), kept.bytes, kept.duration_s()), (0, 0, 10));
+        assert_eq!((kept.iid_count(), kept.bytes, kept.duration_s()), (0, 0, 10));
     }
 
     #[test]
@@ -221,7 +221,7 @@ mod tests {
             let iid = number.to_be_bytes();
             kept.record(b"one", &iid, id(number + 2000), UnixMillis(1_000_000));
         }
-        assert_eq!((kept.producers(), kept.iids()), (1, 100));
+        assert_eq!((kept.producers(), kept.iid_count()), (1, 100));
         let one = PRODUCER_BYTES + 3 + 100 * (IID_BYTES + 16);
         assert_eq!(kept.bytes, one, "dropped entries no longer count");
     }

@@ -20,7 +20,7 @@ pub struct StreamTooLong;
 
 /// The trim threshold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum TrimTo {
+pub enum TrimThreshold {
     /// Keep this many entries (`MAXLEN`).
     Length(u64),
     /// Keep entries with at least this ID (`MINID`).
@@ -31,7 +31,7 @@ pub enum TrimTo {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Trim {
     /// The threshold.
-    pub to: TrimTo,
+    pub to: TrimThreshold,
     /// Remove only whole blocks (`~`).
     pub approximate: bool,
     /// Maximum number of entries to remove; 0 means no limit.
@@ -69,7 +69,7 @@ impl Clone for StreamLog {
     fn clone(&self) -> StreamLog {
         let blocks = self.blocks.clone();
         // A clone does not inherit the original's spare capacity.
-        let block_bytes = blocks.values().map(Pack::allocated).sum();
+        let block_bytes = blocks.values().map(Pack::allocated_bytes).sum();
         StreamLog { blocks, block_bytes, ..*self }
     }
 }
@@ -102,7 +102,7 @@ impl StreamLog {
         self.first_id
     }
 
-    /// The highest id that was ever used here.
+    /// The highest ID ever used in this stream.
     pub fn last_id(&self) -> StreamId {
         self.last_id
     }
@@ -131,10 +131,10 @@ impl StreamLog {
     /// Appends an entry. `fields` alternates fields and values.
     ///
     /// # Errors
-    /// When it is too large.
+    /// If the entry is too large.
     ///
     /// # Panics
-    /// When the id is not above the last one.
+    /// If `id` is not greater than the last ID.
     pub fn append(
         &mut self,
         id: StreamId,
@@ -155,23 +155,23 @@ impl StreamLog {
         };
         if let Some(mut tail) = self.blocks.last_entry() {
             let (first, pack) = (*tail.key(), tail.get_mut());
-            let stored = self.tail.map_or_else(|| pack.listpack_len(), |tail| tail.listpack_len);
+            let block_len = self.tail.map_or_else(|| pack.listpack_len(), |tail| tail.listpack_len);
             let entries_max = limits.stream_node_max_entries;
-            let is_full = stored + payload_bytes >= bytes_max
-                || stored + packed_max > PACK_BYTES_MAX
+            let is_full = block_len + payload_bytes >= bytes_max
+                || block_len + packed_max > PACK_BYTES_MAX
                 || (entries_max > 0 && block::entry_count(pack) >= entries_max as u64);
             if !is_full {
-                self.block_bytes -= pack.allocated();
-                let (more, last) = block::append(pack, first, id, fields);
-                self.block_bytes += pack.allocated();
-                self.tail = Some(Tail { listpack_len: stored + more, last_offset: last });
+                self.block_bytes -= pack.allocated_bytes();
+                let (added_bytes, last) = block::append(pack, first, id, fields);
+                self.block_bytes += pack.allocated_bytes();
+                self.tail = Some(Tail { listpack_len: block_len + added_bytes, last_offset: last });
                 self.record_append(id);
                 return Ok(());
             }
         }
         let pack = block::new(fields);
         self.tail = None;
-        self.block_bytes += pack.allocated();
+        self.block_bytes += pack.allocated_bytes();
         self.blocks.insert(id, pack);
         self.record_append(id);
         Ok(())
@@ -186,7 +186,7 @@ impl StreamLog {
         }
     }
 
-    /// The block that this id would be in.
+    /// Returns the block whose range covers `id`.
     fn block_of(&self, id: StreamId) -> Option<(StreamId, &Pack)> {
         self.blocks.range(..=id).next_back().map(|(first, pack)| (*first, pack))
     }
@@ -209,9 +209,9 @@ impl StreamLog {
         if block::live(pack) == 1 {
             self.drop_block(first);
         } else {
-            self.block_bytes -= pack.allocated();
+            self.block_bytes -= pack.allocated_bytes();
             block::remove(pack, &[at]);
-            self.block_bytes += pack.allocated();
+            self.block_bytes += pack.allocated_bytes();
             self.tail = None;
         }
         self.length -= 1;
@@ -225,7 +225,7 @@ impl StreamLog {
     fn drop_block(&mut self, first: StreamId) {
         let pack = self.blocks.remove(&first).expect("the block exists");
         self.tail = None;
-        self.block_bytes -= pack.allocated();
+        self.block_bytes -= pack.allocated_bytes();
     }
 
     fn refresh_first_id(&mut self) {
@@ -253,18 +253,18 @@ impl StreamLog {
         while let Some((&first, pack)) = self.blocks.range(from..).next() {
             let live = block::live(pack);
             let over_limit = trim.limit != 0 && removed + live > trim.limit;
-            if over_limit || matches!(trim.to, TrimTo::Length(max) if self.length <= max) {
+            if over_limit || matches!(trim.to, TrimThreshold::Length(max) if self.length <= max) {
                 break;
             }
-            let whole = match trim.to {
-                TrimTo::Length(max) => self.length - live >= max,
-                TrimTo::Id(id) => block::last_id(first, pack) < id,
+            let whole_block = match trim.to {
+                TrimThreshold::Length(max) => self.length - live >= max,
+                TrimThreshold::Id(id) => block::last_id(first, pack) < id,
             };
-            if !whole && trim.approximate {
+            if !whole_block && trim.approximate {
                 break;
             }
             let trimmed = match &mut may_remove {
-                None if whole => {
+                None if whole_block => {
                     self.drop_block(first);
                     self.length -= live;
                     live
@@ -272,14 +272,14 @@ impl StreamLog {
                 None => self.trim_block(first, trim.to, &mut |_| true),
                 Some(may_remove) => {
                     let trimmed = self.trim_block(first, trim.to, may_remove);
-                    if whole && trimmed == live {
+                    if whole_block && trimmed == live {
                         self.drop_block(first);
                     }
                     trimmed
                 }
             };
             removed += trimmed;
-            if !whole {
+            if !whole_block {
                 break;
             }
             let Some(next) = first.next() else { break };
@@ -295,32 +295,32 @@ impl StreamLog {
     fn trim_block(
         &mut self,
         first: StreamId,
-        to: TrimTo,
+        to: TrimThreshold,
         may_remove: &mut dyn FnMut(StreamId) -> bool,
     ) -> u64 {
-        let mut left = self.length;
+        let mut remaining = self.length;
         let pack = self.blocks.get_mut(&first).expect("the block exists");
         let mut offsets = Vec::new();
         let mut cursor = block::Cursor::new(first, pack);
         while let Some(entry) = cursor.next() {
             let is_done = match to {
-                TrimTo::Id(min) => entry.id >= min,
-                TrimTo::Length(max) => left <= max,
+                TrimThreshold::Id(min) => entry.id >= min,
+                TrimThreshold::Length(max) => remaining <= max,
             };
             if is_done {
                 break;
             }
             if may_remove(entry.id) {
                 offsets.push(entry.offset());
-                left -= 1;
+                remaining -= 1;
             }
         }
         let trimmed = offsets.len() as u64;
         // As in Redis, a block left with only tombstones is kept and counts as partly filled.
         if trimmed > 0 {
-            self.block_bytes -= pack.allocated();
+            self.block_bytes -= pack.allocated_bytes();
             block::remove(pack, &offsets);
-            self.block_bytes += pack.allocated();
+            self.block_bytes += pack.allocated_bytes();
             self.tail = None;
         }
         self.length -= trimmed;
@@ -399,14 +399,14 @@ impl StreamLog {
     /// If the block is malformed or out of order.
     pub fn push_block(&mut self, first: StreamId, bytes: &[u8]) -> Result<(), InvalidPack> {
         let pack = Pack::from_untrusted(bytes)?;
-        let last = block::check(first, &pack)?;
+        let last = block::validate(first, &pack)?;
         if !self.blocks.is_empty() && first <= self.last_id {
             return Err(InvalidPack);
         }
         let live = block::live(&pack);
         self.last_id = last;
         self.length += live;
-        self.block_bytes += pack.allocated();
+        self.block_bytes += pack.allocated_bytes();
         self.blocks.insert(first, pack);
         self.tail = None;
         if live > 0 && self.length == live {

@@ -14,17 +14,17 @@ mod tests;
 use std::collections::BTreeMap;
 
 pub use block::StreamEntry;
-pub use group::{Pending, StreamConsumer, StreamGroup};
+pub use group::{PendingEntry, StreamConsumer, StreamGroup};
 pub use id::StreamId;
 pub use idempotency::Idempotency;
-pub use log::{Entries, EntriesBack, StreamLog, StreamTooLong, Trim, TrimTo};
+pub use log::{Entries, EntriesBack, StreamLog, StreamTooLong, Trim, TrimThreshold};
 
 /// Estimated memory per group, including index overhead but not its name or contents.
 const GROUP_BYTES: usize = size_of::<StreamGroup>() + 64;
 
 /// How deleting an entry treats consumer group references to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum References {
+pub enum RefPolicy {
     /// Keep the references (`KEEPREF`).
     #[default]
     Keep,
@@ -34,7 +34,7 @@ pub enum References {
     Acked,
 }
 
-/// A stream. See the module.
+/// A stream: its entries and consumer groups.
 #[derive(Debug, Clone, Default)]
 pub struct Stream {
     log: StreamLog,
@@ -71,7 +71,7 @@ impl Stream {
         self.idempotency.get_or_insert_default()
     }
 
-    /// The groups, by name.
+    /// Iterates over the groups, sorted by name.
     pub fn groups(&self) -> impl ExactSizeIterator<Item = (&[u8], &StreamGroup)> {
         self.groups.iter().map(|(name, group)| (&**name, group))
     }
@@ -117,41 +117,42 @@ impl Stream {
     }
 
     /// Deletes an entry by ID according to `references` and returns whether it was deleted.
-    /// [`References::Remove`] clears the groups' references even if the entry does not exist.
-    pub fn remove(&mut self, id: StreamId, references: References) -> bool {
+    /// [`RefPolicy::Remove`] clears the groups' references even if the entry does not exist.
+    pub fn remove(&mut self, id: StreamId, references: RefPolicy) -> bool {
         match references {
-            References::Keep => {}
-            References::Remove => remove_from_pels(&mut self.groups, &mut self.group_bytes, id),
-            References::Acked if self.is_referenced(id) => return false,
-            References::Acked => {}
+            RefPolicy::Keep => {}
+            RefPolicy::Remove => remove_from_pels(&mut self.groups, &mut self.group_bytes, id),
+            RefPolicy::Acked if self.is_referenced(id) => return false,
+            RefPolicy::Acked => {}
         }
         self.log.remove(id)
     }
 
     /// Trims the stream and returns the number of entries removed.
-    pub fn trim(&mut self, trim: &Trim, references: References) -> u64 {
+    pub fn trim(&mut self, trim: &Trim, references: RefPolicy) -> u64 {
         let Stream { log, groups, group_bytes, .. } = self;
         match references {
-            References::Keep => log.trim(trim, None),
-            References::Remove => log.trim(
+            RefPolicy::Keep => log.trim(trim, None),
+            RefPolicy::Remove => log.trim(
                 trim,
                 Some(&mut |id| {
                     remove_from_pels(groups, group_bytes, id);
                     true
                 }),
             ),
-            References::Acked => self.trim_acknowledged(trim).0,
+            RefPolicy::Acked => self.trim_acknowledged(trim).0,
         }
     }
 
-    /// Trims entries that no group refers to. Returns their number and the id of the last one.
+    /// Trims entries that no group references. Returns the number removed and the last removed ID.
     pub fn trim_acknowledged(&mut self, trim: &Trim) -> (u64, StreamId) {
         let mut last = StreamId::MIN;
         let mut may_remove = |id| {
-            let refers = |group: &StreamGroup| group.last_id < id || group.pending(id).is_some();
-            let is_free = !self.groups.values().any(refers);
-            last = if is_free { id } else { last };
-            is_free
+            let has_reference =
+                |group: &StreamGroup| group.last_id < id || group.pending(id).is_some();
+            let is_unreferenced = !self.groups.values().any(has_reference);
+            last = if is_unreferenced { id } else { last };
+            is_unreferenced
         };
         (self.log.trim(trim, Some(&mut may_remove)), last)
     }

@@ -65,7 +65,7 @@ fn check(log: &StreamLog, model: &BTreeMap<StreamId, Fields>) {
         assert!(log.contains(start) && log.get(start).is_some());
     }
     let reserved: usize = log.heap_bytes();
-    assert!(reserved >= log.blocks().map(|(_, pack)| pack.used()).sum());
+    assert!(reserved >= log.blocks().map(|(_, pack)| pack.used_bytes()).sum());
 }
 
 fn listpack(pack: &Pack) -> Vec<u8> {
@@ -75,7 +75,7 @@ fn listpack(pack: &Pack) -> Vec<u8> {
 }
 
 /// Rebuilds the log from its serialized blocks.
-fn reloaded(log: &StreamLog) -> StreamLog {
+fn round_trip(log: &StreamLog) -> StreamLog {
     let mut copy = StreamLog::default();
     for (first, pack) in log.blocks() {
         copy.push_block(first, &listpack(pack)).expect("our own blocks are well formed");
@@ -110,7 +110,7 @@ proptest! {
                     prop_assert!(!log.remove(id));
                 }
                 Step::TrimLength(length) => {
-                    let trim = Trim { to: TrimTo::Length(length), approximate: false, limit: 0 };
+                    let trim = Trim { to: TrimThreshold::Length(length), approximate: false, limit: 0 };
                     log.trim(&trim, None);
                     while model.len() as u64 > length {
                         model.pop_first();
@@ -119,12 +119,12 @@ proptest! {
                 Step::TrimId(pick) => {
                     let id = model.keys().nth(pick % (model.len() + 1)).copied();
                     let id = id.unwrap_or(StreamId::new(1, 1));
-                    let trim = Trim { to: TrimTo::Id(id), approximate: false, limit: 0 };
+                    let trim = Trim { to: TrimThreshold::Id(id), approximate: false, limit: 0 };
                     log.trim(&trim, None);
                     model.retain(|at, _| *at >= id);
                 }
                 Step::Approximate(length) => {
-                    let trim = Trim { to: TrimTo::Length(length), approximate: true, limit: 0 };
+                    let trim = Trim { to: TrimThreshold::Length(length), approximate: true, limit: 0 };
                     let removed = log.trim(&trim, None);
                     (0..removed).for_each(|_| { model.pop_first(); });
                     prop_assert!(removed == 0 || model.len() as u64 >= length);
@@ -133,11 +133,11 @@ proptest! {
             check(&log, &model);
         }
         prop_assert_eq!(log.entries_added(), added);
-        check(&reloaded(&log), &model);
+        check(&round_trip(&log), &model);
         // A clone has its own memory accounting, which must reach zero when it is emptied.
         let mut copy = log.clone();
         model.keys().for_each(|id| assert!(copy.remove(*id)));
-        copy.trim(&Trim { to: TrimTo::Length(0), approximate: false, limit: 0 }, None);
+        copy.trim(&Trim { to: TrimThreshold::Length(0), approximate: false, limit: 0 }, None);
         prop_assert!(copy.is_empty());
     }
 
@@ -171,12 +171,12 @@ proptest! {
 #[test]
 fn approximate_trims_stop_at_blocks_and_limits() {
     for (why, to, limit, want) in [
-        ("two whole blocks", TrimTo::Length(10), 0, 10),
-        ("a third one would be too many", TrimTo::Length(6), 0, 10),
-        ("all", TrimTo::Length(0), 0, 20),
-        ("one block within the limit", TrimTo::Length(0), 9, 5),
-        ("none within the limit", TrimTo::Length(0), 4, 0),
-        ("blocks below an id", TrimTo::Id(StreamId::new(1, 12)), 0, 10),
+        ("two whole blocks", TrimThreshold::Length(10), 0, 10),
+        ("a third one would be too many", TrimThreshold::Length(6), 0, 10),
+        ("all", TrimThreshold::Length(0), 0, 20),
+        ("one block within the limit", TrimThreshold::Length(0), 9, 5),
+        ("none within the limit", TrimThreshold::Length(0), 4, 0),
+        ("blocks below an id", TrimThreshold::Id(StreamId::new(1, 12)), 0, 10),
     ] {
         let mut stream = Stream::new();
         for seq in 0..20 {
@@ -184,7 +184,7 @@ fn approximate_trims_stop_at_blocks_and_limits() {
             stream.log_mut().append(id, &[b"f", b"v"], &limits()).unwrap();
         }
         let trim = Trim { to, approximate: true, limit };
-        assert_eq!(stream.trim(&trim, References::Keep), want, "{why}");
+        assert_eq!(stream.trim(&trim, RefPolicy::Keep), want, "{why}");
     }
 }
 
@@ -202,12 +202,12 @@ fn reference_policy_controls_deletion() {
         stream
     };
     for (why, references, left, pending) in [
-        ("all go, one stays pending", References::Keep, &[][..], 1),
-        ("all go, with what is known of them", References::Remove, &[], 0),
-        ("pending and unread ones stay", References::Acked, &[2, 4], 1),
+        ("all go, one stays pending", RefPolicy::Keep, &[][..], 1),
+        ("all go, with what is known of them", RefPolicy::Remove, &[], 0),
+        ("pending and unread ones stay", RefPolicy::Acked, &[2, 4], 1),
     ] {
         let mut stream = filled();
-        let trim = Trim { to: TrimTo::Length(0), approximate: false, limit: 0 };
+        let trim = Trim { to: TrimThreshold::Length(0), approximate: false, limit: 0 };
         stream.trim(&trim, references);
         let entries = stream.log().range(StreamId::MIN, StreamId::MAX);
         assert_eq!(entries.map(|entry| entry.id.seq).collect::<Vec<_>>(), left, "{why}");

@@ -58,7 +58,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn the_largest_sum_of_codes_fits() {
+    fn int8_dot_product_does_not_overflow() {
         let most = vec![-127i8; crate::collections::vector::DIM_MAX];
         assert_eq!(dot_codes(&most, &most), 127 * 127 * most.len() as i32);
     }
@@ -80,7 +80,7 @@ mod tests {
         }
 
         #[test]
-        fn differing_bits_are_counted(pairs: Vec<(u64, u64)>) {
+        fn hamming_counts_differing_bits(pairs: Vec<(u64, u64)>) {
             let (a, b): (Vec<u64>, Vec<u64>) = pairs.into_iter().unzip();
             prop_assert_eq!(hamming(&a, &b), hamming_plain(&a, &b));
         }

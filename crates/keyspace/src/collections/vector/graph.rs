@@ -2,14 +2,14 @@
 
 use std::collections::BinaryHeap;
 
-use slotward_hnsw::{self as hnsw, Links, LinksMut, Neighbour, Target, Walk};
+use slotward_hnsw::{self as hnsw, GraphSearch, Links, LinksMut, Neighbour, Target};
 use slotward_types::prefetch;
 
 use super::VectorSet;
 use super::quantization::RowRef;
 
-/// Divisor for the beam width in the upper layers. A greedy descent is not enough: with many
-/// clusters it ends in the wrong one, and layer 0 links rarely leave a cluster.
+/// Divisor for the beam width in the upper layers. A greedy descent is not enough: on clustered
+/// data it can end in the wrong cluster, which layer 0 links rarely leave.
 const UPPER_LAYER_EF_DIVISOR: usize = 12;
 
 impl VectorSet {
@@ -60,7 +60,7 @@ impl VectorSet {
         self.vectors.row(a).distance(self.vectors.row(b), self.shape.dim)
     }
 
-    fn near(&self, query: RowRef<'_>, node: u32) -> Neighbour {
+    fn neighbour(&self, query: RowRef<'_>, node: u32) -> Neighbour {
         Neighbour { distance: query.distance(self.vectors.row(node), self.shape.dim).into(), node }
     }
 
@@ -69,11 +69,11 @@ impl VectorSet {
     /// Greedily descends through the layers above `layer` and returns the nearest node found. Used
     /// for inserts, which replicas replay, so it must give the same graph in every version.
     fn descend(&self, query: RowRef<'_>, entry: u32, layer: usize) -> Neighbour {
-        let mut best = self.near(query, entry);
+        let mut best = self.neighbour(query, entry);
         for layer in (layer + 1..=self.level_at(entry)).rev() {
             loop {
                 let links = self.links_at(best.node, layer).iter();
-                let nearest = links.map(|node| self.near(query, *node)).min();
+                let nearest = links.map(|node| self.neighbour(query, *node)).min();
                 match nearest {
                     Some(nearest) if nearest.distance < best.distance => best = nearest,
                     _ => break,
@@ -83,44 +83,44 @@ impl VectorSet {
         best
     }
 
-    /// Approximate search for the nearest `keep` accepted nodes, examining at most `candidates`
+    /// Approximate search for the `k` nearest accepted nodes, examining at most `candidates`
     /// candidates.
     pub(super) fn search_graph(
         &self,
         query: RowRef<'_>,
-        keep: usize,
+        k: usize,
         candidates: usize,
         accept: impl FnMut(u32) -> bool,
     ) -> Vec<Neighbour> {
         let Some(entry) = self.entry_point else { return Vec::new() };
-        let mut starts = vec![self.near(query, entry)];
+        let mut starts = vec![self.neighbour(query, entry)];
         let query = Query { set: self, row: query };
-        let mut walk = Walk::new(self, &query, entry);
+        let mut walk = GraphSearch::new(self, &query, entry);
         for layer in (1..=self.level_at(entry)).rev() {
             walk.restart(&starts);
-            starts = walk.search_layer(layer, keep / UPPER_LAYER_EF_DIVISOR + 1, |_| true);
+            starts = walk.search_layer(layer, k / UPPER_LAYER_EF_DIVISOR + 1, |_| true);
         }
-        // All but the first count as candidates.
+        // All start nodes but the first count against the candidate budget.
         starts.truncate(candidates.saturating_add(1));
         walk.restart(&starts);
         walk.candidate_budget = candidates - (starts.len() - 1);
-        walk.search_layer(0, keep, accept)
+        walk.search_layer(0, k, accept)
     }
 
-    /// Exact brute-force search for the nearest `keep` accepted nodes.
+    /// Exact brute-force search for the `k` nearest accepted nodes.
     pub(super) fn search_exact(
         &self,
         query: RowRef<'_>,
-        keep: usize,
+        k: usize,
         mut accept: impl FnMut(u32) -> bool,
     ) -> Vec<Neighbour> {
         let mut best: BinaryHeap<Neighbour> = BinaryHeap::new();
         for node in 0..self.len() as u32 {
-            let near = self.near(query, node);
-            let is_better = best.len() < keep || best.peek().is_some_and(|worst| near < *worst);
+            let neighbour = self.neighbour(query, node);
+            let is_better = best.len() < k || best.peek().is_some_and(|worst| neighbour < *worst);
             if is_better && accept(node) {
-                best.push(near);
-                if best.len() > keep {
+                best.push(neighbour);
+                if best.len() > k {
                     best.pop();
                 }
             }
@@ -139,7 +139,7 @@ impl VectorSet {
         };
         let top = level.min(self.level_at(entry));
         let query = Query { set: self, row: self.vectors.row(node) };
-        let mut walk = Walk::new(self, &query, self.descend(query.row, entry, top).node);
+        let mut walk = GraphSearch::new(self, &query, self.descend(query.row, entry, top).node);
         let mut layers = Vec::with_capacity(top + 1);
         for layer in (0..=top).rev() {
             let found = walk.search_layer(layer, ef, |_| true);
@@ -176,7 +176,7 @@ impl VectorSet {
             for index in 0..self.links_at(new_index, layer).len() {
                 let other = self.links_at(new_index, layer)[index];
                 let link = self.links_mut(other, layer).iter_mut().find(|link| **link == old_index);
-                *link.expect("links go both ways") = new_index;
+                *link.expect("links are bidirectional") = new_index;
             }
         }
     }
@@ -215,7 +215,7 @@ impl LinksMut for VectorSet {
 
     fn remove_one_way(&mut self, from: u32, to: u32, layer: usize) {
         let links = self.links_mut(from, layer);
-        let at = links.iter().position(|node| *node == to).expect("links go both ways");
+        let at = links.iter().position(|node| *node == to).expect("links are bidirectional");
         // Preserve link order: replicas must reproduce it.
         links.copy_within(at + 1.., at);
         let count = links.len() - 1;
@@ -234,12 +234,12 @@ struct Query<'q> {
 
 impl Target for Query<'_> {
     fn distance(&self, node: u32) -> f64 {
-        self.set.near(self.row, node).distance
+        self.set.neighbour(self.row, node).distance
     }
 
     fn distances(&self, nodes: &[u32], out: &mut Vec<Neighbour>) {
         nodes.iter().for_each(|node| prefetch(self.set.vectors.address(*node)));
         out.clear();
-        out.extend(nodes.iter().map(|node| self.set.near(self.row, *node)));
+        out.extend(nodes.iter().map(|node| self.set.neighbour(self.row, *node)));
     }
 }

@@ -39,7 +39,7 @@ pub struct VectorSetLoader {
     /// The links of all elements and layers, as serialized IDs.
     links: Vec<u64>,
     /// Link count per element and layer.
-    counts: Vec<u32>,
+    link_counts: Vec<u32>,
 }
 
 impl VectorSetLoader {
@@ -56,7 +56,7 @@ impl VectorSetLoader {
             return Err(InvalidVectors);
         }
         let set = VectorSet::new(shape, projection);
-        Ok(VectorSetLoader { set, ids: Vec::new(), links: Vec::new(), counts: Vec::new() })
+        Ok(VectorSetLoader { set, ids: Vec::new(), links: Vec::new(), link_counts: Vec::new() })
     }
 
     /// Maximum number of links per element in `layer`.
@@ -83,16 +83,16 @@ impl VectorSetLoader {
             return Err(InvalidVectors);
         }
         let attributes = element.attributes.map(Vec::into_boxed_slice);
-        let number = set.push(&element.name, attributes, element.norm, row, level);
-        self.ids.push((element.id, number));
+        let node = set.push(&element.name, attributes, element.norm, row, level);
+        self.ids.push((element.id, node));
         for (layer, links) in element.layers.iter().enumerate() {
             if links.len() > set.capacity(layer) {
                 return Err(InvalidVectors);
             }
-            self.counts.push(links.len() as u32);
+            self.link_counts.push(links.len() as u32);
             self.links.extend(links);
         }
-        set.added = set.added.max(element.id);
+        set.insert_count = set.insert_count.max(element.id);
         Ok(())
     }
 
@@ -106,40 +106,40 @@ impl VectorSetLoader {
             return Err(InvalidVectors);
         }
         let set = &mut self.set;
-        let (mut links, mut counts) = (self.links.iter(), self.counts.iter());
-        let mut seen = Vec::new();
+        let (mut links, mut link_counts) = (self.links.iter(), self.link_counts.iter());
+        let mut neighbours = Vec::new();
         // The hashes of a link's two directions cancel out. The seed is secret, so a client cannot
         // craft one-way links that sum to zero.
-        let (seed, mut sum) = (collection_seed(), 0u128);
-        for number in 0..set.len() as u32 {
-            for layer in 0..=set.level_at(number) {
-                seen.clear();
-                for _ in 0..*counts.next().expect("all layers were counted") {
-                    let id = *links.next().expect("all links were kept");
+        let (seed, mut checksum) = (collection_seed(), 0u128);
+        for node in 0..set.len() as u32 {
+            for layer in 0..=set.level_at(node) {
+                neighbours.clear();
+                for _ in 0..*link_counts.next().expect("all layers were counted") {
+                    let id = *links.next().expect("link counts match the stored links");
                     let found = self.ids.binary_search_by_key(&id, |(id, _)| *id);
                     let other = self.ids[found.map_err(|_| InvalidVectors)?].1;
-                    if other == number || set.level_at(other) < layer {
+                    if other == node || set.level_at(other) < layer {
                         return Err(InvalidVectors);
                     }
-                    set.add_one_way(number, other, layer);
-                    seen.push(other);
-                    let word = link_hash(seed, number.min(other), number.max(other), layer);
-                    sum = if number < other {
-                        sum.wrapping_add(word)
+                    set.add_one_way(node, other, layer);
+                    neighbours.push(other);
+                    let hash = link_hash(seed, node.min(other), node.max(other), layer);
+                    checksum = if node < other {
+                        checksum.wrapping_add(hash)
                     } else {
-                        sum.wrapping_sub(word)
+                        checksum.wrapping_sub(hash)
                     };
                 }
-                seen.sort_unstable();
-                if seen.windows(2).any(|pair| pair[0] == pair[1]) {
+                neighbours.sort_unstable();
+                if neighbours.windows(2).any(|pair| pair[0] == pair[1]) {
                     return Err(InvalidVectors);
                 }
             }
         }
-        if sum != 0 {
+        if checksum != 0 {
             return Err(InvalidVectors);
         }
-        set.added = set.added.max(set.len() as u64);
+        set.insert_count = set.insert_count.max(set.len() as u64);
         set.entry_point = set.entry_point_excluding(u32::MAX);
         Ok(self.set)
     }

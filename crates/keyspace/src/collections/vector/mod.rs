@@ -101,7 +101,7 @@ pub enum VectorSearch {
     },
 }
 
-/// A vector set. See the module.
+/// A set of named vectors with an HNSW index.
 #[derive(Clone)]
 pub struct VectorSet {
     shape: VectorShape,
@@ -115,9 +115,9 @@ pub struct VectorSet {
     /// The search entry point: the lowest-indexed node on the top level.
     entry_point: Option<u32>,
     /// Total number of inserts, including replacements.
-    added: u64,
+    insert_count: u64,
     /// Number of elements with attributes.
-    attributed_len: usize,
+    attributes_count: usize,
     /// Heap bytes of the nodes, excluding their rows.
     node_bytes: usize,
     /// Identifies the set within this process.
@@ -143,8 +143,8 @@ impl VectorSet {
                 .then(|| Rows::new(2 * shape.links_max + 1)),
             names: BTreeMap::new(),
             entry_point: None,
-            added: 0,
-            attributed_len: 0,
+            insert_count: 0,
+            attributes_count: 0,
             node_bytes: 0,
             id: NEXT_ID.fetch_add(1, Ordering::Relaxed) + 1,
         }
@@ -178,13 +178,13 @@ impl VectorSet {
     }
 
     /// Number of elements with attributes.
-    pub fn attributed_len(&self) -> usize {
-        self.attributed_len
+    pub fn attributes_count(&self) -> usize {
+        self.attributes_count
     }
 
     /// Total number of inserts, including replacements.
-    pub fn added(&self) -> u64 {
-        self.added
+    pub fn insert_count(&self) -> u64 {
+        self.insert_count
     }
 
     /// Identifies the set within this process.
@@ -288,7 +288,7 @@ impl VectorSet {
     /// On a dimension mismatch.
     pub fn query(&self, vector: &[f32]) -> VectorQuery {
         let (unit, _) = if vector.len() == self.input_dim() {
-            normalize(&self.projected(vector))
+            normalize(&self.project(vector))
         } else {
             assert_eq!(vector.len(), self.shape.dim, "query dimension mismatch");
             normalize(vector)
@@ -302,7 +302,8 @@ impl VectorSet {
         VectorQuery(Row::quantize(&unit, self.shape.quantization))
     }
 
-    /// The nearest elements that are accepted, at most `count`, with their distances, nearest first.
+    /// Returns up to `count` nearest elements that pass `accept`, with their distances, nearest
+    /// first.
     pub fn search(
         &self,
         query: &VectorQuery,
@@ -330,14 +331,14 @@ impl VectorSet {
     /// On a dimension mismatch.
     pub fn insert(&mut self, name: &[u8], vector: &[f32], ef: usize) -> bool {
         assert_eq!(vector.len(), self.input_dim(), "vector dimension mismatch");
-        let (unit, norm) = normalize(&self.projected(vector));
+        let (unit, norm) = normalize(&self.project(vector));
         let old = self.find(name).map(|node| self.take(node));
         let is_new = old.is_none();
         let row = Row::quantize(&unit, self.shape.quantization);
         let level = level_of(name, self.len());
         let attributes = old.and_then(|node| node.attributes);
         let node = self.push(name, attributes, norm, row, level);
-        self.added = self.added.saturating_add(1);
+        self.insert_count = self.insert_count.saturating_add(1);
         self.connect(node, ef.max(1));
         is_new
     }
@@ -353,13 +354,13 @@ impl VectorSet {
     pub fn set_attributes(&mut self, element: u32, attributes: Option<&[u8]>) {
         let node = &mut self.nodes.row_mut(element as usize)[0];
         self.node_bytes -= node.heap_bytes();
-        self.attributed_len -= usize::from(node.attributes.is_some());
+        self.attributes_count -= usize::from(node.attributes.is_some());
         node.attributes = attributes.map(Box::from);
-        self.attributed_len += usize::from(node.attributes.is_some());
+        self.attributes_count += usize::from(node.attributes.is_some());
         self.node_bytes += node.heap_bytes();
     }
 
-    fn projected(&self, vector: &[f32]) -> Vec<f32> {
+    fn project(&self, vector: &[f32]) -> Vec<f32> {
         match &self.projection {
             Some(projection) => projection.apply(vector),
             None => vector.to_vec(),
@@ -383,47 +384,47 @@ impl VectorSet {
         row: Row,
         level: usize,
     ) -> u32 {
-        let number = u32::try_from(self.len()).expect("a set has fewer than 2^32 elements");
+        let index = u32::try_from(self.len()).expect("a set has fewer than 2^32 elements");
         let lists = vec![Vec::new(); level + 1 - self.row_layers()].into_boxed_slice();
         let node = Node { name: name.into(), attributes, lists, norm };
         self.node_bytes += node.heap_bytes();
-        self.attributed_len += usize::from(node.attributes.is_some());
-        self.names.insert(Arc::clone(&node.name), number);
+        self.attributes_count += usize::from(node.attributes.is_some());
+        self.names.insert(Arc::clone(&node.name), index);
         self.vectors.push(row);
         self.levels.push([level as u8]);
         if let Some(base_links) = &mut self.base_links {
             base_links.push(std::iter::repeat_n(0, 2 * self.shape.links_max + 1));
         }
         self.nodes.push([node]);
-        number
+        index
     }
 
     /// Removes a node and moves the last one to its index.
-    fn take(&mut self, number: u32) -> Node {
-        self.disconnect(number);
-        let node = self.node(number).clone();
+    fn take(&mut self, index: u32) -> Node {
+        self.disconnect(index);
+        let node = self.node(index).clone();
         self.node_bytes -= node.heap_bytes();
-        self.attributed_len -= usize::from(node.attributes.is_some());
+        self.attributes_count -= usize::from(node.attributes.is_some());
         self.names.remove(&node.name);
-        self.vectors.swap_remove(number);
-        self.levels.swap_remove(number as usize);
+        self.vectors.swap_remove(index);
+        self.levels.swap_remove(index as usize);
         if let Some(base_links) = &mut self.base_links {
-            base_links.swap_remove(number as usize);
+            base_links.swap_remove(index as usize);
         }
-        self.nodes.swap_remove(number as usize);
+        self.nodes.swap_remove(index as usize);
         let last = self.len() as u32;
-        if number != last {
-            let name = Arc::clone(&self.node(number).name);
-            *self.names.get_mut(&name).expect("every node has its name in the index") = number;
-            self.renumber(last, number);
+        if index != last {
+            let name = Arc::clone(&self.node(index).name);
+            *self.names.get_mut(&name).expect("every node has its name in the index") = index;
+            self.renumber(last, index);
             self.entry_point = self.entry_point.map(|entry_point| match entry_point {
-                entry_point if entry_point == last => number,
+                entry_point if entry_point == last => index,
                 // The moved node may now precede the entry point, which must be first on its level.
                 entry_point
-                    if number < entry_point
-                        && self.level_at(number) == self.level_at(entry_point) =>
+                    if index < entry_point
+                        && self.level_at(index) == self.level_at(entry_point) =>
                 {
-                    number
+                    index
                 }
                 entry_point => entry_point,
             });

@@ -105,7 +105,7 @@ fn range_bytes(range: f32) -> [i8; RANGE_BYTES] {
 }
 
 fn split_range(row: &[i8]) -> (f32, &[i8]) {
-    let (range, codes) = row.split_first_chunk::<RANGE_BYTES>().expect("a row has its range");
+    let (range, codes) = row.split_first_chunk::<RANGE_BYTES>().expect("int8 row has a range");
     (f32::from_le_bytes(range.map(|byte| byte as u8)), codes)
 }
 

@@ -76,12 +76,12 @@ fn check(set: &VectorSet) {
         }
     }
     assert_eq!(set.names.len(), set.len());
-    assert_eq!((set.attributed_len, set.node_bytes), (attributed, node_bytes));
+    assert_eq!((set.attributes_count, set.node_bytes), (attributed, node_bytes));
     assert_eq!(set.entry_point, set.entry_point_excluding(u32::MAX));
 }
 
 /// Serializes and reloads the set.
-fn reloaded(set: &VectorSet) -> VectorSet {
+fn round_trip(set: &VectorSet) -> VectorSet {
     let mut loader = VectorSetLoader::new(set.shape(), set.projection().cloned()).unwrap();
     for element in 0..set.len() as u32 {
         loader.push(stored(set, element)).unwrap();
@@ -142,7 +142,7 @@ fn recall_holds_after_many_removals() {
     check(&set);
     let found = recall(&set, 60, 7);
     assert!(found >= 0.95, "{found}");
-    // Replacements are removals too.
+    // A replacement also removes the old node.
     for element in 0..set.len() as u32 {
         let name = set.name(element).to_vec();
         assert!(!set.insert(&name, &noise.vector(16), 60));
@@ -286,7 +286,7 @@ fn loader_accepts_arbitrary_ids() {
         }
         let mut again = loader.finish().unwrap();
         again.insert(b"one more", &[1.0; 4], 10);
-        assert!(again.added() >= 4, "{why}");
+        assert!(again.insert_count() >= 4, "{why}");
         check(&again);
     }
 }
@@ -350,7 +350,7 @@ proptest! {
         for (index, (step, name)) in steps.into_iter().enumerate() {
             if index % 40 == 39 {
                 // The reloaded set behaves like the original.
-                other = reloaded(&other);
+                other = round_trip(&other);
                 prop_assert_eq!(graph(&set), graph(&other));
             }
             let name = format!("n{name}");
@@ -392,7 +392,7 @@ proptest! {
 }
 
 #[test]
-fn the_right_one_of_many_clusters_is_found() {
+fn search_finds_the_nearest_cluster() {
     let mut noise = TestRng(1);
     let centres: Vec<Vec<f32>> = (0..200).map(|_| noise.vector(64)).collect();
     let mut point = |number: usize| -> Vec<f32> {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 
-use super::super::tests::World;
+use super::super::tests::Fixture;
 use super::*;
 use crate::{DbSet, SetExpiry};
 
@@ -64,8 +64,8 @@ fn name(key: u16) -> String {
 }
 
 /// Operates on a key and removes lazily expired keys from the model.
-fn on<R>(
-    world: &World,
+fn with_key<R>(
+    world: &Fixture,
     model: &mut Model,
     (db, name): (u16, &str),
     act: impl FnOnce(&mut Db<'_>, &Key<'_>) -> R,
@@ -83,28 +83,28 @@ fn on<R>(
     })
 }
 
-fn set(world: &World, model: &mut Model, db: u16, name: String, end: Option<i64>) {
-    let expiry = end.map_or(SetExpiry::Clear, |at| SetExpiry::At(UnixMillis(at)));
-    on(world, model, (db, &name), |db, key| db.set_string(key, b"value", expiry));
-    model.insert((db, name), end);
+fn set(world: &Fixture, model: &mut Model, db: u16, name: String, expires_at: Option<i64>) {
+    let expiry = expires_at.map_or(SetExpiry::Clear, |at| SetExpiry::At(UnixMillis(at)));
+    with_key(world, model, (db, &name), |db, key| db.set_string(key, b"value", expiry));
+    model.insert((db, name), expires_at);
 }
 
 /// Removes the key and returns its expiry time, if it exists and has not expired.
-fn take(world: &World, model: &mut Model, db: u16, name: &str) -> Option<Option<i64>> {
-    let taken = on(world, model, (db, name), |db, key| db.take(key));
+fn take(world: &Fixture, model: &mut Model, db: u16, name: &str) -> Option<Option<i64>> {
+    let taken = with_key(world, model, (db, name), |db, key| db.take(key));
     let known = model.remove(&(db, name.to_owned()));
     assert_eq!(taken.map(|(_, end)| end.map(|at| at.0)), known, "{db} {name}");
     known
 }
 
-fn apply(world: &mut World, model: &mut Model, step: &Step) {
+fn apply(world: &mut Fixture, model: &mut Model, step: &Step) {
     let now = world.now.0;
     match *step {
         Step::Set(db, key, ttl) => set(world, model, db, name(key), ttl.map(|ttl| now + ttl)),
         Step::Expire(db, key, ttl) => {
             let (name, end) = (name(key), ttl.map(|ttl| now + ttl));
             let at = end.map(UnixMillis);
-            if on(world, model, (db, &name), |db, key| db.set_expires_at(key, at)) {
+            if with_key(world, model, (db, &name), |db, key| db.set_expires_at(key, at)) {
                 model.insert((db, name), end);
             }
         }
@@ -151,7 +151,7 @@ fn apply(world: &mut World, model: &mut Model, step: &Step) {
             model.extend(keys.map(|((db, name), end)| ((swapped(db), name), end)));
         }
         Step::Reload => {
-            let mut loaded = World::new();
+            let mut loaded = Fixture::new();
             (loaded.keyspace, loaded.now) = (world.keyspace.new_staging(), world.now);
             for ((db, name), end) in std::mem::take(model) {
                 set(&loaded, model, db, name, end);
@@ -167,13 +167,13 @@ fn apply(world: &mut World, model: &mut Model, step: &Step) {
     }
 }
 
-fn expire(world: &World, model: &mut Model, slot: Slot, budget: usize) -> usize {
+fn expire(world: &Fixture, model: &mut Model, slot: Slot, budget: usize) -> usize {
     let name = if world.keyspace.key(b"{a}").slot == slot { "{a}" } else { "{b}" };
-    on(world, model, (0, name), |db, _| db.expire_due(slot, budget))
+    with_key(world, model, (0, name), |db, _| db.expire_due(slot, budget))
 }
 
 /// Runs expiry to completion and compares the keyspace with the model.
-fn check(world: &World, model: &mut Model) {
+fn check(world: &Fixture, model: &mut Model) {
     let mut looks = 0;
     while let [slot, ..] = world.due(world.now.0)[..] {
         expire(world, model, slot, 20);
@@ -197,7 +197,7 @@ proptest! {
 
     #[test]
     fn every_expired_key_is_removed(steps in prop::collection::vec(step(), 1..250)) {
-        let (mut world, mut model) = (World::new(), Model::new());
+        let (mut world, mut model) = (Fixture::new(), Model::new());
         world.now = UnixMillis(1_800_000_000_000);
         for (at, step) in steps.iter().enumerate() {
             apply(&mut world, &mut model, step);
@@ -214,7 +214,7 @@ proptest! {
 
 #[test]
 fn promoted_replica_finds_expired_keys() {
-    let (mut world, mut model) = (World::new(), Model::new());
+    let (mut world, mut model) = (Fixture::new(), Model::new());
     world.policy = ExpiryPolicy::Ignore;
     for key in 0..5000 {
         set(&world, &mut model, 0, format!("{{a}}{key}"), Some(1_000_000 + key % 500));
@@ -232,7 +232,7 @@ fn promoted_replica_finds_expired_keys() {
 
 #[test]
 fn fields_expire_in_batches() {
-    let mut world = World::new();
+    let mut world = Fixture::new();
     let ends = world.now;
     world.with_in(DbIndex(0), "{a}h", |db, key| {
         let limits = db.limits();
@@ -251,7 +251,7 @@ fn fields_expire_in_batches() {
             assert_eq!(removed, left.min(FIELD_EXPIRY_BATCH));
             left -= removed;
             let expired = db.take_expired_fields();
-            assert_eq!((expired[0].fields.len(), expired[0].emptied), (removed, left == 0));
+            assert_eq!((expired[0].fields.len(), expired[0].key_deleted), (removed, left == 0));
         });
     }
     assert_eq!((left, world.keyspace.dbsize(DbIndex(0))), (0, 0));

@@ -27,12 +27,12 @@ pub(super) fn decode(stack: Stack<'_>) -> c_int {
         list_metatable: push_list_metatable(stack, settings),
         budget: YieldBudget::default(),
     };
-    reader.document();
+    reader.parse_document();
     1
 }
 
-/// Pushes the metatable that marks arrays. Each call gets a new one, because scripts can obtain it
-/// and modify it in ways its guard does not catch.
+/// Pushes the metatable that marks arrays. It is created per call, because a script could bypass
+/// the read-only guard and modify a shared metatable.
 fn push_list_metatable(stack: Stack<'_>, settings: Settings) -> Option<c_int> {
     if !settings.mark_arrays {
         return None;
@@ -112,16 +112,16 @@ struct Reader<'a> {
 
 impl Reader<'_> {
     /// Parses the whole input and pushes its value.
-    fn document(&mut self) {
+    fn parse_document(&mut self) {
         let mut token = self.token();
         loop {
-            let opened = match token {
+            let is_new_table = match token {
                 Token::Scalar(_) => false,
                 Token::BeginObject => self.open(Level::Object),
                 Token::BeginList => self.open(Level::List { index: 1 }),
                 _ => self.unexpected(token, "value"),
             };
-            match self.advance(opened) {
+            match self.advance(is_new_table) {
                 Some(next) => token = next,
                 None => break,
             }
@@ -153,19 +153,19 @@ impl Reader<'_> {
 
     /// Stores the top value in its parent, unless it is a newly opened table. Returns the first
     /// token of the next value, or `None` if no table is open.
-    fn advance(&mut self, mut opened: bool) -> Option<Token> {
+    fn advance(&mut self, mut is_new_table: bool) -> Option<Token> {
         self.budget.spend(self.stack, 1);
         while let Some(level) = self.levels.last_mut() {
             let (end, expected) = match level {
                 Level::List { index } => {
-                    if !opened {
+                    if !is_new_table {
                         self.stack.set_index(-2, *index);
                         *index += 1;
                     }
                     (Token::EndList, "comma or array end")
                 }
                 Level::Object => {
-                    if !opened {
+                    if !is_new_table {
                         self.stack.set(-3);
                     }
                     (Token::EndObject, "comma or object end")
@@ -173,7 +173,7 @@ impl Reader<'_> {
             };
             let mut token = self.token();
             if token != end {
-                if !opened {
+                if !is_new_table {
                     if token != Token::Comma {
                         self.unexpected(token, expected);
                     }
@@ -182,7 +182,7 @@ impl Reader<'_> {
                 return Some(if end == Token::EndObject { self.key(token) } else { token });
             }
             self.levels.pop();
-            opened = false;
+            is_new_table = false;
         }
         None
     }
@@ -314,7 +314,7 @@ impl Reader<'_> {
             b'n' => b'\n',
             b'f' => 0x0c,
             b'r' => b'\r',
-            b'u' => return self.unicode().ok_or("invalid unicode escape code"),
+            b'u' => return self.unicode_escape().ok_or("invalid unicode escape code"),
             _ => return Err("invalid escape code"),
         };
         self.text.push(byte);
@@ -322,7 +322,7 @@ impl Reader<'_> {
         Ok(())
     }
 
-    fn unicode(&mut self) -> Option<()> {
+    fn unicode_escape(&mut self) -> Option<()> {
         let unit = self.unit(0)?;
         let (units, len) = match unit {
             // A surrogate: the second half of the pair must follow.

@@ -47,15 +47,15 @@ impl Writer<'_> {
     /// Encodes the top value, including nested values.
     fn value(&mut self) {
         loop {
-            let opened = self.begin();
-            if !self.advance(opened) {
+            let is_new_table = self.begin_value();
+            if !self.advance(is_new_table) {
                 return;
             }
         }
     }
 
     /// Encodes the top value. For a table, writes only the opening bracket and returns true.
-    fn begin(&mut self) -> bool {
+    fn begin_value(&mut self) -> bool {
         let stack = self.stack;
         match stack.kind(-1) {
             Kind::String => string(stack.bytes(-1), &mut self.text),
@@ -93,14 +93,14 @@ impl Writer<'_> {
     }
 
     /// Pushes the next value after writing its separator and key. Returns false when done.
-    fn advance(&mut self, mut opened: bool) -> bool {
+    fn advance(&mut self, mut is_new_table: bool) -> bool {
         let stack = self.stack;
         self.budget.spend(stack, 1);
         while let Some(level) = self.levels.last_mut() {
-            if !opened {
+            if !is_new_table {
                 stack.pop(1);
             }
-            opened = false;
+            is_new_table = false;
             match level {
                 Level::List { next, len } => {
                     if *next <= *len {
@@ -170,7 +170,7 @@ fn is_marked_array(stack: Stack<'_>) -> bool {
     marked
 }
 
-/// Writes the key below the top.
+/// Writes the object key at stack index -2.
 fn key(stack: Stack<'_>, settings: Settings, text: &mut Buffer<'_, u8>) {
     match stack.kind(-2) {
         Kind::String => string(stack.bytes(-2), text),

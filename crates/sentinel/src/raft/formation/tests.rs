@@ -270,7 +270,7 @@ fn only_one_group_can_elect_a_leader_after_disk_loss() {
 }
 
 #[test]
-fn with_less_than_a_majority_there_would_be_two_groups() {
+fn a_minority_quorum_can_form_two_groups() {
     let two = (0..200).any(|seed| {
         let mut world = World::new(seed, 4, false);
         world.needed = 2;

@@ -13,7 +13,7 @@ fn reopen(dir: &TempDir) -> Result<Vec<Record>, WalError> {
 }
 
 #[test]
-fn records_come_back_in_order() {
+fn records_are_replayed_in_order() {
     let dir = TempDir::new();
     let (mut wal, records) = Wal::open(dir.path()).unwrap();
     assert_eq!(records, []);
@@ -124,7 +124,7 @@ fn a_failed_write_poisons_the_log() {
 
 /// Builds a log whose last batch is not fsynced. Returns its bytes, its fsynced length and all
 /// records.
-fn log_with_a_tail(dir: &TempDir) -> (Vec<u8>, usize, Vec<Record>) {
+fn log_with_unsynced_tail(dir: &TempDir) -> (Vec<u8>, usize, Vec<Record>) {
     let (mut wal, _) = Wal::open(dir.path()).unwrap();
     let vote = |n: u8| Record { kind: Kind::Vote, index: 0, payload: vec![n; 9] };
     let truncate = Record { kind: Kind::Truncate, index: 4, payload: Vec::new() };
@@ -140,12 +140,12 @@ fn log_with_a_tail(dir: &TempDir) -> (Vec<u8>, usize, Vec<Record>) {
     (fs::read(segment_path(dir.path(), 1)).unwrap(), len, all)
 }
 
-fn records_of(bytes: &[u8]) -> Result<Vec<Record>, WalError> {
+fn recover_records(bytes: &[u8]) -> Result<Vec<Record>, WalError> {
     let dir = TempDir::new();
     fs::write(segment_path(dir.path(), 1), bytes).unwrap();
     let records = reopen(&dir)?;
     let again = reopen(&dir)?;
-    // The segment after a torn one repeats the carried records.
+    // The segment after a torn segment repeats the preamble records.
     assert_eq!(again[..records.len()], records, "what was read is read again");
     assert!(again[records.len()..].iter().all(|record| records.contains(record)));
     Ok(records)
@@ -154,7 +154,7 @@ fn records_of(bytes: &[u8]) -> Result<Vec<Record>, WalError> {
 #[test]
 fn a_truncated_log_keeps_its_complete_records() {
     let dir = TempDir::new();
-    let (whole, synced, all) = log_with_a_tail(&dir);
+    let (whole, synced, all) = log_with_unsynced_tail(&dir);
     let mut ends = Vec::new();
     let mut at = SEGMENT_HEADER_BYTES;
     for record in &all {
@@ -164,7 +164,7 @@ fn a_truncated_log_keeps_its_complete_records() {
     assert_eq!(at, whole.len());
     for cut in 0..whole.len() {
         let kept = ends.iter().filter(|end| **end <= cut).count();
-        assert_eq!(records_of(&whole[..cut]).unwrap(), all[..kept], "cut at {cut}");
+        assert_eq!(recover_records(&whole[..cut]).unwrap(), all[..kept], "cut at {cut}");
         if cut >= synced {
             assert!(kept >= 6, "nothing that was synced is lost, cut at {cut}");
         }
@@ -172,18 +172,18 @@ fn a_truncated_log_keeps_its_complete_records() {
         let mut zeros = whole.clone();
         zeros[cut.max(synced)..].fill(0);
         let kept = ends.iter().filter(|end| **end <= cut.max(synced)).count();
-        assert_eq!(records_of(&zeros).unwrap(), all[..kept], "zeros from {cut}");
+        assert_eq!(recover_records(&zeros).unwrap(), all[..kept], "zeros from {cut}");
     }
 }
 
 #[test]
 fn a_flipped_byte_truncates_the_tail_or_fails_startup() {
     let dir = TempDir::new();
-    let (whole, synced, all) = log_with_a_tail(&dir);
+    let (whole, synced, all) = log_with_unsynced_tail(&dir);
     for byte in SEGMENT_HEADER_BYTES..whole.len() {
         let mut damaged = whole.clone();
         damaged[byte] ^= 0x81;
-        match records_of(&damaged) {
+        match recover_records(&damaged) {
             Ok(records) => {
                 assert!(byte >= synced, "byte {byte} was synced");
                 assert!(records.len() >= 6, "byte {byte}");
@@ -199,7 +199,10 @@ fn a_flipped_byte_truncates_the_tail_or_fails_startup() {
     for byte in 0..SEGMENT_HEADER_BYTES {
         let mut damaged = whole.clone();
         damaged[byte] ^= 1;
-        assert!(matches!(records_of(&damaged), Err(WalError::NotASegment { .. })), "byte {byte}");
+        assert!(
+            matches!(recover_records(&damaged), Err(WalError::NotASegment { .. })),
+            "byte {byte}"
+        );
     }
 }
 
@@ -217,11 +220,11 @@ fn a_corrupt_last_entry_is_detected_after_a_clean_shutdown() {
     for byte in SEGMENT_HEADER_BYTES..end {
         let mut damaged = whole.clone();
         damaged[byte] ^= 2;
-        assert!(matches!(records_of(&damaged), Err(WalError::Damaged { .. })), "byte {byte}");
+        assert!(matches!(recover_records(&damaged), Err(WalError::Damaged { .. })), "byte {byte}");
     }
 }
 
-/// Three segments, the second of which is complete and the third just begun.
+/// Builds a log with two sealed segments and a nearly empty third.
 fn three_segments(dir: &TempDir) -> Vec<Record> {
     let (mut wal, _) = Wal::open(dir.path()).unwrap();
     wal.append(&[Record { kind: Kind::Vote, index: 0, payload: b"v".to_vec() }]).unwrap();
@@ -249,7 +252,7 @@ fn any_missing_segment_is_detected() {
         }
         fs::write(&path, &bytes).unwrap();
     }
-    // The first may have been purged, which only the entries can show (see the log's tests).
+    // A missing first segment looks like a purge. `LogStore` detects that gap from the entries.
     fs::remove_file(segment_path(dir.path(), 1)).unwrap();
     assert_eq!(reopen(&dir).unwrap().iter().filter(|r| r.kind == Kind::Entry).count(), 2);
 }

@@ -17,7 +17,7 @@ use slotward_failover::{
 };
 use slotward_proto::control::NodeMessage;
 use slotward_system::LogContext;
-use slotward_topology::{CommonKind, Health, Released, Takeover, Topology};
+use slotward_topology::{Health, PromotionRecord, ReleasedGroup, SharedStateKind, Topology};
 use slotward_types::{Epoch, Incarnation, Millis, NodeId, ReplOffset};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
@@ -50,7 +50,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(20);
 const NO_MAJORITY: &str = "NOQUORUM a majority of sentinels is unreachable, so no failover is \
     possible: start them, or run slotward cluster recover";
 /// The retry interval for writing the node's state.
-const STATE_RETRY: Duration = Duration::from_millis(200);
+const STATE_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A message to the agent.
 #[derive(Debug)]
@@ -67,7 +67,7 @@ pub(super) enum Input {
     Status(oneshot::Sender<Option<String>>),
     /// Requests the last topology that the node accepted.
     LastTopology(oneshot::Sender<Option<String>>),
-    /// Requests a rebuild of the sentinel group from that topology.
+    /// Requests a rebuild of the sentinel group from the last accepted topology.
     Rebuild(oneshot::Sender<Result<(), String>>),
     /// A sentinel is connected to another process with this node's id.
     Duplicate,
@@ -91,7 +91,7 @@ pub(super) enum Input {
     /// Shutdown was aborted.
     StopCancelled,
     /// An operator releases the node while its sentinels are unreachable.
-    Release(Released, oneshot::Sender<Result<(), String>>),
+    Release(ReleasedGroup, oneshot::Sender<Result<(), String>>),
     /// The node is a plain server now.
     Released,
 }
@@ -144,13 +144,13 @@ struct Agent {
     topology_path: PathBuf,
     /// The last accepted topology, possibly from an earlier incarnation. Persisted to
     /// `topology_path`.
-    accepted: watch::Sender<Arc<Topology>>,
+    accepted_topology: watch::Sender<Arc<Topology>>,
     /// Whether this incarnation has ever been registered.
     was_registered: bool,
     /// The last logged state, to avoid duplicate messages.
     was_ahead: bool,
     is_superseded: bool,
-    /// Whether the final order, the release, has been issued.
+    /// Whether [`Order::Release`], the last data plane operation, has been queued.
     is_released: bool,
 }
 
@@ -173,12 +173,13 @@ pub(super) async fn run(params: AgentParams) {
     tokio::task::spawn_local(orders::run(Rc::clone(&data_plane), order_rx, inbox_tx.clone()));
     let file = Arc::new(file);
     tokio::task::spawn_local(write_states(Arc::clone(&file), state_rx, inbox_tx.clone()));
-    let (accepted, topology_rx) = watch::channel(config.last_topology.clone().unwrap_or_default());
+    let (accepted_topology, topology_rx) =
+        watch::channel(config.last_topology.clone().unwrap_or_default());
     tokio::task::spawn_local(topology_file::run_writer(topology_path.clone(), topology_rx));
     let mut agent = Agent {
         file,
         topology_path,
-        accepted,
+        accepted_topology,
         was_registered: false,
         was_ahead: false,
         is_superseded: false,
@@ -217,14 +218,14 @@ pub(super) async fn run(params: AgentParams) {
                 last_tick = Instant::now();
                 agent.on_tick();
             }
-            () = agent.node.shutdown.begun() => return,
+            () = agent.node.shutdown.stopping() => return,
         }
     }
 }
 
-/// Persists promises in order, skipping superseded ones. Each write replaces the whole file, so a
-/// failed one can be retried. Until it succeeds, the node honours the promise but does not act in
-/// the new epoch.
+/// Persists promises in order, skipping superseded states. Each write replaces the whole file, so a
+/// failed write can be retried. Until the write succeeds, the node honours the promise but does not
+/// act in the new epoch.
 async fn write_states(
     file: Arc<StateFile>,
     mut states: mpsc::UnboundedReceiver<(PersistId, slotward_failover::NodeState)>,
@@ -235,9 +236,9 @@ async fn write_states(
             while let Ok(newer) = states.try_recv() {
                 newest = newer;
             }
-            let (writing, state) = (Arc::clone(&file), newest.1);
-            let written = tokio::task::spawn_blocking(move || writing.write(state)).await;
-            let Err(error) = written.map_err(std::io::Error::other).flatten() else { break };
+            let (writer, state) = (Arc::clone(&file), newest.1);
+            let result = tokio::task::spawn_blocking(move || writer.write(state)).await;
+            let Err(error) = result.map_err(std::io::Error::other).flatten() else { break };
             if attempt == 0 {
                 tracing::error!(
                     event = "disk-failed",
@@ -245,7 +246,7 @@ async fn write_states(
                     "cannot write the node's state: {error}"
                 );
             }
-            tokio::time::sleep(STATE_RETRY).await;
+            tokio::time::sleep(STATE_RETRY_INTERVAL).await;
         }
         if inbox.send(Input::Event(NodeEvent::Persisted(newest.0))).is_err() {
             return;
@@ -270,7 +271,7 @@ impl Agent {
         if now.since(self.orphans_checked_at) >= ORPHAN_CHECK_INTERVAL {
             self.orphans_checked_at = now;
             self.reassign_if_needed(now);
-            self.report_ahead();
+            self.log_stale_sentinels();
             self.maintain_rollbacks();
         }
     }
@@ -390,10 +391,10 @@ impl Agent {
         }
         if let NodeEvent::FromSentinel(_, ToNode::Health(health)) = &event {
             let before = self.health.swap(self.adjusted_health(health));
-            let has_lost = |health: &Health| {
+            let has_lost_shard = |health: &Health| {
                 self.machine.topology().is_some_and(|known| known.has_lost_shard(health))
             };
-            if has_lost(&before) != has_lost(health) {
+            if has_lost_shard(&before) != has_lost_shard(health) {
                 self.data_plane.republish();
             }
         }
@@ -409,7 +410,7 @@ impl Agent {
     }
 
     /// Releases the node at an operator's request. Allowed only if no sentinel is reachable.
-    fn release(&mut self, released: Released) -> Result<(), String> {
+    fn release(&mut self, released: ReleasedGroup) -> Result<(), String> {
         if let Some(open) = self.streams.values().next() {
             return Err(release::sentinel_reachable_error(&open.address));
         }
@@ -419,21 +420,21 @@ impl Agent {
 
     /// Maintains streams to exactly these sentinels.
     fn connect_to(&mut self, sentinels: Vec<Sentinel>) {
-        let named = |name: &Arc<str>| sentinels.iter().any(|sentinel| sentinel.name() == name);
+        let is_listed = |name: &Arc<str>| sentinels.iter().any(|sentinel| sentinel.name() == name);
         self.stream_tasks.retain(|name, task| {
-            let stays = named(name);
-            if !stays {
+            let should_keep = is_listed(name);
+            if !should_keep {
                 task.abort();
             }
-            stays
+            should_keep
         });
-        let gone: Vec<SentinelId> = self
+        let removed_ids: Vec<SentinelId> = self
             .streams
             .iter()
-            .filter(|(_, open)| !named(&open.address))
+            .filter(|(_, open)| !is_listed(&open.address))
             .map(|(id, _)| *id)
             .collect();
-        for id in gone {
+        for id in removed_ids {
             self.on_input(Input::StreamClosed(id));
         }
         let me = self.machine.member();
@@ -452,19 +453,26 @@ impl Agent {
         }
         let (repl_id, offset) = self.node.replication.id_and_offset();
         let in_sync = self.node.in_sync.is_used(&self.node);
-        let written = self.node.replication.last_write_offset();
+        let last_write_offset = self.node.replication.last_write_offset();
         let stale_failover = self.node.live.load().settings.stale_replica_failover;
         let rollback_files = self.node.rollbacks.count();
-        let data = DataPlane { repl_id, offset, written, in_sync, stale_failover, rollback_files };
+        let data = DataPlane {
+            repl_id,
+            offset,
+            last_write_offset,
+            in_sync,
+            stale_failover,
+            rollback_files,
+        };
         let mut effects = std::mem::take(&mut self.effects);
         self.machine.step(clock::boot_now(), data, event, &mut effects);
-        let (shard, epoch) = self.machine.history();
-        self.node.replication.advance_history(shard.map(|shard| (shard, epoch)));
+        let (shard, epoch) = self.machine.data_epoch();
+        self.node.replication.advance_shard_epoch(shard.map(|shard| (shard, epoch)));
         for effect in effects.drain(..) {
             self.perform(effect);
         }
         self.effects = effects;
-        // Must follow the orders caused by a newer topology.
+        // Must run after queueing the data plane operations for a newer topology.
         self.reply_to_waiters();
     }
 
@@ -472,7 +480,7 @@ impl Agent {
         match effect {
             NodeEffect::Persist(id, state) => {
                 // The writer exits only after the agent's inbox has closed.
-                let _ended = self.persist_tx.send((id, state));
+                let _result = self.persist_tx.send((id, state));
             }
             NodeEffect::Broadcast(message) => {
                 for stream in self.streams.values_mut() {
@@ -540,9 +548,10 @@ impl Agent {
     fn log_discarded_writes(&self, epoch: Epoch, end: ReplOffset) {
         let me = self.machine.member();
         let shard = self.machine.topology().and_then(|topology| topology.shard_of(me.node));
-        let mine = |takeover: &&Takeover| takeover.from == me && takeover.epoch > epoch;
-        let takeover = shard.and_then(|shard| shard.takeovers.iter().find(mine));
-        let Some(Takeover { to, cut, .. }) = takeover else { return };
+        let deposed_this_node =
+            |takeover: &&PromotionRecord| takeover.from == me && takeover.epoch > epoch;
+        let takeover = shard.and_then(|shard| shard.takeovers.iter().find(deposed_this_node));
+        let Some(PromotionRecord { to, cut, .. }) = takeover else { return };
         let (taken, lost) = (cut.taken, end.0.saturating_sub(cut.taken.0));
         if lost == 0 {
             tracing::info!(%epoch, %end, to = %to.node, "deposed: the new master has all writes");
@@ -559,23 +568,23 @@ impl Agent {
     }
 
     fn publish(&mut self, topology: Arc<Topology>) {
-        // Must precede any order to serve.
-        for kind in CommonKind::ALL {
+        // Queue cluster-wide state before any operation that lets the node serve.
+        for kind in SharedStateKind::ALL {
             // Outside cluster mode, these are replicated with the data.
-            let is_data = matches!(kind, CommonKind::Functions | CommonKind::Indexes);
-            let is_common = !is_data || self.node.is_cluster();
-            if is_common && self.data_plane.update_version(kind, &topology) {
-                self.order(Order::ApplyCommon(kind, topology.common(kind).clone()));
+            let is_data = matches!(kind, SharedStateKind::Functions | SharedStateKind::Indexes);
+            let is_shared = !is_data || self.node.is_cluster();
+            if is_shared && self.data_plane.update_version(kind, &topology) {
+                self.order(Order::ApplySharedState(kind, topology.shared_state(kind).clone()));
             }
         }
         self.update_log_context(&topology);
-        let previous = self.accepted.send_replace(Arc::clone(&topology));
+        let previous = self.accepted_topology.send_replace(Arc::clone(&topology));
         self.keep_for_rollback(previous);
         let me = self.myself.member;
         self.was_registered |= topology.nodes.get(&me.node).is_some_and(|node| node.member() == me);
         self.empty_shard.on_topology(clock::boot_now(), self.myself.member.node, &topology);
-        let shown = orders::with_myself(topology.clone(), &self.myself);
-        self.data_plane.publish(&shown);
+        let local_view = orders::with_myself(topology.clone(), &self.myself);
+        self.data_plane.publish(&local_view);
         self.node.moves.notify(MoveEvent::Topology(topology));
     }
 
@@ -594,11 +603,11 @@ impl Agent {
         if self.waiters.is_empty() {
             return;
         }
-        let known = self.machine.topology().map_or(0, |topology| topology.version);
+        let version = self.machine.topology().map_or(0, |topology| topology.version);
         let now = Instant::now();
-        let is_complete = self.data_plane.is_common_applied();
+        let is_complete = self.data_plane.is_shared_state_applied();
         let due = |waiter: &mut Waiter| {
-            (waiter.version <= known && is_complete) || waiter.deadline <= now
+            (waiter.version <= version && is_complete) || waiter.deadline <= now
         };
         for waiter in self.waiters.extract_if(.., due).collect::<Vec<_>>() {
             let Waiter { then_flush, reply, reply_tx: to, .. } = waiter;
@@ -635,15 +644,15 @@ impl Agent {
             if let Outcome::Rejected(rejected) = &outcome {
                 tracing::debug!("refused: {rejected}");
             }
-            if let (Entry::Register(own), Outcome::Rejected(Rejected::StaleIncarnation)) =
+            if let (Entry::Register(registration), Outcome::Rejected(Rejected::StaleIncarnation)) =
                 (&entry, &outcome)
                 && let Some(topology) = sentinels[0].topology(streams::REQUEST_TIMEOUT).await
-                && let Some(later) = topology
+                && let Some(newer_node) = topology
                     .nodes
-                    .get(&own.member.node)
-                    .filter(|node| node.incarnation > own.member.incarnation)
+                    .get(&registration.member.node)
+                    .filter(|node| node.incarnation > registration.member.incarnation)
             {
-                drop(inbox.send(Input::Superseded(later.incarnation)));
+                drop(inbox.send(Input::Superseded(newer_node.incarnation)));
             }
             drop(inbox.send(Input::Event(NodeEvent::Proposed(id, outcome))));
         });
@@ -690,8 +699,8 @@ impl Agent {
             Ok(changes::Plan::Failover(_)) if !self.has_sentinel_quorum() => {
                 drop(reply_tx.send(Err(NO_MAJORITY.into())))
             }
-            Ok(changes::Plan::Failover(mode)) => {
-                self.step(NodeEvent::FailoverRequested(mode));
+            Ok(changes::Plan::Failover(failover_mode)) => {
+                self.step(NodeEvent::FailoverRequested(failover_mode));
                 drop(reply_tx.send(Ok("OK".to_owned())));
             }
             Ok(changes::Plan::Done(reply)) => drop(reply_tx.send(Ok(reply))),
@@ -752,6 +761,6 @@ fn awaits_registration(rejected: &Rejected, me: NodeId) -> bool {
 }
 
 /// The failover mode for a client's request.
-pub(super) fn mode(force: bool) -> FailoverMode {
+pub(super) fn failover_mode(force: bool) -> FailoverMode {
     if force { FailoverMode::Takeover } else { FailoverMode::HandOver }
 }

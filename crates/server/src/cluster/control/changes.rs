@@ -49,7 +49,7 @@ pub(super) fn plan(ctx: &ChangeContext<'_>, change: ClusterChange) -> Result<Pla
         ClusterChange::DelSlots(slots) => del_slots(ctx, to_ranges(slots)),
         ClusterChange::OpenSlot { slot, open } => open_slot(ctx, slot, open),
         ClusterChange::FlushSlots => flush_slots(ctx),
-        ClusterChange::GiveSlots { slots, to } => {
+        ClusterChange::AssignSlots { slots, to } => {
             propose(Entry::GiveSlots { by: node, slots: to_ranges(slots), to })
         }
         ClusterChange::MoveSlots { slots, to } => move_slots(ctx, slots, to),
@@ -104,9 +104,9 @@ fn del_slots(ctx: &ChangeContext<'_>, slots: SlotRanges) -> Result<Plan, String>
         .next()
         .zip(ctx.topology)
         .and_then(|(first, topology)| topology.owner_of(first));
-    let foreign =
+    let other_owner =
         owner.filter(|owner| owner.slots.includes(&slots) && !owner.members.contains(&ctx.me.node));
-    let Some(owner) = foreign else { return propose(Entry::DelSlots { node: ctx.me, slots }) };
+    let Some(owner) = other_owner else { return propose(Entry::DelSlots { node: ctx.me, slots }) };
     let is_lost = owner.is_lost(&super::health(ctx.node));
     let master_node = ctx.topology.and_then(|topology| topology.nodes.get(&owner.master.node));
     if is_lost && master_node.is_some_and(|master_node| master_node.member() == owner.master) {
@@ -175,7 +175,8 @@ fn flush_slots(ctx: &ChangeContext<'_>) -> Result<Plan, String> {
 
 fn reset(ctx: &ChangeContext<'_>) -> Result<Plan, String> {
     // A just-forgotten replica is in no shard, but its data is still only a copy.
-    let is_forgotten = ctx.role == NodeRole::Unassigned && ctx.node.replication.history().is_some();
+    let is_forgotten =
+        ctx.role == NodeRole::Unassigned && ctx.node.replication.shard_epoch().is_some();
     if ctx.role != NodeRole::Replica && !is_forgotten && has_keys(ctx.node) {
         return Err(
             "ERR CLUSTER RESET can't be called with master nodes containing keys".to_owned()
@@ -206,8 +207,8 @@ fn bump_epoch(ctx: &ChangeContext<'_>) -> Result<Plan, String> {
     };
     let highest = topology.current_epoch();
     let has_highest = |shard: &&Shard| topology.config_epoch(shard) == highest;
-    let alone = topology.shards.values().filter(has_highest).count() == 1;
-    if alone && topology.shard_of(ctx.me.node).is_some_and(|shard| has_highest(&shard)) {
+    let is_unique = topology.shards.values().filter(has_highest).count() == 1;
+    if is_unique && topology.shard_of(ctx.me.node).is_some_and(|shard| has_highest(&shard)) {
         return Ok(Plan::Done(format!("STILL {highest}")));
     }
     let reply = format!("BUMPED {}", highest.next());
@@ -231,7 +232,7 @@ fn failover(ctx: &ChangeContext<'_>, force: bool) -> Result<Plan, String> {
     if !force && !ctx.node.replication.is_link_up() {
         return Err("ERR Master is down or failed, please use CLUSTER FAILOVER FORCE".to_owned());
     }
-    Ok(Plan::Failover(agent::mode(force)))
+    Ok(Plan::Failover(agent::failover_mode(force)))
 }
 
 /// Flushes the data of a node that has left its shard.

@@ -2,7 +2,7 @@
 //! each update names the version it replaces.
 
 use slotward_commands::CmdError;
-use slotward_topology::CommonKind;
+use slotward_topology::SharedStateKind;
 
 use super::ClusterChange;
 use crate::node::Node;
@@ -13,21 +13,21 @@ use crate::node::cluster_change::ConflictRetry;
 ///
 /// # Errors
 /// Errors from `edit` or from the sentinels.
-pub(crate) async fn change_common<T>(
+pub(crate) async fn update_shared_state<T>(
     node: &Node,
     by: String,
-    kind: CommonKind,
+    kind: SharedStateKind,
     edit: impl Fn() -> Result<(u64, Vec<u8>, T), CmdError>,
 ) -> Result<T, CmdError> {
     let control = node.control.get().expect("cluster-wide state requires a control plane");
     let attempts = ConflictRetry::begin();
     loop {
-        let (version, payload, done) = edit()?;
+        let (version, payload, result) = edit()?;
         match control
             .change_by(by.clone(), ClusterChange::SetCommon { kind, version, payload })
             .await
         {
-            Ok(_) => return Ok(done),
+            Ok(_) => return Ok(result),
             Err(refusal) if attempts.should_retry(&refusal).await => {}
             Err(refusal) => return Err(CmdError::Other(refusal.text.into())),
         }

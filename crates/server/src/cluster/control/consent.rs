@@ -1,7 +1,7 @@
 //! Decides whether a plain server accepts being taken over by sentinels.
 //!
-//! Their request may be based on stale state: the node may since have been released and pointed at
-//! another master. The node therefore checks their current topology itself.
+//! The sentinels' request may be based on stale state: the node may since have been released and
+//! pointed at another master. The node therefore fetches and checks the current topology itself.
 //!
 //! **Invariant:** a node is not taken over if it replicates a master outside the group (so it is
 //! never promoted in that master's place), or if it has its own data while the group has a master.
@@ -20,8 +20,8 @@ use crate::node::Node;
 /// Timeout for querying all sentinels in parallel. The requester waits for two seconds.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(900);
 
-/// Checks with the sentinels that this node may join. Returns whether the group is new to their
-/// log.
+/// Checks with the sentinels that this node may join. Returns whether the group is new to the
+/// topology.
 ///
 /// # Errors
 /// Returns the error reply if the node refuses.
@@ -64,10 +64,10 @@ async fn fetch_topology(
         requests.spawn(async move { sentinel.topology(QUERY_TIMEOUT).await });
     }
     let replies: Vec<Topology> = requests.join_all().await.into_iter().flatten().collect();
-    let (answered, all) = (replies.len(), sentinel_group.sentinels.len());
-    if answered <= all / 2 {
+    let (reply_count, total) = (replies.len(), sentinel_group.sentinels.len());
+    if reply_count <= total / 2 {
         return Err(format!(
-            "ERR only {answered} of {all} sentinels are reachable from this node on their gRPC ports"
+            "ERR only {reply_count} of {total} sentinels are reachable from this node on their gRPC ports"
         ));
     }
     let newest = replies.into_iter().max_by_key(|topology| topology.version);

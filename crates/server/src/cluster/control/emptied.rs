@@ -44,7 +44,8 @@ impl EmptyShardTracker {
             self.empty_since.is_some_and(|empty_since| now.since(empty_since) >= EMPTY_GRACE);
         let shard =
             topology.shard_of(me).filter(|shard| grace_elapsed && shard.master.node == me)?;
-        let is_importing = topology.moves.running.values().any(|begun| begun.target == shard.id);
+        let is_importing =
+            topology.moves.running.values().any(|slot_move| slot_move.target == shard.id);
         self.new_owner(shard, topology).filter(|_| !is_importing)
     }
 
@@ -104,8 +105,9 @@ mod tests {
         let refill = |after: &mut Topology| {
             let (source, target) = (ShardId(2), ShardId(1));
             let (source_epoch, target_epoch) = (Epoch(2), Epoch(1));
-            let begun = Move { slots: ranges(2, 2), source, source_epoch, target, target_epoch };
-            after.moves.running.insert(Default::default(), begun);
+            let slot_move =
+                Move { slots: ranges(2, 2), source, source_epoch, target, target_epoch };
+            after.moves.running.insert(Default::default(), slot_move);
         };
         assert_eq!(migrations(ranges(8, 9), refill).1, [], "it gets others");
         let promoted = |after: &mut Topology| {

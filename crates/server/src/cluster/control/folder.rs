@@ -50,7 +50,7 @@ fn ports(dir: &Path, (prefix, suffix): FilePattern) -> std::io::Result<Vec<u16>>
 
 /// Renames the node's files if its port changed, and restricts their permissions.
 pub(super) fn rename_for_port(dir: &Path, settings: &Settings) -> std::io::Result<()> {
-    // Version 0.2 created them with the umask.
+    // Restrict permissions, which version 0.2 left at the default.
     for kind in PER_PORT_FILES {
         for port in ports(dir, kind).unwrap_or_default() {
             slotward_system::make_private(&dir.join(name(kind, port)));
@@ -62,14 +62,14 @@ pub(super) fn rename_for_port(dir: &Path, settings: &Settings) -> std::io::Resul
     }
     let states = ports(dir, STATE)?;
     for kind in PER_PORT_FILES {
-        let own = dir.join(name(kind, port));
-        if own.exists() {
+        let new_path = dir.join(name(kind, port));
+        if new_path.exists() {
             continue;
         }
         let orphaned: Vec<u16> =
             ports(dir, kind)?.into_iter().filter(|other| !states.contains(other)).collect();
         if let [other] = orphaned[..] {
-            fs::rename(dir.join(name(kind, other)), own)?;
+            fs::rename(dir.join(name(kind, other)), new_path)?;
         }
     }
     Ok(())
@@ -89,7 +89,7 @@ fn adopt_identity(dir: &Path, settings: &Settings) -> std::io::Result<bool> {
     }
     match &stopped[..] {
         [] => Ok(false),
-        [(other, _locked)]
+        [(other, _lock)]
             if has_same_mode(dir, *other, settings) && !has_other_data(dir, settings)? =>
         {
             fs::rename(dir.join(name(STATE, *other)), dir.join(name(STATE, port)))?;
@@ -108,8 +108,8 @@ fn adopt_identity(dir: &Path, settings: &Settings) -> std::io::Result<bool> {
     }
 }
 
-/// Whether that node had the same cluster mode. A server started in another mode to inspect the
-/// data must not adopt its identity.
+/// Whether the node at port `other` had the same cluster mode. A server started in another mode to
+/// inspect the data must not adopt that node's identity.
 fn has_same_mode(dir: &Path, other: u16, settings: &Settings) -> bool {
     match SentinelGroup::read(dir, other) {
         Ok(Some(sentinel_group)) => sentinel_group.is_cluster() == settings.cluster_enabled,
@@ -121,8 +121,8 @@ fn has_same_mode(dir: &Path, other: u16, settings: &Settings) -> bool {
 /// Whether the directory has data files only under other names, which means that several nodes
 /// share it.
 fn has_other_data(dir: &Path, settings: &Settings) -> std::io::Result<bool> {
-    let own = [&settings.dbfilename, &settings.appenddirname];
-    if own.into_iter().any(|name| dir.join(name).exists()) {
+    let data_names = [&settings.dbfilename, &settings.appenddirname];
+    if data_names.into_iter().any(|name| dir.join(name).exists()) {
         return Ok(false);
     }
     let mut names = fs::read_dir(dir)?.filter_map(|entry| Some(entry.ok()?.file_name()));

@@ -3,11 +3,11 @@
 //!
 //! ```text
 //! node:  CLUSTER MEET other     ── SLOTWARD MEET id ip [its group] ──►  other
-//!                               ◄── the group of both ────────────────
+//!                               ◄── shared group ─────────────────────
 //! ```
 //!
-//! A node without a group joins the other's; if neither has one, the other node bootstraps it. A
-//! node that was its own authority first writes its slots, epoch and functions to the group's log.
+//! A node without a group joins the peer's; if neither has a group, the peer bootstraps it. A node
+//! that owned its topology first writes its slots, epoch and functions to the group's Raft log.
 //!
 //! **Invariant:** a node's authority changes only while [`Node::sentinel_group`] is held, and only
 //! after its local state is in the group's log.
@@ -21,7 +21,7 @@ use anyhow::Context;
 use parking_lot::Mutex;
 use slotward_config::{SentinelAddress, Settings};
 use slotward_failover::Entry;
-use slotward_topology::CommonKind;
+use slotward_topology::SharedStateKind;
 use slotward_types::{Epoch, Millis, NodeId};
 use socket2::{Domain, Socket, Type};
 use tokio::sync::watch;
@@ -53,7 +53,7 @@ const BUSY: &str = "TRYAGAIN this node is joining others";
 
 /// The configuration of an embedded sentinel.
 pub struct EmbeddedSentinelConfig {
-    /// The directory for its log.
+    /// The directory for the sentinel's Raft log.
     pub dir: PathBuf,
     /// The announced host of the node and the sentinel.
     pub host: String,
@@ -61,7 +61,7 @@ pub struct EmbeddedSentinelConfig {
     pub port: u16,
     /// The listening port, which is the cluster bus port.
     pub grpc_port: u16,
-    /// Other members of the group. If empty, it bootstraps a new group.
+    /// Other members of the group. If empty, the sentinel bootstraps a new group.
     pub seeds: Vec<SentinelAddress>,
     /// Called with the group's name and the voters' addresses, initially and on every change.
     pub on_group: GroupCallback,
@@ -72,7 +72,7 @@ pub struct EmbeddedSentinelConfig {
 /// A handle to a running embedded sentinel.
 pub struct EmbeddedSentinel {
     /// Gives the sentinel a possible peer address, as `host:port`.
-    pub introduce: Box<dyn Fn(&str) + Send>,
+    pub add_peer_hint: Box<dyn Fn(&str) + Send>,
     /// Stops the sentinel.
     pub stop: Box<dyn FnOnce() + Send>,
 }
@@ -133,10 +133,10 @@ impl SentinelHost {
     }
 
     /// Gives the sentinel a possible peer address.
-    fn introduce(&self, host: &str, port: u16) {
+    fn add_peer_hint(&self, host: &str, port: u16) {
         if let Some(sentinel) = &*self.running.lock() {
             let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
-            (sentinel.introduce)(&format!("{host}:{port}"));
+            (sentinel.add_peer_hint)(&format!("{host}:{port}"));
         }
     }
 }
@@ -156,9 +156,9 @@ pub(crate) async fn meet(
         let map = node.slot_map.load();
         !control.is_local() && super::changes::known_host(map.topology(), &host, port).is_some()
     };
-    let meeting = ClusterChange::Meet { host: host.clone(), port, cport };
+    let change = ClusterChange::Meet { host: host.clone(), port, cport };
     // This fails if the sentinels cannot reach each other. Fall back to the full handshake.
-    if is_known && let Ok(reply) = control.change(meeting).await {
+    if is_known && let Ok(reply) = control.change(change).await {
         return Ok(reply);
     }
     let deadline = Instant::now() + BUSY_TIMEOUT;
@@ -168,10 +168,10 @@ pub(crate) async fn meet(
             Ok(JoinOutcome::Myself | JoinOutcome::Rejoined) => return Ok("OK".to_owned()),
             Err(JoinError::Refused(text)) if text == BUSY && Instant::now() < deadline => {
                 // Jitter, so that two nodes waiting for each other do not retry simultaneously.
-                let own = node.slot_map.load().me().map_or(0, |me| me.as_bytes()[0]);
-                sleep(Duration::from_millis(20 + u64::from(own))).await;
+                let jitter_ms = node.slot_map.load().me().map_or(0, |me| me.as_bytes()[0]);
+                sleep(Duration::from_millis(20 + u64::from(jitter_ms))).await;
             }
-            // Its sentinels may still be waiting for it to register.
+            // The peer may still register with our sentinels, so propose the MEET anyway.
             Err(JoinError::Unreachable(_)) if !control.is_local() => break,
             Err(JoinError::Refused(text)) => return Err(text),
             Err(JoinError::Unreachable(why)) => {
@@ -180,16 +180,16 @@ pub(crate) async fn meet(
         }
     }
     let result = control.change(ClusterChange::Meet { host, port, cport }).await;
-    result.map_err(|refused| refused.text)
+    result.map_err(|error| error.text)
 }
 
 /// The outcome of the handshake.
 enum JoinOutcome {
-    /// Both belong to one group.
+    /// Both nodes belong to the same sentinel group.
     SameGroup,
     /// The address was this node's own.
     Myself,
-    /// Both were already in one cluster, and their sentinels are reconnecting.
+    /// Both nodes were already in the same cluster, and their sentinels are reconnecting.
     Rejoined,
 }
 
@@ -220,37 +220,39 @@ async fn join_with(
     let use_tls = node.live.load().settings.tls_cluster;
     let connecting = timeout(CONNECT_TIMEOUT, node.connect(use_tls, host, port));
     let stream = connecting.await.map_err(std::io::Error::from)??;
-    let refused = |error: std::io::Error| JoinError::Refused(error.to_string());
+    let to_join_error = |error: std::io::Error| JoinError::Refused(error.to_string());
     let ip = stream.addresses()?.1.ip().to_string();
-    let mut other = node.log_in(stream).await.map_err(refused)?;
+    let mut peer = node.log_in(stream).await.map_err(to_join_error)?;
     let me = node.slot_map.load().me().ok_or_else(|| NODE_STOPPING.to_owned())?.to_string();
-    let mut words = vec!["SLOTWARD".to_owned(), "MEET".to_owned(), me, ip];
-    words.extend(own_group.iter().flat_map(SentinelGroup::to_args));
-    let reply = other.request_text(&words).await.map_err(refused)?;
+    let mut argv = vec!["SLOTWARD".to_owned(), "MEET".to_owned(), me, ip];
+    argv.extend(own_group.iter().flat_map(SentinelGroup::to_args));
+    let reply = peer.request_text(&argv).await.map_err(to_join_error)?;
     if reply == MYSELF {
         return Ok(JoinOutcome::Myself);
     }
     if own_group.is_none() {
-        let words: Vec<String> = reply.split(' ').map(str::to_owned).collect();
-        join(node, &mut own_group, SentinelGroup::from_args(&words)?).await?;
+        let argv: Vec<String> = reply.split(' ').map(str::to_owned).collect();
+        join(node, &mut own_group, SentinelGroup::from_args(&argv)?).await?;
         return Ok(JoinOutcome::SameGroup);
     }
     // Either node's address may have changed, so the sentinels must find their leader first.
-    let reply = other.request_text(&["SLOTWARD", "BUS"]).await.unwrap_or_default();
-    let (id, bus) = reply.split_once(' ').unwrap_or_default();
-    if let Some(bus) = cport.or_else(|| bus.parse().ok()).or_else(|| port.checked_add(10_000)) {
-        node.sentinel_host.introduce(host, bus);
+    let reply = peer.request_text(&["SLOTWARD", "BUS"]).await.unwrap_or_default();
+    let (id, bus_port) = reply.split_once(' ').unwrap_or_default();
+    if let Some(bus_port) =
+        cport.or_else(|| bus_port.parse().ok()).or_else(|| port.checked_add(10_000))
+    {
+        node.sentinel_host.add_peer_hint(host, bus_port);
     }
     let map = node.slot_map.load();
     let known = id.parse().ok().and_then(|id: NodeId| map.topology().nodes.get(&id));
     // A node that has not reached its sentinels since startup has no topology. The peer reported
-    // the same group, which cannot be joined without them, so it was already a member.
+    // the same group, and joining requires the sentinels, so the peer must already be a member.
     let was_member = map.topology().version == 0 || known.is_some_and(|known| known.met);
     Ok(if was_member { JoinOutcome::Rejoined } else { JoinOutcome::SameGroup })
 }
 
 /// Returns the node's id and its embedded sentinel's announced port.
-pub(crate) fn bus(node: &Node) -> String {
+pub(crate) fn bus_info_reply(node: &Node) -> String {
     let settings = &node.live.load().settings;
     let port = match settings.cluster_announce_bus_port {
         0 => settings.bus_port().unwrap_or_default(),
@@ -268,7 +270,7 @@ pub(crate) async fn on_meet(
     node: &Arc<Node>,
     by: NodeId,
     own_ip: &str,
-    theirs: Option<SentinelGroup>,
+    peer_group: Option<SentinelGroup>,
 ) -> Result<String, String> {
     if node.slot_map.load().me() == Some(by) {
         return Ok(MYSELF.to_owned());
@@ -278,14 +280,14 @@ pub(crate) async fn on_meet(
     }
     let mut own_group =
         timeout(LOCK_TIMEOUT, node.sentinel_group.lock()).await.map_err(|_| BUSY.to_owned())?;
-    match (&*own_group, theirs) {
-        (Some(mine), Some(theirs)) if mine.group != theirs.group => {
+    match (&*own_group, peer_group) {
+        (Some(local_group), Some(peer_group)) if local_group.group != peer_group.group => {
             return Err(
                 "ERR the two nodes belong to clusters with different sentinel groups".to_owned()
             );
         }
         (Some(_), _) => {}
-        (None, Some(theirs)) => join(node, &mut own_group, theirs).await?,
+        (None, Some(peer_group)) => join(node, &mut own_group, peer_group).await?,
         (None, None) => bootstrap_group(node, &mut own_group, own_ip).await?,
     }
     Ok(own_group.iter().flat_map(SentinelGroup::to_args).collect::<Vec<_>>().join(" "))
@@ -301,8 +303,8 @@ async fn bootstrap_group(
     let peer = SentinelAddress { host: own_ip.to_owned(), port: 1, grpc_port: 1 };
     let mut voters = node.sentinel_host.voters.subscribe();
     spawn_sentinel(node, announced_host(&settings, "", &[peer]), Vec::new()).await?;
-    let formed = timeout(BOOTSTRAP_TIMEOUT, voters.wait_for(Option::is_some)).await;
-    let (group, voters) = formed
+    let result = timeout(BOOTSTRAP_TIMEOUT, voters.wait_for(Option::is_some)).await;
+    let (group, voters) = result
         .ok()
         .and_then(|known| known.ok()?.clone())
         .ok_or("ERR timed out forming the sentinel group")?;
@@ -313,11 +315,11 @@ async fn bootstrap_group(
 async fn join(
     node: &Arc<Node>,
     own_group: &mut Option<SentinelGroup>,
-    theirs: SentinelGroup,
+    peer_group: SentinelGroup,
 ) -> Result<(), String> {
     let connector = node.security.connector(&node.live.load().settings);
     let mut refusal = None;
-    for sentinel in &theirs.sentinels {
+    for sentinel in &peer_group.sentinels {
         refusal = connector.auth_error(&sentinel.host, sentinel.grpc_port).await;
         if refusal.is_none() {
             break;
@@ -326,10 +328,10 @@ async fn join(
     if let Some(refusal) = refusal {
         return Err(format!("ERR the new node cannot join the sentinels: {refusal}"));
     }
-    enter_group(node, own_group, theirs.clone()).await?;
-    if theirs.is_embedded() {
-        let host = announced_host(&node.live.load().settings, "", &theirs.sentinels);
-        spawn_sentinel(node, host, theirs.sentinels).await?;
+    enter_group(node, own_group, peer_group.clone()).await?;
+    if peer_group.is_embedded() {
+        let host = announced_host(&node.live.load().settings, "", &peer_group.sentinels);
+        spawn_sentinel(node, host, peer_group.sentinels).await?;
     }
     Ok(())
 }
@@ -350,9 +352,9 @@ async fn spawn_sentinel(
     seeds: Vec<SentinelAddress>,
 ) -> Result<(), String> {
     let node = Arc::clone(node);
-    let started = tokio::task::spawn_blocking(move || start_sentinel(&node, host, seeds)).await;
-    let started = started.map_err(anyhow::Error::from).flatten();
-    started.map_err(|error| format!("ERR cannot start this node's sentinel: {error:#}"))
+    let result = tokio::task::spawn_blocking(move || start_sentinel(&node, host, seeds)).await;
+    let result = result.map_err(anyhow::Error::from).flatten();
+    result.map_err(|error| format!("ERR cannot start this node's sentinel: {error:#}"))
 }
 
 fn start_sentinel(
@@ -384,8 +386,8 @@ fn start_sentinel(
     };
     drop(node.sentinel_host.reserved_port.lock().take());
     *running = Some(start(&settings, config)?);
-    let following = Arc::clone(node);
-    node.spawn_on(0, move |_| follow_voters(following));
+    let task_node = Arc::clone(node);
+    node.spawn_on(0, move |_| follow_voters(task_node));
     Ok(())
 }
 
@@ -423,9 +425,9 @@ async fn enter_group(
         return Err("ERR this node is already managed by sentinels".to_owned());
     };
     local.set_frozen(true);
-    let entered = transfer_authority(node, control, local, &sentinel_group).await;
-    local.set_frozen(entered.is_ok());
-    entered?;
+    let result = transfer_authority(node, control, local, &sentinel_group).await;
+    local.set_frozen(result.is_ok());
+    result?;
     tracing::info!(group = %sentinel_group.group, "joined a cluster with sentinels");
     *own_group = Some(sentinel_group);
     Ok(())
@@ -451,14 +453,14 @@ async fn transfer_authority(
     let (epoch, slots) = local.epoch_and_slots();
     if epoch > Epoch(0) {
         // If the epoch is already in use, the group assigns another.
-        let _epoch = propose(Entry::SetConfigEpoch { node: me, epoch }).await;
+        let _result = propose(Entry::SetConfigEpoch { node: me, epoch }).await;
     }
     if !slots.is_empty() {
         propose(Entry::AddSlots { node: me, slots }).await.map_err(|refusal| refusal.text)?;
     }
     if let Some(payload) = script::stored_functions(node) {
         // If the cluster already has functions, they take precedence.
-        let kind = CommonKind::Functions;
+        let kind = SharedStateKind::Functions;
         let _theirs = propose(Entry::SetCommon { kind, version: 0, payload }).await;
     }
     let result = sentinel_group.persist(node).await;
@@ -466,7 +468,7 @@ async fn transfer_authority(
     // Pause clients instead of returning errors.
     let until = clock::boot_now() + PAUSE_MAX;
     node.barrier.run(|| node.pause.hold(Paused::Everything, until)).await;
-    node.replication.manage(node).await;
+    node.replication.enter_managed_mode(node).await;
     let file = local.leave().ok_or(NODE_STOPPING)?;
     let health = control.health.clone();
     let inbox = super::connect(node, &sentinel_group.sentinels, file, registration, health);

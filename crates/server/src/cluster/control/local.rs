@@ -1,4 +1,4 @@
-//! A single-node cluster: without sentinels, the node is its own authority and applies the same
+//! A single-node cluster: without sentinels, the node owns its topology and applies topology
 //! entries locally. It needs no lease, since no other node can serve.
 
 use std::path::PathBuf;
@@ -191,10 +191,10 @@ enum CommitError {
 }
 
 impl From<CommitError> for ClusterChangeError {
-    fn from(refused: CommitError) -> ClusterChangeError {
-        match refused {
+    fn from(error: CommitError) -> ClusterChangeError {
+        match error {
             CommitError::Rejected(rejected) => rejected.into(),
-            CommitError::Disk(_) => refused.to_string().into(),
+            CommitError::Disk(_) => error.to_string().into(),
         }
     }
 }

@@ -1,8 +1,9 @@
 //! The node's side of the control plane: heartbeats, leases, the topology, proposals.
 //!
 //! A thin I/O layer around `slotward_failover::NodeMachine`, on a dedicated thread: `agent` owns
-//! the state machine, `streams` connects to the sentinels, `orders` runs slow operations, and
-//! `state_file` persists state. A cluster node without sentinels is its own authority (`local`).
+//! the state machine, `streams` connects to the sentinels, `orders` runs slow operations such as
+//! role changes, and `state_file` persists state. A cluster node without sentinels owns its
+//! topology (`local`).
 //!
 //! **Invariant:** workers learn role, epoch and lease only from here, and the lease last.
 
@@ -46,10 +47,10 @@ use crate::services::clients::Client;
 use crate::services::pause::Paused;
 use agent::{AgentParams, Input};
 pub(crate) use changes::has_keys_in;
-pub(crate) use common::change_common;
+pub(crate) use common::update_shared_state;
 pub(crate) use consent::group_line;
 pub use join::{EmbeddedSentinel, EmbeddedSentinelConfig, GroupCallback, SentinelLauncher};
-pub(crate) use join::{SentinelHost, bus, meet, on_meet};
+pub(crate) use join::{SentinelHost, bus_info_reply, meet, on_meet};
 use local::LocalAuthority;
 use orders::DataPlaneControl;
 pub(crate) use release::{
@@ -125,17 +126,17 @@ impl ControlHandle {
             }
             Authority::Unmanaged => Err("ERR This instance has cluster support disabled".into()),
             Authority::Sentinels(inbox) => {
-                let awaited = match change {
+                let version_query = match change {
                     ClusterChange::SetCommon { kind, version, .. } => {
                         Some(HasVersion { kind, version: version + 1 })
                     }
                     _ => None,
                 };
-                let (to, reply) = oneshot::channel();
-                inbox.send(Input::Change(change, by, to)).map_err(|_| NODE_STOPPING)?;
+                let (reply_tx, reply) = oneshot::channel();
+                inbox.send(Input::Change(change, by, reply_tx)).map_err(|_| NODE_STOPPING)?;
                 let reply = reply.await.map_err(|_| NODE_STOPPING)??;
-                if let Some((awaited, node)) = awaited.zip(self.node.upgrade()) {
-                    awaited.wait_for_all_nodes(&node).await;
+                if let Some((version_query, node)) = version_query.zip(self.node.upgrade()) {
+                    version_query.wait_for_all_nodes(&node).await;
                 }
                 Ok(reply)
             }
@@ -177,11 +178,11 @@ pub(crate) fn has_sentinels(node: &Node) -> bool {
 /// # Errors
 /// Returns the error reply.
 pub(crate) async fn status(node: &Node) -> Result<String, String> {
-    let (to, reply) = oneshot::channel();
+    let (reply_tx, reply) = oneshot::channel();
     if !has_sentinels(node) {
         return Err("ERR this node has no sentinels".to_owned());
     }
-    send_to_agent(node, Input::Status(to));
+    send_to_agent(node, Input::Status(reply_tx));
     let document = reply.await.map_err(|_| NODE_STOPPING)?;
     document.ok_or_else(|| "NOQUORUM none of this node's sentinels answers".to_owned())
 }
@@ -191,19 +192,19 @@ pub(crate) async fn status(node: &Node) -> Result<String, String> {
 /// # Errors
 /// Returns the error reply.
 pub(crate) async fn history(node: &Node, since_ms: u64, count: u64) -> Result<String, String> {
-    let (to, reply) = oneshot::channel();
+    let (reply_tx, reply) = oneshot::channel();
     if !has_sentinels(node) {
         return Err("ERR this node has no sentinels, which keep the history".to_owned());
     }
-    send_to_agent(node, Input::History { since_ms, count, to });
+    send_to_agent(node, Input::History { since_ms, count, to: reply_tx });
     let document = reply.await.map_err(|_| NODE_STOPPING)?;
     document.ok_or_else(|| "NOQUORUM none of this node's sentinels returned the history".to_owned())
 }
 
 /// The last topology that the node accepted, as a JSON document for `slotward cluster recover`.
 pub(crate) async fn last_topology(node: &Node) -> Option<String> {
-    let (to, reply) = oneshot::channel();
-    send_to_agent(node, Input::LastTopology(to));
+    let (reply_tx, reply) = oneshot::channel();
+    send_to_agent(node, Input::LastTopology(reply_tx));
     reply.await.ok().flatten()
 }
 
@@ -212,8 +213,8 @@ pub(crate) async fn last_topology(node: &Node) -> Option<String> {
 /// # Errors
 /// Returns the error reply.
 pub(crate) async fn rebuild(node: &Node) -> Result<(), String> {
-    let (to, reply) = oneshot::channel();
-    send_to_agent(node, Input::Rebuild(to));
+    let (reply_tx, reply) = oneshot::channel();
+    send_to_agent(node, Input::Rebuild(reply_tx));
     reply.await.map_err(|_| "ERR this node has no sentinels")?
 }
 
@@ -241,7 +242,7 @@ pub(crate) fn sentinel_group(settings: &Settings) -> anyhow::Result<Option<Senti
     folder::rename_for_port(Path::new(DIR), settings).context("cannot scan the data directory")?;
     match SentinelGroup::from_settings(settings) {
         None => SentinelGroup::read(Path::new(DIR), settings.own_port()),
-        named => Ok(named.filter(|_| !is_released(settings))),
+        configured => Ok(configured.filter(|_| !is_released(settings))),
     }
 }
 
@@ -326,11 +327,11 @@ pub(crate) async fn join_sentinels(
     } else {
         let is_new = consent::check_join(node, &sentinel_group).await?;
         if was_released || is_new {
-            // Its promises belong to a shard that no longer exists.
+            // The node's persisted promises belong to a shard that no longer exists.
             let file = random_node_id()
                 .and_then(|id| StateFile::open(Path::new(DIR), settings.own_port(), id));
-            let forgotten = file.and_then(|file| Ok(file.write(NodeState::default())?));
-            forgotten.map_err(|error| format!("ERR cannot forget the former group: {error:#}"))?;
+            let result = file.and_then(|file| Ok(file.write(NodeState::default())?));
+            result.map_err(|error| format!("ERR cannot forget the former group: {error:#}"))?;
         }
     }
     let saved = sentinel_group.persist(node).await;
@@ -339,12 +340,13 @@ pub(crate) async fn join_sentinels(
         send_to_agent(node, Input::Sentinels(sentinel_group.sentinels.clone()));
     } else {
         tracing::info!(group = %sentinel_group.group, "now managed by the sentinel group");
-        node.replication.manage(node).await;
+        node.replication.enter_managed_mode(node).await;
         // Keep the replicated data unchanged until a master is assigned.
         node.replication.halt(node).await;
-        let (starting, with) = (Arc::clone(node), sentinel_group.clone());
+        let (task_node, task_group) = (Arc::clone(node), sentinel_group.clone());
         let begun =
-            tokio::task::spawn_blocking(move || start_authority(&starting, Some(&with))).await;
+            tokio::task::spawn_blocking(move || start_authority(&task_node, Some(&task_group)))
+                .await;
         begun
             .map_err(anyhow::Error::from)
             .flatten()
@@ -357,23 +359,23 @@ pub(crate) async fn join_sentinels(
 /// Updates the node's registration from its settings. If it changes, waits until the change is
 /// visible locally, so that the client can read it back.
 pub(crate) fn on_settings(node: &Arc<Node>, affects_registration: bool) {
-    /// Longer than a busy agent needs.
+    /// Maximum wait for the change to become visible. Enough even for a busy agent.
     const PUBLISH_TIMEOUT: Duration = Duration::from_millis(50);
     if node.control.get().is_none() {
         return;
     }
-    let (published, is_published) = std::sync::mpsc::channel();
+    let (published, published_rx) = std::sync::mpsc::channel();
     if let Ok(own_group) = node.sentinel_group.try_lock() {
         announce(node, own_group.as_ref(), published);
         if affects_registration {
-            // The sender is dropped when it is done.
-            let _dropped = is_published.recv_timeout(PUBLISH_TIMEOUT);
+            // The sender is dropped once the change is published.
+            let _result = published_rx.recv_timeout(PUBLISH_TIMEOUT);
         }
         return;
     }
-    let waiting = Arc::clone(node);
+    let task_node = Arc::clone(node);
     node.spawn_on(0, async move |_| {
-        announce(&waiting, waiting.sentinel_group.lock().await.as_ref(), published);
+        announce(&task_node, task_node.sentinel_group.lock().await.as_ref(), published);
     });
 }
 
@@ -400,7 +402,7 @@ pub(crate) async fn stop(node: &Node) {
     let (done, stopped) = oneshot::channel();
     send_to_agent(node, Input::Stop(done));
     // An error means that no agent is running, so there is nothing to wait for.
-    let _ended = stopped.await;
+    let _result = stopped.await;
 }
 
 /// Cancels [`stop`]. A completed handover is not reverted.
@@ -431,28 +433,29 @@ fn connect(
     node.role.set_role(true, Epoch(0));
     DataPlaneControl::new(Arc::clone(node), file.member()).publish(&initial_topology);
     // Epochs of another shard are meaningless in this one.
-    let saved = node.replication.history().filter(|(shard, _)| Some(*shard) == file.state().shard);
+    let saved =
+        node.replication.shard_epoch().filter(|(shard, _)| Some(*shard) == file.state().shard);
     let topology_path = topology_file::path(node.live.load().settings.own_port());
-    let is_own = |topology: &Topology| {
+    let has_same_shard = |topology: &Topology| {
         topology.shard_of(file.member().node).map(|shard| shard.id) == file.state().shard
     };
     if let Err(error) = node.rollbacks.prune(&node.live.load().settings, clock::unix_now()) {
         tracing::warn!("cannot read the rollback directory: {error}");
     }
     let config = NodeConfig {
-        last_topology: topology_file::read(&topology_path).filter(is_own).map(Arc::new),
+        last_topology: topology_file::read(&topology_path).filter(has_same_shard).map(Arc::new),
         registration,
-        sentinels: u32::try_from(sentinels.len())?,
+        sentinel_count: u32::try_from(sentinels.len())?,
         state: file.state(),
         history_epoch: saved.map_or(Epoch(0), |(_, epoch)| epoch),
         lag_bytes_max: LAG_BYTES_MAX,
-        stop_wait: Millis(HANDOVER_TIMEOUT.as_millis() as u64),
+        handover_timeout: Millis(HANDOVER_TIMEOUT.as_millis() as u64),
         replica_count: if node.is_cluster() { 0 } else { node.replication.replicas.all().len() },
     };
     let connector = node.security.connector(&node.live.load().settings);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let sentinels = {
-        let _inside = runtime.enter();
+        let _guard = runtime.enter();
         sentinels
             .iter()
             .map(|at| Sentinel::new(at, connector.clone()))
@@ -522,7 +525,7 @@ fn registration(
     }
 }
 
-/// The host to announce. In order of preference: the configured one, the one known to the
+/// The host to announce. In order of preference: the configured host, the host known to the
 /// sentinels, the bind address, or the local address used to reach a sentinel.
 fn announced_host(settings: &Settings, announced: &str, sentinels: &[SentinelAddress]) -> String {
     let configured =
@@ -533,9 +536,9 @@ fn announced_host(settings: &Settings, announced: &str, sentinels: &[SentinelAdd
     if !announced.is_empty() {
         return announced.to_owned();
     }
-    let concrete = settings.bind.iter().map(|bind| bind.trim_start_matches('-'));
-    let concrete = concrete.filter(|bind| !["*", "::*", "0.0.0.0", "::"].contains(bind));
-    if let Some(host) = concrete.into_iter().next() {
+    let bind_hosts = settings.bind.iter().map(|bind| bind.trim_start_matches('-'));
+    let bind_hosts = bind_hosts.filter(|bind| !["*", "::*", "0.0.0.0", "::"].contains(bind));
+    if let Some(host) = bind_hosts.into_iter().next() {
         return host.to_owned();
     }
     let local_ip_for = |address: &SentinelAddress| {

@@ -1,4 +1,5 @@
-//! Executes the state machine's orders to the data plane sequentially, without blocking heartbeats.
+//! Executes *orders*, the slow data plane operations such as role changes, one at a time and
+//! without blocking heartbeats.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -6,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use slotward_failover::{HaltId, MoveEvent, NodeEvent, Registration};
-use slotward_topology::{Common, CommonKind, Member, Released, SlotMap, Topology};
+use slotward_topology::{Member, ReleasedGroup, SharedState, SharedStateKind, SlotMap, Topology};
 use slotward_types::{Epoch, Millis};
 use tokio::sync::{mpsc, oneshot};
 
@@ -43,12 +44,12 @@ pub(super) enum Order {
     Detach,
     Halt(HaltId),
     /// The group was released: the last order.
-    Release(Released),
+    Release(ReleasedGroup),
     /// Prepares to exit. Notifies the senders once execution has stopped and all replies are
     /// written.
     Stop(Vec<oneshot::Sender<()>>),
     /// Applies new cluster-wide state.
-    ApplyCommon(CommonKind, Common),
+    ApplySharedState(SharedStateKind, SharedState),
     /// Flushes the data after the node has left its shard, then replies to the client.
     FlushData {
         reply: Result<String, ClusterChangeError>,
@@ -60,12 +61,12 @@ pub(super) enum Order {
 pub(super) struct DataPlaneControl {
     node: Arc<Node>,
     me: Member,
-    /// The lease that the machine holds now.
+    /// The state machine's current lease.
     lease: Cell<Option<(Epoch, Millis)>>,
     /// Whether the data belongs to a master rather than being a replica's copy.
     was_master: Cell<bool>,
-    /// The last ordered version of each kind of cluster-wide state.
-    ordered_versions: [Cell<u64>; CommonKind::ALL.len()],
+    /// The last version queued for each kind of cluster-wide state.
+    queued_versions: [Cell<u64>; SharedStateKind::ALL.len()],
 }
 
 impl DataPlaneControl {
@@ -75,7 +76,7 @@ impl DataPlaneControl {
             me,
             lease: Cell::new(None),
             was_master: Cell::new(false),
-            ordered_versions: Default::default(),
+            queued_versions: Default::default(),
         })
     }
 
@@ -97,19 +98,19 @@ impl DataPlaneControl {
     }
 
     /// Records the topology's version of `kind`, and returns whether it changed. If so, the caller
-    /// must order it applied.
-    pub(super) fn update_version(&self, kind: CommonKind, topology: &Topology) -> bool {
-        let version = topology.common(kind).version;
-        self.ordered_versions[kind as usize].replace(version) != version
+    /// must queue an operation to apply it.
+    pub(super) fn update_version(&self, kind: SharedStateKind, topology: &Topology) -> bool {
+        let version = topology.shared_state(kind).version;
+        self.queued_versions[kind as usize].replace(version) != version
     }
 
-    /// Whether all ordered cluster-wide state is in effect.
-    pub(super) fn is_common_applied(&self) -> bool {
+    /// Whether all queued cluster-wide state has been applied.
+    pub(super) fn is_shared_state_applied(&self) -> bool {
         let is_applied = |kind| {
             super::versions::applied_version(&self.node, kind)
-                == self.ordered_versions[kind as usize].get()
+                == self.queued_versions[kind as usize].get()
         };
-        CommonKind::ALL.into_iter().all(is_applied)
+        SharedStateKind::ALL.into_iter().all(is_applied)
     }
 
     /// Publishes the slot map. The node serves its slots only once it has become master in the
@@ -119,9 +120,9 @@ impl DataPlaneControl {
         let role_word = self.node.role.load();
         let shard_epoch = topology.shard_of(self.me.node).map(|shard| shard.epoch);
         let is_acting_master = role_word.is_master() && shard_epoch == Some(role_word.epoch());
-        let map = if is_acting_master { map } else { map.not_yet_master() };
-        let has_lost = topology.has_lost_shard(&control::health(&self.node));
-        let map = if has_lost { map.with_a_lost_shard() } else { map };
+        let map = if is_acting_master { map } else { map.with_pending_promotion() };
+        let has_lost_shard = topology.has_lost_shard(&control::health(&self.node));
+        let map = if has_lost_shard { map.with_lost_shard() } else { map };
         if self.node.is_cluster() {
             open_slots::publish(&self.node, &map);
         }
@@ -176,7 +177,7 @@ impl DataPlaneControl {
                 }
                 node.pause.release_hold();
             }
-            Order::ApplyCommon(kind, common) => self.apply_common(kind, common).await,
+            Order::ApplySharedState(kind, common) => self.apply_shared_state(kind, common).await,
             Order::FlushData { reply, to } => {
                 let reply = self.flush_data().await.and(reply);
                 // The client may have disconnected.
@@ -194,11 +195,11 @@ impl DataPlaneControl {
                 } else {
                     // Allow time to redirect paused and late clients.
                     tokio::time::sleep(LINGER).await;
-                    node.workers_caught_up().await;
+                    node.wait_for_workers().await;
                 }
                 // The receiver may have been dropped.
                 for done in done {
-                    let _gone = done.send(());
+                    let _result = done.send(());
                 }
             }
         }
@@ -206,17 +207,17 @@ impl DataPlaneControl {
     }
 
     /// Applies state that all nodes share.
-    async fn apply_common(&self, kind: CommonKind, common: Common) {
+    async fn apply_shared_state(&self, kind: SharedStateKind, common: SharedState) {
         let node = &self.node;
         match kind {
-            CommonKind::Functions => script::install_cluster_functions(node, common).await,
-            CommonKind::Users => acl::apply_cluster_users(node, common).await,
-            CommonKind::Settings => settings::shared::apply_from_cluster(node, common).await,
-            CommonKind::Indexes => {
-                let Common { version, payload } = common;
+            SharedStateKind::Functions => script::install_cluster_functions(node, common).await,
+            SharedStateKind::Users => acl::apply_cluster_users(node, common).await,
+            SharedStateKind::Settings => settings::shared::apply_from_cluster(node, common).await,
+            SharedStateKind::Indexes => {
+                let SharedState { version, payload } = common;
                 node.barrier.run(|| node.search.apply_cluster_definitions(version, &payload)).await;
             }
-            CommonKind::AuthKeys => node.adopt_keys(&common),
+            SharedStateKind::AuthKeys => node.adopt_keys(&common),
         }
     }
 
@@ -232,7 +233,7 @@ impl DataPlaneControl {
         Ok(())
     }
 
-    async fn release(&self, released: Released) {
+    async fn release(&self, released: ReleasedGroup) {
         if self.node.role.load().is_master() {
             self.drain_and_release_lease().await;
         }
@@ -249,11 +250,11 @@ impl DataPlaneControl {
         node.moves.step_down().await;
         node.barrier.run(|| node.pause.hold(Paused::Everything, until)).await;
         // Replies still pending after this are dropped with the lease.
-        node.replies_written().await;
+        node.flush_replies().await;
         let role_word = node.role.load();
         if role_word.is_master() {
             node.role.drop_lease();
-            // Keep a lease of a later epoch: it belongs to a subsequent order.
+            // Keep a lease of a later epoch, which belongs to a subsequent role change.
             if self.lease.get().is_some_and(|(epoch, _)| epoch == role_word.epoch()) {
                 self.lease.set(None);
             }
@@ -282,11 +283,11 @@ pub(super) async fn run(
 pub(super) fn with_myself(topology: Arc<Topology>, myself: &Registration) -> Arc<Topology> {
     let me = myself.member;
     let known = topology.nodes.get(&me.node);
-    let shown = myself.to_node(known);
-    if known.is_some_and(|known| known.member() != me || *known == shown) {
+    let record = myself.to_node(known);
+    if known.is_some_and(|known| known.member() != me || *known == record) {
         return topology;
     }
     let mut topology = Arc::unwrap_or_clone(topology);
-    topology.nodes.insert(me.node, shown);
+    topology.nodes.insert(me.node, record);
     Arc::new(topology)
 }

@@ -14,7 +14,7 @@ const ORPHAN_GRACE: Millis = Millis(5000);
 /// Masters without replicas.
 #[derive(Debug, Default)]
 pub(super) struct Orphans {
-    since: BTreeMap<ShardId, Millis>,
+    orphaned_since: BTreeMap<ShardId, Millis>,
 }
 
 impl Orphans {
@@ -38,12 +38,13 @@ impl Orphans {
                 && replicas(shard) == 0
         };
         let orphans: Vec<&Shard> = topology.shards.values().filter(is_orphan).collect();
-        self.since.retain(|id, _| orphans.iter().any(|shard| shard.id == *id));
+        self.orphaned_since.retain(|id, _| orphans.iter().any(|shard| shard.id == *id));
         for shard in &orphans {
-            self.since.entry(shard.id).or_insert(now);
+            self.orphaned_since.entry(shard.id).or_insert(now);
         }
-        let orphan =
-            orphans.iter().find(|shard| now.since(self.since[&shard.id]) >= ORPHAN_GRACE)?;
+        let orphan = orphans
+            .iter()
+            .find(|shard| now.since(self.orphaned_since[&shard.id]) >= ORPHAN_GRACE)?;
         let most_replicas = topology.shards.values().map(replicas).max()?;
         if most_replicas < 2 || most_replicas <= barrier {
             return None;
@@ -107,7 +108,7 @@ pub(super) mod tests {
             let mut orphans = Orphans::default();
             let mut at =
                 |ms| orphans.migration_target(Millis(ms), id(me), (&topology, &health), barrier);
-            assert_eq!(at(1000), None, "not at once");
+            assert_eq!(at(1000), None, "migration must wait for the grace period");
             assert_eq!(at(5999), None);
             at(6000).map(|to| (me, to.as_bytes()[0]))
         };
@@ -122,7 +123,7 @@ pub(super) mod tests {
             ("the lowest id in the largest shards", &[2], 1, vec![(4, 1)]),
             ("a failed replica does not migrate", &[2, 4], 1, vec![(7, 1)]),
             ("no shard has a spare replica", &[2, 4, 7], 1, vec![]),
-            ("each keeps two", &[2], 2, vec![]),
+            ("barrier 2 leaves no spare replica", &[2], 2, vec![]),
             ("a donor needs two replicas even with barrier 0", &[2, 4, 7], 0, vec![]),
             ("the master has failed too", &[1, 2], 1, vec![]),
         ] {

@@ -15,7 +15,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use slotward_config::{Config, Settings};
-use slotward_topology::{FormerMaster, Released, SlotMap, Topology};
+use slotward_topology::{FormerMaster, ReleasedGroup, SlotMap, Topology};
 use slotward_types::NodeId;
 use tokio::sync::oneshot;
 
@@ -84,13 +84,13 @@ pub(crate) fn restore_released(config: &mut Config) -> Result<(), String> {
         return Ok(());
     };
     let master = marker.replicaof.filter(|_| settings.replicaof.is_none());
-    let mut resolve =
+    let mut set_option =
         |name: &str, value: &str| config.force_set(name, value).map_err(|error| error.to_string());
-    resolve("sentinels", "")?;
+    set_option("sentinels", "")?;
     match master {
         Some(master) => {
             tracing::info!("replicating {master}, saved after the release from its sentinels");
-            resolve("replicaof", &master)
+            set_option("replicaof", &master)
         }
         None => Ok(()),
     }
@@ -115,7 +115,7 @@ pub(super) fn configured_master(node: &Node) -> Option<(String, u16)> {
 
 /// The control plane's final action: converts the node to a plain server. No command may be
 /// executing.
-pub(super) async fn become_unmanaged(node: &Arc<Node>, me: NodeId, released: Released) {
+pub(super) async fn become_unmanaged(node: &Arc<Node>, me: NodeId, released: ReleasedGroup) {
     let settings = node.live.load().settings.clone();
     let master = match released.master {
         Some(FormerMaster { member, .. }) if member.node == me => None,
@@ -133,17 +133,17 @@ pub(super) async fn become_unmanaged(node: &Arc<Node>, me: NodeId, released: Rel
         ReleaseMarker { replicaof, sentinels: configured_sentinels(&settings) },
     );
     // Persist first: a restarted replica must not come up as a second master.
-    let written = tokio::task::spawn_blocking(move || marker.write(Path::new(DIR), port)).await;
-    if let Err(error) = written.map_err(std::io::Error::other).flatten() {
+    let result = tokio::task::spawn_blocking(move || marker.write(Path::new(DIR), port)).await;
+    if let Err(error) = result.map_err(std::io::Error::other).flatten() {
         tracing::error!("cannot save the release marker: {error}");
     }
-    node.config.lock().keep_shared();
+    node.config.lock().adopt_shared();
     // The sentinels no longer choose the master, and `sentinels` conflicts with `replicaof`.
     if let Err(error) = node.config.lock().force_set("sentinels", "") {
         tracing::warn!("the configuration still names sentinels: {error}");
     }
     node.slot_map.store(Arc::new(SlotMap::new(Arc::new(Topology::default()), None)));
-    node.replication.release(node, master).await;
+    node.replication.leave_managed_mode(node, master).await;
     if let Some(control) = node.control.get() {
         control.authority.store(Arc::new(Authority::Unmanaged));
     }
@@ -180,9 +180,9 @@ pub(crate) async fn leave_sentinels(
     };
     let member = slotward_topology::Member { node: master_id, incarnation: Default::default() };
     let former = FormerMaster { member, host, port, tls_port: 0 };
-    let released = Released { epoch: Default::default(), master: Some(former) };
-    let (to, reply) = oneshot::channel();
-    control.send_to_agent(Input::Release(released, to));
+    let released = ReleasedGroup { epoch: Default::default(), master: Some(former) };
+    let (reply_tx, reply) = oneshot::channel();
+    control.send_to_agent(Input::Release(released, reply_tx));
     reply.await.map_err(|_| super::NODE_STOPPING.to_owned())?
 }
 

@@ -12,12 +12,12 @@ use super::ClusterChange;
 /// A failed master is not replaced: the lost directory may have held the only copy of its keys.
 pub(super) fn next_step(me: NodeId, topology: &Topology, health: &Health) -> Option<ClusterChange> {
     let myself = topology.nodes.get(&me).filter(|node| node.is_cluster())?;
-    let was_me = |node: &&Node| {
+    let is_predecessor = |node: &&Node| {
         node.id != me
             && (&node.host, node.port) == (&myself.host, myself.port)
             && health.of(node.id).liveness == Liveness::Failed
     };
-    let predecessor = topology.nodes.values().find(was_me)?;
+    let predecessor = topology.nodes.values().find(is_predecessor)?;
     let Some(shard) = topology.shard_of(predecessor.id) else {
         return Some(ClusterChange::Forget(predecessor.id));
     };

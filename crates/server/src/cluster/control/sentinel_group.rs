@@ -35,7 +35,7 @@ const HELLO_AGE_MAX: Duration = Duration::from_secs(15);
 pub(crate) struct SentinelGroup {
     /// The name of the sentinels' group.
     pub(crate) group: String,
-    /// The name under which they monitor this node's shard.
+    /// The name under which the sentinels monitor this node's shard.
     pub(crate) name: String,
     /// This node's host as known to the sentinels. If empty, the node chooses it.
     pub(crate) host: String,
@@ -145,9 +145,9 @@ impl SentinelGroup {
 
     /// Persists this as the group of `node`.
     pub(super) async fn persist(&self, node: &Node) -> std::io::Result<()> {
-        let (writing, port) = (self.clone(), node.live.load().settings.own_port());
-        let written = tokio::task::spawn_blocking(move || writing.write(Path::new(DIR), port));
-        written.await.map_err(std::io::Error::other).flatten()
+        let (group, port) = (self.clone(), node.live.load().settings.own_port());
+        let task = tokio::task::spawn_blocking(move || group.write(Path::new(DIR), port));
+        task.await.map_err(std::io::Error::other).flatten()
     }
 
     fn write(&self, dir: &Path, port: u16) -> std::io::Result<()> {

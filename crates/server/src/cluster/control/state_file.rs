@@ -27,7 +27,7 @@ pub(super) struct StateFile {
     state: NodeState,
     /// The last requested contents: the promise, and the incarnation that the next start must
     /// exceed.
-    written: Mutex<(NodeState, Incarnation)>,
+    contents: Mutex<(NodeState, Incarnation)>,
     /// Held for the life of the process, so that two processes cannot share an identity.
     _lock: File,
 }
@@ -55,8 +55,8 @@ impl StateFile {
         let next = (clock::unix_now().0.unsigned_abs() * INCARNATIONS_PER_MS)
             .max(incarnation.0.saturating_add(1));
         let member = Member { node: id, incarnation: Incarnation(next.saturating_add(random)) };
-        let written = Mutex::new((state, member.incarnation));
-        let file = StateFile { path, member, state, written, _lock: lock };
+        let contents = Mutex::new((state, member.incarnation));
+        let file = StateFile { path, member, state, contents, _lock: lock };
         file.write(state).with_context(|| format!("cannot write {}", file.path.display()))?;
         Ok(file)
     }
@@ -76,15 +76,15 @@ impl StateFile {
         self.change(|(stored, _)| *stored = state)
     }
 
-    /// Ensures that the next incarnation exceeds this one, regardless of the clock.
-    pub(super) fn raise_past(&self, incarnation: Incarnation) -> std::io::Result<()> {
+    /// Ensures that the next incarnation exceeds `incarnation`, regardless of the clock.
+    pub(super) fn raise_incarnation(&self, incarnation: Incarnation) -> std::io::Result<()> {
         self.change(|(_, stored)| *stored = incarnation.max(*stored))
     }
 
     fn change(&self, change: impl FnOnce(&mut (NodeState, Incarnation))) -> std::io::Result<()> {
-        let mut written = self.written.lock();
-        change(&mut written);
-        let (state, incarnation) = *written;
+        let mut contents = self.contents.lock();
+        change(&mut contents);
+        let (state, incarnation) = *contents;
         let shard = state.shard.map_or_else(|| "-".to_owned(), |shard| shard.to_string());
         let text = format!(
             "id {}\nincarnation {}\nshard {shard}\nepoch {}\n",
@@ -92,7 +92,7 @@ impl StateFile {
         );
         match slotward_system::replace(&self.path, text.as_bytes()) {
             Err(error) if is_disk_full(&error) && self.path.exists() => self.overwrite(text),
-            replaced => replaced,
+            result => result,
         }
     }
 
@@ -171,7 +171,7 @@ mod tests {
         assert_eq!(first.member().node, id(1));
         // Simulate a clock that was set back after a later incarnation.
         let later = Incarnation(first.member().incarnation.0 + (1 << 40));
-        first.raise_past(later).unwrap();
+        first.raise_incarnation(later).unwrap();
         let promised = NodeState { shard: Some(ShardId(3)), epoch: Epoch(9) };
         first.write(promised).unwrap();
         let twice = StateFile::open(&folder.0, 7000, id(2)).unwrap_err();

@@ -32,15 +32,15 @@ const KEEP_ALIVE: Duration = Duration::from_secs(1);
 /// wait.
 const RECONNECT_BACKOFF: (Duration, Duration) =
     (Duration::from_millis(10), Duration::from_millis(500));
-/// Being refused for this long indicates a live duplicate process: one that has exited times out
-/// sooner.
+/// Being rejected for this long indicates a live duplicate process: an exited process would have
+/// timed out sooner.
 const DUPLICATE_AFTER: Duration = Duration::from_secs(3);
 const REBUILD_TIMEOUT: Duration = Duration::from_secs(20);
 const TOPOLOGY_BYTES_MAX: usize = 64 << 20;
 /// Default timeout for requests to a sentinel.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_millis(1500);
 
-const LARGE_BYTES: usize = 16 << 10;
+const BULK_THRESHOLD_BYTES: usize = 16 << 10;
 /// A proposal's timeout grows by one second per this many bytes.
 const BYTES_PER_SECOND: usize = 64 << 10;
 /// Maximum number of unacknowledged heartbeats tracked.
@@ -55,22 +55,22 @@ const CLOSED_HINT: &str = "it closed the connection. If this persists, check mas
 pub(super) struct Stream {
     pub(super) address: Arc<str>,
     outbox: mpsc::Sender<NodeMessage>,
-    sent: VecDeque<(u64, Instant)>,
+    unacked: VecDeque<(u64, Instant)>,
     /// Recent round-trip times. The minimum estimates network latency; the others include queueing.
     round_trips: VecDeque<Duration>,
 }
 
 impl Stream {
     pub(super) fn new(address: Arc<str>, outbox: mpsc::Sender<NodeMessage>) -> Stream {
-        Stream { address, outbox, sent: VecDeque::new(), round_trips: VecDeque::new() }
+        Stream { address, outbox, unacked: VecDeque::new(), round_trips: VecDeque::new() }
     }
 
     /// Queues a message for the sentinel, or drops it if the queue is full.
     pub(super) fn send(&mut self, message: ToSentinel) {
         if let ToSentinel::Heartbeat(beat) = &message {
-            self.sent.push_back((beat.seq, Instant::now()));
-            if self.sent.len() > UNACKED_MAX {
-                self.sent.pop_front();
+            self.unacked.push_back((beat.seq, Instant::now()));
+            if self.unacked.len() > UNACKED_MAX {
+                self.unacked.pop_front();
             }
         }
         let round_trip = self.round_trips.iter().min().copied().unwrap_or_default();
@@ -83,8 +83,10 @@ impl Stream {
 
     /// Records the acknowledgement of heartbeat `seq`.
     pub(super) fn on_ack(&mut self, seq: u64) {
-        let Some(index) = self.sent.iter().position(|(sent, _)| *sent == seq) else { return };
-        let (_, at) = self.sent.drain(..=index).next_back().expect("the range is not empty");
+        let Some(index) = self.unacked.iter().position(|(sent_seq, _)| *sent_seq == seq) else {
+            return;
+        };
+        let (_, at) = self.unacked.drain(..=index).next_back().expect("the range is not empty");
         self.round_trips.push_back(at.elapsed());
         if self.round_trips.len() > RTT_SAMPLES {
             self.round_trips.pop_front();
@@ -134,14 +136,14 @@ impl Sentinel {
         let mut logged_errors = BTreeSet::new();
         let mut refused_since = None;
         while !inbox.is_closed() {
-            let ended = self.run_stream(member, &inbox).await;
+            let result = self.run_stream(member, &inbox).await;
             let is_refused =
-                ended.as_ref().is_err_and(|status| status.code() == tonic::Code::AlreadyExists);
+                result.as_ref().is_err_and(|status| status.code() == tonic::Code::AlreadyExists);
             refused_since = is_refused.then(|| refused_since.unwrap_or_else(Instant::now));
             if refused_since.is_some_and(|since| since.elapsed() > DUPLICATE_AFTER) {
                 drop(inbox.send(Input::Duplicate));
             }
-            match ended {
+            match result {
                 Ok(()) => {
                     tracing::info!("the stream to sentinel {} ended", self.name);
                     backoff = RECONNECT_BACKOFF.0;
@@ -198,7 +200,7 @@ impl Sentinel {
             inbox_open = inbox.send(Input::Event(NodeEvent::FromSentinel(id, resolved))).is_ok();
         }
         // The inbox closes only at shutdown.
-        let _closed = inbox.send(Input::StreamClosed(id));
+        let _result = inbox.send(Input::StreamClosed(id));
         Ok(())
     }
 
@@ -239,7 +241,7 @@ impl Sentinel {
             Entry::SetCommon { payload, .. } => payload.len(),
             _ => 0,
         };
-        let channel = if bytes > LARGE_BYTES { &self.bulk_channel } else { &self.channel };
+        let channel = if bytes > BULK_THRESHOLD_BYTES { &self.bulk_channel } else { &self.channel };
         let timeout = timeout + Duration::from_secs((bytes / BYTES_PER_SECOND) as u64);
         let mut client = ControlClient::new(channel.clone());
         let request = ProposeRequest {
@@ -370,13 +372,13 @@ mod tests {
         let (outbox, _inbox) = mpsc::channel(1);
         let mut stream = Stream::new("s:1".into(), outbox);
         let ago = |ms| Instant::now() - Duration::from_millis(ms);
-        stream.sent = [(1, ago(900)), (2, ago(400)), (3, ago(300)), (4, ago(100))].into();
+        stream.unacked = [(1, ago(900)), (2, ago(400)), (3, ago(300)), (4, ago(100))].into();
         stream.on_ack(1);
         stream.on_ack(3);
         stream.on_ack(2);
         let round_trips = stream.round_trips.iter().min().unwrap().as_millis();
         assert!((300..400).contains(&round_trips), "{round_trips}");
         assert_eq!(stream.round_trips.len(), 2, "an out-of-order reply is ignored");
-        assert_eq!(stream.sent.len(), 1, "the last is still in flight");
+        assert_eq!(stream.unacked.len(), 1, "the last is still in flight");
     }
 }

@@ -73,7 +73,7 @@ fn change(
 }
 
 #[test]
-fn a_cluster_of_one_serves_at_once_and_after_a_restart() {
+fn single_node_cluster_serves_before_and_after_restart() {
     let folder = Folder::new("one");
     let slot = Slot::new(5).unwrap();
     let first = node();

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use slotward_commands::CmdError;
 use slotward_resp::{Args, OwnedArgs};
-use slotward_topology::{CommonKind, Liveness, SlotRanges};
+use slotward_topology::{Liveness, SharedStateKind, SlotRanges};
 
 use super::health;
 use crate::cluster::fan_out::{ShardQuery, ShardReply, query_nodes};
@@ -21,36 +21,38 @@ const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// The interval at which a queried node polls its version.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The kinds of state that data commands depend on, with their names in the query.
-const AWAITED: [(CommonKind, &str); 2] =
-    [(CommonKind::Functions, "functions"), (CommonKind::Indexes, "indexes")];
+const AWAITED_KINDS: [(SharedStateKind, &str); 2] =
+    [(SharedStateKind::Functions, "functions"), (SharedStateKind::Indexes, "indexes")];
 
 /// The version in effect on this node.
-pub(super) fn applied_version(node: &Node, kind: CommonKind) -> u64 {
+pub(super) fn applied_version(node: &Node, kind: SharedStateKind) -> u64 {
     match kind {
-        CommonKind::Functions => node.scripts.cluster_version(),
-        CommonKind::Users => node.acl.version(),
-        CommonKind::Settings => node.settings_version.load(Ordering::Acquire),
-        CommonKind::AuthKeys => node.security.keys_version.load(Ordering::Acquire),
-        CommonKind::Indexes => node.search.cluster_version(),
+        SharedStateKind::Functions => node.scripts.cluster_version(),
+        SharedStateKind::Users => node.acl.version(),
+        SharedStateKind::Settings => node.settings_version.load(Ordering::Acquire),
+        SharedStateKind::AuthKeys => node.security.keys_version.load(Ordering::Acquire),
+        SharedStateKind::Indexes => node.search.cluster_version(),
     }
 }
 
 /// A query that completes once the node has at least this version. It covers no slots.
 pub(crate) struct HasVersion {
-    pub(super) kind: CommonKind,
+    pub(super) kind: SharedStateKind,
     pub(super) version: u64,
 }
 
 impl HasVersion {
     /// Waits until all online nodes have replied or timed out.
     pub(super) async fn wait_for_all_nodes(&self, node: &Node) {
-        let Some((_, name)) = AWAITED.iter().find(|(kind, _)| *kind == self.kind) else { return };
+        let Some((_, name)) = AWAITED_KINDS.iter().find(|(kind, _)| *kind == self.kind) else {
+            return;
+        };
         let version = self.version.to_string();
-        let words: OwnedArgs = [name.as_bytes(), version.as_bytes()].into_iter().collect();
+        let args: OwnedArgs = [name.as_bytes(), version.as_bytes()].into_iter().collect();
         let health = health(node);
         let is_online = |id| health.of(id).liveness == Liveness::Online;
         let deadline = Instant::now() + PROPAGATION_TIMEOUT;
-        for reply in query_nodes(node, is_online, (Self::KIND, words.as_args()), deadline) {
+        for reply in query_nodes(node, is_online, (Self::KIND, args.as_args()), deadline) {
             // The change is committed regardless of the result.
             let _result = reply.await;
         }
@@ -61,10 +63,10 @@ impl ShardQuery for HasVersion {
     const KIND: &'static str = "version";
     type Part = ();
 
-    fn parse(words: Args<'_>) -> Result<Self, CmdError> {
-        let words: Vec<&[u8]> = words.iter().collect();
-        let [name, version] = words[..] else { return Err(CmdError::Syntax) };
-        let kind = AWAITED.iter().find(|(_, known)| known.as_bytes() == name);
+    fn parse(args: Args<'_>) -> Result<Self, CmdError> {
+        let args: Vec<&[u8]> = args.iter().collect();
+        let [name, version] = args[..] else { return Err(CmdError::Syntax) };
+        let kind = AWAITED_KINDS.iter().find(|(_, known)| known.as_bytes() == name);
         let version = std::str::from_utf8(version).ok().and_then(|text| text.parse().ok());
         let ((kind, _), version) = kind.zip(version).ok_or(CmdError::Syntax)?;
         Ok(HasVersion { kind: *kind, version })

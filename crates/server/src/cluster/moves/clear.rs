@@ -24,20 +24,20 @@ const KEYS_PER_LOCK: usize = 64;
 /// Batches deleted between two yields.
 const BATCHES_PER_YIELD: usize = 32;
 
-/// Background task that clears departed slots one at a time, concurrently with other moves.
+/// Background task that clears slots that moved away, one at a time, concurrently with other moves.
 pub(super) async fn run(worker: Rc<Worker>) {
     let moves = &worker.node.moves;
     let mut removals = 0;
     loop {
         moves.clear_wakeup.notified().await;
-        let stranded = moves.unserved.lock().stranded.clone();
+        let stranded = moves.unserved.lock().to_save.clone();
         if !stranded.is_empty() {
             match rollback::save_slots(&worker.node, &stranded).await {
                 Ok(()) => {
                     let mut unserved = moves.unserved.lock();
-                    let saved = unserved.stranded.intersection(&stranded);
-                    unserved.stranded.remove(&saved);
-                    unserved.leaving.extend(&saved);
+                    let saved = unserved.to_save.intersection(&stranded);
+                    unserved.to_save.remove(&saved);
+                    unserved.to_clear.extend(&saved);
                 }
                 Err(error) => {
                     tracing::error!("cannot remove keys of slots owned by other shards: {error:#}");
@@ -46,12 +46,12 @@ pub(super) async fn run(worker: Rc<Worker>) {
                 }
             }
         }
-        let first = || moves.unserved.lock().leaving.slots().next();
+        let first = || moves.unserved.lock().to_clear.slots().next();
         while let Some(slot) = first() {
             // The slot may return in the meantime, with new data.
-            let has_left = || moves.unserved.lock().leaving.contains(slot);
+            let should_clear = || moves.unserved.lock().to_clear.contains(slot);
             for db in (0..worker.node.keyspace.databases()).map(DbIndex) {
-                while remove_batch(&worker, db, slot, has_left).await {
+                while remove_batch(&worker, db, slot, should_clear).await {
                     removals += 1;
                     if removals % BATCHES_PER_YIELD == 0 {
                         worker.node.replication.wake();
@@ -59,7 +59,7 @@ pub(super) async fn run(worker: Rc<Worker>) {
                     }
                 }
             }
-            moves.unserved.lock().leaving.remove(&SlotRanges::from_iter([slot]));
+            moves.unserved.lock().to_clear.remove(&SlotRanges::from_iter([slot]));
         }
         worker.node.replication.wake();
         control::republish(&worker.node);
@@ -67,7 +67,7 @@ pub(super) async fn run(worker: Rc<Worker>) {
 }
 
 /// Returns the subset of `slots` that has keys and is not migrating key by key.
-pub(super) fn with_keys(node: &Node, slots: &SlotRanges) -> SlotRanges {
+pub(super) fn slots_with_keys(node: &Node, slots: &SlotRanges) -> SlotRanges {
     let databases = (0..node.keyspace.databases()).map(DbIndex);
     let used = databases.flat_map(|db| node.keyspace.used_slots(db));
     used.filter(|slot| slots.contains(*slot) && !node.open_slots.is_open(*slot)).collect()
@@ -119,7 +119,7 @@ async fn remove_batch(
     let command: OwnedArgs = names.iter().map(Vec::as_slice).collect();
     node.replication.append_timestamp(now);
     node.replication.append(Some(slot), &[(db, command.as_args())]);
-    node.moves.note_removal(slot);
+    node.moves.record_removal(slot);
     node.tracking.flush();
     true
 }

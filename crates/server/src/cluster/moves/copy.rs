@@ -24,7 +24,7 @@ const PART_BYTES: usize = 256 << 10;
 /// Maximum number of queued parts before backpressure blocks the scan.
 const QUEUED_PARTS_MAX: usize = 8;
 /// Entries scanned between barrier checks.
-const WALK_ENTRIES: usize = 128;
+const SCAN_ENTRIES: usize = 128;
 /// The prefix of an encoded transaction.
 const MULTI_PREFIX: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
 /// Maximum elements and bytes of a large value per command.
@@ -48,7 +48,7 @@ pub(super) async fn begin(
     let sink = Arc::new(Sink {
         slots: slots.clone(),
         out: Mutex::default(),
-        large: Mutex::default(),
+        large_entries: Mutex::default(),
         progress,
     });
     let participant = node.barrier.participant();
@@ -56,28 +56,28 @@ pub(super) async fn begin(
     let (id, changes) = node.barrier.run(begin).await;
     let (parts, receiver) = mpsc::channel(QUEUED_PARTS_MAX);
     let scan_node = node.clone();
-    let walk = move || {
+    let scan = move || {
         lower_priority();
         let (keyspace, mut cursor) = (scan_node.keyspace, WalkCursor::within(slots));
-        let (mut walked, mut yielder) = (WalkStep::More, Yielder::new());
+        let (mut step, mut yielder) = (WalkStep::More, Yielder::new());
         // The receiver may have been dropped.
         let mut send_part = |part: Vec<u8>| parts.blocking_send(part).is_ok();
         let mut is_open = true;
-        while is_open && walked != WalkStep::Done {
-            walked = {
+        while is_open && step != WalkStep::Done {
+            step = {
                 let _barrier_guard = participant.enter();
-                keyspace.walk_snapshot(id, &mut cursor, WALK_ENTRIES)
+                keyspace.walk_snapshot(id, &mut cursor, SCAN_ENTRIES)
             };
-            is_open = sink
-                .send_part(if walked == WalkStep::Done { 1 } else { PART_BYTES }, &mut send_part);
-            yielder.after_walk(walked);
+            is_open =
+                sink.send_part(if step == WalkStep::Done { 1 } else { PART_BYTES }, &mut send_part);
+            yielder.after_walk(step);
         }
         keyspace.end_snapshot(id);
         if is_open {
             send_part(Vec::new());
         }
     };
-    let thread = std::thread::Builder::new().name("slots".to_owned()).spawn(walk);
+    let thread = std::thread::Builder::new().name("slots".to_owned()).spawn(scan);
     thread.inspect_err(|_| node.keyspace.end_snapshot(id))?;
     Ok(SlotCopy { parts: receiver, changes })
 }
@@ -86,7 +86,7 @@ pub(super) async fn begin(
 struct Sink {
     slots: Arc<[Slot]>,
     out: Mutex<Commands>,
-    large: Mutex<Vec<LargeEntry>>,
+    large_entries: Mutex<Vec<LargeEntry>>,
     progress: Arc<Progress>,
 }
 
@@ -100,12 +100,12 @@ impl SnapshotSink for Sink {
         }
         let mut out = self.out.lock();
         for entry in entries {
-            self.progress.done.fetch_add(1, Ordering::Relaxed);
+            self.progress.keys_copied.fetch_add(1, Ordering::Relaxed);
             match entry.value.freeze_if_large() {
                 None => out.entry(db, &entry),
                 Some(value) => {
                     let (key, expires_at) = (entry.key.to_vec(), entry.expires_at);
-                    self.large.lock().push(LargeEntry { db, key, value, expires_at });
+                    self.large_entries.lock().push(LargeEntry { db, key, value, expires_at });
                 }
             }
         }
@@ -116,7 +116,7 @@ impl Sink {
     /// Sends the buffered commands if there are at least `bytes_min` bytes. Returns false if the
     /// receiver is gone.
     fn send_part(&self, bytes_min: usize, send_part: &mut impl FnMut(Vec<u8>) -> bool) -> bool {
-        for entry in std::mem::take(&mut *self.large.lock()) {
+        for entry in std::mem::take(&mut *self.large_entries.lock()) {
             if !self.out.lock().append_large(&entry, send_part) {
                 return false;
             }
@@ -161,8 +161,8 @@ impl Commands {
         }
     }
 
-    fn command(&mut self, words: &[&[u8]]) {
-        encode_command(&mut self.bytes, words.iter().copied());
+    fn command(&mut self, args: &[&[u8]]) {
+        encode_command(&mut self.bytes, args.iter().copied());
     }
 
     fn entry(&mut self, db: DbIndex, entry: &EntryRef<'_>) {
@@ -255,9 +255,9 @@ struct LargeValueWriter<'c, H> {
 }
 
 impl<H: FnMut(Vec<u8>) -> bool> LargeValueWriter<'_, H> {
-    fn write_command(&mut self, words: &[&[u8]]) {
+    fn write_command(&mut self, args: &[&[u8]]) {
         self.commands.select(self.db);
-        self.commands.command(words);
+        self.commands.command(args);
         if self.is_open && self.commands.bytes.len() >= PART_BYTES {
             self.is_open = (self.send_part)(self.commands.take());
         }
@@ -269,17 +269,17 @@ impl<H: FnMut(Vec<u8>) -> bool> LargeValueWriter<'_, H> {
         name: &[u8],
         elements: impl Iterator<Item = [Vec<u8>; N]>,
     ) {
-        let (mut words, mut bytes) = (Vec::new(), 0);
+        let (mut args, mut bytes) = (Vec::new(), 0);
         let mut elements = elements.peekable();
         while let Some(element) = elements.next() {
             bytes += element.iter().map(Vec::len).sum::<usize>();
-            words.extend(element);
-            let is_full = words.len() >= ELEMENTS_MAX || bytes >= ELEMENT_BYTES_MAX;
+            args.extend(element);
+            let is_full = args.len() >= ELEMENTS_MAX || bytes >= ELEMENT_BYTES_MAX;
             if is_full || elements.peek().is_none() {
                 let key = self.key;
-                let all = [name, key].into_iter().chain(words.iter().map(Vec::as_slice));
+                let all = [name, key].into_iter().chain(args.iter().map(Vec::as_slice));
                 self.write_command(&all.collect::<Vec<_>>());
-                (words, bytes) = (Vec::new(), 0);
+                (args, bytes) = (Vec::new(), 0);
             }
         }
     }

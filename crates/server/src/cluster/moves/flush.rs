@@ -13,31 +13,32 @@ use crate::persistence::{aof, saves};
 /// The polling interval while another snapshot is running.
 const SAVE_RETRY: Duration = Duration::from_millis(20);
 
-/// Timeout for the in-sync set to acknowledge deletions. A hung replica leaves the set before that.
+/// Timeout for the in-sync set to acknowledge deletions. Longer than it takes to evict a hung
+/// replica.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Whether the node recovers from snapshots and moves must wait for one.
+/// Whether the node recovers from snapshots and moves must wait for a snapshot.
 fn needs_snapshot(node: &Node) -> bool {
     let settings = &node.live.load().settings;
     node.aof.is_off() && !settings.save.is_empty() && settings.slot_migration_save
 }
 
-/// `MoveOffsets::saved` and `MoveOffsets::synced` for a log that ends at `end`.
+/// Returns `MoveOffsets::saved` and `MoveOffsets::fsynced` for a log that ends at `end`.
 pub(super) fn durable_offsets(node: &Node, end: ReplOffset) -> (ReplOffset, ReplOffset) {
-    let synced = node.aof.durable().unwrap_or(end);
+    let synced = node.aof.durable_offset().unwrap_or(end);
     let saved =
         needs_snapshot(node).then(|| ReplOffset(node.moves.saved_offset.load(Ordering::Acquire)));
     (saved.unwrap_or(synced), synced)
 }
 
 /// Executes `MoveEffect::Flush`. Returns false on a disk error.
-pub(super) async fn flush(node: &Arc<Node>, whole: bool) -> bool {
+pub(super) async fn flush(node: &Arc<Node>, wants_snapshot: bool) -> bool {
     if !node.aof.is_off() {
         return node.aof.phase() == aof::Phase::Starting || aof::flush(node).await;
     }
     let (role, target) = (node.role.load(), node.replication.offset());
     // Concurrent moves share a snapshot.
-    while whole
+    while wants_snapshot
         && node.role.load() == role
         && durable_offsets(node, target).0 < target
         && needs_snapshot(node)

@@ -81,9 +81,9 @@ struct UnservedSlots {
     /// Copies staged by incoming moves.
     staged: BTreeMap<MoveId, SlotRanges>,
     /// Slots that moved away and are being cleared.
-    leaving: SlotRanges,
+    to_clear: SlotRanges,
     /// Slots to clear once their keys are in a rollback file.
-    stranded: SlotRanges,
+    to_save: SlotRanges,
 }
 
 /// The slot move state shared with the rest of the node.
@@ -96,7 +96,7 @@ pub(crate) struct Moves {
     /// Aborts long-running work because the node is stepping down.
     stepping_down: AtomicBool,
     /// The number of database flushes.
-    flushes: AtomicU64,
+    flush_count: AtomicU64,
     /// The log offset covered by the last snapshot that a move requested in this epoch.
     saved_offset: AtomicU64,
     /// Slots whose old keys a replica or the disk may still have.
@@ -120,7 +120,7 @@ impl Moves {
     fn send(&self, event: Event) {
         if let Some(inbox) = self.inbox.get() {
             // The task runs until the process exits.
-            let _ended = inbox.send(event);
+            let _result = inbox.send(event);
         }
     }
 
@@ -133,20 +133,20 @@ impl Moves {
     /// nothing is being sent.
     pub(crate) async fn step_down(&self) {
         self.stepping_down.store(true, Ordering::SeqCst);
-        let (done, is_done) = oneshot::channel();
+        let (done, done_rx) = oneshot::channel();
         self.send(Event::SteppedDown(done));
         // There is no reply if the task was never started.
-        let _ended = is_done.await;
+        let _result = done_rx.await;
     }
 
     /// Records that keys were deleted from a slot that is not served here.
-    pub(crate) fn note_removal(&self, slot: Slot) {
+    pub(crate) fn record_removal(&self, slot: Slot) {
         self.unconfirmed_removals.lock().insert(slot);
     }
 
     /// Called before a database flush, which also deletes staged data.
     pub(crate) fn on_flush(&self) {
-        self.flushes.fetch_add(1, Ordering::SeqCst);
+        self.flush_count.fetch_add(1, Ordering::SeqCst);
     }
 
     /// The slots that this shard must not serve, regardless of ownership.
@@ -156,8 +156,8 @@ impl Moves {
         shard: Option<ShardId>,
     ) -> SlotRanges {
         let unserved = self.unserved.lock();
-        let mut unservable = unserved.leaving.clone();
-        unservable.extend(&unserved.stranded);
+        let mut unservable = unserved.to_clear.clone();
+        unservable.extend(&unserved.to_save);
         for (id, slots) in &unserved.staged {
             if shard.is_none_or(|shard| topology.moves.received_slots(*id, shard).is_none()) {
                 unservable.extend(slots);
@@ -169,8 +169,8 @@ impl Moves {
     /// Whether the slot's data must be hidden from clients.
     pub(crate) fn hides(&self, slot: Slot) -> bool {
         let unserved = self.unserved.lock();
-        unserved.leaving.contains(slot)
-            || unserved.stranded.contains(slot)
+        unserved.to_clear.contains(slot)
+            || unserved.to_save.contains(slot)
             || unserved.staged.values().any(|slots| slots.contains(slot))
     }
 
@@ -209,7 +209,7 @@ struct MoveDriver {
     acks: BTreeMap<(MoveId, u32), mpsc::UnboundedSender<StageAck>>,
     staged: BTreeMap<StageKey, SlotRanges>,
     /// The last observed flush count.
-    flushes: u64,
+    flush_count: u64,
     /// Copies made incomplete by a flush. They must restart and are never committed.
     invalidated: BTreeSet<MoveId>,
     /// The payload of the piece being processed.
@@ -225,7 +225,7 @@ async fn run(worker: Rc<Worker>, me: Member, mut events: mpsc::UnboundedReceiver
         lag_bytes_max: node.live.load().settings.cluster_slot_migration_handoff_max_lag_bytes,
         pause_max: Millis(1000),
         stall_max: Millis(10_000),
-        retry: Millis(200),
+        retry_interval: Millis(200),
         attempts_max: 5,
     };
     let mut driver = MoveDriver {
@@ -238,7 +238,7 @@ async fn run(worker: Rc<Worker>, me: Member, mut events: mpsc::UnboundedReceiver
         paused: BTreeMap::new(),
         acks: BTreeMap::new(),
         staged: BTreeMap::new(),
-        flushes: 0,
+        flush_count: 0,
         invalidated: BTreeSet::new(),
         commands: Vec::new(),
         was_busy: false,
@@ -251,7 +251,7 @@ async fn run(worker: Rc<Worker>, me: Member, mut events: mpsc::UnboundedReceiver
             tokio::select! {
                 biased;
                 event = events.recv() => event,
-                () = node.replication.replicas.acked().notified() => Some(tick()),
+                () = node.replication.replicas.ack_notify().notified() => Some(tick()),
                 _ = ticks.tick() => Some(tick()),
             }
         } else {
@@ -276,7 +276,7 @@ impl MoveDriver {
             Event::SteppedDown(done) => {
                 self.step(MoveEvent::NotMaster).await;
                 // The receiver may have been dropped.
-                let _gone = done.send(());
+                let _result = done.send(());
             }
             Event::Opened { key, attempt, from, acks } => {
                 self.acks.retain(|_, acks| !acks.is_closed());
@@ -287,7 +287,7 @@ impl MoveDriver {
                 let empty = commands.is_empty();
                 self.commands = commands;
                 self.step(MoveEvent::Piece { key, attempt, piece, empty }).await;
-                let _gone = done.send(());
+                let _result = done.send(());
             }
         }
         let is_busy = !self.machine.is_idle();
@@ -300,8 +300,8 @@ impl MoveDriver {
     /// Invalidates staged copies after a flush. A flush after this check counts as following the
     /// slots' arrival: if the machine now proposes the commit, the source has already paused.
     fn check_flushes(&mut self) {
-        let flushes = self.node.moves.flushes.load(Ordering::SeqCst);
-        if flushes != std::mem::replace(&mut self.flushes, flushes) {
+        let flush_count = self.node.moves.flush_count.load(Ordering::SeqCst);
+        if flush_count != std::mem::replace(&mut self.flush_count, flush_count) {
             self.invalidated = self.staged.keys().map(|key| key.id).collect();
             // This closes the sources' connections.
             self.acks.clear();
@@ -321,9 +321,9 @@ impl MoveDriver {
                 _ => {}
             }
             let end = self.node.replication.offset();
-            let (saved, synced) = flush::durable_offsets(&self.node, end);
+            let (saved, fsynced) = flush::durable_offsets(&self.node, end);
             let data =
-                MoveOffsets { end, replicated: self.node.in_sync.status(end).0, saved, synced };
+                MoveOffsets { end, replicated: self.node.in_sync.status(end).0, saved, fsynced };
             let mut effects = Vec::new();
             self.machine.step(clock::boot_now(), data, event, &mut effects);
             for effect in effects {
@@ -332,7 +332,7 @@ impl MoveDriver {
         }
     }
 
-    /// Resets the per-epoch staged and leaving slots. Another master may have imported the same
+    /// Resets the per-epoch record of unserved slots. Another master may have imported the same
     /// slots since.
     fn reset_epoch_state(&mut self) {
         self.staged.clear();
@@ -402,7 +402,7 @@ impl MoveDriver {
             MoveEffect::ReportStaged { id, attempt, to: _, upto, replicated: held } => {
                 if let Some(acks) = self.acks.get(&(id, attempt)) {
                     // The source may have disconnected.
-                    let _gone = acks.send(StageAck { upto, held });
+                    let _result = acks.send(StageAck { upto, replicated: held });
                 }
             }
         }
@@ -411,8 +411,8 @@ impl MoveDriver {
 
     /// Locks the slots. On timeout, no locks are held and no final offset was sent.
     async fn pause(&mut self, id: MoveId, slots: &SlotRanges) -> Option<MoveEvent> {
-        let taking = locking::lock_outside_barrier(&self.node, slots.slots());
-        let Ok((multi_slot, locked)) = timeout(LOCK_TIMEOUT, taking).await else {
+        let lock_future = locking::lock_outside_barrier(&self.node, slots.slots());
+        let Ok((multi_slot, locked)) = timeout(LOCK_TIMEOUT, lock_future).await else {
             let attempt = self.outgoing.get(&id)?.attempt;
             tracing::warn!("slot move {id}: a command holds one of the slots for too long");
             return Some(MoveEvent::StreamDown { id, attempt });
@@ -458,7 +458,7 @@ impl MoveDriver {
                 self.unstage(key);
             }
             MoveRecord::Leave { slots } => {
-                self.node.moves.unserved.lock().leaving.extend(&slots);
+                self.node.moves.unserved.lock().to_clear.extend(&slots);
                 self.node.moves.clear_wakeup.notify_one();
             }
         }
@@ -467,12 +467,12 @@ impl MoveDriver {
 
     /// Schedules the keys of these slots to be saved to a rollback file and then deleted.
     fn discard(&self, slots: &SlotRanges) {
-        let stranded = clear::with_keys(&self.node, slots);
-        self.node.moves.unserved.lock().stranded.extend(&stranded);
+        let stranded = clear::slots_with_keys(&self.node, slots);
+        self.node.moves.unserved.lock().to_save.extend(&stranded);
         self.node.moves.clear_wakeup.notify_one();
     }
 
-    /// Whether an online master owns these slots. If not, a staged copy may be the only one.
+    /// Whether an online master owns these slots. If not, a staged copy may be the only copy.
     fn have_live_owner(&self, slots: &SlotRanges) -> bool {
         let health = control::health(&self.node);
         self.topology.shards.values().any(|shard| {
@@ -483,8 +483,8 @@ impl MoveDriver {
     /// Clears the slots for a new copy. Keys that are not left over from a move go to a rollback
     /// file first.
     async fn begin_staging(&mut self, key: StageKey, slots: SlotRanges) -> Option<MoveEvent> {
-        let mut stranded = clear::with_keys(&self.node, &slots);
-        stranded.remove(&stranded.intersection(&self.node.moves.unserved.lock().leaving));
+        let mut stranded = clear::slots_with_keys(&self.node, &slots);
+        stranded.remove(&stranded.intersection(&self.node.moves.unserved.lock().to_clear));
         if !stranded.is_empty()
             && !self.staged.contains_key(&key)
             && let Err(error) = rollback::save_slots(&self.node, &stranded).await
@@ -495,8 +495,8 @@ impl MoveDriver {
         }
         {
             let mut unserved = self.node.moves.unserved.lock();
-            unserved.leaving.remove(&slots);
-            unserved.stranded.remove(&slots);
+            unserved.to_clear.remove(&slots);
+            unserved.to_save.remove(&slots);
             unserved.staged.insert(key.id, slots.clone());
         }
         self.invalidated.remove(&key.id);
@@ -550,8 +550,8 @@ impl MoveDriver {
     }
 }
 
-/// The consecutive commands starting at `from` that target the same slot, as nearly all of a copy's
-/// do.
+/// Returns the consecutive commands from index `from` that target the same slot. Nearly all
+/// commands of a copy can be batched this way.
 fn same_slot_batch<'u>(
     node: &Node,
     units: &Units<'u>,
@@ -567,7 +567,7 @@ fn same_slot_batch<'u>(
     let mut slot_and_db = None;
     let simple = units.iter().skip(from).map_while(simple);
     simple
-        .take_while(|one| *slot_and_db.get_or_insert(one.slot_and_db()) == one.slot_and_db())
+        .take_while(|cmd| *slot_and_db.get_or_insert(cmd.slot_and_db()) == cmd.slot_and_db())
         .collect()
 }
 

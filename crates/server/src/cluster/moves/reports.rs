@@ -15,7 +15,7 @@ pub(crate) struct Report {
     pub(crate) id: MoveId,
     /// The slots being moved.
     pub(crate) slots: SlotRanges,
-    /// The source's master when it began.
+    /// The source's master when the move began.
     pub(crate) source: NodeId,
     /// The target's master.
     pub(crate) target: NodeId,
@@ -35,16 +35,16 @@ pub(crate) struct Report {
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
     /// Keys copied so far.
-    pub(super) done: AtomicU64,
+    pub(super) keys_copied: AtomicU64,
     /// The key count just before the copy started.
-    total: u64,
+    keys_total: u64,
 }
 
 impl Progress {
     /// Returns (copied, total).
     pub(crate) fn keys(&self) -> (u64, u64) {
-        let done = self.done.load(Ordering::Relaxed);
-        (done, self.total.max(done))
+        let keys_copied = self.keys_copied.load(Ordering::Relaxed);
+        (keys_copied, self.keys_total.max(keys_copied))
     }
 }
 
@@ -60,7 +60,7 @@ impl Reports {
 
     /// Starts tracking a copy of `total` keys, replacing any earlier attempt.
     pub(super) fn begin_copy(&self, id: MoveId, total: u64) -> Arc<Progress> {
-        let progress = Arc::new(Progress { done: AtomicU64::new(0), total });
+        let progress = Arc::new(Progress { keys_copied: AtomicU64::new(0), keys_total: total });
         if let Some(report) = self.0.lock().iter_mut().rfind(|report| report.id == id) {
             report.progress = progress.clone();
         }
@@ -82,19 +82,19 @@ impl Reports {
             |report: &&mut Report| report.ended_at.is_none() && !running.contains_key(&report.id);
         for report in reports.iter_mut().filter(ended) {
             report.ended_at = Some(now);
-            let target = before.moves.running.get(&report.id).map(|begun| begun.target);
-            let arrived = |target| topology.moves.received_slots(report.id, target).is_some();
-            report.is_committed = target.is_some_and(arrived);
+            let target = before.moves.running.get(&report.id).map(|slot_move| slot_move.target);
+            let was_received = |target| topology.moves.received_slots(report.id, target).is_some();
+            report.is_committed = target.is_some_and(was_received);
         }
-        let Some(mine) = topology.shard_of(me).map(|shard| shard.id) else { return };
+        let Some(my_shard) = topology.shard_of(me).map(|shard| shard.id) else { return };
         let new = |id: &MoveId| !before.moves.running.contains_key(id);
-        for (&id, begun) in running.iter().filter(|(id, _)| new(id)) {
+        for (&id, slot_move) in running.iter().filter(|(id, _)| new(id)) {
             let master_of = |shard| topology.shards.get(&shard).map(|shard| shard.master.node);
-            let (source, target) = (master_of(begun.source), master_of(begun.target));
+            let (source, target) = (master_of(slot_move.source), master_of(slot_move.target));
             if let (Some(source), Some(target)) = (source, target)
-                && (begun.source == mine || begun.target == mine)
+                && (slot_move.source == my_shard || slot_move.target == my_shard)
             {
-                let (slots, is_outgoing) = (begun.slots.clone(), begun.source == mine);
+                let (slots, is_outgoing) = (slot_move.slots.clone(), slot_move.source == my_shard);
                 let (started_at, ended, is_committed, progress) =
                     (now, None, false, Arc::default());
                 let report = Report {

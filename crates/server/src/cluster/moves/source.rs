@@ -124,33 +124,33 @@ async fn send_slots(
     }
     let mut filter =
         SlotFilter { node, slots, commands: Commands::default(), cross_slot_command: None };
-    let mut sent_to = at;
+    let mut sent_offset = at;
     let mut final_sent = false;
     loop {
         link.read_replies(node, job)?;
-        // Do not await between here and updating `sent_to`: see `OutgoingCopy::end_at`.
+        // Do not await between here and updating `sent_offset`: see `OutgoingCopy::end_at`.
         let limit = *end_rx.borrow_and_update();
         let upto =
             copy.changes.read(CHUNK_BYTES, limit, |frame, bytes| filter.on_frame(frame, bytes))?;
         if let Some(command) = filter.cross_slot_command.take() {
             bail!("{command} also affects other slots: restarting the copy");
         }
-        if upto > sent_to {
-            let (from, to) = (sent_to.to_string(), upto.to_string());
-            sent_to = upto;
+        if upto > sent_offset {
+            let (from, to) = (sent_offset.to_string(), upto.to_string());
+            sent_offset = upto;
             let commands = filter.commands.take();
             link.send(&[b"ENTRIES", from.as_bytes(), to.as_bytes(), &commands]).await?;
             continue;
         }
-        if limit == Some(sent_to) && !final_sent {
+        if limit == Some(sent_offset) && !final_sent {
             final_sent = true;
-            link.send(&[b"FINAL", sent_to.to_string().as_bytes()]).await?;
+            link.send(&[b"FINAL", sent_offset.to_string().as_bytes()]).await?;
         }
-        let more = std::future::poll_fn(|context| copy.changes.poll_ready(context));
+        let log_ready = std::future::poll_fn(|context| copy.changes.poll_ready(context));
         tokio::select! {
             ready = link.stream.readable() => ready?,
             changed = end_rx.changed() => changed?,
-            () = more, if limit.is_none() => {}
+            () = log_ready, if limit.is_none() => {}
         }
     }
 }
@@ -186,13 +186,13 @@ struct SlotFilter<'n> {
 }
 
 impl SlotFilter<'_> {
-    fn has(&self, slot: Slot) -> bool {
+    fn contains(&self, slot: Slot) -> bool {
         self.slots.binary_search(&slot).is_ok()
     }
 
     fn on_frame(&mut self, frame: &Frame, bytes: &[u8]) {
         match frame.target {
-            Target::Slot(slot) if self.has(slot) => self.keep(frame, bytes),
+            Target::Slot(slot) if self.contains(slot) => self.keep(frame, bytes),
             Target::Slot(_) => {}
             Target::Barrier => self.inspect(frame, bytes),
         }
@@ -209,24 +209,25 @@ impl SlotFilter<'_> {
         let mut parser = StreamParser::new(frame.start, frame.db, limits);
         parser.feed(bytes);
         let table = &self.node.commands;
-        let (mut ours, mut others, mut indexes) = (0, 0, Vec::new());
+        let (mut moving, mut others, mut indexes) = (0, 0, Vec::new());
         while let Ok(Some(unit)) = parser.next_unit() {
             for (_, argv) in unit.commands() {
                 let CommandLookup::Command(id) = table.find_logged(argv) else { continue };
-                if table.info(id).flags.has(Flags::WHOLE_DATABASES) {
+                if table.info(id).flags.contains(Flags::WHOLE_DATABASES) {
                     self.cross_slot_command = Some(table.registry().full_name(id).to_owned());
                     return;
                 }
                 indexes.clear();
                 // Key extraction cannot fail for a command that was executed.
-                let _ = table.registry().keys_of(id, argv, &mut indexes);
+                let _ = table.registry().key_indexes(id, argv, &mut indexes);
                 for index in &indexes {
-                    let is_ours = self.has(slot_of(&argv[*index]));
-                    (ours, others) = (ours + usize::from(is_ours), others + usize::from(!is_ours));
+                    let is_moving = self.contains(slot_of(&argv[*index]));
+                    (moving, others) =
+                        (moving + usize::from(is_moving), others + usize::from(!is_moving));
                 }
             }
         }
-        match (ours, others) {
+        match (moving, others) {
             (0, _) => {}
             (_, 0) => self.keep(frame, bytes),
             _ => self.cross_slot_command = Some("a transaction".to_owned()),
@@ -248,7 +249,7 @@ impl TargetConnection {
         let (host, port) = (&to.host, to.port_for(use_tls));
         let stream = timeout(IO_TIMEOUT, node.connect_member(use_tls, host, port)).await??;
         let mut target = node.log_in(stream).await?;
-        let words = [
+        let argv = [
             "SLOTWARD".to_owned(),
             "TAKESLOTS".to_owned(),
             job.key.id.0.to_string(),
@@ -257,15 +258,15 @@ impl TargetConnection {
             job.from.node.to_string(),
             job.from.incarnation.0.to_string(),
         ];
-        target.request_text(&words).await?;
+        target.request_text(&argv).await?;
         let (stream, replies) = target.into_parts();
         Ok(TargetConnection { stream, replies })
     }
 
-    async fn send(&self, words: &[&[u8]]) -> anyhow::Result<()> {
+    async fn send(&self, argv: &[&[u8]]) -> anyhow::Result<()> {
         let mut command =
-            Vec::with_capacity(64 + words.iter().map(|word| word.len()).sum::<usize>());
-        encode_command(&mut command, words.iter().copied());
+            Vec::with_capacity(64 + argv.iter().map(|word| word.len()).sum::<usize>());
+        encode_command(&mut command, argv.iter().copied());
         timeout(IO_TIMEOUT, self.stream.write_all(&command)).await??;
         Ok(())
     }

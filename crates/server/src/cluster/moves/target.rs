@@ -35,7 +35,7 @@ pub(crate) struct StageAck {
     /// The staged offset in the source's log.
     pub(crate) upto: ReplOffset,
     /// Whether all promotable replicas hold the snapshot.
-    pub(crate) held: bool,
+    pub(crate) replicated: bool,
 }
 
 /// Serves the source's master until its connection ends, or is refused.
@@ -58,14 +58,14 @@ async fn receive_pieces(
     loop {
         while let Some((piece, commands, end)) = next_piece(&mut buffer)? {
             buffer.drain(..end);
-            let (done, is_done) = oneshot::channel();
+            let (done, done_rx) = oneshot::channel();
             node.moves.send(Event::Piece { key, attempt, piece, commands, done });
-            is_done.await?;
+            done_rx.await?;
         }
         tokio::select! {
             ack = pending_acks.recv() => {
-                let StageAck { upto, held } = ack.context("refused")?;
-                stream.write_all(format!("{upto} {}\n", u8::from(held)).as_bytes()).await?;
+                let StageAck { upto, replicated } = ack.context("refused")?;
+                stream.write_all(format!("{upto} {}\n", u8::from(replicated)).as_bytes()).await?;
             }
             ready = stream.readable() => {
                 ready?;
@@ -116,7 +116,7 @@ mod tests {
     use slotward_resp::encode_command;
 
     #[test]
-    fn pieces_are_read_when_they_are_whole() {
+    fn only_complete_pieces_are_parsed() {
         let at = ReplOffset;
         for (words, want) in [
             (vec!["PART", "0", "", "abc"], Some((Piece::Part(0, None), "abc"))),

@@ -41,14 +41,14 @@ impl Target {
         options: &Options,
         keys: &[SerializedKey],
     ) -> Result<Vec<Value>, CmdError> {
-        let (node, token) = (&**call.node, self.token(call));
-        let request = self.request(node, options, token, keys);
-        let preamble = usize::from(options.login.is_some()) + 1;
+        let (node, fencing_token) = (&**call.node, self.fencing_token(call));
+        let encode_request = self.encode_request(node, options, fencing_token, keys);
+        let preamble_len = usize::from(options.credentials.is_some()) + 1;
         // Ignore the reply to the fencing token: older nodes do not support it.
-        let first_key = preamble + usize::from(token.is_some());
-        let exchange = || self.exchange(node, &request, first_key + keys.len());
+        let first_key = preamble_len + usize::from(fencing_token.is_some());
+        let exchange = || self.exchange(node, &encode_request, first_key + keys.len());
         let mut replies = if self.blocking { block_on(exchange) } else { exchange().await }?;
-        for reply in &replies[..preamble] {
+        for reply in &replies[..preamble_len] {
             if let Value::Error(text) = reply {
                 return Err(target_error(text));
             }
@@ -59,7 +59,7 @@ impl Target {
     async fn exchange(
         &self,
         node: &Node,
-        request: &[u8],
+        encode_request: &[u8],
         replies: usize,
     ) -> Result<Vec<Value>, CmdError> {
         // Cached sockets belong to the runtimes of the workers.
@@ -72,7 +72,7 @@ impl Target {
                 Some(stream) => RespClient::new(stream, self.timeout),
                 None => self.connect(node).await?,
             };
-            match timeout(self.timeout, client.pipeline(request, replies)).await {
+            match timeout(self.timeout, client.pipeline(encode_request, replies)).await {
                 Ok(Ok(replies)) => {
                     if let Some(cache) = cache {
                         cache.put(Purpose::Migrate, &self.host, self.port, client.into_parts().0);
@@ -98,7 +98,7 @@ impl Target {
     }
 
     /// The fencing token, if the target may be a node of this cluster.
-    fn token(&self, call: &NodeCall<'_>) -> Option<Token> {
+    fn fencing_token(&self, call: &NodeCall<'_>) -> Option<Token> {
         let map = call.node.slot_map.load();
         let mut ports = map
             .topology()
@@ -110,38 +110,39 @@ impl Target {
         Some(Token { source, epoch: call.role.epoch(), attempt: call.node.moves.fencing.attempt() })
     }
 
-    fn request(
+    fn encode_request(
         &self,
         node: &Node,
         options: &Options,
-        token: Option<Token>,
+        fencing_token: Option<Token>,
         keys: &[SerializedKey],
     ) -> Vec<u8> {
         let mut out = Vec::new();
-        if let Some((user, password)) = &options.login {
-            let words = [Some(&b"AUTH"[..]), user.as_deref(), Some(password)];
-            let words: Vec<&[u8]> = words.into_iter().flatten().collect();
-            encode_command(&mut out, words);
+        if let Some((user, password)) = &options.credentials {
+            let argv = [Some(&b"AUTH"[..]), user.as_deref(), Some(password)];
+            let argv: Vec<&[u8]> = argv.into_iter().flatten().collect();
+            encode_command(&mut out, argv);
         }
         encode_command(&mut out, [&b"SELECT"[..], self.db.to_string().as_bytes()]);
-        if let Some(Token { source, epoch, attempt }) = token {
-            let words = [
+        if let Some(Token { source, epoch, attempt }) = fencing_token {
+            let argv = [
                 "SLOTWARD",
                 "FENCE",
                 &source.to_string(),
                 &epoch.0.to_string(),
                 &attempt.to_string(),
             ];
-            encode_command(&mut out, words.map(str::as_bytes));
+            encode_command(&mut out, argv.map(str::as_bytes));
         }
         let name: &[u8] = if node.is_cluster() { b"RESTORE-ASKING" } else { b"RESTORE" };
         for dumped in keys {
-            // A key that was deleted is restored with an expiry time in the past, which deletes the copy.
-            let ttl = dumped.ttl.unwrap_or(1).to_string();
-            let mut words = vec![name, &dumped.key.name, ttl.as_bytes(), &dumped.payload];
-            words.extend((options.replace || dumped.key.was_sent).then_some(&b"REPLACE"[..]));
-            words.extend(dumped.ttl.is_none().then_some(&b"ABSTTL"[..]));
-            encode_command(&mut out, words);
+            // If the key was deleted locally, restore it with a past expiry time, which deletes the
+            // target's copy.
+            let ttl = dumped.ttl_ms.unwrap_or(1).to_string();
+            let mut argv = vec![name, &dumped.key.name, ttl.as_bytes(), &dumped.payload];
+            argv.extend((options.replace || dumped.key.was_sent).then_some(&b"REPLACE"[..]));
+            argv.extend(dumped.ttl_ms.is_none().then_some(&b"ABSTTL"[..]));
+            encode_command(&mut out, argv);
         }
         out
     }

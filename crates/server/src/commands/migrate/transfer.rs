@@ -24,7 +24,7 @@ const UNLOCKED_ATTEMPTS: usize = 3;
 /// Maximum wait for the target under a slot's lock, during which the node cannot change its role.
 const LOCKED_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A key that has yet to move.
+/// A key that has not been migrated yet.
 pub(super) struct PendingKey {
     pub(super) name: Vec<u8>,
     /// Whether the target has an older copy.
@@ -36,18 +36,18 @@ pub(super) struct PendingKey {
 pub(super) struct SerializedKey {
     pub(super) key: PendingKey,
     pub(super) payload: Vec<u8>,
-    /// In milliseconds, 0 if it does not expire. `None` if the key was deleted after it had been sent.
-    pub(super) ttl: Option<i64>,
+    /// The TTL in milliseconds, or 0 for no expiry. `None` if the key was deleted after being sent.
+    pub(super) ttl_ms: Option<i64>,
     /// In a migrating slot, the time series linked to this one by compaction rules. They must move
     /// together, or each would drop the rule.
-    linked: Vec<Vec<u8>>,
+    linked_keys: Vec<Vec<u8>>,
     watch: Watch,
 }
 
 struct Transfer<'o> {
     options: &'o Options,
     target: Target,
-    has_sent: bool,
+    sent_any: bool,
     /// The target's first error reply.
     first_error: Option<String>,
 }
@@ -58,19 +58,19 @@ impl PendingKey {
     }
 }
 
-/// Moves the keys. False if none of them exists.
+/// Migrates the keys. Returns false if none exist.
 pub(super) async fn run(
     call: &mut NodeCall<'_>,
     options: &Options,
     target: Target,
 ) -> Result<bool, CmdError> {
-    let mut transfer = Transfer { options, target, has_sent: false, first_error: None };
+    let mut transfer = Transfer { options, target, sent_any: false, first_error: None };
     let names: BTreeSet<&Vec<u8>> = options.keys.iter().collect();
     let mut keys: Vec<PendingKey> = names.into_iter().cloned().map(PendingKey::new).collect();
     if let Some(locked) = call.locked.take() {
-        let sent = transfer.send_locked(call, locked, keys).await;
+        let result = transfer.send_locked(call, locked, keys).await;
         call.locked = Some(locked);
-        sent?;
+        result?;
     } else {
         let mut linked = Vec::new();
         for _ in 0..UNLOCKED_ATTEMPTS {
@@ -85,7 +85,7 @@ pub(super) async fn run(
             transfer.send_locked(call, &mut Locked::from(guard), vec![key]).await?;
         }
     }
-    transfer.first_error.map_or(Ok(transfer.has_sent), |text| Err(target_error(&text)))
+    transfer.first_error.map_or(Ok(transfer.sent_any), |text| Err(target_error(&text)))
 }
 
 impl Transfer<'_> {
@@ -101,7 +101,7 @@ impl Transfer<'_> {
         for key in keys {
             let (_barrier_guard, guard) = worker.lock(slot_of(&key.name)).await;
             match self.dump(call, &mut Locked::from(guard), key) {
-                Some(dumped) if !dumped.linked.is_empty() => linked.push(dumped.key),
+                Some(dumped) if !dumped.linked_keys.is_empty() => linked.push(dumped.key),
                 dumped => batch.extend(dumped),
             }
         }
@@ -129,7 +129,7 @@ impl Transfer<'_> {
             let Some(mut dumped) = self.dump(call, locked, key) else { continue };
             keys.extend(
                 dumped
-                    .linked
+                    .linked_keys
                     .drain(..)
                     .filter(|name| names.insert(name.clone()))
                     .map(PendingKey::new),
@@ -153,7 +153,7 @@ impl Transfer<'_> {
         }
         let (replies, mut moved) =
             (self.target.send(call, self.options, &batch).await?, Vec::new());
-        self.has_sent = true;
+        self.sent_any = true;
         for (dumped, reply) in batch.into_iter().zip(replies) {
             match reply {
                 Value::Error(text) => _ = self.first_error.get_or_insert(text),
@@ -181,7 +181,8 @@ impl Transfer<'_> {
         );
         let (now, policy) = (clock::unix_now(), node.expiry_policy());
         let mut view = Db::new(node.keyspace, locked, db, now, policy, &call.live.data.limits);
-        let ttl = view.expires_at(&hashed_key).map(|at| at.map_or(0, |at| (at.0 - now.0).max(1)));
+        let ttl_ms =
+            view.expires_at(&hashed_key).map(|at| at.map_or(0, |at| (at.0 - now.0).max(1)));
         let value = view.peek(&hashed_key).unwrap_or(ValueRef::String(Str::Int(0)));
         let (payload, mut linked) = (slotward_rdb::dump(&value, true), Vec::new());
         if let (ValueRef::Series(series), true) = (value, is_moving) {
@@ -192,8 +193,8 @@ impl Transfer<'_> {
         }
         linked.retain(|name| view.peek_series(&node.keyspace.key(name)).is_some());
         call.propagate_expired(&mut view);
-        // If the key is missing because it was moved by other means, the target's copy may be the
-        // only one.
+        // If the key is missing because another migration moved it, the target may hold the only
+        // copy.
         let deletes_copy = key.was_sent
             && key.in_flight.as_ref().is_some_and(InFlightKey::is_exclusive)
             && node.role.load() == call.role
@@ -201,11 +202,11 @@ impl Transfer<'_> {
         if !self.options.copy {
             key.in_flight.get_or_insert_with(|| InFlightKey::new(node, db, &key.name));
         }
-        (ttl.is_some() || deletes_copy).then_some(SerializedKey {
+        (ttl_ms.is_some() || deletes_copy).then_some(SerializedKey {
             key,
             payload,
-            ttl,
-            linked,
+            ttl_ms,
+            linked_keys: linked,
             watch,
         })
     }

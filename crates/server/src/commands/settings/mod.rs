@@ -23,8 +23,7 @@ use crate::{
 /// The rejected setting and the reason.
 pub(crate) type RejectedSetting = (&'static str, &'static str);
 
-/// A side effect: the setting named in errors, a test for whether it changed, and the function that
-/// applies it.
+/// A setting's side effect, as (name for errors, change predicate, apply function).
 type Effect = (
     &'static str,
     fn(&Settings, &Settings) -> bool,
@@ -82,8 +81,8 @@ const EFFECTS: &[Effect] = &[
         "http-port",
         |old, new| old.http_port != new.http_port || (new.http_port != 0 && old.bind != new.bind),
         |node, new| {
-            let opened = node.http_port.open(new).inspect_err(|error| tracing::warn!("{error:#}"));
-            opened.map_err(|_| "Unable to listen on this port. Check server logs.")
+            let result = node.http_port.open(new).inspect_err(|error| tracing::warn!("{error:#}"));
+            result.map_err(|_| "Unable to listen on this port. Check server logs.")
         },
     ),
 ];
@@ -105,22 +104,22 @@ pub(crate) fn change(
 ) -> Result<(), String> {
     let node = &worker.node;
     let mut config = node.config.lock();
-    let mut changed = config.clone();
-    let rows = edit(&mut changed)?;
+    let mut new_config = config.clone();
+    let rows = edit(&mut new_config)?;
     let names: Vec<&str> = rows.iter().map(|row| row.name).collect();
-    let refuse = |name: &str, why: &str| {
-        Err(format!("ERR CONFIG SET failed (possibly related to argument '{name}') - {why}"))
+    let refuse = |name: &str, reason: &str| {
+        Err(format!("ERR CONFIG SET failed (possibly related to argument '{name}') - {reason}"))
     };
-    if let Err((name, why)) = apply(node, config.settings(), changed.settings()) {
-        return refuse(name, why);
+    if let Err((name, reason)) = apply(node, config.settings(), new_config.settings()) {
+        return refuse(name, reason);
     }
-    if let Err((name, why)) = tls::on_settings(node, &config, &changed, &names) {
-        if let Err((name, why)) = apply(node, changed.settings(), config.settings()) {
-            tracing::error!("{name} cannot be rolled back: {why}");
+    if let Err((name, reason)) = tls::on_settings(node, &config, &new_config, &names) {
+        if let Err((name, reason)) = apply(node, new_config.settings(), config.settings()) {
+            tracing::error!("{name} cannot be rolled back: {reason}");
         }
-        return refuse(&name, &why);
+        return refuse(&name, &reason);
     }
-    *config = changed;
+    *config = new_config;
     // Publish under the lock, so that concurrent changes become visible in order.
     node.publish_settings(&config);
     drop(config);
@@ -130,20 +129,20 @@ pub(crate) fn change(
         tokio::task::spawn_local(eviction::enforce_maxmemory_soon(worker.clone()));
     }
     aof::on_settings(node);
-    control::on_settings(node, rows.iter().any(|row| row.own));
+    control::on_settings(node, rows.iter().any(|row| row.per_node));
     Ok(())
 }
 
 /// Applies the side effects of the new settings.
 ///
 /// # Errors
-/// If one fails. All of them are then rolled back.
+/// If a side effect fails. Earlier side effects are then rolled back.
 fn apply(node: &Arc<Node>, old: &Settings, new: &Settings) -> Result<(), RejectedSetting> {
     for (at, (name, differs, change)) in EFFECTS.iter().enumerate() {
         if !differs(old, new) {
             continue;
         }
-        if let Err(why) = change(node, new) {
+        if let Err(reason) = change(node, new) {
             for (name, _, change) in
                 EFFECTS[..=at].iter().filter(|(_, differs, _)| differs(old, new))
             {
@@ -151,7 +150,7 @@ fn apply(node: &Arc<Node>, old: &Settings, new: &Settings) -> Result<(), Rejecte
                     tracing::error!(error, "{name} cannot be rolled back");
                 }
             }
-            return Err((name, why));
+            return Err((name, reason));
         }
     }
     Ok(())
@@ -171,12 +170,12 @@ static ORIGINAL_OOM_SCORE: AtomicI32 = AtomicI32::new(i32::MIN);
 /// Sets the process's priority for the kernel's OOM killer.
 pub(crate) fn set_oom_score(settings: &Settings, is_master: bool) -> std::io::Result<()> {
     const PATH: &str = "/proc/self/oom_score_adj";
-    let before = ORIGINAL_OOM_SCORE.load(Ordering::Relaxed);
+    let original = ORIGINAL_OOM_SCORE.load(Ordering::Relaxed);
     let is_enabled = settings.oom_score_adj != "no";
-    if !is_enabled && before == i32::MIN {
+    if !is_enabled && original == i32::MIN {
         return Ok(());
     }
-    let base = match before {
+    let base = match original {
         i32::MIN => fs::read_to_string(PATH)?.trim().parse().unwrap_or(0),
         known => known,
     };

@@ -11,10 +11,10 @@ use std::sync::atomic::Ordering;
 
 use slotward_commands::CmdError;
 use slotward_config::{Config, Settings, SharedSettings};
-use slotward_topology::{Common, CommonKind};
+use slotward_topology::{SharedState, SharedStateKind};
 use tokio::sync::oneshot;
 
-use crate::cluster::control::{self, change_common};
+use crate::cluster::control::{self, update_shared_state};
 use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::services::clients::Client;
@@ -22,8 +22,8 @@ use crate::services::clients::Client;
 /// Returns the version and contents of the shared settings in this node's topology.
 pub(crate) fn current(node: &Node) -> (u64, SharedSettings) {
     let map = node.slot_map.load();
-    let common = map.topology().common(CommonKind::Settings);
-    (common.version, SharedSettings::parse(&String::from_utf8_lossy(&common.payload)))
+    let shared_state = map.topology().shared_state(SharedStateKind::Settings);
+    (shared_state.version, SharedSettings::parse(&String::from_utf8_lossy(&shared_state.payload)))
 }
 
 /// Changes the shared settings on behalf of a client. Returns once this node has applied them.
@@ -41,7 +41,7 @@ pub(crate) async fn change(
             "ERR This node has no sentinels: CONFIG SET changes its settings",
         ));
     }
-    change_common(node, client.user_and_address(), CommonKind::Settings, || {
+    update_shared_state(node, client.user_and_address(), SharedStateKind::Settings, || {
         let (version, mut shared) = current(node);
         edit(&mut shared)?;
         // Validate locally: a value that is invalid here is probably invalid everywhere.
@@ -76,29 +76,32 @@ pub(crate) fn update_secrets(node: &Node, client: &Arc<Client>, pairs: &[(&str, 
     }
 }
 
-/// Applies the shared settings, overriding the node's own.
-pub(crate) async fn apply_from_cluster(node: &Arc<Node>, common: Common) {
+/// Applies the shared settings, which override local settings.
+pub(crate) async fn apply_from_cluster(node: &Arc<Node>, shared_state: SharedState) {
     let (sender, receiver) = oneshot::channel();
     node.spawn_on_applier(move |worker| async move {
         let path = path(&worker.node.live.load().settings);
-        if let Err(error) = slotward_system::replace_private(&path, &common.payload) {
+        if let Err(error) = slotward_system::replace_private(&path, &shared_state.payload) {
             tracing::error!(%error, "the cluster's settings cannot be saved for the next start");
         }
-        apply_shared(&worker, &SharedSettings::parse(&String::from_utf8_lossy(&common.payload)));
-        worker.node.settings_version.store(common.version, Ordering::Release);
+        apply_shared(
+            &worker,
+            &SharedSettings::parse(&String::from_utf8_lossy(&shared_state.payload)),
+        );
+        worker.node.settings_version.store(shared_state.version, Ordering::Release);
         // The receiver is dropped at shutdown.
-        let _unwanted = sender.send(());
+        let _ignored = sender.send(());
     });
     let _ended = receiver.await;
 }
 
 fn apply_shared(worker: &Rc<Worker>, shared: &SharedSettings) {
-    let done = super::change(worker, |config| {
+    let result = super::change(worker, |config| {
         let (changed, problems) = config.apply_shared(shared);
         problems.iter().for_each(|problem| tracing::error!("invalid shared setting: {problem}"));
         Ok(changed)
     });
-    if let Err(error) = done {
+    if let Err(error) = result {
         tracing::error!("cannot apply the shared settings: {error}");
     }
 }
@@ -108,12 +111,11 @@ fn path(settings: &Settings) -> PathBuf {
     format!("slotward-settings-{}.conf", settings.own_port()).into()
 }
 
-/// Deletes a released node's cached shared settings, once its configuration file has been
-/// rewritten.
+/// Deletes the cached shared settings after `CONFIG REWRITE`, if the node has left its sentinels.
 pub(crate) fn remove_cached(node: &Node) {
     if !control::has_sentinels(node) {
         // The file exists only if there have been shared settings.
-        let _missing = fs::remove_file(path(&node.live.load().settings));
+        let _ignored = fs::remove_file(path(&node.live.load().settings));
     }
 }
 

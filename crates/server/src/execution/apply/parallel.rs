@@ -1,8 +1,8 @@
 //! Parallel apply: each slot's commands run in order on one thread.
 //!
-//! Commands are collected and partitioned by slot, and later ones wait until all are done. No
-//! barrier action runs in the meantime, so whole-keyspace operations see data consistent with the
-//! log.
+//! Commands are collected into a batch and partitioned by slot; later commands wait until the batch
+//! is done. No barrier action runs in the meantime, so whole-keyspace operations see data
+//! consistent with the log.
 
 use std::rc::Rc;
 
@@ -55,13 +55,13 @@ impl Lane {
                             .expect("only single-key commands are queued")
                     })
                     .collect();
-            let done = {
-                let _inside = worker.participant.enter();
+            let applied_count = {
+                let _barrier = worker.participant.enter();
                 applier.apply_single_key(&group)
             };
-            at += done;
-            if done < group.len() {
-                // Its slot is locked.
+            at += applied_count;
+            if applied_count < group.len() {
+                // The next command's slot is locked: wait for it.
                 applier.apply(&[self.command(at)], || ()).await;
                 at += 1;
             }
@@ -104,7 +104,7 @@ impl<'w> ParallelApplier<'w> {
         let Some(command) = SingleKeyCommand::of(node, *db, *argv) else { return false };
         let row = node.commands.registry().command(command.id);
         if command.may_need_more_slots(node)
-            || (self.has_restore && row.flags.has(Flags::FOLLOWS_COMPACTION_RULES))
+            || (self.has_restore && row.flags.contains(Flags::FOLLOWS_COMPACTION_RULES))
         {
             return false;
         }
@@ -114,7 +114,7 @@ impl<'w> ParallelApplier<'w> {
         let lane = command.slot_and_db().0.index() % self.lanes.len();
         self.lanes[lane].push(*db, *argv);
         self.queued += 1;
-        self.has_restore |= row.group == Group::Generic && row.flags.has(Flags::DENYOOM);
+        self.has_restore |= row.group == Group::Generic && row.flags.contains(Flags::DENYOOM);
         true
     }
 
@@ -129,15 +129,15 @@ impl<'w> ParallelApplier<'w> {
         }
         let node = &self.worker.node;
         let _long_guard = {
-            let _inside = self.worker.participant.enter();
+            let _barrier = self.worker.participant.enter();
             node.barrier.long_guard()
         };
         let mut receivers = Vec::new();
         for (at, lane) in self.lanes.iter_mut().enumerate().skip(1) {
             let (lane, (sender, receiver)) = (std::mem::take(lane), oneshot::channel());
             node.spawn_on(at - 1, move |worker| async move {
-                // The coordinator is gone only during shutdown.
-                let _ended = sender.send(lane.apply(&worker).await);
+                // The receiver is dropped only during shutdown.
+                let _ignored = sender.send(lane.apply(&worker).await);
             });
             receivers.push((at, receiver));
         }

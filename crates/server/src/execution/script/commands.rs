@@ -1,11 +1,11 @@
-//! Rows and handlers: `EVAL`, `SCRIPT`, `FCALL`, `FUNCTION`.
+//! Command table entries and handlers for `EVAL`, `SCRIPT`, `FCALL` and `FUNCTION`.
 
 use std::sync::Arc;
 
-use slotward_commands::{Access, Arg, CmdError, Command, Flags, Group, Keys};
+use slotward_commands::{Access, Arg, CmdError, Command, Flags, Group, KeySpec};
 use slotward_rdb::{RdbError, ReadLimits, dump_functions, restore_functions};
 use slotward_script::Sha;
-use slotward_topology::CommonKind;
+use slotward_topology::SharedStateKind;
 use slotward_types::glob_match;
 
 use super::functions::{Functions, Library};
@@ -38,7 +38,7 @@ const FLUSH_ARGS: &[Arg] =
     &[Arg::one_of("flush-type", &[Arg::word("async", "ASYNC"), Arg::word("sync", "SYNC")])
         .optional()];
 const EVAL_FLAGS: Flags =
-    Flags::NOSCRIPT.and(Flags::SKIP_MONITOR).and(Flags::NO_MANDATORY_KEYS).and(Flags::STALE);
+    Flags::NOSCRIPT.union(Flags::SKIP_MONITOR).union(Flags::NO_MANDATORY_KEYS).union(Flags::STALE);
 const ALL_NODES: &[&str] = &["request_policy:all_nodes", "response_policy:all_succeeded"];
 const ALL_SHARDS: &[&str] = &["request_policy:all_shards", "response_policy:all_succeeded"];
 const ONE_SUCCEEDS: &[&str] = &["request_policy:all_shards", "response_policy:one_succeeded"];
@@ -52,10 +52,10 @@ const fn eval_command(
     summary: &'static str,
     args: &'static [Arg],
 ) -> NodeCommand {
-    let flags = EVAL_FLAGS.and(if read_only { Flags::READ } else { Flags::MAY_REPLICATE });
-    const READ: &[Keys] = &[Keys::counted(2, Access::READ)];
-    const CHANGED: &[Keys] = &[Keys::counted(2, Access::READ_UPDATE)];
-    let keys = if read_only { READ } else { CHANGED };
+    let flags = EVAL_FLAGS.union(if read_only { Flags::READ } else { Flags::MAY_REPLICATE });
+    const READ: &[KeySpec] = &[KeySpec::counted(2, Access::READ)];
+    const READ_UPDATE: &[KeySpec] = &[KeySpec::counted(2, Access::READ_UPDATE)];
+    let keys = if read_only { READ } else { READ_UPDATE };
     NodeCommand::new(
         Command {
             keys,
@@ -74,7 +74,7 @@ const fn script(
     since: &'static str,
     summary: &'static str,
 ) -> Command {
-    row(name, arity, Flags::NOSCRIPT.and(flags), Group::Scripting, since, summary)
+    row(name, arity, Flags::NOSCRIPT.union(flags), Group::Scripting, since, summary)
 }
 
 /// The scripting commands.
@@ -210,7 +210,7 @@ const FUNCTION: &[NodeCommand] = &[
             ..script(
                 "load",
                 -3,
-                Flags::WRITE.and(Flags::DENYOOM),
+                Flags::WRITE.union(Flags::DENYOOM),
                 "7.0.0",
                 "Loads a function library.",
             )
@@ -263,7 +263,7 @@ const FUNCTION: &[NodeCommand] = &[
             ..script(
                 "restore",
                 -3,
-                Flags::WRITE.and(Flags::DENYOOM),
+                Flags::WRITE.union(Flags::DENYOOM),
                 "7.0.0",
                 "Loads libraries from a FUNCTION DUMP payload.",
             )
@@ -403,7 +403,7 @@ fn script_help(call: &mut NodeCall<'_>) -> CommandResult {
 fn install_functions(call: &mut NodeCall<'_>, functions: Functions) -> CommandResult {
     if !control::shares_functions(call.node) {
         call.node.scripts.functions.store(Arc::new(functions));
-        call.effects.changed(1);
+        call.effects.add_changes(1);
         return Ok(());
     }
     if call.locked.is_some() {
@@ -413,7 +413,7 @@ fn install_functions(call: &mut NodeCall<'_>, functions: Functions) -> CommandRe
     }
     let payload = dump_functions(functions.sources(), true);
     let version = functions.cluster_version;
-    let kind = CommonKind::Functions;
+    let kind = SharedStateKind::Functions;
     call.conn.cluster_change = Some(Box::new(ClusterChange::SetCommon { kind, version, payload }));
     Ok(())
 }
@@ -427,7 +427,7 @@ fn function_load(call: &mut NodeCall<'_>) -> CommandResult {
         }
         replace = true;
     }
-    // A replica applies its master's load without a timeout.
+    // A replica applies a replicated `FUNCTION LOAD` without a timeout.
     let has_timeout = call.role.is_master();
     let current = call.node.scripts.functions.load_full();
     if control::shares_functions(call.node)
@@ -435,8 +435,8 @@ fn function_load(call: &mut NodeCall<'_>) -> CommandResult {
         && let Some(library) = current.libraries.get(name.as_str())
         && library.text == call.argv[last]
     {
-        // Clients written for Redis load a library on every master. Here the first load reached
-        // all, so repeats succeed.
+        // Clients written for Redis load a library on every master. The first load already reached
+        // every node, so repeats succeed.
         call.reply.bulk(library.name.as_bytes());
         return Ok(());
     }
@@ -519,8 +519,8 @@ fn function_delete(call: &mut NodeCall<'_>) -> CommandResult {
     let (name, current) = (call.text(2), call.node.scripts.functions.load_full());
     match current.without(&name) {
         Some(functions) => install_functions(call, functions)?,
-        // Clients written for Redis delete a library on every master. Here the first delete reached
-        // all, so repeats succeed.
+        // Clients written for Redis delete a library on every master. The first delete already
+        // reached every node, so repeats succeed.
         None if control::shares_functions(call.node) && current.was_deleted(&name) => {}
         None => return Err(CmdError::text("ERR Library not found")),
     }
@@ -557,7 +557,7 @@ fn function_restore(call: &mut NodeCall<'_>) -> CommandResult {
         }
     };
     let limits = ReadLimits { string_bytes_max: call.live.settings.proto_max_bulk_len };
-    let mut texts = restore_functions(&call.argv[2], limits).map_err(|error| match error {
+    let mut sources = restore_functions(&call.argv[2], limits).map_err(|error| match error {
         RdbError::BadVersion(_) | RdbError::BadChecksum => {
             CmdError::text("ERR DUMP payload version or checksum are wrong")
         }
@@ -567,17 +567,17 @@ fn function_restore(call: &mut NodeCall<'_>) -> CommandResult {
     })?;
     let current = call.node.scripts.functions.load();
     let current = if flush { current.emptied() } else { Functions::clone(&current) };
-    if control::shares_functions(call.node) && !texts.is_empty() && !flush {
+    if control::shares_functions(call.node) && !sources.is_empty() && !flush {
         // As with FUNCTION LOAD, the client may already have sent this to another master.
-        texts.retain(|text| !current.sources().any(|other| other == text));
-        if texts.is_empty() {
+        sources.retain(|text| !current.sources().any(|other| other == text));
+        if sources.is_empty() {
             call.reply.ok();
             return Ok(());
         }
     }
     let options = (replace, call.role.is_master());
     let functions =
-        with_interpreter(call, |interpreter, _| current.with_all(interpreter, &texts, options))?;
+        with_interpreter(call, |interpreter, _| current.with_all(interpreter, &sources, options))?;
     install_functions(call, functions)?;
     call.reply.ok();
     Ok(())

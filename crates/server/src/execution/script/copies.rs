@@ -22,7 +22,7 @@ const NEEDS_SYNC_DEBUG: &str = "ERR This command needs more than the keys that i
 /// The private keyspace of one debugged script.
 pub(super) struct DebugSandbox {
     keyspace: Keyspace,
-    copied: HashSet<(DbIndex, Box<[u8]>)>,
+    copied_keys: HashSet<(DbIndex, Box<[u8]>)>,
     fieldsets: Fieldsets,
 }
 
@@ -45,7 +45,7 @@ impl DumpedKey {
 impl DebugSandbox {
     pub(super) fn new(databases: u16, seed: u64) -> DebugSandbox {
         let keyspace = Keyspace::new(databases, seed);
-        DebugSandbox { keyspace, copied: HashSet::new(), fieldsets: Fieldsets::default() }
+        DebugSandbox { keyspace, copied_keys: HashSet::new(), fieldsets: Fieldsets::default() }
     }
 
     fn run(
@@ -59,7 +59,7 @@ impl DebugSandbox {
         let (db, start) = (context.conn.db, reply.len());
         let mut indexes = Vec::new();
         // Invalid key arguments: the handler reports the error.
-        let _ = context.node.commands.registry().keys_of(id, argv, &mut indexes);
+        let _ = context.node.commands.registry().key_indexes(id, argv, &mut indexes);
         let mut slots = Vec::new();
         for index in indexes {
             self.copy_key(context, &argv[index])?;
@@ -70,7 +70,7 @@ impl DebugSandbox {
             effects.set_scripted(true);
             let mut locked = lock(&self.keyspace, &mut slots);
             let (now, policy) = (context.admission.now, ExpiryPolicy::Delete);
-            let allows = |access: slotward_commands::Indirect<'_>| {
+            let allows = |access: slotward_commands::IndirectAccess<'_>| {
                 context
                     .conn
                     .account
@@ -86,7 +86,7 @@ impl DebugSandbox {
                 effects: &mut effects,
                 fieldsets: &mut self.fieldsets,
                 first_key: None,
-                allows: Some(&allows),
+                acl_check: Some(&allows),
             };
             let outcome = run(&mut call);
             take_expirations(&mut call.db, false);
@@ -106,16 +106,16 @@ impl DebugSandbox {
 
     fn copy_key(&mut self, context: &ExecutionContext<'_>, key: &[u8]) -> Result<(), SlotLocked> {
         let db = context.conn.db;
-        if self.copied.contains(&(db, key.into())) {
+        if self.copied_keys.contains(&(db, key.into())) {
             return Ok(());
         }
-        let found = context.node.keyspace.key(key);
-        let dumped = read_slot(context, found.slot, |data| {
-            let expires_at = data.expires_at(&found)?;
-            let dump = slotward_rdb::dump(&data.peek(&found)?, true);
+        let hashed_key = context.node.keyspace.key(key);
+        let dumped = read_slot(context, hashed_key.slot, |data| {
+            let expires_at = data.expires_at(&hashed_key)?;
+            let dump = slotward_rdb::dump(&data.peek(&hashed_key)?, true);
             Some(DumpedKey { key: key.into(), dump, expires_at })
         })?;
-        self.copied.insert((db, key.into()));
+        self.copied_keys.insert((db, key.into()));
         dumped.into_iter().for_each(|dumped| self.insert(context, &dumped));
         Ok(())
     }
@@ -133,7 +133,7 @@ impl DebugSandbox {
             }
         })?;
         for dumped in dumped_keys {
-            if self.copied.insert((context.conn.db, dumped.key.clone())) {
+            if self.copied_keys.insert((context.conn.db, dumped.key.clone())) {
                 self.insert(context, &dumped);
             }
         }
@@ -161,7 +161,7 @@ fn read_slot<R>(
     read_slot: impl FnOnce(&mut Db<'_>) -> R,
 ) -> Result<R, SlotLocked> {
     let keyspace = context.node.keyspace;
-    let _inside = context.worker.participant.enter();
+    let _barrier_guard = context.worker.participant.enter();
     let mut locked = Locked::from(keyspace.try_lock(slot).ok_or(SlotLocked)?);
     let (now, policy) = (context.admission.now, ExpiryPolicy::Hide);
     let limits = &context.admission.live.data.limits;
@@ -202,7 +202,7 @@ impl ScriptHost<'_, '_> {
                 Ok(true)
             }
             Exec::Node(Handler::Immediate(_))
-                if !data_flags.iter().any(|flag| info.flags.has(*flag)) =>
+                if !data_flags.iter().any(|flag| info.flags.contains(*flag)) =>
             {
                 Ok(false)
             }

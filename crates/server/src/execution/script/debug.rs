@@ -48,10 +48,10 @@ type Debuggee = (Box<Interpreter>, Option<Box<DebugSandbox>>);
 
 /// A debugging session.
 pub(crate) struct DebugSession {
-    detached: Rc<DetachedConnection>,
+    connection: Rc<DetachedConnection>,
     input: Vec<u8>,
     /// The interpreter and sandbox, until the script starts.
-    debugged: Option<Debuggee>,
+    debuggee: Option<Debuggee>,
     /// The time the script last resumed.
     resumed_at: Instant,
     /// Debugger output between the last stop and the end of the script.
@@ -112,7 +112,7 @@ impl ExecutionContext<'_> {
     /// Takes an interpreter for a new script, if available, along with any debug sandbox.
     pub(super) fn take_interpreter(&mut self, in_transaction: bool) -> Option<Debuggee> {
         match &mut self.conn.debug {
-            Some(Debug::Active(session)) => session.debugged.take(),
+            Some(Debug::Active(session)) => session.debuggee.take(),
             _ => Some((self.worker.interpreters.take(self.worker, in_transaction)?, None)),
         }
     }
@@ -137,8 +137,8 @@ async fn run_session(detached: Rc<DetachedConnection>, request: DebugRequest) {
     let mut batch = Batch::new(worker, &mut conn, &mut scratch, Admission::new(&worker.node));
     batch.conn.debug = Some(Debug::Active(Box::new(DebugSession {
         input: detached.unread.clone(),
-        detached: detached.clone(),
-        debugged: None,
+        connection: detached.clone(),
+        debuggee: None,
         resumed_at: Instant::now(),
         final_log: Vec::new(),
     })));
@@ -148,10 +148,10 @@ async fn run_session(detached: Rc<DetachedConnection>, request: DebugRequest) {
         _ => Vec::new(),
     };
     log.push(b"<endsession>".to_vec());
-    let mut last = encode_log(&log);
-    last.extend_from_slice(batch.scratch.reply.as_bytes());
-    // If that fails, the client is gone.
-    let _gone = detached.stream.write_all(&last).await;
+    let mut output = encode_log(&log);
+    output.extend_from_slice(batch.scratch.reply.as_bytes());
+    // A write error only means that the client has disconnected.
+    let _result = detached.stream.write_all(&output).await;
 }
 
 /// Runs the script to completion.
@@ -162,7 +162,7 @@ async fn run(batch: &mut Batch<'_>, request: &DebugRequest) {
     let info = *node.commands.info(request.id);
     let mut indexes = Vec::new();
     // With an invalid key count, the script fails to start.
-    let _ = node.commands.registry().keys_of(request.id, argv, &mut indexes);
+    let _ = node.commands.registry().key_indexes(request.id, argv, &mut indexes);
     let mut slots: Vec<_> =
         indexes.iter().map(|index| slotward_types::slot_of(&argv[*index])).collect();
     slots.sort_unstable();
@@ -172,25 +172,25 @@ async fn run(batch: &mut Batch<'_>, request: &DebugRequest) {
         let locks = match request.is_sandboxed {
             true => (None, ScriptLocks::none()),
             false => {
-                let (inside, locks) =
+                let (barrier_guard, locks) =
                     acquire_locks(worker, if exclusive { &[] } else { &slots }, exclusive).await;
-                (Some(inside), locks)
+                (Some(barrier_guard), locks)
             }
         };
         if batch.refresh_admission().is_err() {
             return;
         }
-        let (inside, mut locks) = (locks.0, Some(locks.1));
+        let (barrier_guard, mut locks) = (locks.0, Some(locks.1));
         if let Some(Debug::Active(session)) = &mut batch.conn.debug {
-            let Ok(debugged) = debugged(worker, request) else {
+            let Ok(debuggee) = debugged(worker, request) else {
                 batch.scratch.reply.error("ERR not enough memory to debug a script");
                 return;
             };
-            session.debugged = Some(debugged);
+            session.debuggee = Some(debuggee);
         }
         let script = (request.id, &info, request.invocation);
         let flow = batch.context().begin_script(script, &slots, argv, &mut locks);
-        drop(inside);
+        drop(barrier_guard);
         match flow {
             Flow::Next => return,
             Flow::Wait(Wait::Script(ParkReason::Suspended)) => break,
@@ -224,7 +224,7 @@ pub(super) async fn prompt(batch: &mut Batch<'_>, running: &mut RunningScript) {
     };
     let log = running.interpreter.machine.take_log();
     // A failure means that the client disconnected, which the next read detects.
-    let _gone = session.detached.stream.write_all(&encode_log(&log)).await;
+    let _result = session.connection.stream.write_all(&encode_log(&log)).await;
     let request = loop {
         tokio::select! {
             request = session.next_command() => break request,
@@ -270,8 +270,8 @@ impl DebugSession {
                 Decoded::Incomplete { .. } if self.input.len() > INPUT_BYTES_MAX => return None,
                 Decoded::Incomplete { .. } => {
                     let mut bytes = [0; 4096];
-                    self.detached.stream.readable().await.ok()?;
-                    match self.detached.stream.try_read(&mut bytes) {
+                    self.connection.stream.readable().await.ok()?;
+                    match self.connection.stream.try_read(&mut bytes) {
                         Ok(0) => return None,
                         Ok(read) => self.input.extend_from_slice(&bytes[..read]),
                         Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {}
@@ -283,7 +283,7 @@ impl DebugSession {
     }
 }
 
-/// Lines as the client expects them: an array of simple strings.
+/// Encodes debugger output as an array of simple strings.
 fn encode_log(log: &[Vec<u8>]) -> Vec<u8> {
     let mut text = format!("*{}\r\n", log.len()).into_bytes();
     for line in log {

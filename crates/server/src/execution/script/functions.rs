@@ -15,7 +15,7 @@ use slotward_script::{
     CallOutcome, Host, LoadedFunction, Machine, PropagationTargets, ScriptFlags, ScriptOutcome,
     Step, Tick, library_name,
 };
-use slotward_topology::Common;
+use slotward_topology::SharedState;
 
 use tokio::sync::oneshot;
 
@@ -41,10 +41,10 @@ pub(crate) struct Functions {
     /// The cluster's function version this set is based on; 0 if the cluster never had functions.
     pub(super) cluster_version: u64,
     pub(super) libraries: SharedMap<Arc<str>, Arc<Library>>,
-    /// By name in lower case.
+    /// Each function's library and index, keyed by lowercase name.
     by_name: SharedMap<Arc<[u8]>, (Arc<Library>, usize)>,
     /// Libraries deleted from the cluster.
-    deleted: Arc<BTreeSet<Arc<str>>>,
+    deleted_names: Arc<BTreeSet<Arc<str>>>,
 }
 
 /// A library.
@@ -77,7 +77,7 @@ fn next_library_id() -> u64 {
 }
 
 impl Functions {
-    /// No libraries.
+    /// Creates an empty function set.
     pub(crate) fn empty() -> Functions {
         Functions::default()
     }
@@ -90,15 +90,15 @@ impl Functions {
 
     /// Whether this library was deleted from the cluster.
     pub(super) fn was_deleted(&self, name: &str) -> bool {
-        self.deleted.contains(name)
+        self.deleted_names.contains(name)
     }
 
     /// Records which libraries were deleted relative to `before`.
     fn with_deletions_since(mut self, before: &Functions) -> Functions {
         let names = before.libraries.into_iter().map(|(name, _)| name);
-        let known = before.deleted.iter().chain(names);
+        let known = before.deleted_names.iter().chain(names);
         let removed = known.filter(|name| self.libraries.get(*name).is_none());
-        self.deleted = Arc::new(removed.take(DELETED_MAX).cloned().collect());
+        self.deleted_names = Arc::new(removed.take(DELETED_MAX).cloned().collect());
         self
     }
 
@@ -226,7 +226,7 @@ fn load(
     let deadline = has_timeout.then(|| Instant::now() + LOAD_TIMEOUT);
     let mut loader = Loader { reply: Reply::default(), deadline };
     let step = machine.load(code, &mut loader);
-    assert!(step == Step::Done, "a library is loaded without a pause");
+    assert!(step == Step::Done, "library loading must not yield");
     let functions = machine.take_loaded();
     match machine.take_outcome() {
         ScriptOutcome::Replied => Ok(functions),
@@ -279,9 +279,9 @@ impl Interpreter {
     fn prune_libraries(&mut self, functions: &Functions) {
         let removed = functions.removals.abs_diff(self.removals_seen);
         if removed > self.machine.library_count() as u64 / 16 {
-            let known = functions.libraries.into_iter().map(|(_, library)| library.id);
-            let known: HashSet<u64> = known.collect();
-            self.machine.retain_libraries(|id| known.contains(&id));
+            let live_ids = functions.libraries.into_iter().map(|(_, library)| library.id);
+            let live_ids: HashSet<u64> = live_ids.collect();
+            self.machine.retain_libraries(|id| live_ids.contains(&id));
             self.removals_seen = functions.removals;
         }
     }
@@ -315,19 +315,18 @@ impl ExecutionContext<'_> {
     }
 }
 
-/// `DEBUG RELOAD`: replaces the libraries with the RDB's, or adds those if `flush` is false.
-/// `merge` allows overwriting libraries of the same name.
+/// `DEBUG RELOAD`: loads the RDB's libraries, first removing the existing libraries if `flush` is
+/// set. `merge` allows overwriting libraries of the same name.
 pub(crate) fn reload_functions(
     worker: &Worker,
     sources: &[Vec<u8>],
     (flush, merge): (bool, bool),
 ) -> Result<(), String> {
     let scripts = &worker.node.scripts;
-    let known =
-        if flush { Functions::empty() } else { Functions::clone(&scripts.functions.load()) };
+    let base = if flush { Functions::empty() } else { Functions::clone(&scripts.functions.load()) };
     let mut interpreter =
         worker.interpreters.take(worker, true).expect("the pool limit is bypassed");
-    let functions = known.with_all(&mut interpreter, sources, (merge, false));
+    let functions = base.with_all(&mut interpreter, sources, (merge, false));
     worker.interpreters.release(&worker.node, interpreter);
     scripts.install_loaded(Arc::new(functions?));
     Ok(())
@@ -340,7 +339,7 @@ pub(crate) fn stored_functions(node: &Node) -> Option<Vec<u8>> {
 }
 
 /// Replaces the node's functions with the cluster's.
-pub(crate) async fn install_cluster_functions(node: &Arc<Node>, functions: Common) {
+pub(crate) async fn install_cluster_functions(node: &Arc<Node>, functions: SharedState) {
     let (sender, receiver) = oneshot::channel();
     node.spawn_on_applier(move |worker| async move {
         let scripts = &worker.node.scripts;
@@ -356,11 +355,11 @@ pub(crate) async fn install_cluster_functions(node: &Arc<Node>, functions: Commo
         // The receiver is gone if the process is shutting down.
         let _sent = sender.send(());
     });
-    let _ended = receiver.await;
+    let _result = receiver.await;
 }
 
 impl Functions {
-    /// The libraries of a data set.
+    /// Loads the libraries stored in an RDB.
     ///
     /// # Errors
     /// If any library fails to load, since the data set would be incomplete.
@@ -372,8 +371,8 @@ impl Functions {
         functions
     }
 
-    /// Loads the cluster's libraries. One that fails is logged and skipped; the sentinels still
-    /// store it.
+    /// Loads the cluster's libraries. A library that fails to load is logged and skipped; the
+    /// sentinels still store it.
     fn from_cluster(worker: &Worker, sources: &[Vec<u8>]) -> Functions {
         let mut functions = Functions::empty();
         let mut interpreter =

@@ -80,7 +80,7 @@ pub(super) struct Session {
     /// During a manual slot migration, the keys known to be on this node.
     pub(super) local_keys: Option<Vec<Vec<u8>>>,
     /// Scratch buffer for key indexes.
-    pub(super) indexes: Vec<usize>,
+    pub(super) key_indexes: Vec<usize>,
     /// The debug sandbox, used instead of the real data.
     pub(super) sandbox: Option<Box<DebugSandbox>>,
 }
@@ -102,7 +102,7 @@ impl Session {
             handle: None,
             invalidations: None,
             local_keys: None,
-            indexes: Vec::new(),
+            key_indexes: Vec::new(),
             sandbox: None,
         }
     }
@@ -123,7 +123,7 @@ impl Session {
     pub(super) fn must_abort(&self, context: &ExecutionContext<'_>) -> bool {
         self.is_killed()
             || context.node.role.load() != context.admission.role
-            || context.node.shutdown.has_begun()
+            || context.node.shutdown.is_stopping()
     }
 
     fn is_killed(&self) -> bool {
@@ -144,7 +144,7 @@ impl Session {
 
 /// Why a command was not run.
 pub(super) enum CallError {
-    /// It was rejected.
+    /// The command was rejected with this error.
     Refused(Cow<'static, str>),
     /// The script must wait first.
     WouldBlock,
@@ -212,8 +212,8 @@ impl Host for ScriptHost<'_, '_> {
     }
 
     fn cpu_seconds(&mut self) -> f64 {
-        let used = clock::cpu_seconds();
-        used.user + used.system
+        let cpu_time = clock::cpu_seconds();
+        cpu_time.user + cpu_time.system
     }
 }
 
@@ -247,9 +247,9 @@ impl ScriptHost<'_, '_> {
             let data = DataCall { id, flags: info.flags, run, argv, key, slot: None, actor };
             let outcome = inner.call_and_propagate(&data, &mut session.locks.locked);
             if inner.effects.needs_more_slots() {
-                let more = inner.effects.take_needed_slots();
+                let needed_slots = inner.effects.take_needed_slots();
                 reply.truncate(start);
-                more.into_iter().try_for_each(|slot| self.lock_slot(slot, info.flags))?;
+                needed_slots.into_iter().try_for_each(|slot| self.lock_slot(slot, info.flags))?;
                 return self.run(id, argv, reply);
             }
             inner.finish_command(id, start, outcome, argv);
@@ -272,26 +272,27 @@ impl ScriptHost<'_, '_> {
         if !info.arity.accepts(argv.len()) || matches!(info.exec, Exec::Container) {
             return Err("ERR Wrong number of args calling Redis command from script".into());
         }
-        if (flags.has(Flags::NOSCRIPT)
+        if (flags.contains(Flags::NOSCRIPT)
             && !context.node.scripts.allows_noscript.load(Ordering::Relaxed))
             || matches!(info.exec, Exec::Script(_))
         {
             return Err("ERR This Redis command is not allowed from script".into());
         }
-        if context.admission.is_stale() && !flags.has(Flags::STALE) {
+        if context.admission.is_stale() && !flags.contains(Flags::STALE) {
             return Err("ERR Can not execute the command on a stale replica".into());
         }
-        let writes = flags.has(Flags::WRITE);
-        if session.read_only && (writes || flags.has(Flags::MAY_REPLICATE)) {
+        let writes = flags.contains(Flags::WRITE);
+        if session.read_only && (writes || flags.contains(Flags::MAY_REPLICATE)) {
             return Err("ERR Write commands are not allowed from read-only scripts.".into());
         }
-        // A script that has begun to write cannot be stopped half way.
+        // Check only before the first write: a script that has written must not be aborted halfway.
         if writes && !session.has_written {
             if let Some(refusal) = context.admission.refusal(flags) {
                 return Err(refusal.into());
             }
-            let allows_oom = session.flags.is_some_and(|flags| flags.has(ScriptFlags::ALLOW_OOM));
-            if session.is_out_of_memory && flags.has(Flags::DENYOOM) && !allows_oom {
+            let allows_oom =
+                session.flags.is_some_and(|flags| flags.contains(ScriptFlags::ALLOW_OOM));
+            if session.is_out_of_memory && flags.contains(Flags::DENYOOM) && !allows_oom {
                 return Err(OUT_OF_MEMORY.into());
             }
         }
@@ -335,18 +336,19 @@ impl ScriptHost<'_, '_> {
             }
             KeyShape::None => Ok(None),
             _ => {
-                let mut indexes = std::mem::take(&mut self.session.indexes);
+                let mut indexes = std::mem::take(&mut self.session.key_indexes);
                 indexes.clear();
                 // Invalid key arguments: the handler reports the error.
-                let found = node.commands.registry().keys_of(id, argv, &mut indexes).is_ok();
+                let has_valid_keys =
+                    node.commands.registry().key_indexes(id, argv, &mut indexes).is_ok();
                 let slots = indexes.iter().map(|index| slotward_types::slot_of(&argv[*index]));
-                let held = if found {
+                let result = if has_valid_keys {
                     slots.into_iter().try_for_each(|slot| self.lock_slot(slot, info.flags))
                 } else {
                     Ok(())
                 };
-                self.session.indexes = indexes;
-                held.map(|()| None)
+                self.session.key_indexes = indexes;
+                result.map(|()| None)
             }
         }
     }
@@ -397,13 +399,13 @@ impl ScriptHost<'_, '_> {
         {
             return Err(NOT_LOCAL.into());
         }
-        // In a cluster, a script holds one slot without the multi-slot lock. Otherwise a script
-        // that may use undeclared keys already holds it; this is the fallback if that analysis was
-        // wrong.
+        // In a cluster, a script holds one slot without the multi-slot lock. In standalone mode, a
+        // script that may use undeclared keys already holds that lock; this is the fallback in case
+        // the static key analysis was wrong.
         let holds_other_slot = session.locks.locked.slots().next().is_some();
         if (holds_other_slot || !is_cluster) && !session.locks.multi_slot.is_exclusive() {
-            let may_cross =
-                !is_cluster || session.flags.is_none_or(|flags| flags.has(ScriptFlags::CROSS_SLOT));
+            let may_cross = !is_cluster
+                || session.flags.is_none_or(|flags| flags.contains(ScriptFlags::CROSS_SLOT));
             if !may_cross || session.multi_slot_timed_out {
                 return Err(CROSS_SLOT.into());
             }
@@ -449,9 +451,14 @@ impl ScriptHost<'_, '_> {
     }
 }
 
-/// Whether the arguments of a command name keys. A node command without any may look at every slot.
+/// Whether the command takes key arguments. A keyless node command may access every slot.
 fn has_key_args(node: &Node, id: CommandId) -> bool {
-    node.commands.registry().command(id).keys.iter().any(|keys| !keys.access.has(Access::NOT_KEY))
+    node.commands
+        .registry()
+        .command(id)
+        .keys
+        .iter()
+        .any(|keys| !keys.access.contains(Access::NOT_KEY))
 }
 
 /// Writes a script's message to the server log.

@@ -19,28 +19,28 @@ const SOURCE_CACHE_SIZE: usize = 128;
 /// A worker's pool of Lua interpreters.
 #[derive(Default)]
 pub(crate) struct InterpreterPool {
-    #[allow(clippy::vec_box)] // Boxed, so that lending moves a pointer.
+    #[allow(clippy::vec_box)] // Boxed, so that take and release move a pointer.
     free: RefCell<Vec<Box<Interpreter>>>,
     in_use: Cell<usize>,
-    returned: Notify,
+    on_release: Notify,
     source_cache: RefCell<Vec<Option<Arc<Script>>>>,
     hasher: RandomState,
 }
 
-/// An interpreter.
+/// A Lua VM and its pool bookkeeping.
 pub(super) struct Interpreter {
     pub(super) machine: Machine,
     /// The library removal count at the last pruning.
     pub(super) removals_seen: u64,
     /// The `SCRIPT FLUSH` count at the last cleanup.
-    flushes: u64,
+    flushes_seen: u64,
     /// The memory usage last reported to the node.
-    memory: usize,
+    reported_bytes: usize,
 }
 
 impl InterpreterPool {
     /// Takes an interpreter. Returns `None` if too many are in use, unless the caller holds locks
-    /// that their scripts may be waiting for.
+    /// that the suspended scripts may be waiting for.
     pub(super) fn take(&self, worker: &Worker, holds_locks: bool) -> Option<Box<Interpreter>> {
         if self.in_use.get() >= INTERPRETERS_MAX && !holds_locks {
             return None;
@@ -49,8 +49,8 @@ impl InterpreterPool {
         let free = self.free.borrow_mut().pop();
         let mut interpreter = free.unwrap_or_else(|| Interpreter::new(worker));
         let flushes = worker.node.scripts.flushes();
-        if interpreter.flushes != flushes {
-            interpreter.flushes = flushes;
+        if interpreter.flushes_seen != flushes {
+            interpreter.flushes_seen = flushes;
             interpreter.machine.collect_garbage();
         }
         Some(interpreter)
@@ -65,14 +65,14 @@ impl InterpreterPool {
         interpreter.report_memory(node);
         self.free.borrow_mut().push(interpreter);
         if self.in_use.replace(self.in_use.get() - 1) >= INTERPRETERS_MAX {
-            self.returned.notify_waiters();
+            self.on_release.notify_waiters();
         }
     }
 
     /// Drops removed scripts from idle interpreters.
     pub(crate) fn collect_garbage(&self, node: &Node) {
         for interpreter in self.free.borrow_mut().iter_mut() {
-            interpreter.flushes = node.scripts.flushes();
+            interpreter.flushes_seen = node.scripts.flushes();
             interpreter.machine.collect_garbage();
             interpreter.report_memory(node);
         }
@@ -81,7 +81,7 @@ impl InterpreterPool {
     /// Waits until an interpreter is available.
     pub(super) async fn wait(&self) {
         while self.in_use.get() >= INTERPRETERS_MAX {
-            self.returned.notified().await;
+            self.on_release.notified().await;
         }
     }
 
@@ -89,11 +89,11 @@ impl InterpreterPool {
     pub(super) fn get_cached<R>(
         &self,
         text: &[u8],
-        found: impl FnOnce(&Arc<Script>) -> R,
+        on_hit: impl FnOnce(&Arc<Script>) -> R,
     ) -> Option<R> {
         let source_cache = self.source_cache.borrow();
         let script = source_cache.get(self.cache_index(text))?.as_ref()?;
-        (script.text() == text && !script.is_removed()).then(|| found(script))
+        (script.text() == text && !script.is_removed()).then(|| on_hit(script))
     }
 
     /// Caches a script by its source.
@@ -113,24 +113,26 @@ impl Interpreter {
         let node = &worker.node;
         let limit = usize::try_from(node.live.load().settings.script_memory_limit);
         let seed = worker.random.borrow_mut().next_u64();
-        // An allocation that fails ends the process everywhere else, too.
+        // Allocation failure is fatal, as it is everywhere else.
         let machine =
-            Machine::new(limit.unwrap_or(usize::MAX), seed).expect("memory for an interpreter");
+            Machine::new(limit.unwrap_or(usize::MAX), seed).expect("interpreter is allocated");
         Box::new(Interpreter {
             machine,
             removals_seen: 0,
-            flushes: node.scripts.flushes(),
-            memory: 0,
+            flushes_seen: node.scripts.flushes(),
+            reported_bytes: 0,
         })
     }
 
     /// Reports memory usage to the node if it changed significantly.
     fn report_memory(&mut self, node: &Node) {
-        const STEP: usize = 16 << 10;
+        const THRESHOLD_BYTES: usize = 16 << 10;
         let used = self.machine.memory_used();
-        if used.abs_diff(self.memory) >= STEP {
-            node.scripts.memory.fetch_add(used.wrapping_sub(self.memory), Ordering::Relaxed);
-            self.memory = used;
+        if used.abs_diff(self.reported_bytes) >= THRESHOLD_BYTES {
+            node.scripts
+                .memory_bytes
+                .fetch_add(used.wrapping_sub(self.reported_bytes), Ordering::Relaxed);
+            self.reported_bytes = used;
         }
     }
 }

@@ -10,10 +10,10 @@
 //! commands that it blocks get `BUSY`.
 //!
 //! Locking: a script that provably touches only its declared keys locks exactly their slots.
-//! Otherwise, in standalone mode, it takes [`Barrier::multi_slot_lock`] exclusively and locks slots on
-//! demand. That cannot deadlock, since holders of a single slot never wait. In a cluster its keys
-//! share one slot; to reach another it may only try the multi-slot lock, because it already holds a
-//! slot.
+//! Otherwise, in standalone mode, it takes [`Barrier::multi_slot_lock`] exclusively and locks slots
+//! on demand. That cannot deadlock, since holders of a single slot never wait. In a cluster, a
+//! script's keys share one slot. To access another slot, the script may only try-lock the
+//! multi-slot lock, because it already holds a slot.
 //!
 //! **Invariants:** a script's effects are appended to the log atomically, under all its locks; a
 //! started script runs to completion even if its connection closes.

@@ -31,7 +31,7 @@ const UNKILLABLE: &str = "UNKILLABLE Sorry the script already executed write com
 #[derive(Default)]
 pub(crate) struct Scripts {
     cache: RwLock<ScriptCache>,
-    evicted: AtomicU64,
+    evictions: AtomicU64,
     /// Number of times the script cache was flushed.
     flushes: AtomicU64,
     /// Lets scripts run `NOSCRIPT` commands (set by `DEBUG`, for tests).
@@ -41,9 +41,9 @@ pub(crate) struct Scripts {
     running: Mutex<Vec<Arc<ScriptHandle>>>,
     /// Number of running scripts past `busy-reply-threshold`.
     busy: AtomicUsize,
-    changed: Notify,
-    /// Memory of all interpreters.
-    pub(crate) memory: AtomicUsize,
+    busy_changed: Notify,
+    /// Total memory usage of all interpreters, in bytes.
+    pub(crate) memory_bytes: AtomicUsize,
 }
 
 #[derive(Default)]
@@ -70,7 +70,7 @@ impl Scripts {
     /// Installs functions loaded from an RDB, unless the cluster manages them.
     pub(crate) fn install_loaded(&self, functions: Arc<Functions>) {
         self.functions
-            .rcu(|cache| if cache.cluster_version == 0 { &functions } else { cache }.clone());
+            .rcu(|current| if current.cluster_version == 0 { &functions } else { current }.clone());
     }
 
     /// Looks up a script by SHA1.
@@ -86,8 +86,8 @@ impl Scripts {
             return;
         }
         if let Some(evaluated) = cache.evaluated.remove(&sha) {
-            let kind = if permanent { &mut cache.loaded } else { &mut cache.evaluated };
-            kind.insert(sha, evaluated);
+            let map = if permanent { &mut cache.loaded } else { &mut cache.evaluated };
+            map.insert(sha, evaluated);
             return;
         }
         cache.bytes += script.text().len();
@@ -107,7 +107,7 @@ impl Scripts {
         let script = cache.evaluated.remove(&sha).expect("the script is cached");
         script.mark_removed();
         cache.bytes -= script.text().len();
-        self.evicted.fetch_add(1, Ordering::Relaxed);
+        self.evictions.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Clears the script cache.
@@ -133,7 +133,7 @@ impl Scripts {
         (
             cache.loaded.len() + cache.evaluated.len(),
             cache.bytes,
-            self.evicted.load(Ordering::Relaxed),
+            self.evictions.load(Ordering::Relaxed),
         )
     }
 
@@ -160,7 +160,7 @@ impl Scripts {
                 "Slow script detected: SCRIPT KILL or FUNCTION KILL ends it if it has not written"
             );
         }
-        self.changed.notify_waiters();
+        self.busy_changed.notify_waiters();
     }
 
     /// The `BUSY` error, if any script is past the threshold.
@@ -176,29 +176,29 @@ impl Scripts {
     /// Resolves to the `BUSY` error once a script past the threshold holds one of these slots
     /// (`None` means all). Otherwise stays pending.
     pub(crate) async fn wait_for_busy(&self, slots: Option<&[Slot]>, flags: Flags) -> &'static str {
-        if flags.has(Flags::ALLOW_BUSY) {
+        if flags.contains(Flags::ALLOW_BUSY) {
             std::future::pending::<()>().await;
         }
         loop {
-            let mut changed = std::pin::pin!(self.changed.notified());
-            changed.as_mut().enable();
+            let mut busy_changed = std::pin::pin!(self.busy_changed.notified());
+            busy_changed.as_mut().enable();
             if self.busy.load(Ordering::Relaxed) > 0
                 && let Some(handle) = self.running.lock().iter().find(|other| other.blocks(slots))
             {
                 return handle.busy_error();
             }
-            changed.await;
+            busy_changed.await;
         }
     }
 
     /// Kills the longest-running script or function that has not written.
     ///
     /// # Errors
-    /// When there is none.
-    pub(crate) fn kill(&self, function: bool) -> Result<(), &'static str> {
+    /// If no running script can be killed.
+    pub(crate) fn kill(&self, is_function: bool) -> Result<(), &'static str> {
         let running = self.running.lock();
         let mut matching =
-            running.iter().filter(|handle| handle.is_function == function).peekable();
+            running.iter().filter(|handle| handle.is_function == is_function).peekable();
         if matching.peek().is_none() {
             return Err(running.first().map_or(NOT_BUSY, |other| other.busy_error()));
         }
@@ -210,7 +210,7 @@ impl Scripts {
         Ok(())
     }
 
-    /// The function, or else the script, that has run longest.
+    /// The longest-running function or, if no function is running, the longest-running script.
     pub(crate) fn longest_running(&self) -> Option<Arc<ScriptHandle>> {
         let running = self.running.lock();
         running.iter().min_by_key(|handle| (!handle.is_function, handle.started_at)).cloned()
@@ -221,13 +221,13 @@ impl Scripts {
 pub(crate) struct ScriptHandle {
     /// The script's digest, or the function's name.
     pub(super) name: String,
-    /// The command that runs it.
+    /// The command that invoked the script.
     pub(super) command: OwnedArgs,
     pub(super) is_function: bool,
     pub(super) started_at: Instant,
     pub(super) locks: Mutex<HeldLocks>,
     busy: AtomicBool,
-    /// It has written, or was killed: whichever came first.
+    /// 0, `WRITTEN` or `KILLED`. The first transition wins.
     kill_state: AtomicU8,
     kill_notify: Notify,
 }
@@ -239,7 +239,7 @@ const KILLED: u8 = 2;
 #[derive(Default)]
 pub(super) struct HeldLocks {
     pub(super) slots: Vec<Slot>,
-    /// Whether it holds the multi-slot lock.
+    /// Whether the script holds the multi-slot lock.
     pub(super) multi_slot: bool,
 }
 
@@ -295,7 +295,7 @@ impl ScriptHandle {
         if self.is_function { BUSY_FUNCTION } else { BUSY_SCRIPT }
     }
 
-    /// Whether it is past `busy-reply-threshold`.
+    /// Whether the script has exceeded `busy-reply-threshold`.
     pub(super) fn is_busy(&self) -> bool {
         self.busy.load(Ordering::Relaxed)
     }
@@ -309,7 +309,7 @@ impl ScriptHandle {
 pub(super) fn key_positions(registry: &Registry, name: &[u8]) -> Option<KeyPositions> {
     let id = registry.by_name(name)?;
     let flags = registry.flags(id);
-    if flags.has(Flags::TOUCHES_ARBITRARY_KEYS) || !registry.subcommands(id).is_empty() {
+    if flags.contains(Flags::TOUCHES_ARBITRARY_KEYS) || !registry.subcommands(id).is_empty() {
         return None;
     }
     match registry.key_shape(id) {

@@ -27,16 +27,16 @@ pub(crate) fn is_script(node: &Node, argv: Args<'_>) -> bool {
 }
 
 /// Caches the scripts in an old Redis RDB.
-pub(crate) fn cache_scripts(worker: &Worker, texts: &[Vec<u8>]) {
-    if texts.is_empty() {
+pub(crate) fn cache_scripts(worker: &Worker, sources: &[Vec<u8>]) {
+    if sources.is_empty() {
         return;
     }
     let mut interpreter =
         worker.interpreters.take(worker, true).expect("the pool limit is bypassed");
-    for text in texts {
+    for text in sources {
         let added = add_script(&worker.node, &mut interpreter, text, true, clock::unix_now());
         if let Err(error) = added {
-            // Any later call to it fails with its own error.
+            // A later `EVALSHA` of this script reports the failure.
             tracing::warn!("cannot cache a script from the RDB: {error}");
         }
     }
@@ -44,15 +44,15 @@ pub(crate) fn cache_scripts(worker: &Worker, texts: &[Vec<u8>]) {
 }
 
 /// Replays a script without propagating its effects. Script errors are tolerated, since the
-/// original run had them too. `after` is called before its locks are released.
+/// original run had them too. `on_done` is called before the script's locks are released.
 ///
 /// # Errors
-/// When the script is not known here.
+/// If the script is not cached.
 pub(crate) async fn replay(
     worker: &Rc<Worker>,
     db: DbIndex,
     argv: Args<'_>,
-    after: impl FnOnce(),
+    on_done: impl FnOnce(),
 ) -> Result<(), ApplyError> {
     let node = worker.node.clone();
     let CommandLookup::Command(id) = node.commands.find_logged(argv) else { return Ok(()) };
@@ -60,15 +60,15 @@ pub(crate) async fn replay(
     let account = Some(node.acl.superuser());
     let mut conn = Conn::new(Client::for_master(), account, Waker::noop().clone());
     (conn.db, conn.pending_effects) = (db, Some(Vec::new()));
-    // Its source was in a part of the log that this node does not have.
+    // The script's source may be in a part of the log that this node does not have.
     let is_missing = is_missing(&node, invocation, argv);
     let mut scratch = worker.take_scratch();
     let mut batch = Batch::new(worker, &mut conn, &mut scratch, Admission::for_replay(&node));
-    let (inside, locks) = acquire_locks(worker, &[], true).await;
-    let (mut inside, mut locks) = (Some(inside), Some(locks));
-    run_queued(&mut batch, id, invocation, argv, &mut locks, &mut inside).await;
-    after();
-    drop((locks, inside));
+    let (barrier_guard, locks) = acquire_locks(worker, &[], true).await;
+    let (mut barrier_guard, mut locks) = (Some(barrier_guard), Some(locks));
+    run_queued(&mut batch, id, invocation, argv, &mut locks, &mut barrier_guard).await;
+    on_done();
+    drop((locks, barrier_guard));
     let mut outcome = Ok(());
     if scratch.reply.as_bytes().starts_with(b"-") {
         let text = String::from_utf8_lossy(scratch.reply.as_bytes());

@@ -34,8 +34,8 @@ pub(crate) struct RunningScript {
     pub(super) is_function: bool,
     /// The connection state to restore.
     pub(super) saved: SavedConnState,
-    pub(super) started: Ticks,
-    /// Start index of its reply.
+    pub(super) started_at: Ticks,
+    /// Offset of the script's reply in the reply buffer.
     pub(super) reply_start: usize,
 }
 
@@ -43,7 +43,7 @@ pub(crate) struct RunningScript {
 pub(super) struct SavedConnState {
     db: DbIndex,
     reply_mode: ReplyMode,
-    /// It is part of a transaction, which propagates its effects.
+    /// The script runs in a transaction, which propagates the script's effects.
     in_transaction: bool,
 }
 
@@ -85,9 +85,9 @@ impl RunningScript {
             self.session.locks.long_guard.get_or_insert_with(|| context.node.barrier.long_guard());
         }
         let name = String::from_utf8_lossy(self.interpreter.machine.name()).into_owned();
-        let since = Instant::now() - Duration::from_micros(SLICE_MICROS as u64);
+        let started_at = Instant::now() - Duration::from_micros(SLICE_MICROS as u64);
         let handle =
-            Arc::new(ScriptHandle::new(name, OwnedArgs::from(argv), self.is_function, since));
+            Arc::new(ScriptHandle::new(name, OwnedArgs::from(argv), self.is_function, started_at));
         if self.session.has_written {
             handle.try_mark_written();
         }
@@ -108,7 +108,7 @@ impl ExecutionContext<'_> {
             mut session,
             id,
             saved,
-            started,
+            started_at: started,
             reply_start: start,
             ..
         } = running;
@@ -117,11 +117,13 @@ impl ExecutionContext<'_> {
         self.effects.set_scripted(false);
         self.conn.script_micros = None;
         if !saved.in_transaction {
-            self.append_script(&session);
+            self.append_script_effects(&session);
         }
         let outcome = match script_outcome {
             ScriptOutcome::Replied => Ok(()),
-            ScriptOutcome::Failed { text, counted } => self.fail_script(id, start, text, counted),
+            ScriptOutcome::Failed { text, is_counted: counted } => {
+                self.fail_script(id, start, text, counted)
+            }
         };
         *self.last_tick = started;
         if saved.in_transaction {
@@ -147,7 +149,7 @@ impl ExecutionContext<'_> {
         session.locks
     }
 
-    fn append_script(&mut self, session: &Session) {
+    fn append_script_effects(&mut self, session: &Session) {
         let propagated = self.conn.pending_effects.take().expect("set when the script started");
         if propagated.is_empty() {
             return;
@@ -234,7 +236,7 @@ async fn wait(batch: &mut Batch<'_>, session: &mut Session) {
         Some(ScriptWait::Slot(slot)) => {
             tokio::select! {
                 biased;
-                (_inside, guard) = worker.lock(slot) => session.locks.locked.insert_unordered(guard),
+                (_barrier_guard, guard) = worker.lock(slot) => session.locks.locked.insert_unordered(guard),
                 // The command is retried, and then rejected.
                 () = handle.killed() => {}
             }
@@ -242,7 +244,7 @@ async fn wait(batch: &mut Batch<'_>, session: &mut Session) {
         Some(ScriptWait::All) => {
             for slot in Slot::all() {
                 if !session.locks.locked.holds(slot) {
-                    let (_inside, guard) = worker.lock(slot).await;
+                    let (_barrier_guard, guard) = worker.lock(slot).await;
                     session.locks.locked.insert_unordered(guard);
                 }
             }

@@ -45,22 +45,23 @@ enum CalleeId {
 /// The reason a script is parked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ParkReason {
-    /// An interpreter.
+    /// Waiting for a free interpreter.
     Interpreter,
-    /// The slots of its keys.
+    /// Waiting for the slots of the declared keys.
     Keys,
-    /// The exclusive multi-slot lock.
+    /// Waiting for the exclusive multi-slot lock.
     MultiSlotLock,
     /// The script has started and is suspended.
     Suspended,
 }
 
 impl ExecutionContext<'_> {
-    /// Runs a script as far as possible without waiting. `locks` has any already acquired.
+    /// Runs a script as far as possible without waiting. `locks` contains any locks already
+    /// acquired.
     pub(crate) fn begin_script(
         &mut self,
         (id, info, invocation): (CommandId, &CommandInfo, ScriptInvocation),
-        keys: &[Slot],
+        slots: &[Slot],
         argv: Args<'_>,
         locks: &mut Option<ScriptLocks>,
     ) -> Flow {
@@ -84,20 +85,21 @@ impl ExecutionContext<'_> {
             }
         };
         let flags = effective_flags(info.flags, callee.flags);
-        let admitted = self.admit_script(id, flags, &callee, invocation, keys).and_then(|is_oom| {
-            if locks.is_none() {
-                *locks = Some(self.try_lock_script(keys, &callee)?);
-            }
-            // A transaction has already done these checks.
-            if !in_transaction {
-                if self.admission.is_outdated(self.node) {
-                    return Err(Flow::Outdated);
+        let admitted =
+            self.admit_script(id, flags, &callee, invocation, slots).and_then(|is_oom| {
+                if locks.is_none() {
+                    *locks = Some(self.try_lock_script(slots, &callee)?);
                 }
-                self.route_script((id, argv, info.flags), keys, locks)
-                    .map_err(|error| self.reject(id, &error.to_string()))?;
-            }
-            Ok(is_oom)
-        });
+                // A transaction has already done these checks.
+                if !in_transaction {
+                    if self.admission.is_outdated(self.node) {
+                        return Err(Flow::Outdated);
+                    }
+                    self.route_script((id, argv, info.flags), slots, locks)
+                        .map_err(|error| self.reject(id, &error.to_string()))?;
+                }
+                Ok(is_oom)
+            });
         // A script rejected because of its declared flags is still shown to monitors.
         let is_refused = matches!(admitted, Err(Flow::Next)) && callee.flags.is_some();
         if admitted.is_ok() || is_refused {
@@ -115,7 +117,7 @@ impl ExecutionContext<'_> {
         session.flags = callee.flags;
         session.is_out_of_memory = is_oom;
         session.read_only = invocation.read_only
-            || callee.flags.is_some_and(|flags| flags.has(ScriptFlags::NO_WRITES));
+            || callee.flags.is_some_and(|flags| flags.contains(ScriptFlags::NO_WRITES));
         let (running, step) =
             self.start(id, interpreter, &callee.target, (key_args, args), session);
         if step == Step::Done {
@@ -136,14 +138,14 @@ impl ExecutionContext<'_> {
     fn route_script(
         &mut self,
         command: (CommandId, Args<'_>, Flags),
-        keys: &[Slot],
+        slots: &[Slot],
         locks: &mut Option<ScriptLocks>,
     ) -> Result<(), CmdError> {
-        match (keys, locks) {
+        match (slots, locks) {
             ([slot], Some(locks)) if !self.node.served_slots.contains(*slot) => {
                 self.route_command(command, *slot, &mut locks.locked)
             }
-            _ => self.route_all(keys, command.2),
+            _ => self.route_all(slots, command.2),
         }
     }
 
@@ -182,7 +184,7 @@ impl ExecutionContext<'_> {
                 id,
                 is_function,
                 saved,
-                started,
+                started_at: started,
                 reply_start: start,
             },
             step,
@@ -196,25 +198,26 @@ impl ExecutionContext<'_> {
         flags: Flags,
         callee: &Callee,
         invocation: ScriptInvocation,
-        keys: &[Slot],
+        slots: &[Slot],
     ) -> Result<bool, Flow> {
         if let Some(declared) = callee.flags {
-            if declared.has(ScriptFlags::NO_CLUSTER) && self.admission.live.settings.cluster_enabled
+            if declared.contains(ScriptFlags::NO_CLUSTER)
+                && self.admission.live.settings.cluster_enabled
             {
                 let text = "ERR Can not run script on cluster, 'no-cluster' flag is set.";
                 return Err(self.reject(id, text));
             }
-            if invocation.read_only && !declared.has(ScriptFlags::NO_WRITES) {
+            if invocation.read_only && !declared.contains(ScriptFlags::NO_WRITES) {
                 let text = "ERR Can not execute a script with write flag using *_ro command.";
                 return Err(self.reject(id, text));
             }
         }
-        let may_be_stale = self.admission.is_stale() && flags.has(Flags::STALE);
+        let may_be_stale = self.admission.is_stale() && flags.contains(Flags::STALE);
         let is_oom = self.admission.limits_memory
             && !eviction::enforce_maxmemory(self.worker, &self.admission.live);
         let refusal = match self.admission.refusal(flags) {
             Some(refusal) if !may_be_stale => Some(refusal),
-            _ if is_oom && flags.has(Flags::DENYOOM) => Some(OUT_OF_MEMORY),
+            _ if is_oom && flags.contains(Flags::DENYOOM) => Some(OUT_OF_MEMORY),
             _ => None,
         };
         if let Some(refusal) = refusal {
@@ -224,7 +227,7 @@ impl ExecutionContext<'_> {
                 return Err(Flow::Wait(Wait::Pause(true)));
             }
             if !self.admission.role.is_master()
-                && let Err(moved) = self.route_all(keys, flags)
+                && let Err(moved) = self.route_all(slots, flags)
             {
                 return Err(self.reject(id, &moved.to_string()));
             }
@@ -238,7 +241,7 @@ impl ExecutionContext<'_> {
     }
 
     /// Tries to take the script's locks without waiting.
-    fn try_lock_script(&self, keys: &[Slot], callee: &Callee) -> Result<ScriptLocks, Flow> {
+    fn try_lock_script(&self, slots: &[Slot], callee: &Callee) -> Result<ScriptLocks, Flow> {
         let wait = |reason| Flow::Wait(Wait::Script(reason));
         if !callee.uses_declared_keys && !self.admission.live.settings.cluster_enabled {
             let multi_slot = MultiSlotGuard::try_exclusive(&self.node.barrier)
@@ -246,7 +249,7 @@ impl ExecutionContext<'_> {
             return Ok(ScriptLocks { locked: Locked::new(), multi_slot, long_guard: None });
         }
         let (multi_slot, locked) =
-            locking::try_lock(self.node, keys).ok_or(wait(ParkReason::Keys))?;
+            locking::try_lock(self.node, slots).ok_or(wait(ParkReason::Keys))?;
         Ok(ScriptLocks { locked, multi_slot, long_guard: None })
     }
 
@@ -292,7 +295,7 @@ impl ExecutionContext<'_> {
 
     fn callee(&self, interpreter: &Interpreter, sha: &Sha) -> Callee {
         let script = interpreter.machine.compiled(sha).expect("the script is compiled");
-        // Read before writing, to avoid contention with other workers running it.
+        // Read before writing, to avoid contention with other workers running the same script.
         let seconds = self.admission.now.0 as u64 / 1000;
         if script.last_use() != seconds {
             script.record_use(seconds);
@@ -329,7 +332,7 @@ fn compile(interpreter: &mut Interpreter, script: &Arc<Script>) -> Result<(), St
     compiled.map_err(|text| format!("ERR Error compiling script (new function): {text}"))
 }
 
-/// The keys and the other arguments.
+/// Splits the arguments into `KEYS` and `ARGV`.
 fn split_args(
     invocation: ScriptInvocation,
     argv: Args<'_>,
@@ -353,12 +356,13 @@ fn effective_flags(command: Flags, declared: Option<ScriptFlags>) -> Flags {
         // Write permission is checked at the first write.
         return command.without(Flags::STALE);
     };
-    let mut flags = if declared.has(ScriptFlags::NO_WRITES) { Flags::READ } else { Flags::WRITE };
-    if !declared.has(ScriptFlags::NO_WRITES) && !declared.has(ScriptFlags::ALLOW_OOM) {
-        flags = flags.and(Flags::DENYOOM);
+    let mut flags =
+        if declared.contains(ScriptFlags::NO_WRITES) { Flags::READ } else { Flags::WRITE };
+    if !declared.contains(ScriptFlags::NO_WRITES) && !declared.contains(ScriptFlags::ALLOW_OOM) {
+        flags = flags.union(Flags::DENYOOM);
     }
-    if declared.has(ScriptFlags::ALLOW_STALE) {
-        flags = flags.and(Flags::STALE);
+    if declared.contains(ScriptFlags::ALLOW_STALE) {
+        flags = flags.union(Flags::STALE);
     }
     flags
 }
@@ -382,10 +386,10 @@ pub(crate) fn flags_of(
     declared.map_or(command, |declared| effective_flags(command, Some(declared)))
 }
 
-/// Whether a command names a script by a digest that is not known here.
+/// Whether the command is an `EVALSHA` of a script that is not cached.
 pub(super) fn is_missing(node: &Node, invocation: ScriptInvocation, argv: Args<'_>) -> bool {
-    let known = || Sha::parse(argv.get(1)?).and_then(|sha| node.scripts.get(&sha));
-    invocation.source == ScriptSource::Digest && known().is_none()
+    let cached = || Sha::parse(argv.get(1)?).and_then(|sha| node.scripts.get(&sha));
+    invocation.source == ScriptSource::Digest && cached().is_none()
 }
 
 /// Locks slots. Also takes the multi-slot lock if there are several, or exclusively if `exclusive`
@@ -396,12 +400,12 @@ pub(crate) async fn acquire_locks<'w>(
     exclusive: bool,
 ) -> (BarrierGuard<'w>, ScriptLocks) {
     if !exclusive {
-        let (multi_slot, inside, locked) = locking::lock(worker, slots).await;
-        return (inside, ScriptLocks { locked, multi_slot, long_guard: None });
+        let (multi_slot, barrier_guard, locked) = locking::lock(worker, slots).await;
+        return (barrier_guard, ScriptLocks { locked, multi_slot, long_guard: None });
     }
     let multi_slot = MultiSlotGuard::exclusive(&worker.node.barrier).await;
-    let (inside, locked) = locking::lock_under(&multi_slot, worker, slots).await;
-    (inside, ScriptLocks { locked, multi_slot, long_guard: None })
+    let (barrier_guard, locked) = locking::lock_under(&multi_slot, worker, slots).await;
+    (barrier_guard, ScriptLocks { locked, multi_slot, long_guard: None })
 }
 
 /// Awaits `wait`, or returns the `BUSY` error if a script past the threshold blocks it.
@@ -418,7 +422,7 @@ pub(crate) async fn or_busy<T>(
     }
 }
 
-/// The slots that are held.
+/// Returns the locked slots.
 pub(crate) fn locked(locks: &mut Option<ScriptLocks>) -> &mut Locked<'static> {
     &mut locks.as_mut().expect("a script returns its locks").locked
 }
@@ -430,17 +434,17 @@ pub(crate) async fn run_queued(
     invocation: ScriptInvocation,
     argv: Args<'_>,
     locks: &mut Option<ScriptLocks>,
-    inside: &mut Option<BarrierGuard<'_>>,
+    barrier_guard: &mut Option<BarrierGuard<'_>>,
 ) {
     let info = *batch.worker.node.commands.info(id);
     let flow = batch.context().begin_script((id, &info, invocation), &[], argv, locks);
     if let Flow::Wait(wait) = flow {
         assert!(
             matches!(wait, Wait::Script(ParkReason::Suspended)),
-            "a transaction has waited for {wait:?}"
+            "unexpected wait inside a transaction: {wait:?}"
         );
         // The script now stays inside the barrier with its own flag.
-        *inside = None;
+        *barrier_guard = None;
         let running = batch.conn.script.take().expect("the script is suspended");
         *locks = Some(run_to_completion(batch, running, argv).await);
     }
@@ -464,12 +468,12 @@ pub(crate) async fn run_parked(
         return Ok(false);
     }
     if reason != ParkReason::Suspended {
-        let keys = slots_of(prepared, slots);
+        let key_slots = slots_of(prepared, slots);
         // With the exclusive multi-slot lock, slots are locked on demand.
         let exclusive = reason == ParkReason::MultiSlotLock;
-        let waits_for = if exclusive { None } else { Some(keys) };
-        let locks = acquire_locks(worker, if exclusive { &[] } else { keys }, exclusive);
-        let (inside, locks) = match or_busy(&node, waits_for, info.flags, locks).await {
+        let waits_for = if exclusive { None } else { Some(key_slots) };
+        let locks = acquire_locks(worker, if exclusive { &[] } else { key_slots }, exclusive);
+        let (barrier_guard, locks) = match or_busy(&node, waits_for, info.flags, locks).await {
             Ok(locks) => locks,
             Err(text) => {
                 batch.context().reject(id, text);
@@ -477,9 +481,13 @@ pub(crate) async fn run_parked(
             }
         };
         batch.refresh_admission()?;
-        let flow =
-            batch.context().begin_script((id, &info, invocation), keys, argv, &mut Some(locks));
-        drop(inside);
+        let flow = batch.context().begin_script(
+            (id, &info, invocation),
+            key_slots,
+            argv,
+            &mut Some(locks),
+        );
+        drop(barrier_guard);
         match flow {
             Flow::Next => return Ok(true),
             Flow::Wait(Wait::Script(ParkReason::Suspended)) => {}

@@ -1,4 +1,4 @@
-//! A base in the form of commands (`aof-use-rdb-preamble no`), made from a snapshot file.
+//! Converts an RDB snapshot into a command-format AOF base (`aof-use-rdb-preamble no`).
 
 use std::io::{BufWriter, Write};
 use std::sync::Arc;
@@ -19,9 +19,9 @@ pub(super) fn write(
     base: &str,
     live: &LiveSettings,
 ) -> anyhow::Result<u64> {
-    let written = rdb_to_commands(disk, snapshot, base, live);
+    let result = rdb_to_commands(disk, snapshot, base, live);
     disk.remove(snapshot)?;
-    written
+    result
 }
 
 fn rdb_to_commands(
@@ -64,8 +64,8 @@ fn rdb_to_commands(
         file.write_all(&commands)?;
         commands.clear();
     }
-    let bytes_left = commands.len() as u64;
+    let tail_bytes = commands.len() as u64;
     file.write_all(&commands)?;
     file.into_inner().map_err(std::io::IntoInnerError::into_error)?.commit(base)?;
-    Ok(bytes + bytes_left)
+    Ok(bytes + tail_bytes)
 }

@@ -5,13 +5,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::Phase;
 use crate::node::Node;
 
-/// Sizes and counts.
+/// AOF file sizes and counters.
 #[derive(Debug, Default)]
 pub(super) struct AofStats {
-    /// Size of the open increment.
+    /// Size of the open incremental file.
     pub(super) increment_bytes: AtomicU64,
-    /// Bytes of the base and of earlier increments.
-    pub(super) other_bytes: AtomicU64,
+    /// Total size of the base and the closed incremental files.
+    pub(super) closed_bytes: AtomicU64,
     /// Size of the AOF after the last rewrite.
     pub(super) base_bytes: AtomicU64,
     /// Number of fsyncs slow enough to stall writes.
@@ -22,7 +22,7 @@ impl AofStats {
     /// Returns the AOF's current size and its size after the last rewrite.
     pub(super) fn sizes(&self) -> (u64, u64) {
         let load = |number: &AtomicU64| number.load(Ordering::Relaxed);
-        (load(&self.other_bytes) + load(&self.increment_bytes), load(&self.base_bytes))
+        (load(&self.closed_bytes) + load(&self.increment_bytes), load(&self.base_bytes))
     }
 }
 
@@ -39,7 +39,7 @@ fn seconds(value: Option<u64>) -> String {
 }
 
 /// Redis starts its initial AOF after a running snapshot completes; we write both concurrently.
-/// Clients wait for it by polling until the in-progress and scheduled fields are both 0.
+/// Clients wait for the AOF by polling until the in-progress and scheduled fields are both 0.
 fn is_starting_during_snapshot(node: &Node) -> bool {
     node.aof.phase() == Phase::Starting && node.saves.state().running.is_some()
 }
@@ -54,13 +54,13 @@ const FIELDS: &[Field] = &[
     ("aof_rewrite_scheduled", |node| {
         flag(node.aof.rewrites.lock().is_scheduled() || is_starting_during_snapshot(node))
     }),
-    ("aof_last_rewrite_time_sec", |node| seconds(node.aof.rewrites.lock().last_seconds)),
+    ("aof_last_rewrite_time_sec", |node| seconds(node.aof.rewrites.lock().last_duration_s)),
     ("aof_current_rewrite_time_sec", |node| seconds(node.aof.rewrites.lock().running_seconds())),
     ("aof_last_bgrewrite_status", |node| status(!node.aof.rewrites.lock().has_failed)),
     ("aof_rewrites", |node| node.aof.rewrites.lock().count.to_string()),
     ("aof_rewrites_consecutive_failures", |node| node.aof.rewrites.lock().failures().to_string()),
     ("aof_last_write_status", |node| status(node.aof.write_error().is_none())),
-    // Nothing is copied for a rewrite.
+    // Rewrites do not fork, so there is no copy-on-write.
     ("aof_last_cow_size", |_| "0".to_owned()),
 ];
 
@@ -70,7 +70,7 @@ const ENABLED_FIELDS: &[Field] = &[
     ("aof_base_size", |node| node.aof.stats.sizes().1.to_string()),
     ("aof_pending_rewrite", |node| flag(node.aof.rewrites.lock().is_scheduled())),
     ("aof_buffer_length", |node| {
-        let written = node.aof.written.load(Ordering::Relaxed);
+        let written = node.aof.written_offset.load(Ordering::Relaxed);
         node.replication.offset().0.saturating_sub(written).to_string()
     }),
     ("aof_pending_bio_fsync", |node| flag(node.aof.unsynced_since.load(Ordering::Relaxed) > 0)),

@@ -22,7 +22,7 @@ use slotward_types::Epoch;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
-use super::position::{PositionTracker, epoch_of};
+use super::position::{PositionTracker, parse_epoch};
 use super::{Phase, folder, names, open_journal, os_error_text, rewrite};
 use crate::execution::apply::{Applier, ApplyError, ParallelApplier};
 use crate::execution::script::{self, Functions};
@@ -52,8 +52,8 @@ pub(crate) async fn start(node: &Arc<Node>) -> anyhow::Result<()> {
         loading::load_snapshot(node).await?;
         tracing::info!("Creating AOF base file on server start");
         node.aof.set_phase(Phase::Starting);
-        let started = rewrite::begin(node, rewrite::RewriteKind::Restart);
-        let succeeded = started.expect("no rewrite is running at startup").await?;
+        let completion = rewrite::begin(node, rewrite::RewriteKind::Restart);
+        let succeeded = completion.expect("no rewrite is running at startup").await?;
         ensure!(succeeded, "Fatal error: cannot create the AOF, see above");
         return Ok(());
     }
@@ -64,24 +64,25 @@ pub(crate) async fn start(node: &Arc<Node>) -> anyhow::Result<()> {
     }
     let new_id = random_id();
     let reader = node.barrier.run(|| node.replication.attach_reader(new_id).0).await;
-    let resumed = node
+    let result = node
         .aof
         .call_writer(node, move |writer| writer.resume(journal, reader, tracker.is_tracking()))
         .await?;
-    resumed.map_err(|error| anyhow!("Can't open the append-only file: {}", os_error_text(&error)))
+    result.map_err(|error| anyhow!("Can't open the append-only file: {}", os_error_text(&error)))
 }
 
 /// Migrates a pre-7 Redis single-file AOF.
 fn migrate_legacy_file(settings: &Settings, journal: &mut Journal) -> anyhow::Result<()> {
     let names = names(settings);
     let dir = Path::new(&settings.dir);
-    let old = dir.join(names.legacy_file());
-    let moved = dir.join(&settings.appenddirname).join(names.legacy_file());
-    if !journal.manifest().should_adopt_legacy_file(&names, old.is_file(), moved.is_file()) {
+    let old_path = dir.join(names.legacy_file());
+    let new_path = dir.join(&settings.appenddirname).join(names.legacy_file());
+    if !journal.manifest().should_adopt_legacy_file(&names, old_path.is_file(), new_path.is_file())
+    {
         return Ok(());
     }
     journal.adopt_legacy_file()?;
-    fs::rename(&old, &moved).with_context(|| {
+    fs::rename(&old_path, &new_path).with_context(|| {
         let (file, dir) = (names.legacy_file(), &settings.appenddirname);
         format!("Error trying to move the old AOF file {file} into dir {dir}")
     })?;
@@ -95,21 +96,21 @@ fn migrate_legacy_file(settings: &Settings, journal: &mut Journal) -> anyhow::Re
     Ok(())
 }
 
-/// Waits until the AOF matches the data set. After a full sync it holds the old data until the new
-/// base is complete.
+/// Waits until the AOF matches the data set. After a full sync, the AOF holds the old data until
+/// the new base is complete.
 async fn wait_until_complete(node: &Arc<Node>) -> anyhow::Result<()> {
-    let until = Instant::now() + BASE_WAIT_TIMEOUT;
+    let deadline = Instant::now() + BASE_WAIT_TIMEOUT;
     loop {
         let at = node.replication.offset();
         let phase = node.aof.phase();
-        // The writer may learn only now that the data set was replaced.
+        // The flush fails if the writer detects that the data set was replaced.
         if phase == Phase::Off
             || (phase == Phase::On
                 && node.aof.call_writer(node, move |writer| writer.flush(at)).await?)
         {
             return Ok(());
         }
-        ensure!(Instant::now() < until, "the AOF is not complete yet");
+        ensure!(Instant::now() < deadline, "the AOF is not complete yet");
         tokio::time::sleep(BASE_POLL_INTERVAL).await;
     }
 }
@@ -118,7 +119,7 @@ async fn wait_until_complete(node: &Arc<Node>) -> anyhow::Result<()> {
 pub(crate) async fn reload_aof(node: &Arc<Node>) -> anyhow::Result<()> {
     wait_until_complete(node).await?;
     let settings = node.live.load().settings.clone();
-    // Nothing is executed for clients from here on.
+    // Client commands are rejected from this point on.
     let at = node
         .barrier
         .run(|| {
@@ -179,14 +180,14 @@ async fn load(
     for (index, (part, len)) in files.iter().enumerate() {
         // Trailing empty files do not count.
         let is_last = files[index + 1..].iter().all(|(_, len)| *len == 0);
-        position = position.then(loader.load(&part.name, index == 0, is_last).await?);
+        position = position.followed_by(loader.load(&part.name, index == 0, is_last).await?);
         loader.bytes_before += len;
     }
     let base = files.first().filter(|_| loader.has_base).map_or(0, |(_, len)| *len);
     let last = if files.len() > usize::from(loader.has_base) { files.last() } else { None };
     let stats = &node.aof.stats;
     stats.base_bytes.store(base, Ordering::Relaxed);
-    stats.other_bytes.store(total - last.map_or(0, |(_, len)| *len), Ordering::Relaxed);
+    stats.closed_bytes.store(total - last.map_or(0, |(_, len)| *len), Ordering::Relaxed);
     node.saves.mark_saved(node.stats.changes());
     tracing::info!(
         "DB loaded from append only file: {:.3} seconds",
@@ -195,7 +196,7 @@ async fn load(
     Ok(position)
 }
 
-/// Loads these files without truncating any.
+/// Loads the named files without truncating corrupt or torn tails.
 pub(crate) async fn load_read_only(
     node: &Arc<Node>,
     folder: &Path,
@@ -248,11 +249,11 @@ impl Loader<'_> {
             })?;
             if self.current_load.progress.has_skipped_modules() {
                 let folder = Path::new(&self.settings.dir).join(&self.settings.appenddirname);
-                loading::keep_original(&folder, name)?;
+                loading::back_up_original(&folder, name)?;
             }
-            self.node.replication.set_history(snapshot::history_of(&loaded.metadata.aux));
+            self.node.replication.set_shard_epoch(snapshot::parse_epoch_aux(&loaded.metadata.aux));
             source = loaded.file;
-            from = source.stream_position()? - loaded.rest.len() as u64;
+            from = source.stream_position()? - loaded.trailing_bytes.len() as u64;
         }
         let tail_limit = CorruptTailLimit {
             file_bytes: source.len()?,
@@ -260,22 +261,23 @@ impl Loader<'_> {
         };
         let file = CommandFile::new(source, from, self.node.keyspace.databases())?;
         let (sender, receiver) = oneshot::channel();
-        let (current_load, before, file_name) =
+        let (current_load, bytes_before, file_name) =
             (self.current_load.clone(), self.bytes_before, name.to_owned());
         self.node.spawn_on_applier(move |worker| async move {
             // The receiver is gone if the process is shutting down.
-            let _sent = sender
-                .send(replay(worker, file, &file_name, tail_limit, &current_load, before).await);
+            let _ignored = sender.send(
+                replay(worker, file, &file_name, tail_limit, &current_load, bytes_before).await,
+            );
         });
         let end = self
             .current_load
             .with_progress_log(receiver)
             .await
             .context("the node is shutting down")??;
-        if end.history.is_some() {
-            self.node.replication.set_history(end.history);
+        if end.shard_epoch.is_some() {
+            self.node.replication.set_shard_epoch(end.shard_epoch);
         }
-        if let Some(at) = end.damaged_at {
+        if let Some(at) = end.corrupt_at {
             tracing::warn!("!!! Warning: the end of the AOF file {name} is damaged!!!");
             self.truncate(name, at)?;
             tracing::warn!("AOF {name} loaded anyway because of aof-load-corrupt-tail-max-size");
@@ -331,7 +333,7 @@ impl CorruptTailLimit {
     }
 
     /// The error message for a corrupt file, with recovery advice.
-    fn explain(self, name: &str, error: &StreamError, at: u64) -> String {
+    fn error_message(self, name: &str, error: &StreamError, at: u64) -> String {
         format!(
             "Bad file format reading the append only file {name}: {error}, at offset {at}: make a backup of \
              your AOF file, then use slotward check aof --fix <folder>, or set aof-load-corrupt-tail-max-size \
@@ -344,16 +346,16 @@ impl CorruptTailLimit {
 /// The result of replaying a file.
 struct ReplayOutcome {
     /// The offset of a corrupt tail that may be discarded.
-    damaged_at: Option<u64>,
+    corrupt_at: Option<u64>,
     /// The offset of a torn tail.
     torn_at: Option<u64>,
     /// The replication position after the last complete command.
     position: PositionTracker,
-    /// The newest epoch of a managed shard in it.
-    history: Option<(ShardId, Epoch)>,
+    /// The last shard and epoch recorded in the file.
+    shard_epoch: Option<(ShardId, Epoch)>,
 }
 
-/// Refuses a file with a command that this version does not have.
+/// Fails if the file contains a command unknown to this version.
 fn check_commands_known(
     node: &Node,
     commands: &[(DbIndex, Args<'_>)],
@@ -374,7 +376,7 @@ async fn replay(
     current_load: &CurrentLoad,
     bytes_before: u64,
 ) -> anyhow::Result<ReplayOutcome> {
-    let (mut position, mut history) = (PositionTracker::default(), None);
+    let (mut position, mut shard_epoch) = (PositionTracker::default(), None);
     let mut parallel = ParallelApplier::new(&worker);
     let context = || format!("Error reading the append only file {name}");
     while file.read_chunk()? {
@@ -383,54 +385,54 @@ async fn replay(
             let at = file.parser().offset();
             let unit = match file.parser().next_unit() {
                 Ok(unit) => unit,
-                // The file is intact, so none of it may be cut off.
+                // This is a configuration error, not corruption, so do not truncate.
                 Err(StreamError::BadDatabase(db)) if db.parse::<u16>().is_ok() => {
                     bail!("The append only file {name} uses database {db}: raise `databases`")
                 }
                 Err(_) if tail_limit.may_discard_from(at.0) => {
                     parallel.finish(|| ()).await.with_context(context)?;
-                    let damaged_at = Some(at.0);
-                    return Ok(ReplayOutcome { damaged_at, torn_at: None, position, history });
+                    let corrupt_at = Some(at.0);
+                    return Ok(ReplayOutcome { corrupt_at, torn_at: None, position, shard_epoch });
                 }
-                Err(error) => bail!("{}", tail_limit.explain(name, &error, at.0)),
+                Err(error) => bail!("{}", tail_limit.error_message(name, &error, at.0)),
             };
             let Some(unit) = unit else { break };
             position.on_unit(&unit);
-            history = epoch_of(unit.bytes()).or(history);
+            shard_epoch = parse_epoch(unit.bytes()).or(shard_epoch);
             let commands: SmallVec<[(DbIndex, Args<'_>); 4]> =
                 unit.commands().map(|(db, args)| (DbIndex(db), args)).collect();
             check_commands_known(&worker.node, &commands, name)?;
-            let failed = |error: ApplyError| {
+            let apply_error = |error: ApplyError| {
                 anyhow!("Error reading the append only file {name}, near offset {at}: {error}")
             };
             let is_queued = parallel.try_queue(&commands);
             if !is_queued || parallel.is_full() {
-                parallel.finish(|| ()).await.map_err(failed)?;
+                parallel.finish(|| ()).await.map_err(apply_error)?;
             }
             if is_queued || commands.is_empty() {
                 continue;
             }
-            ApplyError::check(&worker.node, &commands).map_err(failed)?;
+            ApplyError::check(&worker.node, &commands).map_err(apply_error)?;
             if !commands.iter().any(|(_, args)| script::is_script(&worker.node, *args)) {
                 applier.apply(&commands, || ()).await;
-                applier.outcome().map_err(failed)?;
+                applier.outcome().map_err(apply_error)?;
                 continue;
             }
             // No client can observe a partial transaction during loading.
             for (db, args) in commands {
                 match script::is_script(&worker.node, args) {
                     true => {
-                        script::replay(&worker, db, args, || ()).await.map_err(failed)?;
+                        script::replay(&worker, db, args, || ()).await.map_err(apply_error)?;
                     }
                     false => applier.apply(&[(db, args)], || ()).await,
                 }
-                applier.outcome().map_err(failed)?;
+                applier.outcome().map_err(apply_error)?;
             }
         }
         parallel.finish(|| ()).await.with_context(context)?;
-        let read = bytes_before + file.parser().offset().0;
-        current_load.progress.bytes.store(read, Ordering::Relaxed);
+        let bytes_read = bytes_before + file.parser().offset().0;
+        current_load.progress.bytes.store(bytes_read, Ordering::Relaxed);
         tokio::task::yield_now().await;
     }
-    Ok(ReplayOutcome { damaged_at: None, torn_at: file.torn_at(), position, history })
+    Ok(ReplayOutcome { corrupt_at: None, torn_at: file.torn_at(), position, shard_epoch })
 }

@@ -45,7 +45,7 @@ pub(crate) use rewrite::tick;
 pub(crate) use tail::read_tail;
 use writer::Writer;
 
-/// Replies wait once the file is this far behind the log in memory.
+/// Replies are held once the AOF lags this many bytes behind the replication log.
 const LAG_BYTES_MAX: u64 = 64 << 20;
 /// Under `everysec`, replies are held once an fsync takes this long, which bounds data loss.
 const SYNC_MS_MAX: u64 = 2000;
@@ -77,17 +77,17 @@ struct WriterHandle {
 pub(crate) struct Aof {
     phase: AtomicU8,
     /// Replies that depend on the log up to this offset may be sent.
-    released: AtomicU64,
+    release_offset: AtomicU64,
     /// The offset written to the file.
-    written: AtomicU64,
+    written_offset: AtomicU64,
     /// The fsynced offset.
-    durable: AtomicU64,
+    durable_offset: AtomicU64,
     /// The write time of the oldest unsynced byte; 0 if there is none.
     unsynced_since: AtomicU64,
     has_failed: AtomicBool,
     write_error: Mutex<&'static str>,
     held_replies: Arc<HeldReplies>,
-    /// Total number of waits for the disk, and the count at which to wake the writer.
+    /// The total number of fsync waiters so far, and the total at which to wake the writer.
     arrivals: AtomicU64,
     wake_at_arrivals: AtomicU64,
     /// Notified after an fsync, or when the AOF is closed.
@@ -104,9 +104,9 @@ impl Aof {
     pub(crate) fn new(held_replies: Arc<HeldReplies>) -> Aof {
         Aof {
             phase: AtomicU8::new(Phase::Off as u8),
-            released: AtomicU64::new(RELEASE_ALL),
-            written: AtomicU64::new(0),
-            durable: AtomicU64::new(0),
+            release_offset: AtomicU64::new(RELEASE_ALL),
+            written_offset: AtomicU64::new(0),
+            durable_offset: AtomicU64::new(0),
             unsynced_since: AtomicU64::new(0),
             has_failed: AtomicBool::new(false),
             write_error: Mutex::new(""),
@@ -140,11 +140,11 @@ impl Aof {
     }
 
     /// The fsynced offset: `None` if the AOF is off, and 0 until the first base is complete.
-    pub(crate) fn durable(&self) -> Option<ReplOffset> {
+    pub(crate) fn durable_offset(&self) -> Option<ReplOffset> {
         match self.phase() {
             Phase::Off => None,
             Phase::Starting => Some(ReplOffset(0)),
-            Phase::On => Some(ReplOffset(self.durable.load(Ordering::Acquire))),
+            Phase::On => Some(ReplOffset(self.durable_offset.load(Ordering::Acquire))),
         }
     }
 
@@ -189,7 +189,7 @@ impl Aof {
         let (sender, receiver) = oneshot::channel();
         self.submit(node, move |writer| {
             // The caller may have stopped waiting.
-            let _sent = sender.send(task(writer));
+            let _ignored = sender.send(task(writer));
         });
         receiver.await.map_err(|_| anyhow::anyhow!("the AOF writer thread has exited"))
     }
@@ -209,23 +209,23 @@ impl Aof {
         if policy == SyncPolicy::Always {
             return;
         }
-        let written = self.written.load(Ordering::Relaxed);
+        let written_offset = self.written_offset.load(Ordering::Relaxed);
         let since = self.unsynced_since.load(Ordering::Relaxed);
-        let waited = clock::boot_now().since(Millis(since)).0;
+        let waited_ms = clock::boot_now().since(Millis(since)).0;
         let is_stuck = policy == SyncPolicy::EverySecond
             && since > 0
-            && waited > 1000 + SYNC_MS_MAX
+            && waited_ms > 1000 + SYNC_MS_MAX
             && !self.is_fsync_suspended(&settings);
         if is_stuck {
-            if self.released.load(Ordering::Relaxed) == RELEASE_ALL {
+            if self.release_offset.load(Ordering::Relaxed) == RELEASE_ALL {
                 tracing::warn!(
                     "Asynchronous AOF fsync is taking too long (disk is busy?). Writes wait for it."
                 );
                 self.stats.delayed_syncs.fetch_add(1, Ordering::Relaxed);
             }
-            self.release_to(self.durable.load(Ordering::Relaxed));
-        } else if node.replication.offset().0.saturating_sub(written) > LAG_BYTES_MAX {
-            self.release_to(written);
+            self.release_to(self.durable_offset.load(Ordering::Relaxed));
+        } else if node.replication.offset().0.saturating_sub(written_offset) > LAG_BYTES_MAX {
+            self.release_to(written_offset);
         } else {
             self.release_to(RELEASE_ALL);
         }
@@ -249,8 +249,8 @@ pub(crate) async fn flush(node: &Arc<Node>) -> bool {
 
 /// The data's shard and epoch, if sentinels manage the node. Only then does the AOF track its
 /// replication position.
-fn managed_history(node: &Node) -> Option<(slotward_topology::ShardId, slotward_types::Epoch)> {
-    node.replication.history().filter(|_| node.role.load().is_managed())
+fn managed_epoch(node: &Node) -> Option<(slotward_topology::ShardId, slotward_types::Epoch)> {
+    node.replication.shard_epoch().filter(|_| node.role.load().is_managed())
 }
 
 /// The AOF directory.
@@ -304,7 +304,7 @@ pub(crate) fn may_shut_down(node: &Node, request: ShutdownOptions) -> bool {
 pub(crate) fn finish(node: &Arc<Node>) {
     let Some(writer_handle) = node.aof.writer_handle.get() else { return };
     let at = node.replication.offset();
-    node.aof.submit(node, move |writer| writer.end(at));
+    node.aof.submit(node, move |writer| writer.shut_down(at));
     if let Some(thread) = writer_handle.thread.lock().take()
         && thread.join().is_err()
     {
@@ -315,10 +315,10 @@ pub(crate) fn finish(node: &Arc<Node>) {
 /// Applies changed settings.
 pub(crate) fn on_settings(node: &Arc<Node>) {
     let settings = node.live.load().settings.clone();
-    let always = SyncPolicy::from_setting(settings.appendfsync) == SyncPolicy::Always;
-    if always && node.aof.phase() == Phase::On && !node.aof.is_fsync_suspended(&settings) {
+    let is_sync_always = SyncPolicy::from_setting(settings.appendfsync) == SyncPolicy::Always;
+    if is_sync_always && node.aof.phase() == Phase::On && !node.aof.is_fsync_suspended(&settings) {
         // The new policy applies to every reply after this change.
-        node.aof.release_to(node.aof.durable.load(Ordering::SeqCst));
+        node.aof.release_to(node.aof.durable_offset.load(Ordering::SeqCst));
     }
     match (settings.appendonly, node.aof.phase()) {
         (true, Phase::Off) => rewrite::enable(node),
@@ -334,12 +334,12 @@ pub(crate) fn on_settings(node: &Arc<Node>) {
 fn write_error_text(error: &std::io::Error) -> &'static str {
     static INTERNED: Mutex<Vec<&'static str>> = Mutex::new(Vec::new());
     let text = format!("MISCONF Errors writing to the AOF file: {}", os_error_text(error));
-    let mut known = INTERNED.lock();
-    match known.iter().find(|other| **other == text) {
-        Some(known) => known,
+    let mut interned = INTERNED.lock();
+    match interned.iter().find(|other| **other == text) {
+        Some(interned) => interned,
         None => {
             let text: &'static str = text.leak();
-            known.push(text);
+            interned.push(text);
             text
         }
     }

@@ -1,10 +1,10 @@
 //! AOF annotations that record the replication position. Redis ignores them.
 //!
 //! ```text
-//! #AT:<history>:<offset>:<database, or nothing>     the file's final replication position; written last,
+//! #AT:<repl ID>:<offset>:<database, or nothing>     the file's final replication position; written last,
 //!                                                   if the node shut down cleanly
 //! #EPOCH:<shard>:<epoch>                            in a managed shard: the epoch of the following commands
-//! #POS:<history>:<offset>                           in a managed shard: the commands that follow are the stream's
+//! #POS:<repl ID>:<offset>                           in a managed shard: the commands that follow are the stream's
 //!                                                   bytes from there on, up to the next #POS, #EPOCH or #AT
 //! ```
 //!
@@ -18,7 +18,7 @@ use slotward_topology::ShardId;
 use slotward_types::{Epoch, ReplId, ReplOffset};
 
 const AT_PREFIX: &str = "#AT:";
-const EPOCH: &str = "#EPOCH:";
+const EPOCH_PREFIX: &str = "#EPOCH:";
 
 const POS_PREFIX: &str = "#POS:";
 /// Marks the following commands as having an unknown position.
@@ -29,8 +29,8 @@ pub(super) fn pos_line(id: ReplId, offset: ReplOffset) -> String {
     format!("{POS_PREFIX}{id}:{offset}\r\n")
 }
 
-fn parse_pos(mark: &[u8], db: u16) -> Option<ReplicationAux> {
-    let (id, offset) = std::str::from_utf8(mark).ok()?.trim_end().split_once(':')?;
+fn parse_pos(annotation: &[u8], db: u16) -> Option<ReplicationAux> {
+    let (id, offset) = std::str::from_utf8(annotation).ok()?.trim_end().split_once(':')?;
     Some(ReplicationAux {
         id: id.parse().ok()?,
         offset: ReplOffset(offset.parse().ok()?),
@@ -50,14 +50,14 @@ impl PositionTracker {
     /// Processes the next unit of the file.
     pub(super) fn on_unit(&mut self, unit: &Unit<'_>) {
         let bytes = unit.bytes();
-        if let Some(mark) = bytes.strip_prefix(POS_PREFIX.as_bytes()) {
-            self.position = parse_pos(mark, unit.db);
+        if let Some(annotation) = bytes.strip_prefix(POS_PREFIX.as_bytes()) {
+            self.position = parse_pos(annotation, unit.db);
             self.is_tracking = self.position.is_some();
         } else if !self.is_tracking
             || bytes.starts_with(AT_PREFIX.as_bytes())
-            || bytes.starts_with(EPOCH.as_bytes())
+            || bytes.starts_with(EPOCH_PREFIX.as_bytes())
         {
-            *self = PositionTracker { position: position_of(bytes), is_tracking: false };
+            *self = PositionTracker { position: parse_at(bytes), is_tracking: false };
         } else if let Some(position) = self.position.as_mut().filter(|_| !bytes.starts_with(b"#")) {
             position.offset.0 = position.offset.0.saturating_add(bytes.len() as u64);
             position.db = Some(unit.db);
@@ -74,23 +74,25 @@ impl PositionTracker {
         self.is_tracking
     }
 
-    /// Combines this with the next file's tracker. A file left by a failed rewrite holds only its
-    /// header, which is older than the end of the previous file.
-    pub(super) fn then(self, next: PositionTracker) -> PositionTracker {
-        let is_older =
-            self.position.zip(next.position).is_some_and(|(own, next)| next.offset < own.offset);
+    /// Combines this tracker with the next file's. A file left by a failed rewrite holds only its
+    /// header, whose position is older than the end of the previous file.
+    pub(super) fn followed_by(self, next: PositionTracker) -> PositionTracker {
+        let is_older = self
+            .position
+            .zip(next.position)
+            .is_some_and(|(current, next)| next.offset < current.offset);
         if is_older && self.is_tracking { self } else { next }
     }
 }
 
-/// The `#AT` annotation for this point.
+/// Formats the `#AT` annotation for `point`.
 pub(super) fn at_line(point: &StreamPoint) -> String {
     let db = point.db.map(|db| db.to_string()).unwrap_or_default();
     format!("{AT_PREFIX}{}:{}:{db}\r\n", point.id, point.offset)
 }
 
 /// Parses an `#AT` annotation.
-fn position_of(line: &[u8]) -> Option<ReplicationAux> {
+fn parse_at(line: &[u8]) -> Option<ReplicationAux> {
     let mut fields = std::str::from_utf8(line).ok()?.strip_prefix(AT_PREFIX)?.trim_end().split(':');
     let id = fields.next()?.parse().ok()?;
     let offset = ReplOffset(fields.next()?.parse().ok()?);
@@ -99,12 +101,12 @@ fn position_of(line: &[u8]) -> Option<ReplicationAux> {
 
 /// The `#EPOCH` annotation for the following data.
 pub(super) fn epoch_line((shard, epoch): (ShardId, Epoch)) -> String {
-    format!("{EPOCH}{shard}:{epoch}\r\n")
+    format!("{EPOCH_PREFIX}{shard}:{epoch}\r\n")
 }
 
 /// Parses an `#EPOCH` annotation.
-pub(super) fn epoch_of(line: &[u8]) -> Option<(ShardId, Epoch)> {
-    let line = line.strip_prefix(EPOCH.as_bytes())?;
+pub(super) fn parse_epoch(line: &[u8]) -> Option<(ShardId, Epoch)> {
+    let line = line.strip_prefix(EPOCH_PREFIX.as_bytes())?;
     let (shard, epoch) = std::str::from_utf8(line).ok()?.trim_end().split_once(':')?;
     Some((ShardId(shard.parse().ok()?), Epoch(epoch.parse().ok()?)))
 }
@@ -118,11 +120,9 @@ mod tests {
     fn position_round_trips() {
         for db in [None, Some(3)] {
             let point = StreamPoint { id: ReplId::from_bytes([7; 20]), offset: ReplOffset(99), db };
-            let read = position_of(at_line(&point).as_bytes()).expect("a valid annotation");
+            let read = parse_at(at_line(&point).as_bytes()).expect("a valid annotation");
             assert_eq!((read.id, read.offset, read.db), (point.id, point.offset, point.db));
         }
-        assert!(
-            position_of(b"#TS:1\r\n").is_none() && position_of(b"*1\r\n$4\r\nPING\r\n").is_none()
-        );
+        assert!(parse_at(b"#TS:1\r\n").is_none() && parse_at(b"*1\r\n$4\r\nPING\r\n").is_none());
     }
 }

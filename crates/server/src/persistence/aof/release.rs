@@ -10,13 +10,13 @@ use crate::execution::worker::Worker;
 use crate::node::Node;
 
 impl Aof {
-    /// Whether replies made now have to wait.
+    /// Whether replies that depend on the log up to `log_end` must be held.
     #[inline]
     pub(crate) fn holds_replies(&self, log_end: ReplOffset) -> bool {
-        self.released.load(Ordering::Relaxed) < log_end.0
+        self.release_offset.load(Ordering::Relaxed) < log_end.0
     }
 
-    /// Total number of times a connection has started waiting.
+    /// Total number of times a connection has started waiting for the AOF.
     pub(super) fn arrivals(&self) -> u64 {
         self.arrivals.load(Ordering::SeqCst)
     }
@@ -29,8 +29,8 @@ impl Aof {
     /// Waits until the replies produced so far may be sent.
     ///
     /// # Errors
-    /// If the durability of the connection's last write is unknown. It is then closed without a
-    /// reply.
+    /// If the durability of the connection's last write is unknown. The connection is then closed
+    /// without a reply.
     pub(crate) async fn wait_until_released(
         &self,
         worker: &Worker,
@@ -59,20 +59,20 @@ impl Aof {
 
     /// Releases replies that depend on the log up to `offset`.
     pub(super) fn release_to(&self, offset: u64) {
-        if self.released.swap(offset, Ordering::SeqCst) != offset {
+        if self.release_offset.swap(offset, Ordering::SeqCst) != offset {
             self.held_replies.wake_all();
         }
     }
 
     /// Whether replies that depend on the log up to `reply_offset` may be sent; `None` if
-    /// undecided. `written` is the end offset of the connection's last write.
+    /// undecided. `last_write` is the end offset of the connection's last write.
     fn check_release(
         &self,
         node: &Node,
         reply_offset: u64,
-        written: u64,
+        last_write: u64,
     ) -> Option<Result<(), CloseReason>> {
-        if self.released.load(Ordering::SeqCst) >= reply_offset {
+        if self.release_offset.load(Ordering::SeqCst) >= reply_offset {
             return Some(Ok(()));
         }
         // A replica's data is already on its master.
@@ -83,7 +83,7 @@ impl Aof {
             return None;
         }
         // No reply is correct for a write of unknown durability.
-        let is_durable = written <= self.durable.load(Ordering::SeqCst);
+        let is_durable = last_write <= self.durable_offset.load(Ordering::SeqCst);
         Some(if is_durable { Ok(()) } else { Err(CloseReason::Dropped) })
     }
 }

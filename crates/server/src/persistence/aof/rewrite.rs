@@ -25,9 +25,9 @@ const RETRY_DELAY_MS: (u64, u64) = (1000, 60_000);
 /// The effect of a rewrite on the AOF.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RewriteKind {
-    /// The AOF continues in a new increment.
+    /// The AOF continues in a new incremental file.
     Continue,
-    /// The AOF starts from this snapshot, because it was missing or unreliable.
+    /// The AOF was missing or unreliable, and restarts from this snapshot.
     Restart,
     /// The AOF is off: only a base is written.
     BaseOnly,
@@ -43,25 +43,25 @@ pub(super) struct Rewrites {
     needs_restart: bool,
     restart_at: Millis,
     restart_delay_ms: u64,
-    retries: RewriteBackoff,
+    backoff: RewriteBackoff,
     /// Number of rewrites started.
     pub(super) count: u64,
     /// Whether the last rewrite failed.
     pub(super) has_failed: bool,
     /// Duration of the last rewrite.
-    pub(super) last_seconds: Option<u64>,
+    pub(super) last_duration_s: Option<u64>,
 }
 
 #[derive(Debug)]
 struct RunningRewrite {
-    since: Instant,
+    started_at: Instant,
     progress: Arc<Progress>,
 }
 
 impl Rewrites {
     /// Elapsed time of the current rewrite.
     pub(super) fn running_seconds(&self) -> Option<u64> {
-        self.running.as_ref().map(|running| running.since.elapsed().as_secs())
+        self.running.as_ref().map(|running| running.started_at.elapsed().as_secs())
     }
 
     /// Whether a rewrite is waiting to start.
@@ -71,7 +71,7 @@ impl Rewrites {
 
     /// Number of consecutive failures.
     pub(super) fn failures(&self) -> u32 {
-        self.retries.failures()
+        self.backoff.failures()
     }
 
     /// The kind of rewrite due now, if any.
@@ -90,13 +90,13 @@ impl Rewrites {
             percentage: settings.auto_aof_rewrite_percentage,
             bytes_min: settings.auto_aof_rewrite_min_size,
         };
-        let (bytes, before) = aof.stats.sizes();
-        if aof.phase() != Phase::On || !limits.are_exceeded(bytes, before) {
+        let (bytes, base_bytes) = aof.stats.sizes();
+        if aof.phase() != Phase::On || !limits.are_exceeded(bytes, base_bytes) {
             return None;
         }
-        match self.retries.check(now) {
+        match self.backoff.check(now) {
             Retry::Allowed => {
-                let growth = bytes.saturating_sub(before) * 100 / before.max(1);
+                let growth = bytes.saturating_sub(base_bytes) * 100 / base_bytes.max(1);
                 tracing::info!("Starting automatic rewriting of AOF on {growth}% growth");
                 Some(RewriteKind::Continue)
             }
@@ -146,10 +146,10 @@ pub(crate) fn tick(node: &Arc<Node>) {
     }
 }
 
-/// Starts a requested rewrite. Returns `false` if one is in progress.
+/// Starts a rewrite for `BGREWRITEAOF`. Returns `false` if a rewrite is already running.
 pub(super) fn request(node: &Arc<Node>) -> bool {
     let kind = kind_for_phase(node.aof.phase());
-    node.aof.rewrites.lock().retries = RewriteBackoff::default();
+    node.aof.rewrites.lock().backoff = RewriteBackoff::default();
     begin(node, kind).is_some()
 }
 
@@ -179,7 +179,8 @@ pub(super) fn disable(node: &Arc<Node>) {
     node.aof.submit(node, move |writer| writer.disable(at));
 }
 
-/// Starts a rewrite and returns a receiver for its success, or `None` if one is in progress.
+/// Starts a rewrite and returns a receiver for its result, or `None` if a rewrite is already
+/// running.
 pub(super) fn begin(node: &Arc<Node>, kind: RewriteKind) -> Option<oneshot::Receiver<bool>> {
     let progress = Arc::<Progress>::default();
     {
@@ -188,7 +189,7 @@ pub(super) fn begin(node: &Arc<Node>, kind: RewriteKind) -> Option<oneshot::Rece
             return None;
         }
         rewrites.running =
-            Some(RunningRewrite { since: Instant::now(), progress: progress.clone() });
+            Some(RunningRewrite { started_at: Instant::now(), progress: progress.clone() });
         rewrites.is_scheduled = false;
         rewrites.needs_restart &= kind != RewriteKind::Restart;
         rewrites.count += 1;
@@ -205,7 +206,7 @@ pub(super) fn begin(node: &Arc<Node>, kind: RewriteKind) -> Option<oneshot::Rece
         }
         on_end(&node, kind, outcome.is_ok());
         // Most callers drop the receiver.
-        let _sent = result_tx.send(outcome.is_ok());
+        let _ignored = result_tx.send(outcome.is_ok());
     });
     Some(result_rx)
 }
@@ -214,9 +215,9 @@ fn on_end(node: &Arc<Node>, kind: RewriteKind, succeeded: bool) {
     let is_enabled = node.live.load().settings.appendonly;
     let mut rewrites = node.aof.rewrites.lock();
     let running = rewrites.running.take();
-    rewrites.last_seconds = running.map(|running| running.since.elapsed().as_secs());
+    rewrites.last_duration_s = running.map(|running| running.started_at.elapsed().as_secs());
     rewrites.has_failed = !succeeded;
-    rewrites.retries.on_end(succeeded);
+    rewrites.backoff.on_end(succeeded);
     if kind != RewriteKind::Restart {
         return;
     }
@@ -240,7 +241,7 @@ async fn rewrite(
     if outcome.is_err() && kind == RewriteKind::Restart {
         aof.call_writer(node, |writer| writer.abandon()).await?;
     }
-    remove(node, outcome?).await
+    remove_parts(node, outcome?).await
 }
 
 /// Writes and installs a base. Returns the obsolete files.
@@ -262,17 +263,17 @@ async fn write_and_install(
     };
     let target = SaveTarget { disk: disk.clone(), name: name.clone(), is_aof_base: true, progress };
     let new_id = random_id();
-    let (result_tx, switched) = oneshot::channel();
+    let (result_tx, switch_rx) = oneshot::channel();
     let saving = begin_save(node, target, || switch_file(node, kind, new_id, result_tx)).await?;
-    let from = switched.await??;
+    let first_increment = switch_rx.await??;
     tracing::info!("Background append only file rewriting started");
     let mut bytes = saving.handle.finish().await?;
     if format == BaseFormat::Commands {
         let (base, live) = (base.name.clone(), node.live.load_full());
-        let written = move || commands_base::write(&disk, &name, &base, &live);
-        bytes = tokio::task::spawn_blocking(written).await??;
+        let convert = move || commands_base::write(&disk, &name, &base, &live);
+        bytes = tokio::task::spawn_blocking(convert).await??;
     }
-    aof.call_writer(node, move |writer| writer.install(base, bytes, from)).await?
+    aof.call_writer(node, move |writer| writer.install(base, bytes, first_increment)).await?
 }
 
 /// Switches the AOF to a new file at the current offset. Runs inside the worker barrier.
@@ -282,19 +283,19 @@ fn switch_file(
     new_id: slotward_types::ReplId,
     result_tx: oneshot::Sender<anyhow::Result<Option<u64>>>,
 ) {
-    let history = super::managed_history(node);
+    let epoch = super::managed_epoch(node);
     // A dropped receiver means that the snapshot failed, which is reported elsewhere.
     match kind {
         RewriteKind::Continue => {
             let point = node.replication.mark_end();
             node.aof.submit(node, move |writer| {
-                let _sent = result_tx.send(writer.begin_increment(&point, history).map(Some));
+                let _ignored = result_tx.send(writer.begin_increment(&point, epoch).map(Some));
             });
         }
         RewriteKind::Restart => {
             let (reader, point) = node.replication.attach_reader(new_id);
             node.aof.submit(node, move |writer| {
-                let _sent = result_tx.send(writer.restart(reader, &point, history).map(|()| None));
+                let _ignored = result_tx.send(writer.restart(reader, &point, epoch).map(|()| None));
             });
         }
         RewriteKind::BaseOnly => _ = result_tx.send(Ok(None)),
@@ -302,7 +303,7 @@ fn switch_file(
 }
 
 /// Removes obsolete AOF files, then drops them from the manifest.
-async fn remove(node: &Arc<Node>, parts: Vec<AofPart>) -> anyhow::Result<()> {
+async fn remove_parts(node: &Arc<Node>, parts: Vec<AofPart>) -> anyhow::Result<()> {
     let settings = node.live.load().settings.clone();
     if parts.is_empty() || settings.aof_disable_auto_gc {
         return Ok(());
@@ -330,10 +331,10 @@ pub(super) fn remove_obsolete_files(node: &Arc<Node>) {
     node.spawn_on_applier(move |_| async move {
         let parts = task_node
             .aof
-            .call_writer(&task_node, |w| w.journal().map(|j| j.removable().to_vec()))
+            .call_writer(&task_node, |w| w.journal().map(|j| j.removable_files().to_vec()))
             .await;
         if let Ok(Ok(parts)) = parts
-            && let Err(error) = remove(&task_node, parts).await
+            && let Err(error) = remove_parts(&task_node, parts).await
         {
             tracing::warn!("cannot remove old files of the AOF: {error:#}");
         }

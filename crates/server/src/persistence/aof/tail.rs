@@ -20,9 +20,9 @@ pub(crate) fn read_tail(
     mut visit: impl FnMut(&Unit<'_>) -> io::Result<()>,
 ) -> anyhow::Result<bool> {
     let settings = node.live.load().settings.clone();
-    let (disk, mut has_begun) = (folder(&settings), false);
+    let (disk, mut found_start) = (folder(&settings), false);
     for part in &open_journal(&settings)?.manifest().increments {
-        // A rewrite may have removed it.
+        // A rewrite may have removed the file.
         let Ok(source) = disk.open(&part.name) else { return Ok(false) };
         let mut file = CommandFile::new(source, 0, node.keyspace.databases())?;
         let mut tracker = PositionTracker::default();
@@ -30,14 +30,14 @@ pub(crate) fn read_tail(
             while let Some(unit) = file.parser().next_unit()? {
                 tracker.on_unit(&unit);
                 match tracker.position().map(|position| position.offset) {
-                    Some(offset) if offset <= from => has_begun = true,
-                    Some(offset) if has_begun && offset <= end => visit(&unit)?,
+                    Some(offset) if offset <= from => found_start = true,
+                    Some(offset) if found_start && offset <= end => visit(&unit)?,
                     _ if unit.commands().next().is_none() => {}
-                    None if !has_begun => {}
+                    None if !found_start => {}
                     _ => return Ok(false),
                 }
             }
         }
     }
-    Ok(has_begun)
+    Ok(found_start)
 }

@@ -16,7 +16,7 @@ use slotward_types::{Epoch, Millis, ReplId, ReplOffset, UnixMillis};
 
 use super::group_commit::GroupCommit;
 use super::position::{UNKNOWN_POS_LINE, at_line, epoch_line, pos_line};
-use super::{LAG_BYTES_MAX, Phase, RELEASE_ALL, managed_history, open_journal, os_error_text};
+use super::{LAG_BYTES_MAX, Phase, RELEASE_ALL, managed_epoch, open_journal, os_error_text};
 use crate::node::Node;
 use crate::platform::clock;
 use crate::platform::threads::pin_to_cpus;
@@ -42,14 +42,14 @@ pub(super) struct Writer {
     pending: Vec<u8>,
     /// The log offset at the end of `pending`.
     pending_end: ReplOffset,
-    signals: Vec<(ReplOffset, ReplOffset)>,
+    control_ranges: Vec<(ReplOffset, ReplOffset)>,
     last_sync: Millis,
     has_unsynced: bool,
     group_commit: GroupCommit,
     /// The epoch that was last written.
-    history: Option<(ShardId, Epoch)>,
-    /// Whether the file's commands advance its tracked position, and the position at its end if
-    /// that is current.
+    epoch: Option<(ShardId, Epoch)>,
+    /// Whether appended commands advance the file's replication position. `file_position` is the
+    /// position at the end of the file, if up to date.
     tracks_position: bool,
     file_position: Option<(ReplId, ReplOffset)>,
     timestamps: Timestamps,
@@ -63,18 +63,18 @@ pub(super) struct Writer {
 struct Timestamps {
     /// The last time the writer had caught up with the log. Unread commands are newer.
     caught_up_at: Option<UnixMillis>,
-    /// The last second that was written.
-    last: i64,
+    /// The last timestamp written, in Unix seconds.
+    last_second: i64,
 }
 
 impl Timestamps {
     /// The annotation to write before the next commands; empty if none is due.
     fn line(&mut self, now: UnixMillis) -> String {
         let second = self.caught_up_at.unwrap_or(now).0 / 1000;
-        if second <= self.last {
+        if second <= self.last_second {
             return String::new();
         }
-        self.last = second;
+        self.last_second = second;
         format!("#TS:{second}\r\n")
     }
 }
@@ -88,7 +88,7 @@ impl Wake for Unpark {
     }
 }
 
-/// Starts the thread; it can be woken at once.
+/// Starts the writer thread. The returned waker is usable immediately.
 pub(super) fn start(node: &Arc<Node>) -> (Option<JoinHandle<()>>, Waker) {
     let node = node.clone();
     let thread = std::thread::Builder::new().name("aof".into()).spawn(move || {
@@ -100,11 +100,11 @@ pub(super) fn start(node: &Arc<Node>) -> (Option<JoinHandle<()>>, Waker) {
             reader: None,
             pending: Vec::new(),
             pending_end: ReplOffset(0),
-            signals: Vec::new(),
+            control_ranges: Vec::new(),
             last_sync: Millis(0),
             has_unsynced: false,
             group_commit: GroupCommit::default(),
-            history: None,
+            epoch: None,
             tracks_position: false,
             file_position: None,
             timestamps: Timestamps::default(),
@@ -127,15 +127,15 @@ pub(super) fn start(node: &Arc<Node>) -> (Option<JoinHandle<()>>, Waker) {
     }
 }
 
-/// The header of a new increment. It selects the current database, which a replica's stream does
-/// not repeat.
-fn increment_header(point: &StreamPoint, history: Option<(ShardId, Epoch)>) -> Vec<u8> {
+/// Returns the header of a new incremental file. The header selects the current database, because a
+/// replica's stream does not repeat `SELECT`.
+fn increment_header(point: &StreamPoint, epoch: Option<(ShardId, Epoch)>) -> Vec<u8> {
     let mut header = Vec::new();
     if let Some(db) = point.db {
         encode_command(&mut header, [&b"SELECT"[..], db.to_string().as_bytes()]);
     }
-    if let Some(history) = history {
-        header.extend(epoch_line(history).bytes().chain(pos_line(point.id, point.offset).bytes()));
+    if let Some(epoch) = epoch {
+        header.extend(epoch_line(epoch).bytes().chain(pos_line(point.id, point.offset).bytes()));
     }
     header
 }
@@ -147,7 +147,7 @@ impl Writer {
             // Read the offset before taking the tasks, so that a task queued at some offset runs
             // before any later bytes are read.
             let now = clock::unix_now();
-            let end = self.node.replication.offset();
+            let shut_down = self.node.replication.offset();
             let handle = self.node.aof.writer_handle.get();
             let tasks = handle.map(|handle| std::mem::take(&mut *handle.tasks.lock()));
             tasks.into_iter().flatten().for_each(|task| task(&mut self));
@@ -155,10 +155,10 @@ impl Writer {
                 return;
             }
             let settings = self.node.live.load().settings.clone();
-            let has_written = self.write_to(end, now, &settings);
+            let has_written = self.write_to(shut_down, now, &settings);
             self.sync_if_due(&settings);
             // The settings may have changed during the I/O.
-            self.publish(&self.node.live.load().settings);
+            self.release_replies(&self.node.live.load().settings);
             self.park(has_written, &settings);
         }
     }
@@ -170,8 +170,8 @@ impl Writer {
     // --- writing
 
     /// Writes the log up to `end`. Returns whether anything was written.
-    fn write_to(&mut self, end: ReplOffset, now: UnixMillis, settings: &Settings) -> bool {
-        if self.pending.is_empty() && !self.read_to(end, now, settings) {
+    fn write_to(&mut self, shut_down: ReplOffset, now: UnixMillis, settings: &Settings) -> bool {
+        if self.pending.is_empty() && !self.read_to(shut_down, now, settings) {
             return false;
         }
         let sleep_us = self.node.aof.flush_sleep_us.load(Ordering::Relaxed);
@@ -190,7 +190,7 @@ impl Writer {
         self.pending.clear();
         self.pending.shrink_to(RETAINED_CAPACITY);
         let aof = &self.node.aof;
-        aof.written.store(self.pending_end.0, Ordering::Release);
+        aof.written_offset.store(self.pending_end.0, Ordering::Release);
         if !std::mem::replace(&mut self.has_unsynced, true) {
             aof.unsynced_since.store(clock::boot_now().0.max(1), Ordering::Relaxed);
         }
@@ -201,26 +201,27 @@ impl Writer {
         true
     }
 
-    fn read_to(&mut self, end: ReplOffset, now: UnixMillis, settings: &Settings) -> bool {
+    fn read_to(&mut self, shut_down: ReplOffset, now: UnixMillis, settings: &Settings) -> bool {
         let Some(reader) = &mut self.reader else { return false };
         let from = reader.position();
-        let unread = usize::try_from(end.0.saturating_sub(from.0)).unwrap_or(usize::MAX);
-        if settings.aof_timestamp_enabled && unread > 0 {
+        let unread_bytes =
+            usize::try_from(shut_down.0.saturating_sub(from.0)).unwrap_or(usize::MAX);
+        if settings.aof_timestamp_enabled && unread_bytes > 0 {
             self.pending.extend_from_slice(self.timestamps.line(now).as_bytes());
         }
-        // Load these before the bytes: if the data set is replaced in between, the read fails.
-        let (history, (id, _)) =
-            (managed_history(&self.node), self.node.replication.id_and_offset());
-        let is_new_epoch = unread > 0 && history != self.history;
+        // Load the epoch and ID before reading the log: if the data set is replaced in between, the
+        // read fails.
+        let (epoch, (id, _)) = (managed_epoch(&self.node), self.node.replication.id_and_offset());
+        let is_new_epoch = unread_bytes > 0 && epoch != self.epoch;
         if is_new_epoch {
-            (self.history, self.file_position) = (history, None);
-            self.pending.extend(history.map(epoch_line).unwrap_or_default().bytes());
+            (self.epoch, self.file_position) = (epoch, None);
+            self.pending.extend(epoch.map(epoch_line).unwrap_or_default().bytes());
         }
-        if unread > 0 && history.is_none() && std::mem::take(&mut self.tracks_position) {
+        if unread_bytes > 0 && epoch.is_none() && std::mem::take(&mut self.tracks_position) {
             self.pending.extend(UNKNOWN_POS_LINE.bytes());
         }
         let start = self.pending.len();
-        if reader.read(unread, &mut self.pending).is_err() {
+        if reader.read(unread_bytes, &mut self.pending).is_err() {
             tracing::info!("the data set was replaced: restarting the AOF");
             self.detach();
             self.node.aof.set_phase(Phase::Starting);
@@ -228,42 +229,46 @@ impl Writer {
         }
         self.timestamps.caught_up_at = settings.aof_timestamp_enabled.then_some(now);
         self.pending_end = reader.position();
-        let id = Some(id).filter(|_| history.is_some() && unread > 0);
-        self.drop_signals(start, from, id);
+        let id = Some(id).filter(|_| epoch.is_some() && unread_bytes > 0);
+        self.strip_control_commands(start, from, id);
         if let Some(id) = id {
             self.annotate_position(start, (id, from), is_new_epoch);
         }
-        unread > 0
+        unread_bytes > 0
     }
 
     /// Removes control commands. With an `id`, a position annotation follows each gap.
-    fn drop_signals(&mut self, start: usize, from: ReplOffset, id: Option<ReplId>) {
-        self.signals.clear();
-        self.node.replication.signals(from, self.pending_end, &mut self.signals);
-        for (first, end) in self.signals.iter().rev() {
+    fn strip_control_commands(&mut self, start: usize, from: ReplOffset, id: Option<ReplId>) {
+        self.control_ranges.clear();
+        self.node.replication.control_ranges(from, self.pending_end, &mut self.control_ranges);
+        for (first, shut_down) in self.control_ranges.iter().rev() {
             let index = |offset: &ReplOffset| start + (offset.0 - from.0) as usize;
-            let annotation = id.filter(|_| *end < self.pending_end).map(|id| pos_line(id, *end));
-            self.pending
-                .splice(index(first)..index(end), annotation.unwrap_or_default().into_bytes());
+            let annotation =
+                id.filter(|_| *shut_down < self.pending_end).map(|id| pos_line(id, *shut_down));
+            self.pending.splice(
+                index(first)..index(shut_down),
+                annotation.unwrap_or_default().into_bytes(),
+            );
         }
     }
 
     /// Annotates the stream position of the bytes from `start`, unless it is already implied.
     /// Control commands alone write nothing, so an idle node's file does not grow.
     fn annotate_position(&mut self, start: usize, from: (ReplId, ReplOffset), is_new_epoch: bool) {
-        let begins_with_data = self.signals.first().is_none_or(|(first, _)| *first > from.1);
+        let begins_with_data = self.control_ranges.first().is_none_or(|(first, _)| *first > from.1);
         if self.file_position != Some(from) && (begins_with_data || is_new_epoch) {
             self.pending.splice(start..start, pos_line(from.0, from.1).into_bytes());
         }
-        let ends_with_data = self.signals.last().is_none_or(|(_, end)| *end < self.pending_end);
+        let ends_with_data =
+            self.control_ranges.last().is_none_or(|(_, shut_down)| *shut_down < self.pending_end);
         self.file_position = ends_with_data.then_some((from.0, self.pending_end));
         self.tracks_position = true;
     }
 
     /// Records that a new file starts with the [`increment_header`] for these arguments.
-    fn on_header(&mut self, point: &StreamPoint, history: Option<(ShardId, Epoch)>) {
-        (self.history, self.tracks_position) = (history, history.is_some());
-        self.file_position = history.map(|_| (point.id, point.offset));
+    fn on_header(&mut self, point: &StreamPoint, epoch: Option<(ShardId, Epoch)>) {
+        (self.epoch, self.tracks_position) = (epoch, epoch.is_some());
+        self.file_position = epoch.map(|_| (point.id, point.offset));
     }
 
     fn is_provisional(&self) -> bool {
@@ -281,11 +286,11 @@ impl Writer {
         if !self.has_unsynced || self.node.aof.is_fsync_suspended(settings) {
             return;
         }
-        let since = clock::boot_now().since(self.last_sync).0;
+        let elapsed_ms = clock::boot_now().since(self.last_sync).0;
         let is_due = match Self::policy(settings) {
             SyncPolicy::Never => false,
             SyncPolicy::Always if !self.is_provisional() => true,
-            _ => since >= SYNC_PERIOD_MS,
+            _ => elapsed_ms >= SYNC_PERIOD_MS,
         };
         if is_due {
             self.sync();
@@ -297,7 +302,7 @@ impl Writer {
         let Some(journal) = &mut self.journal else { return false };
         self.group_commit.on_fsync_start(&self.node.aof);
         let started = clock::boot_now();
-        let synced = journal.sync();
+        let result = journal.sync();
         self.group_commit.on_fsync_end(&self.node.aof);
         self.last_sync = clock::boot_now();
         let settings = &self.node.live.load().settings;
@@ -307,7 +312,7 @@ impl Writer {
             _ => "aof-write-pending-fsync",
         };
         self.node.observe.record_latency(settings, event, self.last_sync.since(started).0);
-        match synced {
+        match result {
             Ok(()) => {
                 self.on_synced();
                 true
@@ -326,8 +331,8 @@ impl Writer {
         if self.is_provisional() {
             return;
         }
-        let written = aof.written.load(Ordering::Relaxed);
-        aof.durable.store(written, Ordering::SeqCst);
+        let written = aof.written_offset.load(Ordering::Relaxed);
+        aof.durable_offset.store(written, Ordering::SeqCst);
         if self.pending.is_empty() && self.reader.is_some() {
             aof.recover();
         }
@@ -335,13 +340,13 @@ impl Writer {
     }
 
     /// Publishes the offset up to which replies may be sent.
-    fn publish(&self, settings: &Settings) {
+    fn release_replies(&self, settings: &Settings) {
         let aof = &self.node.aof;
-        let always = Self::policy(settings) == SyncPolicy::Always;
+        let is_sync_always = Self::policy(settings) == SyncPolicy::Always;
         // After a failure, replies to earlier writes are held until those are durable.
         let is_active = aof.phase() == Phase::On || aof.write_error().is_some();
-        if always && is_active && !self.node.aof.is_fsync_suspended(settings) {
-            aof.release_to(aof.durable.load(Ordering::Relaxed));
+        if is_sync_always && is_active && !self.node.aof.is_fsync_suspended(settings) {
+            aof.release_to(aof.durable_offset.load(Ordering::Relaxed));
         } else if self.lag_bytes() <= LAG_BYTES_MAX {
             aof.release_to(RELEASE_ALL);
         }
@@ -408,8 +413,8 @@ impl Writer {
         }
         let mut timeout_ms = None;
         if self.has_unsynced && policy != SyncPolicy::Never {
-            let since = clock::boot_now().since(self.last_sync).0;
-            timeout_ms = Some(SYNC_PERIOD_MS.saturating_sub(since).max(1));
+            let elapsed_ms = clock::boot_now().since(self.last_sync).0;
+            timeout_ms = Some(SYNC_PERIOD_MS.saturating_sub(elapsed_ms).max(1));
         }
         if settings.aof_timestamp_enabled && self.reader.is_some() {
             let next = 1000 - clock::unix_now().0.rem_euclid(1000) as u64;
@@ -429,7 +434,7 @@ impl Writer {
             let settings = self.node.live.load().settings.clone();
             self.journal = Some(open_journal(&settings)?);
         }
-        Ok(self.journal.as_mut().expect("it was just opened"))
+        Ok(self.journal.as_mut().expect("the journal was just opened"))
     }
 
     /// Resumes appending to the loaded AOF.
@@ -451,7 +456,7 @@ impl Writer {
     fn attach(&mut self, reader: LogReader) {
         reader.exempt_from_lag_limit();
         let aof = &self.node.aof;
-        aof.written.store(reader.position().0, Ordering::Release);
+        aof.written_offset.store(reader.position().0, Ordering::Release);
         self.pending_end = reader.position();
         self.pending.clear();
         self.has_unsynced = false;
@@ -472,32 +477,32 @@ impl Writer {
         &mut self,
         reader: LogReader,
         point: &StreamPoint,
-        history: Option<(ShardId, Epoch)>,
+        epoch: Option<(ShardId, Epoch)>,
     ) -> anyhow::Result<()> {
-        self.journal()?.begin_provisional(&increment_header(point, history))?;
-        self.on_header(point, history);
+        self.journal()?.begin_provisional(&increment_header(point, epoch))?;
+        self.on_header(point, epoch);
         self.attach(reader);
         self.node.aof.set_phase(Phase::Starting);
         self.update_size_stats();
         Ok(())
     }
 
-    /// Rotates the increment at the start of a snapshot. Returns the new sequence number.
+    /// Rotates the incremental file at the start of a snapshot. Returns the new sequence number.
     pub(super) fn begin_increment(
         &mut self,
         point: &StreamPoint,
-        history: Option<(ShardId, Epoch)>,
+        epoch: Option<(ShardId, Epoch)>,
     ) -> anyhow::Result<u64> {
         let is_written = self.write_all_to(point.offset);
         anyhow::ensure!(is_written, "the AOF cannot be written");
         let journal =
             self.journal.as_mut().expect("the journal is open while a reader is attached");
         let bytes_before = journal.increment_bytes();
-        match journal.begin_increment(&increment_header(point, history)) {
+        match journal.begin_increment(&increment_header(point, epoch)) {
             Ok(number) => {
-                self.on_header(point, history);
-                self.node.aof.stats.other_bytes.fetch_add(bytes_before, Ordering::Relaxed);
-                self.timestamps.last = 0;
+                self.on_header(point, epoch);
+                self.node.aof.stats.closed_bytes.fetch_add(bytes_before, Ordering::Relaxed);
+                self.timestamps.last_second = 0;
                 self.on_synced();
                 self.update_size_stats();
                 Ok(number)
@@ -516,15 +521,15 @@ impl Writer {
         &mut self,
         base: AofPart,
         bytes: u64,
-        from: Option<u64>,
+        first_increment: Option<u64>,
     ) -> anyhow::Result<Vec<AofPart>> {
         let journal = self.journal()?;
         let was_provisional = journal.is_provisional();
-        journal.install_base(base, from)?;
-        let removable = journal.removable().to_vec();
+        journal.install_base(base, first_increment)?;
+        let removable = journal.removable_files().to_vec();
         let total = bytes + journal.increment_bytes();
         let stats = &self.node.aof.stats;
-        stats.other_bytes.store(bytes, Ordering::Relaxed);
+        stats.closed_bytes.store(bytes, Ordering::Relaxed);
         stats.base_bytes.store(total, Ordering::Relaxed);
         if was_provisional {
             self.on_complete();
@@ -532,7 +537,7 @@ impl Writer {
         Ok(removable)
     }
 
-    /// Discards a provisional increment whose base failed.
+    /// Discards the provisional incremental file after its base could not be written.
     pub(super) fn abandon(&mut self) {
         if self.is_provisional() {
             tracing::info!("Removing the temp incr aof file in the background");
@@ -561,8 +566,8 @@ impl Writer {
         self.update_size_stats();
     }
 
-    /// Writes the log up to `at`, its offset when the task was queued. Returns whether all of it
-    /// was written.
+    /// Writes the log up to `at`, the log's end when the task was queued. Returns whether
+    /// everything was written.
     fn write_all_to(&mut self, at: ReplOffset) -> bool {
         let settings = self.node.live.load().settings.clone();
         while self.write_to(at, clock::unix_now(), &settings) {}
@@ -578,13 +583,14 @@ impl Writer {
     /// Records the final position, so that this node or its replicas can partially resync after a
     /// restart. Command execution has stopped.
     fn write_position(&mut self) -> bool {
-        let point = self.node.replication.point().filter(|_| self.node.replication.is_shared());
+        let point =
+            self.node.replication.stream_point().filter(|_| self.node.replication.is_log_shared());
         let (Some(point), Some(journal)) = (point, &mut self.journal) else { return true };
         journal.append(at_line(&point).as_bytes()).and_then(|()| journal.sync()).is_ok()
     }
 
     /// Flushes the AOF and stops the thread.
-    pub(super) fn end(&mut self, at: ReplOffset) {
+    pub(super) fn shut_down(&mut self, at: ReplOffset) {
         if self.reader.is_some() && !(self.flush(at) && self.write_position()) {
             tracing::error!("the end of the AOF could not be written");
         }

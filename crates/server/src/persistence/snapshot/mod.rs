@@ -1,9 +1,9 @@
 //! Point-in-time snapshots, encoded as an RDB stream while writes continue.
 //!
-//! A snapshot starts inside the worker barrier, which ties it to a log offset. A thread then walks
-//! and encodes the keyspace. Before changing an entry that the walk has not reached, a writer
-//! encodes it into a side buffer, which the walk merges into the stream. Used for full syncs
-//! (`replication`), RDB files (`save`) and AOF bases.
+//! A snapshot starts inside the worker barrier, which ties it to a log offset. The snapshot thread
+//! then scans and encodes the keyspace. Before changing an entry that the scan has not reached, a
+//! writer encodes it into a side buffer (copy-on-write), which the snapshot thread merges into the
+//! stream. Used for full syncs (`replication`), RDB files (`save`) and AOF bases.
 
 mod save;
 
@@ -33,16 +33,16 @@ pub(crate) use save::{
 
 /// Target size of an output chunk.
 const CHUNK_BYTES: usize = 256 << 10;
-/// Entries walked between barrier checks: a fraction of a millisecond.
-const WALK_ENTRIES: usize = 128;
+/// Entries scanned between barrier checks. Takes a fraction of a millisecond.
+const SCAN_BATCH: usize = 128;
 /// Entries per step when `rdb-key-save-delay` is set.
-const DELAYED_WALK_ENTRIES: usize = 8;
-/// Number of side buffers for entries encoded ahead of the walk; a writer takes the first unlocked
-/// one. Other snapshots' threads add a lot of data, and may be preempted while holding one.
+const DELAYED_SCAN_BATCH: usize = 8;
+/// Number of copy-on-write side buffers; a writer takes the first that is unlocked. Other
+/// snapshots' threads add a lot of data, and may be preempted while holding a buffer's lock.
 const SIDE_BUFFERS: usize = 4;
 /// Size at which a side buffer is rotated, since growing it stalls a writer.
 const SIDE_BUFFER_BYTES: usize = 64 << 10;
-/// Maximum single sleep of a delayed walk. Bounds the cancellation latency.
+/// Maximum single sleep under `rdb-key-save-delay`. Bounds the cancellation latency.
 const SLEEP_MAX: Duration = Duration::from_millis(20);
 
 /// Progress counters of a snapshot.
@@ -52,8 +52,8 @@ pub(crate) struct Progress {
     pub(crate) keys_total: AtomicU64,
     /// Keys written.
     pub(crate) keys: AtomicU64,
-    /// Bytes encoded ahead of the walk because something was about to change.
-    pub(crate) ahead_bytes: AtomicU64,
+    /// Bytes encoded by copy-on-write, before the scan reached them.
+    pub(crate) cow_bytes: AtomicU64,
     stopped: AtomicBool,
 }
 
@@ -127,7 +127,7 @@ impl PreparedSnapshot {
 
     /// Returns a complete RDB with no keys, optionally with functions. Call inside a barrier
     /// action; `point` is the log position.
-    pub(crate) fn without_keys(&mut self, point: StreamPoint, with_functions: bool) -> Vec<u8> {
+    pub(crate) fn empty_rdb(&mut self, point: StreamPoint, with_functions: bool) -> Vec<u8> {
         self.preamble.replication =
             Some(ReplicationAux { id: point.id, offset: point.offset, db: point.db });
         let mut writer = Writer::new(&self.preamble, self.options);
@@ -143,7 +143,7 @@ impl PreparedSnapshot {
         self.preamble.replication =
             point.map(|point| ReplicationAux { id: point.id, offset: point.offset, db: point.db });
         self.preamble.extra_aux =
-            self.node.replication.history().map(history_aux).into_iter().collect();
+            self.node.replication.shard_epoch().map(epoch_aux).into_iter().collect();
         self.options.field_ttls = keyspace.has_expiring_fields();
         let keys = (0..keyspace.databases()).map(|db| keyspace.dbsize(DbIndex(db))).sum();
         let progress = self.progress;
@@ -156,10 +156,10 @@ impl PreparedSnapshot {
             pressure: self.node.pressure.clone(),
             slots: self.slots,
             writer: Mutex::new(writer),
-            walked: Mutex::new(Section::new(self.options)),
+            scanned: Mutex::new(Section::new(self.options)),
             side_buffers: std::array::from_fn(|_| Mutex::new(section())),
             full_buffers: Mutex::default(),
-            large: Mutex::default(),
+            large_entries: Mutex::default(),
             progress: progress.clone(),
         });
         let id = keyspace.begin_snapshot(sink.clone());
@@ -169,15 +169,15 @@ impl PreparedSnapshot {
 
 /// Auxiliary field with the data's shard and epoch. After a whole shard restarts, the newest epoch
 /// determines which node is ahead.
-const HISTORY_AUX: &str = "slotward-history";
+const EPOCH_AUX: &str = "slotward-history";
 
-fn history_aux((shard, epoch): (ShardId, Epoch)) -> (&'static str, String) {
-    (HISTORY_AUX, format!("{shard} {epoch}"))
+fn epoch_aux((shard, epoch): (ShardId, Epoch)) -> (&'static str, String) {
+    (EPOCH_AUX, format!("{shard} {epoch}"))
 }
 
 /// Parses the shard and epoch from the auxiliary fields.
-pub(crate) fn history_of(aux: &BTreeMap<String, String>) -> Option<(ShardId, Epoch)> {
-    let (shard, epoch) = aux.get(HISTORY_AUX)?.split_once(' ')?;
+pub(crate) fn parse_epoch_aux(aux: &BTreeMap<String, String>) -> Option<(ShardId, Epoch)> {
+    let (shard, epoch) = aux.get(EPOCH_AUX)?.split_once(' ')?;
     Some((ShardId(shard.parse().ok()?), Epoch(epoch.parse().ok()?)))
 }
 
@@ -185,32 +185,32 @@ fn dialect(settings: &Settings) -> Dialect {
     if settings.rdb_dialect == "valkey" { Dialect::Valkey } else { Dialect::Redis }
 }
 
-/// Receives entries from the walk, and from writers about to change them.
+/// Receives entries from the scan, and from writers about to change them.
 struct Sink {
     writer: Mutex<Writer>,
     /// Entries encoded under slot locks in the current step. Further processing happens after
     /// unlocking.
-    walked: Mutex<Section>,
-    /// Side buffers for entries encoded ahead of the walk. Uncompressed, since the volume can be
-    /// high.
+    scanned: Mutex<Section>,
+    /// Buffers for copy-on-write entries. Uncompressed, since the volume can be high.
     side_buffers: [Mutex<Section>; SIDE_BUFFERS],
     /// Full side buffers awaiting output.
     full_buffers: Mutex<Vec<Section>>,
-    /// Large values, frozen on delivery so that the walk can encode them without a slot lock.
-    large: Mutex<Vec<LargeEntry>>,
+    /// Large values, frozen on delivery so that the snapshot thread can encode them without a slot
+    /// lock.
+    large_entries: Mutex<Vec<LargeEntry>>,
     progress: Arc<Progress>,
     /// Tracks the bytes in side buffers, for backpressure.
     pressure: Arc<Pressure>,
-    /// Keys of other slots are left out.
+    /// The slots to include; `None` for all.
     slots: Option<Arc<[Slot]>>,
 }
 
 impl SnapshotSink for Sink {
     fn group(&self, db: DbIndex, entries: &mut dyn Iterator<Item = EntryRef<'_>>) {
-        let mut walked = self.walked.lock();
+        let mut scanned = self.scanned.lock();
         for entry in entries {
             if !self.skip_or_defer(db, &entry) {
-                walked.entry(db, &entry);
+                scanned.entry(db, &entry);
             }
         }
     }
@@ -218,17 +218,17 @@ impl SnapshotSink for Sink {
     fn group_ahead(&self, db: DbIndex, entries: &mut dyn Iterator<Item = EntryRef<'_>>) {
         let free = self.side_buffers.iter().find_map(Mutex::try_lock);
         let mut buffer = free.unwrap_or_else(|| self.side_buffers[0].lock());
-        let before = buffer.len();
+        let len_before = buffer.len();
         for entry in entries {
             if !self.skip_or_defer(db, &entry) {
                 buffer.entry(db, &entry);
             }
         }
-        let added = (buffer.len() - before) as u64;
+        let added = (buffer.len() - len_before) as u64;
         if buffer.len() >= SIDE_BUFFER_BYTES {
             self.full_buffers.lock().push(buffer.take());
         }
-        self.progress.ahead_bytes.fetch_add(added, Ordering::Relaxed);
+        self.progress.cow_bytes.fetch_add(added, Ordering::Relaxed);
         self.pressure.add(added);
     }
 }
@@ -253,14 +253,14 @@ impl Sink {
         }
         let Some(value) = entry.value.freeze_if_large() else { return false };
         let (key, expires_at) = (entry.key.to_vec(), entry.expires_at);
-        self.large.lock().push(LargeEntry { db, key, value, expires_at });
+        self.large_entries.lock().push(LargeEntry { db, key, value, expires_at });
         true
     }
 
     /// Returns the encoded bytes once they fill a chunk.
     fn next_chunk(&self) -> Option<Vec<u8>> {
         let mut writer = self.writer.lock();
-        writer.append(&mut self.walked.lock());
+        writer.append(&mut self.scanned.lock());
         while writer.pending_bytes() < CHUNK_BYTES {
             let mut section = self.full_buffers.lock().pop()?;
             self.pressure.sub(section.len() as u64);
@@ -269,7 +269,7 @@ impl Sink {
         Some(writer.take())
     }
 
-    /// Queues the remaining side buffers for output. Call after deliveries have stopped.
+    /// Queues the remaining side buffers for output. Call once the sink receives no more entries.
     fn flush_side_buffers(&self) {
         let rest = self.side_buffers.iter().map(|buffer| buffer.lock().take());
         self.full_buffers.lock().extend(rest);
@@ -286,12 +286,12 @@ pub(crate) struct Snapshot {
 }
 
 impl Snapshot {
-    /// Walks the keyspace, passing each chunk to `emit`. Returns the total size. Call on a
+    /// Scans the keyspace, passing each chunk to `emit`. Returns the total size in bytes. Call on a
     /// dedicated thread.
     ///
     /// # Errors
     /// If `emit` fails or the snapshot is cancelled.
-    pub(crate) fn walk(self, mut emit: impl FnMut(Vec<u8>) -> io::Result<()>) -> io::Result<u64> {
+    pub(crate) fn encode(self, mut emit: impl FnMut(Vec<u8>) -> io::Result<()>) -> io::Result<u64> {
         let mut cursor =
             self.sink.slots.clone().map_or_else(WalkCursor::default, WalkCursor::within);
         let mut yielder = Yielder::new();
@@ -302,17 +302,17 @@ impl Snapshot {
         };
         loop {
             let delay_us = self.node.live.load().settings.rdb_key_save_delay;
-            let entries = if delay_us > 0 { DELAYED_WALK_ENTRIES } else { WALK_ENTRIES };
-            let walked = {
+            let entries = if delay_us > 0 { DELAYED_SCAN_BATCH } else { SCAN_BATCH };
+            let scanned = {
                 let _barrier_guard = self.participant.enter();
                 self.node.keyspace.walk_snapshot(self.id, &mut cursor, entries)
             };
-            let large = std::mem::take(&mut *self.sink.large.lock());
+            let large = std::mem::take(&mut *self.sink.large_entries.lock());
             for entry in large {
                 self.sink.writer.lock().large_entry(&entry, &mut emit)?;
             }
             self.emit_chunks(&mut yielder, &mut emit)?;
-            yielder.after_walk(walked);
+            yielder.after_walk(scanned);
             let keys = self.sink.writer.lock().entries();
             let added = keys - self.progress.keys.swap(keys, Ordering::Relaxed);
             if delay_us > 0 {
@@ -321,17 +321,17 @@ impl Snapshot {
             if self.progress.is_stopped() {
                 return Err(io::Error::other("the snapshot was cancelled"));
             }
-            if walked == WalkStep::Done {
+            if scanned == WalkStep::Done {
                 break;
             }
         }
-        // From here on nothing is delivered.
+        // The sink receives no more entries after this call.
         self.node.keyspace.end_snapshot(self.id);
         self.sink.flush_side_buffers();
         self.emit_chunks(&mut yielder, &mut emit)?;
         self.progress.keys.store(self.sink.writer.lock().entries(), Ordering::Relaxed);
-        let last = self.sink.writer.lock().finish();
-        emit(last)?;
+        let last_chunk = self.sink.writer.lock().finish();
+        emit(last_chunk)?;
         Ok(bytes)
     }
 
@@ -348,14 +348,15 @@ impl Snapshot {
     }
 
     /// Sleeps for `rdb-key-save-delay`. Interruptible, since there is no child process to kill.
-    fn sleep_save_delay(&self, mut left: Duration) {
+    fn sleep_save_delay(&self, mut remaining: Duration) {
         let is_delayed = || {
-            self.node.live.load().settings.rdb_key_save_delay > 0 && !self.node.shutdown.has_begun()
+            self.node.live.load().settings.rdb_key_save_delay > 0
+                && !self.node.shutdown.is_stopping()
         };
-        while !left.is_zero() && !self.progress.is_stopped() && is_delayed() {
-            let step = left.min(SLEEP_MAX);
+        while !remaining.is_zero() && !self.progress.is_stopped() && is_delayed() {
+            let step = remaining.min(SLEEP_MAX);
             std::thread::sleep(step);
-            left -= step;
+            remaining -= step;
         }
     }
 }

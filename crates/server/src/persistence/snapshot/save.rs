@@ -11,9 +11,9 @@ use super::{PreparedSnapshot, Progress, Snapshot};
 use crate::node::Node;
 use crate::platform::threads::{Yielder, lower_priority, pin_to_cpus};
 
-/// Chunks queued for the disk before the walk blocks.
+/// Chunks queued for the disk before the snapshot thread blocks.
 const QUEUED_CHUNKS_MAX: usize = 8;
-/// Bytes between incremental fsyncs, which keep the final one short.
+/// Bytes between incremental fsyncs, which keep the final fsync short.
 const SYNC_BYTES: usize = 32 << 20;
 /// Bytes per write call. Small, because the kernel may not preempt a write.
 const WRITE_BYTES: usize = 64 << 10;
@@ -57,8 +57,8 @@ pub(crate) struct SaveHandle {
 impl SaveHandle {
     /// Waits for completion and returns the number of bytes written.
     pub(crate) async fn finish(mut self) -> Result<u64, SaveError> {
-        let gone = || SaveError::Io(io::Error::other("the snapshot thread exited"));
-        (&mut self.outcome).await.map_err(|_| gone())?
+        let exit_error = || SaveError::Io(io::Error::other("the snapshot thread exited"));
+        (&mut self.outcome).await.map_err(|_| exit_error())?
     }
 }
 
@@ -94,13 +94,16 @@ pub(crate) async fn begin_save_slots<T>(
     let (snapshot, at_start) = node
         .barrier
         .run(|| {
-            // An AOF base is followed by its increments, not by a master's stream.
-            let point =
-                if target.is_aof_base || is_partial { None } else { node.replication.point() };
+            // An AOF base is followed by incremental files, not by a master's stream.
+            let point = if target.is_aof_base || is_partial {
+                None
+            } else {
+                node.replication.stream_point()
+            };
             (prepared.begin(point), at_start())
         })
         .await;
-    let temporary = temporary_name(node.live.load().settings.port);
+    let temp_name = temporary_name(node.live.load().settings.port);
     let progress = target.progress.clone();
     let (result_tx, outcome) = oneshot::channel();
     let thread_progress = progress.clone();
@@ -112,14 +115,14 @@ pub(crate) async fn begin_save_slots<T>(
         // The disk thread inherits this priority and affinity.
         lower_priority();
         pin_to_cpus(&cpus);
-        let written = write(snapshot, &target, &temporary).map_err(|error| {
+        let result = write(snapshot, &target, &temp_name).map_err(|error| {
             match thread_progress.is_stopped() {
                 true => SaveError::Stopped,
                 false => SaveError::Io(error),
             }
         });
         // The receiver is gone if the save was cancelled.
-        let _sent = result_tx.send(written);
+        let _ignored = result_tx.send(result);
     })?;
     Ok(StartedSave { at_start, handle: SaveHandle { progress, outcome } })
 }
@@ -144,14 +147,14 @@ pub(crate) fn remove_temp_files(disk: &dyn Disk, port: u16) -> io::Result<()> {
     Ok(())
 }
 
-/// Walks on this thread while another one writes.
-fn write(snapshot: Snapshot, target: &SaveTarget, temporary: &str) -> io::Result<u64> {
-    let file = Replacement::begin(target.disk.clone(), temporary)?;
-    let (chunks, received) = mpsc::sync_channel(QUEUED_CHUNKS_MAX);
+/// Encodes the snapshot on this thread, while a second thread writes the chunks to disk.
+fn write(snapshot: Snapshot, target: &SaveTarget, temp_name: &str) -> io::Result<u64> {
+    let file = Replacement::begin(target.disk.clone(), temp_name)?;
+    let (chunks, receiver) = mpsc::sync_channel(QUEUED_CHUNKS_MAX);
     let writer = std::thread::Builder::new()
         .name("snapshot-disk".into())
-        .spawn(move || write_chunks(file, &received))?;
-    let walked = snapshot.walk(|chunk| {
+        .spawn(move || write_chunks(file, &receiver))?;
+    let encode_result = snapshot.encode(|chunk| {
         chunks.send(chunk).map_err(|_| io::Error::other("the file can no longer be written"))
     });
     drop(chunks);
@@ -159,7 +162,7 @@ fn write(snapshot: Snapshot, target: &SaveTarget, temporary: &str) -> io::Result
         writer.join().map_err(|_| io::Error::other("the snapshot writer thread panicked"))?;
     // If both failed, the disk error is the cause.
     let file = file?;
-    let bytes = walked?;
+    let bytes = encode_result?;
     file.commit(&target.name)?;
     Ok(bytes)
 }
@@ -168,16 +171,16 @@ fn write_chunks(
     mut file: Replacement,
     chunks: &mpsc::Receiver<Vec<u8>>,
 ) -> io::Result<Replacement> {
-    let (mut unsynced, mut yielder) = (0, Yielder::new());
+    let (mut unsynced_bytes, mut yielder) = (0, Yielder::new());
     for chunk in chunks {
         for piece in chunk.chunks(WRITE_BYTES) {
             file.write_all(piece)?;
             yielder.maybe_yield();
         }
-        unsynced += chunk.len();
-        if unsynced >= SYNC_BYTES {
+        unsynced_bytes += chunk.len();
+        if unsynced_bytes >= SYNC_BYTES {
             file.sync()?;
-            unsynced = 0;
+            unsynced_bytes = 0;
         }
     }
     Ok(file)

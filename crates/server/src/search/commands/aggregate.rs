@@ -28,7 +28,7 @@ const ROWS_PER_SLICE: u32 = 256;
 /// A running aggregation. It is evaluated lazily, so a cursor can suspend it.
 pub(super) struct Pipeline {
     /// `None` once all documents have been read.
-    running: Option<RunningQuery>,
+    query: Option<RunningQuery>,
     /// `None` once all rows have been produced.
     steps: Option<Aggregation>,
     reply_rows: ReplyRows,
@@ -42,7 +42,7 @@ impl Pipeline {
     /// Creates a pipeline whose steps already have all their input.
     pub(super) fn new(steps: Option<Aggregation>, reply_rows: ReplyRows) -> Pipeline {
         let (warnings, timings) = Default::default();
-        Pipeline { running: None, steps, reply_rows, total: None, warnings, timings }
+        Pipeline { query: None, steps, reply_rows, total: None, warnings, timings }
     }
 
     /// Whether there are no more rows.
@@ -55,13 +55,13 @@ impl Pipeline {
         lines::reply(reply, reply_rows, total, self.warnings, self.reply_rows.format);
     }
 
-    /// Returns all rows. On timeout, they are computed from the documents found so far.
+    /// Returns all rows. On timeout, the rows are computed from the documents found so far.
     pub(super) async fn all_rows(
         &mut self,
         call: &mut NodeCall<'_>,
     ) -> Result<Vec<ReplyRow>, CmdError> {
         self.fill(call, usize::MAX).await?;
-        self.running = None;
+        self.query = None;
         self.next_rows(call, usize::MAX).await
     }
 
@@ -74,7 +74,7 @@ impl Pipeline {
     ) -> Result<Vec<ReplyRow>, CmdError> {
         self.fill(call, count).await?;
         // Produce one extra row to detect whether more follow.
-        while let (None, Some(steps)) = (&self.running, &mut self.steps)
+        while let (None, Some(steps)) = (&self.query, &mut self.steps)
             && self.reply_rows.len() <= count
         {
             let mut rows = Vec::new();
@@ -92,16 +92,16 @@ impl Pipeline {
     /// Feeds documents through the steps until more than `count` rows are ready or the query times
     /// out.
     async fn fill(&mut self, call: &mut NodeCall<'_>, count: usize) -> CommandResult {
-        let Some(mut running) = self.running.take() else { return Ok(()) };
+        let Some(mut query) = self.query.take() else { return Ok(()) };
         let mut steps = self.steps.take().expect("the steps outlive the query");
-        running.restart_timeout();
-        while running.can_continue() && steps.wants_more() && self.reply_rows.len() <= count {
-            (running, steps) = collect(call, running, steps).await?;
-            self.reply_rows.add(call, steps.ready().collect()).await?;
+        query.restart_timeout();
+        while query.can_continue() && steps.wants_more() && self.reply_rows.len() <= count {
+            (query, steps) = collect(call, query, steps).await?;
+            self.reply_rows.add(call, steps.drain_ready().collect()).await?;
         }
-        (self.warnings, self.timings) = (running.warnings(), running.timings);
-        let has_more = running.timed_out || running.can_continue() && steps.wants_more();
-        (self.running, self.steps) = (has_more.then_some(running), Some(steps));
+        (self.warnings, self.timings) = (query.warnings(), query.timings);
+        let has_more = query.timed_out || query.can_continue() && steps.wants_more();
+        (self.query, self.steps) = (has_more.then_some(query), Some(steps));
         Ok(())
     }
 }
@@ -125,12 +125,12 @@ pub(super) struct PartialAggregate {
 fn parse(
     call: &NodeCall<'_>,
     index: &SearchIndex,
-    words: Args<'_>,
+    args: Args<'_>,
     settings: &Settings,
 ) -> Result<AggregateRequest, CmdError> {
-    let words: Vec<&[u8]> = words.iter().collect();
+    let args: Vec<&[u8]> = args.iter().collect();
     let (search, definition) = (&call.node.search, index.definition());
-    AggregateRequest::parse(&words, &definition, settings, search.seed()).map_err(command_error)
+    AggregateRequest::parse(&args, &definition, settings, search.seed()).map_err(command_error)
 }
 
 /// Starts the query that feeds an aggregation.
@@ -144,14 +144,14 @@ async fn start_query(
     let run = index.read(|content| {
         let mut run = request.run(&content.index);
         if let Some(keys) = &request.options.in_keys {
-            run.only(keys.iter().filter_map(|key| content.number(key)));
+            run.only(keys.iter().filter_map(|key| content.doc_id(key)));
         }
         run
     });
     let names: Vec<_> =
         request.aggregation.sources().iter().map(|source| source.field.clone()).collect();
-    // Cursors are for large results, and a shard computes its part in one go, so by default only
-    // memory limits it.
+    // Cursors are for large results, and a shard computes its whole partial result at once, so
+    // apply no timeout by default.
     let is_shard_cursor = slots.is_some() && request.cursor.is_some();
     let default_timeout = if is_shard_cursor { 0 } else { call.live.settings.search_timeout };
     let query_options =
@@ -177,12 +177,12 @@ impl PartialResult for PartialAggregate {
 
 async fn aggregate_locally(
     call: &mut NodeCall<'_>,
-    IndexRequest { index, words, slots, is_profiled }: IndexRequest<'_>,
+    IndexRequest { index, args, slots, is_profiled }: IndexRequest<'_>,
 ) -> Result<PartialAggregate, CmdError> {
     let (mut partial, started) = (PartialAggregate::default(), Instant::now());
-    let request = parse(call, index, words, &defaults(call))?;
+    let request = parse(call, index, args, &defaults(call))?;
     let profiler = is_profiled.then(|| Profiler::new(started, &request.query, &request.options));
-    let mut running = start_query(call, index, &request, slots).await;
+    let mut query = start_query(call, index, &request, slots).await;
     let (loads_all, dialect) = (loads_all(&request), request.options.dialect);
     let mut steps = request.aggregation.into_shard();
     // Split the reply size limit evenly among the masters.
@@ -191,9 +191,9 @@ async fn aggregate_locally(
     let mut has_rows = true;
     while has_rows {
         let mut rows = Vec::new();
-        if running.can_continue() && steps.wants_more() {
-            (running, steps) = collect(call, running, steps).await?;
-            rows.extend(steps.ready());
+        if query.can_continue() && steps.wants_more() {
+            (query, steps) = collect(call, query, steps).await?;
+            rows.extend(steps.drain_ready());
         } else {
             has_rows = steps.finish(ROWS_PER_SLICE, &mut rows).map_err(command_error)?;
             if has_rows {
@@ -206,8 +206,8 @@ async fn aggregate_locally(
                 let Some(fields) = load_fields(call, index, locator, dialect).await else {
                     continue;
                 };
-                let each = fields.iter().map(|(name, text)| name.len() + text.len() + 8);
-                field_bytes += each.sum::<usize>();
+                let sizes = fields.iter().map(|(name, text)| name.len() + text.len() + 8);
+                field_bytes += sizes.sum::<usize>();
                 partial.fields.push(fields);
             }
             row.write(&mut partial.rows);
@@ -217,10 +217,10 @@ async fn aggregate_locally(
         }
     }
     partial.total = steps.total().unwrap_or_default();
-    partial.warnings = running.warnings();
+    partial.warnings = query.warnings();
     if let Some(profiler) = profiler {
-        let done = (running.timings, partial.warnings);
-        partial.profile = Some(profiler.finish(call, index, slots, done).await?);
+        let stats = (query.timings, partial.warnings);
+        partial.profile = Some(profiler.finish(call, index, slots, stats).await?);
     }
     Ok(partial)
 }
@@ -228,19 +228,19 @@ async fn aggregate_locally(
 /// `FT.AGGREGATE name query …`
 pub(super) async fn aggregate(call: &mut NodeCall<'_>) -> CommandResult {
     let index = find_index(call, call.arg(1))?;
-    let words = call.argv.from(2);
-    run(call, index, words, false).await
+    let args = call.argv.from(2);
+    run(call, index, args, false).await
 }
 
 /// Runs an aggregation and writes the reply, with a profile if requested.
 pub(super) async fn run(
     call: &mut NodeCall<'_>,
     index: Arc<SearchIndex>,
-    words: Args<'_>,
+    args: Args<'_>,
     is_profiled: bool,
 ) -> CommandResult {
     let started = Instant::now();
-    let request = parse(call, &index, words, &client_defaults(call))?;
+    let request = parse(call, &index, args, &client_defaults(call))?;
     let cursor = request.cursor;
     if cursor.is_some() && is_profiled {
         return Err(CmdError::text("FT.PROFILE does not support cursor"));
@@ -250,14 +250,14 @@ pub(super) async fn run(
     let (mut profiles, mut profiler) = (Vec::new(), None);
     let mut pipeline = if call.live.settings.cluster_enabled {
         let mut partials =
-            fan_out::query_shards::<PartialAggregate>(call, &index, words, is_profiled).await?;
+            fan_out::query_shards::<PartialAggregate>(call, &index, args, is_profiled).await?;
         profiles.extend(partials.iter_mut().filter_map(|partial| partial.profile.take()));
         merge(call, request, reply_rows, partials).await?
     } else {
         profiler = is_profiled.then(|| Profiler::new(started, &request.query, &request.options));
-        let running = Some(start_query(call, &index, &request, None).await);
+        let query = Some(start_query(call, &index, &request, None).await);
         Pipeline {
-            running,
+            query,
             ..Pipeline::new(Some(request.aggregation.sort_by_distance()), reply_rows)
         }
     };

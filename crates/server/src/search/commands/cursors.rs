@@ -33,9 +33,9 @@ struct CursorTable {
 }
 
 struct Cursor {
-    index: Box<[u8]>,
+    index_name: Box<[u8]>,
     pipeline: Pipeline,
-    count: usize,
+    page_rows: usize,
     idle_timeout: Duration,
     read_at: Instant,
 }
@@ -50,9 +50,9 @@ impl Cursors {
         expired.len()
     }
 
-    /// Removes an index's cursors, each of which keeps it alive.
+    /// Removes an index's cursors, which would keep the index alive.
     pub(crate) fn take_all(&self, index: &[u8]) -> impl Send + use<> {
-        let is_for_index = |_: &u64, cursor: &mut Cursor| *cursor.index == *index;
+        let is_for_index = |_: &u64, cursor: &mut Cursor| *cursor.index_name == *index;
         self.0.lock().cursors.extract_if(.., is_for_index).collect::<Vec<_>>()
     }
 
@@ -60,8 +60,8 @@ impl Cursors {
     pub(super) fn count(&self, index: &[u8]) -> (usize, usize) {
         self.remove_expired();
         let table = self.0.lock();
-        let own = table.cursors.values().filter(|cursor| *cursor.index == *index);
-        (table.cursors.len(), own.count())
+        let index_cursors = table.cursors.values().filter(|cursor| *cursor.index_name == *index);
+        (table.cursors.len(), index_cursors.count())
     }
 
     /// Stores the rest of a result as a cursor and returns its ID.
@@ -75,9 +75,9 @@ impl Cursors {
             return Err(CmdError::text("Too many cursors allocated for index"));
         }
         let cursor = Cursor {
-            index: index.name.clone(),
+            index_name: index.name.clone(),
             pipeline,
-            count: options.count.unwrap_or(DEFAULT_PAGE_ROWS),
+            page_rows: options.count.unwrap_or(DEFAULT_PAGE_ROWS),
             idle_timeout: options.max_idle_ms.map_or(IDLE_MAX, Duration::from_millis).min(IDLE_MAX),
             read_at: Instant::now(),
         };
@@ -90,7 +90,7 @@ impl Cursors {
 
     fn take(&self, index: &SearchIndex, cursor_id: u64) -> Option<Cursor> {
         let cursors = &mut self.0.lock().cursors;
-        cursors.get(&cursor_id).filter(|cursor| cursor.index == index.name)?;
+        cursors.get(&cursor_id).filter(|cursor| cursor.index_name == index.name)?;
         cursors.remove(&cursor_id).filter(|cursor| cursor.read_at.elapsed() < cursor.idle_timeout)
     }
 }
@@ -145,13 +145,14 @@ pub(super) async fn cursor(call: &mut NodeCall<'_>) -> CommandResult {
         _ => return Err(CmdError::Syntax),
     };
     let search = call.node.search.clone();
-    let unknown = if is_read { "Cursor not found" } else { "Cursor does not exist" };
-    let mut cursor = search.cursors.take(&index, cursor_id).ok_or(CmdError::text(unknown))?;
+    let not_found = if is_read { "Cursor not found" } else { "Cursor does not exist" };
+    let mut cursor = search.cursors.take(&index, cursor_id).ok_or(CmdError::text(not_found))?;
     if !is_read {
         call.reply.ok();
         return Ok(());
     }
-    let has_more = reply_rows(call, &mut cursor.pipeline, count.unwrap_or(cursor.count)).await?;
+    let has_more =
+        reply_rows(call, &mut cursor.pipeline, count.unwrap_or(cursor.page_rows)).await?;
     call.reply.unsigned(if has_more { cursor_id } else { 0 });
     if has_more {
         let cursor = Cursor { read_at: Instant::now(), ..cursor };

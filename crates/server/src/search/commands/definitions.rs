@@ -1,16 +1,16 @@
 //! `FT.CREATE`, `ALTER`, `DROPINDEX` and aliases.
 //!
-//! They run in the worker barrier, so they are logged in the right order relative to writes. In a
-//! cluster, the sentinels store the definitions for all nodes.
+//! These commands run in the worker barrier, so they are logged in the right order relative to
+//! writes. In a cluster, the sentinels store the definitions for all nodes.
 
 use std::sync::Arc;
 
-use slotward_commands::{CmdError, Indirect};
+use slotward_commands::{CmdError, IndirectAccess};
 use slotward_json::Path;
 use slotward_keyspace::DbIndex;
 use slotward_resp::{Args, OwnedArgs};
 use slotward_search::{Definition, Field, KeyType, SearchError};
-use slotward_topology::CommonKind;
+use slotward_topology::SharedStateKind;
 
 use super::super::copied::normalize_path;
 use super::super::execution::command_error;
@@ -18,7 +18,7 @@ use super::super::stored::Change;
 use super::documents::Deleted;
 use super::fan_out;
 use super::{check_database, check_may_change, check_may_read, find_index, index_not_found};
-use crate::cluster::control::{self, ClusterChange, change_common};
+use crate::cluster::control::{self, ClusterChange, update_shared_state};
 use crate::execution::call::{CommandResult, NodeCall};
 use crate::node::Node;
 use crate::platform::clock;
@@ -43,7 +43,7 @@ pub(super) fn change(call: &mut NodeCall<'_>, change: &Change<'_>) -> CommandRes
     let search = &call.node.search;
     if !control::shares_functions(call.node) {
         search.change(change).map_err(command_error)?;
-        call.effects.changed(1);
+        call.effects.add_changes(1);
         return Ok(());
     }
     if call.locked.is_some() {
@@ -52,7 +52,7 @@ pub(super) fn change(call: &mut NodeCall<'_>, change: &Change<'_>) -> CommandRes
         ));
     }
     let (version, payload) = search.payload_with_change(change);
-    let kind = CommonKind::Indexes;
+    let kind = SharedStateKind::Indexes;
     call.conn.cluster_change = Some(Box::new(ClusterChange::SetCommon { kind, version, payload }));
     Ok(())
 }
@@ -115,14 +115,15 @@ pub(super) fn alter(call: &mut NodeCall<'_>, if_absent: bool) -> CommandResult {
         return Err(CmdError::text("Unknown action passed to ALTER SCHEMA"));
     }
     let words = words(&argv.from(at + 2));
-    let is_known = |name: &&&[u8]| index.read(|one| one.index.definition().field(name).is_some());
+    let is_known =
+        |name: &&&[u8]| index.read(|content| content.index.definition().field(name).is_some());
     let exists = if_absent && words.first().iter().any(is_known);
     if !exists {
         let mut new = Definition::clone(&index.definition());
-        let known = new.fields.len();
+        let old_len = new.fields.len();
         new.extend(&words).map_err(command_error)?;
-        check_paths(&new, &new.fields[known..]).map_err(command_error)?;
-        change(call, &Change::Alter { name: &index.name, words: &words, scans: !skip_scan })?;
+        check_paths(&new, &new.fields[old_len..]).map_err(command_error)?;
+        change(call, &Change::Alter { name: &index.name, words: &words, should_scan: !skip_scan })?;
     }
     call.reply.ok();
     Ok(())
@@ -136,7 +137,7 @@ pub(super) async fn drop_index(call: &mut NodeCall<'_>) -> CommandResult {
 
 /// `FT.DROP name [KEEPDOCS]`, which older clients send.
 pub(super) async fn drop_with_documents(call: &mut NodeCall<'_>) -> CommandResult {
-    // Those clients send an empty argument for no option.
+    // Older clients send an empty argument when the option is absent.
     let keep_docs = !call.is_word(2, "") && has_option(call, "KEEPDOCS")?;
     remove_index(call, !keep_docs).await
 }
@@ -174,27 +175,33 @@ async fn remove_index(call: &mut NodeCall<'_>, with_documents: bool) -> CommandR
     }
     let (node, removal) = (call.node.clone(), Change::Remove(&index.name));
     // The name may now belong to an index with different prefixes.
-    let check_same = || match node.search.find(&index.name) {
-        Some(now) if now.definition().prefixes != index.definition().prefixes => {
+    let check_prefixes = || match node.search.find(&index.name) {
+        Some(current) if current.definition().prefixes != index.definition().prefixes => {
             Err(index_not_found(&name))
         }
         _ => Ok(()),
     };
     if control::shares_functions(&node) {
-        change_common(&node, call.conn.client.user_and_address(), CommonKind::Indexes, || {
-            let (version, payload) = node.search.payload_with_change(&removal);
-            check_same().map(|()| (version, payload, ()))
-        })
+        update_shared_state(
+            &node,
+            call.conn.client.user_and_address(),
+            SharedStateKind::Indexes,
+            || {
+                let (version, payload) = node.search.payload_with_change(&removal);
+                check_prefixes().map(|()| (version, payload, ()))
+            },
+        )
         .await?;
         call.reply.ok();
         return Ok(());
     }
-    let remove = || check_same().and_then(|()| node.search.change(&removal).map_err(command_error));
+    let remove =
+        || check_prefixes().and_then(|()| node.search.change(&removal).map_err(command_error));
     match call.locked.is_some() {
         true => remove()?,
         false => node.barrier.run(remove).await?,
     }
-    call.effects.changed(1);
+    call.effects.add_changes(1);
     // Document deletions were already propagated individually.
     call.effects.propagate([&b"FT._DROPINDEXIFX"[..], &index.name]);
     call.reply.ok();
@@ -212,7 +219,7 @@ pub(super) fn drop_if_exists(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 /// Drops `TEMPORARY` indexes that have passed their idle timeout. Call periodically.
-pub(crate) async fn drop_unused(node: &Arc<Node>) {
+pub(crate) async fn drop_idle_indexes(node: &Arc<Node>) {
     let role = node.role.load();
     let may_write = role.is_master() && node.role.holds_lease(role);
     if !may_write || control::shares_functions(node) {
@@ -234,7 +241,7 @@ pub(crate) async fn drop_unused(node: &Arc<Node>) {
 /// `FT._LIST`
 pub(super) fn list(call: &mut NodeCall<'_>) -> CommandResult {
     let mut indexes = call.node.search.all();
-    let may_read = |prefix: &[u8]| call.allows(DbIndex(0), Indirect::ReadPrefix(prefix));
+    let may_read = |prefix: &[u8]| call.allows(DbIndex(0), IndirectAccess::ReadPrefix(prefix));
     indexes.retain(|index| index.definition().prefixes.iter().all(|prefix| may_read(prefix)));
     call.reply.set(indexes.len());
     indexes.iter().for_each(|index| call.reply.bulk(&index.name));

@@ -12,8 +12,8 @@ pub(super) fn edit(call: &mut NodeCall<'_>, adds: bool) -> CommandResult {
     let mut words: Vec<&[u8]> = argv.from(2).iter().collect();
     words.sort_unstable();
     words.dedup();
-    let known = call.node.search.words(&argv[1]).unwrap_or_default();
-    words.retain(|word| known.binary_search_by(|one| (**one).cmp(word)).is_err() == adds);
+    let existing = call.node.search.dictionary_words(&argv[1]).unwrap_or_default();
+    words.retain(|word| existing.binary_search_by(|entry| (**entry).cmp(word)).is_err() == adds);
     if !words.is_empty() {
         change(call, &Change::Dictionary { name: &argv[1], words: &words, adds })?;
     }
@@ -23,7 +23,7 @@ pub(super) fn edit(call: &mut NodeCall<'_>, adds: bool) -> CommandResult {
 
 /// `FT.DICTDUMP name`
 pub(super) fn dump(call: &mut NodeCall<'_>) -> CommandResult {
-    let words = call.node.search.words(call.arg(1));
+    let words = call.node.search.dictionary_words(call.arg(1));
     let words = words.ok_or(CmdError::text("could not open dict key"))?;
     call.reply.set(words.len());
     words.iter().for_each(|word| call.reply.bulk(word));

@@ -4,7 +4,7 @@
 //! They are propagated to replicas and the AOF as `HSET` and `DEL`.
 
 use serde::{Deserialize, Serialize};
-use slotward_commands::{CmdError, EventClass, Indirect};
+use slotward_commands::{CmdError, EventClass, IndirectAccess};
 use slotward_keyspace::{Db, DbIndex, ValueRef};
 use slotward_resp::OwnedArgs;
 use slotward_search::{AddRequest, Definition, KeyType};
@@ -29,9 +29,9 @@ pub(super) async fn add(call: &mut NodeCall<'_>) -> CommandResult {
     if definition.key_type != KeyType::Hash {
         return Err(CmdError::text("FT.ADD writes hashes, but this index covers JSON documents"));
     }
-    let (key, words) = (&argv[2], argv.from(3).iter().collect::<Vec<_>>());
-    let request = AddRequest::parse(&words, &definition).map_err(command_error)?;
-    if request.has_condition() && !call.check_access(DB, Indirect::Read(key)) {
+    let (key, args) = (&argv[2], argv.from(3).iter().collect::<Vec<_>>());
+    let request = AddRequest::parse(&args, &definition).map_err(command_error)?;
+    if request.has_condition() && !call.check_access(DB, IndirectAccess::Read(key)) {
         return Err(CmdError::text("NOPERM No permissions to access a key"));
     }
     call.in_slot(slot_of(key), DB, |view, call| {
@@ -45,8 +45,8 @@ pub(super) async fn add(call: &mut NodeCall<'_>) -> CommandResult {
             commands.push(("del", EventClass::GENERIC, [&b"DEL"[..], key].into_iter().collect()));
         }
         if !request.fields.is_empty() {
-            let found = view.key(key);
-            let hash = view.hash_or_new(&found)?;
+            let hashed_key = view.key(key);
+            let hash = view.hash_or_new(&hashed_key)?;
             for (field, value) in &request.fields {
                 hash.insert(field, value, &call.live.data.limits);
             }
@@ -68,10 +68,10 @@ fn may_write(
     definition: &Definition,
     request: &AddRequest<'_>,
 ) -> Result<bool, CmdError> {
-    let found = view.key(key);
-    let Some(value) = view.peek(&found) else {
-        let absent = CmdError::text("Document does not exist");
-        return if request.must_exist { Err(absent) } else { Ok(true) };
+    let hashed_key = view.key(key);
+    let Some(value) = view.peek(&hashed_key) else {
+        let not_found = CmdError::text("Document does not exist");
+        return if request.must_exist { Err(not_found) } else { Ok(true) };
     };
     let document = Sources::of(definition).copy(key, &value);
     let document = document.ok_or(CmdError::text("Invalid Redis key"))?;
@@ -125,9 +125,9 @@ async fn delete(
     call.in_slot(slot_of(key), DB, |view, call| {
         check_ownership(call, key)?;
         // Another client may have replaced the document since the index listed it.
-        let found = view.key(key);
+        let hashed_key = view.key(key);
         let is_document = matches!(
-            (key_type, view.peek(&found)),
+            (key_type, view.peek(&hashed_key)),
             (None, _)
                 | (Some(KeyType::Hash), Some(ValueRef::Hash(_)))
                 | (Some(KeyType::Json), Some(ValueRef::Json(_)))
@@ -154,8 +154,8 @@ fn check_ownership(call: &NodeCall<'_>, key: &[u8]) -> CommandResult {
 }
 
 fn remove(view: &mut Db<'_>, key: &[u8]) -> bool {
-    let found = view.key(key);
-    view.remove(&found)
+    let hashed_key = view.key(key);
+    view.remove(&hashed_key)
 }
 
 /// Propagates a key's writes and publishes their keyspace events. The slot must be locked.

@@ -34,7 +34,7 @@ pub(super) trait PartialResult: Serialize + DeserializeOwned {
 pub(super) struct IndexRequest<'a> {
     pub(super) index: &'a Arc<SearchIndex>,
     /// The command's arguments after the index name.
-    pub(super) words: Args<'a>,
+    pub(super) args: Args<'a>,
     /// The slots to search. `None` outside cluster mode, where no filtering is needed.
     pub(super) slots: Option<&'a SlotRanges>,
     pub(super) is_profiled: bool,
@@ -44,7 +44,7 @@ pub(super) struct IndexRequest<'a> {
 pub(super) async fn query_shards<P: PartialResult>(
     call: &mut NodeCall<'_>,
     index: &SearchIndex,
-    words: Args<'_>,
+    args: Args<'_>,
     is_profiled: bool,
 ) -> Result<Vec<P>, CmdError> {
     let version = call.node.search.cluster_version().to_string();
@@ -53,15 +53,15 @@ pub(super) async fn query_shards<P: PartialResult>(
     if !(is_profiled && call.conn.is_unlimited()) {
         mode.extend(scope(index));
     }
-    let head: [&[u8]; HEADER_ARGS] = [version.as_bytes(), &index.name, &mode];
-    let query = IndexQuery(head.into_iter().chain(words.iter()).collect(), PhantomData);
+    let header: [&[u8]; HEADER_ARGS] = [version.as_bytes(), &index.name, &mode];
+    let query = IndexQuery(header.into_iter().chain(args.iter()).collect(), PhantomData);
     query_all(call, &query, query.0.as_args()).await
 }
 
-/// The prefixes for which the user's permissions were checked. The index may be replaced while a
-/// request waits.
+/// Encodes the key prefixes that passed the ACL check, to detect an index that is replaced while
+/// the request waits.
 fn scope(index: &SearchIndex) -> Vec<u8> {
-    postcard::to_extend(&index.definition().prefixes, vec![SCOPE_SEPARATOR]).expect("plain data")
+    postcard::to_extend(&index.definition().prefixes, vec![SCOPE_SEPARATOR]).expect("serializable")
 }
 
 /// Handles `SLOTWARD ASK` if it is an index request.
@@ -89,11 +89,11 @@ impl<P: PartialResult> ShardQuery for IndexQuery<P> {
     const KIND: &'static str = P::KIND;
     type Part = P;
 
-    fn parse(words: Args<'_>) -> Result<Self, CmdError> {
-        if words.len() < HEADER_ARGS {
+    fn parse(args: Args<'_>) -> Result<Self, CmdError> {
+        if args.len() < HEADER_ARGS {
             Err(CmdError::Syntax)
         } else {
-            Ok(Self(words.into(), PhantomData))
+            Ok(Self(args.into(), PhantomData))
         }
     }
 
@@ -103,26 +103,26 @@ impl<P: PartialResult> ShardQuery for IndexQuery<P> {
         slots: &SlotRanges,
     ) -> Result<ShardReply<P>, CmdError> {
         let empty_reply = || ShardReply { slots: SlotRanges::new(), parts: Vec::new() };
-        let (words, node) = (self.0.as_args(), call.node.clone());
-        let version = slotward_commands::parse_integer(&words[0]).ok_or(CmdError::Syntax)?;
+        let (args, node) = (self.0.as_args(), call.node.clone());
+        let version = slotward_commands::parse_integer(&args[0]).ok_or(CmdError::Syntax)?;
         // If this node's definitions are older than the coordinator's, the coordinator retries.
         let is_current = node.search.cluster_version() >= version as u64;
-        let Some(index) = node.search.find(&words[1]).filter(|_| is_current) else {
+        let Some(index) = node.search.find(&args[1]).filter(|_| is_current) else {
             return Ok(empty_reply());
         };
-        if words[2]
+        if args[2]
             .iter()
             .position(|byte| *byte == SCOPE_SEPARATOR)
-            .is_some_and(|at| words[2][at..] != scope(&index))
+            .is_some_and(|at| args[2][at..] != scope(&index))
         {
-            return Err(super::index_not_found(&words[1]));
+            return Err(super::index_not_found(&args[1]));
         }
         let served = served_subset(&node, slots);
         let request = IndexRequest {
             index: &index,
-            words: words.from(HEADER_ARGS),
+            args: args.from(HEADER_ARGS),
             slots: node.is_cluster().then_some(&served),
-            is_profiled: words[2].starts_with(PROFILED),
+            is_profiled: args[2].starts_with(PROFILED),
         };
         let part = P::compute(call, request).await?;
         // Counts are not per slot, so every slot must have been served throughout.
@@ -133,7 +133,7 @@ impl<P: PartialResult> ShardQuery for IndexQuery<P> {
     }
 
     fn encode(parts: &[P]) -> Vec<u8> {
-        postcard::to_allocvec(parts).expect("plain data")
+        postcard::to_allocvec(parts).expect("serializable")
     }
 
     fn decode(bytes: &[u8]) -> Option<Vec<P>> {

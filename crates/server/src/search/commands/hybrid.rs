@@ -37,21 +37,21 @@ pub(super) struct HybridHits {
 fn parse(
     call: &NodeCall<'_>,
     definition: &Definition,
-    words: Args<'_>,
+    args: Args<'_>,
 ) -> Result<HybridRequest, CmdError> {
-    let words: Vec<&[u8]> = words.iter().collect();
-    HybridRequest::parse(&words, definition, &defaults(call), call.node.search.seed())
+    let args: Vec<&[u8]> = args.iter().collect();
+    HybridRequest::parse(&args, definition, &defaults(call), call.node.search.seed())
         .map_err(command_error)
 }
 
 /// `FT.HYBRID name SEARCH query VSIM @field $vector …`
 pub(super) async fn hybrid(call: &mut NodeCall<'_>) -> CommandResult {
-    let (started, index, words) =
+    let (started, index, args) =
         (Instant::now(), find_index(call, call.arg(1))?, call.argv.from(2));
-    let mut request = parse(call, &index.definition(), words)?;
+    let mut request = parse(call, &index.definition(), args)?;
     let mut results = HybridHits::default();
     if call.live.settings.cluster_enabled {
-        for partial in fan_out::query_shards::<HybridHits>(call, &index, words, false).await? {
+        for partial in fan_out::query_shards::<HybridHits>(call, &index, args, false).await? {
             for (at, found) in partial.found.into_iter().enumerate() {
                 results.found[at].extend(found);
                 results.warnings[at].add(partial.warnings[at]);
@@ -60,7 +60,7 @@ pub(super) async fn hybrid(call: &mut NodeCall<'_>) -> CommandResult {
     } else {
         results = hybrid_search_local(call, &index, &request, None).await?;
     }
-    check_timeout(call, results.warnings.iter().any(|one| one.timed_out))?;
+    check_timeout(call, results.warnings.iter().any(|flags| flags.timed_out))?;
     request.keep_best(&mut results.found);
     let mut warnings = Vec::new();
     for (name, own) in SEARCH_NAMES.iter().zip(results.warnings) {
@@ -71,22 +71,22 @@ pub(super) async fn hybrid(call: &mut NodeCall<'_>) -> CommandResult {
     }
     let fused = request.fuse(results.found);
     let (total, width) = (fused.len(), request.steps.aggregation.sources().len());
-    let mut lines = ReplyRows::new(&request.steps, &index, call.live.data.string_bytes_max);
+    let mut rows = ReplyRows::new(&request.steps, &index, call.live.data.string_bytes_max);
     let mut batch = Batch::default();
     for (position, candidate) in fused.into_iter().enumerate() {
         batch.rows.push((Locator(position as u64), candidate.score));
         batch
             .values
             .extend(candidate.values.into_iter().chain(std::iter::repeat(Value::Null)).take(width));
-        lines.preloaded.push(candidate.fields);
+        rows.preloaded.push(candidate.fields);
     }
     request.steps.aggregation.add(&mut batch).map_err(command_error)?;
-    let mut pipeline = Pipeline::new(Some(request.steps.aggregation), lines);
-    let lines = pipeline.next_rows(call, request.rows_max).await?;
+    let mut pipeline = Pipeline::new(Some(request.steps.aggregation), rows);
+    let rows = pipeline.next_rows(call, request.rows_max).await?;
     call.reply.map(4);
     call.reply.bulk(b"total_results");
     call.reply.unsigned(total as u64);
-    reply_results(call.reply, &lines);
+    reply_results(call.reply, &rows);
     reply_warnings(call.reply, &warnings);
     call.reply.bulk(b"execution_time");
     call.reply.double(profile::millis(started.elapsed()));
@@ -98,9 +98,9 @@ impl PartialResult for HybridHits {
 
     async fn compute(
         call: &mut NodeCall<'_>,
-        IndexRequest { index, words, slots, .. }: IndexRequest<'_>,
+        IndexRequest { index, args, slots, .. }: IndexRequest<'_>,
     ) -> Result<HybridHits, CmdError> {
-        let request = parse(call, &index.definition(), words)?;
+        let request = parse(call, &index.definition(), args)?;
         hybrid_search_local(call, index, &request, slots).await
     }
 }
@@ -170,15 +170,18 @@ fn reply_cursors(
     warnings: &[String],
 ) -> CommandResult {
     let [key, score]: [Arc<[u8]>; 2] = [b"__key"[..].into(), b"__score"[..].into()];
-    let line = |one: Candidate| ReplyRow {
-        values: vec![(key.clone(), Value::text(one.key)), (score.clone(), one.score.into())],
+    let row = |candidate: Candidate| ReplyRow {
+        values: vec![
+            (key.clone(), Value::text(candidate.key)),
+            (score.clone(), candidate.score.into()),
+        ],
         ..ReplyRow::default()
     };
     let mut cursor_ids = Vec::new();
     for found in found {
-        let mut lines = ReplyRows::new(&request.steps, index, call.live.data.string_bytes_max);
-        found.into_iter().try_for_each(|one| lines.push(line(one)))?;
-        let (cursors, pipeline) = (&call.node.search.cursors, Pipeline::new(None, lines));
+        let mut rows = ReplyRows::new(&request.steps, index, call.live.data.string_bytes_max);
+        found.into_iter().try_for_each(|candidate| rows.push(row(candidate)))?;
+        let (cursors, pipeline) = (&call.node.search.cursors, Pipeline::new(None, rows));
         cursor_ids.push(if pipeline.is_exhausted() {
             0
         } else {
@@ -194,12 +197,12 @@ fn reply_cursors(
     Ok(())
 }
 
-fn reply_results(reply: &mut Reply, lines: &[ReplyRow]) {
+fn reply_results(reply: &mut Reply, rows: &[ReplyRow]) {
     reply.bulk(b"results");
-    reply.array(lines.len());
-    for line in lines {
-        reply.map(line.values.len());
-        for (name, value) in &line.values {
+    reply.array(rows.len());
+    for row in rows {
+        reply.map(row.values.len());
+        for (name, value) in &row.values {
             reply.bulk(name);
             lines::reply_value(reply, value, false);
         }

@@ -27,10 +27,21 @@ pub(super) const SIZES: [&str; 10] = [
 ];
 
 /// Bytes for each of [`SIZES`].
-fn bytes(sizes: &Sizes, keys: usize) -> [usize; SIZES.len()] {
+fn bytes(sizes: &Sizes, key_bytes: usize) -> [usize; SIZES.len()] {
     let Sizes { postings, vectors, documents, texts, tags, terms, shapes, .. } = *sizes;
     // Term positions are counted as part of the posting lists.
-    [postings, vectors, 0, documents, texts, keys, tags, terms, sizes.total() + keys, shapes]
+    [
+        postings,
+        vectors,
+        0,
+        documents,
+        texts,
+        key_bytes,
+        tags,
+        terms,
+        sizes.total() + key_bytes,
+        shapes,
+    ]
 }
 
 /// The statistics of an index.
@@ -46,7 +57,7 @@ pub(super) struct IndexStats {
     pub(super) share: f64,
     pub(super) indexing_micros: u64,
     pub(super) failures: IndexingFailures,
-    /// In the order of the definition.
+    /// Failures per field, in schema order.
     pub(super) field_failures: Vec<IndexingFailures>,
 }
 
@@ -92,8 +103,8 @@ impl IndexStats {
             IndexStats {
                 node: me.map(|id| id.to_string()).unwrap_or_default(),
                 documents: inner.len() as u64,
-                terms: inner.terms() as u64,
-                records: inner.records(),
+                terms: inner.term_count() as u64,
+                records: inner.record_count(),
                 bytes: bytes(&inner.sizes(), content.key_bytes()),
                 share: node.search.scan_progress(index),
                 indexing_micros: index.indexing_micros.load(Ordering::Relaxed),
@@ -108,26 +119,26 @@ impl IndexStats {
     /// Sums the statistics of several nodes. A node that was queried twice because of a slot move
     /// counts once.
     pub(super) fn sum(mut all: Vec<IndexStats>) -> IndexStats {
-        all.sort_by(|one, other| one.node.cmp(&other.node));
-        all.dedup_by(|one, other| one.node == other.node);
-        let unscanned: f64 = all.iter().map(|one| 1.0 - one.share).sum();
+        all.sort_by(|stats, other| stats.node.cmp(&other.node));
+        all.dedup_by(|stats, other| stats.node == other.node);
+        let unscanned: f64 = all.iter().map(|stats| 1.0 - stats.share).sum();
         let mut sum = IndexStats {
             share: 1.0 - unscanned / all.len().max(1) as f64,
             ..IndexStats::default()
         };
-        for one in all {
-            sum.documents += one.documents;
-            sum.terms += one.terms;
-            sum.records += one.records;
-            sum.bytes = std::array::from_fn(|at| sum.bytes[at] + one.bytes[at]);
-            sum.indexing_micros += one.indexing_micros;
-            sum.failures.add(one.failures);
-            let fields = sum.field_failures.len().max(one.field_failures.len());
+        for stats in all {
+            sum.documents += stats.documents;
+            sum.terms += stats.terms;
+            sum.records += stats.records;
+            sum.bytes = std::array::from_fn(|at| sum.bytes[at] + stats.bytes[at]);
+            sum.indexing_micros += stats.indexing_micros;
+            sum.failures.add(stats.failures);
+            let fields = sum.field_failures.len().max(stats.field_failures.len());
             sum.field_failures.resize_with(fields, IndexingFailures::default);
             sum.field_failures
                 .iter_mut()
-                .zip(one.field_failures)
-                .for_each(|(all, own)| all.add(own));
+                .zip(stats.field_failures)
+                .for_each(|(all, failures)| all.add(failures));
         }
         sum
     }

@@ -23,16 +23,16 @@ const GC_STATS: [&str; 7] = [
 ];
 
 /// A map whose entries are counted as they are written.
-struct Map<'r> {
+struct MapWriter<'r> {
     reply: &'r mut Reply,
-    at: slotward_resp::Deferred,
+    header: slotward_resp::Deferred,
     pairs: usize,
 }
 
-impl<'r> Map<'r> {
-    fn new(reply: &'r mut Reply) -> Map<'r> {
-        let at = reply.deferred_array();
-        Map { reply, at, pairs: 0 }
+impl<'r> MapWriter<'r> {
+    fn new(reply: &'r mut Reply) -> MapWriter<'r> {
+        let header = reply.deferred_array();
+        MapWriter { reply, header, pairs: 0 }
     }
 
     fn put(&mut self, name: &str, write: impl FnOnce(&mut Reply)) {
@@ -53,17 +53,17 @@ impl<'r> Map<'r> {
         self.put(name, |reply| reply.double(number));
     }
 
-    fn map(&mut self, name: &str, write: impl FnOnce(&mut Map<'_>)) {
+    fn map(&mut self, name: &str, write: impl FnOnce(&mut MapWriter<'_>)) {
         self.put(name, |reply| map(reply, write));
     }
 
     fn end(self) {
-        self.reply.set_map_len(self.at, self.pairs);
+        self.reply.set_map_len(self.header, self.pairs);
     }
 }
 
-fn map(reply: &mut Reply, write: impl FnOnce(&mut Map<'_>)) {
-    let mut map = Map::new(reply);
+fn map(reply: &mut Reply, write: impl FnOnce(&mut MapWriter<'_>)) {
+    let mut map = MapWriter::new(reply);
     write(&mut map);
     map.end();
 }
@@ -85,7 +85,7 @@ pub(super) async fn info(call: &mut NodeCall<'_>) -> CommandResult {
     };
     let IndexStats { documents, records, share, .. } = stats;
     let (cursors, definition) = (call.node.search.cursors.count(&index.name), &*index.definition());
-    let mut reply = Map::new(call.reply);
+    let mut reply = MapWriter::new(call.reply);
     reply.text("index_name", &index.name);
     reply.put("index_options", |reply| list(reply, &option_names(definition)));
     reply.map("index_definition", |map| write_definition(map, definition));
@@ -98,16 +98,16 @@ pub(super) async fn info(call: &mut NodeCall<'_>) -> CommandResult {
     reply.number("num_terms", stats.terms);
     reply.number("num_records", records);
     write_sizes(&mut reply, &stats);
-    let per = |count: u64, of: u64| count as f64 / of.max(1) as f64;
-    reply.double("records_per_doc_avg", per(records, documents));
-    reply.double("bytes_per_record_avg", per(stats.bytes[0] as u64, records));
+    let ratio = |count: u64, total: u64| count as f64 / total.max(1) as f64;
+    reply.double("records_per_doc_avg", ratio(records, documents));
+    reply.double("bytes_per_record_avg", ratio(stats.bytes[0] as u64, records));
     reply.double("offsets_per_term_avg", 0.0);
     reply.double("offset_bits_per_record_avg", 0.0);
     reply.number("hash_indexing_failures", stats.failures.count);
     reply.double("total_indexing_time", stats.indexing_micros as f64 / 1000.0);
     reply.number("indexing", u64::from(share < 1.0));
     reply.double("percent_indexed", share);
-    reply.number("number_of_uses", index.uses.load(Ordering::Relaxed));
+    reply.number("number_of_uses", index.use_count.load(Ordering::Relaxed));
     reply.number("cleaning", 0);
     reply.map("gc_stats", |map| GC_STATS.iter().for_each(|name| map.double(name, 0.0)));
     reply.map("cursor_stats", |map| {
@@ -144,18 +144,19 @@ pub(super) async fn info(call: &mut NodeCall<'_>) -> CommandResult {
 /// The index options, as `FT.CREATE` keywords.
 fn option_names(definition: &Definition) -> Vec<&'static str> {
     let options = &definition.options;
-    let texts = definition.fields.iter().filter(|field| matches!(field.kind, FieldKind::Text(_)));
+    let text_fields =
+        definition.fields.iter().filter(|field| matches!(field.kind, FieldKind::Text(_)));
     let names = [
         (options.no_offsets, "NOOFFSETS"),
         (options.no_highlights || options.no_offsets, "NOHL"),
         (options.no_fields, "NOFIELDS"),
         (options.no_frequencies, "NOFREQS"),
-        (options.many_text_fields || texts.count() > 32, "MAXTEXTFIELDS"),
+        (options.many_text_fields || text_fields.count() > 32, "MAXTEXTFIELDS"),
     ];
     names.into_iter().filter(|(is_set, _)| *is_set).map(|(_, name)| name).collect()
 }
 
-fn write_definition(map: &mut Map<'_>, definition: &Definition) {
+fn write_definition(map: &mut MapWriter<'_>, definition: &Definition) {
     let key_type = match definition.key_type {
         KeyType::Hash => "HASH",
         KeyType::Json => "JSON",
@@ -183,8 +184,8 @@ fn write_definition(map: &mut Map<'_>, definition: &Definition) {
 /// Writes a field. Flags go at the end in RESP2, and in a separate list in RESP3.
 fn write_field(reply: &mut Reply, field: &Field) {
     let flags = flags(field);
-    let in_list = reply.protocol() != Protocol::Resp2;
-    let mut map = Map::new(reply);
+    let is_resp3 = reply.protocol() != Protocol::Resp2;
+    let mut map = MapWriter::new(reply);
     map.text("identifier", &field.source);
     map.text("attribute", &field.name);
     map.text("type", field.kind.name().as_bytes());
@@ -208,20 +209,20 @@ fn write_field(reply: &mut Reply, field: &Field) {
         }
         _ => {}
     }
-    if in_list {
+    if is_resp3 {
         map.put("flags", |reply| list(reply, &flags));
         map.end();
         return;
     }
-    let Map { reply, at, pairs } = map;
+    let MapWriter { reply, header, pairs } = map;
     flags.iter().for_each(|flag| reply.bulk(flag.as_bytes()));
-    reply.set_len(at, pairs * 2 + flags.len());
+    reply.set_len(header, pairs * 2 + flags.len());
 }
 
 fn flags(field: &Field) -> Vec<&'static str> {
     let (no_stem, suffixes, case_sensitive) = match &field.kind {
-        FieldKind::Text(options) => (options.no_stem, options.suffixes, false),
-        FieldKind::Tag(options) => (false, options.suffixes, options.case_sensitive),
+        FieldKind::Text(options) => (options.no_stem, options.suffix_trie, false),
+        FieldKind::Tag(options) => (false, options.suffix_trie, options.case_sensitive),
         _ => (false, false, false),
     };
     let names = [
@@ -237,7 +238,7 @@ fn flags(field: &Field) -> Vec<&'static str> {
     names.into_iter().filter(|(is_set, _)| *is_set).map(|(_, name)| name).collect()
 }
 
-fn write_sizes(map: &mut Map<'_>, stats: &IndexStats) {
+fn write_sizes(map: &mut MapWriter<'_>, stats: &IndexStats) {
     for (name, bytes) in SIZES.into_iter().zip(stats.bytes) {
         map.double(name, bytes as f64 / f64::from(1 << 20));
         if name == "vector_index_sz_mb" {
@@ -247,7 +248,7 @@ fn write_sizes(map: &mut Map<'_>, stats: &IndexStats) {
     }
 }
 
-fn write_failures(map: &mut Map<'_>, failures: &IndexingFailures) {
+fn write_failures(map: &mut MapWriter<'_>, failures: &IndexingFailures) {
     let (key, error) =
         failures.last.as_ref().map_or((&b"N/A"[..], "N/A"), |(key, error)| (key, error));
     map.number("indexing failures", failures.count);

@@ -52,10 +52,10 @@ pub(super) async fn document(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 async fn reply_document(call: &mut NodeCall<'_>, index: &SearchIndex, key: &[u8]) {
-    let is_indexed = index.read(|indexed| indexed.number(key).is_some());
+    let is_indexed = index.read(|content| content.doc_id(key).is_some());
     let fields = read(call, key, |view| {
-        let found = view.key(key);
-        Some(visible_fields(&view.peek(&found)?, &index.definition(), Dialect::Two))
+        let hashed_key = view.key(key);
+        Some(visible_fields(&view.peek(&hashed_key)?, &index.definition(), Dialect::Two))
     })
     .await;
     let Some(fields) = fields.filter(|_| is_indexed) else { return call.reply.null() };
@@ -92,7 +92,7 @@ impl PartialResult for Tags {
 
     async fn compute(
         call: &mut NodeCall<'_>,
-        IndexRequest { index, words, .. }: IndexRequest<'_>,
+        IndexRequest { index, args: words, .. }: IndexRequest<'_>,
     ) -> Result<Tags, CmdError> {
         let field = words.get(0).ok_or(CmdError::Syntax)?;
         catch_up(call, index).await;

@@ -54,8 +54,9 @@ pub(super) async fn load_fields(
 ) -> Option<Fields> {
     let key: Box<[u8]> = index.read(|content| content.key(locator).map(Box::from))?;
     read(call, &key, |view| {
-        let found = view.key(&key);
-        let fields = visible_fields(&view.peek(&found)?, &index.definition(), dialect).into_iter();
+        let hashed_key = view.key(&key);
+        let fields =
+            visible_fields(&view.peek(&hashed_key)?, &index.definition(), dialect).into_iter();
         Some(fields.map(|(name, text)| (name.into_vec(), text)).collect())
     })
     .await
@@ -65,11 +66,11 @@ pub(super) async fn load_fields(
 pub(super) struct ReplyRows {
     names: Vec<Arc<[u8]>>,
     index: Arc<SearchIndex>,
-    /// Per name: the condition for including its value.
+    /// For each column, the condition under which its value is included.
     presences: Vec<Presence>,
     pub(super) format: RowFormat,
     /// The sort column, if the reply includes sort keys.
-    sorted_by: Option<usize>,
+    sort_column: Option<usize>,
     /// `LOAD *`: rows have all fields of their documents.
     loads_all: bool,
     /// Fields already loaded by other nodes, indexed by row locator.
@@ -92,7 +93,7 @@ impl ReplyRows {
             index: index.clone(),
             presences: request.aggregation.presences(),
             format: RowFormat { is_expanded, with_scores, with_sort_keys },
-            sorted_by: request.aggregation.sorted_by().filter(|_| with_sort_keys),
+            sort_column: request.aggregation.sorted_by().filter(|_| with_sort_keys),
             loads_all: loads_all(request),
             preloaded: Vec::new(),
             dialect: request.options.dialect,
@@ -110,13 +111,13 @@ impl ReplyRows {
     /// Removes and returns up to `count` rows.
     pub(super) fn take(&mut self, count: usize) -> Vec<ReplyRow> {
         let taken: Vec<ReplyRow> = self.rows.drain(..count.min(self.rows.len())).collect();
-        self.bytes -= taken.iter().map(bytes_of).sum::<usize>();
+        self.bytes -= taken.iter().map(row_bytes).sum::<usize>();
         taken
     }
 
     /// Appends a finished row.
     pub(super) fn push(&mut self, row: ReplyRow) -> CommandResult {
-        self.bytes += bytes_of(&row);
+        self.bytes += row_bytes(&row);
         self.rows.push_back(row);
         if self.bytes > self.bytes_max { Err(CmdError::ReplyTooLong) } else { Ok(()) }
     }
@@ -130,7 +131,8 @@ impl ReplyRows {
                 let Some(all) = self.all_fields(call, &row).await else { continue };
                 fields = all;
             }
-            let sort_key = self.sorted_by.and_then(|column| row.values[column].plain().sort_key());
+            let sort_key =
+                self.sort_column.and_then(|column| row.values[column].plain().sort_key());
             let mut line = NamedValues::new();
             for ((name, presence), value) in self.names.iter().zip(&self.presences).zip(row.values)
             {
@@ -166,7 +168,7 @@ impl ReplyRows {
 }
 
 /// The approximate memory size of a row.
-fn bytes_of(row: &ReplyRow) -> usize {
+fn row_bytes(row: &ReplyRow) -> usize {
     let values = row.values.iter().map(|(name, value)| name.len() + value.heap_bytes() + 48);
     size_of::<ReplyRow>() + row.sort_key.as_ref().map_or(0, Vec::len) + values.sum::<usize>()
 }
@@ -180,7 +182,7 @@ pub(super) fn reply(
     RowFormat { is_expanded, with_scores, with_sort_keys }: RowFormat,
 ) {
     let is_map = reply.protocol() != Protocol::Resp2;
-    let parts = 1 + usize::from(with_scores) + usize::from(with_sort_keys);
+    let items_per_row = 1 + usize::from(with_scores) + usize::from(with_sort_keys);
     let name = |reply: &mut Reply, name: &str| {
         if is_map {
             reply.bulk(name.as_bytes());
@@ -197,12 +199,12 @@ pub(super) fn reply(
         reply.bulk(b"results");
         reply.array(rows.len());
     } else {
-        reply.array(1 + rows.len() * parts);
+        reply.array(1 + rows.len() * items_per_row);
         reply.unsigned(total);
     }
     for row in rows {
         if is_map {
-            reply.map(parts + 1);
+            reply.map(items_per_row + 1);
         }
         if with_scores {
             name(reply, "score");

@@ -24,7 +24,7 @@ mod wire;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use slotward_commands::{Access, Arg, CmdError, Command, Flags, Group, Indirect, Keys};
+use slotward_commands::{Access, Arg, CmdError, Command, Flags, Group, IndirectAccess, KeySpec};
 use slotward_keyspace::DbIndex;
 
 use super::SearchIndex;
@@ -32,10 +32,10 @@ use crate::commands::row;
 use crate::execution::call::{Handler, NodeCall, NodeCommand};
 use crate::platform::clock;
 pub(crate) use cursors::Cursors;
-pub(crate) use definitions::drop_unused;
+pub(crate) use definitions::drop_idle_indexes;
 pub(crate) use summary::write_summary;
 
-const WRITE: Flags = Flags::WRITE.and(Flags::DENYOOM);
+const WRITE: Flags = Flags::WRITE.union(Flags::DENYOOM);
 const INDEX: Arg = Arg::string("index");
 const DICTIONARY: Arg = Arg::string("dict");
 const FIELDS: Arg = Arg::string("field").multiple();
@@ -65,7 +65,7 @@ const fn query(
 }
 
 const fn add_document(name: &'static str) -> NodeCommand {
-    const KEYS: &[Keys] = &[Keys::at(2, Access::CHANGE)];
+    const KEYS: &[KeySpec] = &[KeySpec::at(2, Access::CHANGE)];
     const ARGS: &[Arg] = &[
         INDEX,
         Arg::key("key"),
@@ -373,7 +373,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
     ),
     NodeCommand::new(
         Command {
-            keys: &[Keys::at(2, Access::READ)],
+            keys: &[KeySpec::at(2, Access::READ)],
             ..command(
                 "ft.get",
                 3,
@@ -386,7 +386,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
     ),
     NodeCommand::new(
         Command {
-            keys: &[Keys::at(2, Access::REMOVE)],
+            keys: &[KeySpec::at(2, Access::REMOVE)],
             ..command("ft.del", -3, Flags::WRITE, &[INDEX, Arg::key("key")], "Deletes a document.")
         },
         Handler::Async(|call| Box::pin(documents::delete_one(call))),
@@ -430,19 +430,19 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
 fn find_index(call: &NodeCall<'_>, name: &[u8]) -> Result<Arc<SearchIndex>, CmdError> {
     let index = call.node.search.find(name).ok_or_else(|| index_not_found(name))?;
     check_may_read(call, &index.definition().prefixes)?;
-    index.uses.fetch_add(1, Ordering::Relaxed);
+    index.use_count.fetch_add(1, Ordering::Relaxed);
     index.used_at.store(clock::boot_now().0, Ordering::Relaxed);
     Ok(index)
 }
 
-/// Fails if this is the name or alias of an index, and the user may not change all keys that it covers.
+/// Fails if `name` refers to an index and the user lacks write access to any of its prefixes.
 fn check_may_change(call: &NodeCall<'_>, name: &[u8]) -> Result<(), CmdError> {
     let Some(index) = call.node.search.find(name) else { return Ok(()) };
     if index
         .definition()
         .prefixes
         .iter()
-        .all(|prefix| call.check_access(DbIndex(0), Indirect::WritePrefix(prefix)))
+        .all(|prefix| call.check_access(DbIndex(0), IndirectAccess::WritePrefix(prefix)))
     {
         return Ok(());
     }
@@ -450,7 +450,10 @@ fn check_may_change(call: &NodeCall<'_>, name: &[u8]) -> Result<(), CmdError> {
 }
 
 fn check_may_read(call: &NodeCall<'_>, prefixes: &[Box<[u8]>]) -> Result<(), CmdError> {
-    if prefixes.iter().all(|prefix| call.check_access(DbIndex(0), Indirect::ReadPrefix(prefix))) {
+    if prefixes
+        .iter()
+        .all(|prefix| call.check_access(DbIndex(0), IndirectAccess::ReadPrefix(prefix)))
+    {
         return Ok(());
     }
     Err(CmdError::text("NOPERM User does not have the required permissions to query the index"))

@@ -43,7 +43,7 @@ struct SubqueryProfile {
 /// Measures a query on this node.
 pub(super) struct Profiler {
     started: Instant,
-    parsing: Duration,
+    parse_time: Duration,
     query: Arc<Query>,
     options: RequestOptions,
 }
@@ -53,7 +53,7 @@ impl Profiler {
     pub(super) fn new(started: Instant, query: &Arc<Query>, options: &RequestOptions) -> Profiler {
         Profiler {
             started,
-            parsing: started.elapsed(),
+            parse_time: started.elapsed(),
             query: query.clone(),
             options: options.clone(),
         }
@@ -66,22 +66,23 @@ impl Profiler {
         call: &mut NodeCall<'_>,
         index: &Arc<SearchIndex>,
         slots: Option<&SlotRanges>,
-        (spent, warnings): (QueryTimings, Warnings),
+        (timings, warnings): (QueryTimings, Warnings),
     ) -> Result<Profile, CmdError> {
-        let (total, parsing) = (self.started.elapsed(), self.parsing);
-        let mut profile = Profile { total, parsing, spent, warnings, parts: Vec::new() };
+        let (total, parse_time) = (self.started.elapsed(), self.parse_time);
+        let mut profile =
+            Profile { total, parsing: parse_time, spent: timings, warnings, parts: Vec::new() };
         let timeout = self.options.timeout_ms.unwrap_or(call.live.settings.search_timeout);
         let query_options = (self.options.dialect, timeout);
-        for part in self.query.subqueries() {
-            let run = index.read(|content| Run::new(&content.index, part.query(), &[], None));
-            let running = RunningQuery::new(index.clone(), run, &[], query_options, slots);
-            let (running, hits) = collect(call, running, Hits::by_score(0, 0)).await?;
+        for subquery in self.query.subqueries() {
+            let run = index.read(|content| Run::new(&content.index, subquery.query(), &[], None));
+            let query = RunningQuery::new(index.clone(), run, &[], query_options, slots);
+            let (query, hits) = collect(call, query, Hits::by_score(0, 0)).await?;
             let (kind, time, documents) =
-                (part.kind.to_owned(), running.timings.index, hits.total());
+                (subquery.kind.to_owned(), query.timings.index, hits.total());
             profile.parts.push(SubqueryProfile {
-                depth: part.depth,
+                depth: subquery.depth,
                 kind,
-                term: part.term,
+                term: subquery.term,
                 time,
                 documents,
             });
@@ -139,11 +140,11 @@ impl Profile {
         reply.bulk(b"Iterators profile");
         reply_subquery(reply, &self.parts);
         reply.bulk(b"Result processors profile");
-        let other = self.total.saturating_sub(self.parsing + index + loads);
+        let other_time = self.total.saturating_sub(self.parsing + index + loads);
         let stages = [
             ("Index", index, documents),
             ("Loader", loads, loaded),
-            (last_stage, other, documents),
+            (last_stage, other_time, documents),
         ];
         let stages = stages.into_iter().filter(|(kind, ..)| *kind != "Loader" || loaded > 0);
         reply.array(stages.clone().count());
@@ -157,23 +158,23 @@ impl Profile {
     }
 }
 
-/// Writes the first subquery; the rest are its descendants.
-fn reply_subquery(reply: &mut Reply, parts: &[SubqueryProfile]) {
-    let Some((part, inner)) = parts.split_first() else { return reply.map(0) };
-    reply.map(3 + usize::from(part.term.is_some()) + usize::from(!inner.is_empty()));
-    reply_text(reply, "Type", &part.kind);
-    part.term.iter().for_each(|term| reply_text(reply, "Term", term));
-    reply_time(reply, "Time", part.time);
+/// Writes the first element of `subqueries`; the rest are its descendants.
+fn reply_subquery(reply: &mut Reply, subqueries: &[SubqueryProfile]) {
+    let Some((subquery, descendants)) = subqueries.split_first() else { return reply.map(0) };
+    reply.map(3 + usize::from(subquery.term.is_some()) + usize::from(!descendants.is_empty()));
+    reply_text(reply, "Type", &subquery.kind);
+    subquery.term.iter().for_each(|term| reply_text(reply, "Term", term));
+    reply_time(reply, "Time", subquery.time);
     reply.bulk(b"Counter");
-    reply.unsigned(part.documents);
-    if inner.is_empty() {
+    reply.unsigned(subquery.documents);
+    if descendants.is_empty() {
         return;
     }
-    if !matches!(&*part.kind, "INTERSECT" | "UNION") {
+    if !matches!(&*subquery.kind, "INTERSECT" | "UNION") {
         reply.bulk(b"Child iterator");
-        return reply_subquery(reply, inner);
+        return reply_subquery(reply, descendants);
     }
-    let children = inner.chunk_by(|_, next| next.depth > part.depth + 1);
+    let children = descendants.chunk_by(|_, next| next.depth > subquery.depth + 1);
     reply.bulk(b"Child iterators");
     reply.array(children.clone().count());
     children.for_each(|child| reply_subquery(reply, child));
@@ -204,10 +205,10 @@ pub(super) async fn profile(call: &mut NodeCall<'_>) -> CommandResult {
     if !call.is_word(at, "QUERY") {
         return Err(CmdError::text("The QUERY keyword is expected"));
     }
-    let words = call.argv.from(at + 1);
+    let args = call.argv.from(at + 1);
     if is_search {
-        search::run(call, index, words, true).await
+        search::run(call, index, args, true).await
     } else {
-        aggregate::run(call, index, words, true).await
+        aggregate::run(call, index, args, true).await
     }
 }

@@ -64,26 +64,26 @@ impl Hit {
 /// `FT.SEARCH name query …`
 pub(super) async fn search(call: &mut NodeCall<'_>) -> CommandResult {
     let index = find_index(call, call.arg(1))?;
-    let words = call.argv.from(2);
-    run(call, index, words, false).await
+    let args = call.argv.from(2);
+    run(call, index, args, false).await
 }
 
 /// Runs a query and writes the reply, with a profile if requested.
 pub(super) async fn run(
     call: &mut NodeCall<'_>,
     index: Arc<SearchIndex>,
-    words: Args<'_>,
+    args: Args<'_>,
     is_profiled: bool,
 ) -> CommandResult {
     let started = Instant::now();
-    let arguments: Vec<&[u8]> = words.iter().collect();
+    let arguments: Vec<&[u8]> = args.iter().collect();
     let settings = client_defaults(call);
     let definition = index.definition();
     let request =
         SearchRequest::parse(&arguments, &definition, &settings).map_err(command_error)?;
     index.record_dialect(request.options.dialect);
     let found = if call.live.settings.cluster_enabled {
-        merge(&request, fan_out::query_shards(call, &index, words, is_profiled).await?)
+        merge(&request, fan_out::query_shards(call, &index, args, is_profiled).await?)
     } else {
         search_local(call, &index, (&definition, &request), None, is_profiled.then_some(started))
             .await?
@@ -100,20 +100,20 @@ impl PartialResult for SearchHits {
     /// Returns every local hit that could be in the final page.
     async fn compute(
         call: &mut NodeCall<'_>,
-        IndexRequest { index, words, slots, is_profiled }: IndexRequest<'_>,
+        IndexRequest { index, args, slots, is_profiled }: IndexRequest<'_>,
     ) -> Result<SearchHits, CmdError> {
-        let profiled_since = is_profiled.then(Instant::now);
-        let words: Vec<&[u8]> = words.iter().collect();
+        let profile_start = is_profiled.then(Instant::now);
+        let args: Vec<&[u8]> = args.iter().collect();
         let (settings, definition) = (defaults(call), index.definition());
         let mut request =
-            SearchRequest::parse(&words, &definition, &settings).map_err(command_error)?;
+            SearchRequest::parse(&args, &definition, &settings).map_err(command_error)?;
         match request.query.nearest_count() {
             _ if request.count == 0 => {}
-            // The merge selects the globally nearest.
+            // Return all local nearest neighbours; the merge selects the global top K.
             Some(nearest) => (request.offset, request.count) = (0, nearest),
             None => request.count += std::mem::take(&mut request.offset),
         }
-        search_local(call, index, (&definition, &request), slots, profiled_since).await
+        search_local(call, index, (&definition, &request), slots, profile_start).await
     }
 }
 
@@ -129,7 +129,7 @@ fn merge(request: &SearchRequest, partials: Vec<SearchHits>) -> SearchHits {
     }
     found.total = found.total.min(request.early_stop_count().unwrap_or(u64::MAX));
     if let Some(count) = request.query.nearest_count() {
-        // Each master returned its own `count` nearest.
+        // Each master returned its `count` nearest neighbours.
         let distance = |hit: &Hit| hit.distance.unwrap_or(f64::MAX);
         all.sort_by(|one, other| distance(one).total_cmp(&distance(other)));
         all.truncate(count);
@@ -154,25 +154,25 @@ pub(super) async fn search_local(
     index: &Arc<SearchIndex>,
     (definition, request): (&Definition, &SearchRequest),
     slots: Option<&SlotRanges>,
-    profiled_since: Option<Instant>,
+    profile_start: Option<Instant>,
 ) -> Result<SearchHits, CmdError> {
-    let profiler = profiled_since.map(|at| Profiler::new(at, &request.query, &request.options));
+    let profiler = profile_start.map(|at| Profiler::new(at, &request.query, &request.options));
     catch_up(call, index).await;
     let highlighter =
         index.read(|content| request.highlighter(&content.index)).map_err(command_error)?;
     let run = index.read(|content| {
         let mut run = request.run(&content.index);
         if let Some(keys) = &request.options.in_keys {
-            run.only(keys.iter().filter_map(|key| content.number(key)));
+            run.only(keys.iter().filter_map(|key| content.doc_id(key)));
         }
         run
     });
     let timeout = request.options.timeout_ms.unwrap_or(call.live.settings.search_timeout);
     let query_options = (request.options.dialect, timeout);
-    let running = RunningQuery::new(index.clone(), run, &request.columns(), query_options, slots);
-    let (running, hits) = collect(call, running, request.hits()).await?;
+    let query = RunningQuery::new(index.clone(), run, &request.columns(), query_options, slots);
+    let (query, hits) = collect(call, query, request.hits()).await?;
     let mut found =
-        SearchHits { total: hits.total(), warnings: running.warnings(), ..SearchHits::default() };
+        SearchHits { total: hits.total(), warnings: query.warnings(), ..SearchHits::default() };
     let rows = hits.finish();
     let sorted_at = Instant::now();
     found.hits =
@@ -181,13 +181,13 @@ pub(super) async fn search_local(
         explain(call, index, request, &mut found).await?;
     }
     if let Some(profiler) = profiler {
-        let spent = QueryTimings {
+        let timings = QueryTimings {
             documents: found.total,
-            loads: running.timings.loads + sorted_at.elapsed(),
-            loaded: running.timings.loaded + found.hits.len() as u64,
-            ..running.timings
+            loads: query.timings.loads + sorted_at.elapsed(),
+            loaded: query.timings.loaded + found.hits.len() as u64,
+            ..query.timings
         };
-        found.profiles.push(profiler.finish(call, index, slots, (spent, found.warnings)).await?);
+        found.profiles.push(profiler.finish(call, index, slots, (timings, found.warnings)).await?);
     }
     Ok(found)
 }
@@ -233,26 +233,27 @@ async fn explain(
 ) -> CommandResult {
     let run = index.read(|content| {
         let mut run = request.run(&content.index);
-        run.only(found.hits.iter().filter_map(|hit| content.number(&hit.key)));
+        run.only(found.hits.iter().filter_map(|hit| content.doc_id(&hit.key)));
         run.explain_scores();
         run
     });
     let width = run.columns().len();
     let timeout = request.options.timeout_ms.unwrap_or(call.live.settings.search_timeout);
-    let mut running =
+    let mut query =
         RunningQuery::new(index.clone(), run, &[], (request.options.dialect, timeout), None);
-    let (mut texts, mut bytes_left) = (BTreeMap::new(), call.live.data.string_bytes_max);
-    while running.can_continue() {
+    let (mut explanations, mut bytes_left) = (BTreeMap::new(), call.live.data.string_bytes_max);
+    while query.can_continue() {
         let mut batch = Batch::default();
-        running.step(call, &mut batch).await;
+        query.step(call, &mut batch).await;
         for ((locator, _), values) in batch.rows.iter().zip(batch.values.chunks(width)) {
             let text = values[width - 1].bytes().into_owned();
             bytes_left = bytes_left.checked_sub(text.len()).ok_or(CmdError::ReplyTooLong)?;
-            texts.extend(index.read(|content| Some((content.key(*locator)?.to_vec(), text))));
+            explanations
+                .extend(index.read(|content| Some((content.key(*locator)?.to_vec(), text))));
         }
     }
-    found.warnings.timed_out |= running.timed_out;
-    found.hits.iter_mut().for_each(|hit| hit.explanation = texts.remove(&*hit.key));
+    found.warnings.timed_out |= query.timed_out;
+    found.hits.iter_mut().for_each(|hit| hit.explanation = explanations.remove(&*hit.key));
     Ok(())
 }
 
@@ -271,11 +272,11 @@ async fn load_hit(
     key: Option<Box<[u8]>>,
 ) -> Option<Hit> {
     let key = key?;
-    let sorted = request.sort_by.is_some();
-    let sort = sorted.then(|| row.values[0].plain().clone());
+    let is_sorted = request.sort_by.is_some();
+    let sort = is_sorted.then(|| row.values[0].plain().clone());
     let (fields, payload) = read(call, &key, |view| {
-        let found = view.key(&key);
-        let document = view.peek(&found)?;
+        let hashed_key = view.key(&key);
+        let document = view.peek(&hashed_key)?;
         let dialect = request.options.dialect;
         let payload = definition.payload_source().filter(|_| request.options.with_payloads);
         let payload = payload.and_then(|source| field_at(&key, &document, source, dialect));
@@ -305,17 +306,17 @@ fn fields(
         columns.iter().zip(&row.values).skip(first).map(|(name, value)| (&**name, value)).collect();
     let is_expanded = request.options.is_expanded;
     let text_of = |value: &Value| match value {
-        // Keep full precision: it is parsed back into a number.
+        // Keep full precision: the text is parsed back into a number.
         Value::Number(number) if is_expanded => number.to_string().into_bytes(),
         _ => value.bytes().into_owned(),
     };
     if let Some(returned) = &request.returned {
-        let field = |one: &slotward_search::ReturnField| {
-            let text = match computed.get(&*one.source) {
+        let field = |requested: &slotward_search::ReturnField| {
+            let text = match computed.get(&*requested.source) {
                 Some(value) => (!value.is_null()).then(|| text_of(value)),
-                None => field_at(key, document, &one.source, dialect),
+                None => field_at(key, document, &requested.source, dialect),
             };
-            Some((one.name.clone(), text?))
+            Some((requested.name.clone(), text?))
         };
         return returned.iter().filter_map(field).collect();
     }
@@ -362,7 +363,8 @@ fn reply(reply: &mut Reply, request: &SearchRequest, found: &SearchHits) {
         reply.array(found.hits.len());
     }
     let returned = request.returned.iter().flatten();
-    let keys = returned.filter(|one| *one.source == *b"__key").map(|one| &*one.name).collect();
+    let keys =
+        returned.filter(|field| *field.source == *b"__key").map(|field| &*field.name).collect();
     for hit in &found.hits {
         reply_hit(reply, request, hit, &keys);
     }

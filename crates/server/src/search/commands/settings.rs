@@ -17,8 +17,8 @@ enum Source {
     Limit(&'static str),
     /// A constant.
     Fixed(&'static str),
-    /// Tunes a Redis component that Slotward lacks, such as its garbage collector. Any value is
-    /// accepted, and this one is reported.
+    /// Tunes a Redis component that Slotward lacks, such as its garbage collector. `SET` accepts
+    /// any value; `GET` always returns this constant.
     Unused(&'static str),
 }
 
@@ -72,7 +72,7 @@ const UNLIMITED: usize = 1 << 31;
 /// The default options for parsing a query.
 pub(super) fn defaults(call: &NodeCall<'_>) -> Settings {
     let settings = &call.live.settings;
-    let scorer = Scorer::named(settings.search_default_scorer.as_bytes());
+    let scorer = Scorer::from_name(settings.search_default_scorer.as_bytes());
     Settings {
         dialect: Dialect::new(settings.search_default_dialect).expect("the setting was checked"),
         scorer: scorer.expect("the setting was checked"),
@@ -81,8 +81,8 @@ pub(super) fn defaults(call: &NodeCall<'_>) -> Settings {
             .filter(|max| *max < UNLIMITED),
         can_expand: true,
         patterns: PatternLimits {
-            words_max: settings.search_max_prefix_expansions,
-            bytes_min: settings.search_min_prefix,
+            expansions_max: settings.search_max_prefix_expansions,
+            prefix_len_min: settings.search_min_prefix,
         },
     }
 }

@@ -20,7 +20,7 @@ const TERMS_PER_SLICE: u32 = 4096;
 pub(super) struct SpellCheckResult {
     /// The node's document count.
     documents: u64,
-    /// Number, word and suggestions of each [`Misspelled`].
+    /// The `words_after`, `word` and `suggestions` fields of each [`Misspelled`].
     words: Vec<(usize, Box<str>, Suggestions)>,
 }
 
@@ -32,7 +32,8 @@ fn parse(
     words: Args<'_>,
 ) -> Result<SpellCheck, CmdError> {
     let (words, settings): (Vec<&[u8]>, _) = (words.iter().collect(), defaults(call));
-    let parse = |all: &_| SpellCheck::parse(&words, &index.definition(), all, &settings);
+    let parse =
+        |dictionaries: &_| SpellCheck::parse(&words, &index.definition(), dictionaries, &settings);
     call.node.search.with_dictionaries(parse).map_err(command_error)
 }
 
@@ -45,9 +46,9 @@ pub(super) async fn check_spelling(call: &mut NodeCall<'_>) -> CommandResult {
     let documents = partials.iter().map(|partial| partial.documents).sum();
     let word = |(number, word, suggestions)| Misspelled { words_after: number, word, suggestions };
     let partial =
-        |one: SpellCheckResult| (one.documents, one.words.into_iter().map(word).collect());
+        |shard: SpellCheckResult| (shard.documents, shard.words.into_iter().map(word).collect());
     let found = Misspelled::merge_shards(partials.into_iter().map(partial).collect());
-    reply(call.reply, found, check.counts_documents.then_some(documents));
+    reply(call.reply, found, check.full_score_info.then_some(documents));
     Ok(())
 }
 
@@ -57,17 +58,17 @@ impl PartialResult for SpellCheckResult {
     /// Checks against this node's terms.
     async fn compute(
         call: &mut NodeCall<'_>,
-        IndexRequest { index, words, .. }: IndexRequest<'_>,
+        IndexRequest { index, args: words, .. }: IndexRequest<'_>,
     ) -> Result<SpellCheckResult, CmdError> {
         catch_up(call, index).await;
         let (mut check, search) = (parse(call, index, words)?, call.node.search.clone());
-        while search.with_dictionaries(|all| {
-            index.read(|content| check.step(&content.index, all, TERMS_PER_SLICE))
+        while search.with_dictionaries(|dicts| {
+            index.read(|content| check.step(&content.index, dicts, TERMS_PER_SLICE))
         }) {
             yield_to_clients(call).await;
         }
         let words =
-            check.finish().into_iter().map(|one| (one.words_after, one.word, one.suggestions));
+            check.finish().into_iter().map(|term| (term.words_after, term.word, term.suggestions));
         let documents = index.read(|content| content.index.len() as u64);
         Ok(SpellCheckResult { documents, words: words.collect() })
     }
@@ -96,7 +97,7 @@ fn reply(reply: &mut Reply, found: Vec<Misspelled>, documents: Option<u64>) {
         reply.bulk(misspelled.word.as_bytes());
         reply.array(misspelled.suggestions.len());
         for (fraction, word) in misspelled.suggestions {
-            let score = documents.map_or(fraction, |all| (fraction * all as f64).round());
+            let score = documents.map_or(fraction, |total| (fraction * total as f64).round());
             if is_map {
                 reply.map(1);
                 reply.bulk(&word);

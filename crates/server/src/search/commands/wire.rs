@@ -50,14 +50,14 @@ pub(super) mod candidates {
         found: &CandidateLists,
         out: S,
     ) -> Result<S::Ok, S::Error> {
-        let all = found.each_ref().map(|found| {
-            let values = |one: &Candidate| one.values.iter().map(to_wire).collect::<Vec<_>>();
+        let lists = found.each_ref().map(|found| {
+            let values = |hit: &Candidate| hit.values.iter().map(to_wire).collect::<Vec<_>>();
             found
                 .iter()
-                .map(|one| (&one.key, one.score, values(one), &one.fields))
+                .map(|hit| (&hit.key, hit.score, values(hit), &hit.fields))
                 .collect::<Vec<_>>()
         });
-        all.serialize(out)
+        lists.serialize(out)
     }
 
     pub(crate) fn deserialize<'b, D: Deserializer<'b>>(
@@ -66,8 +66,8 @@ pub(super) mod candidates {
         let candidate = |(key, score, values, fields): (Box<[u8]>, f64, Vec<WireValue>, Fields)| {
             Candidate { key, score, values: values.into_iter().map(from_wire).collect(), fields }
         };
-        let all = <[Vec<_>; 2]>::deserialize(input)?;
-        Ok(all.map(|found| found.into_iter().map(candidate).collect()))
+        let lists = <[Vec<_>; 2]>::deserialize(input)?;
+        Ok(lists.map(|found| found.into_iter().map(candidate).collect()))
     }
 }
 

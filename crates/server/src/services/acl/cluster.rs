@@ -12,14 +12,14 @@ use std::time::Duration;
 
 use slotward_acl::DEFAULT_USER;
 use slotward_commands::CmdError;
-use slotward_topology::{Common, CommonKind};
+use slotward_topology::{SharedState, SharedStateKind};
 use tokio::sync::oneshot;
 
 use super::draft::Draft;
 use super::execution::disconnect_denied_subscribers;
 use super::files::{cache_path, parse_cluster_users};
 use super::requirepass::password_rules;
-use crate::cluster::control::{self, change_common};
+use crate::cluster::control::{self, update_shared_state};
 use crate::execution::call::NodeCall;
 use crate::node::Node;
 
@@ -53,11 +53,12 @@ pub(super) async fn change<T>(
     edit: impl Fn(&mut Draft<'_>) -> Result<T, CmdError>,
 ) -> Result<T, CmdError> {
     let client = &call.conn.client;
-    change_for(call.node, (client.id, client.user_and_address()), call.locked.is_some(), edit).await
+    change_as(call.node, (client.id, client.user_and_address()), call.locked.is_some(), edit).await
 }
 
-/// Like [`change`], for a given client ID (0 for none). The client may be inside the barrier.
-async fn change_for<T>(
+/// Like [`change`], on behalf of a given client ID (0 for none). The client may hold a barrier
+/// guard.
+async fn change_as<T>(
     node: &Arc<Node>,
     (requester, author): (u64, String),
     in_transaction: bool,
@@ -73,7 +74,7 @@ async fn change_for<T>(
             "ERR Cluster-wide users cannot be changed inside a transaction",
         ));
     }
-    change_common(node, author, CommonKind::Users, || {
+    update_shared_state(node, author, SharedStateKind::Users, || {
         let _guard = node.acl.change_lock.lock();
         let mut draft = node.acl.draft();
         let result = edit(&mut draft)?;
@@ -94,9 +95,8 @@ pub(crate) async fn propagate_password(node: Arc<Node>) {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
         if node.acl.is_password_due() {
-            let _retried =
-                change_for(&node, (0, "CONFIG SET requirepass".to_owned()), false, |_| Ok(()))
-                    .await;
+            let _ignored =
+                change_as(&node, (0, "CONFIG SET requirepass".to_owned()), false, |_| Ok(())).await;
         }
     }
 }
@@ -118,8 +118,7 @@ pub(crate) async fn apply_recovery_password(node: Arc<Node>) {
         Ok(())
     };
     while let Err(error) =
-        change_for(&node, (0, "the setting recovery-password".to_owned()), false, grant_access)
-            .await
+        change_as(&node, (0, "the setting recovery-password".to_owned()), false, grant_access).await
     {
         tracing::warn!(%error, "the recovery password is not valid yet");
         tokio::time::sleep(RETRY_INTERVAL).await;
@@ -131,7 +130,7 @@ pub(crate) async fn apply_recovery_password(node: Arc<Node>) {
 }
 
 /// Replaces the node's users with the cluster's.
-pub(crate) async fn apply_cluster_users(node: &Arc<Node>, shared: Common) {
+pub(crate) async fn apply_cluster_users(node: &Arc<Node>, shared: SharedState) {
     let (sender, receiver) = oneshot::channel();
     node.spawn_on_applier(move |worker| async move {
         let node = &worker.node;
@@ -156,13 +155,14 @@ pub(crate) async fn apply_cluster_users(node: &Arc<Node>, shared: Common) {
         // The receiver is dropped at shutdown.
         let _closed = sender.send(());
     });
-    let _ended = receiver.await;
+    let _ignored = receiver.await;
 }
 
-/// Deletes the cached cluster users of a released node, once its own files hold its users.
+/// Deletes the cached cluster users of a node that no longer has sentinels. Call after saving the
+/// users to the node's ACL or configuration file.
 pub(crate) fn remove_cached_users(node: &Node) {
     if !control::has_sentinels(node) {
         // The file exists only if the node ever received cluster users.
-        let _missing = fs::remove_file(cache_path(&node.live.load().settings));
+        let _ignored = fs::remove_file(cache_path(&node.live.load().settings));
     }
 }

@@ -1,6 +1,6 @@
 //! The `ACL` commands.
 
-use slotward_acl::{AclRequest, LogEntry, Permissions, User, valid_name};
+use slotward_acl::{AclRequest, LogEntry, Permissions, User, is_valid_name};
 use slotward_commands::{
     ACL_CATEGORIES, Arg, CmdError, Command, CommandLookup, Group, Secrets, category,
 };
@@ -182,14 +182,14 @@ fn cat(call: &mut NodeCall<'_>) -> CommandResult {
 /// Applies `ACL SETUSER` to the draft.
 fn edit_user(call: &NodeCall<'_>, users: &mut Draft<'_>) -> CommandResult {
     let name = call.arg(2);
-    if !valid_name(name) {
+    if !is_valid_name(name) {
         return Err(error_reply("ERR Usernames can't contain spaces or null characters"));
     }
     let (registry, defaults) = (call.node.commands.registry(), defaults(&call.live.settings));
     let user = users.get(name).unwrap_or_else(|| User::new(registry, defaults));
-    let words = call.argv.from(3);
+    let rules = call.argv.from(3);
     let user = user
-        .with_rules(registry, defaults, words.iter())
+        .with_rules(registry, defaults, rules.iter())
         .map_err(|error| error_reply(format!("ERR {error}")))?;
     users.insert(name, user);
     Ok(())
@@ -233,7 +233,7 @@ fn deluser<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     })
 }
 
-const NO_FILE: CmdError = CmdError::text(
+const NO_ACL_FILE: CmdError = CmdError::text(
     "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via \
      the ACL SETUSER command and then issue a CONFIG REWRITE (assuming you have a Redis configuration \
      file set) in order to store users in the Redis configuration.",
@@ -242,7 +242,7 @@ const NO_FILE: CmdError = CmdError::text(
 fn load<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
         if call.live.settings.aclfile.is_empty() {
-            return Err(NO_FILE);
+            return Err(NO_ACL_FILE);
         }
         let users = files::read(call.node.commands.registry(), &call.live.settings);
         let users = users.map_err(|errors| {
@@ -261,7 +261,7 @@ fn load<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 
 fn save(call: &mut NodeCall<'_>) -> CommandResult {
     if call.live.settings.aclfile.is_empty() {
-        return Err(NO_FILE);
+        return Err(NO_ACL_FILE);
     }
     files::save(&call.node.acl, &call.live.settings).map_err(|error| {
         tracing::warn!(%error, "cannot write the ACL file");
@@ -278,7 +278,7 @@ fn save(call: &mut NodeCall<'_>) -> CommandResult {
 fn list(call: &mut NodeCall<'_>) -> CommandResult {
     let users = call.node.acl.users();
     call.reply.array(users.iter().len());
-    users.iter().for_each(|(name, user)| call.reply.bulk(&user.line(name)));
+    users.iter().for_each(|(name, user)| call.reply.bulk(&user.to_acl_line(name)));
     Ok(())
 }
 
@@ -426,13 +426,13 @@ fn write_entry(reply: &mut Reply, entry: &LogEntry, now: UnixMillis) {
         reply.bulk(value);
     }
     reply.bulk(b"age-seconds");
-    reply.double((now.0 - entry.updated.0) as f64 / 1000.0);
+    reply.double((now.0 - entry.updated_at.0) as f64 / 1000.0);
     reply.bulk(b"client-info");
     reply.bulk(entry.client.as_bytes());
     for (name, value) in [
         ("entry-id", entry.id as i64),
-        ("timestamp-created", entry.created.0),
-        ("timestamp-last-updated", entry.updated.0),
+        ("timestamp-created", entry.created_at.0),
+        ("timestamp-last-updated", entry.updated_at.0),
     ] {
         reply.bulk(name.as_bytes());
         reply.integer(value);

@@ -72,11 +72,11 @@ impl Draft<'_> {
         for (name, account) in
             self.accounts.iter().filter(|(name, _)| !self.changes.contains_key(*name))
         {
-            lines.insert(name, account.user.load().line(name));
+            lines.insert(name, account.user.load().to_acl_line(name));
         }
         for (name, user) in &self.changes {
             if let Some(user) = user {
-                lines.insert(name, user.line(name));
+                lines.insert(name, user.to_acl_line(name));
             }
         }
         let mut text = Vec::new();

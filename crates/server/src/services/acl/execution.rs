@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use slotward_acl::{AclRequest, Context, Denied, Event, User};
-use slotward_commands::{CmdError, CommandId, CommandLookup, Flags, Indirect, Registry};
+use slotward_commands::{CmdError, CommandId, CommandLookup, Flags, IndirectAccess, Registry};
 use slotward_keyspace::DbIndex;
 use slotward_resp::Args;
 use slotward_types::UnixMillis;
@@ -35,7 +35,7 @@ impl AclDenial<'_> {
             .iter()
             .position(|known| *known == self.reason)
             .expect("the reason is in REASONS");
-        acl.denied[at].fetch_add(1, Ordering::Relaxed);
+        acl.denial_count[at].fetch_add(1, Ordering::Relaxed);
         let event = Event {
             reason: self.reason,
             context: self.context,
@@ -136,14 +136,14 @@ impl ExecutionContext<'_> {
     #[inline(never)]
     pub(crate) fn reject_if_denied(&mut self, id: CommandId, flags: Flags, argv: Args<'_>) -> bool {
         if self.conn.account.is_none() {
-            // The default user may have lost its password since the connection began.
+            // The default user may have become `nopass` since the client connected.
             self.conn.set_account(self.node.acl.implicit_account());
         }
         if self.conn.account.is_none() {
-            if !flags.has(Flags::NO_AUTH) {
+            if !flags.contains(Flags::NO_AUTH) {
                 self.reject(id, "NOAUTH Authentication required.");
             }
-            return !flags.has(Flags::NO_AUTH);
+            return !flags.contains(Flags::NO_AUTH);
         }
         let in_multi = self.conn.transaction.is_some();
         let context = if in_multi { Context::Multi } else { Context::TopLevel };
@@ -288,7 +288,7 @@ pub(super) async fn disconnect_denied_subscribers(node: &Arc<Node>, may_wait: bo
         });
     }
     if may_wait {
-        node.workers_caught_up().await;
+        node.wait_for_workers().await;
     }
 }
 
@@ -324,7 +324,7 @@ impl Account {
         node: &Node,
         db: DbIndex,
         argv: Args<'_>,
-        access: Indirect<'_>,
+        access: IndirectAccess<'_>,
     ) -> bool {
         if self.unlimited.load(Ordering::Relaxed) {
             return true;
@@ -339,7 +339,7 @@ impl Account {
 
 impl NodeCall<'_> {
     /// See [`Account::allows`].
-    pub(crate) fn allows(&self, db: DbIndex, access: Indirect<'_>) -> bool {
+    pub(crate) fn allows(&self, db: DbIndex, access: IndirectAccess<'_>) -> bool {
         self.conn
             .account
             .as_ref()
@@ -348,13 +348,15 @@ impl NodeCall<'_> {
 
     /// Like [`Self::allows`], for an access that the command requires: a denial is recorded in
     /// `ACL LOG`.
-    pub(crate) fn check_access(&self, db: DbIndex, access: Indirect<'_>) -> bool {
+    pub(crate) fn check_access(&self, db: DbIndex, access: IndirectAccess<'_>) -> bool {
         let Some(account) = self.conn.account.as_ref().filter(|_| !self.allows(db, access)) else {
             return true;
         };
         let object = match access {
-            Indirect::Read(key) | Indirect::Write(key) => key.to_vec(),
-            Indirect::ReadPrefix(prefix) | Indirect::WritePrefix(prefix) => [prefix, b"*"].concat(),
+            IndirectAccess::Read(key) | IndirectAccess::Write(key) => key.to_vec(),
+            IndirectAccess::ReadPrefix(prefix) | IndirectAccess::WritePrefix(prefix) => {
+                [prefix, b"*"].concat()
+            }
         };
         let denial = AclDenial {
             node: self.node,
@@ -378,7 +380,7 @@ impl NodeCall<'_> {
             .as_ref()
             .is_some_and(|account| *account.name == *self.live.settings.masteruser);
         let has_all_keys = |db| {
-            [Indirect::ReadPrefix(b""), Indirect::WritePrefix(b"")]
+            [IndirectAccess::ReadPrefix(b""), IndirectAccess::WritePrefix(b"")]
                 .into_iter()
                 .all(|all| self.allows(DbIndex(db), all))
         };

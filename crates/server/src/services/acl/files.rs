@@ -75,7 +75,7 @@ pub(super) fn read(registry: &Registry, settings: &Settings) -> Result<Users, St
 /// # Errors
 /// On an I/O error; the old file stays intact.
 pub(super) fn save(acl: &Acl, settings: &Settings) -> io::Result<()> {
-    slotward_system::replace_private(Path::new(&settings.aclfile), &acl.users().text())
+    slotward_system::replace_private(Path::new(&settings.aclfile), &acl.users().to_acl_file())
 }
 
 /// Returns the arguments of the `user` lines for `CONFIG REWRITE`, excluding users from included
@@ -129,9 +129,11 @@ pub(super) fn load_cached(registry: &Registry, settings: &Settings) -> Option<Us
 /// Parses the cluster's users, which another version may have written.
 pub(super) fn parse_cluster_users(registry: &Registry, settings: &Settings, text: &[u8]) -> Users {
     let default = base_default_user(registry, settings);
-    let (users, unknown) = Users::parse_lenient(registry, default, text);
-    if unknown > 0 {
-        tracing::warn!("the cluster's users have {unknown} rules that this version does not know");
+    let (users, unknown_rules) = Users::parse_lenient(registry, default, text);
+    if unknown_rules > 0 {
+        tracing::warn!(
+            "the cluster's users have {unknown_rules} rules that this version does not know"
+        );
     }
     users
 }

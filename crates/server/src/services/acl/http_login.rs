@@ -15,7 +15,7 @@ use crate::platform::clock;
 /// The credentials of an HTTP request.
 pub(crate) struct HttpLogin<'a> {
     /// The client's address.
-    pub(crate) from: IpAddr,
+    pub(crate) peer_ip: IpAddr,
     /// The supplied username.
     pub(crate) user: &'a [u8],
     /// The supplied password.
@@ -37,7 +37,7 @@ impl Acl {
             account.filter(|account| account.user.load().accepts_password(login.password));
         if account.is_none() {
             // Index 0 of `REASONS` is "auth".
-            self.denied[0].fetch_add(1, Ordering::Relaxed);
+            self.denial_count[0].fetch_add(1, Ordering::Relaxed);
             let event = Event {
                 reason: "auth",
                 context: Context::TopLevel,
@@ -45,7 +45,7 @@ impl Acl {
                 user: login.user[..login.user.len().min(LOGGED_NAME_BYTES_MAX)].into(),
             };
             let entries_max = usize::try_from(settings.acllog_max_len).unwrap_or(usize::MAX);
-            let client = format!("addr={} cmd=http", login.from);
+            let client = format!("addr={} cmd=http", login.peer_ip);
             self.log.lock().record(clock::unix_now(), event, client, entries_max);
         }
         account
@@ -53,7 +53,7 @@ impl Acl {
 }
 
 impl Account {
-    /// Whether it may run this command, without arguments.
+    /// Whether the user may run `command` without arguments.
     pub(crate) fn may_run(&self, registry: &Registry, command: &str) -> bool {
         let Some(id) = registry.by_name(command.as_bytes()) else { return false };
         let spans = [Span { start: 0, len: command.len() as u32 }];
@@ -75,11 +75,11 @@ mod tests {
         config.set(&[("requirepass", "secret")], true).unwrap();
         let acl = Acl::new(&registry, config.settings(), false).unwrap();
         let try_with = |password: &[u8]| {
-            let login = HttpLogin { from: [10, 0, 0, 1].into(), user: b"default", password };
+            let login = HttpLogin { peer_ip: [10, 0, 0, 1].into(), user: b"default", password };
             acl.log_in(&login, config.settings())
         };
-        assert!(try_with(b"secret").is_some() && acl.denied("auth") == 0);
-        assert!(try_with(b"guess").is_none() && acl.denied("auth") == 1);
+        assert!(try_with(b"secret").is_some() && acl.denial_count("auth") == 0);
+        assert!(try_with(b"guess").is_none() && acl.denial_count("auth") == 1);
         let log = acl.log.lock();
         let entry = log.entries().next().expect("it is remembered");
         assert_eq!((entry.event.reason, entry.client.as_str()), ("auth", "addr=10.0.0.1 cmd=http"));

@@ -51,8 +51,8 @@ pub(crate) struct Account {
     version: AtomicU64,
 }
 
-/// A user and its precomputed argument-independent permissions. Their size is proportional to the
-/// number of commands, so they are computed on first use: typically few users are connected.
+/// A user and its precomputed argument-independent permissions. These grow with the number of
+/// commands, so they are computed on first use: typically few users are connected.
 #[derive(Debug)]
 struct Grants {
     user: User,
@@ -121,7 +121,7 @@ pub(crate) struct Acl {
     /// The internal superuser, used to apply the master's replication stream.
     superuser: Arc<Account>,
     log: Mutex<Log>,
-    denied: [AtomicU64; REASONS.len()],
+    denial_count: [AtomicU64; REASONS.len()],
     /// Serializes user changes to prevent lost updates.
     change_lock: Mutex<()>,
     /// See [`Acl::version`].
@@ -159,7 +159,7 @@ impl Acl {
             accounts: RwLock::new(accounts),
             superuser: Account::new(b"(superuser)", User::unlimited(registry)),
             log: Mutex::default(),
-            denied: Default::default(),
+            denial_count: Default::default(),
             change_lock: Mutex::default(),
             version: AtomicU64::new(0),
             requester: AtomicU64::new(0),
@@ -217,9 +217,9 @@ impl Acl {
     }
 
     /// The number of denials with this reason, for `INFO`.
-    pub(crate) fn denied(&self, reason: &str) -> u64 {
+    pub(crate) fn denial_count(&self, reason: &str) -> u64 {
         let at = REASONS.iter().position(|known| *known == reason);
-        at.map_or(0, |at| self.denied[at].load(Ordering::Relaxed))
+        at.map_or(0, |at| self.denial_count[at].load(Ordering::Relaxed))
     }
 }
 

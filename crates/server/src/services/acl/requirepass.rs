@@ -5,7 +5,7 @@
 //! [`PROPAGATION_DELAY`].
 //!
 //! ```text
-//! slotward-password-PORT   password rules, a line each: those that were replaced, then the pending ones
+//! slotward-password-PORT   password rules, one line per change: superseded rules, then pending rules
 //! ```
 
 use std::fs;
@@ -23,16 +23,16 @@ const PROPAGATION_DELAY: Duration = Duration::from_secs(30);
 /// A password for the default user that has not been propagated yet.
 #[derive(Debug)]
 pub(super) struct PendingPassword {
-    replaced: Vec<String>,
+    old_rules: Vec<String>,
     rules: String,
-    since: Instant,
+    set_at: Instant,
 }
 
 fn path(settings: &Settings) -> PathBuf {
     format!("slotward-password-{}", settings.own_port()).into()
 }
 
-/// The ACL rules that give a user exactly the passwords of this one.
+/// Returns the ACL rules that reproduce exactly the passwords of `user`.
 pub(super) fn password_rules(user: &User) -> String {
     let description = String::from_utf8_lossy(&user.describe()).into_owned();
     let passwords =
@@ -43,8 +43,8 @@ pub(super) fn password_rules(user: &User) -> String {
 impl PendingPassword {
     pub(super) fn read(settings: &Settings) -> Option<PendingPassword> {
         let text = fs::read_to_string(path(settings)).ok()?;
-        let mut replaced: Vec<String> = text.lines().map(str::to_owned).collect();
-        Some(PendingPassword { rules: replaced.pop()?, replaced, since: Instant::now() })
+        let mut old_rules: Vec<String> = text.lines().map(str::to_owned).collect();
+        Some(PendingPassword { rules: old_rules.pop()?, old_rules, set_at: Instant::now() })
     }
 
     pub(super) fn apply(&self, registry: &Registry, users: &mut Users) {
@@ -59,7 +59,7 @@ impl PendingPassword {
 }
 
 impl Acl {
-    /// Call this when `requirepass` is set, which is the default user's password.
+    /// Updates the default user's password after `requirepass` has changed.
     pub(crate) fn on_requirepass(
         &self,
         registry: &Registry,
@@ -74,41 +74,41 @@ impl Acl {
             && (self.version() > 0 || files::cache_path(settings).exists())
         {
             let (mut pending, rules) = (self.pending_password.lock(), password_rules(&new));
-            let mut replaced = pending.take().map(|before| before.replaced).unwrap_or_default();
-            replaced.push(password_rules(&old));
-            replaced.retain(|before| *before != rules);
-            let text = format!("{}\n{rules}\n", replaced.join("\n"));
+            let mut old_rules = pending.take().map(|before| before.old_rules).unwrap_or_default();
+            old_rules.push(password_rules(&old));
+            old_rules.retain(|before| *before != rules);
+            let text = format!("{}\n{rules}\n", old_rules.join("\n"));
             if let Err(error) = slotward_system::replace_private(&path(settings), text.as_bytes()) {
                 tracing::error!(%error, "cannot save the new password to disk");
             }
-            *pending = Some(PendingPassword { replaced, rules, since: Instant::now() });
+            *pending = Some(PendingPassword { old_rules, rules, set_at: Instant::now() });
         }
         self.default.set_user(new);
     }
 
-    /// Applies the pending password on top of the cluster's users, unless they already have it or a
-    /// newer one.
+    /// Applies the pending password on top of the cluster's users, unless the cluster already has
+    /// this password or a newer one.
     pub(super) fn merge_pending(
         &self,
         registry: &Registry,
         settings: &Settings,
-        shared: &mut Users,
+        cluster_users: &mut Users,
     ) {
-        let rules = shared.get(DEFAULT_USER).map(password_rules).unwrap_or_default();
+        let rules = cluster_users.get(DEFAULT_USER).map(password_rules).unwrap_or_default();
         if let Some(pending) = self
             .pending_password
             .lock()
             .as_ref()
-            .filter(|pending| pending.replaced.contains(&rules))
+            .filter(|pending| pending.old_rules.contains(&rules))
         {
-            return pending.apply(registry, shared);
+            return pending.apply(registry, cluster_users);
         }
         self.drop_pending(settings);
     }
 
     pub(super) fn drop_pending(&self, settings: &Settings) {
         if self.pending_password.lock().take().is_some() {
-            let _missing = fs::remove_file(path(settings));
+            let _ignored = fs::remove_file(path(settings));
         }
     }
 
@@ -116,6 +116,6 @@ impl Acl {
         self.pending_password
             .lock()
             .as_ref()
-            .is_some_and(|pending| pending.since.elapsed() > PROPAGATION_DELAY)
+            .is_some_and(|pending| pending.set_at.elapsed() > PROPAGATION_DELAY)
     }
 }

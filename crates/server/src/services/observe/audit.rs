@@ -1,7 +1,9 @@
 //! The audit log: one line for each audited command, with the client that sent it.
 
 use parking_lot::Mutex;
-use slotward_commands::{AuditLimit, CommandId, Registry, audited_error, audited_text};
+use slotward_commands::{
+    AuditLimit, CommandId, Registry, format_audit_command, format_audit_error,
+};
 use slotward_resp::Args;
 use slotward_types::UnixMillis;
 
@@ -27,12 +29,12 @@ impl Audit {
         let account = client.account.load();
         let user = account.as_ref().map(|account| String::from_utf8_lossy(&account.name));
         tracing::info!(
-            command = audited_text(registry, id, argv),
+            command = format_audit_command(registry, id, argv),
             user = user.as_deref(),
             client = client.id,
             address = client.address(),
             name = client.names.lock().name.as_str(),
-            error = error.map(|error| audited_error(registry, id, argv, error)),
+            error = error.map(|error| format_audit_error(registry, id, argv, error)),
             "audit"
         );
     }

@@ -24,8 +24,8 @@ const fn with_args(row: Command, args: &'static [Arg]) -> Command {
     Command { args, ..row }
 }
 
-const LOG_FLAGS: Flags = Flags::ADMIN.and(ANYTIME);
-const HOTKEYS_FLAGS: Flags = Flags::ADMIN.and(Flags::NOSCRIPT);
+const LOG_FLAGS: Flags = Flags::ADMIN.union(ANYTIME);
+const HOTKEYS_FLAGS: Flags = Flags::ADMIN.union(Flags::NOSCRIPT);
 const LOG_TYPE: Arg = Arg::one_of(
     "type",
     &[
@@ -286,14 +286,14 @@ fn monitor(call: &mut NodeCall<'_>) -> CommandResult {
 
 const BAD_COUNT: CmdError = CmdError::text("ERR count should be greater than or equal to -1");
 
-fn count_of(number: i64) -> Result<usize, CmdError> {
+fn parse_count(number: i64) -> Result<usize, CmdError> {
     if number == -1 { Ok(usize::MAX) } else { usize::try_from(number).map_err(|_| BAD_COUNT) }
 }
 
 fn slowlog_get(call: &mut NodeCall<'_>) -> CommandResult {
     let count = match call.argv.len() {
         2 => 10,
-        3 => count_of(call.int(2)?)?,
+        3 => parse_count(call.int(2)?)?,
         _ => return Err(CmdError::WrongArgCount("slowlog|get")),
     };
     call.node.observe.logs[Cost::Time as usize].write(count, call.reply);
@@ -307,7 +307,7 @@ fn parse_log_type(call: &NodeCall<'_>, index: usize) -> Result<Cost, CmdError> {
 }
 
 fn commandlog_get(call: &mut NodeCall<'_>) -> CommandResult {
-    let count = count_of(call.int(2).map_err(|_| BAD_COUNT)?)?;
+    let count = parse_count(call.int(2).map_err(|_| BAD_COUNT)?)?;
     let cost = parse_log_type(call, 3)?;
     call.node.observe.logs[cost as usize].write(count, call.reply);
     Ok(())
@@ -432,8 +432,9 @@ impl OptionParser<'_, '_> {
                     "ERR METRICS count does not match number of metric types provided",
                 ));
             }
-            let known = ["CPU", "NET"].iter().position(|word| self.call.is_word(self.at, word));
-            if let Some(index) = known
+            let metric_index =
+                ["CPU", "NET"].iter().position(|word| self.call.is_word(self.at, word));
+            if let Some(index) = metric_index
                 && std::mem::replace(&mut metrics[index], true)
             {
                 return Err(CmdError::text(match index {
@@ -469,8 +470,13 @@ impl OptionParser<'_, '_> {
 fn parse_hotkeys_config(call: &NodeCall<'_>) -> Result<HotKeysConfig, CmdError> {
     let mut options = OptionParser { call, at: 2 };
     let mut metrics = None;
-    let mut config =
-        HotKeysConfig { metrics: [false; 2], count: 10, duration: None, sample: 1, slots: vec![] };
+    let mut config = HotKeysConfig {
+        metrics: [false; 2],
+        count: 10,
+        duration: None,
+        sample_ratio: 1,
+        slots: vec![],
+    };
     while let Some(option) = call.argv.get(options.at) {
         options.at += 1;
         match option.to_ascii_uppercase().as_slice() {
@@ -487,7 +493,7 @@ fn parse_hotkeys_config(call: &NodeCall<'_>) -> Result<HotKeysConfig, CmdError> 
             }
             b"SAMPLE" => {
                 let upper_bound = i64::from(i32::MAX);
-                config.sample =
+                config.sample_ratio =
                     options.number(1, upper_bound, "ERR SAMPLE ratio must be positive")? as u64;
             }
             b"SLOTS" if config.slots.is_empty() => config.slots = options.slots()?,
@@ -548,10 +554,10 @@ fn hotkeys_get(call: &mut NodeCall<'_>) -> CommandResult {
         return Ok(());
     };
     let now = clock::unix_now();
-    if session.is_over(now) {
+    if session.is_finished(now) {
         observe.stop_session(session, now);
     }
-    let fields = fields_of(session, now.0);
+    let fields = session_fields(session, now.0);
     call.reply.array(1);
     call.reply.map(fields.len());
     for (name, field) in fields {
@@ -561,13 +567,13 @@ fn hotkeys_get(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-fn fields_of(session: &Session, now_ms: i64) -> Vec<(&'static str, Field<'_>)> {
+fn session_fields(session: &Session, now_ms: i64) -> Vec<(&'static str, Field<'_>)> {
     use Field::{Keys, Number, Slots};
     let [cpu, net] = session.config.metrics;
     let micros = clock::ticks_to_micros;
     let sums = session.sums;
     let has_slots = !session.config.slots.is_empty();
-    let is_sampled = session.config.sample > 1;
+    let is_sampled = session.config.sample_ratio > 1;
     let cpu_used = match session.stopped_at {
         Some(_) => session.cpu_time,
         None => std::array::from_fn(|at| process_cpu_time()[at] - session.cpu_time[at]),
@@ -578,7 +584,7 @@ fn fields_of(session: &Session, now_ms: i64) -> Vec<(&'static str, Field<'_>)> {
     let in_micros = |keys: Vec<_>| keys.into_iter().map(|(key, sum)| (key, micros(sum))).collect();
     [
         (true, "tracking-active", Number(session.stopped_at.is_none().into())),
-        (true, "sample-ratio", Number(session.config.sample)),
+        (true, "sample-ratio", Number(session.config.sample_ratio)),
         (true, "selected-slots", Slots(&session.config.slots)),
         (
             has_slots && is_sampled,
@@ -598,7 +604,7 @@ fn fields_of(session: &Session, now_ms: i64) -> Vec<(&'static str, Field<'_>)> {
         (true, "collection-duration-ms", Number(duration_ms.max(0) as u64)),
         (cpu, "total-cpu-time-user-ms", ms(cpu_used[0])),
         (cpu, "total-cpu-time-sys-ms", ms(cpu_used[1])),
-        (net, "total-net-bytes", Number(sums.sampled[1] * session.config.sample)),
+        (net, "total-net-bytes", Number(sums.sampled[1] * session.config.sample_ratio)),
         (cpu, "by-cpu-time-us", Keys(in_micros(ranked(Metric::Cpu)))),
         (net, "by-net-bytes", Keys(ranked(Metric::Network))),
     ]
@@ -612,7 +618,7 @@ fn write_field(field: &Field<'_>, reply: &mut Reply) {
     match field {
         Field::Number(number) => reply.unsigned(*number),
         Field::Slots(slots) => {
-            let ranges = ranges_of(slots);
+            let ranges = slot_ranges(slots);
             reply.array(ranges.len());
             for (first, last) in ranges {
                 reply.array(if first == last { 1 } else { 2 });
@@ -633,7 +639,7 @@ fn write_field(field: &Field<'_>, reply: &mut Reply) {
 }
 
 /// The selected slots as inclusive ranges; all slots if none is selected.
-fn ranges_of(slots: &[Slot]) -> Vec<(u16, u16)> {
+fn slot_ranges(slots: &[Slot]) -> Vec<(u16, u16)> {
     if slots.is_empty() {
         return vec![(0, Slot::COUNT - 1)];
     }
@@ -656,7 +662,7 @@ mod tests {
         let slots = |numbers: &[u64]| -> Vec<Slot> {
             numbers.iter().map(|number| Slot::new(*number).unwrap()).collect()
         };
-        assert_eq!(ranges_of(&[]), [(0, 16_383)]);
-        assert_eq!(ranges_of(&slots(&[1, 2, 3, 7, 9, 10])), [(1, 3), (7, 7), (9, 10)]);
+        assert_eq!(slot_ranges(&[]), [(0, 16_383)]);
+        assert_eq!(slot_ranges(&slots(&[1, 2, 3, 7, 9, 10])), [(1, 3), (7, 7), (9, 10)]);
     }
 }

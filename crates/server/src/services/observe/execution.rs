@@ -27,9 +27,9 @@ impl ExecutionContext<'_> {
         let live = node.live.load();
         let info = node.commands.info(id);
         let micros = clock::ticks_to_micros(ticks);
-        let event = if info.flags.has(Flags::FAST) { "fast-command" } else { "command" };
+        let event = if info.flags.contains(Flags::FAST) { "fast-command" } else { "command" };
         node.observe.record_latency(&live.settings, event, micros / 1000);
-        if !info.flags.has(Flags::SKIP_SLOWLOG) {
+        if !info.flags.contains(Flags::SKIP_SLOWLOG) {
             let costs = [micros, argv.bytes_total() as u64, reply_bytes as u64];
             self.record_in_logs(&live.settings, id, costs, argv);
         }
@@ -42,7 +42,7 @@ impl ExecutionContext<'_> {
         }
         // A script was sent to monitors before it ran, and a blocked command when it blocked.
         let was_blocked = self.conn.mailbox.client().id != self.conn.client.id;
-        if !was_blocked && !info.flags.has(Flags::SKIP_MONITOR) {
+        if !was_blocked && !info.flags.contains(Flags::SKIP_MONITOR) {
             self.feed_monitors(id, argv);
         }
         if !self.effects.is_scripted() {
@@ -57,7 +57,7 @@ impl ExecutionContext<'_> {
             (settings.commandlog_request_larger_than, settings.commandlog_large_request_max_len),
             (settings.commandlog_reply_larger_than, settings.commandlog_large_reply_max_len),
         ];
-        for (index, (threshold, entries)) in limits.into_iter().enumerate() {
+        for (index, (threshold, max_entries)) in limits.into_iter().enumerate() {
             if u64::try_from(threshold).is_ok_and(|threshold| costs[index] >= threshold) {
                 let client = &self.conn.client;
                 let name = client.names.lock().name.clone();
@@ -65,9 +65,9 @@ impl ExecutionContext<'_> {
                 let sender = Sender { at_s, address: client.address(), name: &name };
                 let args = self.node.commands.registry().command(id).secrets.redacted(argv);
                 let log_limits = LogLimits {
-                    entries,
-                    args: settings.slowlog_entry_max_argc,
-                    arg_bytes: settings.slowlog_entry_max_string_len,
+                    max_entries,
+                    max_args: settings.slowlog_entry_max_argc,
+                    max_arg_bytes: settings.slowlog_entry_max_string_len,
                 };
                 self.node.observe.logs[index].record(log_limits, costs[index], args, sender);
             }
@@ -78,11 +78,11 @@ impl ExecutionContext<'_> {
     #[cold]
     pub(crate) fn feed_monitors(&mut self, id: CommandId, argv: Args<'_>) {
         let row = self.node.commands.registry().command(id);
-        if self.node.commands.info(id).flags.has(Flags::ADMIN) {
+        if self.node.commands.info(id).flags.contains(Flags::ADMIN) {
             return;
         }
         let client = &self.conn.client;
-        let from = match self.effects.is_scripted() {
+        let origin = match self.effects.is_scripted() {
             true => format!("{} lua", self.conn.db.0),
             false if client.has_flag(mark::UNIX) => {
                 let path = client.address().strip_suffix(":0").unwrap_or(client.address());
@@ -90,7 +90,11 @@ impl ExecutionContext<'_> {
             }
             false => format!("{} {}", self.conn.db.0, client.address()),
         };
-        self.node.observe.monitors.broadcast(&self.node.pubsub, &from, row.secrets.redacted(argv));
+        self.node.observe.monitors.broadcast(
+            &self.node.pubsub,
+            &origin,
+            row.secrets.redacted(argv),
+        );
         // Apply backpressure to a client that produces lines faster than monitors read them.
         self.conn.has_published = true;
     }
@@ -98,7 +102,7 @@ impl ExecutionContext<'_> {
     /// Returns the indexes of the key arguments; none if the command is malformed.
     fn key_indexes(&self, id: CommandId, argv: Args<'_>) -> Vec<usize> {
         let mut indexes = Vec::new();
-        let _ = self.node.commands.registry().keys_of(id, argv, &mut indexes);
+        let _ = self.node.commands.registry().key_indexes(id, argv, &mut indexes);
         indexes
     }
 

@@ -15,7 +15,7 @@ const LOWEST_LOG2: u32 = 6;
 const HIGHEST_LOG2: u32 = 46;
 const BUCKETS: usize = (HIGHEST_LOG2 - LOWEST_LOG2) as usize * SUB_BUCKETS;
 
-/// The durations of one command's executions on one worker, which alone writes it.
+/// Latencies of one command on one worker. Only that worker writes to the histogram.
 #[derive(Debug, Default)]
 pub(crate) struct Histogram(OnceLock<Box<[Counter]>>);
 
@@ -77,12 +77,12 @@ impl Durations {
 
     /// The non-empty buckets: upper bound in microseconds, and count.
     fn non_empty_buckets(&self) -> impl Iterator<Item = (f64, u64)> {
-        let per_micro = clock::ticks_per_micro();
+        let ticks_per_micro = clock::ticks_per_micro();
         self.0.iter().enumerate().filter(|(_, count)| **count > 0).map(move |(index, count)| {
             let log2 = LOWEST_LOG2 + (index / SUB_BUCKETS) as u32;
             let width = (1u64 << (log2 - SUB_BUCKETS_LOG2)) as f64;
             let end = (SUB_BUCKETS + index % SUB_BUCKETS + 1) as f64 * width;
-            (end / per_micro, *count)
+            (end / ticks_per_micro, *count)
         })
     }
 

@@ -23,7 +23,7 @@ pub(crate) enum Metric {
 /// The top keys by total.
 #[derive(Debug)]
 struct TopKeys {
-    count: usize,
+    capacity: usize,
     /// `ROWS` times `WIDTH`.
     sketch: Vec<u64>,
     /// The keys with the highest counts, in no order.
@@ -31,8 +31,8 @@ struct TopKeys {
 }
 
 impl TopKeys {
-    fn new(count: usize) -> TopKeys {
-        TopKeys { count, sketch: vec![0; ROWS * WIDTH], entries: Vec::with_capacity(count) }
+    fn new(capacity: usize) -> TopKeys {
+        TopKeys { capacity, sketch: vec![0; ROWS * WIDTH], entries: Vec::with_capacity(capacity) }
     }
 
     fn add(&mut self, key: &[u8], hash: u64, amount: u64) {
@@ -48,7 +48,7 @@ impl TopKeys {
             *known = sum;
             return;
         }
-        if self.entries.len() < self.count {
+        if self.entries.len() < self.capacity {
             self.entries.push((key.into(), sum));
             return;
         }
@@ -76,7 +76,7 @@ pub(crate) struct HotKeysConfig {
     /// Time after which tracking stops automatically.
     pub(crate) duration: Option<Millis>,
     /// Sample one in this many commands.
-    pub(crate) sample: u64,
+    pub(crate) sample_ratio: u64,
     /// The slots to track, ascending; empty means all.
     pub(crate) slots: Vec<Slot>,
 }
@@ -128,7 +128,7 @@ impl Session {
     }
 
     /// Whether the session has stopped or reached its duration.
-    pub(crate) fn is_over(&self, now: UnixMillis) -> bool {
+    pub(crate) fn is_finished(&self, now: UnixMillis) -> bool {
         self.stopped_at.is_some()
             || self
                 .config
@@ -164,7 +164,7 @@ impl Session {
         }
         add(&mut self.sums.selected, cost);
         self.command_count += 1;
-        if !self.command_count.is_multiple_of(self.config.sample) {
+        if !self.command_count.is_multiple_of(self.config.sample_ratio) {
             return;
         }
         add(&mut self.sums.sampled, cost);
@@ -173,7 +173,7 @@ impl Session {
             for (top, amount) in self.top_keys.iter_mut().zip(cost) {
                 if let Some(top) = top {
                     // Scale by the sampling ratio.
-                    top.add(key, hash, amount * self.config.sample);
+                    top.add(key, hash, amount * self.config.sample_ratio);
                 }
             }
         }
@@ -199,7 +199,7 @@ mod tests {
             metrics: [true, false],
             count: 3,
             duration: None,
-            sample: 1,
+            sample_ratio: 1,
             slots: Vec::new(),
         }
     }
@@ -225,10 +225,14 @@ mod tests {
     }
 
     #[test]
-    fn slots_samples_and_durations_limit_what_is_seen() {
+    fn slot_filter_sampling_and_duration_apply() {
         let (a, b) = (slot_of(b"a"), slot_of(b"b"));
-        let config =
-            HotKeysConfig { sample: 2, slots: vec![a], duration: Some(Millis(50)), ..config() };
+        let config = HotKeysConfig {
+            sample_ratio: 2,
+            slots: vec![a],
+            duration: Some(Millis(50)),
+            ..config()
+        };
         let mut session = Session::new(config, UnixMillis(100), [1.0, 1.0]);
         for _ in 0..10 {
             session.record([1, 1], [(&b"a"[..], a)].into_iter());
@@ -238,7 +242,7 @@ mod tests {
         let Sums { all, selected, sampled } = session.sums;
         assert_eq!((all[0], selected[0], sampled[0]), (30, 10, 5));
         assert_eq!(session.ranked(Metric::Cpu).unwrap(), [(&b"a"[..], 10)]);
-        assert!(!session.is_over(UnixMillis(149)) && session.is_over(UnixMillis(150)));
+        assert!(!session.is_finished(UnixMillis(149)) && session.is_finished(UnixMillis(150)));
         session.stop(UnixMillis(500), [3.0, 1.5]);
         assert_eq!((session.stopped_at, session.cpu_time), (Some(UnixMillis(150)), [2.0, 0.5]));
     }

@@ -9,21 +9,21 @@ use slotward_resp::Reply;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LogLimits {
     /// Maximum number of entries.
-    pub(crate) entries: u64,
+    pub(crate) max_entries: u64,
     /// Maximum arguments per entry.
-    pub(crate) args: usize,
+    pub(crate) max_args: usize,
     /// Maximum bytes per argument.
-    pub(crate) arg_bytes: usize,
+    pub(crate) max_arg_bytes: usize,
 }
 
 /// The cost that a log tracks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Cost {
-    /// Microseconds.
+    /// Execution time in microseconds.
     Time,
-    /// Bytes of its arguments.
+    /// Request size in bytes.
     Request,
-    /// Bytes of its reply.
+    /// Reply size in bytes.
     Reply,
 }
 
@@ -93,7 +93,7 @@ impl CommandLog {
             address: sender.address.to_owned(),
             name: sender.name.to_owned(),
         });
-        state.entries.truncate(usize::try_from(limits.entries).unwrap_or(usize::MAX));
+        state.entries.truncate(usize::try_from(limits.max_entries).unwrap_or(usize::MAX));
     }
 
     /// The number of entries.
@@ -142,7 +142,7 @@ impl CommandLog {
 
 fn truncate_args<'a>(args: impl Iterator<Item = &'a [u8]>, limits: LogLimits) -> Vec<Vec<u8>> {
     let shorten = |arg: &[u8]| {
-        let Some((start, omitted)) = arg.split_at_checked(limits.arg_bytes) else {
+        let Some((start, omitted)) = arg.split_at_checked(limits.max_arg_bytes) else {
             return arg.to_vec();
         };
         if omitted.is_empty() {
@@ -151,10 +151,10 @@ fn truncate_args<'a>(args: impl Iterator<Item = &'a [u8]>, limits: LogLimits) ->
         [start, format!("... ({} more bytes)", omitted.len()).as_bytes()].concat()
     };
     let mut args = args.fuse();
-    let mut kept: Vec<_> = args.by_ref().take(limits.args).map(shorten).collect();
+    let mut kept: Vec<_> = args.by_ref().take(limits.max_args).map(shorten).collect();
     let omitted = args.count();
     if omitted > 0 {
-        kept[limits.args - 1] = format!("... ({} more arguments)", omitted + 1).into_bytes();
+        kept[limits.max_args - 1] = format!("... ({} more arguments)", omitted + 1).into_bytes();
     }
     kept
 }
@@ -170,7 +170,7 @@ mod tests {
         let sender = Sender { at_s: 1, address: "a:1", name: "" };
         for count in [100; 10] {
             log.record(
-                LogLimits { entries: 4, args: 32, arg_bytes: 128 },
+                LogLimits { max_entries: 4, max_args: 32, max_arg_bytes: 128 },
                 20_000,
                 std::iter::repeat_n(&long[..], count),
                 sender,

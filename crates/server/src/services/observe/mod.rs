@@ -182,7 +182,7 @@ impl Observe {
     pub(crate) fn tick(&self, now: UnixMillis) {
         if self.has_watchers()
             && let Some(session) = &mut *self.hot_keys.lock()
-            && session.is_over(now)
+            && session.is_finished(now)
         {
             self.stop_session(session, now);
         }

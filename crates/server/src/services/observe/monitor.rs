@@ -39,14 +39,14 @@ impl Monitors {
     pub(super) fn broadcast<'a>(
         &self,
         pubsub: &PubSub,
-        from: &str,
+        origin: &str,
         args: impl Iterator<Item = &'a [u8]>,
     ) -> bool {
         let monitors = self.0.read();
         if monitors.is_empty() {
             return false;
         }
-        let body: Arc<[u8]> = format_line(clock::unix_micros(), from, args).into();
+        let body: Arc<[u8]> = format_line(clock::unix_micros(), origin, args).into();
         for (client, worker) in monitors.iter() {
             let delivery = Delivery::MonitorLine { client: *client, body: Arc::clone(&body) };
             pubsub.push_queue(usize::from(*worker)).put(delivery);
@@ -56,8 +56,9 @@ impl Monitors {
 }
 
 /// Renders a command's line, without the leading RESP type byte.
-fn format_line<'a>(micros: i64, from: &str, args: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
-    let mut out = format!("{}.{:06} [{from}]", micros / 1_000_000, micros % 1_000_000).into_bytes();
+fn format_line<'a>(micros: i64, origin: &str, args: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
+    let mut out =
+        format!("{}.{:06} [{origin}]", micros / 1_000_000, micros % 1_000_000).into_bytes();
     for arg in args {
         out.extend_from_slice(b" \"");
         arg.iter().for_each(|byte| quote(*byte, &mut out));

@@ -16,30 +16,30 @@ const REPEAT_INTERVAL_S: i64 = 60;
 const LAG_BYTES_MAX: u64 = 1 << 20;
 
 /// A cause of rejected commands that an operator can fix.
-struct Refusal {
+struct RejectionCause {
     /// The error code.
     kind: &'static str,
     why: &'static str,
     advice: &'static str,
 }
 
-const REFUSALS: [Refusal; 4] = [
-    Refusal {
+const REJECTION_CAUSES: [RejectionCause; 4] = [
+    RejectionCause {
         kind: "OOM",
         why: "writes are refused: the memory limit is reached",
         advice: "raise maxmemory, remove keys, or let a cache evict them: maxmemory-policy allkeys-lru",
     },
-    Refusal {
+    RejectionCause {
         kind: "MISCONF",
         why: "writes are refused: they could not be saved to disk",
         advice: "free disk space in the data directory (dir); INFO persistence shows what failed",
     },
-    Refusal {
+    RejectionCause {
         kind: "NOREPLICAS",
         why: "writes are refused: too few replicas are available",
         advice: "start the replicas, or lower min-replicas-to-write",
     },
-    Refusal {
+    RejectionCause {
         kind: "CLUSTERDOWN",
         why: "commands are refused: no node currently serves their slots",
         advice: "slotward cluster status shows what is missing, slotward cluster history what happened",
@@ -53,7 +53,7 @@ pub(crate) struct Notices(Mutex<NoticeState>);
 #[derive(Debug, Default)]
 struct NoticeState {
     /// Error counts at the last notice, by error code.
-    refused: BTreeMap<&'static str, u64>,
+    error_counts: BTreeMap<&'static str, u64>,
     /// The ID of the first unreported slow log entry.
     next_slow_id: u64,
     /// When each event was last logged, in Unix seconds.
@@ -83,16 +83,16 @@ impl Observe {
         lagging: impl Iterator<Item = (String, u64)>,
     ) {
         let mut state = self.notices.0.lock();
-        for Refusal { kind, why, advice } in &REFUSALS {
+        for RejectionCause { kind, why, advice } in &REJECTION_CAUSES {
             let count = errors.get(*kind).copied().unwrap_or(0);
-            let reported = state.refused.get(kind).copied().unwrap_or(0);
+            let reported = state.error_counts.get(kind).copied().unwrap_or(0);
             if count > reported && state.is_due(kind, now_s) {
-                state.refused.insert(kind, count);
+                state.error_counts.insert(kind, count);
                 let count = count - reported;
                 tracing::warn!(event = "refused", error = kind, count, advice, "{why}");
             } else if count < reported {
                 // The statistics were reset.
-                state.refused.insert(kind, count);
+                state.error_counts.insert(kind, count);
             }
         }
         let slow = &self.logs[Cost::Time as usize];

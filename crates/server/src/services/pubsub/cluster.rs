@@ -1,8 +1,8 @@
 //! Forwards published messages to the cluster's other nodes.
 //!
 //! Each node keeps a dedicated connection to every node it has messages for, as a plain RESP client
-//! with replies turned off. It is opened on the first message and reopened after a failure. Pub/sub
-//! and control traffic never share a connection.
+//! with replies turned off. The connection is opened on the first message and reopened after a
+//! failure. Pub/sub and control traffic never share a connection.
 //!
 //! **Invariant:** each send buffer is bounded. Messages that do not fit, or whose node is
 //! unreachable, are dropped: pub/sub delivery is at most once.
@@ -69,7 +69,7 @@ impl Links {
         };
         let mut buffer = peer.send_buffer.lock();
         if (buffer.len() + command.len()) as u64 > limit {
-            self.refused.fetch_add(1, Ordering::Relaxed);
+            self.limit_exceeded.fetch_add(1, Ordering::Relaxed);
             self.count_dropped(1);
             return;
         }

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use slotward_commands::{
-    Access, AccessScope, Arg, Begin, Channels, CmdError, Command, Find, Flags, Group, Keys,
+    Access, AccessScope, Arg, BeginSearch, Channels, CmdError, Command, FindKeys, Flags, Group,
+    KeySpec,
 };
 use slotward_keyspace::DbIndex;
 use slotward_resp::{OwnedArgs, encoded_len};
@@ -14,20 +15,21 @@ use crate::commands::{ANYTIME, container, help, row};
 use crate::execution::call::{CommandResult, Handler, NodeCall, NodeCommand};
 
 const SUBSCRIBE_FLAGS: Flags =
-    ANYTIME.and(Flags::PUBSUB).and(Flags::NOSCRIPT).and(Flags::WHILE_SUBSCRIBED);
-const PUBLISH_FLAGS: Flags = ANYTIME.and(Flags::PUBSUB).and(Flags::FAST).and(Flags::MAY_REPLICATE);
-const INSPECT_FLAGS: Flags = ANYTIME.and(Flags::PUBSUB);
+    ANYTIME.union(Flags::PUBSUB).union(Flags::NOSCRIPT).union(Flags::WHILE_SUBSCRIBED);
+const PUBLISH_FLAGS: Flags =
+    ANYTIME.union(Flags::PUBSUB).union(Flags::FAST).union(Flags::MAY_REPLICATE);
+const INSPECT_FLAGS: Flags = ANYTIME.union(Flags::PUBSUB);
 
 const CHANNELS: &[Arg] = &[Arg::string("channel").multiple()];
-const CHANNELS_OR_NONE: &[Arg] = &[Arg::string("channel").optional().multiple()];
+const OPTIONAL_CHANNELS: &[Arg] = &[Arg::string("channel").optional().multiple()];
 const SHARD_CHANNELS: &[Arg] = &[Arg::string("shardchannel").multiple()];
-const SHARD_CHANNELS_OR_NONE: &[Arg] = &[Arg::string("shardchannel").optional().multiple()];
+const OPTIONAL_SHARD_CHANNELS: &[Arg] = &[Arg::string("shardchannel").optional().multiple()];
 const PATTERN: &[Arg] = &[Arg::pattern("pattern").optional()];
 
-const fn shard_channels(last: i16) -> Keys {
-    Keys {
-        begin: Begin::Index(1),
-        find: Find::Range { last, step: 1, limit: 0 },
+const fn shard_channels(last: i16) -> KeySpec {
+    KeySpec {
+        begin: BeginSearch::Index(1),
+        find: FindKeys::Range { last, step: 1, limit: 0 },
         access: Access::NOT_KEY,
     }
 }
@@ -69,7 +71,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             "2.0.0",
             "Unsubscribes from the given channels, or from all.",
             "O(N) in the number of channels",
-            CHANNELS_OR_NONE,
+            OPTIONAL_CHANNELS,
         ),
         Handler::Immediate(unsubscribe),
     ),
@@ -126,7 +128,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 "7.0.0",
                 "Unsubscribes from the given shard channels, or from all.",
                 "O(N) in the number of shard channels",
-                SHARD_CHANNELS_OR_NONE,
+                OPTIONAL_SHARD_CHANNELS,
             )
         },
         Handler::Immediate(sunsubscribe),
@@ -197,7 +199,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                     "2.8.0",
                     "Counts the subscribers of each given channel.",
                     "O(N) in the number of channels",
-                    CHANNELS_OR_NONE,
+                    OPTIONAL_CHANNELS,
                 ),
                 Handler::Immediate(numsub),
             ),
@@ -221,7 +223,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                     "7.0.0",
                     "Counts the subscribers of each given shard channel.",
                     "O(N) in the number of shard channels",
-                    SHARD_CHANNELS_OR_NONE,
+                    OPTIONAL_SHARD_CHANNELS,
                 ),
                 Handler::Immediate(shardnumsub),
             ),
@@ -310,12 +312,12 @@ fn send(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult {
     let conn = &mut *call.conn;
     conn.has_published = true;
     // Append under the channel's lock, so that log order matches channel order: replicas publish
-    // the message to their own subscribers. In a cluster they get it over the links, like all other
-    // nodes.
+    // the message to their own subscribers. In a cluster, replicas receive it over the pub/sub
+    // links instead.
     let receivers = node.pubsub.publish(scope, channel, text, || {
         if is_cluster {
             node.pubsub.links.send(node, scope, channel, text);
-        } else if node.replication.wants_writes() {
+        } else if node.replication.is_propagating() {
             let original = node.commands.with_original_name(argv);
             propagate(conn, node, db, original.unwrap_or_else(|| argv.into()));
         }

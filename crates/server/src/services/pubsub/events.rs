@@ -12,7 +12,7 @@ pub(crate) fn classes(settings: &Settings) -> EventClass {
     let letters: String =
         EventClass::letters().filter(|letter| enabled.has(*letter as u8)).collect();
     let classes = EventClass::from_letters(&letters).expect("the letters come from EventClass");
-    if classes.intersects(EventClass::KEYSPACE.and(EventClass::KEYEVENT)) {
+    if classes.intersects(EventClass::KEYSPACE.union(EventClass::KEYEVENT)) {
         classes
     } else {
         EventClass::NONE
@@ -47,19 +47,19 @@ impl PubSub {
     }
 
     /// Publishes the events for an expired key or expired fields.
-    pub(crate) fn notify_removal(&self, enabled: EventClass, removal: &Expiration) {
-        for event in removal.events() {
-            self.notify(enabled, *event, removal.db, removal.key());
+    pub(crate) fn notify_expiration(&self, enabled: EventClass, expiration: &Expiration) {
+        for event in expiration.events() {
+            self.notify(enabled, *event, expiration.db, expiration.key());
         }
     }
 
-    /// Publishes the events recorded by a database view. Misses are included only if `reads` is
+    /// Publishes the events recorded by a database view. Misses are included only if `is_read` is
     /// set.
-    pub(crate) fn notify_db_events(&self, enabled: EventClass, events: DbEvents, reads: bool) {
+    pub(crate) fn notify_db_events(&self, enabled: EventClass, events: DbEvents, is_read: bool) {
         let mut last_missed: Option<Box<[u8]>> = None;
         for (db_event, db, key) in events {
             let event = match db_event {
-                DbEvent::Missed if !reads || last_missed.as_ref() == Some(&key) => continue,
+                DbEvent::Missed if !is_read || last_missed.as_ref() == Some(&key) => continue,
                 DbEvent::Missed => (EventClass::KEY_MISS, "keymiss"),
                 DbEvent::Added => (EventClass::NEW, "new"),
                 DbEvent::Overwritten => (EventClass::OVERWRITTEN, "overwritten"),

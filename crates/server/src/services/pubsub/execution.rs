@@ -53,7 +53,7 @@ pub(crate) fn deliver_pending(worker: &Worker) {
 /// The worker's delivery loop.
 pub(crate) async fn run(worker: Rc<Worker>) {
     loop {
-        worker.push_queue.arrived().await;
+        worker.push_queue.enqueued().await;
         while !deliver_some(&worker, DELIVERIES_PER_TURN) {
             tokio::task::yield_now().await;
         }
@@ -63,25 +63,25 @@ pub(crate) async fn run(worker: Rc<Worker>) {
 /// Unsubscribes clients from shard channels whose slots have moved away, and notifies them.
 fn unsubscribe_moved_slots(worker: &Worker) {
     let node = &worker.node;
-    let lost: Vec<Arc<[u8]>> = {
+    let moved_channels: Vec<Arc<[u8]>> = {
         let local = worker.subscribers.borrow();
         let names = local.names(Scope::Shard);
         names.filter(|name| !node.may_read(slot_of(name))).cloned().collect()
     };
     let receiver = worker.receiver();
-    for name in lost {
+    for name in moved_channels {
         node.pubsub.update_subscriptions(&receiver, Scope::Shard, &name, |names, local| {
             let removed = local.take(Scope::Shard, &name);
             let by_worker = names.get_mut(&*name).expect("the channel has a local subscriber");
-            let mut none_left = false;
+            let mut is_empty = false;
             for mailbox in removed.values() {
-                none_left = by_worker.remove(worker.index);
+                is_empty = by_worker.remove(worker.index);
                 mailbox.remove_subscription(Scope::Shard, &name);
                 let body =
                     message::shard_channel_moved(&name, mailbox.subscription_count(Scope::Shard));
                 mailbox.put(&body, &receiver.limit);
             }
-            if none_left {
+            if is_empty {
                 names.remove(&*name);
             }
             node.pubsub.subscriptions.fetch_sub(removed.len(), Ordering::SeqCst);

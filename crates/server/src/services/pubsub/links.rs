@@ -24,7 +24,7 @@ pub(crate) struct Links {
     pub(super) peers: Mutex<HashMap<NodeId, Arc<Peer>>>,
     dropped: AtomicU64,
     /// Messages rejected by the send buffer limit.
-    pub(super) refused: AtomicU64,
+    pub(super) limit_exceeded: AtomicU64,
     /// Messages and bytes sent.
     pub(super) sent: [AtomicU64; 2],
     /// Messages and bytes received.
@@ -43,7 +43,7 @@ impl Links {
             let [messages, bytes] = std::array::from_fn(|at| numbers[at].load(Ordering::Relaxed));
             (messages, bytes)
         };
-        let limit_exceeded = self.refused.load(Ordering::Relaxed);
+        let limit_exceeded = self.limit_exceeded.load(Ordering::Relaxed);
         BusTraffic { sent: load(&self.sent), received: load(&self.received), limit_exceeded }
     }
 
@@ -55,7 +55,7 @@ impl Links {
             let send_buffer = peer.send_buffer.lock();
             (connected_at_ms != 0).then(|| BusLink {
                 node: *node,
-                since: UnixMillis(connected_at_ms),
+                connected_at: UnixMillis(connected_at_ms),
                 buffer_bytes: send_buffer.capacity() as u64,
                 queued_bytes: send_buffer.len() as u64,
             })

@@ -21,7 +21,7 @@ use crate::platform::clock;
 use crate::services::clients::{Client, mark};
 
 /// Memory overhead of a queued message, excluding its shared body.
-const OVERHEAD: usize = size_of::<QueuedMessage>();
+const OVERHEAD_BYTES: usize = size_of::<QueuedMessage>();
 
 struct QueuedMessage {
     head: u8,
@@ -85,7 +85,7 @@ impl Mailbox {
         }
     }
 
-    /// Whether the connection has subscribed to this.
+    /// Whether the connection is subscribed to `name`.
     pub(super) fn has_subscribed(&self, scope: Scope, name: &[u8]) -> bool {
         self.subscriptions.borrow().as_ref().is_some_and(|all| all[scope.index()].contains(name))
     }
@@ -155,7 +155,7 @@ impl Mailbox {
         }
         let mut queue = self.queue.borrow_mut();
         let message = QueuedMessage { head, body: Arc::clone(body) };
-        queue.bytes += message.len() + OVERHEAD;
+        queue.bytes += message.len() + OVERHEAD_BYTES;
         queue.messages.push_back(message);
         self.client.mailbox_bytes.store(queue.bytes as u64, Ordering::Relaxed);
         if self.exceeds_limit(queue.bytes as u64, limit) {
@@ -229,7 +229,7 @@ impl Mailbox {
                 break;
             }
             queue.written -= len;
-            queue.bytes -= len + OVERHEAD;
+            queue.bytes -= len + OVERHEAD_BYTES;
             queue.messages.pop_front();
         }
         if queue.messages.is_empty() {

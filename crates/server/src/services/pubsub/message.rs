@@ -131,7 +131,7 @@ fn render(len: usize, write: impl FnOnce(&mut Reply)) -> Body {
 mod tests {
     use super::*;
 
-    fn whole(protocol: Protocol, body: &Body) -> String {
+    fn encoded(protocol: Protocol, body: &Body) -> String {
         let mut bytes = vec![head(protocol)];
         bytes.extend_from_slice(body);
         String::from_utf8(bytes).expect("text")
@@ -189,7 +189,7 @@ mod tests {
                 ">2\r\n$21\r\ntracking-redir-broken\r\n:7\r\n",
             ),
         ] {
-            assert_eq!(whole(protocol, &body), want, "{why}");
+            assert_eq!(encoded(protocol, &body), want, "{why}");
         }
     }
 }

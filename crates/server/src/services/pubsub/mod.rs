@@ -43,7 +43,7 @@ pub(crate) use push_queue::{Delivery, Keys, LocalSubscribers, PushQueue, Receive
 const TOPOLOGY_CHANNEL: &[u8] = b"__slotward__:topology";
 
 /// Number of lock shards. Channels are assigned by slot.
-const SHARDS: usize = 64;
+const LOCK_SHARDS: usize = 64;
 
 /// Subscriber counts per worker for one channel or pattern.
 #[derive(Debug, Default)]
@@ -76,14 +76,14 @@ impl WorkerCounts {
 /// Subscriber counts by channel or pattern.
 type SubscriptionTable = HashMap<Arc<[u8]>, WorkerCounts>;
 
-/// Channels and shard channels of some slots.
+/// One lock shard: the channels and shard channels of a subset of the slots.
 #[derive(Debug, Default)]
-struct Shard {
+struct LockShard {
     channels: SubscriptionTable,
     shard_channels: SubscriptionTable,
 }
 
-impl Shard {
+impl LockShard {
     fn names(&mut self, scope: Scope) -> &mut SubscriptionTable {
         match scope {
             Scope::Channel => &mut self.channels,
@@ -97,7 +97,7 @@ impl Shard {
 #[derive(Debug)]
 pub(crate) struct PubSub {
     push_queues: Box<[Arc<PushQueue>]>,
-    shards: Box<[Mutex<Shard>]>,
+    shards: Box<[Mutex<LockShard>]>,
     patterns: RwLock<SubscriptionTable>,
     /// Total number of subscriptions. Usually 0, which lets publishers skip the lookup.
     subscriptions: AtomicUsize,
@@ -112,7 +112,7 @@ impl PubSub {
     pub(crate) fn new(workers: usize) -> PubSub {
         PubSub {
             push_queues: (0..workers).map(|_| Arc::default()).collect(),
-            shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
+            shards: (0..LOCK_SHARDS).map(|_| Mutex::default()).collect(),
             patterns: RwLock::default(),
             subscriptions: AtomicUsize::new(0),
             announced_topology: AtomicU64::new(0),
@@ -125,8 +125,8 @@ impl PubSub {
         &self.push_queues[worker]
     }
 
-    fn shard(&self, name: &[u8]) -> &Mutex<Shard> {
-        &self.shards[slot_of(name).index() % SHARDS]
+    fn shard(&self, name: &[u8]) -> &Mutex<LockShard> {
+        &self.shards[slot_of(name).index() % LOCK_SHARDS]
     }
 
     /// Publishes a message to local subscribers and returns their number. `log` runs under the
@@ -138,7 +138,7 @@ impl PubSub {
         text: &[u8],
         log: impl FnOnce(),
     ) -> usize {
-        assert!(scope != Scope::Pattern, "a message goes to a channel");
+        assert!(scope != Scope::Pattern, "cannot publish to a pattern");
         let mut shard = self.shard(channel).lock();
         log();
         if self.subscriptions.load(Ordering::SeqCst) == 0 {

@@ -82,7 +82,7 @@ pub(crate) struct PushQueue {
     deliveries: Mutex<Vec<Delivery>>,
     has_queued: AtomicBool,
     bytes: AtomicU64,
-    arrived: Notify,
+    enqueued: Notify,
     capacity_available: Notify,
 }
 
@@ -92,10 +92,10 @@ impl PushQueue {
         self.bytes.fetch_add(delivery.bytes(), Ordering::Relaxed);
         let mut deliveries = self.deliveries.lock();
         deliveries.push(delivery);
-        let first = !self.has_queued.swap(true, Ordering::Release);
+        let was_empty = !self.has_queued.swap(true, Ordering::Release);
         drop(deliveries);
-        if first {
-            self.arrived.notify_one();
+        if was_empty {
+            self.enqueued.notify_one();
         }
     }
 
@@ -326,7 +326,7 @@ impl PushQueue {
     }
 
     /// Waits until an item is enqueued.
-    pub(super) async fn arrived(&self) {
-        self.arrived.notified().await;
+    pub(super) async fn enqueued(&self) {
+        self.enqueued.notified().await;
     }
 }

@@ -86,8 +86,8 @@ impl Options {
         if !self.broadcast && !self.prefixes.is_empty() {
             return Err(CmdError::text("ERR PREFIX option requires BCAST mode to be enabled"));
         }
-        let before = conn.tracking.as_deref();
-        if before.is_some() && conn.client.has_flag(mark::BROADCAST) != self.broadcast {
+        let current = conn.tracking.as_deref();
+        if current.is_some() && conn.client.has_flag(mark::BROADCAST) != self.broadcast {
             return Err(BCAST_SWITCH_ERROR);
         }
         if self.broadcast && self.opt_mode().is_some() {
@@ -96,13 +96,13 @@ impl Options {
         if self.opt_in && self.opt_out {
             return Err(CmdError::text("ERR You can't specify both OPTIN mode and OPTOUT mode"));
         }
-        let current_mode = before.and_then(|before| before.opt_mode);
+        let current_mode = current.and_then(|current| current.opt_mode);
         if let (Some(old), Some(new)) = (current_mode, self.opt_mode())
             && old != new
         {
             return Err(OPT_MODE_SWITCH_ERROR);
         }
-        self.check_prefixes(before.map(|before| &before.prefixes))
+        self.check_prefixes(current.map(|current| &current.prefixes))
     }
 
     fn check_prefixes(&self, existing: Option<&BTreeSet<Box<[u8]>>>) -> CommandResult {
@@ -150,10 +150,10 @@ impl Conn {
             node.tracking.clients.fetch_add(1, Ordering::SeqCst);
         }
         let opt_mode = options.opt_mode();
-        let tracked = self.tracking.get_or_insert_default();
-        tracked.opt_mode = opt_mode;
+        let state = self.tracking.get_or_insert_default();
+        state.opt_mode = opt_mode;
         let client = &self.client;
-        client.redirect.store(options.redirect, Ordering::Relaxed);
+        client.redirect_id.store(options.redirect, Ordering::Relaxed);
         client.set_flag(TRACKING_FLAGS, false);
         client.set_flag(mark::TRACKING, true);
         client.set_flag(mark::BROADCAST, options.broadcast);
@@ -164,19 +164,19 @@ impl Conn {
         }
         for prefix in prefixes {
             node.tracking.add_prefix(client.id, &prefix);
-            tracked.prefixes.insert(prefix);
+            state.prefixes.insert(prefix);
         }
         self.receives_pushes = true;
     }
 
     /// Disables tracking.
     pub(crate) fn disable_tracking(&mut self, node: &Node) {
-        let Some(tracked) = self.tracking.take() else { return };
-        for prefix in &tracked.prefixes {
+        let Some(state) = self.tracking.take() else { return };
+        for prefix in &state.prefixes {
             node.tracking.remove_prefix(self.client.id, prefix);
         }
         self.client.set_flag(TRACKING_FLAGS, false);
-        self.client.redirect.store(0, Ordering::Relaxed);
+        self.client.redirect_id.store(0, Ordering::Relaxed);
         if node.tracking.clients.fetch_sub(1, Ordering::SeqCst) == 1 {
             // No tracking clients remain.
             let slots = node.tracking.table.slots();
@@ -187,7 +187,7 @@ impl Conn {
 
 /// `CLIENT CACHING`.
 pub(crate) fn caching(call: &mut NodeCall<'_>) -> CommandResult {
-    let opt_mode = call.conn.tracking.as_deref().and_then(|tracked| tracked.opt_mode);
+    let opt_mode = call.conn.tracking.as_deref().and_then(|state| state.opt_mode);
     let Some(opt_mode) = opt_mode else {
         return Err(CmdError::text(
             "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN \
@@ -209,8 +209,8 @@ pub(crate) fn caching(call: &mut NodeCall<'_>) -> CommandResult {
     } else {
         return Err(CmdError::Syntax);
     }
-    if let Some(tracked) = &mut call.conn.tracking {
-        tracked.caching = Caching::JustSet;
+    if let Some(state) = &mut call.conn.tracking {
+        state.caching = Caching::JustSet;
     }
     call.reply.ok();
     Ok(())
@@ -225,12 +225,12 @@ pub(crate) fn getredir(call: &mut NodeCall<'_>) -> CommandResult {
 /// `CLIENT TRACKINGINFO`.
 pub(crate) fn trackinginfo(call: &mut NodeCall<'_>) -> CommandResult {
     let client = &call.conn.client;
-    let tracked = call.conn.tracking.as_deref();
-    let has_override = tracked.is_some_and(|tracked| tracked.caching != Caching::Unset);
-    let has_mode = |opt_mode| tracked.is_some_and(|tracked| tracked.opt_mode == Some(opt_mode));
+    let state = call.conn.tracking.as_deref();
+    let has_override = state.is_some_and(|state| state.caching != Caching::Unset);
+    let has_mode = |opt_mode| state.is_some_and(|state| state.opt_mode == Some(opt_mode));
     let flags: Vec<&str> = [
-        (tracked.is_none(), "off"),
-        (tracked.is_some(), "on"),
+        (state.is_none(), "off"),
+        (state.is_some(), "on"),
         (client.has_flag(mark::BROADCAST), "bcast"),
         (has_mode(OptMode::In), "optin"),
         (has_mode(OptMode::In) && has_override, "caching-yes"),
@@ -250,7 +250,7 @@ pub(crate) fn trackinginfo(call: &mut NodeCall<'_>) -> CommandResult {
     reply.bulk(b"redirect");
     reply.integer(client.redirection());
     reply.bulk(b"prefixes");
-    let prefixes = tracked.map(|tracked| &tracked.prefixes);
+    let prefixes = state.map(|state| &state.prefixes);
     reply.array(prefixes.map_or(0, BTreeSet::len));
     prefixes.into_iter().flatten().for_each(|prefix| reply.bulk(prefix));
     Ok(())

@@ -18,7 +18,7 @@ impl ExecutionContext<'_> {
             return;
         }
         let mut indexes = Vec::new();
-        if self.node.commands.registry().keys_of(data.id, data.argv, &mut indexes).is_err() {
+        if self.node.commands.registry().key_indexes(data.id, data.argv, &mut indexes).is_err() {
             return;
         }
         let tracking = &self.node.tracking;

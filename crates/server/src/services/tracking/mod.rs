@@ -87,9 +87,9 @@ type ChangedKeys = BTreeMap<Box<[u8]>, u64>;
 /// Unsent invalidations of this thread's current operation.
 #[derive(Default)]
 pub(crate) struct PendingInvalidations {
-    /// Keys that were in the table.
+    /// Tracked keys that changed, with their readers and the writer's ID.
     keys: Vec<(Box<[u8]>, Readers, u64)>,
-    /// By prefix.
+    /// Changed keys by `BCAST` prefix.
     broadcast: BTreeMap<Box<[u8]>, ChangedKeys>,
     /// Slots in which keys were looked up.
     slots: BTreeSet<Slot>,
@@ -115,7 +115,7 @@ pub(crate) struct Tracking {
 
 impl Listener for Tracking {
     fn changed(&self, slot: Slot, key: &[u8], actor: u64) {
-        // Without tracking clients, queue nothing: it would later reach a new client.
+        // Queue nothing without tracking clients, or a later client would get stale invalidations.
         if !self.is_used() {
             return;
         }
@@ -279,7 +279,7 @@ impl Tracking {
         if !client.has_flag(mark::TRACKING) {
             return;
         }
-        let redirect = client.redirect.load(Ordering::Relaxed);
+        let redirect = client.redirect_id.load(Ordering::Relaxed);
         let redirected = redirect != 0;
         let recipient =
             if redirected { self.connections.get(redirect) } else { Some(Arc::clone(client)) };

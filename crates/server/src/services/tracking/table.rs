@@ -18,7 +18,7 @@ pub(super) type Readers = SmallVec<[u64; 2]>;
 type Keys = HashMap<Box<[u8]>, Readers>;
 type Shard = HashMap<Slot, Keys>;
 
-/// The table. A slot is in it only while it has keys.
+/// The tracking table. Slots without tracked keys have no entry.
 #[derive(Debug)]
 pub(super) struct Table {
     shards: Box<[Mutex<Shard>]>,
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_is_taken_whole() {
+    fn take_slot_removes_all_its_keys() {
         let table = Table::default();
         let (one, other) = (Slot::new(1).expect("a slot"), Slot::new(65).expect("a slot"));
         for (slot, key) in [(one, "a"), (one, "b"), (other, "c")] {

@@ -16,13 +16,13 @@ use crate::platform::clock;
 impl Agent {
     /// The newest topology accepted by this or an earlier incarnation.
     fn last_topology(&self) -> Option<Arc<Topology>> {
-        Some(Arc::clone(&self.accepted.borrow())).filter(|topology| topology.version > 0)
+        Some(Arc::clone(&self.accepted_topology.borrow())).filter(|topology| topology.version > 0)
     }
 
     /// Saves the replaced topology for rollback files, if it has the epoch in which the node's data
     /// was written.
     pub(super) fn keep_for_rollback(&self, previous: Arc<Topology>) {
-        let Some((id, epoch)) = self.node.replication.history() else { return };
+        let Some((id, epoch)) = self.node.replication.shard_epoch() else { return };
         if previous.shards.get(&id).is_some_and(|shard| shard.epoch == epoch) {
             self.node.rollbacks.topology.store(Some(previous));
         }
@@ -85,25 +85,26 @@ impl Agent {
             return drop(reply_tx.send(Err("ERR this node has no topology".to_owned())));
         };
         let settings = self.node.live.load().settings.clone();
-        let own = settings.bus_port().filter(|_| self.node.sentinel_host.is_running()).and_then(
-            |grpc_port| {
+        let embedded = settings
+            .bus_port()
+            .filter(|_| self.node.sentinel_host.is_running())
+            .and_then(|grpc_port| {
                 let address = SentinelAddress {
                     host: self.myself.host.clone(),
                     port: self.myself.port,
                     grpc_port,
                 };
                 Sentinel::new(&address, self.node.security.connector(&settings)).ok()
-            },
-        );
+            });
         let sentinels: Vec<Sentinel> =
-            own.into_iter().chain(self.sentinels_connected_first()).collect();
+            embedded.into_iter().chain(self.sentinels_connected_first()).collect();
         tokio::task::spawn_local(async move {
             drop(reply_tx.send(streams::rebuild(&sentinels, &topology).await));
         });
     }
 
     /// Logs once that the sentinels' topology is ignored.
-    pub(super) fn report_ahead(&mut self) {
+    pub(super) fn log_stale_sentinels(&mut self) {
         let is_ahead = self.machine.is_ahead(clock::boot_now());
         if !std::mem::replace(&mut self.was_ahead, is_ahead) && is_ahead {
             tracing::error!(
@@ -116,8 +117,8 @@ impl Agent {
         }
     }
 
-    /// Handles repeated refusals caused by another live incarnation. Exits unless this one was
-    /// registered and may therefore hold writes.
+    /// Handles repeated rejections caused by another live incarnation. Exits unless this
+    /// incarnation was registered and may therefore hold writes.
     pub(super) fn on_duplicate(&self) {
         if !self.was_registered {
             tracing::error!(
@@ -130,12 +131,12 @@ impl Agent {
     }
 
     /// Handles the registration of a later incarnation of this node. Ensures that the next start
-    /// uses a higher one.
+    /// uses an even higher incarnation.
     pub(super) fn on_superseded(&mut self, by: Incarnation) {
         if std::mem::replace(&mut self.is_superseded, true) {
             return;
         }
-        if let Err(error) = self.file.raise_past(by) {
+        if let Err(error) = self.file.raise_incarnation(by) {
             tracing::error!("cannot write the node's state: {error}");
         }
         tracing::error!(
@@ -172,7 +173,7 @@ impl Agent {
                     .with_address(&address)
             })
             .collect();
-        let entry = Entry::history(serde_json::to_vec(&events).expect("an event is plain data"));
+        let entry = Entry::history(serde_json::to_vec(&events).expect("events serialize"));
         let sentinels = self.sentinels_connected_first();
         tokio::task::spawn_local(async move {
             if streams::propose(&sentinels, (&entry, ""), streams::REQUEST_TIMEOUT).await.is_none()

@@ -22,7 +22,7 @@ fn random_faults_cause_no_split_brain_and_converge() {
 
 /// Covers the planted bugs that have no scripted scenario.
 #[test]
-fn seeds_find_the_other_plants() {
+fn random_runs_detect_bugs_without_a_scenario() {
     let has_scenario = |bug: &Plant| SCENARIOS.iter().any(|scenario| scenario.bug == *bug);
     let others = Plant::ALL.iter().filter(|bug| !has_scenario(bug) && bug.rule() != SLOT_MOVE_RULE);
     for &bug in others {
