@@ -5,9 +5,9 @@ use std::cell::RefCell;
 use std::sync::LazyLock;
 
 use libfuzzer_sys::fuzz_target;
-use slotward_commands::testing::{Node, Words};
+use slotward_commands::testing::{CommandGenerator, Node};
 
-static WORDS: LazyLock<Words> = LazyLock::new(|| Words::of(|_| true));
+static WORDS: LazyLock<CommandGenerator> = LazyLock::new(|| CommandGenerator::new(|_| true));
 
 /// A higher limit is slower and finds no more bugs.
 const COMMANDS_MAX: usize = 64;
@@ -20,7 +20,7 @@ thread_local! {
 fuzz_target!(|bytes: &[u8]| NODES.with_borrow_mut(|nodes| run(nodes, bytes)));
 
 fn run([node, replica]: &mut [Node; 2], bytes: &[u8]) {
-    node.begin_again(1, 1_700_000_000_000);
+    node.reset(1, 1_700_000_000_000);
     node.settings.string_bytes_max = 4096;
     let mut left = bytes.iter();
     for _ in 0..COMMANDS_MAX {

@@ -37,8 +37,8 @@ impl ReadParts for Parts<'_> {
 fn check(document: &Document) {
     let text = String::from_utf8(document.to_text()).expect("text is UTF-8");
     assert!(
-        document.clone().within(text.len()).is_ok()
-            && document.clone().within(text.len() - 1).is_err()
+        document.clone().check_size(text.len()).is_ok()
+            && document.clone().check_size(text.len() - 1).is_err()
     );
     let again = Document::parse(&text).expect("what was written can be read");
     assert!(again == *document, "{text}");
@@ -71,7 +71,7 @@ fuzz_target!(|bytes: &[u8]| {
             members.for_each(|place| changes.remove(&document, *place));
         }
         2 => _ = merge_at(&mut document, places, patch.root(), usize::MAX),
-        _ => _ = path.missing(&document),
+        _ => _ = path.insert_target(&document),
     }
     if changes.apply(&mut document).is_ok() {
         check(&document);

@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use libfuzzer_sys::fuzz_target;
 use slotward_resp::{Args, OwnedArgs, Protocol, Reply, decode_value};
-use slotward_script::{Called, Ending, Host, KeyPlaces, Machine, Script, Spread, Step, Tick};
+use slotward_script::{
+    CallOutcome, Host, KeyPositions, Machine, PropagationTargets, Script, ScriptOutcome, Step, Tick,
+};
 
 /// Script fragments, including constructs that could hide an undeclared key.
 const PARTS: &str = r#"
@@ -31,10 +33,10 @@ return cjson.encode(redis.call('echo', 'x')) ¦ redis.setresp(3) ¦ return redis
 return {map = {[a] = b}} ¦ return {err = ARGV[1]} ¦ return {big_number = ARGV[1], ok = ARGV[1]}
 "#;
 
-fn keys_of(command: &[u8]) -> Option<KeyPlaces> {
+fn keys_of(command: &[u8]) -> Option<KeyPositions> {
     match command {
-        b"get" | b"set" => Some(KeyPlaces::Range { first: 1, last: 1, step: 1 }),
-        b"echo" => Some(KeyPlaces::None),
+        b"get" | b"set" => Some(KeyPositions::Range { first: 1, last: 1, step: 1 }),
+        b"echo" => Some(KeyPositions::None),
         _ => None,
     }
 }
@@ -43,15 +45,15 @@ struct World {
     reply: Reply,
     /// The reply to every command, if it is valid RESP.
     answer: Vec<u8>,
-    keeps_to_keys: bool,
+    uses_only_declared_keys: bool,
     code: String,
     ticks: u32,
 }
 
 impl Host for World {
-    fn call(&mut self, argv: Args<'_>, reply: &mut Reply) -> Called {
+    fn call(&mut self, argv: Args<'_>, reply: &mut Reply) -> CallOutcome {
         let touches = !argv[0].eq_ignore_ascii_case(b"echo") && argv.len() > 1;
-        if self.keeps_to_keys && touches {
+        if self.uses_only_declared_keys && touches {
             assert!([b"k1", b"k2"].iter().any(|key| &argv[1] == *key), "{}", self.code);
         }
         if self.answer.is_empty() {
@@ -59,12 +61,12 @@ impl Host for World {
         } else {
             reply.raw(&self.answer)
         }
-        Called::Replied
+        CallOutcome::Replied
     }
 
     fn tick(&mut self) -> Tick {
         self.ticks += 1;
-        if self.ticks > 20 { Tick::Die } else { Tick::GoOn }
+        if self.ticks > 20 { Tick::Kill } else { Tick::Continue }
     }
 
     fn reply(&mut self) -> &mut Reply {
@@ -77,9 +79,9 @@ impl Host for World {
         None
     }
 
-    fn spread(&mut self, _: Spread) {}
+    fn set_propagation(&mut self, _: PropagationTargets) {}
 
-    fn processor_seconds(&mut self) -> f64 {
+    fn cpu_seconds(&mut self) -> f64 {
         0.0
     }
 }
@@ -119,7 +121,7 @@ fuzz_target!(|bytes: &[u8]| {
             if argument.len() % 2 == 0 { Protocol::Resp2 } else { Protocol::Resp3 },
         ),
         answer: if is_reply { answer.to_vec() } else { Vec::new() },
-        keeps_to_keys: script.keeps_to_keys(),
+        uses_only_declared_keys: script.uses_only_declared_keys(),
         code,
         ticks: 0,
     };
@@ -128,11 +130,11 @@ fuzz_target!(|bytes: &[u8]| {
         let args: OwnedArgs = [argument, b"x"].into_iter().collect();
         let step = machine.run(script.sha(), keys.as_args(), args.as_args(), &mut world);
         assert_eq!(step, Step::Done);
-        if machine.ending() == Ending::Replied {
+        if machine.take_outcome() == ScriptOutcome::Replied {
             let reply = world.reply.as_bytes();
             let whole = matches!(decode_value(reply), Ok(Some((_, end))) if end == reply.len());
             assert!(whole, "{}: {}", world.code, reply.escape_ascii());
         }
-        script.forget();
+        script.mark_removed();
     });
 });

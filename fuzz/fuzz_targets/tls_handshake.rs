@@ -9,10 +9,10 @@ use std::task::Poll;
 
 use libfuzzer_sys::fuzz_target;
 use slotward_config::Config;
-use slotward_tls::{Rules, Session, Tls};
+use slotward_tls::{Session, Tls, TlsConfigs};
 use tokio::io::ReadBuf;
 
-static RULES: LazyLock<Arc<Rules>> = LazyLock::new(|| {
+static RULES: LazyLock<Arc<TlsConfigs>> = LazyLock::new(|| {
     let folder = std::env::temp_dir().join(format!("slotward-fuzz-{}", std::process::id()));
     std::fs::create_dir_all(&folder).expect("there is a folder for such things");
     let made = rcgen::generate_simple_self_signed(["node".to_owned()]).expect("a certificate");
@@ -32,7 +32,7 @@ static RULES: LazyLock<Arc<Rules>> = LazyLock::new(|| {
         ("tls-auth-clients", "optional"),
     ];
     config.set(&settings, true).expect("the settings are sound");
-    let rules = Tls::new(config.settings()).expect("the files are sound").rules();
+    let rules = Tls::new(config.settings()).expect("the files are sound").configs();
     std::fs::remove_dir_all(&folder).expect("it is ours");
     rules.expect("TLS is wanted")
 });
@@ -82,5 +82,5 @@ fuzz_target!(|bytes: &[u8]| {
         let _ = server.write(b"+PONG\r\n", |bytes| Ok(bytes.len()));
     }
     assert!(down.len() < 64 << 10, "it says little to who says nothing");
-    server.say_goodbye(|bytes| Ok(bytes.len()));
+    server.send_close_notify(|bytes| Ok(bytes.len()));
 });
