@@ -54,7 +54,7 @@ def test_nodes_share_settings_from_their_start_on(plain_group):
 
 
 def test_what_cannot_be_shared_is_refused(plain_group):
-    for pair, why in [("port=1", "each node has its own"), ("hz=many", "integer"), ("nonsense=1", "Unknown option")]:
+    for pair, why in [("port=1", "cluster-wide"), ("hz=many", "integer"), ("nonsense=1", "Unknown option")]:
         status, said = cluster_config(plain_group, pair)
         assert status == 1 and why in said, said
     status, said = cluster_config(plain_group, "--unset", "hz")

@@ -90,8 +90,8 @@ mod tests {
     fn per_node_settings_cannot_be_shared() {
         let mut shared = SharedSettings::default();
         for (name, why) in [
-            ("port", "each node has its own"),
-            ("cluster-announce-ip", "each node has its own"),
+            ("port", "cluster-wide"),
+            ("cluster-announce-ip", "cluster-wide"),
             ("databases", "cannot change while nodes run"),
             ("dir", "cannot change while nodes run"),
             ("nonsense", "Unknown option"),
