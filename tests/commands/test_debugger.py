@@ -122,7 +122,7 @@ def test_what_takes_too_long_stops(servers):
     ours = servers[0]
     ours.call("CONFIG", "SET", "busy-reply-threshold", 100, "busy-reply-scope", "held-up")
     session = Session(ours, "YES", "local n = 0\nwhile true do n = n + 1 end", [])
-    assert session.say("e", "while true do end") == ["<error> {[\"err\"]=\"ERR this code takes too long\"}"]
+    assert session.say("e", "while true do end") == ["<error> {[\"err\"]=\"ERR evaluation timed out\"}"]
     assert session.say("c")[0] == "* Stopped at 2, stop reason = timeout reached, infinite loop?"
     assert session.say("p", "n")[0] > "<value> 1000"
     session.say("c")

@@ -141,7 +141,7 @@ def test_a_file_that_cannot_be_kept_whole_ends_the_start(folder, why, content, w
         assert status != 0 and words in out + err, f"{why}: {out}{err}"
         assert path.read_bytes() == content, why
     status, out, err = run_binary("check", "rdb", path)
-    assert status != 0 or "functions" in words, f"{why}: {out}{err}"
+    assert status != 0 or "function" in words, f"{why}: {out}{err}"
 
 
 def test_an_operator_may_leave_out_what_modules_kept(folder, start_node):

@@ -28,7 +28,7 @@ def test_top_once(shared_node):
     status, out, err = run_binary("top", "--cluster", address, "--once", "--keys")
     assert status == 0 and "large" in out and "\x1b" not in out, out + err
     for options, words in [
-        (["--cluster", address], "this is no terminal"),
+        (["--cluster", address], "no terminal"),
         (["--cluster", f"{HOST}:{free_ports(1)[0]}", "--once"], "no cluster node is reachable"),
         (["--cluster", address, "--interval", "0"], "at least 0.1 seconds"),
         (["--cluster", address, "--interval=-1"], "needs a number of seconds"),

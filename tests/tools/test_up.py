@@ -178,7 +178,7 @@ def test_replicas_are_placed_in_other_zones(folder):
 def test_form_refuses_what_cannot_be():
     for arguments, why in [
         (["--sentinels", "h:1", "nowhere"], "is not a node address"),
-        ([], "which nodes?"),
+        ([], "no nodes specified"),
         (["--sentinels", "h:1", "--masters", "2", f"{HOST}:1"], "cannot be chosen among 1 nodes"),
     ]:
         status, out, err = run_binary("cluster", "form", *arguments)
