@@ -145,12 +145,12 @@ impl Users {
         registry: &Registry,
         defaults: Defaults,
         default: User,
-        to_acl_file: &[u8],
+        content: &[u8],
         file: &str,
     ) -> Result<Users, String> {
         let mut found = BTreeMap::new();
         let mut errors = String::new();
-        for (index, line) in to_acl_file.split(|byte| *byte == b'\n').enumerate() {
+        for (index, line) in content.split(|byte| *byte == b'\n').enumerate() {
             let number = index + 1;
             let mut words = line.split(|byte| is_space(*byte)).filter(|word| !word.is_empty());
             let Some(first) = words.next().filter(|word| !word.starts_with(b"#")) else { continue };
@@ -181,11 +181,11 @@ impl Users {
 
     /// Parses text written by another version, skipping rules for unknown commands. A user with any
     /// other error is `off`. Also returns the number of skipped rules.
-    pub fn parse_lenient(registry: &Registry, default: User, to_acl_file: &[u8]) -> (Users, usize) {
+    pub fn parse_lenient(registry: &Registry, default: User, text: &[u8]) -> (Users, usize) {
         let defaults = Defaults::default();
         let mut users = BTreeMap::from([(DEFAULT_USER.into(), default)]);
         let mut skipped = 0;
-        for line in to_acl_file.split(|byte| *byte == b'\n') {
+        for line in text.split(|byte| *byte == b'\n') {
             let mut words = line.split(|byte| *byte == b' ').skip(1);
             let Some(name) = words.next() else { continue };
             let mut user = User::new(registry, defaults);
@@ -232,12 +232,12 @@ impl Users {
 
     /// Serializes the users as an ACL file.
     pub fn to_acl_file(&self) -> Vec<u8> {
-        let mut to_acl_file = Vec::new();
+        let mut text = Vec::new();
         for (name, user) in self.iter() {
-            to_acl_file.extend(user.to_acl_line(name));
-            to_acl_file.push(b'\n');
+            text.extend(user.to_acl_line(name));
+            text.push(b'\n');
         }
-        to_acl_file
+        text
     }
 }
 

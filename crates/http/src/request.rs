@@ -194,10 +194,9 @@ mod tests {
 
     #[test]
     fn queries_are_decoded() {
-        let parse_query = parse_query("target=redis%3A%2F%2Fh%3A7&&flag&a=b+c&bad=%zz%ff");
-        let parse_query: Vec<(&str, &str)> =
-            parse_query.iter().map(|(a, b)| (&**a, &**b)).collect();
+        let pairs = parse_query("target=redis%3A%2F%2Fh%3A7&&flag&a=b+c&bad=%zz%ff");
+        let pairs: Vec<(&str, &str)> = pairs.iter().map(|(a, b)| (&**a, &**b)).collect();
         let want = [("target", "redis://h:7"), ("flag", ""), ("a", "b c"), ("bad", "%zz\u{fffd}")];
-        assert_eq!(parse_query, want);
+        assert_eq!(pairs, want);
     }
 }

@@ -543,7 +543,7 @@ impl State {
             return None;
         }
         self.first_offset = oldest_end;
-        while self.frames.front().is_some_and(|record_frame| record_frame.start.0 < oldest_end) {
+        while self.frames.front().is_some_and(|frame| frame.start.0 < oldest_end) {
             self.frames.pop_front();
         }
         while self.control_ranges.front().is_some_and(|(_, end)| *end <= oldest_end) {

@@ -141,14 +141,12 @@ impl Chunk {
     }
 
     /// Validates and loads a serialized chunk.
-    pub(crate) fn load(to_stored: &StoredChunk<&[u8]>, size_max: usize) -> Option<Chunk> {
-        match to_stored {
+    pub(crate) fn load(stored: &StoredChunk<&[u8]>, size_max: usize) -> Option<Chunk> {
+        match stored {
             StoredChunk::Plain { count, size_bytes, data, .. } => {
                 Plain::load(*count, *size_bytes, data, size_max).map(Chunk::Plain)
             }
-            StoredChunk::Gorilla(to_stored) => {
-                Gorilla::load(to_stored, size_max).map(Chunk::Gorilla)
-            }
+            StoredChunk::Gorilla(stored) => Gorilla::load(stored, size_max).map(Chunk::Gorilla),
         }
     }
 }

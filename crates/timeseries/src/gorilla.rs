@@ -293,36 +293,33 @@ impl Gorilla {
     }
 
     /// Loads a serialized chunk, validating it by decoding every sample.
-    pub(crate) fn load(to_stored: &StoredGorilla<&[u8]>, size_max: usize) -> Option<Gorilla> {
-        let size_bytes = u32::try_from(to_stored.size_bytes).ok()?;
-        let bit_len = u32::try_from(to_stored.bits).ok()?;
-        let count = u32::try_from(to_stored.count).ok()?;
-        let is_valid = to_stored.data.len() == size_bytes as usize
+    pub(crate) fn load(stored: &StoredGorilla<&[u8]>, size_max: usize) -> Option<Gorilla> {
+        let size_bytes = u32::try_from(stored.size_bytes).ok()?;
+        let bit_len = u32::try_from(stored.bits).ok()?;
+        let count = u32::try_from(stored.count).ok()?;
+        let is_valid = stored.data.len() == size_bytes as usize
             && size_bytes as usize <= size_max
             && size_bytes.is_multiple_of(WORD_BYTES)
             && bit_len <= size_bytes * 8
             // Each sample after the first takes at least two bits.
             && count.saturating_sub(1) <= bit_len / 2
-            && to_stored.leading <= u64::from(NO_WINDOW)
-            && to_stored.trailing <= 64;
+            && stored.leading <= u64::from(NO_WINDOW)
+            && stored.trailing <= 64;
         if !is_valid {
             return None;
         }
         let used_words = bit_len.div_ceil(64) as usize;
-        let (words, _) = to_stored.data.as_chunks::<8>();
+        let (words, _) = stored.data.as_chunks::<8>();
         let chunk = Gorilla {
             words: words[..used_words].iter().map(|word| u64::from_le_bytes(*word)).collect(),
             size_bytes,
             bit_len,
             count,
-            first: Sample {
-                time: to_stored.first_time,
-                value: f64::from_bits(to_stored.first_value),
-            },
-            last: Sample { time: to_stored.last_time, value: f64::from_bits(to_stored.last_value) },
-            last_delta: to_stored.last_delta as i64,
-            leading: to_stored.leading as u8,
-            trailing: to_stored.trailing as u8,
+            first: Sample { time: stored.first_time, value: f64::from_bits(stored.first_value) },
+            last: Sample { time: stored.last_time, value: f64::from_bits(stored.last_value) },
+            last_delta: stored.last_delta as i64,
+            leading: stored.leading as u8,
+            trailing: stored.trailing as u8,
         };
         if count == 0 {
             return (bit_len == 0).then(|| Gorilla::new(size_bytes));

@@ -7,7 +7,7 @@ use slotward_config::Settings;
 
 use crate::config::Tls;
 
-/// Inode and change time of each file. Copies and swapped links can keep the modification time.
+/// Inode and change time of each file. Uses ctime, because mtime can survive a copy or symlink swap.
 type FileStamps = [Option<(u64, i64, i64)>; 6];
 
 /// Watches the configured certificate and key files.

@@ -147,7 +147,7 @@ impl Copier<'_> {
     ) -> anyhow::Result<CutNotice> {
         loop {
             match self.cut_notices.try_recv() {
-                Ok(wait_for_cut) => return Ok(wait_for_cut),
+                Ok(cut) => return Ok(cut),
                 Err(TryRecvError::Disconnected) => return Err(LinkError::Cancelled.into()),
                 Err(TryRecvError::Empty) if buffered.len() < READ_AHEAD_BYTES_MAX => {
                     buffered.extend(link.stream()?);

@@ -101,7 +101,7 @@ impl Peers {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
-            group.update_time_scale();
+            group.scale_timeouts_to_rtt();
             let Status { is_leader: leading, mut members, voters, .. } = group.status();
             members.retain(|id, _| *id != group.raft_id() && (leading || voters.contains(id)));
             let Some(view) = control.view().await else { return };

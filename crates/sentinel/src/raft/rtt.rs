@@ -90,7 +90,7 @@ impl Group {
     }
 
     /// Scales Raft's timeouts to the RTT between the voters.
-    pub(crate) fn update_time_scale(&self) {
+    pub(crate) fn scale_timeouts_to_rtt(&self) {
         let voters = self.status().voters;
         let rtts = self.inner.network.rtts.voter_rtts(self.raft_id(), &voters);
         let Some((majority, all)) = rtts else { return };

@@ -76,9 +76,9 @@ mod tests {
     #[test]
     fn picture_has_requested_size() {
         for seed in [0, 1, u64::MAX, 0x1234_5678_9abc_def0] {
-            let draw_picture = draw_picture(7, 3, seed);
-            assert_eq!(draw_picture.lines().count(), 3);
-            assert!(draw_picture.lines().all(|line| line.chars().count() == 7));
+            let picture = draw_picture(7, 3, seed);
+            assert_eq!(picture.lines().count(), 3);
+            assert!(picture.lines().all(|line| line.chars().count() == 7));
         }
     }
 }

@@ -258,7 +258,7 @@ impl<'w> Applier<'w> {
             return self.apply_in_slot(&[command], after).await;
         }
         let mut required = lock_requirements(&self.worker.node, commands);
-        let run_node_command = &self.worker.node;
+        let node = &self.worker.node;
         if required.whole_keyspace && required.dynamic_slots {
             required.slots = Slot::all().collect();
         }
@@ -267,11 +267,9 @@ impl<'w> Applier<'w> {
         }
         if required.whole_keyspace {
             let mut after = Some(after);
-            run_node_command
-                .barrier
+            node.barrier
                 .run_when(|| {
-                    let mut locked =
-                        locking::try_lock_in_action(run_node_command, &required.slots)?;
+                    let mut locked = locking::try_lock_in_action(node, &required.slots)?;
                     self.run_all(commands, &mut locked);
                     after.take().map(|after| after())
                 })
@@ -335,10 +333,9 @@ impl<'w> Applier<'w> {
         first_key: Option<Key<'_>>,
         locked: &mut Locked<'static>,
     ) -> bool {
-        let run_node_command = &self.worker.node;
-        let CommandLookup::Command(id) = run_node_command.commands.find_logged(argv) else {
-            self.failure
-                .get_or_insert_with(|| ApplyError::new(run_node_command, argv, "unknown command"));
+        let node = &self.worker.node;
+        let CommandLookup::Command(id) = node.commands.find_logged(argv) else {
+            self.failure.get_or_insert_with(|| ApplyError::new(node, argv, "unknown command"));
             return true;
         };
         self.run_by_id(id, db, argv, first_key, locked)
@@ -352,8 +349,8 @@ impl<'w> Applier<'w> {
         first_key: Option<Key<'_>>,
         locked: &mut Locked<'static>,
     ) -> bool {
-        let run_node_command = &self.worker.node;
-        let info = *run_node_command.commands.info(id);
+        let node = &self.worker.node;
+        let info = *node.commands.info(id);
         let outcome = match info.exec {
             Exec::Data(handler) => self.run_data(handler, db, argv, first_key, locked),
             Exec::Node(Handler::Exclusive(run) | Handler::Immediate(run)) => {
@@ -371,17 +368,15 @@ impl<'w> Applier<'w> {
         }
         let has_failed = outcome.is_err();
         if let Err(error) = outcome {
-            run_node_command.stats.shared.master_command_errors.fetch_add(1, Ordering::Relaxed);
+            node.stats.shared.master_command_errors.fetch_add(1, Ordering::Relaxed);
             // The command succeeded on the master, so this replica has now diverged.
-            self.failure.get_or_insert_with(|| {
-                ApplyError::partial(run_node_command, argv, &error.to_string())
-            });
+            self.failure.get_or_insert_with(|| ApplyError::partial(node, argv, &error.to_string()));
         }
         self.record_stats(id, has_failed);
         self.worker.stats.changes.add(self.scratch.effects.changes());
         self.scratch.reply.truncate(0);
         self.scratch.effects.clear();
-        run_node_command.tracking.flush();
+        node.tracking.flush();
         true
     }
 
@@ -438,15 +433,10 @@ impl<'w> Applier<'w> {
         let outcome = handler(&mut call);
         let db_events = call.db.take_events();
         drop(call);
-        let run_node_command = &self.worker.node;
-        run_node_command.pubsub.notify_db_events(event_classes, db_events, false);
+        let node = &self.worker.node;
+        node.pubsub.notify_db_events(event_classes, db_events, false);
         for event in scratch.effects.events() {
-            run_node_command.pubsub.notify(
-                event_classes,
-                (event.class, event.name),
-                event.db,
-                &event.key,
-            );
+            node.pubsub.notify(event_classes, (event.class, event.name), event.db, &event.key);
         }
         outcome
     }

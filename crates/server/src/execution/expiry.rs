@@ -177,8 +177,8 @@ impl<'w> Cycle<'w> {
         self.removed
     }
 
-    /// Expires keys in these slots, leaving in `slots` the ones with more to do. Returns the slots
-    /// that were locked.
+    /// Expires keys in these slots, leaving in `slots` the ones with more to do. Returns the
+    /// slots that it could not lock.
     fn expire_batch(&mut self, slots: &mut SlotBatch, now: UnixMillis) -> SlotBatch {
         let _barrier = self.worker.participant.enter();
         let keyspace = self.worker.node.keyspace;
@@ -227,7 +227,8 @@ impl<'w> Cycle<'w> {
     async fn yield_turn(&mut self) {
         self.worker.node.stats.shared.expiry_time_cap_reached.fetch_add(1, Ordering::Relaxed);
         self.end_slice();
-        // Measure CPU time: while the worker was descheduled, clients were waiting too.
+        // Use CPU time, so that time spent descheduled does not lengthen
+        // the next slice.
         let cpu_before = clock::thread_cpu_time();
         self.worker.yield_slice().await;
         self.slice_start = Instant::now();

@@ -21,7 +21,7 @@ impl Node {
     }
 
     /// Applies the member authentication keys from the sentinels' Raft log.
-    pub(crate) fn adopt_keys(&self, keys: &SharedState) {
+    pub(crate) fn apply_auth_keys(&self, keys: &SharedState) {
         self.security.keyring.adopt(&keys.payload);
         self.security.keys_version.store(keys.version, Ordering::Release);
     }

@@ -215,12 +215,12 @@ impl Streaming<'_> {
                     continue;
                 }
                 ApplyError::check(node, &commands)?;
-                let append_to_log = || append_unit(node, &unit, Target::Barrier);
+                let append = || append_unit(node, &unit, Target::Barrier);
                 if commands.iter().any(|(_, argv)| script::is_script(node, *argv)) {
                     // Masters before Redis 5 replicate scripts instead of their effects.
-                    run_scripts(&mut applier, &commands, append_to_log).await?;
+                    run_scripts(&mut applier, &commands, append).await?;
                 } else {
-                    applier.apply(&commands, append_to_log).await;
+                    applier.apply(&commands, append).await;
                     applier.outcome()?;
                 }
             }

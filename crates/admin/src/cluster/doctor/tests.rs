@@ -9,7 +9,7 @@ const NOW: i64 = 1_800_000_000;
 const GIB: u64 = 1 << 30;
 
 fn healthy_diagnostics(master: Option<&str>) -> Diagnostics {
-    let mut healthy_diagnostics = Diagnostics::default();
+    let mut diagnostics = Diagnostics::default();
     for (name, value) in [
         ("slotward_version", "1.0.0"),
         ("used_memory", "1000000000"),
@@ -26,17 +26,17 @@ fn healthy_diagnostics(master: Option<&str>) -> Diagnostics {
         ("slotward_transparent_huge_pages", "always"),
         ("slotward_overcommit_memory", "0"),
     ] {
-        healthy_diagnostics.info.insert(name.to_owned(), value.to_owned());
+        diagnostics.info.insert(name.to_owned(), value.to_owned());
     }
     if master.is_some() {
         for (name, value) in [("master_link_status", "up"), ("slave_repl_offset", "4000")] {
-            healthy_diagnostics.info.insert(name.to_owned(), value.to_owned());
+            diagnostics.info.insert(name.to_owned(), value.to_owned());
         }
     }
     for (name, value) in [("appendonly", "no"), ("save", "3600 1"), ("maxmemory", "4000000000")] {
-        healthy_diagnostics.settings.insert(name.to_owned(), value.to_owned());
+        diagnostics.settings.insert(name.to_owned(), value.to_owned());
     }
-    healthy_diagnostics
+    diagnostics
 }
 
 fn node(address: &str, master: Option<&str>, slots: &[(u16, u16)]) -> Node {

@@ -43,7 +43,7 @@ pub(super) enum Order {
     },
     Detach,
     Halt(HaltId),
-    /// The group was released: the last order.
+    /// The sentinels stopped managing this group. No order follows.
     Release(ReleasedGroup),
     /// Prepares to exit. Notifies the senders once execution has stopped and all replies are
     /// written.
@@ -217,7 +217,7 @@ impl DataPlaneControl {
                 let SharedState { version, payload } = common;
                 node.barrier.run(|| node.search.apply_cluster_definitions(version, &payload)).await;
             }
-            SharedStateKind::AuthKeys => node.adopt_keys(&common),
+            SharedStateKind::AuthKeys => node.apply_auth_keys(&common),
         }
     }
 

@@ -42,11 +42,11 @@ impl Target {
         keys: &[SerializedKey],
     ) -> Result<Vec<Value>, CmdError> {
         let (node, fencing_token) = (&**call.node, self.fencing_token(call));
-        let encode_request = self.encode_request(node, options, fencing_token, keys);
+        let request = self.encode_request(node, options, fencing_token, keys);
         let preamble_len = usize::from(options.credentials.is_some()) + 1;
         // Ignore the reply to the fencing token: older nodes do not support it.
         let first_key = preamble_len + usize::from(fencing_token.is_some());
-        let exchange = || self.exchange(node, &encode_request, first_key + keys.len());
+        let exchange = || self.exchange(node, &request, first_key + keys.len());
         let mut replies = if self.blocking { block_on(exchange) } else { exchange().await }?;
         for reply in &replies[..preamble_len] {
             if let Value::Error(text) = reply {
@@ -59,7 +59,7 @@ impl Target {
     async fn exchange(
         &self,
         node: &Node,
-        encode_request: &[u8],
+        request: &[u8],
         replies: usize,
     ) -> Result<Vec<Value>, CmdError> {
         // Cached sockets belong to the runtimes of the workers.
@@ -72,7 +72,7 @@ impl Target {
                 Some(stream) => RespClient::new(stream, self.timeout),
                 None => self.connect(node).await?,
             };
-            match timeout(self.timeout, client.pipeline(encode_request, replies)).await {
+            match timeout(self.timeout, client.pipeline(request, replies)).await {
                 Ok(Ok(replies)) => {
                     if let Some(cache) = cache {
                         cache.put(Purpose::Migrate, &self.host, self.port, client.into_parts().0);

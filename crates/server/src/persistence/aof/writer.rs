@@ -147,7 +147,7 @@ impl Writer {
             // Read the offset before taking the tasks, so that a task queued at some offset runs
             // before any later bytes are read.
             let now = clock::unix_now();
-            let shut_down = self.node.replication.offset();
+            let end = self.node.replication.offset();
             let handle = self.node.aof.writer_handle.get();
             let tasks = handle.map(|handle| std::mem::take(&mut *handle.tasks.lock()));
             tasks.into_iter().flatten().for_each(|task| task(&mut self));
@@ -155,7 +155,7 @@ impl Writer {
                 return;
             }
             let settings = self.node.live.load().settings.clone();
-            let has_written = self.write_to(shut_down, now, &settings);
+            let has_written = self.write_to(end, now, &settings);
             self.sync_if_due(&settings);
             // The settings may have changed during the I/O.
             self.release_replies(&self.node.live.load().settings);
@@ -170,8 +170,8 @@ impl Writer {
     // --- writing
 
     /// Writes the log up to `end`. Returns whether anything was written.
-    fn write_to(&mut self, shut_down: ReplOffset, now: UnixMillis, settings: &Settings) -> bool {
-        if self.pending.is_empty() && !self.read_to(shut_down, now, settings) {
+    fn write_to(&mut self, end: ReplOffset, now: UnixMillis, settings: &Settings) -> bool {
+        if self.pending.is_empty() && !self.read_to(end, now, settings) {
             return false;
         }
         let sleep_us = self.node.aof.flush_sleep_us.load(Ordering::Relaxed);
@@ -201,11 +201,10 @@ impl Writer {
         true
     }
 
-    fn read_to(&mut self, shut_down: ReplOffset, now: UnixMillis, settings: &Settings) -> bool {
+    fn read_to(&mut self, end: ReplOffset, now: UnixMillis, settings: &Settings) -> bool {
         let Some(reader) = &mut self.reader else { return false };
         let from = reader.position();
-        let unread_bytes =
-            usize::try_from(shut_down.0.saturating_sub(from.0)).unwrap_or(usize::MAX);
+        let unread_bytes = usize::try_from(end.0.saturating_sub(from.0)).unwrap_or(usize::MAX);
         if settings.aof_timestamp_enabled && unread_bytes > 0 {
             self.pending.extend_from_slice(self.timestamps.line(now).as_bytes());
         }
@@ -241,12 +240,12 @@ impl Writer {
     fn strip_control_commands(&mut self, start: usize, from: ReplOffset, id: Option<ReplId>) {
         self.control_ranges.clear();
         self.node.replication.control_ranges(from, self.pending_end, &mut self.control_ranges);
-        for (first, shut_down) in self.control_ranges.iter().rev() {
+        for (first, range_end) in self.control_ranges.iter().rev() {
             let index = |offset: &ReplOffset| start + (offset.0 - from.0) as usize;
             let annotation =
-                id.filter(|_| *shut_down < self.pending_end).map(|id| pos_line(id, *shut_down));
+                id.filter(|_| *range_end < self.pending_end).map(|id| pos_line(id, *range_end));
             self.pending.splice(
-                index(first)..index(shut_down),
+                index(first)..index(range_end),
                 annotation.unwrap_or_default().into_bytes(),
             );
         }
@@ -260,7 +259,7 @@ impl Writer {
             self.pending.splice(start..start, pos_line(from.0, from.1).into_bytes());
         }
         let ends_with_data =
-            self.control_ranges.last().is_none_or(|(_, shut_down)| *shut_down < self.pending_end);
+            self.control_ranges.last().is_none_or(|(_, range_end)| *range_end < self.pending_end);
         self.file_position = ends_with_data.then_some((from.0, self.pending_end));
         self.tracks_position = true;
     }

@@ -49,7 +49,8 @@ pub(super) async fn query_shards<P: PartialResult>(
 ) -> Result<Vec<P>, CmdError> {
     let version = call.node.search.cluster_version().to_string();
     let mut mode = if is_profiled { PROFILED } else { b"plain" }.to_vec();
-    // Version 0.2 profiles only if the argument has no scope suffix.
+    // Version 0.2 nodes recognize only a bare `profiled`, so omit
+    // the prefixes for unrestricted users.
     if !(is_profiled && call.conn.is_unlimited()) {
         mode.extend(scope(index));
     }

@@ -92,9 +92,9 @@ mod tests {
     #[test]
     fn line_format_matches_redis() {
         let args: [&[u8]; 2] = [b"set", b"a \"b\"\r\n\x00\xff\\"];
-        let format_line = format_line(1_339_518_083_107_412, "0 127.0.0.1:60866", args.into_iter());
+        let line = format_line(1_339_518_083_107_412, "0 127.0.0.1:60866", args.into_iter());
         assert_eq!(
-            String::from_utf8(format_line).unwrap(),
+            String::from_utf8(line).unwrap(),
             "1339518083.107412 [0 127.0.0.1:60866] \"set\" \"a \\\"b\\\"\\r\\n\\x00\\xff\\\\\"\r\n"
         );
     }

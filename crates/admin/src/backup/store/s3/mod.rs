@@ -98,12 +98,12 @@ impl Store for S3Store {
             let written = written?.parse::<Timestamp>().ok()?;
             Duration::try_from(Timestamp::now().duration_since(written)).ok()
         };
-        let to_stored = |object: ListedObject| {
+        let stored = |object: ListedObject| {
             let name = object.key.strip_prefix(&self.prefix)?.to_owned();
             Some(StoredObject { name, bytes: object.size, age: age(object.last_modified) })
         };
         let listed = list(&self.session, &self.key(prefix))?;
-        let mut found: Vec<StoredObject> = listed.into_iter().filter_map(to_stored).collect();
+        let mut found: Vec<StoredObject> = listed.into_iter().filter_map(stored).collect();
         found.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(found)
     }
