@@ -110,6 +110,7 @@ need_ship() {
     # Must be able to read the profile format of Rust's LLVM.
     need llvm-profdata-19 llvm-19
     need redis-benchmark redis-tools
+    need openssl openssl
 }
 
 need_far() {

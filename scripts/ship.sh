@@ -1,7 +1,7 @@
 #!/bin/sh
 # Builds target/slotward-shipped, the production binary that `make bench` measures, with link-time and profile-guided
 # optimisation (LTO, PGO). An instrumented build first runs the training workload below, as a master with AOF and as its
-# replica. The second build uses that profile.
+# replica, then as a standalone cache. The second build uses that profile.
 set -eu
 cd "$(dirname "$0")/.."
 
@@ -198,11 +198,102 @@ QUERIES
     end "$port"
 }
 
+call() {
+    redis-cli -e -p "$port" "$@" >/dev/null
+}
+
+# redis-benchmark repeats a single command, so transactions go through redis-cli.
+train_transactions() {
+    awk -v count=30000 '
+        function send(line,    words, size, i) {
+            size = split(line, words)
+            printf "*%d\r\n", size
+            for (i = 1; i <= size; i++) printf "$%d\r\n%s\r\n", length(words[i]), words[i]
+        }
+        BEGIN {
+            for (n = 0; n < count; n++) {
+                id = n % 1000
+                send("WATCH stock:" id); send("GET stock:" id); send("MULTI"); send("SET stock:" id " " n); send("EXEC")
+                send("MULTI"); send("INCR visits:" id); send("EXPIRE visits:" id " 60")
+                send("LPUSH log:" id " home"); send("LTRIM log:" id " 0 9"); send("EXEC")
+            }
+        }' | call --pipe
+}
+
+train_publish() {
+    for _ in $(seq 20); do
+        # Subscribers exit when the server shuts down.
+        call subscribe news 2>/dev/null &
+    done
+    until redis-cli -p "$port" pubsub numsub news | grep -qx 20; do
+        call ping
+        sleep 0.1
+    done
+    load -n 5000 -c 1 PUBLISH news message:__rand_int__
+    load -n 20000 -c 1 -P 16 PUBLISH news message:__rand_int__
+}
+
+train_large_values() {
+    load -n 100000 -P 16 -r 2000 -d 1000 -t set,get
+    load -n 5000 -c 4 -r 100 -d 100000 -t set,get
+    load -n 500 -c 4 -r 20 -d 1000000 -t set,get
+    call flushall sync
+}
+
+train_connections() {
+    load -n 5000 -c 4 -k 0 -t get
+    set -- -p $((port + 1)) --tls --cacert "$certificate"
+    load "$@" -n 500 -c 4 -k 0 -t get
+    load "$@" -n 20000 -t set,get
+    load "$@" -n 50000 -P 16 -r 2000 -d 1000 -t set,get
+}
+
+train_defrag() {
+    load -n 300000 -P 16 -d 100 -t set
+    load -n 100000 -P 16 HSET small:__rand_int__ name some age 42
+    # Deletes about nine keys in ten.
+    load -n 230000 -P 16 DEL key:__rand_int__ small:__rand_int__
+    call config set active-defrag-ignore-bytes 1mb activedefrag yes
+    load -n 100000 -t get
+    sleep 3
+    call config set activedefrag no
+}
+
+train_eviction() {
+    call config set maxmemory 32mb maxmemory-policy allkeys-lru
+    load -n 500000 -P 16 -r 100000000 -d 100 -t set
+    load -n 200000 -P 16 -r 100000000 SET page:__rand_int__ "$(vector 0)" EX 3600
+    call config set maxmemory-policy allkeys-lfu
+    load -n 100000 -P 16 -d 2000 -t set,get
+}
+
+# Trains a node without AOF or replicas. TLS uses the port that the replica had.
+train_cache() {
+    certificate=$folder/data-tls/server.crt
+    key=$folder/data-tls/server.key
+    rm -rf "$folder/data-$port"
+    mkdir -p "$folder/data-tls"
+    openssl genrsa -out "$key" 2048
+    openssl req -x509 -key "$key" -subj /CN=localhost -days 1 -out "$certificate"
+    serve "$port" --save '' --io-threads 1 --activedefrag no --tls-port $((port + 1)) --tls-auth-clients no \
+        --tls-cert-file "$certificate" --tls-key-file "$key" --tls-ca-cert-file "$certificate"
+    train_connections
+    train_large_values
+    train_transactions
+    train_defrag
+    load -n 2000 -c 1 SCAN 0 MATCH 'key:00000001234*' COUNT 1000
+    load -n 5000 -c 1 INFO
+    train_publish
+    train_eviction
+    end "$port"
+}
+
 profdata=$(command -v llvm-profdata-19 || command -v llvm-profdata)
 rm -rf "$folder/profiles" "$folder"/data-*
 build "-Cprofile-generate=$folder/profiles"
 trap 'redis-cli -p "$port" shutdown nosave; redis-cli -p $((port + 1)) shutdown nosave' EXIT
 train
+train_cache
 trap - EXIT
 "$profdata" merge -o "$folder/merged.profdata" "$folder/profiles"
 rm -rf "$folder/profiles" "$folder"/data-*
