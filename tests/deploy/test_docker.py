@@ -54,7 +54,7 @@ def test_the_files_that_the_image_copies_reach_the_builder():
         for source in words.split()[:-1]:
             assert source == "." or any(source == k or source.startswith(f"{k}/") for k in kept)
     # Members of the workspace and everything they are built from.
-    assert {"Cargo.toml", "Cargo.lock", ".cargo", "crates", "proto"} <= kept
+    assert {"Cargo.toml", "Cargo.lock", ".cargo", "crates", "proto", "third_party"} <= kept
 
 
 def test_every_setting_in_the_compose_file_exists_and_ports_agree():
