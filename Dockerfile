@@ -4,11 +4,11 @@
 # deploy/docker/docker-entrypoint.sh). Requires BuildKit, Docker's default builder.
 
 FROM rust:1.95-slim-bookworm AS build
-# jemalloc is compiled from C; LLVM and the Redis tools are for scripts/ship.sh. Versions are not pinned, because Debian
-# keeps only the newest.
+# jemalloc and AWS-LC are compiled from C; the other packages are for scripts/ship.sh. Versions are not pinned, because
+# Debian keeps only the newest.
 # hadolint ignore=DL3008
 RUN apt-get update \
-    && apt-get install -y --no-install-recommends build-essential llvm-19 redis-tools \
+    && apt-get install -y --no-install-recommends build-essential llvm-19 openssl redis-tools \
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
 COPY . .

@@ -7,7 +7,7 @@ use slotward_keyspace::{EncodingLimits, Value};
 use slotward_rdb::{RdbError, ReadLimits, crc64, dump, restore};
 
 fn read(payload: &[u8]) -> Result<Value, RdbError> {
-    let read_limits = ReadLimits { string_bytes_max: 1 << 20 };
+    let read_limits = ReadLimits { string_bytes_max: 1 << 20, ..ReadLimits::NONE };
     restore(payload, &EncodingLimits::default(), read_limits)
 }
 

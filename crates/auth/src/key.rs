@@ -3,8 +3,8 @@
 use std::fmt;
 use std::num::NonZeroU32;
 
-use ring::rand::SystemRandom;
-use ring::{hmac, pbkdf2};
+use aws_lc_rs::rand::SystemRandom;
+use aws_lc_rs::{hmac, pbkdf2};
 
 /// The length of a key, a nonce and a tag.
 pub(crate) const KEY_BYTES: usize = 32;
@@ -54,5 +54,5 @@ impl fmt::Debug for Key {
 }
 
 pub(crate) fn random() -> [u8; KEY_BYTES] {
-    ring::rand::generate(&SystemRandom::new()).expect("the system RNG is available").expose()
+    aws_lc_rs::rand::generate(&SystemRandom::new()).expect("the system RNG is available").expose()
 }

@@ -11,6 +11,7 @@ use crate::effects::EventClass;
 use crate::error::CmdError;
 use crate::keys::{Access, KeySpec};
 use crate::number::parse_integer;
+use crate::string::{check_growth, pad_to};
 
 const GET: Arg =
     Arg::block("get-block", &[Arg::string("encoding"), Arg::integer("offset")]).token("GET");
@@ -275,9 +276,10 @@ fn bitfield(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     let writes = ops.iter().filter(|op| op.action != Action::Get);
     let needed = writes.map(Op::bytes_needed).max().unwrap_or(0);
+    check_growth(call, call.db.stored_string(&key).map_or(0, |value| value.len()), needed)?;
     let (replies, changes) = call.db.string_edit(&key, |bytes| {
         let grows = bytes.len() < needed;
-        bytes.resize(bytes.len().max(needed), 0);
+        pad_to(bytes, needed);
         let results: Vec<_> = ops.iter().map(|op| op.apply(bytes)).collect();
         // Growing the string counts as a change, even if every operation failed.
         let changes =

@@ -12,7 +12,7 @@ use crate::effects::EventClass;
 use crate::error::CmdError;
 use crate::keys::{Access, KeySpec};
 use crate::number::parse_integer;
-use crate::string::{byte_range, clamped_range};
+use crate::string::{byte_range, check_growth, clamped_range, pad_to};
 
 const UNIT: Arg = Arg::one_of("unit", &[Arg::word("byte", "BYTE"), Arg::word("bit", "BIT")])
     .optional()
@@ -142,10 +142,10 @@ fn setbit(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.reply.integer(i64::from(on));
         return Ok(());
     }
+    let old_len = found.map_or(0, |value| value.len());
+    check_growth(call, old_len, byte + 1)?;
     let was_on = call.db.string_edit(&key, |bytes| {
-        if bytes.len() <= byte {
-            bytes.resize(byte + 1, 0);
-        }
+        pad_to(bytes, byte + 1);
         let was_on = bytes[byte] & mask != 0;
         bytes[byte] = if on { bytes[byte] | mask } else { bytes[byte] & !mask };
         was_on

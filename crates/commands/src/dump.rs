@@ -132,12 +132,16 @@ fn restore(call: &mut Call<'_>) -> Result<(), CmdError> {
     if ttl < 0 {
         return Err(CmdError::text("ERR Invalid TTL value, must be >= 0"));
     }
-    let read_limits = ReadLimits { string_bytes_max: call.settings.stored_bytes_max() as u64 };
+    let read_limits = ReadLimits {
+        string_bytes_max: call.settings.stored_bytes_max() as u64,
+        decompressed_bytes_max: call.settings.memory_limit.bytes as u64,
+    };
     let value = slotward_rdb::restore(call.arg(3), &call.settings.limits, read_limits);
     let value = value.map_err(|error| match error {
         RdbError::BadVersion(_) | RdbError::BadChecksum => {
             CmdError::text("ERR DUMP payload version or checksum are wrong")
         }
+        RdbError::DecompressedTooLarge => call.settings.memory_limit.error(),
         RdbError::ModuleValue { module, .. } => CmdError::Other(
             format!("ERR Bad data format: the module type {module} is not known here").into(),
         ),

@@ -13,8 +13,9 @@ use crate::error::CmdError;
 use crate::keys::{Access, KeySpec};
 use crate::list::reply_item;
 use crate::number::Decimal;
-use crate::sample::{Sample, distinct};
+use crate::sample::{Sample, distinct, repeat};
 use crate::scan::{ScanKind, ScanOptions, cursor, reply_empty_scan, reply_scan_page};
+use crate::size_limit::ReplyCheck;
 
 const READ: Flags = Flags::READ;
 const READ_FAST: Flags = Flags::READ.union(Flags::FAST);
@@ -275,7 +276,9 @@ fn hmget(call: &mut Call<'_>) -> Result<(), CmdError> {
     let hash = call.db.hash(&key)?;
     let fields = call.argv.from(2);
     call.reply.array(fields.len());
+    let mut size = ReplyCheck::new(call.reply, call.settings.memory_limit);
     for field in fields.iter() {
+        size.check(call.reply, || fields.iter().filter_map(|field| Some(hash?.get(field)?.len())))?;
         match hash.and_then(|hash| hash.get(field)) {
             Some(value) => reply_item(call.reply, value),
             None => call.reply.null(),
@@ -441,11 +444,11 @@ fn hrandfield(call: &mut Call<'_>) -> Result<(), CmdError> {
         Sample::Repeating(count) => {
             let reply_len = if with_values && !nests_pairs(call.reply.protocol()) { 2 } else { 1 };
             call.reply.array(count * reply_len);
-            for _ in 0..count {
+            repeat(call.reply, count, call.settings.memory_limit, |reply| {
                 if let Some(pair) = hash.random(call.random.next_u64()) {
-                    reply_pair(call.reply, pair, with_values);
+                    reply_pair(reply, pair, with_values);
                 }
-            }
+            })?;
             return Ok(());
         }
     };

@@ -490,6 +490,13 @@ fn hgetex(call: &mut Call<'_>) -> Result<(), CmdError> {
         .transpose()?;
     let first = 2 + usize::from(persists) + 2 * usize::from(expiry_option.is_some());
     let fields = fields(call, first, NOT_POSITIVE)?;
+    if fields.len() > 1
+        && let Some(hash) = call.db.hash(&key)?
+    {
+        call.settings
+            .memory_limit
+            .check(fields.iter().filter_map(|field| Some(hash.get(field)?.len())).sum())?;
+    }
     if at.is_none() && !persists {
         return reply_values(call, &key, &fields);
     }

@@ -15,8 +15,8 @@ pub(crate) mod scalar;
 mod tests;
 
 use slotward_json::{
-    BudgetExceeded, ChangeError, Changes, Document, FloatOverflow, Location, NumberError,
-    ParseError, Path, PathError, Value, parse,
+    BudgetExceeded, ChangeError, ChangeLimits, Changes, Document, FloatOverflow, Location,
+    NumberError, ParseError, Path, PathError, Value, ValueRef, parse,
 };
 use slotward_keyspace::{Db, Key};
 use slotward_resp::Args;
@@ -108,9 +108,21 @@ fn wrong_path_type(expected: &str, found: &str) -> CmdError {
 
 /// Fails if the reply would exceed the maximum string size.
 fn check_reply_size(reply_bytes: usize, settings: &DataSettings) -> Result<(), CmdError> {
-    const TOO_LONG: CmdError =
-        CmdError::text("ERR reply exceeds maximum allowed size (proto-max-bulk-len)");
-    if reply_bytes <= settings.string_bytes_max { Ok(()) } else { Err(TOO_LONG) }
+    settings.reply_limit().check(reply_bytes)
+}
+
+fn change_limits(settings: &DataSettings) -> ChangeLimits {
+    ChangeLimits {
+        text_bytes: settings.string_bytes_max,
+        inserted_bytes: settings.memory_limit.bytes,
+    }
+}
+
+fn change_error(error: ChangeError, settings: &DataSettings) -> CmdError {
+    match error {
+        ChangeError::TooMuchInserted => settings.memory_limit.error(),
+        other => other.into(),
+    }
 }
 
 /// Applies the changes to the document at `key` and records the effects.
@@ -136,7 +148,7 @@ fn change(
     let document = call.db.json_mut(key)?.expect("the document exists");
     if let Err(error) = change(document) {
         call.db.mark_unchanged();
-        return Err(error.into());
+        return Err(change_error(error, call.settings));
     }
     record_change(call, key, event);
     Ok(())
@@ -184,11 +196,14 @@ impl<'a> ResolvedPath<'a> {
         ) -> Result<Option<T>, CmdError>,
     ) -> Result<(Vec<Option<T>>, Changes), CmdError> {
         let document = find(&mut call.db, &self.key)?.expect("the document exists");
-        let mut changes = Changes::with_size_limit(call.settings.string_bytes_max);
+        let mut changes = Changes::with_limits(change_limits(call.settings));
         let results = self
             .locations
             .iter()
-            .map(|location| visit(document, *location, document.at(*location), &mut changes))
+            .map(|location| {
+                changes.check().map_err(|error| change_error(error, call.settings))?;
+                visit(document, *location, document.at(*location), &mut changes)
+            })
             .collect::<Result<Vec<_>, _>>()?;
         Ok((results, changes))
     }
@@ -214,5 +229,23 @@ impl<'a> ResolvedPath<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Checks that `bytes` can be added to each match that `accepts`, before any is copied.
+    fn check_insertion(
+        &self,
+        call: &mut Call<'a>,
+        bytes: usize,
+        accepts: fn(ValueRef<'_>) -> bool,
+    ) -> Result<(), CmdError> {
+        if self.locations.len() < 2 {
+            return Ok(());
+        }
+        let document = find(&mut call.db, &self.key)?.expect("the document exists");
+        let matches =
+            self.locations.iter().filter(|location| accepts(document.at(**location).get())).count();
+        let mut changes = Changes::with_limits(change_limits(call.settings));
+        changes.admit(matches * bytes);
+        changes.check().map_err(|error| change_error(error, call.settings))
     }
 }

@@ -40,6 +40,7 @@ pub(crate) fn lcs(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.reply.integer(lcs_len(&a, &b) as i64);
         return Ok(());
     }
+    call.settings.memory_limit.check(a.len() * b.len().div_ceil(64) * 8)?;
     let (common, matches) = LcsTable::new(&a, &b).backtrack(&a, &b);
     if options.idx {
         reply_matches(call.reply, &matches, common.len(), &options);

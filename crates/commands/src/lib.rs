@@ -45,6 +45,7 @@ mod secrets;
 mod series;
 mod set;
 mod settings;
+mod size_limit;
 mod sketch;
 mod sort;
 mod stream;
@@ -79,6 +80,7 @@ pub use registry::{CommandId, CommandLookup, KeyShape, KeysError, Registry, cate
 pub use secrets::Secrets;
 pub use series::search::{SeriesMatch, SeriesQueryKind, SeriesSearch};
 pub use settings::{DataSettings, LazyFree, SketchDefaults, delete_command};
+pub use size_limit::SizeLimit;
 pub use slotward_sketch::CuckooParams;
 pub use slotward_timeseries::{
     Encoding as SeriesEncoding, IgnoreThresholds as SeriesIgnore, Policy as SeriesPolicy,

@@ -2,8 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use slotward_resp::Reply;
+
 use crate::error::CmdError;
 use crate::random::Random;
+use crate::size_limit::SizeLimit;
 
 /// The sample requested by the count of `SRANDMEMBER`, `HRANDFIELD` or `ZRANDMEMBER`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,6 +34,28 @@ impl Sample {
             _ => Ok(Sample::Repeating(count.unsigned_abs() as usize)),
         }
     }
+}
+
+/// Calls `write_one` `count` times, unless the reply would exceed the limit.
+///
+/// # Errors
+/// As soon as the first elements show that the reply is too large.
+pub(crate) fn repeat(
+    reply: &mut Reply,
+    count: usize,
+    limit: SizeLimit,
+    mut write_one: impl FnMut(&mut Reply),
+) -> Result<(), CmdError> {
+    /// The size is extrapolated from this many elements and bytes.
+    const SAMPLE_MIN: (usize, usize) = (16, 1 << 20);
+    let start = reply.len();
+    for written in 1..=count {
+        write_one(reply);
+        let bytes = reply.len() - start;
+        let is_representative = written >= SAMPLE_MIN.0 && bytes >= SAMPLE_MIN.1;
+        limit.check(if is_representative { bytes.max(bytes / written * count) } else { bytes })?;
+    }
+    Ok(())
 }
 
 /// Samples `count` distinct elements out of `len`, in no particular order. Shuffles `all` for large

@@ -13,7 +13,7 @@ use crate::error::CmdError;
 use crate::keys::{Access, KeySpec};
 use crate::list::reply_item;
 use crate::number::parse_integer;
-use crate::sample::{Sample, distinct};
+use crate::sample::{Sample, distinct, repeat};
 use crate::scan::{ScanKind, ScanOptions, cursor, reply_empty_scan, reply_scan_page};
 use crate::settings::delete_command;
 
@@ -401,11 +401,11 @@ fn srandmember(call: &mut Call<'_>) -> Result<(), CmdError> {
         }
         Sample::Repeating(count) => {
             call.reply.array(count);
-            for _ in 0..count {
+            repeat(call.reply, count, call.settings.memory_limit, |reply| {
                 if let Some(member) = set.random(call.random.next_u64()) {
-                    reply_item(call.reply, member);
+                    reply_item(reply, member);
                 }
-            }
+            })?;
         }
     }
     Ok(())

@@ -5,6 +5,7 @@ use slotward_sketch::CuckooParams;
 use slotward_timeseries::Settings as SeriesSettings;
 
 use crate::effects::EventClass;
+use crate::size_limit::SizeLimit;
 
 /// Settings that handlers read. The whole struct is replaced when any setting changes.
 #[derive(Debug, Clone)]
@@ -13,6 +14,8 @@ pub struct DataSettings {
     pub limits: EncodingLimits,
     /// Maximum string size (`proto-max-bulk-len`).
     pub string_bytes_max: usize,
+    /// The most memory that one command may allocate.
+    pub memory_limit: SizeLimit,
     /// Maximum size of a sparse HyperLogLog (`hll-sparse-max-bytes`).
     pub hll_sparse_bytes_max: usize,
     /// Enabled keyspace events (`notify-keyspace-events`).
@@ -82,9 +85,12 @@ impl DataSettings {
     pub fn is_single_db_cluster(&self) -> bool {
         self.cluster_enabled && self.databases == 1
     }
-}
 
-impl DataSettings {
+    /// The limit on a computed reply, such as a query result.
+    pub fn reply_limit(&self) -> SizeLimit {
+        self.memory_limit.within_protocol(self.string_bytes_max)
+    }
+
     /// Maximum size of a string inside a stored value. Filters and documents can exceed
     /// `string_bytes_max`.
     pub fn stored_bytes_max(&self) -> usize {
@@ -97,6 +103,7 @@ impl Default for DataSettings {
         DataSettings {
             limits: EncodingLimits::default(),
             string_bytes_max: 512 << 20,
+            memory_limit: SizeLimit::NONE,
             hll_sparse_bytes_max: 3000,
             notify: EventClass::NONE,
             databases: 16,

@@ -200,7 +200,7 @@ fn sort_by(call: &mut Call<'_>, options: &Options<'_>) -> Result<(), CmdError> {
     let elements = &elements[options.range(elements.len())];
     match options.store {
         Some(index) => {
-            let mut output = Vec::with_capacity(elements.len() * options.get.len().max(1));
+            let mut output = Vec::with_capacity(elements.len());
             get_each(call, &key, &options.get, elements, &mut |_, item| output.push(item))?;
             if !call.effects.needs_more_slots() {
                 store(call, index, &output);
@@ -254,7 +254,7 @@ fn sort_elements(
     options: &Options<'_>,
     elements: &mut Vec<Vec<u8>>,
 ) -> Result<(), CmdError> {
-    let mut weighted = Vec::with_capacity(elements.len());
+    let (mut weighted, mut bytes) = (Vec::with_capacity(elements.len()), 0);
     for element in elements.drain(..) {
         let text = match options.by {
             Some(pattern) => lookup(call, key, pattern, &element, "BY")?,
@@ -262,6 +262,8 @@ fn sort_elements(
         };
         let weight =
             if options.alpha {
+                bytes += text.as_ref().map_or(0, Vec::len);
+                call.settings.memory_limit.check(bytes)?;
                 Weight::Text(text)
             } else {
                 let number = text.map_or(Some(0.0), |text| parse_weight(&text));
@@ -301,9 +303,13 @@ fn get_each(
     found: &mut dyn FnMut(&mut Call<'_>, Option<Vec<u8>>),
 ) -> Result<(), CmdError> {
     let patterns = if patterns.is_empty() { &[&b"#"[..]][..] } else { patterns };
+    // The elements fit in memory once; each further pattern adds an item per element.
+    let mut bytes = elements.len() * (patterns.len() - 1) * size_of::<Vec<u8>>();
     for element in elements {
         for pattern in patterns {
             let item = lookup(call, key, pattern, element, "GET")?;
+            bytes += item.as_ref().map_or(0, Vec::len);
+            call.settings.memory_limit.check(bytes)?;
             if !call.effects.needs_more_slots() {
                 found(call, item);
             }

@@ -7,7 +7,7 @@ mod options;
 
 use std::ops::RangeInclusive;
 
-use slotward_keyspace::{Key, SetExpiry, Str};
+use slotward_keyspace::{Key, SHARED_BYTES_MIN, SetExpiry, Str};
 use slotward_resp::{Args, Reply};
 use slotward_types::UnixMillis;
 
@@ -22,6 +22,7 @@ use crate::keys::{Access, KeySpec};
 use crate::lcs;
 use crate::number::Decimal;
 use crate::settings::delete_command;
+use crate::size_limit::ReplyCheck;
 use options::{CommandKind, Condition, Options};
 
 const READ_FAST: Flags = Flags::READ.union(Flags::FAST);
@@ -356,6 +357,10 @@ pub(crate) fn reply_str(reply: &mut Reply, value: Str<'_>) {
 #[inline]
 fn reply_value(call: &mut Call<'_>, key: &Key<'_>) -> Result<bool, CmdError> {
     match call.db.string(key)? {
+        Some(Str::Bytes(bytes)) if bytes.len() >= SHARED_BYTES_MIN => {
+            reply_large(call, key);
+            Ok(true)
+        }
         Some(value) => {
             reply_str(call.reply, value);
             Ok(true)
@@ -364,6 +369,15 @@ fn reply_value(call: &mut Call<'_>, key: &Key<'_>) -> Result<bool, CmdError> {
             call.reply.null();
             Ok(false)
         }
+    }
+}
+
+/// Replies with a large string that was just looked up, without copying it if possible.
+#[cold]
+fn reply_large(call: &mut Call<'_>, key: &Key<'_>) {
+    match call.db.shared_string(key) {
+        Some(bytes) => call.reply.shared_bulk(bytes),
+        None => reply_str(call.reply, call.db.stored_string(key).expect("the string exists")),
     }
 }
 
@@ -579,11 +593,12 @@ fn set_pairs(call: &mut Call<'_>) {
 
 fn mget(call: &mut Call<'_>) -> Result<(), CmdError> {
     call.reply.array(call.argv.len() - 1);
+    let mut size = ReplyCheck::new(call.reply, call.settings.memory_limit);
     for index in 1..call.argv.len() {
-        let key = call.key(index);
-        match call.db.string(&key) {
-            Ok(Some(value)) => reply_str(call.reply, value),
-            Ok(None) | Err(_) => call.reply.null(),
+        let len = |index| call.db.stored_string(&call.key(index)).map_or(0, |value| value.len());
+        size.check(call.reply, || (1..call.argv.len()).map(len))?;
+        if reply_value(call, &call.key(index)).is_err() {
+            call.reply.null();
         }
     }
     Ok(())
@@ -594,14 +609,43 @@ fn append(call: &mut Call<'_>) -> Result<(), CmdError> {
     let old = call.db.string(&key)?.map(|value| value.len());
     let old_len = old.unwrap_or(0);
     check_len(call, old_len, suffix.len())?;
+    check_growth(call, old_len, old_len + suffix.len())?;
     match old {
-        Some(_) => call.db.string_edit(&key, |bytes| bytes.extend_from_slice(suffix))?,
+        Some(_) => call.db.string_edit(&key, |bytes| {
+            reserve(bytes, old_len + suffix.len());
+            bytes.extend_from_slice(suffix);
+        })?,
         None => call.db.set_string(&key, suffix, SetExpiry::Clear),
     }
     call.effects.add_changes(1);
     call.notify(EventClass::STRING, "append", key.bytes);
     call.reply.integer((old_len + suffix.len()) as i64);
     Ok(())
+}
+
+/// Fails if a string would grow to a length that cannot fit in memory.
+#[inline]
+pub(crate) fn check_growth(call: &Call<'_>, old_len: usize, len: usize) -> Result<(), CmdError> {
+    if len > old_len { call.settings.memory_limit.check(len) } else { Ok(()) }
+}
+
+/// Extends a string with zeros to at least `len` bytes.
+#[inline]
+pub(crate) fn pad_to(bytes: &mut Vec<u8>, len: usize) {
+    if len > bytes.len() {
+        reserve(bytes, len);
+        bytes.resize(len, 0);
+    }
+}
+
+/// Reserves capacity for `len` bytes. A large string does not double, since capacity counts towards
+/// `maxmemory`.
+#[inline]
+fn reserve(bytes: &mut Vec<u8>, len: usize) {
+    const DOUBLED_BYTES_MAX: usize = 1 << 20;
+    if len > bytes.capacity().max(DOUBLED_BYTES_MAX) {
+        bytes.reserve_exact(len.next_multiple_of(1 << (len.ilog2() - 2)) - bytes.len());
+    }
 }
 
 /// Fails if `start + added` exceeds the maximum string size.
@@ -679,10 +723,9 @@ fn setrange(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     check_len(call, offset, value.len())?;
     let end = offset + value.len();
+    check_growth(call, old_len, end)?;
     let len = call.db.string_edit(&key, |bytes| {
-        if bytes.len() < end {
-            bytes.resize(end, 0);
-        }
+        pad_to(bytes, end);
         bytes[offset..end].copy_from_slice(value);
         bytes.len()
     })?;

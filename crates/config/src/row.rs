@@ -18,6 +18,8 @@ pub enum Kind {
     Memory(i64, i64),
     /// A number of bytes, or a percentage of `maxmemory`.
     MemoryOrPercent,
+    /// A number of bytes, or a percentage of the memory available to the process.
+    MemoryLimit,
     /// One of these words.
     Choice(&'static [&'static str]),
     /// Any text.
@@ -46,6 +48,7 @@ impl Kind {
             Kind::Clamped(low, high) => format!("an integer, clamped between {low} and {high}"),
             Kind::Octal => "octal permissions".to_owned(),
             Kind::Memory(..) => "bytes (units b, k, kb, m, mb, g, gb)".to_owned(),
+            Kind::MemoryLimit => "bytes (units b, k, kb, m, mb, g, gb), or a percentage".to_owned(),
             Kind::MemoryOrPercent => "bytes, or a percentage".to_owned(),
             Kind::Choice(choices) => choices.join(", "),
             Kind::Text => "text".to_owned(),

@@ -445,7 +445,7 @@ mod tests {
         let mut config = Config::new();
         let changed = config.set(&[("maxmemory", "100mb"), ("TIMEOUT", "5")], false).unwrap();
         assert_eq!(changed.len(), 2);
-        assert_eq!(config.settings().maxmemory, 100 << 20);
+        assert_eq!(config.settings().maxmemory.to_bytes(0), Some(100 << 20));
         for (reason, pairs, text) in [
             (
                 "unknown",

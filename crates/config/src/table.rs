@@ -1,7 +1,8 @@
 //! The table of settings: a row per setting, and the typed struct made from it.
 
 use crate::Kind::{
-    self, Bool, Choice, Clamped, Int, Memory, MemoryOrPercent, Name, Octal, Text, Words,
+    self, Bool, Choice, Clamped, Int, Memory, MemoryLimit, MemoryOrPercent, Name, Octal, Text,
+    Words,
 };
 use crate::client_hosts::ClientHosts;
 use crate::field::Field;
@@ -307,8 +308,10 @@ settings! {
     loadmodule: Lines = "loadmodule", "" => row(Kind::Lines).at_start().stored();
 
     // Memory.
-    /// Memory limit for data; 0 is unlimited.
-    maxmemory: u64 = "maxmemory", "0" => row(Memory(0, MAX));
+    /// Memory limit, in bytes or as a percentage of the container's or machine's memory; 0 is unlimited.
+    maxmemory: BytesOrPercent = "maxmemory", "0" => row(MemoryLimit);
+    /// Defragment when resident memory exceeds `maxmemory`, even without `activedefrag`.
+    maxmemory_defrag: bool = "maxmemory-defrag", "yes" => row(Bool);
     /// Eviction policy once `maxmemory` is reached.
     maxmemory_policy: &'static str = "maxmemory-policy", "noeviction" => row(Choice(&["volatile-lru",
         "volatile-lfu", "volatile-lrm", "volatile-random", "volatile-ttl", "allkeys-lru",
@@ -334,21 +337,21 @@ settings! {
     /// Rehash in the background; Slotward's tables always rehash incrementally.
     activerehashing: bool = "activerehashing", "yes" => row(Bool).stored();
     /// Defragment memory in the background.
-    activedefrag: bool = "activedefrag", "no" => row(Bool).stored();
+    activedefrag: bool = "activedefrag", "no" => row(Bool);
     /// Minimum fragmented bytes to start defragmentation.
-    active_defrag_ignore_bytes: u64 = "active-defrag-ignore-bytes", "100mb" => row(Memory(1, MAX)).stored();
+    active_defrag_ignore_bytes: u64 = "active-defrag-ignore-bytes", "100mb" => row(Memory(1, MAX));
     /// Minimum fragmentation percentage to start defragmentation.
-    active_defrag_threshold_lower: u32 = "active-defrag-threshold-lower", "10" => row(Int(0, 1000)).stored();
+    active_defrag_threshold_lower: u32 = "active-defrag-threshold-lower", "10" => row(Int(0, 1000));
     /// Fragmentation percentage at which defragmentation uses maximum effort.
-    active_defrag_threshold_upper: u32 = "active-defrag-threshold-upper", "100" => row(Int(0, 1000)).stored();
+    active_defrag_threshold_upper: u32 = "active-defrag-threshold-upper", "100" => row(Int(0, 1000));
     /// Minimum CPU percentage for defragmentation.
-    active_defrag_cycle_min: u32 = "active-defrag-cycle-min", "1" => row(Int(1, 99)).stored();
+    active_defrag_cycle_min: u32 = "active-defrag-cycle-min", "1" => row(Int(1, 99));
     /// Maximum CPU percentage for defragmentation.
-    active_defrag_cycle_max: u32 = "active-defrag-cycle-max", "25" => row(Int(1, 99)).stored();
+    active_defrag_cycle_max: u32 = "active-defrag-cycle-max", "25" => row(Int(1, 99));
     /// Maximum number of elements defragmented in one step.
-    active_defrag_max_scan_fields: u64 = "active-defrag-max-scan-fields", "1000" => row(Int(1, INT)).stored();
+    active_defrag_max_scan_fields: u64 = "active-defrag-max-scan-fields", "1000" => row(Int(1, INT));
     /// Time slice for defragmentation, in microseconds.
-    active_defrag_cycle_us: u32 = "active-defrag-cycle-us", "500" => row(Int(0, 100_000)).stored();
+    active_defrag_cycle_us: u32 = "active-defrag-cycle-us", "500" => row(Int(0, 100_000));
     /// Enable jemalloc's background thread, which returns memory to the OS.
     jemalloc_bg_thread: bool = "jemalloc-bg-thread", "yes" => row(Bool);
     /// Free evicted values in the background.

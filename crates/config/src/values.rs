@@ -121,12 +121,12 @@ impl Field for BufferLimits {
     }
 }
 
-/// Bytes, or a percentage of `maxmemory`.
+/// Bytes, or a percentage of a larger limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BytesOrPercent {
     /// A size in bytes; 0 means no limit.
     Bytes(u64),
-    /// A percentage of `maxmemory`.
+    /// A percentage.
     Percent(u8),
 }
 
@@ -148,9 +148,15 @@ impl Default for BytesOrPercent {
 }
 
 impl Field for BytesOrPercent {
-    fn update(&mut self, _: Kind, words: &[String], _: bool) -> Result<(), BadValue> {
+    fn update(&mut self, kind: Kind, words: &[String], _: bool) -> Result<(), BadValue> {
         let word = single(words)?;
         *self = match word.strip_suffix('%') {
+            // Keep Redis's error messages for `maxmemory`.
+            None if matches!(kind, Kind::MemoryLimit) => {
+                let mut bytes = 0u64;
+                bytes.update(Kind::Memory(0, i64::MAX), words, true)?;
+                BytesOrPercent::Bytes(bytes)
+            }
             Some(number) => match number.parse::<u64>() {
                 Ok(percent @ 0..=100) => BytesOrPercent::Percent(percent as u8),
                 Ok(_) => {

@@ -22,13 +22,31 @@ pub enum ChangeError {
     /// See [`BYTES_MAX`].
     #[error("ERR the document would be larger than {BYTES_MAX} bytes")]
     TooLarge,
-    /// See [`Changes::with_size_limit`].
+    /// See [`ChangeLimits::text_bytes`].
     #[error("ERR the text of the document would be longer than {0} bytes")]
     TooLong(usize),
+    /// See [`ChangeLimits::inserted_bytes`].
+    #[error("ERR the new values are too large")]
+    TooMuchInserted,
 }
 
 /// Sentinel value for the root's container.
 const NO_CONTAINER: u32 = u32::MAX;
+
+/// Size limits of an update.
+#[derive(Debug, Clone, Copy)]
+pub struct ChangeLimits {
+    /// Maximum length of the resulting document as text.
+    pub text_bytes: usize,
+    /// Maximum total size of the new values, of which there is one per match.
+    pub inserted_bytes: usize,
+}
+
+impl Default for ChangeLimits {
+    fn default() -> ChangeLimits {
+        ChangeLimits { text_bytes: usize::MAX, inserted_bytes: usize::MAX }
+    }
+}
 
 /// Replacement of a byte range within a container.
 #[derive(Debug, Clone)]
@@ -50,15 +68,35 @@ struct Patch {
 pub struct Changes {
     patches: Vec<Patch>,
     inserted: Vec<u8>,
-    text_bytes_max: Option<usize>,
+    limits: ChangeLimits,
     /// The inserted data exceeded the maximum document size.
-    is_too_large: bool,
+    error: Option<ChangeError>,
 }
 
 impl Changes {
-    /// Creates a batch that limits the resulting document's serialized size to `text_bytes_max`.
-    pub fn with_size_limit(text_bytes_max: usize) -> Changes {
-        Changes { text_bytes_max: Some(text_bytes_max), ..Changes::default() }
+    /// Creates an empty batch whose `apply` enforces these limits.
+    pub fn with_limits(limits: ChangeLimits) -> Changes {
+        Changes { limits, ..Changes::default() }
+    }
+
+    /// Whether this many more bytes may be inserted. If not, the batch has failed.
+    pub fn admit(&mut self, bytes: usize) -> bool {
+        match self.inserted.len().saturating_add(bytes) {
+            total if total > self.limits.inserted_bytes => {
+                self.error = Some(ChangeError::TooMuchInserted)
+            }
+            total if total > BYTES_MAX => self.error = Some(ChangeError::TooLarge),
+            _ => {}
+        }
+        self.error.is_none()
+    }
+
+    /// Checks the values added so far.
+    ///
+    /// # Errors
+    /// If they are too large.
+    pub fn check(&self) -> Result<(), ChangeError> {
+        self.error.map_or(Ok(()), Err)
     }
 
     /// Whether there are no changes.
@@ -90,17 +128,17 @@ impl Changes {
     /// Replaces a value with a string.
     pub fn replace_string(&mut self, document: &Document, location: Location, text: &str) {
         let begin = self.inserted.len();
-        value::push_string(&mut self.inserted, text.as_bytes());
+        if self.admit(text.len()) {
+            value::push_string(&mut self.inserted, text.as_bytes());
+        }
         self.push_replacement(document, location, begin, 0);
     }
 
     /// Buffers bytes to insert, up to the size limit: a large value may be inserted at many
     /// locations.
     fn extend(&mut self, packed: &[u8]) {
-        if self.inserted.len() + packed.len() <= BYTES_MAX {
+        if self.admit(packed.len()) {
             self.inserted.extend_from_slice(packed);
-        } else {
-            self.is_too_large = true;
         }
     }
 
@@ -150,7 +188,9 @@ impl Changes {
         packed: &[u8],
     ) {
         let begin = self.inserted.len();
-        value::push_string(&mut self.inserted, name.as_ref());
+        if self.admit(name.as_ref().len()) {
+            value::push_string(&mut self.inserted, name.as_ref());
+        }
         self.extend(packed);
         let end = members(document, object).end();
         self.insert_at(object, end, begin, 1, depth(packed, 0));
@@ -216,15 +256,16 @@ impl Changes {
 
     /// Applies the changes.
     pub fn apply(mut self, document: &mut Document) -> Result<(), ChangeError> {
+        self.check()?;
         if self.patches.len() > 1 {
             self.patches = without_covered(std::mem::take(&mut self.patches));
         }
         let bytes = document.bytes_mut();
         let bytes_max = bytes.len() + self.inserted.len();
-        if self.is_too_large || bytes_max > BYTES_MAX {
+        if bytes_max > BYTES_MAX {
             return Err(ChangeError::TooLarge);
         }
-        let text_bytes_max = self.text_bytes_max.unwrap_or(usize::MAX);
+        let text_bytes_max = self.limits.text_bytes;
         let copy = match &self.patches[..] {
             [] => return Ok(()),
             [patch, ..] if patch.container == NO_CONTAINER => {

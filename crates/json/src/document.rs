@@ -1,5 +1,7 @@
 //! A JSON document, stored in one contiguous buffer.
 
+use slotward_types::{Defrag, Relocate};
+
 use crate::change::ChangeError;
 use crate::parse::{ParseError, parse};
 use crate::path::Location;
@@ -88,5 +90,11 @@ impl PartialEq for Document {
 impl std::fmt::Debug for Document {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&String::from_utf8_lossy(&self.to_text()))
+    }
+}
+
+impl Relocate for Document {
+    fn relocate(&mut self, defrag: &mut Defrag) {
+        self.bytes.relocate(defrag);
     }
 }

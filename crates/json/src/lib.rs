@@ -23,7 +23,7 @@ mod tests;
 mod value;
 mod write;
 
-pub use change::{ChangeError, Changes};
+pub use change::{ChangeError, ChangeLimits, Changes};
 pub use document::Document;
 pub use floats::{FloatKind, FloatOverflow, round_float_arrays};
 pub use merge::{merge, merge_at};

@@ -1,6 +1,6 @@
 //! Merging one value into another: JSON Merge Patch, RFC 7396.
 
-use crate::change::{ChangeError, Changes};
+use crate::change::{ChangeError, ChangeLimits, Changes};
 use crate::document::Document;
 use crate::members::MemberIndex;
 use crate::path::Location;
@@ -12,8 +12,8 @@ const LOOKUPS_MAX: usize = 16;
 /// copy the document.
 const REWRITTEN_BYTES_MAX: usize = 256;
 
-/// Merges a patch into the values at these locations, including nested ones. `text_bytes_max` is as
-/// for [`Changes::with_size_limit`].
+/// Merges a patch into the values at these locations, including nested ones. `limits` is as
+/// for [`Changes::with_limits`].
 ///
 /// # Errors
 /// If the document would exceed a limit. It is left unchanged.
@@ -21,11 +21,11 @@ pub fn merge_at(
     document: &mut Document,
     mut locations: Vec<Location>,
     patch: Value<'_>,
-    text_bytes_max: usize,
+    limits: ChangeLimits,
 ) -> Result<(), ChangeError> {
     locations.sort_unstable();
     locations.dedup();
-    let mut changes = Changes::with_size_limit(text_bytes_max);
+    let mut changes = Changes::with_limits(limits);
     let mut rest = &locations[..];
     while let Some((outer, tail)) = rest.split_first() {
         let value = document.at(*outer);
@@ -39,7 +39,7 @@ pub fn merge_at(
         }
         let mut subtree = Document::from_packed(value.packed().to_vec());
         let inner = inner.iter().map(|location| location.relative_to(*outer)).collect();
-        merge_at(&mut subtree, inner, patch, text_bytes_max)?;
+        merge_at(&mut subtree, inner, patch, limits)?;
         changes.replace(document, *outer, &merge(Some(subtree.root()), patch));
     }
     changes.apply(document)

@@ -381,7 +381,10 @@ fn serialized_size_is_limited() {
     let mut document = Document::parse("[[false],[1]]").unwrap();
     let location = Path::parse("$[1]").unwrap().find(&document).unwrap()[0];
     for (text_bytes_max, is_short) in [(16, false), (17, true)] {
-        let mut changes = Changes::with_size_limit(text_bytes_max);
+        let mut changes = Changes::with_limits(crate::ChangeLimits {
+            text_bytes: text_bytes_max,
+            ..Default::default()
+        });
         changes.replace(&document, location, &parse("[false]").unwrap());
         assert_eq!(changes.apply(&mut document).is_ok(), is_short);
     }
@@ -403,7 +406,7 @@ fn patch_is_merged_at_all_locations() {
         let mut document = Document::parse(target).unwrap();
         let locations = Path::parse(path).unwrap().find(&document).unwrap();
         let patch = Document::parse(patch).unwrap();
-        crate::merge_at(&mut document, locations, patch.root(), 1000).unwrap();
+        crate::merge_at(&mut document, locations, patch.root(), Default::default()).unwrap();
         assert_eq!(String::from_utf8(document.to_text()).unwrap(), want);
     }
 }
@@ -457,7 +460,7 @@ proptest! {
     fn in_place_merge_matches_rewrite(target in similar_objects(), patch in similar_objects()) {
         let [mut target, patch] = [target, patch].map(|text| Document::parse(&text).unwrap());
         let want = Document::from_packed(crate::merge(Some(target.root()), patch.root()));
-        crate::merge_at(&mut target, vec![Location::ROOT], patch.root(), usize::MAX).unwrap();
+        crate::merge_at(&mut target, vec![Location::ROOT], patch.root(), Default::default()).unwrap();
         prop_assert_eq!(target.to_text(), want.to_text());
     }
 }

@@ -23,6 +23,15 @@ impl Format<'_> {
     fn is_compact(&self) -> bool {
         self.indent.is_empty() && self.newline.is_empty() && self.space.is_empty()
     }
+
+    /// An upper bound on the bytes that this format adds to a value at this nesting level.
+    pub fn padding_len(&self, value: Value<'_>, level: usize) -> usize {
+        let Some(members) = value.members().filter(|_| !self.is_compact()) else { return 0 };
+        let line = self.newline.len() + (level + 1) * self.indent.len() + self.space.len();
+        members.fold(line, |len, member| {
+            len.saturating_add(line).saturating_add(self.padding_len(member.value, level + 1))
+        })
+    }
 }
 
 /// Serializes a value at nesting depth `level`.

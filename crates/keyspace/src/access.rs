@@ -133,6 +133,7 @@ impl AccessClock {
     }
 
     /// Seconds since the recorded time; 0 under LFU.
+    #[inline]
     pub(crate) fn idle_seconds(self, access: u32) -> u32 {
         match self.rule {
             AccessRule::Frequency { .. } => 0,
@@ -141,6 +142,7 @@ impl AccessClock {
     }
 
     /// The LFU counter after decay; 0 under the time-based rules.
+    #[inline]
     pub(crate) fn count(self, access: u32) -> u8 {
         let AccessRule::Frequency { decay_minutes, .. } = self.rule else { return 0 };
         let count = access as u8;

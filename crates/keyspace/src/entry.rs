@@ -6,7 +6,8 @@
 //!      1..4  LRU/LFU access bits
 //!      4..6  length of the key, if it is not long
 //!      6..8  length of the value, if it is inline
-//!      8..   [length of a long key: 8] [expiry: 8] [integer 8 | collection 8 | array, document or buffer 24] key [inline value]
+//!      8..   [length of a long key: 8] [expiry: 8] [integer 8 | collection 8 | array, document or buffer 24 |
+//!            shared buffer 32] key [inline value]
 //! ```
 //!
 //! Everything before the key is aligned to 8. But short strings are *compact*: aligned to 2, and with a byte for each length.
@@ -22,12 +23,14 @@
 #![allow(unsafe_code)]
 
 mod collection;
+mod defrag;
 mod shape;
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::marker::PhantomData;
 use std::ptr::NonNull;
 
+use bytes::Bytes;
 use slotward_json::Document;
 use slotward_sketch::Sketch;
 use slotward_suggest::Suggestions;
@@ -48,20 +51,24 @@ use shape::{
 /// Maximum inline string length. Longer strings get a separate buffer.
 const INLINE_MAX: usize = 1024;
 
+/// Minimum length of a string that shares its buffer with requests and replies.
+pub const SHARED_BYTES_MIN: usize = 32 << 10;
+
 const INT: u8 = 0;
 const INLINE: u8 = 1;
 const BUFFER: u8 = 2;
-const LIST: u8 = 3;
-const HASH: u8 = 4;
-const SET: u8 = 5;
-const ZSET: u8 = 6;
-const STREAM: u8 = 7;
-const ARRAY: u8 = 8;
-const VECTOR_SET: u8 = 9;
-const SKETCH: u8 = 10;
-const JSON: u8 = 11;
-const SERIES: u8 = 12;
-const SUGGESTIONS: u8 = 13;
+const SHARED: u8 = 3;
+const LIST: u8 = 4;
+const HASH: u8 = 5;
+const SET: u8 = 6;
+const ZSET: u8 = 7;
+const STREAM: u8 = 8;
+const ARRAY: u8 = 9;
+const VECTOR_SET: u8 = 10;
+const SKETCH: u8 = 11;
+const JSON: u8 = 12;
+const SERIES: u8 = 13;
+const SUGGESTIONS: u8 = 14;
 
 /// Pointer tag for entries with a TTL. The bit is free because entries are at least 2-byte aligned.
 pub(crate) const VOLATILE: u64 = 1;
@@ -94,6 +101,8 @@ pub(crate) enum Payload<'a> {
     Buffer(Vec<u8>),
     /// Owned bytes from an edit; never stored as an integer.
     Edited(Vec<u8>),
+    /// Reference-counted bytes, in an allocation of the size class of their length.
+    Shared(Bytes),
     /// A list.
     List(List),
     /// A hash.
@@ -131,6 +140,7 @@ impl<'a> Payload<'a> {
             Payload::Bytes(bytes) if bytes.len() <= INLINE_MAX => INLINE,
             Payload::Buffer(bytes) | Payload::Edited(bytes) if bytes.len() <= INLINE_MAX => INLINE,
             Payload::Bytes(_) | Payload::Buffer(_) | Payload::Edited(_) => BUFFER,
+            Payload::Shared(_) => SHARED,
             Payload::List(_) => LIST,
             Payload::Hash(_) => HASH,
             Payload::Set(_) => SET,
@@ -172,10 +182,18 @@ impl<'a> Payload<'a> {
     }
 }
 
+/// Whether a string of `len` bytes can share a buffer of this capacity without wasting memory.
+pub(crate) fn can_share(len: usize, capacity: usize) -> bool {
+    len >= SHARED_BYTES_MIN && round_up(len) == round_up(capacity)
+}
+
 impl From<Value> for Payload<'static> {
     fn from(value: Value) -> Self {
         match value {
             Value::String(StrBuf::Int(value)) => Payload::Int(value),
+            Value::String(StrBuf::Bytes(bytes)) if can_share(bytes.len(), bytes.capacity()) => {
+                Payload::Shared(bytes.into())
+            }
             Value::String(StrBuf::Bytes(bytes)) => Payload::Buffer(bytes),
             Value::List(list) => Payload::List(list),
             Value::Hash(hash) => Payload::Hash(hash),
@@ -344,7 +362,7 @@ impl<'a> EntryView<'a> {
     /// Whether the value is a string.
     #[inline]
     pub(crate) fn is_string(self) -> bool {
-        self.kind_code() <= BUFFER
+        self.kind_code() <= SHARED
     }
 
     /// The value.
@@ -361,6 +379,7 @@ impl<'a> EntryView<'a> {
                     std::slice::from_raw_parts(begin, self.inline_len())
                 })),
                 BUFFER => ValueRef::String(Str::Bytes(&*self.at::<Vec<u8>>(offset))),
+                SHARED => ValueRef::String(Str::Bytes(&*self.at::<Bytes>(offset))),
                 LIST => ValueRef::List(&*self.at::<List>(offset)),
                 HASH => ValueRef::Hash(&*self.at::<Hash>(offset)),
                 SET => ValueRef::Set(&*self.at::<Set>(offset)),
@@ -377,10 +396,16 @@ impl<'a> EntryView<'a> {
         }
     }
 
+    /// The string's buffer, if it is reference-counted.
+    pub(crate) fn shared(self) -> Option<&'a Bytes> {
+        // SAFETY: the payload of a `SHARED` entry is a `Bytes`, which lives for 'a.
+        (self.kind_code() == SHARED).then(|| unsafe { &*self.at(payload_offset(self.shape())) })
+    }
+
     /// The encoding reported by `OBJECT ENCODING`.
     pub(crate) fn encoding(self) -> Encoding {
         match self.kind_code() {
-            BUFFER => Encoding::Raw,
+            BUFFER | SHARED => Encoding::Raw,
             INLINE if self.has_encoding_override() => Encoding::Raw,
             INT if self.has_encoding_override() => Encoding::EmbStr,
             _ => self.value().encoding(),
@@ -420,7 +445,7 @@ impl<'a> EntryView<'a> {
                 // SAFETY: the payload of a `BUFFER` entry is a `Vec<u8>`.
                 round_up(unsafe { (*self.at::<Vec<u8>>(payload_offset(self.shape()))).capacity() })
             }
-            ValueRef::String(_) => 0,
+            ValueRef::String(_) => self.shared().map_or(0, |bytes| round_up(bytes.len())),
             ValueRef::List(list) => list.heap_bytes(),
             ValueRef::Hash(hash) => hash.heap_bytes(),
             ValueRef::Set(set) => set.heap_bytes(),
@@ -533,6 +558,7 @@ impl Entry {
                 Payload::Buffer(bytes) | Payload::Edited(bytes) => {
                     view.at::<Vec<u8>>(offset).write(bytes);
                 }
+                Payload::Shared(bytes) => view.at::<Bytes>(offset).write(bytes),
                 Payload::List(list) => view.at::<List>(offset).write(list),
                 Payload::Hash(hash) => view.at::<Hash>(offset).write(hash),
                 Payload::Set(set) => view.at::<Set>(offset).write(set),
@@ -562,6 +588,7 @@ impl Entry {
         unsafe {
             match view.kind_code() {
                 BUFFER => Payload::Buffer(view.at::<Vec<u8>>(offset).read()),
+                SHARED => Payload::Shared(view.at::<Bytes>(offset).read()),
                 LIST => Payload::List(view.at::<List>(offset).read()),
                 HASH => Payload::Hash(view.at::<Hash>(offset).read()),
                 SET => Payload::Set(view.at::<Set>(offset).read()),
@@ -721,6 +748,7 @@ impl Entry {
                 Payload::Buffer(bytes) | Payload::Edited(bytes) => {
                     Value::String(StrBuf::Bytes(bytes))
                 }
+                Payload::Shared(bytes) => Value::String(StrBuf::Bytes(bytes.into())),
                 Payload::List(list) => Value::List(list),
                 Payload::Hash(hash) => Value::Hash(hash),
                 Payload::Set(set) => Value::Set(set),
@@ -736,6 +764,15 @@ impl Entry {
             self.free();
             (value, expires_at)
         }
+    }
+
+    /// Makes a reference-counted string editable. It is copied only if a reply still uses it.
+    pub(crate) fn into_editable(self) -> Entry {
+        let view = self.view();
+        let Some(bytes) = view.shared().cloned() else { return self };
+        let (key, expires_at, access) = (view.key().to_vec(), view.expires_at(), view.access());
+        drop(self);
+        Entry::new(&key, Payload::Edited(bytes.into()), expires_at, access)
     }
 
     /// Returns the string's heap buffer for in-place edits, or `None` if the value has no such
@@ -803,130 +840,4 @@ impl Drop for Entry {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::value::Kind;
-
-    fn text(view: EntryView<'_>) -> Vec<u8> {
-        match view.value() {
-            ValueRef::String(string) => string.to_vec(),
-            other => panic!("not a string: {other:?}"),
-        }
-    }
-
-    #[test]
-    fn compact_entries_have_six_bytes_overhead() {
-        let ends = Some(UnixMillis(5));
-        for (key, value, end, want) in [
-            (16, 32, None, 54),
-            (16, 33, None, 56),
-            (16, 32, ends, 62),
-            (0, 0, None, 6),
-            (22, 100, None, 128),
-            (22, 101, None, 160),
-            (22, 93, ends, 160),
-        ] {
-            let entry = Entry::new(&vec![b'k'; key], Payload::Bytes(&vec![b'v'; value]), end, 0);
-            assert_eq!(entry.view().memory(), want, "{key} and {value} bytes");
-        }
-    }
-
-    #[test]
-    fn overwrite_handles_all_length_pairs() {
-        let lengths = || (0..=150).step_by(if cfg!(miri) { 37 } else { 1 });
-        for end in [None, Some(UnixMillis(5))] {
-            for (old, new) in lengths().flat_map(|old| lengths().map(move |new| (old, new))) {
-                let (old, new) = (vec![b'a'; old], vec![b'b'; new]);
-                let mut entry = Entry::new(b"key", Payload::Bytes(&old), end, 0);
-                if !Entry::overwrite(entry.view(), &Payload::Bytes(&new)) {
-                    entry = entry.with_payload(Payload::Bytes(&new), end, 0);
-                }
-                let (view, fresh) =
-                    (entry.view(), Entry::new(b"key", Payload::Bytes(&new), end, 0));
-                assert_eq!((view.key(), text(view), view.expires_at()), (&b"key"[..], new, end));
-                assert_eq!(view.layout(), fresh.view().layout());
-            }
-        }
-    }
-
-    #[test]
-    fn sizes_match_allocator_classes() {
-        for (bytes, class) in
-            [(1, 8), (56, 56), (57, 64), (65, 72), (80, 80), (81, 88), (129, 160), (1025, 1280)]
-        {
-            assert_eq!(round_up(bytes), class, "{bytes}");
-        }
-    }
-
-    #[test]
-    fn all_shapes_round_trip_after_updates() {
-        let keys = [vec![], vec![b'k'; 16], vec![b'k'; 65_535], vec![b'k'; 65_536]];
-        let values = [vec![], vec![b'v'; 1], vec![b'v'; 33], vec![b'v'; 1024], vec![b'v'; 1025]];
-        let times = [None, Some(UnixMillis(-5)), Some(UnixMillis(i64::MAX))];
-        for key in &keys {
-            let mut entry = Entry::new(key, Payload::string(b"12"), None, 7);
-            for value in &values {
-                for (index, at) in times.iter().enumerate() {
-                    entry = entry.with_payload(Payload::Bytes(value), *at, index as u32);
-                    assert_eq!(entry.view().key(), &key[..]);
-                    assert_eq!(text(entry.view()), *value);
-                    assert_eq!(entry.view().expires_at(), *at);
-                    assert_eq!(entry.view().access(), index as u32);
-                    for again in times {
-                        entry = entry.with_expiry(again);
-                        assert_eq!(entry.view().expires_at(), again);
-                        assert_eq!(text(entry.view()), *value);
-                    }
-                }
-                entry = entry.with_payload(Payload::Int(-7), None, 0);
-                assert_eq!(text(entry.view()), b"-7");
-                entry = entry.with_payload(Payload::List(List::new()), times[1], 0);
-                assert_eq!(entry.view().value().kind(), Kind::List);
-                entry = entry.with_expiry(None);
-                assert_eq!(entry.view().key(), &key[..]);
-            }
-            let raw = entry.with_expiry(times[1]).into_raw();
-            assert_eq!(raw & VOLATILE, VOLATILE);
-            // SAFETY: from `into_raw` just now.
-            let (value, at) = unsafe { Entry::from_raw(raw) }.into_value();
-            assert_eq!((value.as_ref().kind(), at), (Kind::List, times[1]));
-        }
-    }
-
-    #[test]
-    fn encoding_depends_on_how_a_string_was_written() {
-        for (why, payload, want) in [
-            ("set", Payload::string(b"abc"), Encoding::EmbStr),
-            ("set and an integer", Payload::string(b"12"), Encoding::Int),
-            ("set and longer", Payload::Bytes(&[b'v'; 45]), Encoding::Raw),
-            ("edited", Payload::Edited(b"12".to_vec()), Encoding::Raw),
-            ("edited and long", Payload::Edited(vec![b'v'; 2000]), Encoding::Raw),
-            ("computed", Payload::IntText(12), Encoding::EmbStr),
-        ] {
-            let entry = Entry::new(b"k", payload, None, 0);
-            assert_eq!(entry.view().encoding(), want, "{why}");
-            let entry = entry.with_expiry(Some(UnixMillis(5))).with_expiry(None);
-            assert_eq!(entry.view().encoding(), want, "{why}, after changes of its expiry");
-            for new in [Payload::string(b"34"), Payload::string(b"abd")] {
-                let usual =
-                    if matches!(new, Payload::Int(_)) { Encoding::Int } else { Encoding::EmbStr };
-                if Entry::overwrite(entry.view(), &new) {
-                    assert_eq!(entry.view().encoding(), usual, "{why}, then overwritten in place");
-                }
-            }
-            let entry = entry.with_payload(Payload::string(b"xyz"), None, 0);
-            assert_eq!(entry.view().encoding(), Encoding::EmbStr, "{why}, then overwritten");
-        }
-    }
-
-    #[test]
-    fn overwrite_in_same_size_class_does_not_reallocate() {
-        let entry = Entry::new(b"key", Payload::Bytes(&[b'a'; 40]), None, 0);
-        let at = entry.0;
-        let entry = entry.with_payload(Payload::Bytes(&[b'b'; 41]), None, 0);
-        assert_eq!(entry.0, at);
-        assert_eq!(text(entry.view()), [b'b'; 41]);
-        let entry = entry.with_payload(Payload::Bytes(&[b'c'; 64]), None, 0);
-        assert_eq!(text(entry.view()), [b'c'; 64]);
-    }
-}
+mod tests;

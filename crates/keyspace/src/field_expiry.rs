@@ -6,14 +6,55 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use slotward_types::{Slot, UnixMillis};
 
+use crate::entry::{Entry, EntryView};
 use crate::keyspace::DbIndex;
+use crate::table::Table;
 
 /// Number of lock shards; enough that threads on different slots rarely contend.
 const SHARDS: usize = 64;
 
-/// (slot, earliest field expiry time, database, key), so that a slot's hashes sort together,
-/// earliest first.
-type HashDeadline = (u16, i64, u16, Box<[u8]>);
+/// An indexed hash. Sorts by slot, then by its earliest field expiry time.
+///
+/// The key is identified by 56 bits of its seeded hash. If two keys of a slot collided and had the
+/// same time, the fields of one would expire only on access.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct HashDeadline(u128);
+
+// From the high bits: slot within its shard (8), time (48), database (16), key hash (56).
+const SLOT_SHIFT: u32 = 120;
+const TIME_SHIFT: u32 = 72;
+const DB_SHIFT: u32 = 56;
+const TIME_MAX: i64 = (1 << 48) - 1;
+const KEY_HASH_MASK: u64 = (1 << DB_SHIFT) - 1;
+
+const _: () = assert!(Slot::COUNT as usize / SHARDS == 1 << (u128::BITS - SLOT_SHIFT));
+
+impl HashDeadline {
+    fn new(slot: Slot, at: UnixMillis, db: DbIndex, key_hash: u64) -> HashDeadline {
+        let slot = ((slot.index() / SHARDS) as u128) << SLOT_SHIFT;
+        let time = (at.0.clamp(0, TIME_MAX) as u128) << TIME_SHIFT;
+        HashDeadline(slot | time | u128::from(key_hash & KEY_HASH_MASK)).with_db(db)
+    }
+
+    fn with_db(self, db: DbIndex) -> HashDeadline {
+        HashDeadline(self.0 ^ u128::from(self.db().0 ^ db.0) << DB_SHIFT)
+    }
+
+    fn at(self) -> UnixMillis {
+        UnixMillis((self.0 >> TIME_SHIFT) as i64 & TIME_MAX)
+    }
+
+    pub(crate) fn db(self) -> DbIndex {
+        DbIndex((self.0 >> DB_SHIFT) as u16)
+    }
+
+    /// Looks up the hash's key in its table.
+    pub(crate) fn key(self, table: &Table<Entry>) -> Option<&[u8]> {
+        let key_hash = self.0 as u64 & KEY_HASH_MASK;
+        let mut keys = table.entries(table.bucket(key_hash)?).map(EntryView::key);
+        keys.find(|key| table.hash(key) & KEY_HASH_MASK == key_hash)
+    }
+}
 
 /// One shard of the index, with per-database counts.
 #[derive(Default)]
@@ -23,9 +64,16 @@ struct IndexShard {
 }
 
 impl IndexShard {
+    /// The slot's hash that is due first.
+    fn first(&self, slot: Slot) -> Option<HashDeadline> {
+        let from = HashDeadline::new(slot, UnixMillis(0), DbIndex(0), 0);
+        let first = self.deadlines.range(from..).next().copied();
+        first.filter(|first| first.0 >> SLOT_SHIFT == from.0 >> SLOT_SHIFT)
+    }
+
     /// Returns whether the hash was newly inserted.
     fn insert(&mut self, hash: HashDeadline) -> bool {
-        let db = hash.2;
+        let db = hash.db().0;
         let is_new = self.deadlines.insert(hash);
         if is_new {
             *self.counts.entry(db).or_default() += 1;
@@ -37,7 +85,7 @@ impl IndexShard {
     fn remove(&mut self, hash: &HashDeadline) -> bool {
         let existed = self.deadlines.remove(hash);
         if existed {
-            *self.counts.get_mut(&hash.2).expect("counted on insert") -= 1;
+            *self.counts.get_mut(&hash.db().0).expect("counted on insert") -= 1;
         }
         existed
     }
@@ -69,17 +117,17 @@ impl FieldExpiry {
         &self,
         slot: Slot,
         db: DbIndex,
-        key: &[u8],
+        key_hash: u64,
         old: Option<UnixMillis>,
         new: Option<UnixMillis>,
     ) {
         self.with_shard(slot, |hashes| {
             if let Some(at) = old {
-                let existed = hashes.remove(&(slot.get(), at.0, db.0, key.into()));
+                let existed = hashes.remove(&HashDeadline::new(slot, at, db, key_hash));
                 self.count.fetch_sub(usize::from(existed), Ordering::Relaxed);
             }
             if let Some(at) = new {
-                let is_new = hashes.insert((slot.get(), at.0, db.0, key.into()));
+                let is_new = hashes.insert(HashDeadline::new(slot, at, db, key_hash));
                 self.count.fetch_add(usize::from(is_new), Ordering::Relaxed);
             }
         });
@@ -87,26 +135,18 @@ impl FieldExpiry {
 
     /// Takes up to `count` of the slot's hashes with expired fields out of the index. The caller
     /// must re-index any that still have field TTLs.
-    pub(crate) fn take_due(
-        &self,
-        slot: Slot,
-        now: UnixMillis,
-        count: usize,
-    ) -> Vec<(DbIndex, Box<[u8]>)> {
+    pub(crate) fn take_due(&self, slot: Slot, now: UnixMillis, count: usize) -> Vec<HashDeadline> {
         if self.is_empty() {
             return Vec::new();
         }
         self.with_shard(slot, |hashes| {
             let mut due = Vec::new();
-            let from: HashDeadline = (slot.get(), i64::MIN, 0, Box::default());
-            while due.len() < count {
-                let Some(first) = hashes.deadlines.range(&from..).next().cloned() else { break };
-                if first.0 != slot.get() || now.0 <= first.1 {
-                    break;
-                }
+            while due.len() < count
+                && let Some(first) = hashes.first(slot).filter(|first| now > first.at())
+            {
                 hashes.remove(&first);
                 self.count.fetch_sub(1, Ordering::Relaxed);
-                due.push((DbIndex(first.2), first.3));
+                due.push(first);
             }
             due
         })
@@ -117,7 +157,7 @@ impl FieldExpiry {
         for shard in &self.shards {
             let mut hashes = shard.lock().expect("lock is not poisoned");
             if let Some(count) = hashes.counts.remove(&db.0) {
-                hashes.deadlines.retain(|(_, _, other, _)| *other != db.0);
+                hashes.deadlines.retain(|hash| hash.db() != db);
                 self.count.fetch_sub(count, Ordering::Relaxed);
             }
         }
@@ -127,13 +167,13 @@ impl FieldExpiry {
     pub(crate) fn swap(&self, a: DbIndex, b: DbIndex) {
         for shard in &self.shards {
             let mut hashes = shard.lock().expect("lock is not poisoned");
-            for (slot, at, db, key) in std::mem::take(&mut *hashes).deadlines {
-                let db = match DbIndex(db) {
+            for hash in std::mem::take(&mut *hashes).deadlines {
+                let db = match hash.db() {
                     db if db == a => b,
                     db if db == b => a,
                     db => db,
                 };
-                hashes.insert((slot, at, db.0, key));
+                hashes.insert(hash.with_db(db));
             }
         }
     }
@@ -174,11 +214,6 @@ impl FieldExpiry {
         if self.is_empty() {
             return None;
         }
-        self.with_shard(slot, |hashes| {
-            let from: HashDeadline = (slot.get(), i64::MIN, 0, Box::default());
-            let first =
-                hashes.deadlines.range(&from..).next().filter(|first| first.0 == slot.get());
-            first.map(|first| UnixMillis(first.1))
-        })
+        self.with_shard(slot, |hashes| hashes.first(slot).map(HashDeadline::at))
     }
 }

@@ -19,7 +19,7 @@ use crate::slots::Slots;
 use crate::snapshot::Snapshots;
 use crate::table::Table;
 use crate::value::{Value, ValueRef};
-use crate::watch::{Watch, Watches};
+use crate::watch::Watches;
 
 /// A database number, as in `SELECT`. Valid if below [`Keyspace::databases`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -138,6 +138,19 @@ impl Keyspace {
         self.unlock(key.slot);
     }
 
+    /// Prefetches for a scan that visits slots in order and has reached `slot`.
+    #[allow(unsafe_code)]
+    pub fn prefetch_for_scan(&self, db: DbIndex, slot: Slot) {
+        let ahead = |distance: u64| Slot::new(u64::from(slot.get()) + distance).ok();
+        ahead(4).into_iter().for_each(|slot| self.slots.prefetch_group(slot, 0));
+        if let Some(guard) = ahead(2).and_then(|slot| self.try_lock(slot))
+            && let Some(table) = self.slots.table(db, guard.slot())
+        {
+            // SAFETY: the slot is locked.
+            unsafe { (*table).prefetch_entries(0) };
+        }
+    }
+
     /// Number of keys in the database.
     pub fn dbsize(&self, db: DbIndex) -> u64 {
         self.counters.get(db, DbCounter::Keys)
@@ -182,14 +195,15 @@ impl Keyspace {
         self.slots.next_used(db, from.index())
     }
 
-    /// The first slot at or after `from` that has keys with a TTL in `db`.
-    pub fn next_volatile_slot(&self, db: DbIndex, from: Slot) -> Option<Slot> {
-        self.slots.next_volatile(db, from.index())
-    }
-
     /// Memory used by keys and values, estimated from allocation sizes.
     pub fn memory_used(&self) -> u64 {
         (0..self.databases()).map(|db| self.counters.get(DbIndex(db), DbCounter::Bytes)).sum()
+    }
+
+    /// Whether any slot may have expired keys or fields. Usually constant time; rarely up to 100 ms
+    /// out of date.
+    pub fn may_have_due_slots(&self, now: UnixMillis) -> bool {
+        self.slots.may_have_due(now.0)
     }
 
     /// The first slot in `range` that may have expired keys or fields.
@@ -233,18 +247,6 @@ impl Keyspace {
     /// Whether the slot may have expired keys or fields.
     pub fn is_due(&self, slot: Slot, now: UnixMillis) -> bool {
         self.slots.is_due(slot, now.0)
-    }
-
-    /// Watches a key whose slot is held.
-    ///
-    /// # Panics
-    /// If `guard` is not for the key's slot.
-    pub fn watch(&self, guard: &SlotGuard<'_>, db: DbIndex, key: &Key<'_>) -> Watch {
-        assert!(
-            guard.belongs_to(self) && guard.slot() == key.slot,
-            "watch requires the key's slot lock"
-        );
-        self.watches.add(db, key)
     }
 
     /// Takes the lazy-free queue: removed large values, to be dropped off the hot path.

@@ -20,6 +20,7 @@ mod hash;
 mod keyspace;
 mod listen;
 mod lock;
+mod sampler;
 mod series_index;
 mod slots;
 mod snapshot;
@@ -31,11 +32,13 @@ mod watch;
 pub use access::AccessRule;
 pub use bulk::Detached;
 pub use collections::*;
-pub use db::{Db, ExpiredFields, ExpiryPolicy, SampledKey, SetExpiry};
+pub use db::{Db, DefragCursor, ExpiredFields, ExpiryPolicy, SampledKey, SetExpiry};
+pub use entry::SHARED_BYTES_MIN;
 pub use hash::Key;
 pub use keyspace::{DbIndex, DbSet, Keyspace};
 pub use listen::{BulkChange, DbEvent, DbEvents, Listener, Observer};
 pub use lock::{LockWait, Locked, SlotGuard};
+pub use sampler::{KeyHandle, Sampler};
 pub use snapshot::{SnapshotId, SnapshotSink, WalkCursor, WalkStep};
 pub use value::{
     Encoding, EncodingLimits, EntryRef, Kind, ObjectInfo, Str, StrBuf, Value, ValueRef, WrongType,

@@ -17,6 +17,7 @@ use crate::table::{self, Table};
 
 const BITMAP_WORDS: usize = Slot::COUNT as usize / 64;
 
+const EARLIEST_HINT_TTL_MS: u64 = 100;
 /// See [`Slots::is_contended`].
 const CONTENTION_WINDOW: u8 = 64;
 
@@ -63,6 +64,8 @@ pub(crate) struct Slots {
     databases: Box<[Database]>,
     /// Lower bound on each slot's earliest expiry time; 0 means none.
     expiry_hints: Box<[AtomicU64]>,
+    /// Cached minimum of `expiry_hints`.
+    earliest_hint: AtomicU64,
     /// One past the highest database that may have keys with a TTL.
     volatile_databases: AtomicU16,
     seed: u64,
@@ -94,6 +97,7 @@ impl Slots {
             headers: Slot::all().map(|_| header()).collect(),
             databases: (0..databases).map(database).collect(),
             expiry_hints: Slot::all().map(|_| AtomicU64::new(0)).collect(),
+            earliest_hint: AtomicU64::new(0),
             volatile_databases: AtomicU16::new(1),
             seed,
         }
@@ -228,7 +232,33 @@ impl Slots {
         next_set_bit(&self.database(db).volatile_slots, from)
     }
 
+    /// Number of slots that have keys, or keys with a TTL.
+    pub(crate) fn count_used(&self, db: DbIndex, volatile_only: bool) -> u64 {
+        let Database { used_slots, volatile_slots, .. } = self.database(db);
+        let bitmap = if volatile_only { volatile_slots } else { used_slots };
+        bitmap.iter().map(|word| u64::from(word.load(Ordering::Relaxed).count_ones())).sum()
+    }
+
     // --- expiry hints
+
+    /// See [`crate::Keyspace::may_have_due_slots`].
+    pub(crate) fn may_have_due(&self, now: i64) -> bool {
+        let now = now.max(0) as u64;
+        if self.earliest_hint.load(Ordering::Relaxed) >= now {
+            return false;
+        }
+        // A hint that is lowered during the scan may be missed, so the result expires.
+        let hints = self.expiry_hints.iter().map(|hint| hint.load(Ordering::Relaxed));
+        let mut earliest = now + EARLIEST_HINT_TTL_MS;
+        for hint in hints.filter(|hint| *hint != 0) {
+            if hint < now {
+                return true;
+            }
+            earliest = earliest.min(hint);
+        }
+        self.earliest_hint.store(earliest, Ordering::Relaxed);
+        false
+    }
 
     /// Lowers the slot's expiry hint to `at`, if that is earlier. The caller holds the slot.
     pub(crate) fn lower_expiry_hint(&self, slot: Slot, at: i64) {
@@ -237,6 +267,9 @@ impl Slots {
         let current = expiry_hints.load(Ordering::Relaxed);
         if current == 0 || at < current {
             expiry_hints.store(at, Ordering::Relaxed);
+            if at < self.earliest_hint.load(Ordering::Relaxed) {
+                self.earliest_hint.fetch_min(at, Ordering::Relaxed);
+            }
         }
     }
 

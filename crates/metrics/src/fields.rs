@@ -73,6 +73,7 @@ pub(crate) static FIELDS: &[Field] = &[
     gauge("number_of_libraries", "redis_number_of_libraries", "Function libraries."),
     gauge("maxmemory", "redis_memory_max_bytes", "Memory limit; 0 means unlimited."),
     gauge("maxmemory", "redis_config_maxmemory", "The maxmemory setting."),
+    gauge("slotward_container_memory", "slotward_container_memory_bytes", "The cgroup's memory limit; 0 means none."),
     gauge("total_system_memory", "redis_total_system_memory_bytes", "Total system memory."),
     gauge("allocator_allocated", "redis_allocator_allocated_bytes", "Memory requested from the allocator."),
     gauge("allocator_active", "redis_allocator_active_bytes", "Memory in the allocator's active pages."),
@@ -95,7 +96,7 @@ pub(crate) static FIELDS: &[Field] = &[
     gauge("mem_overhead_db_hashtable_rehashing", "redis_mem_overhead_db_hashtable_rehashing_bytes", "Memory used by hash tables being rehashed."),
     gauge("lazyfree_pending_objects", "redis_lazyfree_pending_objects", "Values waiting to be freed."),
     gauge("lazyfreed_objects", "redis_lazyfreed_objects", "Values freed in the background."),
-    gauge("active_defrag_running", "redis_active_defrag_running", "Whether memory is being defragmented."),
+    gauge("active_defrag_running", "redis_active_defrag_running", "CPU percentage of the running defragmentation; 0 if idle."),
 
     // Persistence.
     gauge("loading", "redis_loading_dump_file", "Whether data is being loaded."),
@@ -157,6 +158,7 @@ pub(crate) static FIELDS: &[Field] = &[
     gauge("latest_fork_usec", "redis_latest_fork_seconds", "Duration of the last fork.").divided_by(1e6),
     gauge("migrate_cached_sockets", "redis_migrate_cached_sockets_total", "Connections cached for MIGRATE."),
     gauge("slave_expires_tracked_keys", "redis_slave_expires_tracked_keys", "Keys with a TTL that clients wrote to a replica."),
+    counter("slotward_throttled_writes", "slotward_throttled_writes_total", "Times that a writer was delayed to stay within maxmemory."),
     gauge("active_defrag_hits", "redis_defrag_hits", "Values moved by defragmentation."),
     gauge("active_defrag_misses", "redis_defrag_misses", "Values skipped by defragmentation."),
     gauge("active_defrag_key_hits", "redis_defrag_key_hits", "Keys moved by defragmentation."),

@@ -29,6 +29,9 @@ pub enum RdbError {
     /// A string above the limit.
     #[error("the RDB stream holds a string of {0} bytes, above the limit")]
     StringTooLong(u64),
+    /// The compressed strings exceed the limit on their total size.
+    #[error("the decompressed data are too large")]
+    DecompressedTooLarge,
     /// A feature that this server does not support.
     #[error("the RDB stream holds {0}, which this server does not support")]
     Unsupported(&'static str),
@@ -104,6 +107,7 @@ impl RdbError {
             RdbError::BadMagic
             | RdbError::BadVersion(_)
             | RdbError::StringTooLong(_)
+            | RdbError::DecompressedTooLarge
             | RdbError::Unsupported(_)
             | RdbError::StreamCompression
             | RdbError::ModuleValue { .. }

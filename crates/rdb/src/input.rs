@@ -9,6 +9,8 @@ use crate::lzf;
 /// Allocation limits for untrusted input.
 #[derive(Debug, Clone, Copy)]
 pub struct ReadLimits {
+    /// Maximum total size of the compressed strings after decompression.
+    pub decompressed_bytes_max: u64,
     /// Maximum string length.
     pub string_bytes_max: u64,
 }
@@ -16,12 +18,13 @@ pub struct ReadLimits {
 impl ReadLimits {
     /// No limits, for a full data set, which may hold anything a server accepted. Memory still
     /// grows only as bytes arrive.
-    pub const NONE: ReadLimits = ReadLimits { string_bytes_max: u64::MAX };
+    pub const NONE: ReadLimits =
+        ReadLimits { string_bytes_max: u64::MAX, decompressed_bytes_max: u64::MAX };
 }
 
 impl Default for ReadLimits {
     fn default() -> Self {
-        ReadLimits { string_bytes_max: 512 << 20 }
+        ReadLimits { string_bytes_max: 512 << 20, ..ReadLimits::NONE }
     }
 }
 
@@ -259,6 +262,8 @@ impl<R: Read> Input<R> {
         if len > self.limits.string_bytes_max {
             return Err(RdbError::StringTooLong(len));
         }
+        let bytes_left = self.limits.decompressed_bytes_max.checked_sub(len);
+        self.limits.decompressed_bytes_max = bytes_left.ok_or(RdbError::DecompressedTooLarge)?;
         let buffered = &self.buffer[self.at..self.end];
         let in_buffer = usize::try_from(compressed_len).ok().and_then(|len| buffered.get(..len));
         if let Some(compressed) = in_buffer {
@@ -305,7 +310,7 @@ mod tests {
     use super::*;
 
     fn input(bytes: &[u8]) -> Input<&[u8]> {
-        Input::new(bytes, ReadLimits { string_bytes_max: 1 << 30 })
+        Input::new(bytes, ReadLimits { string_bytes_max: 1 << 30, ..ReadLimits::NONE })
     }
 
     #[test]

@@ -188,7 +188,7 @@ fn read(bytes: &[u8], chunk_len: usize) -> Result<Vec<(u64, Entry)>, RdbError> {
         }
     }
     let limits = limits();
-    let read_limits = ReadLimits { string_bytes_max: 1 << 20 };
+    let read_limits = ReadLimits { string_bytes_max: 1 << 20, ..ReadLimits::NONE };
     let mut reader = Reader::new(ChunkedReader(bytes, chunk_len), &limits, read_limits);
     let (mut entries, mut db) = (Vec::new(), 0);
     loop {
@@ -347,7 +347,7 @@ proptest! {
 /// Reads to the end in batches, as parallel loading does.
 fn read_in_batches(bytes: &[u8]) -> Result<Vec<(u64, Entry)>, RdbError> {
     let limits = limits();
-    let read_limits = ReadLimits { string_bytes_max: 1 << 20 };
+    let read_limits = ReadLimits { string_bytes_max: 1 << 20, ..ReadLimits::NONE };
     let mut reader = Reader::new(bytes, &limits, read_limits);
     let (mut entries, mut db) = (Vec::new(), 0);
     loop {

@@ -179,6 +179,10 @@ impl<'b> FromIterator<&'b [u8]> for OwnedArgs {
 
 impl From<Args<'_>> for OwnedArgs {
     fn from(args: Args<'_>) -> Self {
-        args.iter().collect()
+        let (buffer, spans) =
+            (Vec::with_capacity(args.bytes_total()), Vec::with_capacity(args.len()));
+        let mut owned = OwnedArgs { buffer, spans };
+        args.iter().for_each(|arg| owned.push(arg));
+        owned
     }
 }

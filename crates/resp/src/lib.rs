@@ -17,6 +17,6 @@ mod value;
 pub use args::{Args, OwnedArgs, Span};
 pub use command::{CommandDecoder, Decoded, Limits, ProtocolError};
 pub use number::format_double;
-pub use reply::{Deferred, Protocol, Reply, encode_command, encoded_len};
+pub use reply::{Deferred, Protocol, Reply, SharedBulk, encode_command, encoded_len};
 pub use reply_decoder::ReplyDecoder;
 pub use value::{InvalidReply, Value, decode_value};

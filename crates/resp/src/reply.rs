@@ -1,5 +1,7 @@
 //! Reply encoding for RESP2 and RESP3.
 
+use bytes::Bytes;
+
 use crate::args::Args;
 use crate::number::format_double;
 
@@ -21,6 +23,17 @@ pub enum Protocol {
 pub struct Reply {
     buffer: Vec<u8>,
     protocol: Protocol,
+    allows_sharing: bool,
+    shared: Vec<SharedBulk>,
+}
+
+/// A large string that is sent from the stored value instead of being copied into the buffer.
+#[derive(Debug)]
+pub struct SharedBulk {
+    /// The offset in the buffer at which the string belongs.
+    pub at: usize,
+    /// The string.
+    pub bytes: Bytes,
 }
 
 /// The position of a header whose length is not yet known.
@@ -31,7 +44,7 @@ pub struct Deferred(usize);
 impl Reply {
     /// Creates a writer that appends `protocol` replies to `buffer`.
     pub fn new(buffer: Vec<u8>, protocol: Protocol) -> Self {
-        Reply { buffer, protocol }
+        Reply { buffer, protocol, ..Reply::default() }
     }
 
     /// The version that replies are written in.
@@ -63,6 +76,36 @@ impl Reply {
     /// fails midway.
     pub fn truncate(&mut self, len: usize) {
         self.buffer.truncate(len);
+        while self.shared.pop_if(|bulk| bulk.at > len).is_some() {}
+    }
+
+    /// Enables [`Reply::shared_bulk`]. The caller must then send [`Reply::shared`] too, which the
+    /// buffer and its length exclude.
+    pub fn set_sharing(&mut self, is_allowed: bool) {
+        self.allows_sharing = is_allowed;
+    }
+
+    /// The strings that are missing from the buffer, in order.
+    #[inline]
+    pub fn shared(&self) -> &[SharedBulk] {
+        &self.shared
+    }
+
+    /// Number of bytes to send after this offset in the buffer, including shared strings.
+    #[inline]
+    pub fn bytes_after(&self, offset: usize) -> usize {
+        let shared = self.shared.iter().rev().take_while(|bulk| bulk.at > offset);
+        self.buffer.len() - offset + shared.map(|bulk| bulk.bytes.len()).sum::<usize>()
+    }
+
+    /// A bulk string that is not copied, if sharing is allowed.
+    pub fn shared_bulk(&mut self, bytes: &Bytes) {
+        if !self.allows_sharing {
+            return self.bulk(bytes);
+        }
+        self.write_header(b'$', bytes.len() as i64);
+        self.shared.push(SharedBulk { at: self.buffer.len(), bytes: bytes.clone() });
+        self.raw(b"\r\n");
     }
 
     /// Returns the buffer for sending or reuse.
@@ -130,6 +173,8 @@ impl Reply {
     #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
         self.write_header(b'$', bytes.len() as i64);
+        // Otherwise the line break after a large string would double the buffer.
+        self.buffer.reserve(bytes.len() + 2);
         self.raw(bytes);
         self.raw(b"\r\n");
     }
@@ -256,6 +301,8 @@ impl Reply {
         let header =
             std::iter::once(kind).chain(text.iter().copied()).chain(b"\r\n".iter().copied());
         self.buffer.splice(at.0..at.0, header);
+        let later = self.shared.iter_mut().rev().take_while(|bulk| bulk.at > at.0);
+        later.for_each(|bulk| bulk.at += text.len() + 3);
     }
 
     /// Writes a type byte and a number, with a fast path for the common values below 100.

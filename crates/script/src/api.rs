@@ -152,7 +152,7 @@ unsafe fn log_command(shared: *mut Shared) {
 unsafe fn collect_args(state: *mut lua_State, shared: *mut Shared) -> Result<(), &'static [u8]> {
     // SAFETY: see above. Strings do not move, and numbers are not changed.
     unsafe {
-        let Shared { text, spans, .. } = &mut *shared;
+        let Shared { text, spans, memory_bytes_max, .. } = &mut *shared;
         text.clear();
         spans.clear();
         let count = ffi::lua_gettop(state);
@@ -170,7 +170,7 @@ unsafe fn collect_args(state: *mut lua_State, shared: *mut Shared) -> Result<(),
                 ffi::LUA_TNUMBER => write_number(text, ffi::lua_tonumber(state, index)),
                 _ => return Err(b"Lua redis lib command arguments must be strings or integers"),
             }
-            if text.len() > u32::MAX as usize {
+            if text.len() > (*memory_bytes_max).min(u32::MAX as usize) {
                 return Err(b"Lua redis lib command arguments are too long");
             }
             spans.push(Span { start: start as u32, len: (text.len() - start) as u32 });
@@ -342,6 +342,9 @@ unsafe extern "C-unwind" fn log(state: *mut lua_State) -> c_int {
         (*shared).text.clear();
         for index in 2..=count {
             let text = &mut (*shared).text;
+            if text.len() > (*shared).memory_bytes_max {
+                break;
+            }
             if index > 2 {
                 text.push(b' ');
             }

@@ -6,6 +6,7 @@ use std::ffi::{CStr, c_int};
 use mlua::ffi::{self, lua_State};
 
 use crate::machine::{Job, ScriptOutcome, Shared, current};
+use crate::result::MEMORY_SETTINGS;
 use crate::sandbox;
 
 /// Raises an error table.
@@ -163,7 +164,8 @@ pub(crate) unsafe fn record(shared: *mut Shared, status: c_int) {
             ffi::lua_settop(state, 0);
             // Collect garbage now, or nothing else could run.
             ffi::lua_gc(state, ffi::LUA_GCCOLLECT, 0);
-            let text = (*shared).error_message("not enough memory", "");
+            let text =
+                (*shared).error_message(&format!("not enough memory ({MEMORY_SETTINGS})"), "");
             (*shared).outcome = ScriptOutcome::Failed { text, is_counted: false };
         }
     }

@@ -111,6 +111,8 @@ pub(crate) struct Shared {
     supervisor: Option<Supervisor>,
     yielder: *const Yielder<Control, Step>,
     pub(crate) job: Job,
+    /// The limit on the Lua heap, and separately on arguments and replies.
+    pub(crate) memory_bytes_max: usize,
     /// A command's arguments, or scratch space for building a string.
     pub(crate) text: Vec<u8>,
     pub(crate) spans: Vec<Span>,
@@ -273,6 +275,7 @@ impl Machine {
             supervisor: None,
             yielder: std::ptr::null(),
             job: Job::Nothing,
+            memory_bytes_max: if memory_bytes_max == 0 { usize::MAX } else { memory_bytes_max },
             text: Vec::new(),
             spans: Vec::new(),
             command_reply: Reply::new(Vec::new(), Protocol::Resp2),
@@ -623,6 +626,15 @@ impl Machine {
     /// The interpreter's memory usage in bytes.
     pub fn memory_used(&self) -> usize {
         self.lua.used_memory()
+    }
+
+    /// Changes the memory limit of an idle interpreter; 0 for none.
+    pub fn set_memory_limit(&mut self, bytes_max: usize) {
+        self.lua.set_memory_limit(bytes_max).expect("the interpreter has a limited allocator");
+        // SAFETY: no script is running, so access to `Shared` is exclusive.
+        unsafe {
+            (*self.shared).memory_bytes_max = if bytes_max == 0 { usize::MAX } else { bytes_max }
+        };
     }
 }
 

@@ -199,8 +199,26 @@ pub(crate) unsafe fn write(state: *mut lua_State, shared: *mut Shared) {
             (*shared).outcome = ScriptOutcome::Failed { text, is_counted: counted };
             return ffi::lua_settop(state, 0);
         }
-        write_value(state, Shared::host(shared).reply(), is_resp3);
+        let (bytes_max, reply) = ((*shared).memory_bytes_max, Shared::host(shared).reply());
+        let options = Options { is_resp3, len_max: reply.len().saturating_add(bytes_max) };
+        write_value(state, reply, options);
+        if reply.len() > options.len_max {
+            let text =
+                format!("OOM the script's reply exceeds {bytes_max} bytes ({MEMORY_SETTINGS})");
+            (*shared).outcome = ScriptOutcome::Failed { text, is_counted: false };
+        }
     }
+}
+
+/// The settings that limit an interpreter's memory, for error messages.
+pub(crate) const MEMORY_SETTINGS: &str = "limited by 'script-memory-limit' and 'maxmemory'";
+
+/// How to write a script's result.
+#[derive(Clone, Copy)]
+struct Options {
+    is_resp3: bool,
+    /// Writing stops at this reply length. A table can contain another many times.
+    len_max: usize,
 }
 
 /// Returns a string field of the table on top of the stack. It lives as long as the table.
@@ -217,9 +235,12 @@ unsafe fn string_field<'a>(state: *mut lua_State, name: c_int) -> Option<&'a [u8
     }
 }
 
-unsafe fn write_value(state: *mut lua_State, reply: &mut Reply, is_resp3: bool) {
+unsafe fn write_value(state: *mut lua_State, reply: &mut Reply, options: Options) {
     // SAFETY: guaranteed by the caller of `write`.
     unsafe {
+        if reply.len() > options.len_max {
+            return ffi::lua_pop(state, 1);
+        }
         let kind = ffi::lua_type(state, -1);
         if ffi::lua_checkstack(state, 5) == 0 || kind == ffi::LUA_TTABLE && !has_stack_headroom() {
             reply.error("ERR reached lua stack limit");
@@ -232,12 +253,12 @@ unsafe fn write_value(state: *mut lua_State, reply: &mut Reply, is_resp3: bool) 
                 reply.bulk(std::slice::from_raw_parts(text.cast(), len));
             }
             ffi::LUA_TBOOLEAN => match ffi::lua_toboolean(state, -1) != 0 {
-                value if is_resp3 => reply.boolean(value),
+                value if options.is_resp3 => reply.boolean(value),
                 true => reply.integer(1),
                 false => reply.null(),
             },
             ffi::LUA_TNUMBER => reply.integer(integer(ffi::lua_tonumber(state, -1))),
-            ffi::LUA_TTABLE => write_table(state, reply, is_resp3),
+            ffi::LUA_TTABLE => write_table(state, reply, options),
             _ => reply.null(),
         }
         ffi::lua_pop(state, 1);
@@ -249,7 +270,7 @@ fn integer(number: f64) -> i64 {
     if number >= 9_223_372_036_854_775_808.0 || number.is_nan() { i64::MIN } else { number as i64 }
 }
 
-unsafe fn write_table(state: *mut lua_State, reply: &mut Reply, is_resp3: bool) {
+unsafe fn write_table(state: *mut lua_State, reply: &mut Reply, options: Options) {
     // SAFETY: guaranteed by the caller of `write`.
     unsafe {
         if let Some(text) = string_field(state, ERR) {
@@ -272,7 +293,7 @@ unsafe fn write_table(state: *mut lua_State, reply: &mut Reply, is_resp3: bool) 
             }
             return write_line(reply, b'(', text);
         }
-        if write_verbatim(state, reply) || write_collection(state, reply, is_resp3) {
+        if write_verbatim(state, reply) || write_collection(state, reply, options) {
             return;
         }
         let mut len = 0;
@@ -288,7 +309,7 @@ unsafe fn write_table(state: *mut lua_State, reply: &mut Reply, is_resp3: bool) 
         reply.array(len as usize);
         for index in 1..=len {
             ffi::lua_rawgeti_(state, -1, index);
-            write_value(state, reply, is_resp3);
+            write_value(state, reply, options);
         }
     }
 }
@@ -330,7 +351,7 @@ unsafe fn write_verbatim(state: *mut lua_State, reply: &mut Reply) -> bool {
     }
 }
 
-unsafe fn write_collection(state: *mut lua_State, reply: &mut Reply, is_resp3: bool) -> bool {
+unsafe fn write_collection(state: *mut lua_State, reply: &mut Reply, options: Options) -> bool {
     // SAFETY: guaranteed by the caller of `write`.
     unsafe {
         for name in [MAP, SET] {
@@ -355,9 +376,9 @@ unsafe fn write_collection(state: *mut lua_State, reply: &mut Reply, is_resp3: b
             while ffi::lua_next(state, -2) != 0 {
                 // Write a copy of the key; `lua_next` needs the original.
                 ffi::lua_pushvalue(state, -2);
-                write_value(state, reply, is_resp3);
+                write_value(state, reply, options);
                 if name == MAP {
-                    write_value(state, reply, is_resp3);
+                    write_value(state, reply, options);
                 } else {
                     ffi::lua_pop(state, 1);
                 }

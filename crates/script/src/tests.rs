@@ -220,7 +220,10 @@ fn errors_include_message_and_location() {
             "ERR user_script:1: Script attempted to access nonexistent global variable 'a' script: SHA, on @user_script:1.",
         ),
         ("return 1 +", "compiler: user_script:1: unexpected symbol near '<eof>'"),
-        ("return ('x'):rep(1e9)", "ERR Error running script SHA, not enough memory"),
+        (
+            "return ('x'):rep(1e9)",
+            "ERR Error running script SHA, not enough memory (limited by 'script-memory-limit' and 'maxmemory')",
+        ),
     ] {
         assert_eq!(run(code), want, "{code}");
     }

@@ -1,12 +1,13 @@
 //! The document table: ID allocation and visibility to queries.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use roaring::RoaringBitmap;
 
 use crate::document::{DocId, Locator};
-use crate::store::{ChunkedVec, bitmap_bytes, vec_bytes};
+use crate::store::{IdPool, SparseVec, bitmap_bytes, vacant_as, vec_bytes};
 
 /// Per-document scoring inputs.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -21,6 +22,9 @@ pub(crate) struct Weights {
 /// The weights of a document without terms.
 pub(crate) const DEFAULT_WEIGHTS: Weights = Weights { score: 1.0, length: 0, frequency_max: 0 };
 
+vacant_as!(Weights, DEFAULT_WEIGHTS);
+vacant_as!(Locator, Locator(0));
+
 /// The documents of an index.
 ///
 /// A suspended query holds a [`Pin`] and sees a snapshot of the document set. Otherwise a document
@@ -28,20 +32,21 @@ pub(crate) const DEFAULT_WEIGHTS: Weights = Weights { score: 1.0, length: 0, fre
 #[derive(Debug, Default)]
 pub(crate) struct Documents {
     // Stored as separate columns, since a query with many matches reads only some of them.
-    locators: ChunkedVec<Locator>,
-    weights: ChunkedVec<Weights>,
+    locators: SparseVec<Locator>,
+    weights: SparseVec<Weights>,
     /// Hash of all text fields, for change detection. Like the weights, uses no memory without
     /// text.
-    fingerprints: ChunkedVec<u64>,
+    fingerprints: SparseVec<u64>,
     alive: Bitset,
     len: usize,
     length_sum: u64,
     /// Highest absolute document score ever seen.
     score_max: f32,
-    /// Reusable IDs that nothing in the index references.
-    free: RoaringBitmap,
+    /// An ID is reused once nothing in the index references it.
+    ids: IdPool,
     /// Deleted documents that posting lists still reference.
     tombstones: RoaringBitmap,
+    tombstone_length_sum: u64,
     /// Behind a mutex because queries take pins under a shared borrow.
     pins: Mutex<VecDeque<(u64, Weak<()>)>>,
     /// Sequence numbers of insertions and deletions made while pins exist, by document.
@@ -70,7 +75,7 @@ impl Documents {
 
     /// Exclusive upper bound on document IDs.
     pub(crate) fn end(&self) -> u32 {
-        self.locators.len() as u32
+        self.locators.end()
     }
 
     /// Average document length in terms.
@@ -90,21 +95,21 @@ impl Documents {
 
     #[inline]
     pub(crate) fn weights(&self, doc: u32) -> &Weights {
-        self.weights.get(doc).unwrap_or(&DEFAULT_WEIGHTS)
+        &self.weights[doc]
     }
 
     /// The weights from the start of a window, which never spans chunks. Missing entries are
     /// [`DEFAULT_WEIGHTS`].
-    pub(crate) fn weights_from(&self, doc: u32) -> &[Weights] {
-        const { assert!((1u32 << ChunkedVec::<Weights>::BITS).is_multiple_of(crate::plan::WINDOW)) };
-        self.weights.slice_from(doc)
+    pub(crate) fn weights_from(&self, doc: u32) -> Cow<'_, [Weights]> {
+        const { assert!((1u32 << SparseVec::<Weights>::BITS).is_multiple_of(crate::plan::WINDOW)) };
+        self.weights.window(doc, crate::plan::WINDOW)
     }
 
     /// Updates a document's locator and score.
     pub(crate) fn update(&mut self, doc: u32, locator: Locator, score: f32) {
         self.locators[doc] = locator;
         self.score_max = self.score_max.max(score.abs());
-        self.weights.set_sparse(doc, Weights { score, ..*self.weights(doc) }, DEFAULT_WEIGHTS);
+        self.weights.set(doc, Weights { score, ..*self.weights(doc) });
     }
 
     /// The document's locator, if it exists.
@@ -114,7 +119,7 @@ impl Documents {
 
     /// Whether the document exists and its text fields have this fingerprint.
     pub(crate) fn has_fingerprint(&self, DocId(doc): DocId, fingerprint: u64) -> bool {
-        self.alive.contains(doc) && self.fingerprints.get(doc).copied().unwrap_or(0) == fingerprint
+        self.alive.contains(doc) && self.fingerprints[doc] == fingerprint
     }
 
     /// Whether the document is visible to a query.
@@ -164,20 +169,11 @@ impl Documents {
 
     /// Adds a document and returns its ID.
     pub(crate) fn add(&mut self, locator: Locator, weights: Weights, fingerprint: u64) -> u32 {
-        let doc = match self.free.min() {
-            Some(doc) => {
-                self.free.remove(doc);
-                self.locators[doc] = locator;
-                doc
-            }
-            None => {
-                self.locators.push(locator);
-                u32::try_from(self.locators.len() - 1).expect("document IDs fit in u32")
-            }
-        };
+        let doc = self.ids.allocate();
+        self.locators[doc] = locator;
         self.score_max = self.score_max.max(weights.score.abs());
-        self.weights.set_sparse(doc, weights, DEFAULT_WEIGHTS);
-        self.fingerprints.set_sparse(doc, fingerprint, 0);
+        self.weights.set(doc, weights);
+        self.fingerprints.set(doc, fingerprint);
         self.alive.set(doc, true);
         self.len += 1;
         self.length_sum += u64::from(weights.length);
@@ -202,7 +198,7 @@ impl Documents {
             self.removed_at.insert(doc, self.last_seq);
             return false;
         }
-        self.tombstones.insert(doc);
+        self.add_tombstone(doc);
         true
     }
 
@@ -232,6 +228,20 @@ impl Documents {
     /// Records that only posting lists still reference this document.
     pub(crate) fn add_tombstone(&mut self, doc: u32) {
         self.tombstones.insert(doc);
+        self.tombstone_length_sum += u64::from(self.weights.take(doc).length);
+        self.locators.take(doc);
+        self.fingerprints.take(doc);
+    }
+
+    /// The estimated share of the postings that belong to tombstones.
+    pub(crate) fn tombstone_share(&self) -> f64 {
+        let deleted = self.tombstone_length_sum + self.tombstones();
+        deleted as f64 / (deleted + self.length_sum + self.len as u64).max(1) as f64
+    }
+
+    /// Number of deleted documents that suspended queries still see.
+    pub(crate) fn retained(&self) -> usize {
+        self.removed_at.len()
     }
 
     /// Number of deleted documents still in posting lists.
@@ -241,12 +251,13 @@ impl Documents {
 
     /// Takes the tombstones for a sweep, which passes them to [`free`](Documents::free) when done.
     pub(crate) fn take_tombstones(&mut self) -> RoaringBitmap {
+        self.tombstone_length_sum = 0;
         std::mem::take(&mut self.tombstones)
     }
 
     /// Makes swept IDs available for reuse.
     pub(crate) fn free(&mut self, swept: &RoaringBitmap) {
-        self.free |= swept;
+        self.ids.release_all(swept);
     }
 
     fn is_pinned(&mut self) -> bool {
@@ -264,7 +275,7 @@ impl Documents {
 
     /// Heap usage in bytes.
     pub(crate) fn heap_bytes(&self) -> usize {
-        let bitmaps = bitmap_bytes(&self.free) + bitmap_bytes(&self.tombstones);
+        let bitmaps = self.ids.heap_bytes() + bitmap_bytes(&self.tombstones);
         let columns =
             self.locators.heap_bytes() + self.weights.heap_bytes() + self.fingerprints.heap_bytes();
         columns + vec_bytes(&self.alive.words) + bitmaps

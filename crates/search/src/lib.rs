@@ -67,5 +67,6 @@ pub use request::{
 pub use run::{Batch, Column, Run};
 pub use shape::Surface;
 pub use spell::{Dictionaries, Misspelled, SpellCheck};
+pub use store::{IdPool, SparseVec, Vacant, shrink_if_sparse};
 pub use text::StopWords;
 pub use value::{Matches, Value};

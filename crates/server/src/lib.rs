@@ -25,9 +25,9 @@ pub use cluster::control::{
     EmbeddedSentinel, EmbeddedSentinelConfig, GroupCallback, SentinelLauncher,
 };
 pub use node::Host;
-pub use platform::allocator::Allocator;
 pub use run::{replay_aof, run};
 pub use search::stored::index_commands;
+pub use slotward_allocator::Allocator;
 use slotward_types::REDIS_VERSION;
 
 /// The Slotward version.

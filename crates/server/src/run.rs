@@ -21,9 +21,9 @@ use crate::node::shutdown::ShutdownOptions;
 use crate::node::{Host, Node, NodeParams};
 use crate::search;
 use crate::{
-    VERSION, cluster::control, connections::worker, execution::expiry, http, persistence::aof,
-    persistence::loading, persistence::saves, platform::clock, platform::descriptors,
-    platform::memory, replication, services::acl, timers,
+    VERSION, cluster::control, connections::worker, execution::defrag, execution::expiry, http,
+    persistence::aof, persistence::loading, persistence::saves, platform::clock,
+    platform::descriptors, platform::memory, replication, services::acl, timers,
 };
 
 /// The time at startup during which connections wait in the backlog instead of getting `LOADING`.
@@ -79,6 +79,7 @@ pub fn run(
     node.loading.end();
     start_tasks(&node, &settings);
     crate::watchdog::start(&node)?;
+    defrag::start(&node)?;
     let port = settings.port;
     listen::serve(&node, listeners)?;
     tracing::info!("Ready to accept connections tcp (port {port}, {workers} workers)");
@@ -101,6 +102,7 @@ pub fn run(
 /// Initializes the node before the workers start.
 fn prepare(node: &Arc<Node>, settings: &Settings) -> anyhow::Result<()> {
     log_startup(node);
+    node.warn_about_container_limit();
     slotward_system::make_private(Path::new(&settings.aclfile));
     node.load_keys()?;
     commands::backup::load_backup_time(node);

@@ -5,8 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use slotward_keyspace::ExpiryPolicy;
-
 use crate::connections::unauthenticated::Unauthenticated;
 use crate::execution::blocking;
 use crate::execution::eviction;
@@ -25,6 +23,8 @@ const TICK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Ticks between checks for problems that need an operator's attention.
 const NOTICE_TICKS: u64 = 50;
+/// Ticks between checks of the container's memory limit.
+const MACHINE_TICKS: u64 = 50;
 
 /// Runs the node's timers, on one of its workers.
 pub(crate) async fn run(worker: Rc<Worker>) {
@@ -42,18 +42,10 @@ pub(crate) async fn run(worker: Rc<Worker>) {
             continue;
         }
         node.stats.sample(clock::unix_now().0);
-        let values = node.keyspace.take_lazy_free();
-        if !values.is_empty() {
-            node.lazy_free.drop_all_later(values);
-        }
-        let has_maxmemory = node.live.load().settings.maxmemory > 0;
-        if has_maxmemory {
-            // Eviction needs an exact value, so measure with no write of this worker in between.
-            node.measure_memory();
-        } else if ticks.is_multiple_of(10) {
-            // Collecting allocator statistics takes almost a millisecond.
+        node.free_removed_values();
+        if ticks.is_multiple_of(MACHINE_TICKS) {
             let node = node.clone();
-            drop(tokio::task::spawn_blocking(move || node.measure_memory()));
+            drop(tokio::task::spawn_blocking(move || node.refresh_machine()));
         }
         node.observe.tick(clock::unix_now());
         node.observe.audit.tick(node.commands.registry(), clock::unix_now());
@@ -82,16 +74,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         if node.active_expiry.load(Ordering::Relaxed) {
             replica_expiry::tick(&worker).await;
         }
-        if has_maxmemory
-            && node.expiry_policy() == ExpiryPolicy::Delete
-            && !node.loading.is_active()
-        {
-            // Finish the eviction that the last write deferred.
-            let _barrier_guard = worker.participant.enter();
-            eviction::enforce_maxmemory(&worker, &node.live.load());
-        }
-        let maxmemory = node.live.load().settings.maxmemory;
-        node.stats.set_memory_exceeded(maxmemory > 0 && node.memory_estimate() > maxmemory);
+        eviction::tick(&worker);
     }
 }
 

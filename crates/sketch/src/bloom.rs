@@ -294,6 +294,19 @@ impl Bloom {
             && self.layers.iter().all(Layer::is_valid)
             && self.data_bytes() <= BYTES_MAX
     }
+
+    /// Estimates the size of the layers that adding this many new items would create.
+    #[inline]
+    pub fn growth_bytes(&self, items: u64) -> usize {
+        let last = self.layers.last().expect("a filter has a layer");
+        let (mut capacity, mut added) = (last.capacity.max(1), 0u64);
+        let missing = last.items.saturating_add(items).saturating_sub(capacity);
+        while added < missing && self.options & option::NON_SCALING == 0 {
+            capacity = capacity.saturating_mul(self.growth.max(1).into());
+            added = added.saturating_add(capacity);
+        }
+        (added as f64 * last.bits_per_item / 8.0) as usize
+    }
 }
 
 /// Layer statistics.

@@ -314,6 +314,15 @@ impl Cuckoo {
         let data: usize = self.layers.iter().map(|layer| layer.data.heap_bytes()).sum();
         self.layers.capacity() * size_of::<Layer>() + data
     }
+
+    /// A lower bound on the size of the filter that a header describes.
+    pub fn bytes_for_header(header: &[u8]) -> Option<u64> {
+        let mut fields = HeaderReader(header);
+        let (_items, buckets, _removals, layers) =
+            (fields.u64()?, fields.u64()?, fields.u64()?, fields.u64()?);
+        let bucket_size = u16::from_le_bytes(fields.next()?);
+        Some(buckets.saturating_mul(layers).saturating_mul(bucket_size.into()))
+    }
 }
 
 // --- RDB serialization, SCANDUMP and LOADCHUNK

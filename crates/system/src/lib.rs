@@ -7,6 +7,7 @@
 //! **Invariant:** after a crash, a replaced file has either its old or its new contents. Only a
 //! file that cannot be replaced by renaming, such as a bind mount, is overwritten in place.
 
+mod cgroup;
 mod descriptors;
 mod folder;
 mod keepalive;
@@ -15,6 +16,7 @@ mod pid_file;
 mod random;
 mod replace;
 
+pub use cgroup::{cgroup_memory_limit, safe_maxmemory};
 pub use descriptors::{SpareDescriptor, raise_open_files};
 pub use folder::Folder;
 pub use keepalive::set_keepalive;

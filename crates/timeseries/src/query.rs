@@ -77,6 +77,15 @@ impl Query {
                 && self.values.as_ref().is_none_or(value_matches)
         })
     }
+
+    /// A lower bound on the number of results. Empty buckets can make it far exceed the samples.
+    pub fn rows_min(&self, series: &Series) -> u64 {
+        let Some(buckets) = self.buckets.filter(|buckets| buckets.include_empty) else { return 0 };
+        let end = |reverse| self.filtered(series.samples(self.from, self.to, reverse), None).next();
+        end(false)
+            .zip(end(true))
+            .map_or(0, |(first, last)| (last.time - first.time) / buckets.duration)
+    }
 }
 
 /// Samples of a series between two times, oldest or newest first.

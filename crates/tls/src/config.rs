@@ -15,7 +15,7 @@ use slotward_config::Settings;
 use crate::certificate::Certificate;
 use crate::resumption::SessionCache;
 use crate::trust::{Anchors, ClientVerifier, InsecureVerifier, ServerVerifier};
-use crate::{files, p521, suites};
+use crate::{files, suites};
 
 /// A TLS configuration error.
 #[derive(Debug, thiserror::Error)]
@@ -170,14 +170,11 @@ pub(crate) fn load_identity(
     };
     let certificates = files::certificates(Path::new(chain))?;
     let private = files::key(Path::new(key), password)?;
-    let signer = match p521::signer(&private) {
-        Some(signer) => signer,
-        None => provider.key_provider.load_private_key(private).map_err(|_| {
+    let signer = provider.key_provider.load_private_key(private).map_err(|_| {
             TlsError(format!(
                 "{key}: a key has to be RSA of 2048 to 8192 bits, ECDSA on P-256, P-384 or P-521, or Ed25519"
             ))
-        })?,
-    };
+})?;
     let matches_key = |certificate: &Certificate<'_>| {
         signer.public_key().is_none_or(|public| *public == *certificate.public_key_info)
     };

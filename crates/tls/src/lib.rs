@@ -12,7 +12,6 @@ mod config;
 mod files;
 mod handshakes;
 mod keys;
-mod p521;
 mod reload;
 mod resumption;
 mod session;

@@ -3,9 +3,7 @@
 use rustls::crypto::CryptoProvider;
 use rustls::{CipherSuite, SupportedCipherSuite, SupportedProtocolVersion};
 
-use crate::p521;
-
-/// A cipher suite that `ring` supports, with its OpenSSL name and group keywords.
+/// A cipher suite that rustls supports, with its OpenSSL name and group keywords.
 struct Suite {
     id: CipherSuite,
     name: &'static str,
@@ -105,16 +103,8 @@ fn tls13(list: &str) -> Vec<CipherSuite> {
 }
 
 /// Returns a provider with all supported algorithms.
-///
-/// rustls deprecates `ring` for its lack of post-quantum key exchange. The alternative provider
-/// takes minutes to build, and decrypting recorded traffic needs a quantum computer that does not
-/// exist yet.
-#[allow(deprecated)]
 pub(crate) fn provider() -> CryptoProvider {
-    let mut provider = rustls::crypto::ring::default_provider();
-    provider.signature_verification_algorithms =
-        p521::extend_algorithms(provider.signature_verification_algorithms);
-    provider
+    rustls::crypto::aws_lc_rs::default_provider()
 }
 
 /// Restricts the provider to `tls-ciphers` and `tls-ciphersuites`; an empty list restricts nothing.

@@ -5,6 +5,7 @@
 //!
 //! **Invariant:** every value is in range, and numbers that could be confused have distinct types.
 
+mod defrag;
 pub mod geo;
 mod glob;
 pub mod host_port;
@@ -16,6 +17,7 @@ mod simd;
 mod slot;
 mod time;
 
+pub use defrag::{Defrag, Relocate};
 pub use glob::{glob_match, glob_match_nocase};
 pub use id::{Epoch, Incarnation, InvalidHexId, NodeId, ReplId, ReplOffset};
 pub use levenshtein::Levenshtein;

@@ -209,12 +209,36 @@ impl Queues {
 
     /// Whether there are requests to submit or overflowed completions to fetch.
     pub(crate) fn has_work(&mut self) -> bool {
+        !self.sends.is_empty() || self.has_requests()
+    }
+
+    fn has_requests(&mut self) -> bool {
         let submissions = self.ring.submission();
-        !self.sends.is_empty() || !submissions.is_empty() || submissions.cq_overflow()
+        !submissions.is_empty() || submissions.cq_overflow()
+    }
+
+    /// Sends the only queued reply with a plain system call, which is cheaper than a batch of one.
+    fn send_directly(&mut self) {
+        let Some((index, range)) = self.sends.pop() else { return };
+        let state = self.sockets[index].as_mut().expect("socket outlives its requests");
+        let sent = io::Write::write(&mut &state.stream, &self.outgoing[range]);
+        self.outgoing.clear();
+        state.record_write(&sent);
+        state.sent = Some(sent);
+        state.requests -= 1;
+        if state.is_abandoned {
+            self.remove(index);
+        } else {
+            state.waker.wake_by_ref();
+        }
     }
 
     /// Submits all pending requests.
     pub(crate) fn submit(&mut self) {
+        if self.sends.len() == 1 && !self.has_requests() {
+            self.send_directly();
+            return self.reap();
+        }
         let mut sends = std::mem::take(&mut self.sends);
         self.sends_in_flight += sends.len();
         for (index, range) in sends.drain(..) {

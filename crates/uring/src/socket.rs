@@ -107,9 +107,24 @@ impl Socket {
     /// # Errors
     /// `WouldBlock` if the send buffer is full.
     pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
+        self.write_directly(|mut stream| stream.write(bytes))
+    }
+
+    /// Like [`Socket::try_write`], from several buffers.
+    ///
+    /// # Errors
+    /// `WouldBlock` if the send buffer is full.
+    pub fn try_write_vectored(&self, parts: &[io::IoSlice<'_>]) -> io::Result<usize> {
+        self.write_directly(|mut stream| stream.write_vectored(parts))
+    }
+
+    fn write_directly(
+        &self,
+        write: impl FnOnce(&TcpStream) -> io::Result<usize>,
+    ) -> io::Result<usize> {
         self.with(|queues, index| {
             let state = queues.state(index);
-            let written = (&state.stream).write(bytes);
+            let written = write(&state.stream);
             state.record_write(&written);
             written
         })

@@ -8,6 +8,7 @@ use super::{parse_index, reply_element, reply_element_or_null};
 use crate::call::Call;
 use crate::error::CmdError;
 use crate::number::parse_integer;
+use crate::size_limit::ReplyCheck;
 
 /// Maximum number of positions in an `ARGETRANGE` reply.
 const RANGE_MAX: u64 = 1_000_000;
@@ -26,7 +27,11 @@ pub(super) fn armget(call: &mut Call<'_>) -> Result<(), CmdError> {
     let indexes = call.argv.from(2);
     let indexes: Vec<u64> = indexes.iter().map(parse_index).collect::<Result<_, _>>()?;
     call.reply.array(indexes.len());
-    for index in indexes {
+    let mut size = ReplyCheck::new(call.reply, call.settings.memory_limit);
+    for &index in &indexes {
+        size.check(call.reply, || {
+            indexes.iter().filter_map(|index| Some(array?.get(*index)?.len()))
+        })?;
         reply_element_or_null(call.reply, array.and_then(|array| array.get(index)));
     }
     Ok(())

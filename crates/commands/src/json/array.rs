@@ -70,9 +70,14 @@ fn values(call: &Call<'_>, index: usize) -> Result<Vec<Vec<u8>>, CmdError> {
     call.argv.from(index).iter().map(parse_value).collect()
 }
 
+fn is_array(value: ValueRef<'_>) -> bool {
+    matches!(value, ValueRef::Array(_))
+}
+
 fn append(call: &mut Call<'_>) -> Result<(), CmdError> {
     let values = values(call, 3)?;
     let target = ResolvedPath::at(call, 2)?;
+    target.check_insertion(call, values.iter().map(Vec::len).sum(), is_array)?;
     let (lengths, changes) = target.map_matches(call, |document, location, value, changes| {
         let ValueRef::Array(elements) = value.get() else { return Ok(None) };
         let len = elements.len();
@@ -89,6 +94,7 @@ fn insert(call: &mut Call<'_>) -> Result<(), CmdError> {
     let index = integer(call, 3)?;
     let values = values(call, 4)?;
     let target = ResolvedPath::at(call, 2)?;
+    target.check_insertion(call, values.iter().map(Vec::len).sum(), is_array)?;
     let (lengths, changes) = target.map_matches(call, |document, location, value, changes| {
         let ValueRef::Array(elements) = value.get() else { return Ok(None) };
         let len = elements.len();

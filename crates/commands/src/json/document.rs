@@ -9,8 +9,8 @@ use slotward_json::{
 use slotward_keyspace::{Key, Value};
 
 use super::{
-    CHANGE_KEY, KEY, KEY_AND_PATH, NO_KEY, PATH, ResolvedPath, VALUE, WRITE, apply, change, find,
-    json_command, parse_value, path_text, record_change, utf_8,
+    CHANGE_KEY, KEY, KEY_AND_PATH, NO_KEY, PATH, ResolvedPath, VALUE, WRITE, apply, change,
+    change_error, change_limits, find, json_command, parse_value, path_text, record_change, utf_8,
 };
 use crate::arg::Arg;
 use crate::call::Call;
@@ -178,10 +178,12 @@ fn plan<'p>(document: &Document, path: &'p Path<'_>) -> Result<SetPlan<'p>, CmdE
 impl SetPlan<'_> {
     /// Computes the changes to the document.
     fn changes(&self, document: &Document, packed: &[u8], settings: &DataSettings) -> Changes {
-        let mut changes = Changes::with_size_limit(settings.string_bytes_max);
+        let mut changes = Changes::with_limits(change_limits(settings));
         match self {
             SetPlan::Replace => changes.replace(document, Location::ROOT, packed),
             SetPlan::ReplaceAt(locations) => {
+                // Fail before copying anything.
+                changes.admit(locations.len() * packed.len());
                 locations.iter().for_each(|location| changes.replace(document, *location, packed));
             }
             SetPlan::Add(object, name) => changes.add_member(document, *object, name, packed),
@@ -272,17 +274,17 @@ fn json_merge(call: &mut Call<'_>) -> Result<(), CmdError> {
         return create(call, &key, patch.root().packed().to_vec(), "json.merge");
     };
     let path = Path::parse(text)?;
-    let text_bytes_max = call.settings.string_bytes_max;
+    let limits = change_limits(call.settings);
     match plan(document, &path)? {
         SetPlan::NoParent => {
             call.reply.null();
             return Ok(());
         }
         SetPlan::Replace => change(call, &key, "json.merge", |document| {
-            merge_at(document, vec![Location::ROOT], patch.root(), text_bytes_max)
+            merge_at(document, vec![Location::ROOT], patch.root(), limits)
         })?,
         SetPlan::ReplaceAt(locations) => change(call, &key, "json.merge", |document| {
-            merge_at(document, locations, patch.root(), text_bytes_max)
+            merge_at(document, locations, patch.root(), limits)
         })?,
         // A new member is inserted verbatim, including its null members.
         plan @ SetPlan::Add(..) => {
@@ -300,7 +302,7 @@ fn mset(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     // Work on copies, so that an error leaves all documents unchanged.
     let mut copies: BTreeMap<&[u8], Document> = BTreeMap::new();
-    let mut changed = Vec::new();
+    let (mut changed, mut growth) = (Vec::new(), 0);
     for index in (1..call.argv.len()).step_by(3) {
         let key = call.key(index);
         let (text, json) = (utf_8(call.arg(index + 1))?, call.arg(index + 2));
@@ -328,7 +330,10 @@ fn mset(call: &mut Call<'_>) -> Result<(), CmdError> {
         };
         let changes = plan.changes(copy, &parse_value(json)?, call.settings);
         if !changes.is_empty() {
-            changes.apply(copy)?;
+            let bytes = copy.heap_bytes();
+            changes.apply(copy).map_err(|error| change_error(error, call.settings))?;
+            growth += copy.heap_bytes().saturating_sub(bytes);
+            call.settings.memory_limit.check(growth)?;
             changed.push(index);
         }
     }

@@ -186,7 +186,7 @@ fn serialize_paths(
             write_array(document, locations, format, 1, &mut out, settings)?;
         } else {
             let location = locations.first().ok_or_else(|| path_not_found(path.text(), ""))?;
-            write(document.at(*location), format, 1, &mut out);
+            write_checked(document.at(*location), format, 1, &mut out, settings)?;
         }
         check_reply_size(out.len(), settings)?;
     }
@@ -207,7 +207,7 @@ fn serialize_path(
     if !path.is_legacy() {
         write_array(document, locations, format, 0, &mut out, settings)?;
     } else if let Some(location) = locations.first() {
-        write(document.at(*location), format, 0, &mut out);
+        write_checked(document.at(*location), format, 0, &mut out, settings)?;
     } else {
         return Ok(None);
     }
@@ -229,8 +229,7 @@ fn write_array(
             out.push(b',');
         }
         format.break_line(out, level + 1);
-        write(document.at(*location), format, level + 1, out);
-        check_reply_size(out.len(), settings)?;
+        write_checked(document.at(*location), format, level + 1, out, settings)?;
     }
     if !locations.is_empty() {
         format.break_line(out, level);
@@ -239,9 +238,23 @@ fn write_array(
     Ok(())
 }
 
+/// Appends a value as text, unless the reply would be too large.
+fn write_checked(
+    value: Value<'_>,
+    format: &Format<'_>,
+    level: usize,
+    out: &mut Vec<u8>,
+    settings: &DataSettings,
+) -> Result<(), CmdError> {
+    check_reply_size(out.len().saturating_add(format.padding_len(value, level)), settings)?;
+    write(value, format, level, out);
+    check_reply_size(out.len(), settings)
+}
+
 fn mget(call: &mut Call<'_>) -> Result<(), CmdError> {
     let last = call.argv.len() - 1;
     let path = Path::parse(path_text(call.argv, last)?)?;
+    let start = call.reply.len();
     call.reply.array(last - 1);
     for index in 1..last {
         let key = call.key(index);
@@ -253,6 +266,7 @@ fn mget(call: &mut Call<'_>) -> Result<(), CmdError> {
             _ => None,
         };
         call.reply.bulk_or_null(text.as_deref());
+        call.settings.memory_limit.check(call.reply.len() - start)?;
     }
     Ok(())
 }

@@ -155,6 +155,7 @@ fn append(call: &mut Call<'_>) -> Result<(), CmdError> {
     let text = utf_8(call.arg(if has_path { 3 } else { 2 }))?;
     let path = if has_path { path_text(call.argv, 2)? } else { "." };
     let target = ResolvedPath::find(call, path)?;
+    target.check_insertion(call, text.len(), |value| matches!(value, ValueRef::String(_)))?;
     let mut parsed: Option<Document> = None;
     let (lengths, changes) =
         target.map_matches(call, |document, location: Location, value, changes| {

@@ -83,7 +83,7 @@ fn read(call: &mut Call<'_>) -> Result<(), CmdError> {
             .ok_or(CmdError::text("ERR TSDB: invalid timestamp"))?,
     };
     let samples = series.into_iter().flat_map(|series| series.samples(from, u64::MAX, false));
-    let len = reply::samples(call.reply, samples.take(count_max), call.settings.string_bytes_max)?;
+    let len = reply::samples(call.reply, samples.take(count_max), call.settings.reply_limit())?;
     if let Some((until, _)) = block.filter(|(_, count_min)| len < *count_min) {
         // Retry with the resolved timestamp, so that `+` and `$` do not move.
         let mut digits = itoa::Buffer::new();

@@ -110,7 +110,7 @@ fn rows(call: &mut Call<'_>, reverse: bool) -> Result<(), CmdError> {
         row_iters.push(range.query.rows(series, *latest, aggregators));
     }
     let mut values = Vec::new();
-    reply::rows(call.reply, range.count, call.settings.string_bytes_max, |out| {
+    reply::rows(call.reply, range.count, call.settings.reply_limit(), |out| {
         let time = Rows::next_row(&mut row_iters, &mut values)?;
         out.array(2);
         out.integer(time as i64);

@@ -98,13 +98,13 @@ fn range(call: &mut Call<'_>, reverse: bool) -> Result<(), CmdError> {
     let latest = if with_latest { latest(call, &key) } else { Ok(None) };
     let Ok(latest) = latest else { return Ok(()) };
     let series = call.db.peek_series(&key).expect("the series exists");
-    let bytes_max = call.settings.string_bytes_max;
+    let limit = call.settings.reply_limit();
+    limit.check_items(query.rows_min(series).min(count as u64), reply::ROW_BYTES_MIN)?;
     if aggregators.len() <= 1 {
-        return reply::samples(call.reply, query.run(series, latest).take(count), bytes_max)
-            .map(drop);
+        return reply::samples(call.reply, query.run(series, latest).take(count), limit).map(drop);
     }
     let (mut rows, mut values) = ([query.rows(series, latest, &aggregators)], Vec::new());
-    reply::rows(call.reply, count, bytes_max, |out| {
+    reply::rows(call.reply, count, limit, |out| {
         let time = Rows::next_row(&mut rows, &mut values)?;
         reply::row(out, time, values.iter().copied());
         Some(())

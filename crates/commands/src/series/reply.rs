@@ -4,6 +4,7 @@ use slotward_resp::{Protocol, Reply};
 use slotward_timeseries::{Label, Sample};
 
 use crate::error::CmdError;
+use crate::size_limit::SizeLimit;
 
 /// Writes a sample's timestamp and value.
 #[inline]
@@ -20,20 +21,18 @@ pub(super) fn sample(reply: &mut Reply, sample: Sample) {
 /// Writes an array of at most `count` rows produced by `next`, and returns their number.
 ///
 /// # Errors
-/// If the rows exceed `bytes_max`. A client can request arbitrarily many empty buckets.
+/// If the rows exceed `limit`. A client can request arbitrarily many empty buckets.
 #[inline]
 pub(super) fn rows(
     reply: &mut Reply,
     count: usize,
-    bytes_max: usize,
+    limit: SizeLimit,
     mut next: impl FnMut(&mut Reply) -> Option<()>,
 ) -> Result<usize, CmdError> {
     let (at, start, mut len) = (reply.deferred_array(), reply.len(), 0);
     while len < count && next(reply).is_some() {
         len += 1;
-        if reply.len() - start > bytes_max {
-            return Err(CmdError::ReplyTooLong);
-        }
+        limit.check(reply.len() - start)?;
     }
     reply.set_len(at, len);
     Ok(len)
@@ -43,9 +42,9 @@ pub(super) fn rows(
 pub(super) fn samples(
     reply: &mut Reply,
     mut samples: impl Iterator<Item = Sample>,
-    bytes_max: usize,
+    limit: SizeLimit,
 ) -> Result<usize, CmdError> {
-    rows(reply, usize::MAX, bytes_max, |reply| samples.next().map(|next| sample(reply, next)))
+    rows(reply, usize::MAX, limit, |reply| samples.next().map(|next| sample(reply, next)))
 }
 
 /// Writes a timestamp with one value per aggregator.
@@ -226,6 +225,8 @@ pub(super) fn label_pair(label: &Label) -> (&[u8], Option<&[u8]>) {
     (&label.name, Some(&label.value))
 }
 
+/// The shortest encoding of a sample.
+pub(super) const ROW_BYTES_MIN: u64 = b"*2\r\n:0\r\n+0\r\n".len() as u64;
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -13,6 +13,7 @@ use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Group};
 use crate::error::CmdError;
 use crate::number::{parse_double, parse_integer};
+use crate::size_limit::SizeLimit;
 
 const fn bloom_command(
     name: &'static str,
@@ -174,10 +175,12 @@ impl BloomParams {
         }
     }
 
-    fn create(self) -> Result<Bloom, CmdError> {
+    fn create(self, limit: SizeLimit) -> Result<Bloom, CmdError> {
         let expansion = (self.expansion > 0).then_some(self.expansion);
         let filter = Bloom::new(self.capacity, self.error_rate, expansion);
-        filter.ok_or(CmdError::text("ERR could not create filter"))
+        let filter = filter.ok_or(CmdError::text("ERR could not create filter"))?;
+        // Its pages are allocated on first use.
+        limit.check(filter.reported_bytes()).map(|()| filter)
     }
 
     /// Returns the equivalent `BF.INSERT` options.
@@ -226,7 +229,7 @@ fn reserve(call: &mut Call<'_>) -> Result<(), CmdError> {
     if call.db.sketch::<Bloom>(&key)?.is_some() {
         return Err(EXISTS);
     }
-    let filter = params.create()?;
+    let filter = params.create(call.settings.memory_limit)?;
     call.db.insert(&key, Value::Sketch(Box::new(filter.into())), None);
     call.effects.add_changes(1);
     let expansion = params.expansion.to_string();
@@ -255,8 +258,13 @@ fn add_items(
     let mut created = None;
     let filter = match call.db.sketch_mut::<Bloom>(&key)? {
         Some(filter) => filter,
-        None => created.insert(create_params.ok_or(NOT_FOUND)?.create()?),
+        None => created.insert(create_params.ok_or(NOT_FOUND)?.create(call.settings.memory_limit)?),
     };
+    // Refuse the whole command: a replica would add the items that are skipped here.
+    if let Err(error) = call.settings.memory_limit.check(filter.growth_bytes(items.len() as u64)) {
+        call.db.mark_unchanged();
+        return Err(error);
+    }
     let mut outcomes = Vec::with_capacity(items.len());
     for item in items.iter() {
         outcomes.push(filter.add(item));
@@ -455,6 +463,7 @@ fn load_chunk(call: &mut Call<'_>) -> Result<(), CmdError> {
         }
         None if end == 1 => {
             let filter = Bloom::from_header(chunk).ok_or(BAD_DATA)?;
+            call.settings.memory_limit.check(filter.reported_bytes())?;
             call.db.insert(&key, Value::Sketch(Box::new(filter.into())), None);
         }
         None => return Err(NOT_FOUND),

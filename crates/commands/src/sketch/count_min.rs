@@ -92,6 +92,7 @@ const NO_SUCH_KEY: CmdError = CmdError::text("CMS: key does not exist");
 
 fn create(call: &mut Call<'_>, width: u64, depth: u64) -> Result<(), CmdError> {
     let key = call.key(1);
+    call.settings.memory_limit.check_items(width.saturating_mul(depth), 4)?;
     let sketch = CountMin::new(width, depth);
     let sketch = sketch.ok_or(CmdError::text("CMS: Insufficient memory to create the key"))?;
     call.db.insert(&key, Value::Sketch(Box::new(sketch.into())), None);

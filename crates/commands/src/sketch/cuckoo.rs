@@ -242,6 +242,7 @@ fn reserve(call: &mut Call<'_>) -> Result<(), CmdError> {
         return Err(EXISTS);
     }
     let filter = Cuckoo::new(params).ok_or(CmdError::text("Couldn't create Cuckoo Filter"))?;
+    call.settings.memory_limit.check(filter.reported_bytes())?;
     create(call, filter, params);
     call.reply.ok();
     Ok(())
@@ -268,7 +269,9 @@ fn add_items(
         Some(filter) => filter,
         None => {
             let filter = Cuckoo::new(params.ok_or(NOT_FOUND)?);
-            created.insert(filter.ok_or(CmdError::text("Could not create filter"))?)
+            let filter = filter.ok_or(CmdError::text("Could not create filter"))?;
+            call.settings.memory_limit.check(filter.reported_bytes())?;
+            created.insert(filter)
         }
     };
     if filter.layers() >= layers_max {
@@ -439,7 +442,9 @@ fn load_chunk(call: &mut Call<'_>) -> Result<(), CmdError> {
         if chunk.len() != Cuckoo::HEADER_BYTES {
             return Err(CmdError::text("Invalid header"));
         }
+        call.settings.memory_limit.check_items(Cuckoo::bytes_for_header(chunk).unwrap_or(0), 1)?;
         let filter = Cuckoo::from_header(chunk).ok_or(CmdError::text("Couldn't create filter!"))?;
+        call.settings.memory_limit.check(filter.reported_bytes())?;
         call.db.insert(&key, Value::Sketch(Box::new(filter.into())), None);
     } else {
         let filter = call.db.sketch_mut::<Cuckoo>(&key)?.ok_or(NOT_FOUND)?;

@@ -2,7 +2,9 @@
 
 use std::ops::Range;
 
-use slotward_keyspace::{ExpiryPolicy, PendingEntry, StreamGroup, StreamId, StreamLog};
+use slotward_keyspace::{
+    ExpiryPolicy, Key, PendingEntry, Stream, StreamGroup, StreamId, StreamLog,
+};
 use slotward_resp::Reply;
 use slotward_types::UnixMillis;
 
@@ -215,6 +217,21 @@ fn is_idle(pending: &PendingEntry, now: UnixMillis, min_idle_ms: i64) -> bool {
     min_idle_ms == 0 || now.0.saturating_sub(pending.delivered_at.0) >= min_idle_ms
 }
 
+/// Checks the size of these entries, which may be repeated, before any is claimed.
+fn check_reply_size(call: &mut Call<'_>, key: &Key<'_>, ids: &[StreamId]) -> Result<(), CmdError> {
+    let limit = call.settings.memory_limit;
+    let may_exceed = |stream: &&Stream| stream.heap_bytes().saturating_mul(ids.len()) > limit.bytes;
+    let Some(stream) = call.db.stream(key)?.filter(may_exceed) else { return Ok(()) };
+    let (mut scratch, mut bytes) = (Reply::default(), 0);
+    for entry in ids.iter().filter_map(|id| stream.log().get(*id)) {
+        scratch.truncate(0);
+        reply_entry(&mut scratch, &entry);
+        bytes += scratch.len();
+        limit.check(bytes)?;
+    }
+    Ok(())
+}
+
 pub(super) fn xclaim(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (key, name, consumer, now) = (call.key(1), call.arg(2), call.arg(3), call.now());
     if call.db.stream(&key)?.is_none_or(|stream| stream.group(name).is_none()) {
@@ -223,6 +240,9 @@ pub(super) fn xclaim(call: &mut Call<'_>) -> Result<(), CmdError> {
     let min_idle_ms = parse_min_idle(call, "ERR Invalid min-idle-time argument for XCLAIM")?;
     let claim = ClaimOptions::parse(call)?;
     let ids = call.stream_ids(claim.ids.clone())?;
+    if !claim.just_id {
+        check_reply_size(call, &key, &ids)?;
+    }
     let mut changes = GroupChanges::new(key.bytes, name);
     let head = call.reply.deferred_array();
     let stream = call.db.stream_mut(&key)?.ok_or(CmdError::NoSuchKey)?;

@@ -252,7 +252,10 @@ pub(super) fn xread(call: &mut Call<'_>) -> Result<(), CmdError> {
     let after = parse_ids(call, &options)?;
     let mut budget = Budget::new(&options, call.reply);
     let (head, mut served) = (call.reply.deferred_array(), 0);
+    let reply_start = call.reply.len();
     for (key, after) in &after {
+        // A key may be repeated.
+        call.settings.memory_limit.check(call.reply.len() - reply_start)?;
         if budget.is_exhausted(call.reply) {
             break;
         }

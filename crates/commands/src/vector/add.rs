@@ -118,6 +118,10 @@ pub(super) fn vadd(call: &mut Call<'_>) -> Result<(), CmdError> {
     match call.db.vector_set(&key)? {
         Some(set) => request.check(set)?,
         None => {
+            call.settings.memory_limit.check_items(
+                request.reduce.unwrap_or(0) as u64,
+                size_of_val(&*request.vector) as u64,
+            )?;
             let set = request.new_set()?;
             call.db.insert(&key, Value::VectorSet(Box::new(set)), None);
         }

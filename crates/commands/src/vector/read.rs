@@ -9,7 +9,7 @@ use super::similarity;
 use crate::call::Call;
 use crate::error::CmdError;
 use crate::number::parse_integer;
-use crate::sample::{Sample, distinct};
+use crate::sample::{Sample, distinct, repeat};
 use crate::zset::bounds::lex_bound;
 
 pub(super) fn vcard(call: &mut Call<'_>) -> Result<(), CmdError> {
@@ -171,8 +171,9 @@ pub(super) fn vrandmember(call: &mut Call<'_>) -> Result<(), CmdError> {
         }
         Sample::Repeating(count) => {
             reply.array(count);
-            (0..count).for_each(|_| reply.bulk(set.name(random.below(len) as u32)));
-            return Ok(());
+            return repeat(reply, count, call.settings.memory_limit, |reply| {
+                reply.bulk(set.name(random.below(len) as u32))
+            });
         }
     };
     reply.array(elements.len());

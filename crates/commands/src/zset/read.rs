@@ -6,7 +6,7 @@ use slotward_resp::format_double;
 use crate::call::Call;
 use crate::error::CmdError;
 use crate::list::reply_item;
-use crate::sample::{Sample, distinct};
+use crate::sample::{Sample, distinct, repeat};
 use crate::scan::{ScanKind, ScanOptions, cursor, reply_empty_scan, reply_scan_page};
 use crate::zset::bounds::{members_header, reply_member};
 
@@ -110,11 +110,11 @@ pub(super) fn zrandmember(call: &mut Call<'_>) -> Result<(), CmdError> {
         }
         Sample::Repeating(count) => {
             members_header(call.reply, count, with_scores);
-            for _ in 0..count {
+            repeat(call.reply, count, call.settings.memory_limit, |reply| {
                 if let Some((item, score)) = set.random(call.random.next_u64()) {
-                    reply_member(call.reply, item, score, with_scores);
+                    reply_member(reply, item, score, with_scores);
                 }
-            }
+            })?;
         }
     }
     Ok(())

@@ -18,6 +18,8 @@ use std::mem::ManuallyDrop;
 use std::ops::{Deref, DerefMut};
 use std::ptr::NonNull;
 
+use slotward_types::{Defrag, Relocate};
+
 use super::intset::IntSet;
 use super::one_of::{TAG_ALIGN, Taggable};
 use super::pack::Pack;
@@ -219,6 +221,15 @@ impl Clone for Blob {
 impl std::fmt::Debug for Blob {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         (**self).fmt(f)
+    }
+}
+
+impl Relocate for Blob {
+    fn relocate(&mut self, defrag: &mut Defrag) {
+        let (tag, layout) = (self.tag(), layout(self.allocated_bytes()));
+        // SAFETY: the blob owns an allocation with this layout, unless the size is zero.
+        let moved = unsafe { NonNull::new_unchecked(defrag.relocate_raw(self.address(), layout)) };
+        self.word = moved.map_addr(|address| address | tag);
     }
 }
 

@@ -4,6 +4,8 @@
 //! stored back to back without framing (fixed-width encoding). The first element that differs
 //! converts the chunk to listpack entries, which can be read from either end.
 
+use slotward_types::{Defrag, Relocate};
+
 use super::codec;
 use super::item::{Item, Needle};
 use super::list::End;
@@ -562,4 +564,10 @@ impl DoubleEndedIterator for ChunkIter<'_> {
 
 fn to_u32(size: usize) -> u32 {
     u32::try_from(size).expect("a list chunk is below 4 GiB")
+}
+
+impl Relocate for Chunk {
+    fn relocate(&mut self, defrag: &mut Defrag) {
+        self.buffer.relocate(defrag);
+    }
 }

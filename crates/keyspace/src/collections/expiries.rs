@@ -2,13 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use slotward_types::UnixMillis;
+use slotward_types::{Defrag, Relocate, UnixMillis};
+
+use crate::entry::round_up;
 
 /// Expiry times of the fields that have a TTL.
 #[derive(Debug, Clone)]
 pub(crate) enum Expiries {
     /// Packed entries of expiry time, name length and name, earliest first.
-    Packed(Vec<u8>),
+    Packed(Box<[u8]>),
     /// The indexed encoding, for many fields or long names.
     Indexed(Box<ExpiryMaps>),
 }
@@ -53,7 +55,7 @@ fn entry_size(field: &[u8]) -> usize {
 
 impl Default for Expiries {
     fn default() -> Self {
-        Expiries::Packed(Vec::new())
+        Expiries::Packed(Box::default())
     }
 }
 
@@ -84,7 +86,7 @@ impl Expiries {
 
     pub(crate) fn heap_bytes(&self) -> usize {
         match self {
-            Expiries::Packed(packed) => packed.capacity(),
+            Expiries::Packed(packed) => round_up(packed.len()),
             Expiries::Indexed(maps) => {
                 size_of::<ExpiryMaps>() + maps.name_bytes + maps.by_field.len() * ENTRY_BYTES
             }
@@ -142,10 +144,8 @@ impl Expiries {
         };
         let before = packed_entries(packed).take_while(|other| *other < (at.0, field));
         let start: usize = before.map(|(_, other)| entry_size(other)).sum();
-        // Most hashes never gain more TTLs, so do not over-allocate.
-        packed.reserve_exact(entry_size(field));
-        let entry = at.0.to_le_bytes().into_iter().chain([len]).chain(field.iter().copied());
-        packed.splice(start..start, entry);
+        let (earlier, later) = packed.split_at(start);
+        *packed = [earlier, &at.0.to_le_bytes(), &[len], field, later].concat().into();
     }
 
     /// Converts to the indexed encoding if necessary and returns the maps.
@@ -169,7 +169,8 @@ impl Expiries {
                     .map(|(_, f)| entry_size(f))
                     .sum();
                 if before < packed.len() {
-                    packed.drain(before..before + entry_size(field));
+                    *packed =
+                        [&packed[..before], &packed[before + entry_size(field)..]].concat().into();
                 }
             }
             Expiries::Indexed(maps) => maps.remove(field),
@@ -216,6 +217,15 @@ impl Expiries {
         };
         entries.sort_unstable();
         entries.into_iter()
+    }
+}
+
+impl Relocate for Expiries {
+    fn relocate(&mut self, defrag: &mut Defrag) {
+        match self {
+            Expiries::Packed(packed) => packed.relocate(defrag),
+            Expiries::Indexed(maps) => maps.relocate(defrag),
+        }
     }
 }
 

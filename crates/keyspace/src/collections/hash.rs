@@ -6,8 +6,9 @@
 
 use std::collections::BTreeMap;
 
-use slotward_types::UnixMillis;
+use slotward_types::{Defrag, Relocate, UnixMillis};
 
+use super::DefragStep;
 use super::expiries::Expiries;
 use super::frozen::FrozenHash;
 use super::has_duplicates;
@@ -386,6 +387,19 @@ impl Hash {
             });
         }
         self.body = Body::large(table);
+    }
+
+    /// Runs one step of defragmentation. Returns the next position if more steps are needed.
+    pub(crate) fn defragment(&mut self, step: DefragStep, defrag: &mut Defrag) -> Option<u128> {
+        self.body.relocate(defrag);
+        match self.body.get_mut() {
+            Form::Packed(_) => None,
+            Form::Large(table) => table.defragment(step, defrag),
+            Form::Special(expiring) => {
+                expiring.expiries.relocate(defrag);
+                expiring.plain.defragment(step, defrag)
+            }
+        }
     }
 }
 

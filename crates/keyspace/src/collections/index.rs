@@ -3,8 +3,11 @@
 use std::sync::atomic::{Ordering, fence};
 use std::sync::{Arc, Weak};
 
+use slotward_types::Defrag;
+
 use parking_lot::Mutex;
 
+use super::DefragStep;
 use super::frozen::{FrozenRecords, RetiredRecords};
 use super::record::Record;
 use crate::hash::collection_seed;
@@ -140,6 +143,33 @@ impl<R: Record> Index<R> {
 
     pub(crate) fn iter(&self) -> Iter<'_, R> {
         self.table.iter()
+    }
+
+    /// Number of buckets.
+    pub(crate) fn buckets(&self) -> usize {
+        self.table.buckets() as usize
+    }
+
+    /// Defragments some buckets, but not their records. Returns the next position.
+    pub(crate) fn defragment_buckets(
+        &mut self,
+        step: DefragStep,
+        defrag: &mut Defrag,
+    ) -> Option<u128> {
+        let (buckets, next) = step.range(self.buckets(), 1);
+        buckets.for_each(|bucket| self.table.defragment(bucket as u32, defrag, |_, _| {}));
+        next
+    }
+
+    /// Runs one step of defragmentation. Returns the next position if more steps are needed.
+    pub(crate) fn defragment(&mut self, step: DefragStep, defrag: &mut Defrag) -> Option<u128> {
+        // A frozen view points to the records.
+        if self.retired_list().is_some() {
+            return None;
+        }
+        let (buckets, next) = step.range(self.buckets(), 8);
+        buckets.for_each(|bucket| self.table.defragment(bucket as u32, defrag, R::relocate));
+        next
     }
 }
 

@@ -10,6 +10,8 @@
 //! width (4, little endian) | count (4) | numbers, ascending
 //! ```
 
+use slotward_types::{Defrag, Relocate};
+
 use super::blob::Blob;
 use super::pack::InvalidPack;
 
@@ -185,6 +187,12 @@ fn width_of(number: i64) -> usize {
         4
     } else {
         8
+    }
+}
+
+impl Relocate for IntSet {
+    fn relocate(&mut self, defrag: &mut Defrag) {
+        self.bytes.relocate(defrag);
     }
 }
 

@@ -47,6 +47,26 @@ pub use vector::{
 };
 pub use zset::{LexBound, ScoreBound, SortedIter, SortedIterBack, SortedSet};
 
+/// The part of a collection to defragment in one step.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct DefragStep {
+    /// Zero, or the result of the previous step. The collection may have changed since, so any
+    /// value is valid.
+    pub(crate) position: u128,
+    /// Approximate number of allocations to visit; at least one.
+    pub(crate) budget: usize,
+}
+
+impl DefragStep {
+    /// The indexes to visit out of `len` items that have `weight` allocations each, and the next
+    /// position.
+    fn range(self, len: usize, weight: usize) -> (std::ops::Range<usize>, Option<u128>) {
+        let start = self.position.min(len as u128) as usize;
+        let end = start.saturating_add(self.budget.div_ceil(weight)).min(len);
+        (start..end, (end < len).then_some(end as u128))
+    }
+}
+
 /// Whether the items contain a duplicate.
 fn has_duplicates<'a>(items: impl Iterator<Item = Item<'a>>) -> bool {
     let mut texts: Vec<Vec<u8>> = items.map(Item::to_vec).collect();

@@ -9,6 +9,8 @@
 use std::marker::PhantomData;
 use std::ptr::NonNull;
 
+use slotward_types::{Defrag, Relocate};
+
 /// Required pointer alignment, and therefore the number of available tags.
 pub(crate) const TAG_ALIGN: usize = 8;
 
@@ -204,6 +206,34 @@ impl<P: Taggable, L: Taggable, S: Taggable> Drop for OneOf<P, L, S> {
                 _ => drop(S::from_word(word)),
             }
         }
+    }
+}
+
+impl Relocate for Never {
+    fn relocate(&mut self, _: &mut Defrag) {}
+}
+
+impl<P, L, S> Relocate for OneOf<P, L, S>
+where
+    P: Taggable + Relocate,
+    L: Taggable + Relocate,
+    S: Taggable + Relocate,
+{
+    fn relocate(&mut self, defrag: &mut Defrag) {
+        fn relocated(mut form: impl Taggable + Relocate, defrag: &mut Defrag) -> NonNull<u8> {
+            form.relocate(defrag);
+            form.into_word()
+        }
+        let (word, tag) = (untagged(self.word), self.tag());
+        // SAFETY: the tag identifies the word's type, and the word is replaced below.
+        let moved = unsafe {
+            match tag {
+                PACKED => relocated(P::from_word(word), defrag),
+                LARGE => relocated(L::from_word(word), defrag),
+                _ => relocated(S::from_word(word), defrag),
+            }
+        };
+        self.word = moved.map_addr(|address| address | tag);
     }
 }
 

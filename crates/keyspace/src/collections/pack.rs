@@ -12,6 +12,8 @@
 //! total bytes (4, little endian) | count (2) | elements with back lengths … | FF
 //! ```
 
+use slotward_types::{Defrag, Relocate};
+
 use super::blob::Blob;
 use super::codec::{self, END};
 use super::item::{Item, Needle};
@@ -349,6 +351,12 @@ impl<'a> Iterator for PackIter<'a> {
         let (item, next) = codec::read_bare(self.bytes, self.at);
         self.at = next;
         Some(item)
+    }
+}
+
+impl Relocate for Pack {
+    fn relocate(&mut self, defrag: &mut Defrag) {
+        self.bytes.relocate(defrag);
     }
 }
 

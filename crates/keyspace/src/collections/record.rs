@@ -14,6 +14,8 @@
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::ptr::NonNull;
 
+use slotward_types::{Defrag, Relocate};
+
 use super::tree::MemberPtr;
 use crate::entry::round_up;
 use crate::table::Thin;
@@ -59,8 +61,12 @@ unsafe fn read_len(at: *const u8) -> (usize, usize) {
     }
 }
 
+fn layout(size: usize) -> Layout {
+    Layout::from_size_align(size, 1).expect("record size fits in isize")
+}
+
 fn allocate(size: usize) -> NonNull<u8> {
-    let layout = Layout::from_size_align(size, 1).expect("record size fits in isize");
+    let layout = layout(size);
     // SAFETY: every record has at least its length byte, so the size is not zero.
     let at = unsafe { alloc(layout) };
     NonNull::new(at).unwrap_or_else(|| handle_alloc_error(layout))
@@ -74,7 +80,7 @@ unsafe fn free(at: NonNull<u8>, size: usize) {
 }
 
 /// A record in a collection's hash table.
-pub(crate) trait Record: Thin {
+pub(crate) trait Record: Thin + Relocate {
     /// Allocation size, rounded up to the size class.
     fn size(&self) -> usize;
 
@@ -139,6 +145,15 @@ macro_rules! record {
             {
                 // SAFETY: the caller guarantees that the record lives for 'a.
                 unsafe { $lend(pointer_of(raw)) }
+            }
+        }
+
+        impl Relocate for $name {
+            fn relocate(&mut self, defrag: &mut Defrag) {
+                // SAFETY: the record owns an allocation with this layout.
+                if unsafe { defrag.should_move(self.0, layout($name::size(self))) } {
+                    *self = self.duplicate();
+                }
             }
         }
 

@@ -3,6 +3,9 @@
 //! A small set is an [`IntSet`] if all members are integers, otherwise a pack. A large set is a
 //! hash table.
 
+use slotward_types::{Defrag, Relocate};
+
+use super::DefragStep;
 use super::frozen::FrozenSet;
 use super::has_duplicates;
 use super::index::Index;
@@ -292,6 +295,13 @@ impl Set {
             });
         }
         self.body = Body::large(table);
+    }
+
+    /// Runs one step of defragmentation. Returns the next position if more steps are needed.
+    pub(crate) fn defragment(&mut self, step: DefragStep, defrag: &mut Defrag) -> Option<u128> {
+        self.body.relocate(defrag);
+        let Form::Large(table) = self.body.get_mut() else { return None };
+        table.defragment(step, defrag)
     }
 }
 

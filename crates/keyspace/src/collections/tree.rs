@@ -8,6 +8,8 @@
 
 use std::cmp::Ordering;
 
+use slotward_types::{Defrag, Relocate};
+
 /// A pointer to a member's bytes. Must stay valid while stored in a tree.
 pub(crate) trait MemberPtr: Copy {
     /// The member's bytes.
@@ -174,6 +176,17 @@ impl<P: MemberPtr> Tree<P> {
     fn heap_bytes(&self) -> usize {
         self.root.heap_bytes()
     }
+
+    /// Defragments the leaf that holds `rank`, and the nodes above it. `relocate` may move each member
+    /// from that rank to the end of the leaf. Returns their number.
+    pub(crate) fn defragment_leaf(
+        &mut self,
+        rank: usize,
+        defrag: &mut Defrag,
+        relocate: &mut impl FnMut(&mut P, &mut Defrag),
+    ) -> usize {
+        self.root.defragment_leaf(rank, defrag, relocate)
+    }
 }
 
 /// Returns the child containing `rank` and the rank within it.
@@ -296,6 +309,29 @@ impl<P: MemberPtr> Node<P> {
             Node::Inner(children) => {
                 children.capacity() * size_of::<Child<P>>()
                     + children.iter().map(|child| child.node.heap_bytes()).sum::<usize>()
+            }
+        }
+    }
+
+    fn defragment_leaf(
+        &mut self,
+        rank: usize,
+        defrag: &mut Defrag,
+        relocate: &mut impl FnMut(&mut P, &mut Defrag),
+    ) -> usize {
+        match self {
+            Node::Leaf(entries) => {
+                entries.relocate(defrag);
+                entries[rank..].iter_mut().for_each(|entry| relocate(&mut entry.ptr, defrag));
+                entries.len() - rank
+            }
+            Node::Inner(children) => {
+                children.relocate(defrag);
+                let (at, rank) = child_of(children, rank);
+                let child = &mut children[at];
+                let visited = child.node.defragment_leaf(rank, defrag, relocate);
+                child.first = child.node.first();
+                visited
             }
         }
     }

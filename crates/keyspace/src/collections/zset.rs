@@ -9,6 +9,9 @@
 use std::cmp::Ordering;
 use std::ops::Range;
 
+use slotward_types::{Defrag, Relocate};
+
+use super::DefragStep;
 use super::codec;
 use super::frozen::FrozenZSet;
 use super::has_duplicates;
@@ -418,6 +421,13 @@ impl SortedSet {
             Form::Packed(_) => unreachable!("converted above"),
         }
     }
+
+    /// Runs one step of defragmentation. Returns the next position if more steps are needed.
+    pub(crate) fn defragment(&mut self, step: DefragStep, defrag: &mut Defrag) -> Option<u128> {
+        self.body.relocate(defrag);
+        let Form::Large(large) = self.body.get_mut() else { return None };
+        large.defragment(step, defrag)
+    }
 }
 
 impl LargeZSet {
@@ -459,6 +469,32 @@ impl LargeZSet {
         let record = record.expect("every member in the tree has its record");
         let ScoreView { member, score, .. } = record.view();
         visit(member, score)
+    }
+
+    /// Positions count the buckets first, then the ranks.
+    fn defragment(&mut self, step: DefragStep, defrag: &mut Defrag) -> Option<u128> {
+        let LargeZSet { tree, index } = self;
+        let buckets = index.buckets() as u128;
+        let Some(position) = step.position.checked_sub(buckets) else {
+            return index.defragment_buckets(step, defrag).or(Some(buckets));
+        };
+        // A frozen view points to the records.
+        if index.retired_list().is_some() {
+            return None;
+        }
+        let (ranks, _) = DefragStep { position, ..step }.range(tree.len(), 2);
+        let (mut rank, mut member) = (ranks.start, Vec::new());
+        while rank < ranks.end {
+            rank += tree.defragment_leaf(rank, defrag, &mut |ptr, defrag| {
+                ptr.member().clone_into(&mut member);
+                index.update(index.hash(&member), &member, |mut record| {
+                    record.relocate(defrag);
+                    *ptr = record.view().ptr;
+                    record
+                });
+            });
+        }
+        (rank < tree.len()).then_some(buckets + rank as u128)
     }
 }
 

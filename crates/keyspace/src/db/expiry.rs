@@ -7,7 +7,7 @@ use crate::collections::Hash;
 use crate::counters::DbCounter;
 use crate::entry::{Entry, EntryView, VOLATILE};
 use crate::expiry::{ExpiryIndex, KeyDeadline};
-use crate::hash::Key;
+use crate::hash::{Key, hash_bytes};
 use crate::keyspace::DbIndex;
 use crate::table::{Thin, bucket_of};
 
@@ -75,7 +75,10 @@ impl<'a> Db<'a> {
         }
         let mut removed = 0;
         // A hash that still has fields with a TTL is re-indexed by `expire_fields`.
-        for (db, key) in self.keyspace.field_expiry.take_due(slot, self.now, budget.max(1)) {
+        for due in self.keyspace.field_expiry.take_due(slot, self.now, budget.max(1)) {
+            let db = due.db();
+            let key = self.table_at(db, slot).and_then(|table| due.key(table));
+            let Some(key) = key.map(<[u8]>::to_vec) else { continue };
             removed += self.expire_fields(db, &self.keyspace.key(&key), FIELD_EXPIRY_BATCH);
         }
         let mut next = self.keyspace.field_expiry.first(slot);
@@ -284,7 +287,8 @@ impl<'a> Db<'a> {
         if old == new {
             return;
         }
-        self.keyspace.field_expiry.update(slot, db, key, old, new);
+        let key_hash = hash_bytes(self.keyspace.slots.seed(), key);
+        self.keyspace.field_expiry.update(slot, db, key_hash, old, new);
         if let Some(at) = new {
             self.keyspace.slots.lower_expiry_hint(slot, at.0);
         }

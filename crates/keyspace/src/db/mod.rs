@@ -4,14 +4,17 @@
 //! (snapshot capture, watches, counters, hints) are in [`mod@write`].
 #![allow(unsafe_code)]
 
+mod defrag;
 mod expiry;
 mod read;
 mod sample;
 mod slot;
 mod write;
 
+pub use defrag::DefragCursor;
 pub use sample::SampledKey;
 
+use bytes::Bytes;
 use slotward_types::{Slot, UnixMillis};
 
 use crate::access::AccessClock;
@@ -23,6 +26,7 @@ use crate::listen::{DbEvent, DbEvents};
 use crate::lock::Locked;
 use crate::table::{Table, Thin};
 use crate::value::EncodingLimits;
+use crate::watch::Watch;
 
 /// How to treat an expired key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,6 +84,8 @@ struct ColdState {
     expired_fields: Vec<ExpiredFields>,
     /// On a replica, a temporary copy of a hash without its expired fields.
     filtered_hash: Option<Box<Hash>>,
+    /// See [`Db::share_request`].
+    request: Option<(Bytes, usize)>,
 }
 
 /// An operation's view of one database. Every access asserts that the key's slot is held.
@@ -212,6 +218,13 @@ impl<'a> Db<'a> {
         self.keyspace.key(bytes)
     }
 
+    /// Watches a key.
+    pub fn watch(&mut self, key: &Key<'_>) -> Watch {
+        self.end_borrow();
+        self.assert_held(key.slot);
+        self.keyspace.watches.add(self.index, key)
+    }
+
     /// Stops collecting expired keys for [`Db::take_expired`], for callers that do not need their
     /// names.
     pub fn stop_recording_expired(&mut self) {
@@ -319,5 +332,7 @@ impl Drop for Db<'_> {
     }
 }
 
+#[cfg(test)]
+mod memory_tests;
 #[cfg(test)]
 mod tests;

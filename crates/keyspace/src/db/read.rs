@@ -1,5 +1,6 @@
 //! Read accessors.
 
+use bytes::Bytes;
 use slotward_json::Document;
 use slotward_sketch::SketchType;
 use slotward_suggest::Suggestions;
@@ -177,6 +178,19 @@ impl Db<'_> {
             None => Ok(None),
             Some(ValueRef::String(string)) => Ok(Some(string)),
             Some(_) => Err(WrongType),
+        }
+    }
+
+    /// The buffer of a string that this operation has already looked up, if it can be shared.
+    pub fn shared_string(&self, key: &Key<'_>) -> Option<&Bytes> {
+        self.stored_entry(key)?.shared()
+    }
+
+    /// The key's string, even if it has expired. Records no access.
+    pub fn stored_string(&self, key: &Key<'_>) -> Option<Str<'_>> {
+        match self.stored_entry(key)?.value() {
+            ValueRef::String(string) => Some(string),
+            _ => None,
         }
     }
 

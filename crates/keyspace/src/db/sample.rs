@@ -1,9 +1,11 @@
-//! Key sampling for eviction.
+//! Key sampling within a slot.
 
 use slotward_types::{Slot, UnixMillis};
 
 use super::Db;
+use crate::access::AccessClock;
 use crate::entry::{Entry, EntryView, VOLATILE};
+use crate::sampler::KeyHandle;
 use crate::table::{Thin, bucket_of};
 
 /// Maximum number of buckets searched for eligible keys in one slot.
@@ -22,7 +24,31 @@ pub struct SampledKey<'a> {
     pub expires_at: Option<UnixMillis>,
 }
 
+impl<'a> SampledKey<'a> {
+    #[inline]
+    pub(crate) fn of(entry: EntryView<'a>, clock: AccessClock) -> SampledKey<'a> {
+        SampledKey {
+            key: entry.key(),
+            idle_seconds: clock.idle_seconds(entry.access()),
+            lfu_count: clock.count(entry.access()),
+            expires_at: entry.expires_at(),
+        }
+    }
+}
+
 impl Db<'_> {
+    /// The current state of a sampled key, unless it was removed or moved. Rarely, this is a new
+    /// key at the same address.
+    pub fn find_sampled(&mut self, handle: KeyHandle) -> Option<SampledKey<'_>> {
+        self.end_borrow();
+        let table = self
+            .table_at(handle.db, handle.slot)
+            .filter(|table| handle.bucket < table.buckets())?;
+        let raw = table.raws(handle.bucket).find(|raw| *raw == handle.raw)?;
+        // SAFETY: the entry is in a table whose slot is held.
+        Some(SampledKey::of(unsafe { <Entry as Thin>::view(raw) }, self.clock))
+    }
+
     /// Visits up to `limit` adjacent keys of the slot, starting at a position selected by `random`,
     /// and returns their count. With `volatile_only`, skips keys without a TTL. Includes expired
     /// keys.
@@ -51,12 +77,7 @@ impl Db<'_> {
             for raw in table.raws(bucket).filter(eligible).skip(skipped) {
                 // SAFETY: the entry is in a table whose slot is held.
                 let entry: EntryView<'_> = unsafe { <Entry as Thin>::view(raw) };
-                visit(SampledKey {
-                    key: entry.key(),
-                    idle_seconds: self.clock.idle_seconds(entry.access()),
-                    lfu_count: self.clock.count(entry.access()),
-                    expires_at: entry.expires_at(),
-                });
+                visit(SampledKey::of(entry, self.clock));
                 visited += 1;
                 if visited == limit {
                     return visited;

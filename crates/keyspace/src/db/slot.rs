@@ -5,7 +5,7 @@ use slotward_types::Slot;
 use super::{Db, ExpiryPolicy};
 use crate::collections::Hash;
 use crate::entry::EntryView;
-use crate::table::mix;
+use crate::table::{bucket_of, mix};
 use crate::value::EntryRef;
 
 impl Db<'_> {
@@ -36,6 +36,9 @@ impl Db<'_> {
     ) -> u64 {
         self.end_borrow();
         let Some(table) = self.table_at(self.index, slot) else { return 0 };
+        if let Some(next) = (table.buckets() > 1).then(|| table.scan_next(cursor)) {
+            table.prefetch_entries(bucket_of(table.buckets(), next));
+        }
         table.scan(cursor, |entry| {
             if self.is_visible(entry) {
                 visit(entry.entry_ref());

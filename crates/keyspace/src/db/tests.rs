@@ -394,7 +394,7 @@ fn loaded_keyspace_replaces_the_data() {
     let memory = loaded.memory();
     let watches = ["old", "both", "absent"].map(|name| {
         let key = world.keyspace.key(name.as_bytes());
-        world.keyspace.watch(&world.keyspace.try_lock(key.slot).unwrap(), DbIndex(0), &key)
+        world.keyspace.watches.add(DbIndex(0), &key)
     });
     assert!(!world.keyspace.replace(&loaded.keyspace).is_empty());
     assert_eq!(watches.map(|watch| watch.is_dirty()), [true, true, false]);
@@ -451,8 +451,8 @@ fn watches_see_changes_of_their_key_only() {
         world.set("k", "v", SetExpiry::Clear);
         let key = world.keyspace.key(b"k");
         let guard = world.keyspace.try_lock(key.slot).unwrap();
-        let watch = world.keyspace.watch(&guard, DbIndex(0), &key);
-        let ended = world.keyspace.watch(&guard, DbIndex(0), &key);
+        let watch = world.keyspace.watches.add(DbIndex(0), &key);
+        let ended = world.keyspace.watches.add(DbIndex(0), &key);
         drop((guard, ended));
         world.with("k", act);
         assert_eq!(watch.is_dirty(), dirty, "{why}");
@@ -460,7 +460,7 @@ fn watches_see_changes_of_their_key_only() {
     let world = Fixture::new();
     let key = world.keyspace.key(b"s");
     world.with("s", |db, key| drop(db.set_or_new(key)));
-    let watch = world.keyspace.watch(&world.keyspace.try_lock(key.slot).unwrap(), DbIndex(0), &key);
+    let watch = world.keyspace.watches.add(DbIndex(0), &key);
     world.with("s", |db, key| {
         db.set_mut(key).unwrap().unwrap();
         db.mark_unchanged();
@@ -476,7 +476,7 @@ fn flush_and_swap_dirty_watches_on_existing_keys() {
     world.set("k", "v", SetExpiry::Clear);
     let watch = |name: &str| {
         let key = world.keyspace.key(name.as_bytes());
-        world.keyspace.watch(&world.keyspace.try_lock(key.slot).unwrap(), DbIndex(0), &key)
+        world.keyspace.watches.add(DbIndex(0), &key)
     };
     let (had, absent) = (watch("k"), watch("other"));
     drop(world.keyspace.flush(DbSet::One(DbIndex(1))));
@@ -668,8 +668,8 @@ fn fields_are_actively_expired() {
 /// Watches on `k`, indexed by database (0 and 1).
 fn watches_of_k(world: &Fixture) -> [Watch; 2] {
     let key = world.keyspace.key(b"k");
-    let guard = world.keyspace.try_lock(key.slot).unwrap();
-    [0, 1].map(|db| world.keyspace.watch(&guard, DbIndex(db), &key))
+    let _guard = world.keyspace.try_lock(key.slot).unwrap();
+    [0, 1].map(|db| world.keyspace.watches.add(DbIndex(db), &key))
 }
 
 #[test]

@@ -4,6 +4,7 @@
 use std::mem::ManuallyDrop;
 use std::ptr::NonNull;
 
+use bytes::Bytes;
 use slotward_json::Document;
 use slotward_sketch::SketchType;
 use slotward_suggest::Suggestions;
@@ -13,7 +14,9 @@ use slotward_types::{Slot, UnixMillis};
 use super::{Db, ExpiryPolicy, MutBorrow, SetExpiry};
 use crate::collections::{Array, Hash, List, Set, SortedSet, Stream, VectorSet};
 use crate::counters::DbCounter;
-use crate::entry::{Collection, Entry, EntryView, Foreign, Payload, collection_at};
+use crate::entry::{
+    Collection, Entry, EntryView, Foreign, Payload, SHARED_BYTES_MIN, can_share, collection_at,
+};
 use crate::hash::Key;
 use crate::keyspace::DbIndex;
 use crate::listen::DbEvent;
@@ -30,7 +33,32 @@ impl<'a> Db<'a> {
     /// Sets the key to a string, replacing any value. Canonical integers are stored in binary form.
     #[inline]
     pub fn set_string(&mut self, key: &Key<'_>, value: &[u8], expiry: SetExpiry) {
+        if value.len() >= SHARED_BYTES_MIN {
+            return self.set_large_string(key, value, expiry);
+        }
         self.put(key, Payload::string(value), expiry);
+    }
+
+    #[cold]
+    fn set_large_string(&mut self, key: &Key<'_>, value: &[u8], expiry: SetExpiry) {
+        let request = self.cold.as_mut().and_then(|cold| {
+            cold.request.take_if(|(request, capacity)| {
+                request.as_ptr_range().contains(&value.as_ptr())
+                    && can_share(value.len(), *capacity)
+            })
+        });
+        let bytes = match request {
+            Some((request, _)) => request.slice_ref(value),
+            None => Bytes::copy_from_slice(value),
+        };
+        self.put(key, Payload::Shared(bytes), expiry);
+    }
+
+    /// Offers the request's buffer, which has this capacity. [`Db::set_string`] keeps the buffer
+    /// instead of copying a value that nearly fills it.
+    #[cold]
+    pub fn share_request(&mut self, request: Bytes, capacity: usize) {
+        self.cold().request = Some((request, capacity));
     }
 
     /// Sets the key to an integer, replacing any value.
@@ -117,14 +145,18 @@ impl<'a> Db<'a> {
             return Ok(result);
         };
         // SAFETY: the entry is live; the view is not used past the change.
-        let ValueRef::String(old) = unsafe { <Entry as Thin>::view(raw) }.value() else {
+        if !unsafe { <Entry as Thin>::view(raw) }.is_string() {
             return Err(WrongType);
-        };
-        let occupied = self.entry_for_write(key).expect("the key is live");
+        }
+        let mut occupied = self.entry_for_write(key).expect("the key is live");
         let before = occupied.view().memory();
+        if occupied.view().shared().is_some() {
+            occupied.update(Entry::into_editable);
+        }
         // SAFETY: the entry is live and exclusively borrowed; it is not dropped here.
         let mut entry = ManuallyDrop::new(unsafe { Entry::from_raw(occupied.raw()) });
         let Some(buffer) = entry.buffer_mut() else {
+            let ValueRef::String(old) = occupied.view().value() else { return Err(WrongType) };
             let mut bytes = old.to_vec();
             let result = edit(&mut bytes);
             self.overwrite(key, occupied, Payload::Edited(bytes), SetExpiry::Keep);

@@ -2,9 +2,10 @@
 
 use std::alloc::Layout;
 
+use bytes::Bytes;
 use slotward_json::Document;
 
-use super::{ARRAY, BUFFER, INLINE, JSON};
+use super::{ARRAY, BUFFER, INLINE, JSON, SHARED};
 use crate::collections::Array;
 
 pub(super) const SHAPE_KIND: u8 = 0b1111;
@@ -78,6 +79,7 @@ pub(super) fn key_offset(shape: u8) -> usize {
             let payload = match shape as u8 & SHAPE_KIND {
                 INLINE => 0,
                 BUFFER => size_of::<Vec<u8>>(),
+                SHARED => size_of::<Bytes>(),
                 ARRAY => size_of::<Array>(),
                 JSON => size_of::<Document>(),
                 _ => 8,

@@ -11,7 +11,7 @@
 
 mod queue;
 
-use slotward_types::{UnixMillis, prefetch};
+use slotward_types::{Defrag, Relocate, UnixMillis, prefetch};
 
 pub(crate) use self::queue::KeyDeadline;
 use self::queue::Queue;
@@ -202,6 +202,15 @@ impl ExpiryIndex {
             self.far_from = sweep.earliest;
             self.sweep = None;
             self.near_until = self.near.last().map_or(i64::MIN, |last| last.at().0);
+        }
+    }
+
+    /// Relocates the queue, unless it is a tree.
+    pub(crate) fn defragment(&mut self, defrag: &mut Defrag) {
+        if let Queue::Deque(deque) = &mut self.near {
+            let mut deadlines = Vec::from(std::mem::take(deque));
+            deadlines.relocate(defrag);
+            *deque = deadlines.into();
         }
     }
 }

@@ -16,6 +16,8 @@
 
 use std::ptr;
 
+use slotward_types::{Defrag, Relocate};
+
 /// Number of entries in a group's cache line.
 pub(super) const WIDTH: usize = 8;
 
@@ -251,6 +253,23 @@ impl Group {
     #[inline]
     pub(super) fn set_stamp(&mut self, stamp: u16) {
         self.tail[6..].copy_from_slice(&stamp.to_le_bytes());
+    }
+
+    /// Relocates the overflow, and replaces each reference with the result of `relocate`.
+    pub(super) fn defragment(
+        &mut self,
+        defrag: &mut Defrag,
+        mut relocate: impl FnMut(u64, &mut Defrag) -> u64,
+    ) {
+        let mut words = self.take_overflow();
+        words.relocate(defrag);
+        let mut relocated =
+            |entry: TaggedPtr| TaggedPtr::new(entry.tag(), relocate(entry.raw(), defrag));
+        for position in 0..self.line_len() {
+            self.set_in_line(position, relocated(self.line_entry(position)));
+        }
+        words.iter_mut().for_each(|word| *word = relocated(TaggedPtr(*word)).0);
+        self.put_overflow(words);
     }
 }
 

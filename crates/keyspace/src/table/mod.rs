@@ -10,8 +10,9 @@ mod group;
 mod root;
 
 use std::marker::PhantomData;
+use std::mem::ManuallyDrop;
 
-use slotward_types::prefetch;
+use slotward_types::{Defrag, prefetch};
 
 use self::group::{Entries, Group, TaggedPtr, WIDTH, tag_of};
 use self::root::Root;
@@ -244,6 +245,27 @@ impl<E: Thin> Table<E> {
         self.group(bucket).entries().map(TaggedPtr::raw)
     }
 
+    /// Defragments a bucket. `relocate` may move each of its entries, but must keep the key.
+    pub(crate) fn defragment(
+        &mut self,
+        bucket: Bucket,
+        defrag: &mut Defrag,
+        mut relocate: impl FnMut(&mut E, &mut Defrag),
+    ) {
+        if bucket == 0 {
+            // SAFETY: `self.buckets` is the current bucket count.
+            unsafe { self.root.relocate(self.buckets, defrag) };
+            self.prefetch_entries(0);
+        }
+        self.prefetch_entries(bucket + 1);
+        self.group_mut(bucket).defragment(defrag, |raw, defrag| {
+            // SAFETY: the group replaces its pointer with the result.
+            let mut entry = ManuallyDrop::new(unsafe { E::from_raw(raw) });
+            relocate(&mut entry, defrag);
+            ManuallyDrop::into_inner(entry).into_raw()
+        });
+    }
+
     /// Copies all groups, as a cheap snapshot of the entry pointers.
     pub(crate) fn copy_groups(&self) -> Groups {
         /// Prefetch distance for overflows, in buckets.
@@ -286,10 +308,11 @@ impl<E: Thin> Table<E> {
         }
     }
 
-    /// Prefetches the first eight entries of a bucket, if there is such a bucket.
+    /// Prefetches the first eight entries and the overflow of a bucket, if it exists.
     pub(crate) fn prefetch_entries(&self, bucket: Bucket) {
         if bucket < self.buckets {
             self.group(bucket).line_raws().for_each(Self::prefetch_raw);
+            prefetch(self.group(bucket).overflow().cast());
         }
     }
 

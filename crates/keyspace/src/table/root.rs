@@ -4,6 +4,8 @@
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error, realloc};
 
+use slotward_types::Defrag;
+
 use super::group::Group;
 
 /// Number of buckets per segment, which is also the maximum for a flat array.
@@ -179,6 +181,17 @@ impl Root {
         }
         segments(buckets) as usize * groups_layout(SEGMENT_BUCKETS).size()
             + directory_layout(segments(buckets)).size()
+    }
+
+    /// Relocates a flat array. Segments fill whole pages, so they cause no fragmentation.
+    ///
+    /// # Safety
+    /// `buckets` must be the current bucket count.
+    pub(super) unsafe fn relocate(&mut self, buckets: u32, defrag: &mut Defrag) {
+        if buckets <= SEGMENT_BUCKETS {
+            // SAFETY: the array has this layout, and nothing points into it.
+            self.0 = unsafe { defrag.relocate_raw(self.0, groups_layout(array_capacity(buckets))) };
+        }
     }
 }
 

@@ -50,6 +50,8 @@ pub struct Aggregation {
     names: Vec<Box<[u8]>>,
     loads_all: bool,
     bytes_max: usize,
+    /// The size of the `APPLY` results in the rows that are ready.
+    computed_bytes: usize,
     /// Index of the step being drained after the input has ended.
     drain_step: usize,
     out: VecDeque<Row>,
@@ -196,7 +198,7 @@ impl Aggregation {
 
     /// Sets the memory limit for groups and sorted rows.
     pub fn limit_bytes(&mut self, bytes_max: usize) {
-        self.bytes_max = bytes_max;
+        self.bytes_max = self.bytes_max.min(bytes_max);
     }
 
     /// Adds input rows, each with one value per source.
@@ -269,6 +271,7 @@ impl Aggregation {
 
     /// Drains the rows that are ready before the input has ended.
     pub fn drain_ready(&mut self) -> impl Iterator<Item = Row> + '_ {
+        self.computed_bytes = 0;
         self.out.drain(..)
     }
 
@@ -278,6 +281,7 @@ impl Aggregation {
     /// # Errors
     /// As for [`add`](Aggregation::add).
     pub fn finish(&mut self, budget: u32, rows: &mut Vec<Row>) -> Result<bool, SearchError> {
+        self.computed_bytes = 0;
         for _ in 0..budget.max(1) {
             if let Some(row) = self.out.pop_front() {
                 rows.push(row);
@@ -300,6 +304,7 @@ impl Aggregation {
 
     /// Runs a row through the pipeline, starting at `from`, until a step buffers or drops it.
     fn run_steps(&mut self, from: usize, row: &mut Row) -> Result<(), SearchError> {
+        let mut computed_bytes = self.computed_bytes;
         for step in &mut self.steps[from..] {
             match step {
                 Step::Filter(expression) => {
@@ -309,6 +314,10 @@ impl Aggregation {
                 }
                 Step::Apply(expression, position) => {
                     row.values[*position] = expression.evaluate(&row.values)?;
+                    computed_bytes += row.values[*position].heap_bytes();
+                    if computed_bytes > self.bytes_max {
+                        return Err(self.too_large("computed values"));
+                    }
                 }
                 Step::Limit { skip, remaining } => {
                     if *skip > 0 {
@@ -330,6 +339,7 @@ impl Aggregation {
                 }
             }
         }
+        self.computed_bytes = computed_bytes;
         self.out.push_back(std::mem::take(row));
         Ok(())
     }
@@ -343,9 +353,13 @@ impl Aggregation {
         if self.steps.iter().map(bytes).sum::<usize>() <= self.bytes_max {
             return Ok(());
         }
-        Err(SearchError::new(format!(
-            "The query needs more than {} bytes for its groups and sorted rows",
+        Err(self.too_large("groups and sorted rows"))
+    }
+
+    fn too_large(&self, what: &str) -> SearchError {
+        SearchError::new(format!(
+            "The query needs more than {} bytes for its {what} (the lower of 'maxmemory' and 512 MB)",
             self.bytes_max
-        )))
+        ))
     }
 }

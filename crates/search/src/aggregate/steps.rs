@@ -117,6 +117,7 @@ impl<'d> Steps<'d> {
             names: self.names,
             loads_all: self.loads_all,
             bytes_max: BYTES_MAX,
+            computed_bytes: 0,
             drain_step: 0,
             out: std::collections::VecDeque::new(),
             row: Row::default(),

@@ -20,12 +20,12 @@ struct Fragment {
 }
 
 /// Renders a highlighted or summarized text.
-pub(super) fn render(excerpt: &Excerpt, text: &str, marks: &[Mark]) -> Vec<u8> {
+pub(super) fn render(excerpt: &Excerpt, text: &str, marks: &[Mark], bytes_max: usize) -> Vec<u8> {
     let mut out = Vec::new();
     let tags = excerpt.tags.as_ref();
     let Some(summary) = &excerpt.summary else {
         let copy = |text: &[u8], out: &mut Vec<u8>| out.extend_from_slice(text);
-        write(&mut out, text.as_bytes(), 0..text.len(), marks, tags, copy);
+        write(&mut out, text.as_bytes(), 0..text.len(), marks, tags, bytes_max, copy);
         return out;
     };
     if marks.is_empty() {
@@ -35,8 +35,11 @@ pub(super) fn render(excerpt: &Excerpt, text: &str, marks: &[Mark]) -> Vec<u8> {
     for fragment in top_fragments(fragments(marks), summary.fragments_max) {
         let marks = &marks[fragment.marks];
         let bytes = context_range(text, marks, summary.fragment_words);
-        write(&mut out, text.as_bytes(), bytes, marks, tags, copy_collapsed);
+        write(&mut out, text.as_bytes(), bytes, marks, tags, bytes_max, copy_collapsed);
         out.extend_from_slice(&summary.separator);
+        if out.len() > bytes_max {
+            break;
+        }
     }
     out
 }
@@ -58,6 +61,7 @@ fn write(
     bytes: std::ops::Range<usize>,
     marks: &[Mark],
     tags: Option<&Tags>,
+    bytes_max: usize,
     copy: impl Fn(&[u8], &mut Vec<u8>),
 ) {
     let mut at = bytes.start;
@@ -70,6 +74,9 @@ fn write(
         copy(&text[start..end], out);
         out.extend_from_slice(&tags.close);
         at = end;
+        if out.len() > bytes_max {
+            return;
+        }
     }
     copy(&text[at..bytes.end], out);
 }

@@ -125,8 +125,8 @@ impl Highlighter {
         self.terms.iter().map(BTreeMap::len).sum::<usize>() + self.patterns.len()
     }
 
-    /// Renders a field's text for the reply.
-    pub fn render<'t>(&self, field: &[u8], text: &'t [u8]) -> Cow<'t, [u8]> {
+    /// Renders a field's text for the reply. A result longer than `bytes_max` may be incomplete.
+    pub fn render<'t>(&self, field: &[u8], text: &'t [u8], bytes_max: usize) -> Cow<'t, [u8]> {
         let (Some(excerpt), Some(options)) =
             (self.excerpts.for_field(field), self.fields.get(field))
         else {
@@ -134,7 +134,7 @@ impl Highlighter {
         };
         let text = String::from_utf8_lossy(text);
         let marks = self.marks(&text, options);
-        Cow::Owned(fragments::render(&excerpt, &text, &marks))
+        Cow::Owned(fragments::render(&excerpt, &text, &marks, bytes_max))
     }
 
     fn marks(&self, text: &str, field: &TextOptions) -> Vec<Mark> {

@@ -10,7 +10,7 @@ fn rendered(text: &str, arguments: &str) -> String {
     let definition = bench.index.definition();
     let request = SearchRequest::parse(&words(arguments), definition, &Settings::default());
     let marker = request.unwrap().highlighter(&bench.index).unwrap().unwrap();
-    String::from_utf8(marker.render(b"t", text.as_bytes()).into()).unwrap()
+    String::from_utf8(marker.render(b"t", text.as_bytes(), usize::MAX).into()).unwrap()
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use hashbrown::HashTable;
 use roaring::RoaringBitmap;
 
-use crate::store::bitmap_bytes;
+use crate::store::{bitmap_bytes, shrink_if_sparse};
 
 /// Maps each trigram to the dictionary terms that contain it.
 ///
@@ -29,12 +29,17 @@ impl Trigrams {
     pub(crate) fn remove(&mut self, term_id: u32, text: &[u8]) {
         for key in trigrams(text) {
             if let Ok(mut entry) = self.sets.find_entry(hash(key), |known| known.0 == key) {
-                entry.get_mut().1.remove(term_id);
-                if entry.get().1.is_empty() {
+                let set = &mut entry.get_mut().1;
+                set.remove(term_id);
+                if set.is_empty() {
                     entry.remove();
+                } else if set.len().is_power_of_two() {
+                    // A bitmap keeps its capacity, but its clone does not.
+                    *set = set.clone();
                 }
             }
         }
+        shrink_if_sparse(&mut self.sets, |known| hash(known.0));
     }
 
     /// Candidate terms that contain all trigrams of `literal`. May include false positives.

@@ -1,9 +1,11 @@
 //! `GEO` fields.
 
+use slotward_types::Defrag;
 use slotward_types::geo::{BITS, EARTH_RADIUS, LATITUDE_MAX, distance, gather, spread};
 
 use super::{NumericField, Range};
 use crate::error::SearchError;
+use crate::store::IdRange;
 
 /// Maximum number of cell ranges that cover a circle. A higher limit gives a tighter fit but costs
 /// more lookups.
@@ -113,6 +115,11 @@ impl GeoField {
     /// Heap usage in bytes.
     pub(crate) fn heap_bytes(&self) -> usize {
         self.cells.heap_bytes()
+    }
+
+    /// Defragments the data of these IDs. Returns whether there are higher IDs.
+    pub(crate) fn defragment(&mut self, ids: &IdRange, defrag: &mut Defrag) -> bool {
+        self.cells.defragment(ids, defrag)
     }
 }
 

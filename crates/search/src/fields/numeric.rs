@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::store::{ChunkedVec, Sorted};
+use slotward_types::Defrag;
+
+use crate::store::{IdRange, Sorted, SparseVec};
 
 /// A numeric range.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -38,7 +40,7 @@ impl Range {
 #[derive(Debug, Default)]
 pub(crate) struct NumericField {
     /// Indexed by document. NaN means no value.
-    column: ChunkedVec<f64>,
+    column: SparseVec<f64>,
     /// All values of multi-value documents. The column holds the first.
     multi_values: BTreeMap<u32, Box<[f64]>>,
     points: Sorted<Point>,
@@ -58,12 +60,12 @@ impl NumericField {
     /// A document's first value.
     #[inline]
     pub(crate) fn get(&self, doc: u32) -> Option<f64> {
-        self.column.get(doc).copied().filter(|value| !value.is_nan())
+        Some(self.column[doc]).filter(|value| !value.is_nan())
     }
 
     /// Exclusive upper bound on the IDs of documents that have had a value.
     pub(crate) fn end(&self) -> u32 {
-        self.column.len() as u32
+        self.column.end()
     }
 
     /// All values of a document.
@@ -75,13 +77,9 @@ impl NumericField {
 
     /// Whether the document has a value in the range.
     pub(crate) fn matches(&self, doc: u32, range: &Range) -> bool {
-        match self.column.get(doc) {
-            Some(&value) if range.contains(value) => true,
-            _ => {
-                !self.multi_values.is_empty()
-                    && self.doc_values(doc).any(|value| range.contains(value))
-            }
-        }
+        range.contains(self.column[doc])
+            || !self.multi_values.is_empty()
+                && self.doc_values(doc).any(|value| range.contains(value))
     }
 
     /// Sets a bit for each document with a value in the range. Bit 0 is `base`, a multiple of 64.
@@ -93,7 +91,7 @@ impl NumericField {
             return;
         }
         for (word, first) in marks.iter_mut().zip((base..).step_by(64)) {
-            *word = bits_between(self.column.slice_from(first), min, max);
+            *word = bits_between(&self.column.window(first, 64), min, max);
         }
         let end = base.saturating_add(marks.len() as u32 * 64);
         for (doc, values) in self.multi_values.range(base..end) {
@@ -113,7 +111,7 @@ impl NumericField {
             self.points.remove(position);
         }
         self.multi_values.remove(&doc);
-        *self.column.entry(doc, || f64::NAN) = values.first().copied().unwrap_or(f64::NAN);
+        self.column.set(doc, values.first().copied().unwrap_or(f64::NAN));
         for &value in values {
             assert!(!value.is_nan(), "cannot index NaN");
             let position = self.points.find(|point| is_before(*point, value, doc));
@@ -145,6 +143,11 @@ impl NumericField {
         let multi_values =
             self.multi_values.values().map(|list| size_of_val(&**list) + 36).sum::<usize>();
         self.column.heap_bytes() + self.points.heap_bytes() + multi_values
+    }
+
+    /// Defragments the data of these IDs. Returns whether there are higher IDs.
+    pub(crate) fn defragment(&mut self, ids: &IdRange, defrag: &mut Defrag) -> bool {
+        self.points.defragment(ids, defrag)
     }
 }
 

@@ -3,9 +3,11 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use slotward_types::Defrag;
+
 use crate::definition::TagOptions;
 use crate::expand::Trigrams;
-use crate::store::{ChunkedVec, Dictionary, DocSet};
+use crate::store::{Dictionary, DocSet, IdRange, SparseVec};
 
 /// Separates JSON array elements in the column. This byte never occurs in UTF-8.
 const LIST_SEPARATOR: u8 = 0xff;
@@ -21,11 +23,11 @@ pub(crate) struct TagField {
     splitter: TagSplitter,
     dictionary: Dictionary,
     /// Per dictionary entry: the documents with that tag.
-    doc_sets: ChunkedVec<DocSet>,
+    doc_sets: SparseVec<DocSet>,
     /// Per dictionary entry: the number of documents with that raw value.
-    ref_counts: ChunkedVec<u32>,
+    ref_counts: SparseVec<u32>,
     /// Per document: the raw value's ID plus one, or 0 for none.
-    by_doc: ChunkedVec<u32>,
+    by_doc: SparseVec<u32>,
     doc_sets_bytes: usize,
     trigrams: Option<Trigrams>,
 }
@@ -52,9 +54,9 @@ impl TagField {
         TagField {
             splitter: TagSplitter { separator, case_sensitive, index_empty, is_json },
             dictionary: Dictionary::new(seed),
-            doc_sets: ChunkedVec::default(),
-            ref_counts: ChunkedVec::default(),
-            by_doc: ChunkedVec::default(),
+            doc_sets: SparseVec::default(),
+            ref_counts: SparseVec::default(),
+            by_doc: SparseVec::default(),
             doc_sets_bytes: 0,
             trigrams: suffixes.then(Trigrams::default),
         }
@@ -62,7 +64,7 @@ impl TagField {
 
     /// A document's raw value.
     pub(crate) fn get(&self, doc: u32) -> Option<&Arc<[u8]>> {
-        Some(self.dictionary.text_arc(self.by_doc.get(doc)?.checked_sub(1)?))
+        Some(self.dictionary.text_arc(self.by_doc[doc].checked_sub(1)?))
     }
 
     /// Replaces a document's values.
@@ -87,7 +89,7 @@ impl TagField {
             self.ref_counts[id] += 1;
             id + 1
         });
-        let old_id = std::mem::replace(self.by_doc.entry(doc, || 0), new);
+        let old_id = self.by_doc.set(doc, new);
         let Some(old) = old else { return };
         let mut new_tags = Vec::new();
         if let Some(value) = value {
@@ -127,10 +129,7 @@ impl TagField {
     }
 
     fn find_or_add(&mut self, text: &[u8]) -> u32 {
-        let (id, _) = self.dictionary.find_or_add(text, || text.into());
-        self.doc_sets.entry(id, DocSet::default);
-        self.ref_counts.entry(id, || 0);
-        id
+        self.dictionary.find_or_add(text, || text.into()).0
     }
 
     fn insert(&mut self, tag: &[u8], doc: u32) {
@@ -156,6 +155,8 @@ impl TagField {
     fn remove_unused(&mut self, id: u32) {
         if self.ref_counts[id] == 0 && self.doc_sets[id].is_empty() {
             self.dictionary.remove(id);
+            self.doc_sets.take(id);
+            self.ref_counts.take(id);
         }
     }
 
@@ -172,6 +173,16 @@ impl TagField {
         let columns =
             self.doc_sets.heap_bytes() + self.ref_counts.heap_bytes() + self.by_doc.heap_bytes();
         self.dictionary.heap_bytes() + columns + self.doc_sets_bytes + trigrams
+    }
+
+    /// Defragments the data of these IDs. Returns whether there are higher IDs.
+    pub(crate) fn defragment(&mut self, ids: &IdRange, defrag: &mut Defrag) -> bool {
+        self.doc_sets.defragment(ids, defrag, |docs, defrag| {
+            self.doc_sets_bytes -= docs.heap_bytes();
+            docs.defragment(defrag);
+            self.doc_sets_bytes += docs.heap_bytes();
+        });
+        self.dictionary.defragment(ids, defrag)
     }
 }
 

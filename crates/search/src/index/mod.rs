@@ -4,6 +4,7 @@ mod bulk;
 mod content;
 mod filter;
 mod linking;
+mod maintenance;
 mod sizes;
 mod synonyms;
 
@@ -18,7 +19,7 @@ use crate::documents::{Documents, Weights};
 use crate::error::SearchError;
 use crate::fields::{GeoField, NumericField, StringColumn, TagField};
 use crate::shape::ShapeField;
-use crate::text::{Analysis, SweepCursor, TextIndex};
+use crate::text::{Analysis, TextIndex};
 use crate::vector::VectorField;
 pub use bulk::{Job, Threads};
 use content::{Content, read};
@@ -26,9 +27,6 @@ pub(crate) use filter::Filter;
 pub use linking::{NewVector, VectorPlacement};
 pub use sizes::Sizes;
 pub(crate) use synonyms::LateSynonyms;
-
-/// A sweep starts when the tombstones reach this count plus an eighth of the live documents.
-const SWEEP_TOMBSTONES_MIN: u64 = 1024;
 
 /// An index over documents.
 ///
@@ -47,7 +45,7 @@ pub struct Index {
     filter: Option<Filter>,
     seed: u64,
     failures: Failures,
-    sweep: Option<(RoaringBitmap, SweepCursor)>,
+    sweep: Option<maintenance::Sweep>,
 }
 
 /// The index data of one field.
@@ -324,52 +322,6 @@ impl Index {
             field_index.columns.set(doc, &Content::Missing);
             if let Some(missing) = &mut field_index.missing {
                 missing.remove(doc);
-            }
-        }
-    }
-
-    /// Runs background maintenance: links vectors and reclaims deleted documents. Returns whether
-    /// work remains.
-    ///
-    /// One budget unit is about one posting. Linking a vector is charged in proportion to its CPU
-    /// time.
-    pub fn maintain(&mut self, budget: u32) -> bool {
-        const VECTOR_LINK_COST: u32 = 10_000;
-        const RELEASE_BATCH: u32 = 16;
-        let mut budget = budget.max(1);
-        while let Some(released) = self.documents.release(RELEASE_BATCH) {
-            for doc in released {
-                self.clear_fields(doc);
-                self.documents.add_tombstone(doc);
-            }
-            budget = budget.saturating_sub(RELEASE_BATCH * self.fields.len().max(1) as u32);
-            if budget == 0 {
-                return true;
-            }
-        }
-        for field in &mut self.fields {
-            let Columns::Vector(vectors) = &mut field.columns else { continue };
-            while budget > 0 && vectors.link() {
-                budget = budget.saturating_sub(VECTOR_LINK_COST);
-            }
-            if vectors.unlinked() > 0 {
-                return true;
-            }
-        }
-        if self.sweep.is_none()
-            && self.documents.tombstones() >= SWEEP_TOMBSTONES_MIN + self.len() as u64 / 8
-        {
-            self.sweep = Some((self.documents.take_tombstones(), SweepCursor::default()));
-        }
-        let Some((tombstones, position)) = self.sweep.take() else { return false };
-        match self.text.sweep(&tombstones, position, &mut budget) {
-            Some(next) => {
-                self.sweep = Some((tombstones, next));
-                true
-            }
-            None => {
-                self.documents.free(&tombstones);
-                false
             }
         }
     }

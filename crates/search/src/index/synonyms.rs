@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use super::Index;
 use crate::error::SearchError;
-use crate::store::ChunkedVec;
+use crate::store::SparseVec;
 
 /// Tracks which documents predate which synonyms. Uses no memory without such updates.
 #[derive(Debug, Default)]
@@ -16,13 +16,13 @@ pub(crate) struct LateSynonyms {
     last_update: u32,
     /// The update's sequence number, by group and word.
     updates: BTreeMap<Box<[u8]>, BTreeMap<Box<str>, u32>>,
-    update_by_doc: ChunkedVec<u32>,
+    update_by_doc: SparseVec<u32>,
 }
 
 impl LateSynonyms {
     /// Records a write to the document.
     pub(super) fn record_write(&mut self, doc: u32) {
-        self.update_by_doc.set_sparse(doc, self.last_update, 0);
+        self.update_by_doc.set(doc, self.last_update);
     }
 
     /// The update that added a word to a group, if it excludes older documents.
@@ -32,7 +32,7 @@ impl LateSynonyms {
 
     /// Whether a document was last written before an update.
     pub(crate) fn predates(&self, doc: u32, update: u32) -> bool {
-        self.update_by_doc.get(doc).is_none_or(|last_update| *last_update < update)
+        self.update_by_doc[doc] < update
     }
 
     pub(super) fn heap_bytes(&self) -> usize {

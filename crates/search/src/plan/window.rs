@@ -5,6 +5,7 @@
 //!
 //! **Invariant:** documents and scores are exactly those that [`Cursor::seek`] and [`Scoring::score`] give.
 
+use std::borrow::Cow;
 use std::ops::Range;
 
 use super::cursor::{Cursor, Kind, Source};
@@ -39,7 +40,7 @@ pub(crate) struct Window<'w> {
     docs: Range<u32>,
     documents: &'w Documents,
     /// The weights of the window's documents. May be shorter than the window.
-    weights: &'w [Weights],
+    weights: Cow<'w, [Weights]>,
     scoring: Option<&'w Scoring>,
     /// Sum of term scores per document. Empty if nothing was scored.
     sums: Vec<f64>,
@@ -99,7 +100,7 @@ impl<'w> Window<'w> {
     #[inline]
     pub(crate) fn score(&self, doc: u32) -> f64 {
         match (self.scoring, self.sums.get(window_offset(doc))) {
-            (Some(scoring), Some(sum)) => scoring.final_score(*sum, weights_of(self.weights, doc)),
+            (Some(scoring), Some(sum)) => scoring.final_score(*sum, weights_of(&self.weights, doc)),
             _ => 0.0,
         }
     }
@@ -192,7 +193,7 @@ impl<'w> Window<'w> {
             return marks;
         };
         self.sums.resize(WINDOW as usize, 0.0);
-        let (sums, weights) = (&mut self.sums[..WINDOW as usize], self.weights);
+        let (sums, weights) = (&mut self.sums[..WINDOW as usize], &*self.weights);
         for &(doc, frequency) in found {
             mark(&mut marks, doc);
             sums[window_offset(doc)] +=
@@ -232,7 +233,7 @@ impl<'w> Window<'w> {
         if self.sums.is_empty() {
             self.sums = vec![0.0; WINDOW as usize];
         }
-        self.sums[window_offset(doc)] += part(scoring, weights_of(self.weights, doc));
+        self.sums[window_offset(doc)] += part(scoring, weights_of(&self.weights, doc));
     }
 
     /// A bitset of all documents in the range.

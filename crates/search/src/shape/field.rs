@@ -9,7 +9,7 @@ use rstar::primitives::Rectangle;
 
 use super::surface::{Bounds, Point};
 use super::{Relation, Shape};
-use crate::store::{ChunkedVec, DocSet};
+use crate::store::{DocSet, SparseVec};
 
 /// Maximum number of boxes collected from the R-tree without yielding. Beyond that, all documents
 /// are scanned.
@@ -21,7 +21,7 @@ const BOX_BYTES: usize = 200;
 /// A `GEOSHAPE` field.
 #[derive(Debug, Default)]
 pub(crate) struct ShapeField {
-    shapes: ChunkedVec<Option<Arc<Shape>>>,
+    shapes: SparseVec<Option<Arc<Shape>>>,
     /// Boxes are deduplicated: removing one of many equal boxes would scan them all.
     boxes: RTree<Rectangle<Point>>,
     by_box: BTreeMap<[[u64; 3]; 2], DocSet>,
@@ -43,7 +43,7 @@ impl ShapeField {
         if self.get(doc) == shape {
             return;
         }
-        if let Some(old) = std::mem::replace(self.shapes.entry(doc, || None), shape.cloned()) {
+        if let Some(old) = self.shapes.set(doc, shape.cloned()) {
             self.shape_bytes -= size_of_shape(&old);
             let docs = self
                 .by_box
@@ -66,7 +66,7 @@ impl ShapeField {
     }
 
     fn get(&self, doc: u32) -> Option<&Arc<Shape>> {
-        self.shapes.get(doc)?.as_ref()
+        self.shapes[doc].as_ref()
     }
 
     /// A superset of the documents that satisfy the relation.
@@ -81,7 +81,7 @@ impl ShapeField {
             }
         }
         if relation == Relation::Disjoint || near.next().is_some() {
-            docs.insert_range(..self.shapes.len() as u32);
+            docs.insert_range(..self.shapes.end());
         }
         docs
     }

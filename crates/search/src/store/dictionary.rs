@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
+use slotward_types::Defrag;
+
 use super::sorted::Position;
-use super::{Interner, Sorted};
+use super::{IdRange, Interner, Sorted};
 
 /// An [`Interner`] that also keeps its strings sorted, for prefix scans.
 #[derive(Debug, Clone)]
@@ -71,6 +73,11 @@ impl Dictionary {
     /// Heap usage in bytes.
     pub(crate) fn heap_bytes(&self) -> usize {
         self.texts.heap_bytes() + self.order.heap_bytes()
+    }
+
+    /// Defragments the data of these IDs. Returns whether there are higher IDs.
+    pub(crate) fn defragment(&mut self, ids: &IdRange, defrag: &mut Defrag) -> bool {
+        self.texts.defragment(ids, defrag) | self.order.defragment(ids, defrag)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Sets of documents, most of which are tiny.
 
 use roaring::RoaringBitmap;
+use slotward_types::{Defrag, Relocate};
 
 /// A set of document IDs. A single ID is stored inline.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -11,7 +12,19 @@ pub(crate) enum DocSet {
     Many(Box<RoaringBitmap>),
 }
 
+super::vacant_as!(DocSet, DocSet::Empty);
+
 impl DocSet {
+    /// Relocates the set. The containers of a small bitmap follow its box.
+    pub(crate) fn defragment(&mut self, defrag: &mut Defrag) {
+        const CLONED_DOCS_MAX: u64 = 4096;
+        let (DocSet::Many(docs), hits) = (self, defrag.hits) else { return };
+        docs.relocate(defrag);
+        if defrag.hits > hits && docs.len() <= CLONED_DOCS_MAX {
+            **docs = RoaringBitmap::clone(docs);
+        }
+    }
+
     pub(crate) fn insert(&mut self, doc: u32) {
         match self {
             DocSet::Empty => *self = DocSet::One(doc),

@@ -3,10 +3,12 @@
 use std::hash::BuildHasher;
 use std::sync::Arc;
 
+use slotward_types::{Defrag, Relocate};
+
 use foldhash::fast::FixedState;
 use hashbrown::HashTable;
 
-use super::{ChunkedVec, vec_bytes};
+use super::{IdPool, IdRange, SparseVec, shrink_if_sparse};
 
 /// Allocation size of an `Arc<[u8]>`: two reference counts, the data, and padding.
 fn arc_bytes(len: usize) -> usize {
@@ -16,9 +18,9 @@ fn arc_bytes(len: usize) -> usize {
 /// A bidirectional map between strings and IDs.
 #[derive(Debug, Clone)]
 pub(crate) struct Interner {
-    texts: ChunkedVec<Option<Arc<[u8]>>>,
+    texts: SparseVec<Option<Arc<[u8]>>>,
     ids: HashTable<u32>,
-    free: Vec<u32>,
+    pool: IdPool,
     hasher: FixedState,
     text_bytes: usize,
 }
@@ -27,9 +29,9 @@ impl Interner {
     /// The seed protects against hash flooding.
     pub(crate) fn new(seed: u64) -> Interner {
         Interner {
-            texts: ChunkedVec::default(),
+            texts: SparseVec::default(),
             ids: HashTable::new(),
-            free: Vec::new(),
+            pool: IdPool::default(),
             hasher: FixedState::with_seed(seed),
             text_bytes: 0,
         }
@@ -58,10 +60,7 @@ impl Interner {
 
     /// Adds a string that is not yet interned.
     pub(crate) fn add(&mut self, text: Arc<[u8]>) -> u32 {
-        let id = self.free.pop().unwrap_or_else(|| {
-            self.texts.push(None);
-            u32::try_from(self.texts.len() - 1).expect("string IDs fit in u32")
-        });
+        let id = self.pool.allocate();
         let Interner { texts, ids, hasher, .. } = self;
         self.text_bytes += arc_bytes(text.len());
         let hash = hasher.hash_one(&*text);
@@ -75,19 +74,30 @@ impl Interner {
 
     /// Removes a string and frees its ID for reuse.
     pub(crate) fn remove(&mut self, id: u32) {
-        let text = self.texts[id].take().expect("the ID is in use");
+        let text = self.texts.take(id).expect("the ID is in use");
         self.text_bytes -= arc_bytes(text.len());
         let hash = self.hasher.hash_one(&*text);
         if let Ok(entry) = self.ids.find_entry(hash, |&other| other == id) {
             entry.remove();
         }
-        self.free.push(id);
+        self.pool.release(id);
+        let Interner { texts, ids, hasher, .. } = self;
+        shrink_if_sparse(ids, |&id| {
+            hasher.hash_one(texts[id].as_deref().expect("the ID is in use"))
+        });
     }
 
     /// Heap usage in bytes.
     pub(crate) fn heap_bytes(&self) -> usize {
         let table = self.ids.allocation_size();
-        self.text_bytes + table + self.texts.heap_bytes() + vec_bytes(&self.free)
+        self.text_bytes + table + self.texts.heap_bytes() + self.pool.heap_bytes()
+    }
+
+    /// Defragments the data of these IDs. Returns whether there are higher IDs.
+    pub(crate) fn defragment(&mut self, ids: &IdRange, defrag: &mut Defrag) -> bool {
+        self.texts.defragment(ids, defrag, |text, defrag| {
+            text.iter_mut().for_each(|text| text.relocate(defrag));
+        })
     }
 }
 

@@ -1,6 +1,8 @@
 //! A sorted list with rank queries.
 
-use super::vec_bytes;
+use slotward_types::{Defrag, Relocate};
+
+use super::{IdRange, vec_bytes};
 
 /// Maximum number of items per chunk, which bounds the shifting per update.
 const CHUNK_MAX: usize = 512;
@@ -163,6 +165,14 @@ impl<T: Copy> Sorted<T> {
     /// Heap usage in bytes.
     pub(crate) fn heap_bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// Defragments the data of these IDs. Returns whether there are higher IDs.
+    pub(crate) fn defragment(&mut self, ids: &IdRange, defrag: &mut Defrag) -> bool {
+        // Chunks have no IDs, so spread them over the steps.
+        let (start, end) = (ids.start as usize / 16, ids.end as usize / 16);
+        self.chunks.iter_mut().take(end).skip(start).for_each(|chunk| chunk.relocate(defrag));
+        end < self.chunks.len()
     }
 }
 

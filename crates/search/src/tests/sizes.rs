@@ -69,3 +69,40 @@ fn sizes_are_exact() {
         assert!(each < f64::from(bytes_max), "{schema}: {each} bytes per document, {sizes:?}");
     }
 }
+
+#[test]
+fn every_field_type_shrinks_with_its_documents() {
+    for field in [
+        "t TEXT SORTABLE",
+        "t TEXT WITHSUFFIXTRIE",
+        "t TAG",
+        "n NUMERIC",
+        "l GEO",
+        "s GEOSHAPE FLAT",
+        "v VECTOR FLAT 6 TYPE UINT8 DIM 32 DISTANCE_METRIC COSINE",
+        "v VECTOR HNSW 10 TYPE UINT8 DIM 32 DISTANCE_METRIC L2 M 4 EF_CONSTRUCTION 8",
+    ] {
+        let mut index =
+            Index::new(Definition::parse(&words(&format!("SCHEMA {field}"))).unwrap(), 1);
+        let (mut hash, mut ids, before) = (Hash::default(), Vec::with_capacity(8000), BYTES.get());
+        for n in 0..8000u64 {
+            let id = format!("{:016x}", n.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+            let (text, vector, place) =
+                (format!("order {id}"), id.repeat(2), format!("{},{}", n % 180, n % 83));
+            let values = [text, n.to_string(), place, format!("POINT({n} 1)"), vector];
+            hash.fields =
+                ["t", "n", "l", "s", "v"].map(str::to_owned).into_iter().zip(values).collect();
+            ids.push(index.put(None, Locator(n), &hash).unwrap());
+        }
+        while index.maintain(100_000) {}
+        let full = BYTES.get() - before;
+        ids.iter().filter(|id| id.0 % 10 > 0).for_each(|id| index.remove(*id));
+        while index.maintain(100_000) {}
+        let (left, sizes) = (BYTES.get() - before, index.sizes());
+        // Nearly all trigrams stay in use.
+        let percent_max = if field.ends_with("TRIE") { 50 } else { 25 };
+        assert!(left < full * percent_max / 100, "{field}: {left} of {full}, {sizes:?}");
+        assert!(!index.defragment(&(0..1 << 16), &mut slotward_types::Defrag::new(|_, _| true)));
+        assert_eq!((index.sizes(), index.locator(ids[7990])), (sizes, Some(Locator(7990))));
+    }
+}

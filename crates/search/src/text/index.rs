@@ -1,6 +1,9 @@
 //! The inverted index.
 
+use std::ops::{IndexMut, Range};
+
 use roaring::RoaringBitmap;
+use slotward_types::Defrag;
 
 use super::Tokenizer;
 use super::analysis::{Analysis, Terms};
@@ -9,11 +12,13 @@ use super::postings::Postings;
 use crate::definition::{Definition, IndexOptions, Language, TextOptions};
 use crate::expand::Trigrams;
 use crate::index::Job;
-use crate::store::{ChunkedVec, Dictionary, vec_bytes};
+use crate::store::{Dictionary, IdRange, SparseVec};
 
 /// Minimum word length for stemming, in bytes.
 const STEMMED_BYTES_MIN: usize = 4;
 
+/// Removing a term takes about as long as sweeping this many postings.
+const TERM_REMOVAL_COST: u32 = 20;
 /// Number of documents sampled to partition the terms among jobs.
 const SAMPLED_DOCUMENTS: usize = 8;
 
@@ -40,7 +45,7 @@ impl TermKind {
 #[derive(Debug)]
 struct Vocabulary {
     terms: Dictionary,
-    postings: Vec<Postings>,
+    postings: SparseVec<Postings>,
     trigrams: Option<Trigrams>,
 }
 
@@ -54,14 +59,7 @@ pub(crate) struct TextIndex {
     postings_bytes: usize,
     /// Stem cache for the index's default language, by word ID: 0 if not computed, 1 if the word is
     /// its own stem, otherwise the stem's ID plus two.
-    stem_cache: ChunkedVec<u32>,
-}
-
-/// The posting lists of a range of terms. Disjoint ranges can be written in parallel.
-struct TermRange<'v> {
-    kind: TermKind,
-    first: u32,
-    postings: &'v mut [Postings],
+    stem_cache: SparseVec<u32>,
 }
 
 /// The change in posting count and size.
@@ -75,7 +73,7 @@ impl TextIndex {
     pub(crate) fn new(seed: u64, suffixes: bool) -> TextIndex {
         let vocabulary = |suffixes: bool| Vocabulary {
             terms: Dictionary::new(seed),
-            postings: Vec::new(),
+            postings: SparseVec::default(),
             trigrams: suffixes.then(Trigrams::default),
         };
         TextIndex {
@@ -84,7 +82,7 @@ impl TextIndex {
             phonetic_codes: vocabulary(false),
             records: 0,
             postings_bytes: 0,
-            stem_cache: ChunkedVec::default(),
+            stem_cache: SparseVec::default(),
         }
     }
 
@@ -117,7 +115,7 @@ impl TextIndex {
         let stem = match has_stem(word, field) {
             false => None,
             true if language == definition.language => {
-                self.stem_cache.get(term)?.checked_sub(1)?.checked_sub(1)
+                self.stem_cache[term].checked_sub(1)?.checked_sub(1)
             }
             true => match language.stem(word) {
                 stem if stem == word => None,
@@ -159,7 +157,7 @@ impl TextIndex {
 
     /// Like `find_stem`, but cached.
     fn cached_stem(&mut self, term: u32, word: &str, language: Language) -> Option<u32> {
-        match *self.stem_cache.entry(term, || 0) {
+        match self.stem_cache[term] {
             0 => {
                 let stem = self.find_stem(word, language);
                 self.stem_cache[term] = stem.map_or(1, |stem| stem + 2);
@@ -171,8 +169,12 @@ impl TextIndex {
 
     /// Adds a document to the posting lists. All its terms must have IDs.
     pub(crate) fn insert(&mut self, doc: u32, analysis: &Analysis, options: IndexOptions) {
-        let growths = self.ranges().map(|range| range.insert([(doc, analysis)], options));
-        growths.into_iter().for_each(|growth| self.grow(growth));
+        for kind in TermKind::ALL {
+            let postings = &mut self.vocabulary_mut(kind).postings;
+            let growth =
+                insert_postings((kind, 0..postings.end()), postings, [(doc, analysis)], options);
+            self.grow(growth);
+        }
     }
 
     /// Inserts many documents, in about `parts` jobs per term kind. `run` executes the jobs.
@@ -184,35 +186,32 @@ impl TextIndex {
         run: impl FnOnce(Vec<Job<'_>>),
     ) {
         let mut ranges = Vec::new();
-        for mut rest in self.ranges().into_iter().filter(|range| !range.postings.is_empty()) {
+        let all = TermKind::ALL.into_iter().zip([
+            &mut self.words,
+            &mut self.stems,
+            &mut self.phonetic_codes,
+        ]);
+        for (kind, vocabulary) in all.filter(|(_, vocabulary)| vocabulary.terms.len() > 0) {
+            let mut rest = vocabulary.postings.range_mut();
             let sampled = documents.iter().take(SAMPLED_DOCUMENTS);
             let mut terms: Vec<u32> =
-                sampled.flat_map(|(_, one)| one.terms(rest.kind, &(0..u32::MAX))).collect();
+                sampled.flat_map(|(_, one)| one.terms(kind, &(0..u32::MAX))).collect();
             terms.sort_unstable();
             for first in terms.iter().step_by(terms.len().div_ceil(parts).max(1)).skip(1) {
-                let (lower, upper) = rest.postings.split_at_mut((first - rest.first) as usize);
-                ranges.push(TermRange { postings: lower, ..rest });
-                rest = TermRange { kind: rest.kind, first: *first, postings: upper };
+                let upper = rest.split_off(*first);
+                ranges.push((kind, std::mem::replace(&mut rest, upper)));
             }
-            ranges.push(rest);
+            ranges.push((kind, rest));
         }
         let mut growths = vec![Growth::default(); ranges.len()];
-        let jobs = ranges.into_iter().zip(&mut growths).map(|(range, growth)| {
+        let jobs = ranges.into_iter().zip(&mut growths).map(|((kind, mut range), growth)| {
             let documents = documents.iter().map(|(doc, analysis)| (*doc, analysis));
-            Box::new(move || *growth = range.insert(documents, options)) as Job<'_>
+            Box::new(move || {
+                *growth = insert_postings((kind, range.ids.clone()), &mut range, documents, options)
+            }) as Job<'_>
         });
         run(jobs.collect());
         growths.into_iter().for_each(|growth| self.grow(growth));
-    }
-
-    /// All terms of each kind.
-    fn ranges(&mut self) -> [TermRange<'_>; 3] {
-        let all = [
-            (TermKind::Word, &mut self.words),
-            (TermKind::Stem, &mut self.stems),
-            (TermKind::Phonetic, &mut self.phonetic_codes),
-        ];
-        all.map(|(kind, terms)| TermRange { kind, first: 0, postings: &mut terms.postings })
     }
 
     fn grow(&mut self, growth: Growth) {
@@ -223,7 +222,7 @@ impl TextIndex {
     /// A term's posting list.
     pub(crate) fn postings(&self, kind: TermKind, term: &[u8]) -> Option<&Postings> {
         let vocabulary = self.vocabulary(kind);
-        Some(&vocabulary.postings[vocabulary.terms.find(term)? as usize])
+        Some(&vocabulary.postings[vocabulary.terms.find(term)?])
     }
 
     /// The word dictionary and its trigram index.
@@ -240,11 +239,9 @@ impl TextIndex {
         budget: &mut u32,
     ) -> Option<SweepCursor> {
         let SweepCursor { mut kind, mut term } = from;
-        // Word and stem IDs may be reused, which invalidates the cache.
-        self.stem_cache = ChunkedVec::default();
         loop {
             let vocabulary = self.vocabulary_mut(kind);
-            let Some(postings) = vocabulary.postings.get_mut(term as usize) else {
+            if term >= vocabulary.postings.end() {
                 kind = match kind {
                     TermKind::Word => TermKind::Stem,
                     TermKind::Stem => TermKind::Phonetic,
@@ -252,15 +249,24 @@ impl TextIndex {
                 };
                 term = 0;
                 continue;
-            };
+            }
             if *budget == 0 {
                 return Some(SweepCursor { kind, term });
             }
-            *budget = budget.saturating_sub(postings.len() + 1);
-            if postings.len() > 0 {
+            *budget = budget.saturating_sub(vocabulary.postings[term].len() + 1);
+            if let Some(postings) =
+                vocabulary.postings.get_mut(term).filter(|postings| postings.len() > 0)
+            {
                 let (removed, change) = postings.sweep(deleted);
                 if postings.len() == 0 {
                     vocabulary.remove(term);
+                    // The ID may be reused, and any word may have had this stem.
+                    match kind {
+                        TermKind::Word => _ = self.stem_cache.take(term),
+                        TermKind::Stem => self.stem_cache = SparseVec::default(),
+                        TermKind::Phonetic => {}
+                    }
+                    *budget = budget.saturating_sub(TERM_REMOVAL_COST);
                 }
                 self.records -= u64::from(removed);
                 self.postings_bytes = self.postings_bytes.wrapping_add_signed(change);
@@ -285,6 +291,14 @@ impl TextIndex {
         (all.iter().sum::<usize>() + self.stem_cache.heap_bytes(), self.postings_bytes)
     }
 
+    /// Heap usage without the trigrams, which are slow to measure.
+    pub(crate) fn approximate_bytes(&self) -> usize {
+        let all = [&self.words, &self.stems, &self.phonetic_codes];
+        let terms =
+            all.map(|vocabulary| vocabulary.terms.heap_bytes() + vocabulary.postings.heap_bytes());
+        terms.iter().sum::<usize>() + self.postings_bytes
+    }
+
     fn vocabulary(&self, kind: TermKind) -> &Vocabulary {
         match kind {
             TermKind::Word => &self.words,
@@ -299,6 +313,15 @@ impl TextIndex {
             TermKind::Stem => &mut self.stems,
             TermKind::Phonetic => &mut self.phonetic_codes,
         }
+    }
+
+    /// Defragments the data of these IDs. Returns whether there are higher IDs.
+    pub(crate) fn defragment(&mut self, ids: &IdRange, defrag: &mut Defrag) -> bool {
+        let has_more = TermKind::ALL.map(|kind| {
+            let Vocabulary { terms, postings, .. } = self.vocabulary_mut(kind);
+            terms.defragment(ids, defrag) | postings.defragment(ids, defrag, Postings::defragment)
+        });
+        has_more.contains(&true)
     }
 }
 
@@ -319,40 +342,38 @@ fn has_stem(word: &str, field: &TextOptions) -> bool {
     !field.no_stem && word.len() >= STEMMED_BYTES_MIN
 }
 
-impl TermRange<'_> {
-    fn insert<'a>(
-        self,
-        documents: impl IntoIterator<Item = (u32, &'a Analysis)>,
-        options: IndexOptions,
-    ) -> Growth {
-        let terms = self.first..self.first + self.postings.len() as u32;
-        let (mut growth, mut positions) = (Growth::default(), Vec::new());
-        for (doc, analysis) in documents {
-            for prefetch in Postings::PREFETCHES {
-                let next = analysis.terms(self.kind, &terms).take(PREFETCHED_TERMS);
-                next.for_each(|term| prefetch(&self.postings[(term - self.first) as usize]));
-            }
-            analysis.postings(
-                (self.kind, &terms),
-                (doc, options),
-                &mut positions,
-                |term, posting, positions| {
-                    growth.bytes +=
-                        self.postings[(term - self.first) as usize].insert(posting, positions);
-                    growth.records += 1;
-                },
-            );
+/// Adds the documents' postings for a range of terms. Disjoint ranges can be written in parallel.
+fn insert_postings<'a>(
+    (kind, terms): (TermKind, Range<u32>),
+    lists: &mut impl IndexMut<u32, Output = Postings>,
+    documents: impl IntoIterator<Item = (u32, &'a Analysis)>,
+    options: IndexOptions,
+) -> Growth {
+    let (mut growth, mut positions) = (Growth::default(), Vec::new());
+    for (doc, analysis) in documents {
+        for prefetch in Postings::PREFETCHES {
+            let next = analysis.terms(kind, &terms).take(PREFETCHED_TERMS);
+            next.for_each(|term| prefetch(&lists[term]));
         }
-        growth
+        analysis.postings(
+            (kind, &terms),
+            (doc, options),
+            &mut positions,
+            |term, posting, positions| {
+                growth.bytes += lists[term].insert(posting, positions);
+                growth.records += 1;
+            },
+        );
     }
+    growth
 }
 
 impl Vocabulary {
     fn find_or_add(&mut self, term: &[u8]) -> u32 {
         let (id, is_new) = self.terms.find_or_add(term, || term.into());
         if is_new {
-            let len = self.postings.len().max(id as usize + 1);
-            self.postings.resize_with(len, Postings::default);
+            // Store the empty list now: a parallel insertion cannot add one.
+            self.postings[id] = Postings::default();
             if let Some(trigrams) = &mut self.trigrams {
                 trigrams.insert(id, term);
             }
@@ -365,10 +386,11 @@ impl Vocabulary {
             trigrams.remove(term, self.terms.text(term));
         }
         self.terms.remove(term);
+        self.postings.take(term);
     }
 
     fn heap_bytes(&self) -> usize {
         let trigrams = self.trigrams.as_ref().map_or(0, Trigrams::heap_bytes);
-        self.terms.heap_bytes() + vec_bytes(&self.postings) + trigrams
+        self.terms.heap_bytes() + self.postings.heap_bytes() + trigrams
     }
 }

@@ -13,10 +13,10 @@ use std::hint::select_unpredictable;
 use std::ops::Range;
 
 use roaring::RoaringBitmap;
-use slotward_types::prefetch;
+use slotward_types::{Defrag, Relocate, prefetch};
 use smallvec::SmallVec;
 
-use crate::store::vec_bytes;
+use crate::store::{Vacant, vec_bytes};
 
 /// Maximum number of postings per block.
 const BLOCK_MAX: u16 = 128;
@@ -94,6 +94,16 @@ struct Block {
     bytes: Vec<u8>,
 }
 
+impl Vacant for Postings {
+    fn vacant() -> Postings {
+        Postings::default()
+    }
+
+    fn is_vacant(&self) -> bool {
+        self.len == 0
+    }
+}
+
 impl Postings {
     /// Document frequency, including deleted documents not yet swept.
     pub(crate) fn len(&self) -> u32 {
@@ -149,6 +159,17 @@ impl Postings {
 
     /// Inserts out of order, as needed for a reused document ID.
     fn insert_out_of_order(&mut self, at: usize, entry: Entry<'_>) -> isize {
+        match &mut self.blocks[..=at] {
+            [.., block] if block.first < entry.posting.doc && block.count < BLOCK_MAX => {
+                return block.splice(entry);
+            }
+            [.., previous, block]
+                if block.first > entry.posting.doc && previous.count < BLOCK_MAX =>
+            {
+                return previous.push(entry);
+            }
+            _ => {}
+        }
         let old = std::mem::replace(&mut self.blocks[at], Block::from_entries(&[entry]));
         let mut entries: Vec<Entry<'_>> = old.entries().collect();
         let index = entries.partition_point(|other| other.posting.doc < entry.posting.doc);
@@ -170,7 +191,14 @@ impl Postings {
     pub(crate) fn sweep(&mut self, deleted: &RoaringBitmap) -> (u32, isize) {
         let (len, bytes) = (self.len, self.heap_bytes());
         self.blocks.retain_mut(|block| {
-            if deleted.range_cardinality(block.first..=block.last) == 0 {
+            let is_affected = match block.count {
+                1 => deleted.contains(block.first),
+                _ => {
+                    deleted.range(block.first..=block.last).next().is_some()
+                        && block.entries().any(|entry| deleted.contains(entry.posting.doc))
+                }
+            };
+            if !is_affected {
                 return true;
             }
             let kept: Vec<Entry<'_>> =
@@ -182,7 +210,16 @@ impl Postings {
             *block = Block::from_entries(&kept);
             true
         });
-        if self.blocks.len() < self.blocks.capacity() / 2 {
+        self.blocks.dedup_by(|block, previous| {
+            let should_merge = previous.count + block.count <= BLOCK_MAX / 2;
+            if should_merge {
+                *previous = Block::from_entries(
+                    &previous.entries().chain(block.entries()).collect::<Vec<_>>(),
+                );
+            }
+            should_merge
+        });
+        if self.blocks.len() * 2 < self.blocks.capacity() {
             self.blocks.shrink_to_fit();
         }
         (len - self.len, self.heap_bytes() as isize - bytes as isize)
@@ -192,6 +229,11 @@ impl Postings {
     pub(crate) fn heap_bytes(&self) -> usize {
         let blocks = self.blocks.iter().map(|block| vec_bytes(&block.bytes));
         vec_bytes(&self.blocks) + blocks.sum::<usize>()
+    }
+
+    pub(crate) fn defragment(&mut self, defrag: &mut Defrag) {
+        self.blocks.relocate(defrag);
+        self.blocks.iter_mut().for_each(|block| block.bytes.relocate(defrag));
     }
 
     /// Returns a reader positioned at the first posting.
@@ -205,13 +247,14 @@ impl Postings {
 impl Block {
     /// Builds a block from at least one entry.
     fn from_entries(entries: &[Entry<'_>]) -> Block {
-        let first = entries[0].posting.doc;
-        let mut block = Block { first, last: first, count: 0, bytes: Vec::new() };
-        for &entry in entries {
-            block.push(entry);
+        let (first, mut last) = (entries[0].posting, entries[0].posting.doc);
+        let mut bytes = Vec::with_capacity(entries.len() * TYPICAL_ENTRY_BYTES);
+        for (at, entry) in entries.iter().enumerate() {
+            write_entry(&mut bytes, last, (at > 0).then_some(first), *entry);
+            last = entry.posting.doc;
         }
-        block.bytes.shrink_to_fit();
-        block
+        bytes.shrink_to_fit();
+        Block { first: first.doc, last, count: entries.len() as u16, bytes }
     }
 
     /// Appends an entry with a higher document ID. Returns the change in heap bytes.
@@ -225,6 +268,26 @@ impl Block {
         }
         write_entry(&mut self.bytes, self.last, first, entry);
         self.last = entry.posting.doc;
+        self.count += 1;
+        vec_bytes(&self.bytes) as isize - before as isize
+    }
+
+    /// Inserts an entry between two others, without encoding the rest again. Returns the change in
+    /// heap bytes.
+    fn splice(&mut self, entry: Entry<'_>) -> isize {
+        let (before, mut rest) = (vec_bytes(&self.bytes), &self.bytes[..]);
+        let (first, mut last) = (Some(read_entry(&mut rest, self.first, None).posting), self.first);
+        let (start, next) = loop {
+            let start = self.bytes.len() - rest.len();
+            match read_entry(&mut rest, last, first) {
+                next if next.posting.doc > entry.posting.doc => break (start, next),
+                next => last = next.posting.doc,
+            }
+        };
+        let mut encoded = Vec::with_capacity(4 * TYPICAL_ENTRY_BYTES);
+        write_entry(&mut encoded, last, first, entry);
+        write_entry(&mut encoded, entry.posting.doc, first, next);
+        self.bytes = [&self.bytes[..start], &encoded, rest].concat();
         self.count += 1;
         vec_bytes(&self.bytes) as isize - before as isize
     }

@@ -2,8 +2,10 @@
 
 use std::cmp::Reverse;
 
-use slotward_hnsw::{self as hnsw, GraphSearch, Links, LinksMut, Neighbour, Rows, Target};
-use slotward_types::prefetch;
+use slotward_hnsw::{self as hnsw, GraphSearch, Links, LinksMut, Neighbour, Target};
+use slotward_types::{Defrag, Relocate, prefetch};
+
+use crate::store::{IdRange, SparseRows, SparseVec};
 
 /// The highest layer.
 const LEVEL_MAX: u32 = 15;
@@ -26,9 +28,9 @@ pub(super) trait Space {
 pub(super) struct Graph {
     links_max: usize,
     /// Layer 0 links, prefixed with their count.
-    base: Rows<u32>,
+    base: SparseRows<u32>,
     /// Links of the layers above, by row.
-    upper: Vec<Box<[Vec<u32>]>>,
+    upper: SparseVec<Box<[Vec<u32>]>>,
     upper_bytes: usize,
     entry: Option<u32>,
     seed: u64,
@@ -59,12 +61,12 @@ impl Placement {
 
 impl Graph {
     pub(super) fn new(links_max: usize, seed: u64) -> Graph {
-        let base = Rows::new(2 * links_max + 1);
-        Graph { links_max, base, upper: Vec::new(), upper_bytes: 0, entry: None, seed }
+        let base = SparseRows::new(2 * links_max + 1);
+        Graph { links_max, base, upper: SparseVec::default(), upper_bytes: 0, entry: None, seed }
     }
 
     fn level(&self, row: u32) -> usize {
-        self.upper[row as usize].len()
+        self.upper[row].len()
     }
 
     // --- searching
@@ -133,11 +135,8 @@ impl Graph {
         let (row, level) = (placement.row, self.new_level(placement.row));
         let lists: Box<[Vec<u32>]> = vec![Vec::new(); level].into();
         self.upper_bytes += size_of_val(&*lists);
-        while self.upper.len() <= row as usize {
-            self.upper.push(Box::default());
-            self.base.push(std::iter::repeat_n(0, 2 * self.links_max + 1));
-        }
-        self.upper[row as usize] = lists;
+        self.base.insert(row, &vec![0; 2 * self.links_max + 1]);
+        self.upper[row] = lists;
         for (layer, neighbours) in placement.layers.iter().enumerate() {
             hnsw::connect(self, row, layer, &neighbours.selected, &neighbours.found, |_, a, b| {
                 space.row_distance(a, b)
@@ -164,7 +163,8 @@ impl Graph {
         for layer in 0..=self.level(row) {
             hnsw::disconnect(self, row, layer, |_, a, b| space.row_distance(a, b));
         }
-        let lists = std::mem::take(&mut self.upper[row as usize]);
+        let lists = self.upper.take(row);
+        self.base.remove(row);
         let links: usize = lists.iter().map(Vec::capacity).sum();
         self.upper_bytes -= size_of_val(&*lists) + links * size_of::<u32>();
         if self.entry == Some(row) {
@@ -184,33 +184,41 @@ impl Graph {
 
     /// Heap usage in bytes.
     pub(super) fn heap_bytes(&self) -> usize {
-        let upper = self.upper.capacity() * size_of::<Box<[Vec<u32>]>>();
-        self.base.heap_bytes() + upper + self.upper_bytes
+        self.base.heap_bytes() + self.upper.heap_bytes() + self.upper_bytes
+    }
+
+    /// Defragments the data of these IDs. Returns whether there are higher IDs.
+    pub(crate) fn defragment(&mut self, ids: &IdRange, defrag: &mut Defrag) -> bool {
+        self.base.defragment(ids, defrag);
+        self.upper.defragment(ids, defrag, |lists, defrag| {
+            lists.relocate(defrag);
+            lists.iter_mut().for_each(|links| links.relocate(defrag));
+        })
     }
 }
 
 impl Links for Graph {
     fn node_count(&self) -> usize {
-        self.upper.len()
+        self.upper.end() as usize
     }
 
     #[inline]
     fn links(&self, row: u32, layer: usize) -> &[u32] {
         match layer.checked_sub(1) {
             None => {
-                let links = self.base.row(row as usize);
+                let links = self.base.row(row);
                 &links[1..=links[0] as usize]
             }
-            Some(above) => &self.upper[row as usize][above],
+            Some(above) => &self.upper[row][above],
         }
     }
 
     #[inline]
     fn prefetch_links(&self, row: u32, layer: usize) {
         if layer > 0 {
-            return prefetch((&raw const self.upper[row as usize]).cast());
+            return prefetch((&raw const self.upper[row]).cast());
         }
-        let links = self.base.row(row as usize);
+        let links = self.base.row(row);
         for at in [0, self.links_max, 2 * self.links_max] {
             prefetch(links.as_ptr().wrapping_add(at).cast());
         }
@@ -225,12 +233,12 @@ impl LinksMut for Graph {
     fn add_one_way(&mut self, from: u32, to: u32, layer: usize) {
         match layer.checked_sub(1) {
             None => {
-                let links = self.base.row_mut(from as usize);
+                let links = self.base.row_mut(from);
                 links[0] += 1;
                 links[links[0] as usize] = to;
             }
             Some(above) => {
-                let links = &mut self.upper[from as usize][above];
+                let links = &mut self.upper[from][above];
                 let before = links.capacity();
                 links.push(to);
                 self.upper_bytes += (links.capacity() - before) * size_of::<u32>();
@@ -243,12 +251,12 @@ impl LinksMut for Graph {
         let at = at.expect("links are bidirectional");
         match layer.checked_sub(1) {
             None => {
-                let links = self.base.row_mut(from as usize);
+                let links = self.base.row_mut(from);
                 let last = links[0] as usize;
                 links.copy_within(at + 2..=last, at + 1);
                 links[0] -= 1;
             }
-            Some(above) => drop(self.upper[from as usize][above].remove(at)),
+            Some(above) => drop(self.upper[from][above].remove(at)),
         }
     }
 }

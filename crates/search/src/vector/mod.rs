@@ -16,11 +16,12 @@ mod sums;
 use std::collections::{BTreeMap, BTreeSet};
 
 use slotward_hnsw::Neighbour;
+use slotward_types::Defrag;
 
 pub(crate) use search::{DocFilter, SearchGoal, VectorSearch};
 
 use crate::definition::{HnswOptions, VectorAlgorithm, VectorOptions};
-use crate::store::vec_bytes;
+use crate::store::{IdPool, IdRange, SparseVec};
 use graph::{Graph, Placement};
 use space::Vectors;
 
@@ -32,13 +33,13 @@ const NO_DOC: u32 = u32::MAX;
 pub(crate) struct VectorField {
     options: VectorOptions,
     vectors: Box<dyn Vectors>,
-    /// The document ID of each row.
-    docs: Vec<u32>,
+    /// Per row: its document ID plus one, or 0 if it is unused.
+    docs: SparseVec<u32>,
     /// Per document: its first row plus one, or 0 for none.
-    rows: Vec<u32>,
+    rows: SparseVec<u32>,
     /// The remaining rows of multi-vector documents.
     extra_rows: BTreeMap<u32, Box<[u32]>>,
-    free: Vec<u32>,
+    row_ids: IdPool,
     graph: Option<Graph>,
     /// Rows that are not in the graph yet.
     unlinked: BTreeSet<u32>,
@@ -62,10 +63,10 @@ impl VectorField {
         VectorField {
             vectors: space::vectors(options),
             options: options.clone(),
-            docs: Vec::new(),
-            rows: Vec::new(),
+            docs: SparseVec::default(),
+            rows: SparseVec::default(),
             extra_rows: BTreeMap::new(),
-            free: Vec::new(),
+            row_ids: IdPool::default(),
             graph,
             unlinked: BTreeSet::new(),
             removals: 0,
@@ -74,7 +75,7 @@ impl VectorField {
 
     /// Number of vectors.
     pub(crate) fn len(&self) -> usize {
-        self.docs.len() - self.free.len()
+        self.row_ids.used()
     }
 
     /// Encodes numbers in the field's element type.
@@ -83,7 +84,13 @@ impl VectorField {
     }
 
     fn row(&self, doc: u32) -> Option<u32> {
-        self.rows.get(doc as usize)?.checked_sub(1)
+        self.rows[doc].checked_sub(1)
+    }
+
+    /// The row's document, or [`NO_DOC`].
+    #[inline]
+    fn doc(&self, row: u32) -> u32 {
+        self.docs[row].wrapping_sub(1)
     }
 
     /// All rows of a document.
@@ -114,7 +121,7 @@ impl VectorField {
     fn take_rows(&mut self, doc: u32) -> Vec<u32> {
         let rows: Vec<u32> = self.rows_of(doc).collect();
         if !rows.is_empty() {
-            self.rows[doc as usize] = 0;
+            self.rows.take(doc);
             self.extra_rows.remove(&doc);
         }
         rows
@@ -122,20 +129,16 @@ impl VectorField {
 
     fn assign_rows(&mut self, doc: u32, rows: &[u32]) {
         let Some((first, others)) = rows.split_first() else { return };
-        self.rows.resize(self.rows.len().max(doc as usize + 1), 0);
-        self.rows[doc as usize] = first + 1;
+        self.rows[doc] = first + 1;
         if !others.is_empty() {
             self.extra_rows.insert(doc, others.into());
         }
-        rows.iter().for_each(|row| self.docs[*row as usize] = doc);
+        rows.iter().for_each(|row| self.docs[*row] = doc + 1);
     }
 
     fn add(&mut self, vector: &[u8]) -> u32 {
-        let row = self.free.pop().unwrap_or_else(|| {
-            self.docs.push(NO_DOC);
-            self.docs.len() as u32 - 1
-        });
-        self.vectors.set(row, vector);
+        let row = self.row_ids.allocate();
+        self.vectors.insert(row, vector);
         if self.graph.is_some() {
             self.unlinked.insert(row);
         }
@@ -143,19 +146,19 @@ impl VectorField {
     }
 
     fn remove(&mut self, row: u32) {
-        self.docs[row as usize] = NO_DOC;
-        self.free.push(row);
+        self.docs.take(row);
         self.removals += 1;
-        let Some(graph) = &mut self.graph else { return };
-        if self.unlinked.remove(&row) {
-            return;
+        if let Some(graph) = &mut self.graph
+            && !self.unlinked.remove(&row)
+        {
+            graph.remove(row, &*self.vectors);
+            if graph.has_no_entry() {
+                let rows = (0..self.docs.end()).filter(|row| self.docs[*row] != 0);
+                graph.reset_entry_point(rows.filter(|row| !self.unlinked.contains(row)));
+            }
         }
-        graph.remove(row, &*self.vectors);
-        if graph.has_no_entry() {
-            let (docs, unlinked) = (&self.docs, &self.unlinked);
-            let rows = (0..docs.len() as u32).filter(|row| docs[*row as usize] != NO_DOC);
-            graph.reset_entry_point(rows.filter(|row| !unlinked.contains(row)));
-        }
+        self.vectors.remove(row);
+        self.row_ids.release(row);
     }
 
     /// Number of vectors waiting for [`link`](VectorField::link).
@@ -187,21 +190,20 @@ impl VectorField {
         PendingLink { placement: place, removals }: &PendingLink,
     ) -> bool {
         let is_unchanged = |hit: &Neighbour| {
-            self.docs[hit.node as usize] != NO_DOC
+            self.doc(hit.node) != NO_DOC
                 && !self.unlinked.contains(&hit.node)
                 && self.vectors.row_distance(place.row, hit.node) == hit.distance
         };
         // After a removal, a candidate row may be unused or hold a different vector.
-        let is_valid = *removals == self.removals || place.candidates().all(is_unchanged);
+        let is_valid = self.unlinked.contains(&place.row)
+            && (*removals == self.removals || place.candidates().all(is_unchanged));
         let Some(graph) = self.graph.as_mut().filter(|graph| is_valid && graph.is_current(place))
         else {
             return false;
         };
-        let was_unlinked = self.unlinked.remove(&place.row);
-        if was_unlinked {
-            graph.insert(place, &*self.vectors);
-        }
-        was_unlinked
+        self.unlinked.remove(&place.row);
+        graph.insert(place, &*self.vectors);
+        true
     }
 
     fn hnsw(&self) -> Option<(&HnswOptions, &Graph)> {
@@ -212,13 +214,20 @@ impl VectorField {
     /// Heap usage in bytes.
     pub(crate) fn heap_bytes(&self) -> usize {
         let graph = self.graph.as_ref().map_or(0, Graph::heap_bytes);
-        let id_bytes = vec_bytes(&self.docs) + vec_bytes(&self.rows) + vec_bytes(&self.free);
+        let id_bytes = self.docs.heap_bytes() + self.rows.heap_bytes() + self.row_ids.heap_bytes();
         // Including node overhead, a set entry takes 8 bytes and a map entry about 48.
         self.vectors.heap_bytes()
             + id_bytes
             + graph
             + self.unlinked.len() * 8
             + self.extra_rows.len() * 48
+    }
+
+    /// Defragments the data of these IDs. Returns whether there are higher IDs.
+    pub(crate) fn defragment(&mut self, ids: &IdRange, defrag: &mut Defrag) -> bool {
+        self.vectors.defragment(ids, defrag);
+        self.graph.as_mut().is_some_and(|graph| graph.defragment(ids, defrag))
+            || ids.end < self.docs.end()
     }
 }
 

@@ -125,9 +125,9 @@ impl VectorSearch {
                 rows.for_each(|row| self.visit(field, target, row));
                 remaining.first().copied().map(ResumeAt::Doc)
             }
-            (ResumeAt::Row(first), _) => self
-                .scan_rows(field, target, first..field.docs.len() as u32, budget)
-                .map(ResumeAt::Row),
+            (ResumeAt::Row(first), _) => {
+                self.scan_rows(field, target, first..field.docs.end(), budget).map(ResumeAt::Row)
+            }
             _ => None,
         };
         self.next = rest.unwrap_or(self.next);
@@ -156,7 +156,7 @@ impl VectorSearch {
     /// search.
     pub(crate) fn found(&self, field: &VectorField) -> Vec<(u32, f64)> {
         let found = self.found.clone().into_sorted_vec();
-        let doc = |VectorHit(hit)| (field.docs[hit.node as usize], hit.distance);
+        let doc = |VectorHit(hit)| (field.doc(hit.node), hit.distance);
         found.into_iter().map(doc).filter(|(doc, _)| self.filter.contains(*doc)).collect()
     }
 
@@ -184,7 +184,7 @@ impl VectorSearch {
         let mut visit_budget = GRAPH_VISITS_MAX;
         // Each row of the graph has a document.
         let is_unfiltered = matches!(self.filter, DocFilter::All);
-        let accept = |row: u32| is_unfiltered || self.filter.contains(field.docs[row as usize]);
+        let accept = |row: u32| is_unfiltered || self.filter.contains(field.doc(row));
         match self.goal {
             SearchGoal::Nearest { count, ef_runtime } => {
                 let mut beam_width = ef_runtime.unwrap_or(hnsw.ef_runtime).max(count);
@@ -193,7 +193,7 @@ impl VectorSearch {
                     let is_exhausted = found.len() < beam_width;
                     if !field.extra_rows.is_empty() {
                         let mut docs = RoaringBitmap::new();
-                        found.retain(|hit| docs.insert(field.docs[hit.node as usize]));
+                        found.retain(|hit| docs.insert(field.doc(hit.node)));
                     }
                     if visit_budget == 0 || is_exhausted || found.len() >= count {
                         found.truncate(count);
@@ -223,7 +223,7 @@ impl VectorSearch {
     }
 
     fn visit(&mut self, field: &VectorField, target: &dyn Target, row: u32) {
-        if self.filter.contains(field.docs[row as usize]) {
+        if self.filter.contains(field.doc(row)) {
             self.offer(field, target, Neighbour { distance: target.distance(row), node: row });
         }
     }
@@ -231,7 +231,7 @@ impl VectorSearch {
     /// Offers a row as a result, or the nearest row of a multi-vector document.
     #[inline]
     fn offer(&mut self, field: &VectorField, target: &dyn Target, hit: Neighbour) {
-        let doc = field.docs[hit.node as usize];
+        let doc = field.doc(hit.node);
         if !field.extra_rows.contains_key(&doc) {
             self.keep(hit);
         } else if self.seen.insert(doc) {

@@ -3,18 +3,19 @@
 use std::borrow::Cow;
 use std::fmt::Debug;
 
-use slotward_hnsw::{Neighbour, Rows, Target};
-use slotward_types::prefetch;
+use slotward_hnsw::{Neighbour, Target};
+use slotward_types::{Defrag, prefetch};
 
 use super::graph::Space;
 use super::number::{Bf16, Half, Number};
 use crate::definition::{Metric, NumberType, VectorOptions};
-use crate::store::vec_bytes;
+use crate::store::{IdRange, SparseRows, SparseVec};
 
 /// A field's vectors, indexed by row.
 pub(super) trait Vectors: Space + Debug + Send + Sync {
-    /// Overwrites an existing row or appends the next one.
-    fn set(&mut self, row: u32, vector: &[u8]);
+    fn insert(&mut self, row: u32, vector: &[u8]);
+    fn remove(&mut self, row: u32);
+    fn defragment(&mut self, rows: &IdRange, defrag: &mut Defrag);
     /// Whether the row holds exactly this vector.
     fn row_equals(&self, row: u32, vector: &[u8]) -> bool;
     /// Creates a search target for a query vector.
@@ -27,10 +28,10 @@ pub(super) trait Vectors: Space + Debug + Send + Sync {
 #[derive(Debug)]
 struct TypedVectors<N> {
     metric: Metric,
-    rows: Rows<N>,
+    rows: SparseRows<N>,
     /// Each vector's norm, for the cosine metric. Vectors are stored unnormalized so that changes
     /// can be detected.
-    norms: Vec<f64>,
+    norms: SparseVec<f64>,
 }
 
 /// Creates the storage for a field's element type.
@@ -47,8 +48,8 @@ pub(super) fn vectors(options: &VectorOptions) -> Box<dyn Vectors> {
 
 impl<N: Number> TypedVectors<N> {
     fn new(options: &VectorOptions) -> TypedVectors<N> {
-        let rows = Rows::new(options.dimensions);
-        TypedVectors { metric: options.metric, rows, norms: Vec::new() }
+        let rows = SparseRows::new(options.dimensions);
+        TypedVectors { metric: options.metric, rows, norms: SparseVec::default() }
     }
 
     #[inline]
@@ -66,7 +67,7 @@ impl<N: Number> TypedVectors<N> {
 
     #[inline]
     fn at(&self, row: u32) -> (&[N], f64) {
-        (self.rows.row(row as usize), self.norms.get(row as usize).copied().unwrap_or_default())
+        (self.rows.row(row), self.norms[row])
     }
 }
 
@@ -103,8 +104,7 @@ impl<N: Number> Target for QueryVector<'_, N> {
         const LINES: usize = 8;
         // Prefetch the start of every row first, so that the cache misses overlap.
         for row in rows {
-            let lines =
-                self.storage.rows.row(*row as usize).iter().step_by(LINE_BYTES / size_of::<N>());
+            let lines = self.storage.rows.row(*row).iter().step_by(LINE_BYTES / size_of::<N>());
             lines.take(LINES).for_each(|number| prefetch((&raw const *number).cast()));
         }
         out.clear();
@@ -113,22 +113,26 @@ impl<N: Number> Target for QueryVector<'_, N> {
 }
 
 impl<N: Number> Vectors for TypedVectors<N> {
-    fn set(&mut self, row: u32, vector: &[u8]) {
+    fn insert(&mut self, row: u32, vector: &[u8]) {
         let numbers = N::read(vector);
         if self.metric == Metric::Cosine {
-            self.norms.resize(self.norms.len().max(row as usize + 1), 0.0);
-            self.norms[row as usize] = norm(&numbers);
+            self.norms[row] = norm(&numbers);
         }
-        if row as usize == self.rows.len() {
-            self.rows.push(numbers);
-        } else {
-            self.rows.row_mut(row as usize).copy_from_slice(&numbers);
-        }
+        self.rows.insert(row, &numbers);
+    }
+
+    fn remove(&mut self, row: u32) {
+        self.rows.remove(row);
+        self.norms.take(row);
+    }
+
+    fn defragment(&mut self, rows: &IdRange, defrag: &mut Defrag) {
+        self.rows.defragment(rows, defrag);
     }
 
     fn row_equals(&self, row: u32, vector: &[u8]) -> bool {
         let mut bytes = Vec::with_capacity(vector.len());
-        self.rows.row(row as usize).iter().for_each(|number| number.write(&mut bytes));
+        self.rows.row(row).iter().for_each(|number| number.write(&mut bytes));
         bytes == vector
     }
 
@@ -145,6 +149,6 @@ impl<N: Number> Vectors for TypedVectors<N> {
     }
 
     fn heap_bytes(&self) -> usize {
-        self.rows.heap_bytes() + vec_bytes(&self.norms)
+        self.rows.heap_bytes() + self.norms.heap_bytes()
     }
 }

@@ -132,7 +132,7 @@ fn a_graph_can_become_empty_and_grow_again() {
         (0..200).for_each(|doc| field.set(doc, None));
         assert!(search(&field, wanted, DocFilter::All, 1000).is_empty());
     }
-    assert_eq!(field.docs.len(), 200);
+    assert_eq!(field.docs.end(), 200);
 }
 
 #[test]

@@ -5,13 +5,15 @@ use std::fmt::Write;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use slotward_commands::{CommandId, Random};
+use slotward_commands::CommandId;
 use slotward_keyspace::DbIndex;
 use slotward_topology::Viewpoint;
 
 use crate::commands::module::BUILT_IN_MODULES;
 use crate::node::Node;
+use crate::node::live::LiveSettings;
 use crate::persistence::saves::ActiveSave;
+use crate::platform::clock::CpuSeconds;
 use crate::platform::memory::{self, human_bytes};
 use crate::search::commands::write_summary;
 use crate::services::cached_sockets::Purpose;
@@ -25,6 +27,7 @@ use crate::{REDIS_VERSION, VERSION, platform::clock};
 /// Lazily computed node statistics, shared by all fields of one reply.
 struct InfoSnapshot<'n> {
     node: &'n Arc<Node>,
+    live: Arc<LiveSettings>,
     totals: OnceCell<Totals>,
     memory: OnceCell<memory::Usage>,
     clients: OnceCell<ClientTotals>,
@@ -45,15 +48,16 @@ impl InfoSnapshot<'_> {
         self.clients.get_or_init(|| self.node.clients.totals())
     }
 
+    /// Keys that clients are blocked on, as (all, those whose deletion unblocks).
+    fn awaited_keys(&self) -> (usize, usize) {
+        // Counting locks every shard of the watch table.
+        if self.clients().blocked == 0 { (0, 0) } else { self.node.keyspace.awaited_keys() }
+    }
+
     /// Sampled TTL statistics, per database.
     fn ttl_samples(&self) -> &[TtlSample] {
         self.ttl_samples.get_or_init(|| {
-            let (keyspace, live, now) =
-                (self.node.keyspace, self.node.live.load(), clock::unix_now());
-            let mut random = Random::new(clock::unix_micros() as u64);
-            let from = (now, &live.data.limits);
-            let databases = (0..keyspace.databases()).map(DbIndex);
-            databases.map(|db| TtlSample::sample(keyspace, db, from, &mut random)).collect()
+            self.node.ttl_samples.get(self.node.keyspace, clock::unix_now(), &self.live.data.limits)
         })
     }
 
@@ -109,7 +113,7 @@ const SECTIONS: &[Section] = &[
         by_default: true,
         body: Body::Lines(|info, out| crate::replication::info(info.node, out)),
     },
-    Section { name: "cpu", title: "CPU", by_default: true, body: Body::Fields(CPU) },
+    Section { name: "cpu", title: "CPU", by_default: true, body: Body::Lines(cpu) },
     Section { name: "modules", title: "Modules", by_default: true, body: Body::Lines(modules) },
     Section {
         name: SEARCH,
@@ -159,6 +163,7 @@ pub(crate) fn render(node: &Arc<Node>, requested: &[String]) -> String {
     let by_default = requested.is_empty() || has("default");
     let info = InfoSnapshot {
         node,
+        live: node.live.load_full(),
         totals: OnceCell::new(),
         memory: OnceCell::new(),
         clients: OnceCell::new(),
@@ -168,7 +173,7 @@ pub(crate) fn render(node: &Arc<Node>, requested: &[String]) -> String {
         // Sample before allocating the reply.
         node.update_memory_peak(info.memory().allocated);
     }
-    let mut out = String::new();
+    let mut out = String::with_capacity(8 << 10);
     for section in SECTIONS {
         let is_opt_in = [DEBUG, slotward_metrics::SECTION].contains(&section.name);
         let is_included = (all_sections && !is_opt_in)
@@ -198,7 +203,10 @@ pub(crate) fn render(node: &Arc<Node>, requested: &[String]) -> String {
 
 fn write_fields(fields: &[Field], info: &InfoSnapshot<'_>, out: &mut String) {
     for (name, value) in fields {
-        let _infallible = write!(out, "{name}:{}\r\n", value(info));
+        out.push_str(name);
+        out.push(':');
+        out.push_str(&value(info));
+        out.push_str("\r\n");
     }
 }
 
@@ -220,7 +228,7 @@ const SERVER: &[Field] = &[
     ("redis_build_id", |_| "0".to_owned()),
     ("redis_mode", |info| if info.node.is_cluster() { "cluster" } else { "standalone" }.to_owned()),
     ("slotward_version", |_| VERSION.to_owned()),
-    ("os", |_| operating_system()),
+    ("os", |info| info.live.machine.os.clone()),
     ("arch_bits", |_| usize::BITS.to_string()),
     ("monotonic_clock", |_| "POSIX clock_gettime".to_owned()),
     ("multiplexing_api", |info| {
@@ -232,20 +240,18 @@ const SERVER: &[Field] = &[
     ("process_id", |_| std::process::id().to_string()),
     ("process_supervised", |_| "no".to_owned()),
     ("run_id", |info| info.node.run_id.clone()),
-    ("tcp_port", |info| info.node.live.load().settings.own_port().to_string()),
+    ("tcp_port", |info| info.live.settings.own_port().to_string()),
     ("server_time_usec", |_| clock::unix_micros().to_string()),
     ("uptime_in_seconds", |info| info.node.uptime_seconds().to_string()),
     ("uptime_in_days", |info| (info.node.uptime_seconds() / 86_400).to_string()),
-    ("hz", |info| info.node.live.load().settings.hz.to_string()),
-    ("configured_hz", |info| info.node.live.load().settings.hz.to_string()),
+    ("hz", |info| info.live.settings.hz.to_string()),
+    ("configured_hz", |info| info.live.settings.hz.to_string()),
     ("lru_clock", |_| ((clock::unix_now().0 / 1000) & 0xff_ffff).to_string()),
-    ("executable", |_| {
-        std::env::current_exe().map_or_else(|_| String::new(), |path| path.display().to_string())
-    }),
+    ("executable", |info| info.live.machine.executable.clone()),
     ("config_file", |info| info.node.config_file.clone()),
     ("io_threads_active", |info| u8::from(info.node.worker_count() > 1).to_string()),
     ("io_threads", |info| info.node.worker_count().to_string()),
-    ("availability_zone", |info| info.node.live.load().settings.zone.clone()),
+    ("availability_zone", |info| info.live.settings.zone.clone()),
     ("listener0", |info| {
         let live = info.node.live.load();
         let binds: String = live.settings.bind.iter().map(|to| format!("bind={to},")).collect();
@@ -273,18 +279,10 @@ const EVENT_LOOP: &[Field] = &[
     }),
 ];
 
-fn operating_system() -> String {
-    let read = |name: &str| {
-        std::fs::read_to_string(format!("/proc/sys/kernel/{name}"))
-            .map_or_else(|_| String::new(), |text| text.trim().to_owned())
-    };
-    format!("{} {} {}", read("ostype"), read("osrelease"), std::env::consts::ARCH)
-}
-
 const CLIENTS: &[Field] = &[
     ("connected_clients", |info| info.clients().clients.to_string()),
     ("cluster_connections", |info| info.node.pubsub.links.connected().len().to_string()),
-    ("maxclients", |info| info.node.live.load().settings.maxclients.to_string()),
+    ("maxclients", |info| info.live.settings.maxclients.to_string()),
     ("client_recent_max_input_buffer", |info| info.clients().input_max.to_string()),
     ("client_recent_max_output_buffer", |info| info.clients().output_max.to_string()),
     ("blocked_clients", |info| info.clients().blocked.to_string()),
@@ -293,8 +291,8 @@ const CLIENTS: &[Field] = &[
     ("watching_clients", |info| info.clients().watching.to_string()),
     ("clients_in_timeout_table", |info| info.clients().with_timeout.to_string()),
     ("total_watched_keys", |info| info.clients().watched_keys.to_string()),
-    ("total_blocking_keys", |info| info.node.keyspace.awaited_keys().0.to_string()),
-    ("total_blocking_keys_on_nokey", |info| info.node.keyspace.awaited_keys().1.to_string()),
+    ("total_blocking_keys", |info| info.awaited_keys().0.to_string()),
+    ("total_blocking_keys_on_nokey", |info| info.awaited_keys().1.to_string()),
     ("paused_reason", |info| {
         let is_paused = info.node.pause.client_mode() != Paused::Nothing;
         if is_paused { "client_pause" } else { "none" }.to_owned()
@@ -311,7 +309,7 @@ const CLIENTS: &[Field] = &[
 ];
 
 fn peak_bytes(info: &InfoSnapshot<'_>) -> u64 {
-    info.node.memory_peak.bytes.load(Ordering::Relaxed).max(info.memory().allocated)
+    info.node.memory.peak_bytes.load(Ordering::Relaxed).max(info.memory().allocated)
 }
 
 fn dataset_bytes(info: &InfoSnapshot<'_>) -> u64 {
@@ -340,13 +338,13 @@ const MEMORY: &[Field] = &[
     ("used_memory_peak", |info| peak_bytes(info).to_string()),
     ("used_memory_peak_human", |info| human_bytes(peak_bytes(info))),
     ("used_memory_peak_time", |info| {
-        info.node.memory_peak.at_s.load(Ordering::Relaxed).to_string()
+        info.node.memory.peak_at_s.load(Ordering::Relaxed).to_string()
     }),
     ("used_memory_peak_perc", |info| {
         format!("{:.2}%", info.memory().allocated as f64 * 100.0 / peak_bytes(info).max(1) as f64)
     }),
     ("used_memory_overhead", |info| (info.memory().allocated - dataset_bytes(info)).to_string()),
-    ("used_memory_startup", |info| info.node.memory_at_start.to_string()),
+    ("used_memory_startup", |info| info.node.memory.at_start.to_string()),
     ("used_memory_dataset", |info| dataset_bytes(info).to_string()),
     ("used_memory_dataset_perc", |info| {
         format!(
@@ -357,11 +355,14 @@ const MEMORY: &[Field] = &[
     ("allocator_allocated", |info| info.memory().allocated.to_string()),
     ("allocator_active", |info| info.memory().active.to_string()),
     ("allocator_resident", |info| info.memory().mapped.to_string()),
-    ("allocator_muzzy", |_| memory::muzzy_bytes().to_string()),
-    ("total_system_memory", |_| memory::system_bytes().to_string()),
-    ("total_system_memory_human", |_| human_bytes(memory::system_bytes())),
-    ("slotward_transparent_huge_pages", |_| memory::huge_pages()),
-    ("slotward_overcommit_memory", |_| memory::overcommit()),
+    ("allocator_muzzy", |info| info.memory().muzzy.to_string()),
+    ("total_system_memory", |info| info.live.machine.system_memory.to_string()),
+    ("total_system_memory_human", |info| human_bytes(info.live.machine.system_memory)),
+    ("slotward_container_memory", |info| {
+        info.live.machine.container_memory.unwrap_or(0).to_string()
+    }),
+    ("slotward_transparent_huge_pages", |info| info.live.machine.huge_pages.clone()),
+    ("slotward_overcommit_memory", |info| info.live.machine.overcommit.clone()),
     ("used_memory_lua", |info| vm_bytes(info).to_string()),
     ("used_memory_vm_eval", |info| vm_bytes(info).to_string()),
     ("used_memory_lua_human", |info| human_bytes(vm_bytes(info))),
@@ -376,9 +377,9 @@ const MEMORY: &[Field] = &[
     ("used_memory_functions", |info| function_source_bytes(info).to_string()),
     ("used_memory_scripts", |info| source_bytes(info).to_string()),
     ("used_memory_scripts_human", |info| human_bytes(source_bytes(info))),
-    ("maxmemory", |info| info.node.live.load().settings.maxmemory.to_string()),
-    ("maxmemory_human", |info| human_bytes(info.node.live.load().settings.maxmemory)),
-    ("maxmemory_policy", |info| info.node.live.load().settings.maxmemory_policy.to_owned()),
+    ("maxmemory", |info| info.live.maxmemory.to_string()),
+    ("maxmemory_human", |info| human_bytes(info.live.maxmemory)),
+    ("maxmemory_policy", |info| info.live.settings.maxmemory_policy.to_owned()),
     ("allocator_frag_ratio", |info| ratio(info.memory().active, info.memory().allocated)),
     ("allocator_frag_bytes", |info| difference(info.memory().active, info.memory().allocated)),
     ("allocator_rss_ratio", |info| ratio(info.memory().mapped, info.memory().active)),
@@ -387,7 +388,7 @@ const MEMORY: &[Field] = &[
     ("rss_overhead_bytes", |info| difference(info.memory().resident, info.memory().mapped)),
     ("mem_fragmentation_ratio", |info| ratio(info.memory().resident, info.memory().allocated)),
     ("mem_fragmentation_bytes", |info| difference(info.memory().resident, info.memory().allocated)),
-    ("mem_not_counted_for_evict", |info| info.node.replica_lag_bytes().to_string()),
+    ("mem_not_counted_for_evict", |info| info.node.memory_not_counted().to_string()),
     ("mem_replication_backlog", |info| info.node.replication.memory_bytes().to_string()),
     ("mem_total_replication_buffers", |info| info.node.replication.memory_bytes().to_string()),
     ("mem_replica_full_sync_buffer", |_| "0".to_owned()),
@@ -403,7 +404,7 @@ const MEMORY: &[Field] = &[
         if info.memory().active > 0 { "jemalloc-5.3.0" } else { "system" }.to_owned()
     }),
     ("mem_overhead_db_hashtable_rehashing", |_| "0".to_owned()),
-    ("active_defrag_running", |_| "0".to_owned()),
+    ("active_defrag_running", |info| info.node.defrag.effort.load(Ordering::Relaxed).to_string()),
     ("lazyfree_pending_objects", |info| {
         (info.node.lazy_free.pending() + info.node.keyspace.lazy_free_len() as u64).to_string()
     }),
@@ -425,9 +426,8 @@ fn active_save_field(info: &InfoSnapshot<'_>, field: fn(&ActiveSave) -> String) 
 
 fn persistence(info: &InfoSnapshot<'_>, out: &mut String) {
     let loading = if info.node.loading.is_active() { LOADING } else { &[] };
-    for (name, value) in PERSISTENCE.iter().chain(loading) {
-        let _infallible = write!(out, "{name}:{}\r\n", value(info));
-    }
+    write_fields(PERSISTENCE, info, out);
+    write_fields(loading, info, out);
     for (name, value) in crate::persistence::aof::fields(info.node) {
         let _infallible = write!(out, "{name}:{value}\r\n");
     }
@@ -552,6 +552,7 @@ const STATS: &[Field] = &[
         (before + info.node.stats.current_over_limit_ms()).to_string()
     }),
     ("current_eviction_exceeded_time", |info| info.node.stats.current_over_limit_ms().to_string()),
+    ("slotward_throttled_writes", |info| count(&info.node.stats.shared.throttled_writes)),
     ("keyspace_hits", |info| info.totals().hits.to_string()),
     ("keyspace_misses", |info| info.totals().misses.to_string()),
     ("pubsub_channels", |info| info.node.pubsub.count(Scope::Channel).to_string()),
@@ -562,12 +563,15 @@ const STATS: &[Field] = &[
     ("total_forks", |_| "0".to_owned()),
     ("migrate_cached_sockets", |info| info.node.cached_sockets.count(Purpose::Migrate).to_string()),
     ("slave_expires_tracked_keys", |info| info.node.replica_expiry.count().to_string()),
-    ("active_defrag_hits", |_| "0".to_owned()),
-    ("active_defrag_misses", |_| "0".to_owned()),
-    ("active_defrag_key_hits", |_| "0".to_owned()),
-    ("active_defrag_key_misses", |_| "0".to_owned()),
-    ("total_active_defrag_time", |_| "0".to_owned()),
-    ("current_active_defrag_time", |_| "0".to_owned()),
+    ("active_defrag_hits", |info| count(&info.node.stats.shared.defrag_hits)),
+    ("active_defrag_misses", |info| count(&info.node.stats.shared.defrag_misses)),
+    ("active_defrag_key_hits", |info| count(&info.node.stats.shared.defrag_key_hits)),
+    ("active_defrag_key_misses", |info| count(&info.node.stats.shared.defrag_key_misses)),
+    ("total_active_defrag_time", |info| {
+        (info.node.stats.shared.defrag_ms.load(Ordering::Relaxed) + info.node.defrag.running_ms())
+            .to_string()
+    }),
+    ("current_active_defrag_time", |info| info.node.defrag.running_ms().to_string()),
     ("tracking_total_keys", |info| info.node.tracking.keys().to_string()),
     ("tracking_total_items", |info| info.node.tracking.items().to_string()),
     ("tracking_total_prefixes", |info| info.node.tracking.prefixes().to_string()),
@@ -613,18 +617,17 @@ const STATS: &[Field] = &[
     ("commands_set_aside", |info| info.totals().parked.to_string()),
 ];
 
-const CPU: &[Field] = &[
-    ("used_cpu_sys", |_| format!("{:.6}", clock::cpu_seconds().system)),
-    ("used_cpu_user", |_| format!("{:.6}", clock::cpu_seconds().user)),
-    ("used_cpu_sys_children", |_| "0.000000".to_owned()),
-    ("used_cpu_user_children", |_| "0.000000".to_owned()),
-    ("used_cpu_sys_main_thread", |info| {
-        format!("{:.6}", info.node.stats.main_thread_seconds().system)
-    }),
-    ("used_cpu_user_main_thread", |info| {
-        format!("{:.6}", info.node.stats.main_thread_seconds().user)
-    }),
-];
+fn cpu(info: &InfoSnapshot<'_>, out: &mut String) {
+    let main_thread = info.node.stats.main_thread_seconds();
+    for (suffix, CpuSeconds { system, user }) in [
+        ("", clock::cpu_seconds()),
+        ("_children", CpuSeconds::default()),
+        ("_main_thread", main_thread),
+    ] {
+        let _infallible =
+            write!(out, "used_cpu_sys{suffix}:{system:.6}\r\nused_cpu_user{suffix}:{user:.6}\r\n");
+    }
+}
 
 const CLUSTER: &[Field] = &[
     ("cluster_enabled", |info| u8::from(info.node.is_cluster()).to_string()),
@@ -643,7 +646,7 @@ fn modules(_: &InfoSnapshot<'_>, out: &mut String) {
 }
 
 fn command_stats(info: &InfoSnapshot<'_>, out: &mut String) {
-    for (index, counts) in info.totals().by_command.iter().enumerate() {
+    for (index, counts) in info.node.stats.command_totals().iter().enumerate() {
         let [calls, ticks, rejected, failed] = *counts;
         if calls + rejected + failed == 0 {
             continue;

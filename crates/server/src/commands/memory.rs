@@ -161,7 +161,7 @@ fn stats(call: &mut NodeCall<'_>) -> CommandResult {
     use StatValue::{Bytes, Ratio, TableOverhead};
     let node = call.node;
     let usage = memory::usage();
-    let peak = node.memory_peak.bytes.load(Ordering::Relaxed).max(usage.allocated);
+    let peak = node.memory.peak_bytes.load(Ordering::Relaxed).max(usage.allocated);
     let dataset = node.keyspace.memory_used().min(usage.allocated);
     let databases = (0..node.keyspace.databases()).map(DbIndex);
     let keys: u64 = databases.clone().map(|db| node.keyspace.dbsize(db)).sum();
@@ -175,7 +175,7 @@ fn stats(call: &mut NodeCall<'_>) -> CommandResult {
     let before_tables = [
         ("peak.allocated", Bytes(peak)),
         ("total.allocated", Bytes(usage.allocated)),
-        ("startup.allocated", Bytes(node.memory_at_start)),
+        ("startup.allocated", Bytes(node.memory.at_start)),
         ("replication.backlog", Bytes(node.replication.memory_bytes())),
         // A full sync loads directly from the socket into the keyspace.
         ("replica.fullsync.buffer", Bytes(0)),
@@ -222,7 +222,7 @@ fn allocator_stats(usage: &memory::Usage) -> [(&'static str, StatValue); 12] {
         ("allocator.allocated", Bytes(usage.allocated)),
         ("allocator.active", Bytes(usage.active)),
         ("allocator.resident", Bytes(usage.mapped)),
-        ("allocator.muzzy", Bytes(memory::muzzy_bytes())),
+        ("allocator.muzzy", Bytes(usage.muzzy)),
         ("allocator-fragmentation.ratio", Ratio(ratio(usage.active, usage.allocated))),
         ("allocator-fragmentation.bytes", Bytes(usage.active.saturating_sub(usage.allocated))),
         ("allocator-rss.ratio", Ratio(ratio(usage.mapped, usage.active))),
@@ -235,6 +235,6 @@ fn allocator_stats(usage: &memory::Usage) -> [(&'static str, StatValue); 12] {
 }
 
 fn malloc_stats(call: &mut NodeCall<'_>) -> CommandResult {
-    call.reply.verbatim("txt", memory::report().as_bytes());
+    call.reply.verbatim("txt", slotward_allocator::jemalloc::report().as_bytes());
     Ok(())
 }

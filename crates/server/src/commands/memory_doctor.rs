@@ -155,7 +155,7 @@ pub(super) fn doctor<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
         let node = call.node.clone();
         let usage = memory::usage();
-        if usage.allocated.saturating_sub(node.memory_at_start) < GROWTH_BYTES_MIN {
+        if usage.allocated.saturating_sub(node.memory.at_start) < GROWTH_BYTES_MIN {
             let text = "There is too little data for a memory analysis.\n";
             call.reply.verbatim("txt", text.as_bytes());
             return Ok(());
@@ -166,7 +166,7 @@ pub(super) fn doctor<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         let has_replicas = !node.replication.replicas.all().is_empty();
         let stats = MemoryStats {
             usage,
-            peak_bytes: node.memory_peak.bytes.load(Ordering::Relaxed).max(usage.allocated),
+            peak_bytes: node.memory.peak_bytes.load(Ordering::Relaxed).max(usage.allocated),
             clients: node.clients.totals(),
             replica_bytes: if has_replicas { node.replica_lag_bytes() } else { 0 },
             backlog_bytes: node.replication.memory_bytes(),
@@ -223,6 +223,7 @@ mod tests {
     /// A node that uses 100 MB and has no large consumer.
     fn healthy_stats() -> MemoryStats {
         let usage = memory::Usage {
+            muzzy: 0,
             allocated: 100 * MB,
             active: 101 * MB,
             mapped: 102 * MB,

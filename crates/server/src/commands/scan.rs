@@ -142,7 +142,10 @@ async fn scan_slot(
         if !may_read(call) {
             return None;
         }
-        view.expire_due(slot, EXPIRED_PER_SLOT);
+        call.node.keyspace.prefetch_for_scan(db, slot);
+        if call.node.keyspace.is_due(slot, call.now) {
+            view.expire_due(slot, EXPIRED_PER_SLOT);
+        }
         let mut position = position;
         loop {
             position = view.scan_slot(slot, position, &mut |entry| {

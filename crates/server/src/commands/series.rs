@@ -17,6 +17,9 @@ use super::row;
 use crate::cluster::fan_out::{ShardQuery, ShardReply, is_served, query_all, served_subset};
 use crate::execution::call::{Handler, HandlerFuture, NodeCall, NodeCommand};
 
+/// Peak memory of a query, relative to its samples: they are merged, grouped and encoded.
+const SAMPLE_COPIES: usize = 3;
+
 const fn command(
     name: &'static str,
     arity: i16,
@@ -145,7 +148,9 @@ impl ShardQuery for SeriesSearch {
         let (mut parts, mut moved_slots) = (Vec::new(), SlotRanges::new());
         // Each master gets an equal share of the reply size limit.
         let masters = node.slot_map.load().topology().shards.len().max(1);
-        let mut bytes_left = call.live.data.string_bytes_max / masters;
+        let mut bytes_left =
+            call.live.data.string_bytes_max.min(call.live.data.memory_limit.bytes / SAMPLE_COPIES)
+                / masters;
         for (index, slot_keys) in keys.chunk_by(|(one, _), (next, _)| one == next).enumerate() {
             let slot = slot_keys[0].0;
             if !slots.contains(slot) {
@@ -156,7 +161,7 @@ impl ShardQuery for SeriesSearch {
                 continue;
             };
             if bytes_left == 0 {
-                return Err(CmdError::ReplyTooLong);
+                return Err(call.live.data.reply_limit().error());
             }
             parts.extend(found);
             if index % SLOTS_PER_TURN == SLOTS_PER_TURN - 1 && call.locked.is_none() {

@@ -212,12 +212,17 @@ fn command_count_(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
+/// The size of a long command description. A name may be repeated.
+const DESCRIPTION_BYTES: usize = 8 << 10;
+
 fn command_info_(call: &mut NodeCall<'_>) -> CommandResult {
+    call.live.data.memory_limit.check(call.argv.len() * DESCRIPTION_BYTES)?;
     command_info(call.node.commands.registry(), call.argv.from(2), call.reply);
     Ok(())
 }
 
 fn command_docs_(call: &mut NodeCall<'_>) -> CommandResult {
+    call.live.data.memory_limit.check(call.argv.len() * DESCRIPTION_BYTES)?;
     command_docs(call.node.commands.registry(), call.argv.from(2), call.reply);
     Ok(())
 }

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use slotward_commands::{Access, Arg, CmdError, Command, Flags, Group, KeySpec};
+use slotward_keyspace::{Db, Key, Locked, SlotGuard};
 
 use super::{NODE, row};
 use crate::execution::call::{CommandResult, Handler, HandlerFuture, NodeCall, NodeCommand};
@@ -46,7 +47,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 "Aborts the next EXEC if any of the keys changes before it.",
             )
         },
-        Handler::Async(watch),
+        Handler::ImmediateOrAsync(try_watch, watch),
     ),
     NodeCommand::new(
         row(
@@ -96,28 +97,49 @@ fn unwatch(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
+/// Returns `None` at the first locked slot. The keys before it stay watched.
+fn try_watch(call: &mut NodeCall<'_>) -> Option<CommandResult> {
+    if call.conn.transaction.is_some() {
+        return Some(Err(CmdError::text("ERR WATCH inside MULTI is not allowed")));
+    }
+    let (keyspace, argv) = (call.node.keyspace, call.argv);
+    for key in argv.from(1).iter().map(|bytes| keyspace.key(bytes)) {
+        watch_key(call, &key, keyspace.try_lock(key.slot)?);
+    }
+    call.reply.ok();
+    Some(Ok(()))
+}
+
 fn watch<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
-        if call.conn.transaction.is_some() {
-            return Err(CmdError::text("ERR WATCH inside MULTI is not allowed"));
+        let (worker, argv) = (call.worker, call.argv);
+        for key in argv.from(1).iter().map(|bytes| worker.node.keyspace.key(bytes)) {
+            let (_barrier_guard, guard) = worker.lock(key.slot).await;
+            watch_key(call, &key, guard);
         }
-        let keyspace = call.node.keyspace;
-        let db = call.conn.db;
-        let argv = call.argv;
-        for bytes in argv.from(1).iter() {
-            if call.conn.watched.contains(db, bytes) {
-                continue;
-            }
-            let key = keyspace.key(bytes);
-            // Delete an already expired key now, so that its later removal does not count as a
-            // change.
-            call.in_slot(key.slot, db, |view, _| view.exists(&key)).await;
-            let (_barrier_guard, guard) = call.worker.lock(key.slot).await;
-            call.conn.watched.watch(db, bytes, || keyspace.watch(&guard, db, &key));
-        }
-        let count = u32::try_from(call.conn.watched.len()).unwrap_or(u32::MAX);
-        call.conn.client.watched_keys.store(count, Ordering::Relaxed);
         call.reply.ok();
         Ok(())
     })
+}
+
+fn watch_key(call: &mut NodeCall<'_>, key: &Key<'_>, guard: SlotGuard<'static>) {
+    let (node, db, mut locked) = (call.node, call.conn.db, Locked::from(guard));
+    let mut view = Db::new(
+        node.keyspace,
+        &mut locked,
+        db,
+        call.now,
+        node.expiry_policy(),
+        &call.live.data.limits,
+    );
+    call.conn.watched.watch(db, key.bytes, || {
+        // Delete an already expired key now, so that its later removal does not count as a change.
+        view.exists(key);
+        if view.has_expired() {
+            node.propagate_expired(&mut view);
+        }
+        view.watch(key)
+    });
+    let count = u32::try_from(call.conn.watched.len()).unwrap_or(u32::MAX);
+    call.conn.client.watched_keys.store(count, Ordering::Relaxed);
 }

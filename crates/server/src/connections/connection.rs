@@ -9,13 +9,18 @@ use std::os::fd::AsRawFd;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::task::Poll;
+use std::time::Duration;
 
+use slotward_commands::CmdError;
 use slotward_resp::{CommandDecoder, Span};
 use slotward_uring::Ring;
+use tokio::io::AsyncReadExt;
+use tokio::time::timeout;
 
 use crate::connections::connection_limit::ConnectionLimiter;
 use crate::execution::admission::Admission;
-use crate::execution::batch::{Batch, BatchRemainder};
+use crate::execution::backpressure;
+use crate::execution::batch::{Batch, BatchRemainder, LARGE_REQUEST_SLACK};
 use crate::execution::blocking::{self, UnblockReply};
 use crate::execution::conn::{CloseReason, Conn, DetachedConnection, TakeoverFn};
 use crate::execution::in_sync::WriteAcks;
@@ -192,8 +197,17 @@ async fn request_loop(
         if let Err(reason) = serve_batch(worker, stream, conn, input, scratch, unblocked).await {
             return reason;
         }
+        if !input.buffer.is_empty()
+            && let Err(error) = check_request_size(&worker.node, input)
+        {
+            *input = QueryBuffer::default();
+            return Box::pin(refuse_request(worker, stream, conn, error.to_string())).await;
+        }
         if conn.client.is_killed() {
             return CloseReason::Closed;
+        }
+        if conn.throttle.is_due && conn.blocked.is_none() {
+            Box::pin(backpressure::wait(worker, conn)).await;
         }
     }
 }
@@ -257,18 +271,26 @@ async fn receive(
     Ok(if read > 0 { WakeEvent::Input(scratch) } else { WakeEvent::Eof })
 }
 
-/// Reserves capacity for the announced length, but at most about four times the bytes received,
-/// since the announcement is untrusted.
+/// How much may be reserved after `len` bytes of a command, since its announced length is untrusted.
+fn growth_max(len: usize) -> usize {
+    (3 * len).max((32 * len).clamp(4 * INPUT_BYTES_STEP, 2 << 20))
+}
+
+/// Reserves capacity for the announced length.
 fn reserve_input(input: &mut QueryBuffer) {
     let len = input.buffer.len();
-    let max_growth = (3 * len).max(4 * INPUT_BYTES_STEP);
+    let max_growth = growth_max(len);
     // Reserve exactly for a large argument, and grow geometrically for many small ones.
-    let is_large = len >= 4 * INPUT_BYTES_STEP && input.decoder.large_arg_offset(&input.buffer) > 0;
+    let is_large = input.decoder.large_arg_offset(&input.buffer) > 0;
     let min_growth = if is_large { 1 } else { INPUT_BYTES_STEP.max(len / 4) };
     let missing = input.needed_len.saturating_sub(len).max(min_growth);
     if input.buffer.capacity() - len < INPUT_BYTES_STEP.min(missing) {
         // Slightly exceed the cap to avoid another reallocation.
-        let more = if missing <= max_growth + INPUT_BYTES_STEP { missing } else { max_growth };
+        let more = if missing <= max_growth + INPUT_BYTES_STEP {
+            missing + LARGE_REQUEST_SLACK
+        } else {
+            max_growth
+        };
         input.buffer.reserve_exact(more);
     }
 }
@@ -290,8 +312,11 @@ async fn serve_batch(
     });
     scratch.spans.append(&mut input.spans);
     scratch.reply.set_protocol(conn.protocol);
+    // Encryption copies anyway, and would make a record of each part.
+    scratch.reply.set_sharing(!matches!(stream, Stream::Tls(_)));
     conn.client.record_input(buffer.len(), 0);
     let mut batch = Batch::new(worker, conn, &mut scratch, Admission::new(&worker.node));
+    batch.owns_input = uses_query_buffer;
     batch.apply_conn_options();
     batch.scratch.effects.set_event_mask(batch.admission.live.data.notify);
     if let Some(unblocked) = unblocked {
@@ -339,6 +364,32 @@ async fn serve_batch(
     check_query_buffer_limit(worker, conn, input)
 }
 
+fn check_request_size(node: &Node, input: &QueryBuffer) -> Result<(), CmdError> {
+    node.live.load().data.memory_limit.check(input.needed_len)
+}
+
+/// Replies to a request that is too large to buffer. Its rest is read and discarded, because a
+/// client that is still sending would get a connection reset instead of the reply.
+async fn refuse_request(
+    worker: &Rc<Worker>,
+    stream: &mut Stream,
+    conn: &mut Conn,
+    error: String,
+) -> CloseReason {
+    const IDLE_TIMEOUT: Duration = Duration::from_millis(500);
+    const TOTAL_TIMEOUT: Duration = Duration::from_secs(30);
+    worker.stats.on_error(&error);
+    let refusal = async {
+        output_buffer::drain(worker, stream, conn).await.ok()?;
+        stream.write_all(format!("-{error}\r\n").as_bytes()).await.ok()?;
+        let mut discarded = vec![0; 4 * INPUT_BYTES_STEP];
+        while timeout(IDLE_TIMEOUT, stream.read(&mut discarded)).await.ok()?.ok()? > 0 {}
+        Some(())
+    };
+    let _ended = timeout(TOTAL_TIMEOUT, refusal).await;
+    CloseReason::Dropped
+}
+
 /// Closes a client that exceeds `client-query-buffer-limit`.
 fn check_query_buffer_limit(
     worker: &Worker,
@@ -380,7 +431,8 @@ fn save_partial_command(
     } else {
         if remainder.consumed < buffer.len() {
             let rest = &buffer[remainder.consumed..];
-            let capacity = input.needed_len.clamp(rest.len(), rest.len() + INPUT_BYTES_STEP);
+            let capacity = input.needed_len.clamp(rest.len(), rest.len() + growth_max(rest.len()))
+                + LARGE_REQUEST_SLACK;
             input.buffer = Vec::with_capacity(capacity);
             input.buffer.extend_from_slice(rest);
         }

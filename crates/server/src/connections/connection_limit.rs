@@ -15,20 +15,22 @@ use crate::execution::writing::RoundEnd;
 #[derive(Debug, Default)]
 pub(crate) struct ConnectionLimiter {
     waiters: RefCell<VecDeque<Waker>>,
-    /// Permits left in this round.
-    permits: Cell<u32>,
+    /// Permits taken since the last refill.
+    used_permits: Cell<u32>,
     is_refilling: Cell<bool>,
 }
 
 impl ConnectionLimiter {
     /// Waits for a permit. Returns immediately unless churn is high.
     pub(crate) async fn acquire(self: &Rc<Self>, worker: &Rc<Worker>) {
-        if !self.is_refilling.replace(true) {
-            self.permits.set(worker.node.live.load().settings.max_new_connections_per_cycle);
+        let per_round = worker.node.live.load().settings.max_new_connections_per_cycle;
+        let used = self.used_permits.get();
+        // A refill costs an extra poll, so it is put off while permits are plentiful.
+        if used >= per_round / 2 && !self.is_refilling.replace(true) {
             tokio::task::spawn_local(refill(self.clone(), worker.clone()));
         }
-        if let Some(permits) = self.permits.get().checked_sub(1) {
-            return self.permits.set(permits);
+        if used < per_round {
+            return self.used_permits.set(used + 1);
         }
         let mut is_waiting = false;
         std::future::poll_fn(|context| {
@@ -53,12 +55,12 @@ async fn refill(limiter: Rc<ConnectionLimiter>, worker: Rc<Worker>) {
         let per_round = worker.node.live.load().settings.max_new_connections_per_cycle;
         let mut waiters = limiter.waiters.borrow_mut();
         let woken = waiters.len().min(per_round as usize);
+        limiter.used_permits.set(woken as u32);
         if woken == 0 {
             return limiter.is_refilling.set(false);
         }
         // A local client that just got its reply may be waiting for this CPU.
         std::thread::yield_now();
         waiters.drain(..woken).for_each(Waker::wake);
-        limiter.permits.set(per_round - woken as u32);
     }
 }

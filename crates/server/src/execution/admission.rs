@@ -105,7 +105,7 @@ impl Admission {
             now: clock::unix_now(),
             expiry_policy: node.expiry_policy_of(role, has_lease, paused),
             paused,
-            limits_memory: settings.maxmemory > 0
+            limits_memory: live.maxmemory > 0
                 && (role.is_master() || !settings.replica_ignore_maxmemory),
             busy_error: node.scripts.busy().filter(|_| busy_refuses_all(settings)),
             write_refusal,

@@ -3,7 +3,9 @@
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
-use slotward_resp::{CommandDecoder, Decoded, Limits};
+use bytes::Bytes;
+use slotward_keyspace::SHARED_BYTES_MIN;
+use slotward_resp::{CommandDecoder, Decoded, Limits, Reply};
 
 use crate::execution::admission::Admission;
 use crate::execution::blocking;
@@ -12,6 +14,7 @@ use crate::execution::execute::{ExecutionContext, Flow};
 use crate::execution::output_buffer;
 use crate::execution::parked;
 use crate::execution::prepare::{self, PREFETCH_GROUP, PreparedCommand};
+use crate::execution::replies::Replies;
 use crate::execution::worker::{Scratch, Worker, YieldPermit};
 use crate::execution::writing::{self, REPLY_FLUSH_BYTES, WriteTiming};
 use crate::platform::clock::{self, Ticks};
@@ -22,6 +25,9 @@ const TIME_SLICE_MICROS: f64 = 250.0;
 
 /// Maximum time for which replies to pipelined queries are coalesced.
 const QUERY_COALESCE_MICROS: f64 = 1000.0;
+
+/// Space reserved after a large argument, for options such as `EX 60`.
+pub(crate) const LARGE_REQUEST_SLACK: usize = 128;
 
 /// The state of a batch being served.
 pub(crate) struct Batch<'b> {
@@ -35,6 +41,8 @@ pub(crate) struct Batch<'b> {
     pub(crate) admission: Admission,
     /// When the last command ended.
     pub(crate) last_tick: Ticks,
+    /// Whether the input buffer belongs to the connection rather than to the worker's pool.
+    pub(crate) owns_input: bool,
     /// The buffered replies, if all are replies to queries.
     query_replies: Option<QueryReplies>,
 }
@@ -55,7 +63,15 @@ impl<'b> Batch<'b> {
         scratch: &'b mut Scratch,
         admission: Admission,
     ) -> Self {
-        Batch { worker, conn, scratch, admission, last_tick: Ticks::now(), query_replies: None }
+        Batch {
+            worker,
+            conn,
+            scratch,
+            admission,
+            last_tick: Ticks::now(),
+            owns_input: false,
+            query_replies: None,
+        }
     }
 
     /// Executes all complete commands in the buffer.
@@ -65,7 +81,7 @@ impl<'b> Batch<'b> {
     pub(crate) async fn run(
         &mut self,
         stream: &mut Stream,
-        buffer: &mut [u8],
+        buffer: &mut Vec<u8>,
         decoder: &mut CommandDecoder,
     ) -> Result<BatchRemainder, CloseReason> {
         let mut at = 0;
@@ -75,24 +91,24 @@ impl<'b> Batch<'b> {
             prepare::prepare(&self.worker.node, self.conn.db, buffer, self.scratch);
             self.worker.stats.on_prefetch(self.scratch.group.len());
             self.last_tick = Ticks::now();
-            let stop_index = self.execute_group(stream, buffer).await?;
+            let is_large = self.is_large_request(buffer, at);
+            let stop_index = match is_large {
+                true => {
+                    Box::pin(self.execute_large(stream, buffer, std::mem::take(&mut at))).await?
+                }
+                false => self.execute_group(stream, buffer).await?,
+            };
             if std::mem::take(&mut self.conn.has_published) {
                 Box::pin(self.worker.node.pubsub.wait_for_capacity()).await;
             }
-            if self.worker.node.pressure.is_over_limit() {
-                let waited = Box::pin(self.worker.node.pressure.wait_for_capacity())
-                    .await
-                    .as_millis() as u64;
-                let (node, settings) = (&self.worker.node, &self.admission.live.settings);
-                node.observe.record_latency(settings, "snapshot-pressure", waited);
-            }
-            if self.worker.node.search.pressure().is_over_limit() {
-                Box::pin(self.worker.node.search.pressure().wait_for_capacity()).await;
+            let node = &self.worker.node;
+            if node.pressure.is_over_limit() || node.search.pressure().is_over_limit() {
+                Box::pin(self.wait_for_background_work()).await;
             }
             self.conn.client.commands.add(self.scratch.group.len() as u64);
             if let Some(index) = stop_index {
                 // Do not execute anything after a command that blocked or ended the connection.
-                let end = self.scratch.group[index].end();
+                let end = if is_large { 0 } else { self.scratch.group[index].end() };
                 self.flush(stream).await?;
                 return Ok(BatchRemainder {
                     consumed: end,
@@ -102,7 +118,7 @@ impl<'b> Batch<'b> {
             }
             match decoded {
                 Ok(DecodedGroup::Full) => {
-                    if self.scratch.reply.len() > REPLY_FLUSH_BYTES {
+                    if self.scratch.reply.bytes_after(0) > REPLY_FLUSH_BYTES {
                         self.flush(stream).await?;
                     }
                     if self.last_tick.since(slice_start) as f64
@@ -124,6 +140,42 @@ impl<'b> Batch<'b> {
                 }
             }
         }
+    }
+
+    /// Whether the group is one command, ending at `end`, that nearly fills the connection's own
+    /// buffer.
+    #[inline]
+    fn is_large_request(&self, buffer: &[u8], end: usize) -> bool {
+        self.owns_input
+            && end > SHARED_BYTES_MIN
+            && buffer.len() - end <= LARGE_REQUEST_SLACK
+            && matches!(self.scratch.group[..], [only] if only.input_range == (0, end))
+    }
+
+    /// Executes a large request, which may keep the buffer as its value. Leaves the input after
+    /// `end` in a new buffer.
+    async fn execute_large(
+        &mut self,
+        stream: &mut Stream,
+        buffer: &mut Vec<u8>,
+        end: usize,
+    ) -> Result<Option<usize>, CloseReason> {
+        let (capacity, rest) = (buffer.capacity(), buffer[end..].to_vec());
+        let request = Bytes::from(std::mem::replace(buffer, rest));
+        self.conn.large_request = Some(Box::new((request.clone(), capacity)));
+        let result = self.execute_group(stream, &request).await;
+        self.conn.large_request = None;
+        result
+    }
+
+    /// Applies backpressure from snapshots and indexing.
+    async fn wait_for_background_work(&self) {
+        let node = &self.worker.node;
+        if node.pressure.is_over_limit() {
+            let waited = node.pressure.wait_for_capacity().await.as_millis() as u64;
+            node.observe.record_latency(&self.admission.live.settings, "snapshot-pressure", waited);
+        }
+        node.search.pressure().wait_for_capacity().await;
     }
 
     /// Yields to the worker's other connections during a long batch.
@@ -163,7 +215,10 @@ impl<'b> Batch<'b> {
                     if spans.len() > from {
                         group.push(PreparedCommand::new(from, spans.len(), (*at, end)));
                     }
-                    *at = end;
+                    // See `is_large_request`.
+                    if std::mem::replace(at, end) == 0 && end > SHARED_BYTES_MIN {
+                        return Ok(DecodedGroup::Full);
+                    }
                     from = spans.len();
                 }
                 Decoded::Incomplete { needed } => return Ok(DecodedGroup::Last { needed }),
@@ -239,13 +294,13 @@ impl<'b> Batch<'b> {
             if context.conn.ends_batch() || !context.conn.unserved_slots.is_empty() {
                 break;
             }
-            if output_max > 0 && context.reply.len() as u64 > output_max {
+            if output_max > 0 && context.reply.bytes_after(0) as u64 > output_max {
                 context
                     .conn
                     .client
                     .kill_for_output_limit(&context.node.stats, "its replies exceed the limit");
                 // Free the oversized shared buffer.
-                *context.reply.buffer_mut() = Vec::new();
+                *context.reply = Reply::default();
                 break;
             }
             if barrier.should_yield() {
@@ -306,7 +361,7 @@ impl<'b> Batch<'b> {
         if self.conn.mailbox.has_messages() && self.conn.blocked.is_none() {
             self.conn.mailbox.drain_into(self.scratch.reply.buffer_mut());
         }
-        let replies = self.scratch.reply.as_bytes();
+        let replies = Replies::of(&self.scratch.reply);
         writing::write(self.worker, stream, self.conn, replies, WriteTiming::Immediately).await?;
         self.scratch.reply.truncate(0);
         self.query_replies = None;
@@ -324,8 +379,14 @@ impl<'b> Batch<'b> {
         };
         if self.query_replies.is_some_and(may_coalesce) && !self.conn.awaits_in_sync {
             // Clear the pending-reply state as a flush would: a handover does not wait for queries.
-            return writing::write(self.worker, stream, self.conn, &[], WriteTiming::Immediately)
-                .await;
+            return writing::write(
+                self.worker,
+                stream,
+                self.conn,
+                Replies::default(),
+                WriteTiming::Immediately,
+            )
+            .await;
         }
         self.flush(stream).await?;
         self.query_replies = Some(QueryReplies { bytes: 0, since: now });

@@ -154,7 +154,9 @@ impl NodeCall<'_> {
         let mut locked = Locked::from(guard);
         let mut view = Db::new(node.keyspace, &mut locked, db, now, policy, limits);
         let result = work(&mut view, self);
-        node.propagate_expired(&mut view);
+        if view.has_expired() {
+            node.propagate_expired(&mut view);
+        }
         result
     }
 

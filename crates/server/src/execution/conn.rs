@@ -9,12 +9,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Waker;
 
+use bytes::Bytes;
 use slotward_commands::Fieldsets;
 use slotward_keyspace::DbIndex;
 use slotward_replication::Peer;
 use slotward_resp::{OwnedArgs, Protocol, Reply};
 use slotward_types::{Millis, ReplOffset, Slot};
 
+use crate::execution::backpressure::Throttle;
 use crate::execution::blocking::Blocked;
 use crate::execution::in_sync::WriteAcks;
 use crate::execution::output_buffer::OutputBuffer;
@@ -150,6 +152,10 @@ pub(crate) struct Conn {
     pub(crate) has_published: bool,
     /// Reads do not update the keys' access statistics (`CLIENT NO-TOUCH`).
     pub(crate) no_touch: bool,
+    /// Backpressure under `maxmemory`.
+    pub(crate) throttle: Throttle,
+    /// The buffer of the large request being executed, and its capacity.
+    pub(crate) large_request: Option<Box<(Bytes, usize)>>,
     /// Replies that the socket has not accepted yet.
     pub(crate) output_buffer: Option<Box<OutputBuffer>>,
     /// The client-side caching state.
@@ -239,6 +245,8 @@ impl Conn {
             is_push_reply: false,
             has_published: false,
             no_touch: false,
+            throttle: Throttle::default(),
+            large_request: None,
             output_buffer: None,
             tracking: None,
         }

@@ -234,6 +234,9 @@ impl ExecutionContext<'_> {
                 acl_check: Some(&allows),
             };
             call.db.set_actor(data.actor);
+            if let Some((request, capacity)) = self.conn.large_request.as_deref() {
+                call.db.share_request(request.clone(), *capacity);
+            }
             if self.conn.no_touch {
                 call.db.set_access_tracking(false);
             }
@@ -244,10 +247,10 @@ impl ExecutionContext<'_> {
             let expired = take_expirations(&mut call.db, admission.live.data.lazy_free.expire);
             (outcome, expired, call.db.take_events(), call.db.hits_and_misses())
         };
-        if self.conn.receives_pushes && data.flags.contains(Flags::READ) {
-            self.track_read(data);
-        }
         if data.flags.contains(Flags::READ) {
+            if self.conn.receives_pushes {
+                self.track_read(data);
+            }
             self.worker.stats.hits.add(hits.into());
             self.worker.stats.misses.add(misses.into());
         }
@@ -257,12 +260,18 @@ impl ExecutionContext<'_> {
         if self.effects.changes() > 0 || self.effects.rewritten().is_some() || !expired.is_empty() {
             self.propagate(data.slot, data.argv, expired);
         }
+        self.record_log_dependency(data);
+        outcome
+    }
+
+    /// Makes an in-sync reply wait for the writes that the command may have seen.
+    #[inline]
+    fn record_log_dependency(&mut self, data: &DataCall<'_>) {
         // Staged writes record the slot's log dependency when they are appended.
         if self.conn.awaits_in_sync && !self.worker.staged_writes.slot_has_writes() {
             // The effects of a transaction or script are not in the log yet.
             let slot = data.slot.filter(|_| self.conn.pending_effects.is_none());
             self.conn.depend_on_log(slot.map(|slot| self.node.replication.slot_offset(slot)));
         }
-        outcome
     }
 }

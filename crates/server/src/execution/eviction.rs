@@ -1,21 +1,21 @@
 //! Key eviction at `maxmemory`.
 //!
-//! Expired keys are removed before any live key, whatever the policy.
+//! Expired keys are removed before any live key, whatever the policy. A sampled candidate is
+//! rechecked before eviction, and spared if it was accessed in the meantime.
 //!
-//! Keys are sampled into a small pool that keeps the best candidates across rounds, so a few
-//! samples approximate the exact order. The best candidate is rechecked before eviction, and spared
-//! if it was accessed in the meantime.
+//! Eviction waits while other threads are about to free memory, because it would remove too many
+//! keys. [`super::backpressure`] delays writers meanwhile.
 //!
 //! Eviction starts with no slot locked and only uses `try_lock`.
 
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use slotward_commands::{EventClass, Random, delete_command};
-use slotward_config::Settings;
-use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Locked};
+use slotward_commands::{EventClass, delete_command};
+use slotward_keyspace::{Db, ExpiryPolicy, Locked};
 use slotward_resp::OwnedArgs;
-use slotward_types::{Slot, UnixMillis};
+use slotward_types::UnixMillis;
 use smallvec::SmallVec;
 
 use crate::execution::expiry::{self, ReclaimOutcome};
@@ -23,294 +23,254 @@ use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::node::live::LiveSettings;
 use crate::platform::clock;
-use crate::services::eviction::{Candidate, Order, Policy, Pool, score, time_limit};
+use crate::services::eviction::{Candidate, Policy, time_limit};
 use crate::services::observe::BackgroundBurst;
 
-/// Consecutive failed attempts after which nothing is considered evictable.
+/// Consecutive failed attempts after which eviction is retried later.
 const MISSES_MAX: u32 = 64;
+/// Keys evicted between checks of the clock and of background work.
+const KEYS_PER_CHECK: u32 = 16;
+/// Eviction frees this fraction of the limit in addition, so that few commands need to start it.
+const HEADROOM_DIVISOR: u64 = 16 << 10;
+const HEADROOM_BYTES_MAX: u64 = 4 << 10;
+/// Beyond this fraction above its target, eviction no longer waits for other threads.
+const OVERSHOOT_DIVISOR: u64 = 8;
+const OVERSHOOT_BYTES_MIN: u64 = 4 << 20;
+/// Smaller evicted values are freed immediately, which is faster than waiting for another thread.
+const LAZY_FREE_BYTES_MIN: usize = 256 << 10;
+/// Delay before retrying eviction that is waiting.
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(1);
 
-/// Maximum age of the measured non-data memory usage during eviction.
-const MEMORY_SAMPLE_AGE_MS: u64 = 3;
+/// The state of a node's memory after an attempt to enforce `maxmemory`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MemoryStatus {
+    /// Within the limit.
+    Available,
+    /// Above the limit, because the time slice (`maxmemory-eviction-tenacity`) ended.
+    Evicting,
+    /// Above the limit, until another thread frees memory or unlocks the candidates.
+    Waiting,
+    /// Above the limit with nothing to evict. Commands that allocate are refused.
+    Full,
+}
 
-/// Volatile policies pick randomly among this many consecutive slots.
-const VOLATILE_SLOT_SPREAD: u64 = 4;
+/// Whether this node currently removes keys to stay within `maxmemory`.
+pub(super) fn is_enforced(node: &Node) -> bool {
+    node.live.load().maxmemory > 0
+        && node.expiry_policy() == ExpiryPolicy::Delete
+        && !node.loading.is_active()
+}
 
-/// Up to this average number of keys per slot, whole slots are sampled.
-const SPARSE_KEYS_PER_SLOT: u64 = 16;
-/// Maximum keys sampled from one slot.
-const SAMPLE_KEYS_MAX: usize = 32;
+/// Whether memory is so far above its target that eviction must not wait or yield.
+pub(super) fn is_far_above_target(node: &Node, live: &LiveSettings) -> bool {
+    let target = node.memory_target(live.maxmemory);
+    node.memory_counted() > target + (target / OVERSHOOT_DIVISOR).max(OVERSHOOT_BYTES_MIN)
+}
 
-/// The number of evictable keys in each database that has any.
-type EvictableCounts = SmallVec<[(DbIndex, u64); 4]>;
-
-/// Evicts keys until memory is below the limit. Returns `false` if it is still above and nothing is
-/// evictable, so commands that allocate are refused. Exceeding the time budget
-/// (`maxmemory-eviction-tenacity`) defers the rest and is not a failure.
-pub(crate) fn enforce_maxmemory(worker: &Worker, live: &LiveSettings) -> bool {
+/// Evicts keys for at most one time slice. The caller holds a barrier guard.
+pub(crate) fn enforce_maxmemory(worker: &Worker, live: &LiveSettings) -> MemoryStatus {
     let (node, settings) = (&worker.node, &live.settings);
-    let policy = Policy::from_name(settings.maxmemory_policy);
-    // Evicting one key too many is cheaper than wrongly refusing a write.
-    let max_age_ms = if policy.is_some() { MEMORY_SAMPLE_AGE_MS } else { 1 };
-    if !node.exceeds_memory(settings.maxmemory, max_age_ms) {
-        return true;
+    if live.maxmemory == 0 || node.measure_memory() <= live.maxmemory {
+        return MemoryStatus::Available;
     }
     if node.expiry_policy() != ExpiryPolicy::Delete {
         // While deletions are not allowed, neither are writes.
-        return policy.is_some();
+        return live.eviction_policy.map_or(MemoryStatus::Full, |_| MemoryStatus::Waiting);
     }
     let (started_at, time_limit) =
         (Instant::now(), time_limit(settings.maxmemory_eviction_tenacity));
-    if expiry::reclaim_expired(worker, live, time_limit) == ReclaimOutcome::Reclaimed {
-        return true;
+    match expiry::reclaim_expired(worker, live, time_limit) {
+        _ if node.memory_counted() <= live.maxmemory => return MemoryStatus::Available,
+        ReclaimOutcome::Reclaimed => return MemoryStatus::Evicting,
+        ReclaimOutcome::Contended if !is_far_above_target(node, live) => {
+            return MemoryStatus::Waiting;
+        }
+        ReclaimOutcome::Contended | ReclaimOutcome::Exhausted => {}
     }
-    let Some(policy) = policy else { return false };
-    let mut pool = worker.eviction_pool.borrow_mut();
-    let mut random = worker.random.borrow_mut();
-    if pool.order != Some(policy.order) {
-        *pool = Pool { order: Some(policy.order), ..Pool::default() };
-    }
-    let mut evictor = Evictor {
-        node,
-        live,
-        policy,
-        now: clock::unix_now(),
-        pool: &mut pool,
-        random: &mut random,
+    node.free_removed_values();
+    let Some(policy) = live.eviction_policy.filter(|policy| policy.has_candidates(node.keyspace))
+    else {
+        return status_without_candidates(node, live);
     };
-    let can_allocate =
-        evict_until_below_limit(worker, settings, &mut evictor, (started_at, time_limit));
+    let evictor = Evictor { worker, live, policy, now: clock::unix_now() };
+    let status = evictor.run(time_limit.map(|time_limit| started_at + time_limit));
     node.observe.record_cycle(settings, BackgroundBurst::Eviction, started_at.elapsed());
-    can_allocate
+    status
 }
 
-/// Evicts after the currently ready tasks have run. If nothing is evictable, the next command that
-/// allocates gets the error.
-pub(crate) async fn enforce_maxmemory_soon(worker: Rc<Worker>) {
-    let _barrier = worker.participant.enter();
-    worker.node.measure_memory();
-    enforce_maxmemory(&worker, &worker.node.live.load());
+/// A write must not be refused for data that are already deleted, such as right after a flush.
+fn status_without_candidates(node: &Node, live: &LiveSettings) -> MemoryStatus {
+    let data_fit = node.memory.at_start + node.keyspace.memory_used() <= live.maxmemory;
+    if data_fit && node.lazy_free.pending() > 0 {
+        MemoryStatus::Waiting
+    } else {
+        MemoryStatus::Full
+    }
 }
 
-fn evict_until_below_limit(
-    worker: &Worker,
-    settings: &Settings,
-    evictor: &mut Evictor<'_>,
-    (started_at, time_limit): (Instant, Option<Duration>),
-) -> bool {
+/// Updates the statistics, and starts the eviction that no command has finished. Call periodically.
+pub(crate) fn tick(worker: &Rc<Worker>) {
     let node = &worker.node;
-    let mut misses = 0;
-    while node.memory_estimate() > settings.maxmemory {
-        match evictor.evict_one() {
-            EvictOutcome::Evicted => {
-                worker.stats.evicted.add(1);
-                misses = 0;
+    let (used, maxmemory) = (node.measure_memory(), node.live.load().maxmemory);
+    node.stats.set_memory_exceeded(maxmemory > 0 && used > maxmemory);
+    if !is_enforced(node) {
+        node.memory.reset_target();
+    } else if used > maxmemory {
+        tokio::task::spawn_local(evict_in_background(worker.clone()));
+    }
+    node.memory_target(maxmemory);
+}
+
+/// Evicts in time slices until memory is within the limit, unless another task already does.
+pub(crate) async fn evict_in_background(worker: Rc<Worker>) {
+    let node = &worker.node;
+    if node.memory.is_evicting.swap(true, Ordering::Relaxed) {
+        return;
+    }
+    while is_enforced(node) {
+        match evict_slice(&worker) {
+            MemoryStatus::Evicting => worker.yield_slice().await,
+            MemoryStatus::Waiting => tokio::time::sleep(RETRY_DELAY).await,
+            MemoryStatus::Available => {
+                node.stats.set_memory_exceeded(false);
+                break;
             }
-            EvictOutcome::NoCandidates => return false,
-            EvictOutcome::Missed => misses += 1,
-        }
-        if misses == MISSES_MAX {
-            return false;
-        }
-        if time_limit.is_some_and(|time_limit| started_at.elapsed() > time_limit) {
-            return true;
+            MemoryStatus::Full => break,
         }
     }
-    true
+    node.memory.is_evicting.store(false, Ordering::Relaxed);
 }
 
-/// The result of an eviction attempt.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum EvictOutcome {
-    /// A key was evicted.
-    Evicted,
-    /// The sampled slots were locked or had no candidates.
-    Missed,
-    /// No key is evictable.
-    NoCandidates,
+/// Like [`enforce_maxmemory`], for a caller outside the barrier.
+pub(super) fn evict_slice(worker: &Worker) -> MemoryStatus {
+    let _barrier_guard = worker.participant.enter();
+    let status = enforce_maxmemory(worker, &worker.node.live.load());
+    worker.node.replication.wake();
+    status
 }
 
 struct Evictor<'a> {
-    node: &'a Node,
+    worker: &'a Worker,
     live: &'a LiveSettings,
     policy: Policy,
     now: UnixMillis,
-    pool: &'a mut Pool,
-    random: &'a mut Random,
 }
 
 impl Evictor<'_> {
-    /// Removes one key, if one is found.
-    fn evict_one(&mut self) -> EvictOutcome {
-        let has_evictable = self.sample();
-        while let Some(candidate) = self.pool.candidates.pop() {
-            if self.evict(&candidate) {
-                return EvictOutcome::Evicted;
+    fn run(&self, deadline: Option<Instant>) -> MemoryStatus {
+        let (node, limit) = (&self.worker.node, self.live.maxmemory);
+        let goal = limit - (limit / HEADROOM_DIVISOR).min(HEADROOM_BYTES_MAX);
+        loop {
+            let is_indexing = node.search.delays_eviction(node.memory_counted());
+            if is_indexing {
+                node.search.wake();
+            }
+            if node.lazy_free.pending() > 0 && self.can_wait_for_lazy_free()
+                || is_indexing && !is_far_above_target(node, self.live)
+            {
+                return MemoryStatus::Waiting;
+            }
+            for _ in 0..KEYS_PER_CHECK {
+                if !(0..MISSES_MAX).any(|_| self.evict_next()) {
+                    return self.status_after_misses();
+                }
+                if self.free_evicted_value() {
+                    break;
+                }
+                if node.memory_counted() <= goal {
+                    return MemoryStatus::Available;
+                }
+            }
+            if node.measure_memory() <= limit {
+                return MemoryStatus::Available;
+            }
+            if deadline.is_some_and(|deadline| Instant::now() > deadline) {
+                return MemoryStatus::Evicting;
             }
         }
-        if has_evictable { EvictOutcome::Missed } else { EvictOutcome::NoCandidates }
     }
 
-    /// Samples keys into the pool. Returns `false` if none is evictable.
-    fn sample(&mut self) -> bool {
-        let samples = match self.policy.order {
-            Order::Random => 1,
-            _ => self.live.settings.maxmemory_samples as usize,
-        };
-        let keyspace = self.node.keyspace;
-        let count = |db: DbIndex| match self.policy.volatile {
-            true => keyspace.volatile_keys(db),
-            false => keyspace.dbsize(db),
-        };
-        let counts: EvictableCounts =
-            self.dbs().map(|db| (db, count(db))).filter(|(_, keys)| *keys > 0).collect();
-        let total: u64 = counts.iter().map(|(_, keys)| keys).sum();
-        if total == 0 {
-            return false;
-        }
-        if total <= SPARSE_KEYS_PER_SLOT * Slot::COUNT as u64 {
-            self.sample_consecutive(&counts, total, samples);
+    /// The pending values may be huge, so wait unless the remaining data alone exceed the limit.
+    fn can_wait_for_lazy_free(&self) -> bool {
+        self.worker.node.keyspace.memory_used() <= self.live.maxmemory
+    }
+
+    fn status_after_misses(&self) -> MemoryStatus {
+        let node = &self.worker.node;
+        if node.memory_counted() <= self.live.maxmemory {
+            MemoryStatus::Available
+        } else if self.policy.has_candidates(node.keyspace) && !is_far_above_target(node, self.live)
+        {
+            MemoryStatus::Waiting
         } else {
-            self.sample_scattered(&counts, total, samples);
-        }
-        true
-    }
-
-    /// Samples all keys of consecutive slots, which needs fewer visits when slots are sparse.
-    fn sample_consecutive(&mut self, counts: &EvictableCounts, total: u64, samples: usize) {
-        let Some((db, mut slot)) = self.pick_slot(counts, total) else { return };
-        let mut sample_count = 0;
-        // A slot may be locked, or have no evictable keys by now.
-        for _ in 0..8 * samples + 8 {
-            // Skip the first slot, which is biased towards slots after a gap. The following ones
-            // are not.
-            let Some(next) = self.next_slot(db, slot.get() + 1) else { return };
-            slot = next;
-            let Some(guard) = self.node.keyspace.try_lock(slot) else { continue };
-            let mut locked = Locked::from(guard);
-            let mut db_view = view(self.node, self.live, db, self.now, &mut locked);
-            let is_large = db_view.slot_len(slot) > SAMPLE_KEYS_MAX;
-            let random = if is_large { self.random.next_u64() } else { 0 };
-            let (order, pool) = (self.policy.order, &mut *self.pool);
-            sample_count += db_view.sample(
-                slot,
-                random,
-                SAMPLE_KEYS_MAX,
-                self.policy.volatile,
-                &mut |sampled| pool.offer_sampled(order, db, &sampled),
-            );
-            if sample_count >= samples {
-                return;
-            }
+            status_without_candidates(node, self.live)
         }
     }
 
-    /// Samples a few keys from each of several random slots.
-    fn sample_scattered(&mut self, counts: &EvictableCounts, total: u64, samples: usize) {
-        let mut sample_count = 0;
-        let keys: u64 = self.dbs().map(|db| self.node.keyspace.dbsize(db)).sum();
-        let slot_keys_max = 4 * keys / Slot::COUNT as u64 + 2;
-        // A slot may be locked, or have no evictable keys by now.
-        for _ in 0..8 * samples + 8 {
-            if sample_count >= samples {
-                return;
-            }
-            let Some((db, slot)) = self.pick_slot(counts, total) else { return };
-            let Some(guard) = self.node.keyspace.try_lock(slot) else { continue };
-            let mut locked = Locked::from(guard);
-            let (order, pool) = (self.policy.order, &mut *self.pool);
-            let random = self.random.next_u64();
-            let mut db_view = view(self.node, self.live, db, self.now, &mut locked);
-            // Rejection sampling: slots are chosen uniformly, so skip small ones more often to give
-            // every key the same chance.
-            let key_count = db_view.slot_len(slot) as u64;
-            if key_count > 0 && random % slot_keys_max >= key_count {
-                continue;
-            }
-            sample_count += db_view.sample(
-                slot,
-                random >> 16,
-                (samples - sample_count).min(key_count.div_ceil(8) as usize),
-                self.policy.volatile,
-                &mut |sampled| pool.offer_sampled(order, db, &sampled),
-            );
+    /// Frees an evicted collection. Returns whether that continues on another thread.
+    fn free_evicted_value(&self) -> bool {
+        let node = &self.worker.node;
+        let mut values = node.keyspace.take_lazy_free();
+        values.retain(|value| value.as_ref().content_bytes() >= LAZY_FREE_BYTES_MIN);
+        let is_pending = !values.is_empty();
+        if is_pending {
+            node.lazy_free.drop_all_later(values);
         }
+        is_pending
     }
 
-    fn dbs(&self) -> impl Iterator<Item = DbIndex> + use<> {
-        (0..self.node.keyspace.databases()).map(DbIndex)
-    }
-
-    /// Picks a database with evictable keys, and a slot likely to hold some.
-    fn pick_slot(&mut self, counts: &EvictableCounts, total: u64) -> Option<(DbIndex, Slot)> {
-        let mut nth = self.random.below(total);
-        let (db, _) = counts.iter().find(|(_, key_count)| {
-            let found = nth < *key_count;
-            nth = nth.saturating_sub(*key_count);
-            found
-        })?;
-        let from = self.random.below(Slot::COUNT as u64) as u16;
-        let mut slot = self.next_slot(*db, from)?;
-        if self.policy.volatile {
-            // Reduce the bias towards slots after a gap. Gaps are common when few keys have a TTL.
-            for _ in 0..self.random.below(VOLATILE_SLOT_SPREAD) {
-                slot = self.next_slot(*db, slot.get() + 1).unwrap_or(slot);
-            }
-        }
-        Some((*db, slot))
-    }
-
-    /// The first slot with evictable keys at or after `from`, wrapping around.
-    fn next_slot(&self, db: DbIndex, from: u16) -> Option<Slot> {
-        let keyspace = self.node.keyspace;
-        let next = |from| match self.policy.volatile {
-            true => keyspace.next_volatile_slot(db, from),
-            false => keyspace.next_used_slot(db, from),
-        };
-        let following = Slot::new(from.into()).ok().and_then(next);
-        following.or_else(|| next(Slot::ZERO))
+    /// Tries to evict the best candidate. Returns whether a key was removed.
+    fn evict_next(&self) -> bool {
+        let Worker { node, eviction_pool, random, .. } = self.worker;
+        let choice = (self.policy, self.live.settings.maxmemory_samples as usize);
+        let candidate = eviction_pool.borrow_mut().next(
+            node.keyspace,
+            choice,
+            self.now,
+            &mut random.borrow_mut(),
+        );
+        candidate.is_some_and(|candidate| self.evict(candidate))
     }
 
     /// Evicts a candidate. Returns `false` if it is locked or no longer qualifies.
-    fn evict(&mut self, candidate: &Candidate) -> bool {
-        let keyspace = self.node.keyspace;
-        let key = keyspace.key(&candidate.key);
-        let Some(guard) = keyspace.try_lock(key.slot) else { return false };
-        let mut locked = Locked::from(guard);
-        let order = self.policy.order;
-        let mut db_view = view(self.node, self.live, candidate.db, self.now, &mut locked);
-        let Some(info) = db_view.object_info(&key) else {
-            // The key no longer exists. If it has just expired, that also freed memory.
-            return self.node.propagate_expired(&mut db_view) > 0;
-        };
-        let expires_at = db_view.expires_at(&key).flatten();
-        let idle = u32::try_from(info.idle_seconds).unwrap_or(u32::MAX);
-        let score = score(order, idle, info.lfu_count, expires_at);
-        if score < candidate.score || (self.policy.volatile && expires_at.is_none()) {
+    fn evict(&self, Candidate { score, key: handle }: Candidate) -> bool {
+        let (node, data) = (&self.worker.node, &self.live.data);
+        let Some(guard) = node.keyspace.try_lock(handle.slot) else { return false };
+        // The source of a slot move still changes these keys, and may have sent only a part of one.
+        if !node.served_slots.contains(handle.slot) && node.moves.hides(handle.slot) {
             return false;
         }
-        let is_removed = db_view.remove(&key);
-        if is_removed && self.node.replication.is_propagating() {
-            let command: OwnedArgs = [delete_command(self.live.data.lazy_free.eviction), key.bytes]
-                .into_iter()
-                .collect();
-            let effect = [(candidate.db, command.as_args())];
-            self.node.replication.append(Some(key.slot), &effect);
+        let mut locked = Locked::from(guard);
+        let mut db = Db::new(
+            node.keyspace,
+            &mut locked,
+            handle.db,
+            self.now,
+            ExpiryPolicy::Delete,
+            &data.limits,
+        );
+        let Some(sampled) = db.find_sampled(handle) else { return false };
+        if self.policy.score(&sampled).is_some_and(|current| current < score)
+            || self.policy.volatile && sampled.expires_at.is_none()
+        {
+            return false;
+        }
+        let key = SmallVec::<[u8; 64]>::from_slice(sampled.key);
+        let is_removed = db.remove(&node.keyspace.key(&key));
+        // The lookup may have found the key, or some of its fields, expired.
+        if db.has_expired() {
+            node.propagate_expired(&mut db);
         }
         if is_removed {
-            let event = (EventClass::EVICTED, "evicted");
-            self.node.pubsub.notify(self.live.data.notify, event, candidate.db, key.bytes);
-            self.node.tracking.flush();
+            if node.replication.is_propagating() {
+                let command: OwnedArgs =
+                    [delete_command(data.lazy_free.eviction), &key].into_iter().collect();
+                node.replication.append(Some(handle.slot), &[(handle.db, command.as_args())]);
+            }
+            node.pubsub.notify(data.notify, (EventClass::EVICTED, "evicted"), handle.db, &key);
+            node.tracking.flush();
+            self.worker.stats.evicted.add(1);
         }
-        is_removed
+        true
     }
-}
-
-fn view<'d>(
-    node: &Node,
-    live: &'d LiveSettings,
-    db: DbIndex,
-    now: UnixMillis,
-    locked: &'d mut Locked<'static>,
-) -> Db<'d> {
-    Db::new(node.keyspace, locked, db, now, ExpiryPolicy::Delete, &live.data.limits)
 }

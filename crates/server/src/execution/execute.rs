@@ -17,7 +17,6 @@ use slotward_types::Slot;
 use crate::execution::admission::{Admission, OUT_OF_MEMORY};
 use crate::execution::call::Exec;
 use crate::execution::conn::Conn;
-use crate::execution::eviction;
 use crate::execution::prepare::{PreparedCommand, slots_of};
 use crate::execution::script;
 use crate::execution::transaction;
@@ -156,17 +155,13 @@ impl ExecutionContext<'_> {
     #[inline]
     pub(crate) fn admission(&mut self, flags: Flags) -> Option<&'static str> {
         let refusal = self.admission.refusal(flags);
+        let allocates = flags.contains(Flags::DENYOOM);
         if refusal.is_none()
             && self.admission.limits_memory
-            && self.node.memory_estimate() > self.admission.live.settings.maxmemory
+            && !self.make_room(allocates)
+            && allocates
         {
-            self.append_staged();
-            let can_allocate = eviction::enforce_maxmemory(self.worker, &self.admission.live);
-            if self.conn.receives_pushes {
-                // Eviction messages precede the reply of the command that triggered them.
-                self.deliver_messages();
-            }
-            return (!can_allocate && flags.contains(Flags::DENYOOM)).then_some(OUT_OF_MEMORY);
+            return Some(OUT_OF_MEMORY);
         }
         refusal
     }

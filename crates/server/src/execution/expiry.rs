@@ -276,6 +276,8 @@ fn expire(
 pub(crate) enum ReclaimOutcome {
     /// Memory is below the limit, or more expired keys remain to be removed.
     Reclaimed,
+    /// The remaining expired keys are in locked slots.
+    Contended,
     /// No expired keys remain.
     Exhausted,
 }
@@ -288,7 +290,10 @@ pub(crate) fn reclaim_expired(
     time_limit: Option<Duration>,
 ) -> ReclaimOutcome {
     let (node, now) = (&worker.node, clock::unix_now());
-    if !node.active_expiry.load(Ordering::Relaxed) || worker.nothing_due_at.get() == now {
+    if !node.active_expiry.load(Ordering::Relaxed)
+        || worker.nothing_due_at.get() == now
+        || !node.keyspace.may_have_due_slots(now)
+    {
         return ReclaimOutcome::Exhausted;
     }
     let (started_at, mut is_contended) = (Instant::now(), false);
@@ -301,7 +306,7 @@ pub(crate) fn reclaim_expired(
             if removed.is_none() {
                 slots.start = slot.get() + 1;
             }
-            if node.memory_estimate() <= live.settings.maxmemory
+            if node.memory_counted() <= live.maxmemory
                 || time_limit.is_some_and(|time_limit| started_at.elapsed() > time_limit)
             {
                 return ReclaimOutcome::Reclaimed;
@@ -310,7 +315,7 @@ pub(crate) fn reclaim_expired(
     }
     // A locked slot will be free shortly, unless a long-running script holds it.
     if is_contended && !node.barrier.has_long_guards() {
-        return ReclaimOutcome::Reclaimed;
+        return ReclaimOutcome::Contended;
     }
     worker.nothing_due_at.set(now);
     ReclaimOutcome::Exhausted

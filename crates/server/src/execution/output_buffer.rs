@@ -13,9 +13,11 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use slotward_config::BufferLimit;
 
 use crate::execution::conn::{CloseReason, Conn};
+use crate::execution::replies::{Part, try_write_parts};
 use crate::execution::worker::Worker;
 use crate::node::role::RoleWord;
 use crate::platform::stream::Stream;
@@ -35,7 +37,7 @@ const UNAUTHENTICATED_BYTES_MAX: usize = 64 << 10;
 #[derive(Debug, Default)]
 pub(crate) struct OutputBuffer {
     /// Chunked, so that growth never reallocates.
-    chunks: VecDeque<Vec<u8>>,
+    chunks: VecDeque<Chunk>,
     /// Bytes of the first chunk already written.
     front_offset: usize,
     pending_bytes: usize,
@@ -49,10 +51,44 @@ pub(crate) struct OutputBuffer {
     started_at: Option<Instant>,
 }
 
+#[derive(Debug)]
+enum Chunk {
+    Copied(Vec<u8>),
+    /// A part of a stored value.
+    Shared(Bytes),
+}
+
+impl Chunk {
+    fn bytes(&self) -> &[u8] {
+        match self {
+            Chunk::Copied(bytes) => bytes,
+            Chunk::Shared(bytes) => bytes,
+        }
+    }
+
+    /// The size that counts towards the client's limits. A shared value may have been deleted.
+    fn capacity(&self) -> usize {
+        match self {
+            Chunk::Copied(bytes) => bytes.capacity(),
+            Chunk::Shared(bytes) => bytes.len(),
+        }
+    }
+}
+
 impl OutputBuffer {
+    fn put_shared(&mut self, bytes: Bytes) {
+        if let Some(Chunk::Copied(last)) = self.chunks.back_mut() {
+            self.allocated_bytes -= last.capacity() - last.len();
+            last.shrink_to_fit();
+        }
+        self.pending_bytes += bytes.len();
+        self.allocated_bytes += bytes.len();
+        self.chunks.push_back(Chunk::Shared(bytes));
+    }
+
     fn put(&mut self, mut replies: &[u8]) {
         self.pending_bytes += replies.len();
-        if let Some(last) = self.chunks.back_mut() {
+        if let Some(Chunk::Copied(last)) = self.chunks.back_mut() {
             let spare = (last.capacity() - last.len()).min(replies.len());
             last.extend_from_slice(&replies[..spare]);
             replies = &replies[spare..];
@@ -61,30 +97,37 @@ impl OutputBuffer {
             let mut chunk = Vec::with_capacity(replies.len().max(CHUNK_BYTES));
             chunk.extend_from_slice(replies);
             self.allocated_bytes += chunk.capacity();
-            self.chunks.push_back(chunk);
+            self.chunks.push_back(Chunk::Copied(chunk));
         }
     }
 
-    /// Writes as much as the socket accepts. Returns whether anything was written.
-    fn write(&mut self, worker: &Worker, stream: &Stream) -> io::Result<bool> {
+    /// Writes as much as the socket accepts. Returns the number of bytes.
+    fn write(&mut self, worker: &Worker, stream: &Stream) -> io::Result<usize> {
         let before = self.pending_bytes;
         while let Some(first) = self.chunks.front() {
-            match stream.try_write(&first[self.front_offset..]) {
+            let rest = self.chunks.iter().skip(1).map(Chunk::bytes);
+            match try_write_parts(
+                stream,
+                std::iter::once(&first.bytes()[self.front_offset..]).chain(rest),
+            ) {
                 Ok(count) => self.advance(count),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) => return Err(error),
             }
         }
         worker.stats.bytes_out.add((before - self.pending_bytes) as u64);
-        Ok(self.pending_bytes < before)
+        Ok(before - self.pending_bytes)
     }
 
     fn advance(&mut self, count: usize) {
         self.pending_bytes -= count;
         self.front_offset += count;
-        if self.chunks.front().is_some_and(|first| first.len() == self.front_offset) {
-            self.allocated_bytes -= self.chunks.pop_front().map_or(0, |first| first.capacity());
-            self.front_offset = 0;
+        while let Some(first) =
+            self.chunks.front().filter(|first| first.bytes().len() <= self.front_offset)
+        {
+            self.allocated_bytes -= first.capacity();
+            self.front_offset -= first.bytes().len();
+            self.chunks.pop_front();
         }
     }
 }
@@ -105,7 +148,9 @@ impl Conn {
         if output.reply_role.is_some_and(|reply_role| !worker.node.role.may_reply(reply_role)) {
             return Err(CloseReason::Dropped);
         }
-        if output.write(worker, stream).map_err(|_| CloseReason::Closed)? {
+        let written = output.write(worker, stream).map_err(|_| CloseReason::Closed)?;
+        if written > 0 {
+            self.client.bytes_out.add(written as u64);
             output.is_stalled = false;
         }
         let (remaining, since) = (output.pending_bytes, output.started_at);
@@ -166,11 +211,11 @@ fn record_output_latency(worker: &Worker, since: Option<Instant>) {
 
 /// Appends replies that the socket did not accept to the output buffer.
 #[cold]
-pub(crate) fn enqueue(
+pub(crate) fn enqueue<'r>(
     worker: &Worker,
     stream: &Stream,
     conn: &mut Conn,
-    replies: &[u8],
+    parts: impl Iterator<Item = Part<'r>>,
     reply_role: Option<RoleWord>,
 ) -> Result<(), CloseReason> {
     let output = conn.output_buffer.get_or_insert_default();
@@ -182,7 +227,12 @@ pub(crate) fn enqueue(
         return Err(CloseReason::Dropped);
     }
     output.reply_role = reply_role.or(output.reply_role);
-    output.put(replies);
+    for (part, owner) in parts {
+        match owner {
+            Some(value) => output.put_shared(value.slice_ref(part)),
+            None => output.put(part),
+        }
+    }
     match conn.write_buffered(worker, stream)? {
         true => Ok(()),
         false => conn.check_output_limit(worker),
@@ -264,12 +314,15 @@ mod tests {
             for (number, len) in [5usize, 0, 20_000, 3, 16 << 10, 9].into_iter().enumerate() {
                 let replies = vec![number as u8; len];
                 wanted.extend_from_slice(&replies);
-                output.put(&replies);
+                match number {
+                    4 => output.put_shared(replies.into()),
+                    _ => output.put(&replies),
+                }
             }
             assert_eq!(output.pending_bytes, wanted.len());
             let mut seen = Vec::new();
             while let Some(first) = output.chunks.front() {
-                let rest = &first[output.front_offset..];
+                let rest = &first.bytes()[output.front_offset..];
                 let count = portion.min(rest.len());
                 seen.extend_from_slice(&rest[..count]);
                 output.advance(count);

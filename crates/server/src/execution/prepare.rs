@@ -12,6 +12,8 @@ use crate::node::Node;
 
 /// Number of pipelined commands that are prefetched together.
 pub(crate) const PREFETCH_GROUP: usize = 16;
+/// Maximum number of keys prefetched for one command.
+const PREFETCH_KEYS_MAX: usize = 128;
 
 /// A parsed and looked-up command. Its arguments remain in the input buffer.
 #[derive(Debug, Clone, Copy)]
@@ -192,14 +194,14 @@ fn prepare_many(
         return;
     }
     let start = slots.len();
-    let mut prefetch_keys = smallvec::SmallVec::<[Key<'_>; 32]>::new();
+    let mut prefetch_keys = smallvec::SmallVec::<[Key<'_>; PREFETCH_KEYS_MAX]>::new();
     for (at, index) in indexes.iter().enumerate() {
         let key = node.keyspace.key(&argv[*index]);
         node.keyspace.prefetch_slot(db, &key);
         if at == 0 {
             prepared.key = Some(PreparedKey::of(&key, *index));
         }
-        if prefetch_keys.len() < 32 {
+        if prefetch_keys.len() < PREFETCH_KEYS_MAX {
             prefetch_keys.push(key);
         }
         slots.push(key.slot);

@@ -93,7 +93,7 @@ impl ExecutionContext<'_> {
         if self.admission.live.tracks_latency {
             counters.durations.record(ticks);
         }
-        let reply_bytes = self.reply.len() - start;
+        let reply_bytes = self.reply.bytes_after(start);
         let thresholds = self.admission.log_thresholds.get();
         if ticks >= thresholds.ticks || reply_bytes >= thresholds.reply_bytes {
             self.observe_command(id, ticks, reply_bytes, argv);

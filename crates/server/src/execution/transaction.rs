@@ -5,7 +5,7 @@
 
 use slotward_commands::{CmdError, CommandId, Flags, Group};
 use slotward_keyspace::{Db, DbIndex, Locked, Watch};
-use slotward_resp::{Args, OwnedArgs};
+use slotward_resp::{Args, OwnedArgs, Span};
 use slotward_types::Slot;
 
 use crate::execution::admission::Admission;
@@ -91,10 +91,10 @@ pub(crate) async fn exec(batch: &mut Batch<'_>) -> Result<(), CloseReason> {
         batch.refresh_admission()?;
     }
     let has_failed = batch.scratch.reply.as_bytes().get(start) == Some(&b'-');
-    let args: OwnedArgs = std::iter::once(&b"EXEC"[..]).collect();
+    let argv = Args::new(b"EXEC", &[Span { start: 0, len: 4 }]);
     let mut context = batch.context();
     *context.last_tick = started_at;
-    context.record_stats(id, start, has_failed, args.as_args());
+    context.record_stats(id, start, has_failed, argv);
     Ok(())
 }
 
@@ -111,9 +111,11 @@ async fn exec_queued(batch: &mut Batch<'_>) -> Result<(), CloseReason> {
         let needs = lock_requirements(&node, &transaction, &watched);
         let writes =
             needs.flags.contains(Flags::WRITE) || needs.flags.contains(Flags::MAY_REPLICATE);
-        batch.conn.client.set_flag(mark::BLOCKED, true);
-        node.pause.wait_if_paused(writes).await;
-        batch.conn.client.set_flag(mark::BLOCKED, false);
+        if node.pause.blocks(writes) {
+            batch.conn.client.set_flag(mark::BLOCKED, true);
+            node.pause.wait(writes).await;
+            batch.conn.client.set_flag(mark::BLOCKED, false);
+        }
         if batch.admission.limits_memory && needs.flags.contains(Flags::WRITE) {
             let worker = batch.worker;
             let _barrier_guard = worker.participant.enter();
@@ -409,6 +411,7 @@ fn begin(
         context.reply.error(&text);
         return false;
     }
+    context.begin_atomic_budget();
     context.reply.array(transaction.len());
     context.conn.pending_effects = Some(Vec::new());
     true
@@ -506,7 +509,8 @@ impl ExecutionContext<'_> {
                 let actor = self.conn.client.id;
                 let data =
                     DataCall { id, flags: info.flags, run, argv, key: None, slot: None, actor };
-                self.call_and_propagate(&data, locked)
+                self.check_atomic_budget(info.flags)
+                    .and_then(|()| self.call_and_propagate(&data, locked))
             }
             Exec::Node(handler) => self.call_queued_node(id, handler, argv, locked),
             Exec::Script(_) | Exec::Container => {

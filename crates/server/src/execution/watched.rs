@@ -36,10 +36,6 @@ impl WatchedKeys {
         });
     }
 
-    pub(crate) fn contains(&self, db: DbIndex, key: &[u8]) -> bool {
-        !self.watches.is_empty() && self.watches.contains_key(&(db, key.into()))
-    }
-
     /// The watches, by database and key.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Watch> {
         self.watches.values()

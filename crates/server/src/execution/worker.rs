@@ -268,6 +268,7 @@ impl Drop for PooledScratch {
         scratch.keys.clear();
         scratch.effects.clear();
         scratch.reply.truncate(0);
+        scratch.reply.set_sharing(false);
         if scratch.reply.buffer_mut().capacity() > REPLY_CAPACITY_MAX {
             *scratch.reply.buffer_mut() = Vec::new();
         }

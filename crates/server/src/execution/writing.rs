@@ -16,6 +16,7 @@ use std::task::{Context, Poll};
 use crate::execution::conn::{CloseReason, Conn};
 use crate::execution::in_sync;
 use crate::execution::output_buffer;
+use crate::execution::replies::Replies;
 use crate::execution::worker::{PooledScratch, Worker};
 use crate::platform::stream::Stream;
 
@@ -45,8 +46,8 @@ pub(crate) async fn finish_batch(
     if conn.mailbox.has_messages() && conn.blocked.is_none() {
         conn.mailbox.drain_into(scratch.reply.buffer_mut());
     }
-    if scratch.reply.is_empty() || scratch.reply.len() > DEFERRED_BYTES_MAX {
-        write(worker, stream, conn, scratch.reply.as_bytes(), WriteTiming::Immediately).await?;
+    if scratch.reply.is_empty() || scratch.reply.bytes_after(0) > DEFERRED_BYTES_MAX {
+        write(worker, stream, conn, Replies::of(&scratch.reply), WriteTiming::Immediately).await?;
         drop(scratch);
         return output_buffer::apply_backpressure(worker, stream, conn).await;
     }
@@ -58,7 +59,8 @@ pub(crate) async fn finish_batch(
     if !matches!(stream, Stream::Ring(_)) || worker.node.replication.is_propagating() {
         RoundEnd::default().await;
     }
-    let written = write(worker, stream, conn, &replies, WriteTiming::RoundEnd).await;
+    let written =
+        write(worker, stream, conn, Replies::contiguous(&replies), WriteTiming::RoundEnd).await;
     worker.deferred_replies.update(|count| count - 1);
     written?;
     worker.recycle_replies(replies);
@@ -72,29 +74,30 @@ pub(crate) async fn write(
     worker: &Rc<Worker>,
     stream: &Stream,
     conn: &mut Conn,
-    replies: &[u8],
+    replies: Replies<'_>,
     timing: WriteTiming,
 ) -> Result<(), CloseReason> {
     let node = &worker.node;
     node.replication.wake();
     let awaited_offset = conn.awaited_offset(node);
-    if node.aof.holds_replies(node.replication.offset()) && !replies.is_empty() {
+    if node.aof.holds_replies(node.replication.offset()) && !replies.buffer.is_empty() {
         // Boxed to keep the connection's future small.
         Box::pin(node.aof.wait_until_released(worker, conn.last_write)).await?;
     }
     // Hold this guard until the replies are handed to the kernel.
     let pending = conn.pending_replies.take();
     let reply_role = pending.as_ref().map(|pending| pending.role);
-    if replies.is_empty() {
+    if replies.buffer.is_empty() {
         return Ok(());
     }
-    let confirmed;
+    let (joined, confirmed);
     let replies = match awaited_offset {
         Some(reply_offset) => {
+            joined = replies.joined();
             confirmed =
-                Box::pin(in_sync::wait_confirmed(worker, reply_offset, reply_role, replies))
+                Box::pin(in_sync::wait_confirmed(worker, reply_offset, reply_role, &joined))
                     .await?;
-            &*confirmed
+            Replies::contiguous(&confirmed)
         }
         None => replies,
     };
@@ -111,13 +114,13 @@ pub(crate) async fn write(
         }
     }
     if conn.output_buffer.is_some() {
-        return output_buffer::enqueue(worker, stream, conn, replies, reply_role);
+        return output_buffer::enqueue(worker, stream, conn, replies.parts(0), reply_role);
     }
     let written = match stream {
         Stream::Ring(socket) if timing == WriteTiming::RoundEnd => {
-            socket.write_batched(replies).await
+            socket.write_batched(replies.buffer).await
         }
-        _ => stream.try_write(replies),
+        _ => replies.try_write(stream),
     };
     let written = match written {
         Ok(written) => written,
@@ -127,7 +130,7 @@ pub(crate) async fn write(
     stats.bytes_out.add(written as u64);
     conn.client.bytes_out.add(written as u64);
     match written < replies.len() {
-        true => output_buffer::enqueue(worker, stream, conn, &replies[written..], reply_role),
+        true => output_buffer::enqueue(worker, stream, conn, replies.parts(written), reply_role),
         false => Ok(()),
     }
 }
@@ -140,12 +143,10 @@ pub(crate) async fn deliver_pushes(
 ) -> Result<(), CloseReason> {
     let mailbox = &conn.mailbox;
     while mailbox.has_messages() {
-        let written = {
-            let mut scratch = worker.take_scratch();
-            let bytes = scratch.reply.buffer_mut();
-            mailbox.copy_to(bytes, REPLY_FLUSH_BYTES);
-            stream.try_write(bytes)
-        };
+        let mut scratch = worker.take_scratch();
+        mailbox.copy_to(scratch.reply.buffer_mut(), REPLY_FLUSH_BYTES);
+        let written = stream.try_write(scratch.reply.as_bytes());
+        drop(scratch);
         match written {
             Ok(count) => {
                 worker.stats.writes.add(1);

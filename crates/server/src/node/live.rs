@@ -4,25 +4,40 @@ use std::sync::Arc;
 
 use slotward_commands::{
     CuckooParams, DataSettings, LazyFree, SeriesEncoding, SeriesIgnore, SeriesPolicy,
-    SeriesSettings, SketchDefaults,
+    SeriesSettings, SizeLimit, SketchDefaults,
 };
 use slotward_config::{BufferLimit, Settings};
 use slotward_keyspace::EncodingLimits;
 use slotward_resp::Limits;
 
+use crate::platform::machine::Machine;
+use crate::services::eviction::Policy;
 use crate::services::observe::LogThresholds;
 use crate::services::pubsub;
+
+/// A script or transaction may always allocate this much.
+const ATOMIC_BYTES_MIN: usize = 64 << 20;
 
 /// The current settings and values derived from them.
 #[derive(Debug)]
 pub(crate) struct LiveSettings {
     /// The settings as configured.
     pub(crate) settings: Arc<Settings>,
+    /// The machine, which percentages refer to.
+    pub(crate) machine: Machine,
+    /// `maxmemory` in bytes; 0 for no limit.
+    pub(crate) maxmemory: u64,
+    /// `None` for `noeviction`.
+    pub(crate) eviction_policy: Option<Policy>,
     /// Settings for data commands.
     pub(crate) data: DataSettings,
     /// Settings for commands replayed from a master or the AOF. These were already accepted once,
     /// possibly under a higher limit.
     pub(crate) replay_data: DataSettings,
+    /// The most memory that one script or transaction may allocate.
+    pub(crate) atomic_memory_limit: SizeLimit,
+    /// The limit on a Lua heap; 0 for none.
+    pub(crate) script_memory_max: usize,
     /// Request size limits.
     pub(crate) limits: Limits,
     /// Thresholds for the command logs.
@@ -39,10 +54,24 @@ pub(crate) struct LiveSettings {
 
 impl LiveSettings {
     /// Derives the values from `settings`.
-    pub(crate) fn new(settings: Arc<Settings>) -> LiveSettings {
-        let data = data_settings(&settings);
+    pub(crate) fn new(settings: Arc<Settings>, machine: Machine) -> LiveSettings {
+        let maxmemory = settings.maxmemory.to_bytes(machine.available_memory()).unwrap_or(0);
+        let data =
+            data_settings(&settings, SizeLimit::for_memory(maxmemory, machine.container_memory));
+        let atomic_memory_limit = data.memory_limit.at_least(ATOMIC_BYTES_MIN);
+        let script_limits = [to_usize(settings.script_memory_limit), atomic_memory_limit.bytes];
         LiveSettings {
-            replay_data: DataSettings { string_bytes_max: data.stored_bytes_max(), ..data.clone() },
+            atomic_memory_limit,
+            script_memory_max: script_limits
+                .into_iter()
+                .filter(|bytes| (1..usize::MAX).contains(bytes))
+                .min()
+                .unwrap_or(0),
+            replay_data: DataSettings {
+                string_bytes_max: data.stored_bytes_max(),
+                memory_limit: SizeLimit::NONE,
+                ..data.clone()
+            },
             data,
             limits: Limits {
                 bulk_bytes_max: to_usize(settings.proto_max_bulk_len),
@@ -50,9 +79,12 @@ impl LiveSettings {
             },
             log_thresholds: LogThresholds::of(&settings),
             tracks_latency: settings.latency_tracking,
-            client_memory_max: settings.maxmemory_clients.to_bytes(settings.maxmemory),
+            client_memory_max: settings.maxmemory_clients.to_bytes(maxmemory),
             waits_in_sync: settings.write_acks == "insync",
             output_limit: settings.client_output_buffer_limit.normal,
+            machine,
+            maxmemory,
+            eviction_policy: Policy::from_name(settings.maxmemory_policy),
             settings,
         }
     }
@@ -67,8 +99,9 @@ fn to_usize(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
 }
 
-fn data_settings(settings: &Settings) -> DataSettings {
+fn data_settings(settings: &Settings, memory_limit: SizeLimit) -> DataSettings {
     DataSettings {
+        memory_limit,
         limits: EncodingLimits {
             hash_max_listpack_entries: to_usize(settings.hash_max_listpack_entries),
             hash_max_listpack_value: to_usize(settings.hash_max_listpack_value),

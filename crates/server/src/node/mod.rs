@@ -3,6 +3,7 @@
 pub(crate) mod cluster_change;
 pub(crate) mod live;
 mod member_auth;
+pub(crate) mod memory;
 pub(crate) mod role;
 pub(crate) mod shutdown;
 
@@ -10,7 +11,7 @@ use std::future::Future;
 use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -36,15 +37,15 @@ use crate::execution::replica_expiry::ReplicaExpiry;
 use crate::execution::script::Scripts;
 use crate::execution::worker::{Inbox, Job, Worker};
 use crate::node::live::{LiveSettings, database_count};
+use crate::node::memory::MemoryState;
 use crate::node::role::{RoleView, RoleWord, ServedSlots};
 use crate::node::shutdown::Shutdown;
 use crate::persistence::aof::Aof;
 use crate::persistence::loading::Loading;
 use crate::persistence::saves::Saves;
 use crate::platform::barrier::Barrier;
-use crate::platform::clock;
 use crate::platform::lazy_free::LazyFree;
-use crate::platform::memory;
+use crate::platform::machine::Machine;
 use crate::platform::stream::Stream;
 use crate::replication::Replication;
 use crate::search::Search;
@@ -52,6 +53,7 @@ use crate::services::acl::Acl;
 use crate::services::cached_sockets::CachedSockets;
 use crate::services::client_eviction;
 use crate::services::clients::{Client, Clients};
+use crate::services::defrag::DefragState;
 use crate::services::eviction;
 use crate::services::held_replies::HeldReplies;
 use crate::services::http_port::HttpPort;
@@ -65,6 +67,7 @@ use crate::services::stalls::Stalls;
 use crate::services::stats::Stats;
 use crate::services::tls::Security;
 use crate::services::tracking::Tracking;
+use crate::services::ttl_sample::TtlSampleCache;
 
 /// Timeout for a reply from another node.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -113,12 +116,8 @@ pub(crate) struct Node {
     pub(crate) security: Security,
     /// Statistics.
     pub(crate) stats: Stats,
-    /// Memory in use outside the dataset; negative if the dataset's size is overestimated.
-    memory_overhead: AtomicI64,
     /// Cached connections to other servers.
     pub(crate) cached_sockets: CachedSockets,
-    /// Monotonic time of the last measurement triggered by an estimate above the limit.
-    memory_measured_at: AtomicU64,
     /// `MONITOR`, command logs and latency monitoring.
     pub(crate) observe: Observe,
     /// `CLIENT PAUSE`.
@@ -167,10 +166,12 @@ pub(crate) struct Node {
     pub(crate) in_sync: InSync,
     /// Progress of loading from disk at startup.
     pub(crate) loading: Loading,
-    /// Memory in use at startup, before any data or clients.
-    pub(crate) memory_at_start: u64,
-    /// Peak memory usage.
-    pub(crate) memory_peak: Peak,
+    /// Memory accounting.
+    pub(crate) memory: MemoryState,
+    /// The state of the defragmentation thread.
+    pub(crate) defrag: DefragState,
+    /// The latest TTL statistics.
+    pub(crate) ttl_samples: TtlSampleCache,
     /// The client listeners.
     pub(crate) listen_sockets: ListenSockets,
     /// The HTTP listener for metrics and health checks.
@@ -181,14 +182,6 @@ pub(crate) struct Node {
     /// A worker without connections, for tasks that must not wait behind a client's slow command.
     applier: OnceLock<Inbox>,
     seed: u64,
-}
-
-/// A high-water mark.
-#[derive(Debug, Default)]
-pub(crate) struct Peak {
-    pub(crate) bytes: AtomicU64,
-    /// Time of the peak, in Unix seconds.
-    pub(crate) at_s: AtomicI64,
 }
 
 /// Hooks provided by the process that hosts the node.
@@ -249,7 +242,7 @@ impl Node {
         Ok(Node::into_shared(Node {
             started_at: Instant::now(),
             run_id: format!("{:016x}{:016x}{:08x}", seed[0], seed[1], seed[2] as u32),
-            live: ArcSwap::from_pointee(LiveSettings::new(settings.clone())),
+            live: ArcSwap::from_pointee(LiveSettings::new(settings.clone(), Machine::read())),
             config: Mutex::new(params.config),
             config_file: params.config_file,
             keyspace,
@@ -293,10 +286,9 @@ impl Node {
             in_sync: InSync::new(held_replies.clone()),
             held_replies,
             loading: Loading::default(),
-            memory_at_start: memory::usage().allocated,
-            memory_peak: Peak::default(),
-            memory_overhead: AtomicI64::new(0),
-            memory_measured_at: AtomicU64::new(0),
+            memory: MemoryState::new(),
+            defrag: DefragState::default(),
+            ttl_samples: TtlSampleCache::default(),
             listen_sockets: ListenSockets::default(),
             http_port: HttpPort::default(),
             accept_runtime: OnceLock::new(),
@@ -308,7 +300,7 @@ impl Node {
 
     fn into_shared(self) -> Arc<Node> {
         self.register_key_listeners();
-        self.measure_memory();
+        self.on_memory_settings();
         Arc::new(self)
     }
 
@@ -512,9 +504,10 @@ impl Node {
 
     /// Publishes the settings after a change.
     pub(crate) fn publish_settings(&self, config: &Config) {
-        self.live.store(Arc::new(LiveSettings::new(config.settings().clone())));
+        let machine = self.live.load().machine.clone();
+        self.live.store(Arc::new(LiveSettings::new(config.settings().clone(), machine)));
         self.keyspace.set_access_rule(eviction::access_rule(config.settings()));
-        self.measure_memory();
+        self.on_memory_settings();
         self.replication.on_settings(config.settings());
         self.tracking.enforce_limit(config.settings().tracking_table_max_keys);
         self.evict_clients();
@@ -528,49 +521,5 @@ impl Node {
     /// Seconds since startup.
     pub(crate) fn uptime_seconds(&self) -> u64 {
         self.started_at.elapsed().as_secs()
-    }
-
-    /// Estimates memory usage, including buffers: the tracked dataset size plus the last measured
-    /// overhead.
-    pub(crate) fn memory_estimate(&self) -> u64 {
-        let overhead = self.memory_overhead.load(Ordering::Relaxed);
-        self.keyspace.memory_used().saturating_add_signed(overhead)
-    }
-
-    /// Whether memory usage exceeds `limit`. An estimate above the limit is confirmed by a
-    /// measurement, at most once per `max_age_ms`, since measuring is slow.
-    pub(crate) fn exceeds_memory(&self, limit: u64, max_age_ms: u64) -> bool {
-        if self.memory_estimate() <= limit {
-            return false;
-        }
-        let now = clock::boot_now().0;
-        if now.saturating_sub(self.memory_measured_at.load(Ordering::Relaxed)) >= max_age_ms {
-            self.memory_measured_at.store(now, Ordering::Relaxed);
-            self.measure_memory();
-        }
-        self.memory_estimate() > limit
-    }
-
-    /// Log bytes retained beyond the backlog for lagging replicas. They do not count towards
-    /// eviction, which would only grow the log.
-    pub(crate) fn replica_lag_bytes(&self) -> u64 {
-        self.replication.bytes_beyond_backlog(self.live.load().settings.repl_backlog_size)
-    }
-
-    /// Measures the memory in use outside the dataset.
-    pub(crate) fn measure_memory(&self) {
-        let used = memory::allocated().unwrap_or_else(memory::resident_bytes);
-        let data = self.keyspace.memory_used() + self.replica_lag_bytes();
-        self.memory_overhead.store(used as i64 - data as i64, Ordering::Relaxed);
-        self.update_memory_peak(used);
-    }
-
-    /// Updates the peak memory usage and returns it.
-    pub(crate) fn update_memory_peak(&self, used: u64) -> u64 {
-        let before = self.memory_peak.bytes.fetch_max(used, Ordering::Relaxed);
-        if used > before {
-            self.memory_peak.at_s.store(clock::unix_now().0 / 1000, Ordering::Relaxed);
-        }
-        before.max(used)
     }
 }

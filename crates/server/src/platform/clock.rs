@@ -106,10 +106,14 @@ pub(crate) struct CpuSeconds {
 
 /// CPU time used by the process.
 pub(crate) fn cpu_seconds() -> CpuSeconds {
+    resource_usage(libc::RUSAGE_SELF)
+}
+
+fn resource_usage(who: libc::c_int) -> CpuSeconds {
     // SAFETY: an all-zero `rusage` is valid, and the pointer refers to a local variable.
     let usage = unsafe {
         let mut usage: libc::rusage = std::mem::zeroed();
-        if libc::getrusage(libc::RUSAGE_SELF, &raw mut usage) != 0 {
+        if libc::getrusage(who, &raw mut usage) != 0 {
             return CpuSeconds::default();
         }
         usage
@@ -121,6 +125,9 @@ pub(crate) fn cpu_seconds() -> CpuSeconds {
 /// CPU time used by a thread of this process, at the kernel's tick resolution; 0 if there is no
 /// such thread.
 pub(crate) fn thread_cpu_seconds(thread: i32) -> CpuSeconds {
+    if thread == rustix::thread::gettid().as_raw_nonzero().get() {
+        return resource_usage(libc::RUSAGE_THREAD);
+    }
     // SAFETY: `sysconf` takes no pointers and has no memory effects.
     let ticks_per_second = unsafe { libc::sysconf(libc::_SC_CLK_TCK) }.max(1) as f64;
     let stat =

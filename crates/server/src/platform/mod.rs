@@ -1,10 +1,10 @@
 //! OS facilities: clocks, threads, memory, file descriptors. Independent of the node.
 
-pub(crate) mod allocator;
 pub(crate) mod barrier;
 pub(crate) mod clock;
 pub(crate) mod descriptors;
 pub(crate) mod lazy_free;
+pub(crate) mod machine;
 pub(crate) mod memory;
 pub(crate) mod random;
 pub(crate) mod stream;

@@ -121,6 +121,16 @@ impl Stream {
         }
     }
 
+    /// Like [`Stream::try_write`], from at least one buffer.
+    pub(crate) fn try_write_vectored(&self, parts: &[io::IoSlice<'_>]) -> io::Result<usize> {
+        match self {
+            Stream::Tcp(stream) => stream.try_write_vectored(parts),
+            Stream::Ring(socket) => socket.try_write_vectored(parts),
+            Stream::Unix(stream) => stream.try_write_vectored(parts),
+            Stream::Tls(stream) => stream.try_write(&parts[0]),
+        }
+    }
+
     /// The raw socket, if writes go to it directly (no TLS or ring), so any thread may write.
     pub(crate) fn plain_socket(&self) -> Option<BorrowedFd<'_>> {
         match self {

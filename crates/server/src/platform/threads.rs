@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use parking_lot::{Condvar, Mutex};
 use rustix::thread::{CpuSet, sched_setaffinity};
 use slotward_config::CpuList;
 use slotward_keyspace::WalkStep;
@@ -112,5 +113,31 @@ impl Yielder {
         } else {
             self.maybe_yield();
         }
+    }
+}
+
+/// Wakes a background thread.
+#[derive(Debug, Default)]
+pub(crate) struct Wakeup {
+    notified: Mutex<bool>,
+    changed: Condvar,
+}
+
+impl Wakeup {
+    pub(crate) fn notify(&self) {
+        *self.notified.lock() = true;
+        self.changed.notify_one();
+    }
+
+    /// Waits for a notification, for at most `timeout`. Returns whether it was notified.
+    pub(crate) fn wait(&self, timeout: Option<Duration>) -> bool {
+        let mut notified = self.notified.lock();
+        if !*notified {
+            match timeout {
+                Some(timeout) => drop(self.changed.wait_for(&mut notified, timeout)),
+                None => self.changed.wait(&mut notified),
+            }
+        }
+        std::mem::take(&mut *notified)
     }
 }

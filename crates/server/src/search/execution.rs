@@ -91,7 +91,7 @@ pub(super) struct QueryTimings {
 pub(super) struct RunningQuery {
     index: Arc<SearchIndex>,
     run: Run,
-    loader: Loader,
+    pub(super) loader: Loader,
     timeout: Option<Duration>,
     started: Instant,
     /// More documents may match.

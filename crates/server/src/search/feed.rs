@@ -20,8 +20,8 @@ use super::helpers::IndexingPool;
 use super::index::SearchIndex;
 use super::linking::link_vector_backlog;
 use crate::platform::barrier::Participant;
-use crate::platform::clock;
 use crate::platform::threads::{Yielder, lower_priority};
+use crate::platform::{clock, memory};
 
 /// The indexing time slice.
 pub(super) const TIME_SLICE: Duration = Duration::from_micros(250);
@@ -33,7 +33,7 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
 /// Delay before retrying a locked slot.
 const LOCK_RETRY_DELAY: Duration = Duration::from_micros(50);
 /// Steps of deferred index work per lock acquisition.
-const STEPS_PER_LOCK: u32 = 2000;
+pub(super) const STEPS_PER_LOCK: u32 = 2000;
 
 /// The outcome of an indexing time slice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,7 +75,7 @@ impl Search {
                     }
                 },
             };
-            self.update_indexes(&key, copies);
+            self.memory.measure(|| self.update_indexes(&key, &copies));
             if started.elapsed() > TIME_SLICE {
                 return IndexProgress::More;
             }
@@ -84,12 +84,12 @@ impl Search {
     }
 
     /// Updates each index with its copy of a written key.
-    fn update_indexes(&self, key: &[u8], copies: DocumentCopies) {
+    fn update_indexes(&self, key: &[u8], copies: &DocumentCopies) {
         for (index, document) in copies {
             index.change(|content| {
                 if content.put(key, document.as_ref()) {
                     content.failed_keys.remove(key);
-                } else if self.is_scanning(&index) {
+                } else if self.is_scanning(index) {
                     content.failed_keys.insert(key.into());
                 }
             });
@@ -136,7 +136,9 @@ impl Search {
 
     /// Whether the indexing backlog should take priority over deferred work.
     fn has_documents_waiting(&self) -> bool {
-        self.inbox.len() >= KEYS_TO_WAKE || self.is_any_scanning()
+        self.inbox.len() >= KEYS_TO_WAKE
+            || self.throttles_writers(memory::allocated())
+            || self.is_any_scanning()
     }
 
     /// Queues a changed key if an index covers it. Its slot must be locked.
@@ -169,10 +171,14 @@ pub(crate) fn start(search: Arc<Search>, participant: Participant) -> std::io::R
                     progress => progress,
                 }
             };
+            // Sweep even while keys are waiting: in a full cache they always are.
+            let is_reclaiming = search.reclaim();
             match progress {
                 IndexProgress::More => yielder.maybe_yield(),
                 IndexProgress::Blocked(_) => std::thread::sleep(LOCK_RETRY_DELAY),
-                IndexProgress::Done if search.run_deferred_work() => yielder.maybe_yield(),
+                IndexProgress::Done if is_reclaiming || search.run_deferred_work() => {
+                    yielder.maybe_yield()
+                }
                 IndexProgress::Done => {
                     search.cursors.remove_expired();
                     let has_indexes = !search.catalog.read().indexes.is_empty();

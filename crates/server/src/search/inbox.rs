@@ -86,6 +86,12 @@ impl Inbox {
         self.queue.lock().keys.len()
     }
 
+    /// About the number of queued keys, without locking.
+    #[inline]
+    pub(super) fn approximate_len(&self) -> u64 {
+        self.pressure.bytes() / KEY_WEIGHT_BYTES
+    }
+
     pub(super) fn pressure(&self) -> &Pressure {
         &self.pressure
     }

@@ -4,12 +4,14 @@ use std::hash::BuildHasher;
 
 use foldhash::quality::FixedState;
 use hashbrown::HashTable;
-use slotward_search::{DocId, Locator};
-use slotward_types::slot_of;
+use slotward_search::{DocId, IdPool, Locator, SparseVec, Vacant, shrink_if_sparse};
+use slotward_types::{Defrag, Relocate, slot_of};
 
 /// Distinguishes successive keys in one entry: a suspended query may resume with the locator of a
 /// deleted key.
 type Generation = u16;
+/// Marks an unused entry. No locator has this generation.
+const VACANT_GENERATION: Generation = Generation::MAX;
 
 // Locator layout: the key's slot as partition, the generation, then the 32-bit entry index.
 const _: () = assert!(32 + Generation::BITS <= Locator::PARTITION_SHIFT);
@@ -22,8 +24,10 @@ const NO_DOC_ID: u32 = u32::MAX;
 /// A bidirectional map between keys and locators.
 pub(super) struct Keys {
     by_key: HashTable<u32>,
-    entries: Vec<Entry>,
-    free_list: Vec<u32>,
+    entries: SparseVec<Entry>,
+    /// The generation of the next key in each reused entry.
+    next_generations: SparseVec<Generation>,
+    indexes: IdPool,
     /// Total size of the heap-allocated keys.
     long_key_bytes: usize,
     hasher: FixedState,
@@ -36,6 +40,16 @@ enum Entry {
 }
 
 const _: () = assert!(size_of::<Entry>() == 24);
+
+impl Vacant for Entry {
+    fn vacant() -> Entry {
+        Entry::new(b"", VACANT_GENERATION)
+    }
+
+    fn is_vacant(&self) -> bool {
+        self.generation() == VACANT_GENERATION
+    }
+}
 
 impl Entry {
     fn new(text: &[u8], generation: Generation) -> Entry {
@@ -76,15 +90,16 @@ impl Keys {
     pub(super) fn new(seed: u64) -> Keys {
         Keys {
             by_key: HashTable::new(),
-            entries: Vec::new(),
-            free_list: Vec::new(),
+            entries: SparseVec::default(),
+            next_generations: SparseVec::default(),
+            indexes: IdPool::default(),
             long_key_bytes: 0,
             hasher: FixedState::with_seed(seed),
         }
     }
 
     fn find(&self, key: &[u8]) -> Option<u32> {
-        let is_match = |index: &u32| self.entries[*index as usize].key() == key;
+        let is_match = |index: &u32| self.entries[*index].key() == key;
         self.by_key.find(self.hasher.hash_one(key), is_match).copied()
     }
 
@@ -95,29 +110,23 @@ impl Keys {
 
     /// The ID of the document stored at `key`, if any.
     pub(super) fn doc_id(&self, key: &[u8]) -> Option<DocId> {
-        self.entries[self.find(key)? as usize].doc_id()
+        self.entries[self.find(key)?].doc_id()
     }
 
     /// Inserts the key if absent, and returns its locator.
     pub(super) fn add(&mut self, key: &[u8]) -> Locator {
         let index = self.find(key).unwrap_or_else(|| {
-            let index = self.free_list.pop().unwrap_or_else(|| {
-                if self.entries.len() == self.entries.capacity() {
-                    self.entries.reserve_exact(self.entries.len() / 8 + 4);
-                }
-                self.entries.push(Entry::new(b"", 0));
-                u32::try_from(self.entries.len() - 1).expect("document IDs fit in 32 bits")
-            });
-            let entry = &mut self.entries[index as usize];
-            *entry = Entry::new(key, entry.generation());
+            let index = self.indexes.allocate();
+            let entry = &mut self.entries[index];
+            *entry = Entry::new(key, self.next_generations[index]);
             self.long_key_bytes += entry.heap_bytes();
             let Keys { by_key, entries, hasher, .. } = self;
             by_key.insert_unique(hasher.hash_one(key), index, |other| {
-                hasher.hash_one(entries[*other as usize].key())
+                hasher.hash_one(entries[*other].key())
             });
             index
         });
-        let generation = self.entries[index as usize].generation();
+        let generation = self.entries[index].generation();
         let slot = (slot_of(key).index() as u64) << Locator::PARTITION_SHIFT;
         Locator(slot | u64::from(generation) << 32 | u64::from(index))
     }
@@ -125,42 +134,53 @@ impl Keys {
     /// Sets the document ID for a locator.
     pub(super) fn set_doc_id(&mut self, Locator(locator): Locator, new: DocId) {
         let (Entry::Short { doc_id, .. } | Entry::Long { doc_id, .. }) =
-            &mut self.entries[locator as u32 as usize];
+            &mut self.entries[locator as u32];
         *doc_id = new.0;
     }
 
     /// Removes a key and returns its document ID.
     pub(super) fn remove(&mut self, key: &[u8]) -> Option<DocId> {
-        let Keys { by_key, entries, free_list, long_key_bytes, hasher } = self;
-        let is_match = |index: &u32| entries[*index as usize].key() == key;
+        let Keys { by_key, entries, hasher, .. } = self;
+        let is_match = |index: &u32| entries[*index].key() == key;
         let (index, _) = by_key.find_entry(hasher.hash_one(key), is_match).ok()?.remove();
-        let entry = &mut entries[index as usize];
-        let doc_id = entry.doc_id();
-        *long_key_bytes -= entry.heap_bytes();
-        *entry = Entry::new(b"", entry.generation() + 1);
+        let entry = entries.take(index);
+        shrink_if_sparse(by_key, |index| hasher.hash_one(entries[*index].key()));
+        self.long_key_bytes -= entry.heap_bytes();
         // An entry that has exhausted its generations is never reused.
-        if entry.generation() < Generation::MAX {
-            free_list.push(index);
+        if entry.generation() + 1 < VACANT_GENERATION {
+            self.next_generations[index] = entry.generation() + 1;
+            self.indexes.release(index);
         }
-        doc_id
+        entry.doc_id()
     }
 
     /// The key of a document. `None` if it was deleted.
     pub(super) fn key(&self, Locator(locator): Locator) -> Option<&[u8]> {
-        let entry = &self.entries[locator as u32 as usize];
+        let entry = &self.entries[locator as u32];
         (entry.generation() == (locator >> 32) as Generation).then(|| entry.key())
     }
 
     /// All keys.
     pub(super) fn iter(&self) -> impl Iterator<Item = &[u8]> {
-        self.by_key.iter().map(|index| self.entries[*index as usize].key())
+        self.by_key.iter().map(|index| self.entries[*index].key())
     }
 
     /// Heap memory used by the table.
     pub(super) fn heap_bytes(&self) -> usize {
         self.long_key_bytes
-            + self.entries.capacity() * size_of::<Entry>()
+            + self.entries.heap_bytes()
+            + self.next_generations.heap_bytes()
+            + self.indexes.heap_bytes()
             + self.by_key.allocation_size()
+    }
+
+    /// Defragments the data of these IDs. Returns whether there are higher IDs.
+    pub(super) fn defragment(&mut self, ids: &std::ops::Range<u32>, defrag: &mut Defrag) -> bool {
+        self.entries.defragment(ids, defrag, |entry, defrag| {
+            if let Entry::Long { key, .. } = entry {
+                key.relocate(defrag);
+            }
+        })
     }
 }
 
@@ -196,6 +216,6 @@ mod tests {
             assert_eq!((keys.key(locator), keys.key(first)), (Some(&key[..]), None));
             keys.remove(&key);
         }
-        assert_eq!((keys.entries.len(), keys.long_key_bytes), (2, 0));
+        assert_eq!((keys.entries.end(), keys.long_key_bytes), (2, 0));
     }
 }

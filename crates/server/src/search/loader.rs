@@ -19,6 +19,9 @@ pub(super) struct Loader {
     dialect: Dialect,
     /// For each processed row, whether its document exists.
     row_exists: Vec<bool>,
+    /// The size of the batch's values. Loading stops beyond `bytes_max`.
+    bytes: usize,
+    pub(super) bytes_max: usize,
     pending: std::vec::IntoIter<Option<Box<[u8]>>>,
 }
 
@@ -34,7 +37,15 @@ impl Loader {
             .filter(|(_, (column, _))| **column == Column::Load)
             .map(|(at, (_, name))| (at, source_of(definition, name).into()));
         let (sources, width) = (sources.collect(), columns.len());
-        Loader { sources, width, dialect, row_exists: Vec::new(), pending: Default::default() }
+        Loader {
+            sources,
+            width,
+            dialect,
+            row_exists: Vec::new(),
+            bytes: 0,
+            bytes_max: usize::MAX,
+            pending: Default::default(),
+        }
     }
 
     /// Whether any column needs loading.
@@ -46,6 +57,7 @@ impl Loader {
     pub(super) fn begin(&mut self, keys: Vec<Option<Box<[u8]>>>) {
         self.pending = keys.into_iter();
         self.row_exists.clear();
+        self.bytes = 0;
     }
 
     /// The keys of the rows that have not been loaded yet.
@@ -62,7 +74,11 @@ impl Loader {
             let row_exists = view.key(&key);
             let document = view.peek(&row_exists)?;
             for (at, source) in &self.sources {
+                if self.is_over_limit() {
+                    break;
+                }
                 values[*at] = value_at(&key, &document, source, self.dialect);
+                self.bytes += values[*at].heap_bytes();
             }
             Some(())
         });
@@ -99,6 +115,11 @@ impl Loader {
             }
         }
         true
+    }
+
+    /// Whether the batch is incomplete because its values are too large.
+    pub(super) fn is_over_limit(&self) -> bool {
+        self.bytes > self.bytes_max
     }
 }
 

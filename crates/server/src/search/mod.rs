@@ -20,6 +20,7 @@ pub(crate) mod index;
 mod keys;
 mod linking;
 mod loader;
+mod memory;
 mod projection;
 mod query_threads;
 mod scan;
@@ -27,14 +28,14 @@ pub(crate) mod stored;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex, RwLock};
+use parking_lot::{Mutex, RwLock};
 use slotward_keyspace::{BulkChange, DbIndex, DbSet, EncodingLimits, Keyspace, Observer};
 use slotward_search::{Definition, Dictionaries, SearchError};
 use slotward_types::Slot;
 
 use crate::platform::lazy_free::LazyFree;
+use crate::platform::threads::Wakeup;
 use crate::services::pressure::Pressure;
 use catalog::Catalog;
 use commands::Cursors;
@@ -50,6 +51,7 @@ pub(crate) struct Search {
     lazy_free: LazyFree,
     catalog: RwLock<Catalog>,
     inbox: Inbox,
+    memory: memory::IndexMemory,
     /// Held by the thread that is indexing.
     indexing: Mutex<Scan>,
     /// Held together with `indexing` while a dequeued key is not yet indexed.
@@ -67,32 +69,6 @@ pub(crate) struct Search {
     pub(crate) cursors: Cursors,
     /// The applied version of the cluster's definitions; 0 if the cluster has never had any.
     cluster_version: AtomicU64,
-}
-
-/// Wakes the indexer thread.
-#[derive(Default)]
-struct Wakeup {
-    notified: Mutex<bool>,
-    changed: Condvar,
-}
-
-impl Wakeup {
-    fn notify(&self) {
-        *self.notified.lock() = true;
-        self.changed.notify_one();
-    }
-
-    /// Waits for a notification, for at most `timeout`. Returns whether it was notified.
-    fn wait(&self, timeout: Option<Duration>) -> bool {
-        let mut notified = self.notified.lock();
-        if !*notified {
-            match timeout {
-                Some(timeout) => drop(self.changed.wait_for(&mut notified, timeout)),
-                None => self.changed.wait(&mut notified),
-            }
-        }
-        std::mem::take(&mut *notified)
-    }
 }
 
 impl Observer for Search {
@@ -122,6 +98,7 @@ impl Search {
             lazy_free,
             catalog: RwLock::new(Catalog::new(seed)),
             inbox: Inbox::default(),
+            memory: memory::IndexMemory::default(),
             indexing: Mutex::default(),
             in_flight: RwLock::default(),
             scan_position: AtomicU64::new(0),

@@ -4,12 +4,19 @@
 
 use std::time::Duration;
 
+use slotward_commands::Random;
 use slotward_config::Settings;
-use slotward_keyspace::{AccessRule, DbIndex, SampledKey};
+use slotward_keyspace::{AccessRule, DbIndex, KeyHandle, Keyspace, SampledKey, Sampler};
 use slotward_types::UnixMillis;
 
 /// Maximum number of candidates retained between samples.
-const POOL_SIZE: usize = 16;
+const POOL_SIZE: usize = 64;
+/// Minimum number of keys sampled at a time.
+const BATCH_KEYS: usize = 64;
+/// Samples per eviction for the random policies. With one, whole slots would be emptied in order.
+const RANDOM_SAMPLES: usize = 3;
+/// Candidates are discarded after this long without a new sample.
+const CANDIDATE_TTL_MS: u64 = 1000;
 
 /// The eviction order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,7 +32,7 @@ pub(crate) enum Order {
 }
 
 /// `maxmemory-policy`.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Policy {
     pub(crate) order: Order,
     /// Evict only keys with a TTL.
@@ -43,6 +50,25 @@ impl Policy {
             _ => Order::Random,
         };
         Some(Policy { order, volatile: scope == "volatile" })
+    }
+
+    /// A key's eviction score, or `None` if the order is random. Higher scores are evicted first.
+    #[inline]
+    pub(crate) fn score(self, key: &SampledKey<'_>) -> Option<u64> {
+        match self.order {
+            Order::Idle => Some(key.idle_seconds.into()),
+            Order::Frequency => Some((u8::MAX - key.lfu_count).into()),
+            Order::Expiry => {
+                Some(u64::MAX - key.expires_at.map_or(i64::MAX, |at| at.0.max(0)) as u64)
+            }
+            Order::Random => None,
+        }
+    }
+
+    /// Whether the keyspace has keys that this policy may evict.
+    pub(crate) fn has_candidates(self, keyspace: &Keyspace) -> bool {
+        let count = if self.volatile { Keyspace::volatile_keys } else { Keyspace::dbsize };
+        (0..keyspace.databases()).any(|db| count(keyspace, DbIndex(db)) > 0)
     }
 }
 
@@ -62,43 +88,55 @@ pub(crate) fn access_rule(settings: &Settings) -> AccessRule {
 }
 
 /// An eviction candidate.
-#[derive(Debug)]
+#[derive(Debug, Clone, Copy)]
 pub(crate) struct Candidate {
     /// Higher scores are evicted first.
     pub(crate) score: u64,
-    pub(crate) db: DbIndex,
-    pub(crate) key: Box<[u8]>,
+    pub(crate) key: KeyHandle,
 }
 
-/// The best candidates sampled so far, by ascending score.
+/// The best candidates that a worker has sampled.
+///
+/// Keys are sampled in batches, and each eviction uses up `maxmemory-samples` of them.
 #[derive(Debug, Default)]
 pub(crate) struct Pool {
-    pub(crate) candidates: Vec<Candidate>,
-    /// The eviction order that the candidates were scored for.
-    pub(crate) order: Option<Order>,
+    /// By ascending score.
+    candidates: Vec<Candidate>,
+    sampler: Sampler,
+    /// The policy that the candidates were scored for.
+    policy: Option<Policy>,
+    /// Sampled keys that no eviction has used up yet.
+    unused_samples: usize,
+    sampled_at_ms: i64,
 }
 
 impl Pool {
-    /// Inserts a sampled key if it ranks among the best.
-    pub(crate) fn offer(&mut self, score: u64, db: DbIndex, key: &[u8]) {
-        let full = self.candidates.len() >= POOL_SIZE;
-        if full && score <= self.candidates[0].score {
-            return;
+    /// Takes the best candidate. Returns `None` if the sampled slots were locked or had none.
+    pub(crate) fn next(
+        &mut self,
+        keyspace: &Keyspace,
+        (policy, samples): (Policy, usize),
+        now: UnixMillis,
+        random: &mut Random,
+    ) -> Option<Candidate> {
+        if self.policy != Some(policy) || now.0.abs_diff(self.sampled_at_ms) > CANDIDATE_TTL_MS {
+            let sampler = Sampler::new(random.next_u64(), policy.volatile);
+            *self = Pool { sampler, policy: Some(policy), ..Pool::default() };
         }
-        if self.candidates.iter().any(|candidate| candidate.db == db && *candidate.key == *key) {
-            return;
+        let samples = if policy.order == Order::Random { RANDOM_SAMPLES } else { samples };
+        if self.unused_samples < samples || self.candidates.is_empty() {
+            let Pool { candidates, sampler, .. } = self;
+            self.unused_samples += sampler.sample(keyspace, now, BATCH_KEYS, |key, sampled| {
+                let score = policy.score(&sampled).unwrap_or_else(|| random.next_u64());
+                candidates.push(Candidate { score, key });
+            });
+            // Stable, so ties go to the latest sample, which is still in the CPU cache.
+            candidates.sort_by_key(|candidate| candidate.score);
+            candidates.drain(..candidates.len().saturating_sub(POOL_SIZE));
+            self.sampled_at_ms = now.0;
         }
-        if full {
-            self.candidates.remove(0);
-        }
-        let at = self.candidates.partition_point(|candidate| candidate.score < score);
-        self.candidates.insert(at, Candidate { score, db, key: key.into() });
-    }
-
-    /// Scores and offers a key from a slot's sample.
-    pub(crate) fn offer_sampled(&mut self, order: Order, db: DbIndex, sampled: &SampledKey<'_>) {
-        let score = score(order, sampled.idle_seconds, sampled.lfu_count, sampled.expires_at);
-        self.offer(score, db, sampled.key);
+        self.unused_samples = self.unused_samples.saturating_sub(samples);
+        self.candidates.pop()
     }
 }
 
@@ -114,37 +152,9 @@ pub(crate) fn time_limit(tenacity: u32) -> Option<Duration> {
     Some(Duration::from_micros(us as u64))
 }
 
-/// Returns a key's eviction score. Higher scores are evicted first.
-pub(crate) fn score(
-    order: Order,
-    idle_seconds: u32,
-    count: u8,
-    expires_at: Option<UnixMillis>,
-) -> u64 {
-    match order {
-        Order::Idle => idle_seconds.into(),
-        Order::Frequency => u64::from(u8::MAX - count),
-        Order::Expiry => u64::MAX - expires_at.map_or(i64::MAX as u64, |at| at.0.max(0) as u64),
-        Order::Random => 0,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn pool_keeps_the_highest_scores() {
-        let mut pool = Pool::default();
-        for score in 0..100u64 {
-            // Insert in unsorted order.
-            let score = score * 37 % 100;
-            pool.offer(score, DbIndex(0), &score.to_le_bytes());
-            pool.offer(score, DbIndex(0), &score.to_le_bytes());
-        }
-        let scores: Vec<u64> = pool.candidates.iter().map(|candidate| candidate.score).collect();
-        assert_eq!(scores, (84..100).collect::<Vec<_>>());
-    }
 
     #[test]
     fn time_limit_matches_redis() {

@@ -129,13 +129,6 @@ impl Pause {
         let _before = self.state.fetch_update(Ordering::AcqRel, Ordering::Acquire, update);
     }
 
-    /// Like [`Pause::wait`], with a fast path when nothing is paused.
-    pub(crate) async fn wait_if_paused(&self, writes: bool) {
-        if self.data_mode() != Paused::Nothing {
-            self.wait(writes).await;
-        }
-    }
-
     /// Waits until a command can run, given whether it writes.
     pub(crate) async fn wait(&self, writes: bool) {
         loop {

@@ -23,6 +23,12 @@ impl Pressure {
         self.0.fetch_sub(bytes, Ordering::Relaxed);
     }
 
+    /// The size of the backlog.
+    #[inline]
+    pub(crate) fn bytes(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+
     /// Whether the backlog exceeds half the limit.
     pub(crate) fn is_half_full(&self) -> bool {
         self.0.load(Ordering::Relaxed) > BYTES_MAX / 2

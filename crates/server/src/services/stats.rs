@@ -164,7 +164,7 @@ pub(crate) struct Totals {
     pub(crate) changes: u64,
     pub(crate) parked: u64,
     /// Calls, ticks, rejected, failed, by command number.
-    pub(crate) by_command: Vec<[u64; 4]>,
+    by_command: Vec<[u64; 4]>,
     /// Error replies by kind.
     pub(crate) by_error: BTreeMap<String, u64>,
 }
@@ -189,7 +189,6 @@ impl Totals {
         ] {
             *total += counter.get();
         }
-        self.by_command.resize(stats.by_command.len(), [0; 4]);
         for (total, counters) in self.by_command.iter_mut().zip(&stats.by_command) {
             let counters = [&counters.calls, &counters.ticks, &counters.rejected, &counters.failed];
             for (total, counter) in total.iter_mut().zip(counters) {
@@ -250,10 +249,20 @@ pub(crate) struct SharedCounters {
     pub(crate) master_command_errors: AtomicU64,
     /// Milliseconds spent above the memory limit, excluding the current period.
     pub(crate) memory_exceeded_ms: AtomicU64,
+    /// Times that a writer was delayed to stay within `maxmemory`.
+    pub(crate) throttled_writes: AtomicU64,
+    /// Allocations that defragmentation moved, and left in place.
+    pub(crate) defrag_hits: AtomicU64,
+    pub(crate) defrag_misses: AtomicU64,
+    /// Keys with a moved allocation, and without.
+    pub(crate) defrag_key_hits: AtomicU64,
+    pub(crate) defrag_key_misses: AtomicU64,
+    /// Duration of the completed defragmentation passes.
+    pub(crate) defrag_ms: AtomicU64,
 }
 
 impl SharedCounters {
-    fn all(&self) -> [&AtomicU64; 7] {
+    fn all(&self) -> [&AtomicU64; 13] {
         [
             &self.expired_keys,
             &self.expired_fields,
@@ -262,6 +271,12 @@ impl SharedCounters {
             &self.replication_out,
             &self.master_command_errors,
             &self.memory_exceeded_ms,
+            &self.throttled_writes,
+            &self.defrag_hits,
+            &self.defrag_misses,
+            &self.defrag_key_hits,
+            &self.defrag_key_misses,
+            &self.defrag_ms,
         ]
     }
 
@@ -359,9 +374,21 @@ impl Stats {
         self.workers.iter().map(|stats| stats.changes.get()).sum()
     }
 
-    /// The sums since the start or the last reset.
+    /// The sums since the start or the last reset, without the per-command counters.
     pub(crate) fn totals(&self) -> Totals {
-        let mut totals = self.sums();
+        self.since_reset(self.sums(0))
+    }
+
+    /// The per-command sums: see [`Totals::by_command`].
+    pub(crate) fn command_totals(&self) -> Vec<[u64; 4]> {
+        self.since_reset(self.sums(self.command_count())).by_command
+    }
+
+    fn command_count(&self) -> usize {
+        self.workers.first().map_or(0, |stats| stats.by_command.len())
+    }
+
+    fn since_reset(&self, mut totals: Totals) -> Totals {
         totals.subtract(&self.baseline.lock());
         totals
     }
@@ -380,8 +407,7 @@ impl Stats {
     }
 
     fn all_durations(&self) -> Vec<(CommandId, Durations)> {
-        let count = self.workers.first().map_or(0, |stats| stats.by_command.len());
-        let ids = (0..count)
+        let ids = (0..self.command_count())
             .map(|index| CommandId(u16::try_from(index).expect("command IDs fit in a u16")));
         // Most commands are never used, and each has hundreds of buckets.
         let is_used = |id: &CommandId| {
@@ -403,7 +429,7 @@ impl Stats {
     pub(crate) fn reset(&self) {
         *self.durations_baseline.lock() = self.all_durations().into_iter().collect();
         let mut baseline = self.baseline.lock();
-        *baseline = self.sums();
+        *baseline = self.sums(self.command_count());
         for counter in [
             &self.connections,
             &self.connections_refused,
@@ -445,7 +471,7 @@ impl Stats {
         if exceeds && since == 0 {
             self.memory_exceeded_since.store(now, Ordering::Relaxed);
         } else if !exceeds && since != 0 {
-            self.shared.memory_exceeded_ms.fetch_add(now - since, Ordering::Relaxed);
+            self.shared.memory_exceeded_ms.fetch_add(now.saturating_sub(since), Ordering::Relaxed);
             self.memory_exceeded_since.store(0, Ordering::Relaxed);
         }
     }
@@ -509,8 +535,8 @@ impl Stats {
         rates.last_ms = now_ms;
     }
 
-    fn sums(&self) -> Totals {
-        let mut totals = Totals::default();
+    fn sums(&self, commands: usize) -> Totals {
+        let mut totals = Totals { by_command: vec![[0; 4]; commands], ..Totals::default() };
         self.workers.iter().for_each(|stats| totals.add(stats));
         totals
     }
@@ -530,7 +556,7 @@ mod tests {
             worker.on_error("WRONGTYPE no such thing");
         }
         let totals = stats.totals();
-        assert_eq!((totals.commands, totals.by_command[1][0]), (10, 10));
+        assert_eq!((totals.commands, stats.command_totals()[1][0]), (10, 10));
         assert_eq!(totals.by_error["WRONGTYPE"], 2);
         stats.reset();
         stats.worker(0).commands.add(1);

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use slotward_commands::Random;
 use slotward_keyspace::{Db, DbIndex, EncodingLimits, ExpiryPolicy, Keyspace, Locked};
 use slotward_types::{Slot, UnixMillis};
@@ -76,6 +77,45 @@ impl TtlSample {
         let expired: u64 = samples.iter().map(|sampled| sampled.expired).sum();
         let unexpired: u64 = samples.iter().map(|sampled| sampled.unexpired).sum();
         expired as f64 * 100.0 / (expired + unexpired).max(1) as f64
+    }
+}
+
+/// Reuses the samples of a large keyspace for a short time.
+#[derive(Debug, Default)]
+pub(crate) struct TtlSampleCache(Mutex<Option<CachedSamples>>);
+
+#[derive(Debug)]
+struct CachedSamples {
+    taken_at: Instant,
+    /// The number of keys with a TTL at that time, and the sample, per database.
+    databases: Vec<(u64, TtlSample)>,
+}
+
+impl TtlSampleCache {
+    /// Returns a sample of each database.
+    pub(crate) fn get(
+        &self,
+        keyspace: &Keyspace,
+        now: UnixMillis,
+        limits: &EncodingLimits,
+    ) -> Vec<TtlSample> {
+        const CACHE_TTL: Duration = Duration::from_millis(100);
+        let mut cache = self.0.lock();
+        cache.take_if(|cached| cached.taken_at.elapsed() > CACHE_TTL);
+        let cached = cache.get_or_insert_with(|| CachedSamples {
+            taken_at: Instant::now(),
+            databases: vec![Default::default(); keyspace.databases().into()],
+        });
+        let mut random = Random::new(now.0 as u64);
+        let sample = |((keys, sample), db): (&mut (u64, TtlSample), u16)| {
+            let current = keyspace.volatile_keys(DbIndex(db));
+            if current <= SAMPLE_KEYS || current.abs_diff(*keys) > current / 100 {
+                (*keys, *sample) =
+                    (current, TtlSample::sample(keyspace, DbIndex(db), (now, limits), &mut random));
+            }
+            *sample
+        };
+        cached.databases.iter_mut().zip(0..).map(sample).collect()
     }
 }
 

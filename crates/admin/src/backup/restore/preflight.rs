@@ -140,8 +140,9 @@ fn adapt_definitions(
         }
     }
     let replicas = cluster.topology.shards.iter().map(|shard| shard.replicas.len() as u64).min();
-    let blocks_writes =
-        |words: &mut Argv| words[2] == b"min-replicas-to-write" && parse_size(&words[3]) > replicas;
+    let blocks_writes = |words: &mut Argv| {
+        words[2] == b"min-replicas-to-write" && parse_size(&words[3], 0) > replicas
+    };
     if definitions.settings.extract_if(.., blocks_writes).count() > 0 {
         definitions
             .omitted
@@ -286,7 +287,8 @@ fn check_limits(master: &mut Master, stats: &MasterStats) -> anyhow::Result<()> 
             .ok()
             .and_then(|reply| strings(&reply).pop());
         let (bytes, key) = &stats.largest;
-        if value.and_then(|value| parse_size(&value)).is_some_and(|limit| *bytes as u64 > limit) {
+        if value.and_then(|value| parse_size(&value, 0)).is_some_and(|limit| *bytes as u64 > limit)
+        {
             bail!(
                 "the key {} has {bytes} bytes: raise {name} on {}",
                 key.escape_ascii(),
@@ -297,22 +299,26 @@ fn check_limits(master: &mut Master, stats: &MasterStats) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// Parses a size such as `28mb` the way a node does.
-fn parse_size(text: &[u8]) -> Option<u64> {
+/// Parses a size such as `28mb` the way a node does. A percentage refers to `total`.
+fn parse_size(text: &[u8], total: u64) -> Option<u64> {
     let mut config = slotward_config::Config::new();
     let mut shared = slotward_config::SharedSettings::parse("");
     shared.set("maxmemory", str::from_utf8(text).ok()?).ok()?;
     let _problems = config.apply_shared(&shared);
-    Some(config.settings().maxmemory)
+    Some(config.settings().maxmemory.to_bytes(total).unwrap_or(0))
 }
 
 fn check_memory(master: &Master, stats: &MasterStats, settings: &[Argv]) -> anyhow::Result<()> {
+    let available = match master.info_number("slotward_container_memory") {
+        0 => master.info_number("total_system_memory"),
+        limit => limit,
+    };
     let restored = settings
         .iter()
         .find(|words| words[2] == b"maxmemory")
-        .and_then(|words| parse_size(&words[3]));
+        .and_then(|words| parse_size(&words[3], available));
     let (name, limit) = match restored.unwrap_or_else(|| master.info_number("maxmemory")) {
-        0 => ("memory", master.info_number("total_system_memory")),
+        0 => ("memory", available),
         limit => ("maxmemory", limit),
     };
     let entry = if field(&master.info, "slotward_version").is_some() {

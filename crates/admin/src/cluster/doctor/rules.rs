@@ -58,6 +58,7 @@ const RULES: &[(&str, Rule)] = &[
     ("save-failed", save_failed),
     ("memory-full", memory_full),
     ("memory-promised", memory_overcommitted),
+    ("container-memory", container_memory),
     ("open-control-plane", open_control_plane),
     ("masterauth", masterauth),
     ("certificate", certificate),
@@ -341,6 +342,41 @@ fn memory_full(facts: &Facts) -> Vec<RuleHit> {
         advice,
     );
     full.into_iter().chain(near).collect()
+}
+
+/// Detects nodes that may exceed the memory limit of their container.
+fn container_memory(facts: &Facts) -> Vec<RuleHit> {
+    let check = |reply: &Diagnostics| {
+        let (container, limit) =
+            (reply.number("slotward_container_memory"), reply.number("maxmemory"));
+        let is_half_full = reply.number("used_memory_rss") > container / 2;
+        let (level, cause) = match limit {
+            _ if container == 0 => return None,
+            0 if is_half_full => (Level::Serious, "there is no maxmemory".to_owned()),
+            0 => (Level::Hint, "there is no maxmemory".to_owned()),
+            _ if limit <= slotward_system::safe_maxmemory(container) => return None,
+            _ if limit < container => {
+                (Level::Warning, format!("maxmemory is {}", format_bytes(limit)))
+            }
+            _ => (Level::Serious, format!("maxmemory is {}", format_bytes(limit))),
+        };
+        Some((
+            level,
+            format!("the container is limited to {}, and {cause}", format_bytes(container)),
+        ))
+    };
+    let mut findings: BTreeMap<(Level, String), Vec<String>> = BTreeMap::new();
+    for (node, reply) in facts.reachable() {
+        if let Some(finding) = check(reply) {
+            findings.entry(finding).or_default().push(node.address.clone());
+        }
+    }
+    let advice = "The OOM killer terminates a node at its container's limit. Raise that limit, or \
+        set maxmemory 70%. A maxmemory below used_memory may evict keys.";
+    findings
+        .into_iter()
+        .map(|((level, what), nodes)| (level, what, nodes, advice.to_owned()))
+        .collect()
 }
 
 /// Detects hosts whose nodes' memory limits add up to more than the host has. A node without a

@@ -7,11 +7,23 @@
 mod element;
 mod large;
 mod slice;
+
+impl Relocate for Array {
+    fn relocate(&mut self, defrag: &mut Defrag) {
+        match &mut self.repr {
+            Repr::Small(pack) => pack.relocate(defrag),
+            Repr::Large(large) => large.relocate(defrag),
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests;
 mod word;
 
 use std::ops::ControlFlow;
+
+use slotward_types::{Defrag, Relocate};
 
 pub use element::{ArrayElement, Decimal};
 

@@ -3,8 +3,11 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map;
 
+use slotward_types::{Defrag, Relocate};
+
 use super::block::{self, Cursor, CursorBack, StreamEntry};
 use super::id::StreamId;
+use crate::collections::DefragStep;
 use crate::collections::pack::{InvalidPack, PACK_BYTES_MAX, Pack};
 use crate::value::EncodingLimits;
 
@@ -418,6 +421,14 @@ impl StreamLog {
     /// Estimated heap usage in bytes.
     pub(super) fn heap_bytes(&self) -> usize {
         self.block_bytes + self.blocks.len() * INDEX_BYTES
+    }
+
+    /// Runs one step of defragmentation. Returns the next position if more steps are needed.
+    pub(crate) fn defragment(&mut self, step: DefragStep, defrag: &mut Defrag) -> Option<u128> {
+        let from = StreamId { ms: (step.position >> 64) as u64, seq: step.position as u64 };
+        let mut blocks = self.blocks.range_mut(from..);
+        blocks.by_ref().take(step.budget.div_ceil(4)).for_each(|(_, block)| block.relocate(defrag));
+        blocks.next().map(|(id, _)| u128::from(id.ms) << 64 | u128::from(id.seq))
     }
 }
 

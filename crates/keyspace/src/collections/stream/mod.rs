@@ -13,6 +13,10 @@ mod tests;
 
 use std::collections::BTreeMap;
 
+use super::DefragStep;
+
+use slotward_types::Defrag;
+
 pub use block::StreamEntry;
 pub use group::{PendingEntry, StreamConsumer, StreamGroup};
 pub use id::StreamId;
@@ -185,6 +189,11 @@ impl Stream {
         let idempotency =
             self.idempotency.as_ref().map_or(0, |idempotency| idempotency.heap_bytes());
         self.log.heap_bytes() + self.group_bytes + idempotency
+    }
+
+    /// Runs one step of defragmentation. Returns the next position if more steps are needed.
+    pub(crate) fn defragment(&mut self, step: DefragStep, defrag: &mut Defrag) -> Option<u128> {
+        self.log.defragment(step, defrag)
     }
 }
 

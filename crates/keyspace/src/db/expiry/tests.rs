@@ -187,7 +187,7 @@ fn check(world: &Fixture, model: &mut Model) {
         let (keys, ending) = (here.clone().count(), here.filter(|(_, end)| end.is_some()).count());
         assert_eq!(world.keyspace.dbsize(DbIndex(db)), keys as u64, "keys of {db}");
         assert_eq!(world.keyspace.volatile_keys(DbIndex(db)), ending as u64);
-        let first = world.keyspace.next_volatile_slot(DbIndex(db), Slot::ZERO);
+        let first = world.keyspace.volatile_slots(DbIndex(db), Slot::ZERO).next();
         assert_eq!(first.is_some(), ending > 0, "slots of {db} with expiring keys");
     }
 }

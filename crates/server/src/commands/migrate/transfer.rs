@@ -174,13 +174,9 @@ impl Transfer<'_> {
         let (node, db) = (call.node, call.conn.db);
         let hashed_key = node.keyspace.key(&key.name);
         let is_moving = !self.options.copy && node.open_slots.is_open(hashed_key.slot);
-        let watch = node.keyspace.watch(
-            locked.guard(hashed_key.slot).expect("the slot is locked"),
-            db,
-            &hashed_key,
-        );
         let (now, policy) = (clock::unix_now(), node.expiry_policy());
         let mut view = Db::new(node.keyspace, locked, db, now, policy, &call.live.data.limits);
+        let watch = view.watch(&hashed_key);
         let ttl_ms =
             view.expires_at(&hashed_key).map(|at| at.map_or(0, |at| (at.0 - now.0).max(1)));
         let value = view.peek(&hashed_key).unwrap_or(ValueRef::String(Str::Int(0)));

@@ -123,10 +123,13 @@ pub(crate) fn change(
     // Publish under the lock, so that concurrent changes become visible in order.
     node.publish_settings(&config);
     drop(config);
-    if node.live.load().settings.maxmemory > 0 {
+    if names.contains(&"maxmemory") {
+        node.warn_about_container_limit();
+    }
+    if node.live.load().maxmemory > 0 {
         // Enforce a lower limit promptly, but only after this command has freed its own
         // allocations.
-        tokio::task::spawn_local(eviction::enforce_maxmemory_soon(worker.clone()));
+        tokio::task::spawn_local(eviction::evict_in_background(worker.clone()));
     }
     aof::on_settings(node);
     control::on_settings(node, rows.iter().any(|row| row.per_node));

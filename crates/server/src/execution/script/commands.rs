@@ -556,7 +556,10 @@ fn function_restore(call: &mut NodeCall<'_>) -> CommandResult {
             return Err(usage_error(call));
         }
     };
-    let limits = ReadLimits { string_bytes_max: call.live.settings.proto_max_bulk_len };
+    let limits = ReadLimits {
+        string_bytes_max: call.live.settings.proto_max_bulk_len,
+        decompressed_bytes_max: call.live.data.memory_limit.bytes as u64,
+    };
     let mut sources = restore_functions(&call.argv[2], limits).map_err(|error| match error {
         RdbError::BadVersion(_) | RdbError::BadChecksum => {
             CmdError::text("ERR DUMP payload version or checksum are wrong")

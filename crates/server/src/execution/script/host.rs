@@ -285,6 +285,9 @@ impl ScriptHost<'_, '_> {
         if session.read_only && (writes || flags.contains(Flags::MAY_REPLICATE)) {
             return Err("ERR Write commands are not allowed from read-only scripts.".into());
         }
+        context
+            .check_atomic_budget(flags)
+            .map_err(|error| CallError::Refused(error.to_string().into()))?;
         // Check only before the first write: a script that has written must not be aborted halfway.
         if writes && !session.has_written {
             if let Some(refusal) = context.admission.refusal(flags) {

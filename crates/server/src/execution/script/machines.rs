@@ -29,6 +29,8 @@ pub(crate) struct InterpreterPool {
 
 /// A Lua VM and its pool bookkeeping.
 pub(super) struct Interpreter {
+    /// The memory limit in effect.
+    memory_max: usize,
     pub(super) machine: Machine,
     /// The library removal count at the last pruning.
     pub(super) removals_seen: u64,
@@ -48,6 +50,10 @@ impl InterpreterPool {
         self.in_use.set(self.in_use.get() + 1);
         let free = self.free.borrow_mut().pop();
         let mut interpreter = free.unwrap_or_else(|| Interpreter::new(worker));
+        let memory_max = worker.node.live.load().script_memory_max;
+        if std::mem::replace(&mut interpreter.memory_max, memory_max) != memory_max {
+            interpreter.machine.set_memory_limit(memory_max);
+        }
         let flushes = worker.node.scripts.flushes();
         if interpreter.flushes_seen != flushes {
             interpreter.flushes_seen = flushes;
@@ -111,13 +117,13 @@ impl InterpreterPool {
 impl Interpreter {
     pub(super) fn new(worker: &Worker) -> Box<Interpreter> {
         let node = &worker.node;
-        let limit = usize::try_from(node.live.load().settings.script_memory_limit);
+        let limit = node.live.load().script_memory_max;
         let seed = worker.random.borrow_mut().next_u64();
         // Allocation failure is fatal, as it is everywhere else.
-        let machine =
-            Machine::new(limit.unwrap_or(usize::MAX), seed).expect("interpreter is allocated");
+        let machine = Machine::new(limit, seed).expect("interpreter is allocated");
         Box::new(Interpreter {
             machine,
+            memory_max: limit,
             removals_seen: 0,
             flushes_seen: node.scripts.flushes(),
             reported_bytes: 0,

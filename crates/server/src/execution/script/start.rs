@@ -19,7 +19,6 @@ use crate::execution::admission::OUT_OF_MEMORY;
 use crate::execution::batch::Batch;
 use crate::execution::call::CommandInfo;
 use crate::execution::conn::CloseReason;
-use crate::execution::eviction;
 use crate::execution::execute::{ExecutionContext, Flow, Wait};
 use crate::execution::locking::{self, MultiSlotGuard};
 use crate::execution::prepare::{PreparedCommand, slots_of};
@@ -213,8 +212,10 @@ impl ExecutionContext<'_> {
             }
         }
         let may_be_stale = self.admission.is_stale() && flags.contains(Flags::STALE);
-        let is_oom = self.admission.limits_memory
-            && !eviction::enforce_maxmemory(self.worker, &self.admission.live);
+        let is_oom = self.admission.limits_memory && !self.make_room(!invocation.read_only);
+        if self.conn.pending_effects.is_none() {
+            self.begin_atomic_budget();
+        }
         let refusal = match self.admission.refusal(flags) {
             Some(refusal) if !may_be_stale => Some(refusal),
             _ if is_oom && flags.contains(Flags::DENYOOM) => Some(OUT_OF_MEMORY),

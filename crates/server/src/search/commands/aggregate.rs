@@ -130,7 +130,10 @@ fn parse(
 ) -> Result<AggregateRequest, CmdError> {
     let args: Vec<&[u8]> = args.iter().collect();
     let (search, definition) = (&call.node.search, index.definition());
-    AggregateRequest::parse(&args, &definition, settings, search.seed()).map_err(command_error)
+    let mut request = AggregateRequest::parse(&args, &definition, settings, search.seed())
+        .map_err(command_error)?;
+    request.aggregation.limit_bytes(call.live.data.memory_limit.bytes);
+    Ok(request)
 }
 
 /// Starts the query that feeds an aggregation.
@@ -187,7 +190,7 @@ async fn aggregate_locally(
     let mut steps = request.aggregation.into_shard();
     // Split the reply size limit evenly among the masters.
     let masters = call.node.slot_map.load().topology().shards.len().max(1);
-    let (bytes_max, mut field_bytes) = (call.live.data.string_bytes_max / masters, 0);
+    let (bytes_max, mut field_bytes) = (call.live.data.reply_limit().bytes / masters, 0);
     let mut has_rows = true;
     while has_rows {
         let mut rows = Vec::new();
@@ -212,7 +215,7 @@ async fn aggregate_locally(
             }
             row.write(&mut partial.rows);
             if partial.rows.len() + field_bytes > bytes_max {
-                return Err(CmdError::ReplyTooLong);
+                return Err(call.live.data.reply_limit().error());
             }
         }
     }
@@ -246,7 +249,7 @@ pub(super) async fn run(
         return Err(CmdError::text("FT.PROFILE does not support cursor"));
     }
     index.record_dialect(request.options.dialect);
-    let reply_rows = ReplyRows::new(&request, &index, call.live.data.string_bytes_max);
+    let reply_rows = ReplyRows::new(&request, &index, call.live.data.reply_limit());
     let (mut profiles, mut profiler) = (Vec::new(), None);
     let mut pipeline = if call.live.settings.cluster_enabled {
         let mut partials =

@@ -60,7 +60,7 @@ impl<C: Collector> Collection<C> {
     }
 
     fn should_continue(&self) -> bool {
-        matches!(self.should_continue, Ok(true))
+        !self.query.loader.is_over_limit() && matches!(self.should_continue, Ok(true))
     }
 
     /// Runs one time slice on a query thread. Returns whether to stay on that thread.
@@ -107,9 +107,10 @@ impl LongQueryDetector {
 /// transaction or script stays on the worker, since it blocks other clients anyway.
 pub(super) async fn collect<C: Collector>(
     call: &mut NodeCall<'_>,
-    query: RunningQuery,
+    mut query: RunningQuery,
     collector: C,
 ) -> Result<(RunningQuery, C), CmdError> {
+    query.loader.bytes_max = call.live.data.memory_limit.bytes;
     let (search, batch) = (call.node.search.clone(), Batch::default());
     let mut collection =
         Collection { search, query, batch, collector, should_continue: Ok(true), lock_failures: 0 };
@@ -126,6 +127,9 @@ pub(super) async fn collect<C: Collector>(
             let (threads, barrier) = (&call.node.search.query_threads, &call.node.barrier);
             collection = threads.run(barrier, collection, Collection::run_slice).await;
         }
+    }
+    if collection.query.loader.is_over_limit() {
+        return Err(call.live.data.memory_limit.error());
     }
     collection.should_continue.map_err(command_error)?;
     Ok((collection.query, collection.collector))

@@ -40,8 +40,11 @@ fn parse(
     args: Args<'_>,
 ) -> Result<HybridRequest, CmdError> {
     let args: Vec<&[u8]> = args.iter().collect();
-    HybridRequest::parse(&args, definition, &defaults(call), call.node.search.seed())
-        .map_err(command_error)
+    let mut request =
+        HybridRequest::parse(&args, definition, &defaults(call), call.node.search.seed())
+            .map_err(command_error)?;
+    request.steps.aggregation.limit_bytes(call.live.data.memory_limit.bytes);
+    Ok(request)
 }
 
 /// `FT.HYBRID name SEARCH query VSIM @field $vector …`
@@ -71,7 +74,7 @@ pub(super) async fn hybrid(call: &mut NodeCall<'_>) -> CommandResult {
     }
     let fused = request.fuse(results.found);
     let (total, width) = (fused.len(), request.steps.aggregation.sources().len());
-    let mut rows = ReplyRows::new(&request.steps, &index, call.live.data.string_bytes_max);
+    let mut rows = ReplyRows::new(&request.steps, &index, call.live.data.reply_limit());
     let mut batch = Batch::default();
     for (position, candidate) in fused.into_iter().enumerate() {
         batch.rows.push((Locator(position as u64), candidate.score));
@@ -112,7 +115,7 @@ async fn hybrid_search_local(
     slots: Option<&SlotRanges>,
 ) -> Result<HybridHits, CmdError> {
     let (definition, mut results) = (index.definition(), HybridHits::default());
-    let mut bytes_left = call.live.data.string_bytes_max;
+    let mut bytes_left = call.live.data.reply_limit().bytes;
     for (at, search) in [&request.text, &request.vector].into_iter().enumerate() {
         let found = search::search_local(call, index, (&definition, search), slots, None).await?;
         results.warnings[at] = found.warnings;
@@ -122,7 +125,9 @@ async fn hybrid_search_local(
             let values = candidate.values.iter().map(|value| value.bytes().len() + 16);
             let fields = candidate.fields.iter().map(|(name, text)| name.len() + text.len() + 48);
             let bytes = values.chain(fields).sum();
-            bytes_left = bytes_left.checked_sub(bytes).ok_or(CmdError::ReplyTooLong)?;
+            bytes_left = bytes_left
+                .checked_sub(bytes)
+                .ok_or_else(|| call.live.data.reply_limit().error())?;
             results.found[at].push(candidate);
         }
     }
@@ -179,7 +184,7 @@ fn reply_cursors(
     };
     let mut cursor_ids = Vec::new();
     for found in found {
-        let mut rows = ReplyRows::new(&request.steps, index, call.live.data.string_bytes_max);
+        let mut rows = ReplyRows::new(&request.steps, index, call.live.data.reply_limit());
         found.into_iter().try_for_each(|candidate| rows.push(row(candidate)))?;
         let (cursors, pipeline) = (&call.node.search.cursors, Pipeline::new(None, rows));
         cursor_ids.push(if pipeline.is_exhausted() {

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use slotward_commands::CmdError;
+use slotward_commands::SizeLimit;
 use slotward_resp::{Protocol, Reply};
 use slotward_search::{
     AggregateRequest, Dialect, Locator, Matches, Presence, RequestOptions, Row, Value,
@@ -78,14 +78,14 @@ pub(super) struct ReplyRows {
     dialect: Dialect,
     rows: VecDeque<ReplyRow>,
     bytes: usize,
-    bytes_max: usize,
+    limit: SizeLimit,
 }
 
 impl ReplyRows {
     pub(super) fn new(
         request: &AggregateRequest,
         index: &Arc<SearchIndex>,
-        bytes_max: usize,
+        limit: SizeLimit,
     ) -> ReplyRows {
         let RequestOptions { is_expanded, with_scores, with_sort_keys, .. } = request.options;
         ReplyRows {
@@ -99,7 +99,7 @@ impl ReplyRows {
             dialect: request.options.dialect,
             rows: VecDeque::new(),
             bytes: 0,
-            bytes_max,
+            limit,
         }
     }
 
@@ -119,7 +119,7 @@ impl ReplyRows {
     pub(super) fn push(&mut self, row: ReplyRow) -> CommandResult {
         self.bytes += row_bytes(&row);
         self.rows.push_back(row);
-        if self.bytes > self.bytes_max { Err(CmdError::ReplyTooLong) } else { Ok(()) }
+        self.limit.check(self.bytes)
     }
 
     /// Appends rows produced by the pipeline.

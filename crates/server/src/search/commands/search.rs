@@ -211,13 +211,15 @@ async fn load(
             continue;
         };
         if let Some(highlighter) = &highlighter {
+            let mut bytes_left = call.live.data.reply_limit().bytes;
             for (name, text) in &mut hit.fields {
-                *text = highlighter.render(name, text).into_owned();
+                *text = highlighter.render(name, text, bytes_left).into_owned();
+                bytes_left = bytes_left.saturating_sub(text.len());
             }
         }
         bytes += hit.bytes();
-        if bytes > call.live.data.string_bytes_max {
-            return Err(CmdError::ReplyTooLong);
+        if bytes > call.live.data.reply_limit().bytes {
+            return Err(call.live.data.reply_limit().error());
         }
         hits.push(hit);
     }
@@ -241,13 +243,15 @@ async fn explain(
     let timeout = request.options.timeout_ms.unwrap_or(call.live.settings.search_timeout);
     let mut query =
         RunningQuery::new(index.clone(), run, &[], (request.options.dialect, timeout), None);
-    let (mut explanations, mut bytes_left) = (BTreeMap::new(), call.live.data.string_bytes_max);
+    let (mut explanations, mut bytes_left) = (BTreeMap::new(), call.live.data.reply_limit().bytes);
     while query.can_continue() {
         let mut batch = Batch::default();
         query.step(call, &mut batch).await;
         for ((locator, _), values) in batch.rows.iter().zip(batch.values.chunks(width)) {
             let text = values[width - 1].bytes().into_owned();
-            bytes_left = bytes_left.checked_sub(text.len()).ok_or(CmdError::ReplyTooLong)?;
+            bytes_left = bytes_left
+                .checked_sub(text.len())
+                .ok_or_else(|| call.live.data.reply_limit().error())?;
             explanations
                 .extend(index.read(|content| Some((content.key(*locator)?.to_vec(), text))));
         }
@@ -274,13 +278,14 @@ async fn load_hit(
     let key = key?;
     let is_sorted = request.sort_by.is_some();
     let sort = is_sorted.then(|| row.values[0].plain().clone());
+    let bytes_max = call.live.data.reply_limit().bytes;
     let (fields, payload) = read(call, &key, |view| {
         let hashed_key = view.key(&key);
         let document = view.peek(&hashed_key)?;
         let dialect = request.options.dialect;
         let payload = definition.payload_source().filter(|_| request.options.with_payloads);
         let payload = payload.and_then(|source| field_at(&key, &document, source, dialect));
-        Some((fields(&key, &document, (definition, request), &row), payload))
+        Some((fields(&key, &document, (definition, request), &row, bytes_max), payload))
     })
     .await?;
     let is_knn = request.query.nearest_count().is_some();
@@ -294,6 +299,7 @@ fn fields(
     document: &ValueRef<'_>,
     (definition, request): (&Definition, &SearchRequest),
     row: &Row,
+    bytes_max: usize,
 ) -> Vec<ReplyField> {
     if request.options.no_content {
         return Vec::new();
@@ -318,7 +324,13 @@ fn fields(
             };
             Some((requested.name.clone(), text?))
         };
-        return returned.iter().filter_map(field).collect();
+        // A field may have many aliases. Stop just past the limit, which the caller reports.
+        let mut bytes = 0;
+        let starts_within_limit = |(_, text): &ReplyField| {
+            bytes += text.len();
+            bytes - text.len() <= bytes_max
+        };
+        return returned.iter().filter_map(field).take_while(starts_within_limit).collect();
     }
     let mut fields: Vec<ReplyField> = Vec::new();
     for (name, value) in columns.iter().zip(&row.values) {

@@ -148,6 +148,11 @@ const ADVICE: &[(&str, &str)] = &[
       once, or are overloaded themselves.",
     ),
     (
+        "memory-pressure",
+        "Writers were faster than eviction, indexing or defragmentation: raise maxmemory, or add \
+      masters.",
+    ),
+    (
         "snapshot-pressure",
         "Writers were stalled by a snapshot whose disk or replica cannot keep up: save at quieter \
       times (save), on a replica, or on a faster disk.",

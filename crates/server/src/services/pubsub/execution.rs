@@ -15,7 +15,7 @@ use crate::services::client_eviction;
 use crate::services::clients::mark;
 
 /// Deliveries per time slice, before yielding so that connections can write.
-const DELIVERIES_PER_TURN: usize = 1024;
+const DELIVERIES_PER_TURN: usize = 8192;
 
 impl Worker {
     fn receiver(&self) -> Receiver<'_> {

@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use aws_lc_rs::{digest, hmac};
 use bytes::Bytes;
 use clap::ValueEnum;
 use jiff::Timestamp;
@@ -20,7 +21,6 @@ use reqsign_core::{
     CommandExecute, CommandOutput, Context, Error, FileRead, HttpSend, OsEnv, ProvideCredentialDyn,
     Signer,
 };
-use ring::{digest, hmac};
 use rusty_s3::Credentials;
 use ureq::Agent;
 use ureq::http::{Request, Response};

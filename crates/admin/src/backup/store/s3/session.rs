@@ -354,10 +354,8 @@ pub(super) fn sleep_with_jitter(pause: Duration) {
     }
 }
 
-// The provider used throughout the project (it lacks post-quantum algorithms).
-#[allow(deprecated)]
 fn agent(access: &S3Config) -> anyhow::Result<Agent> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let mut tls = TlsConfig::builder().unversioned_rustls_crypto_provider(provider);
     if let Some(path) = &access.ca_bundle {
         let pem = std::fs::read(path).context("cannot read the file that AWS_CA_BUNDLE names")?;

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::ptr::NonNull;
 use std::sync::{Mutex, mpsc};
 
-use crate::arena::ARENAS;
-use crate::page::PAGE_BYTES;
-use crate::{BYTES_MAX, SizeClass, allocate, free, unused_bytes};
+use super::arena::{ARENAS, unused_bytes};
+use super::page::PAGE_BYTES;
+use super::{BYTES_MAX, SizeClass, allocate, free};
 
 /// Arenas are process-global, and some tests measure their contents.
 static ALONE: Mutex<()> = Mutex::new(());

@@ -3,12 +3,12 @@
 use std::ptr::NonNull;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::list::FreeList;
-use crate::page::{PAGE_BYTES, Page};
-use crate::{CLASSES, SizeClass};
+use super::list::FreeList;
+use super::page::{PAGE_BYTES, Page};
+use super::{CLASSES, SizeClass};
 
 /// Number of arenas. Threads are assigned round-robin.
-pub(crate) const ARENAS: usize = 16;
+pub(super) const ARENAS: usize = 16;
 
 /// Padded to a cache line to avoid false sharing.
 #[repr(align(64))]
@@ -31,12 +31,26 @@ fn lock(bin: &'static PaddedBin) -> MutexGuard<'static, Bin> {
 }
 
 /// Unallocated bytes in all pages. Excludes the few blocks in thread caches.
-pub fn unused_bytes() -> usize {
+#[cfg(test)]
+pub(super) fn unused_bytes() -> usize {
     BINS.as_flattened().iter().map(|bin| lock(bin).unused_bytes).sum()
 }
 
+/// Returns the block's arena if its page is sparse and is not the one being filled.
+///
+/// # Safety
+/// The block must be allocated, and of this class.
+pub(super) unsafe fn arena_if_sparse(block: NonNull<u8>, class: SizeClass) -> Option<usize> {
+    // SAFETY: guaranteed by the caller; the page's state is read under its bin's lock.
+    unsafe {
+        let (page, arena) = Page::of(block);
+        let bin = lock(&BINS[arena][class.0]);
+        (bin.first != Some(page) && page.state().is_sparse(class)).then_some(arena)
+    }
+}
+
 /// Allocates `count` blocks, or fewer if memory runs out.
-pub(crate) fn take(arena: usize, class: SizeClass, count: usize) -> FreeList {
+pub(super) fn take(arena: usize, class: SizeClass, count: usize) -> FreeList {
     let (mut bin, mut blocks) = (lock(&BINS[arena][class.0]), FreeList::EMPTY);
     while blocks.len() < count
         && let Some(block) = bin.take(arena, class)
@@ -51,7 +65,7 @@ pub(crate) fn take(arena: usize, class: SizeClass, count: usize) -> FreeList {
 ///
 /// # Safety
 /// All blocks must be of this class.
-pub(crate) unsafe fn put_back(blocks: &mut FreeList, class: SizeClass, count: usize) {
+pub(super) unsafe fn put_back(blocks: &mut FreeList, class: SizeClass, count: usize) {
     let mut held: Option<(usize, MutexGuard<'static, Bin>)> = None;
     for block in std::iter::from_fn(|| blocks.pop()).take(count) {
         // SAFETY: the block has not been returned to its page yet.

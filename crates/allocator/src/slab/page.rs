@@ -1,16 +1,18 @@
 //! A page: a header followed by blocks of one class. Pages are aligned to their size, so masking a
 //! block's address gives its page.
 
-use std::alloc::{Layout, alloc, dealloc};
+use std::alloc::{GlobalAlloc, Layout};
 use std::ptr::NonNull;
 
-use crate::SizeClass;
-use crate::list::FreeList;
+use tikv_jemallocator::Jemalloc;
+
+use super::SizeClass;
+use super::list::FreeList;
 
 /// Small, because a page is released only when all its blocks are free. The header and the backing
 /// allocator's metadata still cost under 1 %.
-pub(crate) const PAGE_BYTES: usize = 32 << 10;
-pub(crate) const HEADER_BYTES: usize = 64;
+pub(super) const PAGE_BYTES: usize = 32 << 10;
+pub(super) const HEADER_BYTES: usize = 64;
 const LAYOUT: Layout = match Layout::from_size_align(PAGE_BYTES, PAGE_BYTES) {
     Ok(layout) => layout,
     Err(_) => panic!("the size of a page is a power of two"),
@@ -25,28 +27,28 @@ struct Header {
 const _: () = assert!(size_of::<Header>() <= HEADER_BYTES);
 
 /// The header fields guarded by the bin's lock.
-pub(crate) struct PageState {
+pub(super) struct PageState {
     free: FreeList,
     /// Offset of the page's untouched tail, which needs no physical memory yet.
     bump_offset: u32,
     used_blocks: u32,
     /// Links in the bin's list of non-full pages.
-    pub(crate) previous: Option<Page>,
-    pub(crate) next: Option<Page>,
+    pub(super) previous: Option<Page>,
+    pub(super) next: Option<Page>,
 }
 
 /// The address of a page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Page(NonNull<Header>);
+pub(super) struct Page(NonNull<Header>);
 
 // SAFETY: a page is not tied to a thread, and its mutable state is guarded by its bin's lock.
 unsafe impl Send for Page {}
 
 impl Page {
     /// Allocates an empty page. Returns `None` if out of memory.
-    pub(crate) fn new(arena: usize) -> Option<Page> {
+    pub(super) fn new(arena: usize) -> Option<Page> {
         // SAFETY: the size is not zero.
-        let header = NonNull::new(unsafe { alloc(LAYOUT) })?.cast::<Header>();
+        let header = NonNull::new(unsafe { Jemalloc.alloc(LAYOUT) })?.cast::<Header>();
         // A freed pointer may have provenance only for its own block, so expose the page's.
         header.expose_provenance();
         let bump_offset = HEADER_BYTES as u32;
@@ -66,7 +68,7 @@ impl Page {
     ///
     /// # Safety
     /// The block must have been taken from a page and not yet returned.
-    pub(crate) unsafe fn of(block: NonNull<u8>) -> (Page, usize) {
+    pub(super) unsafe fn of(block: NonNull<u8>) -> (Page, usize) {
         let address = block.addr().get() & !(PAGE_BYTES - 1);
         let header = std::ptr::with_exposed_provenance_mut::<Header>(address);
         // SAFETY: an allocated block keeps its page alive.
@@ -76,7 +78,7 @@ impl Page {
     /// # Safety
     /// The page must be live. The caller must hold its bin's lock and have no other reference to
     /// this state.
-    pub(crate) unsafe fn state<'a>(self) -> &'a mut PageState {
+    pub(super) unsafe fn state<'a>(self) -> &'a mut PageState {
         // SAFETY: guaranteed by the caller.
         unsafe { &mut (*self.0.as_ptr()).state }
     }
@@ -85,7 +87,7 @@ impl Page {
     ///
     /// # Safety
     /// As for [`Page::state`]; `class` must be the page's class.
-    pub(crate) unsafe fn take(self, class: SizeClass) -> Option<NonNull<u8>> {
+    pub(super) unsafe fn take(self, class: SizeClass) -> Option<NonNull<u8>> {
         // SAFETY: guaranteed by the caller.
         let state = unsafe { self.state() };
         if state.is_full(class) {
@@ -102,7 +104,7 @@ impl Page {
 
     /// # Safety
     /// As for [`Page::state`]; the block must come from this page and not be used again.
-    pub(crate) unsafe fn put_back(self, block: NonNull<u8>) {
+    pub(super) unsafe fn put_back(self, block: NonNull<u8>) {
         // SAFETY: guaranteed by the caller.
         unsafe {
             let state = self.state();
@@ -113,18 +115,23 @@ impl Page {
 
     /// # Safety
     /// All blocks must be free, and no reference to the page may remain.
-    pub(crate) unsafe fn release(self) {
+    pub(super) unsafe fn release(self) {
         // SAFETY: `new` allocated the page with this layout.
-        unsafe { dealloc(self.0.as_ptr().cast(), LAYOUT) };
+        unsafe { Jemalloc.dealloc(self.0.as_ptr().cast(), LAYOUT) };
     }
 }
 
 impl PageState {
-    pub(crate) fn is_full(&self, class: SizeClass) -> bool {
+    pub(super) fn is_full(&self, class: SizeClass) -> bool {
         self.free.len() == 0 && self.bump_offset as usize + class.bytes() > PAGE_BYTES
     }
 
-    pub(crate) fn is_unused(&self) -> bool {
+    pub(super) fn is_sparse(&self, class: SizeClass) -> bool {
+        let blocks = (PAGE_BYTES - HEADER_BYTES) / class.bytes();
+        crate::defrag::is_sparse(blocks - self.used_blocks as usize, blocks)
+    }
+
+    pub(super) fn is_unused(&self) -> bool {
         self.used_blocks == 0
     }
 }

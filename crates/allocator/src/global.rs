@@ -1,11 +1,28 @@
-//! The global allocator: slabs for small allocations, jemalloc for the rest and for slab pages.
-#![allow(unsafe_code)]
+//! Dispatches each allocation to a slab or to jemalloc, and counts it.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::ptr::{self, NonNull};
 
-use slotward_slab::SizeClass;
 use tikv_jemallocator::Jemalloc;
+
+use crate::slab::{self, SizeClass};
+use crate::usage::{record_alloc, record_free};
+
+/// jemalloc's size class for more than 128 bytes: there are four per doubling.
+#[inline]
+fn rounded(bytes: usize) -> usize {
+    let mask = (1 << (((bytes - 1) | 128).ilog2() - 2)) - 1;
+    (bytes + mask) & !mask
+}
+
+/// Counts an allocation if it succeeded.
+#[inline(always)]
+fn counted(memory: *mut u8, bytes: usize) -> *mut u8 {
+    if !memory.is_null() {
+        record_alloc(bytes);
+    }
+    memory
+}
 
 /// The global allocator. Its functions are compiled here because the crate that installs it is less
 /// optimised.
@@ -18,9 +35,12 @@ unsafe impl GlobalAlloc for Allocator {
     #[inline(never)]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         match SizeClass::of(layout) {
-            Some(class) => slotward_slab::allocate(class).map_or(ptr::null_mut(), NonNull::as_ptr),
+            Some(class) => counted(
+                slab::allocate(class).map_or(ptr::null_mut(), NonNull::as_ptr),
+                class.bytes(),
+            ),
             // SAFETY: guaranteed by the caller.
-            None => unsafe { Jemalloc.alloc(layout) },
+            None => counted(unsafe { Jemalloc.alloc(layout) }, rounded(layout.size())),
         }
     }
 
@@ -29,7 +49,7 @@ unsafe impl GlobalAlloc for Allocator {
         // SAFETY: guaranteed by the caller; only the new allocation is written.
         unsafe {
             if SizeClass::of(layout).is_none() {
-                return Jemalloc.alloc_zeroed(layout);
+                return counted(Jemalloc.alloc_zeroed(layout), rounded(layout.size()));
             }
             let memory = self.alloc(layout);
             if !memory.is_null() {
@@ -44,8 +64,14 @@ unsafe impl GlobalAlloc for Allocator {
         // SAFETY: guaranteed by the caller.
         unsafe {
             match SizeClass::of(layout) {
-                Some(class) => slotward_slab::free(NonNull::new_unchecked(memory), class),
-                None => Jemalloc.dealloc(memory, layout),
+                Some(class) => {
+                    record_free(class.bytes());
+                    slab::free(NonNull::new_unchecked(memory), class);
+                }
+                None => {
+                    record_free(rounded(layout.size()));
+                    Jemalloc.dealloc(memory, layout);
+                }
             }
         }
     }
@@ -56,7 +82,13 @@ unsafe impl GlobalAlloc for Allocator {
         unsafe {
             let new = Layout::from_size_align_unchecked(new_size, layout.align());
             match (SizeClass::of(layout), SizeClass::of(new)) {
-                (None, None) => Jemalloc.realloc(memory, layout, new_size),
+                (None, None) => {
+                    let moved = Jemalloc.realloc(memory, layout, new_size);
+                    if !moved.is_null() {
+                        record_free(rounded(layout.size()));
+                    }
+                    counted(moved, rounded(new_size))
+                }
                 (before, after) if before == after => memory,
                 _ => {
                     let moved = self.alloc(new);

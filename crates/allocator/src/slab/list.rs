@@ -4,23 +4,23 @@ use std::ptr::NonNull;
 
 /// A LIFO list of free blocks.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct FreeList {
+pub(super) struct FreeList {
     first: Option<NonNull<u8>>,
     len: usize,
 }
 
 impl FreeList {
-    pub(crate) const EMPTY: FreeList = FreeList { first: None, len: 0 };
+    pub(super) const EMPTY: FreeList = FreeList { first: None, len: 0 };
 
     #[inline]
-    pub(crate) fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.len
     }
 
     /// # Safety
     /// The block must be free and in no list.
     #[inline]
-    pub(crate) unsafe fn push(&mut self, block: NonNull<u8>) {
+    pub(super) unsafe fn push(&mut self, block: NonNull<u8>) {
         // SAFETY: every block is large enough for a pointer.
         unsafe { block.cast().write_unaligned(self.first) };
         self.first = Some(block);
@@ -28,7 +28,7 @@ impl FreeList {
     }
 
     #[inline]
-    pub(crate) fn pop(&mut self) -> Option<NonNull<u8>> {
+    pub(super) fn pop(&mut self) -> Option<NonNull<u8>> {
         let block = self.first?;
         // SAFETY: `push` wrote the pointer, and a block in a list is not in use.
         self.first = unsafe { block.cast().read_unaligned() };

@@ -1,4 +1,4 @@
-//! A slab allocator for small blocks with fine-grained size classes, layered on another allocator.
+//! A slab allocator for small blocks with fine-grained size classes, layered on jemalloc.
 //!
 //! Most keyspace entries are small, and common allocators round sizes to multiples of 16 bytes or
 //! more. jemalloc supports 8, but only with a build option that `cargo install` does not set. Here
@@ -6,12 +6,8 @@
 //! strings. Growable byte buffers are better served by fewer classes.
 //!
 //! A thread allocates from its own cache without locking. Caches refill from and flush to arenas in
-//! batches. Any thread may free any block. Pages come from the global allocator and are released
+//! batches. Any thread may free any block. Pages come from jemalloc and are released
 //! when all their blocks are free.
-//!
-//! **Invariant:** this crate makes no small allocations, so the global allocator can be built on
-//! it.
-#![allow(unsafe_code)]
 
 mod arena;
 mod cache;
@@ -20,11 +16,10 @@ mod page;
 
 use std::alloc::Layout;
 
-pub use arena::unused_bytes;
-pub use cache::{allocate, free};
+pub(crate) use cache::{allocate, disable_cache, free, prepare_move};
 
 /// Maximum block size.
-pub const BYTES_MAX: usize = 128;
+const BYTES_MAX: usize = 128;
 /// Minimum block size: a free block stores a pointer.
 const BYTES_MIN: usize = 8;
 const STEP: usize = 2;
@@ -32,12 +27,12 @@ const CLASSES: usize = BYTES_MAX / STEP;
 
 /// A size class.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct SizeClass(usize);
+pub(crate) struct SizeClass(usize);
 
 impl SizeClass {
     /// The size class for `layout`, if any.
     #[inline]
-    pub fn of(layout: Layout) -> Option<SizeClass> {
+    pub(crate) fn of(layout: Layout) -> Option<SizeClass> {
         // A block is aligned to any common divisor of its size and the page header's size.
         let step = if layout.align() == STEP { STEP } else { layout.align().max(BYTES_MIN) };
         let bytes = (layout.size() + step - 1) & !(step - 1);
@@ -47,7 +42,7 @@ impl SizeClass {
 
     /// The block size.
     #[inline]
-    pub fn bytes(self) -> usize {
+    pub(crate) fn bytes(self) -> usize {
         (self.0 + 1) * STEP
     }
 }

@@ -1,0 +1,155 @@
+//! jemalloc's statistics and controls.
+
+use std::cell::Cell;
+use std::ffi::c_uint;
+use std::ptr::NonNull;
+use std::sync::LazyLock;
+
+use tikv_jemalloc_ctl::{Error, background_thread, epoch, raw, stats, stats_print};
+
+use crate::defrag::is_sparse;
+
+/// Page statistics in bytes.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct PageStats {
+    /// Pages that contain allocations.
+    pub active: u64,
+    /// All mapped pages.
+    pub mapped: u64,
+    /// Free pages that the OS may reclaim.
+    pub muzzy: u64,
+}
+
+/// Collects page statistics, which takes up to a millisecond.
+///
+/// # Errors
+/// If jemalloc keeps no statistics.
+pub fn page_stats() -> Result<PageStats, Error> {
+    // Statistics are cached until the epoch advances.
+    epoch::advance()?;
+    // SAFETY: the names are nul-terminated controls whose values are a `size_t`. Arena 4096 stands
+    // for all arenas.
+    let (muzzy_pages, page_bytes): (usize, usize) =
+        unsafe { (raw::read(b"stats.arenas.4096.pmuzzy\0")?, raw::read(b"arenas.page\0")?) };
+    Ok(PageStats {
+        active: stats::active::read()? as u64,
+        mapped: stats::mapped::read()? as u64,
+        muzzy: (muzzy_pages * page_bytes) as u64,
+    })
+}
+
+/// Sets whether a background thread purges unused pages. Otherwise the freeing thread does, which
+/// takes milliseconds.
+///
+/// # Errors
+/// If the thread cannot be started.
+pub fn purge_in_background(enabled: bool) -> Result<(), Error> {
+    background_thread::write(enabled)
+}
+
+/// Sets the dirty page decay time to one second, unless jemalloc was configured explicitly. With
+/// the default of ten, pages freed by growing tables add about 3 % to a node that is being filled.
+/// Applies to the first arena and to those created later.
+///
+/// # Errors
+/// If jemalloc rejects the change.
+pub fn shorten_decay_time() -> Result<(), Error> {
+    const DEFAULT_DECAY_MS: isize = 10_000;
+    const DECAY_MS: isize = 1000;
+    // SAFETY: the names are nul-terminated controls whose values are a `ssize_t`.
+    unsafe {
+        if raw::read::<isize>(b"opt.dirty_decay_ms\0")? == DEFAULT_DECAY_MS {
+            raw::write(b"arenas.dirty_decay_ms\0", DECAY_MS)?;
+            raw::write(b"arena.0.dirty_decay_ms\0", DECAY_MS)?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns all unused pages to the OS.
+pub fn purge() {
+    let (name, null) = (c"arena.4096.purge", std::ptr::null_mut());
+    // SAFETY: this control takes no values. It requires null pointers, which `raw` cannot pass.
+    let status = unsafe { tikv_jemalloc_sys::mallctl(name.as_ptr(), null, null.cast(), null, 0) };
+    assert_eq!(status, 0, "jemalloc rejected {name:?}");
+}
+
+/// The statistics report, without the long per-arena and per-size-class sections.
+pub fn report() -> String {
+    let (mut text, mut options) = (Vec::new(), stats_print::Options::default());
+    options.skip_per_arena = true;
+    options.skip_bin_size_classes = true;
+    options.skip_large_size_classes = true;
+    match stats_print::stats_print(&mut text, options) {
+        Ok(()) => String::from_utf8_lossy(&text).into_owned(),
+        Err(error) => format!("Cannot read allocator statistics: {error}"),
+    }
+}
+
+pub(crate) fn disable_thread_cache() {
+    // SAFETY: the name is a nul-terminated control whose value is a `bool`.
+    let result = unsafe { raw::write(b"thread.tcache.enabled\0", false) };
+    result.expect("a thread can disable its cache");
+}
+
+/// The result of `experimental.utilization.query`.
+#[repr(C)]
+#[derive(Default)]
+struct Utilization {
+    /// Address of the slab that the next allocation of this size comes from.
+    current_slab: usize,
+    free_blocks: usize,
+    blocks: usize,
+    slab_bytes: usize,
+    bin_totals: [usize; 2],
+}
+
+/// Resolves a control's name, which has `N` components.
+fn control<const N: usize>(name: &[u8]) -> [usize; N] {
+    let mut mib = [0; N];
+    raw::name_to_mib(name, &mut mib).expect("the bundled jemalloc has this control");
+    mib
+}
+
+/// Calls a control that takes a pointer.
+///
+/// # Safety
+/// The control must return a `T`, and `memory` must be a live jemalloc allocation.
+unsafe fn query<T: Default>(control: &[usize], mut memory: NonNull<u8>) -> Option<T> {
+    let (mut result, mut size) = (T::default(), size_of::<T>());
+    // SAFETY: guaranteed by the caller; the pointers refer to locals of the given sizes.
+    let status = unsafe {
+        tikv_jemalloc_sys::mallctlbymib(
+            control.as_ptr(),
+            control.len(),
+            (&raw mut result).cast(),
+            &raw mut size,
+            (&raw mut memory).cast(),
+            size_of_val(&memory),
+        )
+    };
+    (status == 0).then_some(result)
+}
+
+/// See [`crate::prepare_move`].
+///
+/// # Safety
+/// `memory` must be a live jemalloc allocation.
+pub(crate) unsafe fn prepare_move(memory: NonNull<u8>) -> bool {
+    static UTILIZATION: LazyLock<[usize; 3]> =
+        LazyLock::new(|| control(b"experimental.utilization.query\0"));
+    static ARENA_OF: LazyLock<[usize; 2]> = LazyLock::new(|| control(b"arenas.lookup\0"));
+    thread_local! {
+        static ARENA: Cell<Option<c_uint>> = const { Cell::new(None) };
+    }
+    // SAFETY: guaranteed by the caller; each control is used with its documented type.
+    unsafe {
+        let Some(slab) = query::<Utilization>(&*UTILIZATION, memory) else { return false };
+        let is_current = memory.addr().get().wrapping_sub(slab.current_slab) < slab.slab_bytes;
+        if is_current || !is_sparse(slab.free_blocks, slab.blocks) {
+            return false;
+        }
+        let Some(arena) = query::<c_uint>(&*ARENA_OF, memory) else { return false };
+        ARENA.replace(Some(arena)) == Some(arena) || raw::write(b"thread.arena\0", arena).is_ok()
+    }
+}

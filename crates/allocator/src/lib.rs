@@ -1,0 +1,18 @@
+//! The global allocator: slabs for small allocations, jemalloc for the rest and for slab pages.
+//!
+//! It counts the bytes in use, so that `maxmemory` can be checked on every command, and tells the
+//! defragmenter which allocations to move.
+//!
+//! **Invariant:** allocating and freeing never call back into the global allocator.
+
+#![allow(unsafe_code)]
+
+mod defrag;
+mod global;
+pub mod jemalloc;
+mod slab;
+mod usage;
+
+pub use defrag::{disable_thread_caches, prepare_move};
+pub use global::Allocator;
+pub use usage::{allocated_bytes, thread_allocated_bytes};

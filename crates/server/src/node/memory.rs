@@ -1,0 +1,133 @@
+//! A node's memory usage, as it counts towards `maxmemory`.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+
+use crate::node::Node;
+use crate::node::live::LiveSettings;
+use crate::platform::clock;
+use crate::platform::machine::Machine;
+use crate::platform::memory::{self, human_bytes};
+
+/// Memory accounting that all threads share.
+#[derive(Debug, Default)]
+pub(crate) struct MemoryState {
+    /// Memory in use at startup, before any data or clients.
+    pub(crate) at_start: u64,
+    pub(crate) peak_bytes: AtomicU64,
+    /// Time of the peak, in Unix seconds.
+    pub(crate) peak_at_s: AtomicI64,
+    /// Whether a background task is evicting.
+    pub(crate) is_evicting: AtomicBool,
+    /// The last result of [`Node::memory_not_counted`].
+    not_counted: AtomicU64,
+    /// The lowest usage since the limit took effect.
+    low_water: AtomicU64,
+}
+
+impl MemoryState {
+    pub(super) fn new() -> MemoryState {
+        MemoryState { at_start: memory::allocated(), ..MemoryState::default() }
+    }
+
+    /// Restarts [`Node::memory_target`] at the current usage.
+    pub(crate) fn reset_target(&self) {
+        self.low_water.store(u64::MAX, Ordering::Relaxed);
+    }
+}
+
+impl Node {
+    /// The memory that counts towards `maxmemory`. Cheap enough for every command.
+    #[inline]
+    pub(crate) fn memory_counted(&self) -> u64 {
+        memory::allocated().saturating_sub(self.memory.not_counted.load(Ordering::Relaxed))
+    }
+
+    /// Like [`Node::memory_counted`], after measuring the excluded buffers again.
+    pub(crate) fn measure_memory(&self) -> u64 {
+        let not_counted = self.memory_not_counted();
+        if not_counted != self.memory.not_counted.load(Ordering::Relaxed) {
+            self.memory.not_counted.store(not_counted, Ordering::Relaxed);
+        }
+        self.update_memory_peak(memory::allocated());
+        self.memory_counted()
+    }
+
+    /// Buffers of replicas and snapshots. They do not count, because eviction makes them grow.
+    pub(crate) fn memory_not_counted(&self) -> u64 {
+        self.replica_lag_bytes() + self.pressure.bytes()
+    }
+
+    /// Log bytes retained beyond the backlog for lagging replicas.
+    pub(crate) fn replica_lag_bytes(&self) -> u64 {
+        self.replication.bytes_beyond_backlog(self.live.load().settings.repl_backlog_size)
+    }
+
+    /// The usage that writers are held to. This is `maxmemory`, except while eviction works its way
+    /// down to a lowered limit: writers then only must not undo its progress.
+    pub(crate) fn memory_target(&self, maxmemory: u64) -> u64 {
+        if self.memory.low_water.load(Ordering::Relaxed) <= maxmemory {
+            return maxmemory;
+        }
+        let used = self.memory_counted();
+        self.memory.low_water.fetch_min(used, Ordering::Relaxed).min(used).max(maxmemory)
+    }
+
+    /// Updates the peak memory usage.
+    pub(crate) fn update_memory_peak(&self, used: u64) {
+        if used > self.memory.peak_bytes.load(Ordering::Relaxed) {
+            self.memory.peak_bytes.fetch_max(used, Ordering::Relaxed);
+            self.memory.peak_at_s.store(clock::unix_now().0 / 1000, Ordering::Relaxed);
+        }
+    }
+
+    /// Sends removed large values to the lazy-free thread.
+    pub(crate) fn free_removed_values(&self) {
+        let values = self.keyspace.take_lazy_free();
+        if !values.is_empty() {
+            self.lazy_free.drop_all_later(values);
+        }
+    }
+
+    /// Applies the memory settings after they were published.
+    pub(super) fn on_memory_settings(&self) {
+        let maxmemory = self.live.load().maxmemory;
+        self.measure_memory();
+        self.memory.reset_target();
+        self.memory_target(maxmemory);
+        self.search.set_maxmemory(maxmemory);
+        self.defrag.wakeup.notify();
+    }
+
+    /// Rereads the machine's properties: a container can be resized while it runs. Blocks.
+    pub(crate) fn refresh_machine(&self) {
+        let (old, new) = (self.live.load().machine.clone(), Machine::read());
+        // Reading fails while the process is out of file descriptors.
+        if old == new || new.system_memory == 0 {
+            return;
+        }
+        let (config, is_resized) =
+            (self.config.lock(), old.container_memory != new.container_memory);
+        self.live.store(Arc::new(LiveSettings::new(config.settings().clone(), new)));
+        self.on_memory_settings();
+        if is_resized {
+            self.warn_about_container_limit();
+        }
+    }
+
+    /// Logs a warning if `maxmemory` does not keep the node within its container's limit.
+    pub(crate) fn warn_about_container_limit(&self) {
+        let live = self.live.load();
+        let Some(limit) = live.machine.container_memory else { return };
+        let cause = match live.maxmemory {
+            0 => "is not set".to_owned(),
+            bytes if bytes <= slotward_system::safe_maxmemory(limit) => return,
+            bytes => format!("is {}", human_bytes(bytes)),
+        };
+        tracing::warn!(
+            "The container's memory limit is {} and maxmemory {cause}, so the OOM killer may \
+             terminate this node. Consider maxmemory 70%",
+            human_bytes(limit)
+        );
+    }
+}

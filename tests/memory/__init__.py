@@ -1,0 +1,1 @@
+"""Memory limits, eviction with indexes, defragmentation and large values."""

@@ -1,0 +1,92 @@
+"""Defragmentation returns memory to the OS and changes no data."""
+
+import pytest
+
+from cluster.test_reshard import other_master
+from cluster.test_slot_moves import migrations, move
+from memory.usage import DEFRAG, MIB, run_all, status_bytes, used
+from support import harness, values
+from support.command_table import Client
+from support.harness import eventually
+
+PAD = "x" * 700
+# The commands that add and remove element n.
+SHAPES = {
+    "strings": lambda n: (("SET", n, PAD * 2), ("DEL", n)),
+    "hashes": lambda n: (("HSET", n, "field", PAD), ("DEL", n)),
+    "streams": lambda n: (("XADD", n, "1-1", "field", PAD), ("DEL", n)),
+    "documents": lambda n: (("JSON.SET", n, "$", f'"{PAD}"'), ("DEL", n)),
+    "one hash": lambda n: (("HSET", "key", n, PAD), ("HDEL", "key", n)),
+    "one sorted set": lambda n: (("ZADD", "key", n, f"{n}{PAD}"), ("ZREM", "key", f"{n}{PAD}")),
+}
+
+
+def fragment(node, shape, count=20_000):
+    adds, removals = zip(*map(SHAPES[shape], range(count)), strict=True)
+    run_all(node, adds)
+    run_all(node, (command for n, command in enumerate(removals) if n % 8))
+
+
+@pytest.mark.parametrize("shape", SHAPES)
+def test_memory_returns_to_the_os(start_node, shape):
+    node = start_node("--save", "", "--enable-debug-command", "yes")
+    empty = status_bytes(node)
+    fragment(node, shape)
+    node.call("MEMORY", "PURGE")
+    digest, growth = node.call("DEBUG", "DIGEST"), status_bytes(node) - empty
+    assert growth > 12 * MIB and node.info("stats")["active_defrag_hits"] == 0
+    node.call("CONFIG", "SET", *DEFRAG)
+    eventually(lambda: status_bytes(node) - empty < growth / 2, "resident memory to halve")
+    eventually(lambda: node.info("stats")["active_defrag_hits"] > 1500, "the statistics")
+    assert node.call("DEBUG", "DIGEST") == digest
+
+
+def test_maxmemory_bounds_resident_memory_without_activedefrag(start_node):
+    node = start_node("--save", "", "--maxmemory-defrag", "no")
+    fragment(node, "strings", 40_000)
+    limit = used(node) + MIB
+    node.call("CONFIG", "SET", "maxmemory", limit)
+    assert status_bytes(node) > 55 * MIB
+    node.call("CONFIG", "SET", "maxmemory-defrag", "yes")
+    eventually(lambda: status_bytes(node) < limit + 12 * MIB, "resident memory to follow the limit")
+    assert node.call("DBSIZE") == 5000
+
+
+def defragment_again(nodes):
+    """A change of the settings starts a pass, however little the last one achieved."""
+    for node in nodes:
+        node.call("CONFIG", "SET", *DEFRAG)
+
+
+def test_every_type_survives_beside_a_snapshot_and_a_slot_move(folder):
+    cluster = harness.Cluster(folder, replicas=0, options=("--enable-debug-command", "yes"))
+    try:
+        cluster.start().create()
+        source = cluster.master_of(values.TAG)
+        target, client = other_master(cluster, source), Client(source)
+        values.fill(client)
+        keys = client.call("KEYS", "*")
+        run_all(source, [("COPY", key, b"%s:copy%d" % (key, n)) for key in keys for n in range(3)])
+        run_all(source, [("DEL", b"%s:copy%d" % (key, n)) for key in keys for n in range(2)])
+        digest = source.call("DEBUG", "DIGEST")
+
+        source.call("CONFIG", "SET", "rdb-key-save-delay", 1000)
+        source.call("BGSAVE")
+        eventually(lambda: defragment_again([source]) or not source.info("persistence")["rdb_bgsave_in_progress"],
+                   "the snapshot")
+        eventually(lambda: source.info("stats")["active_defrag_key_hits"] > 0, "keys to move")
+        source.call("CONFIG", "SET", "rdb-key-save-delay", 0)
+        assert source.call("DEBUG", "DIGEST") == digest
+
+        move(source, target, values.SLOT, values.SLOT)
+        eventually(lambda: defragment_again([source, target]) or migrations(source)[0]["state"] == "success",
+                   "the move")
+        assert target.call("DEBUG", "DIGEST") == digest
+        restored = harness.node(folder, "--enable-debug-command", "yes", "--dir", source.folder / "restored")
+        (source.folder / "restored").mkdir()
+        (source.folder / "dump.rdb").rename(source.folder / "restored/dump.rdb")
+        cluster.nodes.append(restored.start())
+        assert restored.call("DEBUG", "DIGEST") == digest
+    finally:
+        cluster.kill()
+    harness.assert_no_panic(cluster.nodes)

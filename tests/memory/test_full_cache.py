@@ -1,0 +1,79 @@
+"""A full cache stays within `maxmemory`, and evicts no more than that takes."""
+
+import random
+
+import pytest
+
+from memory.usage import CACHE, MIB, run_all, used
+from support import harness
+from support.harness import eventually
+from support.resp import Connection
+
+VECTOR = "VECTOR {} TYPE UINT8 DIM 512 DISTANCE_METRIC L2"
+FIELDS = ["TEXT", "TAG", VECTOR.format("FLAT 6"), VECTOR.format("HNSW 10 M 4 EF_CONSTRUCTION 8")]
+
+
+def documents(first, count):
+    """Hashes with 512 bytes of unique words."""
+    draw = random.Random(first)
+    return [("HSET", f"doc:{n}", "f", draw.randbytes(248).hex(",", 15)) for n in range(first, first + count)]
+
+
+def indexed(node):
+    return Connection(node.port).call("FT.SEARCH", "i", "*", "LIMIT", 0, 0)[0]
+
+
+@pytest.mark.parametrize("field", FIELDS)
+def test_an_index_shrinks_with_its_evicted_keys(start_node, field):
+    node = start_node(*CACHE)
+    empty = used(node)
+    node.call("FT.CREATE", "i", "SCHEMA", "f", *field.split())
+    run_all(node, documents(0, 5000))
+    assert indexed(node) == 5000
+    limit = (empty + used(node)) // 2
+    node.call("CONFIG", "SET", "maxmemory", limit)
+    eventually(lambda: used(node) < limit * 1.02, "an idle node to reach the limit")
+    for first in range(5000, 11_000, 1000):
+        assert 1300 < node.call("DBSIZE") < 3000
+        run_all(node, documents(first, 1000))
+        assert used(node) < limit + 2 * MIB
+    node.call("CONFIG", "SET", "maxmemory", 0)
+    assert indexed(node) == node.call("DBSIZE")
+
+
+def test_an_abandoned_cursor_does_not_empty_the_cache(start_node):
+    node = start_node(*CACHE)
+    node.call("FT.CREATE", "i", "SCHEMA", "f", "TAG")
+    run_all(node, documents(0, 3000))
+    client = Connection(node.port)
+    _, cursor = client.call("FT.AGGREGATE", "i", "*", "LOAD", 1, "f", "WITHCURSOR", "COUNT", 1)
+    node.call("CONFIG", "SET", "maxmemory", used(node))
+    run_all(node, documents(3000, 6000))
+    assert node.call("DBSIZE") > 2000
+    assert b"Cursor not found" in client.call("FT.CURSOR", "READ", "i", cursor)
+
+
+def test_large_writes_do_not_outrun_eviction(start_node):
+    node = start_node(*CACHE, "--enable-debug-command", "yes")
+    node.call("DEBUG", "POPULATE", 60_000, "small", 300)
+    limit = used(node)
+    node.call("CONFIG", "SET", "maxmemory", limit)
+    run_all(node, [("SETRANGE", n, MIB - 1, "x") for n in range(100)])
+    assert node.info("memory")["used_memory_peak"] < limit + 8 * MIB
+
+
+def test_memory_that_is_being_freed_evicts_nothing(start_node):
+    node = start_node(*CACHE)
+    run_all(node, [("SADD", n, *(f"{member:0400}" for member in range(1100))) for n in range(30)])
+    node.call("CONFIG", "SET", "maxmemory", used(node) + MIB)
+    run_all(node, [("UNLINK", *range(10)), *(("SETRANGE", f"new{n}", 100_000, "x") for n in range(30))])
+    assert node.info("stats")["evicted_keys"] == 0
+    run_all(node, [("SETRANGE", f"more{n}", 100_000, "x") for n in range(40)])
+    eventually(lambda: node.info("memory")["lazyfree_pending_objects"] == 0, "the lazy-free thread")
+    assert used(node) > node.info("memory")["maxmemory"] - 2 * MIB
+
+
+def test_an_embedded_sentinel_leaves_room_for_data(start_node):
+    nodes = [start_node("--cluster-enabled", "yes", "--cluster-port", harness.free_port()) for _ in range(3)]
+    harness.redis_cli("--cluster", "create", *(node.address for node in nodes), "--cluster-yes")
+    assert max(map(used, nodes)) < 12 * MIB

@@ -1,0 +1,47 @@
+"""Large strings share their buffers with requests and replies, which no client may notice."""
+
+import random
+import threading
+
+import pytest
+
+from memory.usage import MIB, used
+from support.harness import eventually
+from support.resp import Connection, encode
+
+
+@pytest.mark.parametrize("io_uring", ["auto", "no"])
+def test_pipelines_survive_any_split_and_a_restart(start_node, io_uring):
+    node, draw = start_node("--io-uring", io_uring, "--appendonly", "yes"), random.Random(1)
+    commands, wanted, stored = [], [], {}
+    for size in [32_700, 32_768, 40_000, 65_500, 65_536, 100_000, 1_000_000, MIB, 3_000_000] * 3:
+        value = draw.randbytes(size)
+        stored[size] = b"!" + value[1:]
+        commands += [("SET", size, value, *draw.choice([(), ("EX", 1000)])), ("MGET", size, "none", size),
+                     ("EVAL", "return redis.call('GET', KEYS[1])", 1, size), ("MULTI",), ("GET", size),
+                     ("SETRANGE", size, 0, "!"), ("EXEC",), ("CLIENT", "REPLY", "SKIP"), ("GET", size), ("ECHO", value)]
+        wanted += [None, [value, None, value], value, None, None, None, [value, size], value]
+    client, raw = Connection(node.port), b"".join(map(encode, commands))
+
+    def send():
+        cuts = sorted(draw.sample(range(len(raw)), 300))
+        for start, end in zip([0, *cuts], [*cuts, len(raw)], strict=True):
+            client.send(raw[start:end])
+
+    threading.Thread(target=send, daemon=True).start()
+    assert [n for n, want in enumerate(wanted) if want not in (client.read(), None)] == []
+    node.stop()
+    node.start()
+    client = Connection(node.port)
+    eventually(lambda: all(client.call("GET", size) == value for size, value in stored.items()), "the AOF")
+
+
+def test_unread_replies_are_not_copies(start_node):
+    node, value = start_node(), random.Random(1).randbytes(1_000_000)
+    client = Connection(node.port)
+    client.call("SET", "key", value)
+    before = used(node)
+    client.send_all([*[("GET", "key")] * 60, ("DEL", "key")])
+    eventually(lambda: node.call("DBSIZE") == 0, "the pipeline to run")
+    assert used(node) < before + 2 * MIB
+    assert all(client.read() == value for _ in range(60))

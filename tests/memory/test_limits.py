@@ -1,0 +1,93 @@
+"""A command that would allocate far more than `maxmemory` is refused, and says why."""
+
+import json
+import struct
+
+import pytest
+
+from memory.usage import CACHE, MIB, run_all, status_bytes
+from support import harness
+from support.resp import Connection, Error
+
+BIG = "x" * 200_000
+DATA = [
+    ("SET", "string", BIG), ("HSET", "hash", "f", BIG), ("SADD", "set", BIG), ("ZADD", "zset", 1, BIG),
+    ("ARSET", "array", 0, BIG), ("VADD", "vectors", "VALUES", 1, 1, BIG), ("RPUSH", "list", *["ring"] * 3000),
+    ("XADD", "stream", "1-1", "f", BIG), ("XGROUP", "CREATE", "stream", "g", 0),
+    ("JSON.SET", "json", "$", json.dumps([{"s": "x", "a": []}] * 3000)), ("JSON.SET", "text", "$", f'"{BIG}"'),
+    ("TS.ADD", "series", 1000, 1, "LABELS", "a", "b"), ("TS.ADD", "series", 1_700_000_000_000, 2),
+    ("BF.INSERT", "bloom", "CAPACITY", 2000, "EXPANSION", 30_000, "ITEMS", "a"),
+    ("FT.CREATE", "i", "SCHEMA", "f", "TAG"),
+]
+EMPTY = ("-", "+", "AGGREGATION", "avg", 60_000, "EMPTY")
+ALIASES = [word for n in range(900) for word in ("f", "AS", f"a{n}")]
+REFUSED = [
+    ("SETRANGE", "new", 500_000_000, "x"), ("SETBIT", "string", 4_000_000_000, 1),
+    ("BITFIELD", "new", "SET", "u8", 4_000_000_000, 1), ("MGET", *["string"] * 3000), ("HMGET", "hash", *"f" * 3000),
+    ("HGETEX", "hash", "EX", 100, "FIELDS", 3000, *"f" * 3000), ("ARMGET", "array", *[0] * 3000),
+    ("SRANDMEMBER", "set", -3000), ("ZRANDMEMBER", "zset", -3000), ("HRANDFIELD", "hash", -100_000_000),
+    ("VRANDMEMBER", "vectors", -3000), ("SORT", "list", "BY", "nosort", "GET", "st*", "STORE", "new"),
+    ("SORT", "list", "BY", "st*", "ALPHA"), ("XREAD", "STREAMS", *["stream"] * 3000, *[0] * 3000),
+    ("XCLAIM", "stream", "g", "c", 0, *["1-1"] * 3000, "FORCE"),
+    ("JSON.STRAPPEND", "json", "$[*].s", f'"{BIG}"'), ("JSON.ARRAPPEND", "json", "$[*].a", f'"{BIG}"'),
+    ("JSON.SET", "json", "$[*].s", f'"{BIG}"'), ("JSON.MSET", "json", "$[*].s", f'"{BIG}"'),
+    ("JSON.MERGE", "json", "$[*]", f'{{"{BIG}":1}}'), ("JSON.GET", "json", "INDENT", BIG),
+    ("JSON.MGET", *["text"] * 3000, "$"), ("TS.RANGE", "series", *EMPTY), ("TS.MRANGE", *EMPTY, "FILTER", "a=b"),
+    ("BF.RESERVE", "new", 0.01, 300_000_000), ("BF.MADD", "bloom", *range(4000)), ("CF.RESERVE", "new", 200_000_000),
+    ("CF.LOADCHUNK", "new", 1, struct.pack("<4Q3H", 0, 16_384, 0, 15_000, 2, 20, 1)),
+    ("CMS.INITBYDIM", "new", 10_000_000, 10), ("TOPK.RESERVE", "new", 10, 5_000_000, 10, 0.9),
+    ("COMMAND", "DOCS", *["client"] * 20_000),
+    ("FT.AGGREGATE", "i", "*", "LOAD", 1, "f", *(word for n in range(900) for word in ("APPLY", "upper(@f)", "AS", n))),
+    ("FT.AGGREGATE", "i", "*", "LOAD", len(ALIASES), *ALIASES),
+    ("FT.SEARCH", "i", "*", "RETURN", len(ALIASES), *ALIASES),
+]
+# A script may use 64 MiB under any limit.
+SCRIPTS = ["return #string.rep(ARGV[1], 2000)", "local t = {ARGV[1]} for i = 1, 40 do t = {t, t} end return t",
+           "for i = 1, 500 do redis.call('SETRANGE', i, 1000000, 'x') end"]
+
+
+def test_huge_values_and_replies_are_refused(start_node):
+    node = start_node(*CACHE, "--maxmemory", "12mb", "--io-threads", 1, "--enable-debug-command", "yes")
+    run_all(node, DATA)
+    client, digest, peak = Connection(node.port), node.call("DEBUG", "DIGEST"), status_bytes(node, "VmHWM")
+    for command in REFUSED:
+        reply = client.call(*command)
+        assert isinstance(reply, Error) and b"'maxmemory'" in reply, (command[:2], str(reply)[:100])
+        assert status_bytes(node, "VmHWM") < peak + 64 * MIB, command[:2]
+        node.call("MEMORY", "PURGE")
+        assert node.call("DEBUG", "DIGEST") == digest, command[:2]
+
+
+@pytest.mark.parametrize("script", SCRIPTS)
+def test_scripts_are_limited(start_node, script):
+    node = start_node("--maxmemory", "12mb")
+    peak = status_bytes(node, "VmHWM")
+    assert b"'maxmemory'" in Connection(node.port).call("EVAL", script, 0, BIG)
+    assert status_bytes(node, "VmHWM") < peak + 200 * MIB
+
+
+def test_a_transaction_is_limited(start_node):
+    client = Connection(start_node("--maxmemory", "12mb").port)
+    for command in [("MULTI",), *(("SETRANGE", n, 8_000_000, "x") for n in range(100)), ("DEL", 0)]:
+        client.call(*command)
+    first, *_, refused, deleted = client.call("EXEC")
+    assert first == 8_000_001 and b"'maxmemory'" in refused and deleted == 1
+
+
+def test_a_request_that_cannot_fit_evicts_nothing(start_node):
+    node = start_node(*CACHE)
+    client = Connection(node.port)
+    client.call("SETRANGE", "zeros", 14 * MIB, "x")
+    payload = client.call("DUMP", "zeros")
+    run_all(node, [("DEL", "zeros"), ("SET", "kept", 1), ("CONFIG", "SET", "maxmemory", "12mb")])
+    assert b"'maxmemory'" in client.call("RESTORE", "zeros", 0, payload)
+    assert b"'maxmemory'" in client.call("SET", "huge", bytes(50 * MIB))
+    assert node.call("KEYS", "*") == ["kept"]
+
+
+def test_accepted_writes_replay_under_a_lower_limit(start_node):
+    master = start_node()
+    replica = start_node("--replicaof", harness.HOST, master.port, "--maxmemory", "8mb")
+    harness.eventually(lambda: replica.info("replication")["master_link_status"] == "up", "the link")
+    run_all(master, [("SETRANGE", "a", 20 * MIB, "x"), ("SET", "b", bytes(10 * MIB)), ("WAIT", 1, 0)])
+    assert [len(replica.call("GET", key)) for key in "ab"] == [20 * MIB + 1, 10 * MIB]
