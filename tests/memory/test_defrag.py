@@ -17,6 +17,12 @@ SHAPES = {
     "streams": lambda n: (("XADD", n, "1-1", "field", PAD), ("DEL", n)),
     "documents": lambda n: (("JSON.SET", n, "$", f'"{PAD}"'), ("DEL", n)),
     "one hash": lambda n: (("HSET", "key", n, PAD), ("HDEL", "key", n)),
+    "filters": lambda n: (("CF.ADD", n, "item"), ("DEL", n)),
+    "series": lambda n: (("TS.CREATE", n, "LABELS", "name", f"{n}{PAD}"), ("DEL", n)),
+    "field TTLs": lambda n: (("HSETEX", "key", "EX", 900, "FIELDS", 1, f"{n}{PAD}", 1), ("HDEL", "key", f"{n}{PAD}")),
+    "one array": lambda n: (("ARSET", "key", n, PAD), ("ARDEL", "key", n)),
+    "one vector set": lambda n: (("VADD", "key", "VALUES", 2, n % 97, n % 89, f"{n}{PAD}", "M", 4, "EF", 4),
+                                 ("VREM", "key", f"{n}{PAD}")),
     "one sorted set": lambda n: (("ZADD", "key", n, f"{n}{PAD}"), ("ZREM", "key", f"{n}{PAD}")),
 }
 

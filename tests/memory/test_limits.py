@@ -1,6 +1,7 @@
 """A command that would allocate far more than `maxmemory` is refused, and says why."""
 
 import json
+import socket
 import struct
 
 import pytest
@@ -17,7 +18,9 @@ DATA = [
     ("JSON.SET", "json", "$", json.dumps([{"s": "x", "a": []}] * 3000)), ("JSON.SET", "text", "$", f'"{BIG}"'),
     ("TS.ADD", "series", 1000, 1, "LABELS", "a", "b"), ("TS.ADD", "series", 1_700_000_000_000, 2),
     ("BF.INSERT", "bloom", "CAPACITY", 2000, "EXPANSION", 30_000, "ITEMS", "a"),
-    ("FT.CREATE", "i", "SCHEMA", "f", "TAG"),
+    ("FT.CREATE", "i", "SCHEMA", "f", "TAG"), *(("TS.CREATE", n, "LABELS", "c", "d") for n in range(600)),
+    *[("XADD", "jobs", "*", "f", 1)] * 600, ("XGROUP", "CREATE", "jobs", "g", 0),
+    *[("XREADGROUP", "GROUP", "g", BIG, "COUNT", 20, "STREAMS", "jobs", ">")] * 30,
 ]
 EMPTY = ("-", "+", "AGGREGATION", "avg", 60_000, "EMPTY")
 ALIASES = [word for n in range(900) for word in ("f", "AS", f"a{n}")]
@@ -40,6 +43,10 @@ REFUSED = [
     ("FT.AGGREGATE", "i", "*", "LOAD", 1, "f", *(word for n in range(900) for word in ("APPLY", "upper(@f)", "AS", n))),
     ("FT.AGGREGATE", "i", "*", "LOAD", len(ALIASES), *ALIASES),
     ("FT.SEARCH", "i", "*", "RETURN", len(ALIASES), *ALIASES),
+    ("FT.MGET", "i", *["hash"] * 3000), ("FT.SYNUPDATE", "i", BIG, *range(900)),
+    ("TS.MGET", "SELECTED_LABELS", BIG, "FILTER", "c=d"), ("XPENDING", "jobs", "g", "-", "+", 600),
+    ("XINFO", "STREAM", "jobs", "FULL", "COUNT", 0), ("XAUTOCLAIM", "jobs", "g", BIG, 0, 0, "COUNT", 600),
+    ("XREADGROUP", "GROUP", "g", "c", "STREAMS", *["stream"] * 3000, *[0] * 3000),
 ]
 # A script may use 64 MiB under any limit.
 SCRIPTS = ["return #string.rep(ARGV[1], 2000)", "local t = {ARGV[1]} for i = 1, 40 do t = {t, t} end return t",
@@ -91,3 +98,43 @@ def test_accepted_writes_replay_under_a_lower_limit(start_node):
     harness.eventually(lambda: replica.info("replication")["master_link_status"] == "up", "the link")
     run_all(master, [("SETRANGE", "a", 20 * MIB, "x"), ("SET", "b", bytes(10 * MIB)), ("WAIT", 1, 0)])
     assert [len(replica.call("GET", key)) for key in "ab"] == [20 * MIB + 1, 10 * MIB]
+
+
+def test_a_cuckoo_filter_stops_growing_on_the_replica_too(start_node):
+    master = start_node("--maxmemory", "12mb")
+    replica = start_node("--replicaof", harness.HOST, master.port)
+    harness.eventually(lambda: replica.info("replication")["master_link_status"] == "up", "the link")
+    client = Connection(master.port)
+    client.call("CF.RESERVE", "f", 4096, "EXPANSION", 32768)
+    assert set(client.call("CF.INSERT", "f", "ITEMS", *"a" * 10, "b")) == {1, -1}
+    assert b"'maxmemory'" in client.call("CF.ADD", "f", "a")
+    client.call("WAIT", 1, 0)
+    assert Connection(replica.port).call("DUMP", "f") == client.call("DUMP", "f")
+
+
+def test_large_replies_do_not_fail_the_writes_of_a_transaction(start_node):
+    client = Connection(start_node("--maxmemory", "12mb").port)
+    for command in [("MULTI",), ("HSET", "h", "f", BIG), *[("HGET", "h", "f")] * 500, ("INCR", "n")]:
+        client.call(*command)
+    *_, refused, written = client.call("EXEC")
+    assert b"'maxmemory'" in refused and written == 1
+
+
+def test_a_script_is_not_charged_for_garbage_and_evicts_nothing(start_node):
+    node = start_node(*CACHE, "--maxmemory", "12mb", "--io-threads", 1)
+    run_all(node, [("SET", n, "x" * 1000) for n in range(3000)])
+    script = """local live, text = {}, ('x'):rep(1e4)
+        for i = 1, 4000 do live[i] = i .. text end
+        for i = 1, 30000 do local garbage = text .. i end
+        return #live"""
+    assert node.call("EVAL", script, 0) == 4000
+    assert node.call("DBSIZE") == 3000
+
+
+def test_a_client_that_never_reads_is_disconnected(start_node):
+    node = start_node("--maxmemory", "12mb")
+    node.call("HSET", "h", "f", BIG)
+    with socket.create_connection((harness.HOST, node.port)) as client:
+        client.sendall(b"HGET h f\r\n" * 3000)
+        harness.eventually(lambda: node.info("stats")["client_output_buffer_limit_disconnections"], "a disconnect")
+    assert status_bytes(node, "VmHWM") < 250 * MIB

@@ -8,10 +8,11 @@ use tikv_jemallocator::Jemalloc;
 use crate::slab::{self, SizeClass};
 use crate::usage::{record_alloc, record_free};
 
-/// jemalloc's size class for more than 128 bytes: there are four per doubling.
+/// jemalloc's size class for more than 128 bytes: four per doubling, but at most a page apart.
 #[inline]
 fn rounded(bytes: usize) -> usize {
-    let mask = (1 << (((bytes - 1) | 128).ilog2() - 2)) - 1;
+    const PAGE_SHIFT: u32 = 12;
+    let mask = (1 << (((bytes - 1) | 128).ilog2() - 2).min(PAGE_SHIFT)) - 1;
     (bytes + mask) & !mask
 }
 
@@ -106,6 +107,15 @@ unsafe impl GlobalAlloc for Allocator {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    #[cfg(target_arch = "x86_64")]
+    fn sizes_are_rounded_as_by_jemalloc() {
+        for bytes in (129..3_000_000).step_by(61) {
+            // SAFETY: the size is not zero.
+            assert_eq!(rounded(bytes), unsafe { tikv_jemalloc_sys::nallocx(bytes, 0) }, "{bytes}");
+        }
+    }
 
     #[test]
     fn alignment_and_content_are_kept_whatever_the_size() {

@@ -40,6 +40,14 @@ impl SeriesIndex {
         }
     }
 
+    /// Reallocates the index entries of a series, for defragmentation.
+    pub(crate) fn reinsert(&self, db: DbIndex, key: &[u8], labels: &[Label]) {
+        if let Some(index) = self.databases.write().get_mut(&db.0) {
+            index.remove(key, labels);
+            index.insert(key, labels);
+        }
+    }
+
     pub(crate) fn mark_cross_slot_rule(&self) {
         self.has_cross_slot_rules.store(true, Ordering::Relaxed);
     }

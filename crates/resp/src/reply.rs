@@ -5,6 +5,9 @@ use bytes::Bytes;
 use crate::args::Args;
 use crate::number::format_double;
 
+/// Shorter strings skip the check of [`Reply::begin_limit`].
+const LIMITED_STRING_BYTES_MIN: usize = 256;
+
 /// The protocol version of a connection (`HELLO`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Protocol {
@@ -25,6 +28,9 @@ pub struct Reply {
     protocol: Protocol,
     allows_sharing: bool,
     shared: Vec<SharedBulk>,
+    /// The length beyond which the buffer does not grow for long strings; 0 if unlimited.
+    len_max: usize,
+    is_over_limit: bool,
 }
 
 /// A large string that is sent from the stored value instead of being copied into the buffer.
@@ -173,10 +179,33 @@ impl Reply {
     #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
         self.write_header(b'$', bytes.len() as i64);
-        // Otherwise the line break after a large string would double the buffer.
-        self.buffer.reserve(bytes.len() + 2);
-        self.raw(bytes);
-        self.raw(b"\r\n");
+        if bytes.len() < LIMITED_STRING_BYTES_MIN || self.reserve_within_limit(bytes.len() + 2) {
+            self.raw(bytes);
+            self.raw(b"\r\n");
+        }
+    }
+
+    fn reserve_within_limit(&mut self, bytes: usize) -> bool {
+        self.is_over_limit |= self.len_max > 0 && self.buffer.len() + bytes > self.len_max;
+        if !self.is_over_limit {
+            // Otherwise the line break after a large string would double the buffer.
+            self.buffer.reserve(bytes);
+        }
+        !self.is_over_limit
+    }
+
+    /// Omits long strings once `bytes` more have been written, until [`Reply::end_limit`].
+    #[inline]
+    pub fn begin_limit(&mut self, bytes: usize) {
+        (self.len_max, self.is_over_limit) = (self.buffer.len().saturating_add(bytes), false);
+    }
+
+    /// Lifts the limit. Returns whether it was exceeded; the caller must then truncate the reply.
+    #[inline]
+    #[must_use]
+    pub fn end_limit(&mut self) -> bool {
+        self.len_max = 0;
+        std::mem::take(&mut self.is_over_limit)
     }
 
     /// An integer as a bulk string, as in the reply to `GET` on a counter.

@@ -699,6 +699,11 @@ unsafe extern "C-unwind" fn on_event(state: *mut lua_State, event: *mut ffi::lua
     let shared = current();
     // SAFETY: Lua calls this while a script runs; nothing is owned here when the error is raised.
     unsafe {
+        // Lua would start collecting only at twice the live data, which may be above the limit.
+        if (ffi::lua_gc(state, ffi::LUA_GCCOUNT, 0) as usize) << 10 > (*shared).memory_bytes_max / 2
+        {
+            ffi::lua_gc(state, ffi::LUA_GCSTEP, 0);
+        }
         let is_new_line = (*event).event == ffi::LUA_HOOKLINE;
         if is_new_line || (!(*shared).is_killed && !Shared::tick(shared)) {
             return debugger::on_hook(state, shared, is_new_line);

@@ -6,6 +6,8 @@
 
 use std::sync::{Arc, LazyLock};
 
+use slotward_types::{Defrag, Relocate};
+
 const PAGE_SHIFT: u32 = 16;
 const PAGE_BYTES: usize = 1 << PAGE_SHIFT;
 /// The page shared by all unwritten ranges.
@@ -102,6 +104,16 @@ impl Bits {
             bytes = rest;
         }
         true
+    }
+}
+
+impl Relocate for Bits {
+    fn relocate(&mut self, defrag: &mut Defrag) {
+        self.pages.relocate(defrag);
+        // Full pages are too large to share an allocator page.
+        if let Some(last) = self.pages.last_mut() {
+            last.relocate(defrag);
+        }
     }
 }
 

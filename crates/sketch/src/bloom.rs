@@ -3,7 +3,7 @@
 //! A scalable filter is a chain of layers. Lookups check all layers; inserts go to the last. Each
 //! new layer is larger and has half the error rate, so the total stays below the configured rate.
 
-use slotward_types::{InvalidParts, ReadParts, WriteParts};
+use slotward_types::{Defrag, InvalidParts, ReadParts, Relocate, WriteParts};
 
 use crate::BYTES_MAX;
 use crate::bits::Bits;
@@ -306,6 +306,11 @@ impl Bloom {
             added = added.saturating_add(capacity);
         }
         (added as f64 * last.bits_per_item / 8.0) as usize
+    }
+
+    pub(crate) fn defragment(&mut self, defrag: &mut Defrag) {
+        self.layers.relocate(defrag);
+        self.layers.iter_mut().for_each(|layer| layer.data.relocate(defrag));
     }
 }
 

@@ -6,7 +6,7 @@
 
 use std::ops::Range;
 
-use slotward_types::{InvalidParts, ReadParts, WriteParts};
+use slotward_types::{Defrag, InvalidParts, ReadParts, Relocate, WriteParts};
 
 use crate::BYTES_MAX;
 use crate::bits::Bits;
@@ -153,7 +153,7 @@ impl Cuckoo {
             items: 0,
             removals: 0,
         };
-        filter.grow().ok()?;
+        filter.grow(BYTES_MAX).ok()?;
         Some(filter)
     }
 
@@ -162,11 +162,11 @@ impl Cuckoo {
         u64::from(self.growth).checked_pow(layer.try_into().ok()?)?.checked_mul(self.buckets)
     }
 
-    fn grow(&mut self) -> Result<(), CuckooFull> {
+    fn grow(&mut self, bytes_max: usize) -> Result<(), CuckooFull> {
         let layer = self.buckets_of(self.layers.len()).filter(|_| self.layers.len() < LAYERS_MAX);
         let layer = layer.and_then(|buckets| Layer::new(buckets, self.bucket_size));
         let bytes = self.data_bytes();
-        let layer = layer.filter(|layer| bytes + layer.data.len() <= BYTES_MAX);
+        let layer = layer.filter(|layer| bytes + layer.data.len() <= bytes_max.min(BYTES_MAX));
         self.layers.push(layer.ok_or(CuckooFull)?);
         Ok(())
     }
@@ -188,6 +188,14 @@ impl Cuckoo {
     /// # Errors
     /// If the filter is full. It is left unchanged.
     pub fn add(&mut self, item: &[u8]) -> Result<(), CuckooFull> {
+        self.add_within(item, BYTES_MAX)
+    }
+
+    /// Like [`Cuckoo::add`], but does not grow beyond `bytes_max`.
+    ///
+    /// # Errors
+    /// If the filter is full.
+    pub fn add_within(&mut self, item: &[u8], bytes_max: usize) -> Result<(), CuckooFull> {
         let fingerprint = Fingerprint::of(item);
         loop {
             let mut layers = self.layers.iter_mut().rev();
@@ -204,7 +212,7 @@ impl Cuckoo {
             if self.growth == 0 {
                 return Err(CuckooFull);
             }
-            self.grow()?;
+            self.grow(bytes_max)?;
         }
     }
 
@@ -323,6 +331,11 @@ impl Cuckoo {
         let bucket_size = u16::from_le_bytes(fields.next()?);
         Some(buckets.saturating_mul(layers).saturating_mul(bucket_size.into()))
     }
+
+    pub(crate) fn defragment(&mut self, defrag: &mut Defrag) {
+        self.layers.relocate(defrag);
+        self.layers.iter_mut().for_each(|layer| layer.data.relocate(defrag));
+    }
 }
 
 // --- RDB serialization, SCANDUMP and LOADCHUNK
@@ -426,7 +439,7 @@ impl Cuckoo {
             return None;
         }
         for _ in 0..layers {
-            filter.grow().ok()?;
+            filter.grow(BYTES_MAX).ok()?;
         }
         Some(filter)
     }

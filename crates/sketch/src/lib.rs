@@ -20,7 +20,7 @@ pub use bloom::{BadBloomChunk, Bloom, BloomFull, BloomLayer};
 pub use count_min::{CountMin, CountOverflow};
 pub use cuckoo::{Cuckoo, CuckooFull, CuckooParams};
 pub use hash::murmur64;
-use slotward_types::{ReadParts, WriteParts};
+use slotward_types::{Defrag, ReadParts, WriteParts};
 pub use t_digest::{COMPRESSION_MAX, Summary, TDigest, WeightOverflow};
 pub use top_k::TopK;
 
@@ -140,6 +140,15 @@ impl Sketch {
             SketchKind::TopK => Sketch::TopK(TopK::load(input)?),
             SketchKind::TDigest => Sketch::TDigest(TDigest::load(input)?),
         })
+    }
+
+    /// Defragments a filter's pages, which a clone would share.
+    pub fn defragment(&mut self, defrag: &mut Defrag) {
+        match self {
+            Sketch::Bloom(filter) => filter.defragment(defrag),
+            Sketch::Cuckoo(filter) => filter.defragment(defrag),
+            Sketch::CountMin(_) | Sketch::TopK(_) | Sketch::TDigest(_) => {}
+        }
     }
 }
 

@@ -290,8 +290,9 @@ impl SeriesSearch {
                 let newest = (!series.is_empty()).then(|| series.newest());
                 (selection.includes_labels(), latest.or(newest).into_iter().collect())
             }
-            Projection::Samples { selection, range, group, with_empty, .. } => {
-                let count = if group.is_some() { usize::MAX } else { range.count };
+            Projection::Samples { selection, range, group, with_empty, reverse, .. } => {
+                // Groups are merged oldest first.
+                let count = if group.is_some() && *reverse { usize::MAX } else { range.count };
                 // Bound the result, since a client can request arbitrarily many empty buckets.
                 let row_bytes = size_of::<Sample>() * range.aggregators.len().max(1);
                 let samples =

@@ -1,7 +1,7 @@
 //! `CF.…`: cuckoo filters.
 
 use slotward_keyspace::{ExpiryPolicy, Value};
-use slotward_sketch::{Cuckoo, CuckooFull, CuckooParams};
+use slotward_sketch::{BYTES_MAX, Cuckoo, CuckooFull, CuckooParams};
 
 use super::{
     ADD_KEY, CHANGE_KEY, CHUNK_BYTES, EXISTS, ITEM, KEY, NOT_FOUND, PEEK_KEY, READ, READ_KEY,
@@ -278,17 +278,29 @@ fn add_items(
         call.db.mark_unchanged();
         return Err(CmdError::text("Maximum expansions reached"));
     }
+    let limit = call.settings.memory_limit;
     let mut add = |item| {
         let exists = only_new && filter.contains(item);
-        if exists { Ok(false) } else { filter.add(item).map(|()| true) }
+        if exists { Ok(false) } else { filter.add_within(item, limit.bytes).map(|()| true) }
     };
     let outcomes: Vec<AddResult> = items.iter().map(&mut add).collect();
     let added = outcomes.iter().filter(|outcome| **outcome == Ok(true)).count();
+    let is_limited =
+        limit.bytes < BYTES_MAX && filter.growth() > 0 && outcomes.contains(&Err(CuckooFull));
+    let is_created = created.is_some();
     if let (Some(filter), Some(params)) = (created, params) {
         create(call, filter, params);
-        call.effects.propagate(call.argv.iter());
     } else if added == 0 {
         call.db.mark_unchanged();
+        return if is_limited { Err(limit.error()) } else { Ok(outcomes) };
+    }
+    if is_limited {
+        // A replica has no limit, and would add the other items too.
+        let added = items.iter().zip(&outcomes).filter(|(_, outcome)| **outcome == Ok(true));
+        let head = [b"CF.INSERT".as_slice(), key.bytes, b"ITEMS"];
+        call.effects.propagate(head.into_iter().chain(added.map(|(item, _)| item)));
+    } else if is_created {
+        call.effects.propagate(call.argv.iter());
     }
     call.effects.add_changes(added as u64);
     Ok(outcomes)

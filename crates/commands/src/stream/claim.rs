@@ -16,6 +16,22 @@ use crate::effects::{Effects, EventClass};
 use crate::error::CmdError;
 use crate::number::parse_integer;
 
+/// Refuses to claim `count` entries for very long names, which are propagated once per entry.
+pub(super) fn check_name_copies(
+    call: &mut Call<'_>,
+    key: &Key<'_>,
+    names: [&[u8]; 2],
+    count: usize,
+) -> Result<(), CmdError> {
+    const ORDINARY_BYTES_MAX: usize = 8 << 10;
+    let bytes = key.bytes.len() + names[0].len() + names[1].len();
+    if bytes <= ORDINARY_BYTES_MAX {
+        return Ok(());
+    }
+    let entries = call.db.stream(key)?.map_or(0, |stream| stream.log().len());
+    call.settings.memory_limit.check_items(entries.min(count as u64), bytes as u64)
+}
+
 /// A call's changes to a consumer group, as commands to propagate.
 pub(super) struct GroupChanges<'a> {
     key: &'a [u8],
@@ -240,6 +256,7 @@ pub(super) fn xclaim(call: &mut Call<'_>) -> Result<(), CmdError> {
     let min_idle_ms = parse_min_idle(call, "ERR Invalid min-idle-time argument for XCLAIM")?;
     let claim = ClaimOptions::parse(call)?;
     let ids = call.stream_ids(claim.ids.clone())?;
+    check_name_copies(call, &key, [name, consumer], ids.len())?;
     if !claim.just_id {
         check_reply_size(call, &key, &ids)?;
     }
@@ -342,6 +359,7 @@ pub(super) fn xautoclaim(call: &mut Call<'_>) -> Result<(), CmdError> {
     if call.db.stream(&key)?.is_none_or(|stream| stream.group(name).is_none()) {
         return Err(no_such_key_or_group(key.bytes, name, ""));
     }
+    check_name_copies(call, &key, [name, consumer], max)?;
     let mut changes = GroupChanges::new(key.bytes, name);
     call.reply.array(3);
     let cursor = call.reply.len();

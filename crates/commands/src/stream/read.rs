@@ -1,10 +1,12 @@
 //! `XREAD`, `XREADGROUP`.
 
+use std::collections::BTreeSet;
+
 use slotward_keyspace::{Key, Kind, Stream, StreamGroup, StreamId, StreamLog, WakeMask};
 use slotward_resp::{Deferred, Protocol, Reply};
 use slotward_types::UnixMillis;
 
-use super::claim::{GroupChanges, touch_consumer};
+use super::claim::{GroupChanges, check_name_copies, touch_consumer};
 use super::no_such_key_or_group;
 use super::range::{id_text, reply_entry, reply_fields, reply_id};
 use crate::blocking::WaitFor;
@@ -334,10 +336,28 @@ fn end_streams(reply: &mut Reply, head: Deferred, served: usize) {
     }
 }
 
+/// Refuses a read that would repeat too much data.
+fn check_group_read(
+    call: &mut Call<'_>,
+    reader: Reader<'_>,
+    streams: &[(Key<'_>, StreamId)],
+    count: usize,
+) -> Result<(), CmdError> {
+    let (mut histories, mut repeated_bytes) = (BTreeSet::new(), 0);
+    for (key, after) in streams {
+        check_name_copies(call, key, [reader.group, reader.consumer], count)?;
+        if *after != UNDELIVERED && !histories.insert(key.bytes) {
+            repeated_bytes += call.db.stream(key)?.map_or(0, Stream::heap_bytes);
+        }
+    }
+    call.settings.memory_limit.check(repeated_bytes)
+}
+
 pub(super) fn xreadgroup(call: &mut Call<'_>) -> Result<(), CmdError> {
     let options = Options::parse(call, true)?;
     let after = parse_ids(call, &options)?;
     let reader = options.reader.expect("XREADGROUP requires GROUP");
+    check_group_read(call, reader, &after, options.stream_limit())?;
     let (head, mut served) = (call.reply.deferred_array(), 0);
     let mut budget = Budget::new(&options, call.reply);
     call.effects.propagate_nothing();

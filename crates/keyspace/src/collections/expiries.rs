@@ -218,6 +218,18 @@ impl Expiries {
         entries.sort_unstable();
         entries.into_iter()
     }
+
+    /// Moves the copies of a field's name.
+    pub(crate) fn defragment_field(&mut self, field: &[u8], defrag: &mut Defrag) {
+        let Expiries::Indexed(maps) = self else { return };
+        let Some((name, at)) = maps.by_field.remove_entry(field) else { return };
+        let mut entry = (at, name);
+        let mut timed = maps.by_time.take(&entry).expect("both maps have the same fields");
+        entry.1.relocate(defrag);
+        timed.1.relocate(defrag);
+        maps.by_field.insert(entry.1, at);
+        maps.by_time.insert(timed);
+    }
 }
 
 impl Relocate for Expiries {

@@ -397,7 +397,15 @@ impl Hash {
             Form::Large(table) => table.defragment(step, defrag),
             Form::Special(expiring) => {
                 expiring.expiries.relocate(defrag);
-                expiring.plain.defragment(step, defrag)
+                let Form::Large(table) = expiring.plain.body.get_mut() else {
+                    return expiring.plain.defragment(step, defrag);
+                };
+                // Updating the two trees costs far more than moving a record.
+                let step = DefragStep { budget: step.budget.div_ceil(16), ..step };
+                table.defragment_with(step, defrag, |record, defrag| {
+                    record.relocate(defrag);
+                    expiring.expiries.defragment_field(record.view().field, defrag);
+                })
             }
         }
     }

@@ -163,12 +163,22 @@ impl<R: Record> Index<R> {
 
     /// Runs one step of defragmentation. Returns the next position if more steps are needed.
     pub(crate) fn defragment(&mut self, step: DefragStep, defrag: &mut Defrag) -> Option<u128> {
+        self.defragment_with(step, defrag, R::relocate)
+    }
+
+    /// Like [`Index::defragment`], with a custom action for each record.
+    pub(crate) fn defragment_with(
+        &mut self,
+        step: DefragStep,
+        defrag: &mut Defrag,
+        mut visit: impl FnMut(&mut R, &mut Defrag),
+    ) -> Option<u128> {
         // A frozen view points to the records.
         if self.retired_list().is_some() {
             return None;
         }
         let (buckets, next) = step.range(self.buckets(), 8);
-        buckets.for_each(|bucket| self.table.defragment(bucket as u32, defrag, R::relocate));
+        buckets.for_each(|bucket| self.table.defragment(bucket as u32, defrag, &mut visit));
         next
     }
 }

@@ -251,7 +251,7 @@ impl FieldRecord {
         Self(at)
     }
 
-    fn view(&self) -> FieldView<'_> {
+    pub(crate) fn view(&self) -> FieldView<'_> {
         // SAFETY: the record lives as long as the reference to it.
         unsafe { Self::view_at(self.0) }
     }

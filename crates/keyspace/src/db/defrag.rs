@@ -64,6 +64,9 @@ impl Db<'_> {
                 if let Some(position) = entry.defragment(FIRST_STEP, defrag) {
                     cursor.unfinished.push((entry.view().key().into(), position));
                 }
+                if let Some(series) = entry.view().series().filter(|_| defrag.hits > hits) {
+                    self.keyspace.series.reinsert(self.index, entry.view().key(), series.labels());
+                }
                 self.count_bytes(self.index, bytes, entry.view().memory());
                 *if defrag.hits > hits { &mut cursor.key_hits } else { &mut cursor.key_misses } +=
                     1;

@@ -49,11 +49,21 @@ impl Entry {
                     reclone(stream, defrag, should_clone);
                     return stream.defragment(step, defrag);
                 }
-                ARRAY => reclone::<Array>(&mut *view.at(offset), defrag, should_clone),
-                VECTOR_SET => {
-                    reclone::<Box<VectorSet>>(&mut *view.at(offset), defrag, should_clone)
+                ARRAY => {
+                    let array = &mut *view.at::<Array>(offset);
+                    reclone(array, defrag, should_clone);
+                    return array.defragment(step, defrag);
                 }
-                SKETCH => reclone::<Box<Sketch>>(&mut *view.at(offset), defrag, should_clone),
+                VECTOR_SET => {
+                    let set = &mut *view.at::<Box<VectorSet>>(offset);
+                    reclone(set, defrag, should_clone);
+                    return set.defragment(step, defrag);
+                }
+                SKETCH => {
+                    let sketch = &mut *view.at::<Box<Sketch>>(offset);
+                    reclone(sketch, defrag, should_clone);
+                    sketch.defragment(defrag);
+                }
                 SERIES => reclone::<Box<Series>>(&mut *view.at(offset), defrag, should_clone),
                 SUGGESTIONS => {
                     reclone::<Box<Suggestions>>(&mut *view.at(offset), defrag, should_clone)

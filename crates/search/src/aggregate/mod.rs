@@ -344,13 +344,18 @@ impl Aggregation {
         Ok(())
     }
 
-    fn check_bytes(&self) -> Result<(), SearchError> {
+    /// The memory of the groups and sorted rows.
+    pub fn bytes(&self) -> usize {
         let bytes = |step: &Step| match step {
             Step::Group(grouping) => grouping.bytes(),
             Step::Sort(sorter) => sorter.bytes(),
             _ => 0,
         };
-        if self.steps.iter().map(bytes).sum::<usize>() <= self.bytes_max {
+        self.steps.iter().map(bytes).sum()
+    }
+
+    fn check_bytes(&self) -> Result<(), SearchError> {
+        if self.bytes() <= self.bytes_max {
             return Ok(());
         }
         Err(self.too_large("groups and sorted rows"))

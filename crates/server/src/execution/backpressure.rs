@@ -3,18 +3,14 @@
 //! A writer waits between batches, after its replies are sent, so it holds no lock or buffer.
 //! Readers are never delayed.
 
-use std::num::NonZeroU64;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
-
-use slotward_commands::{CmdError, Flags};
 
 use crate::execution::conn::Conn;
 use crate::execution::eviction::{self, MemoryStatus, RETRY_DELAY};
 use crate::execution::execute::ExecutionContext;
 use crate::execution::worker::Worker;
 use crate::node::Node;
-use crate::platform::memory;
 
 /// Writers wait for eviction when memory is this fraction above its target.
 const SLACK_DIVISOR: u64 = 64;
@@ -32,8 +28,6 @@ pub(crate) struct Throttle {
     pub(crate) is_due: bool,
     /// The connection's input bytes at its last wait.
     bytes_in: u64,
-    /// The node's allocated bytes at which the running script or transaction is out of memory.
-    atomic_ceiling: Option<NonZeroU64>,
 }
 
 fn is_above_target(node: &Node, maxmemory: u64) -> bool {
@@ -80,27 +74,6 @@ impl ExecutionContext<'_> {
             self.deliver_messages();
         }
         status != MemoryStatus::Full
-    }
-
-    /// Starts the memory budget of a script or transaction, during which nothing can be evicted.
-    pub(crate) fn begin_atomic_budget(&mut self) {
-        let budget = self.admission.live.atomic_memory_limit.bytes;
-        let ceiling = self.admission.limits_memory.then(|| memory::allocated() + budget as u64);
-        self.conn.throttle.atomic_ceiling = ceiling.and_then(NonZeroU64::new);
-    }
-
-    /// Refuses a command that needs memory once its script or transaction has used up the budget.
-    #[inline]
-    pub(crate) fn check_atomic_budget(&self, flags: Flags) -> Result<(), CmdError> {
-        let is_exceeded = self
-            .conn
-            .throttle
-            .atomic_ceiling
-            .is_some_and(|ceiling| memory::allocated() > ceiling.get());
-        if is_exceeded && (flags.contains(Flags::DENYOOM) || flags.contains(Flags::READ)) {
-            return Err(self.admission.live.atomic_memory_limit.error());
-        }
-        Ok(())
     }
 }
 

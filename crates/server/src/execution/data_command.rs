@@ -207,6 +207,8 @@ impl ExecutionContext<'_> {
         // This changes only in a barrier action, so it is stable until the effects are appended.
         self.effects.set_propagating(self.node.replication.is_propagating());
         self.conn.pin_role_in_slot(self.admission.role);
+        // A write must not lose its reply, so it checks the size itself beforehand.
+        self.limit_reply(!data.flags.contains(Flags::WRITE));
         let admission = self.admission;
         let event_classes = admission.live.data.notify;
         let (outcome, expired, db_events, (hits, misses)) = {

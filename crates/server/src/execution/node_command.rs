@@ -81,6 +81,7 @@ impl ExecutionContext<'_> {
         argv: Args<'c>,
         locked: Option<&'c mut Locked<'static>>,
     ) -> NodeCall<'c> {
+        self.limit_reply(true);
         NodeCall {
             argv,
             conn: &mut *self.conn,

@@ -17,9 +17,11 @@ use bytes::Bytes;
 use slotward_config::BufferLimit;
 
 use crate::execution::conn::{CloseReason, Conn};
+use crate::execution::memory_limits;
 use crate::execution::replies::{Part, try_write_parts};
 use crate::execution::worker::Worker;
 use crate::node::role::RoleWord;
+use crate::platform::memory;
 use crate::platform::stream::Stream;
 use crate::services::clients::mark;
 
@@ -43,6 +45,8 @@ pub(crate) struct OutputBuffer {
     pending_bytes: usize,
     /// Total capacity of the chunks.
     allocated_bytes: usize,
+    /// Size of the largest chunk copied so far.
+    largest_chunk: usize,
     /// The role the replies were produced in, if they expose data.
     reply_role: Option<RoleWord>,
     /// The client accepted nothing within the stall timeout.
@@ -97,6 +101,7 @@ impl OutputBuffer {
             let mut chunk = Vec::with_capacity(replies.len().max(CHUNK_BYTES));
             chunk.extend_from_slice(replies);
             self.allocated_bytes += chunk.capacity();
+            self.largest_chunk = self.largest_chunk.max(chunk.capacity());
             self.chunks.push_back(Chunk::Copied(chunk));
         }
     }
@@ -227,6 +232,17 @@ pub(crate) fn enqueue<'r>(
         return Err(CloseReason::Dropped);
     }
     output.reply_role = reply_role.or(output.reply_role);
+    // One large reply is allowed, since it has been allocated already.
+    let backlog = output.allocated_bytes - output.largest_chunk.min(output.allocated_bytes);
+    let bytes_max = memory_limits::output_limit(&worker.node, &worker.node.live.load()).bytes;
+    // Shared strings may take no additional memory.
+    if backlog.min(memory::allocated() as usize) > bytes_max {
+        conn.client.kill_for_output_limit(
+            &worker.node.stats,
+            "its unread replies exceed the memory limit",
+        );
+        return Err(CloseReason::Closed);
+    }
     for (part, owner) in parts {
         match owner {
             Some(value) => output.put_shared(value.slice_ref(part)),

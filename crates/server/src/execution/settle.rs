@@ -6,6 +6,7 @@ use slotward_resp::Args;
 use crate::execution::call::CommandResult;
 use crate::execution::conn::ReplyMode;
 use crate::execution::execute::{ExecutionContext, Flow};
+use crate::execution::writing::REPLY_FLUSH_BYTES;
 use crate::platform::clock::Ticks;
 use crate::services::pubsub;
 
@@ -52,9 +53,12 @@ impl ExecutionContext<'_> {
         outcome: CommandResult,
         argv: Args<'_>,
     ) {
+        let outcome = self.check_reply_limit(outcome);
         let has_failed = outcome.is_err();
         if let Err(error) = outcome {
             self.reply.truncate(start);
+            // The buffer of a refused reply must not cause evictions.
+            self.reply.buffer_mut().shrink_to(2 * (start + REPLY_FLUSH_BYTES));
             if error == CmdError::ReplyTooLong && self.admission.live.output_limit.hard_bytes > 0 {
                 self.conn.client.kill_for_output_limit(
                     &self.node.stats,

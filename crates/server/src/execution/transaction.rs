@@ -411,7 +411,6 @@ fn begin(
         context.reply.error(&text);
         return false;
     }
-    context.begin_atomic_budget();
     context.reply.array(transaction.len());
     context.conn.pending_effects = Some(Vec::new());
     true
@@ -489,6 +488,11 @@ impl ExecutionContext<'_> {
         }
         let transaction = self.conn.transaction.as_mut().expect("inside MULTI");
         transaction.queue(id, OwnedArgs::from(argv));
+        if let Err(error) =
+            self.admission.live.atomic_memory_limit.check(transaction.bytes as usize)
+        {
+            return self.reject(id, &error.to_string());
+        }
         let start = self.reply.len();
         self.reply.simple("QUEUED");
         self.suppress_reply(start);

@@ -7,7 +7,7 @@ use crate::node::Node;
 use crate::node::live::LiveSettings;
 use crate::platform::clock;
 use crate::platform::machine::Machine;
-use crate::platform::memory::{self, human_bytes};
+use crate::platform::memory::{self, WorkingMemory, human_bytes};
 
 /// Memory accounting that all threads share.
 #[derive(Debug, Default)]
@@ -53,9 +53,10 @@ impl Node {
         self.memory_counted()
     }
 
-    /// Buffers of replicas and snapshots. They do not count, because eviction makes them grow.
+    /// Buffers of replicas and snapshots, which eviction would enlarge, and [`WorkingMemory`].
     pub(crate) fn memory_not_counted(&self) -> u64 {
-        self.replica_lag_bytes() + self.pressure.bytes()
+        let working = WorkingMemory::total().min(self.live.load().atomic_memory_limit.bytes);
+        self.replica_lag_bytes() + self.pressure.bytes() + working as u64
     }
 
     /// Log bytes retained beyond the backlog for lagging replicas.

@@ -4,9 +4,12 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
+use slotward_types::Defrag;
+
 use super::element::ArrayElement;
 use super::slice::{SLICE_SIZE, Slice};
 use super::word::Word;
+use crate::collections::DefragStep;
 
 /// Estimated tree memory per slice: key and value, in nodes that are two thirds full.
 const SLICE_BYTES: usize = (8 + size_of::<Slice>()) * 3 / 2;
@@ -158,5 +161,18 @@ impl LargeArray {
         size_of::<LargeArray>()
             + self.slices.len() * SLICE_BYTES
             + self.slices.values().map(slice_bytes).sum::<usize>()
+    }
+
+    /// Defragments whole slices until the step's budget is spent.
+    pub(super) fn defragment(&mut self, step: DefragStep, defrag: &mut Defrag) -> Option<u128> {
+        let mut visited = 0;
+        for (number, slice) in self.slices.range_mut(step.position as u64..) {
+            if visited >= step.budget {
+                return Some((*number).into());
+            }
+            slice.defragment(defrag);
+            visited += slice.count();
+        }
+        None
     }
 }

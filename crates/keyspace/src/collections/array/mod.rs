@@ -7,16 +7,6 @@
 mod element;
 mod large;
 mod slice;
-
-impl Relocate for Array {
-    fn relocate(&mut self, defrag: &mut Defrag) {
-        match &mut self.repr {
-            Repr::Small(pack) => pack.relocate(defrag),
-            Repr::Large(large) => large.relocate(defrag),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests;
 mod word;
@@ -27,6 +17,7 @@ use slotward_types::{Defrag, Relocate};
 
 pub use element::{ArrayElement, Decimal};
 
+use super::DefragStep;
 use super::codec;
 use super::item::Item;
 use super::pack::Pack;
@@ -335,6 +326,14 @@ impl Array {
             Repr::Small(_) => unreachable!("converted above"),
         }
     }
+
+    /// Defragments the elements of a large array. Returns the next position if there are more.
+    pub(crate) fn defragment(&mut self, step: DefragStep, defrag: &mut Defrag) -> Option<u128> {
+        match &mut self.repr {
+            Repr::Small(_) => None,
+            Repr::Large(large) => large.defragment(step, defrag),
+        }
+    }
 }
 
 /// Indexes and elements in a packed sequence.
@@ -378,6 +377,15 @@ impl<'a> PackedPairs<'a> {
         match self.0.read(at) {
             (Item::Int(index), next) => (index as u64, next),
             (Item::Bytes(_), _) => unreachable!("an index is packed as a number"),
+        }
+    }
+}
+
+impl Relocate for Array {
+    fn relocate(&mut self, defrag: &mut Defrag) {
+        match &mut self.repr {
+            Repr::Small(pack) => pack.relocate(defrag),
+            Repr::Large(large) => large.relocate(defrag),
         }
     }
 }

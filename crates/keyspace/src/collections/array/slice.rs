@@ -8,6 +8,8 @@
 
 use std::ops::ControlFlow;
 
+use slotward_types::{Defrag, Relocate};
+
 use super::element::ArrayElement;
 use super::word::Word;
 
@@ -344,6 +346,23 @@ impl Slice {
             cells[usize::from(offset - first)] = Some(word);
         }
         *self = Slice::Dense(Box::new(Dense { base: first, count: offsets.len() as u16, cells }));
+    }
+
+    pub(super) fn defragment(&mut self, defrag: &mut Defrag) {
+        match self {
+            Slice::One(_, word) => word.relocate(defrag),
+            Slice::Sparse(sparse) => {
+                sparse.relocate(defrag);
+                sparse.offsets.relocate(defrag);
+                sparse.words.relocate(defrag);
+                sparse.words.iter_mut().for_each(|word| word.relocate(defrag));
+            }
+            Slice::Dense(dense) => {
+                dense.relocate(defrag);
+                dense.cells.relocate(defrag);
+                dense.cells.iter_mut().flatten().for_each(|word| word.relocate(defrag));
+            }
+        }
     }
 }
 

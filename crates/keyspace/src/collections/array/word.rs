@@ -17,6 +17,8 @@ use std::marker::PhantomData;
 use std::num::NonZeroUsize;
 use std::ptr::NonNull;
 
+use slotward_types::{Defrag, Relocate};
+
 use super::super::blob::Blob;
 use super::super::item::Item;
 use super::super::one_of::Taggable;
@@ -113,6 +115,17 @@ impl Word {
     /// Heap usage in bytes.
     pub(super) fn heap_bytes(&self) -> usize {
         self.blob().map_or(0, Blob::allocated_bytes)
+    }
+}
+
+impl Relocate for Word {
+    fn relocate(&mut self, defrag: &mut Defrag) {
+        if self.blob().is_some() {
+            // SAFETY: the word owns the blob and takes it back, and nothing in between unwinds.
+            let mut blob = unsafe { Blob::from_word(self.bits) };
+            blob.relocate(defrag);
+            self.bits = blob.into_word();
+        }
     }
 }
 

@@ -21,11 +21,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use slotward_hnsw::Rows;
+use slotward_types::{Defrag, Relocate};
 
 pub use load::{InvalidVectors, StoredVector, VectorSetLoader};
 pub use projection::Projection;
 pub use quantization::Quantization;
 
+use super::DefragStep;
 use crate::table::mix;
 use quantization::{Row, Vectors};
 
@@ -436,6 +438,24 @@ impl VectorSet {
     fn entry_point_excluding(&self, node: u32) -> Option<u32> {
         let others = (0..self.len() as u32).filter(|other| *other != node);
         others.max_by_key(|other| (self.level_at(*other), std::cmp::Reverse(*other)))
+    }
+
+    /// Defragments names, attributes and links. Vectors are stored without gaps.
+    pub(crate) fn defragment(&mut self, step: DefragStep, defrag: &mut Defrag) -> Option<u128> {
+        let (rows, next) = step.range(self.nodes.len(), 16);
+        for row in rows {
+            let node = &mut self.nodes.row_mut(row)[0];
+            // A shared name cannot move.
+            self.names.remove(&node.name);
+            node.name.relocate(defrag);
+            self.names.insert(node.name.clone(), row as u32);
+            if let Some(attributes) = &mut node.attributes {
+                attributes.relocate(defrag);
+            }
+            node.lists.relocate(defrag);
+            node.lists.iter_mut().for_each(|links| links.relocate(defrag));
+        }
+        next
     }
 }
 

@@ -10,6 +10,7 @@ use tokio::sync::Notify;
 
 use crate::execution::worker::Worker;
 use crate::node::Node;
+use crate::platform::memory::WorkingMemory;
 
 /// Maximum suspended scripts per worker. Further scripts wait to start.
 const INTERPRETERS_MAX: usize = 16;
@@ -38,6 +39,8 @@ pub(super) struct Interpreter {
     flushes_seen: u64,
     /// The memory usage last reported to the node.
     reported_bytes: usize,
+    /// The heap growth of a suspended script.
+    working: WorkingMemory,
 }
 
 impl InterpreterPool {
@@ -68,6 +71,7 @@ impl InterpreterPool {
             return;
         }
         interpreter.machine.trim();
+        interpreter.working.set(0);
         interpreter.report_memory(node);
         self.free.borrow_mut().push(interpreter);
         if self.in_use.replace(self.in_use.get() - 1) >= INTERPRETERS_MAX {
@@ -127,7 +131,15 @@ impl Interpreter {
             removals_seen: 0,
             flushes_seen: node.scripts.flushes(),
             reported_bytes: 0,
+            working: WorkingMemory::default(),
         })
+    }
+
+    /// Excludes the heap growth of a suspended script from eviction.
+    pub(super) fn report_growth(&mut self) {
+        let growth = self.machine.memory_used().saturating_sub(self.reported_bytes);
+        // Lua does not count the rounding to size classes.
+        self.working.set(growth + growth / 8);
     }
 
     /// Reports memory usage to the node if it changed significantly.

@@ -70,6 +70,7 @@ impl RunningScript {
         let mut host = ScriptHost { context, session: &mut self.session };
         let step = self.interpreter.machine.resume(&mut host);
         if step != Step::Done {
+            self.interpreter.report_growth();
             self.session.invalidations = context.node.tracking.take_pending();
         }
         step
@@ -92,6 +93,7 @@ impl RunningScript {
             handle.try_mark_written();
         }
         context.node.scripts.register(handle.clone());
+        self.interpreter.report_growth();
         self.session.handle = Some(handle);
         self.session.invalidations = context.node.tracking.take_pending();
         self.session.publish_locks();

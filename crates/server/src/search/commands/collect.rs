@@ -11,6 +11,7 @@ use super::super::Search;
 use super::super::execution::{RunningQuery, command_error};
 use crate::execution::call::NodeCall;
 use crate::platform::barrier::Participant;
+use crate::platform::memory::WorkingMemory;
 
 /// Run time after which a query moves to a query thread. For shorter queries, the handoff cost
 /// would dominate.
@@ -24,6 +25,11 @@ pub(super) trait Collector: Send + 'static {
     /// Drains the batch. Returns true if the collector needs more matches and has no pending
     /// output.
     fn consume(&mut self, batch: &mut Batch) -> Result<bool, SearchError>;
+
+    /// The memory that grows with the number of matches.
+    fn working_bytes(&self) -> usize {
+        0
+    }
 }
 
 impl Collector for Hits {
@@ -38,6 +44,10 @@ impl Collector for Aggregation {
         self.add(batch)?;
         Ok(self.wants_more() && !self.has_ready())
     }
+
+    fn working_bytes(&self) -> usize {
+        self.bytes()
+    }
 }
 
 /// A query and its collector: the state sent to a query thread.
@@ -46,6 +56,7 @@ struct Collection<C> {
     query: RunningQuery,
     batch: Batch,
     collector: C,
+    working: WorkingMemory,
     /// Whether to fetch more matches.
     should_continue: Result<bool, SearchError>,
     /// Consecutive time slices that ended at a locked slot.
@@ -56,6 +67,7 @@ impl<C: Collector> Collection<C> {
     /// Passes the batch to the collector.
     fn flush_batch(&mut self) {
         let wants_more = self.collector.consume(&mut self.batch);
+        self.working.set(self.collector.working_bytes());
         self.should_continue = wants_more.map(|wants_more| wants_more && self.query.can_continue());
     }
 
@@ -112,8 +124,15 @@ pub(super) async fn collect<C: Collector>(
 ) -> Result<(RunningQuery, C), CmdError> {
     query.loader.bytes_max = call.live.data.memory_limit.bytes;
     let (search, batch) = (call.node.search.clone(), Batch::default());
-    let mut collection =
-        Collection { search, query, batch, collector, should_continue: Ok(true), lock_failures: 0 };
+    let mut collection = Collection {
+        search,
+        query,
+        batch,
+        collector,
+        working: WorkingMemory::default(),
+        should_continue: Ok(true),
+        lock_failures: 0,
+    };
     let mut detector = LongQueryDetector::new(Instant::now());
     // Let the collector indicate up front whether it needs rows at all.
     collection.flush_batch();

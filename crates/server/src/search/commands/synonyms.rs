@@ -21,6 +21,8 @@ pub(super) fn update(call: &mut NodeCall<'_>) -> CommandResult {
     if words.is_empty() {
         return Err(CmdError::WrongArgCount("ft.synupdate"));
     }
+    // Each word stores the name of its group.
+    call.live.data.memory_limit.check(argv[2].len() * words.len())?;
     if !include_existing {
         // Index earlier writes without the new synonyms. This blocks all clients, so the rest of a
         // long queue is treated as written later.

@@ -1,0 +1,59 @@
+//! Last-resort memory limits for replies, scripts and transactions.
+//!
+//! Commands that can predict their size check it themselves, before they allocate.
+
+use slotward_commands::{CmdError, Flags, SizeLimit};
+
+use crate::execution::call::CommandResult;
+use crate::execution::execute::ExecutionContext;
+use crate::node::Node;
+use crate::node::live::LiveSettings;
+use crate::platform::memory;
+
+/// The limit for a client's replies. It allows reading all stored data, even above `maxmemory`.
+pub(super) fn output_limit(node: &Node, live: &LiveSettings) -> SizeLimit {
+    live.atomic_memory_limit.at_least(2 * node.keyspace.memory_used() as usize)
+}
+
+impl ExecutionContext<'_> {
+    /// Like [`output_limit`], but cheap enough for every command.
+    #[inline]
+    fn reply_limit(&self) -> SizeLimit {
+        self.admission.live.data.memory_limit.at_least(2 * memory::allocated() as usize)
+    }
+
+    /// Starts or lifts the limit for the next command's reply.
+    #[inline]
+    pub(super) fn limit_reply(&mut self, is_limited: bool) {
+        if self.admission.live.data.memory_limit.bytes < usize::MAX {
+            self.reply.begin_limit(if is_limited { self.reply_limit().bytes } else { usize::MAX });
+        }
+    }
+
+    /// Fails a command whose reply exceeded its limit.
+    #[inline]
+    pub(super) fn check_reply_limit(&mut self, outcome: CommandResult) -> CommandResult {
+        match self.reply.end_limit() {
+            true => Err(self.admission.live.data.memory_limit.error()),
+            false => outcome,
+        }
+    }
+
+    /// Checks a command in a script or transaction, during which nothing is evicted or sent.
+    #[inline]
+    pub(crate) fn check_atomic_budget(&self, flags: Flags) -> Result<(), CmdError> {
+        let live = &self.admission.live;
+        let limit = live.atomic_memory_limit;
+        if flags.contains(Flags::DENYOOM) && self.admission.limits_memory {
+            // A refused write breaks atomicity, so only data that could never be kept count.
+            let ceiling =
+                || self.node.memory_target(live.maxmemory).saturating_add(limit.bytes as u64);
+            if memory::allocated() > ceiling() && self.node.keyspace.memory_used() > ceiling() {
+                return Err(limit.error());
+            }
+        } else if flags.contains(Flags::READ) && self.reply.len() > limit.bytes {
+            output_limit(self.node, live).check(self.reply.len())?;
+        }
+        Ok(())
+    }
+}
