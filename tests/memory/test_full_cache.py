@@ -77,3 +77,38 @@ def test_an_embedded_sentinel_leaves_room_for_data(start_node):
     nodes = [start_node("--cluster-enabled", "yes", "--cluster-port", harness.free_port()) for _ in range(3)]
     harness.redis_cli("--cluster", "create", *(node.address for node in nodes), "--cluster-yes")
     assert max(map(used, nodes)) < 12 * MIB
+
+
+@pytest.mark.parametrize("size", [1000, 200_000])
+def test_a_snapshot_takes_no_room_from_the_cache(start_node, size):
+    node = start_node(*CACHE, "--maxmemory", "12mb", "--rdb-key-save-delay", 1_000_000)
+
+    def fill(prefix):
+        run_all(node, [("SET", f"{prefix}{n}", "x" * size) for n in range(14 * MIB // size)])
+        return node.call("DBSIZE")
+
+    capacity = fill("a")
+    node.call("BGSAVE")
+    assert 0.85 < fill("b") / capacity < 1.15
+    node.call("FLUSHDB", "ASYNC")
+    assert 0.85 < fill("c") / capacity < 1.15
+    assert node.info("persistence")["rdb_bgsave_in_progress"]
+
+
+def test_loaded_keys_start_with_the_frequency_of_new_keys(start_node):
+    node = start_node("--maxmemory-policy", "allkeys-lfu", "--lfu-decay-time", 0, "--enable-debug-command", "yes")
+    run_all(node, [("SET", "key", 1), ("DEBUG", "RELOAD")])
+    assert Connection(node.port).call("OBJECT", "FREQ", "key") == 5
+
+
+def test_the_buffers_of_a_large_write_are_freed(start_node):
+    master = start_node("--appendonly", "yes", "--repl-backlog-size", "1mb", "--repl-ping-replica-period", 1)
+    replica = start_node("--replicaof", harness.HOST, master.port, "--repl-backlog-size", "1mb")
+    eventually(lambda: replica.info("replication")["master_link_status"] == "up", "the link")
+    client = Connection(master.port)
+    for command in [("MULTI",), *[("SET", "a", bytes(MIB))] * 20, ("EXEC",), ("SET", "a", bytes(20 * MIB)),
+                    ("DEL", "a"), ("WAIT", 1, 0)]:
+        client.call(*command)
+    assert b" multi-mem=0 " in client.call("CLIENT", "INFO")
+    for node in (master, replica):
+        eventually(lambda node=node: used(node) < 16 * MIB, "the buffers to be freed")

@@ -18,7 +18,9 @@ DATA = [
     ("JSON.SET", "json", "$", json.dumps([{"s": "x", "a": []}] * 3000)), ("JSON.SET", "text", "$", f'"{BIG}"'),
     ("TS.ADD", "series", 1000, 1, "LABELS", "a", "b"), ("TS.ADD", "series", 1_700_000_000_000, 2),
     ("BF.INSERT", "bloom", "CAPACITY", 2000, "EXPANSION", 30_000, "ITEMS", "a"),
-    ("FT.CREATE", "i", "SCHEMA", "f", "TAG"), *(("TS.CREATE", n, "LABELS", "c", "d") for n in range(600)),
+    ("FT.CREATE", "i", "SCHEMA", "f", "TAG"), ("FT.CREATE", "j", "ON", "JSON", "SCHEMA", "$.n", "NUMERIC"),
+    ("JSON.SET", "nested", "$", "[" * 120 + f'"{BIG * 4}"' + "]" * 120),
+    *(("TS.CREATE", n, "LABELS", "c", "d") for n in range(600)),
     *[("XADD", "jobs", "*", "f", 1)] * 600, ("XGROUP", "CREATE", "jobs", "g", 0),
     *[("XREADGROUP", "GROUP", "g", BIG, "COUNT", 20, "STREAMS", "jobs", ">")] * 30,
 ]
@@ -43,6 +45,7 @@ REFUSED = [
     ("FT.AGGREGATE", "i", "*", "LOAD", 1, "f", *(word for n in range(900) for word in ("APPLY", "upper(@f)", "AS", n))),
     ("FT.AGGREGATE", "i", "*", "LOAD", len(ALIASES), *ALIASES),
     ("FT.SEARCH", "i", "*", "RETURN", len(ALIASES), *ALIASES),
+    ("FT.SEARCH", "j", "*", "RETURN", 1, "$..*", "DIALECT", 3),
     ("FT.MGET", "i", *["hash"] * 3000), ("FT.SYNUPDATE", "i", BIG, *range(900)),
     ("TS.MGET", "SELECTED_LABELS", BIG, "FILTER", "c=d"), ("XPENDING", "jobs", "g", "-", "+", 600),
     ("XINFO", "STREAM", "jobs", "FULL", "COUNT", 0), ("XAUTOCLAIM", "jobs", "g", BIG, 0, 0, "COUNT", 600),
@@ -63,6 +66,7 @@ def test_huge_values_and_replies_are_refused(start_node):
         assert status_bytes(node, "VmHWM") < peak + 64 * MIB, command[:2]
         node.call("MEMORY", "PURGE")
         assert node.call("DEBUG", "DIGEST") == digest, command[:2]
+    assert b"of parameters" in client.call("FT.SEARCH", "i", "@f:{$a} " * 900, "PARAMS", 2, "a", BIG, "DIALECT", 2)
 
 
 @pytest.mark.parametrize("script", SCRIPTS)

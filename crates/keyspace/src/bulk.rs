@@ -108,7 +108,9 @@ impl Keyspace {
 
     /// Creates an empty, compatible keyspace to load data into for [`Keyspace::replace`].
     pub fn new_staging(&self) -> Keyspace {
-        Keyspace::new(self.databases(), self.slots.seed())
+        let staging = Keyspace::new(self.databases(), self.slots.seed());
+        staging.set_access_rule(self.access_rule.get());
+        staging
     }
 
     /// Moves all data from `loaded` into this keyspace and returns the old data. The caller holds

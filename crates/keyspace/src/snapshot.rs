@@ -147,6 +147,8 @@ pub(crate) struct Snapshots {
     newest: AtomicU16,
     /// The slot that a thread is spinning on. A walk that holds this slot should yield.
     contended_slot: AtomicU16,
+    /// Number of ended snapshots that are still freeing flushed tables.
+    ending: AtomicU16,
     pub(crate) state: RwLock<State>,
 }
 
@@ -163,6 +165,7 @@ impl Snapshots {
         Self {
             newest: AtomicU16::new(0),
             contended_slot: AtomicU16::new(NO_SLOT),
+            ending: AtomicU16::new(0),
             state: RwLock::new(state),
         }
     }
@@ -397,6 +400,7 @@ impl Keyspace {
     /// Ends a snapshot, complete or not. The sink receives no further entries. Can be slow, because
     /// it frees the flushed tables that no snapshot needs any more.
     pub fn end_snapshot(&self, id: SnapshotId) {
+        self.snapshots.ending.fetch_add(1, Ordering::AcqRel);
         let mut state = self.snapshots.state.write();
         state.running.retain(|snapshot| snapshot.id != id);
         let newest = state.running.last().map_or(0, |snapshot| snapshot.number);
@@ -407,6 +411,13 @@ impl Keyspace {
         state.flushed = needed;
         drop(state);
         drop(freed);
+        self.snapshots.ending.fetch_sub(1, Ordering::AcqRel);
+    }
+
+    /// Whether a snapshot may be keeping deleted data in memory.
+    #[inline]
+    pub fn has_snapshots(&self) -> bool {
+        self.snapshots.newest() != 0 || self.snapshots.ending.load(Ordering::Acquire) != 0
     }
 }
 

@@ -128,6 +128,7 @@ impl Section {
     /// Takes the contents, leaving the section empty.
     #[must_use]
     pub fn take(&mut self) -> Section {
+        self.out.bytes.shrink_to_fit();
         let empty = Section { out: self.out.empty_like(), db: None, entries: 0 };
         std::mem::replace(self, empty)
     }

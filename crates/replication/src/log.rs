@@ -413,6 +413,12 @@ impl Log {
         state.blocks.get(usize::try_from(index).ok()?).cloned()
     }
 
+    /// Frees the blocks that are no longer needed, without waiting for the next append.
+    pub fn trim(&self) {
+        let mut state = self.state.lock();
+        while state.pop_unneeded_block().is_some() {}
+    }
+
     pub(crate) fn detach(&self, shared: &Arc<ReaderState>) {
         let mut state = self.state.lock();
         state.readers.retain(|other| !Arc::ptr_eq(other, shared));

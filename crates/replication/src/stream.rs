@@ -194,6 +194,7 @@ impl StreamParser {
 
     /// Buffers received bytes.
     pub fn feed(&mut self, bytes: &[u8]) {
+        const RETAINED_CAPACITY: usize = 2 << 20;
         self.release_units();
         // Compact only once most of the buffer is consumed.
         if self.start == self.buffer.len() || self.start > self.buffer.len() / 2 {
@@ -201,6 +202,7 @@ impl StreamParser {
             self.spans.iter_mut().for_each(|span| span.start -= self.start as u32);
             self.at -= self.start;
             self.start = 0;
+            self.buffer.shrink_to(RETAINED_CAPACITY.max(2 * self.buffer.len()));
         }
         self.buffer.extend_from_slice(bytes);
     }

@@ -171,7 +171,7 @@ unsafe fn collect_args(state: *mut lua_State, shared: *mut Shared) -> Result<(),
                 _ => return Err(b"Lua redis lib command arguments must be strings or integers"),
             }
             if text.len() > (*memory_bytes_max).min(u32::MAX as usize) {
-                return Err(b"Lua redis lib command arguments are too long");
+                return Err(b"Lua redis lib command arguments are too long for 'script-memory-limit' or 'maxmemory'");
             }
             spans.push(Span { start: start as u32, len: (text.len() - start) as u32 });
         }

@@ -17,6 +17,7 @@ use crate::command::{Arity, Command, Deprecated};
 use crate::error::CmdError;
 use crate::keys::{Access, KeySpec};
 use crate::settings::DataSettings;
+use crate::size_limit::SizeLimit;
 
 /// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
@@ -248,7 +249,8 @@ fn write_checked(
 ) -> Result<(), CmdError> {
     check_reply_size(out.len().saturating_add(format.padding_len(value, level)), settings)?;
     write(value, format, level, out);
-    check_reply_size(out.len(), settings)
+    // A stored document stays readable under a lower memory limit.
+    SizeLimit::NONE.within_protocol(settings.string_bytes_max).check(out.len())
 }
 
 fn mget(call: &mut Call<'_>) -> Result<(), CmdError> {

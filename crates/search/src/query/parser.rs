@@ -5,6 +5,7 @@
 //! bind tightest, then `|`, then any other implicit AND. There a field applies to the whole union,
 //! and `-` and `~` to the rest of the expression.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 
 use super::expansion::Expander;
@@ -14,6 +15,9 @@ use crate::definition::{Definition, FieldKind, Language};
 use crate::error::{SearchError, text};
 use crate::expand::Pattern;
 use crate::text::{Tokenizer, normalize};
+
+/// Limit for repeated uses of parameters, each of which makes a copy.
+const REPEATED_PARAM_BYTES_MAX: usize = 16 << 20;
 
 /// A recursive descent parser for one query.
 pub(super) struct Parser<'q> {
@@ -28,6 +32,8 @@ pub(super) struct Parser<'q> {
     nodes: usize,
     pub(super) tags: usize,
     pub(super) shape_bytes: usize,
+    /// Bytes of parameters that may still be substituted.
+    param_budget: Cell<usize>,
     /// Whether the last operand ended with attributes.
     has_attributes: bool,
     /// Whether the parser is inside a field modifier. From dialect 2 on, field modifiers cannot be
@@ -46,6 +52,7 @@ impl Query {
         options: &QueryOptions<'_>,
     ) -> Result<Query, SearchError> {
         let is_first_dialect = options.dialect == Dialect::One;
+        let param_bytes: usize = options.params.iter().map(|(_, value)| value.len()).sum();
         let mut parser = Parser {
             definition,
             options,
@@ -57,6 +64,7 @@ impl Query {
             nodes: 0,
             tags: 0,
             shape_bytes: 0,
+            param_budget: Cell::new(2 * param_bytes + REPEATED_PARAM_BYTES_MAX),
             has_attributes: false,
             is_in_field: false,
         };
@@ -454,9 +462,15 @@ impl<'q> Parser<'q> {
 
     pub(super) fn param(&self, name: &[u8]) -> Result<&'q [u8], SearchError> {
         let found = self.options.params.iter().find(|(known, _)| *known == name);
-        found
-            .map(|(_, value)| *value)
-            .ok_or_else(|| SearchError::new(format!("No such parameter `{}`", text(name))))
+        let (_, value) =
+            found.ok_or_else(|| SearchError::new(format!("No such parameter `{}`", text(name))))?;
+        let Some(budget) = self.param_budget.get().checked_sub(value.len()) else {
+            return Err(SearchError::new(format!(
+                "Query repeats more than {REPEATED_PARAM_BYTES_MAX} bytes of parameters"
+            )));
+        };
+        self.param_budget.set(budget);
+        Ok(value)
     }
 
     fn lower(&self, part: Text<'q>) -> Result<String, SearchError> {

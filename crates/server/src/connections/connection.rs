@@ -422,6 +422,9 @@ fn save_partial_command(
     input.spans.extend(
         scratch.spans[from..].iter().map(|span| Span { start: span.start - at, len: span.len }),
     );
+    if input.spans.is_empty() {
+        input.spans = Vec::new();
+    }
     input.needed_len = remainder.needed - remainder.consumed;
     if uses_query_buffer {
         if remainder.consumed < buffer.len() {

@@ -285,6 +285,7 @@ impl Conn {
         self.transaction = None;
         self.watched.clear();
         self.client.set_flag(mark::MULTI | mark::DIRTY, false);
+        self.client.queued_bytes.store(0, Ordering::Relaxed);
         self.client.queued_commands.store(-1, Ordering::Relaxed);
         self.client.watched_keys.store(0, Ordering::Relaxed);
     }

@@ -111,6 +111,8 @@ fn status_without_candidates(node: &Node, live: &LiveSettings) -> MemoryStatus {
 /// Updates the statistics, and starts the eviction that no command has finished. Call periodically.
 pub(crate) fn tick(worker: &Rc<Worker>) {
     let node = &worker.node;
+    node.replication.trim_log();
+    node.measure_overhead();
     let (used, maxmemory) = (node.measure_memory(), node.live.load().maxmemory);
     node.stats.set_memory_exceeded(maxmemory > 0 && used > maxmemory);
     if !is_enforced(node) {
@@ -174,7 +176,8 @@ impl Evictor<'_> {
                 if !(0..MISSES_MAX).any(|_| self.evict_next()) {
                     return self.status_after_misses();
                 }
-                if self.free_evicted_value() {
+                // A snapshot may have kept the value, which only a new measurement shows.
+                if self.free_evicted_value() || node.keyspace.has_snapshots() {
                     break;
                 }
                 if node.memory_counted() <= goal {

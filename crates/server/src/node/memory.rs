@@ -9,6 +9,9 @@ use crate::platform::clock;
 use crate::platform::machine::Machine;
 use crate::platform::memory::{self, WorkingMemory, human_bytes};
 
+/// Time for the last buffers of a snapshot to drain.
+const SNAPSHOT_DRAIN_MS: u64 = 500;
+
 /// Memory accounting that all threads share.
 #[derive(Debug, Default)]
 pub(crate) struct MemoryState {
@@ -23,11 +26,20 @@ pub(crate) struct MemoryState {
     not_counted: AtomicU64,
     /// The lowest usage since the limit took effect.
     low_water: AtomicU64,
+    /// Counted memory outside the keyspace, as last measured without a snapshot.
+    overhead: AtomicI64,
+    /// Monotonic time at which a snapshot was last seen running; 0 once it has drained.
+    snapshot_seen_at: AtomicU64,
 }
 
 impl MemoryState {
     pub(super) fn new() -> MemoryState {
-        MemoryState { at_start: memory::allocated(), ..MemoryState::default() }
+        let at_start = memory::allocated();
+        MemoryState {
+            at_start,
+            overhead: AtomicI64::new(at_start as i64),
+            ..MemoryState::default()
+        }
     }
 
     /// Restarts [`Node::memory_target`] at the current usage.
@@ -56,7 +68,33 @@ impl Node {
     /// Buffers of replicas and snapshots, which eviction would enlarge, and [`WorkingMemory`].
     pub(crate) fn memory_not_counted(&self) -> u64 {
         let working = WorkingMemory::total().min(self.live.load().atomic_memory_limit.bytes);
-        self.replica_lag_bytes() + self.pressure.bytes() + working as u64
+        let buffers = self.replica_lag_bytes() + self.pressure.bytes() + working as u64;
+        buffers.max(self.snapshot_bytes())
+    }
+
+    /// Memory that snapshots hold. They share frozen and flushed values with the keyspace, so it
+    /// cannot be summed up: it is estimated as all growth outside the keyspace.
+    fn snapshot_bytes(&self) -> u64 {
+        if self.keyspace.has_snapshots() {
+            self.memory.snapshot_seen_at.store(clock::boot_now().0, Ordering::Relaxed);
+        } else if self.memory.snapshot_seen_at.load(Ordering::Relaxed) == 0 {
+            return 0;
+        }
+        let overhead = self.memory.overhead.load(Ordering::Relaxed);
+        memory::allocated()
+            .saturating_sub(self.keyspace.memory_used().saturating_add_signed(overhead))
+    }
+
+    /// Updates the baseline of [`Node::snapshot_bytes`]. Call periodically.
+    pub(crate) fn measure_overhead(&self) {
+        let seen_at = &self.memory.snapshot_seen_at;
+        if !self.keyspace.has_snapshots()
+            && clock::boot_now().0 >= seen_at.load(Ordering::Relaxed) + SNAPSHOT_DRAIN_MS
+        {
+            seen_at.store(0, Ordering::Relaxed);
+            let overhead = self.measure_memory() as i64 - self.keyspace.memory_used() as i64;
+            self.memory.overhead.store(overhead, Ordering::Relaxed);
+        }
     }
 
     /// Log bytes retained beyond the backlog for lagging replicas.

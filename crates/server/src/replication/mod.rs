@@ -181,11 +181,13 @@ impl Replication {
         }
         let target = slot.map_or(Target::Barrier, Target::Slot);
         let end = BATCH.with_borrow_mut(|batch| {
-            batch.clear();
             for (db, args) in commands {
                 batch.command(db.0, target, args.iter());
             }
-            self.log.append(batch)
+            let end = self.log.append(batch);
+            // Free a large buffer now: the next use may never come.
+            batch.clear();
+            end
         });
         self.record_slot_offset(slot, end)
     }
@@ -333,6 +335,11 @@ impl Replication {
     /// Offset after the last byte of the log.
     pub(crate) fn offset(&self) -> ReplOffset {
         self.log.end()
+    }
+
+    /// Frees log memory that readers have caught up with. Call periodically.
+    pub(crate) fn trim_log(&self) {
+        self.log.trim();
     }
 
     /// Memory used by the log, including the backlog.

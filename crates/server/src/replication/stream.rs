@@ -310,9 +310,11 @@ impl PendingLogBytes {
 
     /// Appends the bytes to our log verbatim.
     fn append_to_log(&mut self, node: &Node) {
+        const RETAINED_CAPACITY: usize = 2 << 20;
         let end = node.replication.log.append_verbatim(&self.bytes, self.db, Target::Barrier);
         assert_eq!(end, self.end, "a replica's log offset must match its master's");
         self.bytes.clear();
+        self.bytes.shrink_to(RETAINED_CAPACITY);
     }
 }
 

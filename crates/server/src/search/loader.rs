@@ -77,7 +77,7 @@ impl Loader {
                 if self.is_over_limit() {
                     break;
                 }
-                values[*at] = value_at(&key, &document, source, self.dialect);
+                values[*at] = value_at(&key, &document, source, self.dialect, self.bytes_max);
                 self.bytes += values[*at].heap_bytes();
             }
             Some(())

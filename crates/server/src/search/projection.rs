@@ -18,6 +18,7 @@ pub(super) fn value_at(
     document: &ValueRef<'_>,
     source: &[u8],
     dialect: Dialect,
+    bytes_max: usize,
 ) -> Value {
     if source == b"__key" {
         return Value::text(key);
@@ -27,7 +28,9 @@ pub(super) fn value_at(
             hash.get(source).map_or(Value::Null, |text| text.with_bytes(|text| Value::text(text)))
         }
         ValueRef::Json(json) if dialect >= Dialect::Three => {
-            let Some(matches) = json_text(json, source, dialect) else { return Value::Null };
+            let Some(matches) = json_text(json, source, dialect, bytes_max) else {
+                return Value::Null;
+            };
             let first =
                 path_matches(json, source).first().map_or(Value::Null, |value| first_of(*value));
             Value::Matches(Matches { first, json: matches.into() }.into())
@@ -35,7 +38,9 @@ pub(super) fn value_at(
         ValueRef::Json(json) => {
             match path_matches(json, source).first().map(|matched| matched.get()) {
                 Some(JsonRef::Number(number)) => Value::Number(number.as_f64()),
-                Some(_) => json_text(json, source, dialect).map_or(Value::Null, Value::text),
+                Some(_) => {
+                    json_text(json, source, dialect, bytes_max).map_or(Value::Null, Value::text)
+                }
                 None => Value::Null,
             }
         }
@@ -80,11 +85,12 @@ pub(super) fn field_at(
     document: &ValueRef<'_>,
     source: &[u8],
     dialect: Dialect,
+    bytes_max: usize,
 ) -> Option<Vec<u8>> {
     match document {
         _ if source == b"__key" => Some(key.to_vec()),
         ValueRef::Hash(hash) => hash.get(source).map(|text| text.to_vec()),
-        ValueRef::Json(json) => json_text(json, source, dialect),
+        ValueRef::Json(json) => json_text(json, source, dialect, bytes_max),
         _ => None,
     }
 }
@@ -96,7 +102,7 @@ fn all_fields(document: &ValueRef<'_>, dialect: Dialect) -> Vec<ReplyField> {
             hash.iter().map(|(name, text)| (name.to_vec().into(), text.to_vec())).collect()
         }
         ValueRef::Json(json) => {
-            let text = json_text(json, b"$", dialect);
+            let text = json_text(json, b"$", dialect, usize::MAX);
             text.map(|text| (b"$"[..].into(), text)).into_iter().collect()
         }
         _ => Vec::new(),
@@ -114,14 +120,18 @@ pub(super) fn visible_fields(
     fields
 }
 
-/// Renders a path's first match or, from dialect 3 on, an array of all matches.
-fn json_text(json: &Json, path: &[u8], dialect: Dialect) -> Option<Vec<u8>> {
+/// Renders a path's first match or, from dialect 3 on, an array of all matches. A result above
+/// `bytes_max` may be incomplete, and the caller must fail.
+fn json_text(json: &Json, path: &[u8], dialect: Dialect, bytes_max: usize) -> Option<Vec<u8>> {
     let found = path_matches(json, path);
     let first = found.first()?;
     let mut text = Vec::new();
     if dialect >= Dialect::Three {
         text.push(b'[');
         for (number, value) in found.iter().enumerate() {
+            if text.len() > bytes_max {
+                break;
+            }
             if number > 0 {
                 text.push(b',');
             }
@@ -157,7 +167,7 @@ mod tests {
             ("$.none", None, None),
         ] {
             let shown = |dialect| {
-                json_text(&json, path.as_bytes(), dialect)
+                json_text(&json, path.as_bytes(), dialect, usize::MAX)
                     .map(|text| String::from_utf8(text).unwrap())
             };
             assert_eq!(shown(Dialect::Two).as_deref(), first, "{path}");

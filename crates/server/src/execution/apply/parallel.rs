@@ -15,6 +15,9 @@ use tokio::sync::oneshot;
 use super::{Applier, ApplyError, PREFETCH_GROUP, SingleKeyCommand};
 use crate::execution::worker::Worker;
 
+/// Buffer capacity kept after a large command.
+const RETAINED_CAPACITY: usize = 2 << 20;
+
 /// Number of commands per thread in a batch: a fraction of a millisecond of work.
 const LANE_COMMANDS: usize = 1024;
 
@@ -67,6 +70,7 @@ impl Lane {
             }
         }
         self.bytes.clear();
+        self.bytes.shrink_to(RETAINED_CAPACITY);
         self.spans.clear();
         self.commands.clear();
         (self, applier.outcome())

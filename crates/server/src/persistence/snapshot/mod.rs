@@ -162,6 +162,7 @@ impl PreparedSnapshot {
             large_entries: Mutex::default(),
             progress: progress.clone(),
         });
+        self.node.measure_overhead();
         let id = keyspace.begin_snapshot(sink.clone());
         Snapshot { node: self.node, participant: self.participant, sink, id, progress }
     }

@@ -146,7 +146,7 @@ async fn load(
         let found = view.key(&key);
         let document = view.peek(&found)?;
         let value = |name: &[u8]| {
-            let value = value_at(&key, &document, source_of(definition, name), dialect);
+            let value = value_at(&key, &document, source_of(definition, name), dialect, usize::MAX);
             // Hash values are strings; parse numeric fields so that they sort numerically.
             let is_number = |at: usize| definition.fields[at].kind == FieldKind::Numeric;
             let number = value.number().filter(|_| definition.field(name).is_some_and(is_number));

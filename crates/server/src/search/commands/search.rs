@@ -284,7 +284,8 @@ async fn load_hit(
         let document = view.peek(&hashed_key)?;
         let dialect = request.options.dialect;
         let payload = definition.payload_source().filter(|_| request.options.with_payloads);
-        let payload = payload.and_then(|source| field_at(&key, &document, source, dialect));
+        let payload =
+            payload.and_then(|source| field_at(&key, &document, source, dialect, usize::MAX));
         Some((fields(&key, &document, (definition, request), &row, bytes_max), payload))
     })
     .await?;
@@ -320,7 +321,7 @@ fn fields(
         let field = |requested: &slotward_search::ReturnField| {
             let text = match computed.get(&*requested.source) {
                 Some(value) => (!value.is_null()).then(|| text_of(value)),
-                None => field_at(key, document, &requested.source, dialect),
+                None => field_at(key, document, &requested.source, dialect, bytes_max),
             };
             Some((requested.name.clone(), text?))
         };
@@ -338,7 +339,8 @@ fn fields(
             let shows_matches = definition.key_type == KeyType::Json && dialect >= Dialect::Three;
             let field = definition.field(name).map(|field| &definition.fields[field]);
             let field = field.filter(|field| shows_matches && (is_expanded || !field.sortable));
-            let matches = field.and_then(|field| field_at(key, document, &field.source, dialect));
+            let matches =
+                field.and_then(|field| field_at(key, document, &field.source, dialect, bytes_max));
             fields.push((name.clone(), matches.unwrap_or_else(|| text_of(value))));
         }
     }
