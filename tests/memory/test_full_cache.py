@@ -112,3 +112,15 @@ def test_the_buffers_of_a_large_write_are_freed(start_node):
     assert b" multi-mem=0 " in client.call("CLIENT", "INFO")
     for node in (master, replica):
         eventually(lambda node=node: used(node) < 16 * MIB, "the buffers to be freed")
+
+
+@pytest.mark.parametrize("steps", ["LOAD 1 f GROUPBY 0 REDUCE COUNT_DISTINCT 1 @f",
+                                   "LOAD 1 f GROUPBY 1 @f SORTBY 1 @f MAX 1"])
+def test_a_query_evicts_nothing(start_node, steps):
+    node = start_node(*CACHE, "--io-threads", 1, "--hz", 500)
+    node.call("FT.CREATE", "i", "SCHEMA", "n", "NUMERIC")
+    run_all(node, documents(0, 20_000))
+    assert indexed(node) == 20_000
+    node.call("CONFIG", "SET", "maxmemory", used(node) + 4 * MIB)
+    run_all(node, [("FT.AGGREGATE", "i", "*", "TIMEOUT", 0, *steps.split())] * 5)
+    assert node.call("DBSIZE") == 20_000

@@ -344,18 +344,13 @@ impl Aggregation {
         Ok(())
     }
 
-    /// The memory of the groups and sorted rows.
-    pub fn bytes(&self) -> usize {
+    fn check_bytes(&self) -> Result<(), SearchError> {
         let bytes = |step: &Step| match step {
             Step::Group(grouping) => grouping.bytes(),
             Step::Sort(sorter) => sorter.bytes(),
             _ => 0,
         };
-        self.steps.iter().map(bytes).sum()
-    }
-
-    fn check_bytes(&self) -> Result<(), SearchError> {
-        if self.bytes() <= self.bytes_max {
+        if self.steps.iter().map(bytes).sum::<usize>() <= self.bytes_max {
             return Ok(());
         }
         Err(self.too_large("groups and sorted rows"))

@@ -53,7 +53,10 @@ impl ExecutionContext<'_> {
     fn evict(&mut self, allocates: bool) -> bool {
         let (node, live) = (self.node, &self.admission.live);
         // The background task takes turns with clients, but a pipeline would run a slice per command.
-        if !allocates && node.memory.is_evicting.load(Ordering::Relaxed) {
+        if !allocates
+            && (node.memory.is_evicting.load(Ordering::Relaxed)
+                || eviction::may_be_spike(node, live.maxmemory))
+        {
             return true;
         }
         self.append_staged();

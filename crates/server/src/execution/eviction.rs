@@ -23,6 +23,7 @@ use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::node::live::LiveSettings;
 use crate::platform::clock;
+use crate::platform::working_memory::WorkingMemory;
 use crate::services::eviction::{Candidate, Policy, time_limit};
 use crate::services::observe::BackgroundBurst;
 
@@ -65,6 +66,11 @@ pub(super) fn is_enforced(node: &Node) -> bool {
 pub(super) fn is_far_above_target(node: &Node, live: &LiveSettings) -> bool {
     let target = node.memory_target(live.maxmemory);
     node.memory_counted() > target + (target / OVERSHOOT_DIVISOR).max(OVERSHOOT_BYTES_MIN)
+}
+
+/// Whether an excess may be working memory that is not reported yet. Only writers evict then.
+pub(super) fn may_be_spike(node: &Node, maxmemory: u64) -> bool {
+    WorkingMemory::total() > 0 && node.memory_target(maxmemory) == maxmemory
 }
 
 /// Evicts keys for at most one time slice. The caller holds a barrier guard.
@@ -117,7 +123,7 @@ pub(crate) fn tick(worker: &Rc<Worker>) {
     node.stats.set_memory_exceeded(maxmemory > 0 && used > maxmemory);
     if !is_enforced(node) {
         node.memory.reset_target();
-    } else if used > maxmemory {
+    } else if used > maxmemory && !may_be_spike(node, maxmemory) {
         tokio::task::spawn_local(evict_in_background(worker.clone()));
     }
     node.memory_target(maxmemory);

@@ -23,6 +23,7 @@ use crate::execution::worker::Worker;
 use crate::node::role::RoleWord;
 use crate::platform::memory;
 use crate::platform::stream::Stream;
+use crate::platform::working_memory::WorkingMemory;
 use crate::services::clients::mark;
 
 /// Reading resumes after the client has accepted no output for this long.
@@ -274,6 +275,11 @@ async fn drain_until_stalled(
     stream: &Stream,
     conn: &mut Conn,
 ) -> Result<(), CloseReason> {
+    // A large reply that is being read will be freed soon.
+    let mut working = WorkingMemory::default();
+    let chunks = conn.output_buffer.iter().flat_map(|output| output.chunks.back());
+    working
+        .set(chunks.filter(|chunk| matches!(chunk, Chunk::Copied(_))).map(Chunk::capacity).sum());
     loop {
         match conn.wait_buffered(worker, stream, STALL_TIMEOUT).await? {
             Some(true) => return Ok(()),

@@ -24,6 +24,7 @@ use crate::node::Node;
 use crate::node::cluster_change::ConflictRetry;
 use crate::platform::barrier::BarrierGuard;
 use crate::platform::stream::Stream;
+use crate::platform::working_memory;
 use crate::services::clients::mark;
 use crate::services::pause::Paused;
 
@@ -250,7 +251,7 @@ async fn node_command(batch: &mut Batch<'_>, buffer: &[u8], index: usize, id: Co
         Handler::Script(_) => unreachable!("scripts use Wait::Script"),
         Handler::Async(run) | Handler::ImmediateOrAsync(_, run) => {
             let mut context = batch.context();
-            let outcome = run(&mut context.node_call(argv, None)).await;
+            let outcome = working_memory::track(run(&mut context.node_call(argv, None))).await;
             context.finish_node_command(id, start, outcome, argv);
         }
     }

@@ -7,7 +7,8 @@ use crate::node::Node;
 use crate::node::live::LiveSettings;
 use crate::platform::clock;
 use crate::platform::machine::Machine;
-use crate::platform::memory::{self, WorkingMemory, human_bytes};
+use crate::platform::memory::{self, human_bytes};
+use crate::platform::working_memory::WorkingMemory;
 
 /// Time for the last buffers of a snapshot to drain.
 const SNAPSHOT_DRAIN_MS: u64 = 500;
@@ -48,6 +49,12 @@ impl MemoryState {
     }
 }
 
+/// Working memory beyond this causes evictions, which are better than the OOM killer.
+fn working_memory_max(live: &LiveSettings) -> u64 {
+    let available = live.machine.container_memory.unwrap_or(live.machine.system_memory);
+    available.saturating_sub(live.maxmemory) / 2
+}
+
 impl Node {
     /// The memory that counts towards `maxmemory`. Cheap enough for every command.
     #[inline]
@@ -67,8 +74,8 @@ impl Node {
 
     /// Buffers of replicas and snapshots, which eviction would enlarge, and [`WorkingMemory`].
     pub(crate) fn memory_not_counted(&self) -> u64 {
-        let working = WorkingMemory::total().min(self.live.load().atomic_memory_limit.bytes);
-        let buffers = self.replica_lag_bytes() + self.pressure.bytes() + working as u64;
+        let working = WorkingMemory::total().min(working_memory_max(&self.live.load()));
+        let buffers = self.replica_lag_bytes() + self.pressure.bytes() + working;
         buffers.max(self.snapshot_bytes())
     }
 

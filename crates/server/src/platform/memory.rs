@@ -3,7 +3,6 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::sync::LazyLock;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -64,35 +63,6 @@ pub(crate) fn allocated() -> u64 {
     match slotward_allocator::allocated_bytes() {
         0 => resident().total,
         bytes => bytes,
-    }
-}
-
-/// Memory that a running script or query frees when it ends. No keys are evicted for it.
-#[derive(Debug, Default)]
-pub(crate) struct WorkingMemory(usize);
-
-static WORKING_BYTES: AtomicUsize = AtomicUsize::new(0);
-
-impl WorkingMemory {
-    /// The sum over all scripts and queries.
-    pub(crate) fn total() -> usize {
-        WORKING_BYTES.load(Ordering::Relaxed)
-    }
-
-    /// Updates the size. It is rounded down, so that small commands write to no shared counter.
-    pub(crate) fn set(&mut self, bytes: usize) {
-        const GRANULE_BYTES: usize = 64 << 10;
-        let bytes = bytes - bytes % GRANULE_BYTES;
-        if bytes != self.0 {
-            WORKING_BYTES.fetch_add(bytes.wrapping_sub(self.0), Ordering::Relaxed);
-            self.0 = bytes;
-        }
-    }
-}
-
-impl Drop for WorkingMemory {
-    fn drop(&mut self) {
-        self.set(0);
     }
 }
 

@@ -9,3 +9,4 @@ pub(crate) mod memory;
 pub(crate) mod random;
 pub(crate) mod stream;
 pub(crate) mod threads;
+pub(crate) mod working_memory;

@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 
 use crate::execution::worker::Worker;
 use crate::node::Node;
-use crate::platform::memory::WorkingMemory;
+use crate::platform::working_memory::WorkingMemory;
 
 /// Maximum suspended scripts per worker. Further scripts wait to start.
 const INTERPRETERS_MAX: usize = 16;
@@ -40,7 +40,7 @@ pub(super) struct Interpreter {
     /// The memory usage last reported to the node.
     reported_bytes: usize,
     /// The heap growth of a suspended script.
-    working: WorkingMemory,
+    pub(super) working: WorkingMemory,
 }
 
 impl InterpreterPool {
@@ -138,8 +138,8 @@ impl Interpreter {
     /// Excludes the heap growth of a suspended script from eviction.
     pub(super) fn report_growth(&mut self) {
         let growth = self.machine.memory_used().saturating_sub(self.reported_bytes);
-        // Lua does not count the rounding to size classes.
-        self.working.set(growth + growth / 8);
+        // Lua counts neither alignment nor size classes, which can double small objects.
+        self.working.set(2 * growth);
     }
 
     /// Reports memory usage to the node if it changed significantly.

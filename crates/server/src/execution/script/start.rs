@@ -213,7 +213,6 @@ impl ExecutionContext<'_> {
         }
         let may_be_stale = self.admission.is_stale() && flags.contains(Flags::STALE);
         let is_oom = self.admission.limits_memory && !self.make_room(!invocation.read_only);
-        if self.conn.pending_effects.is_none() {}
         let refusal = match self.admission.refusal(flags) {
             Some(refusal) if !may_be_stale => Some(refusal),
             _ if is_oom && flags.contains(Flags::DENYOOM) => Some(OUT_OF_MEMORY),

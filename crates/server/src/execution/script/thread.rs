@@ -3,10 +3,12 @@
 //! Host calls still run on the worker: the script moves back for every command. A script that
 //! computes little between commands mostly stays on the worker, so the overhead is negligible.
 
+use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
 use std::time::{Duration, Instant};
 
+use slotward_allocator::thread_allocated_bytes;
 use slotward_script::Step;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
@@ -35,9 +37,7 @@ impl ScriptThread {
         let spawned = thread.spawn(move || {
             lower_priority();
             for mut interpreter in from_worker {
-                let deadline = Instant::now() + OFFLOAD_SLICE;
-                let should_continue = || !handle.is_killed() && Instant::now() < deadline;
-                let step = interpreter.machine.resume_detached(&should_continue);
+                let step = run_slice(&mut interpreter, &handle);
                 if to_worker.send((interpreter, step)).is_err() {
                     return;
                 }
@@ -51,4 +51,17 @@ impl ScriptThread {
         self.to_thread.send(interpreter).expect("the script thread is running");
         self.from_thread.recv().await.expect("the script thread returns the interpreter")
     }
+}
+
+fn run_slice(interpreter: &mut Interpreter, handle: &ScriptHandle) -> Step {
+    let deadline = Instant::now() + OFFLOAD_SLICE;
+    let (working, reported) =
+        (RefCell::new(&mut interpreter.working), Cell::new(thread_allocated_bytes()));
+    let step = interpreter.machine.resume_detached(&|| {
+        let allocated = thread_allocated_bytes();
+        working.borrow_mut().add(allocated - reported.replace(allocated));
+        !handle.is_killed() && Instant::now() < deadline
+    });
+    interpreter.report_growth();
+    step
 }

@@ -21,7 +21,6 @@ use super::settings::{check_timeout, client_defaults, defaults};
 use super::warnings::Warnings;
 use super::{cursors, find_index};
 use crate::execution::call::{CommandResult, NodeCall};
-use crate::platform::memory::WorkingMemory;
 
 /// Rows processed per time slice.
 const ROWS_PER_SLICE: u32 = 256;
@@ -74,8 +73,6 @@ impl Pipeline {
         count: usize,
     ) -> Result<Vec<ReplyRow>, CmdError> {
         self.fill(call, count).await?;
-        let mut working = WorkingMemory::default();
-        working.set(self.steps.as_ref().map_or(0, Aggregation::bytes));
         // Produce one extra row to detect whether more follow.
         while let (None, Some(steps)) = (&self.query, &mut self.steps)
             && self.reply_rows.len() <= count
@@ -194,7 +191,7 @@ async fn aggregate_locally(
     // Split the reply size limit evenly among the masters.
     let masters = call.node.slot_map.load().topology().shards.len().max(1);
     let (bytes_max, mut field_bytes) = (call.live.data.reply_limit().bytes / masters, 0);
-    let (mut has_rows, mut working) = (true, WorkingMemory::default());
+    let mut has_rows = true;
     while has_rows {
         let mut rows = Vec::new();
         if query.can_continue() && steps.wants_more() {
@@ -203,7 +200,6 @@ async fn aggregate_locally(
         } else {
             has_rows = steps.finish(ROWS_PER_SLICE, &mut rows).map_err(command_error)?;
             if has_rows {
-                working.set(steps.bytes() + partial.rows.len());
                 yield_to_clients(call).await;
             }
         }

@@ -11,7 +11,7 @@ use super::super::Search;
 use super::super::execution::{RunningQuery, command_error};
 use crate::execution::call::NodeCall;
 use crate::platform::barrier::Participant;
-use crate::platform::memory::WorkingMemory;
+use crate::platform::working_memory::WorkingMemory;
 
 /// Run time after which a query moves to a query thread. For shorter queries, the handoff cost
 /// would dominate.
@@ -25,11 +25,6 @@ pub(super) trait Collector: Send + 'static {
     /// Drains the batch. Returns true if the collector needs more matches and has no pending
     /// output.
     fn consume(&mut self, batch: &mut Batch) -> Result<bool, SearchError>;
-
-    /// The memory that grows with the number of matches.
-    fn working_bytes(&self) -> usize {
-        0
-    }
 }
 
 impl Collector for Hits {
@@ -44,10 +39,6 @@ impl Collector for Aggregation {
         self.add(batch)?;
         Ok(self.wants_more() && !self.has_ready())
     }
-
-    fn working_bytes(&self) -> usize {
-        self.bytes()
-    }
 }
 
 /// A query and its collector: the state sent to a query thread.
@@ -56,6 +47,7 @@ struct Collection<C> {
     query: RunningQuery,
     batch: Batch,
     collector: C,
+    /// Allocations made on the query thread.
     working: WorkingMemory,
     /// Whether to fetch more matches.
     should_continue: Result<bool, SearchError>,
@@ -67,7 +59,6 @@ impl<C: Collector> Collection<C> {
     /// Passes the batch to the collector.
     fn flush_batch(&mut self) {
         let wants_more = self.collector.consume(&mut self.batch);
-        self.working.set(self.collector.working_bytes());
         self.should_continue = wants_more.map(|wants_more| wants_more && self.query.can_continue());
     }
 
@@ -77,11 +68,15 @@ impl<C: Collector> Collection<C> {
 
     /// Runs one time slice on a query thread. Returns whether to stay on that thread.
     fn run_slice(&mut self, participant: &Participant) -> bool {
-        let got_lock = self.query.try_step(&self.search, participant, &mut self.batch);
-        self.lock_failures = if got_lock { 0 } else { self.lock_failures + 1 };
-        if !self.query.is_loading() {
-            self.flush_batch();
-        }
+        let mut working = std::mem::take(&mut self.working);
+        working.measure(|| {
+            let got_lock = self.query.try_step(&self.search, participant, &mut self.batch);
+            self.lock_failures = if got_lock { 0 } else { self.lock_failures + 1 };
+            if !self.query.is_loading() {
+                self.flush_batch();
+            }
+        });
+        self.working = working;
         self.should_continue() && self.lock_failures < LOCK_FAILURES_MAX
     }
 }
@@ -145,6 +140,7 @@ pub(super) async fn collect<C: Collector>(
         {
             let (threads, barrier) = (&call.node.search.query_threads, &call.node.barrier);
             collection = threads.run(barrier, collection, Collection::run_slice).await;
+            collection.working.transfer();
         }
     }
     if collection.query.loader.is_over_limit() {

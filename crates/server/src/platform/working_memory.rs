@@ -1,0 +1,69 @@
+//! Memory that a command in progress frees when it ends. No keys are evicted for it.
+
+use std::cell::Cell;
+use std::sync::atomic::{AtomicI64, Ordering};
+
+/// Sizes are rounded down to this, so that small commands write to no shared counter.
+const GRANULE_BYTES: i64 = 64 << 10;
+
+static TOTAL: AtomicI64 = AtomicI64::new(0);
+
+thread_local! {
+    /// Bytes that other threads allocated for this thread's commands.
+    static ADOPTED: Cell<i64> = const { Cell::new(0) };
+}
+
+/// One command's share of the total.
+#[derive(Debug, Default)]
+pub(crate) struct WorkingMemory(i64);
+
+impl WorkingMemory {
+    /// The sum over all commands.
+    pub(crate) fn total() -> u64 {
+        TOTAL.load(Ordering::Relaxed).max(0) as u64
+    }
+
+    pub(crate) fn set(&mut self, bytes: usize) {
+        self.publish(bytes as i64);
+    }
+
+    pub(crate) fn add(&mut self, bytes: i64) {
+        self.publish(self.0 + bytes);
+    }
+
+    /// Adds what `work` allocates on this thread, minus what it frees.
+    pub(crate) fn measure<T>(&mut self, work: impl FnOnce() -> T) -> T {
+        let allocated = || slotward_allocator::thread_allocated_bytes() + ADOPTED.get();
+        let (before, result) = (allocated(), work());
+        self.add(allocated() - before);
+        result
+    }
+
+    /// Passes this share to the measurement in progress on this thread.
+    pub(crate) fn transfer(&mut self) {
+        ADOPTED.set(ADOPTED.get() + self.0);
+        self.publish(0);
+    }
+
+    fn publish(&mut self, bytes: i64) {
+        let granules = bytes / GRANULE_BYTES - self.0 / GRANULE_BYTES;
+        if granules != 0 {
+            TOTAL.fetch_add(granules * GRANULE_BYTES, Ordering::Relaxed);
+        }
+        self.0 = bytes;
+    }
+}
+
+impl Drop for WorkingMemory {
+    fn drop(&mut self) {
+        self.publish(0);
+    }
+}
+
+/// Runs a command, and treats what it allocates as working memory until it completes.
+pub(crate) fn track<F: Future + Unpin>(mut command: F) -> impl Future<Output = F::Output> {
+    let mut working = WorkingMemory::default();
+    std::future::poll_fn(move |context| {
+        working.measure(|| std::pin::Pin::new(&mut command).poll(context))
+    })
+}
