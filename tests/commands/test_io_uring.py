@@ -40,7 +40,7 @@ def forbid_io_uring() -> None:
 def node(request: pytest.FixtureRequest, start_node: StartNode) -> Process:
     if request.param == "io_uring" and not is_allowed():
         pytest.skip("this kernel allows no io_uring")
-    node = start_node("--io-threads", "1", *(["--io-uring", "no"] if request.param == "epoll" else []))
+    node = start_node("--io-threads", "1", "--io-uring", "no" if request.param == "epoll" else "yes")
     assert node.info("server")["multiplexing_api"] == request.param
     assert node.log.count("Clients are served through") == 1 and f"through {request.param}" in node.log
     return node

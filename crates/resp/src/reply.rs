@@ -266,7 +266,15 @@ impl Reply {
 
     /// A double; in RESP2 a bulk string.
     pub fn double(&mut self, number: f64) {
-        let text = format_double(number);
+        // Most scores are whole numbers, which are much faster to format.
+        let (whole, mut digits) = (number as i64, itoa::Buffer::new());
+        let text = if (whole as f64).to_bits() == number.to_bits()
+            && whole.unsigned_abs() < 1 << f64::MANTISSA_DIGITS
+        {
+            digits.format(whole)
+        } else {
+            &format_double(number)
+        };
         match self.protocol {
             Protocol::Resp2 => self.bulk(text.as_bytes()),
             Protocol::Resp3 => {
@@ -384,6 +392,16 @@ pub fn encoded_len(args: Args<'_>) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn whole_doubles_are_formatted_like_all_others() {
+        let limit = (1u64 << 53) as f64;
+        for number in [0.0, -0.0, -7.0, 1.5, 1e15, limit - 1.0, limit * 129.0, 1e300, f64::NAN] {
+            let mut reply = Reply::new(Vec::new(), Protocol::Resp3);
+            reply.double(number);
+            assert_eq!(reply.as_bytes(), format!(",{}\r\n", format_double(number)).as_bytes());
+        }
+    }
     use crate::args::OwnedArgs;
 
     fn written(protocol: Protocol, write: impl Fn(&mut Reply)) -> String {

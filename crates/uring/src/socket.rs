@@ -132,7 +132,10 @@ impl Socket {
 
     /// Writes in one system call with all other ready tasks. The bytes are copied, so use it for
     /// small writes.
-    pub async fn write_batched(&self, bytes: &[u8]) -> io::Result<usize> {
+    pub fn write_batched<'s>(
+        &'s self,
+        bytes: &[u8],
+    ) -> impl Future<Output = io::Result<usize>> + use<'s> {
         self.with(|queues, index| queues.send(index, bytes));
         poll_fn(|context| {
             self.with(|queues, index| {
@@ -141,7 +144,6 @@ impl Socket {
                 state.sent.take().map_or(Poll::Pending, Poll::Ready)
             })
         })
-        .await
     }
 
     /// Polls for write readiness.

@@ -115,7 +115,7 @@ async fn run(
                     worker.clone(),
                     accepted,
                     limiter.clone(),
-                    ring.clone(),
+                    ring.clone().filter(|_| should_use_ring(&node)),
                 ));
             }
             Some(Job::Run(task)) => {
@@ -124,6 +124,14 @@ async fn run(
             None => return finish_round(&worker).await,
         }
     }
+}
+
+/// Whether a new connection should use `io_uring`, which pays off only with replies to batch.
+fn should_use_ring(node: &Node) -> bool {
+    // Tests use few connections, and should still exercise the ring.
+    const EPOLL_CLIENTS_PER_WORKER: usize = if cfg!(debug_assertions) { 0 } else { 2 };
+    node.clients.count() > EPOLL_CLIENTS_PER_WORKER * node.worker_count()
+        || node.live.load().settings.io_uring == "yes"
 }
 
 /// Lets connections flush pending replies. Bounded, because new work can keep arriving.

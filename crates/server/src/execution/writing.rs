@@ -145,8 +145,18 @@ pub(crate) async fn deliver_pushes(
     while mailbox.has_messages() {
         let mut scratch = worker.take_scratch();
         mailbox.copy_to(scratch.reply.buffer_mut(), REPLY_FLUSH_BYTES);
-        let written = stream.try_write(scratch.reply.as_bytes());
-        drop(scratch);
+        let written = match stream {
+            Stream::Ring(socket) if scratch.reply.len() <= DEFERRED_BYTES_MAX => {
+                let written = socket.write_batched(scratch.reply.as_bytes());
+                drop(scratch);
+                written.await
+            }
+            _ => {
+                let written = stream.try_write(scratch.reply.as_bytes());
+                drop(scratch);
+                written
+            }
+        };
         match written {
             Ok(count) => {
                 worker.stats.writes.add(1);
