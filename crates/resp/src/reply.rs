@@ -125,6 +125,7 @@ impl Reply {
     }
 
     /// Appends pre-encoded RESP.
+    #[inline]
     pub fn raw(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
     }
@@ -179,19 +180,23 @@ impl Reply {
     #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
         self.write_header(b'$', bytes.len() as i64);
-        if bytes.len() < LIMITED_STRING_BYTES_MIN || self.reserve_within_limit(bytes.len() + 2) {
+        if bytes.len() >= LIMITED_STRING_BYTES_MIN {
+            return self.long_string(bytes);
+        }
+        self.raw(bytes);
+        self.raw(b"\r\n");
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn long_string(&mut self, bytes: &[u8]) {
+        self.is_over_limit |= self.len_max > 0 && self.buffer.len() + bytes.len() > self.len_max;
+        if !self.is_over_limit {
+            // Otherwise the line break would double the buffer.
+            self.buffer.reserve(bytes.len() + 2);
             self.raw(bytes);
             self.raw(b"\r\n");
         }
-    }
-
-    fn reserve_within_limit(&mut self, bytes: usize) -> bool {
-        self.is_over_limit |= self.len_max > 0 && self.buffer.len() + bytes > self.len_max;
-        if !self.is_over_limit {
-            // Otherwise the line break after a large string would double the buffer.
-            self.buffer.reserve(bytes);
-        }
-        !self.is_over_limit
     }
 
     /// Omits long strings once `bytes` more have been written, until [`Reply::end_limit`].

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::{SocketAddrAny, SocketFlags, acceptfrom_with};
 use slotward_config::Settings;
 use slotward_system::{SpareDescriptor, set_keepalive};
@@ -328,7 +329,15 @@ async fn accept_from<L: AsFd + AsRawFd>(
         {
             dispatch(node, accepted);
         }
+        if is_drained(listener.get_ref()) {
+            ready.clear_ready();
+        }
     }
+}
+
+/// Whether no connection is pending. Cheaper than a failing `accept`, which allocates a socket.
+fn is_drained(listener: &impl AsFd) -> bool {
+    poll(&mut [PollFd::new(listener, PollFlags::IN)], Some(&Timespec::default())) == Ok(0)
 }
 
 /// Rejects pending connections if `accept` failed for lack of file descriptors.
