@@ -13,12 +13,22 @@ pub struct Replacement {
     temp_name: String,
 }
 
+/// Removes a file left by a failed attempt. After a failed fsync, a truncated file is not as
+/// trustworthy as a new one.
+pub(crate) fn remove_leftover(disk: &dyn Disk, name: &str) -> io::Result<()> {
+    match disk.remove(name) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
 impl Replacement {
     /// Begins a file under a temporary name.
     ///
     /// # Errors
     /// If the file cannot be created.
     pub fn begin(disk: Arc<dyn Disk>, temp_name: &str) -> io::Result<Replacement> {
+        remove_leftover(&*disk, temp_name)?;
         let sink = disk.create(temp_name)?;
         Ok(Replacement { disk, sink: Some(sink), temp_name: temp_name.to_owned() })
     }
@@ -48,7 +58,7 @@ impl Replacement {
     }
 
     fn remove(&self) {
-        // A leftover is harmless: it is truncated when the name is next used.
+        // A leftover is harmless: it is removed when the name is next used.
         let _result = self.disk.remove(&self.temp_name);
     }
 }

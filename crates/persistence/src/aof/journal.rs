@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use crate::aof::manifest::{AofPart, BaseFormat, FileNames, Manifest, ManifestError};
 use crate::disk::{Disk, FileSink};
-use crate::replace::Replacement;
+use crate::replace::{Replacement, remove_leftover};
 
 /// The manifest could not be read.
 #[derive(Debug, thiserror::Error)]
@@ -154,7 +154,7 @@ impl Journal {
         // Fsync first, so that a crash leaves no gap between increments.
         self.sync()?;
         let part = self.manifest.next_increment(&self.names);
-        self.remove_leftover(&part.name)?;
+        remove_leftover(&*self.disk, &part.name)?;
         let mut sink = self.disk.create(&part.name)?;
         sink.write_all(head)?;
         sink.sync()?;
@@ -176,7 +176,7 @@ impl Journal {
     pub fn begin_provisional(&mut self, head: &[u8]) -> io::Result<()> {
         self.close();
         let name = self.names.increment_temporary();
-        self.remove_leftover(&name)?;
+        remove_leftover(&*self.disk, &name)?;
         let mut sink = self.disk.create(&name)?;
         sink.write_all(head)?;
         self.open =
@@ -254,25 +254,13 @@ impl Journal {
         self.write_manifest(manifest)
     }
 
-    /// Removes a file left by a failed attempt. After a failed fsync, a truncated file is not as
-    /// trustworthy as a new one.
-    fn remove_leftover(&self, name: &str) -> io::Result<()> {
-        match self.disk.remove(name) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => Ok(()),
-        }
-    }
-
     fn write_manifest(&mut self, next: Manifest) -> io::Result<()> {
         let name = self.names.manifest();
         let temporary = self.names.manifest_temporary();
-        let result = self
-            .remove_leftover(&temporary)
-            .and_then(|()| Replacement::begin(self.disk.clone(), &temporary))
-            .and_then(|mut file| {
-                file.write_all(next.render().as_bytes())?;
-                file.commit(&name)
-            });
+        let result = Replacement::begin(self.disk.clone(), &temporary).and_then(|mut file| {
+            file.write_all(next.render().as_bytes())?;
+            file.commit(&name)
+        });
         let is_visible = result.is_ok()
             || read(&*self.disk, &name).is_ok_and(|bytes| bytes == next.render().as_bytes());
         if is_visible {

@@ -189,6 +189,19 @@ fn acknowledged_writes_survive_any_failed_call() {
     }
 }
 
+#[test]
+fn a_file_whose_fsync_and_removal_failed_is_not_reused() {
+    for first in 0..10 {
+        let disk = MemoryDisk::new();
+        let mut server = Server::start(&disk);
+        for call in [first, first + 1] {
+            disk.inject_fault(disk.calls() + call, Fault::Error(io::ErrorKind::StorageFull));
+        }
+        run(&mut server, &[Step::Write(1), Step::Write(1)]);
+        crash_and_start(server, 0);
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
