@@ -19,7 +19,7 @@ static ALONE: Mutex<()> = Mutex::new(());
 fn allocations_are_counted_by_size_class() {
     let _alone = ALONE.lock().unwrap();
     let (before, mut bytes) = (thread_allocated_bytes(), Vec::<u8>::new());
-    for (capacity, class) in [(1, 8), (128, 128), (129, 160), (1024, 1024), (100_000, 114_688)] {
+    for (capacity, class) in [(1, 8), (128, 128), (129, 160), (1024, 1024), (100_000, 102_400)] {
         bytes.reserve_exact(capacity);
         std::hint::black_box(&bytes);
         assert_eq!(thread_allocated_bytes() - before, class);

@@ -99,8 +99,8 @@ fn every_field_type_shrinks_with_its_documents() {
         ids.iter().filter(|id| id.0 % 10 > 0).for_each(|id| index.remove(*id));
         while index.maintain(100_000) {}
         let (left, sizes) = (BYTES.get() - before, index.sizes());
-        // Nearly all trigrams stay in use.
-        let percent_max = if field.ends_with("TRIE") { 50 } else { 25 };
+        // Nearly all trigrams stay in use, and the R-tree does not merge sparse nodes.
+        let percent_max = if field.ends_with("TRIE") || field.contains("SHAPE") { 50 } else { 25 };
         assert!(left < full * percent_max / 100, "{field}: {left} of {full}, {sizes:?}");
         assert!(!index.defragment(&(0..1 << 16), &mut slotward_types::Defrag::new(|_, _| true)));
         assert_eq!((index.sizes(), index.locator(ids[7990])), (sizes, Some(Locator(7990))));
