@@ -50,8 +50,8 @@ pub(crate) struct Access {
     /// Tried if `password` is missing or rejected.
     #[arg(skip)]
     fallback: Option<String>,
-    /// Read at each login, in place of `password`.
-    #[arg(skip)]
+    /// Read the user's password from this file, at each login
+    #[arg(long = "pass-file", global = true, value_name = "FILE", help_heading = HEADING)]
     password_file: Option<PathBuf>,
     #[command(flatten)]
     tls: TlsOptions,
@@ -124,9 +124,21 @@ impl Access {
         !self.cluster.is_empty()
     }
 
-    /// Applies the options to all connections of this process. Call once.
-    pub(crate) fn apply(&self) -> anyhow::Result<()> {
-        self.tls.apply()
+    /// Returns a copy that has read the certificates and the password file. Call once.
+    pub(crate) fn load(&self) -> anyhow::Result<Access> {
+        self.tls.apply()?;
+        let password = self.password_file.as_deref().map(read_secret).transpose()?;
+        Ok(self.with_password(password.as_deref()))
+    }
+
+    /// The TLS options, for connections without a login.
+    pub(crate) fn tls(&self) -> &TlsOptions {
+        &self.tls
+    }
+
+    /// Returns a copy with these TLS options.
+    pub(crate) fn with_tls(&self, tls: TlsOptions) -> Access {
+        Access { tls, ..self.clone() }
     }
 
     /// Whether connections use TLS.
@@ -136,7 +148,7 @@ impl Access {
 
     /// The TLS settings for async clients.
     pub(crate) fn security(&self) -> slotward_console::Security {
-        crate::client::security()
+        self.tls.security()
     }
 
     /// The seed nodes from `--cluster`.
@@ -166,15 +178,6 @@ impl Access {
         Access { fallback: password.map(str::to_owned), ..self.clone() }
     }
 
-    /// Returns a copy that rereads the password from this file at each login.
-    pub(crate) fn with_password_file(&self, path: Option<&Path>) -> anyhow::Result<Access> {
-        let password = path.map(read_secret).transpose()?;
-        Ok(Access {
-            password_file: path.map(Path::to_owned),
-            ..self.with_password(password.as_deref())
-        })
-    }
-
     /// Returns a copy with the password file's current contents.
     pub(crate) fn refreshed(&self) -> Access {
         self.with_password(
@@ -193,7 +196,7 @@ impl Access {
         address: &str,
         timeout: Duration,
     ) -> Result<Client, ClientError> {
-        let mut client = crate::client::connect(address, timeout)?;
+        let mut client = self.tls.connect(address, timeout)?;
         self.log_in(&mut client)?;
         Ok(client)
     }

@@ -2,7 +2,7 @@
 
 use std::net::TcpStream;
 use std::os::unix::ffi::OsStrExt;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
@@ -10,9 +10,6 @@ pub(crate) use slotward_client::blocking::{Client, ClientError, Stream, connect_
 use slotward_config::text_of;
 use slotward_tls::TlsClient;
 use slotward_types::host_port;
-
-/// The process-wide TLS client, if TLS is enabled. Set once from the command-line options.
-static TLS_CLIENT: OnceLock<TlsClient> = OnceLock::new();
 
 /// Parses an option that may contain arbitrary bytes, such as a password, using [`text_of`].
 pub(crate) fn any_bytes() -> impl TypedValueParser<Value = String> {
@@ -43,15 +40,23 @@ pub(crate) struct TlsOptions {
     /// Do not verify server certificates
     #[arg(long, global = true, help_heading = TLS_HEADING)]
     insecure: bool,
+    /// Set by [`TlsOptions::apply`], if TLS is enabled.
+    #[arg(skip)]
+    client: Arc<OnceLock<TlsClient>>,
 }
 
 impl TlsOptions {
+    /// Uses a client that is already configured.
+    pub(crate) fn from_client(client: TlsClient) -> TlsOptions {
+        TlsOptions { tls: true, client: Arc::new(client.into()), ..TlsOptions::default() }
+    }
+
     /// Whether TLS is enabled.
     pub(crate) fn is_enabled(&self) -> bool {
         self.tls
     }
 
-    /// Applies the options to all connections of this process.
+    /// Reads the certificates.
     pub(crate) fn apply(&self) -> anyhow::Result<()> {
         let text = |option: &Option<String>| option.clone().unwrap_or_default();
         if self.tls {
@@ -62,52 +67,56 @@ impl TlsOptions {
                 key: &text(&self.key),
                 insecure: self.insecure,
             })?;
-            assert!(TLS_CLIENT.set(tool).is_ok(), "TLS options are applied only once");
+            assert!(self.client.set(tool).is_ok(), "TLS options are applied only once");
         }
         Ok(())
     }
-}
 
-/// The TLS settings for async clients.
-pub(crate) fn security() -> slotward_console::Security {
-    match TLS_CLIENT.get() {
-        Some(tool) => slotward_console::Security::Tool(tool.clone()),
-        None => slotward_console::Security::Plaintext,
+    /// The TLS settings for async clients.
+    pub(crate) fn security(&self) -> slotward_console::Security {
+        match self.client.get() {
+            Some(tool) => slotward_console::Security::Tool(tool.clone()),
+            None => slotward_console::Security::Plaintext,
+        }
     }
-}
 
-/// Wraps a connection in TLS, if enabled.
-pub(crate) fn wrap_tls(address: &str, stream: TcpStream) -> std::io::Result<Box<dyn Stream>> {
-    let host = host_port::host(address);
-    Ok(match TLS_CLIENT.get() {
-        Some(tool) => Box::new(tool.handshake(host, stream)?),
-        None => Box::new(stream),
-    })
-}
+    /// Wraps a connection in TLS, if enabled.
+    pub(crate) fn wrap(
+        &self,
+        address: &str,
+        stream: TcpStream,
+    ) -> std::io::Result<Box<dyn Stream>> {
+        let host = host_port::host(address);
+        Ok(match self.client.get() {
+            Some(tool) => Box::new(tool.handshake(host, stream)?),
+            None => Box::new(stream),
+        })
+    }
 
-/// Returns the expiry time of the certificate served at this address, in Unix seconds.
-pub(crate) fn certificate_expiry(address: &str, timeout: Duration) -> Option<u64> {
-    let anonymous = || {
-        TlsClient::new(&slotward_tls::TlsClientOptions { insecure: true, ..Default::default() })
-            .ok()
-    };
-    let stream = connect_tcp(address, timeout).ok()?;
-    stream.set_read_timeout(Some(timeout)).ok()?;
-    TLS_CLIENT
-        .get()
-        .cloned()
-        .or_else(anonymous)?
-        .server_cert_expiry(host_port::host(address), stream)
-}
+    /// Returns the expiry time of the certificate served at this address, in Unix seconds.
+    pub(crate) fn certificate_expiry(&self, address: &str, timeout: Duration) -> Option<u64> {
+        let anonymous = || {
+            TlsClient::new(&slotward_tls::TlsClientOptions { insecure: true, ..Default::default() })
+                .ok()
+        };
+        let stream = connect_tcp(address, timeout).ok()?;
+        stream.set_read_timeout(Some(timeout)).ok()?;
+        self.client
+            .get()
+            .cloned()
+            .or_else(anonymous)?
+            .server_cert_expiry(host_port::host(address), stream)
+    }
 
-/// Connects. `timeout` also applies to reads and writes.
-pub(crate) fn connect(address: &str, timeout: Duration) -> Result<Client, ClientError> {
-    let connecting = || {
-        let stream = connect_tcp(address, timeout)?;
-        stream.set_read_timeout(Some(timeout))?;
-        stream.set_write_timeout(Some(timeout))?;
-        wrap_tls(address, stream)
-    };
-    let fail = |error| ClientError::Unreachable(address.to_owned(), error);
-    Ok(Client::from_stream(address, connecting().map_err(fail)?))
+    /// Connects. `timeout` also applies to reads and writes.
+    pub(crate) fn connect(&self, address: &str, timeout: Duration) -> Result<Client, ClientError> {
+        let connecting = || {
+            let stream = connect_tcp(address, timeout)?;
+            stream.set_read_timeout(Some(timeout))?;
+            stream.set_write_timeout(Some(timeout))?;
+            self.wrap(address, stream)
+        };
+        let fail = |error| ClientError::Unreachable(address.to_owned(), error);
+        Ok(Client::from_stream(address, connecting().map_err(fail)?))
+    }
 }

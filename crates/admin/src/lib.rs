@@ -1,8 +1,9 @@
 //! The operator's tools: cluster management, backup and restore, checks, drills, `top`, and the
 //! standalone console.
 //!
-//! Each public type is one subcommand with its options. The tools keep no state: pid files show
-//! what runs locally, and the nodes report the rest.
+//! Each `…Command` type is one subcommand with its options, and [`ManagedCluster`] serves the
+//! Kubernetes operator. The tools keep no state: pid files show what runs locally, and the nodes
+//! report the rest.
 //!
 //! **Invariant:** a tool changes a running cluster's data and topology only through RESP commands.
 
@@ -23,6 +24,8 @@ use std::process::ExitCode;
 use clap::Args;
 
 use access::Access;
+pub use cluster::apply::{DesiredState, Outcome, Sharding};
+pub use cluster::managed::{ManagedCluster, ShardSummary, Snapshot};
 
 /// `slotward cluster`.
 #[derive(Debug, Args)]
@@ -134,10 +137,10 @@ impl TopCommand {
     }
 }
 
-/// Applies the TLS options, then runs a command.
+/// Loads the credentials, then runs a command.
 fn run_connected<O>(access: &Access, options: &O, run: fn(&Access, &O) -> ExitCode) -> ExitCode {
-    match access.apply() {
-        Ok(()) => run(access, options),
+    match access.load() {
+        Ok(access) => run(&access, options),
         Err(error) => {
             let _ = writeln!(std::io::stderr(), "{error:#}");
             ExitCode::FAILURE

@@ -38,6 +38,8 @@ pub struct Listener {
 /// The remote end of an open connection. Available in the request extensions.
 #[derive(Debug)]
 pub struct Peer {
+    /// The source address of the connection.
+    pub ip: IpAddr,
     key: Option<Key>,
     /// Wakes the connection's task. `None` once the connection is revoked.
     read_waker: Mutex<Option<Waker>>,
@@ -140,7 +142,11 @@ impl Listener {
         if let (None, Some(reason)) = (key, refusal) {
             return Err(denied(reason));
         }
-        let peer = Arc::new(Peer { key, read_waker: Mutex::new(Some(Waker::noop().clone())) });
+        let peer = Arc::new(Peer {
+            ip: from.ip().to_canonical(),
+            key,
+            read_waker: Mutex::new(Some(Waker::noop().clone())),
+        });
         self.peers.lock().push(Arc::downgrade(&peer));
         Ok(Connection { wire, buffered_preface, peer })
     }

@@ -1,6 +1,6 @@
 //! The roles in which this binary can run.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -16,6 +16,7 @@ use crate::supervisor;
 
 /// Runs until stopped. `config_file` is the path of the configuration file, or empty.
 pub(crate) fn serve(role: Role, config: Config, config_file: &str) -> anyhow::Result<()> {
+    slotward_system::probe_syscall_filter();
     let supervised = config.settings().supervised;
     match role {
         Role::Server => {
@@ -156,16 +157,20 @@ fn address(setting: &slotward_config::SentinelAddress) -> slotward_sentinel::Sen
     slotward_sentinel::SentinelAddress { host, port: setting.port, grpc_port: setting.grpc_port }
 }
 
-/// `*` is every IPv4 address and `::*` every IPv6 one. Optional addresses (`-` prefix) are skipped.
+/// `*` is every IPv4 address and `::*` every IPv6 one. An optional address (`-` prefix) is skipped if
+/// this machine lacks it.
 fn bound_addresses(bind: &[String]) -> anyhow::Result<Vec<IpAddr>> {
+    let resolve = |word: &str| match word {
+        "*" => Some(Ipv4Addr::UNSPECIFIED.into()),
+        "::*" => Some(Ipv6Addr::UNSPECIFIED.into()),
+        name => Some((name, 0).to_socket_addrs().ok()?.next()?.ip()),
+    };
     bind.iter()
-        .filter(|word| !word.starts_with('-'))
-        .map(|word| match word.as_str() {
-            "*" => Ok(Ipv4Addr::UNSPECIFIED.into()),
-            "::*" => Ok(Ipv6Addr::UNSPECIFIED.into()),
-            word => word
-                .parse()
-                .with_context(|| format!("'{word}' (option 'bind') is not an IP address")),
+        .filter_map(|word| match word.strip_prefix('-') {
+            Some(optional) => resolve(optional).filter(|ip| slotward_net::is_local(*ip)).map(Ok),
+            None => Some(resolve(word).with_context(|| {
+                format!("'{word}' (option 'bind') is not an IP address or a known host")
+            })),
         })
         .collect()
 }

@@ -32,8 +32,19 @@ pub trait Stream: Read + Write + Send {}
 
 impl<S: Read + Write + Send> Stream for S {}
 
-/// Connects to the first resolved address that accepts within `timeout`.
+/// Connects to the first learned or resolved address that accepts within `timeout`.
 pub fn connect_tcp(address: &str, timeout: Duration) -> std::io::Result<TcpStream> {
+    let learned = || {
+        let (host, port) = address.rsplit_once(':')?;
+        TcpStream::connect_timeout(
+            &(slotward_net::learned(host)?, port.parse().ok()?).into(),
+            timeout,
+        )
+        .ok()
+    };
+    if let Some(stream) = learned() {
+        return Ok(stream);
+    }
     let mut last_error = std::io::Error::new(ErrorKind::NotFound, "the name has no address");
     for resolved in address.to_socket_addrs()? {
         match TcpStream::connect_timeout(&resolved, timeout) {

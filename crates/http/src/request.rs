@@ -164,7 +164,12 @@ fn parse_basic_auth(value: &[u8]) -> Option<Credentials> {
     }
     let decoded = STANDARD.decode(text.trim_ascii()).ok()?;
     let colon = decoded.iter().position(|byte| *byte == b':')?;
-    Some(Credentials { user: decoded[..colon].to_vec(), password: decoded[colon + 1..].to_vec() })
+    // The Prometheus Operator sends a Secret's final line break, which RFC 7617 does not allow.
+    let end = decoded.iter().rposition(|byte| !b"\r\n".contains(byte))?;
+    Some(Credentials {
+        user: decoded[..colon].to_vec(),
+        password: decoded[colon + 1..=end].to_vec(),
+    })
 }
 
 #[cfg(test)]
@@ -186,6 +191,7 @@ mod tests {
         let parsed = parse_basic_auth(&header(b"ann:a:b\xff")).unwrap();
         assert_eq!((&parsed.user[..], &parsed.password[..]), (&b"ann"[..], &b"a:b\xff"[..]));
         assert!(parse_basic_auth(&header(b":x")).is_some_and(|parsed| parsed.user.is_empty()));
+        assert_eq!(parse_basic_auth(&header(b"ann:x\r\n")).unwrap().password, b"x");
         let without_colon = header(b"name");
         for wrong in [&b"Basic"[..], b"Basic !", b"Bearer YTpi", &without_colon[..], b""] {
             assert!(parse_basic_auth(wrong).is_none(), "{wrong:?}");

@@ -15,16 +15,24 @@ mod topology;
 pub use message::{FromNode, FromSentinel};
 use slotward_types::NodeId;
 
-/// Messages between data nodes and sentinels (`control.proto`).
-#[allow(missing_docs, clippy::all, unreachable_pub)]
-pub mod control {
-    tonic::include_proto!("slotward.control.v1");
-}
+pub use generated::{control::v1 as control, raft::v1 as raft};
 
-/// Messages between members of the sentinels' Raft group (`raft.proto`).
+/// Nested like the packages, which refer to each other by relative paths.
 #[allow(missing_docs, clippy::all, unreachable_pub)]
-pub mod raft {
-    tonic::include_proto!("slotward.raft.v1");
+mod generated {
+    pub mod control {
+        /// Messages between data nodes and sentinels (`control.proto`).
+        pub mod v1 {
+            tonic::include_proto!("slotward.control.v1");
+        }
+    }
+
+    pub mod raft {
+        /// Messages between members of the sentinels' Raft group (`raft.proto`).
+        pub mod v1 {
+            tonic::include_proto!("slotward.raft.v1");
+        }
+    }
 }
 
 /// A malformed message.

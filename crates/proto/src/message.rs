@@ -59,7 +59,7 @@ impl From<&FromNode> for wire::NodeMessage {
                 M::Failover((*request).into())
             }
         };
-        wire::NodeMessage { message: Some(message), round_trip_ms: 0, auth: None }
+        wire::NodeMessage { message: Some(message), round_trip_ms: 0, auth: None, address: None }
     }
 }
 
@@ -101,7 +101,7 @@ impl From<&FromSentinel> for wire::SentinelMessage {
             }
             FromSentinel::Protocol(ours::ToNode::Prepare(prepare)) => M::Prepare((*prepare).into()),
         };
-        wire::SentinelMessage { message: Some(message) }
+        wire::SentinelMessage { message: Some(message), directory: None }
     }
 }
 

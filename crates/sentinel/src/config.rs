@@ -346,7 +346,7 @@ impl SentinelConfig {
         if !self.has_open_membership() {
             return "127.0.0.1".to_owned();
         }
-        if let Some(ip) = self.bind.iter().find(|ip| !ip.is_unspecified()) {
+        if let Some(ip) = self.bind.first().filter(|ip| !ip.is_unspecified()) {
             return bracketed(*ip);
         }
         let monitors = self.monitors.iter().map(|monitor| (monitor.host.as_str(), monitor.port));

@@ -15,6 +15,7 @@
 //! before the vote is sent; a group is formed once, by a majority of its sentinels, and a sentinel
 //! never changes groups.
 
+mod addresses;
 mod auth;
 mod config;
 mod control;

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use slotward_net::LocalHost;
 use slotward_proto::control::control_server::ControlServer;
 use slotward_proto::raft::raft_server::RaftServer;
 use slotward_system::{LogContext, raise_open_files, set_keepalive, set_log_context};
@@ -20,6 +21,7 @@ use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{mpsc, oneshot};
 
+use crate::addresses::AddressBook;
 use crate::auth::Authenticator;
 use crate::config::{InvalidConfig, SentinelAddress, SentinelConfig};
 use crate::control::{
@@ -186,8 +188,10 @@ impl Sentinel {
         control.handle.spawn(peers.clone().watch(group.clone(), handle.clone()));
         if config.embedded.is_some() {
             control.handle.spawn(control::assign_voters(group.clone(), handle.clone()));
+        } else {
+            control.handle.spawn(control::forget_retired_sentinels(group.clone(), peers.clone()));
         }
-        control.handle.spawn(control::forget_unassigned_nodes(handle.clone()));
+        control.handle.spawn(control::forget_departed_nodes(handle.clone()));
         let watched = start_watching(&config, id, address.port, &handle, &failure, &resp.handle)?;
         let discovery = Discovery {
             announce_hostnames: config.announce_hostnames,
@@ -358,8 +362,12 @@ fn group_config(
     if !config.has_open_membership() {
         peers.insert(address.grpc());
     }
+    // With port mapping, the announced port is not served at the local address.
+    let is_direct = config.grpc_port(address) == address.grpc_port;
+    let local = is_direct.then(|| LocalHost::new(&address.host, config.bind.clone())).flatten();
     GroupConfig {
         me,
+        addresses: AddressBook::new(local, address.grpc_port),
         dir: raft_dir(&config.dir),
         peers,
         seeds: config.seeds.iter().map(SentinelAddress::grpc).collect(),

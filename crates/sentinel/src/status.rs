@@ -45,6 +45,7 @@
 //!   "serving": bool,            accepts writes, as of its last heartbeat
 //!   "lease_ms_left",            of a lease that began with its last heartbeat; 0 if not serving
 //!   "topology",                 the node's topology version
+//!   "dns_stale": bool,          its host name does not lead to it yet
 //!   "ahead": bool,              it knows a newer topology than the sentinels, and ignores theirs
 //!   "features",                 supported by its version
 //!   "rollback_files"            number of retained files
@@ -227,8 +228,9 @@ fn node(view: &SentinelView, node: &Node, master: Option<NodeId>) -> Value {
         "serving": beat.is_some_and(|beat| beat.serving),
         "lease_ms_left": lease,
         "topology": beat.map(|beat| beat.topology),
-    "ahead": beat.is_some_and(|beat| beat.ahead),
-    "features": beat.map(|beat| beat.features.names()),
-    "rollback_files": beat.map_or(0, |beat| beat.rollback_files),
+        "dns_stale": view.stale_hosts.contains(&node.host),
+        "ahead": beat.is_some_and(|beat| beat.ahead),
+        "features": beat.map(|beat| beat.features.names()),
+        "rollback_files": beat.map_or(0, |beat| beat.rollback_files),
     })
 }

@@ -15,6 +15,7 @@ mod log;
 mod pid_file;
 mod random;
 mod replace;
+mod seccomp;
 
 pub use cgroup::{cgroup_memory_limit, safe_maxmemory};
 pub use descriptors::{SpareDescriptor, raise_open_files};
@@ -27,6 +28,7 @@ pub use replace::{
     is_same_file, make_private, remove_temp_file, replace, replace_private, resolve_symlinks,
     sync_folder,
 };
+pub use seccomp::{may_schedule, probe_syscall_filter, set_nice};
 
 /// The page size: 4, 16 or 64 KiB, depending on the kernel build.
 pub fn page_bytes() -> u64 {

@@ -204,7 +204,7 @@ fn is_directory_error(error: &io::Error) -> bool {
 /// Gives a file the permissions and the owner of another one.
 fn copy_owner_and_mode(path: &Path, old: &Metadata) -> io::Result<()> {
     let new = fs::metadata(path)?;
-    if (new.uid(), new.gid()) != (old.uid(), old.gid()) {
+    if (new.uid(), new.gid()) != (old.uid(), old.gid()) && crate::seccomp::may_chown() {
         // Only root can change the owner. Other users can preserve the group if they are members.
         let _not_permitted = chown(path, Some(old.uid()), Some(old.gid()))
             .or_else(|_| chown(path, None, Some(old.gid())));

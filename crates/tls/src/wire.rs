@@ -108,6 +108,17 @@ impl Wire {
         let Wire::Secured(stream) = self else { return None };
         certificate::common_name(stream.get_ref().1.peer_certificates()?.first()?)
     }
+
+    /// The connection's local address.
+    ///
+    /// # Errors
+    /// If the socket is closed.
+    pub fn local_addr(&self) -> io::Result<std::net::SocketAddr> {
+        match self {
+            Wire::Plain(stream) => stream.local_addr(),
+            Wire::Secured(stream) => stream.get_ref().0.local_addr(),
+        }
+    }
 }
 
 /// Performs the server-side handshake.
@@ -167,7 +178,7 @@ async fn connect_tcp(host: &str, port: u16) -> io::Result<TcpStream> {
     let mut attempts = JoinSet::new();
     for _ in 0..ATTEMPTS_MAX {
         let host = host.to_owned();
-        attempts.spawn(async move { TcpStream::connect((host, port)).await });
+        attempts.spawn(async move { slotward_net::connect(&host, port, None).await });
         if let Ok(Some(first)) = timeout(ATTEMPT_DELAY, attempts.join_next()).await {
             return first.map_err(io::Error::other)?;
         }

@@ -50,10 +50,11 @@ pub(crate) const CRATES: &[Crate] = &[
     impure("allocator", &[]),
     impure("uring", &[]),
     impure("system", &["persistence"]),
-    impure("tls", &["config"]),
-    impure("auth", &["system", "tls"]),
+    impure("net", &[]),
+    impure("tls", &["config", "net"]),
+    impure("auth", &["net", "system", "tls"]),
     impure("http", &["types", "system", "tls"]),
-    impure("client", &["resp", "config", "tls"]),
+    impure("client", &["net", "resp", "config", "tls"]),
     impure("console", &["topology", "types", "resp", "config", "system", "tls", "http", "client"]),
     impure(
         "server",
@@ -76,6 +77,7 @@ pub(crate) const CRATES: &[Crate] = &[
             "proto",
             "allocator",
             "uring",
+            "net",
             "system",
             "tls",
             "auth",
@@ -97,6 +99,7 @@ pub(crate) const CRATES: &[Crate] = &[
             "redis-sentinel",
             "metrics",
             "proto",
+            "net",
             "system",
             "tls",
             "auth",
@@ -125,8 +128,12 @@ pub(crate) const CRATES: &[Crate] = &[
     ),
     impure(
         "cli",
-        &["client", "config", "resp", "sentinel", "server", "system", "tls", "types", "admin"],
+        &[
+            "client", "config", "net", "resp", "sentinel", "server", "system", "tls", "types",
+            "admin",
+        ],
     ),
+    impure("operator", &["config", "net", "tls", "admin"]),
     impure("xtask", &[]),
 ];
 

@@ -62,7 +62,7 @@ impl NodeStream {
         let socket = client::connect_tcp(address, CONNECT_TIMEOUT)?;
         socket.set_read_timeout(Some(CONNECT_TIMEOUT))?;
         socket.set_write_timeout(Some(IDLE_TIMEOUT))?;
-        let stream = client::wrap_tls(address, socket.try_clone()?)?;
+        let stream = access.tls().wrap(address, socket.try_clone()?)?;
         socket.set_read_timeout(Some(POLL_INTERVAL))?;
         let now = Instant::now();
         let (received, read_buffer) = (Vec::new(), vec![0; READ_BUFFER_BYTES]);

@@ -1,7 +1,6 @@
 //! `slotward backup`: a point-in-time backup of a whole cluster, continuous with `--follow`.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -61,9 +60,6 @@ pub(crate) struct Options {
     /// Encrypt to this age public key (age1…); may be repeated
     #[arg(long, value_name = "KEY")]
     recipient: Vec<String>,
-    /// Read the user's password from this file, at each login
-    #[arg(long, value_name = "FILE")]
-    pass_file: Option<PathBuf>,
     #[command(flatten)]
     store_options: StoreOptions,
 }
@@ -81,7 +77,6 @@ enum Phase {
 /// Takes a backup. With `--follow`, takes a new one whenever the chain of increments breaks.
 pub(crate) fn run(access: &Access, options: &Options) -> anyhow::Result<()> {
     stop::listen_with_timeout(std::time::Duration::from_secs(75))?;
-    let access = &access.with_password_file(options.pass_file.as_deref())?;
     let keys = &Keys::for_writing(&options.recipient)?;
     let store = &*store::open(&options.store, &options.store_options)?;
     let now = || Timestamp::now().strftime("%Y-%m-%dT%H-%M-%SZ").to_string();

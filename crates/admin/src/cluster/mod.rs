@@ -1,9 +1,12 @@
 //! `slotward cluster`: runs a local cluster, and inspects or changes any cluster.
 
+pub(crate) mod apply;
 mod change;
 mod doctor;
 pub(crate) mod form;
 mod history;
+pub(crate) mod managed;
+mod ok_to_stop;
 mod password;
 mod placement;
 pub(crate) mod process;
@@ -37,6 +40,11 @@ pub(crate) enum Command {
     /// Form a cluster from running nodes; skips steps that are already done
     #[command(visible_alias = "create")]
     Form(Form),
+    /// Converge on the given nodes, masters, replicas and sentinels from any state; removes all other
+    /// members
+    Apply(Box<apply::Apply>),
+    /// Check that a node or sentinel can stop without an outage
+    OkToStop(ok_to_stop::OkToStop),
     /// Stop the processes that `up` started
     Down(Layout),
     /// Show shards, slots, roles, offsets, epochs, leases and the Raft leader
@@ -136,6 +144,8 @@ pub(crate) fn run(access: &Access, command: &Command) -> ExitCode {
     let result = match command {
         Command::Up(up) => up::up(access, up),
         Command::Form(form) => form_cluster(access, form),
+        Command::Apply(options) => apply::apply(access, options),
+        Command::OkToStop(options) => ok_to_stop::run(access, options),
         Command::Down(layout) => down(layout),
         Command::Status(status) => status::status(access, status),
         Command::History(options) => history::history(access, options),

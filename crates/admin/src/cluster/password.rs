@@ -56,6 +56,19 @@ pub(crate) struct Password {
 /// Rotates a user's password.
 pub(crate) fn password(access: &Access, options: &Password) -> anyhow::Result<()> {
     stop::listen()?;
+    rotate(access, options)
+}
+
+/// Adds a password for the default user or, with `end_old`, revokes all others.
+pub(super) fn rotate_default(access: &Access, new: &str, end_old: bool) -> anyhow::Result<()> {
+    let (name, new_pass) = (DEFAULT_USER.to_owned(), Some(new.to_owned()));
+    rotate(
+        access,
+        &Password { name, new_pass, end_old, sentinels: SentinelOptions::default(), timeout_s: 10 },
+    )
+}
+
+fn rotate(access: &Access, options: &Password) -> anyhow::Result<()> {
     let new = match &options.new_pass {
         Some(new) => new.clone(),
         None => prompt_password()?,

@@ -92,8 +92,9 @@ impl Instance {
     }
 
     /// Whether it replies to commands, even if only with `NOAUTH`.
-    pub(crate) fn responds(&self) -> bool {
-        let reply = client::connect(&self.address(), super::CALL_TIMEOUT)
+    pub(crate) fn responds(&self, tls: &client::TlsOptions) -> bool {
+        let reply = tls
+            .connect(&self.address(), super::CALL_TIMEOUT)
             .and_then(|mut client| client.text(&["PING"]));
         match reply {
             Ok(text) => text == "PONG",

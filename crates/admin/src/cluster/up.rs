@@ -50,7 +50,7 @@ pub(crate) fn up(access: &Access, options: &Up) -> anyhow::Result<()> {
     }
     for instance in &all {
         progress.waiting(&format!("waiting for {}", instance.name()));
-        wait_until_up(instance, options_of(instance), &mut children, deadline)?;
+        wait_until_up(access, instance, options_of(instance), &mut children, deadline)?;
         progress.done(&format!("{} is up", instance.name()));
     }
     let count = children.len();
@@ -145,6 +145,7 @@ fn start_if_missing(
 
 /// Waits until the instance responds. If it exits, fails with the tail of its log.
 fn wait_until_up(
+    access: &Access,
     instance: &Instance,
     options: &[String],
     children: &mut ChildrenByPort,
@@ -156,7 +157,7 @@ fn wait_until_up(
         outcome = start_if_missing(instance, options, children);
         let child = children.get_mut(&instance.port);
         exit_status = child.and_then(|child| child.try_wait().ok().flatten());
-        outcome.is_err() || exit_status.is_some() || instance.responds()
+        outcome.is_err() || exit_status.is_some() || instance.responds(access.tls())
     });
     outcome?;
     let log = instance.log_path();

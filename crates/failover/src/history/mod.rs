@@ -71,6 +71,8 @@ pub enum EventKind {
     Rollback,
     /// The sentinel group was rebuilt from the topology that the nodes keep.
     Rebuilt,
+    /// `slotward cluster apply` was started.
+    Apply,
     /// An event type from a newer version.
     #[serde(untagged)]
     Other(String),

@@ -8,13 +8,14 @@
 //! produced it.
 
 mod clock;
+mod departed;
+mod directory;
 mod master_offsets;
 mod peers;
 mod pending_events;
 mod propose;
 mod revocations;
 mod service;
-mod unassigned;
 mod voters;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,25 +24,24 @@ use std::time::Duration;
 
 use slotward_failover::{
     ClusterEvent, Entry, EventKind, FailoverRequest, NodeStatus, ProposalId, SentinelConfig,
-    SentinelEffect, SentinelEvent, SentinelId, SentinelMachine, StreamId, ToNode,
+    SentinelEffect, SentinelEvent, SentinelId, SentinelMachine, StreamId, ToNode, ToSentinel,
 };
 use slotward_proto::control::SentinelMessage;
 use slotward_proto::{FromSentinel, InvalidMessage};
 use slotward_topology::{Features, Health, Timing, Topology};
 use slotward_types::{Incarnation, Millis, NodeId};
-use tokio::net::TcpStream;
 use tokio::sync::{broadcast, mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
 use crate::raft::{ClusterHistory, Group, GroupId, RaftId, Status, history_entry};
 
 pub(crate) use clock::now;
+pub(crate) use departed::{forget_departed_nodes, forget_retired_sentinels};
 pub(crate) use peers::Peers;
 use pending_events::{Leader, PendingEvents};
 pub(crate) use revocations::Revocations;
 pub use revocations::RevocationsError;
 pub(crate) use service::ControlService;
-pub(crate) use unassigned::forget_unassigned_nodes;
 pub(crate) use voters::assign as assign_voters;
 
 /// Tick interval just after a stream has closed.
@@ -83,6 +83,10 @@ pub(crate) struct SentinelView {
     pub(crate) name: Option<GroupId>,
     /// For each peer, the time since its last reply and whether it is considered down.
     pub(crate) liveness: BTreeMap<RaftId, (Duration, bool)>,
+    /// The hosts that clients cannot reach by name yet.
+    pub(crate) stale_hosts: BTreeSet<String>,
+    /// The peers that have reached this process.
+    pub(crate) greeted_by: BTreeSet<RaftId>,
     /// The cluster history.
     pub(crate) history: Arc<ClusterHistory>,
     /// Locally observed events, while the group cannot commit them.
@@ -111,6 +115,7 @@ enum Message {
     },
     SentinelView(oneshot::Sender<SentinelView>),
     RemoveUnreachable,
+    SetRetired(bool),
     Timing(Timing),
     Propose(Entry, oneshot::Sender<Result<(), String>>),
     /// An event for the cluster history.
@@ -159,6 +164,12 @@ impl Control {
     pub(crate) async fn remove_unreachable(&self) {
         // Fails only when the task has ended.
         let _ = self.inbox.send(Message::RemoveUnreachable).await;
+    }
+
+    /// Makes this sentinel give up its vote, or take it back.
+    pub(crate) async fn set_retired(&self, is_retired: bool) {
+        // Fails only when the task has ended.
+        let _ = self.inbox.send(Message::SetRetired(is_retired)).await;
     }
 
     /// Proposes an entry, forwarding it to the leader if needed.
@@ -308,25 +319,25 @@ pub(crate) async fn run(
     let mut last_tick = Instant::now();
     loop {
         tokio::select! {
-                    // The topologies first: see the invariant above.
-                    biased;
-                    Some(topology) = applied.recv() => task.step(SentinelEvent::Applied(topology)),
-                    Ok(()) = status.changed() => {
-                        let status = status.borrow_and_update().clone();
-                        task.on_status(&status);
-                    }
-                    message = inbox.messages.recv() => match message {
-                        Some(message) => task.on_message(message),
-                        None => return,
-                    },
-                    () = tokio::time::sleep_until(last_tick + task.tick_interval()) => {
-                        last_tick = Instant::now();
-                        task.step(SentinelEvent::Tick);
-        task.update_features();
-                        task.propose_timing(clock::now());
-                        task.flush_history();
-                    }
-                }
+            // The topologies first: see the invariant above.
+            biased;
+            Some(topology) = applied.recv() => task.step(SentinelEvent::Applied(topology)),
+            Ok(()) = status.changed() => {
+                let status = status.borrow_and_update().clone();
+                task.on_status(&status);
+            }
+            message = inbox.messages.recv() => match message {
+                Some(message) => task.on_message(message),
+                None => return,
+            },
+            () = tokio::time::sleep_until(last_tick + task.tick_interval()) => {
+                last_tick = Instant::now();
+                task.step(SentinelEvent::Tick);
+                task.update_features();
+                task.propose_timing(clock::now());
+                task.flush_history();
+            }
+        }
     }
 }
 
@@ -344,7 +355,12 @@ impl Task {
 
     fn on_message(&mut self, message: Message) {
         match message {
-            Message::Event(event) => {
+            Message::Event(mut event) => {
+                if let SentinelEvent::FailoverRequested(request)
+                | SentinelEvent::FromNode(_, ToSentinel::Failover(request)) = &mut event
+                {
+                    directory::avoid_stale_dns(&self.view(), request);
+                }
                 if let SentinelEvent::StreamClosed(stream) = &event {
                     self.on_closed(*stream);
                 }
@@ -367,6 +383,7 @@ impl Task {
                 }
             }
             Message::RemoveUnreachable => self.remove_unreachable(),
+            Message::SetRetired(is_retired) => self.context.group.set_retired(is_retired),
             Message::Timing(timing) => self.context.timing = Some(timing),
             Message::Propose(entry, reply) => {
                 let (group, peers) = (self.context.group.clone(), self.context.peers.clone());
@@ -502,7 +519,7 @@ impl Task {
             SentinelEffect::Probe { node, host, port } => {
                 let limit = Duration::from_millis(self.machine.reconnect_wait(node).0);
                 tokio::spawn(async move {
-                    let reached = probe(&host, port, limit).await;
+                    let reached = slotward_net::is_listening(&host, port, limit).await;
                     control.send_event(SentinelEvent::Probed(node, reached)).await;
                 });
             }
@@ -546,6 +563,8 @@ impl Task {
             liveness: group.members.keys().map(liveness).collect(),
             history: self.context.group.history(),
             uncommitted_events: Vec::new(),
+            stale_hosts: self.context.group.addresses().stale_hosts(),
+            greeted_by: self.context.group.greeted_by().clone(),
             nodes: topology.nodes.keys().filter_map(status).collect(),
             health: self.machine.health(),
             group,
@@ -559,12 +578,6 @@ impl Task {
         }
         view
     }
-}
-
-/// Whether a TCP connection to the address succeeds within `limit`.
-async fn probe(host: &str, port: u16, limit: Duration) -> bool {
-    let host = host.trim_start_matches('[').trim_end_matches(']');
-    matches!(timeout(limit, TcpStream::connect((host, port))).await, Ok(Ok(_)))
 }
 
 /// Logs an invalid message from a peer and converts the error to a gRPC status.

@@ -8,7 +8,6 @@ use slotward_auth::Connector;
 use slotward_failover::{ClusterEvent, EventKind, PeerMessage, SentinelId};
 use slotward_proto::control::PeerEnvelope;
 use slotward_proto::control::control_client::ControlClient;
-use slotward_proto::raft::HelloRequest;
 use slotward_proto::raft::raft_client::RaftClient;
 use slotward_topology::Topology;
 use slotward_types::host_port;
@@ -160,7 +159,7 @@ impl Peers {
 
     async fn send_hello(self, group: Group, id: RaftId, member: Member) {
         let Some(channel) = self.channel(&member.grpc) else { return };
-        let request = HelloRequest { from: Some(group.local_identity()) };
+        let request = group.hello_request();
         let mut client = RaftClient::new(channel);
         let sent_at = Instant::now();
         let Ok(Ok(reply)) = timeout(HELLO_TIMEOUT, client.hello(request)).await else { return };

@@ -17,9 +17,12 @@ use slotward_topology::Topology;
 use slotward_types::Millis;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
+use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::directory::DirectorySender;
 use super::{
     Control, Message, OUTBOX_CAPACITY, PROPOSE_TIMEOUT, Peers, SentinelView, invalid_message,
     propose,
@@ -80,20 +83,21 @@ impl ControlService {
 
 #[tonic::async_trait]
 impl Service for ControlService {
-    type AttachStream = ReceiverStream<Result<SentinelMessage, Status>>;
+    type AttachStream = BoxStream<SentinelMessage>;
 
     async fn attach(
         &self,
         request: Request<Streaming<NodeMessage>>,
     ) -> Result<Response<Self::AttachStream>, Status> {
-        let peer = request.extensions().get().cloned();
+        let peer: Option<Arc<slotward_auth::Peer>> = request.extensions().get().cloned();
         let mut incoming = request.into_inner();
-        let first = timeout(OPEN_TIMEOUT, incoming.message())
+        let mut first = timeout(OPEN_TIMEOUT, incoming.message())
             .await
             .map_err(|_| Status::deadline_exceeded("timed out waiting for the first message"))??
             .ok_or_else(|| {
                 Status::invalid_argument("the stream closed before the first message")
             })?;
+        let reported = first.address.take().zip(peer.as_ref().map(|peer| peer.ip));
         let FromNode::Open(node) = FromNode::try_from(first).map_err(invalid_message)? else {
             return Err(Status::invalid_argument("the first message must identify the node"));
         };
@@ -118,7 +122,12 @@ impl Service for ControlService {
             stream,
             incoming,
         ));
-        Ok(Response::new(ReceiverStream::new(outgoing)))
+        let mut directory = DirectorySender::new(self.group.clone(), reported);
+        let outgoing = ReceiverStream::new(outgoing).map(move |mut message: Result<_, Status>| {
+            message.iter_mut().for_each(|message| directory.attach_to(message));
+            message
+        });
+        Ok(Response::new(Box::pin(outgoing)))
     }
 
     async fn propose(

@@ -93,6 +93,8 @@ mod tests {
                 name: None,
                 liveness: elapsed.iter().map(silence).collect(),
                 history: std::sync::Arc::default(),
+                stale_hosts: Default::default(),
+                greeted_by: Default::default(),
                 uncommitted_events: Vec::new(),
                 features: slotward_topology::Features::ALL,
                 authentication: "open",

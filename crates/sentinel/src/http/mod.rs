@@ -5,6 +5,7 @@
 
 mod lost;
 mod metrics;
+mod readiness;
 mod routes;
 mod scrape;
 
@@ -17,6 +18,7 @@ use slotward_http::{AccessDenied, Request, Route, Security, Site};
 use crate::config::SentinelConfig;
 use crate::resp::{self, Server};
 use lost::LostBytes;
+use readiness::StartupChecks;
 use scrape::ScrapeConfig;
 
 /// Lower priority than the threads that monitor the nodes.
@@ -32,6 +34,7 @@ struct Http {
     access: ScrapeConfig,
     console: Console,
     has_console: bool,
+    startup: StartupChecks,
 }
 
 /// Serves HTTP on these listeners. Must run on a dedicated thread.
@@ -40,8 +43,7 @@ pub(crate) async fn serve(
     server: Arc<Server>,
     config: SentinelConfig,
 ) {
-    // Best effort: on failure, scrapes compete with the other threads.
-    let _ = rustix::process::setpriority_process(None, NICENESS);
+    slotward_system::set_nice(NICENESS);
     let settings = config.settings.settings();
     let announced = [&settings.sentinel_announce_ip, &settings.announce_ip];
     let console = Console::new(slotward_console::Options {
@@ -66,6 +68,7 @@ pub(crate) async fn serve(
         lost_bytes: LostBytes::default(),
         access: ScrapeConfig::new(&config),
         console,
+        startup: StartupChecks::default(),
         has_console: settings.http_console,
     });
     let mut accept_loops = tokio::task::JoinSet::new();

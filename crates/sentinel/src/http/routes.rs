@@ -2,7 +2,7 @@
 
 use slotward_http::{Access, Request, Response, ResponseFuture, Route, Status};
 
-use super::{Http, metrics, scrape};
+use super::{Http, metrics, readiness, scrape};
 
 /// The route table. Add new endpoints here.
 pub(super) const ROUTES: &[Route<Http>] = &[
@@ -32,7 +32,11 @@ pub(super) const ROUTES: &[Route<Http>] = &[
         handler: |http, request| Box::pin(console(http, request)),
     },
     Route { path: "/health", access: Access::Public, handler: alive },
-    Route { path: "/health/ready", access: Access::Public, handler: ready },
+    Route {
+        path: "/health/ready",
+        access: Access::Public,
+        handler: |http, request| Box::pin(readiness::handle(http, request)),
+    },
 ];
 
 /// The console queries nodes with the user's credentials. The sentinel supplies their addresses.
@@ -45,17 +49,4 @@ async fn console(http: &Http, request: &Request) -> Response {
 
 fn alive<'a>(_: &'a Http, _: &'a Request) -> ResponseFuture<'a> {
     Box::pin(async { Response::text(Status::OK, "alive") })
-}
-
-/// Ready if the group has a leader and a quorum, so that it can fail nodes over.
-fn ready<'a>(http: &'a Http, _: &'a Request) -> ResponseFuture<'a> {
-    Box::pin(async {
-        match http.server.control.view().await.map(|view| view.has_quorum()) {
-            Some(true) => Response::text(Status::OK, "ready"),
-            Some(false) => {
-                Response::text(Status::SERVICE_UNAVAILABLE, "the sentinels have no leader")
-            }
-            None => Response::text(Status::SERVICE_UNAVAILABLE, "this sentinel is stopping"),
-        }
-    })
 }

@@ -57,7 +57,12 @@ impl Group {
     /// This sentinel's identity, features and key serial, as sent to peers.
     pub(crate) fn local_identity(&self) -> Sentinel {
         let keys_serial = self.inner.network.connector.keyring.stored_serial();
-        Sentinel { features: Features::ALL.0, keys_serial, ..self.me().into() }
+        Sentinel {
+            features: Features::ALL.0,
+            keys_serial,
+            is_retired: self.is_retired(),
+            ..self.me().into()
+        }
     }
 
     /// Records a peer's announced features and key serial.
@@ -72,6 +77,7 @@ impl Group {
     pub(crate) fn record_hello_reply(&self, reply: &HelloReply) {
         let Some(sentinel) = &reply.sentinel else { return };
         self.record_features(sentinel);
+        self.addresses().merge(&reply.addresses);
         if self.name().is_some_and(|name| name.to_string() == reply.group) {
             self.record_term(reply.term);
             if reply.leader_id == sentinel.id {

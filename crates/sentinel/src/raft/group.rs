@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -25,12 +25,15 @@ use super::machine::{OnApplied, StateMachine};
 use super::membership::{KnownPeers, is_running};
 use super::network::Network;
 use super::{Member, Proposal, Raft, RaftId, RaftOutcome, TypeConfig, WalError, ledger};
+use crate::addresses::AddressBook;
 use crate::config::EmbeddedMode;
 use crate::report::{Failure, RateLimitedLog};
 
 /// The local Raft member's configuration.
 #[derive(Debug, Clone)]
 pub(crate) struct GroupConfig {
+    /// The members' current IP addresses.
+    pub(crate) addresses: Arc<AddressBook>,
     /// This sentinel.
     pub(crate) me: Member,
     /// The directory for the log and snapshots. Must exist.
@@ -129,6 +132,11 @@ pub(crate) struct Group {
 pub(super) struct Inner {
     me: Member,
     raft_id: RaftId,
+    addresses: Arc<AddressBook>,
+    /// Whether an operator has asked this sentinel to give up its vote.
+    pub(super) is_retired: AtomicBool,
+    /// The members that have reached this process.
+    pub(super) greeted_by: Mutex<BTreeSet<RaftId>>,
     pub(super) peers: BTreeSet<String>,
     pub(super) seeds: BTreeSet<String>,
     pub(super) open_membership: bool,
@@ -188,13 +196,7 @@ impl Group {
             return Err(GroupError::NoSnapshot(config.dir));
         }
         let network = Network::new(raft_id, Arc::clone(&name), config.connector.clone());
-        let listed =
-            log.member(raft_id).or_else(|| machine.membership().get_node(&raft_id).cloned());
-        if let Some(previous) = listed.filter(|previous| previous.grpc != config.me.grpc)
-            && is_running(&network, &previous).await
-        {
-            return Err(GroupError::Cloned { dir: config.dir, original: previous.resp });
-        }
+        check_not_cloned(&config, &log, &machine, &network).await?;
         let applied = machine.clone();
         let raft_config = raft_config(&config).map_err(GroupError::Raft)?;
         let raft = Raft::new(raft_id, Arc::new(raft_config), network.clone(), log.clone(), machine)
@@ -206,6 +208,9 @@ impl Group {
         let status = watch_status(&raft, failure.clone());
         let inner = Inner {
             me: config.me,
+            addresses: config.addresses,
+            is_retired: AtomicBool::new(false),
+            greeted_by: Mutex::default(),
             raft_id,
             peers: config.peers,
             seeds: config.seeds,
@@ -319,6 +324,11 @@ impl Group {
         let _ = self.raft().shutdown().await;
         self.inner.log.close();
     }
+
+    /// The members' current IP addresses.
+    pub(crate) fn addresses(&self) -> &Arc<AddressBook> {
+        &self.inner.addresses
+    }
 }
 
 /// Derives the Raft id from a sentinel's id.
@@ -398,4 +408,21 @@ pub(super) fn propose_error(
         RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => ProposeError::NotLeader,
         other => ProposeError::Unknown(other.to_string()),
     }
+}
+
+/// Fails if the sentinel whose directory this is still runs at its recorded address.
+async fn check_not_cloned(
+    config: &GroupConfig,
+    log: &LogStore,
+    machine: &StateMachine,
+    network: &Network,
+) -> Result<(), GroupError> {
+    let id = raft_id(&config.me);
+    let listed = log.member(id).or_else(|| machine.membership().get_node(&id).cloned());
+    if let Some(previous) = listed.filter(|previous| previous.grpc != config.me.grpc)
+        && is_running(network, &previous).await
+    {
+        return Err(GroupError::Cloned { dir: config.dir.clone(), original: previous.resp });
+    }
+    Ok(())
 }

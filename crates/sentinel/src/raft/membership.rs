@@ -95,7 +95,7 @@ type Replies = BTreeMap<String, (Member, HelloReply)>;
 pub(super) async fn is_running(network: &Network, member: &Member) -> bool {
     let Ok(channel) = network.channel(&member.grpc) else { return false };
     let mut client = RaftClient::new(channel);
-    let reply = timeout(HELLO_TIMEOUT, client.hello(HelloRequest { from: None })).await;
+    let reply = timeout(HELLO_TIMEOUT, client.hello(HelloRequest::default())).await;
     let present = reply.ok().and_then(|reply| reply.ok()?.into_inner().sentinel);
     present.is_some_and(|present| present.id == Sentinel::from(member).id)
 }
@@ -104,6 +104,15 @@ impl Group {
     /// The name of the group that this sentinel belongs to.
     pub(crate) fn name(&self) -> Option<GroupId> {
         self.inner.name.get().copied()
+    }
+
+    pub(crate) fn hello_request(&self) -> HelloRequest {
+        HelloRequest { from: Some(self.local_identity()), address: self.addresses().own() }
+    }
+
+    /// The members that have reached this process.
+    pub(crate) fn greeted_by(&self) -> MutexGuard<'_, BTreeSet<RaftId>> {
+        self.inner.greeted_by.lock().expect("the lock is not poisoned")
     }
 
     /// Records a peer that announced itself.
@@ -135,8 +144,11 @@ impl Group {
         direct.map(|seen| seen.member.clone()).collect()
     }
 
-    /// Whether this sentinel is a full member under its current address.
+    /// Whether this sentinel is a full member under its current address, or has finished retiring.
     pub(crate) fn is_settled(&self) -> bool {
+        if self.is_retired() {
+            return !self.status().voters.contains(&self.raft_id());
+        }
         self.is_full_member(self.raft_id(), self.me())
     }
 
@@ -350,7 +362,11 @@ impl Group {
                 });
             }
             if self.status().is_leader && !self.is_superseded(self.status().term) {
-                if let Err(error) = self.admit(self.me().clone()).await {
+                if self.is_retired() {
+                    let has_replied =
+                        |id| replies.values().any(|(member, _)| raft_id(member) == id);
+                    self.transfer_leadership(has_replied).await;
+                } else if let Err(error) = self.admit(self.me().clone()).await {
                     tracing::info!("the group does not know this sentinel's address yet: {error}");
                 }
             } else {
@@ -407,7 +423,7 @@ impl Group {
             let group = self.clone();
             asked.spawn(async move {
                 let channel = group.inner.network.channel(&address).ok()?;
-                let request = HelloRequest { from: Some(group.local_identity()) };
+                let request = group.hello_request();
                 let mut client = RaftClient::new(channel);
                 let asked = Instant::now();
                 let reply = timeout(HELLO_TIMEOUT, client.hello(request)).await.ok()?.ok()?;

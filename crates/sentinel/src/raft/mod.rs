@@ -14,6 +14,7 @@ mod machine;
 mod membership;
 mod network;
 mod rebuild;
+mod retirement;
 mod rtt;
 mod scaled_clock;
 mod service;
@@ -33,7 +34,7 @@ use slotward_types::host_port;
 
 pub(crate) use formation::GroupId;
 pub use group::GroupError;
-use group::raft_id;
+pub(crate) use group::raft_id;
 pub(crate) use group::{Group, GroupConfig, ProposeError, Status};
 pub(crate) use history::{BATCH_MAX, ClusterHistory, entry as history_entry};
 pub(crate) use network::{is_connect_error, open_channel};
@@ -75,6 +76,7 @@ impl From<&Member> for wire::Sentinel {
             grpc_address: member.grpc.clone(),
             features: 0,
             keys_serial: 0,
+            is_retired: false,
         }
     }
 }

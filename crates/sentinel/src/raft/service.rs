@@ -1,5 +1,7 @@
 //! The Raft gRPC service: handles other members' requests.
 
+use std::sync::Arc;
+
 use openraft::Snapshot;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use serde::Serialize;
@@ -14,7 +16,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::formation::{GroupId, PaxosRequest};
 use super::group::{Group, ProposeError};
 use super::network::{decode, encode};
-use super::{Member, RaftId, TypeConfig};
+use super::{Member, RaftId, TypeConfig, raft_id};
 
 /// Maximum size of an incoming snapshot.
 const SNAPSHOT_BYTES_MAX: usize = 256 << 20;
@@ -125,11 +127,16 @@ impl RaftService for Group {
     }
 
     async fn hello(&self, request: Request<HelloRequest>) -> RpcResult<HelloReply> {
-        if let Some(from) = request.into_inner().from {
-            self.record_features(&from);
-            Member::try_from(from).into_iter().for_each(|from| self.record_direct_peer(from));
+        let source = request.extensions().get::<Arc<slotward_auth::Peer>>().map(|peer| peer.ip);
+        let (HelloRequest { from, address }, status) = (request.into_inner(), self.status());
+        let is_direct =
+            address.zip(source).is_some_and(|(address, ip)| self.addresses().record(&address, ip));
+        from.iter().for_each(|from| self.record_features(from));
+        if let Some(from) = from.and_then(|from| Member::try_from(from).ok()) {
+            self.greeted_by()
+                .extend(Some(raft_id(&from)).filter(|id| status.members.contains_key(id)));
+            self.record_direct_peer(from);
         }
-        let status = self.status();
         let leader = status.leader.and_then(|leader| status.members.get(&leader));
         let group = self.name().map(|group| group.to_string()).unwrap_or_default();
         Ok(Response::new(HelloReply {
@@ -140,6 +147,7 @@ impl RaftService for Group {
             members: status.members.values().map(Sentinel::from).collect(),
             leader_id: leader.map(|member| Sentinel::from(member).id).unwrap_or_default(),
             group,
+            addresses: if is_direct { self.addresses().recent() } else { Vec::new() },
             known: self.known_peers().iter().map(Sentinel::from).collect(),
         }))
     }
@@ -152,9 +160,12 @@ impl RaftService for Group {
             )));
         }
         self.record_features(request.get_ref());
+        let is_retired = request.get_ref().is_retired;
         let member = Member::try_from(request.into_inner())
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        self.admit(member).await.map_err(|error| match error {
+        let outcome =
+            if is_retired { self.demote(raft_id(&member)).await } else { self.admit(member).await };
+        outcome.map_err(|error| match error {
             ProposeError::NotLeader => Status::failed_precondition(error.to_string()),
             other => Status::unavailable(other.to_string()),
         })?;

@@ -46,6 +46,8 @@ pub(crate) enum FollowUp {
     FailOver(FailoverRequest),
     /// Remove unreachable sentinels from the Raft group.
     RemoveUnreachable,
+    /// Give up this sentinel's vote, or take it back.
+    SetRetired(bool),
     /// Apply these timing settings.
     SetTiming(Timing),
     /// Release a group from Raft management at this epoch, then reply.

@@ -16,7 +16,7 @@ use super::commands::{Call, FollowUp, HandlerResult, section, text};
 use super::table::{ADMIN, AUDITED, Row, TABLE};
 use super::watched;
 use crate::control::{SentinelView, now};
-use crate::raft::Member;
+use crate::raft::{Member, raft_id};
 use crate::status;
 
 /// The subcommands.
@@ -89,6 +89,13 @@ pub(super) static SUBCOMMANDS: &[Row] = &[
         call.reply.bulk(text.as_bytes());
         Ok(())
     }),
+    Row::new(
+        "slotward-voter",
+        3,
+        AUDITED,
+        ("7.2.0", "Gives up this sentinel's vote (NO), or takes it back (YES)."),
+        voter,
+    ),
 ];
 
 /// Redis Sentinel's default failover timeout, reported only because clients read it. Our failovers
@@ -239,16 +246,21 @@ fn failover(call: &mut Call<'_>) -> HandlerResult {
     if status.is_some_and(|status| status.failing_over) {
         return Err("INPROG Failover already in progress".into());
     }
+    let master_is_up = status.is_some_and(|status| status.connected && !status.sdown);
     let in_sync = shard.replicas().any(|node| {
         let member = shard.in_sync.members.iter().any(|member| member.node == node);
         let priority = view.topology.nodes.get(&node).map_or(0, |node| node.priority);
         let is_up = view.nodes.get(&node).is_some_and(|status| !status.sdown);
-        member && priority > 0 && is_up
+        let is_dns_stale = view
+            .topology
+            .nodes
+            .get(&node)
+            .is_some_and(|node| view.stale_hosts.contains(&node.host));
+        member && priority > 0 && is_up && !(is_dns_stale && master_is_up)
     });
     if !in_sync {
         return Err("NOGOODSLAVE No suitable replica to promote".into());
     }
-    let master_is_up = status.is_some_and(|status| status.connected && !status.sdown);
     let mode = if master_is_up { FailoverMode::HandOver } else { FailoverMode::Force };
     call.follow_up =
         FollowUp::FailOver(FailoverRequest { shard: shard.id, epoch: shard.epoch, to: None, mode });
@@ -265,6 +277,22 @@ fn reset(call: &mut Call<'_>) -> HandlerResult {
     if matched > 0 {
         call.follow_up = FollowUp::RemoveUnreachable;
     }
+    Ok(())
+}
+
+fn voter(call: &mut Call<'_>) -> HandlerResult {
+    let is_retired = match text(&call.args[2]).map(str::to_ascii_lowercase).as_deref() {
+        Some("no") => true,
+        Some("yes") => false,
+        _ => return Err("ERR syntax error".into()),
+    };
+    let voters = &call.view.group.voters;
+    let has_spare = usable(call.view).saturating_sub(1) > voters.len().saturating_sub(1) / 2;
+    if is_retired && voters.contains(&raft_id(&call.server.me)) && !has_spare {
+        return Err("NOQUORUM the other sentinels would have no majority".into());
+    }
+    call.follow_up = FollowUp::SetRetired(is_retired);
+    call.reply.ok();
     Ok(())
 }
 

@@ -375,6 +375,7 @@ impl Connection {
             FollowUp::Close => return Ok(Next::Close),
             FollowUp::FailOver(request) => self.server.control.fail_over(request).await,
             FollowUp::RemoveUnreachable => self.server.control.remove_unreachable().await,
+            FollowUp::SetRetired(is_retired) => self.server.control.set_retired(is_retired).await,
             FollowUp::SetTiming(timing) => self.server.control.set_timing(timing).await,
             FollowUp::Release(group, epoch) => {
                 match watched::release(&self.server, &group, epoch).await {

@@ -130,6 +130,8 @@ fn view() -> SentinelView {
             (3, (Duration::from_millis(200), false)),
         ]),
         history: Arc::default(),
+        stale_hosts: Default::default(),
+        greeted_by: Default::default(),
         uncommitted_events: vec![ClusterEvent {
             at_ms: 1000,
             ..ClusterEvent::new(EventKind::Silent, "10.0.0.1:7001 has been silent for 1200 ms")

@@ -11,6 +11,7 @@ mod debug_data;
 pub(crate) mod info;
 mod keyspace;
 mod lolwut;
+mod membership;
 mod memory;
 mod memory_doctor;
 mod migrate;

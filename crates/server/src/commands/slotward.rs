@@ -10,7 +10,7 @@ use slotward_topology::{Member, MoveId};
 use slotward_types::{Epoch, Incarnation};
 
 use super::config::is_secret;
-use super::{ADMIN, container, recovery, row};
+use super::{ADMIN, container, membership, recovery, row};
 use crate::cluster::control::{self, HasVersion, SentinelGroup};
 use crate::cluster::fan_out::{self, ShardQuery as _};
 use crate::cluster::moves;
@@ -262,6 +262,25 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             )
             .audited(),
             Handler::Async(recovery::takeover),
+        ),
+        NodeCommand::new(
+            subcommand("handover", 2, "Promotes this replica without losing writes.", &[])
+                .audited(),
+            Handler::Async(membership::handover),
+        ),
+        NodeCommand::new(
+            subcommand("forget", 3, "Removes a stopped replica.", &[Arg::string("node-id")])
+                .audited(),
+            Handler::Async(membership::forget),
+        ),
+        NodeCommand::new(
+            subcommand("discard", 2, "Moves an unassigned node's keys to a rollback file.", &[])
+                .audited(),
+            Handler::Async(membership::discard),
+        ),
+        NodeCommand::new(
+            subcommand("applying", 3, "Records a run of cluster apply.", &[Arg::string("text")]),
+            Handler::Immediate(membership::applying),
         ),
         NodeCommand::new(
             subcommand(

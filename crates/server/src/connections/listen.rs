@@ -124,8 +124,7 @@ pub(crate) fn start_thread(node: &Arc<Node>, name: &str) -> anyhow::Result<Handl
     let handle = runtime.handle().clone();
     let node = node.clone();
     std::thread::Builder::new().name(name.to_owned()).spawn(move || {
-        // Best effort: without it, new connections slow established ones slightly more.
-        let _ = rustix::process::setpriority_process(None, ACCEPT_NICENESS);
+        slotward_system::set_nice(ACCEPT_NICENESS);
         runtime.block_on(node.shutdown.stopping());
     })?;
     Ok(handle)

@@ -27,7 +27,8 @@ impl CheckResult {
         if node.stalls.is_stuck() { CheckResult::fail("a worker is stuck") } else { self }
     }
 
-    fn fail(reason: impl Into<String>) -> CheckResult {
+    /// A failing result.
+    pub(super) fn fail(reason: impl Into<String>) -> CheckResult {
         CheckResult { status: Status::SERVICE_UNAVAILABLE, reason: reason.into() }
     }
 }

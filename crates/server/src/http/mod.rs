@@ -9,6 +9,7 @@ mod auth;
 mod health;
 mod metrics;
 mod routes;
+mod startup;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -29,6 +30,7 @@ struct Http {
     node: Arc<Node>,
     metrics: Metrics,
     console: Console,
+    startup: startup::StartupChecks,
 }
 
 /// The lazily started HTTP thread and its accept loops.
@@ -44,7 +46,12 @@ struct HttpThread {
 /// If the port cannot be bound.
 pub(crate) fn start(node: &Arc<Node>) -> anyhow::Result<()> {
     let console = console(node);
-    let site = Arc::new(Http { node: Arc::clone(node), metrics: Metrics::default(), console });
+    let site = Arc::new(Http {
+        node: Arc::clone(node),
+        metrics: Metrics::default(),
+        console,
+        startup: Default::default(),
+    });
     let state = Mutex::new(HttpThread::default());
     node.http_port.set_bind_callback(move |settings| open(&site, &mut state.lock(), settings));
     node.http_port.open(&node.live.load().settings)

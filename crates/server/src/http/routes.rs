@@ -22,11 +22,7 @@ pub(super) const ROUTES: &[Route<Http>] = &[
         access: Access::Public,
         handler: |http, _| health_response(http, health::CheckResult::pass("alive")),
     },
-    Route {
-        path: "/health/ready",
-        access: Access::Public,
-        handler: |http, _| health_response(http, health::sample(&http.node).ready()),
-    },
+    Route { path: "/health/ready", access: Access::Public, handler: ready },
     Route {
         path: "/health/master",
         access: Access::Public,
@@ -40,6 +36,17 @@ pub(super) const ROUTES: &[Route<Http>] = &[
         },
     },
 ];
+
+fn ready<'a>(http: &'a Http, request: &'a Request) -> ResponseFuture<'a> {
+    let mut result = health::sample(&http.node).ready();
+    let needs_redundancy = request.query_param("redundant").is_some();
+    if result.status.is_success()
+        && let Err(reason) = http.startup.check(&http.node, needs_redundancy)
+    {
+        result = health::CheckResult::fail(reason);
+    }
+    health_response(http, result)
+}
 
 fn health_response<'a>(http: &Http, result: health::CheckResult) -> ResponseFuture<'a> {
     let result = result.fail_if_stuck(&http.node);

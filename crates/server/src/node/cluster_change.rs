@@ -46,6 +46,8 @@ pub(crate) enum ClusterChange {
         #[allow(dead_code, reason = "hard and soft resets are identical")]
         hard: bool,
     },
+    /// Resets a node that is in no shard, even if it has keys.
+    Discard,
     BumpEpoch,
     SetConfigEpoch(u64),
     /// Replaces cluster-wide state if it is still at `version` (compare-and-swap).

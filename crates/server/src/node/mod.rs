@@ -1,6 +1,7 @@
 //! The node: everything that its workers, its replication and its control plane share.
 
 pub(crate) mod cluster_change;
+pub(crate) mod directory;
 pub(crate) mod live;
 mod member_auth;
 pub(crate) mod memory;
@@ -146,6 +147,8 @@ pub(crate) struct Node {
     pub(crate) sentinel_hellos: SentinelHellos,
     /// Shutdown state.
     pub(crate) shutdown: Shutdown,
+    /// How to reach the other members.
+    pub(crate) directory: Arc<directory::Directory>,
     /// Whether active expiry is enabled (`DEBUG SET-ACTIVE-EXPIRE`).
     pub(crate) active_expiry: AtomicBool,
     /// `DEBUG PAUSE-CRON`: pauses all periodic work, including shutdown.
@@ -276,6 +279,7 @@ impl Node {
             sentinel_host: SentinelHost::new(params.host.sentinel),
             sentinel_hellos: SentinelHellos::default(),
             shutdown: Shutdown::default(),
+            directory: Arc::default(),
             active_expiry: AtomicBool::new(true),
             timers_paused: AtomicBool::new(false),
             stalls: Stalls::default(),

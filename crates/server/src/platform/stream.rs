@@ -251,34 +251,6 @@ impl AsyncWrite for Stream {
     }
 }
 
-/// Connects to a peer, binding to `source` if it is not empty (`bind-source-addr`).
-pub(crate) async fn connect_from(
-    source: &str,
-    (host, port): (&str, u16),
-) -> io::Result<tokio::net::TcpStream> {
-    if source.is_empty() {
-        return tokio::net::TcpStream::connect((host, port)).await;
-    }
-    let source: std::net::IpAddr = source.parse().map_err(io::Error::other)?;
-    let mut last_error =
-        io::Error::other(format!("{host} has no address in the same family as {source}"));
-    for address in tokio::net::lookup_host((host, port)).await? {
-        if address.is_ipv4() != source.is_ipv4() {
-            continue;
-        }
-        let socket = match source.is_ipv4() {
-            true => tokio::net::TcpSocket::new_v4()?,
-            false => tokio::net::TcpSocket::new_v6()?,
-        };
-        socket.bind(SocketAddr::new(source, 0))?;
-        match socket.connect(address).await {
-            Ok(stream) => return Ok(stream),
-            Err(error) => last_error = error,
-        }
-    }
-    Err(last_error)
-}
-
 /// Reads into the spare capacity of `buffer`, which must not be empty.
 #[inline]
 #[allow(unsafe_code)]

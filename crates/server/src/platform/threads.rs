@@ -6,10 +6,11 @@ use parking_lot::{Condvar, Mutex};
 use rustix::thread::{CpuSet, sched_setaffinity};
 use slotward_config::CpuList;
 use slotward_keyspace::WalkStep;
+use slotward_system::may_schedule;
 
 /// Pins this thread, and threads it spawns, to the given CPUs. An empty list does nothing.
 pub(crate) fn pin_to_cpus(cpus: &CpuList) {
-    if cpus.numbers.is_empty() {
+    if cpus.numbers.is_empty() || !may_schedule() {
         return;
     }
     let mut set = CpuSet::new();
@@ -45,8 +46,9 @@ pub(crate) fn lowest_priority() {
 
 /// Raises this thread's nice value by `by`.
 fn increase_nice(by: i32) {
-    // Best effort.
-    let _best_effort = rustix::process::nice(by);
+    if may_schedule() {
+        let _best_effort = rustix::process::nice(by);
+    }
     set_time_slice(BACKGROUND_SLICE);
 }
 
@@ -54,6 +56,9 @@ fn increase_nice(by: i32) {
 /// (`sched_setattr(2)`, `sched_runtime`).
 #[allow(unsafe_code)]
 fn set_time_slice(slice: Duration) {
+    if !may_schedule() {
+        return;
+    }
     // SAFETY: plain numbers, for which zeroes are valid.
     let mut attributes: libc::sched_attr = unsafe { std::mem::zeroed() };
     let size = size_of::<libc::sched_attr>();

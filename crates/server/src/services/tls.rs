@@ -14,7 +14,7 @@ use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 
 use crate::platform::clock;
-use crate::platform::stream::{Stream, connect_from};
+use crate::platform::stream::Stream;
 
 /// Minimum interval between warnings about failed handshakes.
 const LOG_INTERVAL_MS: u64 = 10_000;
@@ -95,7 +95,8 @@ impl Security {
         use_tls: bool,
         (host, port): (&str, u16),
     ) -> io::Result<Stream> {
-        let stream = connect_from(source, (host, port)).await?;
+        let source = (!source.is_empty()).then(|| source.parse()).transpose();
+        let stream = slotward_net::connect(host, port, source.map_err(io::Error::other)?).await?;
         stream.set_nodelay(true)?;
         if !use_tls {
             return Ok(Stream::Tcp(stream));

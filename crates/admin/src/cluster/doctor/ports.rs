@@ -7,7 +7,7 @@ use slotward_types::host_port;
 
 use super::collect::parallel_map;
 use super::facts::{Facts, Node};
-use crate::client::{self, ClientError};
+use crate::client::{ClientError, TlsOptions};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -25,10 +25,10 @@ pub(super) struct Ports {
     pub(super) refused_replicas: Vec<String>,
 }
 
-pub(super) fn probe(facts: &Facts, uses_tls: bool) -> Ports {
-    let addresses: Vec<String> = tls_addresses(facts, uses_tls).into_iter().collect();
+pub(super) fn probe(facts: &Facts, tls: &TlsOptions) -> Ports {
+    let addresses: Vec<String> = tls_addresses(facts, tls.is_enabled()).into_iter().collect();
     let expiry = |address: &String| {
-        Some((address.clone(), client::certificate_expiry(address, TIMEOUT)?.cast_signed()))
+        Some((address.clone(), tls.certificate_expiry(address, TIMEOUT)?.cast_signed()))
     };
     let mut sentinels: BTreeSet<&String> = facts.sentinels.iter().map(|one| &one.address).collect();
     if !facts.is_cluster && sentinels.is_empty() {
@@ -37,11 +37,11 @@ pub(super) fn probe(facts: &Facts, uses_tls: bool) -> Ports {
         );
     }
     let open = parallel_map(&Vec::from_iter(sentinels), |address| {
-        let mut client = client::connect(address, TIMEOUT).ok()?;
+        let mut client = tls.connect(address, TIMEOUT).ok()?;
         client.call(&["ACL", "USERS"]).is_ok().then(|| (*address).clone())
     });
     Ports {
-        refused_replicas: parallel_map(&facts.nodes, refused_replica)
+        refused_replicas: parallel_map(&facts.nodes, |node| refused_replica(node, tls))
             .into_iter()
             .flatten()
             .collect(),
@@ -51,11 +51,11 @@ pub(super) fn probe(facts: &Facts, uses_tls: bool) -> Ports {
 }
 
 /// A link outlives a change of password. Only the next login shows that `masterauth` is out of date.
-fn refused_replica(node: &Node) -> Option<String> {
+fn refused_replica(node: &Node, tls: &TlsOptions) -> Option<String> {
     let diagnostics = node.diagnostics()?;
     let setting = |name| diagnostics.setting(name).filter(|value| !value.is_empty());
     let login = ["AUTH", setting("masteruser").unwrap_or("default"), setting("masterauth")?];
-    let reply = client::connect(node.master.as_ref()?, TIMEOUT).ok()?.call(&login);
+    let reply = tls.connect(node.master.as_ref()?, TIMEOUT).ok()?.call(&login);
     matches!(reply, Err(ClientError::ErrorReply(_, text)) if text.starts_with("WRONGPASS"))
         .then(|| node.address.clone())
 }

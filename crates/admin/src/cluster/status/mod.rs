@@ -14,9 +14,7 @@ use anyhow::Context;
 use clap::Args;
 use serde::Deserialize;
 
-#[cfg(test)]
-pub(crate) use report::{NodeReport, SentinelReport};
-pub(crate) use report::{Report, ShardReport, TakeoverReport};
+pub(crate) use report::{NodeReport, Report, SentinelReport, ShardReport, TakeoverReport};
 pub(crate) use source::{SentinelOptions, Source, sentinel_addresses};
 
 use super::{CALL_TIMEOUT, print_line};

@@ -135,6 +135,19 @@ pub(crate) struct NodeReport {
     pub(crate) rollback_files: Option<u64>,
     /// Whether the node has a newer topology than the sentinels. Not reported by older versions.
     pub(crate) ahead: Option<bool>,
+    /// Whether the node's host name does not lead to it yet.
+    #[serde(default)]
+    pub(crate) dns_stale: bool,
+    /// The node's failure domain.
+    #[serde(default)]
+    pub(crate) zone: String,
+    /// The node's `replica-priority`.
+    pub(crate) priority: Option<u64>,
+    /// The time since the node's last heartbeat.
+    #[serde(default)]
+    pub(crate) silence_ms: u64,
+    /// Whether the node has a stream to the reporting sentinel.
+    pub(crate) connected: Option<bool>,
     /// Statistics queried from the node itself.
     #[serde(flatten)]
     pub(crate) figures: NodeStats,
@@ -144,7 +157,31 @@ fn yes() -> bool {
     true
 }
 
+impl ShardReport {
+    /// The number of slots.
+    pub(crate) fn slot_count(&self) -> usize {
+        self.slots.iter().map(|(first, last)| usize::from(last - first) + 1).sum()
+    }
+}
+
 impl NodeReport {
+    /// Whether the node is running.
+    pub(crate) fn is_online(&self) -> bool {
+        self.state == "online" && self.connected != Some(false)
+    }
+
+    /// Whether the node is running and has its shard's data.
+    pub(crate) fn is_in_sync(&self) -> bool {
+        self.is_online()
+            && self.promotable
+            && (self.role == "master" || self.link.as_deref() == Some("up"))
+    }
+
+    /// Whether the node is a replica to which its master can hand over.
+    pub(crate) fn can_take_over(&self) -> bool {
+        self.role != "master" && self.is_in_sync() && !self.dns_stale && self.priority != Some(0)
+    }
+
     /// The address to connect to, with or without TLS.
     pub(crate) fn endpoint(&self, tls: bool) -> String {
         match (host_port::split(&self.address), self.tls_port) {

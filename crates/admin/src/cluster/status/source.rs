@@ -45,6 +45,11 @@ pub(crate) struct SentinelOptions {
 }
 
 impl SentinelOptions {
+    /// Options without addresses.
+    pub(crate) fn with_password(sentinel_pass: Option<String>) -> SentinelOptions {
+        SentinelOptions { sentinels: Vec::new(), sentinel_pass }
+    }
+
     /// The addresses from `--sentinels`.
     pub(crate) fn addresses(&self) -> &[String] {
         &self.sentinels
@@ -62,7 +67,7 @@ impl SentinelOptions {
 
     /// Connects to a sentinel.
     pub(crate) fn connect(&self, access: &Access, address: &str) -> anyhow::Result<Client> {
-        let mut client = crate::client::connect(address, CALL_TIMEOUT)?;
+        let mut client = access.tls().connect(address, CALL_TIMEOUT)?;
         if matches!(client.call(&["PING"]), Err(error) if is_error_reply(&error, &["NOAUTH"])) {
             self.source(access).log_in(&mut client)?;
         }
@@ -127,6 +132,14 @@ impl Source {
     /// Fails if there is no reply, listing each error.
     pub(crate) fn newest_report(&self, timeout: Duration) -> anyhow::Result<Report> {
         serde_json::from_value(self.newest_document(timeout)?).context("the status cannot be read")
+    }
+
+    /// Like [`Source::newest_report`], but also returns the address that sent the report.
+    pub(crate) fn newest_with_address(
+        &self,
+        timeout: Duration,
+    ) -> anyhow::Result<(Report, String)> {
+        self.newest(timeout).map(|reply| (reply.report, reply.address))
     }
 
     /// Moves the address with the newest topology to the front.
@@ -233,7 +246,7 @@ impl Source {
         sentinel_command: &[&str],
         node_command: &[&str],
     ) -> Result<String, ClientError> {
-        let mut client = crate::client::connect(address, timeout)?;
+        let mut client = self.access.tls().connect(address, timeout)?;
         let mut reply = client.text(sentinel_command);
         if matches!(&reply, Err(error) if is_error_reply(error, &["NOAUTH"])) {
             self.log_in(&mut client)?;

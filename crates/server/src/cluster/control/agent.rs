@@ -273,6 +273,17 @@ impl Agent {
             self.reassign_if_needed(now);
             self.log_stale_sentinels();
             self.maintain_rollbacks();
+            self.discover_voters();
+        }
+    }
+
+    /// Connects to the voters that `sentinels` omits. Leases and failovers need a majority of all.
+    fn discover_voters(&mut self) {
+        let all = self.node.directory.with_voters(&self.node.live.load().settings.sentinels);
+        let Some(all) = all else { return };
+        let names = all.iter().map(|address| format!("{}:{}", address.host, address.grpc_port));
+        if names.ne(self.sentinels.iter().map(|sentinel| &**sentinel.name())) {
+            self.on_input(Input::Sentinels(all));
         }
     }
 
@@ -379,6 +390,7 @@ impl Agent {
         self.data_plane.publish(&orders::with_myself(known, &myself));
         drop(published);
         if self.myself != myself {
+            super::set_local_host(&self.node, &myself);
             self.myself = myself.clone();
             self.step(NodeEvent::Announced(Box::new(myself)));
         }
@@ -440,8 +452,10 @@ impl Agent {
         let me = self.machine.member();
         for sentinel in &sentinels {
             let (sentinel, inbox) = (sentinel.clone(), self.inbox_tx.clone());
+            let directory = Arc::clone(&self.node.directory);
             self.stream_tasks.entry(Arc::clone(sentinel.name())).or_insert_with(|| {
-                tokio::task::spawn_local(sentinel.maintain_stream(me, inbox)).abort_handle()
+                tokio::task::spawn_local(sentinel.maintain_stream(me, directory, inbox))
+                    .abort_handle()
             });
         }
         self.sentinels = sentinels;
@@ -671,9 +685,7 @@ impl Agent {
     fn probe(&self, epoch: Epoch, host: String, port: u16) {
         let inbox = self.inbox_tx.clone();
         tokio::task::spawn_local(async move {
-            let connecting = tokio::net::TcpStream::connect((host.as_str(), port));
-            let reached =
-                matches!(tokio::time::timeout(PROBE_TIMEOUT, connecting).await, Ok(Ok(_)));
+            let reached = slotward_net::is_listening(&host, port, PROBE_TIMEOUT).await;
             let event = NodeEvent::MasterProbed { epoch, reached };
             drop(inbox.send(Input::Event(event)));
         });

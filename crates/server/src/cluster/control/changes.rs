@@ -10,6 +10,7 @@ use slotward_types::{Epoch, NodeId, Slot};
 
 use super::{ClusterChange, agent};
 use crate::node::Node;
+use crate::persistence::saves;
 
 /// The node state used to validate a change.
 pub(super) struct ChangeContext<'a> {
@@ -65,6 +66,8 @@ pub(super) fn plan(ctx: &ChangeContext<'_>, change: ClusterChange) -> Result<Pla
         }
         ClusterChange::Forget(other) => forget(ctx, other),
         ClusterChange::Reset { hard: _ } => reset(ctx),
+        ClusterChange::Discard if ctx.role == NodeRole::Unassigned => Ok(reset_and_flush(ctx)),
+        ClusterChange::Discard => Err("ERR this node is in a shard".to_owned()),
         ClusterChange::BumpEpoch => bump_epoch(ctx),
         ClusterChange::SetConfigEpoch(epoch) => {
             propose(Entry::SetConfigEpoch { node, epoch: Epoch(epoch) })
@@ -182,8 +185,12 @@ fn reset(ctx: &ChangeContext<'_>) -> Result<Plan, String> {
             "ERR CLUSTER RESET can't be called with master nodes containing keys".to_owned()
         );
     }
+    Ok(reset_and_flush(ctx))
+}
+
+fn reset_and_flush(ctx: &ChangeContext<'_>) -> Plan {
     let entry = Box::new(Entry::Reset { node: ctx.me });
-    Ok(Plan::Propose { entry, reply: "OK".to_owned(), then_flush: true })
+    Plan::Propose { entry, reply: "OK".to_owned(), then_flush: true }
 }
 
 fn move_slots(ctx: &ChangeContext<'_>, slots: SlotRanges, to: NodeId) -> Result<Plan, String> {
@@ -232,11 +239,16 @@ fn failover(ctx: &ChangeContext<'_>, force: bool) -> Result<Plan, String> {
     if !force && !ctx.node.replication.is_link_up() {
         return Err("ERR Master is down or failed, please use CLUSTER FAILOVER FORCE".to_owned());
     }
+    let myself = ctx.topology.and_then(|topology| topology.nodes.get(&ctx.me.node));
+    if !force && myself.is_some_and(|myself| ctx.node.directory.is_dns_stale(&myself.host)) {
+        return Err("TRYAGAIN DNS does not return this node's address yet".to_owned());
+    }
     Ok(Plan::Failover(agent::failover_mode(force)))
 }
 
 /// Flushes the data of a node that has left its shard.
-pub(super) async fn flush_data(node: &Node) {
+pub(super) async fn flush_data(node: &Arc<Node>) {
+    let had_keys = has_keys(node);
     let flush = || {
         let detached = node.keyspace.flush(DbSet::All);
         node.tracking.flush();
@@ -244,4 +256,9 @@ pub(super) async fn flush_data(node: &Node) {
     };
     let detached = node.barrier.run(flush).await;
     node.lazy_free.drop_later(detached);
+    if had_keys {
+        // The flush is not in the replication log. A restart must not bring the keys back.
+        node.aof.schedule_rewrite();
+        saves::on_flush_all(node);
+    }
 }

@@ -150,7 +150,7 @@ impl LocalAuthority {
     /// Handles a client's change request.
     pub(super) async fn change(
         &self,
-        node: &Node,
+        node: &Arc<Node>,
         change: ClusterChange,
     ) -> Result<String, ClusterChangeError> {
         if self.frozen.load(Ordering::SeqCst) {

@@ -36,6 +36,7 @@ use anyhow::Context;
 use arc_swap::ArcSwap;
 use slotward_config::{SentinelAddress, Settings};
 use slotward_failover::{Entry, NodeConfig, NodeState, Registration};
+use slotward_net::LocalHost;
 use slotward_topology::{ClientEndpoints, Health, Member, NodeKind, Topology};
 use slotward_types::{Epoch, Millis, NodeId};
 use tokio::sync::{mpsc, oneshot};
@@ -425,6 +426,7 @@ fn connect(
         drop(events.send(Input::Event(event)));
     }));
     let myself = registration.clone();
+    set_local_host(node, &myself);
     let initial_topology = orders::with_myself(Arc::new(Topology::default()), &myself);
     if node.is_cluster() {
         node.moves.start(node, file.member());
@@ -473,6 +475,17 @@ fn connect(
         })
         .context("cannot start the control thread")?;
     Ok(to_agent)
+}
+
+/// Reports this node's IP address from now on, unless its announced port is mapped to another.
+fn set_local_host(node: &Node, myself: &Registration) {
+    let settings = &node.live.load().settings;
+    // A wildcard does not parse, which yields the empty list.
+    let bound: Result<Vec<_>, _> =
+        settings.bind.iter().map(|word| word.trim_start_matches('-').parse()).collect();
+    let is_direct = (myself.port, myself.tls_port) == (settings.own_port(), settings.tls_port);
+    let local = is_direct.then(|| LocalHost::new(&myself.host, bound.unwrap_or_default()));
+    node.directory.set_local(local.flatten(), myself.port);
 }
 
 /// Builds this node's registration.

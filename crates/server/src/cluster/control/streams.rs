@@ -10,7 +10,7 @@ use slotward_failover::{Entry, NodeEvent, Outcome, ToSentinel};
 use slotward_proto::control::control_client::ControlClient;
 use slotward_proto::control::{
     AuthAnnouncement, GetHistoryRequest, GetStatusRequest, GetTopologyRequest, NodeMessage,
-    ProposeRequest, RebuildRequest,
+    ProposeRequest, RebuildRequest, SentinelMessage,
 };
 use slotward_proto::{FromNode, FromSentinel};
 use slotward_topology::{Member, Topology};
@@ -20,6 +20,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 
 use super::agent::Input;
+use crate::node::directory::Directory;
 
 /// Capacity of each sentinel's send queue. Excess messages are dropped, which is equivalent to late
 /// delivery.
@@ -131,12 +132,17 @@ impl Sentinel {
     }
 
     /// Maintains a stream to the sentinel until `inbox` is closed.
-    pub(super) async fn maintain_stream(self, member: Member, inbox: mpsc::UnboundedSender<Input>) {
+    pub(super) async fn maintain_stream(
+        self,
+        member: Member,
+        directory: Arc<Directory>,
+        inbox: mpsc::UnboundedSender<Input>,
+    ) {
         let mut backoff = RECONNECT_BACKOFF.0;
         let mut logged_errors = BTreeSet::new();
         let mut refused_since = None;
         while !inbox.is_closed() {
-            let result = self.run_stream(member, &inbox).await;
+            let result = self.run_stream(member, &directory, &inbox).await;
             let is_refused =
                 result.as_ref().is_err_and(|status| status.code() == tonic::Code::AlreadyExists);
             refused_since = is_refused.then(|| refused_since.unwrap_or_else(Instant::now));
@@ -168,18 +174,25 @@ impl Sentinel {
     async fn run_stream(
         &self,
         member: Member,
+        directory: &Arc<Directory>,
         inbox: &mpsc::UnboundedSender<Input>,
     ) -> Result<(), tonic::Status> {
         let (outbox, outgoing) = mpsc::channel::<NodeMessage>(OUTBOX_CAPACITY);
         outbox.try_send((&FromNode::Open(member)).into()).expect("the outbox is empty");
         let mut client = ControlClient::new(self.channel.clone());
-        let opening = client
-            .attach(ReceiverStream::new(outgoing).map(key_announcer(Arc::clone(&self.keyring))));
+        let opening = client.attach(
+            ReceiverStream::new(outgoing)
+                .map(announcer(Arc::clone(&self.keyring), Arc::clone(directory))),
+        );
         let timed_out = |_| tonic::Status::deadline_exceeded("timed out");
         let reply = tokio::time::timeout(OPEN_TIMEOUT, opening).await.map_err(timed_out)??;
         let mut incoming = reply.into_inner();
         let welcome = tokio::time::timeout(OPEN_TIMEOUT, incoming.message());
-        let welcome = welcome.await.map_err(timed_out)??.map(FromSentinel::try_from);
+        let decode = |mut message: SentinelMessage| {
+            directory.on_report(&self.name, message.directory.take());
+            FromSentinel::try_from(message)
+        };
+        let welcome = welcome.await.map_err(timed_out)??.map(decode);
         let Some(Ok(FromSentinel::Welcome(id))) = welcome else {
             return Err(tonic::Status::internal("the sentinel did not identify itself"));
         };
@@ -188,7 +201,7 @@ impl Sentinel {
             inbox.send(Input::StreamOpened(id, Arc::clone(&self.name), outbox)).is_ok();
         let mut topology = Arc::default();
         while inbox_open && let Ok(Some(message)) = incoming.message().await {
-            let message = match FromSentinel::try_from(message) {
+            let message = match decode(message) {
                 Ok(message) => message,
                 Err(error) => {
                     tracing::warn!("sentinel {} sent an invalid message: {error}", self.name);
@@ -266,13 +279,17 @@ impl Sentinel {
     }
 }
 
-/// Adds the node's keys to a message of the stream whenever they have changed.
-fn key_announcer(keyring: Arc<Keyring>) -> impl FnMut(NodeMessage) -> NodeMessage {
+/// Adds the node's address to the first message of a stream, and its keys to a later one whenever
+/// they have changed.
+fn announcer(
+    keyring: Arc<Keyring>,
+    directory: Arc<Directory>,
+) -> impl FnMut(NodeMessage) -> NodeMessage {
     let (mut is_open, mut sent) = (false, None);
     move |mut message| {
-        if std::mem::replace(&mut is_open, true)
-            && let Some(new) = keyring.announcement().filter(|new| sent.as_ref() != Some(new))
-        {
+        if !std::mem::replace(&mut is_open, true) {
+            message.address = directory.own_address();
+        } else if let Some(new) = keyring.announcement().filter(|new| sent.as_ref() != Some(new)) {
             let keys = new.keys.iter().map(|key| key.0.to_vec()).collect();
             message.auth = Some(AuthAnnouncement {
                 serial: new.serial,

@@ -130,6 +130,11 @@ impl Aof {
     pub(super) fn schedule_restart(&self) {
         self.rewrites.lock().needs_restart = true;
     }
+
+    /// Rewrites the AOF soon, if it is on.
+    pub(crate) fn schedule_rewrite(&self) {
+        self.rewrites.lock().is_scheduled |= !self.is_off();
+    }
 }
 
 /// Updates backpressure and starts any due rewrite. Called a few times a second.

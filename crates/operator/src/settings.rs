@@ -1,0 +1,112 @@
+//! Generates and validates the configuration files.
+
+use anyhow::ensure;
+use serde_json::Value;
+use slotward_config::{Role, Sources};
+
+use crate::resource::{Cluster, Component, Invalid, Mode, bytes};
+
+pub(crate) const HTTP_PORT: u16 = 9121;
+/// Settings that the operator's own configuration depends on.
+const RESERVED: &[&str] = &[
+    "announce-ip",
+    "announce-port",
+    "bind",
+    "cluster-announce-ip",
+    "cluster-announce-port",
+    "cluster-enabled",
+    "daemonize",
+    "dir",
+    "grpc-port",
+    "http-port",
+    "masterauth",
+    "peers",
+    "port",
+    "replica-announce-ip",
+    "replicaof",
+    "requirepass",
+    "seeds",
+    "sentinels",
+    "tls-port",
+];
+
+pub(crate) fn file_name(component: Component) -> &'static str {
+    match component {
+        Component::Node => "slotward.conf",
+        Component::Sentinel => "sentinel.conf",
+    }
+}
+
+/// Returns a component's configuration file, after checking that a process would accept it.
+pub(crate) fn file(cluster: &Cluster, component: Component) -> anyhow::Result<String> {
+    let mut lines = base_lines(cluster, component);
+    for (name, value) in &cluster.pods(component).settings {
+        let invalid =
+            |why: &str| Invalid(format!("the {} setting '{name}' {why}", component.name()));
+        let row = slotward_config::find(name).ok_or_else(|| invalid("does not exist"))?;
+        ensure!(!RESERVED.contains(&row.name), invalid("is managed by the operator"));
+        let value = match value {
+            Value::Bool(true) => "yes".to_owned(),
+            Value::Bool(false) => "no".to_owned(),
+            Value::Number(number) => number.to_string(),
+            Value::String(text) if text.is_empty() => "\"\"".to_owned(),
+            Value::String(text) if !text.contains(char::is_control) => text.clone(),
+            _ => return Err(invalid("must be one line of text, a number or a boolean").into()),
+        };
+        lines.push(format!("{name} {value}"));
+    }
+    let text = lines.join("\n") + "\n";
+    let read = &mut |_: &str| Err("files cannot be included".to_owned());
+    let sources = Sources {
+        file: None,
+        stdin: Some(text.as_bytes()),
+        environment: &[],
+        directives: &[],
+        read,
+    };
+    let role = if component == Component::Node { Role::Server } else { Role::Sentinel };
+    slotward_config::load(role.defaults(), sources).map_err(|error| {
+        let error = error.to_string();
+        let cause = Vec::from_iter(error.lines().skip(2)).join(": ");
+        Invalid(format!(
+            "invalid {} settings: {}",
+            component.name(),
+            cause.trim_start_matches(['>', ' '])
+        ))
+    })?;
+    Ok(text)
+}
+
+fn base_lines(cluster: &Cluster, component: Component) -> Vec<String> {
+    let (spec, port) = (&cluster.spec, component.port());
+    let mut lines = vec![format!("http-port {HTTP_PORT}")];
+    match &spec.tls {
+        None => lines.push(format!("port {port}")),
+        Some(tls) => lines.extend(
+            [
+                "port 0",
+                &format!("tls-port {port}"),
+                "tls-cert-file /run/tls/tls.crt",
+                "tls-key-file /run/tls/tls.key",
+                "tls-ca-cert-file /run/tls/ca.crt",
+                &format!("tls-auth-clients {}", tls.auth_clients),
+                "tls-replication yes",
+                "tls-cluster yes",
+                "tls-auto-reload-interval 5",
+            ]
+            .map(str::to_owned),
+        ),
+    }
+    // The others are discovered, so that a change of their number restarts no pods.
+    let seeds =
+        Vec::from_iter(cluster.addresses(Component::Sentinel).into_iter().take(3)).join(" ");
+    if component == Component::Sentinel {
+        lines.push(format!("seeds {seeds}"));
+        return lines;
+    }
+    lines.extend([format!("sentinels {seeds}"), "appendonly yes".to_owned()]);
+    lines.extend((spec.mode == Mode::Cluster).then(|| "cluster-enabled yes".to_owned()));
+    let limit = bytes(&cluster.pods(component).resources["limits"]["memory"]);
+    lines.extend(limit.map(|limit| format!("maxmemory {}", limit / 100 * spec.maxmemory_percent)));
+    lines
+}

@@ -1,0 +1,71 @@
+//! Volume growth, and replacement of lost volumes.
+
+use anyhow::ensure;
+use serde_json::{Value, json};
+use slotward_admin::Snapshot;
+
+use crate::api::{CLAIM, Namespace, STATEFUL_SET, is_terminating, name};
+use crate::inventory::Inventory;
+use crate::resource::{Cluster, Invalid, bytes};
+
+fn requested(claim: &Value) -> Option<u64> {
+    bytes(&claim["spec"]["resources"]["requests"]["storage"])
+}
+
+/// Fails if volumes would have to shrink or to change their class.
+pub(crate) fn check(cluster: &Cluster, inventory: &Inventory) -> anyhow::Result<()> {
+    for (component, set) in &inventory.sets {
+        let (storage, template) =
+            (&cluster.pods(*component).storage, &set["spec"]["volumeClaimTemplates"][0]);
+        let invalid = |what: &str| Invalid(format!("the volumes of {} cannot {what}", name(set)));
+        ensure!(bytes(&storage.size) >= requested(template), invalid("shrink"));
+        ensure!(
+            storage.class_name.as_deref() == template["spec"]["storageClassName"].as_str(),
+            invalid("change their class")
+        );
+    }
+    Ok(())
+}
+
+/// Expands the claims, then deletes a StatefulSet whose immutable claim template is too small. It is
+/// re-created around the running pods. Returns a description of the change.
+pub(crate) async fn grow(
+    api: &Namespace,
+    cluster: &Cluster,
+    inventory: &Inventory,
+) -> kube::Result<Option<String>> {
+    for (component, set) in &inventory.sets {
+        let size = &cluster.pods(*component).storage.size;
+        let claims = inventory.pods_of(*component).filter_map(|pod| inventory.claim_of(pod.name()));
+        for claim in claims
+            .filter(|claim| claim["status"]["phase"] == "Bound" && requested(claim) < bytes(size))
+        {
+            let patch = json!({"spec": {"resources": {"requests": {"storage": size}}}});
+            api.patch(CLAIM, name(claim), &patch).await?;
+        }
+        if requested(&set["spec"]["volumeClaimTemplates"][0]) < bytes(size) {
+            api.delete(STATEFUL_SET, set).await?;
+            return Ok(Some(format!("the volumes of {} grow to {size}", name(set))));
+        }
+    }
+    Ok(None)
+}
+
+/// Deletes a claim whose volume no longer exists, if the other members have the data. The rollout
+/// then replaces the pod.
+pub(crate) async fn replace_lost(
+    api: &Namespace,
+    inventory: &Inventory,
+    snapshot: &Snapshot,
+) -> kube::Result<Option<String>> {
+    for pod in inventory.pods.iter().filter(|pod| snapshot.has_other_copy(&pod.address)) {
+        if let Some(claim) = inventory.claim_of(pod.name())
+            && claim["status"]["phase"] == "Lost"
+            && !is_terminating(claim)
+        {
+            api.delete(CLAIM, claim).await?;
+            return Ok(Some(format!("the lost volume of {} is replaced", pod.name())));
+        }
+    }
+    Ok(None)
+}
