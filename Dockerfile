@@ -1,9 +1,8 @@
-# syntax=docker/dockerfile:1
-
 # One image for nodes, sentinels and tools. It accepts the arguments of the official Redis image (see
 # deploy/docker/docker-entrypoint.sh). Requires BuildKit, Docker's default builder.
 
-FROM rust:1.95-slim-bookworm AS build
+ARG RUST_IMAGE=rust:1.95-slim-bookworm
+FROM ${RUST_IMAGE} AS build
 # jemalloc and AWS-LC are compiled from C; the other packages are for scripts/ship.sh. Versions are not pinned, because
 # Debian keeps only the newest.
 # hadolint ignore=DL3008

@@ -10,8 +10,8 @@ export JEMALLOC_SYS_WITH_LG_PAGE := 16
 endif
 
 .PHONY: help up down status failover check test tests-only fix fmt docs tidy clean build test-tools bench bench-guards \
-	growth ship package test-rules monitoring test-packages test-chart test-upgrade test-clients conformance torture \
-	fuzz asan asan-build soak drill drill-history far
+	growth ship package test-rules monitoring test-packages test-upgrade test-clients conformance torture \
+	fuzz asan asan-build soak drill drill-history far test-compose test-kubernetes test-image
 
 help:
 	@echo "make up          build, then start a cluster of 6 data nodes and 3 sentinels"
@@ -29,7 +29,8 @@ help:
 	@echo "make bench       CPU time per command; bench-NAME runs others (bench/README.md)"
 	@echo
 	@echo "Long suites (tests/README.md): torture conformance soak fuzz asan drill far"
-	@echo "  drill-history monitoring test-upgrade test-clients test-chart test-packages"
+	@echo "  drill-history monitoring test-upgrade test-clients test-packages"
+	@echo "  test-compose test-kubernetes test-image"
 
 # A local cluster
 
@@ -135,8 +136,21 @@ test-clients: build test-tools
 	@scripts/install.sh clients
 	unshare -rn sh -c 'ip link set lo up && $(PYTEST) -s tests/long/client_suite.py'
 
-test-chart: build test-tools
-	$(PYTEST) tests/deploy/test_chart.py tests/long/chart_lifecycle.py $(if $(T),-k $(T))
+TESTBED := scripts/testbed/run.sh
+test-compose test-kubernetes: export BINARY ?= $(CURDIR)/$(SLOTWARD)
+test-compose: $(if $(BINARY),,build) test-tools
+	$(TESTBED) docker scripts/testbed/images.sh
+	$(TESTBED) docker env $(PYTEST) -s tests/containers/compose.py $(if $(T),-k '$(T)')
+
+# With KUBE_CONTEXT and REGISTRY, uses an existing cluster.
+test-kubernetes: $(if $(BINARY),,build) test-tools
+	$(if $(OPERATOR),,cargo build --locked -p slotward-operator)
+	OPERATOR=$(or $(OPERATOR),target/debug/slotward-operator) $(TESTBED) docker scripts/testbed/images.sh
+	$(if $(KUBE_CONTEXT),,$(TESTBED) kubernetes) env $(PYTEST) -rfEsP -n $(or $(JOBS),4) --maxschedchunk 1 \
+		tests/containers/kubernetes_*.py $(if $(T),-k '$(T)')
+
+test-image:
+	scripts/testbed/build-image.sh
 
 test-packages: test-tools
 	@scripts/install.sh package test-package

@@ -1,8 +1,8 @@
 # A cluster of six nodes and three sentinels:
 #
-#   docker compose up -d               builds the image, starts the services, forms the cluster
+#   docker compose up -d --wait        builds the image, and returns when the cluster serves
 #   redis-cli -c -p 7000               from this machine
-#   docker compose exec node1 redis-cli -c -h node1 -p 7000       from inside
+#   docker compose exec cli redis-cli -c -h node1 -p 7000         from inside
 #   curl http://127.0.0.1:9121/metrics                            metrics (docs/operate/monitoring.md)
 #
 # A Redis Sentinel setup with one master, two replicas and three sentinels, with or without the cluster:
@@ -34,13 +34,16 @@ x-service: &service
   restart: unless-stopped
   # Leaves time for a master to hand over before it exits.
   stop_grace_period: 20s
-  ulimits:
-    nofile: 65536
   logging: &logging
     driver: json-file
     options:
       max-size: 10m
       max-file: "3"
+
+# `always` keeps every acknowledged write through a power cut. `everysec` is faster, and may lose the last second.
+x-durability: &durability
+  SLOTWARD_APPENDONLY: "yes"
+  SLOTWARD_APPENDFSYNC: ${APPENDFSYNC:-always}
 
 x-node: &node
   <<: *service
@@ -49,6 +52,7 @@ x-node: &node
     - sentinel2
     - sentinel3
   environment:
+    <<: *durability
     SLOTWARD_CLUSTER_ENABLED: "yes"
     SLOTWARD_SENTINELS: sentinel1:26379 sentinel2:26380 sentinel3:26381
     SLOTWARD_ANNOUNCE_TO: gateway 127.0.0.1
@@ -63,6 +67,7 @@ x-plain-node: &plain-node
   <<: *service
   profiles: [sentinel]
   environment:
+    <<: *durability
     SLOTWARD_ANNOUNCE_TO: gateway 127.0.0.1
 
 x-plain-sentinel: &plain-sentinel
@@ -140,7 +145,7 @@ services:
   form:
     image: slotward
     build: *build
-    restart: on-failure
+    restart: on-failure:2
     logging: *logging
     depends_on:
       node1: {condition: service_healthy}
@@ -161,6 +166,15 @@ services:
       - node4:7003
       - node5:7004
       - node6:7005
+    healthcheck:
+      disable: true
+
+  # For `docker compose exec cli redis-cli …`. Its dependency makes `up` wait until the cluster is formed.
+  cli:
+    <<: *service
+    depends_on:
+      form: {condition: service_completed_successfully}
+    command: [sh, -c, "trap 'exit 0' TERM; sleep infinity & wait"]
     healthcheck:
       disable: true
 
@@ -210,14 +224,14 @@ services:
   # Daily full backups plus continuous backup, for point-in-time recovery over the last week (docs/operate/backup.md).
   backup:
     image: slotward
-    build: .
+    build: *build
     profiles: [backup]
     restart: unless-stopped
     logging: *logging
-    command:
-      - sh
-      - -c
-      - "while :; do timeout 1d slotward backup /backups --cluster node1:7000 --follow --keep 7d || sleep 10; done"
+    depends_on:
+      form: {condition: service_completed_successfully}
+    # Exits once a day. The restart begins the next full backup.
+    command: [timeout, 1d, slotward, backup, /backups, "--cluster=node1:7000,node2:7001,node3:7002", --follow, --keep=7d]
     volumes: ["backup:/backups"]
     healthcheck:
       disable: true

@@ -126,6 +126,12 @@ need_package() {
     need python3 python3
 }
 
+need_testbed() {
+    need debootstrap debootstrap
+    need iptables iptables
+    need ip iproute2
+}
+
 need_test_package() {
     need lintian lintian
 }
@@ -203,6 +209,7 @@ for part in "$@"; do
     far) need_far && apt_install ;;
     package) need_package && apt_install ;;
     test-package) need_test_package && apt_install ;;
+    testbed) need_testbed && apt_install ;;
     clients) client_suite ;;
     page) need_page && apt_install && page_modules ;;
     test) test_tools ;;

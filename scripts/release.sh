@@ -20,8 +20,10 @@ git -c advice.detachedHead=false clone -q --branch "$tag" . "$work"
 # says FILE LINE: fails unless the tagged file contains exactly this line.
 says() { grep -qxF "$2" "$work/$1" || refuse "$1 of $tag lacks the line '$2'"; }
 says Cargo.toml "version = \"$version\""
-says deploy/helm/slotward/Chart.yaml "version: $version"
-says deploy/helm/slotward/Chart.yaml "appVersion: $version"
+for chart in deploy/helm/*/Chart.yaml; do
+    says "$chart" "version: $version"
+    says "$chart" "appVersion: $version"
+done
 says CHANGELOG.md "## $version"
 [ -f "$work/tests/persistence/releases/$version.tar.gz" ] ||
     refuse "$tag has no upgrade test fixtures; create them with tests/persistence/released.py $version"

@@ -1,15 +1,13 @@
-"""The Helm chart: what it renders is valid, and wrong values are refused with the reason. `make test-chart` has what
-this needs, and plays a release's life, too (chart_life.py)."""
+"""The Helm chart: what it renders is valid, and wrong values are refused with the reason. `make test-kubernetes`
+runs it on a real cluster."""
 
 import os
 import shlex
 import shutil
-import subprocess
 
 import pytest
 import yaml
 
-from support import harness
 from support.chart import CHART, SECRET, helm, merged, needs_helm, render
 from support.harness import ROOT
 from support.pages import blocks, commands
@@ -71,6 +69,7 @@ def test_what_is_rendered_is_valid(name):
     ({"settings": {"port": 7000}}, "settings.port: the chart sets this itself"),
     ({"resources": {"limits": {"memory": "much"}}}, "'much' is no amount of memory"),
     ({"masterService": {"enabled": True}}, "a cluster has many masters"),
+    ({"backup": {"store": "s3://a/b"}, "restore": {"store": "s3://a/b/"}}, "backup.store equals restore.store"),
     ({"backup": {"store": "/backups"}}, "backup.claimName has to name"),
     ({"restore": {"store": "/backups"}}, "restore.claimName has to name"),
 ])
@@ -94,10 +93,39 @@ def test_maxmemory_follows_the_limit():
         assert f"maxmemory {want}\n" in objects["ConfigMap", "prod-slotward"]["data"]["slotward.conf"], limit
 
 
-def test_the_script_for_members_is_sound_and_the_alerts_are_those_of_everybody():
-    harness.need("shellcheck")
-    done = subprocess.run(["shellcheck", FILES / "members.sh"], text=True, capture_output=True)
-    assert done.returncode == 0, done.stdout
+@needs_helm
+def test_jobs_have_resources_an_account_and_the_password_file():
+    objects = render(SETTINGS["backed up"], SETTINGS["restored from a volume"])
+    jobs = [one["spec"].get("jobTemplate", one) for (kind, _), one in objects.items() if kind.endswith("Job")]
+    assert len(jobs) == 4
+    for pod in (job["spec"]["template"]["spec"] for job in jobs):
+        assert ("ServiceAccount", pod["serviceAccountName"]) in objects
+        assert pod["containers"][0]["resources"]["requests"] and "--pass-file" in pod["containers"][0]["command"]
+
+
+@needs_helm
+def test_the_pod_monitor_logs_in():
+    objects = render(SETTINGS["watched"])
+    login = objects["PodMonitor", "prod-slotward"]["spec"]["podMetricsEndpoints"][0]["basicAuth"]
+    assert login["username"]["key"] in objects["Secret", login["username"]["name"]]["data"]
+    assert login["password"] == {"name": "slotward", "key": "password"}
+
+
+@needs_helm
+def test_openshift_assigns_the_user():
+    status, out = helm("template", CHART, "--api-versions", "security.openshift.io/v1", values=SECRET)
+    assert status == 0 and "runAsNonRoot" in out and "runAsUser" not in out and "fsGroup:" not in out
+
+
+@needs_helm
+@pytest.mark.parametrize("everywhere", [False, True])
+def test_the_operator_gets_cluster_wide_rights_only_on_request(everywhere):
+    status, out = helm("template", f"{CHART}-operator", "--include-crds", values={"allNamespaces": everywhere})
+    assert status == 0, out
+    assert ("ClusterRole" in {one["kind"] for one in yaml.safe_load_all(out) if one}) == everywhere
+
+
+def test_the_chart_has_the_common_alerts():
     common = ROOT / "deploy/prometheus/rules.yml"
     # A chart holds no files from outside its folder.
     if common.exists() and os.environ.get("UPDATE"):

@@ -29,7 +29,8 @@ def linted(*command):
 
 
 def test_linters_are_content():
-    linted(pathlib.Path(sys.executable).with_name("hadolint"), "--no-color", "Dockerfile")
+    linted(pathlib.Path(sys.executable).with_name("hadolint"), "--no-color", "Dockerfile",
+           SCRIPTS / "operator.Dockerfile")
     harness.need("shellcheck")
     linted("shellcheck", *SCRIPTS.glob("*.sh"))
 
@@ -67,7 +68,7 @@ def test_every_setting_in_the_compose_file_exists_and_ports_agree():
         for variable in environment:
             setting = variable.removeprefix("SLOTWARD_").lower().replace("_", "-")
             assert setting in SETTINGS, f"{name}: {variable}"
-        if command[0] in ("slotward", "sh"):
+        if command[0] in ("slotward", "sh", "timeout"):
             continue
         options = {word: value for word, value in zip(command, [*command[1:], ""])
                    if word.startswith("--")}

@@ -10,17 +10,12 @@ from support import netns
 ROUNDS = int(os.environ.get("ROUNDS", "1"))
 
 DRILLS = {
-    "stop": drills.stopped,
-    "kill": drills.killed,
     "address-gone": drills.vanished,
-    "disconnect": drills.disconnected,
     "partition": drills.partition,
     "partition-with-leader": lambda network: drills.partition(network, with_leader=True),
     "loss-is-told": drills.loss_is_told,
     "one-way": drills.one_way,
     "no-sentinels": drills.no_sentinels,
-    "slotward-drill": drills.by_the_operators_tool,
-    "in-sync": lambda network: drills.by_the_operators_tool(network, options=["--insync"]),
 }
 
 
@@ -54,16 +49,8 @@ def plain(tmp_path_factory):
         yield network
 
 
-def test_the_cluster_is_found_from_everywhere(cluster):
-    drills.found_from_everywhere(cluster)
-
-
 def test_all_nodes_come_back_with_other_addresses(cluster):
     drills.readdressed(cluster)
-
-
-def test_the_master_is_found_from_everywhere(plain):
-    drills.master_found_from_everywhere(plain)
 
 
 @pytest.mark.parametrize("drill", DRILLS)

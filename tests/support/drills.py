@@ -6,7 +6,7 @@ import time
 
 from support import resp
 from support.harness import eventually
-from support.netns import Hook, Writer
+from support.netns import Writer
 
 NODES = [f"node{number}" for number in range(1, 7)]
 SENTINELS = [f"sentinel{number}" for number in range(1, 4)]
@@ -18,8 +18,6 @@ ENVIRONMENT = {"SLOTWARD_ENABLE_DEBUG_COMMAND": "yes"}
 
 # A sentinel holds a node down after 1.2 s of silence; the rest is for a busy machine.
 SILENCE_OUTAGE_S = 6.0
-# A death that the kernel tells of need not be waited for: well below the 1.2 s of silence.
-KILL_OUTAGE_S = 1.1
 
 
 def say(text):
@@ -152,39 +150,6 @@ def first_shard(network):
     return name, *shards(network)[name]
 
 
-def found_from_everywhere(network):
-    """The host's clients are told its loopback, those inside the containers' names."""
-    for port in (7000, 7001, 7002, 7005):
-        for key in ("a", "b", "c", "d"):
-            done = network.host.run("redis-cli", "-c", "-p", port, "SET", key, key)
-            assert done.stdout.strip().endswith("OK"), done
-    assert ".213." not in network.host.run("redis-cli", "-p", 7000, "CLUSTER", "SLOTS").stdout
-    check = network.host.run("redis-cli", "--cluster", "check", "127.0.0.1:7003").stdout
-    assert "[OK] All 16384 slots covered." in check, check
-    for key in ("a", "b", "c", "d"):
-        done = network["node4"].run("redis-cli", "-c", "-h", "node4", "-p", 7003, "GET", key)
-        assert done.stdout.strip().endswith(key), done
-    # From its own loopback as well, as after `docker compose exec node1 redis-cli -c`.
-    done = network["node1"].run("redis-cli", "-c", "-p", 7000, "MGET", "{a}", "b{a}")
-    assert "127.0.0.1" not in done.stdout and done.returncode == 0, done
-    for port, sentinel in zip((26379, 26380, 26381), sentinels(network)):
-        seen = network.host.run("redis-cli", "-p", port, "CLUSTER", "NODES").stdout
-        assert seen.count("127.0.0.1:700") == 6, seen
-        assert sentinel.text("CLUSTER", "NODES").count("node") == 6
-
-
-def master_found_from_everywhere(network):
-    """A Sentinel client finds the master from the host and from inside."""
-    (shard,) = shards(network).values()
-    master = shard[0]
-    for port, sentinel in zip((26479, 26480, 26481), sentinels(network)):
-        ask = ["SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster"]
-        outside = network.host.run("redis-cli", "-p", port, *ask).stdout.split()
-        assert outside == ["127.0.0.1", str(master.client_port)], outside
-        assert network.host.run("redis-cli", "-p", outside[1], "SET", "a", port).stdout == "OK\n"
-        assert sentinel.call(*ask) == [master.name.encode(), str(master.client_port).encode()]
-
-
 def loss(network, writer, key):
     """How many acknowledged writes the shard has not kept, by its last acknowledged one."""
     owner = next(node for node in nodes(network) if node.alive()
@@ -220,29 +185,9 @@ def _fails_over(network, what, at_most_s, act):
     return loss(network, writer, key)
 
 
-def stopped(network):
-    """`docker stop`: the master hands over, then its address vanishes. Nothing is lost."""
-    def act(master):
-        status = master.stop()
-        assert status == 0, f"{master.name} ended with {status}"
-    lost = _fails_over(network, "stop", KILL_OUTAGE_S, act)
-    assert lost == 0, f"{lost} acknowledged writes lost by a stop in good order"
-
-
-def killed(network):
-    """`docker kill`: the kernel closes the connections, then nobody answers at the address."""
-    say(f"lost: {_fails_over(network, 'kill', KILL_OUTAGE_S, lambda master: master.kill())}")
-
-
 def vanished(network):
     """The address is gone at the same instant: no connection ends, nobody refuses."""
     lost = _fails_over(network, "vanish", SILENCE_OUTAGE_S, lambda master: master.vanish())
-    say(f"lost: {lost}")
-
-
-def disconnected(network):
-    """`docker network disconnect`: the master lives, alone, and follows when it is back."""
-    lost = _fails_over(network, "disconnect", SILENCE_OUTAGE_S, lambda master: master.unplug())
     say(f"lost: {lost}")
 
 
@@ -328,24 +273,6 @@ def one_way(network):
         f"{1000 * (first_new - cut_at):+.0f} ms")
     assert last_old < first_new, "two masters took writes at one time"
     assert first_new - cut_at < SILENCE_OUTAGE_S
-
-
-def by_the_operators_tool(network, faults=("stop", "kill", "isolate"), options=()):
-    """`slotward drill` from a client's place, with a hook that acts on containers."""
-    hook = Hook(network)
-    try:
-        group = ",".join(f"{s.name}:{s.client_port}" for s in sentinels(network))
-        for fault in faults:
-            done = network["client-a"].run(network.bin / "slotward", "drill", "--fault", fault,
-                                           "--sentinels", group, "--exec", hook.command,
-                                           *options, timeout=120)
-            say("\n  ".join(done.stdout.splitlines()))
-            assert done.returncode == 0, done.stdout + done.stderr
-            settled(network)
-    finally:
-        hook.close()
-    assert [action.split()[0] for action in hook.actions] == [
-        "stop", "start", "kill", "start", "isolate", "heal"], hook.actions
 
 
 def readdressed(network):

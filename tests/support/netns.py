@@ -1,10 +1,7 @@
-"""docker-compose.yml without Docker: every service in a network namespace of its own.
+"""Network faults that Docker cannot inject: partitions, one-way loss, latency and stale DNS.
 
-Each container gets an address on a bridge, its names from a hosts file that changes as containers
-come and go, the command and environment of the compose file, and the image's entrypoint. Its
-address vanishes when it stops, as a container's does. The host of the containers is a namespace
-too, whose loopback publishes ports as Docker's proxy does. Nothing leaves these namespaces, so
-that runs beside each other do not meet. Needs root.
+Each service of docker-compose.yml runs in a network namespace of its own, with an address on a bridge and names from
+a hosts file. No traffic leaves these namespaces. Needs root.
 """
 
 import contextlib
@@ -15,10 +12,7 @@ import pathlib
 import random
 import re
 import shutil
-import signal
-import socket
 import subprocess
-import sys
 import threading
 import time
 
@@ -163,7 +157,8 @@ class Container(Place):
     def environment(self):
         bins = f"{self.network.bin}:{harness.ROOT / 'deploy/docker'}"
         return {"PATH": f"{bins}:/usr/bin:/bin:/usr/sbin:/sbin", "HOME": "/", "RUST_BACKTRACE": "1",
-                **{name: str(value) for name, value in self.service.get("environment", {}).items()},
+                **{name: re.sub(r"\$\{\w+:-(.*)\}", r"\1", str(value))
+                   for name, value in self.service.get("environment", {}).items()},
                 **self.network.environment}
 
     def start(self):
@@ -234,11 +229,6 @@ class Container(Place):
         assert isinstance(answer, bytes) and not isinstance(answer, resp.Error), answer
         return answer.decode()
 
-    def healthcheck(self):
-        """The image's health check in this container."""
-        done = self.run("docker-healthcheck.sh", self.pid, env=self.environment(), cwd=self.folder)
-        return done.returncode == 0
-
     def replication(self):
         lines = self.text("INFO", "replication").splitlines()
         return dict(line.split(":", 1) for line in lines if ":" in line)
@@ -264,8 +254,9 @@ class Network:
         self.containers = {name: Container(self, name, next(numbers), compose["services"][name])
                            for name in services}
         self.clients = {name: Place(self, name, next(numbers)) for name in clients}
+        # Names that still resolve to an old address.
+        self.stale = {}
         self.host = Place(self, "host", 1)
-        self.proxies = []
 
     def __getitem__(self, name):
         """The place of this name or address."""
@@ -286,15 +277,12 @@ class Network:
             self.host.plug()
             for client in self.clients.values():
                 client.plug()
-            self.publish()
         except BaseException:
             self.__exit__()
             raise
         return self
 
     def __exit__(self, *_):
-        for proxy in self.proxies:
-            proxy.close()
         for container in self.containers.values():
             if container.alive():
                 container.process.kill()
@@ -311,7 +299,7 @@ class Network:
     def write_hosts(self, new=None):
         """Who has an address has a name, and nobody else, as with Docker's DNS."""
         here = [place for place in self.containers.values() if place.alive() or place is new]
-        lines = [f"{place.address} {place.name}\n" for place in here]
+        lines = [f"{self.stale.get(place.name, place.address)} {place.name}\n" for place in here]
         for place in [*here, *self.clients.values()]:
             folder = pathlib.Path("/etc/netns") / place.namespace
             folder.mkdir(parents=True, exist_ok=True)
@@ -321,11 +309,6 @@ class Network:
             if not resolver.exists():
                 # Nobody listens there: an unknown name is refused at once.
                 resolver.write_text("nameserver 127.0.0.11\noptions attempts:1 timeout:1\n")
-
-    def publish(self):
-        for container in self.containers.values():
-            for host_port, inner in container.published:
-                self.proxies.append(Proxy(self.host, host_port, container, inner))
 
     def start(self, *names):
         for name in names or self.containers:
@@ -348,97 +331,6 @@ class Network:
     def heal(self):
         _ip(*(f"-n {self.switch} link set {place.port} master br0"
               for place in self.places() if place.plugged))
-
-
-class Proxy:
-    """A port of the host's loopback that leads into a container, as Docker's userland proxy: the
-    container sees the gateway's address."""
-
-    def __init__(self, host, port, container, inner):
-        self.host, self.container, self.inner = host, container, inner
-        with inside(host.namespace):
-            self.listener = socket.create_server(("127.0.0.1", port))
-        threading.Thread(target=self._accept, daemon=True).start()
-
-    def close(self):
-        with contextlib.suppress(OSError):
-            # Wakes the thread that waits in accept.
-            self.listener.shutdown(socket.SHUT_RDWR)
-        self.listener.close()
-
-    def _accept(self):
-        with inside(self.host.namespace):
-            while True:
-                try:
-                    client, _ = self.listener.accept()
-                except OSError:
-                    return  # It was closed.
-                try:
-                    server = socket.create_connection((self.container.address, self.inner), timeout=5)
-                    server.settimeout(None)
-                except OSError:
-                    client.close()
-                    continue
-                for pair in ((client, server), (server, client)):
-                    threading.Thread(target=_copy, args=pair, daemon=True).start()
-
-
-def _copy(source, target):
-    with contextlib.suppress(OSError):
-        while data := source.recv(1 << 16):
-            target.sendall(data)
-    for end in (source, target):
-        with contextlib.suppress(OSError):
-            end.shutdown(socket.SHUT_RDWR)
-
-
-class Hook:
-    """Acts on containers for `slotward drill --exec`, which runs in a namespace itself."""
-
-    def __init__(self, network):
-        self.network = network
-        self.path = network.folder / "hook"
-        self.listener = socket.socket(socket.AF_UNIX)
-        self.listener.bind(str(self.path))
-        self.listener.listen()
-        self.actions = []
-        threading.Thread(target=self._serve, daemon=True).start()
-
-    @property
-    def command(self):
-        return f"{sys.executable} {harness.ROOT / 'tests/support/drill_hook.py'} {self.path}"
-
-    def close(self):
-        with contextlib.suppress(OSError):
-            self.listener.shutdown(socket.SHUT_RDWR)
-        self.listener.close()
-
-    def _serve(self):
-        while True:
-            try:
-                asker, _ = self.listener.accept()
-            except OSError:
-                return  # It was closed.
-            with asker, asker.makefile("rw") as lines:
-                try:
-                    self._act(*lines.readline().split())
-                    answer = "done"
-                except Exception as error:  # The asker is told, and fails.
-                    answer = repr(error)
-                lines.write(f"{answer}\n")
-
-    def _act(self, action, address):
-        container = self.network[address.rsplit(":", 1)[0]]
-        {
-            "stop": container.stop,
-            "kill": container.kill,
-            "start": container.start,
-            "freeze": lambda: container.signal(signal.SIGSTOP),
-            "thaw": lambda: container.signal(signal.SIGCONT),
-            "isolate": container.unplug,
-            "heal": container.plug,
-        }[action]()
-        self.actions.append(f"{action} {address}")
 
 
 class Writer:

@@ -7,6 +7,8 @@ mode: cluster
 masters: 3
 # Number of replicas per master. With 0, a master's keys are unavailable while it restarts.
 replicas: 1
+# If false, upgrades keep an uneven slot distribution, such as from `slotward cluster rebalance --by memory`.
+rebalance: true
 
 auth:
   # If false, any client that can reach the pods has full access.
@@ -53,7 +55,7 @@ sentinels:
 # Every pod serves metrics and health over HTTP on this port (setting http-port):
 #   /metrics        Prometheus metrics, named as in redis_exporter
 #   /health         liveness probe: the process responds
-#   /health/ready   readiness probe: the node has its data and is part of its shard; rolling updates wait for it
+#   /health/ready   readiness probe: the pod has its data and can be reached by name; rolling updates wait for it
 httpPort: 9121
 
 # A RELEASE-master Service that routes to the current master, for clients without Cluster or Sentinel support. HAProxy
@@ -77,6 +79,8 @@ backup:
   schedule: "0 3 * * *"
   # Back up writes continuously until the next backup starts, for point-in-time recovery (`restore.toTime`).
   follow: false
+  # Retention: a count (7) or a duration (14d). If empty, all backups are kept.
+  keep: ""
   # A Secret with environment variables: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_ENDPOINT_URL, AWS_REGION.
   secretName: ""
   # A PersistentVolumeClaim that is mounted at /backups.
@@ -87,8 +91,18 @@ restore:
   store: ""
   # Point in time to restore, such as 2026-11-21T10:00:00Z. Requires a backup made with `follow`.
   toTime: ""
+  # Allows backup.store to be the same store. Set it only if the release that wrote the backups no longer runs.
+  replacesSource: false
   secretName: ""
   claimName: ""
+
+# The Jobs for scaling, backup and restore. A point-in-time restore needs the memory of one shard.
+jobs:
+  resources:
+    requests: {cpu: 50m, memory: 64Mi}
+  # An existing ServiceAccount. If empty, the chart creates one with these annotations, such as an IAM role for S3.
+  serviceAccountName: ""
+  serviceAccountAnnotations: {}
 
 image:
   repository: slotward
@@ -103,6 +117,12 @@ clusterDomain: cluster.local
 
 # Shutdown timeout. It must cover the master's handover and the final snapshot.
 terminationGracePeriodSeconds: 300
+# Additional time for which a deleted pod keeps running while its shard, or the sentinels' majority, depends on it.
+redundancyWaitSeconds: 3600
+# Pause between the pods of a rolling update. Raise it if clients cache DNS answers themselves.
+minReadySeconds: 3
+# Replaces the default, which runs as user 999 or, on OpenShift, as the assigned user.
+podSecurityContext: {}
 podAnnotations: {}
 podLabels: {}
 nodeSelector: {}

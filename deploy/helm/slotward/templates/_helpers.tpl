@@ -34,11 +34,7 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 
 {{/* The first three sentinels are the seeds. Listing all would restart every pod whenever their count changes. */}}
 {{- define "slotward.sentinels" -}}
-{{- $names := list }}
-{{- range $i := until (min 3 (int .Values.sentinels.count) | int) }}
-{{- $names = append $names (printf "%s-sentinel-%d.%s:26379" (include "slotward.fullname" $) $i (include "slotward.domain" $)) }}
-{{- end }}
-{{- join " " $names }}
+{{- include "slotward.addresses" (dict "root" . "component" "sentinel" "count" (min 3 (int .Values.sentinels.count))) }}
 {{- end }}
 
 {{/* Converts a Kubernetes quantity to bytes. */}}
@@ -109,25 +105,31 @@ http-port {{ .root.Values.httpPort }}
 {{- end }}
 {{- end }}
 
-{{/* Credentials for `slotward cluster` and `redis-cli`. */}}
-{{- define "slotward.toolEnv" -}}
-{{- if .Values.auth.enabled }}
-- name: REDISCLI_AUTH
-  valueFrom: {secretKeyRef: {name: {{ .Values.auth.secretName }}, key: {{ .Values.auth.passwordKey | quote }}}}
+{{/* Credentials for the command-line tools. */}}
+{{- define "slotward.toolOptions" -}}
+{{- if .Values.auth.enabled }} --pass-file /run/auth/password{{ end }}
+{{- if .Values.tls.secretName }} --tls --cacert /run/tls/ca.crt --cert /run/tls/tls.crt --key /run/tls/tls.key{{ end }}
+{{- end }}
+
+{{/* The addresses of a component's first `count` pods. */}}
+{{- define "slotward.addresses" -}}
+{{- range $i := until (int .count) }}
+{{- if $i }} {{ end }}{{ include "slotward.fullname" $.root }}-{{ $.component }}-{{ $i }}.{{ include "slotward.domain" $.root }}:{{ ternary 6379 26379 (eq $.component "node") }}
 {{- end }}
 {{- end }}
 
-{{- define "slotward.toolTls" -}}
-{{- if .Values.tls.secretName }}--tls --cacert /run/tls/ca.crt --cert /run/tls/tls.crt --key /run/tls/tls.key{{ end }}
-{{- end }}
-
+{{/* OpenShift assigns user IDs, and rejects pods that set their own. */}}
 {{- define "slotward.podSecurity" -}}
-runAsNonRoot: true
-runAsUser: 999
-runAsGroup: 999
-fsGroup: 999
-fsGroupChangePolicy: OnRootMismatch
-seccompProfile: {type: RuntimeDefault}
+{{- $context := dict "runAsNonRoot" true "fsGroupChangePolicy" "OnRootMismatch" "seccompProfile" (dict "type" "RuntimeDefault") }}
+{{- if not (.Capabilities.APIVersions.Has "security.openshift.io/v1") }}
+{{- $context = merge $context (dict "runAsUser" 999 "runAsGroup" 999 "fsGroup" 999) }}
+{{- end }}
+{{- toYaml (.Values.podSecurityContext | default $context) }}
+{{- end }}
+
+{{/* Identifies the source of a restore; empty without one. */}}
+{{- define "slotward.restoreId" -}}
+{{- with .Values.restore }}{{ if .store }}{{ list .store .claimName .toTime | toJson | sha256sum | trunc 8 }}{{ end }}{{ end }}
 {{- end }}
 
 {{- define "slotward.containerSecurity" -}}
@@ -195,7 +197,7 @@ livenessProbe:
   timeoutSeconds: 5
   failureThreshold: 6
 readinessProbe:
-  httpGet: {path: /health/ready, port: http, scheme: {{ include "slotward.httpScheme" . }}}
+  httpGet: {path: "/health/ready?redundant", port: http, scheme: {{ include "slotward.httpScheme" . }}}
   periodSeconds: 2
   timeoutSeconds: 5
 {{- end }}
@@ -211,6 +213,11 @@ readinessProbe:
 {{- if and (hasPrefix "/" .Values.restore.store) (not .Values.restore.claimName) }}
 {{- fail "\n\nrestore.store is a directory: restore.claimName has to name the PersistentVolumeClaim that is mounted at /backups." }}
 {{- end }}
+{{- with .Values.restore }}
+{{- if and $.Release.IsInstall .store (not .replacesSource) (eq (trimSuffix "/" .store) (trimSuffix "/" $.Values.backup.store)) (eq .claimName $.Values.backup.claimName) }}
+{{- fail "\n\nbackup.store equals restore.store: this release would write into its source's backups. Set another backup.store, or restore.replacesSource=true if the source no longer runs." }}
+{{- end }}
+{{- end }}
 {{- if and .Values.masterService.enabled (ne .Values.mode "group") }}
 {{- fail "\n\nmasterService.enabled: a cluster has many masters, which clients discover themselves. This option requires mode=group." }}
 {{- end }}
@@ -223,6 +230,8 @@ readinessProbe:
 
 {{/* Pod template for a Job that runs one command. */}}
 {{- define "slotward.tool" -}}
+{{- $jobs := .root.Values.jobs | default dict }}
+{{- $account := printf "%s-jobs" (include "slotward.fullname" .root) -}}
 metadata:
   labels:
     app.kubernetes.io/name: {{ default .root.Chart.Name .root.Values.nameOverride }}-tool
@@ -231,6 +240,10 @@ metadata:
 spec:
   {{- include "slotward.pod" .root | nindent 2 }}
   restartPolicy: OnFailure
+  {{- /* A hook runs before an upgrade from an older chart creates the account. */}}
+  {{- if or $jobs.serviceAccountName (not .isHook) .root.Release.IsInstall (lookup "v1" "ServiceAccount" .root.Release.Namespace $account) }}
+  serviceAccountName: {{ $jobs.serviceAccountName | default $account | quote }}
+  {{- end }}
   containers:
     - name: {{ .name }}
       image: {{ include "slotward.image" .root }}
@@ -238,10 +251,9 @@ spec:
       command: {{- toYaml .command | nindent 8 }}
       env:
         - {name: HOME, value: /tmp}
-        {{- range $key, $value := .env }}
-        - {name: {{ $key }}, value: {{ $value | quote }}}
-        {{- end }}
-        {{- include "slotward.toolEnv" .root | trim | nindent 8 }}
+        - name: JOB_UID
+          valueFrom: {fieldRef: {fieldPath: "metadata.labels['controller-uid']"}}
+      resources: {{- toYaml ($jobs.resources | default dict) | nindent 8 }}
       {{- with .secretName }}
       envFrom:
         - secretRef: {name: {{ . }}}

@@ -1,7 +1,10 @@
 {{- $name := include "slotward.fullname" . }}
 {{- with .Values.backup }}
 {{- if .store }}
-{{- $words := concat (list "slotward" "backup" .store "--cluster" (printf "%s:6379" $name)) (include "slotward.toolTls" $ | splitList " " | compact) }}
+{{- $words := concat (list "slotward" "backup" .store "--cluster" (printf "%s:6379" $name)) (include "slotward.toolOptions" $ | splitList " " | compact) }}
+{{- if .keep }}
+{{- $words = append $words (printf "--keep=%v" .keep) }}
+{{- end }}
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -21,17 +24,23 @@ spec:
 {{- end }}
 {{- end }}
 {{- with .Values.restore }}
-{{- if .store }}
-{{- $words := concat (list "slotward" "restore" .store "--cluster" (printf "%s-node-0.%s:6379" $name (include "slotward.domain" $))) (include "slotward.toolTls" $ | splitList " " | compact) }}
+{{- /* The ConfigMap records the last source. An existing Job keeps its immutable template. */}}
+{{- $id := include "slotward.restoreId" $ }}
+{{- $config := lookup "v1" "ConfigMap" $.Release.Namespace $name }}
+{{- $job := and $id (lookup "batch/v1" "Job" $.Release.Namespace (printf "%s-restore-%s" $name $id)) }}
+{{- if and $id (or $.Release.IsInstall $job (ne $id (dig "metadata" "annotations" "slotward.dev/restore" $id $config))) }}
+{{- $words := concat (list "slotward" "restore" .store "--cluster" (printf "%s:6379" $name)) (include "slotward.toolOptions" $ | splitList " " | compact) }}
 {{- if .toTime }}
 {{- $words = concat $words (list "--to-time" .toTime) }}
 {{- end }}
 {{- $spec := include "slotward.tool" (dict "root" $ "name" "restore" "command" $words "secretName" .secretName "claimName" .claimName) }}
+{{- $spec = dig "metadata" "annotations" "slotward.dev/template" $spec $job }}
 ---
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ $name }}-restore-{{ $spec | sha256sum | trunc 8 }}
+  name: {{ $name }}-restore-{{ $id }}
+  annotations: {slotward.dev/template: {{ toJson $spec }}}
   labels: {{- include "slotward.labels" $ | nindent 4 }}
 spec:
   # The restore fails until the nodes are serving, and if they already hold data.

@@ -9,6 +9,7 @@ kind: ConfigMap
 metadata:
   name: {{ include "slotward.fullname" . }}
   labels: {{- include "slotward.labels" . | nindent 4 }}
+  annotations: {slotward.dev/restore: {{ include "slotward.restoreId" . | quote }}}
 data:
   slotward.conf: |
     {{- include "slotward.ports" (dict "root" . "port" 6379) | trim | nindent 4 }}

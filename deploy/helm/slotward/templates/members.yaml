@@ -1,30 +1,37 @@
-{{- if eq .Values.mode "cluster" }}
 {{- $name := include "slotward.fullname" . }}
-{{- range $what := list "grow" "shrink" }}
-{{- $spec := include "slotward.tool" (dict "root" $ "name" $what "command" (list "sh" "-c" ($.Files.Get "files/members.sh") "members.sh" $what) "env" (dict
-      "NODE" (printf "%s-node" $name)
-      "DOMAIN" (include "slotward.domain" $)
-      "MASTERS" (toString $.Values.masters)
-      "REPLICAS" (toString $.Values.replicas)
-      "TLS" (include "slotward.toolTls" $))) }}
----
+{{- $counts := dict "node" (include "slotward.nodeCount" .) "sentinel" .Values.sentinels.count }}
+{{- $command := list "slotward" "cluster" "apply" "--run-id=$(JOB_UID)" "--discard-stale-keys"
+      (printf "--sentinels=%s" (include "slotward.addresses" (dict "root" . "component" "sentinel" "count" $counts.sentinel) | replace " " ","))
+      (ternary (printf "--masters=%d" (int .Values.masters)) (printf "--group=%v" (get .Values.settings "shard-name" | default "mymaster")) (eq .Values.mode "cluster"))
+      (ternary "--keep-slots" "" (eq (toString .Values.rebalance) "false")) }}
+{{- $command = concat $command (include "slotward.toolOptions" . | splitList " ")
+      (include "slotward.addresses" (dict "root" . "component" "node" "count" $counts.node) | splitList " ") | compact }}
+{{- $mayShrink := false }}
+{{- range $component, $count := $counts }}
+{{- $set := lookup "apps/v1" "StatefulSet" $.Release.Namespace (printf "%s-%s" $name $component) }}
+{{- if or (not $set) (gt (int $set.spec.replicas) (int $count)) }}{{ $mayShrink = true }}{{ end }}
+{{- end }}
+{{- $spec := include "slotward.tool" (dict "root" . "name" "grow" "command" $command) }}
+# Forms the cluster and adds new pods. It is not a hook: with --wait, Helm would wait for the nodes, which need this Job
+# to become ready. Each revision has its own Job.
 apiVersion: batch/v1
 kind: Job
 metadata:
-  {{- if eq $what "grow" }}
-  # A regular Job, not a hook: with --wait, Helm would wait for the nodes, which need this Job to become ready. A Job's
-  # template is immutable, so the name includes its hash.
-  name: {{ $name }}-grow-{{ $spec | sha256sum | trunc 8 }}
-  {{- else }}
-  # Moves slots off the pods that will be deleted. Exits immediately if there are none.
-  name: {{ $name }}-shrink
-  annotations:
-    helm.sh/hook: pre-upgrade,pre-rollback
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-  {{- end }}
-  labels: {{- include "slotward.labels" $ | nindent 4 }}
+  name: {{ $name }}-grow-{{ print $spec .Release.Revision | sha256sum | trunc 8 }}
+  labels: {{- include "slotward.labels" . | nindent 4 }}
 spec:
-  backoffLimit: {{ ternary 20 2 (eq $what "grow") }}
+  backoffLimit: 20
   template: {{- $spec | nindent 4 }}
-{{- end }}
-{{- end }}
+---
+# Takes slots, roles and votes off the pods that will be deleted. It fails if it cannot confirm that.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ $name }}-shrink
+  labels: {{- include "slotward.labels" . | nindent 4 }}
+  annotations:
+    helm.sh/hook: {{ if $mayShrink }}pre-upgrade,{{ end }}pre-rollback
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+spec:
+  backoffLimit: 6
+  template: {{- include "slotward.tool" (dict "root" . "name" "shrink" "isHook" true "command" (append $command "--before-scale-in")) | nindent 4 }}

@@ -1,5 +1,15 @@
 {{- $name := include "slotward.fullname" . }}
 {{- if .Values.metrics.podMonitor.enabled }}
+{{- if .Values.auth.enabled }}
+# A PodMonitor accepts a user name only from a Secret.
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ $name }}-metrics
+  labels: {{- include "slotward.labels" . | nindent 4 }}
+data: {username: {{ b64enc "default" }}}
+---
+{{- end }}
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
@@ -13,6 +23,11 @@ spec:
   podMetricsEndpoints:
     - port: http
       interval: {{ .Values.metrics.podMonitor.interval }}
+      {{- if .Values.auth.enabled }}
+      basicAuth:
+        username: {name: {{ $name }}-metrics, key: username}
+        password: {name: {{ .Values.auth.secretName | quote }}, key: {{ .Values.auth.passwordKey | quote }}}
+      {{- end }}
       {{- if .Values.tls.secretName }}
       scheme: https
       # Prometheus scrapes by IP address, but the certificates contain DNS names.

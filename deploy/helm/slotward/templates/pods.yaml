@@ -7,6 +7,7 @@
 {{- $sentinel := dict "component" "sentinel" "program" "redis-sentinel" "file" "sentinel.conf" "portName" "sentinel" "port" 26379
       "count" .Values.sentinels.count "resources" .Values.sentinels.resources "storage" .Values.sentinels.storage
       "graceSeconds" 30 }}
+{{- $wait := dig "redundancyWaitSeconds" 3600 .Values.AsMap | int }}
 {{- range list $sentinel $node }}
 ---
 apiVersion: apps/v1
@@ -19,11 +20,12 @@ metadata:
 spec:
   replicas: {{ .count }}
   serviceName: {{ $name }}-headless
-  # Parallel starts all pods at once and allows rolling back a broken update. Updates still replace one pod at a time
-  # and wait for readiness, which requires the node's data to be loaded. A master hands over before it exits.
+  # Parallel starts all pods at once and allows rolling back a broken update. An update then waits only for the pods
+  # that it has replaced, so the readiness probe and the preStop hook check the others.
   podManagementPolicy: Parallel
-  updateStrategy: {type: RollingUpdate}
-  minReadySeconds: 3
+  # With an explicit partition, a deleted pod returns with the newest template.
+  updateStrategy: {type: RollingUpdate, rollingUpdate: {partition: 0}}
+  minReadySeconds: {{ dig "minReadySeconds" 3 $.Values.AsMap }}
   selector:
     matchLabels:
       {{- include "slotward.selector" $ | nindent 6 }}
@@ -41,7 +43,7 @@ spec:
     spec:
       {{- include "slotward.pod" $ | nindent 6 }}
       affinity: {{- include "slotward.affinity" (dict "root" $ "component" .component) | nindent 8 }}
-      terminationGracePeriodSeconds: {{ .graceSeconds }}
+      terminationGracePeriodSeconds: {{ add .graceSeconds $wait }}
       containers:
         - name: {{ .component }}
           image: {{ include "slotward.image" $ }}
@@ -58,6 +60,15 @@ spec:
             - {name: {{ .portName }}, containerPort: {{ .port }}}
             - {name: http, containerPort: {{ $.Values.httpPort }}}
           {{- include "slotward.probes" $ | nindent 10 }}
+          {{- if $wait }}
+          lifecycle:
+            preStop:
+              exec:
+                command:
+                  - sh
+                  - -c
+                  - exec slotward cluster ok-to-stop "$POD_NAME.{{ $domain }}:{{ .port }}" --wait-s {{ $wait }} --cluster localhost:{{ .port }}{{ include "slotward.toolOptions" $ }}
+          {{- end }}
           resources: {{- toYaml .resources | nindent 12 }}
           securityContext: {{- include "slotward.containerSecurity" $ | nindent 12 }}
           volumeMounts:

@@ -1,0 +1,21 @@
+# The Kubernetes operator. From the repository's root:
+#   docker build -f deploy/docker/operator.Dockerfile -t slotward-operator .
+
+ARG RUST_IMAGE=rust:1.95-slim-bookworm
+FROM ${RUST_IMAGE} AS build
+# hadolint ignore=DL3008
+RUN apt-get update \
+    && apt-get install -y --no-install-recommends build-essential \
+    && rm -rf /var/lib/apt/lists/*
+WORKDIR /src
+COPY . .
+RUN --mount=type=cache,target=/usr/local/cargo/registry \
+    --mount=type=cache,target=/src/target \
+    if [ "$(uname -m)" = aarch64 ]; then export JEMALLOC_SYS_WITH_LG_PAGE=16; fi \
+    && cargo build --release --locked -p slotward-operator \
+    && strip --strip-unneeded -o /usr/local/bin/slotward-operator target/release/slotward-operator
+
+FROM debian:bookworm-slim
+COPY --from=build /usr/local/bin/slotward-operator /usr/local/bin/slotward-operator
+USER 999:999
+ENTRYPOINT ["slotward-operator"]

@@ -1,0 +1,17 @@
+image:
+  repository: slotward-operator
+  # Defaults to the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+# If true, the operator manages all namespaces, and may read their Secrets. Otherwise it has rights only in its own.
+allNamespaces: false
+# One replica is active at a time. Failovers do not depend on the operator.
+replicas: 1
+clusterDomain: cluster.local
+resources:
+  requests: {cpu: 10m, memory: 64Mi}
+  limits: {memory: 256Mi}
+nodeSelector: {}
+tolerations: []
