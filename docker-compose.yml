@@ -147,13 +147,7 @@ services:
     build: *build
     restart: on-failure:2
     logging: *logging
-    depends_on:
-      node1: {condition: service_healthy}
-      node2: {condition: service_healthy}
-      node3: {condition: service_healthy}
-      node4: {condition: service_healthy}
-      node5: {condition: service_healthy}
-      node6: {condition: service_healthy}
+    depends_on: [node1, node2, node3, node4, node5, node6]
     command:
       - slotward
       - cluster

@@ -66,7 +66,7 @@ start_kubernetes() {
     configure_node
     # Pods must not be starved by the control plane and the tests, which share their machine.
     mkdir -p /sys/fs/cgroup/cpu/k8s.io
-    echo 10240 >/sys/fs/cgroup/cpu/k8s.io/cpu.shares
+    echo 3072 >/sys/fs/cgroup/cpu/k8s.io/cpu.shares
     background containerd -c containerd.toml
     background etcd --data-dir /var/lib/etcd --listen-client-urls http://127.0.0.1:2379 --advertise-client-urls http://127.0.0.1:2379
     background kube-apiserver --etcd-servers http://127.0.0.1:2379 --cert-dir "$state/certs" --advertise-address $ip \

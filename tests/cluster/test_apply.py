@@ -89,6 +89,33 @@ def test_embedded_sentinels(start_node):
     nodes = [start_node("--cluster-enabled", "yes") for _ in range(4)]
     form(nodes[:3], 3)
     converge(nodes, 2)
+    replica = next(node for node in nodes if node.info("replication")["role"] == "slave")
+    wipe(replica)
+    replica.start()
+    converge(nodes, 2)
+    converge(nodes[2:], 1)
+    for node in nodes[:2]:
+        node.kill()
+    converge(nodes[2:], 2)
+
+
+def test_a_key_by_key_migration_to_a_surplus_node_is_not_lost(nodes):
+    form(nodes[:2], 2)
+    source, target = nodes[:2]
+    source.call("MSET", "{hello}a", 1, "{hello}b", 2)
+    target.call("CLUSTER", "SETSLOT", 866, "IMPORTING", source.call("CLUSTER", "MYID"))
+    source.call("CLUSTER", "SETSLOT", 866, "MIGRATING", target.call("CLUSTER", "MYID"))
+    source.call("MIGRATE", harness.HOST, target.port, "{hello}a", 0, 5000)
+    converge([source], 1)
+    assert cli(source, ["GET {hello}a", "GET {hello}b"]) == ["1", "2"]
+
+
+def test_a_scale_in_that_exceeds_maxmemory_is_refused(nodes):
+    form(nodes[:2], 2)
+    nodes[1].call("SET", "a", "x" * (30 << 20))
+    nodes[0].call("CONFIG", "SET", "maxmemory", "20mb")
+    assert "its maxmemory is 20 MiB" in run(*command(nodes[:1], "--masters", 1), status=1)
+    assert [shard["slots_count"] for shard in report(nodes[0])["shards"]] == [8192, 8192]
 
 
 def test_a_group_shrinks_and_replaces_a_lost_directory(plain_group):
@@ -108,6 +135,11 @@ def test_a_group_shrinks_and_replaces_a_lost_directory(plain_group):
     run(*ok_to_stop, "--wait-s", 30)
     run(*command(rest, "--group", "mymaster"))
     assert len(report(master)["shards"][0]["members"]) == 2
+    first, second, _ = plain_group.sentinels
+    ok_to_stop = ["cluster", "ok-to-stop", second.address, "--sentinels", second.address]
+    run(*ok_to_stop)
+    first.kill()
+    run(*ok_to_stop, status=1)
 
 
 def test_nodes_find_all_voters_and_the_group_shrinks_below_its_majority(folder, start_node):

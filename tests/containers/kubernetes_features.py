@@ -16,6 +16,8 @@ def issue(deployment, authority, days):
     certificate, key = authority.issue(f"server-{days}", days=days)
     files = {"ca.crt": authority.trusted, "tls.crt": certificate, "tls.key": key}
     deployment.space.apply("Secret", "tls", stringData={name: path.read_text() for name, path in files.items()})
+    # redis-py would parse the system's CA bundle on each connection, which takes seconds on a busy machine.
+    os.environ["SSL_CERT_FILE"] = str(authority.trusted)
     deployment.values["tls"] = {"secretName": "tls"}
     deployment.login |= {"ssl_ca_certs": str(authority.trusted), "ssl_check_hostname": False}
 
@@ -24,7 +26,7 @@ def test_the_operator_rotates_secrets_and_grows_volumes_without_a_restart(tmp_pa
     with namespace() as space:
         prod, authority = Operator(space, "group"), Authority(tmp_path)
         issue(prod, authority, days=5)
-        with prod.change(auth={"oldPasswordSeconds": 120}).load() as load:
+        with prod.change(auth={"oldPasswordSeconds": 120}, storage={"size": "1Gi"}).load() as load:
             pods, expiry = prod.pod_ids(), prod.resource_status()["certificateExpiryTime"]
             with load.during("rotation and growth"):
                 issue(prod, authority, days=20)
@@ -32,16 +34,22 @@ def test_the_operator_rotates_secrets_and_grows_volumes_without_a_restart(tmp_pa
                 wait(lambda: "new password is accepted" in space.kubectl("events"), "the new password")
                 assert prod.client().call("PING") == "PONG"
                 prod.login["password"] = "new"
-                prod.change(storage={"size": "9Gi"})
+                prod.change(storage={"size": "2Gi"})
                 wait(lambda: "old password is revoked" in space.kubectl("events"), "the revocation")
         for port in (6379, 26379):
             with pytest.raises(redis.AuthenticationError):
                 Client(prod.service(port), **prod.login | {"password": PASSWORD}).call("PING")
         assert prod.resource_status()["certificateExpiryTime"] > expiry
-        assert space.get("pvc", f"data-{prod.name}-node-1")["spec"]["resources"]["requests"]["storage"] == "9Gi"
+        assert space.get("pvc", f"data-{prod.name}-node-1")["spec"]["resources"]["requests"]["storage"] == "2Gi"
         assert prod.pod_ids() == pods
         space.kubectl("delete", "slotwardcluster", prod.name, "--cascade=foreground")
-        assert load.lost(prod.change(replicas=2).client()) == 0
+        wait(lambda: prod.name not in space.kubectl("get", "pods,services,configmaps"), "the deletion")
+        prod.submit(mode="cluster")
+        assert "is from mode" in wait(prod.resource_status, "the status")["message"]
+        space.kubectl("delete", "slotwardcluster", prod.name)
+        prod.change()
+        space.kubectl("delete", "pvc", f"data-{prod.name}-node-0", "--wait=false")
+        assert load.lost(prod.change(replicas=0).client()) == 0
 
 
 def test_the_operator_leaves_a_cluster_alone_after_bad_input():
@@ -91,6 +99,15 @@ def test_the_charts_master_service_follows_a_password_change():
         # The local base image has HAProxy.
         image = {"image": f"{REPOSITORY}:test"} if os.environ.get("IN_TESTBED") else {}
         prod = Chart(space, "group").change(masterService={"enabled": True, "replicas": 1, **image})
+        with pytest.raises(AssertionError, match="mode cannot be changed"):
+            Chart(space, "cluster").submit()
+        with pytest.raises(AssertionError, match="pre-upgrade"):
+            space.run("helm", "upgrade", "prod", prod.chart, "--reuse-values", "--timeout=3s",
+                      "--set=replicas=0,auth.secretName=missing")
+        prod.change()
+        assert "shrink" not in space.kubectl("get", "jobs")
+        space.run("helm", "rollback", "prod", "1")
+        prod.wait_healthy()
         space.kubectl("exec", f"{prod.name}-node-0", "--", "slotward", "cluster", "password", "--new-pass=new",
                       f"--cluster={prod.name}:6379", "--pass-file=/run/auth/password")
         address = (f"{prod.name}-master.{space.name}.svc.cluster.local", 6379)

@@ -39,13 +39,13 @@ def change_with_kills(prod, values):
         status = prod.status()
         return [(shard["slots"], len(shard["members"])) for shard in status["shards"]], len(status["sentinels"])
 
-    kills, seen, due = 0, layout(), time.monotonic() + random.uniform(0, 10)
+    kills, seen, due = 0, layout(), time.monotonic() + random.uniform(0, 5)
     with concurrent.futures.ThreadPoolExecutor() as pool:
         change = pool.submit(prod.change, **values)
         while kills < 3 and not change.done():
             time.sleep(random.uniform(0.1, 0.6))
             if (layout() != seen or time.monotonic() > due) and prod.kill_manager():
-                kills, seen, due = kills + 1, layout(), time.monotonic() + random.uniform(5, 40)
+                kills, seen, due = kills + 1, layout(), time.monotonic() + random.uniform(2, 20)
         change.result()
     # Resets the restart backoff.
     prod.space.kubectl("delete", "pods", "-l", Operator.MANAGER)
@@ -58,7 +58,8 @@ def test_scaling_converges_despite_kills(manager, mode):
         with prod.change(**prod.size(3), sentinels={"count": 5}).load() as load:
             kills, changes = 0, [prod.size(4), prod.size(3), prod.size(4), {"sentinels": {"count": 3}}]
             more = itertools.cycle([prod.size(3), prod.size(4)])
-            while changes or kills < 10:
+            # A group's Jobs mostly finish before they can be killed.
+            while changes or (prod.is_cluster and kills < 10):
                 values = changes.pop(0) if changes else next(more)
                 with load.during(f"scaling to {values}"):
                     kills += change_with_kills(prod, values)

@@ -63,6 +63,7 @@ def test_what_is_rendered_is_valid(name):
     ({"masters": "three"}, "'/masters': got string, want integer"),
     ({"sentinels": {"count": 2}}, "'/sentinels/count': value must be one of 1, 3, 5, 7"),
     ({"tls": {"secretName": "s", "authClients": "yes"}}, "'/tls/authClients'"),
+    ({"httpPort": 6379}, "already use this port"),
     ({"mode": "single"}, "'/mode': value must be one of"),
     ({"replica": 1}, "additional properties 'replica' not allowed"),
     ({"storage": {"size": "8"}}, "'/storage/size'"),
@@ -88,7 +89,8 @@ def test_another_number_of_pods_restarts_none():
 
 @needs_helm
 def test_maxmemory_follows_the_limit():
-    for limit, percent, want in [("1Gi", 70, 751619276), ("1.5Gi", 50, 805306368), ("2G", 100, 2000000000)]:
+    for limit, percent, want in [("1Gi", 70, 751619276), ("1.5Gi", 50, 805306368), ("2G", 100, 2000000000),
+                                 (2 << 30, 50, 1 << 30)]:
         objects = render({"resources": {"limits": {"memory": limit}}, "maxmemoryPercent": percent})
         assert f"maxmemory {want}\n" in objects["ConfigMap", "prod-slotward"]["data"]["slotward.conf"], limit
 

@@ -1,14 +1,16 @@
 //! Scheduled backups and the one-time restore.
 
+use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::api::{CRON_JOB, JOB, Namespace, has_condition};
+use crate::api::{CRON_JOB, JOB, Namespace, has_condition, items, text};
 use crate::manifests::{self, PASSWORD_FILE};
 use crate::merge::merge;
 use crate::resource::{Cluster, Component, Store};
 use crate::status::Status;
 
 const COMPLETED: &str = "Completed";
+const START_TIMEOUT_S: i64 = 120;
 
 pub(crate) fn awaits_restore(cluster: &Cluster) -> bool {
     cluster.spec.restore.is_some() && cluster.resource["status"]["restore"] != COMPLETED
@@ -44,6 +46,17 @@ pub(crate) async fn check_schedule(
         (&cron["status"]["lastScheduleTime"], &cron["status"]["lastSuccessfulTime"]);
     if cron["status"]["active"].is_null() && scheduled.as_str() > succeeded.as_str() {
         status.problems.push("the last backup failed: see the logs of its Job".to_owned());
+    }
+    for name in items(&cron["status"]["active"]).iter().map(|job| text(&job["name"])) {
+        let job = api.get(JOB, name).await?.unwrap_or_default();
+        let is_late = text(&job["status"]["startTime"])
+            .parse()
+            .is_ok_and(|at| Timestamp::now().duration_since(at).as_secs() > START_TIMEOUT_S);
+        if is_late && job["status"]["active"] == 1 && job["status"]["ready"] == 0 {
+            status.problems.push(format!(
+                "the Job {name} does not start, and blocks later backups until it is deleted"
+            ));
+        }
     }
     status.fields["lastBackupTime"] = succeeded.clone();
     Ok(())

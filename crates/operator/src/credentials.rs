@@ -71,6 +71,11 @@ impl Passwords {
         }))
     }
 
+    /// Schedules the revocation of any other password, in case the copy was lost during a rotation.
+    pub(crate) fn schedule_revocation(&mut self) {
+        self.previous.get_or_insert((self.current.clone(), Timestamp::now().as_second()));
+    }
+
     pub(crate) async fn store(&self, api: &Namespace, cluster: &Cluster) -> kube::Result<()> {
         let encode = |text: &str| json!(ByteString(bytes_of(text).to_vec()));
         let mut data = json!({"password": encode(&self.current)});
@@ -97,7 +102,11 @@ impl Passwords {
     ) -> anyhow::Result<Option<&'static str>> {
         let (now, snapshot) = (Timestamp::now().as_second(), snapshot.clone());
         let Passwords { wanted, current, .. } = self.clone();
-        let step = match self.previous.take() {
+        let step = match self
+            .previous
+            .take()
+            .filter(|(previous, _)| *previous != current || wanted == current)
+        {
             None if wanted == current => return Ok(None),
             None => {
                 (self.current, self.previous) = (wanted.clone(), Some((current.clone(), now)));

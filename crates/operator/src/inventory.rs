@@ -39,6 +39,17 @@ impl Pod {
     pub(crate) fn name(&self) -> &str {
         api::name(&self.object)
     }
+
+    /// Returns the reason why Kubernetes cannot run the pod, if any.
+    pub(crate) fn failure(&self) -> Option<String> {
+        let status = &self.object["status"];
+        let unschedulable =
+            items(&status["conditions"]).iter().filter(|one| one["reason"] == "Unschedulable");
+        let waiting =
+            items(&status["containerStatuses"]).iter().map(|one| &one["state"]["waiting"]);
+        let cause = unschedulable.chain(waiting).find(|one| one["message"].is_string())?;
+        Some(format!("{}: {}", self.name(), text(&cause["reason"])))
+    }
 }
 
 impl Inventory {

@@ -71,7 +71,11 @@ struct Context {
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
     let options = Options::parse();
-    tracing_subscriber::fmt().with_ansi(false).with_target(false).init();
+    tracing_subscriber::fmt()
+        .with_env_filter("info,kube_client=off,kube_runtime=warn")
+        .with_ansi(false)
+        .with_target(false)
+        .init();
     let mut config = kube::Config::infer().await.context("no Kubernetes cluster is configured")?;
     let watch_client = Client::try_from(config.clone())?;
     config.read_timeout = Some(API_TIMEOUT);

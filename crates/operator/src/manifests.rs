@@ -9,6 +9,7 @@ use crate::inventory::Inventory;
 use crate::merge::merge;
 use crate::resource::{Cluster, Component};
 use crate::settings::{self, HTTP_PORT};
+use crate::volumes::MODE_ANNOTATION;
 
 pub(crate) const PASSWORD_FILE: &str = "/run/auth/password";
 /// Set by `kubectl rollout restart`.
@@ -83,7 +84,9 @@ fn stateful_set(
         template["metadata"]["annotations"][RESTARTED_AT] = time.clone();
     }
     pods.pod_template.iter().for_each(|custom| merge(&mut template, custom));
-    let mut claim = json!({"metadata": {"name": "data"}, "spec": {
+    let metadata =
+        json!({"name": "data", "annotations": {MODE_ANNOTATION: cluster.resource["spec"]["mode"]}});
+    let mut claim = json!({"metadata": metadata, "spec": {
         "accessModes": ["ReadWriteOnce"],
         "resources": {"requests": {"storage": pods.storage.size}},
     }});

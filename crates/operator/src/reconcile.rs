@@ -108,7 +108,16 @@ struct Reconciler<'a> {
 impl Reconciler<'_> {
     async fn run(&mut self) -> Progress {
         let Reconciler { api, cluster, inventory, .. } = *self;
-        let passwords = Passwords::load(api, cluster).await?;
+        self.status.problems.extend(inventory.pods.iter().find_map(Pod::failure));
+        let mut passwords = Passwords::load(api, cluster).await?;
+        let has_run_before = inventory
+            .claims
+            .iter()
+            .any(|claim| claim["metadata"]["annotations"].get(volumes::MODE_ANNOTATION).is_some());
+        passwords
+            .iter_mut()
+            .filter(|all| has_run_before && !all.is_stored)
+            .for_each(Passwords::schedule_revocation);
         let snapshot = self.observe(passwords.as_ref()).await?;
         adoption::check(api, cluster, inventory, &snapshot).await?;
         volumes::check(cluster, inventory)?;
@@ -247,6 +256,10 @@ impl Reconciler<'_> {
         let surplus = Component::ALL
             .into_iter()
             .find(|one| inventory.replicas(cluster, *one) > cluster.count(*one));
+        if surplus.is_some() && inventory.pods.iter().any(|pod| pod.is_losing_volume) {
+            // Otherwise the last copy could end up on that volume.
+            self.update_pods(snapshot).await?;
+        }
         let (snapshot, desired) = (snapshot.clone(), cluster.desired_state(surplus.is_some()));
         match self.cache.admin.run(move |admin| admin.converge(&snapshot, &desired)).await? {
             Outcome::Changed(what) => Err(Pending::Changed(Phase::Scaling, what)),

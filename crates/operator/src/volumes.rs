@@ -8,12 +8,21 @@ use crate::api::{CLAIM, Namespace, STATEFUL_SET, is_terminating, name};
 use crate::inventory::Inventory;
 use crate::resource::{Cluster, Invalid, bytes};
 
+/// The mode of the cluster that created a claim.
+pub(crate) const MODE_ANNOTATION: &str = "slotward.dev/mode";
+
 fn requested(claim: &Value) -> Option<u64> {
     bytes(&claim["spec"]["resources"]["requests"]["storage"])
 }
 
-/// Fails if volumes would have to shrink or to change their class.
+/// Fails if volumes would have to shrink or to change their class, or are from another mode.
 pub(crate) fn check(cluster: &Cluster, inventory: &Inventory) -> anyhow::Result<()> {
+    for claim in &inventory.claims {
+        if let Some(mode) = claim["metadata"]["annotations"].get(MODE_ANNOTATION) {
+            let why = format!("the retained volume {} is from mode {mode}", name(claim));
+            ensure!(*mode == cluster.resource["spec"]["mode"], Invalid(why));
+        }
+    }
     for (component, set) in &inventory.sets {
         let (storage, template) =
             (&cluster.pods(*component).storage, &set["spec"]["volumeClaimTemplates"][0]);

@@ -167,7 +167,10 @@ impl Snapshot {
             .filter(|_| self.is_leading(master))
             .into_iter()
             .flat_map(|shard| &shard.members);
-        members.filter(|node| node.can_take_over()).map(|node| node.address.clone()).collect()
+        members
+            .filter(|node| node.can_take_over() && node.address != master)
+            .map(|node| node.address.clone())
+            .collect()
     }
 
     /// Returns the reason why this member must keep running, if any.

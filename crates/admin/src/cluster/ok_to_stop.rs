@@ -6,11 +6,12 @@ use anyhow::{bail, ensure};
 use clap::Args;
 
 use super::apply::is_same_address;
-use super::status::{NodeReport, Report, SentinelOptions, ShardReport};
+use super::status::{NodeReport, Report, SentinelOptions, ShardReport, Source};
 use super::{CALL_TIMEOUT, print_line};
 use crate::access::Access;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 /// A replica that has been silent for less is taken to be stopping together with its master.
 const SIMULTANEOUS_MS: u64 = 5000;
 /// Time allowed for such a replica to return, in case all nodes are stopping for good.
@@ -60,13 +61,35 @@ pub(super) fn obstacle(report: &Report, address: &str) -> Option<String> {
     is_needed.then(|| format!("no replica can take over {}", shard.name))
 }
 
+/// Reads the status. For a voter, waits until each sentinel has replied anew or counts as down,
+/// because one may have stopped a moment ago.
+fn confirmed_report(source: &Source, address: &str) -> anyhow::Result<Report> {
+    let started = Instant::now();
+    loop {
+        let elapsed = started.elapsed();
+        let mut report = source.newest_report(CALL_TIMEOUT)?;
+        let is_voter =
+            report.sentinels.iter().any(|one| one.voter && is_same_address(&one.address, address));
+        let mut unconfirmed = report
+            .sentinels
+            .iter_mut()
+            .filter(|one| is_voter && !one.down && Duration::from_millis(one.silence_ms) > elapsed)
+            .peekable();
+        if unconfirmed.peek().is_none() || elapsed > CONFIRM_TIMEOUT {
+            unconfirmed.for_each(|one| one.down = true);
+            return Ok(report);
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
 /// Runs `cluster ok-to-stop`.
 pub(crate) fn run(access: &Access, options: &OkToStop) -> anyhow::Result<()> {
     let (source, address) = (options.sentinels.source(access), &options.member);
     let started = Instant::now();
     let (mut useful_at, mut replica_seen_at, mut was_degraded) = (started, started, None);
     loop {
-        let report = source.newest_report(CALL_TIMEOUT)?;
+        let report = confirmed_report(&source, address)?;
         let Some(why) = obstacle(&report, address) else {
             let mut members = report
                 .nodes()

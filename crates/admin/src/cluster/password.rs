@@ -51,6 +51,9 @@ pub(crate) struct Password {
     /// Timeout in seconds
     #[arg(long, default_value_t = 60)]
     timeout_s: u64,
+    /// Whether a controller manages the nodes' files.
+    #[arg(skip)]
+    skips_files: bool,
 }
 
 /// Rotates a user's password.
@@ -64,7 +67,14 @@ pub(super) fn rotate_default(access: &Access, new: &str, end_old: bool) -> anyho
     let (name, new_pass) = (DEFAULT_USER.to_owned(), Some(new.to_owned()));
     rotate(
         access,
-        &Password { name, new_pass, end_old, sentinels: SentinelOptions::default(), timeout_s: 10 },
+        &Password {
+            name,
+            new_pass,
+            end_old,
+            sentinels: SentinelOptions::default(),
+            timeout_s: 10,
+            skips_files: true,
+        },
     )
 }
 
@@ -91,6 +101,7 @@ fn rotate(access: &Access, options: &Password) -> anyhow::Result<()> {
         access,
         name: &options.name,
         new_password: &new,
+        skips_files: options.skips_files,
         deadline: Instant::now() + Duration::from_secs(options.timeout_s),
         progress: &Progress::new("Password", nodes.len() * 2),
     };
@@ -161,6 +172,7 @@ struct Rotation<'c> {
     access: &'c Access,
     name: &'c str,
     new_password: &'c str,
+    skips_files: bool,
     deadline: Instant,
     progress: &'c Progress,
 }
@@ -334,7 +346,10 @@ impl Rotation<'_> {
         for (wanted, command) in
             [(has_file, &["CONFIG", "REWRITE"][..]), (has_users, &["ACL", "SAVE"][..])]
         {
-            if wanted && let Err(error) = client.call(command) {
+            if wanted
+                && !self.skips_files
+                && let Err(error) = client.call(command)
+            {
                 self.progress.note(&format!(
                     "Warning: the files of {node} still have the old password: {error}"
                 ));

@@ -37,7 +37,7 @@ impl DirectorySender {
             self.reported.as_ref().is_some_and(|(address, ip)| book.record(address, *ip));
         message.directory = Some(Directory {
             addresses: if is_direct { book.recent() } else { Vec::new() },
-            voters: self.group.watch().borrow().voter_addresses(),
+            sentinels: self.group.standalone_addresses(),
         });
     }
 }

@@ -4,6 +4,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use slotward_types::host_port;
+
 use super::{Control, SentinelView};
 use crate::raft::{Group, RaftId};
 use crate::report::RateLimitedLog;
@@ -28,7 +30,13 @@ pub(crate) async fn assign(group: Group, control: Control) {
             control.remove_unreachable().await;
             continue;
         }
-        let voters = voters(&view, group.raft_id());
+        let (me, selected) = (group.raft_id(), voters(&view, group.raft_id()));
+        // A leader gives up its vote only after it has transferred leadership.
+        let voters: BTreeSet<RaftId> = selected.iter().copied().chain([me]).collect();
+        if !selected.contains(&me) && voters == view.group.voters {
+            let is_up = |id| view.liveness.get(&id).is_some_and(|(_, down)| !down);
+            group.transfer_leadership(is_up).await;
+        }
         if voters != view.group.voters
             && let Err(error) = group.set_voters(voters).await
         {
@@ -37,12 +45,22 @@ pub(crate) async fn assign(group: Group, control: Control) {
     }
 }
 
-/// Selects the voters: reachable current voters first, then other reachable members.
+/// Selects the voters: reachable current voters first, then other reachable members. A node that has
+/// left the cluster is about to be stopped, and gets no vote.
 fn voters(view: &SentinelView, me: RaftId) -> BTreeSet<RaftId> {
     let is_reachable = |id: &RaftId| {
         *id == me || view.liveness.get(id).is_none_or(|(elapsed, _)| *elapsed < VOTER_TIMEOUT)
     };
     let mut members: Vec<RaftId> = view.group.members.keys().copied().collect();
+    let is_in_cluster = |id: &RaftId| {
+        let address = host_port::parse(&view.group.members[id].resp);
+        let nodes =
+            view.topology.nodes.values().filter(|node| Some((&*node.host, node.port)) == address);
+        nodes.map(|node| node.met || view.topology.shard_of(node.id).is_some()).max() != Some(false)
+    };
+    if members.iter().any(|id| is_in_cluster(id) && is_reachable(id)) {
+        members.retain(is_in_cluster);
+    }
     members.sort_by_key(|id| (*id != me, !is_reachable(id), !view.group.voters.contains(id), *id));
     let voter_count = match members.len() {
         0..=2 => 1,

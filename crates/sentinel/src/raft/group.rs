@@ -329,6 +329,18 @@ impl Group {
     pub(crate) fn addresses(&self) -> &Arc<AddressBook> {
         &self.inner.addresses
     }
+
+    /// The addresses of all members, unless they are embedded. Learners serve clients too, so nodes
+    /// must report to them.
+    pub(crate) fn standalone_addresses(&self) -> Vec<String> {
+        let status = self.inner.status.borrow();
+        status
+            .members
+            .values()
+            .filter(|_| self.inner.embedded.is_none())
+            .map(Member::full_address)
+            .collect()
+    }
 }
 
 /// Derives the Raft id from a sentinel's id.

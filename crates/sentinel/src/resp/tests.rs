@@ -485,6 +485,7 @@ fn status_json() {
                   "address": "10.0.0.1:6379",
                   "ahead": false,
                   "connected": true,
+                  "dns_stale": false,
                   "doing": "master",
                   "epoch": 3,
                   "features": [
@@ -516,6 +517,7 @@ fn status_json() {
                   "address": "10.0.0.1:6380",
                   "ahead": false,
                   "connected": true,
+                  "dns_stale": false,
                   "doing": "replica",
                   "epoch": 3,
                   "features": [

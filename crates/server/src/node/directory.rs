@@ -1,5 +1,5 @@
 //! What the sentinels report about reaching the members: current addresses, stale DNS records, and
-//! the voters.
+//! the other sentinels.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -74,18 +74,19 @@ impl Directory {
         })
     }
 
-    /// Returns the `configured` sentinels followed by the other voters. Returns `None` if a
-    /// configured address is not a voter's: it may be an alias, and a second stream would evict the
+    /// Returns the `configured` sentinels followed by the other members. Returns `None` if a
+    /// configured address is not a member's: it may be an alias, and a second stream would evict the
     /// first.
-    pub(crate) fn with_voters(
+    pub(crate) fn with_discovered(
         &self,
         configured: &[SentinelAddress],
     ) -> Option<Vec<SentinelAddress>> {
         let state = self.0.lock();
-        let voters: BTreeSet<&String> = state.current().flat_map(|report| &report.voters).collect();
-        let voters = voters.into_iter().filter_map(|voter| SentinelAddress::parse(voter).ok());
+        let members: BTreeSet<&String> =
+            state.current().flat_map(|report| &report.sentinels).collect();
+        let members = members.into_iter().filter_map(|member| SentinelAddress::parse(member).ok());
         let (known, others): (Vec<_>, Vec<_>) =
-            voters.partition(|voter| configured.contains(voter));
+            members.partition(|member| configured.contains(member));
         (!known.is_empty() && known.len() == configured.len())
             .then(|| [configured, &others].concat())
     }

@@ -40,7 +40,7 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{/* Converts a Kubernetes quantity to bytes. */}}
 {{- define "slotward.bytes" -}}
 {{- $units := dict "" 1 "k" 1000 "M" 1000000 "G" 1000000000 "T" 1000000000000 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 }}
-{{- $text := toString . }}
+{{- $text := ternary (int64 . | toString) (toString .) (kindIs "float64" .) }}
 {{- $number := regexFind "^[0-9]+([.][0-9]+)?" $text }}
 {{- $unit := trimPrefix $number $text }}
 {{- if or (not $number) (not (hasKey $units $unit)) }}
@@ -96,12 +96,12 @@ http-port {{ .root.Values.httpPort }}
 {{- if .Values.auth.enabled }}
 - name: auth
   secret:
-    secretName: {{ .Values.auth.secretName }}
+    secretName: {{ quote .Values.auth.secretName }}
     items: [{key: {{ .Values.auth.passwordKey | quote }}, path: password}]
 {{- end }}
 {{- if .Values.tls.secretName }}
 - name: tls
-  secret: {secretName: {{ .Values.tls.secretName }}}
+  secret: {secretName: {{ quote .Values.tls.secretName }}}
 {{- end }}
 {{- end }}
 
@@ -226,6 +226,19 @@ readinessProbe:
 {{- fail (printf "\n\nsettings.%s: the chart sets this itself." $name) }}
 {{- end }}
 {{- end }}
+{{- range $name := list "port" "tls-port" "http-port" }}
+{{- if hasKey $.Values.sentinels.settings $name }}
+{{- fail (printf "\n\nsentinels.settings.%s: the chart sets this itself." $name) }}
+{{- end }}
+{{- end }}
+{{- if has (int .Values.httpPort) (list 6379 26379 27379) }}
+{{- fail "\n\nhttpPort: nodes or sentinels already use this port." }}
+{{- end }}
+{{- with lookup "v1" "ConfigMap" .Release.Namespace (include "slotward.fullname" .) | dig "data" "slotward.conf" "" }}
+{{- if ne (contains "cluster-enabled yes" .) (eq $.Values.mode "cluster") }}
+{{- fail "\n\nmode cannot be changed. Restore a backup into a new release instead." }}
+{{- end }}
+{{- end }}
 {{- end }}
 
 {{/* Pod template for a Job that runs one command. */}}
@@ -256,7 +269,7 @@ spec:
       resources: {{- toYaml ($jobs.resources | default dict) | nindent 8 }}
       {{- with .secretName }}
       envFrom:
-        - secretRef: {name: {{ . }}}
+        - secretRef: {name: {{ quote . }}}
       {{- end }}
       securityContext: {{- include "slotward.containerSecurity" .root | nindent 8 }}
       volumeMounts:
@@ -270,7 +283,7 @@ spec:
       emptyDir: {}
     {{- with .claimName }}
     - name: backups
-      persistentVolumeClaim: {claimName: {{ . }}}
+      persistentVolumeClaim: {claimName: {{ quote . }}}
     {{- end }}
     {{- include "slotward.secretVolumes" .root | trim | nindent 4 }}
 {{- end }}

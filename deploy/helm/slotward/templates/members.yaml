@@ -6,7 +6,8 @@
       (ternary "--keep-slots" "" (eq (toString .Values.rebalance) "false")) }}
 {{- $command = concat $command (include "slotward.toolOptions" . | splitList " ")
       (include "slotward.addresses" (dict "root" . "component" "node" "count" $counts.node) | splitList " ") | compact }}
-{{- $mayShrink := false }}
+{{- /* The hook also replaces an unfinished one from a failed upgrade. */}}
+{{- $mayShrink := lookup "batch/v1" "Job" .Release.Namespace (printf "%s-shrink" $name) }}
 {{- range $component, $count := $counts }}
 {{- $set := lookup "apps/v1" "StatefulSet" $.Release.Namespace (printf "%s-%s" $name $component) }}
 {{- if or (not $set) (gt (int $set.spec.replicas) (int $count)) }}{{ $mayShrink = true }}{{ end }}

@@ -6,7 +6,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use slotward_resp::info::field;
 
 use super::plan::{Action, next_action};
-use super::{DesiredState, Outcome, Refused, is_same_address};
+use super::{DesiredState, Outcome, Refused, is_same_address, transfer};
 use crate::access::Access;
 use crate::client::Client;
 use crate::cluster::form::{FormationSpec, NodeAddress};
@@ -100,8 +100,12 @@ impl Driver {
                 self.call(node, &["CLUSTER", "REPLICATE", &master.id])?
             }
             Action::Move { from, to, range: (first, last) } => {
-                // Clients must be able to reach the new owner.
-                self.connect(to)?;
+                transfer::check_memory(
+                    report,
+                    desired,
+                    (from, self.connect(from)?),
+                    (to, self.connect(to)?),
+                )?;
                 let (first, last) = (first.to_string(), last.to_string());
                 self.call(
                     from,
@@ -109,6 +113,12 @@ impl Driver {
                 )?;
                 self.has_moved = true;
             }
+            Action::Migrate { from, to, slot } => transfer::migrate(
+                &self.access,
+                self.connect(from)?,
+                (to, self.connect(to)?),
+                *slot,
+            )?,
             Action::HandOver { to } => self.hand_over(to)?,
             Action::Reset(node) => self.call(node, &["CLUSTER", "RESET"])?,
             Action::Forget(node) => {
@@ -162,7 +172,11 @@ impl Driver {
             (node.role.is_empty(), node.dns_stale, !self.is_seed(&node.address))
         });
         let none = Err(anyhow!("no node is running"));
-        nodes.into_iter().take(3).fold(none, |client, node| client.or_else(|_| self.connect(node)))
+        nodes
+            .into_iter()
+            .take(3)
+            .fold(none, |client, node| client.or_else(|_| self.connect(node)))
+            .context("the addresses that nodes announce must be reachable from here")
     }
 
     fn form(&self, desired: &DesiredState, masters: usize) -> anyhow::Result<()> {
@@ -209,6 +223,13 @@ impl Driver {
             self.access
                 .connect_with_timeout(address, DISCARD_TIMEOUT)?
                 .call(&["SLOTWARD", "DISCARD"])?;
+        }
+        // A node that lost its directory cannot join while its old identity has the address.
+        let is_predecessor = |node: &&NodeReport| {
+            known.is_none() && !node.is_online() && is_same_address(&node.address, address)
+        };
+        if let Some(old) = report.nodes().find(is_predecessor) {
+            self.connect_any(report)?.call(&["CLUSTER", "FORGET", &old.id])?;
         }
         let NodeAddress { host, port } = address.parse().map_err(anyhow::Error::msg)?;
         self.connect_any(report)?.call(&["CLUSTER", "MEET", &host, &port.to_string()])?;

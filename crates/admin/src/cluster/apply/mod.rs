@@ -12,6 +12,7 @@ mod preview;
 mod slots;
 #[cfg(test)]
 mod tests;
+mod transfer;
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -32,7 +33,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Waits shorter than this are not printed, and are polled more often.
 const REPORT_DELAY: Duration = Duration::from_secs(2);
 /// Errors that a retry cannot resolve.
-const FATAL_ERRORS: [&str; 4] = ["WRONGPASS", "NOAUTH", "NOPERM", "cluster support disabled"];
+const FATAL_ERRORS: [&str; 5] =
+    ["ERR unknown", "WRONGPASS", "NOAUTH", "NOPERM", "cluster support disabled"];
 
 /// How the keys are distributed.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -26,6 +26,12 @@ pub(super) enum Action {
         to: NodeReport,
         range: Range,
     },
+    /// Completes a key-by-key migration.
+    Migrate {
+        from: NodeReport,
+        to: NodeReport,
+        slot: u16,
+    },
     HandOver {
         to: NodeReport,
     },
@@ -38,7 +44,7 @@ pub(super) enum Action {
     ForgetSentinels(String),
     /// Waits for something that needs no intervention.
     Wait(String),
-    /// Waits for a member to be started or stopped.
+    /// Waits for a member to start, stop or sync, which may never happen.
     Blocked(String),
     Refuse(String),
 }
@@ -54,6 +60,9 @@ impl fmt::Display for Action {
             }
             Action::Move { from, to, range: (first, last) } => {
                 write!(f, "slots {first}-{last} go from {} to {}", from.address, to.address)
+            }
+            Action::Migrate { to, slot, .. } => {
+                write!(f, "the migration of slot {slot} to {} is completed", to.address)
             }
             Action::HandOver { to } => write!(f, "{} takes over from its master", to.address),
             Action::Reset(node) => write!(f, "{} leaves the cluster", node.address),
@@ -172,6 +181,9 @@ impl Planner<'_> {
     }
 
     fn plan_nodes(&self) -> Option<Action> {
+        if matches!(self.desired.sharding, Sharding::Group(_)) && !self.report.has_sentinels() {
+            return Some(Action::Blocked("the nodes are not managed by sentinels yet".to_owned()));
+        }
         let is_ours = |shard: &ShardReport| self.shards().any(|ours| ours.name == shard.name);
         let mut foreign = self.report.shards.iter().filter(|shard| !is_ours(shard));
         if let Some(shard) = foreign.find(|shard| !self.listed(shard).is_empty()) {
@@ -180,9 +192,12 @@ impl Planner<'_> {
                 shard.name
             )));
         }
-        if let Some((_, why)) = self.report.unavailable_shards().find(|(shard, _)| is_ours(shard)) {
+        if let Some((shard, why)) =
+            self.report.unavailable_shards().find(|(shard, _)| is_ours(shard))
+        {
             return Some(Action::Blocked(format!(
-                "{why}. If this lasts, run `slotward cluster recover`"
+                "{why}. Start {}, or run `slotward cluster recover` if its data is lost",
+                shard.members[0].address
             )));
         }
         match self.desired.sharding {
@@ -234,7 +249,10 @@ impl Planner<'_> {
             self.online(address).is_none() && (is_known(address) || self.desired.before_scale_in)
         };
         if let Some(address) = self.desired.nodes.iter().find(is_down) {
-            return Some(down(address));
+            // With an embedded sentinel, a node that lost its directory cannot register by itself.
+            let is_embedded = self.report.sentinels.iter().any(|one| is_known(&one.address));
+            let may_be_new = is_embedded && !self.desired.before_scale_in;
+            return Some(if may_be_new { Action::Meet(address.clone()) } else { down(address) });
         }
         for address in &self.desired.nodes {
             match self.online(address) {
@@ -244,6 +262,9 @@ impl Planner<'_> {
         }
         if !self.report.moves.is_empty() {
             return Some(Action::Wait("slots are moving".to_owned()));
+        }
+        if let Some(action) = self.finish_migration() {
+            return Some(action);
         }
         let shards = self.ranked_shards();
         let usable = shards.iter().take_while(|shard| self.is_usable(shard)).count();
@@ -258,6 +279,34 @@ impl Planner<'_> {
             .or_else(|| shards.iter().find_map(|shard| self.remove_unlisted(shard)))
             .or_else(|| self.move_slots(&shards, masters).filter(|_| self.needs_balance(kept)))
             .or_else(|| kept.iter().find_map(|shard| self.await_sync(shard)))
+            .or_else(|| self.await_embedded_voters())
+    }
+
+    fn finish_migration(&self) -> Option<Action> {
+        let (target, slot) =
+            self.shards().find_map(|shard| Some((shard, *shard.importing.first()?)))?;
+        let owner = self.shards().find(|shard| {
+            shard.slots.iter().any(|(first, last)| (*first..=*last).contains(&slot))
+        })?;
+        let (from, to) = (owner.members[0].clone(), target.members[0].clone());
+        Some(match to.is_online() {
+            true => Action::Migrate { from, to, slot },
+            false => {
+                Action::Blocked(format!("{} is down, and has keys of slot {slot}", to.address))
+            }
+        })
+    }
+
+    /// The sentinel inside a removed node gives up its vote automatically.
+    fn await_embedded_voters(&self) -> Option<Action> {
+        let has_left = |address| {
+            self.report
+                .unassigned
+                .iter()
+                .any(|node| !node.met && is_same_address(&node.address, address))
+        };
+        let voter = self.report.sentinels.iter().find(|one| one.voter && has_left(&one.address))?;
+        Some(Action::Wait(format!("the sentinel in {} is still a voter", voter.address)))
     }
 
     fn is_usable(&self, shard: &ShardReport) -> bool {
@@ -347,7 +396,7 @@ impl Planner<'_> {
         let has_data =
             !shard.slots.is_empty() || matches!(self.desired.sharding, Sharding::Group(_));
         let node = self.listed(shard).into_iter().find(|node| has_data && !node.is_in_sync())?;
-        Some(Action::Wait(format!("{} is not in sync yet", node.address)))
+        Some(Action::Blocked(format!("{} is not in sync yet", node.address)))
     }
 }
 

@@ -21,33 +21,14 @@ pub(super) fn lines(mut report: Report, desired: &DesiredState) -> Vec<String> {
 /// Applies an action to the status. Returns `false` if its effect is unknown.
 pub(super) fn predict(report: &mut Report, action: Action) -> bool {
     match action {
-        Action::Meet(address) => {
-            let known = report
-                .nodes()
-                .find(|node| node.is_online() && is_same_address(&node.address, &address));
-            let new = NodeReport {
-                id: address.clone(),
-                address: address.clone(),
-                state: "online".to_owned(),
-                ..NodeReport::default()
-            };
-            let node = NodeReport { met: true, ..known.cloned().unwrap_or(new) };
-            match report
-                .shards
-                .iter_mut()
-                .flat_map(|shard| &mut shard.members)
-                .find(|member| member.id == node.id)
-            {
-                Some(member) => *member = node,
-                None => {
-                    remove(report, &node);
-                    report.unassigned.push(node);
-                }
-            }
-        }
+        Action::Meet(address) => meet(report, address),
         Action::Follow { node, master } => {
-            remove(report, &node);
-            shard_of(report, &master).members.push(synced(node, "replica"));
+            // A master takes its replicas along.
+            let led = report.shards.iter().find(|shard| shard.members[0].id == node.id);
+            for node in led.map_or(vec![node], |shard| shard.members.clone()) {
+                remove(report, &node);
+                shard_of(report, &master).members.push(synced(node, "replica"));
+            }
         }
         Action::Move { from, to, range: (first, last) } => {
             let slots = |shard: &ShardReport| {
@@ -69,6 +50,7 @@ pub(super) fn predict(report: &mut Report, action: Action) -> bool {
             members.insert(0, synced(to, "master"));
         }
         Action::Reset(node) => {
+            report.sentinels.iter_mut().for_each(|one| one.voter &= one.address != node.address);
             remove(report, &node);
             report.unassigned.push(NodeReport { met: false, ..node });
         }
@@ -82,12 +64,37 @@ pub(super) fn predict(report: &mut Report, action: Action) -> bool {
         }
         Action::ForgetSentinels(_) => report.sentinels.retain(|one| !one.down),
         Action::Form(_)
+        | Action::Migrate { .. }
         | Action::Rebuild
         | Action::Wait(_)
         | Action::Blocked(_)
         | Action::Refuse(_) => return false,
     }
     true
+}
+
+fn meet(report: &mut Report, address: String) {
+    let known =
+        report.nodes().find(|node| node.is_online() && is_same_address(&node.address, &address));
+    let new = NodeReport {
+        id: address.clone(),
+        address: address.clone(),
+        state: "online".to_owned(),
+        ..NodeReport::default()
+    };
+    let node = NodeReport { met: true, ..known.cloned().unwrap_or(new) };
+    match report
+        .shards
+        .iter_mut()
+        .flat_map(|shard| &mut shard.members)
+        .find(|member| member.id == node.id)
+    {
+        Some(member) => *member = node,
+        None => {
+            remove(report, &node);
+            report.unassigned.push(node);
+        }
+    }
 }
 
 fn synced(node: NodeReport, role: &str) -> NodeReport {

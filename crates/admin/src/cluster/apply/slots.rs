@@ -55,7 +55,14 @@ pub(super) fn next_transfer(owners: &[&[Range]], kept: usize) -> Option<Transfer
             };
             let span = size.min(BATCH_MAX) as u16 - 1;
             let range = if touches_head { (first, first + span) } else { (last - span, last) };
-            let rank = (merges, touches_head || touches_tail, size > tolerance, Reverse(first));
+            // Rounding differences come last, or slots would pass through a third owner one by one.
+            let rank = (
+                amount > 1,
+                merges,
+                touches_head || touches_tail,
+                size > tolerance,
+                Reverse(first),
+            );
             candidates.push((rank, Transfer { from, to, range }));
         }
     }

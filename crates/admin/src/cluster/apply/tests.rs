@@ -1,3 +1,5 @@
+//! Runs the planner against predicted states.
+
 use proptest::prelude::*;
 
 use super::plan::{Action, next_action};

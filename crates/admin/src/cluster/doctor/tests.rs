@@ -51,6 +51,7 @@ fn node(address: &str, master: Option<&str>, slots: &[(u16, u16)]) -> Node {
 /// Two masters and their replicas on separate hosts, and three sentinels.
 fn healthy() -> Facts {
     let member = |number| SentinelReport {
+        silence_ms: 0,
         address: format!("s{number}:1"),
         grpc_address: format!("s{number}:2"),
         down: false,

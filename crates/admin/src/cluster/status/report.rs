@@ -48,6 +48,9 @@ pub(crate) struct SentinelReport {
     pub(crate) grpc_address: String,
     /// Whether the sentinel is unreachable.
     pub(crate) down: bool,
+    /// The time since its last reply.
+    #[serde(default)]
+    pub(crate) silence_ms: u64,
     /// Whether the sentinel counts towards the majority.
     #[serde(default = "yes")]
     pub(crate) voter: bool,
@@ -64,6 +67,9 @@ pub(crate) struct ShardReport {
     pub(crate) epoch: u64,
     /// The shard's slots, as inclusive ranges.
     pub(crate) slots: Vec<(u16, u16)>,
+    /// The slots that the shard is importing key by key.
+    #[serde(default)]
+    pub(crate) importing: Vec<u16>,
     /// The shard's nodes, the master first.
     pub(crate) members: Vec<NodeReport>,
     /// The shard's most recent failovers.
@@ -321,6 +327,7 @@ mod tests {
     fn group(version: u64, down: &[bool]) -> Report {
         let sentinel = |(index, down): (usize, &bool)| SentinelReport {
             grpc_address: String::new(),
+            silence_ms: 0,
             address: format!("s:{index}"),
             down: *down,
             voter: index < 3,

@@ -273,13 +273,13 @@ impl Agent {
             self.reassign_if_needed(now);
             self.log_stale_sentinels();
             self.maintain_rollbacks();
-            self.discover_voters();
+            self.discover_sentinels();
         }
     }
 
-    /// Connects to the voters that `sentinels` omits. Leases and failovers need a majority of all.
-    fn discover_voters(&mut self) {
-        let all = self.node.directory.with_voters(&self.node.live.load().settings.sentinels);
+    /// Connects to the members that `sentinels` omits. Leases and failovers need a majority of all.
+    fn discover_sentinels(&mut self) {
+        let all = self.node.directory.with_discovered(&self.node.live.load().settings.sentinels);
         let Some(all) = all else { return };
         let names = all.iter().map(|address| format!("{}:{}", address.host, address.grpc_port));
         if names.ne(self.sentinels.iter().map(|sentinel| &**sentinel.name())) {

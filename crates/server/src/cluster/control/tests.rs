@@ -64,7 +64,7 @@ impl Drop for Folder {
 }
 
 fn change(
-    node: &Node,
+    node: &Arc<Node>,
     authority: &LocalAuthority,
     change: ClusterChange,
 ) -> Result<String, String> {
