@@ -146,7 +146,7 @@ test-compose: $(if $(BINARY),,build) test-tools
 test-kubernetes: $(if $(BINARY),,build) test-tools
 	$(if $(OPERATOR),,cargo build --locked -p slotward-operator)
 	OPERATOR=$(or $(OPERATOR),target/debug/slotward-operator) $(TESTBED) docker scripts/testbed/images.sh
-	$(if $(KUBE_CONTEXT),,$(TESTBED) kubernetes) env $(PYTEST) -rfEsP -n $(or $(JOBS),4) --maxschedchunk 1 \
+	$(if $(KUBE_CONTEXT),,$(TESTBED) kubernetes) env $(PYTEST) -rfEsP -n $(or $(JOBS),2) --maxschedchunk 1 \
 		tests/containers/kubernetes_*.py $(if $(T),-k '$(T)')
 
 test-image:
