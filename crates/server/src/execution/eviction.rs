@@ -178,6 +178,10 @@ impl Evictor<'_> {
             {
                 return MemoryStatus::Waiting;
             }
+            // The lazy-free thread may have finished since the last measurement.
+            if node.memory_counted() <= goal {
+                return MemoryStatus::Available;
+            }
             for _ in 0..KEYS_PER_CHECK {
                 if !(0..MISSES_MAX).any(|_| self.evict_next()) {
                     return self.status_after_misses();
