@@ -158,7 +158,11 @@ impl FormationSpec<'_> {
             let cause = outcome.as_ref().err().and_then(|error| error.downcast_ref());
             match cause {
                 Some(ClientError::Io(..) | ClientError::Unreachable(..)) => false,
-                Some(ClientError::ErrorReply(_, text)) => !is_uncertain(text),
+                Some(ClientError::ErrorReply(_, text)) => {
+                    // Only unowned slots are requested, so "busy" means that the view was stale:
+                    // a request whose reply was lost has taken effect since.
+                    !is_uncertain(text) && !text.ends_with("is already busy")
+                }
                 _ => true,
             }
         });
