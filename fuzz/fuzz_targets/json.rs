@@ -3,7 +3,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use slotward_json::{Changes, Document, Path, merge_at, parse};
+use slotward_json::{ChangeLimits, Changes, Document, Path, merge_at, parse};
 use slotward_types::{InvalidParts, ReadParts};
 
 /// Payload fields: numbers are one byte and strings are length-prefixed.
@@ -70,7 +70,7 @@ fuzz_target!(|bytes: &[u8]| {
             let members = places.iter().filter(|place| !place.is_root());
             members.for_each(|place| changes.remove(&document, *place));
         }
-        2 => _ = merge_at(&mut document, places, patch.root(), usize::MAX),
+        2 => _ = merge_at(&mut document, places, patch.root(), ChangeLimits::default()),
         _ => _ = path.insert_target(&document),
     }
     if changes.apply(&mut document).is_ok() {

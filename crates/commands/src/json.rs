@@ -9,6 +9,7 @@
 pub(crate) mod array;
 pub(crate) mod document;
 pub(crate) mod inspect;
+mod mset;
 pub(crate) mod read;
 pub(crate) mod scalar;
 #[cfg(test)]
@@ -18,7 +19,7 @@ use slotward_json::{
     BudgetExceeded, ChangeError, ChangeLimits, Changes, Document, FloatOverflow, Location,
     NumberError, ParseError, Path, PathError, Value, ValueRef, parse,
 };
-use slotward_keyspace::{Db, Key};
+use slotward_keyspace::{Db, ExpiryPolicy, Key};
 use slotward_resp::Args;
 
 use crate::arg::Arg;
@@ -160,6 +161,29 @@ fn record_change(call: &mut Call<'_>, key: &Key<'_>, event: &'static str) {
     call.notify(EventClass::MODULE, event, key.bytes);
 }
 
+/// Whether the command comes from a master or the AOF.
+fn is_replayed(call: &Call<'_>) -> bool {
+    call.db.policy() == ExpiryPolicy::Ignore
+}
+
+/// Rewrites a completed write if [its path](Path::is_portable) would fail or select other values
+/// when replayed. `rest` is the index of the first argument after the path.
+fn propagate_portably(call: &mut Call<'_>, path: &Path<'_>, rest: usize) {
+    if path.is_portable() || call.effects.changes() == 0 {
+        return;
+    }
+    let Some(text) = path.portable_text() else { return propagate_document(call, &call.key(1)) };
+    let (argv, rest) = (call.argv, call.argv.from(rest));
+    call.effects.propagate(argv.iter().take(2).chain([text.as_bytes()]).chain(rest.iter()));
+}
+
+/// Propagates the whole document instead of the command.
+fn propagate_document(call: &mut Call<'_>, key: &Key<'_>) {
+    let document = find(&mut call.db, key).ok().flatten().expect("the document exists");
+    let text = if call.effects.is_propagating() { document.to_text() } else { Vec::new() };
+    call.effects.propagate([&b"JSON.SET"[..], key.bytes, b"$", &text]);
+}
+
 /// A resolved path in the document to modify.
 struct ResolvedPath<'a> {
     key: Key<'a>,
@@ -176,9 +200,9 @@ impl<'a> ResolvedPath<'a> {
 
     /// Resolves a path in the first key's document, which must exist.
     fn find(call: &mut Call<'a>, text: &'a str) -> Result<ResolvedPath<'a>, CmdError> {
-        let key = call.key(1);
+        let (key, is_replayed) = (call.key(1), is_replayed(call));
         let document = find(&mut call.db, &key)?.ok_or(NO_KEY)?;
-        let path = Path::parse(text)?;
+        let path = Path::parse(text)?.replayed(is_replayed);
         let locations = path.find(document)?;
         Ok(ResolvedPath { key, path, locations })
     }
@@ -206,6 +230,18 @@ impl<'a> ResolvedPath<'a> {
             })
             .collect::<Result<Vec<_>, _>>()?;
         Ok((results, changes))
+    }
+
+    /// Applies the changes of a command whose path follows its key.
+    fn apply(
+        &self,
+        call: &mut Call<'a>,
+        changes: Changes,
+        event: &'static str,
+    ) -> Result<(), CmdError> {
+        apply(call, &self.key, changes, event)?;
+        propagate_portably(call, &self.path, 3);
+        Ok(())
     }
 
     /// Replies with each result, or for a legacy path with the last one of the right type.

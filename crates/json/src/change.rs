@@ -1,15 +1,14 @@
 //! Document changes, collected during traversal and then applied as a batch.
-//!
-//! A single change shifts the following bytes and updates the lengths of the enclosing containers.
-//! Multiple changes copy the document once.
 
 use std::cmp::Reverse;
-use std::iter::Peekable;
 use std::ops::Range;
 
+use crate::chunked::PACKED_DOCUMENT_MAX;
 use crate::document::Document;
+use crate::members::Members;
+use crate::patch::Patch;
 use crate::path::Location;
-use crate::value::{self, Members, Number, Value, size_at};
+use crate::value::{self, Number, Value};
 use crate::write::text_len_max;
 use crate::{BYTES_MAX, DEPTH_MAX};
 
@@ -42,23 +41,21 @@ pub struct ChangeLimits {
     pub inserted_bytes: usize,
 }
 
+impl ChangeLimits {
+    /// Whether inserting this many packed bytes into a document of this size is within the limits,
+    /// whatever the values are.
+    pub fn always_allow(self, document_bytes: usize, inserted_bytes: usize) -> bool {
+        let total = document_bytes + inserted_bytes;
+        inserted_bytes <= self.inserted_bytes
+            && total <= BYTES_MAX
+            && text_len_max(total) <= self.text_bytes
+    }
+}
+
 impl Default for ChangeLimits {
     fn default() -> ChangeLimits {
         ChangeLimits { text_bytes: usize::MAX, inserted_bytes: usize::MAX }
     }
-}
-
-/// Replacement of a byte range within a container.
-#[derive(Debug, Clone)]
-struct Patch {
-    container: u32,
-    at: u32,
-    remove_len: u32,
-    insert: Range<usize>,
-    /// Change in the container's member count.
-    count_delta: i64,
-    /// Nesting depth of the inserted value.
-    depth: usize,
 }
 
 /// A batch of changes to one document. All locations refer to the unmodified document.
@@ -108,7 +105,7 @@ impl Changes {
     pub fn replace(&mut self, document: &Document, location: Location, packed: &[u8]) {
         let begin = self.inserted.len();
         self.extend(packed);
-        self.push_replacement(document, location, begin, depth(packed, 0));
+        self.push_replacement(document, location, begin, Value::new(packed, 0).depth());
     }
 
     /// Replaces a value with a number.
@@ -193,7 +190,7 @@ impl Changes {
         }
         self.extend(packed);
         let end = members(document, object).end();
-        self.insert_at(object, end, begin, 1, depth(packed, 0));
+        self.insert_at(object, end, begin, 1, Value::new(packed, 0).depth());
     }
 
     /// Inserts packed values into an array at `index`, which may equal the array's length.
@@ -212,7 +209,7 @@ impl Changes {
         } else {
             members.nth(index).expect("the index is in bounds").begin
         };
-        let depth = packed.iter().map(|value| depth(value, 0)).max().unwrap_or(0);
+        let depth = packed.iter().map(|value| Value::new(value, 0).depth()).max().unwrap_or(0);
         self.insert_at(array, at, begin, packed.len(), depth);
     }
 
@@ -260,47 +257,37 @@ impl Changes {
         if self.patches.len() > 1 {
             self.patches = without_covered(std::mem::take(&mut self.patches));
         }
-        let bytes = document.bytes_mut();
-        let bytes_max = bytes.len() + self.inserted.len();
-        if bytes_max > BYTES_MAX {
+        if document.root().size() + self.inserted.len() > BYTES_MAX {
             return Err(ChangeError::TooLarge);
         }
         let text_bytes_max = self.limits.text_bytes;
-        let copy = match &self.patches[..] {
-            [] => return Ok(()),
-            [patch, ..] if patch.container == NO_CONTAINER => {
-                self.inserted[patch.insert.clone()].to_vec()
-            }
-            [patch] if text_len_max(bytes_max) <= text_bytes_max => {
-                return splice(bytes, patch, &self.inserted[patch.insert.clone()]);
-            }
-            patches => {
-                let mut copy = Vec::with_capacity(bytes_max);
-                let mut rebuild = Rebuilder {
-                    source: bytes,
-                    inserted: &self.inserted,
-                    patches: patches.iter().peekable(),
-                    out: &mut copy,
-                };
-                rebuild.container(0, 1)?;
-                copy
-            }
-        };
-        *document = Document::from_packed(copy).check_size(text_bytes_max)?;
+        let Some(first) = self.patches.first() else { return Ok(()) };
+        if first.container == NO_CONTAINER {
+            let bytes = self.inserted[first.insert.clone()].to_vec();
+            *document = Document::from_packed(bytes).check_size(text_bytes_max)?;
+            return Ok(());
+        }
+        let level = |patch: &Patch| document.root().descendant(patch.container as usize).1 + 1;
+        if self
+            .patches
+            .iter()
+            .any(|patch| patch.depth > 0 && level(patch) + patch.depth > DEPTH_MAX)
+        {
+            return Err(ChangeError::TooDeep);
+        }
+        if document.reserve_text(text_len_max(self.inserted.len()), text_bytes_max) {
+            document.root.apply(&self.patches, &self.inserted, PACKED_DOCUMENT_MAX);
+        } else {
+            let mut copy = document.clone();
+            copy.root.apply(&self.patches, &self.inserted, PACKED_DOCUMENT_MAX);
+            *document = copy.check_size(text_bytes_max)?;
+        }
         Ok(())
     }
 }
 
 fn members(document: &Document, container: Location) -> Members<'_> {
     document.at(container).members().expect("the value is a container")
-}
-
-/// Nesting depth of the value at `at`, including itself.
-pub(crate) fn depth(bytes: &[u8], at: usize) -> usize {
-    let members = Value { bytes, at }.members();
-    members.map_or(0, |members| {
-        1 + members.map(|member| depth(bytes, member.value.at)).max().unwrap_or(0)
-    })
 }
 
 /// Sorts the patches in document order and drops any inside a range that another removes.
@@ -318,133 +305,4 @@ fn without_covered(mut patches: Vec<Patch>) -> Vec<Patch> {
         true
     });
     patches
-}
-
-/// A container that encloses a change: its offset, end and member count.
-struct Ancestor {
-    at: usize,
-    end: usize,
-    count: usize,
-}
-
-/// Returns the containers from the root down to `container`, inclusive.
-fn ancestors_of(bytes: &[u8], container: usize) -> Vec<Ancestor> {
-    let mut ancestors = Vec::with_capacity(8);
-    let mut at = 0;
-    loop {
-        let mut members = Value { bytes, at }.members().expect("an ancestor is a container");
-        ancestors.push(Ancestor { at, end: members.end(), count: members.len() });
-        if at == container {
-            return ancestors;
-        }
-        at = members
-            .find_map(|member| {
-                let at = member.value.at;
-                (container < at + member.value.size()).then_some(at)
-            })
-            .expect("one member encloses the container");
-    }
-}
-
-/// Makes one change in place.
-fn splice(bytes: &mut Vec<u8>, patch: &Patch, insert: &[u8]) -> Result<(), ChangeError> {
-    let (at, remove) = (patch.at as usize, patch.remove_len as usize);
-    if insert.len() == remove && patch.depth == 0 && patch.count_delta == 0 {
-        bytes[at..at + remove].copy_from_slice(insert);
-        return Ok(());
-    }
-    let ancestors = ancestors_of(bytes, patch.container as usize);
-    if ancestors.len() + patch.depth > DEPTH_MAX {
-        return Err(ChangeError::TooDeep);
-    }
-    let old_len = bytes.len();
-    let new_len = old_len - remove + insert.len();
-    if new_len > old_len {
-        // Further growth is likely. An extra eighth is about what the allocator would round up to
-        // anyway.
-        if new_len > bytes.capacity() {
-            bytes.reserve_exact(new_len - old_len + new_len / 8);
-        }
-        bytes.resize(new_len, 0);
-    }
-    bytes.copy_within(at + remove..old_len, at + insert.len());
-    bytes[at..at + insert.len()].copy_from_slice(insert);
-    bytes.truncate(new_len);
-
-    let mut count_delta = patch.count_delta;
-    let mut header_growth = 0;
-    for container in ancestors.iter().rev() {
-        let end = container.end - remove + insert.len() + header_growth;
-        let count = container.count.strict_add_signed(count_delta as isize);
-        header_growth += value::end_container(bytes, container.at, end, count);
-        count_delta = 0;
-    }
-    if bytes.capacity() > bytes.len() + bytes.len() / 4 + 64 {
-        bytes.shrink_to_fit();
-    }
-    Ok(())
-}
-
-/// Copies a document with its changes.
-struct Rebuilder<'a, I: Iterator<Item = &'a Patch>> {
-    source: &'a [u8],
-    inserted: &'a [u8],
-    patches: Peekable<I>,
-    out: &'a mut Vec<u8>,
-}
-
-impl<'a, I: Iterator<Item = &'a Patch>> Rebuilder<'a, I> {
-    /// Copies the array or object at `at`, which contains at least one patch.
-    fn container(&mut self, at: usize, level: usize) -> Result<(), ChangeError> {
-        let source = Value { bytes: self.source, at };
-        let members = source.members().expect("only containers are patched");
-        let end = members.end();
-        let mut count = members.len() as i64;
-        let mut copied = members.position();
-        let begin = value::begin_container(self.out, source.is_object());
-        if value::is_wide(self.source, at) {
-            value::widen(self.out, begin);
-        }
-        while let Some(patch) = self.patches.peek().copied() {
-            let container = patch.container as usize;
-            if !(at..end).contains(&container) {
-                break;
-            }
-            if container == at {
-                self.patches.next();
-                if level + patch.depth > DEPTH_MAX {
-                    return Err(ChangeError::TooDeep);
-                }
-                self.out.extend_from_slice(&self.source[copied..patch.at as usize]);
-                self.out.extend_from_slice(&self.inserted[patch.insert.clone()]);
-                copied = (patch.at + patch.remove_len) as usize;
-                count += patch.count_delta;
-                continue;
-            }
-            let (child, next) = self.enclosing_child(copied, container, source.is_object());
-            self.out.extend_from_slice(&self.source[copied..child]);
-            self.container(child, level + 1)?;
-            copied = next;
-        }
-        self.out.extend_from_slice(&self.source[copied..end]);
-        let end = self.out.len();
-        value::end_container(self.out, begin, end, count as usize);
-        Ok(())
-    }
-    /// Finds the member enclosing `container`, starting at `next`. Returns the start and end of its
-    /// value.
-    fn enclosing_child(
-        &self,
-        mut next: usize,
-        container: usize,
-        is_object: bool,
-    ) -> (usize, usize) {
-        loop {
-            let at = if is_object { next + size_at(self.source, next) } else { next };
-            next = at + size_at(self.source, at);
-            if container < next {
-                return (at, next);
-            }
-        }
-    }
 }

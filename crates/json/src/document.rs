@@ -1,8 +1,10 @@
-//! A JSON document, stored in one contiguous buffer.
+//! A JSON document: one buffer if it is small, chunks if it is large.
 
 use slotward_types::{Defrag, Relocate};
 
 use crate::change::ChangeError;
+use crate::chunked::PACKED_DOCUMENT_MAX;
+use crate::node::Node;
 use crate::parse::{ParseError, parse};
 use crate::path::Location;
 use crate::value::Value;
@@ -11,7 +13,7 @@ use crate::write::{Format, text_len, text_len_max, write};
 /// A packed JSON document.
 #[derive(Clone)]
 pub struct Document {
-    bytes: Vec<u8>,
+    pub(crate) root: Node,
 }
 
 impl Document {
@@ -21,29 +23,50 @@ impl Document {
     }
 
     /// Wraps packed bytes from [`parse`] or [`Value::packed`].
-    pub fn from_packed(mut bytes: Vec<u8>) -> Document {
-        bytes.shrink_to_fit();
-        Document { bytes }
+    pub fn from_packed(bytes: Vec<u8>) -> Document {
+        Document { root: Node::new(bytes, PACKED_DOCUMENT_MAX) }
     }
 
     /// Returns the document if its serialized size is at most `text_bytes_max`.
     ///
     /// # Errors
     /// If the limit is exceeded.
-    pub fn check_size(self, text_bytes_max: usize) -> Result<Document, ChangeError> {
-        let fits = text_len_max(self.bytes.len()) <= text_bytes_max
-            || text_len(self.root(), &mut Vec::new()) <= text_bytes_max;
-        if fits { Ok(self) } else { Err(ChangeError::TooLong(text_bytes_max)) }
+    pub fn check_size(mut self, text_bytes_max: usize) -> Result<Document, ChangeError> {
+        if self.reserve_text(0, text_bytes_max) {
+            Ok(self)
+        } else {
+            Err(ChangeError::TooLong(text_bytes_max))
+        }
+    }
+
+    /// Records that the text may grow by `growth` bytes, and returns whether it then stays within
+    /// the limit. Measures the text only if the cheap upper bounds exceed the limit.
+    pub(crate) fn reserve_text(&mut self, growth: usize, limit: usize) -> bool {
+        let mut len = text_len_max(self.root().size());
+        if let Node::Chunked(chunked) = &self.root {
+            len = len.min(chunked.text_len_max);
+        }
+        if len + growth > limit {
+            len = text_len(self.root(), &mut Vec::new());
+        }
+        if let Node::Chunked(chunked) = &mut self.root {
+            chunked.text_len_max = len + growth;
+        }
+        len + growth <= limit
     }
 
     /// The root value.
     pub fn root(&self) -> Value<'_> {
-        Value { bytes: &self.bytes, at: 0 }
+        self.root.at(0)
     }
 
     /// The value at a location matched by a path.
     pub fn at(&self, location: Location) -> Value<'_> {
-        Value { bytes: &self.bytes, at: location.at as usize }
+        let at = location.at as usize;
+        match &self.root {
+            Node::Packed(bytes) => Value::new(bytes, at),
+            Node::Chunked(chunked) => Value { storage: chunked.storage_at(at), at },
+        }
     }
 
     /// Sorts the locations, dropping duplicates and any nested inside another.
@@ -62,22 +85,21 @@ impl Document {
 
     /// Serializes to compact JSON.
     pub fn to_text(&self) -> Vec<u8> {
-        let mut text = Vec::with_capacity(self.bytes.len() * 3 / 2);
+        let mut text = Vec::with_capacity(self.root().size() * 3 / 2);
         write(self.root(), &Format::default(), 0, &mut text);
         text
     }
 
     /// Allocated size in bytes.
     pub fn heap_bytes(&self) -> usize {
-        self.bytes.capacity()
+        self.root.heap_bytes()
     }
+}
 
-    pub(crate) fn bytes(&self) -> &[u8] {
-        &self.bytes
-    }
-
-    pub(crate) fn bytes_mut(&mut self) -> &mut Vec<u8> {
-        &mut self.bytes
+impl Default for Document {
+    /// The document `null`.
+    fn default() -> Document {
+        Document::from_packed(vec![crate::value::NULL])
     }
 }
 
@@ -95,6 +117,6 @@ impl std::fmt::Debug for Document {
 
 impl Relocate for Document {
     fn relocate(&mut self, defrag: &mut Defrag) {
-        self.bytes.relocate(defrag);
+        self.root.relocate(defrag);
     }
 }

@@ -68,7 +68,7 @@ pub fn round_float_arrays(value: Value<'_>, kind: FloatKind) -> Result<Vec<u8>, 
 
 fn write_into(value: Value<'_>, kind: FloatKind, out: &mut Vec<u8>) -> Result<(), FloatOverflow> {
     let Some(mut members) = value.members() else {
-        out.extend_from_slice(value.packed());
+        out.extend_from_slice(&value.packed());
         return Ok(());
     };
     let begin = value::begin_container(out, value.is_object());

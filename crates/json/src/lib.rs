@@ -1,4 +1,4 @@
-//! JSON documents in contiguous buffers: parsing, serialization, paths and in-place updates.
+//! Packed JSON documents: parsing, serialization, paths and in-place updates.
 //!
 //! A [`Document`] is the value of a key. [`Path`]s match [`Location`]s in it, and [`Changes`]
 //! modify the values there. Files and dumps use the format of Redis's module. The crate is
@@ -10,12 +10,15 @@
 
 mod cbor;
 mod change;
+mod chunked;
 mod document;
 mod floats;
 mod members;
 mod merge;
+mod node;
 mod number;
 mod parse;
+mod patch;
 mod path;
 mod payload;
 #[cfg(test)]
@@ -26,12 +29,13 @@ mod write;
 pub use change::{ChangeError, ChangeLimits, Changes};
 pub use document::Document;
 pub use floats::{FloatKind, FloatOverflow, round_float_arrays};
+pub use members::{Member, Members};
 pub use merge::{merge, merge_at};
 pub use number::{NumberError, Operation};
 pub use parse::{ParseError, parse};
 pub use path::{BudgetExceeded, InsertTarget, Location, Path, PathError};
 pub use payload::{TYPE_NAME, VERSION};
-pub use value::{Member, Members, Number, Value, ValueRef};
+pub use value::{Number, Value, ValueRef};
 pub use write::{Format, write, write_quoted};
 
 /// Maximum nesting depth. Redis has the same limit when parsing.

@@ -37,7 +37,7 @@ pub fn merge_at(
             collect_changes(document, *outer, patch, &mut changes);
             continue;
         }
-        let mut subtree = Document::from_packed(value.packed().to_vec());
+        let mut subtree = Document::from_packed(value.packed().into_owned());
         let inner = inner.iter().map(|location| location.relative_to(*outer)).collect();
         merge_at(&mut subtree, inner, patch, limits)?;
         changes.replace(document, *outer, &merge(Some(subtree.root()), patch));
@@ -56,7 +56,8 @@ fn collect_changes(
     let target = document.at(location);
     let (old, new) = match (target.get(), patch.get()) {
         (ValueRef::Object(old), ValueRef::Object(new))
-            if target.size() > REWRITTEN_BYTES_MAX && new.len() <= LOOKUPS_MAX =>
+            if target.size() > REWRITTEN_BYTES_MAX
+                && (old.is_indexed() || new.len() <= LOOKUPS_MAX) =>
         {
             (old, new)
         }
@@ -84,7 +85,7 @@ pub fn merge(target: Option<Value<'_>>, patch: Value<'_>) -> Vec<u8> {
 
 fn merge_into(target: Option<Value<'_>>, patch: Value<'_>, out: &mut Vec<u8>) {
     let ValueRef::Object(changes) = patch.get() else {
-        out.extend_from_slice(patch.packed());
+        out.extend_from_slice(&patch.packed());
         return;
     };
     let begin = value::begin_container(out, true);
@@ -102,7 +103,7 @@ fn merge_into(target: Option<Value<'_>>, patch: Value<'_>, out: &mut Vec<u8>) {
             value::push_string(out, name);
             match change {
                 Some(change) => merge_into(Some(member.value), change.value, out),
-                None => out.extend_from_slice(member.value.packed()),
+                None => out.extend_from_slice(&member.value.packed()),
             }
         }
     }

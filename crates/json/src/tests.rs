@@ -161,7 +161,8 @@ fn find(tree: &Tree, route: &[usize], steps: &[(bool, Selector)], found: &mut Ve
             members.iter().position(|(other, _)| other == name).into_iter().collect()
         }
         (Selector::Indexes(indexes), Tree::Array(_)) => {
-            let indexes = indexes.iter().map(|index| from_end(*index));
+            let indexes =
+                indexes.iter().map(|index| index + if *index < 0 { len as i64 } else { 0 });
             indexes
                 .filter(|index| (0..len as i64).contains(index))
                 .map(|index| index as usize)
@@ -251,7 +252,7 @@ proptest! {
         let mut random = Random(seed);
         let mut tree = random.tree(4);
         let mut document = Document::parse(&tree.text()).unwrap();
-        for _ in 0..6 {
+        for _ in 0..12 {
             prop_assert_eq!(document.to_text(), tree.text().into_bytes());
             let (steps, path) = steps(&mut random);
             let locations = Path::parse(&path).unwrap().find(&document).unwrap();
@@ -272,6 +273,8 @@ proptest! {
             // Also checks the lengths and counts in container headers.
             let again = Document::parse(&tree.text()).unwrap();
             prop_assert!(document == again);
+            prop_assert!(again == document);
+            prop_assert!(Document::from_packed(document.root().packed().into_owned()) == again);
         }
     }
 }

@@ -12,6 +12,10 @@
 //! An array member is a value; an object member is a string followed by a value. Lengths are in
 //! bytes, so a lookup can skip members without decoding them.
 
+use std::borrow::Cow;
+
+use crate::chunked::Chunked;
+use crate::members::Members;
 use crate::number;
 
 pub(crate) const NULL: u8 = 0;
@@ -33,8 +37,8 @@ const WIDE: u8 = 1;
 const SMALL_INT: u8 = 0x20;
 const SMALL_INT_MIN: i64 = -16;
 const SMALL_INT_MAX: i64 = 79;
-const SHORT_STRING: u8 = 0x80;
-const SHORT_STRING_MAX: usize = 127;
+pub(crate) const SHORT_STRING: u8 = 0x80;
+pub(crate) const SHORT_STRING_MAX: usize = 127;
 const _: () = assert!(SMALL_INT as i64 + SMALL_INT_MAX - SMALL_INT_MIN == SHORT_STRING as i64 - 1);
 
 /// Header sizes of narrow and wide containers, in bytes.
@@ -92,12 +96,21 @@ pub enum ValueRef<'a> {
 /// A reference to a value in a document.
 #[derive(Debug, Clone, Copy)]
 pub struct Value<'a> {
-    /// The whole document's buffer.
-    pub(crate) bytes: &'a [u8],
+    pub(crate) storage: Storage<'a>,
+    /// The offset in the packed form of the document.
     pub(crate) at: usize,
 }
 
-fn read_u32(bytes: &[u8], at: usize) -> usize {
+/// The representation of a value.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Storage<'a> {
+    /// Bytes that start with the value.
+    Packed(&'a [u8]),
+    Chunked(&'a Chunked),
+}
+
+#[inline]
+pub(crate) fn read_u32(bytes: &[u8], at: usize) -> usize {
     u32::from_le_bytes(read_array(bytes, at)) as usize
 }
 
@@ -124,35 +137,58 @@ fn long_size(bytes: &[u8], at: usize, tag: u8) -> usize {
 }
 
 impl<'a> Value<'a> {
+    /// The value at offset `at` of a packed document.
+    pub(crate) fn new(bytes: &'a [u8], at: usize) -> Value<'a> {
+        Value { storage: Storage::Packed(&bytes[at..]), at }
+    }
+
     /// Encoded size in bytes.
+    #[inline]
     pub fn size(self) -> usize {
-        size_at(self.bytes, self.at)
+        match self.storage {
+            Storage::Packed(bytes) => size_at(bytes, 0),
+            Storage::Chunked(chunked) => chunked.size(),
+        }
     }
 
     /// The packed bytes, as accepted by [`Changes`](crate::Changes).
-    pub fn packed(self) -> &'a [u8] {
-        &self.bytes[self.at..self.at + self.size()]
+    pub fn packed(self) -> Cow<'a, [u8]> {
+        match self.storage {
+            Storage::Packed(bytes) => Cow::Borrowed(&bytes[..self.size()]),
+            Storage::Chunked(chunked) => Cow::Owned(chunked.to_packed()),
+        }
     }
 
     /// Decodes the value.
     #[inline]
     pub fn get(self) -> ValueRef<'a> {
-        let (bytes, at) = (self.bytes, self.at);
-        match bytes[at] {
-            NULL => ValueRef::Null,
-            FALSE => ValueRef::Bool(false),
-            TRUE => ValueRef::Bool(true),
-            LONG_STRING | SHORT_STRING.. => ValueRef::String(string_at(bytes, at)),
-            tag @ ARRAY..SMALL_INT => {
-                let members = Members::of(bytes, at);
-                if tag | WIDE == ARRAY | WIDE {
-                    ValueRef::Array(members)
-                } else {
-                    ValueRef::Object(members)
-                }
+        if let Storage::Packed(bytes) = self.storage {
+            match bytes[0] {
+                NULL => return ValueRef::Null,
+                FALSE => return ValueRef::Bool(false),
+                TRUE => return ValueRef::Bool(true),
+                LONG_STRING | SHORT_STRING.. => return ValueRef::String(string_at(bytes, 0)),
+                ARRAY..SMALL_INT => {}
+                _ => return ValueRef::Number(number_at(bytes, 0)),
             }
-            _ => ValueRef::Number(number_at(bytes, at)),
         }
+        let members = Members::of(self);
+        if self.is_object() { ValueRef::Object(members) } else { ValueRef::Array(members) }
+    }
+
+    /// Nesting depth: 0 for a scalar.
+    pub fn depth(self) -> usize {
+        self.members()
+            .map_or(0, |members| 1 + members.map(|member| member.value.depth()).max().unwrap_or(0))
+    }
+
+    /// Returns the nested value at an offset, and the number of containers around it.
+    pub(crate) fn descendant(mut self, at: usize) -> (Value<'a>, usize) {
+        let mut level = 0;
+        while self.at != at {
+            (self, level) = (Members::of(self).enclosing(at).value, level + 1);
+        }
+        (self, level)
     }
 
     /// The type name returned by `JSON.TYPE`.
@@ -171,13 +207,19 @@ impl<'a> Value<'a> {
     /// The value's members, if it is an array or object.
     #[inline]
     pub fn members(self) -> Option<Members<'a>> {
-        (ARRAY..SMALL_INT).contains(&self.bytes[self.at]).then(|| Members::of(self.bytes, self.at))
+        match self.storage {
+            Storage::Packed(bytes) if !(ARRAY..SMALL_INT).contains(&bytes[0]) => None,
+            _ => Some(Members::of(self)),
+        }
     }
 
     /// Whether the value is an object.
     #[inline]
     pub(crate) fn is_object(self) -> bool {
-        self.bytes[self.at] | WIDE == OBJECT | WIDE
+        match self.storage {
+            Storage::Packed(bytes) => bytes[0] | WIDE == OBJECT | WIDE,
+            Storage::Chunked(chunked) => chunked.is_object(),
+        }
     }
 }
 
@@ -203,107 +245,6 @@ fn number_at(bytes: &[u8], at: usize) -> Number {
         FLOAT_32 => Number::Float(f32::from_le_bytes(read_array(bytes, next)).into()),
         FLOAT_64 => Number::Float(f64::from_le_bytes(read_array(bytes, next))),
         tag => Number::Int(i64::from(tag - SMALL_INT) + SMALL_INT_MIN),
-    }
-}
-
-/// The members of an array or object, in order.
-#[derive(Debug, Clone, Copy)]
-pub struct Members<'a> {
-    bytes: &'a [u8],
-    next: usize,
-    end: usize,
-    is_object: bool,
-    /// Number of remaining members, if the header stores a count.
-    count: Option<u32>,
-}
-
-/// A member of an array or object.
-#[derive(Debug, Clone, Copy)]
-pub struct Member<'a> {
-    /// Start offset, including the name if any.
-    pub(crate) begin: usize,
-    /// The name, for an object member.
-    pub name: Option<&'a [u8]>,
-    /// The member's value.
-    pub value: Value<'a>,
-}
-
-impl<'a> Members<'a> {
-    #[inline]
-    fn of(bytes: &'a [u8], at: usize) -> Members<'a> {
-        let tag = bytes[at];
-        let is_wide = tag & WIDE != 0;
-        let (header, len, count) = if is_wide {
-            (WIDE_HEADER, read_u32(bytes, at + 1), Some(read_u32(bytes, at + 5) as u32))
-        } else {
-            (NARROW_HEADER, usize::from(bytes[at + 1]), None)
-        };
-        let next = at + header;
-        Members { bytes, next, end: next + len, is_object: tag | WIDE == OBJECT | WIDE, count }
-    }
-
-    /// Number of remaining members.
-    #[allow(clippy::len_without_is_empty)] // No caller needs it.
-    pub fn len(&self) -> usize {
-        self.count.map_or_else(|| self.count(), |count| count as usize)
-    }
-
-    /// End offset of the container.
-    pub(crate) fn end(&self) -> usize {
-        self.end
-    }
-
-    /// Offset of the next member, or of the container's end.
-    pub(crate) fn position(&self) -> usize {
-        self.next
-    }
-
-    /// The member with this name.
-    #[inline]
-    pub fn by_name(mut self, name: &[u8]) -> Option<Member<'a>> {
-        if !self.is_object {
-            return None;
-        }
-        if name.len() > SHORT_STRING_MAX {
-            return self.find(|member| member.name == Some(name));
-        }
-        // Compare tags first: they encode the length, which differs for most names.
-        let tag = SHORT_STRING + name.len() as u8;
-        while self.next < self.end {
-            let begin = self.next;
-            let at = begin + size_at(self.bytes, begin);
-            if self.bytes[begin] == tag && self.bytes[begin + 1..at] == *name {
-                let value = Value { bytes: self.bytes, at };
-                return Some(Member { begin, name: Some(&self.bytes[begin + 1..at]), value });
-            }
-            self.next = at + size_at(self.bytes, at);
-        }
-        None
-    }
-}
-
-impl<'a> Iterator for Members<'a> {
-    type Item = Member<'a>;
-
-    #[inline]
-    fn next(&mut self) -> Option<Member<'a>> {
-        if self.next >= self.end {
-            return None;
-        }
-        let begin = self.next;
-        let mut at = begin;
-        let mut name = None;
-        if self.is_object {
-            name = Some(string_at(self.bytes, begin));
-            at += size_at(self.bytes, begin);
-        }
-        self.next = at + size_at(self.bytes, at);
-        self.count = self.count.map(|count| count - 1);
-        Some(Member { begin, name, value: Value { bytes: self.bytes, at } })
-    }
-
-    fn size_hint(&self) -> (usize, Option<usize>) {
-        (self.count.map_or(0, |count| count as usize), None)
     }
 }
 
@@ -426,14 +367,13 @@ fn are_equal(a: Value<'_>, b: Value<'_>, numbers_eq: &dyn Fn(Number, Number) -> 
         (ValueRef::Array(a), ValueRef::Array(b)) => {
             a.len() == b.len() && a.zip(b).all(|(a, b)| are_equal(a.value, b.value, numbers_eq))
         }
-        (ValueRef::Object(a), ValueRef::Object(b)) => {
+        (ValueRef::Object(a), ValueRef::Object(b)) if a.len() == b.len() => {
             let index = crate::members::MemberIndex::new(b);
-            a.len() == b.len()
-                && a.into_iter().all(|member| {
-                    let name = member.name.expect("members of objects have names");
-                    let other = index.find(name);
-                    other.is_some_and(|other| are_equal(member.value, other.value, numbers_eq))
-                })
+            a.into_iter().all(|member| {
+                let name = member.name.expect("members of objects have names");
+                let other = index.find(name);
+                other.is_some_and(|other| are_equal(member.value, other.value, numbers_eq))
+            })
         }
         _ => false,
     }

@@ -1,6 +1,7 @@
 //! JSON serialization.
 
-use crate::value::{Members, Number, Value, ValueRef};
+use crate::members::Members;
+use crate::value::{Number, Value, ValueRef};
 
 /// The formatting options of `JSON.GET`.
 #[derive(Debug, Clone, Copy, Default)]

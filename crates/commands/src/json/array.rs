@@ -8,7 +8,7 @@ use slotward_resp::{Protocol, Reply};
 use super::read::{FORMAT_NEEDS_RESP3, ReplyFormat, reply_value};
 use super::{
     CHANGE_KEY, INVALID_INTEGER, KEY, PATH, ResolvedPath, VALUE, WRITE, apply, check_reply_size,
-    json_command, parse_value, path_not_found,
+    json_command, parse_value, path_not_found, propagate_portably,
 };
 use crate::arg::Arg;
 use crate::call::Call;
@@ -84,7 +84,7 @@ fn append(call: &mut Call<'_>) -> Result<(), CmdError> {
         changes.insert(document, location, len, &values);
         Ok(Some(len + values.len()))
     })?;
-    apply(call, &target.key, changes, "json.arrappend")?;
+    target.apply(call, changes, "json.arrappend")?;
     let missing = |path: &Path<'_>| path_not_found(path.text(), " or not an array");
     target.reply(call, lengths, missing, |call, len| call.reply.integer(len as i64))
 }
@@ -103,7 +103,7 @@ fn insert(call: &mut Call<'_>) -> Result<(), CmdError> {
         changes.insert(document, location, index.ok_or(OUT_OF_BOUNDS)?, &values);
         Ok(Some(len + values.len()))
     })?;
-    apply(call, &target.key, changes, "json.arrinsert")?;
+    target.apply(call, changes, "json.arrinsert")?;
     target.reply(call, lengths, array_not_found, |call, len| call.reply.integer(len as i64))
 }
 
@@ -156,7 +156,8 @@ fn pop(call: &mut Call<'_>) -> Result<(), CmdError> {
         Ok(Some(Some(reply.into_buffer())))
     })?;
     apply(call, &target.key, changes, "json.arrpop")?;
-    if first > 2 && call.effects.changes() > 0 {
+    propagate_portably(call, &target.path, first + 1);
+    if first > 2 && target.path.is_portable() && call.effects.changes() > 0 {
         // Drop `FORMAT`, because the command may be replayed over RESP2.
         let (argv, rest) = (call.argv, call.argv.from(first));
         call.effects.propagate(argv.iter().take(2).chain(rest.iter()));
@@ -176,7 +177,7 @@ fn trim(call: &mut Call<'_>) -> Result<(), CmdError> {
         changes.trim(document, location, retained_range.clone());
         Ok(Some(retained_range.len()))
     })?;
-    apply(call, &target.key, changes, "json.arrtrim")?;
+    target.apply(call, changes, "json.arrtrim")?;
     target.reply(call, lengths, array_not_found, |call, len| call.reply.integer(len as i64))
 }
 

@@ -1,7 +1,5 @@
 //! Commands that set, merge, delete and clear JSON values.
 
-use std::collections::BTreeMap;
-
 use slotward_json::{
     Changes, Document, FloatKind, InsertTarget, Location, Number, Path, ValueRef, merge_at, parse,
     round_float_arrays,
@@ -10,7 +8,8 @@ use slotward_keyspace::{Key, Value};
 
 use super::{
     CHANGE_KEY, KEY, KEY_AND_PATH, NO_KEY, PATH, ResolvedPath, VALUE, WRITE, apply, change,
-    change_error, change_limits, find, json_command, parse_value, path_text, record_change, utf_8,
+    change_limits, find, is_replayed, json_command, path_text, propagate_portably, record_change,
+    utf_8,
 };
 use crate::arg::Arg;
 use crate::call::Call;
@@ -79,7 +78,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             > JSON.MSET {d}1 $.a [7] {d}2 $ [8]\nOK\n\
             > JSON.MSET {d}2 $ [] {d}2 $[0] 9 {d}1 $.a[0] 9\nOK\n\
             > JSON.MGET {d}1 {d}2 .\n1) {\\\"a\\\":[9]}\n2) []\n",
-        ..json_command("json.mset", Arity::AtLeast(4), WRITE, mset)
+        ..json_command("json.mset", Arity::AtLeast(4), WRITE, super::mset::mset)
     },
     Command {
         keys: &[KeySpec::at(1, Access::TRIM)],
@@ -106,7 +105,8 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
 ];
 
-const NOT_AT_ROOT: CmdError = CmdError::text("ERR new objects must be created at the root");
+pub(super) const NOT_AT_ROOT: CmdError =
+    CmdError::text("ERR new objects must be created at the root");
 const AMBIGUOUS: CmdError = CmdError::text("Err wrong static path");
 
 /// The options of `JSON.SET`.
@@ -148,7 +148,7 @@ impl Options {
 }
 
 /// The action needed to set a value at a path.
-enum SetPlan<'p> {
+pub(super) enum SetPlan<'p> {
     /// Replace the whole document.
     Replace,
     /// Replace the values at these locations.
@@ -159,7 +159,7 @@ enum SetPlan<'p> {
     NoParent,
 }
 
-fn plan<'p>(document: &Document, path: &'p Path<'_>) -> Result<SetPlan<'p>, CmdError> {
+pub(super) fn plan<'p>(document: &Document, path: &'p Path<'_>) -> Result<SetPlan<'p>, CmdError> {
     if path.is_root() {
         return Ok(SetPlan::Replace);
     }
@@ -177,7 +177,12 @@ fn plan<'p>(document: &Document, path: &'p Path<'_>) -> Result<SetPlan<'p>, CmdE
 
 impl SetPlan<'_> {
     /// Computes the changes to the document.
-    fn changes(&self, document: &Document, packed: &[u8], settings: &DataSettings) -> Changes {
+    pub(super) fn changes(
+        &self,
+        document: &Document,
+        packed: &[u8],
+        settings: &DataSettings,
+    ) -> Changes {
         let mut changes = Changes::with_limits(change_limits(settings));
         match self {
             SetPlan::Replace => changes.replace(document, Location::ROOT, packed),
@@ -207,14 +212,14 @@ fn create(
     Ok(())
 }
 
-fn is_root(path: &str) -> bool {
+pub(super) fn is_root(path: &str) -> bool {
     matches!(path, "$" | ".")
 }
 
 fn set(call: &mut Call<'_>) -> Result<(), CmdError> {
     let options = Options::parse(call)?;
     let (text, json) = (utf_8(call.arg(2))?, utf_8(call.arg(3))?);
-    let key = call.key(1);
+    let (key, is_replayed) = (call.key(1), is_replayed(call));
     let document = find(&mut call.db, &key)?;
     let mut packed = parse(json)?;
     if let Some(kind) = options.floats {
@@ -230,7 +235,7 @@ fn set(call: &mut Call<'_>) -> Result<(), CmdError> {
         }
         return create(call, &key, packed, "json.set");
     };
-    let path = Path::parse(text)?;
+    let path = Path::parse(text)?.replayed(is_replayed);
     if let Some(must_exist) = options.must_exist
         && must_exist == (!path.is_root() && path.find(document)?.is_empty())
     {
@@ -258,22 +263,23 @@ fn set(call: &mut Call<'_>) -> Result<(), CmdError> {
             apply(call, &key, changes, "json.set")?;
         }
     }
+    propagate_portably(call, &path, 3);
     call.reply.ok();
     Ok(())
 }
 
 fn json_merge(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (text, json) = (utf_8(call.arg(2))?, utf_8(call.arg(3))?);
-    let key = call.key(1);
+    let (key, is_replayed) = (call.key(1), is_replayed(call));
     let document = find(&mut call.db, &key)?;
     let patch = Document::parse(json)?;
     let Some(document) = document else {
         if !is_root(text) {
             return Err(NOT_AT_ROOT);
         }
-        return create(call, &key, patch.root().packed().to_vec(), "json.merge");
+        return create(call, &key, patch.root().packed().into_owned(), "json.merge");
     };
-    let path = Path::parse(text)?;
+    let path = Path::parse(text)?.replayed(is_replayed);
     let limits = change_limits(call.settings);
     match plan(document, &path)? {
         SetPlan::NoParent => {
@@ -288,78 +294,23 @@ fn json_merge(call: &mut Call<'_>) -> Result<(), CmdError> {
         })?,
         // A new member is inserted verbatim, including its null members.
         plan @ SetPlan::Add(..) => {
-            let changes = plan.changes(document, patch.root().packed(), call.settings);
+            let changes = plan.changes(document, &patch.root().packed(), call.settings);
             apply(call, &key, changes, "json.merge")?;
         }
     }
-    call.reply.ok();
-    Ok(())
-}
-
-fn mset(call: &mut Call<'_>) -> Result<(), CmdError> {
-    if !(call.argv.len() - 1).is_multiple_of(3) {
-        return Err(CmdError::WrongArgCount("json.mset"));
-    }
-    // Work on copies, so that an error leaves all documents unchanged.
-    let mut copies: BTreeMap<&[u8], Document> = BTreeMap::new();
-    let (mut changed, mut growth) = (Vec::new(), 0);
-    for index in (1..call.argv.len()).step_by(3) {
-        let key = call.key(index);
-        let (text, json) = (utf_8(call.arg(index + 1))?, call.arg(index + 2));
-        let existing = find(&mut call.db, &key)?;
-        if existing.is_none() && !is_root(text) {
-            return Err(NOT_AT_ROOT);
-        }
-        let path = Path::parse(text)?;
-        if path.is_root() {
-            let document = Document::from_packed(parse_value(json)?);
-            copies.insert(key.bytes, document.check_size(call.settings.string_bytes_max)?);
-            changed.push(index);
-            continue;
-        }
-        let copy = copies
-            .entry(key.bytes)
-            .or_insert_with(|| existing.expect("a non-root path has a document").clone());
-        let plan = match plan(copy, &path) {
-            Ok(plan) => plan,
-            // An earlier change in this command removed the target.
-            Err(_) if existing.is_some_and(|before| plan(before, &path).is_ok()) => {
-                SetPlan::NoParent
-            }
-            Err(error) => return Err(error),
-        };
-        let changes = plan.changes(copy, &parse_value(json)?, call.settings);
-        if !changes.is_empty() {
-            let bytes = copy.heap_bytes();
-            changes.apply(copy).map_err(|error| change_error(error, call.settings))?;
-            growth += copy.heap_bytes().saturating_sub(bytes);
-            call.settings.memory_limit.check(growth)?;
-            changed.push(index);
-        }
-    }
-    for (bytes, document) in copies {
-        let key = call.db.key(bytes);
-        match call.db.json_mut(&key)? {
-            Some(old) => *old = document,
-            None => call.db.insert(&key, Value::Json(document), None),
-        }
-    }
-    for index in changed {
-        let key = call.key(index);
-        record_change(call, &key, "json.mset");
-    }
+    propagate_portably(call, &path, 3);
     call.reply.ok();
     Ok(())
 }
 
 fn del(call: &mut Call<'_>) -> Result<(), CmdError> {
     let text = path_text(call.argv, 2)?;
-    let key = call.key(1);
+    let (key, is_replayed) = (call.key(1), is_replayed(call));
     let Some(document) = find(&mut call.db, &key)? else {
         call.reply.integer(0);
         return Ok(());
     };
-    let path = Path::parse(text)?;
+    let path = Path::parse(text)?.replayed(is_replayed);
     let mut locations = document.outermost(path.find(document)?);
     if path.is_root() {
         call.db.remove(&key);
@@ -371,17 +322,18 @@ fn del(call: &mut Call<'_>) -> Result<(), CmdError> {
         let mut changes = Changes::default();
         locations.iter().for_each(|location| changes.remove(document, *location));
         apply(call, &key, changes, "json.del")?;
+        propagate_portably(call, &path, 3);
     }
     call.reply.integer(locations.len() as i64);
     Ok(())
 }
 
 fn clear(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let target = ResolvedPath::at(call, 2)?;
+    let mut target = ResolvedPath::at(call, 2)?;
     let document = find(&mut call.db, &target.key)?.ok_or(NO_KEY)?;
     let mut changes = Changes::default();
     let mut cleared = 0;
-    for location in document.outermost(target.locations) {
+    for location in document.outermost(std::mem::take(&mut target.locations)) {
         match document.at(location).get() {
             ValueRef::Array(members) if members.len() > 0 => {
                 changes.replace(document, location, &parse("[]")?);
@@ -396,7 +348,7 @@ fn clear(call: &mut Call<'_>) -> Result<(), CmdError> {
         }
         cleared += 1;
     }
-    apply(call, &target.key, changes, "json.clear")?;
+    target.apply(call, changes, "json.clear")?;
     call.reply.integer(cleared);
     Ok(())
 }

@@ -4,8 +4,9 @@ use slotward_json::{Document, Location, Number, Operation, Path, ValueRef};
 use slotward_resp::Protocol;
 
 use super::{
-    KEY, PATH, READ_UPDATE_KEY, ResolvedPath, VALUE, WRITE, apply, find, json_command,
-    parse_value_prefixed, path_not_found, path_text, utf_8, wrong_path_type,
+    KEY, PATH, READ_UPDATE_KEY, ResolvedPath, VALUE, WRITE, apply, json_command,
+    parse_value_prefixed, path_not_found, path_text, propagate_document, propagate_portably, utf_8,
+    wrong_path_type,
 };
 use crate::arg::Arg;
 use crate::call::Call;
@@ -104,7 +105,9 @@ fn calculate(
     let is_changed = !changes.is_empty();
     apply(call, &target.key, changes, event)?;
     if operation == Operation::Power && is_changed {
-        propagate_result(call, &target, &results)?;
+        propagate_result(call, &target, &results);
+    } else {
+        propagate_portably(call, &target.path, 3);
     }
     if call.reply.protocol() == Protocol::Resp3 {
         call.reply.array(results.len());
@@ -133,21 +136,12 @@ fn calculate(
 
 /// Exponentiation results differ between machines and from Redis, so propagate the result: the
 /// number, or the whole document if there are several.
-fn propagate_result(
-    call: &mut Call<'_>,
-    target: &ResolvedPath<'_>,
-    results: &[Option<Number>],
-) -> Result<(), CmdError> {
-    let key = target.key.bytes;
-    if let [Some(number)] = results {
-        let (path, number) = (target.path.text().as_bytes(), number.to_string());
-        call.effects.propagate([&b"JSON.SET"[..], key, path, number.as_bytes()]);
-        return Ok(());
-    }
-    let document = find(&mut call.db, &target.key)?.expect("the document exists");
-    let text = if call.effects.is_propagating() { document.to_text() } else { Vec::new() };
-    call.effects.propagate([&b"JSON.SET"[..], key, b"$", &text]);
-    Ok(())
+fn propagate_result(call: &mut Call<'_>, target: &ResolvedPath<'_>, results: &[Option<Number>]) {
+    let ([Some(number)], true) = (results, target.path.is_portable()) else {
+        return propagate_document(call, &target.key);
+    };
+    let (path, number) = (target.path.text().as_bytes(), number.to_string());
+    call.effects.propagate([&b"JSON.SET"[..], target.key.bytes, path, number.as_bytes()]);
 }
 
 fn append(call: &mut Call<'_>) -> Result<(), CmdError> {
@@ -174,7 +168,7 @@ fn append(call: &mut Call<'_>) -> Result<(), CmdError> {
             changes.replace_string(document, location, new);
             Ok(Some(new.len()))
         })?;
-    apply(call, &target.key, changes, "json.strappend")?;
+    target.apply(call, changes, "json.strappend")?;
     let missing = |path: &Path<'_>| path_not_found(&path.full_text(), " or not a string");
     target.reply(call, lengths, missing, |call, len| call.reply.integer(len as i64))
 }
@@ -186,7 +180,7 @@ fn toggle(call: &mut Call<'_>) -> Result<(), CmdError> {
         changes.replace_bool(document, location, !old);
         Ok(Some(!old))
     })?;
-    apply(call, &target.key, changes, "json.toggle")?;
+    target.apply(call, changes, "json.toggle")?;
     let is_legacy = target.path.is_legacy();
     let missing = |path: &Path<'_>| path_not_found(&path.full_text(), " or not a bool");
     target.reply(call, results, missing, |call, is_true| {

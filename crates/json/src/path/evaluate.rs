@@ -1,9 +1,12 @@
 //! Path evaluation.
 
-use super::filter::{Comparison, Condition, Operand, OperandValue, Pattern, compile};
+use regex::bytes::Regex;
+
+use super::filter::{Condition, Literal, Operand, OperandValue, Pattern, Query, Syntax, compile};
 use super::{Path, Select, Step};
 use crate::Document;
-use crate::value::{Member, Members, Value, ValueRef};
+use crate::members::{Member, Members};
+use crate::value::{Number, Value, ValueRef};
 
 /// Evaluation exceeded the cost budget for a document of this size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -64,8 +67,11 @@ impl Path<'_> {
         document: &Document,
         steps: &[Step<'_>],
     ) -> Result<Vec<Location>, BudgetExceeded> {
-        let mut evaluator = Evaluator::new(document);
-        evaluator.follow(Location::ROOT, steps)?;
+        let mut evaluator = Evaluator::new(document, self.is_replayed);
+        evaluator.follow(Location::ROOT, document.root(), steps)?;
+        if evaluator.has_diverged {
+            self.is_portable.set(false);
+        }
         Ok(evaluator.found)
     }
 
@@ -74,10 +80,11 @@ impl Path<'_> {
         paths: &[Path<'_>],
         document: &Document,
     ) -> Result<Vec<Vec<Location>>, BudgetExceeded> {
-        let mut evaluator = Evaluator::new(document);
+        let mut evaluator = Evaluator::new(document, false);
         evaluator.budget *= 8;
         let found = |path: &Path<'_>| {
-            evaluator.follow(Location::ROOT, &path.steps)?;
+            evaluator.absolute.clear();
+            evaluator.follow(Location::ROOT, document.root(), &path.steps)?;
             Ok(std::mem::take(&mut evaluator.found))
         };
         paths.iter().map(found).collect()
@@ -85,10 +92,7 @@ impl Path<'_> {
 
     /// Determines the insertion target when [`Path::find`] matched nothing.
     pub fn insert_target(&self, document: &Document) -> Result<InsertTarget<'_>, BudgetExceeded> {
-        let is_single = |step: &Step<'_>| {
-            !step.is_recursive && matches!(step.select, Select::Name(_) | Select::Index(_))
-        };
-        if !self.steps.iter().all(is_single) {
+        if self.singular_depth().is_none() {
             return Ok(InsertTarget::Ambiguous);
         }
         let Some((last, steps)) = self.steps.split_last() else {
@@ -101,17 +105,45 @@ impl Path<'_> {
     }
 }
 
+/// The cost budget: a constant, and an allowance per byte of the document.
+const BUDGET_BASE: usize = 4_000_000;
+const BUDGET_PER_BYTE: usize = 16;
+/// The cost of storing a match.
+const MATCH_COST: usize = 2;
+
+/// The number of a query's matches, and the first match.
+type QueryResult<'d> = (usize, Option<Value<'d>>);
+
 struct Evaluator<'d> {
-    bytes: &'d [u8],
+    document: &'d Document,
     /// Remaining cost budget. One unit is a visited member or a few bytes.
     budget: usize,
     found: Vec<Location>,
+    /// The results of the filters' absolute queries, by ID.
+    absolute: Vec<Option<QueryResult<'d>>>,
+    /// The last pattern that was read from the document.
+    last_pattern: Option<(Vec<u8>, Syntax, Option<Regex>)>,
+    is_replayed: bool,
+    /// Whether RedisJSON would have found other values.
+    has_diverged: bool,
 }
 
 impl<'d> Evaluator<'d> {
-    fn new(document: &'d Document) -> Evaluator<'d> {
-        let bytes = document.bytes();
-        Evaluator { bytes, budget: 1_000_000 + 4 * bytes.len(), found: Vec::new() }
+    fn new(document: &'d Document, is_replayed: bool) -> Evaluator<'d> {
+        let budget = if is_replayed {
+            usize::MAX
+        } else {
+            BUDGET_BASE + BUDGET_PER_BYTE * document.root().size()
+        };
+        Evaluator {
+            document,
+            budget,
+            found: Vec::new(),
+            absolute: Vec::new(),
+            last_pattern: None,
+            is_replayed,
+            has_diverged: false,
+        }
     }
 
     #[inline]
@@ -120,148 +152,150 @@ impl<'d> Evaluator<'d> {
         Ok(())
     }
 
-    fn value(&self, location: Location) -> Value<'d> {
-        Value { bytes: self.bytes, at: location.at as usize }
-    }
-
     /// Collects the matches of `steps`. Recurses only downwards in the document.
     fn follow(
         &mut self,
         mut location: Location,
+        mut value: Value<'d>,
         mut steps: &[Step<'_>],
     ) -> Result<(), BudgetExceeded> {
         while let Some((step, rest)) = steps.split_first() {
-            let value = self.value(location);
+            steps = rest;
             let next = match (&step.select, value.members()) {
-                _ if step.is_recursive => return self.descend(location, step, rest),
-                // A filter tests a container's members, but tests a scalar directly.
-                (Select::Filter(condition), None) => {
-                    self.satisfies(condition, value)?.then_some(location)
+                (select, _) if step.is_recursive => {
+                    return self.descend(location, value, select, rest);
                 }
+                // As in RedisJSON, a filter tests a scalar directly.
+                (Select::Filter(condition), None) if self.satisfies(condition, value)? => continue,
                 (_, None) => None,
-                (Select::Name(name), Some(members)) => self.name(location, members, name)?,
-                (Select::Index(index), Some(members)) => self.index(location, members, *index)?,
-                (_, Some(members)) => return self.select(location, members, step, rest),
+                (Select::Name(name), Some(members)) => self.name(members, name)?,
+                (Select::Index(index), Some(members)) if !value.is_object() => {
+                    self.index(members, *index)?
+                }
+                (select, Some(members)) => return self.select(value, members, select, rest),
             };
             let Some(next) = next else { return Ok(()) };
-            (location, steps) = (next, rest);
+            (location, value) = (Location::of(&next, location.at), next.value);
         }
         self.found.push(location);
+        self.spend(MATCH_COST)
+    }
+
+    /// Follows `steps` from each of these members.
+    fn follow_each(
+        &mut self,
+        parent: Value<'d>,
+        members: impl IntoIterator<Item = Member<'d>>,
+        steps: &[Step<'_>],
+    ) -> Result<(), BudgetExceeded> {
+        for member in members {
+            self.spend(0)?;
+            self.follow(Location::of(&member, parent.at as u32), member.value, steps)?;
+        }
         Ok(())
     }
 
-    /// Recursive descent: applies the step here, then to every descendant.
+    /// Recursive descent: applies the selector here, then to every descendant.
     fn descend(
         &mut self,
         location: Location,
-        step: &Step<'_>,
+        value: Value<'d>,
+        select: &Select<'_>,
         rest: &[Step<'_>],
     ) -> Result<(), BudgetExceeded> {
-        let value = self.value(location);
         let Some(members) = value.members() else {
-            if let Select::Filter(condition) = &step.select
+            if let Select::Filter(condition) = select
                 && self.satisfies(condition, value)?
             {
-                self.follow(location, rest)?;
+                self.follow(location, value, rest)?;
             }
             return Ok(());
         };
-        self.select(location, members, step, rest)?;
+        self.select(value, members, select, rest)?;
         for member in members {
             self.spend(0)?;
-            self.descend(Location::of(&member, location.at), step, rest)?;
+            self.descend(Location::of(&member, location.at), member.value, select, rest)?;
         }
         Ok(())
     }
 
+    #[inline]
     fn name(
         &mut self,
-        location: Location,
         members: Members<'d>,
         name: &str,
-    ) -> Result<Option<Location>, BudgetExceeded> {
-        let found = members.by_name(name.as_bytes());
-        let end = found.map_or(members.end(), |member| member.begin);
-        self.spend((end - members.position()) / 16)?;
-        Ok(found.map(|member| Location::of(&member, location.at)))
+    ) -> Result<Option<Member<'d>>, BudgetExceeded> {
+        self.spend(members.scan_len() / 8 + name.len() / 32)?;
+        Ok(members.by_name(name.as_bytes()))
     }
 
     fn index(
         &mut self,
-        location: Location,
         mut members: Members<'d>,
-        index: i64,
-    ) -> Result<Option<Location>, BudgetExceeded> {
-        if self.value(location).is_object() {
-            return Ok(None);
+        mut index: i64,
+    ) -> Result<Option<Member<'d>>, BudgetExceeded> {
+        self.spend(members.scan_len() / 8)?;
+        if index < 0 {
+            let len = members.len() as i64;
+            index += len;
+            // RedisJSON selects the first element for an index before the start.
+            self.has_diverged |= index < 0 && len > 0;
+            if self.is_replayed {
+                index = index.max(0);
+            }
         }
-        self.spend((members.end() - members.position()) / 16)?;
-        let distance = usize::try_from(index.unsigned_abs()).unwrap_or(usize::MAX);
-        // As in Redis, an out-of-range negative index selects the first element.
-        let index = if index < 0 { members.len().saturating_sub(distance) } else { distance };
-        Ok(members.nth(index).map(|member| Location::of(&member, location.at)))
+        Ok(usize::try_from(index).ok().and_then(|index| members.nth(index)))
     }
 
     fn select(
         &mut self,
-        location: Location,
+        parent: Value<'d>,
         members: Members<'d>,
-        step: &Step<'_>,
+        select: &Select<'_>,
         rest: &[Step<'_>],
     ) -> Result<(), BudgetExceeded> {
-        let parent = location.at;
-        match &step.select {
-            Select::All => {
-                for member in members {
-                    self.spend(0)?;
-                    self.follow(Location::of(&member, parent), rest)?;
-                }
-            }
+        match select {
+            Select::All => self.follow_each(parent, members, rest),
             Select::Filter(condition) => {
                 for member in members {
                     self.spend(0)?;
                     if self.satisfies(condition, member.value)? {
-                        self.follow(Location::of(&member, parent), rest)?;
+                        self.follow(Location::of(&member, parent.at as u32), member.value, rest)?;
                     }
                 }
+                Ok(())
             }
+            Select::Union(selectors) => selectors.iter().try_for_each(|select| {
+                self.spend(0)?;
+                self.select(parent, members, select, rest)
+            }),
             Select::Name(name) => {
-                if let Some(found) = self.name(location, members, name)? {
-                    self.follow(found, rest)?;
-                }
+                let found = self.name(members, name)?;
+                self.follow_each(parent, found, rest)
             }
-            Select::Names(names) => {
-                for name in names {
-                    if let Some(found) = self.name(location, members, name)? {
-                        self.follow(found, rest)?;
-                    }
-                }
-            }
+            Select::Index(_) | Select::Slice { .. } if parent.is_object() => Ok(()),
             Select::Index(index) => {
-                if let Some(found) = self.index(location, members, *index)? {
-                    self.follow(found, rest)?;
-                }
+                let found = self.index(members, *index)?;
+                self.follow_each(parent, found, rest)
             }
-            Select::Indexes(indexes) => {
-                for index in indexes {
-                    if let Some(found) = self.index(location, members, *index)? {
-                        self.follow(found, rest)?;
-                    }
+            Select::Slice { from, to, step } => {
+                let Some((first, count)) = slice(members.len(), *from, *to, *step) else {
+                    return Ok(());
+                };
+                let stride = step.unsigned_abs() as usize;
+                self.spend((members.scan_len() + count * stride.min(members.scan_len())) / 8)?;
+                let selected = members.skip(first).step_by(stride).take(count);
+                if *step > 0 {
+                    return self.follow_each(parent, selected, rest);
                 }
+                let locations: Vec<_> =
+                    selected.map(|member| Location::of(&member, parent.at as u32)).collect();
+                self.spend(count)?;
+                locations.into_iter().rev().try_for_each(|location| {
+                    self.follow(location, self.document.at(location), rest)
+                })
             }
-            Select::Slice { from, to, step } if !self.value(location).is_object() => {
-                let len = members.len();
-                let (from, to) =
-                    (from.map_or(0, |at| bound(at, len)), to.map_or(len, |at| bound(at, len)));
-                self.spend((members.end() - members.position()) / 16)?;
-                for member in members.take(to).skip(from).step_by(*step) {
-                    self.spend(0)?;
-                    self.follow(Location::of(&member, parent), rest)?;
-                }
-            }
-            Select::Slice { .. } => {}
         }
-        Ok(())
     }
 
     fn satisfies(
@@ -286,15 +320,33 @@ impl<'d> Evaluator<'d> {
                 }
                 Ok(true)
             }
-            Condition::Exists(operand) => {
-                Ok(!matches!(self.operand(operand, value)?, OperandValue::Missing))
+            Condition::Not(condition) => Ok(!self.satisfies(condition, value)?),
+            Condition::Exists(Operand::Path(query)) => {
+                // RedisJSON requires exactly one match.
+                let (count, _) = self.query(query, value)?;
+                self.has_diverged |= count > 1;
+                Ok(count == 1 || count > 1 && !self.is_replayed)
             }
+            Condition::Exists(_) => Ok(true),
             Condition::Compare(left, comparison, right) => {
-                let (left, right) = (self.operand(left, value)?, self.operand(right, value)?);
-                if let (OperandValue::Container(left), Comparison::Equal | Comparison::NotEqual) =
-                    (left, comparison)
+                // As in RedisJSON, two paths without a match are unequal. The RFC makes them equal.
+                let are_paths = matches!((left, right), (Operand::Path(_), Operand::Path(_)));
+                let (left, right) = match (self.operand(left, value)?, self.operand(right, value)?)
                 {
-                    self.spend(left.size() / 8)?;
+                    (OperandValue::Missing, OperandValue::Missing) if !are_paths => {
+                        ((&Literal::Null).into(), (&Literal::Null).into())
+                    }
+                    operands => operands,
+                };
+                match (left, right) {
+                    (OperandValue::Container(left), OperandValue::Container(right)) => {
+                        self.spend(left.size().min(right.size()) / 8)?
+                    }
+                    (
+                        OperandValue::Scalar(ValueRef::String(left)),
+                        OperandValue::Scalar(ValueRef::String(right)),
+                    ) => self.spend(left.len().min(right.len()) / 256)?,
+                    _ => {}
                 }
                 Ok(comparison.holds(left, right))
             }
@@ -312,21 +364,28 @@ impl<'d> Evaluator<'d> {
             return Ok(false);
         };
         self.spend(text.len() / 8)?;
-        match pattern {
-            Pattern::Compiled(pattern) => {
-                Ok(pattern.as_ref().is_some_and(|pattern| pattern.is_match(text)))
-            }
-            Pattern::Dynamic(operand) => {
-                let OperandValue::Scalar(ValueRef::String(pattern)) =
+        let regex = match pattern {
+            Pattern::Compiled(regex) => regex,
+            Pattern::Dynamic(operand, syntax) => {
+                let OperandValue::Scalar(ValueRef::String(source)) =
                     self.operand(operand, value)?
                 else {
                     return Ok(false);
                 };
+                self.last_pattern.take_if(|last| last.0 != source || last.1 != *syntax);
                 // Compiling a pattern costs much more than matching it.
-                self.spend(1000 + 10 * pattern.len())?;
-                Ok(compile(pattern).is_some_and(|pattern| pattern.is_match(text)))
+                self.spend(if self.last_pattern.is_some() {
+                    source.len() / 256
+                } else {
+                    4000 + 40 * source.len()
+                })?;
+                &self
+                    .last_pattern
+                    .get_or_insert_with(|| (source.to_vec(), *syntax, compile(source, *syntax)))
+                    .2
             }
-        }
+        };
+        Ok(regex.as_ref().is_some_and(|regex| regex.is_match(text)))
     }
 
     fn operand<'o>(
@@ -337,25 +396,72 @@ impl<'d> Evaluator<'d> {
     where
         'd: 'o,
     {
-        let (is_absolute, steps) = match operand {
-            Operand::Literal(literal) => return Ok(literal.into()),
-            Operand::Path { is_absolute, steps } => (*is_absolute, steps),
-        };
-        let at = if is_absolute { 0 } else { value.at as u32 };
-        // The operand's matches are stacked on top of the outer path's matches.
+        let integer =
+            |count: usize| OperandValue::Scalar(ValueRef::Number(Number::Int(count as i64)));
+        Ok(match operand {
+            Operand::Literal(literal) => literal.into(),
+            Operand::Path(query) | Operand::Value(query) => match self.query(query, value)? {
+                (1, Some(found)) => found.into(),
+                _ => OperandValue::Missing,
+            },
+            Operand::Count(query) => integer(self.query(query, value)?.0),
+            Operand::Length(argument) => match self.operand(argument, value)? {
+                OperandValue::Container(container) => integer(Members::of(container).len()),
+                OperandValue::Scalar(ValueRef::String(text)) => {
+                    self.spend(text.len() / 32)?;
+                    integer(String::from_utf8_lossy(text).chars().count())
+                }
+                _ => OperandValue::Missing,
+            },
+        })
+    }
+
+    #[inline]
+    fn query(
+        &mut self,
+        query: &Query<'_>,
+        value: Value<'d>,
+    ) -> Result<QueryResult<'d>, BudgetExceeded> {
+        let Some(id) = query.absolute_id else { return self.relative_query(&query.steps, value) };
+        if let Some(Some(result)) = self.absolute.get(id) {
+            return Ok(*result);
+        }
+        let result = self.relative_query(&query.steps, self.document.root())?;
+        self.absolute.resize(self.absolute.len().max(id + 1), None);
+        Ok(*self.absolute[id].insert(result))
+    }
+
+    fn relative_query(
+        &mut self,
+        mut steps: &[Step<'_>],
+        mut value: Value<'d>,
+    ) -> Result<QueryResult<'d>, BudgetExceeded> {
+        while let [Step { is_recursive: false, select: Select::Name(name) }, rest @ ..] = steps {
+            let Some(members) = value.members() else { return Ok((0, None)) };
+            let Some(member) = self.name(members, name)? else { return Ok((0, None)) };
+            (value, steps) = (member.value, rest);
+        }
+        if steps.is_empty() {
+            return Ok((1, Some(value)));
+        }
+        // The query's matches are stacked on top of the outer path's matches.
         let before = self.found.len();
-        self.follow(Location { at, ..Location::ROOT }, steps)?;
-        let found = match self.found[before..] {
-            [location] => self.value(location).into(),
-            _ => OperandValue::Missing,
-        };
-        self.found.truncate(before);
-        Ok(found)
+        self.follow(Location { at: value.at as u32, ..Location::ROOT }, value, steps)?;
+        let mut found = self.found.drain(before..);
+        Ok((found.len(), found.next().map(|location| self.document.at(location))))
     }
 }
 
-/// Resolves a slice bound to an index in an array of `len` elements.
-fn bound(at: i64, len: usize) -> usize {
-    let distance = usize::try_from(at.unsigned_abs()).unwrap_or(usize::MAX);
-    if at < 0 { len.saturating_sub(distance) } else { distance.min(len) }
+/// Returns the lowest index and the number of elements that a slice selects, if it selects any.
+fn slice(len: usize, from: Option<i64>, to: Option<i64>, step: i64) -> Option<(usize, usize)> {
+    let len = len as i64;
+    // A reverse slice includes its upper bound and excludes its lower bound.
+    let bound = |at: i64| {
+        (if at < 0 { len + at } else { at }).saturating_add((step < 0).into()).clamp(0, len)
+    };
+    let (lower, upper) = if step < 0 { (to, from) } else { (from, to) };
+    let (lower, upper) = (lower.map_or(0, bound) as u64, upper.map_or(len, bound) as u64);
+    let strides = upper.checked_sub(lower + 1)?.checked_div(step.unsigned_abs())?;
+    let first = if step < 0 { upper - 1 - strides * step.unsigned_abs() } else { lower };
+    Some((first as usize, strides as usize + 1))
 }

@@ -18,11 +18,13 @@ pub(super) enum Condition<'a> {
     Any(Vec<Condition<'a>>),
     /// `a && b`
     All(Vec<Condition<'a>>),
+    /// `!a`
+    Not(Box<Condition<'a>>),
     /// `@.a`
     Exists(Operand<'a>),
     /// `@.a == 1`
     Compare(Operand<'a>, Comparison, Operand<'a>),
-    /// `@.a =~ "b.*"`
+    /// `@.a =~ "b.*"`, `match(@.a, "b.*")`, `search(@.a, "b")`
     Matches(Operand<'a>, Pattern<'a>),
 }
 
@@ -30,11 +32,33 @@ pub(super) enum Condition<'a> {
 #[derive(Debug)]
 pub(super) enum Operand<'a> {
     Literal(Literal<'a>),
-    /// Relative to the member (`@`) or the root (`$`). Has a value only with exactly one match.
-    Path {
-        is_absolute: bool,
-        steps: Vec<Step<'a>>,
-    },
+    /// Has a value only with exactly one match.
+    Path(Query<'a>),
+    /// `value(@.a)`
+    Value(Query<'a>),
+    /// `count(@.*)`
+    Count(Query<'a>),
+    /// `length(@.a)`
+    Length(Box<Operand<'a>>),
+}
+
+/// A path in a filter.
+#[derive(Debug)]
+pub(super) struct Query<'a> {
+    /// For a path from the root (`$`), its number. Its result is the same for all members.
+    pub(super) absolute_id: Option<usize>,
+    pub(super) steps: Vec<Step<'a>>,
+}
+
+/// The dialect of a regular expression.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Syntax {
+    /// The `=~` operator.
+    Operator,
+    /// RFC 9485, matching the whole string.
+    Match,
+    /// RFC 9485, matching a substring.
+    Search,
 }
 
 #[derive(Debug)]
@@ -63,22 +87,33 @@ pub(super) enum Pattern<'a> {
     /// Compiled at parse time. `None` if invalid, in which case nothing matches.
     Compiled(Option<Regex>),
     /// Read from the document during evaluation.
-    Dynamic(Operand<'a>),
+    Dynamic(Operand<'a>, Syntax),
 }
 
 impl<'a> Pattern<'a> {
-    pub(super) fn of(operand: Operand<'a>) -> Pattern<'a> {
+    pub(super) fn of(operand: Operand<'a>, syntax: Syntax) -> Pattern<'a> {
         match operand {
-            Operand::Literal(Literal::String(text)) => Pattern::Compiled(compile(text.as_bytes())),
+            Operand::Literal(Literal::String(text)) => {
+                Pattern::Compiled(compile(text.as_bytes(), syntax))
+            }
             Operand::Literal(_) => Pattern::Compiled(None),
-            path @ Operand::Path { .. } => Pattern::Dynamic(path),
+            other => Pattern::Dynamic(other, syntax),
         }
     }
 }
 
-pub(super) fn compile(text: &[u8]) -> Option<Regex> {
+pub(super) fn compile(text: &[u8], syntax: Syntax) -> Option<Regex> {
     let text = std::str::from_utf8(text).ok()?;
-    RegexBuilder::new(text).size_limit(PATTERN_BYTES_MAX).build().ok()
+    let build = |text: &str| {
+        RegexBuilder::new(text)
+            .size_limit(PATTERN_BYTES_MAX)
+            .crlf(syntax != Syntax::Operator)
+            .build()
+            .ok()
+    };
+    // An invalid pattern such as `a)(b` must not become valid inside the group.
+    let regex = build(text)?;
+    if syntax == Syntax::Match { build(&format!("^(?:{text})$")) } else { Some(regex) }
 }
 
 /// The value of an operand.

@@ -1,4 +1,4 @@
-//! JSON paths.
+//! JSON paths: RFC 9535, with RedisJSON's extensions.
 //!
 //! Redis has two dialects with one grammar. A path that is `$`, or begins with `$.` or `$[`,
 //! returns all matches. All other paths are *legacy* paths, which return a single value: `a.b` and
@@ -7,10 +7,12 @@
 mod evaluate;
 mod filter;
 mod parse;
+mod parse_filter;
 #[cfg(test)]
 mod tests;
 
 use std::borrow::Cow;
+use std::cell::Cell;
 
 use filter::Condition;
 
@@ -23,6 +25,10 @@ pub struct Path<'a> {
     /// The implicit prefix of a legacy path: `$` or `$.`.
     prefix: &'static str,
     steps: Vec<Step<'a>>,
+    /// See [`Path::is_portable`].
+    is_portable: Cell<bool>,
+    /// See [`Path::replayed`].
+    is_replayed: bool,
 }
 
 /// A path syntax error.
@@ -38,6 +44,12 @@ struct Step<'a> {
     select: Select<'a>,
 }
 
+impl Step<'_> {
+    fn is_singular(&self) -> bool {
+        !self.is_recursive && matches!(self.select, Select::Name(_) | Select::Index(_))
+    }
+}
+
 /// A member selector.
 #[derive(Debug)]
 enum Select<'a> {
@@ -45,14 +57,13 @@ enum Select<'a> {
     All,
     /// `.name`, `["name"]`
     Name(Name<'a>),
-    /// `["name","name"]`
-    Names(Vec<Name<'a>>),
+
     /// `[1]`, `[-1]`
     Index(i64),
-    /// `[1,2]`
-    Indexes(Vec<i64>),
+    /// `[1,"name",2:4]`
+    Union(Vec<Select<'a>>),
     /// `[1:5:2]`
-    Slice { from: Option<i64>, to: Option<i64>, step: usize },
+    Slice { from: Option<i64>, to: Option<i64>, step: i64 },
     /// `[?(@.a>1)]`
     Filter(Condition<'a>),
 }
@@ -63,12 +74,45 @@ type Name<'a> = Cow<'a, str>;
 impl<'a> Path<'a> {
     /// Whether `text` uses the legacy dialect. Does not validate it.
     pub fn is_legacy_text(text: &str) -> bool {
-        !matches!(text.as_bytes(), [b'$'] | [b'$', b'.' | b'[', ..])
+        match text.as_bytes() {
+            [b'$'] => false,
+            [b'$', rest @ ..] => !matches!(rest.trim_ascii_start(), [b'.' | b'[', ..]),
+            _ => true,
+        }
     }
 
     /// Whether this is a legacy path, which returns a single value.
     pub fn is_legacy(&self) -> bool {
         !self.prefix.is_empty()
+    }
+
+    /// Evaluates the path as part of a replication stream or AOF: without a cost limit, and with
+    /// RedisJSON's results where they differ from the RFC's.
+    #[must_use]
+    pub fn replayed(self, is_replayed: bool) -> Path<'a> {
+        Path { is_replayed, ..self }
+    }
+
+    /// Whether RedisJSON accepts the path, and would have found the same values so far.
+    pub fn is_portable(&self) -> bool {
+        self.is_portable.get() || self.is_replayed
+    }
+
+    /// The number of steps, if the path has only single names and indexes.
+    pub fn singular_depth(&self) -> Option<usize> {
+        self.steps.iter().all(Step::is_singular).then_some(self.steps.len())
+    }
+
+    /// The path in RedisJSON's syntax, if it has only single names and indexes.
+    pub fn portable_text(&self) -> Option<String> {
+        self.steps.iter().try_fold("$".to_owned(), |text, step| match &step.select {
+            _ if step.is_recursive => None,
+            Select::Index(index) => Some(text + &format!("[{index}]")),
+            Select::Name(name) => {
+                Some(text + "[\"" + &name.replace('\\', r"\\").replace('"', "\\\"") + "\"]")
+            }
+            _ => None,
+        })
     }
 
     /// Whether this is the root path.

@@ -29,7 +29,6 @@ fn paths_match_as_in_redis() {
     for (path, want) in [
         ("$.b[1,0]", "[2,1]".to_owned()),
         ("$.b[-1,0]", "[true,1]".to_owned()),
-        ("$.b[-100]", "[1]".to_owned()),
         ("$.b[1::2]", r#"[2,"x",null]"#.to_owned()),
         ("$.b[:-5]", "[1,2]".to_owned()),
         ("$.b..[0]", "[1,5]".to_owned()),
@@ -81,7 +80,7 @@ fn errors_list_expected_tokens() {
         ("a b", r#"4, "$.a  ---->>>> b", expected one of the following: EOI, '..'."#),
         ("$...a", r#"3, "$.. ---->>>> .a", expected one of the following: <string>, '*'."#),
         ("$.b[1,]", r#"6, "$.b[1, ---->>>> ]", expected one of the following: '<number>'."#),
-        ("$.b[::0]", r#"6, "$.b[:: ---->>>> 0]", expected one of the following: pos_number."#),
+        ("$.b[::x]", r#"6, "$.b[:: ---->>>> x]", expected one of the following: pos_number."#),
         (
             "$.l[?(@.p==1]",
             r#"12, "$.l[?(@.p==1 ---->>>> ]", expected one of the following: and, or."#,
@@ -93,7 +92,7 @@ fn errors_list_expected_tokens() {
     }
     let nested = format!("$[?{}1{}]", "(".repeat(100), ")".repeat(100));
     assert!(Path::parse(&nested).is_err());
-    for path in ["$.日", "$[\"é\\", "$.a日", "$[?(@.a==\"é", "é", "$[é]"] {
+    for path in ["$[\"é\\", "$[?(@.a==\"é", "$[é]"] {
         assert!(Path::parse(path).is_err(), "{path}");
     }
 }
@@ -124,8 +123,65 @@ fn unmatched_paths_report_insertion_target() {
 fn path_cost_is_bounded() {
     let text = format!("[{}]", vec!["[[[[[[1]]]]]]"; 10_000].join(","));
     let document = Document::parse(&text).unwrap();
-    for path in ["$..*..*..*..*..*..*..*", "$..[?($..[?(@==2)])]", "$..[?(@..*==$..*)]"] {
+    for path in ["$..[*,*]..[*,*]..[*,*]..[*,*]..[*,*]", "$..[?($==$)]"] {
         assert!(Path::parse(path).unwrap().find(&document).is_err(), "{path}");
     }
     assert_eq!(Path::parse("$..*").unwrap().find(&document).unwrap().len(), 70_000);
+}
+
+#[test]
+fn paths_match_as_in_rfc_9535_and_are_not_portable() {
+    let document = Document::parse(DOCUMENT).unwrap();
+    for (text, want) in [
+        ("$.b[-8]", "]"),
+        ("$.b[-8,1]", "[2]"),
+        ("$.b[4][::-1]", "[7,6,5]"),
+        ("$.b[-1:0:-3]", r#"[true,"x"]"#),
+        ("$.b[::0]", "]"),
+        ("$.b[::-9223372036854775808]", "[true]"),
+        ("$.b[4][2,:1,?@>5,'a']", "[7,5,6,7]"),
+        (r"$['\u0061']", "[1]"),
+        ("$ .a", "[1]"),
+        ("$.日", "]"),
+        ("$.l[?!@.p]", r#"[{"w":1},5]"#),
+        ("$.l[?!(@.p>1)&&@.q].p", "[1]"),
+        ("$.l[?@.t.*].p", "[1]"),
+        ("$.l[?length(@.q)==1].p", "[2.0]"),
+        ("$.l[?count(@.*)==4].p", "[1]"),
+        ("$.l[?value(@..w)==1e0].w", "[1]"),
+        ("$.l[?match(@.q,'a|b')].p", "[2.0]"),
+        ("$.l[?search(@.q,$.l[2].q)].p", "[1,2,2.0]"),
+    ] {
+        assert_eq!(find(text), want, "{text}");
+        let path = Path::parse(text).unwrap();
+        path.find(&document).unwrap();
+        assert!(!path.is_portable(), "{text}");
+    }
+    let nested = format!("$[?{}@{}==1]", "length(".repeat(100), ")".repeat(100));
+    for text in [
+        "$[?length(@)]",
+        "$[?count(1)==1]",
+        "$[?!@.a==1]",
+        r"$['\ud800']",
+        r"$['\é']",
+        "$[?match(@)]",
+        &nested,
+    ] {
+        assert!(Path::parse(text).is_err(), "{text}");
+    }
+}
+
+#[test]
+fn replayed_paths_match_as_they_did_on_an_older_master() {
+    let document = Document::parse(DOCUMENT).unwrap();
+    for (text, count) in [("$.b[-8]", 1), ("$.l[?(@.t.*)]", 0)] {
+        assert_eq!(Path::parse(text).unwrap().replayed(true).find(&document).unwrap().len(), count);
+    }
+}
+
+#[test]
+fn absolute_queries_are_evaluated_once() {
+    let text = format!(r#"{{"items":[{}2],"limit":1}}"#, "1,".repeat(100_000));
+    let path = Path::parse("$.items[?@>$..limit]").unwrap();
+    assert_eq!(path.find(&Document::parse(&text).unwrap()).unwrap().len(), 1);
 }
