@@ -1,5 +1,6 @@
 """The commands of docs/operate/recovery.md, each run in the situation that its section describes."""
 
+import concurrent.futures
 import json
 import re
 import shutil
@@ -243,6 +244,15 @@ def test_create_refuses_to_strand_keys(groups, folder, snapshot):
     assert "keys in slots that it would not own" in follow("Recreating the cluster", full, *empty, status=1)
     assert "would become a replica" in follow("Recreating the cluster", *empty, full, status=1)
     assert full.call("DBSIZE") == len(KEYS) and report(full)["slots_assigned"] == 0
+
+
+def test_create_accepts_slots_that_were_assigned_meanwhile(groups, folder):
+    cluster = groups(harness.Cluster(folder, masters=2, replicas=0))
+    cluster.start()
+    arguments = ["cluster", "create", "--masters", 2, *(node.address for node in cluster.nodes)]
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        for status, _, errors in pool.map(lambda _: harness.run_binary(*arguments), range(4)):
+            assert status == 0, errors
 
 
 def test_local_files_are_replayed(small, snapshot):
