@@ -5,11 +5,14 @@ as long, and no more than 1.5 times what the peer needs; whatever does is listed
 less than a few milliseconds is not judged.
 
 Options: --only NAME,NAME, --peer NAME (of those that the tests install), --sizes N (how many of the three).
+The module commands are compared with REDIS_STACK, if set; otherwise only their growth is checked.
 """
 
 import argparse
 import dataclasses
 import itertools
+import json
+import os
 import statistics
 import sys
 import tempfile
@@ -126,6 +129,51 @@ CASES = {
 }
 
 
+def word(i: int) -> str:
+    return "".join(chr(ord("a") + i * 2_654_435_761 // 26 ** place % 26) for place in range(7))
+
+
+def document(n: int) -> list[Command]:
+    return [("JSON.SET", "d", "$", json.dumps({"o": {f"m{i}": "x" * 50 for i in range(n)}, "a": ["x" * 50] * n}))]
+
+
+def index(n: int) -> Iterator[Command]:
+    yield from [*flush, ("FT.CREATE", "i", "SCHEMA", "t", "TEXT", "NOSTEM")]
+    yield from (("HSET", f"d{i}", "t", " ".join(map(word, range(i, i + 100)))) for i in range(0, n, 100))
+    yield ("FT.SEARCH", "i", "x")
+
+
+def pattern(form: str) -> Case:
+    return Case(2000, lambda n: (("FT.SEARCH", "i", form.format(word(i)), "NOCONTENT", "TIMEOUT", 0, "DIALECT", 2)
+                                 for i in range(20)), index)
+
+
+MODULE_CASES = {
+    "JSON.GET member": Case(500, lambda n: (("JSON.GET", "d", f"$.o.m{i}") for i in range(n)), document),
+    "JSON.SET member": Case(500, lambda n: (("JSON.SET", "d", f"$.o.new{i}", i) for i in range(n)), document, document),
+    "JSON.MSET member": Case(500, lambda n: (("JSON.MSET", "d", f"$.a[{i}]", i) for i in range(n)), document, document),
+    "JSON.ARRPOP": Case(500, lambda n: [("JSON.ARRPOP", "d", "$.a")] * n, document, document),
+    "FT.SYNUPDATE": Case(100, lambda n: (("FT.SYNUPDATE", "i", i, word(i), word(n + i)) for i in range(n)),
+                         lambda n: index(0), lambda n: index(0)),
+    "FT.DICTADD": Case(200, lambda n: (("FT.DICTADD", "d", word(i)) for i in range(n)), after=lambda n: flush),
+    "FT.ALIASADD": Case(100, lambda n: (("FT.ALIASADD", word(i), "i") for i in range(n)),
+                        lambda n: index(0), lambda n: index(0)),
+    "fuzzy": pattern("%%{}%%"),
+    "wildcard": pattern("w'{0[0]}?{0[2]}*{0[6]}'"),
+    "infix": pattern("*{:.4}*"),
+    "TDIGEST.QUANTILE": Case(500, lambda n: [("TDIGEST.QUANTILE", "t", "0.5", "0.99")] * 2000,
+                             lambda n: [("TDIGEST.CREATE", "t", "COMPRESSION", 1000), ("TDIGEST.ADD", "t", *range(n))]),
+}
+
+
+def start_peer(command: list[str], folder: str) -> harness.Process:
+    port = harness.free_port()
+    process = harness.Process([*command, "--port", port, "--bind", harness.HOST, "--save", "", "--dir", folder],
+                              port, folder)
+    process.start()
+    return process
+
+
 def milliseconds(server: harness.Process, case: Case, n: int) -> float:
     """The median time of some rounds."""
     connection = Connection(server.port, timeout=300)
@@ -164,7 +212,7 @@ def judge(name: str, ours: list[float], theirs: list[float]) -> list[str]:
     for less, more in itertools.pairwise(ours):
         if more > JUDGED_MS and more > GROWTH_MAX * max(less, JUDGED_MS / 10):
             faults.append(f"{name}: ten times the work takes {more / less:.0f} times as long")
-    if ours[-1] > JUDGED_MS and ours[-1] > PEER_MAX * theirs[-1]:
+    if theirs and ours[-1] > JUDGED_MS and ours[-1] > PEER_MAX * theirs[-1]:
         faults.append(f"{name}: {ours[-1] / theirs[-1]:.1f} times what the peer needs")
     return faults
 
@@ -179,24 +227,26 @@ def main() -> None:
     faults = []
     with tempfile.TemporaryDirectory() as folder:
         ours = harness.node(folder, "--save", "").start()
-        port = harness.free_port()
-        theirs = harness.Process([*peer.command(options.peer), "--port", port, "--bind", harness.HOST, "--save", "",
-                                  "--dir", folder], port, folder).start()
+        theirs = start_peer(peer.command(options.peer), folder)
+        stack = start_peer([os.environ["REDIS_STACK"]], folder) if "REDIS_STACK" in os.environ else None
         print(f"{'ms':20}{'n':>9} {'n':>9}{'10 n':>9}{'100 n':>10}   {options.peer}: the same")
         jobs: dict[str, tuple[int, Callable[..., float]]]
         jobs = {name: (case.size, lambda server, n, case=case: milliseconds(server, case, n))
-                for name, case in CASES.items()}
+                for name, case in (CASES | MODULE_CASES).items()}
         jobs["others beside BLPOP"] = (200, blocked)
         for name, (size, measure) in jobs.items():
             if only and name not in only:
                 continue
             sizes = [size * 10 ** power for power in range(options.sizes)]
-            times = [[measure(server, n) for n in sizes] for server in (ours, theirs)]
+            other = stack if name in MODULE_CASES else theirs
+            times = [[measure(server, n) for n in sizes] if server else [] for server in (ours, other)]
             row = ["".join(f"{value:9.1f}" for value in part) for part in times]
             print(f"{name:20}{size:9} {row[0]}   {row[1]}", flush=True)
             faults += judge(name, *times)
         ours.kill()
         theirs.kill()
+        if stack:
+            stack.kill()
     print(*faults, sep="\n")
     sys.exit(bool(faults))
 

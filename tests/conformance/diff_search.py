@@ -168,6 +168,9 @@ def comparable(command, reply):
     if name == "FT.SUGGET":
         # That server has nil for a key that is not there.
         return sorted(map(repr, reply)) if isinstance(reply, list) else []
+    if name == "FT.EXPLAIN" and "~" in command[2]:
+        # Redis Stack does not expand optional terms.
+        return [word for word in reply.split() if not word.endswith((b"UNION", b"{", b"}", b"(expanded)"))]
     if name not in ("FT.SEARCH", "FT.AGGREGATE"):
         return reply
     if isinstance(reply, Tagged):

@@ -453,6 +453,12 @@ settings! {
     search_timeout: u64 = "search-timeout", "500" => row(Int(0, MAX));
     /// Whether a query that times out returns partial results or fails.
     search_on_timeout: &'static str = "search-on-timeout", "return" => row(Choice(&["return", "fail"]));
+    /// Whether queries may return partial results that RESP2 cannot mark: during an index build, or after the default timeout.
+    search_partial_results: bool = "search-partial-results", "no" => row(Bool);
+    /// Milliseconds that a query waits for an index build before it fails.
+    search_indexing_timeout: u64 = "search-indexing-timeout", "10000" => row(Int(0, MAX));
+    /// Wording of the unknown-index error. redis-om for Node.js needs `redis-stack`.
+    search_error_style: &'static str = "search-error-style", "combined" => row(Choice(&["combined", "redis-stack"]));
     /// Default query dialect.
     search_default_dialect: u64 = "search-default-dialect", "1" => row(Int(1, 4));
     /// Default scoring function. Redis Stack 7.4 uses `TFIDF`.

@@ -85,6 +85,8 @@ pub struct Heartbeat {
     pub stale_failover: bool,
     /// The number of rollback files on the sender.
     pub rollback_files: u32,
+    /// Whether search indexes are being built.
+    pub indexing: bool,
     /// Whether the sender has a newer topology than the sentinels, and therefore ignores theirs.
     pub ahead: bool,
 }

@@ -162,6 +162,7 @@ impl From<&ours::Heartbeat> for wire::Heartbeat {
             features: beat.features.0,
             stale_failover: beat.stale_failover,
             rollback_files: beat.rollback_files,
+            indexing: beat.indexing,
             ahead: beat.ahead,
         }
     }
@@ -190,6 +191,7 @@ impl TryFrom<wire::Heartbeat> for ours::Heartbeat {
             features: Features(beat.features),
             stale_failover: beat.stale_failover,
             rollback_files: beat.rollback_files,
+            indexing: beat.indexing,
             ahead: beat.ahead,
             serving: beat.serving,
             topology: beat.topology,

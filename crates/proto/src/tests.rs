@@ -285,6 +285,7 @@ fn node_messages_round_trip() {
             features: slotward_topology::Features::ALL,
             stale_failover: true,
             rollback_files: 2,
+            indexing: true,
             ahead: false,
         })
     };

@@ -1,4 +1,4 @@
-//! Substring search in linear time, even for adversarial input.
+//! Byte strings: character boundaries, and substring search in linear time.
 
 /// Maximum needle length for which naive search beats Knuth-Morris-Pratt.
 const NAIVE_NEEDLE_MAX: usize = 16;
@@ -34,12 +34,31 @@ fn match_offsets<'t>(text: &'t [u8], needle: &'t [u8]) -> Box<dyn Iterator<Item 
 
 /// Whether `text` contains `needle`.
 pub(crate) fn contains(text: &[u8], needle: &[u8]) -> bool {
+    // For a short term, setting up the searcher would cost more than the search.
+    if let ([first, ..], ..=NAIVE_NEEDLE_MAX) = (needle, text.len()) {
+        return text.windows(needle.len()).any(|window| window[0] == *first && window == needle);
+    }
     memchr::memmem::find(text, needle).is_some()
 }
 
 /// Counts the occurrences of `needle` in `text`.
 pub(crate) fn count(text: &[u8], needle: &[u8]) -> usize {
     if needle.is_empty() { text.len() + 1 } else { match_offsets(text, needle).count() }
+}
+
+/// Limits an offset to the text's length and, if the text is UTF-8, rounds it down to a character.
+pub(crate) fn floor_boundary(text: &[u8], at: usize) -> usize {
+    if text.get(at).is_none_or(u8::is_ascii) {
+        return at.min(text.len());
+    }
+    std::str::from_utf8(text).map_or(at, |text| text.floor_char_boundary(at))
+}
+
+/// Splits text into UTF-8 characters and invalid bytes.
+pub(crate) fn characters(text: &[u8]) -> impl Iterator<Item = &[u8]> {
+    text.utf8_chunks().flat_map(|chunk| {
+        chunk.valid().split_inclusive(|_| true).map(str::as_bytes).chain(chunk.invalid().chunks(1))
+    })
 }
 
 #[cfg(test)]

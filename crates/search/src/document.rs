@@ -53,6 +53,8 @@ pub enum Item<'d> {
     Numbers(Cow<'d, [f64]>),
     /// A value that cannot be indexed, such as an object.
     Other,
+    /// The evaluation of the JSON path failed.
+    Unreadable,
 }
 
 impl<'d> Content<'d> {

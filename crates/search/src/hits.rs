@@ -4,9 +4,6 @@ use crate::aggregate::{Order, Row, SortKey, Sorter};
 use crate::run::{Batch, Threshold};
 use crate::value::Value;
 
-/// Maximum offset plus count. These rows stay in memory during the search.
-const ROWS_MAX: usize = 1_000_000;
-
 /// Counts matches and retains the requested page.
 #[derive(Debug)]
 pub struct Hits {
@@ -33,7 +30,7 @@ impl Hits {
 
     fn new(key: SortKey, reverse_ties: bool, offset: usize, count: usize) -> Hits {
         let order = Order { keys: vec![key], null_is_smallest: false, reverse_ties };
-        let limit = if count == 0 { 0 } else { offset.saturating_add(count).min(ROWS_MAX) };
+        let limit = if count == 0 { 0 } else { offset.saturating_add(count) };
         Hits {
             sorter: Sorter::new(order, limit),
             offset,
@@ -47,6 +44,13 @@ impl Hits {
     #[must_use]
     pub fn normalized(mut self) -> Hits {
         self.max_score = Some(0.0);
+        self
+    }
+
+    /// Prepares for merging the sorted results of shards.
+    #[must_use]
+    pub fn into_coordinator(mut self) -> Hits {
+        self.sorter.keep_tie_order();
         self
     }
 

@@ -13,7 +13,8 @@
 //!   evaluates to 1.
 //! - `HIGHLIGHT` marks all matching words, and `SUMMARIZE` keeps the first word of a text.
 //! - A point is within itself, and a document with an invalid shape is not indexed.
-//! - Each Chinese character is a token. A query word is matched as a phrase of its characters.
+//! - Each Chinese character is a token. A query word is matched as phrases of its characters.
+//! - Terms are expanded under `-` and `~` and in a `KNN` pre-filter, as in Redis 8.
 //!
 //! **Invariants:** a query sees each document that existed when it began exactly once. Limits on
 //! result memory and nesting depth are checked in advance. A document is indexed completely or not

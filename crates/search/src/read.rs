@@ -157,10 +157,7 @@ impl MatchReader<'_> {
 
     #[inline]
     fn is_in_partitions(&self, doc: u32) -> bool {
-        self.partitions.is_none_or(|bits| {
-            let partition = self.index.documents.locator(doc).partition();
-            bits[partition / 64] >> (partition % 64) & 1 != 0
-        })
+        is_in_partitions(self.index, self.partitions, doc)
     }
 
     /// Scores the cursor's current document.
@@ -347,4 +344,13 @@ impl Index {
         }
         if first.len() == text.len() { Value::Text(text.clone()) } else { Value::text(first) }
     }
+}
+
+/// Whether a document is in a bitset of partitions. `None` stands for all.
+#[inline]
+pub(crate) fn is_in_partitions(index: &Index, partitions: Option<&[u64]>, doc: u32) -> bool {
+    partitions.is_none_or(|bits| {
+        let partition = index.documents.locator(doc).partition();
+        bits[partition / 64] >> (partition % 64) & 1 != 0
+    })
 }

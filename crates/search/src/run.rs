@@ -10,7 +10,7 @@ use crate::documents::Pin;
 use crate::index::{Columns, Index};
 use crate::plan::{Builder, Preparation, Scorer, Scoring, WINDOW, sorted_by_doc};
 use crate::query::{Kind, Node, Query};
-use crate::read::{MatchReader, MatchSink};
+use crate::read::{MatchReader, MatchSink, is_in_partitions};
 use crate::value::Value;
 use crate::vector::{DocFilter, SearchGoal, VectorSearch};
 
@@ -226,6 +226,11 @@ impl Run {
                 }
                 _ => Vec::new(),
             };
+            // Deleted documents and those of other partitions must not take up any of the k places.
+            if !search.is_filtered() && !found.iter().all(|(doc, _)| self.may_return(index, *doc)) {
+                self.stage = Stage::PreFilter(RoaringBitmap::new());
+                return true;
+            }
             self.nearest = Some(found);
             (self.stage, self.next_doc) = (Stage::Read, 0);
         }
@@ -237,6 +242,11 @@ impl Run {
             self.stage = Stage::Done;
         }
         false
+    }
+
+    fn may_return(&self, index: &Index, doc: u32) -> bool {
+        index.documents.is_visible(None, doc)
+            && is_in_partitions(index, self.partitions.as_deref(), doc)
     }
 
     fn after_preparation(&self) -> Stage {

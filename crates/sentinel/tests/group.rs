@@ -382,6 +382,7 @@ impl Node {
             features: slotward_topology::Features::ALL,
             stale_failover: true,
             rollback_files: 2,
+            indexing: false,
             ahead: false,
         };
         (&FromNode::Protocol(ToSentinel::Heartbeat(heartbeat))).into()

@@ -9,6 +9,7 @@
 //! does not preserve.
 
 use std::f64::consts::PI;
+use std::sync::{Arc, OnceLock};
 
 use slotward_types::{InvalidParts, ReadParts, WriteParts};
 
@@ -42,6 +43,8 @@ pub struct TDigest {
     merges: u64,
     /// Number of observations.
     weight: i64,
+    /// Cached until the next write.
+    summary: OnceLock<Arc<Summary>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -56,7 +59,14 @@ fn total(centroids: &[Centroid]) -> i64 {
 
 /// Sorts centroids into a canonical order.
 fn sort(centroids: &mut [Centroid]) {
-    centroids.sort_unstable_by(|a, b| a.mean.total_cmp(&b.mean).then(a.weight.cmp(&b.weight)));
+    let order =
+        |a: &Centroid, b: &Centroid| a.mean.total_cmp(&b.mean).then(a.weight.cmp(&b.weight));
+    // The stable sort is faster if few centroids were appended, and slower otherwise.
+    if centroids[..centroids.len() / 2].is_sorted_by(|a, b| order(a, b).is_le()) {
+        centroids.sort_by(order);
+    } else {
+        centroids.sort_unstable_by(order);
+    }
 }
 
 /// Sorts centroids and merges neighbours within the compression's size bound.
@@ -102,6 +112,7 @@ impl TDigest {
             merged: 0,
             merged_weight: 0,
             merges: 0,
+            summary: OnceLock::new(),
             weight: 0,
         })
     }
@@ -122,6 +133,10 @@ impl TDigest {
 
     fn add_weighted(&mut self, centroid: Centroid) -> Result<(), WeightOverflow> {
         let weight = self.weight.checked_add(centroid.weight).ok_or(WeightOverflow)?;
+        if self.summary.take().is_some() {
+            // Reads alternate with writes, so save the next read most of its sorting.
+            sort(&mut self.centroids);
+        }
         if self.centroids.len() + 1 >= self.capacity() {
             self.merge_all();
         }
@@ -136,6 +151,7 @@ impl TDigest {
         merge(&mut self.centroids, self.compression);
         (self.merged, self.merged_weight) = (self.centroids.len(), self.weight);
         self.merges += 1;
+        self.summary.take();
     }
 
     /// Merges another digest into this one.
@@ -190,11 +206,16 @@ impl TDigest {
     }
 
     /// Returns a merged copy for queries.
-    pub fn summary(&self) -> Summary {
+    pub fn summary(&self) -> Arc<Summary> {
+        self.summary.get_or_init(|| self.summarize().into()).clone()
+    }
+
+    fn summarize(&self) -> Summary {
         let mut centroids = self.centroids.clone();
         if self.merged < centroids.len() {
             merge(&mut centroids, self.compression);
         }
+        centroids.shrink_to_fit();
         Summary { centroids, weight: self.weight as f64, min: self.min, max: self.max }
     }
 
@@ -303,7 +324,7 @@ impl Summary {
         if index > self.weight - 1.0 {
             return self.max;
         }
-        if last.weight > 1 && self.weight - index <= last_half {
+        if last.weight > 2 && self.weight - index <= last_half {
             let from_end = (self.weight - index - 1.0) / (last_half - 1.0);
             return self.max - from_end * (self.max - last.mean);
         }

@@ -22,35 +22,21 @@ pub(crate) enum MatchOp {
 }
 
 impl Matcher {
-    /// Parses a matcher.
+    /// Parses a matcher. The first `=` is the operator, so values may contain `=` and `!`.
     pub fn parse(text: &[u8]) -> Option<Matcher> {
-        let has = |operator: &[u8]| text.windows(operator.len()).any(|part| part == operator);
-        let is_negative = has(b"!=");
-        let is_list = if is_negative { has(b"!=(") } else { has(b"=(") };
-        if !is_negative && !has(b"=") {
-            return None;
-        }
-        // As in Redis, each character of the operator is a separator wherever it occurs.
-        let separators: &[u8] = match (is_negative, is_list) {
-            (true, true) => b"!=(",
-            (true, false) => b"!=",
-            (false, true) => b"=(",
-            (false, false) => b"=",
+        let at = text.iter().position(|byte| *byte == b'=')?;
+        let is_negative = text[..at].ends_with(b"!");
+        let label = &text[..at - usize::from(is_negative)];
+        let with_values = if is_negative { MatchOp::NoneOf } else { MatchOp::OneOf };
+        let op = match &text[at + 1..] {
+            [] if is_negative => MatchOp::Present,
+            [] => MatchOp::Absent,
+            [b'(', list @ ..] | [b'=', b'(', list @ ..] => with_values(parse_list(list)?),
+            // Redis accepts `==` as the operator.
+            value @ [b'=', rest @ ..] => with_values(vec![value.into(), rest.into()]),
+            value => with_values(vec![value.into()]),
         };
-        let mut tokens =
-            text.split(|byte| separators.contains(byte)).filter(|word| !word.is_empty());
-        let (label, value) = (tokens.next()?, tokens.next());
-        let op = match (value, is_negative) {
-            (_, _) if is_list => {
-                let values = parse_list(value?)?;
-                if is_negative { MatchOp::NoneOf(values) } else { MatchOp::OneOf(values) }
-            }
-            (Some(value), true) => MatchOp::NoneOf(vec![value.into()]),
-            (Some(value), false) => MatchOp::OneOf(vec![value.into()]),
-            (None, true) => MatchOp::Present,
-            (None, false) => MatchOp::Absent,
-        };
-        Some(Matcher { label: label.into(), op })
+        (!label.is_empty()).then(|| Matcher { label: label.into(), op })
     }
 
     /// Whether these labels match.

@@ -1,5 +1,7 @@
 //! `TDIGEST.*`: quantile estimation.
 
+use std::sync::Arc;
+
 use slotward_keyspace::{Key, Value, ValueRef, WrongType};
 use slotward_sketch::{SketchType, Summary, TDigest};
 
@@ -313,7 +315,7 @@ fn max(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-fn summary(call: &mut Call<'_>) -> Result<Summary, CmdError> {
+fn summary(call: &mut Call<'_>) -> Result<Arc<Summary>, CmdError> {
     let key = call.key(1);
     Ok(call.db.sketch::<TDigest>(&key)?.ok_or(NO_SUCH_KEY)?.summary())
 }

@@ -239,4 +239,6 @@ pub struct DataPlane {
     pub stale_failover: bool,
     /// The number of rollback files on the node.
     pub rollback_files: u32,
+    /// Whether search indexes are being built.
+    pub indexing: bool,
 }

@@ -1,11 +1,12 @@
 //! Functions in expressions.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use slotward_types::geo::distance;
 
 use super::calendar;
-use crate::bytes::count;
+use crate::bytes::{characters, count, floor_boundary};
 use crate::error::{SearchError, text as show};
 use crate::value::Value;
 
@@ -172,7 +173,8 @@ impl Function {
         let text_len = text.len() as i64;
         let start = if start < 0 { (text_len + start).max(0) } else { start.min(text_len) };
         let end = if len < 0 { text_len + len } else { start.saturating_add(len).min(text_len) };
-        Ok(Value::text(&text[start as usize..end.max(start) as usize]))
+        let [start, end] = [start, end.max(start)].map(|at| floor_boundary(text, at as usize));
+        Ok(Value::text(&text[start..end]))
     }
 
     /// Splits at the separators and trims the `strip` characters from each part.
@@ -185,18 +187,20 @@ impl Function {
         if arguments.len() > 2 {
             strip = self.text(arguments, 2)?;
         }
-        let mut parts = Vec::new();
-        for part in text.split(|byte| separators.contains(byte)) {
-            let is_content = |byte: &u8| !strip.contains(byte);
-            let (Some(start), Some(end)) =
-                (part.iter().position(is_content), part.iter().rposition(is_content))
-            else {
-                continue;
-            };
-            if parts.len() == PARTS_MAX {
+        let [separators, strip] =
+            [separators, strip].map(|set| BTreeSet::from_iter(characters(set)));
+        let (mut parts, mut content, mut at) = (Vec::new(), None, 0);
+        // The empty slice ends the last part.
+        for ch in characters(text).chain([&[][..]]) {
+            if ch.is_empty() || separators.contains(ch) {
+                parts.extend(content.take().map(|(start, end)| Value::text(&text[start..end])));
+            } else if !strip.contains(ch) {
+                content.get_or_insert((at, at)).1 = at + ch.len();
+            }
+            at += ch.len();
+            if parts.len() > PARTS_MAX {
                 return Err(SearchError::new("split: the string has too many parts"));
             }
-            parts.push(Value::text(&part[start..=end]));
         }
         Ok(Value::List(Arc::from(parts)))
     }

@@ -44,7 +44,11 @@ impl Aggregation {
     pub fn into_coordinator(mut self) -> Aggregation {
         // Each shard returns its own k nearest; select the global k.
         self = self.sort_by_distance();
-        self.role = Role::Coordinator(self.first_stateful_step());
+        let first = self.first_stateful_step();
+        if let Some(Step::Sort(sorter)) = self.steps.get_mut(first) {
+            sorter.keep_tie_order();
+        }
+        self.role = Role::Coordinator(first);
         self
     }
 

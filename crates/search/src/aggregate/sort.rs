@@ -112,6 +112,12 @@ impl Sorter {
         self.limit = limit;
     }
 
+    /// Keeps ties in input order, for rows that shards have sorted. Otherwise their order would
+    /// depend on how many rows each shard sent, and pages would overlap. Call before adding rows.
+    pub(crate) fn keep_tie_order(&mut self) {
+        Arc::make_mut(&mut self.order).reverse_ties = false;
+    }
+
     /// Takes the row if it ranks within the limit.
     pub(crate) fn add(&mut self, row: &mut Row) {
         self.input_count += 1;

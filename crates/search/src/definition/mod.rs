@@ -100,6 +100,12 @@ impl Definition {
         }
     }
 
+    /// Whether this differs from `older` only in its synonyms and in added fields.
+    pub fn extends(&self, older: &Definition) -> bool {
+        let fields = self.fields.iter().take(older.fields.len()).cloned().collect();
+        Definition { fields, synonyms: older.synonyms.clone(), ..self.clone() } == *older
+    }
+
     /// Looks up a field's index by name.
     pub fn field(&self, name: &[u8]) -> Option<usize> {
         self.fields.iter().position(|field| *field.name == *name)

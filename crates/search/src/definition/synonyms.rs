@@ -1,26 +1,34 @@
 //! Synonym groups.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+use immutable_chunkmap::map::Map;
+use immutable_chunkmap::set::Set;
 
 use crate::error::SearchError;
 use crate::text::normalize;
 
 /// Maximum group size: a query term expands to every word in its group.
-const GROUP_WORDS_MAX: usize = 1000;
+const GROUP_WORDS_MAX: usize = 10_000;
+/// Entries per node of the persistent collections.
+const CHUNK: usize = 16;
 
 /// The groups of `FT.SYNUPDATE`. A query term also matches the other words in its groups.
+///
+/// Clones share their structure, because every update publishes a new definition.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Synonyms {
-    groups: BTreeMap<Box<[u8]>, Arc<BTreeSet<Box<str>>>>,
-    groups_by_word: BTreeMap<Box<str>, BTreeSet<Box<[u8]>>>,
+    groups: Map<GroupName, Set<Arc<str>, CHUNK>, CHUNK>,
+    groups_by_word: Map<Arc<str>, Arc<[GroupName]>, CHUNK>,
 }
+
+type GroupName = Arc<[u8]>;
 
 /// A synonym group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Group {
-    pub(crate) name: Box<[u8]>,
-    pub(crate) words: Arc<BTreeSet<Box<str>>>,
+    pub(crate) name: GroupName,
+    pub(crate) words: Set<Arc<str>, CHUNK>,
 }
 
 impl Synonyms {
@@ -28,42 +36,52 @@ impl Synonyms {
     ///
     /// # Errors
     /// If the group would exceed the size limit.
-    pub fn update(&mut self, group: &[u8], words: &[&[u8]]) -> Result<Vec<Box<str>>, SearchError> {
-        let existing = self.groups.get(group).cloned().unwrap_or_default();
-        let mut merged = BTreeSet::clone(&existing);
-        let mut lower = String::new();
+    pub fn update(&mut self, group: &[u8], words: &[&[u8]]) -> Result<Vec<Arc<str>>, SearchError> {
+        let mut merged = self.groups.get(group).cloned().unwrap_or_default();
+        let (mut lower, mut new) = (String::new(), Vec::<Arc<str>>::new());
         for word in words {
             normalize(&String::from_utf8_lossy(word), &mut lower);
-            merged.insert(lower.as_str().into());
+            let word = Arc::from(lower.as_str());
+            if !merged.insert_cow(Arc::clone(&word)) {
+                new.push(word);
+            }
         }
         if merged.len() > GROUP_WORDS_MAX {
             let text = format!("A synonym group is limited to {GROUP_WORDS_MAX} words");
             return Err(SearchError::new(text));
         }
-        let new: Vec<Box<str>> = merged.difference(&existing).cloned().collect();
+        let group = GroupName::from(group);
         for word in &new {
-            self.groups_by_word.entry(word.clone()).or_default().insert(group.into());
+            let mut names =
+                self.groups_by_word.get(word).map_or_else(Vec::new, |names| names.to_vec());
+            names.insert(names.partition_point(|name| *name < group), group.clone());
+            self.groups_by_word.insert_cow(word.clone(), names.into());
         }
-        self.groups.insert(group.into(), merged.into());
+        self.groups.insert_cow(group, merged);
         Ok(new)
     }
 
     /// Whether there are no synonyms.
     pub fn is_empty(&self) -> bool {
-        self.groups_by_word.is_empty()
+        self.groups_by_word.len() == 0
     }
 
     /// Each word with its groups, as `FT.SYNDUMP` shows them.
     pub fn words(&self) -> impl Iterator<Item = (&str, impl Iterator<Item = &[u8]>)> {
         self.groups_by_word
-            .iter()
+            .into_iter()
             .map(|(word, groups)| (&**word, groups.iter().map(|name| &**name)))
     }
 
     /// The groups that contain a lowercase word.
     pub(crate) fn groups(&self, word: &str) -> Vec<Group> {
-        let names = self.groups_by_word.get(word).into_iter().flatten();
-        names.map(|name| Group { name: name.clone(), words: self.groups[name].clone() }).collect()
+        let names = self.groups_by_word.get(word).into_iter().flat_map(|names| names.iter());
+        names
+            .map(|name| Group {
+                name: name.clone(),
+                words: self.groups.get(name).expect("the group exists").clone(),
+            })
+            .collect()
     }
 }
 

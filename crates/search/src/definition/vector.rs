@@ -7,10 +7,10 @@ use crate::error::{SearchError, text};
 const DIMENSIONS_MAX: usize = 32_768;
 
 /// Maximum `M`. Higher values bring no benefit, and each row reserves space for its links.
-const LINKS_MAX: usize = 512;
+const LINKS_MAX: usize = 2_048;
 
 /// Maximum `EF_CONSTRUCTION` and `EF_RUNTIME`.
-const EF_MAX: usize = 4_096;
+const EF_MAX: usize = 65_536;
 
 /// A graph algorithm added in Redis 8.2. Mapped to HNSW with the same degree and candidate counts.
 const VAMANA: &str = "SVS-VAMANA";
@@ -91,6 +91,19 @@ impl NumberType {
             NumberType::Float16 | NumberType::BFloat16 => 2,
             NumberType::Int8 | NumberType::UInt8 => 1,
         }
+    }
+
+    /// Whether a vector of this type has neither NaN nor infinite elements.
+    pub(crate) fn is_finite(self, vector: &[u8]) -> bool {
+        // The exponent's bits, within the two high bytes.
+        let exponent = match self {
+            NumberType::Float64 => 0x7ff0,
+            NumberType::Float32 | NumberType::BFloat16 => 0x7f80,
+            NumberType::Float16 => 0x7c00,
+            NumberType::Int8 | NumberType::UInt8 => return true,
+        };
+        let mut high = vector.chunks_exact(self.bytes()).filter_map(<[u8]>::last_chunk);
+        high.all(|bytes| u16::from_le_bytes(*bytes) & exponent != exponent)
     }
 
     /// The type's name in `FT.CREATE`.

@@ -2,7 +2,7 @@
 
 use super::highlighter::Mark;
 use super::{Excerpt, Summary, Tags};
-use crate::text::is_separator;
+use crate::text::{is_han, is_separator};
 
 /// Maximum distance in words between consecutive matches in a fragment.
 const GAP_MAX: usize = 8;
@@ -88,8 +88,8 @@ fn leading_words<'t>(summary: &Summary, text: &'t str) -> &'t str {
     if text.len() <= bytes {
         return text;
     }
-    let end = text.as_bytes()[..=bytes].iter().rposition(|&byte| is_separator(byte));
-    text[..end.unwrap_or_default()].trim_end()
+    let end = (0..=bytes).rfind(|at| is_separator(text.as_bytes()[*at]) || is_han_at(text, *at));
+    text[..end.unwrap_or(text.floor_char_boundary(bytes))].trim_end()
 }
 
 fn fragments(marks: &[Mark]) -> Vec<Fragment> {
@@ -129,17 +129,24 @@ fn context_range(text: &str, marks: &[Mark], words: usize) -> std::ops::Range<us
         return first.start..last.end;
     }
     let bytes = (context_words / 2).saturating_mul(WORD_BYTES);
-    let text = text.as_bytes();
-    let is_gap = |at: usize| text.get(at).is_none_or(|&byte| is_separator(byte));
+
+    let is_gap = |at: usize| text.as_bytes().get(at).is_none_or(|&byte| is_separator(byte));
     // Cut only at word boundaries.
-    let is_word_start = |at: &usize| !is_gap(*at) && (*at == 0 || is_gap(at - 1));
+    let is_word_start =
+        |at: &usize| !is_gap(*at) && (*at == 0 || is_gap(at - 1) || is_han_at(text, *at));
     // As in Redis, the end of the text is not a word boundary.
-    let is_word_end = |at: &usize| *at < text.len() && is_gap(*at) && !is_gap(at - 1);
+    let is_word_end =
+        |at: &usize| *at < text.len() && (is_gap(*at) || is_han_at(text, *at)) && !is_gap(at - 1);
     let lowest = (first.start + 1).saturating_sub(bytes).min(first.start);
     let highest = last.end.saturating_add(bytes).min(text.len());
     let start = (lowest..first.start).find(is_word_start).unwrap_or(first.start);
     let end = (last.end + 1..=highest).rfind(is_word_end);
     // If no further word fits, include the separator after the match.
-    let end = end.unwrap_or((last.end + 1).min(text.len()));
+    let end = end.unwrap_or(text.ceil_char_boundary(last.end + 1));
     start..end
+}
+
+/// Chinese has no spaces, so it may be cut before any character.
+fn is_han_at(text: &str, at: usize) -> bool {
+    text.get(at..).is_some_and(|rest| rest.starts_with(is_han))
 }

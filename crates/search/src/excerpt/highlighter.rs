@@ -91,7 +91,7 @@ impl Highlighter {
                 self.add_term(index, TermKind::Word, &expansion.word, fields);
                 self.add_term(index, TermKind::Word, &expansion.stem, fields);
                 self.add_term(index, TermKind::Stem, &expansion.stem, fields);
-                let synonyms = expansion.groups.iter().flat_map(|group| group.words.iter());
+                let synonyms = expansion.groups.iter().flat_map(|group| &group.words);
                 synonyms.for_each(|word| self.add_term(index, TermKind::Word, word, fields));
                 if let Some(code) = &expansion.phonetic_code {
                     self.add_term(index, TermKind::Phonetic, code, fields);

@@ -1,65 +1,112 @@
-//! Fuzzy matching.
-
-use slotward_types::Levenshtein;
+//! Fuzzy matching with a bit-parallel Levenshtein automaton.
 
 use super::pattern::MatchResult;
 
-/// Checks whether the Levenshtein distance between `text` and `word` is at most `distance`.
+/// One more than the largest edit distance, that of `FT.SPELLCHECK`.
+const LEVELS: usize = 5;
+
+/// Matches terms within an edit distance of a word of up to 128 characters.
 ///
-/// Once a prefix exceeds the distance, no term with that prefix can match.
-pub(super) fn check_match(word: &str, distance: u8, text: &[u8]) -> MatchResult {
-    let Ok(text) = std::str::from_utf8(text) else { return MatchResult::NoMatch };
-    let distance = usize::from(distance);
-    let mut edits = Levenshtein::new(word);
-    for (at, ch) in text.char_indices() {
-        // Custom dictionaries preserve case.
-        ch.to_lowercase().for_each(|ch| edits.push(ch));
-        if edits.lower_bound() > distance {
-            let last_index = at + ch.len_utf8() - 1;
-            return MatchResult::SkipTo {
-                prefix_len: last_index,
-                next_byte: next_byte(word, text.as_bytes()[last_index]),
-            };
-        }
-    }
-    if edits.distance() <= distance { MatchResult::Match } else { MatchResult::NoMatch }
+/// Bit `i` of state `d` is set if the text so far is within `d` edits of the word's first `i + 1`
+/// characters.
+pub(super) struct Automaton {
+    chars: Vec<char>,
+    /// The positions of each ASCII character in the word, ignoring case.
+    ascii: [u128; 128],
+    distance: usize,
 }
 
-/// The next byte that could match, given the last byte of the character that exceeded the distance.
-/// Only a character of the word can match, and any non-ASCII byte may belong to one.
-fn next_byte(word: &str, rejected: u8) -> u8 {
-    let letters = word.bytes().flat_map(|byte| [byte, byte.to_ascii_uppercase()]);
-    // UTF-8 has no byte 0xff.
-    letters.filter(|byte| *byte > rejected).fold((rejected + 1).max(0x80), u8::min)
+impl Automaton {
+    pub(super) fn new(word: &str, distance: u8) -> Automaton {
+        let (chars, mut ascii) = (Vec::from_iter(word.chars().take(128)), [0; 128]);
+        for (at, ch) in chars.iter().enumerate().filter(|(_, ch)| ch.is_ascii()) {
+            // Custom dictionaries preserve case.
+            for ch in [*ch, ch.to_ascii_uppercase()] {
+                ascii[ch as usize] |= 1 << at;
+            }
+        }
+        Automaton { chars, ascii, distance: distance.into() }
+    }
+
+    #[inline]
+    fn positions(&self, ch: char) -> u128 {
+        self.ascii.get(ch as usize).copied().unwrap_or_else(|| {
+            let lower = ch.to_lowercase().next();
+            self.chars.iter().rfold(0, |bits, other| bits << 1 | u128::from(Some(*other) == lower))
+        })
+    }
+
+    /// Once a prefix exceeds the distance, no term with that prefix can match.
+    pub(super) fn check_match(&self, text: &[u8]) -> MatchResult {
+        let Ok(text) = std::str::from_utf8(text) else { return MatchResult::NoMatch };
+        let all = u128::MAX.unbounded_shr(128 - self.chars.len() as u32);
+        let mut states: [u128; LEVELS] = std::array::from_fn(|level| (1 << level) - 1);
+        for (count, (at, ch)) in text.char_indices().enumerate() {
+            let positions = self.positions(ch);
+            let (mut edited, mut expected) = (0, 0);
+            for (level, state) in states[..=self.distance].iter_mut().enumerate() {
+                expected = (*state << 1 | u128::from(count <= level)) & all;
+                let next = (expected & positions | edited) & all;
+                // An insertion, a substitution or a deletion leads to the next level.
+                (edited, *state) = (*state | expected | next << 1, next);
+            }
+            if states[self.distance] == 0 && count >= self.distance {
+                let prefix_len = at + ch.len_utf8() - 1;
+                return MatchResult::SkipTo {
+                    prefix_len,
+                    next_byte: self.next_byte(expected, text.as_bytes()[prefix_len]),
+                };
+            }
+        }
+        if all == 0 || states[self.distance] > all >> 1 {
+            MatchResult::Match
+        } else {
+            MatchResult::NoMatch
+        }
+    }
+
+    /// The lowest byte above `rejected` that may belong to a character at one of these positions.
+    fn next_byte(&self, mut expected: u128, rejected: u8) -> u8 {
+        // UTF-8 has no byte 0xff.
+        let mut next = (rejected + 1).max(0x80);
+        while expected != 0 {
+            let ch = self.chars[expected.trailing_zeros() as usize];
+            expected &= expected - 1;
+            for byte in [ch as u8, ch.to_ascii_uppercase() as u8] {
+                if ch.is_ascii() && byte > rejected {
+                    next = next.min(byte);
+                }
+            }
+        }
+        next
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use proptest::prelude::*;
+    use slotward_types::Levenshtein;
 
-    #[test]
-    fn distance_counts_characters() {
-        for (word, distance, text, fits) in [
-            ("run", 1, "runs", true),
-            ("rnus", 1, "runs", false),
-            ("rnus", 2, "runs", true),
-            ("hello", 1, "ello", true),
-            ("über", 1, "uber", true),
-            ("tooni", 1, "Toonif", true),
-            ("hello", 1, "world", false),
-        ] {
-            let verdict = check_match(word, distance, text.as_bytes());
-            assert_eq!(verdict == MatchResult::Match, fits, "{word} {text}");
-        }
-        // After "w", only a letter of the word avoids a second edit.
-        for (text, prefix_len, next_byte) in
-            [("wall", 1, b'e'), ("wAll", 1, b'E'), ("world", 1, 0x80), ("wäre", 2, 0xa5)]
-        {
-            assert_eq!(
-                check_match("hello", 1, text.as_bytes()),
-                MatchResult::SkipTo { prefix_len, next_byte },
-                "{text}"
-            );
+    use crate::expand::{Pattern, Scan};
+    use crate::store::Dictionary;
+
+    proptest! {
+        #[test]
+        fn scan_finds_the_terms_within_the_distance(
+            word in "[abcé]{0,7}",
+            distance in 0..5u8,
+            terms in prop::collection::btree_set("[abBcdéÉ]{0,9}", 0..300),
+        ) {
+            let (mut dictionary, mut want) = (<Dictionary>::new(1), Vec::new());
+            for term in &terms {
+                dictionary.find_or_add(term.as_bytes(), || term.as_bytes().into());
+                let mut edits = Levenshtein::new(&word);
+                term.to_lowercase().chars().for_each(|ch| edits.push(ch));
+                want.extend((edits.distance() <= distance.into()).then(|| term.as_bytes().into()));
+            }
+            let mut scan = Scan::new(Pattern::Fuzzy(word.into(), distance), usize::MAX);
+            while !scan.run(&dictionary, None, |_| true, &mut 7) {}
+            prop_assert_eq!(scan.take_matches(), want);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Prefix, suffix, infix, wildcard and fuzzy patterns.
 
-use super::fuzzy;
+use super::fuzzy::Automaton;
 use crate::bytes::contains;
 
 /// A term pattern.
@@ -82,13 +82,28 @@ impl Pattern {
         self.check_match(word) == MatchResult::Match
     }
 
+    /// Returns a function for checking many terms.
+    pub(super) fn matcher(&self) -> impl Fn(&[u8]) -> MatchResult {
+        let automaton = match self {
+            Pattern::Fuzzy(word, distance) => Some(Automaton::new(word, *distance)),
+            _ => None,
+        };
+        move |text| {
+            automaton
+                .as_ref()
+                .map_or_else(|| self.check_match(text), |automaton| automaton.check_match(text))
+        }
+    }
+
     pub(super) fn check_match(&self, text: &[u8]) -> MatchResult {
         let is_match = match self {
             Pattern::Prefix(literal) => text.starts_with(literal),
             Pattern::Suffix(literal) => text.ends_with(literal),
             Pattern::Infix(literal) => contains(text, literal),
             Pattern::Wildcard(pattern) => matches_wildcard(pattern, text),
-            Pattern::Fuzzy(word, distance) => return fuzzy::check_match(word, *distance, text),
+            Pattern::Fuzzy(word, distance) => {
+                return Automaton::new(word, *distance).check_match(text);
+            }
         };
         if is_match { MatchResult::Match } else { MatchResult::NoMatch }
     }
@@ -109,8 +124,7 @@ fn matches_wildcard(pattern: &[u8], text: &[u8]) -> bool {
                 continue;
             }
             (Some(b'?'), Some(_)) => {
-                // Skip a whole UTF-8 character.
-                t += 1 + text[t + 1..].iter().take_while(|&&byte| byte & 0xc0 == 0x80).count();
+                t = next_character(text, t);
                 p += 1;
                 true
             }
@@ -127,13 +141,17 @@ fn matches_wildcard(pattern: &[u8], text: &[u8]) -> bool {
         if !is_match {
             match star {
                 Some((after, at)) if at < text.len() => {
-                    star = Some((after, at + 1));
-                    (p, t) = (after, at + 1);
+                    (p, t) = (after, next_character(text, at));
+                    star = Some((p, t));
                 }
                 _ => return false,
             }
         }
     }
+}
+
+fn next_character(text: &[u8], at: usize) -> usize {
+    at + 1 + text[at + 1..].iter().take_while(|&&byte| byte & 0xc0 == 0x80).count()
 }
 
 #[cfg(test)]

@@ -32,9 +32,9 @@ impl Scan {
     }
 
     /// Collects matching terms until the budget runs out. Returns whether the scan is complete.
-    pub(crate) fn run(
+    pub(crate) fn run<const HEAD: usize>(
         &mut self,
-        dictionary: &Dictionary,
+        dictionary: &Dictionary<HEAD>,
         trigrams: Option<&Trigrams>,
         accepts: impl Fn(u32) -> bool,
         budget: &mut u32,
@@ -68,16 +68,18 @@ impl Scan {
         matches
     }
 
-    fn read(
+    fn read<const HEAD: usize>(
         &mut self,
-        dictionary: &Dictionary,
+        dictionary: &Dictionary<HEAD>,
         from: &[u8],
         accepts: impl Fn(u32) -> bool,
         budget: &mut u32,
     ) {
         let (mut texts, mut next) = (dictionary.iter_from(from), Vec::new());
+        let (prefix, check_match) = (self.pattern.prefix(), self.pattern.matcher());
         while let Some((text, term_id)) = texts.next() {
-            if !text.starts_with(self.pattern.prefix()) || self.matches.len() == self.limit {
+            if !(prefix.is_empty() || text.starts_with(prefix)) || self.matches.len() == self.limit
+            {
                 return;
             }
             if *budget == 0 {
@@ -85,7 +87,7 @@ impl Scan {
                 return;
             }
             *budget = budget.saturating_sub(self.pattern.cost(text));
-            match self.pattern.check_match(text) {
+            match check_match(text) {
                 MatchResult::Match if accepts(term_id) => {
                     self.matches.push(dictionary.text_arc(term_id).clone());
                 }
@@ -100,9 +102,9 @@ impl Scan {
         }
     }
 
-    fn read_candidates(
+    fn read_candidates<const HEAD: usize>(
         &mut self,
-        dictionary: &Dictionary,
+        dictionary: &Dictionary<HEAD>,
         trigrams: &Trigrams,
         from: u32,
         budget: &mut u32,
@@ -130,7 +132,7 @@ mod tests {
     use super::*;
 
     fn dictionary() -> (Dictionary, Trigrams) {
-        let (mut dictionary, mut trigrams) = (Dictionary::new(1), Trigrams::default());
+        let (mut dictionary, mut trigrams) = (<Dictionary>::new(1), Trigrams::default());
         for n in 0..2000u32 {
             let text = format!("w{}rd{n}", ["o", "a", "ä", "xy"][n as usize % 4]);
             let (term_id, _) = dictionary.find_or_add(text.as_bytes(), || text.as_bytes().into());

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use slotward_types::Defrag;
 
+use crate::bytes::floor_boundary;
 use crate::definition::TagOptions;
 use crate::expand::Trigrams;
 use crate::store::{Dictionary, DocSet, IdRange, SparseVec};
@@ -21,7 +22,7 @@ pub(crate) const TAG_BYTES_MAX: usize = 4096;
 #[derive(Debug)]
 pub(crate) struct TagField {
     splitter: TagSplitter,
-    dictionary: Dictionary,
+    dictionary: Dictionary<0>,
     /// Per dictionary entry: the documents with that tag.
     doc_sets: SparseVec<DocSet>,
     /// Per dictionary entry: the number of documents with that raw value.
@@ -114,7 +115,7 @@ impl TagField {
 
     /// The sorted dictionary. It also holds raw values, which [`is_tag`](TagField::is_tag) filters
     /// out.
-    pub(crate) fn tags(&self) -> (&Dictionary, Option<&Trigrams>) {
+    pub(crate) fn tags(&self) -> (&Dictionary<0>, Option<&Trigrams>) {
         (&self.dictionary, self.trigrams.as_ref())
     }
 
@@ -205,7 +206,7 @@ impl TagSplitter {
     }
 
     fn normalize<'t>(&self, tag: &'t [u8]) -> Cow<'t, [u8]> {
-        let tag = &tag[..tag.len().min(TAG_BYTES_MAX)];
+        let tag = &tag[..floor_boundary(tag, TAG_BYTES_MAX)];
         let is_lower = |byte: &u8| byte.is_ascii() && !byte.is_ascii_uppercase();
         if self.case_sensitive || tag.iter().all(is_lower) {
             return Cow::Borrowed(tag);

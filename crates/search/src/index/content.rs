@@ -144,6 +144,7 @@ fn vector<'d>(options: &VectorOptions, raw: &'d Raw<'_>) -> Result<Content<'d>, 
             });
             Ok(Content::Numbers(numbers.collect::<Result<_, _>>()?))
         }
+        Raw::One(item @ Item::Unreadable) => Err(type_mismatch(item)),
         Raw::List(items) => Err(wrong_length(options, items.len())),
         _ => Err(SearchError::new("Invalid JSON type for a vector")),
     }
@@ -162,6 +163,7 @@ fn type_mismatch(item: &Item<'_>) -> SearchError {
         Item::Number(_) => "Invalid JSON type: Numeric type can represent only NUMERIC field",
         Item::Bool(_) => "Invalid JSON type: Boolean type can be represent only TAG field",
         Item::Numbers(_) => "Invalid JSON type: Only a VECTOR field accepts nested arrays",
+        Item::Unreadable => "The JSONPath takes too long on this document",
         Item::Other => "Invalid JSON type: Object type is not supported",
     })
 }

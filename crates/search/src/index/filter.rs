@@ -63,7 +63,12 @@ impl Filter {
 
     /// Whether the document should be indexed. False if a required value is missing.
     pub(super) fn accepts(&self, document: &impl Document) -> bool {
+        // Let an unreadable document through, so that it counts as an indexing error.
         self.evaluate(document).unwrap_or(false)
+            || self
+                .sources
+                .iter()
+                .any(|source| document.read(source) == Content::One(Item::Unreadable))
     }
 
     /// Evaluates the filter. False if a required value is missing.
@@ -86,7 +91,7 @@ fn value_of(content: &Content<'_>) -> Value {
         Item::Text(text) => Value::text(text),
         Item::Number(number) => (*number).into(),
         Item::Bool(is_true) => (*is_true).into(),
-        Item::Numbers(_) | Item::Other => Value::Null,
+        Item::Numbers(_) | Item::Other | Item::Unreadable => Value::Null,
     };
     match content {
         Content::Missing => Value::Null,

@@ -134,6 +134,12 @@ impl Index {
         Ok(())
     }
 
+    /// Switches to a definition that [extends](Definition::extends) the current one.
+    pub fn redefine(&mut self, definition: Definition) {
+        self.definition = definition;
+        self.add_columns();
+    }
+
     /// Whether the document passes the index's `FILTER`.
     pub fn passes_filter(&self, document: &impl Document) -> bool {
         self.filter.as_ref().is_none_or(|filter| filter.accepts(document))
@@ -320,6 +326,9 @@ impl Index {
         self.payloads.iter_mut().for_each(|payloads| payloads.set(doc, None));
         for field_index in &mut self.fields {
             field_index.columns.set(doc, &Content::Missing);
+            if let Columns::Vector(vectors) = &mut field_index.columns {
+                vectors.forget(doc);
+            }
             if let Some(missing) = &mut field_index.missing {
                 missing.remove(doc);
             }

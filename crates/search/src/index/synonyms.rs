@@ -5,6 +5,7 @@
 //! number.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::Index;
 use crate::error::SearchError;
@@ -15,7 +16,7 @@ use crate::store::SparseVec;
 pub(crate) struct LateSynonyms {
     last_update: u32,
     /// The update's sequence number, by group and word.
-    updates: BTreeMap<Box<[u8]>, BTreeMap<Box<str>, u32>>,
+    updates: BTreeMap<Box<[u8]>, BTreeMap<Arc<str>, u32>>,
     update_by_doc: SparseVec<u32>,
 }
 

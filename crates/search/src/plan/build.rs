@@ -65,7 +65,10 @@ impl<'i> Builder<'i> {
             }
             Kind::Optional(node) => {
                 let end = self.index.documents.end().into();
-                Cursor::new(CursorKind::Optional(self.cursor(node).into()), end)
+                return Cursor::new(
+                    CursorKind::Optional(self.cursor(node).with_weight(weight).into()),
+                    end,
+                );
             }
             Kind::Numeric(..) | Kind::Geo(..) => self.range(&node.kind),
             Kind::Shape(filter) => match self.next_docs().zip(self.columns(&filter.field)) {
@@ -87,8 +90,7 @@ impl<'i> Builder<'i> {
     /// The union of a word and its expansions.
     fn expanded(&self, expansion: &'i Expansion, fields: u128, weight: f64) -> Cursor<'i> {
         let Expansion { word, stem, groups, phonetic_code: code } = expansion;
-        let mut cursors =
-            vec![self.term(TermKind::Word, word.as_bytes(), fields).with_weight(weight)];
+        let mut cursors = vec![self.term(TermKind::Word, word.as_bytes(), fields)];
         cursors.extend(groups.iter().map(|group| self.synonym_group(group, fields)));
         if let Some(code) = code {
             cursors.push(self.term(TermKind::Phonetic, code.as_bytes(), fields));
@@ -97,6 +99,7 @@ impl<'i> Builder<'i> {
         if stem != word {
             cursors.push(self.term(TermKind::Word, stem.as_bytes(), fields));
         }
+        cursors.iter_mut().for_each(|cursor| cursor.weight *= weight);
         Cursor::union(cursors, 1.0)
     }
 
@@ -104,7 +107,7 @@ impl<'i> Builder<'i> {
     fn synonym_group(&self, group: &Group, fields: u128) -> Cursor<'i> {
         let postings = |word: &str| self.index.text.postings(TermKind::Word, word.as_bytes());
         let found: Vec<_> =
-            group.words.iter().filter_map(|word| Some((word, postings(word)?))).collect();
+            group.words.into_iter().filter_map(|word| Some((word, postings(word)?))).collect();
         let doc_frequency = found.iter().map(|(_, postings)| u64::from(postings.len())).sum();
         let idf = Idf::new(self.index.len(), doc_frequency);
         let late = &self.index.late_synonyms;

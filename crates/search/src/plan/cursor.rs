@@ -95,7 +95,7 @@ impl<'i> Cursor<'i> {
     }
 
     pub(super) fn with_weight(self, weight: f64) -> Cursor<'i> {
-        Cursor { weight, ..self }
+        Cursor { weight: self.weight * weight, ..self }
     }
 
     pub(super) fn with_term(self, kind: TermKind, term: &'i [u8]) -> Cursor<'i> {

@@ -18,6 +18,10 @@ const MATERIALIZED_MAX: usize = 50_000;
 /// Maximum number of tags with their own cursors. More are merged into one bitmap first.
 pub(super) const TAG_CURSORS_MAX: usize = 32;
 
+/// The relative error of a distance in a reply, which has 12 digits. Added to each radius, so that
+/// a document is within its reported distance.
+const DISPLAY_ERROR: f64 = 6e-12;
+
 /// The precomputed result for a query node.
 #[derive(Debug, Clone)]
 pub(crate) enum PreparedNode {
@@ -76,7 +80,8 @@ impl Preparation {
             }) => {
                 let aliases = distance_as.iter().map(|name| (name.clone(), self.tasks.len()));
                 self.distances.extend(aliases);
-                let goal = SearchGoal::Within { radius: *radius, epsilon: *epsilon };
+                let radius = radius + radius.abs() * DISPLAY_ERROR;
+                let goal = SearchGoal::Within { radius, epsilon: *epsilon };
                 let search = VectorSearch::new(vector, goal, DocFilter::All);
                 self.tasks.push_back(Task::Within(field.clone(), search));
             }

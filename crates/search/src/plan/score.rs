@@ -315,7 +315,7 @@ impl Scoring {
             Scorer::Bm25 => {
                 // Redis uses single precision for k1, and clients compare scores exactly.
                 let length_norm = f64::from(BM25_K1 as f32) * (0.5 + 0.5 * self.length_average);
-                idf.tfidf * frequency / (frequency + length_norm)
+                weight * idf.tfidf * frequency / (frequency + length_norm)
             }
             Scorer::Bm25Std | Scorer::Bm25StdTanh | Scorer::Bm25StdNorm => {
                 self.term_score(frequency, idf, weight, weights)

@@ -33,7 +33,7 @@ impl<'d> Expander<'d> {
         Expander { definition, language, phonetic_mask: bits.fold(0, |all, bit: u128| all | bit) }
     }
 
-    /// Expands all words under a node, except in phrases and under `-` or `~`.
+    /// Expands all words under a node, except in phrases.
     ///
     /// `use_phonetic` is the inherited `$phonetic` attribute.
     pub(super) fn expand(
@@ -62,6 +62,7 @@ impl<'d> Expander<'d> {
                     self.expand(node, use_phonetic)?;
                 }
             }
+            Kind::Not(node) | Kind::Optional(node) => self.expand(node, use_phonetic)?,
             _ => {}
         }
         Ok(())

@@ -1,6 +1,7 @@
 //! The query language of `FT.SEARCH` and `FT.AGGREGATE`.
 
 mod attributes;
+mod chinese;
 mod expansion;
 mod explain;
 mod lexer;
@@ -25,7 +26,7 @@ use crate::shape::{Relation, Shape};
 const DEPTH_MAX: usize = 100;
 
 /// Maximum number of query nodes. Each costs memory and work per document.
-const NODES_MAX: usize = 10_000;
+const NODES_MAX: usize = 50_000;
 
 /// Maximum number of tags in a query. Long tag lists are looked up once and merged.
 const TAGS_MAX: usize = 1_000_000;
@@ -264,8 +265,10 @@ impl Node {
             (one, None) | (None, one) => return one,
         };
         Some(match left {
-            // As in Redis, the existing attributes also apply to the new operand.
-            Node { kind: Kind::And(mut nodes), fields: None, attributes } => {
+            // Attributes must not spread to the new operand.
+            Node { kind: Kind::And(mut nodes), fields: None, attributes }
+                if attributes == Attributes::default() =>
+            {
                 nodes.push(right);
                 Node { attributes, ..Node::new(Kind::And(nodes)) }
             }
@@ -280,7 +283,9 @@ impl Node {
             (one, None) | (None, one) => return one,
         };
         Some(match left {
-            Node { kind: Kind::Or(mut nodes), fields: None, attributes } => {
+            Node { kind: Kind::Or(mut nodes), fields: None, attributes }
+                if attributes == Attributes::default() =>
+            {
                 nodes.push(right);
                 Node { attributes, ..Node::new(Kind::Or(nodes)) }
             }

@@ -6,7 +6,6 @@
 //! and `-` and `~` to the rest of the expression.
 
 use std::cell::Cell;
-use std::collections::BTreeSet;
 
 use super::expansion::Expander;
 use super::lexer::{Lexer, Text, Token};
@@ -81,7 +80,6 @@ impl Query {
         }
         if let Some(root) = &mut root
             && !options.verbatim
-            && nearest.is_none()
         {
             Expander::new(definition, options.language).expand(root, None)?;
         }
@@ -251,13 +249,7 @@ impl<'q> Parser<'q> {
             Token::Word(_) => self.words()?,
             Token::Starred(part, before, after) => {
                 self.take();
-                let part = self.lower(part)?.into_bytes().into();
-                let pattern = match (before, after) {
-                    (true, true) => Pattern::Infix(part),
-                    (true, false) => Pattern::Suffix(part),
-                    (false, _) => Pattern::Prefix(part),
-                };
-                Some(Node::new(Kind::Pattern(pattern)))
+                self.affix(&self.lower(part)?, before, after)?
             }
             Token::Fuzzy(word, distance) => {
                 self.take();
@@ -266,8 +258,10 @@ impl<'q> Parser<'q> {
             }
             Token::Wildcard(pattern) => {
                 self.take();
-                let pattern = text(self.value(pattern)?).to_lowercase().into_bytes().into();
-                Some(Node::new(Kind::Pattern(Pattern::Wildcard(pattern))))
+                let pattern = String::from_iter(
+                    text(self.value(pattern)?).chars().flat_map(char::to_lowercase),
+                );
+                self.wildcard(&pattern)?
             }
             Token::Quoted(words) => {
                 self.take();
@@ -411,20 +405,6 @@ impl<'q> Parser<'q> {
         Ok(node)
     }
 
-    /// Matches a word or any of its synonyms as a phrase of characters.
-    fn chinese_word(&mut self, word: &[u8]) -> Result<Option<Node>, SearchError> {
-        let mut node = self.phrase(word)?;
-        let groups = self.definition.synonyms.groups(&self.lower(Text::Word(word))?);
-        let alternatives: BTreeSet<_> =
-            groups.iter().flat_map(|group| group.words.iter()).collect();
-        for other in alternatives {
-            if !self.options.verbatim && other.as_bytes() != word {
-                node = Node::or(node, self.phrase(other.as_bytes())?);
-            }
-        }
-        Ok(node)
-    }
-
     /// A word, unless it is a stop word.
     fn word(&self, word: &str) -> Option<Node> {
         let is_stop = !self.options.keep_stop_words && self.definition.stop_words.contains(word);
@@ -432,7 +412,7 @@ impl<'q> Parser<'q> {
         (!is_stop && !word.is_empty()).then(|| Node::new(Kind::Word(word.into())))
     }
 
-    fn phrase(&mut self, quoted: &[u8]) -> Result<Option<Node>, SearchError> {
+    pub(super) fn phrase(&mut self, quoted: &[u8]) -> Result<Option<Node>, SearchError> {
         let quoted = text(quoted);
         let (mut words, mut nodes) =
             (Tokenizer::for_language(&quoted, self.options.language), Vec::new());
@@ -473,7 +453,7 @@ impl<'q> Parser<'q> {
         Ok(value)
     }
 
-    fn lower(&self, part: Text<'q>) -> Result<String, SearchError> {
+    pub(super) fn lower(&self, part: Text<'q>) -> Result<String, SearchError> {
         let mut out = String::new();
         normalize(&text(self.value(part)?), &mut out);
         Ok(out)

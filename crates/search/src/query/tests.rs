@@ -139,8 +139,8 @@ fn query_stack_and_memory_are_bounded() {
         }
     }
     for (query, want) in [
-        ("a ".repeat(20_000), "(error) Query has more than 10000 parts"),
-        (format!("@g:{{{}a}}", "a*|".repeat(20_000)), "(error) Query has more than 10000 parts"),
+        ("a ".repeat(60_000), "(error) Query has more than 50000 parts"),
+        (format!("@g:{{{}a}}", "a*|".repeat(60_000)), "(error) Query has more than 50000 parts"),
         (format!("@g:{{{}a}}", "a|".repeat(1_100_000)), "(error) Query has more than 1000000 tags"),
     ] {
         assert_eq!(explain(2, &query), want);

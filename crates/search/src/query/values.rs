@@ -4,7 +4,7 @@ use super::lexer::Token;
 use super::parser::Parser;
 use super::{Kind, Node, SHAPE_BYTES_MAX, ShapeFilter, TAGS_MAX, TagValue, VectorRange};
 use crate::arguments::parse;
-use crate::definition::{FieldKind, VectorOptions};
+use crate::definition::{FieldKind, Metric, VectorOptions};
 use crate::error::{SearchError, text};
 use crate::expand::Pattern;
 use crate::fields::{Circle, GeoUnit, Range, TAG_BYTES_MAX};
@@ -26,7 +26,9 @@ impl<'q> Parser<'q> {
         match items[..] {
             [(first, _), radius, (vector, at)] if first.eq_ignore_ascii_case(b"VECTOR_RANGE") => {
                 let radius = self.number(radius)?;
-                if radius < 0.0 {
+                // Only inner product distances can be negative.
+                let metric = self.vector_options(&name).map(|options| options.metric);
+                if radius < 0.0 && metric != Some(Metric::InnerProduct) {
                     return Err(vector_error(format!(
                         "negative radius ({radius}) given in a range query"
                     )));
@@ -199,6 +201,10 @@ impl<'q> Parser<'q> {
                 vector.len(),
                 options.bytes()
             )));
+        }
+        if self.vector_options(field).is_some_and(|options| !options.element_type.is_finite(vector))
+        {
+            return Err(vector_error("the query vector contains NaN or infinity"));
         }
         Ok((param.into(), vector.into()))
     }

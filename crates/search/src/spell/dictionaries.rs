@@ -41,6 +41,11 @@ impl Dictionaries {
         before - dictionary.len()
     }
 
+    /// Whether a dictionary has this word.
+    pub fn contains(&self, name: &[u8], word: &[u8]) -> bool {
+        self.get(name).is_some_and(|words| words.find(word).is_some())
+    }
+
     /// The words of a dictionary, in order.
     pub fn words(&self, name: &[u8]) -> Option<impl Iterator<Item = &[u8]>> {
         Some(self.by_name.get(name)?.iter_from(b"").map(|(word, _)| word))

@@ -72,8 +72,8 @@ impl<T: Copy> Sorted<T> {
     }
 
     /// The item at a position.
-    pub(crate) fn get(&self, position: Position) -> Option<T> {
-        self.chunks.get(position.chunk)?.get(position.index).copied()
+    pub(crate) fn get(&self, position: Position) -> Option<&T> {
+        self.chunks.get(position.chunk)?.get(position.index)
     }
 
     /// Number of items before a position.
@@ -208,7 +208,7 @@ mod tests {
                 if add_it && model.insert(item) {
                     sorted.insert(position, item);
                 } else if !add_it && model.remove(&item) {
-                    prop_assert_eq!(sorted.get(position), Some(item));
+                    prop_assert_eq!(sorted.get(position), Some(&item));
                     sorted.remove(position);
                 }
             }

@@ -83,7 +83,8 @@ impl Bench {
     }
 
     fn query(&self, query: &str) -> Result<Arc<Query>, SearchError> {
-        let options = QueryOptions { dialect: Dialect::Two, ..QueryOptions::default() };
+        let params = &[(&b"q"[..], &b"a"[..])];
+        let options = QueryOptions { dialect: Dialect::Two, params, ..QueryOptions::default() };
         Ok(Arc::new(Query::parse(query.as_bytes(), self.index.definition(), &options)?))
     }
 
@@ -206,7 +207,7 @@ fn synonyms_are_found() {
         ("offspring", "2 2:3.0000 1:2.0000"),
         ("boys", "2 4:4.0000 0:2.0000"),
         ("\"boy\"", "1 0:2.0000"),
-        ("boy -child", "2 0:4.0000 4:2.0000"),
+        ("boy -child", "1 4:2.0000"),
         ("child play", "0"),
     ] {
         assert_eq!(bench.search(query, Scorer::Tfidf, 1000).unwrap(), want, "{query}");

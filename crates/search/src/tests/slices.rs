@@ -50,10 +50,14 @@ fn documents_match_once_despite_concurrent_updates() {
         "word @n:[0 100000]",
         "@g:{a}",
         "word|@g:{a}",
+        "word=>[KNN 999 @v $q]",
+        "@v:[VECTOR_RANGE 9 $q]",
     ] {
-        let mut bench = Bench::new("SCHEMA t TEXT n NUMERIC g TAG");
+        let mut bench = Bench::new(
+            "SCHEMA t TEXT n NUMERIC g TAG v VECTOR FLAT 6 TYPE INT8 DIM 1 DISTANCE_METRIC L2",
+        );
         for n in 0..300 {
-            bench.set(&format!("d{n}"), &format!("t=word first{n}|n={n}|g=a")).unwrap();
+            bench.set(&format!("d{n}"), &format!("t=word first{n}|n={n}|g=a|v=b")).unwrap();
         }
         // Freed IDs are reused for documents that the query has already visited.
         for n in 0..100 {

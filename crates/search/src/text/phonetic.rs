@@ -2,14 +2,23 @@
 
 use rphonetic::DoubleMetaphone;
 
-/// A word's Double Metaphone code, of up to four letters.
+/// A word's Double Metaphone code, of up to four letters. Accents are ignored.
 ///
-/// Returns `None` unless the word consists of ASCII letters, since the rules cover no others.
+/// Returns `None` unless the word consists of Latin letters, since the rules cover no others.
 pub(crate) fn phonetic_code(word: &str) -> Option<Box<str>> {
+    let to_ascii = |ch| match ch {
+        // Combining accents.
+        '\u{300}'..='\u{36f}' => Some(""),
+        ..='\u{24f}' | '\u{1e00}'..='\u{1eff}' if ch.is_alphabetic() => {
+            deunicode::deunicode_char(ch)
+        }
+        _ => None,
+    };
+    let word: String = word.chars().map(to_ascii).collect::<Option<_>>()?;
     if !word.bytes().all(|byte| byte.is_ascii_alphabetic()) {
         return None;
     }
-    let code = DoubleMetaphone::default().double_metaphone(word).primary();
+    let code = DoubleMetaphone::default().double_metaphone(&word).primary();
     (!code.is_empty()).then(|| code.into())
 }
 
@@ -33,7 +42,8 @@ mod tests {
         ] {
             assert_eq!(phonetic_code(word).as_deref(), Some(want), "{word}");
         }
-        assert_eq!(phonetic_code("größe"), None);
+        assert_eq!(phonetic_code("größe"), Some("KRS".into()));
+        assert_eq!(phonetic_code("жук"), None);
         assert_eq!(phonetic_code("b2b"), None);
     }
 

@@ -15,7 +15,7 @@ pub(crate) fn is_separator(byte: u8) -> bool {
 }
 
 /// Whether this is a Chinese character.
-fn is_han(ch: char) -> bool {
+pub(crate) fn is_han(ch: char) -> bool {
     matches!(ch, '\u{3400}'..='\u{9fff}' | '\u{f900}'..='\u{faff}' | '\u{20000}'..='\u{3ffff}')
 }
 

@@ -7,6 +7,7 @@
 //!
 //! A JSON document can have several vectors. The nearest vector determines the document's distance.
 
+mod duplicates;
 mod graph;
 mod number;
 mod search;
@@ -15,6 +16,7 @@ mod sums;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use roaring::RoaringBitmap;
 use slotward_hnsw::Neighbour;
 use slotward_types::Defrag;
 
@@ -22,6 +24,7 @@ pub(crate) use search::{DocFilter, SearchGoal, VectorSearch};
 
 use crate::definition::{HnswOptions, VectorAlgorithm, VectorOptions};
 use crate::store::{IdPool, IdRange, SparseVec};
+use duplicates::{Duplicates, Removed};
 use graph::{Graph, Placement};
 use space::Vectors;
 
@@ -39,8 +42,15 @@ pub(crate) struct VectorField {
     rows: SparseVec<u32>,
     /// The remaining rows of multi-vector documents.
     extra_rows: BTreeMap<u32, Box<[u32]>>,
+    /// Links between the IDs of a renumbered document, while suspended queries see the older one.
+    newer_ids: BTreeMap<u32, u32>,
+    older_ids: BTreeMap<u32, u32>,
     row_ids: IdPool,
     graph: Option<Graph>,
+    /// Empty without a graph.
+    duplicates: Duplicates,
+    /// Rows in the graph.
+    linked: RoaringBitmap,
     /// Rows that are not in the graph yet.
     unlinked: BTreeSet<u32>,
     /// Total number of removals, used to detect stale placements.
@@ -66,9 +76,13 @@ impl VectorField {
             docs: SparseVec::default(),
             rows: SparseVec::default(),
             extra_rows: BTreeMap::new(),
+            newer_ids: BTreeMap::new(),
+            older_ids: BTreeMap::new(),
             row_ids: IdPool::default(),
             graph,
+            linked: RoaringBitmap::new(),
             unlinked: BTreeSet::new(),
+            duplicates: Duplicates::new(seed),
             removals: 0,
         }
     }
@@ -98,10 +112,14 @@ impl VectorField {
         self.row(doc).into_iter().chain(self.extra_rows.get(&doc).into_iter().flatten().copied())
     }
 
-    /// Replaces a document's vectors, given concatenated.
+    /// Replaces a document's vectors, given concatenated. Skips those with NaN or infinite elements,
+    /// which have no distance.
     pub(crate) fn set(&mut self, doc: u32, vectors: Option<&[u8]>) {
         let vectors = vectors.unwrap_or_default().chunks(self.options.bytes());
-        let is_unchanged = |(row, vector)| self.vectors.row_equals(row, vector);
+        let vectors =
+            Vec::from_iter(vectors.filter(|vector| self.options.element_type.is_finite(vector)))
+                .into_iter();
+        let is_unchanged = |(row, vector): (u32, &[u8])| self.vectors.row_bytes(row) == vector;
         if self.rows_of(doc).count() == vectors.len()
             && self.rows_of(doc).zip(vectors.clone()).all(is_unchanged)
         {
@@ -116,6 +134,32 @@ impl VectorField {
     pub(crate) fn renumber(&mut self, old_doc: u32, new_doc: u32) {
         let rows = self.take_rows(old_doc);
         self.assign_rows(new_doc, &rows);
+        self.newer_ids.insert(old_doc, new_doc);
+        self.older_ids.insert(new_doc, old_doc);
+    }
+
+    /// Forgets a deleted document's ID before it is reused.
+    pub(crate) fn forget(&mut self, doc: u32) {
+        if let Some(newer) = self.newer_ids.remove(&doc) {
+            self.older_ids.remove(&newer);
+        }
+        if let Some(older) = self.older_ids.remove(&doc) {
+            self.newer_ids.remove(&older);
+        }
+    }
+
+    /// The ID that has a document's vectors now.
+    fn newest_id(&self, mut doc: u32) -> u32 {
+        while let Some(newer) = self.newer_ids.get(&doc) {
+            doc = *newer;
+        }
+        doc
+    }
+
+    /// The IDs of a row's document, newest first.
+    #[inline]
+    fn ids(&self, row: u32) -> impl Iterator<Item = u32> {
+        std::iter::successors(Some(self.doc(row)), |doc| self.older_ids.get(doc).copied())
     }
 
     fn take_rows(&mut self, doc: u32) -> Vec<u32> {
@@ -139,7 +183,7 @@ impl VectorField {
     fn add(&mut self, vector: &[u8]) -> u32 {
         let row = self.row_ids.allocate();
         self.vectors.insert(row, vector);
-        if self.graph.is_some() {
+        if self.graph.is_some() && self.duplicates.add(row, vector, &*self.vectors) {
             self.unlinked.insert(row);
         }
         row
@@ -149,12 +193,16 @@ impl VectorField {
         self.docs.take(row);
         self.removals += 1;
         if let Some(graph) = &mut self.graph
-            && !self.unlinked.remove(&row)
+            && let Removed::Representative { successor } =
+                self.duplicates.remove(row, &*self.vectors)
         {
-            graph.remove(row, &*self.vectors);
-            if graph.has_no_entry() {
-                let rows = (0..self.docs.end()).filter(|row| self.docs[*row] != 0);
-                graph.reset_entry_point(rows.filter(|row| !self.unlinked.contains(row)));
+            self.unlinked.extend(successor);
+            if !self.unlinked.remove(&row) {
+                self.linked.remove(row);
+                graph.remove(row, &*self.vectors);
+                if graph.has_no_entry() {
+                    graph.reset_entry_point(self.linked.iter());
+                }
             }
         }
         self.vectors.remove(row);
@@ -190,8 +238,7 @@ impl VectorField {
         PendingLink { placement: place, removals }: &PendingLink,
     ) -> bool {
         let is_unchanged = |hit: &Neighbour| {
-            self.doc(hit.node) != NO_DOC
-                && !self.unlinked.contains(&hit.node)
+            self.linked.contains(hit.node)
                 && self.vectors.row_distance(place.row, hit.node) == hit.distance
         };
         // After a removal, a candidate row may be unused or hold a different vector.
@@ -202,6 +249,7 @@ impl VectorField {
             return false;
         };
         self.unlinked.remove(&place.row);
+        self.linked.insert(place.row);
         graph.insert(place, &*self.vectors);
         true
     }
@@ -213,7 +261,7 @@ impl VectorField {
 
     /// Heap usage in bytes.
     pub(crate) fn heap_bytes(&self) -> usize {
-        let graph = self.graph.as_ref().map_or(0, Graph::heap_bytes);
+        let graph = self.graph.as_ref().map_or(0, Graph::heap_bytes) + self.duplicates.heap_bytes();
         let id_bytes = self.docs.heap_bytes() + self.rows.heap_bytes() + self.row_ids.heap_bytes();
         // Including node overhead, a set entry takes 8 bytes and a map entry about 48.
         self.vectors.heap_bytes()

@@ -121,7 +121,7 @@ impl VectorSearch {
                     docs.range(first..).take((*budget as usize).saturating_add(1)).collect();
                 let (batch, remaining) = docs.split_at(docs.len().min(*budget as usize));
                 *budget -= batch.len() as u32;
-                let rows = batch.iter().filter_map(|doc| field.row(*doc));
+                let rows = batch.iter().filter_map(|doc| field.row(field.newest_id(*doc)));
                 rows.for_each(|row| self.visit(field, target, row));
                 remaining.first().copied().map(ResumeAt::Doc)
             }
@@ -142,12 +142,20 @@ impl VectorSearch {
         rows: impl Iterator<Item = u32>,
         budget: &mut u32,
     ) -> Option<u32> {
+        let has_groups = matches!(self.next, ResumeAt::Unlinked(_)) && !field.duplicates.is_empty();
         for row in rows {
             if *budget == 0 {
                 return Some(row);
             }
             *budget -= 1;
-            self.visit(field, target, row);
+            if has_groups {
+                let hit = Neighbour { distance: target.distance(row), node: row };
+                self.with_duplicates(field, vec![hit])
+                    .into_iter()
+                    .for_each(|hit| self.offer(field, target, hit));
+            } else {
+                self.visit(field, target, row);
+            }
         }
         None
     }
@@ -156,8 +164,13 @@ impl VectorSearch {
     /// search.
     pub(crate) fn found(&self, field: &VectorField) -> Vec<(u32, f64)> {
         let found = self.found.clone().into_sorted_vec();
-        let doc = |VectorHit(hit)| (field.doc(hit.node), hit.distance);
-        found.into_iter().map(doc).filter(|(doc, _)| self.filter.contains(*doc)).collect()
+        // A range lists all IDs of a document. The query sees only one of them.
+        let ids_max = if matches!(self.goal, SearchGoal::Within { .. }) { usize::MAX } else { 1 };
+        let ids = |VectorHit(hit)| {
+            let accepted = field.ids(hit.node).filter(|doc| self.filter.contains(*doc));
+            accepted.take(ids_max).map(move |doc| (doc, hit.distance))
+        };
+        found.into_iter().flat_map(ids).collect()
     }
 
     /// Uses brute force for a selective filter, where a graph search would mostly visit rejected
@@ -178,26 +191,32 @@ impl VectorSearch {
         if len <= graph_visits { ResumeAt::Doc(0) } else { ResumeAt::Unlinked(0) }
     }
 
-    /// Searches the graph. Returns `None` if the visit budget runs out.
+    /// Searches the graph. Returns `None` if the visit budget runs out, or it reaches too few rows.
     fn search_graph(&self, field: &VectorField, target: &dyn Target) -> Option<Vec<Neighbour>> {
         let (hnsw, graph) = field.hnsw()?;
         let mut visit_budget = GRAPH_VISITS_MAX;
         // Each row of the graph has a document.
         let is_unfiltered = matches!(self.filter, DocFilter::All);
-        let accept = |row: u32| is_unfiltered || self.filter.contains(field.doc(row));
+        let accept = |row: u32| {
+            is_unfiltered
+                || self.accepts(field, row)
+                || !field.duplicates.is_empty()
+                    && self.accepted_in_group(field, row).next().is_some()
+        };
         match self.goal {
             SearchGoal::Nearest { count, ef_runtime } => {
                 let mut beam_width = ef_runtime.unwrap_or(hnsw.ef_runtime).max(count);
                 loop {
                     let mut found = graph.search(target, beam_width, &mut visit_budget, accept);
                     let is_exhausted = found.len() < beam_width;
+                    found = self.with_duplicates(field, found);
                     if !field.extra_rows.is_empty() {
                         let mut docs = RoaringBitmap::new();
                         found.retain(|hit| docs.insert(field.doc(hit.node)));
                     }
                     if visit_budget == 0 || is_exhausted || found.len() >= count {
                         found.truncate(count);
-                        return (visit_budget > 0).then_some(found);
+                        return (visit_budget > 0 && found.len() == count).then_some(found);
                     }
                     beam_width *= 4;
                 }
@@ -214,7 +233,7 @@ impl VectorSearch {
                         || found.last().is_some_and(|last| last.distance > outer_radius)
                     {
                         found.retain(|hit| hit.distance <= radius);
-                        return Some(found);
+                        return Some(self.with_duplicates(field, found));
                     }
                     beam_width *= 4;
                 }
@@ -222,8 +241,37 @@ impl VectorSearch {
         }
     }
 
+    #[inline]
+    fn accepts(&self, field: &VectorField, row: u32) -> bool {
+        field.ids(row).any(|doc| self.filter.contains(doc))
+    }
+
+    fn accepted_in_group(&self, field: &VectorField, row: u32) -> impl Iterator<Item = u32> {
+        field.duplicates.group(row).filter(|row| self.accepts(field, *row))
+    }
+
+    /// Replaces each representative with as many accepted rows of its group as can be in the result.
+    fn with_duplicates(&self, field: &VectorField, hits: Vec<Neighbour>) -> Vec<Neighbour> {
+        if field.duplicates.is_empty() {
+            return hits;
+        }
+        let limit = match self.goal {
+            SearchGoal::Nearest { count, .. } if field.extra_rows.is_empty() => count,
+            _ => usize::MAX,
+        };
+        let expand = |hit: Neighbour| {
+            self.accepted_in_group(field, hit.node).map(move |node| Neighbour { node, ..hit })
+        };
+        hits.into_iter().flat_map(expand).take(limit).collect()
+    }
+
+    /// Whether the search has a pre-filter.
+    pub(crate) fn is_filtered(&self) -> bool {
+        matches!(self.filter, DocFilter::Only(_))
+    }
+
     fn visit(&mut self, field: &VectorField, target: &dyn Target, row: u32) {
-        if self.filter.contains(field.doc(row)) {
+        if self.accepts(field, row) {
             self.offer(field, target, Neighbour { distance: target.distance(row), node: row });
         }
     }

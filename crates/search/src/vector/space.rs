@@ -11,13 +11,16 @@ use super::number::{Bf16, Half, Number};
 use crate::definition::{Metric, NumberType, VectorOptions};
 use crate::store::{IdRange, SparseRows, SparseVec};
 
+/// Smaller cosine distances are 0, so that a vector is at distance 0 from itself.
+const COSINE_ROUNDING_ERROR: f64 = 4.0 * f64::EPSILON;
+
 /// A field's vectors, indexed by row.
 pub(super) trait Vectors: Space + Debug + Send + Sync {
     fn insert(&mut self, row: u32, vector: &[u8]);
     fn remove(&mut self, row: u32);
     fn defragment(&mut self, rows: &IdRange, defrag: &mut Defrag);
-    /// Whether the row holds exactly this vector.
-    fn row_equals(&self, row: u32, vector: &[u8]) -> bool;
+    /// The row's vector, as it was inserted.
+    fn row_bytes(&self, row: u32) -> Vec<u8>;
     /// Creates a search target for a query vector.
     fn target<'v>(&'v self, vector: &[u8]) -> Box<dyn Target + 'v>;
     /// Encodes numbers in the element type.
@@ -56,11 +59,17 @@ impl<N: Number> TypedVectors<N> {
     fn distance(&self, (a, a_norm): (&[N], f64), (b, b_norm): (&[N], f64)) -> f64 {
         match self.metric {
             Metric::L2 => N::square(a, b),
-            Metric::InnerProduct => 1.0 - N::dot(a, b),
+            // An overflow can give NaN, which `min` replaces.
+            Metric::InnerProduct => (1.0 - N::dot(a, b)).min(f64::INFINITY),
             Metric::Cosine => {
                 let norms = a_norm * b_norm;
-                // A zero vector is treated as orthogonal to all others.
-                if norms == 0.0 { 1.0 } else { 1.0 - N::dot(a, b) / norms }
+                // A vector whose norm is zero or overflows is treated as orthogonal to all others.
+                if norms > 0.0 && norms < f64::INFINITY {
+                    let distance = 1.0 - N::dot(a, b) / norms;
+                    if distance < COSINE_ROUNDING_ERROR { 0.0 } else { distance }
+                } else {
+                    1.0
+                }
             }
         }
     }
@@ -130,10 +139,10 @@ impl<N: Number> Vectors for TypedVectors<N> {
         self.rows.defragment(rows, defrag);
     }
 
-    fn row_equals(&self, row: u32, vector: &[u8]) -> bool {
-        let mut bytes = Vec::with_capacity(vector.len());
+    fn row_bytes(&self, row: u32) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(size_of_val(self.rows.row(row)));
         self.rows.row(row).iter().for_each(|number| number.write(&mut bytes));
-        bytes == vector
+        bytes
     }
 
     fn target<'v>(&'v self, vector: &[u8]) -> Box<dyn Target + 'v> {

@@ -225,3 +225,35 @@ fn f64_cosine_keeps_double_precision() {
     let (_, distance) = search.found(&field)[0];
     assert!((distance - (1.0 - 0.9f64.sqrt())).abs() < 1e-14, "{distance}");
 }
+
+#[test]
+fn equal_vectors_hide_neither_each_other_nor_the_rest() {
+    let (mut flat, mut graph) = (field(false, Metric::L2), field(true, Metric::L2));
+    for round in 0..4 {
+        for doc in (0..3000).step_by(round + 1) {
+            let new = (round != 1)
+                .then(|| vector(if doc % 97 == 96 { doc } else { (doc + round as u32) % 2 }));
+            flat.set(doc, new.as_deref());
+            graph.set(doc, new.as_deref());
+        }
+        while round != 3 && graph.link() {}
+        assert!(graph.linked.len() < 40);
+        for seed in [0, 1].into_iter().chain((96..3000).step_by(97)) {
+            for (goal, filter) in [
+                (SearchGoal::Nearest { count: 5, ef_runtime: None }, DocFilter::All),
+                (
+                    SearchGoal::Nearest { count: 5, ef_runtime: Some(32) },
+                    DocFilter::Only((50..3000).collect()),
+                ),
+                (SearchGoal::Within { radius: 0.5, epsilon: None }, DocFilter::All),
+            ] {
+                let [want, found] = [&flat, &graph].map(|field| {
+                    let mut search = VectorSearch::new(&vector(seed), goal, filter.clone());
+                    while !search.run(field, &mut 100) {}
+                    Vec::from_iter(search.found(field).into_iter().map(|hit| hit.1))
+                });
+                assert_eq!(found, want, "round {round}, vector {seed}");
+            }
+        }
+    }
+}

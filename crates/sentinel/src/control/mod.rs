@@ -10,6 +10,7 @@
 mod clock;
 mod departed;
 mod directory;
+mod handover;
 mod master_offsets;
 mod peers;
 mod pending_events;
@@ -238,6 +239,7 @@ struct Task {
     /// The open stream of each node.
     streams: BTreeMap<NodeId, Stream>,
     deltas: DeltaCache,
+    handovers: handover::DeferredHandovers,
     effects: Vec<SentinelEffect>,
     pending_events: PendingEvents,
     fast_tick_until: Millis,
@@ -305,6 +307,7 @@ pub(crate) async fn run(
         machine: SentinelMachine::new(now, config),
         streams: BTreeMap::new(),
         deltas: DeltaCache::default(),
+        handovers: handover::DeferredHandovers::default(),
         effects: Vec::new(),
         pending_events: PendingEvents::default(),
         fast_tick_until: now,
@@ -335,7 +338,7 @@ pub(crate) async fn run(
                 task.step(SentinelEvent::Tick);
                 task.update_features();
                 task.propose_timing(clock::now());
-                task.flush_history();
+                task.flush_history(); task.resume_handovers();
             }
         }
     }
@@ -356,10 +359,16 @@ impl Task {
     fn on_message(&mut self, message: Message) {
         match message {
             Message::Event(mut event) => {
+                let is_from_node = matches!(event, SentinelEvent::FromNode(..));
                 if let SentinelEvent::FailoverRequested(request)
                 | SentinelEvent::FromNode(_, ToSentinel::Failover(request)) = &mut event
                 {
-                    directory::avoid_stale_dns(&self.view(), request);
+                    // A stopping master has already waited for as long as it can.
+                    let (view, is_stopping) = (self.view(), is_from_node && request.to.is_none());
+                    if !is_stopping && self.handovers.defer(&view, *request) {
+                        return;
+                    }
+                    handover::select_successor(&view, request);
                 }
                 if let SentinelEvent::StreamClosed(stream) = &event {
                     self.on_closed(*stream);
@@ -403,6 +412,15 @@ impl Task {
                 // The caller may be gone.
                 let _ = reply.send(self.view());
             }
+        }
+    }
+
+    fn resume_handovers(&mut self) {
+        if self.handovers.is_empty() {
+            return;
+        }
+        for request in self.handovers.take_ready(&self.view()) {
+            self.on_message(Message::Event(SentinelEvent::FailoverRequested(request)));
         }
     }
 

@@ -69,6 +69,7 @@ fn status(byte: u8, role: NodeRole, offset: u64) -> NodeStatus {
             features: slotward_topology::Features::ALL,
             stale_failover: true,
             rollback_files: 2,
+            indexing: false,
             ahead: false,
         }),
         since_heartbeat: Millis(40),

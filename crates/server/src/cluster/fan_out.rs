@@ -6,6 +6,8 @@
 //!
 //! **Invariant:** a result covers each slot exactly once, or the query fails.
 
+mod migrating;
+
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,9 +24,14 @@ use tokio::time::{sleep, timeout};
 use crate::execution::call::{CommandResult, NodeCall};
 use crate::node::Node;
 use crate::services::cached_sockets::Purpose;
+pub(crate) use migrating::{MigrationGate, requested_kind};
 
 /// Timeout for covering all slots. Longer than a failover takes.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
+/// Maximum time that a shard may wait before it runs a query.
+pub(crate) const SHARD_WAIT_MAX: Duration = Duration::from_secs(12);
+/// The start of a shard's error after that wait. It is not retried.
+pub(crate) const INDEX_NOT_READY: &str = "LOADING The index is being built";
 /// The interval at which a pending request checks whether its slots have a new master.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The delay before retrying slots that no reply covered.
@@ -79,7 +86,8 @@ pub(crate) async fn query_all<Q: ShardQuery>(
             "ERR A cluster-wide command cannot run inside a transaction or a script",
         ));
     }
-    let (mut uncovered, mut parts) = (SlotRanges::full(), Vec::new());
+    let (mut uncovered, mut complete) = (SlotRanges::full(), Vec::new());
+    let mut last_error = String::new();
     let deadline = Instant::now() + QUERY_TIMEOUT;
     loop {
         let plan = Plan::new(call, &mut uncovered)?;
@@ -92,14 +100,10 @@ pub(crate) async fn query_all<Q: ShardQuery>(
         let others: Vec<_> = others.collect();
         let mut replies = Vec::new();
         if !plan.local.is_empty() {
-            replies.push(query.run_local(call, &plan.local).await?);
+            replies.push(migrating::run_as_owner(call, query, args, &plan.local).await?);
         }
         for other in others {
-            // The task always replies unless the node is shutting down.
-            let Ok(Some((slots, bytes))) = other.await else { continue };
-            let text = "ERR Another node sent a reply in an unknown format";
-            let parts = Q::decode(&bytes).ok_or(CmdError::text(text))?;
-            replies.push(ShardReply { slots, parts });
+            replies.extend(receive::<Q>(other, &mut last_error).await?);
         }
         for reply in replies {
             // Covered slots are never requested again, so none can be reported twice.
@@ -108,16 +112,45 @@ pub(crate) async fn query_all<Q: ShardQuery>(
                 "a reply covers slots that were not requested"
             );
             uncovered.remove(&reply.slots);
-            parts.extend(reply.parts);
+            complete.push(reply);
         }
-        let Some(first) = uncovered.slots().next() else { return Ok(parts) };
+        let Some(first) = uncovered.slots().next() else {
+            // A fixed order gives the same pages on every coordinator.
+            complete.sort_by_key(|reply| reply.slots.ranges().first().copied());
+            return Ok(complete.into_iter().flat_map(|reply| reply.parts).collect());
+        };
         if Instant::now() > deadline {
             let count = uncovered.count();
-            let text = format!("CLUSTERDOWN {count} slots are unavailable, including slot {first}");
+            let text = format!(
+                "CLUSTERDOWN {count} slots are unavailable, including slot {first}{last_error}"
+            );
             return Err(CmdError::Other(text.into()));
         }
         sleep(RETRY_DELAY).await;
     }
+}
+
+/// Waits for another node's reply. Returns `None` after a failure that a retry may resolve.
+async fn receive<Q: ShardQuery>(
+    pending: PendingReply,
+    last_error: &mut String,
+) -> Result<Option<ShardReply<Q::Part>>, CmdError> {
+    match pending.await {
+        Ok(Ok((slots, bytes))) => {
+            let text = "ERR Another node sent a reply in an unknown format";
+            return Ok(Some(ShardReply {
+                slots,
+                parts: Q::decode(&bytes).ok_or(CmdError::text(text))?,
+            }));
+        }
+        Ok(Err(error)) if error.to_string().starts_with(INDEX_NOT_READY) => {
+            return Err(CmdError::Other(error.to_string().into()));
+        }
+        Ok(Err(error)) => *last_error = format!(" (last error: {error})"),
+        // This node is shutting down.
+        Err(_) => {}
+    }
+    Ok(None)
 }
 
 /// Sends a query that covers no slots to the other nodes selected by `filter`, including replicas.
@@ -136,12 +169,13 @@ pub(crate) fn query_nodes(
         host: other.host.clone(),
         port: other.port_for(tls),
         slots: SlotRanges::new(),
+        is_importing: false,
     });
     others.map(|other| other.spawn_query(&coordinator, query, deadline)).collect()
 }
 
-/// Resolves to the slots a node covered and its encoded result, or `None` on failure.
-type PendingReply = oneshot::Receiver<Option<(SlotRanges, Vec<u8>)>>;
+/// Resolves to the slots a node covered and its encoded result.
+type PendingReply = oneshot::Receiver<io::Result<(SlotRanges, Vec<u8>)>>;
 
 /// The origin of a fan-out query.
 struct Coordinator<'a> {
@@ -163,6 +197,8 @@ struct RemoteNode {
     host: String,
     port: u16,
     slots: SlotRanges,
+    /// Whether the node imports the slots instead of owning them.
+    is_importing: bool,
 }
 
 impl Plan {
@@ -185,7 +221,13 @@ impl Plan {
                 plan.local = shard_slots;
             } else if let Some(node) = topology.nodes.get(&id) {
                 let (host, port) = (node.host.clone(), node.port_for(settings.tls_cluster));
-                plan.remotes.push(RemoteNode { id, host, port, slots: shard_slots });
+                plan.remotes.push(RemoteNode {
+                    id,
+                    host,
+                    port,
+                    slots: shard_slots,
+                    is_importing: false,
+                });
             }
         }
         if owned != *slots {
@@ -227,7 +269,7 @@ impl RemoteNode {
                 tracing::debug!(%error, node = %self.id, "fan-out query failed");
             });
             // The coordinator may have stopped waiting.
-            let _result = sender.send(reply.ok());
+            let _result = sender.send(reply);
         });
         receiver
     }
@@ -283,10 +325,10 @@ impl RemoteNode {
                 return outcome;
             }
             let map = node.slot_map.load();
-            let is_master =
-                map.topology().shards.values().any(|shard| {
-                    shard.master.node == self.id && shard.slots.intersects(&self.slots)
-                });
+            let is_master = map.topology().shards.values().any(|shard| {
+                shard.master.node == self.id
+                    && (self.is_importing || shard.slots.intersects(&self.slots))
+            });
             if !(is_master || self.slots.is_empty()) || Instant::now() > deadline {
                 return Err(io::ErrorKind::TimedOut.into());
             }
@@ -324,7 +366,7 @@ pub(crate) async fn reply<Q: ShardQuery>(call: &mut NodeCall<'_>) -> CommandResu
     call.conn.db = DbIndex(database.ok_or(CmdError::DbOutOfRange)?);
     let slots = parse_slots(call.arg(4)).ok_or(CmdError::Syntax)?;
     let query = Q::parse(call.argv.from(5))?;
-    let reply = query.run_local(call, &slots).await?;
+    let reply = migrating::run_requested(call, &query, &slots).await?;
     if !reply.slots.is_empty() {
         call.conn.depend_on_whole_log(call.role);
     }
@@ -334,11 +376,10 @@ pub(crate) async fn reply<Q: ShardQuery>(call: &mut NodeCall<'_>) -> CommandResu
     Ok(())
 }
 
-/// Whether this node replies for the slot. During a key-by-key migration, it reports the keys that
-/// it still has.
+/// Whether this node replies for the slot. During a key-by-key migration, each side reports the
+/// keys that it has.
 pub(crate) fn is_served(node: &Node, slot: Slot) -> bool {
-    node.served_slots.contains(slot)
-        || node.open_slots.is_open(slot) && node.slot_map.load().is_mine(slot)
+    node.served_slots.contains(slot) || node.open_slots.is_open(slot)
 }
 
 /// The subset of `slots` that this node replies for.

@@ -18,6 +18,7 @@ use slotward_resp::Args;
 use slotward_topology::{OpenSlot, Route, SlotMap, SlotRanges};
 use slotward_types::{NodeId, Slot};
 
+use super::fan_out::MigrationGate;
 use crate::execution::execute::ExecutionContext;
 use crate::node::Node;
 use crate::platform::clock;
@@ -40,6 +41,8 @@ pub(crate) struct OpenSlots {
     /// The last slot that changed its owner while it was migrating.
     last_migrated: Mutex<Option<Slot>>,
     in_flight: Mutex<BTreeSet<(DbIndex, Vec<u8>)>>,
+    /// Keeps keys from moving during a fan-out query.
+    pub(crate) gate: MigrationGate,
 }
 
 /// A key that `MIGRATE` is sending. It counts as present even if a client deletes it: `ASK` would lead to the old copy.
@@ -103,6 +106,18 @@ impl OpenSlots {
     /// Whether no slot is migrating or importing.
     pub(crate) fn is_empty(&self) -> bool {
         self.open.lock().is_empty()
+    }
+
+    /// The migrating slots by target, and the importing slots.
+    pub(crate) fn by_direction(&self) -> (BTreeMap<NodeId, SlotRanges>, SlotRanges) {
+        let (mut migrating, mut importing) = (BTreeMap::<_, SlotRanges>::new(), SlotRanges::new());
+        for (slot, (open, _)) in self.open.lock().iter() {
+            match open {
+                OpenSlotState::Migrating(to) => migrating.entry(*to).or_default().insert(*slot),
+                OpenSlotState::Importing(_) => importing.insert(*slot),
+            }
+        }
+        (migrating, importing)
     }
 
     /// The suffix of this node's own line in `CLUSTER NODES`.

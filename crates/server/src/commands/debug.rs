@@ -61,6 +61,7 @@ fn debug<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             ("digest-value", _) => digest_values(call).await,
             ("set-active-expire", 3) => set_flag(call, |node| &node.active_expiry),
             ("set-disable-deny-scripts", 3) => set_flag(call, |node| &node.scripts.allows_noscript),
+            ("pause-indexing", 3) => set_flag(call, |node| &node.search.is_scan_paused),
             ("pause-cron", 3) => set_flag(call, |node| &node.timers_paused),
             // No-ops needed by Redis's test suite. They control internals that do not exist here:
             // plain quicklist nodes, dict rehashing, a fixed-size reply buffer and cluster gossip.

@@ -143,6 +143,12 @@ fn migrate<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         };
         let target =
             Target { host: call.text(1), port, db, timeout, blocking: call.locked.is_some() };
+        let open_slots = &call.node.open_slots;
+        let _turn = if open_slots.is_empty() {
+            None
+        } else {
+            Some(open_slots.gate.begin_transfer(call.locked.is_none()).await)
+        };
         let sent_any = transfer::run(call, &options, target).await?;
         call.reply.simple(if sent_any { "OK" } else { "NOKEY" });
         Ok(())

@@ -323,7 +323,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
 fn ask<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
         call.check_member_permissions()?;
-        match call.arg(2) {
+        match fan_out::requested_kind(call) {
             kind if kind == SeriesSearch::KIND.as_bytes() => {
                 fan_out::reply::<SeriesSearch>(call).await
             }

@@ -8,6 +8,8 @@ use slotward_types::Millis;
 
 use crate::node::Node;
 
+pub(super) const INDEXING: &str = "building search indexes";
+
 /// The result of a health check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct CheckResult {
@@ -40,6 +42,8 @@ pub(super) struct HealthState {
     loading_percent: Option<f64>,
     /// Whether the node is managed by sentinels but in no shard.
     unassigned: bool,
+    /// Whether the indexes of the loaded data are being built.
+    indexing: bool,
     /// Whether the node is a master.
     master: bool,
     /// Whether the node holds a valid lease.
@@ -60,6 +64,7 @@ pub(super) fn sample(node: &Node) -> HealthState {
             .is_active()
             .then(|| node.loading.current().fraction_done() * 100.0),
         unassigned: role.is_managed() && shard.is_none(),
+        indexing: node.search.is_rebuilding() && node.is_indexing(),
         master: role.is_master(),
         has_lease: node.role.holds_lease(role),
         link_up: node.replication.is_link_up(),
@@ -78,6 +83,7 @@ impl HealthState {
             HealthState { master: false, staleness: None, .. } => {
                 CheckResult::fail("the initial sync with the master has not finished")
             }
+            HealthState { indexing: true, .. } => CheckResult::fail(INDEXING),
             _ => CheckResult::pass("ready"),
         }
     }
@@ -111,6 +117,7 @@ impl HealthState {
             HealthState { staleness: Some(Millis(age_ms)), .. } if *age_ms > limit_ms => {
                 CheckResult::fail(format!("a replica with data that may be {age_ms} ms old"))
             }
+            HealthState { indexing: true, .. } => CheckResult::fail(INDEXING),
             _ => CheckResult::pass("replica"),
         }
     }
@@ -134,6 +141,7 @@ mod tests {
     const MASTER: HealthState = HealthState {
         loading_percent: None,
         unassigned: false,
+        indexing: false,
         master: true,
         has_lease: true,
         link_up: false,

@@ -13,6 +13,7 @@ use crate::node::Node;
 #[derive(Default)]
 pub(super) struct StartupChecks {
     was_reachable: AtomicBool,
+    was_indexed: AtomicBool,
     was_redundant: AtomicBool,
 }
 
@@ -23,6 +24,11 @@ impl StartupChecks {
             return Err("DNS does not return this node's address yet".to_owned());
         }
         self.was_reachable.store(true, Ordering::Relaxed);
+        // Covers the indexes that the AOF or the sentinels define.
+        if !self.was_indexed.load(Ordering::Relaxed) && node.is_indexing() {
+            return Err(super::health::INDEXING.to_owned());
+        }
+        self.was_indexed.store(true, Ordering::Relaxed);
         if needs_redundancy && !self.was_redundant.load(Ordering::Relaxed) {
             check_redundancy(node)?;
             self.was_redundant.store(true, Ordering::Relaxed);

@@ -36,7 +36,7 @@ pub(crate) async fn drain_for_shutdown(node: &Node, leave: impl Future<Output = 
     let deadline = clock::boot_now() + Millis(seconds.saturating_mul(millis_per_second));
     if is_managed {
         // Keep serving meanwhile. The last second is left for the replica to catch up.
-        while successors_await_dns(node) && clock::boot_now() + Millis(1000) < deadline {
+        while has_no_usable_successor(node) && clock::boot_now() + Millis(1000) < deadline {
             tokio::time::sleep(TICK).await;
         }
         wait(node, deadline, DrainScope::Successor).await;
@@ -47,14 +47,16 @@ pub(crate) async fn drain_for_shutdown(node: &Node, leave: impl Future<Output = 
     wait(node, deadline, DrainScope::All).await;
 }
 
-/// Whether this master has replicas, but none that clients can reach by name yet.
-fn successors_await_dns(node: &Node) -> bool {
+/// Whether this master has replicas, but each awaits its DNS record or its search indexes.
+fn has_no_usable_successor(node: &Node) -> bool {
     let (map, replicas) = (node.slot_map.load(), awaited_replicas(node));
-    let mut hosts = replicas
-        .iter()
-        .map(|replica| Some(&map.topology().nodes.get(&replica.peer.member?.node)?.host));
+    let host =
+        |replica: &Replica| Some(&map.topology().nodes.get(&replica.peer.member?.node)?.host);
     !replicas.is_empty()
-        && hosts.all(|host| host.is_some_and(|host| node.directory.is_dns_stale(host)))
+        && replicas.iter().all(|replica| {
+            replica.is_indexing()
+                || host(replica).is_some_and(|host| node.directory.is_dns_stale(host))
+        })
 }
 
 /// Resumes the writes that [`drain_for_shutdown`] paused.

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use slotward_commands::{Arg, Arity, CmdError, Command, Flags, Group, Run, parse_integer};
@@ -204,8 +204,16 @@ fn parse(call: &NodeCall<'_>) -> Result<FailoverRequest, CmdError> {
 
 /// Runs the handover.
 async fn run(node: &Arc<Node>, attempt: &Attempt, request: FailoverRequest) {
+    let (timeout, started) = (request.timeout.unwrap_or(Duration::MAX), Instant::now());
+    // Keep serving writes while the replica builds its indexes.
+    while targets_are_indexing(node, &request)
+        && !attempt.is_aborted()
+        && started.elapsed() < timeout
+    {
+        tokio::time::sleep(TICK).await;
+    }
     node.barrier.run(|| node.pause.hold(Paused::Writes, Millis(u64::MAX))).await;
-    let timeout = request.timeout.unwrap_or(Duration::MAX);
+    let timeout = timeout.saturating_sub(started.elapsed());
     let ready = tokio::select! {
         biased;
         () = attempt.abort_notify.notified() => None,
@@ -224,6 +232,12 @@ async fn run(node: &Arc<Node>, attempt: &Attempt, request: FailoverRequest) {
     *node.replication.handover.current.lock() = None;
 }
 
+fn targets_are_indexing(node: &Node, request: &FailoverRequest) -> bool {
+    let mut targets = node.replication.replicas.all();
+    targets.retain(|replica| request.matches(replica));
+    !targets.is_empty() && targets.iter().all(|replica| replica.is_indexing())
+}
+
 /// Waits for a replica to catch up and returns its address.
 async fn wait_for_catch_up(node: &Node, request: &FailoverRequest) -> (String, u16) {
     let replicas = &node.replication.replicas;
@@ -234,9 +248,9 @@ async fn wait_for_catch_up(node: &Node, request: &FailoverRequest) -> (String, u
         let end = node.replication.offset();
         let all = replicas.all();
         let mut online = all.iter().filter(|replica| replica.state() == ReplicaState::Online);
-        if let Some(ready) =
-            online.find(|replica| request.matches(replica) && replica.acked() >= end)
-        {
+        if let Some(ready) = online.find(|replica| {
+            request.matches(replica) && replica.acked() >= end && !replica.is_indexing()
+        }) {
             return (ready.ip.clone(), ready.peer.listening_port);
         }
         // Key expiry may still extend the log, so reread the end offset on each iteration.

@@ -88,6 +88,8 @@ pub(crate) struct Replica {
     durable: AtomicU64,
     /// Monotonic time of the last acknowledgement.
     acked_at: AtomicU64,
+    /// Whether the last acknowledgement reported an index build.
+    is_indexing: AtomicBool,
     /// Capacity of the link's output buffer.
     output_bytes: AtomicU64,
     /// The timestamp and lease duration of the next lease ping.
@@ -97,6 +99,11 @@ pub(crate) struct Replica {
 }
 
 impl Replica {
+    /// Whether the replica is building search indexes.
+    pub(crate) fn is_indexing(&self) -> bool {
+        self.is_indexing.load(Ordering::Relaxed)
+    }
+
     /// The sync state.
     pub(crate) fn state(&self) -> ReplicaState {
         match self.state.load(Ordering::Acquire) {
@@ -206,6 +213,7 @@ impl Replicas {
             state: AtomicU8::new(ReplicaState::Waiting as u8),
             acked: AtomicU64::new(0),
             durable: AtomicU64::new(0),
+            is_indexing: AtomicBool::new(false),
             acked_at: AtomicU64::new(clock::boot_now().0),
             output_bytes: AtomicU64::new(0),
             pending_ping: Mutex::new(None),
@@ -289,6 +297,7 @@ pub(crate) async fn serve(detached: Rc<DetachedConnection>, request: SyncRequest
         request,
         input: Input { buffer: detached.unread.clone(), decoder: CommandDecoder::default() },
         has_acked: false,
+        reports_indexing: false,
         ack_requested: None,
         ticks: ticks(),
     };
@@ -336,6 +345,8 @@ struct Session {
     input: Input,
     /// Whether the replica has acknowledged anything on this link.
     has_acked: bool,
+    /// An `INDEXING` report precedes the next acknowledgement.
+    reports_indexing: bool,
     /// The offset and time of the last acknowledgement request, if clients wait for it.
     ack_requested: Option<(ReplOffset, Instant)>,
     ticks: Interval,
@@ -857,6 +868,10 @@ impl Session {
             }
             _ => return Err(SessionError::UnexpectedCommand("unknown".to_owned())),
         }
+        if args.get(3) == Some(b"INDEXING") {
+            self.reports_indexing = true;
+            return Ok(());
+        }
         // Handshake options cannot change during the link.
         let mut peer = self.replica.peer.clone();
         let Replconf::Ack { offset, stamp, durable } = peer.on_replconf(args.from(1), None) else {
@@ -865,6 +880,9 @@ impl Session {
         // An offset beyond the log's end would acknowledge future writes.
         let offset = offset.min(self.node.replication.log.end());
         self.has_acked = true;
+        self.replica
+            .is_indexing
+            .store(std::mem::take(&mut self.reports_indexing), Ordering::Relaxed);
         self.replica.acknowledge(offset);
         let durable = durable.map_or(0, |durable| durable.min(offset).0 + 1);
         self.replica.durable.store(durable, Ordering::Release);

@@ -244,6 +244,10 @@ impl Streaming<'_> {
             words.extend([b"STAMP".to_vec(), sent.to_string().into()]);
         }
         let mut out = Vec::new();
+        if node.is_indexing() {
+            // A separate command: Redis ignores the unknown option, and version 0.2 the command.
+            encode_command(&mut out, [&b"REPLCONF"[..], b"ACK", &words[2], b"INDEXING", b"1"]);
+        }
         encode_command(&mut out, words.iter().map(Vec::as_slice));
         self.wire.write(&out).await
     }

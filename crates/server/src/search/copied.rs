@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use slotward_json::{Document as Json, Path, Value, ValueRef as JsonValue};
+use slotward_json::{BudgetExceeded, Document as Json, Path, Value, ValueRef as JsonValue};
 use slotward_keyspace::ValueRef;
 use slotward_search::{Content, Definition, Document, Item, KeyType};
 
@@ -84,6 +84,7 @@ fn borrow_item<'a>(item: &'a Item<'static>) -> Item<'a> {
         Item::Bool(is_true) => Item::Bool(*is_true),
         Item::Numbers(numbers) => Item::Numbers(Cow::Borrowed(numbers)),
         Item::Other => Item::Other,
+        Item::Unreadable => Item::Unreadable,
     }
 }
 
@@ -97,14 +98,18 @@ pub(super) fn normalize_path(path: &str) -> Cow<'_, str> {
 
 /// The values that a path matches. Empty if the path is invalid or too expensive.
 pub(super) fn path_matches<'d>(document: &'d Json, path: &[u8]) -> Vec<Value<'d>> {
+    try_path_matches(document, path).unwrap_or_default()
+}
+
+fn try_path_matches<'d>(document: &'d Json, path: &[u8]) -> Result<Vec<Value<'d>>, BudgetExceeded> {
     let text = std::str::from_utf8(path).ok().map(normalize_path);
     let path = text.as_deref().and_then(|text| Path::parse(text).ok());
-    let found = path.and_then(|path| path.find(document).ok()).unwrap_or_default();
-    found.into_iter().map(|position| document.at(position)).collect()
+    let found = path.map(|path| path.find(document)).transpose()?.unwrap_or_default();
+    Ok(found.into_iter().map(|position| document.at(position)).collect())
 }
 
 fn content_at_path(document: &Json, path: &[u8]) -> Content<'static> {
-    let found = path_matches(document, path);
+    let Ok(found) = try_path_matches(document, path) else { return Content::One(Item::Unreadable) };
     match found[..] {
         [] => Content::Missing,
         [value] => match value.get() {

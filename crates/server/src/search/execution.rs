@@ -5,13 +5,12 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use slotward_commands::CmdError;
-use slotward_keyspace::{Db, DbIndex, Locked};
+use slotward_keyspace::{Db, DbIndex};
 use slotward_search::{Batch, Dialect, Run, SearchError};
 use slotward_topology::SlotRanges;
 use slotward_types::{Slot, slot_of};
 
 use super::commands::warnings::Warnings;
-use super::feed::IndexProgress;
 use super::loader::{LOADS_PER_SLICE, Loader, prefetch};
 use super::{Search, SearchIndex};
 use crate::execution::call::NodeCall;
@@ -29,50 +28,6 @@ pub(super) fn command_error(error: SearchError) -> CmdError {
 pub(super) async fn yield_to_clients(call: &NodeCall<'_>) {
     if call.locked.is_none() {
         call.worker.yield_slice().await;
-    }
-}
-
-/// Indexes all earlier writes before a query on this index.
-pub(super) async fn catch_up(call: &mut NodeCall<'_>, index: &SearchIndex) {
-    let search = call.node.search.clone();
-    let (watermark, started) = (search.watermark(), Instant::now());
-    loop {
-        let helps_scan = search.should_help_scan(index, started.elapsed());
-        if let Some(locked) = &mut call.locked {
-            // A transaction holds all slots, so no other thread can make progress.
-            if let IndexProgress::More = step(&search, Some(locked), watermark, helps_scan) {
-                continue;
-            }
-            return;
-        }
-        let worker = call.worker.clone();
-        let progress = {
-            let _barrier_guard = worker.participant.enter();
-            step(&search, None, watermark, helps_scan)
-        };
-        let progress = match progress {
-            IndexProgress::Blocked(slot) => {
-                let (_barrier_guard, guard) = worker.lock(slot).await;
-                step(&search, Some(&mut Locked::from(guard)), watermark, helps_scan)
-            }
-            progress => progress,
-        };
-        if progress == IndexProgress::Done {
-            return;
-        }
-        yield_to_clients(call).await;
-    }
-}
-
-fn step(
-    search: &Search,
-    mut held: Option<&mut Locked<'static>>,
-    watermark: u64,
-    helps_scan: bool,
-) -> IndexProgress {
-    match search.index_pending(held.as_deref_mut(), watermark) {
-        IndexProgress::Done if helps_scan => search.scan(held, None),
-        progress => progress,
     }
 }
 
@@ -162,7 +117,9 @@ impl RunningQuery {
     /// yields if there is more to do.
     pub(super) async fn step(&mut self, call: &mut NodeCall<'_>, batch: &mut Batch) {
         if !self.is_loading() {
-            self.search_slice(&call.node.search, batch);
+            self.was_incomplete |= call.live.settings.search_partial_results
+                && call.node.search.is_scanning(&self.index);
+            self.search_slice(batch);
         }
         if self.is_loading() {
             let started = Instant::now();
@@ -183,7 +140,7 @@ impl RunningQuery {
         batch: &mut Batch,
     ) -> bool {
         if !self.is_loading() {
-            self.search_slice(search, batch);
+            self.search_slice(batch);
             return true;
         }
         let started = Instant::now();
@@ -193,8 +150,7 @@ impl RunningQuery {
     }
 
     /// Searches the index for one time slice, filling an empty batch.
-    fn search_slice(&mut self, search: &Search, batch: &mut Batch) {
-        self.was_incomplete |= search.is_scanning(&self.index);
+    fn search_slice(&mut self, batch: &mut Batch) {
         let started = Instant::now();
         self.index.read(|content| {
             self.has_more = self.run.step(&content.index, STEPS_PER_SLICE, batch);

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::time::Instant;
 
 use parking_lot::{Mutex, RwLock};
@@ -25,6 +25,8 @@ pub(crate) struct SearchIndex {
     pub(super) sources: RwLock<Sources>,
     /// The scan position at which all pre-existing keys are indexed.
     pub(super) complete_at: AtomicU64,
+    /// The number of leading fields that do not depend on the running scan.
+    pub(super) complete_fields: AtomicUsize,
     /// A query helped with the scan and ran out of time.
     pub(super) is_slow_to_build: AtomicBool,
     /// The number of commands that have used the index.
@@ -63,6 +65,7 @@ impl SearchIndex {
                 failed_keys: HashSet::new(),
             }),
             complete_at: AtomicU64::new(0),
+            complete_fields: AtomicUsize::new(0),
             is_slow_to_build: AtomicBool::new(false),
             use_count: AtomicU64::new(0),
             dialects: AtomicU8::new(0),
@@ -103,14 +106,13 @@ impl SearchIndex {
         self.dialects.load(Ordering::Relaxed) >> dialect as u8 & 1 != 0
     }
 
-    /// Adds fields from `FT.ALTER` arguments.
-    pub(super) fn extend(&self, arguments: &[&[u8]]) -> Result<(), SearchError> {
+    /// See [`Index::redefine`].
+    pub(super) fn redefine(&self, definition: Definition) {
         let _guard = self.alter_lock.lock();
         let mut content = self.content.write();
-        content.index.extend(arguments)?;
-        *self.sources.write() = Sources::of(content.index.definition());
-        *self.definition.write() = Arc::new(content.index.definition().clone());
-        Ok(())
+        content.index.redefine(definition.clone());
+        *self.sources.write() = Sources::of(&definition);
+        *self.definition.write() = Arc::new(definition);
     }
 
     /// See [`Index::update_synonyms`].

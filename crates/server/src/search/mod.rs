@@ -11,6 +11,7 @@
 
 mod catalog;
 pub(crate) mod commands;
+mod completeness;
 mod copied;
 mod execution;
 pub(crate) mod feed;
@@ -24,14 +25,15 @@ mod memory;
 mod projection;
 mod query_threads;
 mod scan;
+mod shared;
 pub(crate) mod stored;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use slotward_keyspace::{BulkChange, DbIndex, DbSet, EncodingLimits, Keyspace, Observer};
-use slotward_search::{Definition, Dictionaries, SearchError};
+use slotward_search::{Definition, Dictionaries};
 use slotward_types::Slot;
 
 use crate::platform::lazy_free::LazyFree;
@@ -59,8 +61,12 @@ pub(crate) struct Search {
     /// The scan's current and target positions, counted in slots.
     scan_position: AtomicU64,
     scan_target: AtomicU64,
+    /// The position at which the indexes of the last loaded dataset are complete.
+    rebuild_target: AtomicU64,
     /// Time of the indexer thread's last scan step, on the monotonic clock.
     thread_scanned_at: AtomicU64,
+    /// `DEBUG PAUSE-INDEXING`
+    pub(crate) is_scan_paused: AtomicBool,
     wakeup: Wakeup,
     query_threads: Arc<QueryThreads>,
     limits: EncodingLimits,
@@ -69,6 +75,8 @@ pub(crate) struct Search {
     pub(crate) cursors: Cursors,
     /// The applied version of the cluster's definitions; 0 if the cluster has never had any.
     cluster_version: AtomicU64,
+    /// The applied definitions of the cluster, unless the catalog has changed since.
+    cluster_definitions: Mutex<Option<stored::StoredSearch>>,
 }
 
 impl Observer for Search {
@@ -103,7 +111,10 @@ impl Search {
             in_flight: RwLock::default(),
             scan_position: AtomicU64::new(0),
             scan_target: AtomicU64::new(0),
+            rebuild_target: AtomicU64::new(0),
+            cluster_definitions: Mutex::default(),
             thread_scanned_at: AtomicU64::new(0),
+            is_scan_paused: AtomicBool::new(false),
             wakeup: Wakeup::default(),
             query_threads: Arc::default(),
             limits: EncodingLimits::default(),
@@ -215,22 +226,28 @@ impl Search {
         self.scan_target.fetch_max(end, Ordering::Relaxed);
     }
 
-    /// Adds fields to an index. Call in a barrier action.
-    ///
-    /// # Errors
-    /// If the fields are not valid `FT.CREATE` syntax.
-    pub(crate) fn alter(
-        &self,
-        index: &SearchIndex,
-        fields: &[&[u8]],
-        should_scan: bool,
-    ) -> Result<(), SearchError> {
-        index.extend(fields)?;
-        if should_scan {
+    /// Gives an index a definition that [extends](Definition::extends) its current one. Call in a
+    /// barrier action.
+    fn redefine(&self, index: &SearchIndex, definition: Definition, should_scan: bool) {
+        let fields = index.definition().fields.len();
+        if should_scan && definition.fields.len() > fields {
+            if !self.is_scanning(index) {
+                index.complete_fields.store(fields, Ordering::Relaxed);
+            }
             self.schedule_scan(index);
             self.wakeup.notify();
         }
-        Ok(())
+        index.redefine(definition);
+    }
+
+    /// Whether the indexes of a loaded dataset are still being built.
+    pub(crate) fn is_rebuilding(&self) -> bool {
+        self.scan_position.load(Ordering::Relaxed) < self.rebuild_target.load(Ordering::Relaxed)
+    }
+
+    /// Marks the scheduled scans as part of loading a dataset.
+    fn mark_rebuilding(&self) {
+        self.rebuild_target.store(self.scan_target.load(Ordering::Relaxed), Ordering::Relaxed);
     }
 
     /// Removes an index by name. Returns false if there is none. Call in a barrier action.
@@ -258,6 +275,7 @@ impl Search {
 
     /// Removes all indexes and dictionaries. Call in a barrier action, or before serving clients.
     pub(crate) fn clear(&self) {
+        *self.cluster_definitions.lock() = None;
         let names: Vec<_> = self.catalog.read().indexes.keys().cloned().collect();
         for name in names {
             self.remove(&name);
@@ -271,6 +289,7 @@ impl Search {
         for index in self.all() {
             self.put_index(&index.name, Definition::clone(&index.definition()), true);
         }
+        self.mark_rebuilding();
     }
 
     /// The words of a dictionary, if it has any.

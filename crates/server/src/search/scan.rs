@@ -49,7 +49,7 @@ impl Search {
         mut held: Option<&mut Locked<'static>>,
         threads: Option<&dyn Threads>,
     ) -> IndexProgress {
-        if !self.is_any_scanning() {
+        if !self.is_any_scanning() || self.is_scan_paused.load(Ordering::Relaxed) {
             return IndexProgress::Done;
         }
         let mut scan = self.indexing.lock();

@@ -1,11 +1,6 @@
-//! Serialization of index definitions: for snapshots, in the format of Redis's module, and for the
-//! sentinels' log.
+//! Serialization of index definitions for snapshots, in the format of Redis's module.
 //!
 //! Decoded definitions become `FT.CREATE` arguments, so a single parser validates them.
-
-use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use slotward_rdb::{ModuleData, Writer};
 use slotward_search::{
@@ -14,11 +9,8 @@ use slotward_search::{
 };
 use slotward_types::{InvalidParts, ReadParts, WriteParts};
 
+use super::Search;
 use super::catalog::Catalog;
-use super::{Search, SearchIndex};
-
-/// Format version of the cluster payload.
-const PAYLOAD_VERSION: u8 = 1;
 
 const INDEX_MODULE_TYPE: (&str, u64) = ("ft_index0", 23);
 const DICT_MODULE_TYPE: (&str, u64) = ("scdtype00", 1);
@@ -116,7 +108,7 @@ pub(crate) struct StoredIndex {
 }
 
 impl StoredIndex {
-    fn definition(&self) -> Result<Definition, SearchError> {
+    pub(super) fn definition(&self) -> Result<Definition, SearchError> {
         let args: Vec<&[u8]> = self.args.iter().map(Vec::as_slice).collect();
         let mut definition = Definition::parse(&args)?;
         for (word, group) in self.groups() {
@@ -176,90 +168,7 @@ pub(crate) enum Change<'a> {
     },
 }
 
-fn to_owned_args(words: &[&[u8]]) -> Vec<Vec<u8>> {
-    words.iter().map(|word| word.to_vec()).collect()
-}
-
 impl StoredSearch {
-    fn change(&mut self, change: &Change<'_>) {
-        match *change {
-            Change::Create { name, words } => self.indexes.push(StoredIndex {
-                name: name.to_vec(),
-                args: to_owned_args(words),
-                aliases: Vec::new(),
-                synonyms: Vec::new(),
-            }),
-            // Appending works because the schema is the last part of the arguments.
-            Change::Alter { name, words, .. } => {
-                let index = self.indexes.iter_mut().filter(|index| index.name == name);
-                // With `AS`, the first new field cannot be mistaken for an option of the preceding
-                // field.
-                let words = match words {
-                    [source, next, ..] if !next.eq_ignore_ascii_case(b"AS") => {
-                        [&[*source, b"AS"], words].concat()
-                    }
-                    _ => words.to_vec(),
-                };
-                index.for_each(|index| index.args.extend(to_owned_args(&words)));
-            }
-            Change::Remove(name) => self.indexes.retain(|index| index.name != name),
-            Change::Alias { alias, name } => {
-                self.unalias(alias);
-                let index = self.indexes.iter_mut().filter(|index| index.name == name);
-                index.for_each(|index| index.aliases.push(alias.to_vec()));
-            }
-            Change::Unalias(alias) => self.unalias(alias),
-            Change::Synonyms { name, group, words, .. } => {
-                let entries = words.iter().map(|word| (word.to_vec(), vec![group.to_vec()]));
-                if let Some(index) = self.indexes.iter_mut().find(|index| index.name == name) {
-                    index.synonyms.extend(entries);
-                }
-            }
-            Change::Dictionary { name, words, adds } => {
-                let found = self.dictionaries.iter().position(|(known, _)| known == name);
-                let at = found.unwrap_or_else(|| {
-                    self.dictionaries.push((name.to_vec(), Vec::new()));
-                    self.dictionaries.len() - 1
-                });
-                let known = &mut self.dictionaries[at].1;
-                if adds {
-                    known.extend(to_owned_args(words));
-                } else {
-                    let removed: BTreeSet<&[u8]> = words.iter().copied().collect();
-                    known.retain(|word| !removed.contains(word.as_slice()));
-                }
-                self.dictionaries.retain(|(_, words)| !words.is_empty());
-            }
-        }
-    }
-
-    fn unalias(&mut self, alias: &[u8]) {
-        self.indexes.iter_mut().for_each(|index| index.aliases.retain(|name| name != alias));
-    }
-
-    /// Encodes the cluster payload.
-    fn to_payload(&self) -> Vec<u8> {
-        let index = |index: &StoredIndex| {
-            let StoredIndex { name, args: words, aliases, synonyms } = index.clone();
-            (name, words, aliases, synonyms)
-        };
-        let indexes: Vec<_> = self.indexes.iter().map(index).collect();
-        postcard::to_allocvec(&(PAYLOAD_VERSION, indexes, &self.dictionaries))
-            .expect("serializable")
-    }
-
-    /// Decodes the output of [`StoredSearch::to_payload`]. `None` if the format is unknown.
-    fn from_payload(payload: &[u8]) -> Option<StoredSearch> {
-        type Words = Vec<Vec<u8>>;
-        type Lists = Vec<(Vec<u8>, Words)>;
-        type Payload = (Vec<(Vec<u8>, Words, Words, Lists)>, Lists);
-        let [PAYLOAD_VERSION, rest @ ..] = payload else { return None };
-        let (indexes, dictionaries): Payload = postcard::from_bytes(rest).ok()?;
-        let index =
-            |(name, words, aliases, synonyms)| StoredIndex { name, args: words, aliases, synonyms };
-        Some(StoredSearch { indexes: indexes.into_iter().map(index).collect(), dictionaries })
-    }
-
     /// Reads the search module's data from a snapshot.
     ///
     /// # Errors
@@ -550,13 +459,16 @@ impl Search {
     /// # Errors
     /// If the change is invalid.
     pub(crate) fn change(&self, change: &Change<'_>) -> Result<(), SearchError> {
+        *self.cluster_definitions.lock() = None;
         match *change {
             Change::Create { name, words } => {
                 self.create(name, Definition::parse(words)?);
             }
             Change::Alter { name, words, should_scan } => {
                 if let Some(index) = self.find(name) {
-                    self.alter(&index, words, should_scan)?;
+                    let mut definition = Definition::clone(&index.definition());
+                    definition.extend(words)?;
+                    self.redefine(&index, definition, should_scan);
                 }
             }
             Change::Remove(name) => {
@@ -585,58 +497,6 @@ impl Search {
         Ok(())
     }
 
-    /// Returns the base version and the new cluster payload for a change.
-    pub(crate) fn payload_with_change(&self, change: &Change<'_>) -> (u64, Vec<u8>) {
-        let (version, mut stored) = (self.cluster_version(), self.stored());
-        stored.change(change);
-        (version, stored.to_payload())
-    }
-
-    /// Replaces the node's definitions with the cluster's. Unchanged indexes keep their documents.
-    /// Call in a barrier action.
-    pub(crate) fn apply_cluster_definitions(&self, version: u64, payload: &[u8]) {
-        self.cluster_version.store(version, Ordering::Release);
-        let Some(stored) = StoredSearch::from_payload(payload) else {
-            tracing::error!("the cluster's indexes are in an unknown format");
-            return;
-        };
-        let names: BTreeSet<&[u8]> = stored.indexes.iter().map(|index| &*index.name).collect();
-        for index in self.all() {
-            if !names.contains(&*index.name) {
-                self.remove(&index.name);
-            }
-        }
-        self.catalog.write().aliases.clear();
-        for index in &stored.indexes {
-            let Ok(definition) = index.definition() else {
-                let name = String::from_utf8_lossy(&index.name);
-                tracing::error!(%name, "cannot parse a cluster index definition");
-                continue;
-            };
-            let is_same = |existing: &Arc<SearchIndex>| {
-                let synonyms = definition.synonyms.clone();
-                Definition { synonyms, ..Definition::clone(&existing.definition()) } == definition
-            };
-            match self.find(&index.name).filter(is_same) {
-                Some(existing) => {
-                    for (word, group) in index.groups() {
-                        if let Err(error) = existing.update_synonyms(group, &[word], true) {
-                            tracing::error!(%error, "cannot apply a cluster synonym");
-                        }
-                    }
-                }
-                // Scan even with `SKIPINITIALSCAN`: keys written after the command may have arrived
-                // before the definition.
-                None => self.put_index(&index.name, definition, true),
-            }
-            let mut catalog = self.catalog.write();
-            for alias in &index.aliases {
-                catalog.aliases.insert(alias.as_slice().into(), index.name.as_slice().into());
-            }
-        }
-        self.replace_dictionaries(&stored);
-    }
-
     /// Replaces the definitions with those of a loaded dataset. Call in a barrier action, or before
     /// serving clients.
     ///
@@ -645,6 +505,7 @@ impl Search {
     pub(crate) fn apply_loaded(&self, stored: &StoredSearch) -> Result<(), SearchError> {
         if self.cluster_version() > 0 {
             // The cluster's definitions take precedence.
+            self.rebuild_all();
             return Ok(());
         }
         self.clear();
@@ -660,10 +521,11 @@ impl Search {
             }
         }
         self.replace_dictionaries(stored);
+        self.mark_rebuilding();
         Ok(())
     }
 
-    fn replace_dictionaries(&self, stored: &StoredSearch) {
+    pub(super) fn replace_dictionaries(&self, stored: &StoredSearch) {
         let mut dictionaries = Dictionaries::new(self.seed());
         for (name, words) in &stored.dictionaries {
             let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();

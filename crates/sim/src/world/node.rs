@@ -58,6 +58,7 @@ impl World {
             in_sync: !self.plan.seed.is_multiple_of(4),
             stale_failover: false,
             rollback_files: 0,
+            indexing: false,
         };
         if let NodeEvent::LeaseAck(ack) = &event {
             self.procs[proc].plane.high_water.on_ack(ack.epoch, ack.from, ack.offset);

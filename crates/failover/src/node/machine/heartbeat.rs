@@ -77,6 +77,7 @@ impl NodeMachine {
             features: Features::ALL,
             stale_failover: data.stale_failover,
             rollback_files: data.rollback_files,
+            indexing: data.indexing,
             ahead: self.is_ahead(now),
             topology: self.topology.as_ref().map_or(0, |topology| topology.version),
         }

@@ -67,6 +67,7 @@ mod tests {
         in_sync: false,
         stale_failover: false,
         rollback_files: 0,
+        indexing: false,
     };
 
     fn test_member(number: u8) -> Member {

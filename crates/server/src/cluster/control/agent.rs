@@ -477,6 +477,7 @@ impl Agent {
             in_sync,
             stale_failover,
             rollback_files,
+            indexing: self.node.is_indexing(),
         };
         let mut effects = std::mem::take(&mut self.effects);
         self.machine.step(clock::boot_now(), data, event, &mut effects);

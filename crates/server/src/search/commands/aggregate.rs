@@ -10,9 +10,7 @@ use slotward_search::{AggregateRequest, Aggregation, Locator, Row, Settings};
 use slotward_topology::SlotRanges;
 
 use super::super::SearchIndex;
-use super::super::execution::{
-    QueryTimings, RunningQuery, catch_up, command_error, yield_to_clients,
-};
+use super::super::execution::{QueryTimings, RunningQuery, command_error, yield_to_clients};
 use super::collect::collect;
 use super::fan_out::{self, IndexRequest, PartialResult};
 use super::lines::{self, Fields, ReplyRow, ReplyRows, load_fields, loads_all};
@@ -137,13 +135,12 @@ fn parse(
 }
 
 /// Starts the query that feeds an aggregation.
-async fn start_query(
-    call: &mut NodeCall<'_>,
+fn start_query(
+    call: &NodeCall<'_>,
     index: &Arc<SearchIndex>,
     request: &AggregateRequest,
     slots: Option<&SlotRanges>,
 ) -> RunningQuery {
-    catch_up(call, index).await;
     let run = index.read(|content| {
         let mut run = request.run(&content.index);
         if let Some(keys) = &request.options.in_keys {
@@ -185,7 +182,7 @@ async fn aggregate_locally(
     let (mut partial, started) = (PartialAggregate::default(), Instant::now());
     let request = parse(call, index, args, &defaults(call))?;
     let profiler = is_profiled.then(|| Profiler::new(started, &request.query, &request.options));
-    let mut query = start_query(call, index, &request, slots).await;
+    let mut query = start_query(call, index, &request, slots);
     let (loads_all, dialect) = (loads_all(&request), request.options.dialect);
     let mut steps = request.aggregation.into_shard();
     // Split the reply size limit evenly among the masters.
@@ -243,8 +240,9 @@ pub(super) async fn run(
     is_profiled: bool,
 ) -> CommandResult {
     let started = Instant::now();
+    let index = super::index_for_query(call, index, args).await?;
     let request = parse(call, &index, args, &client_defaults(call))?;
-    let cursor = request.cursor;
+    let (cursor, timeout_ms) = (request.cursor, request.options.timeout_ms);
     if cursor.is_some() && is_profiled {
         return Err(CmdError::text("FT.PROFILE does not support cursor"));
     }
@@ -258,7 +256,7 @@ pub(super) async fn run(
         merge(call, request, reply_rows, partials).await?
     } else {
         profiler = is_profiled.then(|| Profiler::new(started, &request.query, &request.options));
-        let query = Some(start_query(call, &index, &request, None).await);
+        let query = Some(start_query(call, &index, &request, None));
         Pipeline {
             query,
             ..Pipeline::new(Some(request.aggregation.sort_by_distance()), reply_rows)
@@ -268,7 +266,7 @@ pub(super) async fn run(
         return cursors::open(call, &index, pipeline, options).await;
     }
     let reply_rows = pipeline.all_rows(call).await?;
-    check_timeout(call, pipeline.warnings.timed_out && !is_profiled)?;
+    check_timeout(call, pipeline.warnings.timed_out && !is_profiled, timeout_ms.is_some())?;
     if let Some(profiler) = profiler {
         profiles.push(
             profiler.finish(call, &index, None, (pipeline.timings, pipeline.warnings)).await?,

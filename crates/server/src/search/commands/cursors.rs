@@ -118,7 +118,7 @@ async fn reply_rows(
     count: usize,
 ) -> Result<bool, CmdError> {
     let rows = pipeline.next_rows(call, count).await?;
-    check_timeout(call, pipeline.warnings.timed_out)?;
+    check_timeout(call, pipeline.warnings.timed_out, true)?;
     call.reply.array(2);
     pipeline.reply(call.reply, &rows, rows.len() as u64);
     Ok(rows.len() == count || !pipeline.is_exhausted())

@@ -3,8 +3,6 @@
 //! These commands run in the worker barrier, so they are logged in the right order relative to
 //! writes. In a cluster, the sentinels store the definitions for all nodes.
 
-use std::sync::Arc;
-
 use slotward_commands::{CmdError, IndirectAccess};
 use slotward_json::Path;
 use slotward_keyspace::DbIndex;
@@ -17,11 +15,10 @@ use super::super::execution::command_error;
 use super::super::stored::Change;
 use super::documents::Deleted;
 use super::fan_out;
+use super::search::SearchHits;
 use super::{check_database, check_may_change, check_may_read, find_index, index_not_found};
 use crate::cluster::control::{self, ClusterChange, update_shared_state};
 use crate::execution::call::{CommandResult, NodeCall};
-use crate::node::Node;
-use crate::platform::clock;
 
 /// Changes the definitions, locally or cluster-wide. In a cluster, the client gets its reply once
 /// the sentinels have committed the change.
@@ -76,9 +73,7 @@ pub(super) fn create(call: &mut NodeCall<'_>, if_absent: bool) -> CommandResult 
     let definition = Definition::parse(&words).map_err(command_error)?;
     check_paths(&definition, &definition.fields).map_err(command_error)?;
     check_may_read(call, &definition.prefixes)?;
-    if definition.temporary_seconds.is_some() && control::shares_functions(call.node) {
-        return Err(CmdError::text("ERR The indexes of a cluster cannot be TEMPORARY"));
-    }
+
     change(call, &Change::Create { name, words: &words })?;
     call.reply.ok();
     Ok(())
@@ -104,7 +99,7 @@ fn check_paths(definition: &Definition, fields: &[Field]) -> Result<(), SearchEr
 /// `FT.ALTER name [SKIPINITIALSCAN] SCHEMA ADD field …`
 pub(super) fn alter(call: &mut NodeCall<'_>, if_absent: bool) -> CommandResult {
     let argv = call.argv;
-    let index = call.node.search.find(&argv[1]).ok_or_else(|| index_not_found(&argv[1]))?;
+    let index = call.node.search.find(&argv[1]).ok_or_else(|| index_not_found(call, &argv[1]))?;
     check_may_change(call, &index.name)?;
     let skip_scan = call.is_word(2, "SKIPINITIALSCAN");
     let at = if skip_scan { 3 } else { 2 };
@@ -163,7 +158,7 @@ fn has_option(call: &NodeCall<'_>, word: &str) -> Result<bool, CmdError> {
 
 async fn remove_index(call: &mut NodeCall<'_>, with_documents: bool) -> CommandResult {
     let name = call.arg(1).to_vec();
-    let index = call.node.search.find(&name).ok_or_else(|| index_not_found(&name))?;
+    let index = call.node.search.find(&name).ok_or_else(|| index_not_found(call, &name))?;
     check_may_change(call, &index.name)?;
     if call.locked.is_some() && control::shares_functions(call.node) {
         return Err(CmdError::text(
@@ -171,13 +166,19 @@ async fn remove_index(call: &mut NodeCall<'_>, with_documents: bool) -> CommandR
         ));
     }
     if with_documents {
+        if call.node.is_cluster() {
+            // Delete nothing unless every master is available and has a complete index.
+            let probe: OwnedArgs = [&b""[..]].into_iter().collect();
+            fan_out::query_shards::<SearchHits>(call, &index, probe.as_args(), false).await?;
+        }
         fan_out::query_shards::<Deleted>(call, &index, call.argv.from(2), false).await?;
     }
     let (node, removal) = (call.node.clone(), Change::Remove(&index.name));
+    let not_found = index_not_found(call, &name);
     // The name may now belong to an index with different prefixes.
     let check_prefixes = || match node.search.find(&index.name) {
         Some(current) if current.definition().prefixes != index.definition().prefixes => {
-            Err(index_not_found(&name))
+            Err(not_found.clone())
         }
         _ => Ok(()),
     };
@@ -216,26 +217,6 @@ pub(super) fn drop_if_exists(call: &mut NodeCall<'_>) -> CommandResult {
     }
     call.reply.ok();
     Ok(())
-}
-
-/// Drops `TEMPORARY` indexes that have passed their idle timeout. Call periodically.
-pub(crate) async fn drop_idle_indexes(node: &Arc<Node>) {
-    let role = node.role.load();
-    let may_write = role.is_master() && node.role.holds_lease(role);
-    if !may_write || control::shares_functions(node) {
-        return;
-    }
-    for name in node.search.expired_indexes(clock::boot_now().0) {
-        node.barrier
-            .run(|| {
-                let command: OwnedArgs = [&b"FT._DROPINDEXIFX"[..], &name].into_iter().collect();
-                // The index may have been dropped meanwhile.
-                if node.search.change(&Change::Remove(&name)).is_ok() {
-                    node.replication.append(None, &[(DbIndex(0), command.as_args())]);
-                }
-            })
-            .await;
-    }
 }
 
 /// `FT._LIST`

@@ -12,8 +12,9 @@ pub(super) fn edit(call: &mut NodeCall<'_>, adds: bool) -> CommandResult {
     let mut words: Vec<&[u8]> = argv.from(2).iter().collect();
     words.sort_unstable();
     words.dedup();
-    let existing = call.node.search.dictionary_words(&argv[1]).unwrap_or_default();
-    words.retain(|word| existing.binary_search_by(|entry| (**entry).cmp(word)).is_err() == adds);
+    call.node
+        .search
+        .with_dictionaries(|all| words.retain(|word| all.contains(&argv[1], word) != adds));
     if !words.is_empty() {
         change(call, &Change::Dictionary { name: &argv[1], words: &words, adds })?;
     }

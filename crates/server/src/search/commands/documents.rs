@@ -11,7 +11,7 @@ use slotward_search::{AddRequest, Definition, KeyType};
 use slotward_types::slot_of;
 
 use super::super::copied::Sources;
-use super::super::execution::{catch_up, command_error};
+use super::super::execution::command_error;
 use super::fan_out::{IndexRequest, PartialResult};
 use super::find_index;
 use crate::cluster::fan_out::is_served;
@@ -93,7 +93,6 @@ impl PartialResult for Deleted {
         call: &mut NodeCall<'_>,
         IndexRequest { index, .. }: IndexRequest<'_>,
     ) -> Result<Deleted, CmdError> {
-        catch_up(call, index).await;
         let keys: Vec<Box<[u8]>> = index.read(|content| content.keys().map(Box::from).collect());
         for (number, key) in keys.iter().enumerate() {
             if is_served(call.node, slot_of(key)) || !call.node.is_cluster() {

@@ -3,6 +3,7 @@
 
 use std::marker::PhantomData;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -11,6 +12,7 @@ use slotward_resp::{Args, OwnedArgs};
 use slotward_topology::SlotRanges;
 
 use super::super::SearchIndex;
+use super::super::completeness::complete_index;
 use super::aggregate::PartialAggregate;
 use super::documents::Deleted;
 use super::hybrid::HybridHits;
@@ -20,11 +22,15 @@ use super::search::SearchHits;
 use super::spelling::SpellCheckResult;
 use crate::cluster::fan_out::{self, ShardQuery, ShardReply, query_all, served_subset};
 use crate::execution::call::{CommandResult, NodeCall};
+use crate::platform::clock;
 
 /// One master's partial result of an index command.
 pub(super) trait PartialResult: Serialize + DeserializeOwned {
     /// The request type in `SLOTWARD ASK`.
     const KIND: &'static str;
+
+    /// Whether the result depends on a complete index.
+    const NEEDS_COMPLETE_INDEX: bool = true;
 
     /// Computes the partial result on this node.
     async fn compute(call: &mut NodeCall<'_>, request: IndexRequest<'_>) -> Result<Self, CmdError>;
@@ -69,7 +75,7 @@ fn scope(index: &SearchIndex) -> Vec<u8> {
 pub(crate) async fn handle_request(call: &mut NodeCall<'_>) -> Option<CommandResult> {
     macro_rules! one_of {
         ($($part:ty),*) => {$(
-            if call.arg(2) == <$part>::KIND.as_bytes() {
+            if fan_out::requested_kind(call) == <$part>::KIND.as_bytes() {
                 return Some(fan_out::reply::<IndexQuery<$part>>(call).await);
             }
         )*};
@@ -108,17 +114,25 @@ impl<P: PartialResult> ShardQuery for IndexQuery<P> {
         let version = slotward_commands::parse_integer(&args[0]).ok_or(CmdError::Syntax)?;
         // If this node's definitions are older than the coordinator's, the coordinator retries.
         let is_current = node.search.cluster_version() >= version as u64;
-        let Some(index) = node.search.find(&args[1]).filter(|_| is_current) else {
-            return Ok(empty_reply());
+        let Some(mut index) = node.search.find(&args[1]).filter(|_| is_current) else {
+            return if is_current {
+                Err(super::index_not_found(call, &args[1]))
+            } else {
+                Ok(empty_reply())
+            };
         };
         if args[2]
             .iter()
             .position(|byte| *byte == SCOPE_SEPARATOR)
             .is_some_and(|at| args[2][at..] != scope(&index))
         {
-            return Err(super::index_not_found(&args[1]));
+            return Err(super::index_not_found(call, &args[1]));
         }
         let served = served_subset(&node, slots);
+        index.used_at.store(clock::boot_now().0, Ordering::Relaxed);
+        if P::NEEDS_COMPLETE_INDEX && !served.is_empty() {
+            index = complete_index(call, index, args.from(HEADER_ARGS)).await?;
+        }
         let request = IndexRequest {
             index: &index,
             args: args.from(HEADER_ARGS),

@@ -51,6 +51,7 @@ fn parse(
 pub(super) async fn hybrid(call: &mut NodeCall<'_>) -> CommandResult {
     let (started, index, args) =
         (Instant::now(), find_index(call, call.arg(1))?, call.argv.from(2));
+    let index = super::index_for_query(call, index, args).await?;
     let mut request = parse(call, &index.definition(), args)?;
     let mut results = HybridHits::default();
     if call.live.settings.cluster_enabled {
@@ -63,7 +64,7 @@ pub(super) async fn hybrid(call: &mut NodeCall<'_>) -> CommandResult {
     } else {
         results = hybrid_search_local(call, &index, &request, None).await?;
     }
-    check_timeout(call, results.warnings.iter().any(|flags| flags.timed_out))?;
+    check_timeout(call, results.warnings.iter().any(|flags| flags.timed_out), true)?;
     request.keep_best(&mut results.found);
     let mut warnings = Vec::new();
     for (name, own) in SEARCH_NAMES.iter().zip(results.warnings) {

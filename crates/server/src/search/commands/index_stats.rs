@@ -7,7 +7,7 @@ use slotward_commands::CmdError;
 use slotward_search::{Failures, Sizes};
 
 use super::super::SearchIndex;
-use super::super::execution::catch_up;
+use super::super::completeness::catch_up;
 use super::fan_out::{IndexRequest, PartialResult};
 use crate::execution::call::NodeCall;
 use crate::node::Node;
@@ -83,6 +83,7 @@ impl IndexingFailures {
 
 impl PartialResult for IndexStats {
     const KIND: &'static str = "index-info";
+    const NEEDS_COMPLETE_INDEX: bool = false;
 
     async fn compute(
         call: &mut NodeCall<'_>,

@@ -7,7 +7,8 @@ use slotward_commands::CmdError;
 use slotward_search::{Dialect, FieldKind, SearchRequest};
 
 use super::super::SearchIndex;
-use super::super::execution::{catch_up, command_error, read};
+use super::super::completeness::complete_index;
+use super::super::execution::{command_error, read};
 use super::super::projection::visible_fields;
 use super::fan_out::{self, IndexRequest, PartialResult};
 use super::find_index;
@@ -34,7 +35,7 @@ pub(super) fn explain(call: &mut NodeCall<'_>, by_line: bool) -> CommandResult {
 /// `FT.MGET name key…`: the fields of indexed documents.
 pub(super) async fn documents(call: &mut NodeCall<'_>) -> CommandResult {
     let index = find_index(call, call.arg(1))?;
-    catch_up(call, &index).await;
+    let index = complete_index(call, index, call.argv.from(2)).await?;
     let keys: Vec<Vec<u8>> = call.argv.from(2).iter().map(<[u8]>::to_vec).collect();
     call.reply.array(keys.len());
     for key in keys {
@@ -46,7 +47,7 @@ pub(super) async fn documents(call: &mut NodeCall<'_>) -> CommandResult {
 /// `FT.GET name key`
 pub(super) async fn document(call: &mut NodeCall<'_>) -> CommandResult {
     let (index, argv) = (find_index(call, call.arg(1))?, call.argv);
-    catch_up(call, &index).await;
+    let index = complete_index(call, index, call.argv.from(2)).await?;
     reply_document(call, &index, &argv[2]).await;
     Ok(())
 }
@@ -91,11 +92,10 @@ impl PartialResult for Tags {
     const KIND: &'static str = "tags";
 
     async fn compute(
-        call: &mut NodeCall<'_>,
+        _: &mut NodeCall<'_>,
         IndexRequest { index, args: words, .. }: IndexRequest<'_>,
     ) -> Result<Tags, CmdError> {
         let field = words.get(0).ok_or(CmdError::Syntax)?;
-        catch_up(call, index).await;
         Ok(Tags(index.read(|content| {
             content.index.tags(field).into_iter().flatten().map(<[u8]>::to_vec).collect()
         })))

@@ -18,6 +18,7 @@ mod settings;
 mod spelling;
 mod summary;
 mod synonyms;
+mod temporary;
 pub(super) mod warnings;
 mod wire;
 
@@ -26,14 +27,16 @@ use std::sync::atomic::Ordering;
 
 use slotward_commands::{Access, Arg, CmdError, Command, Flags, Group, IndirectAccess, KeySpec};
 use slotward_keyspace::DbIndex;
+use slotward_resp::Args;
 
 use super::SearchIndex;
+use super::completeness::complete_index;
 use crate::commands::row;
 use crate::execution::call::{Handler, NodeCall, NodeCommand};
 use crate::platform::clock;
 pub(crate) use cursors::Cursors;
-pub(crate) use definitions::drop_idle_indexes;
 pub(crate) use summary::write_summary;
+pub(crate) use temporary::drop_idle_indexes;
 
 const WRITE: Flags = Flags::WRITE.union(Flags::DENYOOM);
 const INDEX: Arg = Arg::string("index");
@@ -428,7 +431,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
 
 /// Looks up an index, checking that the user may read all keys that it covers.
 fn find_index(call: &NodeCall<'_>, name: &[u8]) -> Result<Arc<SearchIndex>, CmdError> {
-    let index = call.node.search.find(name).ok_or_else(|| index_not_found(name))?;
+    let index = call.node.search.find(name).ok_or_else(|| index_not_found(call, name))?;
     check_may_read(call, &index.definition().prefixes)?;
     index.use_count.fetch_add(1, Ordering::Relaxed);
     index.used_at.store(clock::boot_now().0, Ordering::Relaxed);
@@ -459,13 +462,44 @@ fn check_may_read(call: &NodeCall<'_>, prefixes: &[Box<[u8]>]) -> Result<(), Cmd
     Err(CmdError::text("NOPERM User does not have the required permissions to query the index"))
 }
 
-/// Combines the messages of all Redis versions, since applications match on one of them.
-fn index_not_found(name: &[u8]) -> CmdError {
-    let name = String::from_utf8_lossy(name);
-    let text = format!(
-        "SEARCH_INDEX_NOT_FOUND Index not found: {name}: no such index (Unknown index name)"
-    );
-    CmdError::Other(text.into())
+/// Completes the local index for a query. In a cluster, each master does so for its part.
+async fn index_for_query(
+    call: &mut NodeCall<'_>,
+    index: Arc<SearchIndex>,
+    args: Args<'_>,
+) -> Result<Arc<SearchIndex>, CmdError> {
+    if call.live.settings.cluster_enabled {
+        Ok(index)
+    } else {
+        complete_index(call, index, args).await
+    }
+}
+
+/// By default, combines the messages of all Redis versions, since applications search for one of
+/// them. Some compare the whole message, which in Redis Stack depends on the command.
+pub(super) fn index_not_found(call: &NodeCall<'_>, name: &[u8]) -> CmdError {
+    let (name, command) = (String::from_utf8_lossy(name), call.text(0).to_ascii_lowercase());
+    let command = command.trim_start_matches("ft.");
+    if call.live.settings.search_error_style == "combined" {
+        let hint = if command == "dropindex" {
+            ". For redis-om, set 'search-error-style' to 'redis-stack'"
+        } else {
+            ""
+        };
+        let text = format!("{name}: no such index (Unknown index name){hint}");
+        return CmdError::Other(format!("SEARCH_INDEX_NOT_FOUND Index not found: {text}").into());
+    }
+    match command {
+        "search" | "aggregate" | "explain" | "explaincli" | "profile" | "hybrid" => {
+            CmdError::Other(format!("{name}: no such index").into())
+        }
+        "dropindex" | "drop" | "spellcheck" | "tagvals" | "get" | "mget" | "del" => {
+            CmdError::text("Unknown Index name")
+        }
+        "cursor" if call.is_word(1, "DEL") => CmdError::text("Cursor does not exist"),
+        "cursor" => CmdError::text("Cursor not found"),
+        _ => CmdError::text("Unknown index name"),
+    }
 }
 
 /// Only database 0 can be indexed.

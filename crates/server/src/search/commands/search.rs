@@ -9,14 +9,12 @@ use slotward_commands::CmdError;
 use slotward_keyspace::ValueRef;
 use slotward_resp::{Args, Protocol, Reply};
 use slotward_search::{
-    Batch, Definition, Dialect, Highlighter, KeyType, Locator, Row, SearchRequest, Value,
+    Batch, Definition, Dialect, Highlighter, KeyType, Locator, Row, Scorer, SearchRequest, Value,
 };
 use slotward_topology::SlotRanges;
 
 use super::super::SearchIndex;
-use super::super::execution::{
-    QueryTimings, RunningQuery, catch_up, command_error, prepare_loads, read,
-};
+use super::super::execution::{QueryTimings, RunningQuery, command_error, prepare_loads, read};
 use super::super::projection::{ReplyField, field_at, reply_expanded, visible_fields};
 use super::collect::collect;
 use super::fan_out::{self, IndexRequest, PartialResult};
@@ -76,6 +74,7 @@ pub(super) async fn run(
     is_profiled: bool,
 ) -> CommandResult {
     let started = Instant::now();
+    let index = super::index_for_query(call, index, args).await?;
     let arguments: Vec<&[u8]> = args.iter().collect();
     let settings = client_defaults(call);
     let definition = index.definition();
@@ -88,7 +87,11 @@ pub(super) async fn run(
         search_local(call, &index, (&definition, &request), None, is_profiled.then_some(started))
             .await?
     };
-    check_timeout(call, found.warnings.timed_out && !is_profiled)?;
+    check_timeout(
+        call,
+        found.warnings.timed_out && !is_profiled,
+        request.options.timeout_ms.is_some(),
+    )?;
     let profiles = (&found.profiles[..], started, "Sorter");
     profile::reply(call.reply, profiles, |out| reply(out, &request, &found));
     Ok(())
@@ -107,6 +110,10 @@ impl PartialResult for SearchHits {
         let (settings, definition) = (defaults(call), index.definition());
         let mut request =
             SearchRequest::parse(&args, &definition, &settings).map_err(command_error)?;
+        if request.options.scorer == Scorer::Bm25StdNorm {
+            // Only the coordinator knows the highest score.
+            request.options.scorer = Scorer::Bm25Std;
+        }
         match request.query.nearest_count() {
             _ if request.count == 0 => {}
             // Return all local nearest neighbours; the merge selects the global top K.
@@ -137,13 +144,13 @@ fn merge(request: &SearchRequest, partials: Vec<SearchHits>) -> SearchHits {
     }
     let mut all: Vec<Option<Hit>> = all.into_iter().map(Some).collect();
     // Sort again by the values that the masters sorted by.
-    let (mut hits, mut batch) = (request.hits(), Batch::default());
+    let (mut hits, mut batch) = (request.hits().into_coordinator(), Batch::default());
     for (position, hit) in all.iter().flatten().enumerate() {
         batch.rows.push((Locator(position as u64), hit.score));
         batch.values.extend(hit.sort.clone());
     }
     hits.add(&mut batch);
-    let take = |row: Row| all[row.locator?.0 as usize].take();
+    let take = |row: Row| Some(Hit { score: row.score, ..all[row.locator?.0 as usize].take()? });
     found.hits = hits.finish().into_iter().filter_map(take).collect();
     found
 }
@@ -157,7 +164,6 @@ pub(super) async fn search_local(
     profile_start: Option<Instant>,
 ) -> Result<SearchHits, CmdError> {
     let profiler = profile_start.map(|at| Profiler::new(at, &request.query, &request.options));
-    catch_up(call, index).await;
     let highlighter =
         index.read(|content| request.highlighter(&content.index)).map_err(command_error)?;
     let run = index.read(|content| {

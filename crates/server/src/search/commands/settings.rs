@@ -93,9 +93,18 @@ pub(super) fn client_defaults(call: &NodeCall<'_>) -> Settings {
     Settings { can_expand: call.reply.protocol() != Protocol::Resp2, ..defaults(call) }
 }
 
-/// Fails a timed-out query if `search-on-timeout` forbids partial results.
-pub(super) fn check_timeout(call: &NodeCall<'_>, timed_out: bool) -> CommandResult {
-    let fails = timed_out && call.live.settings.search_on_timeout == "fail";
+/// Fails a timed-out query if `search-on-timeout` forbids partial results, or the client could
+/// mistake them for complete ones. `is_evident` means that the query has its own `TIMEOUT`, or that
+/// its reply shows the timeout even in RESP2.
+pub(super) fn check_timeout(
+    call: &NodeCall<'_>,
+    timed_out: bool,
+    is_evident: bool,
+) -> CommandResult {
+    let settings = &call.live.settings;
+    let may_be_partial =
+        is_evident || settings.search_partial_results || call.reply.protocol() != Protocol::Resp2;
+    let fails = timed_out && (settings.search_on_timeout == "fail" || !may_be_partial);
     if fails { Err(CmdError::text(TIMED_OUT)) } else { Ok(()) }
 }
 

@@ -6,7 +6,7 @@ use slotward_resp::{Args, Protocol, Reply};
 use slotward_search::{Misspelled, SpellCheck};
 
 use super::super::SearchIndex;
-use super::super::execution::{catch_up, command_error, yield_to_clients};
+use super::super::execution::{command_error, yield_to_clients};
 use super::fan_out::{self, IndexRequest, PartialResult};
 use super::find_index;
 use super::settings::defaults;
@@ -60,7 +60,6 @@ impl PartialResult for SpellCheckResult {
         call: &mut NodeCall<'_>,
         IndexRequest { index, args: words, .. }: IndexRequest<'_>,
     ) -> Result<SpellCheckResult, CmdError> {
-        catch_up(call, index).await;
         let (mut check, search) = (parse(call, index, words)?, call.node.search.clone());
         while search.with_dictionaries(|dicts| {
             index.read(|content| check.step(&content.index, dicts, TERMS_PER_SLICE))

@@ -2,10 +2,12 @@
 
 use slotward_commands::CmdError;
 
+use super::super::execution::command_error;
 use super::super::feed::IndexProgress;
 use super::super::stored::Change;
 use super::definitions::change;
-use super::{find_index, index_not_found};
+use super::{check_may_change, find_index, index_not_found};
+use crate::cluster::control;
 use crate::execution::call::{CommandResult, NodeCall};
 
 /// Maximum time slices spent indexing pending documents before a `SKIPINITIALSCAN` update.
@@ -14,7 +16,7 @@ const SLICES_MAX: usize = 20;
 /// `FT.SYNUPDATE name group [SKIPINITIALSCAN] word…`
 pub(super) fn update(call: &mut NodeCall<'_>) -> CommandResult {
     let argv = call.argv;
-    let index = call.node.search.find(&argv[1]).ok_or_else(|| index_not_found(&argv[1]))?;
+    let index = call.node.search.find(&argv[1]).ok_or_else(|| index_not_found(call, &argv[1]))?;
     let include_existing = !call.is_word(3, "SKIPINITIALSCAN");
     let first = if include_existing { 3 } else { 4 };
     let words: Vec<&[u8]> = argv.from(first).iter().collect();
@@ -23,6 +25,14 @@ pub(super) fn update(call: &mut NodeCall<'_>) -> CommandResult {
     }
     // Each word stores the name of its group.
     call.live.data.memory_limit.check(argv[2].len() * words.len())?;
+    // Check the group's size before the sentinels store the change.
+    let added =
+        index.definition().synonyms.clone().update(&argv[2], &words).map_err(command_error)?;
+    if added.is_empty() && control::shares_functions(call.node) {
+        check_may_change(call, &index.name)?;
+        call.reply.ok();
+        return Ok(());
+    }
     if !include_existing {
         // Index earlier writes without the new synonyms. This blocks all clients, so the rest of a
         // long queue is treated as written later.
