@@ -146,3 +146,6 @@ def test_redis_stacks_error_texts_are_a_setting(start_node):
                           ("FT.SEARCH i *", "i: no such index")]:
         with pytest.raises(redis.ResponseError, match=f"^{text}$"):
             node.call(*command.split())
+    node.call("FT.CREATE", "i", "SCHEMA", "t", "TEXT")
+    with pytest.raises(redis.ResponseError, match="Syntax error at offset 7 near the"):
+        node.call("FT.SEARCH", "i", '"quick the fox"')

@@ -457,7 +457,7 @@ settings! {
     search_partial_results: bool = "search-partial-results", "no" => row(Bool);
     /// Milliseconds that a query waits for an index build before it fails.
     search_indexing_timeout: u64 = "search-indexing-timeout", "10000" => row(Int(0, MAX));
-    /// Wording of the unknown-index error. redis-om for Node.js needs `redis-stack`.
+    /// `redis-stack` selects Redis Stack's exact search errors, which redis-om for Node.js needs.
     search_error_style: &'static str = "search-error-style", "combined" => row(Choice(&["combined", "redis-stack"]));
     /// Default query dialect.
     search_default_dialect: u64 = "search-default-dialect", "1" => row(Int(1, 4));

@@ -265,7 +265,7 @@ impl<'q> Parser<'q> {
             }
             Token::Quoted(words) => {
                 self.take();
-                self.phrase(words)?
+                self.check_stop_words(words)?; self.phrase(words)?
             }
             _ => return Err(self.unexpected()),
         };
@@ -412,7 +412,14 @@ impl<'q> Parser<'q> {
         (!is_stop && !word.is_empty()).then(|| Node::new(Kind::Word(word.into())))
     }
 
-    pub(super) fn phrase(&mut self, quoted: &[u8]) -> Result<Option<Node>, SearchError> {
+    fn check_stop_words(&self, quoted: &[u8]) -> Result<(), SearchError> {
+if !self.options.strict_phrases || !self.is_first_dialect() || self.options.keep_stop_words { return Ok(()); }
+let quoted = text(quoted);
+let mut words = Tokenizer::new(&quoted);
+while let Some(word) = words.next() { if self.definition.stop_words.contains(word) { let (start, end) = words.span(); return Err(SearchError::syntax(self.last_offset + 1 + start, &quoted.as_bytes()[start..end])); } }
+Ok(()) }
+
+pub(super) fn phrase(&mut self, quoted: &[u8]) -> Result<Option<Node>, SearchError> {
         let quoted = text(quoted);
         let (mut words, mut nodes) =
             (Tokenizer::for_language(&quoted, self.options.language), Vec::new());
