@@ -13,17 +13,22 @@ WRITES = ["SET X 5", "MSET X 5", "MERGE X {}", "DEL X", "CLEAR X", "NUMINCRBY X.
           'STRAPPEND X.s "x"', "ARRAPPEND X.a 1", "ARRINSERT X.a 0 1", "ARRPOP X.a", "ARRPOP X.a 0", "ARRTRIM X.a 1 1"]
 
 
-def test_writes_replay_with_the_same_result(start_node):
+@pytest.mark.parametrize("padding", [0, 20_000])
+def test_writes_replay_with_the_same_result(start_node, padding):
     master, replica = start_node(*OPTIONS), start_node(*OPTIONS)
     follow(replica, master)
     item = {"n": 3, "b": True, "s": "", "a": [1, 2]}
-    document = {"l": [item, item], "é": item, '"\\\n': item}
+    document = {"l": [item, item], "é": item, '"\\\n': item, "padding": "x" * padding}
     for path in ["$.l[-5,1]", "$.l[?(@.a[*])]", "$.l[::-2]", "$.é", r"""$['"\\\n']""", "$.l[?length(@.a)==2]"]:
         for write in WRITES:
             key, (name, *arguments) = path + write, write.replace("X", path).split()
             master.call("JSON.SET", key, "$", json.dumps(document))
+            offset = master.info("replication")["master_repl_offset"]
             master.call(f"JSON.{name}", key, *arguments)
+            assert master.info("replication")["master_repl_offset"] < offset + 1000 or name in ("MSET", "NUMPOWBY")
             assert json.loads(master.call("JSON.GET", key)) != document or name == "MERGE", key
+    assert master.call("JSON.ARRAPPEND", key, "$.l[0,-2].a", 1) == [2, 3]
+    assert master.call("JSON.ARRPOP", key, "$.l[0,-2].a") == ["1", None]
     same(master, replica)
     digest = master.call("DEBUG", "DIGEST")
     master.call("DEBUG", "LOADAOF")

@@ -10,6 +10,7 @@ pub(crate) mod array;
 pub(crate) mod document;
 pub(crate) mod inspect;
 mod mset;
+mod propagation;
 pub(crate) mod read;
 pub(crate) mod scalar;
 #[cfg(test)]
@@ -19,7 +20,7 @@ use slotward_json::{
     BudgetExceeded, ChangeError, ChangeLimits, Changes, Document, FloatOverflow, Location,
     NumberError, ParseError, Path, PathError, Value, ValueRef, parse,
 };
-use slotward_keyspace::{Db, ExpiryPolicy, Key};
+use slotward_keyspace::{Db, Key};
 use slotward_resp::Args;
 
 use crate::arg::Arg;
@@ -29,6 +30,7 @@ use crate::effects::EventClass;
 use crate::error::CmdError;
 use crate::keys::{Access, KeySpec};
 use crate::settings::DataSettings;
+use propagation::{Propagation, is_replayed, propagate_document};
 
 const KEY: Arg = Arg::key("key");
 const PATH: Arg = Arg::string("path");
@@ -161,34 +163,12 @@ fn record_change(call: &mut Call<'_>, key: &Key<'_>, event: &'static str) {
     call.notify(EventClass::MODULE, event, key.bytes);
 }
 
-/// Whether the command comes from a master or the AOF.
-fn is_replayed(call: &Call<'_>) -> bool {
-    call.db.policy() == ExpiryPolicy::Ignore
-}
-
-/// Rewrites a completed write if [its path](Path::is_portable) would fail or select other values
-/// when replayed. `rest` is the index of the first argument after the path.
-fn propagate_portably(call: &mut Call<'_>, path: &Path<'_>, rest: usize) {
-    if path.is_portable() || call.effects.changes() == 0 {
-        return;
-    }
-    let Some(text) = path.portable_text() else { return propagate_document(call, &call.key(1)) };
-    let (argv, rest) = (call.argv, call.argv.from(rest));
-    call.effects.propagate(argv.iter().take(2).chain([text.as_bytes()]).chain(rest.iter()));
-}
-
-/// Propagates the whole document instead of the command.
-fn propagate_document(call: &mut Call<'_>, key: &Key<'_>) {
-    let document = find(&mut call.db, key).ok().flatten().expect("the document exists");
-    let text = if call.effects.is_propagating() { document.to_text() } else { Vec::new() };
-    call.effects.propagate([&b"JSON.SET"[..], key.bytes, b"$", &text]);
-}
-
 /// A resolved path in the document to modify.
 struct ResolvedPath<'a> {
     key: Key<'a>,
     path: Path<'a>,
     locations: Vec<Location>,
+    propagation: Propagation,
 }
 
 impl<'a> ResolvedPath<'a> {
@@ -204,7 +184,8 @@ impl<'a> ResolvedPath<'a> {
         let document = find(&mut call.db, &key)?.ok_or(NO_KEY)?;
         let path = Path::parse(text)?.replayed(is_replayed);
         let locations = path.find(document)?;
-        Ok(ResolvedPath { key, path, locations })
+        let propagation = Propagation::of(&path, document, call.argv);
+        Ok(ResolvedPath { key, path, locations, propagation })
     }
 
     /// Calls `visit` on each match and collects its results and changes. `None` means a type
@@ -240,7 +221,7 @@ impl<'a> ResolvedPath<'a> {
         event: &'static str,
     ) -> Result<(), CmdError> {
         apply(call, &self.key, changes, event)?;
-        propagate_portably(call, &self.path, 3);
+        self.propagation.record(call, 3);
         Ok(())
     }
 

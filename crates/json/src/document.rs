@@ -41,6 +41,7 @@ impl Document {
 
     /// Records that the text may grow by `growth` bytes, and returns whether it then stays within
     /// the limit. Measures the text only if the cheap upper bounds exceed the limit.
+    #[inline]
     pub(crate) fn reserve_text(&mut self, growth: usize, limit: usize) -> bool {
         let mut len = text_len_max(self.root().size());
         if let Node::Chunked(chunked) = &self.root {
@@ -56,11 +57,13 @@ impl Document {
     }
 
     /// The root value.
+    #[inline]
     pub fn root(&self) -> Value<'_> {
         self.root.at(0)
     }
 
     /// The value at a location matched by a path.
+    #[inline]
     pub fn at(&self, location: Location) -> Value<'_> {
         let at = location.at as usize;
         match &self.root {

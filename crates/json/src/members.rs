@@ -95,14 +95,14 @@ impl<'a> Members<'a> {
         self.count = (chunked.count() - index) as u32;
     }
 
-    /// The member that contains this offset.
-    pub(crate) fn enclosing(mut self, at: usize) -> Member<'a> {
+    /// Advances past the member that contains this offset, and returns it.
+    pub(crate) fn enclosing(&mut self, at: usize) -> Member<'a> {
         if let Some(chunked) = self.chunked {
             self.seek(chunked, chunked.chunk_at(chunked.size() - (self.end() - at)));
         }
         loop {
             let member = self.next().expect("the offset is in the container");
-            if at < self.position() {
+            if at < self.next as usize {
                 return member;
             }
         }

@@ -66,7 +66,7 @@ fn ancestors_of(bytes: &[u8], container: usize) -> Vec<Ancestor> {
     let mut ancestors = Vec::with_capacity(8);
     let mut at = 0;
     loop {
-        let members = Value::new(bytes, at).members().expect("an ancestor is a container");
+        let mut members = Value::new(bytes, at).members().expect("an ancestor is a container");
         ancestors.push(Ancestor { at, end: members.end(), count: members.len() });
         if at == container {
             return ancestors;

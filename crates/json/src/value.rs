@@ -138,6 +138,7 @@ fn long_size(bytes: &[u8], at: usize, tag: u8) -> usize {
 
 impl<'a> Value<'a> {
     /// The value at offset `at` of a packed document.
+    #[inline]
     pub(crate) fn new(bytes: &'a [u8], at: usize) -> Value<'a> {
         Value { storage: Storage::Packed(&bytes[at..]), at }
     }
@@ -316,6 +317,7 @@ pub(crate) fn mark_wide(bytes: &mut [u8], at: usize) {
     bytes[at] |= WIDE;
 }
 
+#[inline]
 pub(crate) fn is_wide(bytes: &[u8], at: usize) -> bool {
     bytes[at] & WIDE != 0
 }

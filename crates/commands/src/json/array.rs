@@ -1,14 +1,15 @@
 //! Commands that modify JSON arrays.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
-use slotward_json::{Format, Path, ValueRef, write};
+use slotward_json::{Format, Location, Path, ValueRef, write};
 use slotward_resp::{Protocol, Reply};
 
 use super::read::{FORMAT_NEEDS_RESP3, ReplyFormat, reply_value};
 use super::{
     CHANGE_KEY, INVALID_INTEGER, KEY, PATH, ResolvedPath, VALUE, WRITE, apply, check_reply_size,
-    json_command, parse_value, path_not_found, propagate_portably,
+    json_command, parse_value, path_not_found,
 };
 use crate::arg::Arg;
 use crate::call::Call;
@@ -74,15 +75,31 @@ fn is_array(value: ValueRef<'_>) -> bool {
     matches!(value, ValueRef::Array(_))
 }
 
+/// Counts how often each array has matched.
+struct Occurrences(Option<BTreeMap<Location, usize>>);
+
+impl Occurrences {
+    fn of(target: &ResolvedPath<'_>) -> Occurrences {
+        Occurrences((!target.locations.is_sorted_by(|a, b| a < b)).then(BTreeMap::new))
+    }
+
+    fn count(&mut self, array: Location) -> usize {
+        self.0
+            .as_mut()
+            .map_or(1, |counts| *counts.entry(array).and_modify(|count| *count += 1).or_insert(1))
+    }
+}
+
 fn append(call: &mut Call<'_>) -> Result<(), CmdError> {
     let values = values(call, 3)?;
     let target = ResolvedPath::at(call, 2)?;
     target.check_insertion(call, values.iter().map(Vec::len).sum(), is_array)?;
+    let mut occurrences = Occurrences::of(&target);
     let (lengths, changes) = target.map_matches(call, |document, location, value, changes| {
         let ValueRef::Array(elements) = value.get() else { return Ok(None) };
         let len = elements.len();
         changes.insert(document, location, len, &values);
-        Ok(Some(len + values.len()))
+        Ok(Some(len + values.len() * occurrences.count(location)))
     })?;
     target.apply(call, changes, "json.arrappend")?;
     let missing = |path: &Path<'_>| path_not_found(path.text(), " or not an array");
@@ -95,13 +112,14 @@ fn insert(call: &mut Call<'_>) -> Result<(), CmdError> {
     let values = values(call, 4)?;
     let target = ResolvedPath::at(call, 2)?;
     target.check_insertion(call, values.iter().map(Vec::len).sum(), is_array)?;
+    let mut occurrences = Occurrences::of(&target);
     let (lengths, changes) = target.map_matches(call, |document, location, value, changes| {
         let ValueRef::Array(elements) = value.get() else { return Ok(None) };
         let len = elements.len();
         let index = if index < 0 { len as i64 + index } else { index };
         let index = usize::try_from(index).ok().filter(|index| *index <= len);
         changes.insert(document, location, index.ok_or(OUT_OF_BOUNDS)?, &values);
-        Ok(Some(len + values.len()))
+        Ok(Some(len + values.len() * occurrences.count(location)))
     })?;
     target.apply(call, changes, "json.arrinsert")?;
     target.reply(call, lengths, array_not_found, |call, len| call.reply.integer(len as i64))
@@ -133,10 +151,14 @@ fn pop(call: &mut Call<'_>) -> Result<(), CmdError> {
     if target.path.is_legacy() && reply_format != ReplyFormat::Text {
         return Err(CmdError::text("Legacy paths are supported only with FORMAT STRINGS"));
     }
+    let mut occurrences = Occurrences::of(&target);
     let protocol = call.reply.protocol();
     let (settings, mut bytes) = (call.settings, 0);
     let (popped, changes) = target.map_matches(call, |document, location, value, changes| {
         let ValueRef::Array(mut elements) = value.get() else { return Ok(None) };
+        if occurrences.count(location) > 1 {
+            return Ok(None);
+        }
         let Some(last) = elements.len().checked_sub(1) else { return Ok(Some(None)) };
         let index = resolve_index(index, last + 1).min(last);
         let element = elements.nth(index).expect("the index is in bounds");
@@ -156,7 +178,7 @@ fn pop(call: &mut Call<'_>) -> Result<(), CmdError> {
         Ok(Some(Some(reply.into_buffer())))
     })?;
     apply(call, &target.key, changes, "json.arrpop")?;
-    propagate_portably(call, &target.path, first + 1);
+    target.propagation.record(call, first + 1);
     if first > 2 && target.path.is_portable() && call.effects.changes() > 0 {
         // Drop `FORMAT`, because the command may be replayed over RESP2.
         let (argv, rest) = (call.argv, call.argv.from(first));

@@ -7,9 +7,8 @@ use slotward_json::{
 use slotward_keyspace::{Key, Value};
 
 use super::{
-    CHANGE_KEY, KEY, KEY_AND_PATH, NO_KEY, PATH, ResolvedPath, VALUE, WRITE, apply, change,
-    change_limits, find, is_replayed, json_command, path_text, propagate_portably, record_change,
-    utf_8,
+    CHANGE_KEY, KEY, KEY_AND_PATH, NO_KEY, PATH, Propagation, ResolvedPath, VALUE, WRITE, apply,
+    change, change_limits, find, is_replayed, json_command, path_text, record_change, utf_8,
 };
 use crate::arg::Arg;
 use crate::call::Call;
@@ -246,7 +245,9 @@ fn set(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.reply.null();
         return Ok(());
     }
-    match plan(document, &path)? {
+    let plan = plan(document, &path)?;
+    let propagation = Propagation::of(&path, document, call.argv);
+    match plan {
         SetPlan::NoParent => {
             call.reply.null();
             return Ok(());
@@ -263,7 +264,7 @@ fn set(call: &mut Call<'_>) -> Result<(), CmdError> {
             apply(call, &key, changes, "json.set")?;
         }
     }
-    propagate_portably(call, &path, 3);
+    propagation.record(call, 3);
     call.reply.ok();
     Ok(())
 }
@@ -281,7 +282,9 @@ fn json_merge(call: &mut Call<'_>) -> Result<(), CmdError> {
     };
     let path = Path::parse(text)?.replayed(is_replayed);
     let limits = change_limits(call.settings);
-    match plan(document, &path)? {
+    let plan = plan(document, &path)?;
+    let propagation = Propagation::of(&path, document, call.argv);
+    match plan {
         SetPlan::NoParent => {
             call.reply.null();
             return Ok(());
@@ -298,7 +301,7 @@ fn json_merge(call: &mut Call<'_>) -> Result<(), CmdError> {
             apply(call, &key, changes, "json.merge")?;
         }
     }
-    propagate_portably(call, &path, 3);
+    propagation.record(call, 3);
     call.reply.ok();
     Ok(())
 }
@@ -316,13 +319,14 @@ fn del(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.db.remove(&key);
         record_change(call, &key, "json.del");
     } else {
+        let propagation = Propagation::of(&path, document, call.argv);
         // A filter may match the root, which is not deleted.
         locations.retain(|location| !location.is_root());
         // Deletion cannot grow the document, so no size limit is needed.
         let mut changes = Changes::default();
         locations.iter().for_each(|location| changes.remove(document, *location));
         apply(call, &key, changes, "json.del")?;
-        propagate_portably(call, &path, 3);
+        propagation.record(call, 3);
     }
     call.reply.integer(locations.len() as i64);
     Ok(())

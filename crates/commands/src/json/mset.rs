@@ -37,12 +37,27 @@ pub(super) fn mset(call: &mut Call<'_>) -> Result<(), CmdError> {
         apply_to_copies(call, &mut updates)?
     };
     changed.iter().for_each(|key| record_change(call, key, "json.mset"));
-    if !updates.iter().all(|update| update.path.is_portable()) {
+    if let Some(paths) =
+        singular_paths(&updates).filter(|_| changed.len() == updates.len() && is_infallible)
+    {
+        let argv = call.argv;
+        let triplets = paths
+            .iter()
+            .zip((1..).step_by(3))
+            .flat_map(|(path, at)| [&argv[at], path.as_bytes(), &argv[at + 2]]);
+        call.effects.propagate(argv.iter().take(1).chain(triplets));
+    } else if !updates.iter().all(|update| update.path.is_portable()) {
         let keys: BTreeMap<_, _> = changed.iter().map(|key| (key.bytes, key)).collect();
         keys.into_values().for_each(|key| propagate_document(call, key));
     }
     call.reply.ok();
     Ok(())
+}
+
+/// The paths in RedisJSON's syntax, if they are singular and any needs rewriting.
+fn singular_paths(updates: &[Update<'_>]) -> Option<Vec<String>> {
+    updates.iter().find(|update| !update.path.is_portable())?;
+    updates.iter().map(|update| update.path.singular_text()).collect()
 }
 
 /// Returns the updates, and whether none of them can fail.

@@ -5,8 +5,7 @@ use slotward_resp::Protocol;
 
 use super::{
     KEY, PATH, READ_UPDATE_KEY, ResolvedPath, VALUE, WRITE, apply, json_command,
-    parse_value_prefixed, path_not_found, path_text, propagate_document, propagate_portably, utf_8,
-    wrong_path_type,
+    parse_value_prefixed, path_not_found, path_text, propagate_document, utf_8, wrong_path_type,
 };
 use crate::arg::Arg;
 use crate::call::Call;
@@ -107,7 +106,7 @@ fn calculate(
     if operation == Operation::Power && is_changed {
         propagate_result(call, &target, &results);
     } else {
-        propagate_portably(call, &target.path, 3);
+        target.propagation.record(call, 3);
     }
     if call.reply.protocol() == Protocol::Resp3 {
         call.reply.array(results.len());

@@ -67,8 +67,15 @@ impl Path<'_> {
         document: &Document,
         steps: &[Step<'_>],
     ) -> Result<Vec<Location>, BudgetExceeded> {
+        // Most paths have only names, and need no evaluator.
+        let Some((location, value, steps)) = follow_names(document.root(), steps) else {
+            return Ok(Vec::new());
+        };
+        if steps.is_empty() {
+            return Ok(vec![location]);
+        }
         let mut evaluator = Evaluator::new(document, self.is_replayed);
-        evaluator.follow(Location::ROOT, document.root(), steps)?;
+        evaluator.follow(location, value, steps)?;
         if evaluator.has_diverged {
             self.is_portable.set(false);
         }
@@ -105,11 +112,26 @@ impl Path<'_> {
     }
 }
 
+/// Follows the leading names from the root. Returns the value there, and the remaining steps.
+#[inline]
+fn follow_names<'d, 's, 'p>(
+    mut value: Value<'d>,
+    mut steps: &'s [Step<'p>],
+) -> Option<(Location, Value<'d>, &'s [Step<'p>])> {
+    let mut location = Location::ROOT;
+    while let [Step { is_recursive: false, select: Select::Name(name) }, rest @ ..] = steps {
+        let member = value.members()?.by_name(name.as_bytes())?;
+        (location, value, steps) = (Location::of(&member, location.at), member.value, rest);
+    }
+    Some((location, value, steps))
+}
+
 /// The cost budget: a constant, and an allowance per byte of the document.
 const BUDGET_BASE: usize = 4_000_000;
 const BUDGET_PER_BYTE: usize = 16;
 /// The cost of storing a match.
 const MATCH_COST: usize = 2;
+const CACHED_PATTERNS: usize = 6;
 
 /// The number of a query's matches, and the first match.
 type QueryResult<'d> = (usize, Option<Value<'d>>);
@@ -121,8 +143,8 @@ struct Evaluator<'d> {
     found: Vec<Location>,
     /// The results of the filters' absolute queries, by ID.
     absolute: Vec<Option<QueryResult<'d>>>,
-    /// The last pattern that was read from the document.
-    last_pattern: Option<(Vec<u8>, Syntax, Option<Regex>)>,
+    /// The last patterns that were read from the document.
+    patterns: Vec<(Vec<u8>, Syntax, Option<Regex>)>,
     is_replayed: bool,
     /// Whether RedisJSON would have found other values.
     has_diverged: bool,
@@ -140,7 +162,7 @@ impl<'d> Evaluator<'d> {
             budget,
             found: Vec::new(),
             absolute: Vec::new(),
-            last_pattern: None,
+            patterns: Vec::new(),
             is_replayed,
             has_diverged: false,
         }
@@ -363,7 +385,7 @@ impl<'d> Evaluator<'d> {
         let OperandValue::Scalar(ValueRef::String(text)) = self.operand(text, value)? else {
             return Ok(false);
         };
-        self.spend(text.len() / 8)?;
+        self.spend(text.len() / 2)?;
         let regex = match pattern {
             Pattern::Compiled(regex) => regex,
             Pattern::Dynamic(operand, syntax) => {
@@ -372,20 +394,29 @@ impl<'d> Evaluator<'d> {
                 else {
                     return Ok(false);
                 };
-                self.last_pattern.take_if(|last| last.0 != source || last.1 != *syntax);
-                // Compiling a pattern costs much more than matching it.
-                self.spend(if self.last_pattern.is_some() {
-                    source.len() / 256
-                } else {
-                    4000 + 40 * source.len()
-                })?;
-                &self
-                    .last_pattern
-                    .get_or_insert_with(|| (source.to_vec(), *syntax, compile(source, *syntax)))
-                    .2
+                self.cached_pattern(source, *syntax)?
             }
         };
         Ok(regex.as_ref().is_some_and(|regex| regex.is_match(text)))
+    }
+
+    fn cached_pattern(
+        &mut self,
+        source: &[u8],
+        syntax: Syntax,
+    ) -> Result<&Option<Regex>, BudgetExceeded> {
+        self.spend(source.len() / 64)?;
+        if let Some(at) =
+            self.patterns.iter().position(|known| known.0 == source && known.1 == syntax)
+        {
+            return Ok(&self.patterns[at].2);
+        }
+        self.spend(10 * source.len())?;
+        let (regex, size) = compile(source, syntax).ok_or(BudgetExceeded)?;
+        self.spend(size / 32)?;
+        self.patterns.truncate(CACHED_PATTERNS - 1);
+        self.patterns.insert(0, (source.to_vec(), syntax, regex));
+        Ok(&self.patterns[0].2)
     }
 
     fn operand<'o>(

@@ -8,8 +8,8 @@ use super::{Name, Step};
 use crate::number;
 use crate::value::{Number, Value, ValueRef};
 
-/// Size limit for a compiled regex. Patterns are untrusted input.
-const PATTERN_BYTES_MAX: usize = 1 << 20;
+/// Size limits for a compiled regex, tried in turn. The first that fits counts as its size.
+pub(super) const PATTERN_SIZES: [usize; 3] = [32 << 10, 1 << 20, 10 << 20];
 
 /// A boolean expression.
 #[derive(Debug)]
@@ -90,30 +90,24 @@ pub(super) enum Pattern<'a> {
     Dynamic(Operand<'a>, Syntax),
 }
 
-impl<'a> Pattern<'a> {
-    pub(super) fn of(operand: Operand<'a>, syntax: Syntax) -> Pattern<'a> {
-        match operand {
-            Operand::Literal(Literal::String(text)) => {
-                Pattern::Compiled(compile(text.as_bytes(), syntax))
-            }
-            Operand::Literal(_) => Pattern::Compiled(None),
-            other => Pattern::Dynamic(other, syntax),
-        }
-    }
-}
-
-pub(super) fn compile(text: &[u8], syntax: Syntax) -> Option<Regex> {
-    let text = std::str::from_utf8(text).ok()?;
-    let build = |text: &str| {
-        RegexBuilder::new(text)
-            .size_limit(PATTERN_BYTES_MAX)
-            .crlf(syntax != Syntax::Operator)
-            .build()
-            .ok()
-    };
-    // An invalid pattern such as `a)(b` must not become valid inside the group.
-    let regex = build(text)?;
-    if syntax == Syntax::Match { build(&format!("^(?:{text})$")) } else { Some(regex) }
+/// Returns the regex, unless it is invalid, and a bound on its size. `None` if it is too large.
+pub(super) fn compile(text: &[u8], syntax: Syntax) -> Option<(Option<Regex>, usize)> {
+    let text = String::from_utf8_lossy(text);
+    PATTERN_SIZES.into_iter().find_map(|size| {
+        let build = |text: &str| {
+            RegexBuilder::new(text)
+                .size_limit(size)
+                .dfa_size_limit(2 * size)
+                .crlf(syntax != Syntax::Operator)
+                .build()
+        };
+        // An invalid pattern such as `a)(b` must not become valid inside the group.
+        let regex = match build(&text) {
+            Ok(_) if syntax == Syntax::Match => build(&format!("^(?:{text})$")),
+            regex => regex,
+        };
+        (!matches!(regex, Err(regex::Error::CompiledTooBig(_)))).then(|| (regex.ok(), size))
+    })
 }
 
 /// The value of an operand.

@@ -14,6 +14,7 @@ mod tests;
 use std::borrow::Cow;
 use std::cell::Cell;
 
+use crate::{Document, Members};
 use filter::Condition;
 
 pub use evaluate::{BudgetExceeded, InsertTarget, Location};
@@ -104,15 +105,31 @@ impl<'a> Path<'a> {
     }
 
     /// The path in RedisJSON's syntax, if it has only single names and indexes.
-    pub fn portable_text(&self) -> Option<String> {
+    pub fn singular_text(&self) -> Option<String> {
         self.steps.iter().try_fold("$".to_owned(), |text, step| match &step.select {
             _ if step.is_recursive => None,
-            Select::Index(index) => Some(text + &format!("[{index}]")),
-            Select::Name(name) => {
-                Some(text + "[\"" + &name.replace('\\', r"\\").replace('"', "\\\"") + "\"]")
-            }
+            Select::Index(index) => Some(format!("{text}[{index}]")),
+            Select::Name(name) => Some(text + &bracketed(name)),
             _ => None,
         })
+    }
+
+    /// Singular paths in RedisJSON's syntax that together select what this path selects, the last
+    /// in the document first. `None` if matches overlap, or the paths would be larger than the
+    /// document with `overhead` bytes each.
+    pub fn portable_paths(&self, document: &Document, overhead: usize) -> Option<Vec<String>> {
+        if let Some(text) = self.singular_text() {
+            return Some(vec![text]);
+        }
+        let found = self.find(document).ok()?;
+        let (count, found, mut budget) =
+            (found.len(), document.outermost(found), document.root().size());
+        let paths = found.iter().rev().map(|location| {
+            let path = path_to(document, *location);
+            budget = budget.checked_sub(path.len() + overhead)?;
+            Some(path)
+        });
+        if found.len() == count { paths.collect() } else { None }
     }
 
     /// Whether this is the root path.
@@ -133,4 +150,22 @@ impl<'a> Path<'a> {
             prefix => Cow::Owned(format!("{prefix}{}", self.text)),
         }
     }
+}
+
+fn bracketed(name: &str) -> String {
+    format!("[\"{}\"]", name.replace('\\', r"\\").replace('"', "\\\""))
+}
+
+fn path_to(document: &Document, location: Location) -> String {
+    let (mut path, mut value, at) = ("$".to_owned(), document.root(), location.at as usize);
+    while value.at != at {
+        let mut members = Members::of(value);
+        let (len, member) = (members.len(), members.enclosing(at));
+        path += &match member.name {
+            Some(name) => bracketed(&String::from_utf8_lossy(name)),
+            None => format!("[{}]", len - members.len() - 1),
+        };
+        value = member.value;
+    }
+    path
 }

@@ -24,6 +24,7 @@ impl<'a> Path<'a> {
             prefix,
             depth: 0,
             absolute_queries: 0,
+            pattern_bytes: 0,
             is_portable: !text.starts_with("$ "),
         };
         let mut steps = Vec::new();
@@ -47,6 +48,7 @@ pub(super) struct Parser<'a> {
     prefix: &'static str,
     pub(super) depth: usize,
     pub(super) absolute_queries: usize,
+    pub(super) pattern_bytes: usize,
     /// Whether RedisJSON accepts the syntax so far.
     pub(super) is_portable: bool,
 }

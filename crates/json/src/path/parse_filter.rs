@@ -1,12 +1,16 @@
 //! Parses filter expressions.
 
 use super::PathError;
-use super::filter::{Comparison, Condition, Literal, Operand, Pattern, Query, Syntax};
+use super::filter::{
+    Comparison, Condition, Literal, Operand, PATTERN_SIZES, Pattern, Query, Syntax, compile,
+};
 use super::parse::{AFTER_CONDITION, Parser};
 use crate::value::Number;
 
 /// Maximum nesting depth of parentheses and filters.
 const NESTING_MAX: usize = 32;
+/// Maximum total size of the compiled regular expressions of a path.
+const PATTERN_BYTES_MAX: usize = 64 << 20;
 const CONDITION: &str = "single_filter";
 const OPERAND: &str = "decimal, from_current, from_root, boolean_true, boolean_false, null";
 const AFTER_PATH: &str = "ge, gt, le, lt, eq, ne, re, and, or, '..'";
@@ -54,7 +58,8 @@ impl<'a> Parser<'a> {
             if self.consume_extension(name) {
                 let text = self.operand(OPERAND)?;
                 self.require(",")?;
-                let pattern = Pattern::of(self.operand(OPERAND)?, syntax);
+                let source = self.operand(OPERAND)?;
+                let pattern = self.pattern(source, syntax)?;
                 self.require(")")?;
                 return Ok(Condition::Matches(text, pattern));
             }
@@ -72,7 +77,7 @@ impl<'a> Parser<'a> {
         };
         let right = self.operand(OPERAND)?;
         if *comparison == Comparison::Matches {
-            let pattern = Pattern::of(right, Syntax::Operator);
+            let pattern = self.pattern(right, Syntax::Operator)?;
             return Ok(Condition::Matches(left, pattern));
         }
         Ok(Condition::Compare(left, *comparison, right))
@@ -152,6 +157,21 @@ impl<'a> Parser<'a> {
         let is_next = self.consume(token);
         self.is_portable &= !is_next;
         is_next
+    }
+
+    fn pattern(&mut self, source: Operand<'a>, syntax: Syntax) -> Result<Pattern<'a>, PathError> {
+        let Operand::Literal(Literal::String(text)) = &source else {
+            return Ok(Pattern::Dynamic(source, syntax));
+        };
+        let compiled = compile(text.as_bytes(), syntax)
+            .filter(|(_, size)| self.pattern_bytes + size <= PATTERN_BYTES_MAX);
+        let Some((regex, size)) = compiled else {
+            return Err(PathError("ERR the path's regular expressions are too large".to_owned()));
+        };
+        self.pattern_bytes += size;
+        // In version 0.2, larger ones match nothing.
+        self.is_portable &= size <= PATTERN_SIZES[1];
+        Ok(Pattern::Compiled(regex))
     }
 
     fn require(&mut self, token: &str) -> Result<(), PathError> {

@@ -185,3 +185,9 @@ fn absolute_queries_are_evaluated_once() {
     let path = Path::parse("$.items[?@>$..limit]").unwrap();
     assert_eq!(path.find(&Document::parse(&text).unwrap()).unwrap().len(), 1);
 }
+
+#[test]
+fn large_regular_expressions_match_or_fail() {
+    assert_eq!(find(r"$.l[?@.q=~'^\\w{3,30}$'].p"), "[1,2]");
+    assert!(Path::parse(r"$[?!match(@,'\\w{9999}')]").is_err());
+}
