@@ -77,3 +77,8 @@ def test_a_temporary_index_expires_when_no_node_uses_it(both, shared_cluster):
         assert shared_cluster.nodes[-1].call("FT.SEARCH", "t", "*")[0] == SIZE
         time.sleep(0.1)
     eventually(lambda: all("t" not in node.call("FT._LIST") for node in shared_cluster.nodes), "the index to expire")
+
+
+def test_mget_fails_for_keys_of_other_shards(both):
+    with pytest.raises(redis.RedisError, match="this node's shard"):
+        both[1].call("FT.MGET", "i", "a", "b")

@@ -62,10 +62,13 @@ def check_builds(coordinator, builder):
         with pytest.raises(redis.BusyLoadingError, match="being built"):
             coordinator.call(*query)
     builder.call("CONFIG", "SET", "search-partial-results", "yes")
+    coordinator.call("CONFIG", "SET", "search-partial-results", "yes")
     assert count(coordinator) < 100
-    builder.call("CONFIG", "SET", "search-partial-results", "no", "search-indexing-timeout", 10_000)
+    coordinator.call("CONFIG", "SET", "search-partial-results", "no")
+    builder.call("CONFIG", "SET", "search-indexing-timeout", 10_000)
     threading.Timer(0.2, pause, [builder, False]).start()
     assert count(coordinator) == 100
+    builder.call("CONFIG", "SET", "search-partial-results", "no")
 
     pause(builder)
     coordinator.call("FT.ALTER", "i", "SCHEMA", "ADD", "price", "NUMERIC")
@@ -165,8 +168,30 @@ def test_a_clusters_failover_waits_for_a_replicas_indexes(cluster):
     fill(cluster.client())
     master = cluster.master_of("a")
     replica = shards.replica_of(cluster, master)
-    check_failover_waits(master, replica, lambda: replica.call("CLUSTER", "FAILOVER"))
+
+    def request():
+        *_, errors = harness.run_binary("cluster", "ok-to-stop", master.address, "--cluster", master.address)
+        assert "building search indexes" in errors
+        replica.call("CLUSTER", "FAILOVER")
+
+    check_failover_waits(master, replica, request)
     cluster.wait_healthy()
+
+
+def test_a_clusters_cursor_skips_no_rows_after_a_timeout(cluster):
+    node = cluster.master_of("a")
+    create(node)
+    fill(node.client(), 3000, "{a}")
+    rows, _ = node.call("FT.AGGREGATE", "i", "*", "TIMEOUT", 1, "LOAD", 1, "@price", "WITHCURSOR", "COUNT", 9999)
+    assert len(rows[1:]) == 3000
+
+
+def test_a_shard_refuses_a_coordinator_with_stale_definitions(cluster):
+    node = cluster.master_of("a")
+    create(node)
+    time.sleep(0.3)
+    with pytest.raises(redis.RedisError, match="latest index definitions"):
+        node.call("SLOTWARD", "ASK", "search", 0, "0-16383", 0, "i", "plain", "*")
 
 
 def test_each_key_is_found_once_while_its_slot_migrates(cluster):

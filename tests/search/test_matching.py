@@ -66,7 +66,8 @@ def test_a_weight_multiplies_the_score(node, scorer):
     create(node, "t", "TEXT", "g", "TAG")
     node.execute_command("FT.SYNUPDATE", "i", "g", "houses", "homes")
     node.hset("d", mapping={"t": "red houses", "g": "a"})
-    for query in ["houses", "house", "homes", "hou*", "%housez%", '"red houses"', "red|blue", "@g:{a}", "~house"]:
+    for query in ["houses", "house", "homes", "hou*", "%housez%", '"red houses"', "red|blue", "@g:{a}", "~house",
+                  "*"]:
         plain, weighted = (float(search(node, text, "SCORER", scorer, "WITHSCORES")[2])
                            for text in (query, f"({query})=>{{$weight:3}}"))
         assert plain > 0 and weighted == pytest.approx(3 * plain), query
@@ -91,6 +92,13 @@ def test_text_is_cut_between_characters(node):
     for expression, want in [("substr(@s,0,4)", "あ"), ("substr(@s,4,99)", "、い。"),
                              ("split(@s,'、','。')", ["あ", "い"])]:
         assert node.execute_command("FT.AGGREGATE", "i", "*", "LOAD", 1, "@s", "APPLY", expression)[1][-1] == want
+
+
+def test_greek_sigma_has_two_lowercase_forms(node):
+    create(node, "t", "TEXT", "g", "TAG")
+    node.hset("d", mapping={"t": "ΚΟΣΜΟΣ", "g": "ΚΟΣΜΟΣ"})
+    for query in ["κοσμος", "ΚΟΣ*", "ΚΟΣΜΟΣ*", "*ΜΟΣ", "w'ΚΟΣ?ΟΣ'", "@g:{ΚΟΣ*}"]:
+        assert found(node, query) == {"d"}, query
 
 
 def test_label_values_may_contain_operators(node):

@@ -49,6 +49,7 @@
 //!   "ahead": bool,              it knows a newer topology than the sentinels, and ignores theirs
 //!   "features",                 supported by its version
 //!   "rollback_files"            number of retained files
+//!   "indexing"                  whether search indexes are being built
 //! }
 //! ```
 
@@ -232,5 +233,6 @@ fn node(view: &SentinelView, node: &Node, master: Option<NodeId>) -> Value {
         "ahead": beat.is_some_and(|beat| beat.ahead),
         "features": beat.map(|beat| beat.features.names()),
         "rollback_files": beat.map_or(0, |beat| beat.rollback_files),
+        "indexing": beat.is_some_and(|beat| beat.indexing),
     })
 }

@@ -54,17 +54,22 @@ pub(crate) fn ci() -> Result<(), String> {
     step("clippy is in effect", check_clippy_enabled)?;
     check()?;
     step("simulator", || unit_tests(&["-p", "slotward-sim"]))?;
-    std::thread::scope(|scope| { let rustdoc = scope.spawn(rustdoc);
-let tests = step("process tests and rustdoc", || run_command(pytest(&["tests", "--strict-skips"])?));
-tests.and(rustdoc.join().expect("the thread does not panic")) })
+    std::thread::scope(|scope| {
+        let rustdoc = scope.spawn(rustdoc);
+        let tests = step("process tests and rustdoc", || {
+            run_command(pytest(&["tests", "--strict-skips"])?)
+        });
+        tests.and(rustdoc.join().expect("the thread does not panic"))
+    })
 }
 
 /// Runs at the lowest priority, in the CPU time that the process tests leave.
 fn rustdoc() -> Result<(), String> {
-let mut command = Command::new("nice");
-command.args(["-n", "19", "cargo", "doc", "--quiet", "--locked", "--workspace", "--no-deps"]);
-command.args(["--document-private-items", "--keep-going"]).env("RUSTDOCFLAGS", "-D warnings");
-run_command(command) }
+    let mut command = Command::new("nice");
+    command.args(["-n", "19", "cargo", "doc", "--quiet", "--locked", "--workspace", "--no-deps"]);
+    command.args(["--document-private-items", "--keep-going"]).env("RUSTDOCFLAGS", "-D warnings");
+    run_command(command)
+}
 
 /// Lints the Python files selected by `ruff.toml`, and the shell scripts.
 fn lint_scripts() -> Result<(), String> {

@@ -57,6 +57,10 @@ pub(super) fn obstacle(report: &Report, address: &str) -> Option<String> {
     if !is_same_address(&master.address, address) {
         return (shard.state != "ok").then(|| format!("{} has no working master", shard.name));
     }
+    let mut successors = replicas.iter().filter(|node| node.can_take_over()).peekable();
+    if successors.peek().is_some() && successors.all(|node| node.indexing == Some(true)) {
+        return Some(format!("the replicas of {} are building search indexes", shard.name));
+    }
     let is_needed = !replicas.is_empty() && !replicas.iter().any(NodeReport::can_take_over);
     is_needed.then(|| format!("no replica can take over {}", shard.name))
 }

@@ -44,7 +44,7 @@ impl Pattern {
     /// The prefix of every match.
     pub(super) fn prefix(&self) -> &[u8] {
         match self {
-            Pattern::Prefix(literal) => literal,
+            Pattern::Prefix(literal) => without_sigma(literal).unwrap_or(literal),
             Pattern::Wildcard(pattern) => {
                 let end = pattern.iter().position(|byte| matches!(byte, b'*' | b'?' | b'\\'));
                 &pattern[..end.unwrap_or(pattern.len())]
@@ -57,7 +57,7 @@ impl Pattern {
     pub(super) fn literal(&self) -> &[u8] {
         match self {
             Pattern::Prefix(literal) | Pattern::Suffix(literal) | Pattern::Infix(literal) => {
-                literal
+                without_sigma(literal).unwrap_or(literal)
             }
             Pattern::Wildcard(pattern) => pattern
                 .split(|byte| matches!(byte, b'*' | b'?' | b'\\'))
@@ -97,9 +97,13 @@ impl Pattern {
 
     pub(super) fn check_match(&self, text: &[u8]) -> MatchResult {
         let is_match = match self {
-            Pattern::Prefix(literal) => text.starts_with(literal),
+            Pattern::Prefix(literal) => {
+                with_either_sigma(literal, |literal| text.starts_with(literal))
+            }
             Pattern::Suffix(literal) => text.ends_with(literal),
-            Pattern::Infix(literal) => contains(text, literal),
+            Pattern::Infix(literal) => {
+                with_either_sigma(literal, |literal| contains(text, literal))
+            }
             Pattern::Wildcard(pattern) => matches_wildcard(pattern, text),
             Pattern::Fuzzy(word, distance) => {
                 return Automaton::new(word, *distance).check_match(text);
@@ -152,6 +156,16 @@ fn matches_wildcard(pattern: &[u8], text: &[u8]) -> bool {
 
 fn next_character(text: &[u8], at: usize) -> usize {
     at + 1 + text[at + 1..].iter().take_while(|&&byte| byte & 0xc0 == 0x80).count()
+}
+
+fn without_sigma(literal: &[u8]) -> Option<&[u8]> {
+    literal.strip_suffix("ς".as_bytes())
+}
+
+/// A final sigma in a pattern also matches the form that it has inside a word.
+fn with_either_sigma(literal: &[u8], matches: impl Fn(&[u8]) -> bool) -> bool {
+    matches(literal)
+        || without_sigma(literal).is_some_and(|rest| matches(&[rest, "σ".as_bytes()].concat()))
 }
 
 #[cfg(test)]

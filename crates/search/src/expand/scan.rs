@@ -78,8 +78,7 @@ impl Scan {
         let (mut texts, mut next) = (dictionary.iter_from(from), Vec::new());
         let (prefix, check_match) = (self.pattern.prefix(), self.pattern.matcher());
         while let Some((text, term_id)) = texts.next() {
-            if !(prefix.is_empty() || text.starts_with(prefix)) || self.matches.len() == self.limit
-            {
+            if !text.iter().take(prefix.len()).eq(prefix) || self.matches.len() == self.limit {
                 return;
             }
             if *budget == 0 {

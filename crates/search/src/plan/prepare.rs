@@ -80,7 +80,7 @@ impl Preparation {
             }) => {
                 let aliases = distance_as.iter().map(|name| (name.clone(), self.tasks.len()));
                 self.distances.extend(aliases);
-                let radius = radius + radius.abs() * DISPLAY_ERROR;
+                let radius = radius * (1.0 + DISPLAY_ERROR.copysign(*radius));
                 let goal = SearchGoal::Within { radius, epsilon: *epsilon };
                 let search = VectorSearch::new(vector, goal, DocFilter::All);
                 self.tasks.push_back(Task::Within(field.clone(), search));

@@ -299,13 +299,13 @@ impl Scoring {
             }
             Kind::Optional(cursor) => self.node_score(cursor, doc, weights),
             Kind::Empty | Kind::Not(_) => 0.0,
-            Kind::All if self.scorer == Scorer::Bm25Std => self.wildcard_score(weights),
+            Kind::All if self.scorer == Scorer::Bm25Std => weight * self.wildcard_score(weights),
             // Numeric, geo and similar filters have no term frequency.
             _ if self.scorer == Scorer::Bm25Std => 0.0,
             _ if self.scorer == Scorer::Bm25 => {
                 self.term(1.0, Idf { tfidf: 1.0, bm25: 1.0 }, weight, weights)
             }
-            _ => 1.0,
+            _ => weight,
         }
     }
 

@@ -133,7 +133,7 @@ impl<'w> Window<'w> {
             Kind::All => {
                 marks = self.all();
                 docs.for_each(|doc| {
-                    self.add(doc, |scoring, weights| scoring.wildcard_score(weights))
+                    self.add(doc, |scoring, weights| weight * scoring.wildcard_score(weights))
                 });
             }
             Kind::Term(reader, fields, idf) => {

@@ -87,8 +87,8 @@ pub struct QueryOptions<'a> {
     pub verbatim: bool,
     /// `NOSTOPWORDS`: keeps stop words in the query, although they are not indexed.
     pub keep_stop_words: bool,
-/// Whether a stop word in a phrase is a syntax error in dialect 1, as in Redis Stack.
-pub strict_phrases: bool,
+    /// Whether a stop word in a phrase is a syntax error in dialect 1, as in Redis Stack.
+    pub strict_phrases: bool,
     /// `INFIELDS`: the text fields to search. Empty means all.
     pub in_fields: &'a [&'a [u8]],
     /// `SLOP`: maximum number of words between the query terms.

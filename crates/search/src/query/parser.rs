@@ -258,14 +258,16 @@ impl<'q> Parser<'q> {
             }
             Token::Wildcard(pattern) => {
                 self.take();
-                let pattern = String::from_iter(
-                    text(self.value(pattern)?).chars().flat_map(char::to_lowercase),
-                );
+                let pattern = text(self.value(pattern)?)
+                    .replace("Σ*", "σ*")
+                    .replace("Σ?", "σ?")
+                    .to_lowercase();
                 self.wildcard(&pattern)?
             }
             Token::Quoted(words) => {
                 self.take();
-                self.check_stop_words(words)?; self.phrase(words)?
+                self.check_stop_words(words)?;
+                self.phrase(words)?
             }
             _ => return Err(self.unexpected()),
         };
@@ -413,13 +415,25 @@ impl<'q> Parser<'q> {
     }
 
     fn check_stop_words(&self, quoted: &[u8]) -> Result<(), SearchError> {
-if !self.options.strict_phrases || !self.is_first_dialect() || self.options.keep_stop_words { return Ok(()); }
-let quoted = text(quoted);
-let mut words = Tokenizer::new(&quoted);
-while let Some(word) = words.next() { if self.definition.stop_words.contains(word) { let (start, end) = words.span(); return Err(SearchError::syntax(self.last_offset + 1 + start, &quoted.as_bytes()[start..end])); } }
-Ok(()) }
+        if !self.options.strict_phrases || !self.is_first_dialect() || self.options.keep_stop_words
+        {
+            return Ok(());
+        }
+        let quoted = text(quoted);
+        let mut words = Tokenizer::new(&quoted);
+        while let Some(word) = words.next() {
+            if self.definition.stop_words.contains(word) {
+                let (start, end) = words.span();
+                return Err(SearchError::syntax(
+                    self.last_offset + 1 + start,
+                    &quoted.as_bytes()[start..end],
+                ));
+            }
+        }
+        Ok(())
+    }
 
-pub(super) fn phrase(&mut self, quoted: &[u8]) -> Result<Option<Node>, SearchError> {
+    pub(super) fn phrase(&mut self, quoted: &[u8]) -> Result<Option<Node>, SearchError> {
         let quoted = text(quoted);
         let (mut words, mut nodes) =
             (Tokenizer::for_language(&quoted, self.options.language), Vec::new());

@@ -26,8 +26,8 @@ pub struct Settings {
     pub patterns: PatternLimits,
     /// Whether the client supports the typed values of `FORMAT EXPAND` (RESP3).
     pub can_expand: bool,
-/// See [`QueryOptions::strict_phrases`].
-pub strict_phrases: bool,
+    /// See [`QueryOptions::strict_phrases`].
+    pub strict_phrases: bool,
 }
 
 impl Default for Settings {
@@ -39,7 +39,8 @@ impl Default for Settings {
             search_rows_max: 1_000_000,
             aggregate_rows_max: None,
             patterns: PatternLimits::default(),
-            can_expand: true, strict_phrases: false,
+            can_expand: true,
+            strict_phrases: false,
         }
     }
 }
@@ -83,7 +84,8 @@ pub(super) struct OptionsParser<'a> {
     slop: Option<u32>,
     in_order: bool,
     patterns: PatternLimits,
-can_expand: bool, strict_phrases: bool,
+    can_expand: bool,
+    strict_phrases: bool,
     has_explicit_dialect: bool,
 }
 
@@ -112,7 +114,8 @@ impl<'a> OptionsParser<'a> {
             slop: None,
             in_order: false,
             patterns: settings.patterns,
-            can_expand: settings.can_expand, strict_phrases: settings.strict_phrases,
+            can_expand: settings.can_expand,
+            strict_phrases: settings.strict_phrases,
             has_explicit_dialect: false,
         }
     }
@@ -250,7 +253,9 @@ impl<'a> OptionsParser<'a> {
             params: self.params.as_deref().unwrap_or_default(),
             language: self.language,
             verbatim: self.verbatim,
-            keep_stop_words: self.keep_stop_words, strict_phrases: self.strict_phrases, in_fields: self.in_fields,
+            keep_stop_words: self.keep_stop_words,
+            strict_phrases: self.strict_phrases,
+            in_fields: self.in_fields,
             slop: self.slop,
             in_order: self.in_order,
             patterns: self.patterns,

@@ -113,6 +113,11 @@ pub(crate) fn normalize(word: &str, out: &mut String) {
             out.extend(ch.to_lowercase());
         }
     }
+    if word.ends_with('Σ') && out.len() > 2 && out.ends_with('σ') {
+        // Greek has a separate lowercase sigma for the end of a word.
+        out.pop();
+        out.push('ς');
+    }
 }
 
 #[cfg(test)]

@@ -92,3 +92,51 @@ impl Duplicates {
         self.distinct.allocation_size() + self.others.len() * GROUP_BYTES
     }
 }
+
+/// Groups of nearly equal vectors, such as embeddings of one text from different batches. A search
+/// that finds a group's anchor computes the distance of every member.
+#[derive(Debug, Default)]
+pub(super) struct NearDuplicates {
+    members: BTreeMap<u32, RoaringBitmap>,
+    anchors: BTreeMap<u32, u32>,
+}
+
+impl NearDuplicates {
+    /// Adds a row to an anchor's group. Returns false if the row is an anchor itself.
+    pub(super) fn attach(&mut self, row: u32, anchor: u32) -> bool {
+        if self.members.contains_key(&row) {
+            return false;
+        }
+        self.anchors.insert(row, anchor);
+        self.members.entry(anchor).or_default().insert(row)
+    }
+
+    /// Removes a row. If it was an anchor, returns the new one.
+    pub(super) fn remove(&mut self, row: u32) -> Option<u32> {
+        let anchor = self.anchors.remove(&row).unwrap_or(row);
+        let mut members = self.members.remove(&anchor)?;
+        let successor = members.max().filter(|_| anchor == row);
+        members.remove(successor.unwrap_or(row));
+        if let Some(successor) = successor {
+            self.anchors.remove(&successor);
+            self.anchors.extend(members.iter().map(|member| (member, successor)));
+        }
+        if !members.is_empty() {
+            self.members.insert(successor.unwrap_or(anchor), members);
+        }
+        successor
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.members.is_empty()
+    }
+
+    /// An anchor and its members.
+    pub(super) fn group(&self, row: u32) -> impl Iterator<Item = u32> {
+        std::iter::once(row).chain(self.members.get(&row).into_iter().flatten())
+    }
+
+    pub(super) fn heap_bytes(&self) -> usize {
+        self.members.len() * GROUP_BYTES + self.anchors.len() * 20
+    }
+}

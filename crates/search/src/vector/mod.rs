@@ -22,9 +22,9 @@ use slotward_types::Defrag;
 
 pub(crate) use search::{DocFilter, SearchGoal, VectorSearch};
 
-use crate::definition::{HnswOptions, VectorAlgorithm, VectorOptions};
+use crate::definition::{HnswOptions, Metric, VectorAlgorithm, VectorOptions};
 use crate::store::{IdPool, IdRange, SparseVec};
-use duplicates::{Duplicates, Removed};
+use duplicates::{Duplicates, NearDuplicates, Removed};
 use graph::{Graph, Placement};
 use space::Vectors;
 
@@ -49,6 +49,7 @@ pub(crate) struct VectorField {
     graph: Option<Graph>,
     /// Empty without a graph.
     duplicates: Duplicates,
+    near_duplicates: NearDuplicates,
     /// Rows in the graph.
     linked: RoaringBitmap,
     /// Rows that are not in the graph yet.
@@ -83,6 +84,7 @@ impl VectorField {
             linked: RoaringBitmap::new(),
             unlinked: BTreeSet::new(),
             duplicates: Duplicates::new(seed),
+            near_duplicates: NearDuplicates::default(),
             removals: 0,
         }
     }
@@ -196,9 +198,9 @@ impl VectorField {
             && let Removed::Representative { successor } =
                 self.duplicates.remove(row, &*self.vectors)
         {
-            self.unlinked.extend(successor);
-            if !self.unlinked.remove(&row) {
-                self.linked.remove(row);
+            self.unlinked.remove(&row);
+            self.unlinked.extend(successor.into_iter().chain(self.near_duplicates.remove(row)));
+            if self.linked.remove(row) {
                 graph.remove(row, &*self.vectors);
                 if graph.has_no_entry() {
                     graph.reset_entry_point(self.linked.iter());
@@ -249,9 +251,28 @@ impl VectorField {
             return false;
         };
         self.unlinked.remove(&place.row);
+        if let Some(nearest) = place.candidates().next()
+            && self.vectors.are_close(place.row, nearest.node)
+            && self.near_duplicates.attach(place.row, nearest.node)
+        {
+            return true;
+        }
         self.linked.insert(place.row);
         graph.insert(place, &*self.vectors);
         true
+    }
+
+    fn has_groups(&self) -> bool {
+        !self.duplicates.is_empty() || !self.near_duplicates.is_empty()
+    }
+
+    /// Removes the rounding error that keeps a vector from being at distance 0 from itself.
+    fn reported(&self, distance: f64) -> f64 {
+        if self.options.metric == Metric::Cosine && distance < 4.0 * f64::EPSILON {
+            0.0
+        } else {
+            distance
+        }
     }
 
     fn hnsw(&self) -> Option<(&HnswOptions, &Graph)> {
@@ -261,7 +282,9 @@ impl VectorField {
 
     /// Heap usage in bytes.
     pub(crate) fn heap_bytes(&self) -> usize {
-        let graph = self.graph.as_ref().map_or(0, Graph::heap_bytes) + self.duplicates.heap_bytes();
+        let graph = self.graph.as_ref().map_or(0, Graph::heap_bytes)
+            + self.duplicates.heap_bytes()
+            + self.near_duplicates.heap_bytes();
         let id_bytes = self.docs.heap_bytes() + self.rows.heap_bytes() + self.row_ids.heap_bytes();
         // Including node overhead, a set entry takes 8 bytes and a map entry about 48.
         self.vectors.heap_bytes()

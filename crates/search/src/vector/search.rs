@@ -142,7 +142,7 @@ impl VectorSearch {
         rows: impl Iterator<Item = u32>,
         budget: &mut u32,
     ) -> Option<u32> {
-        let has_groups = matches!(self.next, ResumeAt::Unlinked(_)) && !field.duplicates.is_empty();
+        let has_groups = matches!(self.next, ResumeAt::Unlinked(_)) && field.has_groups();
         for row in rows {
             if *budget == 0 {
                 return Some(row);
@@ -150,7 +150,7 @@ impl VectorSearch {
             *budget -= 1;
             if has_groups {
                 let hit = Neighbour { distance: target.distance(row), node: row };
-                self.with_duplicates(field, vec![hit])
+                self.with_duplicates(field, target, vec![hit])
                     .into_iter()
                     .for_each(|hit| self.offer(field, target, hit));
             } else {
@@ -168,7 +168,7 @@ impl VectorSearch {
         let ids_max = if matches!(self.goal, SearchGoal::Within { .. }) { usize::MAX } else { 1 };
         let ids = |VectorHit(hit)| {
             let accepted = field.ids(hit.node).filter(|doc| self.filter.contains(*doc));
-            accepted.take(ids_max).map(move |doc| (doc, hit.distance))
+            accepted.take(ids_max).map(move |doc| (doc, field.reported(hit.distance)))
         };
         found.into_iter().flat_map(ids).collect()
     }
@@ -200,8 +200,11 @@ impl VectorSearch {
         let accept = |row: u32| {
             is_unfiltered
                 || self.accepts(field, row)
-                || !field.duplicates.is_empty()
-                    && self.accepted_in_group(field, row).next().is_some()
+                || field.has_groups()
+                    && field
+                        .near_duplicates
+                        .group(row)
+                        .any(|row| self.accepted_in_group(field, row).next().is_some())
         };
         match self.goal {
             SearchGoal::Nearest { count, ef_runtime } => {
@@ -209,7 +212,7 @@ impl VectorSearch {
                 loop {
                     let mut found = graph.search(target, beam_width, &mut visit_budget, accept);
                     let is_exhausted = found.len() < beam_width;
-                    found = self.with_duplicates(field, found);
+                    found = self.with_duplicates(field, target, found);
                     if !field.extra_rows.is_empty() {
                         let mut docs = RoaringBitmap::new();
                         found.retain(|hit| docs.insert(field.doc(hit.node)));
@@ -225,15 +228,14 @@ impl VectorSearch {
                 let outer_radius = radius + radius.abs() * epsilon.unwrap_or(hnsw.epsilon);
                 let mut beam_width = hnsw.ef_runtime.max(64);
                 loop {
-                    let mut found = graph.search(target, beam_width, &mut visit_budget, accept);
+                    let found = graph.search(target, beam_width, &mut visit_budget, accept);
                     if visit_budget == 0 {
                         return None;
                     }
                     if found.len() < beam_width
                         || found.last().is_some_and(|last| last.distance > outer_radius)
                     {
-                        found.retain(|hit| hit.distance <= radius);
-                        return Some(self.with_duplicates(field, found));
+                        return Some(self.with_duplicates(field, target, found));
                     }
                     beam_width *= 4;
                 }
@@ -251,14 +253,23 @@ impl VectorSearch {
     }
 
     /// Replaces each representative with as many accepted rows of its group as can be in the result.
-    fn with_duplicates(&self, field: &VectorField, hits: Vec<Neighbour>) -> Vec<Neighbour> {
-        if field.duplicates.is_empty() {
+    fn with_duplicates(
+        &self,
+        field: &VectorField,
+        target: &dyn Target,
+        hits: Vec<Neighbour>,
+    ) -> Vec<Neighbour> {
+        if !field.has_groups() {
             return hits;
         }
         let limit = match self.goal {
             SearchGoal::Nearest { count, .. } if field.extra_rows.is_empty() => count,
             _ => usize::MAX,
         };
+        let rows = hits.iter().flat_map(|hit| field.near_duplicates.group(hit.node));
+        let mut hits =
+            Vec::from_iter(rows.map(|node| Neighbour { distance: target.distance(node), node }));
+        hits.sort_unstable_by_key(|hit| VectorHit(*hit));
         let expand = |hit: Neighbour| {
             self.accepted_in_group(field, hit.node).map(move |node| Neighbour { node, ..hit })
         };
@@ -281,16 +292,16 @@ impl VectorSearch {
     fn offer(&mut self, field: &VectorField, target: &dyn Target, hit: Neighbour) {
         let doc = field.doc(hit.node);
         if !field.extra_rows.contains_key(&doc) {
-            self.keep(hit);
+            self.keep(field, hit);
         } else if self.seen.insert(doc) {
             let all = field
                 .rows_of(doc)
                 .map(|row| Neighbour { distance: target.distance(row), node: row });
-            self.keep(all.fold(hit, Neighbour::min));
+            self.keep(field, all.fold(hit, Neighbour::min));
         }
     }
 
-    fn keep(&mut self, hit: Neighbour) {
+    fn keep(&mut self, field: &VectorField, hit: Neighbour) {
         let hit = VectorHit(hit);
         match self.goal {
             SearchGoal::Nearest { count, .. } => {
@@ -302,7 +313,9 @@ impl VectorSearch {
                     }
                 }
             }
-            SearchGoal::Within { radius, .. } if hit.0.distance <= radius => self.found.push(hit),
+            SearchGoal::Within { radius, .. } if field.reported(hit.0.distance) <= radius => {
+                self.found.push(hit)
+            }
             SearchGoal::Within { .. } => {}
         }
     }

@@ -11,9 +11,6 @@ use super::number::{Bf16, Half, Number};
 use crate::definition::{Metric, NumberType, VectorOptions};
 use crate::store::{IdRange, SparseRows, SparseVec};
 
-/// Smaller cosine distances are 0, so that a vector is at distance 0 from itself.
-const COSINE_ROUNDING_ERROR: f64 = 4.0 * f64::EPSILON;
-
 /// A field's vectors, indexed by row.
 pub(super) trait Vectors: Space + Debug + Send + Sync {
     fn insert(&mut self, row: u32, vector: &[u8]);
@@ -21,6 +18,8 @@ pub(super) trait Vectors: Space + Debug + Send + Sync {
     fn defragment(&mut self, rows: &IdRange, defrag: &mut Defrag);
     /// The row's vector, as it was inserted.
     fn row_bytes(&self, row: u32) -> Vec<u8>;
+    /// Whether two rows differ only by rounding noise or, under the cosine metric, by scale.
+    fn are_close(&self, a: u32, b: u32) -> bool;
     /// Creates a search target for a query vector.
     fn target<'v>(&'v self, vector: &[u8]) -> Box<dyn Target + 'v>;
     /// Encodes numbers in the element type.
@@ -64,12 +63,7 @@ impl<N: Number> TypedVectors<N> {
             Metric::Cosine => {
                 let norms = a_norm * b_norm;
                 // A vector whose norm is zero or overflows is treated as orthogonal to all others.
-                if norms > 0.0 && norms < f64::INFINITY {
-                    let distance = 1.0 - N::dot(a, b) / norms;
-                    if distance < COSINE_ROUNDING_ERROR { 0.0 } else { distance }
-                } else {
-                    1.0
-                }
+                if norms > 0.0 && norms < f64::INFINITY { 1.0 - N::dot(a, b) / norms } else { 1.0 }
             }
         }
     }
@@ -137,6 +131,14 @@ impl<N: Number> Vectors for TypedVectors<N> {
 
     fn defragment(&mut self, rows: &IdRange, defrag: &mut Defrag) {
         self.rows.defragment(rows, defrag);
+    }
+
+    fn are_close(&self, a: u32, b: u32) -> bool {
+        if self.metric == Metric::Cosine {
+            return self.row_distance(a, b) < 1e-6;
+        }
+        let (a, b) = (self.rows.row(a), self.rows.row(b));
+        N::square(a, b) < 1e-10 * N::dot(a, a)
     }
 
     fn row_bytes(&self, row: u32) -> Vec<u8> {

@@ -231,8 +231,10 @@ fn equal_vectors_hide_neither_each_other_nor_the_rest() {
     let (mut flat, mut graph) = (field(false, Metric::L2), field(true, Metric::L2));
     for round in 0..4 {
         for doc in (0..3000).step_by(round + 1) {
-            let new = (round != 1)
+            let mut new = (round != 1)
                 .then(|| vector(if doc % 97 == 96 { doc } else { (doc + round as u32) % 2 }));
+            // Some differ in the lowest bits.
+            new.iter_mut().for_each(|bytes| bytes[0] ^= (doc % 23) as u8);
             flat.set(doc, new.as_deref());
             graph.set(doc, new.as_deref());
         }

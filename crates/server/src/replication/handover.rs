@@ -210,7 +210,10 @@ async fn run(node: &Arc<Node>, attempt: &Attempt, request: FailoverRequest) {
         && !attempt.is_aborted()
         && started.elapsed() < timeout
     {
-        tokio::time::sleep(TICK).await;
+        if tokio::time::timeout(TICK, attempt.abort_notify.notified()).await.is_ok() {
+            // Leave the notification for the wait below.
+            attempt.abort_notify.notify_one();
+        }
     }
     node.barrier.run(|| node.pause.hold(Paused::Writes, Millis(u64::MAX))).await;
     let timeout = timeout.saturating_sub(started.elapsed());

@@ -32,6 +32,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
 /// Delay before retrying a locked slot.
 const LOCK_RETRY_DELAY: Duration = Duration::from_micros(50);
+/// A maintenance pass visits every index. After one that finds no work, the next waits this long
+/// for each index beyond the first few.
+const MAINTENANCE_PAUSE: Duration = Duration::from_micros(20);
+const FEW_INDEXES: usize = 16;
 /// Steps of deferred index work per lock acquisition.
 pub(super) const STEPS_PER_LOCK: u32 = 2000;
 
@@ -157,6 +161,7 @@ pub(crate) fn start(search: Arc<Search>, participant: Participant) -> std::io::R
     let run = move || {
         lower_priority();
         let (mut period, mut yielder) = (POLL_INTERVAL, Yielder::new());
+        let mut maintenance_at = Instant::now();
         let pool = LazyCell::new(IndexingPool::start);
         loop {
             let progress = {
@@ -172,13 +177,18 @@ pub(crate) fn start(search: Arc<Search>, participant: Participant) -> std::io::R
                 }
             };
             // Sweep even while keys are waiting: in a full cache they always are.
-            let is_reclaiming = search.reclaim();
+            let is_due = Instant::now() >= maintenance_at;
+            let has_more = is_due
+                && (search.reclaim()
+                    || progress == IndexProgress::Done && search.run_deferred_work());
+            if is_due && !has_more {
+                let indexes = search.catalog.read().indexes.len().saturating_sub(FEW_INDEXES);
+                maintenance_at = Instant::now() + MAINTENANCE_PAUSE * indexes as u32;
+            }
             match progress {
                 IndexProgress::More => yielder.maybe_yield(),
                 IndexProgress::Blocked(_) => std::thread::sleep(LOCK_RETRY_DELAY),
-                IndexProgress::Done if is_reclaiming || search.run_deferred_work() => {
-                    yielder.maybe_yield()
-                }
+                IndexProgress::Done if has_more => yielder.maybe_yield(),
                 IndexProgress::Done => {
                     search.cursors.remove_expired();
                     let has_indexes = !search.catalog.read().indexes.is_empty();

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::time::Instant;
 
 use parking_lot::{Mutex, RwLock};
-use slotward_search::{Definition, Dialect, DocId, Index, Locator, SearchError, Threads};
+use slotward_search::{Definition, Dialect, DocId, Index, Locator, SearchError, Synonyms, Threads};
 use slotward_types::Slot;
 
 use super::copied::{DocumentCopy, Sources};
@@ -124,9 +124,13 @@ impl SearchIndex {
     ) -> Result<(), SearchError> {
         let _guard = self.alter_lock.lock();
         let mut content = self.content.write();
-        content.index.update_synonyms(group, words, include_existing)?;
-        *self.definition.write() = Arc::new(content.index.definition().clone());
-        Ok(())
+        let mut definition = self.definition.write();
+        // Release the published copy first, so that the update can work in place.
+        let published = &mut Arc::make_mut(&mut definition).synonyms;
+        *published = Synonyms::default();
+        let result = content.index.update_synonyms(group, words, include_existing);
+        published.clone_from(&content.index.definition().synonyms);
+        result
     }
 
     /// Whether all pre-existing keys are indexed at this scan position.

@@ -75,6 +75,8 @@ pub(crate) struct Search {
     pub(crate) cursors: Cursors,
     /// The applied version of the cluster's definitions; 0 if the cluster has never had any.
     cluster_version: AtomicU64,
+    /// When that version was applied, on the monotonic clock.
+    cluster_version_at: AtomicU64,
     /// The applied definitions of the cluster, unless the catalog has changed since.
     cluster_definitions: Mutex<Option<stored::StoredSearch>>,
 }
@@ -121,6 +123,7 @@ impl Search {
             seed,
             cursors: Cursors::default(),
             cluster_version: AtomicU64::new(0),
+            cluster_version_at: AtomicU64::new(0),
         })
     }
 

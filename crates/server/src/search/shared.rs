@@ -7,9 +7,12 @@ use slotward_search::SearchError;
 
 use super::Search;
 use super::stored::{Change, StoredIndex, StoredSearch};
+use crate::platform::clock;
 
 /// Format version of the cluster payload.
 const PAYLOAD_VERSION: u8 = 1;
+/// The time within which a change normally reaches all nodes.
+const PROPAGATION_MS: u64 = 200;
 
 fn to_owned_args(words: &[&[u8]]) -> Vec<Vec<u8>> {
     words.iter().map(|word| word.to_vec()).collect()
@@ -115,7 +118,15 @@ impl Search {
         } else {
             tracing::error!("the cluster's indexes are in an unknown format");
         }
+        self.cluster_version_at.store(clock::boot_now().0, Ordering::Relaxed);
         self.cluster_version.store(version, Ordering::Release);
+    }
+
+    /// Whether a node with this version has missed a change, as opposed to being about to get it.
+    pub(super) fn is_stale_version(&self, version: u64) -> bool {
+        version < self.cluster_version()
+            && clock::boot_now().0
+                > self.cluster_version_at.load(Ordering::Relaxed) + PROPAGATION_MS
     }
 
     fn apply_difference(&self, old: Option<&StoredSearch>, new: &StoredSearch) {

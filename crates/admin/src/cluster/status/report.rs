@@ -139,6 +139,8 @@ pub(crate) struct NodeReport {
     pub(crate) tls_port: Option<u16>,
     /// Number of rollback files. Older versions do not report it.
     pub(crate) rollback_files: Option<u64>,
+    /// Whether search indexes are being built.
+    pub(crate) indexing: Option<bool>,
     /// Whether the node has a newer topology than the sentinels. Not reported by older versions.
     pub(crate) ahead: Option<bool>,
     /// Whether the node's host name does not lead to it yet.

@@ -150,17 +150,23 @@ fn start_query(
     });
     let names: Vec<_> =
         request.aggregation.sources().iter().map(|source| source.field.clone()).collect();
-    // Cursors are for large results, and a shard computes its whole partial result at once, so
-    // apply no timeout by default.
-    let is_shard_cursor = slots.is_some() && request.cursor.is_some();
-    let default_timeout = if is_shard_cursor { 0 } else { call.live.settings.search_timeout };
-    let query_options =
-        (request.options.dialect, request.options.timeout_ms.unwrap_or(default_timeout));
+    // A shard computes a cursor's whole result at once, and could not resume it after a timeout.
+    let (settings, timeout) = (&call.live.settings, request.options.timeout_ms);
+    let timeout = if slots.is_some() && request.cursor.is_some() {
+        timeout.filter(|_| settings.search_on_timeout == "fail").unwrap_or(0)
+    } else {
+        timeout.unwrap_or(settings.search_timeout)
+    };
+    let query_options = (request.options.dialect, timeout);
     RunningQuery::new(index.clone(), run, &names, query_options, slots)
 }
 
 impl PartialResult for PartialAggregate {
     const KIND: &'static str = "steps";
+
+    fn is_incomplete(&self) -> bool {
+        self.warnings.is_incomplete
+    }
 
     /// Runs the shard-local steps over this node's documents in the requested slots.
     async fn compute(

@@ -4,6 +4,7 @@
 use std::marker::PhantomData;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -20,7 +21,9 @@ use super::index_stats::IndexStats;
 use super::inspect::Tags;
 use super::search::SearchHits;
 use super::spelling::SpellCheckResult;
-use crate::cluster::fan_out::{self, ShardQuery, ShardReply, query_all, served_subset};
+use crate::cluster::fan_out::{
+    self, INDEX_NOT_READY, STALE_DEFINITIONS, ShardQuery, ShardReply, query_all, served_subset,
+};
 use crate::execution::call::{CommandResult, NodeCall};
 use crate::platform::clock;
 
@@ -31,6 +34,11 @@ pub(super) trait PartialResult: Serialize + DeserializeOwned {
 
     /// Whether the result depends on a complete index.
     const NEEDS_COMPLETE_INDEX: bool = true;
+
+    /// Whether the shard did not wait for an index build, because of its settings or its version.
+    fn is_incomplete(&self) -> bool {
+        false
+    }
 
     /// Computes the partial result on this node.
     async fn compute(call: &mut NodeCall<'_>, request: IndexRequest<'_>) -> Result<Self, CmdError>;
@@ -48,6 +56,35 @@ pub(super) struct IndexRequest<'a> {
 
 /// Returns the partial results of all masters, or of this node alone outside cluster mode.
 pub(super) async fn query_shards<P: PartialResult>(
+    call: &mut NodeCall<'_>,
+    index: &SearchIndex,
+    args: Args<'_>,
+    is_profiled: bool,
+) -> Result<Vec<P>, CmdError> {
+    let (search, settings, started) = (&call.node.search, &call.live.settings, Instant::now());
+    loop {
+        let error = match query_once::<P>(call, index, args, is_profiled).await {
+            Ok(parts) if !settings.search_partial_results && parts.iter().any(P::is_incomplete) => {
+                INDEX_NOT_READY
+            }
+            Err(error) if error.to_string() == STALE_DEFINITIONS => STALE_DEFINITIONS,
+            result => return result,
+        };
+        if call.locked.is_some()
+            || started.elapsed() >= Duration::from_millis(settings.search_indexing_timeout)
+        {
+            return Err(CmdError::text(error));
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+        // The request was parsed for this index, and the name may be an alias.
+        if search.find(call.arg(1)).is_none_or(|current| !std::ptr::eq(&raw const *current, index))
+        {
+            return Err(CmdError::text("TRYAGAIN The index was replaced during the query"));
+        }
+    }
+}
+
+async fn query_once<P: PartialResult>(
     call: &mut NodeCall<'_>,
     index: &SearchIndex,
     args: Args<'_>,
@@ -88,6 +125,7 @@ pub(crate) async fn handle_request(call: &mut NodeCall<'_>) -> Option<CommandRes
 /// command's arguments.
 struct IndexQuery<P>(OwnedArgs, PhantomData<P>);
 
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 const HEADER_ARGS: usize = 3;
 const SCOPE_SEPARATOR: u8 = b':';
 const PROFILED: &[u8] = b"profiled";
@@ -112,6 +150,9 @@ impl<P: PartialResult> ShardQuery for IndexQuery<P> {
         let empty_reply = || ShardReply { slots: SlotRanges::new(), parts: Vec::new() };
         let (args, node) = (self.0.as_args(), call.node.clone());
         let version = slotward_commands::parse_integer(&args[0]).ok_or(CmdError::Syntax)?;
+        if node.search.is_stale_version(version as u64) {
+            return Err(CmdError::text(STALE_DEFINITIONS));
+        }
         // If this node's definitions are older than the coordinator's, the coordinator retries.
         let is_current = node.search.cluster_version() >= version as u64;
         let Some(mut index) = node.search.find(&args[1]).filter(|_| is_current) else {

@@ -100,6 +100,10 @@ pub(super) async fn hybrid(call: &mut NodeCall<'_>) -> CommandResult {
 impl PartialResult for HybridHits {
     const KIND: &'static str = "hybrid";
 
+    fn is_incomplete(&self) -> bool {
+        self.warnings.iter().any(|warnings| warnings.is_incomplete)
+    }
+
     async fn compute(
         call: &mut NodeCall<'_>,
         IndexRequest { index, args, slots, .. }: IndexRequest<'_>,

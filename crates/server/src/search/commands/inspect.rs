@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use slotward_commands::CmdError;
 use slotward_search::{Dialect, FieldKind, SearchRequest};
+use slotward_types::slot_of;
 
 use super::super::SearchIndex;
 use super::super::completeness::complete_index;
@@ -37,6 +38,13 @@ pub(super) async fn documents(call: &mut NodeCall<'_>) -> CommandResult {
     let index = find_index(call, call.arg(1))?;
     let index = complete_index(call, index, call.argv.from(2)).await?;
     let keys: Vec<Vec<u8>> = call.argv.from(2).iter().map(<[u8]>::to_vec).collect();
+    let map = call.node.slot_map.load_full();
+    let shard = map.me().and_then(|me| map.topology().shard_of(me));
+    if call.node.is_cluster()
+        && !keys.iter().all(|key| shard.is_some_and(|shard| shard.slots.contains(slot_of(key))))
+    {
+        return Err(CmdError::text("CROSSSLOT FT.MGET reads only the keys of this node's shard"));
+    }
     call.reply.array(keys.len());
     for key in keys {
         reply_document(call, &index, &key).await;

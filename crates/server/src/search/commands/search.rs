@@ -100,6 +100,10 @@ pub(super) async fn run(
 impl PartialResult for SearchHits {
     const KIND: &'static str = "search";
 
+    fn is_incomplete(&self) -> bool {
+        self.warnings.is_incomplete
+    }
+
     /// Returns every local hit that could be in the final page.
     async fn compute(
         call: &mut NodeCall<'_>,

@@ -79,7 +79,8 @@ pub(super) fn defaults(call: &NodeCall<'_>) -> Settings {
         search_rows_max: settings.search_max_search_results,
         aggregate_rows_max: Some(settings.search_max_aggregate_results)
             .filter(|max| *max < UNLIMITED),
-        can_expand: true, strict_phrases: false,
+        can_expand: true,
+        strict_phrases: false,
         patterns: PatternLimits {
             expansions_max: settings.search_max_prefix_expansions,
             prefix_len_min: settings.search_min_prefix,
@@ -90,7 +91,11 @@ pub(super) fn defaults(call: &NodeCall<'_>) -> Settings {
 /// Like [`defaults`], for a query directly from a client. Coordinators always use RESP2, whatever
 /// their client's protocol.
 pub(super) fn client_defaults(call: &NodeCall<'_>) -> Settings {
-    Settings { strict_phrases: call.live.settings.search_error_style == "redis-stack", can_expand: call.reply.protocol() != Protocol::Resp2, ..defaults(call) }
+    Settings {
+        strict_phrases: call.live.settings.search_error_style == "redis-stack",
+        can_expand: call.reply.protocol() != Protocol::Resp2,
+        ..defaults(call)
+    }
 }
 
 /// Fails a timed-out query if `search-on-timeout` forbids partial results, or the client could

@@ -25,13 +25,15 @@ pub(super) fn update(call: &mut NodeCall<'_>) -> CommandResult {
     }
     // Each word stores the name of its group.
     call.live.data.memory_limit.check(argv[2].len() * words.len())?;
-    // Check the group's size before the sentinels store the change.
-    let added =
-        index.definition().synonyms.clone().update(&argv[2], &words).map_err(command_error)?;
-    if added.is_empty() && control::shares_functions(call.node) {
-        check_may_change(call, &index.name)?;
-        call.reply.ok();
-        return Ok(());
+    if control::shares_functions(call.node) {
+        // Check the group's size before the sentinels store the change.
+        let added =
+            index.definition().synonyms.clone().update(&argv[2], &words).map_err(command_error)?;
+        if added.is_empty() {
+            check_may_change(call, &index.name)?;
+            call.reply.ok();
+            return Ok(());
+        }
     }
     if !include_existing {
         // Index earlier writes without the new synonyms. This blocks all clients, so the rest of a

@@ -19,9 +19,14 @@ use crate::platform::clock;
 /// Call periodically.
 pub(crate) async fn drop_idle_indexes(node: &Arc<Node>) {
     let now = clock::boot_now().0;
-    if !is_responsible(node) {
-        // This node does not see all uses, so its timers start when it becomes responsible.
-        node.search.all().iter().for_each(|index| index.used_at.store(now, Ordering::Relaxed));
+    // A timer starts once the index is built and this node sees all of its uses.
+    let is_responsible = is_responsible(node);
+    for index in node.search.all() {
+        if !is_responsible || node.search.is_scanning(&index) {
+            index.used_at.store(now, Ordering::Relaxed);
+        }
+    }
+    if !is_responsible {
         return;
     }
     let expired = node.search.expired_indexes(now);
