@@ -10,7 +10,7 @@ import urllib.request
 import pytest
 import redis
 
-from support.browser import assert_accessible, browser
+from support.browser import assert_accessible
 from support.harness import BINARY, HOST, ROOT, Process, eventually, free_port, free_ports, redis_cli, run_binary
 
 MARKUP = "<img src=x onerror=alert(1)>"
@@ -70,12 +70,6 @@ def console(cluster, tmp_path_factory):
         yield Console(f"http://{HOST}:{port}/console/")
     finally:
         process.kill()
-
-
-@pytest.fixture(scope="module")
-def chromium():
-    with browser() as chromium:
-        yield chromium
 
 
 def run(cluster, *words):

@@ -101,6 +101,12 @@ impl UserClient {
         // Non-Slotward servers, standalone nodes, and nodes whose sentinels are down.
         match self.reply(address, &["CLUSTER", "NODES"]).await? {
             Value::Error(text) if text.contains("cluster support disabled") => {}
+            Value::Error(text) if text.starts_with("NOPERM") => {
+                if !self.is_standalone(address).await? {
+                    let why = format!("{text}. The console needs +cluster|nodes to locate keys");
+                    return Err(ApiError::Forbidden(why));
+                }
+            }
             Value::Error(text) => return Err(ApiError::from_reply(text)),
             reply => {
                 return Ok(Cluster::from_cluster_nodes(
@@ -122,6 +128,13 @@ impl UserClient {
             }
         }
         Ok(Cluster::from_master_info(&info, address))
+    }
+
+    /// Whether a node runs without cluster mode. `HELLO` needs no permission.
+    async fn is_standalone(&self, address: &Address) -> Result<bool, ApiError> {
+        let Value::Map(fields) = self.reply(address, &["HELLO"]).await? else { return Ok(false) };
+        let mode = fields.iter().find(|(name, _)| name.as_str() == Some("mode"));
+        Ok(mode.is_some_and(|(_, mode)| mode.as_str() == Some("standalone")))
     }
 
     /// The servers' command table.

@@ -29,9 +29,11 @@ const escaped = (byte) => `\\x${byte.toString(16).padStart(2, '0')}`;
 /**
  * Formats bytes as one line, escaping unprintable characters.
  *
- * @param {Bytes} bytes
+ * @param {Bytes | {cut: number, value: Bytes}} bytes
+ * @returns {string}
  */
 export function toLine(bytes) {
+  if (typeof bytes === 'object' && 'cut' in bytes) return `${toLine(bytes.value)} …`;
   if (typeof bytes === 'string') {
     return bytes.replace(/[\p{Cc}\u2028\u2029\u202a-\u202e\u2066-\u2069]/gu, (one) => {
       if (one === '\n') return '\\n';

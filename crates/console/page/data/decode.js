@@ -1,6 +1,7 @@
 /** Detects and decodes value formats: JSON and MessagePack, optionally compressed with gzip or zlib. */
 
 import { fromArray, toArray } from './bytes.js';
+import { prettyJson } from './json-text.js';
 import { decode as decodeMessagePack } from './msgpack.js';
 
 /** @typedef {import('./types.js').Bytes} Bytes */
@@ -62,21 +63,6 @@ async function unpack(array, packing) {
   }
   reader.cancel().catch(() => {});
   return new Uint8Array(await new Blob(/** @type {BlobPart[]} */ (parts)).arrayBuffer());
-}
-
-/**
- * Pretty-prints JSON. Text with long numbers is left unchanged: JSON.parse loses precision above 2^53.
- *
- * @param {string} text
- */
-export function prettyJson(text) {
-  if (!/^\s*[[{]/.test(text)) return null;
-  try {
-    const value = JSON.parse(text);
-    return /\d{16}/.test(text) ? text : JSON.stringify(value, null, 2);
-  } catch {
-    return null;
-  }
 }
 
 /** @param {Uint8Array} array */

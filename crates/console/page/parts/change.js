@@ -3,12 +3,15 @@
 import { html, nothing } from '../vendor/lit-html.js';
 import { command, messageOf, post } from '../data/api.js';
 import { quoted } from '../data/bytes.js';
+import { applyEdit } from '../data/edits.js';
+import { restoreLineEndings } from '../data/line-endings.js';
 import { session, setReadOnly } from '../data/session.js';
 import { ask } from './dialog.js';
 import { complain, tell } from './notice.js';
 import { refresh } from './refresh.js';
 
 /** @typedef {import('../data/types.js').Bytes} Bytes */
+/** @typedef {import('../data/edits.js').Edit} Edit */
 /** @typedef {import('../data/types.js').Explanation} Explanation */
 
 /**
@@ -27,10 +30,13 @@ import { refresh } from './refresh.js';
  * @property {string} title
  * @property {string} action
  * @property {Field[]} [fields]
- * @property {(values: Record<string, string>) => Bytes[]} words  The command.
+ * @property {(values: Record<string, string>) => Bytes[] | Edit} words  The command, or a conditional edit. Throws on invalid input.
+ * @property {(values: Record<string, string>) => Promise<void>} [check]  Runs just before the command, and throws to prevent it.
  * @property {string} [node]
  * @property {boolean} [danger]  The change is irreversible.
  * @property {string} [done]  The success message.
+ * @property {string} [noEffect]  The error message for a reply that reports no change.
+ * @property {() => unknown} [failed]  Called after a failed attempt.
  */
 
 export const readOnlyNote = () => (session.value?.readOnly
@@ -43,12 +49,53 @@ export async function allowChanges() {
 }
 
 /**
- * Asks for confirmation, then runs the command. Returns whether it succeeded.
+ * Asks for confirmation, then runs the command. Returns whether it succeeded. After an error, a form
+ * reopens with its input.
  *
- * @param {Change} change
+ * @param {Change} request
  */
-export async function change({ title, action, fields = [], words, node, danger, done = 'Done.' }) {
+export async function change(request) {
+  const { fields = [], done = 'Done.', failed } = request;
   const values = Object.fromEntries(fields.map((field) => [field.name, field.value ?? field.choices?.[0]?.[0] ?? '']));
+  let failure = '';
+  while (await confirmChange(request, values, failure)) {
+    try {
+      await execute(request, values);
+      tell(done);
+      return true;
+    } catch (error) {
+      failed?.();
+      failure = messageOf(error);
+      if (fields.length) continue;
+      complain(error);
+      break;
+    }
+  }
+  return false;
+}
+
+/** @param {Change} request @param {Record<string, string>} values */
+async function execute({ words, check, node, noEffect }, values) {
+  const planned = words(values);
+  await allowChanges();
+  await check?.(values);
+  const reply = Array.isArray(planned) ? await command(planned, { node, confirm: true }) : await applyEdit(planned);
+  // Commands on hash fields return one status per field.
+  const status = Array.isArray(reply) ? reply[0] : reply;
+  if (noEffect && typeof status === 'number' && status <= 0) throw new Error(`Nothing was changed. ${noEffect}`);
+}
+
+/** @param {Bytes[] | Edit} planned */
+const commandsOf = (planned) => (Array.isArray(planned) ? [planned] : planned.commands);
+
+/**
+ * Shows the dialog, and stores its input in `values`.
+ *
+ * @param {Change} request
+ * @param {Record<string, string>} values
+ * @param {string} failure  The error of the previous attempt.
+ */
+async function confirmChange({ title, action, fields = [], words, danger }, values, failure) {
   /** @type {{said?: Explanation, problem?: string}} */
   let explained = {};
   let timer = 0;
@@ -57,7 +104,7 @@ export async function change({ title, action, fields = [], words, node, danger, 
     latest += 1;
     const asked = latest;
     try {
-      const said = await post('explain', { arguments: words(values) });
+      const said = await post('explain', { arguments: commandsOf(words(values))[0] });
       if (asked === latest) explained = { said };
     } catch (error) {
       if (asked === latest) explained = { problem: messageOf(error) };
@@ -77,52 +124,47 @@ export async function change({ title, action, fields = [], words, node, danger, 
     action,
     danger,
     body: () => html`
+      ${failure ? html`<p class="bad" role="alert">${failure}</p>` : nothing}
       ${fields.map((field) => fieldOf(field, values[field.name], set))}
       <div class="preview" aria-live="polite">
-        <code>${preview(() => words(values))}</code>
+        <code>${preview(() => commandsOf(words(values)))}</code>
         ${explained.problem ? html`<p class="bad">${explained.problem}</p>` : html`<p>${explained.said?.what ?? 'Loading preview …'}</p>`}
       </div>
       ${readOnlyNote()}`,
     ready: () => Boolean(explained.said),
   });
   clearTimeout(timer);
-  if (!agreed) return false;
-  try {
-    await allowChanges();
-    await command(words(values), { node, confirm: true });
-    tell(done);
-    return true;
-  } catch (error) {
-    complain(error);
-    return false;
-  }
+  return agreed;
 }
 
 /**
- * Formats the command. Incomplete input may not parse yet.
+ * Formats the commands. Incomplete input may not parse yet.
  *
- * @param {() => Bytes[]} words
+ * @param {() => Bytes[][]} commands
  */
-function preview(words) {
+function preview(commands) {
   try {
-    const given = words();
-    const isAcl = given[0] === 'ACL';
-    // Mask passwords.
-    const line = given.map((word) => (isAcl && typeof word === 'string' && word.startsWith('>') ? '>••••' : quoted(word))).join(' ');
-    return line.length > 600 ? `${line.slice(0, 600)} …` : line;
+    return commands().map((words) => {
+      const isAcl = words[0] === 'ACL';
+      // Mask passwords.
+      const line = words.map((word) => (isAcl && typeof word === 'string' && word.startsWith('>') ? '>••••' : quoted(word))).join(' ');
+      return line.length > 600 ? `${line.slice(0, 600)} …` : line;
+    }).join('; ');
   } catch {
     return '…';
   }
 }
 
-/** @param {Field} field @param {string} value @param {(name: string, value: string) => void} set */
-function fieldOf({ name, label, type = 'line', hint, choices, required = false }, value, set) {
+/** @param {Field} field @param {string} stored @param {(name: string, value: string) => void} set */
+function fieldOf({ name, label, type = 'line', hint, choices, required = false, value: initial = '' }, stored, set) {
   /** @param {Event & {currentTarget: HTMLInputElement}} event */
-  const onInput = (event) => set(name, event.currentTarget.value);
+  const onInput = (event) => set(name, restoreLineEndings(initial, event.currentTarget.value));
+  const value = stored.replace(/\r\n?/g, '\n');
   const id = `field-${name}`;
   const about = hint ? `${id}-hint` : nothing;
   let input = html`<input id=${id} aria-describedby=${about} .value=${value} ?required=${required} type=${type === 'line' ? 'text' : type} step="any" autocomplete="off" spellcheck="false" @input=${onInput}>`;
-  if (type === 'text') input = html`<textarea id=${id} aria-describedby=${about} rows="8" .value=${value} spellcheck="false" @input=${onInput}></textarea>`;
+  // A single-line input drops line breaks.
+  if (type === 'text' || /[\r\n]/.test(initial)) input = html`<textarea id=${id} aria-describedby=${about} rows="8" .value=${value} spellcheck="false" @input=${onInput}></textarea>`;
   if (choices) {
     input = html`<select id=${id} aria-describedby=${about} @change=${onInput}>${choices.map(([one, text]) => html`<option value=${one} .selected=${one === value}>${text}</option>`)}</select>`;
   }

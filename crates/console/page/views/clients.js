@@ -40,6 +40,7 @@ export class Clients {
     const done = await change({
       title: `Disconnect ${client.name || client.addr}`, action: 'Disconnect', node: this.#node,
       words: () => ['CLIENT', 'KILL', 'ID', String(client.id)], done: 'Client disconnected. Most clients reconnect automatically.',
+      noEffect: 'The client has already disconnected.',
     });
     if (done) await this.#clients.again();
   }

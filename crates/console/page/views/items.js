@@ -1,11 +1,14 @@
-/** Viewer and editor for collections. `kinds` defines the columns and commands for each type. */
+/** Viewer and editor for collections. `kinds` defines the columns and form fields for each type. */
 
 import { html, nothing } from '../vendor/lit-html.js';
-import { toArguments, toLine } from '../data/bytes.js';
+import { command } from '../data/api.js';
+import { toLine } from '../data/bytes.js';
+import { collectionEdits, scoreText, validTtl } from '../data/edits.js';
 import { count, duration } from '../data/format.js';
 import { objectOf } from '../data/reply.js';
 import { change } from '../parts/change.js';
 import { ask } from '../parts/dialog.js';
+import { complain } from '../parts/notice.js';
 import { sign } from '../parts/signs.js';
 import { Table } from '../parts/table.js';
 import { TextView } from './text.js';
@@ -13,15 +16,13 @@ import { TextView } from './text.js';
 /** @typedef {import('../data/types.js').Bytes} Bytes */
 /** @typedef {import('../data/types.js').Value} Value */
 /** @typedef {import('../parts/change.js').Field} Field */
-/** @typedef {{at: number, item: any}} Item */
+/** @typedef {import('../data/edits.js').Item} Item */
 
 /**
  * @typedef {object} Kind
  * @property {import('../parts/table.js').Column<Item>[]} columns
  * @property {Field[]} fields  The form fields of an item.
  * @property {(item: any) => Record<string, Bytes>} [values]  Returns the field values of an existing item.
- * @property {(key: Bytes, values: Record<string, string>, item?: Item) => Bytes[]} set
- * @property {(key: Bytes, item: any) => Bytes[]} remove
  * @property {(key: Bytes, item: any, seconds: string) => Bytes[]} [expire]  Only for types with per-item TTLs.
  * @property {string} one
  */
@@ -39,9 +40,7 @@ export const kinds = {
     ],
     fields: [{ name: 'field', label: 'Field' }, { name: 'value', label: 'Value', type: 'text' }],
     values: ([field, value]) => ({ field, value }),
-    set: (key, { field, value }) => ['HSET', key, field, value],
-    remove: (key, [field]) => ['HDEL', key, field],
-    expire: (key, [field], seconds) => (seconds ? ['HEXPIRE', key, seconds, 'FIELDS', '1', field] : ['HPERSIST', key, 'FIELDS', '1', field]),
+    expire: (key, [field], seconds) => (seconds ? ['HEXPIRE', key, validTtl(Number(seconds)), 'FIELDS', '1', field] : ['HPERSIST', key, 'FIELDS', '1', field]),
   },
   list: {
     one: 'element',
@@ -51,26 +50,20 @@ export const kinds = {
     ],
     fields: [{ name: 'value', label: 'Element', type: 'text' }],
     values: (value) => ({ value }),
-    set: (key, { value }, item) => (item ? ['LSET', key, String(item.at), value] : ['RPUSH', key, value]),
-    remove: (key, value) => ['LREM', key, '1', value],
   },
   set: {
     one: 'member',
     columns: [{ title: 'Member', cell: ({ item }) => text(item), by: ({ item }) => toLine(item), wide: true }],
     fields: [{ name: 'member', label: 'Member', type: 'text' }],
-    set: (key, { member }) => ['SADD', key, member],
-    remove: (key, member) => ['SREM', key, member],
   },
   zset: {
     one: 'member',
     columns: [
-      { title: 'Score', cell: ({ item }) => String(item[1]), by: ({ item }) => Number(item[1]), number: true },
+      { title: 'Score', cell: ({ item }) => scoreText(item[1]), by: ({ item }) => Number(scoreText(item[1]).replace('inf', 'Infinity')), number: true },
       { title: 'Member', cell: ({ item }) => text(item[0]), by: ({ item }) => toLine(item[0]), wide: true },
     ],
-    fields: [{ name: 'score', label: 'Score', type: 'number' }, { name: 'member', label: 'Member' }],
-    values: ([member, score]) => ({ member, score: String(score) }),
-    set: (key, { member, score }) => ['ZADD', key, score || '0', member],
-    remove: (key, [member]) => ['ZREM', key, member],
+    fields: [{ name: 'score', label: 'Score', value: '0' }, { name: 'member', label: 'Member' }],
+    values: ([member, score]) => ({ member, score: scoreText(score) }),
   },
   stream: {
     one: 'entry',
@@ -79,8 +72,6 @@ export const kinds = {
       { title: 'Fields', cell: ({ item }) => fields(item[1]), wide: true },
     ],
     fields: [{ name: 'fields', label: 'Fields', type: 'text', hint: 'As on the command line: type click page "/a b"' }],
-    set: (key, { fields: given }) => ['XADD', key, '*', ...toArguments(given)],
-    remove: (key, [id]) => ['XDEL', key, id],
   },
 };
 
@@ -104,6 +95,7 @@ export class ItemsView {
     this.value = value;
     this.changed = changed;
     this.kind = kinds[value.type];
+    this.edits = collectionEdits[value.type];
     /** @type {import('../parts/table.js').Column<Item>[]} */
     const expiry = this.kind.expire ? [{
       title: 'Expires in',
@@ -115,7 +107,7 @@ export class ItemsView {
       title: '',
       cell: (item) => html`<button class="quiet icon small danger" aria-label=${`Remove this ${this.kind.one}`} title="Remove"
         @click=${withinRow(() => this.#remove(item))}>${sign('remove')}</button>`,
-    }], { onRow: (item) => void this.#open(item) });
+    }], { onRow: (item) => void this.#open(item).catch(complain) });
   }
 
   /** @type {{of: any, rows: Item[]}} */
@@ -124,7 +116,7 @@ export class ItemsView {
   render() {
     const { value } = this;
     if (this.#rows.of !== value.value) {
-      this.#rows = { of: value.value, rows: value.value.map((/** @type {any} */ item, /** @type {number} */ at) => ({ at, item })) };
+      this.#rows = { of: value.value, rows: value.value.map((/** @type {any} */ item, /** @type {number} */ at) => ({ at, item, all: value.value })) };
     }
     return html`
       <div class="bar-of-tools"><button @click=${() => this.#set()}>${sign('add')}Add ${this.kind.one}</button></div>
@@ -134,13 +126,14 @@ export class ItemsView {
 
   /** @param {Item} [item] */
   async #set(item) {
-    const { kind } = this;
+    const { kind, edits } = this;
     const values = item && kind.values ? kind.values(item.item) : {};
     const done = await change({
       title: item ? `Edit ${kind.one}` : `Add ${kind.one === 'element' || kind.one === 'entry' ? 'an' : 'a'} ${kind.one}`,
       action: item ? 'Save' : 'Add',
-      fields: kind.fields.map((field) => ({ ...field, value: typeof values[field.name] === 'string' ? String(values[field.name]) : '' })),
-      words: (given) => kind.set(this.key, given, item),
+      fields: kind.fields.map((field) => ({ ...field, value: typeof values[field.name] === 'string' ? String(values[field.name]) : field.value })),
+      words: (given) => (item && edits.replace ? edits.replace(this.key, given, item) : edits.add(this.key, given)),
+      failed: this.changed,
       done: 'Saved.',
     });
     if (done) await this.changed();
@@ -155,14 +148,30 @@ export class ItemsView {
       fields: [{ name: 'seconds', label: 'Seconds', type: 'number', hint: `Leave empty to remove the TTL of this ${one}.` }],
       words: ({ seconds }) => expire?.(this.key, item.item, seconds) ?? [],
       done: 'TTL updated.',
+      noEffect: `The ${one} no longer exists, or has no TTL to remove.`,
     });
     if (done) await this.changed();
   }
 
   /** @param {Item} item */
   async #remove(item) {
-    const done = await change({ title: `Remove this ${this.kind.one}`, action: 'Remove', danger: true, words: () => this.kind.remove(this.key, item.item), done: 'Removed.' });
+    const done = await change({
+      title: `Remove this ${this.kind.one}`,
+      action: 'Remove',
+      danger: true,
+      words: () => this.edits.remove(this.key, item),
+      done: 'Removed.',
+      noEffect: `The ${this.kind.one} no longer exists.`,
+      failed: this.changed,
+    });
     if (done) await this.changed();
+  }
+
+  /** @param {Item} item @returns {Promise<Item>} */
+  async #withExpiry(item) {
+    if (!this.kind.expire || item.item[2] === null) return item;
+    const [expiresAtMs] = await command(['HPEXPIRETIME', this.key, 'FIELDS', '1', item.item[0]]);
+    return { ...item, expiresAtMs };
   }
 
   /**
@@ -172,7 +181,7 @@ export class ItemsView {
    */
   async #open(item) {
     const values = this.kind.values?.(item.item);
-    if (values && Object.values(values).every((value) => typeof value === 'string')) return this.#set(item);
+    if (values && Object.values(values).every((value) => typeof value === 'string')) return this.#set(await this.#withExpiry(item));
     const parts = values ?? (Array.isArray(item.item) ? Object.fromEntries((item.item[1] ?? []).map((/** @type {[Bytes, Bytes]} */ [name, value]) => [toLine(name), value])) : { value: item.item });
     const views = Object.entries(parts).map(([name, value]) => ({ name, view: new TextView(/** @type {Bytes} */ (value), null) }));
     await ask({ title: `View ${this.kind.one}`, wide: true, body: () => views.map(({ name, view }) => html`<h3>${name}</h3>${view.render()}`) });

@@ -2,17 +2,18 @@
 
 import { change as changeAddress } from '../data/address.js';
 import { toArguments, toId } from '../data/bytes.js';
+import { createKey } from '../data/edits.js';
 import { change } from '../parts/change.js';
 
 /** @type {Record<string, (key: string, value: string) => import('../data/types.js').Bytes[]>} */
 const COMMANDS = {
-  string: (key, value) => ['SET', key, value, 'NX'],
+  string: (key, value) => ['SET', key, value],
   hash: (key, value) => ['HSET', key, ...toArguments(value)],
   list: (key, value) => ['RPUSH', key, ...toArguments(value)],
   set: (key, value) => ['SADD', key, ...toArguments(value)],
   zset: (key, value) => ['ZADD', key, ...toArguments(value)],
   stream: (key, value) => ['XADD', key, '*', ...toArguments(value)],
-  json: (key, value) => ['JSON.SET', key, '$', value, 'NX'],
+  json: (key, value) => ['JSON.SET', key, '$', value],
 };
 
 /** @param {() => void} done */
@@ -28,7 +29,7 @@ export async function newKey(done) {
     ],
     words: ({ key, type, value }) => {
       name = key;
-      return COMMANDS[type](key, value);
+      return createKey(key, COMMANDS[type](key, value));
     },
     done: 'Key created.',
   });

@@ -40,10 +40,12 @@ export class Settings {
   /** @param {Setting} setting */
   async #change({ name, value }) {
     const shared = session.value?.product === 'slotward' && Boolean(state.cluster?.sentinels.length);
+    // Saving the placeholder would make it the password.
+    const isSecret = value === '••••';
     const done = await change({
       title: name, action: 'Set', node: this.#node,
       fields: [
-        { name: 'value', label: 'Value', value },
+        isSecret ? { name: 'value', label: 'New value', type: 'password', required: true, hint: 'To remove it, use the command line.' } : { name: 'value', label: 'Value', value },
         ...(shared ? [{ name: 'where', label: 'Apply to', choices: /** @type {[string, string][]} */ ([['node', 'this node, until it restarts'], ['all', 'all nodes, permanently']]) }] : []),
       ],
       words: (given) => (given.where === 'all' ? ['SLOTWARD', 'SETTINGS', 'SET', name, given.value] : ['CONFIG', 'SET', name, given.value]),

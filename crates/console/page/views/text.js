@@ -4,6 +4,8 @@ import { html, nothing } from '../vendor/lit-html.js';
 import { toArray } from '../data/bytes.js';
 import { decode, hex } from '../data/decode.js';
 import { size } from '../data/format.js';
+import { compactJson } from '../data/json-text.js';
+import { restoreLineEndings } from '../data/line-endings.js';
 import { refresh } from '../parts/refresh.js';
 import { typed } from '../parts/typed.js';
 
@@ -19,6 +21,8 @@ export class TextView {
   #how = 'decoded';
   /** @type {string?} */
   #draft = null;
+  /** Whether the draft is the pretty-printed form of compact JSON. */
+  #isReformatted = false;
   /** The full size if the value was truncated, otherwise 0. */
   #cutBytes = 0;
 
@@ -47,7 +51,7 @@ export class TextView {
         <div class="choice" role="group" aria-label="Format">
           ${(decoded.format === 'Hex' ? ways.slice(0, 1) : ways).map(([how, name]) => html`<button aria-pressed=${how === this.#how} @click=${() => { this.#how = how; refresh(); }}>${name}</button>`)}
         </div>
-        ${this.save && typeof this.bytes === 'string' ? html`<button @click=${() => { this.#draft = decoded.editable ? decoded.text : String(this.bytes); refresh(); }}>Edit</button>` : nothing}
+        ${this.save && typeof this.bytes === 'string' ? html`<button @click=${() => this.#edit(decoded)}>Edit</button>` : nothing}
         ${this.#cutBytes ? html`<span class="muted">Truncated; full size ${size(this.#cutBytes)}</span>` : nothing}
       </div>
       <pre class="text" tabindex="0">${text.slice(0, SHOWN_MAX)}${text.length > SHOWN_MAX ? html`<em> … truncated</em>` : nothing}</pre>`;
@@ -59,25 +63,25 @@ export class TextView {
     return this.#how === 'raw' ? String(this.bytes) : decoded.text;
   }
 
+  /** @param {import('../data/decode.js').Decoded} decoded */
+  #edit(decoded) {
+    const stored = String(this.bytes);
+    // Other JSON is edited as stored, because its whitespace could not be restored.
+    this.#isReformatted = this.#how === 'decoded' && decoded.editable && compactJson(decoded.text) === stored;
+    this.#draft = this.#isReformatted ? decoded.text : stored;
+    refresh();
+  }
+
   /** @param {string} draft */
   #editor(draft) {
     const put = () => { this.#draft = null; refresh(); };
     const save = async () => {
-      // Undo the pretty-printing if the stored JSON was compact.
-      const compact = this.#decoded?.format === 'JSON' && !String(this.bytes).includes('\n');
-      if (await this.save?.(compact ? packed(draft) : draft)) put();
+      const edited = this.#draft ?? draft;
+      const text = this.#isReformatted ? compactJson(edited) ?? edited : restoreLineEndings(String(this.bytes), edited);
+      if (await this.save?.(text)) put();
     };
     return html`
       <textarea class="text" aria-label="Value" spellcheck="false" .value=${draft} @input=${typed((value) => { this.#draft = value; })}></textarea>
       <p class="buttons"><button @click=${put}>Cancel</button><button class="main" @click=${save}>Save …</button></p>`;
-  }
-}
-
-/** @param {string} text */
-function packed(text) {
-  try {
-    return /\d{16}/.test(text) ? text : JSON.stringify(JSON.parse(text));
-  } catch {
-    return text;
   }
 }

@@ -2,13 +2,13 @@
 
 import { html, nothing } from '../vendor/lit-html.js';
 import { get } from '../data/api.js';
-import { toArguments } from '../data/bytes.js';
+import { quoted, toArguments } from '../data/bytes.js';
 import { session } from '../data/session.js';
 import { Asked } from '../parts/asked.js';
 import { change } from '../parts/change.js';
 import { sign } from '../parts/signs.js';
 
-/** @typedef {{name: string, on: boolean, open: boolean, rules: string[]}} User */
+/** @typedef {{line: string, name: string, on: boolean, open: boolean, rules: string[]}} User */
 
 /**
  * A line of ACL LIST: `user NAME on #hash ~keys &channels +commands`.
@@ -19,6 +19,7 @@ import { sign } from '../parts/signs.js';
 function userOf(line) {
   const [, name, ...words] = line.split(' ');
   return {
+    line,
     name,
     on: words.includes('on'),
     open: words.includes('nopass'),
@@ -30,9 +31,42 @@ function userOf(line) {
 /** Rules that reset channel and command permissions. */
 const BEGINNING = ['resetchannels', '-@all'];
 
+/** @returns {Promise<User[]>} */
+const fetchUsers = async () => (await get('users')).entries.map(userOf);
+
+/** @param {User} user */
+const rulesText = (user) => user.rules.filter((rule) => !BEGINNING.includes(rule)).map((rule) => (/\s/.test(rule) ? quoted(rule) : rule)).join(' ');
+
+/**
+ * Returns the ACL SETUSER arguments for the form fields that differ from `user`.
+ *
+ * @param {User | undefined} user
+ * @param {Record<string, string>} values
+ */
+function changesOf(user, { status, password, rules }) {
+  const flags = [...((status === 'on') === user?.on ? [] : [status]), ...(password ? [`>${password}`] : [])];
+  if (!user) return [...flags, ...toArguments(rules)];
+  if (rules === rulesText(user)) return flags;
+  const hasSelectors = user.rules.some((rule) => rule.startsWith('('));
+  return [...flags, 'resetkeys', ...BEGINNING, ...(hasSelectors ? ['clearselectors'] : []), ...toArguments(rules)];
+}
+
+/**
+ * Throws unless the user is still as shown. Users cannot be watched, so this is not atomic with the change.
+ *
+ * @param {string} name
+ * @param {User} [shown]  Absent for a new user.
+ */
+async function checkUnchanged(name, shown) {
+  const current = (await fetchUsers()).find((user) => user.name === name);
+  if (current?.line === shown?.line) return;
+  if (!current) throw new Error('Nothing was changed. The user no longer exists.');
+  throw new Error(`Nothing was changed. ${shown ? `Another client has changed the user to: ${current.line}` : 'A user with this name already exists.'}`);
+}
+
 export class Users {
   /** @type {Asked<User[]>} */
-  #users = new Asked('users', async () => (await get('users')).entries.map(userOf));
+  #users = new Asked('users', fetchUsers);
 
   open() {
     void this.#users.again();
@@ -41,14 +75,17 @@ export class Users {
   /** @param {User} [user] */
   async #set(user) {
     const done = await change({
-      title: user ? `Edit ${user.name}` : 'New user',
+      title: user ? `Change ${user.name}` : 'New user',
       action: user ? 'Save' : 'Create',
       fields: [
         ...(user ? [] : [{ name: 'name', label: 'Name', required: true }]),
+        { name: 'status', label: 'Status', value: user?.on === false ? 'off' : 'on', choices: [['on', 'Enabled'], ['off', 'Disabled']] },
         { name: 'password', label: 'Password', type: 'password', hint: user ? 'Adds a password; existing passwords remain valid. Leave empty for no change.' : 'Applications log in with it.' },
-        { name: 'rules', label: 'Rules', value: user ? user.rules.filter((rule) => !BEGINNING.includes(rule)).join(' ') : '~* &* +@all -@dangerous', hint: 'Keys as ~app:*, channels as &news, commands as +@read or -flushall.' },
+        { name: 'rules', label: 'Rules', value: user ? rulesText(user) : '~* &* +@all -@dangerous', hint: 'Keys as ~app:*, channels as &news, commands as +@read or -flushall.' },
       ],
-      words: ({ name, password, rules }) => ['ACL', 'SETUSER', user?.name ?? name, 'on', ...(user ? ['resetkeys', ...BEGINNING] : []), ...(password ? [`>${password}`] : []), ...toArguments(rules)],
+      words: (values) => ['ACL', 'SETUSER', user?.name ?? values.name, ...changesOf(user, values)],
+      check: (values) => checkUnchanged(user?.name ?? values.name, user),
+      failed: () => this.#users.again(),
       done: 'User saved.',
     });
     if (done) await this.#users.again();
@@ -56,7 +93,7 @@ export class Users {
 
   /** @param {User} user */
   async #remove({ name }) {
-    const done = await change({ title: `Delete ${name}`, action: 'Delete', danger: true, words: () => ['ACL', 'DELUSER', name], done: 'User deleted.' });
+    const done = await change({ title: `Delete ${name}`, action: 'Delete', danger: true, words: () => ['ACL', 'DELUSER', name], done: 'User deleted.', noEffect: 'The user no longer exists.' });
     if (done) await this.#users.again();
   }
 
@@ -71,7 +108,7 @@ export class Users {
               ${user.on ? nothing : html`<span class="tag">disabled</span>`}
               ${user.open && user.on ? html`<span class="tag warn-tag">no password</span>` : nothing}
               <span class="space"></span>
-              <button class="small" @click=${() => this.#set(user)}>Edit</button>
+              <button class="small" @click=${() => this.#set(user)}>Change</button>
               ${user.name === 'default' ? nothing : html`<button class="small danger" @click=${() => this.#remove(user)}>Delete</button>`}
             </header>
             <p class="rules">${user.rules.map((rule) => html`<code class=${kindOf(rule)}>${rule}</code>`)}</p>

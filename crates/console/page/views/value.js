@@ -5,6 +5,7 @@ import { change as changeAddress, go } from '../data/address.js';
 import { post } from '../data/api.js';
 import { fromArray, toArray, toId, toLine } from '../data/bytes.js';
 import { nodeName } from '../data/cluster.js';
+import { replaceValue, validTtl } from '../data/edits.js';
 import { count, duration, size } from '../data/format.js';
 import { remember } from '../data/recent.js';
 import { show } from '../data/reply.js';
@@ -87,19 +88,18 @@ export class ValueView {
   /** @param {Value} value */
   #bodyOf(value) {
     if (value.type in kinds && Array.isArray(value.value)) return new ItemsView(this.key, value, this.load);
-    const json = value.type === 'ReJSON-RL';
-    const editable = json || value.type === 'string';
+    const editable = value.type === 'ReJSON-RL' || value.type === 'string';
     if (!editable) return new TextView(show(value.value, { plain: true }), null);
     const given = value.cursor ? { cut: value.length ?? 0, value: value.value } : value.value;
-    return new TextView(given, (/** @type {string} */ changed) => this.#save(changed, json));
+    return new TextView(given, (/** @type {string} */ changed) => this.#save(value, changed));
   }
 
-  /** @param {string} text @param {boolean} json */
-  async #save(text, json) {
+  /** @param {Value} shown @param {string} text */
+  async #save(shown, text) {
     const done = await change({
       title: 'Save value',
       action: 'Save',
-      words: () => (json ? ['JSON.SET', this.key, '$', text] : ['SET', this.key, text, 'KEEPTTL']),
+      words: () => replaceValue(this.key, shown.type, shown.value, text),
       done: 'Saved.',
     });
     if (done) await this.load();
@@ -130,8 +130,9 @@ export class ValueView {
         { name: 'amount', label: 'Expires in', type: 'number', value: left ? String(Math.ceil(left / 1000)) : '', hint: 'Leave empty to remove the TTL.' },
         { name: 'unit', label: 'Unit', choices: [['1', 'seconds'], ['60', 'minutes'], ['3600', 'hours'], ['86400', 'days']] },
       ],
-      words: ({ amount, unit }) => (amount ? ['EXPIRE', this.key, String(Math.round(Number(amount) * Number(unit)))] : ['PERSIST', this.key]),
+      words: ({ amount, unit }) => (amount ? ['EXPIRE', this.key, validTtl(Number(amount) * Number(unit))] : ['PERSIST', this.key]),
       done: 'TTL updated.',
+      noEffect: 'The key no longer exists, or has no TTL to remove.',
     });
     if (done) await this.load();
   };
@@ -150,6 +151,7 @@ export class ValueView {
         return [how, this.key, to];
       },
       done: 'Key saved under the new name.',
+      noEffect: 'A key with the new name already exists, or this key no longer exists.',
     });
     if (!done) return;
     this.changed();
@@ -157,7 +159,7 @@ export class ValueView {
   };
 
   #remove = async () => {
-    const done = await change({ title: 'Delete this key', action: 'Delete', danger: true, words: () => ['DEL', this.key], done: 'Key deleted.' });
+    const done = await change({ title: 'Delete this key', action: 'Delete', danger: true, words: () => ['DEL', this.key], done: 'Key deleted.', noEffect: 'The key no longer exists.' });
     if (!done) return;
     this.changed();
     changeAddress({ key: null });

@@ -22,21 +22,21 @@ const REDIRECTIONS_MAX: usize = 5;
 const KEY_COUNT_TTL: Duration = Duration::from_secs(2);
 
 /// A command and its classification.
-struct Command {
-    arguments: Vec<Vec<u8>>,
-    classification: Classification,
+pub(super) struct Command {
+    pub(super) arguments: Vec<Vec<u8>>,
+    pub(super) classification: Classification,
 }
 
 impl Command {
-    async fn read(ctx: &RequestContext<'_>) -> Result<Command, ApiError> {
-        let words = ctx.body["arguments"].as_array().into_iter().flatten();
+    pub(super) async fn parse(client: &UserClient, arguments: &Json) -> Result<Command, ApiError> {
+        let words = arguments.as_array().into_iter().flatten();
         let arguments: Option<Vec<Vec<u8>>> = words.map(to_bytes).collect();
         let arguments = arguments.filter(|arguments| !arguments.is_empty()).ok_or_else(|| {
             ApiError::BadRequest(
                 "'arguments' has to be a list of strings, or bytes as base64".to_owned(),
             )
         })?;
-        let classification = ctx.client.commands().await?.classify(&arguments);
+        let classification = client.commands().await?.classify(&arguments);
         if let Some(why) = rejection_reason(&classification.name) {
             let name = classification.name.to_uppercase().replace('|', " ");
             return Err(ApiError::BadRequest(format!("the console does not send {name}: {why}")));
@@ -68,7 +68,8 @@ impl Command {
 
 /// Runs a command and returns its reply.
 pub(super) async fn run(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
-    let (client, command) = (&ctx.client, Command::read(ctx).await?);
+    let (client, command) =
+        (&ctx.client, Command::parse(&ctx.client, &ctx.body["arguments"]).await?);
     if command.classification.may_write && client.session.is_read_only() {
         let name = command.classification.name.to_uppercase().replace('|', " ");
         let why = format!("{name} may modify state, and this session is read-only");
@@ -151,7 +152,7 @@ fn parse_redirect(reply: &Value) -> Option<(&str, Address)> {
 
 /// Describes what a command would do, without running it.
 pub(super) async fn explain(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
-    let command = Command::read(ctx).await?;
+    let command = Command::parse(&ctx.client, &ctx.body["arguments"]).await?;
     if !command.classification.is_known {
         let name = command.classification.name.to_uppercase().replace('|', " ");
         return Err(ApiError::BadRequest(format!("the servers know no command {name}")));

@@ -3,6 +3,7 @@
 mod bulk;
 mod cluster;
 mod command;
+mod edit;
 mod key;
 mod keys;
 mod manual;
@@ -67,6 +68,7 @@ const ENDPOINTS: &[Endpoint] = &[
     get("cluster", |ctx| Box::pin(cluster::show(ctx))),
     post("command", |ctx| Box::pin(command::run(ctx))),
     post("explain", |ctx| Box::pin(command::explain(ctx))),
+    post("edit", |ctx| Box::pin(edit::apply(ctx))),
     post("keys", |ctx| Box::pin(keys::page(ctx))),
     post("key-facts", |ctx| Box::pin(keys::metadata(ctx))),
     post("key", |ctx| Box::pin(key::show(ctx))),
