@@ -59,3 +59,11 @@ def test_a_large_document_matches_a_model(start_node):
     call("JSON.DEL", "d", "$.o.*")
     call("JSON.ARRTRIM", "d", "$.a", 1, 0)
     assert call("MEMORY", "USAGE", "d") < 200
+
+
+def test_filter_conditions_count_against_the_work_limit(start_node):
+    node = start_node()
+    node.call("JSON.SET", "k", "$", json.dumps([1] * 5000))
+    assert node.call("JSON.DEL", "k", "$[?@==2" + "||@==2" * 1000 + "]") == 0
+    with pytest.raises(redis.ResponseError, match="too long"):
+        node.call("JSON.DEL", "k", "$[?@==2" + "||!@" * 30_000 + "]")

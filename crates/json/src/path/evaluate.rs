@@ -129,6 +129,7 @@ fn follow_names<'d, 's, 'p>(
 /// The cost budget: a constant, and an allowance per byte of the document.
 const BUDGET_BASE: usize = 4_000_000;
 const BUDGET_PER_BYTE: usize = 16;
+const CONDITIONS_PER_UNIT: usize = 4;
 /// The cost of storing a match.
 const MATCH_COST: usize = 2;
 const CACHED_PATTERNS: usize = 6;
@@ -140,6 +141,8 @@ struct Evaluator<'d> {
     document: &'d Document,
     /// Remaining cost budget. One unit is a visited member or a few bytes.
     budget: usize,
+    /// Number of filter conditions evaluated.
+    conditions: usize,
     found: Vec<Location>,
     /// The results of the filters' absolute queries, by ID.
     absolute: Vec<Option<QueryResult<'d>>>,
@@ -160,6 +163,7 @@ impl<'d> Evaluator<'d> {
         Evaluator {
             document,
             budget,
+            conditions: 0,
             found: Vec::new(),
             absolute: Vec::new(),
             patterns: Vec::new(),
@@ -325,6 +329,10 @@ impl<'d> Evaluator<'d> {
         condition: &Condition<'_>,
         value: Value<'d>,
     ) -> Result<bool, BudgetExceeded> {
+        self.conditions += 1;
+        if self.conditions.is_multiple_of(CONDITIONS_PER_UNIT) {
+            self.spend(0)?;
+        }
         match condition {
             Condition::Any(any) => {
                 for condition in any {

@@ -11,6 +11,10 @@ use super::{NO_DOC, VectorField};
 /// brute-force scan.
 const GRAPH_VISITS_MAX: usize = 50_000;
 
+/// This many equal distances in the beam give a graph search no direction, as with
+/// sparse vectors. A range query then scans.
+const TIES_MAX: usize = 16;
+
 /// The type of vector search.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum SearchGoal {
@@ -229,12 +233,13 @@ impl VectorSearch {
                 let mut beam_width = hnsw.ef_runtime.max(64);
                 loop {
                     let found = graph.search(target, beam_width, &mut visit_budget, accept);
-                    if visit_budget == 0 {
+                    let is_tied = found
+                        .windows(TIES_MAX)
+                        .any(|hits| hits[0].distance == hits[TIES_MAX - 1].distance);
+                    if visit_budget == 0 || is_tied || found.len() < beam_width {
                         return None;
                     }
-                    if found.len() < beam_width
-                        || found.last().is_some_and(|last| last.distance > outer_radius)
-                    {
+                    if found.last().is_some_and(|last| last.distance > outer_radius) {
                         return Some(self.with_duplicates(field, target, found));
                     }
                     beam_width *= 4;

@@ -31,7 +31,7 @@ pub(super) trait Vectors: Space + Debug + Send + Sync {
 struct TypedVectors<N> {
     metric: Metric,
     rows: SparseRows<N>,
-    /// Each vector's norm, for the cosine metric. Vectors are stored unnormalized so that changes
+    /// Each vector's norm, except under L2. Vectors are stored unnormalized so that changes
     /// can be detected.
     norms: SparseVec<f64>,
 }
@@ -68,6 +68,19 @@ impl<N: Number> TypedVectors<N> {
         }
     }
 
+    /// The distance by which the graph is linked.
+    ///
+    /// By inner product, a few long vectors are nearest to all others and run out of links. The
+    /// Euclidean distance after the Möbius transformation `x / |x|²` avoids that (Zhou et al.,
+    /// 2019), and gives the same order for unit vectors.
+    #[inline]
+    fn link_distance(&self, a: (&[N], f64), b: (&[N], f64)) -> f64 {
+        match self.metric {
+            Metric::InnerProduct => (N::square(a.0, b.0) / (a.1 * b.1).powi(2)).min(f64::INFINITY),
+            Metric::L2 | Metric::Cosine => self.distance(a, b),
+        }
+    }
+
     #[inline]
     fn at(&self, row: u32) -> (&[N], f64) {
         (self.rows.row(row), self.norms[row])
@@ -80,12 +93,12 @@ fn norm<N: Number>(vector: &[N]) -> f64 {
 
 impl<N: Number> Space for TypedVectors<N> {
     fn row_distance(&self, a: u32, b: u32) -> f64 {
-        self.distance(self.at(a), self.at(b))
+        self.link_distance(self.at(a), self.at(b))
     }
 
     fn target_at(&self, row: u32) -> Box<dyn Target + '_> {
         let (numbers, norm) = self.at(row);
-        Box::new(QueryVector { storage: self, numbers: numbers.into(), norm })
+        Box::new(QueryVector { storage: self, numbers: numbers.into(), norm, is_row: true })
     }
 }
 
@@ -94,12 +107,15 @@ struct QueryVector<'v, N: Number> {
     storage: &'v TypedVectors<N>,
     numbers: Cow<'v, [N]>,
     norm: f64,
+    /// Whether this is a stored row that is being linked.
+    is_row: bool,
 }
 
 impl<N: Number> Target for QueryVector<'_, N> {
     #[inline]
     fn distance(&self, row: u32) -> f64 {
-        self.storage.distance((&self.numbers, self.norm), self.storage.at(row))
+        let (a, b) = ((&*self.numbers, self.norm), self.storage.at(row));
+        if self.is_row { self.storage.link_distance(a, b) } else { self.storage.distance(a, b) }
     }
 
     fn distances(&self, rows: &[u32], out: &mut Vec<Neighbour>) {
@@ -118,7 +134,7 @@ impl<N: Number> Target for QueryVector<'_, N> {
 impl<N: Number> Vectors for TypedVectors<N> {
     fn insert(&mut self, row: u32, vector: &[u8]) {
         let numbers = N::read(vector);
-        if self.metric == Metric::Cosine {
+        if self.metric != Metric::L2 {
             self.norms[row] = norm(&numbers);
         }
         self.rows.insert(row, &numbers);
@@ -150,7 +166,7 @@ impl<N: Number> Vectors for TypedVectors<N> {
     fn target<'v>(&'v self, vector: &[u8]) -> Box<dyn Target + 'v> {
         let numbers = N::read(vector);
         let norm = norm(&numbers);
-        Box::new(QueryVector { storage: self, numbers: numbers.into(), norm })
+        Box::new(QueryVector { storage: self, numbers: numbers.into(), norm, is_row: false })
     }
 
     fn encode(&self, numbers: &[f64]) -> Vec<u8> {

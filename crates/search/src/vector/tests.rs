@@ -259,3 +259,51 @@ fn equal_vectors_hide_neither_each_other_nor_the_rest() {
         }
     }
 }
+
+fn linked_pair(metric: Metric, vectors: &[Vec<u8>]) -> [VectorField; 2] {
+    [false, true].map(|graph| {
+        let options = field(graph, metric).options;
+        let mut field =
+            VectorField::new(5, &VectorOptions { dimensions: vectors[0].len() / 4, ..options });
+        (0..).zip(vectors).for_each(|(doc, vector)| field.set(doc, Some(vector)));
+        while field.link() {}
+        field
+    })
+}
+
+fn recall(fields: &[VectorField; 2], queries: &[Vec<u8>], goal: SearchGoal) -> f64 {
+    let recalls = queries.iter().map(|query| {
+        let [want, found] = fields.each_ref().map(|field| {
+            let mut search = VectorSearch::new(query, goal, DocFilter::All);
+            while !search.run(field, &mut 10_000) {}
+            search.found(field)
+        });
+        want.iter().filter(|hit| found.contains(hit)).count() as f64 / want.len() as f64
+    });
+    recalls.sum::<f64>() / queries.len() as f64
+}
+
+#[test]
+fn inner_product_has_high_recall_without_normalization() {
+    for (dimensions, offset, scales) in
+        [(8, 0.5, 1), (64, 0.5, 1), (8, 1000.0, 1), (16, 0.0, 9), (32, 0.0, 1)]
+    {
+        let element = |doc, n| (noise(doc, n) + offset) * (doc % scales + 1) as f32;
+        let vector = |doc| (0..dimensions).flat_map(|n| element(doc, n).to_le_bytes()).collect();
+        let vectors =
+            Vec::from_iter([vec![0; dimensions * 4]].into_iter().chain((0..2000).map(vector)));
+        let goal = SearchGoal::Nearest { count: 10, ef_runtime: None };
+        let recall = recall(&linked_pair(Metric::InnerProduct, &vectors), &vectors[1..40], goal);
+        assert!(recall > 0.9, "{dimensions} dimensions around {offset}: {recall}");
+    }
+}
+
+#[test]
+fn range_finds_all_sparse_vectors() {
+    let vector = |a, b| (0..64).flat_map(|n| f32::from(n == a || n == b).to_le_bytes()).collect();
+    let vectors: Vec<Vec<u8>> =
+        (0..64).flat_map(|a| (a + 1..64).map(move |b| vector(a, b))).collect();
+    let queries = Vec::from_iter(vectors.iter().step_by(50).cloned());
+    let goal = SearchGoal::Within { radius: 2.5, epsilon: None };
+    assert_eq!(recall(&linked_pair(Metric::L2, &vectors), &queries, goal), 1.0);
+}

@@ -11,7 +11,6 @@
 
 mod catalog;
 pub(crate) mod commands;
-mod completeness;
 mod copied;
 mod execution;
 pub(crate) mod feed;

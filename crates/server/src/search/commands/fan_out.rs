@@ -13,8 +13,8 @@ use slotward_resp::{Args, OwnedArgs};
 use slotward_topology::SlotRanges;
 
 use super::super::SearchIndex;
-use super::super::completeness::complete_index;
 use super::aggregate::PartialAggregate;
+use super::completeness::complete_index;
 use super::documents::Deleted;
 use super::hybrid::HybridHits;
 use super::index_stats::IndexStats;

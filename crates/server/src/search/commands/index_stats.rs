@@ -7,7 +7,7 @@ use slotward_commands::CmdError;
 use slotward_search::{Failures, Sizes};
 
 use super::super::SearchIndex;
-use super::super::completeness::catch_up;
+use super::completeness::catch_up;
 use super::fan_out::{IndexRequest, PartialResult};
 use crate::execution::call::NodeCall;
 use crate::node::Node;

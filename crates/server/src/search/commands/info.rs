@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use slotward_resp::{Protocol, Reply};
 use slotward_search::{Definition, Dialect, Field, FieldKind, KeyType, VectorAlgorithm};
 
-use super::super::completeness::catch_up;
+use super::completeness::catch_up;
 use super::index_stats::{IndexStats, IndexingFailures, SIZES};
 use super::{fan_out, find_index};
 use crate::execution::call::{CommandResult, NodeCall};

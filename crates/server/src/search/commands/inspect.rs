@@ -8,9 +8,9 @@ use slotward_search::{Dialect, FieldKind, SearchRequest};
 use slotward_types::slot_of;
 
 use super::super::SearchIndex;
-use super::super::completeness::complete_index;
 use super::super::execution::{command_error, read};
 use super::super::projection::visible_fields;
+use super::completeness::complete_index;
 use super::fan_out::{self, IndexRequest, PartialResult};
 use super::find_index;
 use super::settings::defaults;

@@ -2,6 +2,7 @@
 
 mod aggregate;
 mod collect;
+mod completeness;
 mod cursors;
 mod definitions;
 mod dictionaries;
@@ -29,8 +30,8 @@ use slotward_commands::{Access, Arg, CmdError, Command, Flags, Group, IndirectAc
 use slotward_keyspace::DbIndex;
 use slotward_resp::Args;
 
+use self::completeness::complete_index;
 use super::SearchIndex;
-use super::completeness::complete_index;
 use crate::commands::row;
 use crate::execution::call::{Handler, NodeCall, NodeCommand};
 use crate::platform::clock;

@@ -9,10 +9,10 @@ use slotward_keyspace::Locked;
 use slotward_resp::Args;
 use slotward_search::{Field, FieldKind};
 
-use super::commands::index_not_found;
-use super::execution::yield_to_clients;
-use super::feed::IndexProgress;
-use super::{Search, SearchIndex};
+use super::super::execution::yield_to_clients;
+use super::super::feed::IndexProgress;
+use super::super::{Search, SearchIndex};
+use super::index_not_found;
 use crate::cluster::fan_out::{INDEX_NOT_READY, SHARD_WAIT_MAX};
 use crate::execution::call::NodeCall;
 use crate::node::Node;
