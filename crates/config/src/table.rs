@@ -453,7 +453,7 @@ settings! {
     search_timeout: u64 = "search-timeout", "500" => row(Int(0, MAX));
     /// Whether a query that times out returns partial results or fails.
     search_on_timeout: &'static str = "search-on-timeout", "return" => row(Choice(&["return", "fail"]));
-    /// Whether queries may return partial results that RESP2 cannot mark: during an index build, or after the default timeout.
+    /// Whether queries may return partial results during an index build or after the default timeout.
     search_partial_results: bool = "search-partial-results", "no" => row(Bool);
     /// Milliseconds that a query waits for an index build before it fails.
     search_indexing_timeout: u64 = "search-indexing-timeout", "10000" => row(Int(0, MAX));
