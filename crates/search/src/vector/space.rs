@@ -98,24 +98,22 @@ impl<N: Number> Space for TypedVectors<N> {
 
     fn target_at(&self, row: u32) -> Box<dyn Target + '_> {
         let (numbers, norm) = self.at(row);
-        Box::new(QueryVector { storage: self, numbers: numbers.into(), norm, is_row: true })
+        Box::new(QueryVector::<N, true> { storage: self, numbers: numbers.into(), norm })
     }
 }
 
-/// A query vector.
-struct QueryVector<'v, N: Number> {
+/// A query vector or, with `IS_ROW`, a stored row that is being linked.
+struct QueryVector<'v, N: Number, const IS_ROW: bool> {
     storage: &'v TypedVectors<N>,
     numbers: Cow<'v, [N]>,
     norm: f64,
-    /// Whether this is a stored row that is being linked.
-    is_row: bool,
 }
 
-impl<N: Number> Target for QueryVector<'_, N> {
+impl<N: Number, const IS_ROW: bool> Target for QueryVector<'_, N, IS_ROW> {
     #[inline]
     fn distance(&self, row: u32) -> f64 {
         let (a, b) = ((&*self.numbers, self.norm), self.storage.at(row));
-        if self.is_row { self.storage.link_distance(a, b) } else { self.storage.distance(a, b) }
+        if IS_ROW { self.storage.link_distance(a, b) } else { self.storage.distance(a, b) }
     }
 
     fn distances(&self, rows: &[u32], out: &mut Vec<Neighbour>) {
@@ -166,7 +164,7 @@ impl<N: Number> Vectors for TypedVectors<N> {
     fn target<'v>(&'v self, vector: &[u8]) -> Box<dyn Target + 'v> {
         let numbers = N::read(vector);
         let norm = norm(&numbers);
-        Box::new(QueryVector { storage: self, numbers: numbers.into(), norm, is_row: false })
+        Box::new(QueryVector::<N, false> { storage: self, numbers: numbers.into(), norm })
     }
 
     fn encode(&self, numbers: &[f64]) -> Vec<u8> {
