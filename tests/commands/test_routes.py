@@ -60,6 +60,14 @@ def migrate(source, other):
     return other
 
 
+def export(source, other):
+    path = source.folder / "keys.jsonl"
+    for command, node in [("export", source), ("import", other)]:
+        status, _, error = harness.run_binary(command, path, "--cluster", node.address)
+        assert status == 0, error
+    return other
+
+
 def slot_move(source, other):
     source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", SLOT, SLOT, "NODE", other.call("CLUSTER", "MYID"))
     eventually(lambda: other.call("EXISTS", TAG + b"large:raw"), "the move")
@@ -70,7 +78,7 @@ AOF = ("--appendonly", "yes")
 ROUTES = {
     "snapshot": (snapshot, ()), "aof": (restart, AOF), "aof with preamble": (rewrite, AOF),
     "aof without preamble": (rewrite, (*AOF, "--aof-use-rdb-preamble", "no")), "full sync": (full_sync, ()),
-    "dump": (dump, ()), "copy": (copy, ()), "migrate": (migrate, ()),
+    "dump": (dump, ()), "copy": (copy, ()), "migrate": (migrate, ()), "export": (export, ()),
     "slot move": (slot_move, ("--cluster-enabled", "yes")),
 }
 
@@ -85,6 +93,9 @@ def test_reads_return_the_same(start_node, name):
     reads, fields = fill(Client(source)), VOLATILE_FIELDS
     if name in DETACHING:
         reads, fields = [read for read in reads if b"LATEST" not in read.words], fields | {b"rules", b"sourceKey"}
+    if route is export:
+        # Compaction rules are recreated without their unfinished bucket.
+        reads = [read for read in reads if b"LATEST" not in read.words]
     if route is migrate:
         # It sends the time that is left, as Redis does.
         reads = [read for read in reads if read.row.name not in ("expiretime", "pexpiretime")]

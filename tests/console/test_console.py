@@ -2,6 +2,7 @@
 
 import dataclasses
 import json
+import math
 import os
 import re
 import signal
@@ -14,10 +15,13 @@ from support.browser import assert_accessible
 from support.harness import BINARY, HOST, ROOT, Process, eventually, free_port, free_ports, redis_cli, run_binary
 
 MARKUP = "<img src=x onerror=alert(1)>"
+DATA_VIEWS = ["keys?key=temperature", "keys?key=orders", "keys?key=seats", "keys?key=products", "keys?key=popular",
+              "search?sort=visits", "search?mode=aggregate", "search?mode=explain&query=ann|bob", "search?mode=schema",
+              "largest", "latency"]
 VIEWS = ["topology", "live", "timeline", "slots", "keys", "keys?key=user:1", "keys?key=motd", "search", "commands",
-         "messages", "memory", "hot", "slow", "profiler", "clients", "users", "settings", "node"]
+         "messages", "memory", "hot", "slow", "profiler", "clients", "users", "settings", "node", *DATA_VIEWS]
 # Colours and widths are the same everywhere: these views have all that is made of them.
-SOME = ["topology", "live", "timeline", "slots", "keys?key=user:1", "commands", "users"]
+SOME = ["topology", "live", "timeline", "slots", "keys?key=user:1", "commands", "users", *DATA_VIEWS]
 # Those of docs/operate/console.md.
 PICTURES = {"topology": "topology", "keys": "keys?pattern=user&key=user:1", "timeline": "timeline"}
 
@@ -81,6 +85,7 @@ def show(page, console, view):
     """Opens a view and waits until it has its data."""
     page.goto(f"{console.url}#{view}")
     page.locator(f"main.view-{view.partition('?')[0]}").wait_for()
+    page.evaluate("new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(done)))")
     page.locator(".loading").first.wait_for(state="detached")
 
 
@@ -98,7 +103,15 @@ def fill(cluster):
     client.xgroup_create("orders", "mailers", "0")
     client.set("motd", '{"text":"Welcome","until":null}')
     client.set(MARKUP, "<script>alert(2)</script>")
+    client.xreadgroup("mailers", "worker-1", {"orders": ">"}, count=2)
     client.close()
+    run(cluster, "TS.CREATE", "temperature")
+    samples = [("temperature", 1_750_000_000_000 + n * 600_000, round(9 * math.sin(n / 23), 1)) for n in range(400)]
+    run(cluster, "TS.MADD", *(word for sample in samples for word in sample))
+    for line in ["ARMSET seats 4 Ann 90 Bob", 'VADD products VALUES 2 1 2 lamp SETATTR {"price":30}',
+                 "VADD products VALUES 2 2 1 desk", "TOPK.RESERVE popular 3", "TOPK.ADD popular lamp desk lamp",
+                 "FT.CREATE users PREFIX 1 user: SCHEMA name TEXT plan TAG visits NUMERIC SORTABLE"]:
+        run(cluster, *line.split())
 
 
 def test_a_newcomer_sees_the_cluster_and_changes_a_key(console, cluster, chromium):
@@ -149,6 +162,9 @@ def test_nobody_is_shut_out(console, chromium, look, views):
         for view in views:
             show(page, console, view)
             assert_accessible(page, view)
+            assert not page.get_by_role("alert").all_inner_texts(), view
+            if folder := os.environ.get("SCREENSHOTS"):
+                page.screenshot(path=f"{folder}/{'-'.join(map(str, look.values())) or 'light'}-{view}.png")
             sideways = page.evaluate("document.documentElement.scrollWidth - innerWidth")
             assert sideways <= 0, f"{view} is {sideways} points wider than the screen"
 
@@ -160,6 +176,14 @@ def test_the_nodes_stay_on_their_card_at_every_width(console, chromium):
             page.set_viewport_size({"width": width, "height": 800})
             beyond = page.locator("table.nodes").evaluate("it => it.offsetWidth - it.parentElement.clientWidth")
             assert beyond <= 1, f"on a screen of {width} points, {beyond} are beside the card"
+
+
+def test_charts_start_with_the_nodes_history(console, chromium):
+    eventually(lambda: len(console.ask("metrics-history")["samples"]) > 1, "two samples", 40)
+    with chromium.page() as page:
+        page.route("**/api/live", lambda route: route.abort())
+        show(page, console, "live")
+        page.get_by_role("figure", name="p99 latency").wait_for()
 
 
 def test_slots_move_by_the_map(console, chromium):
@@ -193,6 +217,9 @@ def test_a_master_dies_and_its_replacement_is_on_the_timeline(console, cluster, 
         page.get_by_role("link", name="Timeline").click()
         page.get_by_role("heading", name=f"{replica['address']} took over").wait_for()
         page.get_by_text("Lost", exact=True).first.wait_for()
+        page.set_viewport_size({"width": 360, "height": 800})
+        assert page.locator("main").evaluate("it => it.scrollWidth <= it.clientWidth")
+        assert min(text.bounding_box()["width"] for text in page.locator(".single > span").all()) > 250
 
 
 def test_pictures_for_the_manual(console, chromium, tmp_path):

@@ -34,6 +34,7 @@ def make_cases(rng):
     document = '{"z":"OLD","7":"\\u00e9\\/","n":[' + ",".join(rng.sample(NUMBERS, len(NUMBERS))) + "]}"
     get, lrange, zrange = [["GET"]], [["LRANGE", 0, -1]], [["ZRANGE", 0, -1, "WITHSCORES"]]
     elements = [binary, text, binary, "c", binary]
+    vector = ["VADD", "VALUES", 2, rng.random(), -1, binary, "SETATTR", document]
 
     def hash_case(field, value):
         create = [["HSET", binary, binary, field, value], ["HPEXPIREAT", EXPIRES_AT_MS, "FIELDS", 1, field]]
@@ -53,8 +54,14 @@ def make_cases(rng):
         "set-removal": Case([["SADD", binary]], [["SMEMBERS"]], ["SREM", binary], 0, []),
         "zset": Case([["ZADD", "inf", binary, rng.choice(NUMBERS), text]], zrange, ["ZADD", 7, text]),
         "zset-removal": Case([["ZADD", "-inf", binary, 1, "a"]], zrange, ["ZADD", 0, binary], 0, [["ZADD", 1, "a"]]),
+        "array": Case([["ARMSET", 0, binary, 2**63 + 1, text]], [["ARMGET", 0, 2**63 + 1], ["ARCOUNT"]],
+                      ["ARSET", 2**63 + 1, "x"]),
+        "array-removal": Case([["ARSET", 7, binary, binary]], [["ARMGET", 7, 8]], ["ARSET", 7, "x"], 0,
+                              [["ARSET", 8, binary]]),
+        "vectorset": Case([vector], [["VGETATTR", binary], ["VEMB", binary]], ["VSETATTR", binary, "{}"]),
+        "vectorset-removal": Case([vector], [["VGETATTR", binary]], ["VSETATTR", binary, "{}"], 0, []),
         "stream-removal": Case([["XADD", 1, binary, text], ["XADD", 2, "a", "b"]], [["XRANGE", "-", "+"]],
-                               ["XDEL", 1], 0, [["XADD", 2, "a", "b"]]),
+                               ["XDEL", 1], 1, [["XADD", 2, "a", "b"]]),
     }
 
 

@@ -132,4 +132,4 @@ def test_the_doctor_finds_what_is_wrong_and_nothing_else(spread, folder):
                           capture_output=True, text=True, timeout=60)
     assert text.returncode == 1 and text.stdout.startswith("SERIOUS  1 slots have no master"), text.stdout
     status, _, err = run_binary("cluster", "doctor", "--cluster", f"127.0.0.1:{free_port()}")
-    assert status == 2 and "no cluster node is reachable" in err
+    assert status == 2 and "cannot connect to the cluster" in err

@@ -163,6 +163,8 @@ def test_a_node_leaves_nothing_behind_and_may_leave_twice(small):
     assert "no node" in operate(through, "remove", "123", status=1)
     cluster.nodes.remove(guest)
     guest.kill()
+    assert "is not in the cluster" in operate(through, "remove", guest.address, status=1)
+    operate(through, "remove", guest.address, "--if-exists")
     known = lambda: json.loads(operate(through, "status", "--json"))["unassigned"]  # noqa: E731
     eventually(lambda: known() == [], "the sentinels to forget it")
 

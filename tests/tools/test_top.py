@@ -29,7 +29,7 @@ def test_top_once(shared_node):
     assert status == 0 and "large" in out and "\x1b" not in out, out + err
     for options, words in [
         (["--cluster", address], "no terminal"),
-        (["--cluster", f"{HOST}:{free_ports(1)[0]}", "--once"], "no cluster node is reachable"),
+        (["--cluster", f"{HOST}:{free_ports(1)[0]}", "--once"], "cannot connect to the cluster"),
         (["--cluster", address, "--interval", "0"], "at least 0.1 seconds"),
         (["--cluster", address, "--interval=-1"], "needs a number of seconds"),
     ]:

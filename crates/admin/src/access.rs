@@ -1,6 +1,9 @@
 //! Cluster access for admin commands: the shared connection options, shard discovery, and the
 //! choice of a source node per shard.
 
+use std::ffi::OsStr;
+use std::io::Write;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,15 +11,20 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use parking_lot::Mutex;
+use slotward_config::{bytes_of, text_of};
 use slotward_resp::info::{field, subfield};
 use slotward_topology::cluster_nodes::{self, NodeLine};
 use slotward_types::Slot;
 use slotward_types::host_port;
 
-use crate::client::{Client, ClientError, TlsOptions, any_bytes};
+use crate::client::{Client, ClientError, TlsOptions, any_bytes, connect_tcp};
+use crate::profile::{self, Profile, Target};
 
 /// Default timeout for one reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Timeout for each connection that diagnoses a failure.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The `--help` heading for these options.
 pub(crate) const HEADING: &str = "Connection";
@@ -24,9 +32,15 @@ pub(crate) const HEADING: &str = "Connection";
 /// Connection options shared by all commands.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct Access {
-    /// Seed nodes; the rest of the cluster is discovered from the first that replies
+    /// Use the connection settings of this profile; see `slotward profile`
+    #[arg(long, global = true, value_name = "NAME", help_heading = HEADING)]
+    profile: Option<String>,
+    /// Seed nodes, also as redis:// or rediss:// URLs; the rest of the cluster is discovered from the
+    /// first that replies
     #[arg(
         long,
+        short = 'u',
+        alias = "url",
         global = true,
         value_name = "HOST:PORT",
         value_delimiter = ',',
@@ -36,13 +50,11 @@ pub(crate) struct Access {
     /// The user to log in as; `default` if omitted
     #[arg(long, global = true, value_name = "NAME", value_parser = any_bytes(), help_heading = HEADING)]
     user: Option<String>,
-    /// The user's password
+    /// The user's password; defaults to the variable REDISCLI_AUTH
     #[arg(
         long = "pass",
         global = true,
         value_name = "PASSWORD",
-        env = "REDISCLI_AUTH",
-        hide_env_values = true,
         value_parser = any_bytes(),
         help_heading = HEADING
     )]
@@ -55,6 +67,9 @@ pub(crate) struct Access {
     password_file: Option<PathBuf>,
     #[command(flatten)]
     tls: TlsOptions,
+    /// The database of the URL or profile.
+    #[arg(skip)]
+    db: u32,
     /// All nodes from the last discovery, in case the seed nodes go away.
     #[arg(skip)]
     known: Arc<Mutex<Vec<String>>>,
@@ -108,20 +123,60 @@ impl Topology {
 
 /// Reads a file that holds only a secret.
 pub(crate) fn read_secret(path: &Path) -> anyhow::Result<String> {
-    let read = || {
-        anyhow::Ok(slotward_config::text_of(slotward_config::parse_secret_file(&std::fs::read(
-            path,
-        )?)?))
-    };
+    let read = || anyhow::Ok(text_of(slotward_config::parse_secret_file(&std::fs::read(path)?)?));
     let secret = read().with_context(|| format!("cannot read {}", path.display()))?;
     ensure!(!secret.is_empty(), "{} is empty", path.display());
     Ok(secret)
 }
 
 impl Access {
-    /// Whether `--cluster` was given.
+    /// Whether a cluster was specified.
     pub(crate) fn has_seeds(&self) -> bool {
         !self.cluster.is_empty()
+    }
+
+    /// The settings given on the command line.
+    pub(crate) fn options(&self) -> Profile {
+        Profile {
+            cluster: self.cluster.clone(),
+            user: self.user.clone(),
+            pass: self.password.clone(),
+            pass_file: self.password_file.as_ref().map(|path| text_of(path.as_os_str().as_bytes())),
+            ..self.tls.options()
+        }
+    }
+
+    /// Returns a copy that includes the environment and the profile.
+    pub(crate) fn resolve(&self, target: Target) -> anyhow::Result<Access> {
+        let (settings, name) = profile::resolve(self.profile.as_deref(), self.options(), target)?;
+        if let (Some(name), None) = (name, &self.profile) {
+            let _ = writeln!(std::io::stderr(), "Using profile {name:?}.");
+        }
+        Ok(Access {
+            tls: TlsOptions::from_profile(&settings),
+            cluster: settings.cluster,
+            user: settings.user,
+            password: settings.pass,
+            password_file: settings
+                .pass_file
+                .map(|path| OsStr::from_bytes(&bytes_of(&path)).into()),
+            db: settings.db.unwrap_or(0),
+            ..Access::default()
+        })
+    }
+
+    /// The database of the URL or profile.
+    pub(crate) fn db(&self) -> u32 {
+        self.db
+    }
+
+    /// Prints advice if the TLS options do not fit the first reachable seed.
+    pub(crate) fn report_tls_mismatch(&self) {
+        let is_reachable = |address: &&String| connect_tcp(address, PROBE_TIMEOUT).is_ok();
+        let Some(address) = self.cluster.iter().take(3).find(is_reachable) else { return };
+        if let Some(advice) = self.tls.diagnose(address, PROBE_TIMEOUT) {
+            let _ = writeln!(std::io::stderr(), "{address} {advice}.");
+        }
     }
 
     /// Returns a copy that has read the certificates and the password file. Call once.
@@ -243,7 +298,7 @@ impl Access {
             !failures.is_empty(),
             "no cluster specified: pass one of its nodes with --cluster HOST:PORT"
         );
-        bail!("no cluster node is reachable: {}", failures.join("; "))
+        bail!("cannot connect to the cluster: {}", failures.join("; "))
     }
 
     /// Puts these nodes first in [`Access::candidates`], because a seed node may leave the cluster.

@@ -11,6 +11,8 @@ use slotward_config::text_of;
 use slotward_tls::TlsClient;
 use slotward_types::host_port;
 
+use crate::profile::Profile;
+
 /// Parses an option that may contain arbitrary bytes, such as a password, using [`text_of`].
 pub(crate) fn any_bytes() -> impl TypedValueParser<Value = String> {
     OsStringValueParser::new().map(|word| text_of(word.as_bytes()))
@@ -49,6 +51,40 @@ impl TlsOptions {
     /// Uses a client that is already configured.
     pub(crate) fn from_client(client: TlsClient) -> TlsOptions {
         TlsOptions { tls: true, client: Arc::new(client.into()), ..TlsOptions::default() }
+    }
+
+    /// Takes the TLS settings of a profile.
+    pub(crate) fn from_profile(profile: &Profile) -> TlsOptions {
+        let Profile { tls, cacert, cacertdir, cert, key, insecure, .. } = profile.clone();
+        let [tls, insecure] = [tls, insecure].map(Option::unwrap_or_default);
+        TlsOptions { tls, cacert, cacertdir, cert, key, insecure, client: Arc::default() }
+    }
+
+    /// The settings given on the command line.
+    pub(crate) fn options(&self) -> Profile {
+        let TlsOptions { tls, cacert, cacertdir, cert, key, insecure, .. } = self.clone();
+        let [tls, insecure] = [tls, insecure].map(|is_set| is_set.then_some(true));
+        Profile { tls, cacert, cacertdir, cert, key, insecure, ..Profile::default() }
+    }
+
+    /// Finds out why these options do not work for a server. Sends no password.
+    pub(crate) fn diagnose(&self, address: &str, timeout: Duration) -> Option<&'static str> {
+        let failure = |options: &TlsOptions| {
+            let reply = options.connect(address, timeout).and_then(|mut it| it.call(&["PING"]));
+            reply.err().filter(|error| !matches!(error, ClientError::ErrorReply(..)))
+        };
+        let error = failure(self)?.to_string();
+        if !self.tls {
+            self.certificate_expiry(address, timeout)
+                .map(|_| "requires TLS: add --tls and --cacert")
+        } else if error.contains("invalid peer certificate") {
+            Some("has a certificate that cannot be verified: check --cacert")
+        } else if error.contains("received fatal alert") {
+            Some("requires a client certificate that it trusts: check --cert and --key")
+        } else {
+            let is_plaintext = failure(&TlsOptions::default()).is_none();
+            is_plaintext.then_some("does not use TLS: connect without --tls or rediss://")
+        }
     }
 
     /// Whether TLS is enabled.

@@ -1,6 +1,5 @@
 //! `slotward console`: a web UI for monitoring and managing a cluster.
 
-use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -45,13 +44,7 @@ pub(crate) struct Options {
 
 /// Serves the console until interrupted.
 pub(crate) fn run(access: &Access, options: &Options) -> ExitCode {
-    match serve(access, options) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            let _ = writeln!(std::io::stderr(), "Error: {error:#}");
-            ExitCode::FAILURE
-        }
-    }
+    crate::exit_code(serve(access, options))
 }
 
 /// Returns the credentials from the options, if a password is set.
@@ -74,7 +67,9 @@ fn serve(access: &Access, options: &Options) -> anyhow::Result<()> {
         allow_remote: options.unprotected,
         login: login(access),
         assets_dir: options.page.clone(),
+        is_embedded: false,
     });
+    access.report_tls_mismatch();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let bind_result = tokio::net::TcpListener::bind(&options.listen).await;

@@ -1,5 +1,5 @@
-//! The operator's tools: cluster management, backup and restore, checks, drills, `top`, and the
-//! standalone console.
+//! The operator's tools: cluster management, backup and restore, export and import, checks, drills,
+//! `top`, and the standalone console.
 //!
 //! Each `…Command` type is one subcommand with its options, and [`ManagedCluster`] serves the
 //! Kubernetes operator. The tools keep no state: pid files show what runs locally, and the nodes
@@ -15,8 +15,11 @@ mod cluster;
 mod console;
 mod drill;
 mod on_disk;
+mod profile;
 mod stop;
+mod terminal;
 mod top;
+mod transfer;
 
 use std::io::Write;
 use std::process::ExitCode;
@@ -26,6 +29,7 @@ use clap::Args;
 use access::Access;
 pub use cluster::apply::{DesiredState, Outcome, Sharding};
 pub use cluster::managed::{ManagedCluster, ShardSummary, Snapshot};
+use profile::Target;
 
 /// `slotward cluster`.
 #[derive(Debug, Args)]
@@ -39,7 +43,7 @@ pub struct ClusterCommand {
 impl ClusterCommand {
     /// Runs the command, and prints its result.
     pub fn run(&self) -> ExitCode {
-        run_connected(&self.access, &self.command, cluster::run)
+        run_connected(&self.access, self.command.target(), &self.command, cluster::run)
     }
 }
 
@@ -55,7 +59,7 @@ pub struct BackupCommand {
 impl BackupCommand {
     /// Runs the command, and prints its result.
     pub fn run(&self) -> ExitCode {
-        run_connected(&self.access, &self.options, backup::backup)
+        run_connected(&self.access, Target::Implicit, &self.options, backup::backup)
     }
 }
 
@@ -71,7 +75,7 @@ pub struct RestoreCommand {
 impl RestoreCommand {
     /// Runs the command, and prints its result.
     pub fn run(&self) -> ExitCode {
-        run_connected(&self.access, &self.options, backup::restore)
+        run_connected(&self.access, Target::Explicit, &self.options, backup::restore)
     }
 }
 
@@ -101,7 +105,7 @@ pub struct DrillCommand {
 impl DrillCommand {
     /// Runs the command, and prints its result.
     pub fn run(&self) -> ExitCode {
-        run_connected(&self.access, &self.options, drill::run)
+        run_connected(&self.access, Target::Explicit, &self.options, drill::run)
     }
 }
 
@@ -117,7 +121,7 @@ pub struct ConsoleCommand {
 impl ConsoleCommand {
     /// Runs the command, and prints its result.
     pub fn run(&self) -> ExitCode {
-        run_connected(&self.access, &self.options, console::run)
+        run_connected(&self.access, Target::Implicit, &self.options, console::run)
     }
 }
 
@@ -133,17 +137,111 @@ pub struct TopCommand {
 impl TopCommand {
     /// Runs the command, and prints its result.
     pub fn run(&self) -> ExitCode {
-        run_connected(&self.access, &self.options, top::run)
+        run_connected(&self.access, Target::Implicit, &self.options, top::run)
     }
 }
 
-/// Loads the credentials, then runs a command.
-fn run_connected<O>(access: &Access, options: &O, run: fn(&Access, &O) -> ExitCode) -> ExitCode {
-    match access.load() {
-        Ok(access) => run(&access, options),
-        Err(error) => {
-            let _ = writeln!(std::io::stderr(), "{error:#}");
-            ExitCode::FAILURE
-        }
+/// `slotward export`.
+#[derive(Debug, Args)]
+pub struct ExportCommand {
+    #[command(flatten)]
+    access: Access,
+    #[command(flatten)]
+    options: transfer::export::Options,
+}
+
+impl ExportCommand {
+    /// Runs the command, and prints its result.
+    pub fn run(&self) -> ExitCode {
+        run_connected(&self.access, Target::Implicit, &self.options, transfer::export::run)
     }
+}
+
+/// `slotward import`.
+#[derive(Debug, Args)]
+pub struct ImportCommand {
+    #[command(flatten)]
+    access: Access,
+    #[command(flatten)]
+    options: transfer::import::Options,
+}
+
+impl ImportCommand {
+    /// Runs the command, and prints its result.
+    pub fn run(&self) -> ExitCode {
+        run_connected(&self.access, Target::Implicit, &self.options, transfer::import::run)
+    }
+}
+
+/// `slotward status`.
+#[derive(Debug, Args)]
+pub struct StatusCommand {
+    #[command(flatten)]
+    access: Access,
+    #[command(flatten)]
+    options: cluster::status::Status,
+}
+
+impl StatusCommand {
+    /// Runs the command, and prints its result.
+    pub fn run(&self) -> ExitCode {
+        run_connected(&self.access, Target::Implicit, &self.options, |access, options| {
+            exit_code(cluster::status::status(access, options))
+        })
+    }
+}
+
+/// `slotward doctor`.
+#[derive(Debug, Args)]
+pub struct DoctorCommand {
+    #[command(flatten)]
+    access: Access,
+    #[command(flatten)]
+    options: cluster::doctor::Doctor,
+}
+
+impl DoctorCommand {
+    /// Runs the command, and prints its result.
+    pub fn run(&self) -> ExitCode {
+        run_connected(&self.access, Target::Implicit, &self.options, cluster::doctor::run)
+    }
+}
+
+/// `slotward profile`.
+#[derive(Debug, Args)]
+pub struct ProfileCommand {
+    #[command(subcommand)]
+    command: profile::command::Command,
+}
+
+impl ProfileCommand {
+    /// Runs the command, and prints its result.
+    pub fn run(&self) -> ExitCode {
+        exit_code(profile::command::run(&self.command))
+    }
+}
+
+/// Loads the connection settings, then runs a command.
+fn run_connected<O>(
+    access: &Access,
+    target: Target,
+    options: &O,
+    run: fn(&Access, &O) -> ExitCode,
+) -> ExitCode {
+    let access = match access.resolve(target).and_then(|access| access.load()) {
+        Ok(access) => access,
+        Err(error) => return exit_code(Err(error)),
+    };
+    let code = run(&access, options);
+    if code != ExitCode::SUCCESS && !stop::is_requested() {
+        access.report_tls_mismatch();
+    }
+    code
+}
+
+/// Prints the error, if any.
+fn exit_code(outcome: anyhow::Result<()>) -> ExitCode {
+    let Err(error) = outcome else { return ExitCode::SUCCESS };
+    let _ = writeln!(std::io::stderr(), "Error: {error:#}");
+    ExitCode::FAILURE
 }

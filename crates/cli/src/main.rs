@@ -46,7 +46,7 @@ enum Command {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<OsString>,
     },
-    /// Run a sentinel; takes the same form of arguments
+    /// Run a sentinel, which monitors masters and performs failover
     #[command(disable_help_flag = true)]
     Sentinel {
         /// A configuration file and options.
@@ -55,6 +55,16 @@ enum Command {
     },
     /// Start, stop, inspect and manage a cluster
     Cluster(Box<admin::ClusterCommand>),
+    /// Show the shards and nodes of a cluster; short for `cluster status`
+    Status(Box<admin::StatusCommand>),
+    /// Check a cluster and report problems with advice; short for `cluster doctor`
+    Doctor(Box<admin::DoctorCommand>),
+    /// Manage named connection settings
+    Profile(Box<admin::ProfileCommand>),
+    /// Write the keys of a node or cluster as JSON Lines
+    Export(Box<admin::ExportCommand>),
+    /// Load keys from JSON Lines into a node or cluster
+    Import(Box<admin::ImportCommand>),
     /// Back up a whole cluster, once or continuously with --follow
     Backup(Box<admin::BackupCommand>),
     /// Restore a backup into a cluster with any number of shards, or into the data directories of a
@@ -96,6 +106,11 @@ fn main() -> ExitCode {
             Command::Sentinel { arguments } => start::run(Role::Sentinel, &arguments),
             Command::Health(options) => health::run(&options),
             Command::Cluster(command) => command.run(),
+            Command::Status(command) => command.run(),
+            Command::Doctor(command) => command.run(),
+            Command::Profile(command) => command.run(),
+            Command::Export(command) => command.run(),
+            Command::Import(command) => command.run(),
             Command::Backup(command) => command.run(),
             Command::Restore(command) => command.run(),
             Command::Check(command) => command.run(),

@@ -87,6 +87,12 @@ fn redact(arguments: &[OsString]) -> Option<Vec<OsString>> {
     let (mut secrets_left, mut is_value) = (0, false);
     for arg in redacted.iter_mut().skip(1) {
         let text = arg.to_string_lossy().into_owned();
+        if !server_mode && secrets_left == 0 && text.contains("://") && text.contains('@') {
+            // A URL with credentials.
+            *arg = PLACEHOLDER.into();
+            has_secrets = true;
+            continue;
+        }
         let Some(option) = text.strip_prefix("--").filter(|_| !is_value) else {
             if secrets_left > 0 {
                 *arg = PLACEHOLDER.into();
@@ -155,6 +161,7 @@ mod tests {
             ),
             ("slotward backup --pass=x s3://z", Some("slotward backup --pass=# s3://z")),
             ("slotward cluster status", None),
+            ("slotward top -u redis://:x@h", Some("slotward top -u #")),
         ] {
             // `_` is a space within an argument.
             let words = line.split(' ').map(|arg| OsString::from(arg.replace('_', " ")));

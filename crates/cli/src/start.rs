@@ -105,17 +105,30 @@ fn version(role: Role) -> String {
 
 fn help(role: Role) -> String {
     let name = role.name();
+    let (about, examples) = match role {
+        Role::Server => (
+            "Runs a data node.",
+            "  slotward server server.conf --port 7777\n\
+             \x20 slotward server --port 7777 --loglevel verbose\n\
+             \x20 echo 'port 7777' | slotward server -",
+        ),
+        Role::Sentinel => (
+            "Runs a sentinel. Sentinels store the topology in a Raft group, monitor the masters and\n\
+             perform failover. They hold no keys. Run three, each with its own directory. A sentinel\n\
+             listens on port 26379, and for gRPC on that port plus 1000. See docs/operate/sentinel.md.",
+            "  slotward sentinel sentinel.conf\n\
+             \x20 slotward sentinel --dir data --peers 10.0.0.1:26379 10.0.0.2:26379 10.0.0.3:26379",
+        ),
+    };
     format!(
-        "Usage: slotward {name} [FILE] [--OPTION VALUE...]... [-]\n\
+        "{about}\n\n\
+         Usage: slotward {name} [FILE] [--OPTION VALUE...]... [-]\n\
          \x20      slotward {name} -v | --version\n\
          \x20      slotward {name} -h | --help\n\n\
          FILE has the syntax of redis.conf, or is YAML if its name ends in .yaml or .yml; - reads\n\
          more of it from the standard input. Environment variables SLOTWARD_OPTION come after the\n\
          file, options after both. docs/reference/configuration.md lists the options.\n\n\
-         Examples:\n\
-         \x20 slotward {name} {name}.conf --port 7777\n\
-         \x20 slotward {name} --port 7777 --loglevel verbose\n\
-         \x20 echo 'port 7777' | slotward {name} -"
+         Examples:\n{examples}"
     )
 }
 

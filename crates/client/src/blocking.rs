@@ -20,8 +20,17 @@ pub enum ClientError {
     #[error("{0} does not speak the Redis protocol")]
     NotRedis(String),
     /// The server returned an error reply.
-    #[error("{0} answered: {1}")]
+    #[error("{} answered: {}{}", .0, .1, login_advice(.1))]
     ErrorReply(String, String),
+}
+
+/// Returns a sentence to append to an authentication error.
+pub fn login_advice(error: &str) -> &'static str {
+    match error.split(' ').next() {
+        Some("NOAUTH") => " Give the password with --pass or --pass-file",
+        Some("WRONGPASS") => " Check the user name and the password",
+        _ => "",
+    }
 }
 
 /// Maximum size of a reply.

@@ -6,6 +6,7 @@
 //! **Invariant:** an unresponsive server or an oversized reply results in an error.
 
 pub mod blocking;
+mod security;
 
 use std::io;
 use std::time::Duration;
@@ -14,6 +15,8 @@ use slotward_resp::{ReplyDecoder, Value, encode_command};
 use slotward_tls::{Tls, Wire};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
+
+pub use security::Security;
 
 /// Default maximum reply size. Most requests sent through this client have short replies.
 const REPLY_BYTES_MAX: usize = 1 << 20;
@@ -157,8 +160,13 @@ async fn read_value<R: AsyncRead + Unpin>(
     decoder: &mut ReplyDecoder,
 ) -> io::Result<Value> {
     loop {
-        if let Some(value) = decoder.decode().map_err(io::Error::other)? {
-            return Ok(value);
+        match decoder.decode() {
+            Ok(Some(value)) => return Ok(value),
+            Ok(None) => {}
+            Err(_) if decoder.is_oversized() => {
+                return Err(io::Error::new(io::ErrorKind::FileTooLarge, "the reply is too large"));
+            }
+            Err(error) => return Err(io::Error::other(error)),
         }
         if stream.read_buf(decoder.buffer_mut()).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());

@@ -11,8 +11,13 @@ const PREFIX: &str = "SLOTWARD_";
 pub(crate) const CONFIG_FILE: &str = "SLOTWARD_CONFIG_FILE";
 
 /// Variables of the CLI tools, which a node in the same environment must ignore.
-const TOOL_VARIABLES: &[&str] =
-    &["SLOTWARD_DRILL_PASSWORD", "SLOTWARD_NEW_PASS", "SLOTWARD_SENTINEL_PASS"];
+const TOOL_VARIABLES: &[&str] = &[
+    "SLOTWARD_DRILL_PASSWORD",
+    "SLOTWARD_NEW_PASS",
+    "SLOTWARD_PROFILE",
+    "SLOTWARD_PROFILES_FILE",
+    "SLOTWARD_SENTINEL_PASS",
+];
 
 /// The meaning of a variable.
 #[derive(Debug, Clone, Copy)]
@@ -29,7 +34,11 @@ pub(crate) enum Variable {
 pub(crate) fn variable(key: &str, value: &str) -> Option<Variable> {
     // Strip a byte order mark, which an env file may prepend to its first name.
     let name = key.trim_start_matches('\u{feff}').strip_prefix(PREFIX)?;
-    if key.ends_with(CONFIG_FILE) || TOOL_VARIABLES.contains(&key) || is_service_link(name, value) {
+    if key.ends_with(CONFIG_FILE)
+        || TOOL_VARIABLES.contains(&key)
+        || name.starts_with("CLI_")
+        || is_service_link(name, value)
+    {
         return None;
     }
     Some(match (find_setting(name), name.strip_suffix("_FILE").and_then(find_setting)) {

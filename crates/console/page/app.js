@@ -1,12 +1,13 @@
 /** The application shell: navigation, login and shared layout. Each view is a lazily loaded module. */
 
 import { html, nothing, render } from './vendor/lit-html.js';
-import { link, read } from './data/address.js';
+import { database, link, read } from './data/address.js';
 import { messageOf, whenLoginNeeded } from './data/api.js';
 import { shardName, start, state, stop } from './data/cluster.js';
 import { plural } from './data/format.js';
 import { findings } from './data/health.js';
 import { isLoggedIn, load, logOut, session, setReadOnly } from './data/session.js';
+import { databaseChoice, loadDatabases } from './parts/database-choice.js';
 import { dialog, dismiss } from './parts/dialog.js';
 import { jump } from './parts/jump.js';
 import { complain, notices } from './parts/notice.js';
@@ -19,8 +20,8 @@ import { logInView } from './views/login.js';
 
 /** @typedef {{render: () => unknown, open?: (params: URLSearchParams) => void, close?: () => void}} View */
 
-/** @type {{name: string, view: View?, problem: unknown}} */
-let current = { name: '', view: null, problem: null };
+/** @type {{name: string, db: number, view: View?, problem: unknown}} */
+let current = { name: '', db: 0, view: null, problem: null };
 let menuOpen = false;
 
 /** Shows the view that the URL selects. */
@@ -28,10 +29,10 @@ async function show() {
   const { view: asked, params } = read();
   const name = asked in views ? asked : HOME;
   menuOpen = false;
-  if (name !== current.name) {
+  if (name !== current.name || database() !== current.db) {
     current.view?.close?.();
     dismiss();
-    const next = { name, view: /** @type {View?} */ (null), problem: /** @type {unknown} */ (null) };
+    const next = { name, db: database(), view: /** @type {View?} */ (null), problem: /** @type {unknown} */ (null) };
     current = next;
     refresh();
     try {
@@ -56,6 +57,7 @@ function page() {
       <a class="name" href=${link(HOME)}><img src="icon.svg" alt="" width="20" height="20"><span>${state.cluster?.name || 'Slotward'}</span></a>
       ${health()}
       <button class="jump-button" title="Go to a view or key" @click=${jump.open}>${sign('search')}<span>Go to a view or key</span><kbd>${jump.key}</kbd></button>
+      ${databaseChoice()}
       ${lock()}
       <button class="quiet icon" aria-label=${`Theme: ${theme()}. Change`} title=${`Theme: ${theme()}`} @click=${nextTheme}>${sign(theme())}</button>
       ${session.value?.user && (isLoggedIn() || session.value.user !== 'default') ? html`
@@ -128,6 +130,9 @@ async function begin() {
     await load();
     if (session.value?.loginNeeded) return;
     start();
+    void loadDatabases();
+    // The view may hold the previous user's data.
+    current.name = '';
     await show();
   } catch (error) {
     render(problem(`The console failed to start: ${messageOf(error)}`, () => location.reload()), root);

@@ -3,6 +3,7 @@
 use serde_json::{Value as Json, json};
 use slotward_resp::info::subfield;
 use slotward_topology::cluster_nodes;
+use slotward_transfer::Master;
 use slotward_types::Slot;
 
 use crate::info::Info;
@@ -32,6 +33,8 @@ pub(crate) struct Cluster {
     pub(crate) sentinels: Vec<Json>,
     /// Slot moves in progress, with shard names.
     pub(crate) moves: Vec<Move>,
+    /// Whether only the masters are known, from redirects.
+    pub(crate) is_probed: bool,
 }
 
 /// A node.
@@ -149,6 +152,7 @@ impl Cluster {
             mode: if is_cluster { Mode::Cluster } else { Mode::Group },
             version: document["version"].as_u64(),
             moves: moves.collect(),
+            is_probed: false,
             sentinels: sentinels.collect(),
             nodes,
             shards,
@@ -218,6 +222,18 @@ impl Cluster {
         Cluster { mode, nodes, shards: vec![shard], ..Cluster::empty() }
     }
 
+    /// Builds the topology from probed slot owners.
+    pub(crate) fn from_masters(masters: Vec<Master>) -> Cluster {
+        let mut cluster = Cluster { mode: Mode::Cluster, is_probed: true, ..Cluster::empty() };
+        for Master { address, slots } in masters {
+            let Some(address) = Address::parse(&address) else { continue };
+            let mut single = Cluster::from_master_info(&Info::default(), &address);
+            cluster.shards.push(Shard { slots, ..single.shards.remove(0) });
+            cluster.nodes.append(&mut single.nodes);
+        }
+        cluster
+    }
+
     fn empty() -> Cluster {
         Cluster {
             mode: Mode::Single,
@@ -226,6 +242,7 @@ impl Cluster {
             shards: Vec::new(),
             sentinels: Vec::new(),
             moves: Vec::new(),
+            is_probed: false,
         }
     }
 }

@@ -123,6 +123,21 @@ const INTROSPECTION: &[&str] = &[
     "time",
 ];
 
+/// The reads that views send. They must also work for a user who may not run `COMMAND`.
+const VIEW_READS: &[&str] = &[
+    "ft._list",
+    "ft.aggregate",
+    "ft.explain",
+    "ft.info",
+    "ft.search",
+    "hpexpiretime",
+    "tdigest.quantile",
+    "ts.range",
+    "vemb",
+    "vsim",
+    "xpending",
+];
+
 /// Commands that the console rejects, with the reason.
 const REJECTED_COMMANDS: &[(&[&str], &str)] = &[
     (
@@ -130,9 +145,10 @@ const REJECTED_COMMANDS: &[(&[&str], &str)] = &[
         "its reply does not end: use redis-cli, or the profiler in place of MONITOR",
     ),
     (
-        &["multi", "exec", "discard", "watch", "unwatch", "select", "client|reply"],
+        &["multi", "exec", "discard", "watch", "unwatch", "client|reply"],
         "each command has a connection of its own here, so it would have no effect",
     ),
+    (&["select"], "choose the database at the top of the page"),
     (&["auth", "hello", "quit", "reset"], "the page logs in and out"),
 ];
 
@@ -167,11 +183,17 @@ impl Commands {
         let mut name = word(0);
         // A literal `config|get` is not a valid command name.
         let is_name = !name.contains('|');
-        if self.0.get(&name).is_some_and(|row| row.has_subcommands) && arguments.len() > 1 {
+        let is_listed_container =
+            || INTROSPECTION.iter().any(|it| it.starts_with(&format!("{name}|")));
+        if self.0.get(&name).map_or_else(is_listed_container, |row| row.has_subcommands)
+            && arguments.len() > 1
+        {
             name = format!("{name}|{}", word(1));
         }
         let row = self.0.get(&name).filter(|_| is_name).cloned();
-        let reads = row.as_ref().is_some_and(|row| row.reads && !row.writes && !row.is_script);
+        let reads = row.as_ref().map_or(VIEW_READS.contains(&name.as_str()), |row| {
+            row.reads && !row.writes && !row.is_script
+        });
         let is_introspection = is_name && INTROSPECTION.contains(&name.as_str());
         let is_data = row.as_ref().is_some_and(|row| row.reads || row.writes);
         Classification {

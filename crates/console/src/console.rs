@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use serde_json::Value as Json;
+use slotward_client::Security;
 use slotward_http::{
     Access, AccessDenied, Credentials, Request, Response, ResponseFuture, Route, Site, Status,
     Streams,
@@ -15,7 +16,7 @@ use tokio::net::TcpListener;
 
 use crate::cluster::Cluster;
 use crate::commands::Commands;
-use crate::link::{Address, Security};
+use crate::link::Address;
 use crate::live::LiveSampler;
 use crate::login_throttle::LoginThrottle;
 use crate::session::{Session, Sessions, token};
@@ -44,6 +45,8 @@ pub struct Options {
     pub login: Option<Credentials>,
     /// A directory to serve the assets from, instead of the embedded ones.
     pub assets_dir: Option<PathBuf>,
+    /// Whether the console shares the memory of a node or sentinel.
+    pub is_embedded: bool,
 }
 
 /// The console of a cluster.
@@ -58,6 +61,8 @@ pub(crate) struct Shared {
     allow_remote: bool,
     login_link: Option<(String, Credentials)>,
     assets_dir: Option<PathBuf>,
+    /// The largest value that an export, import or copy may buffer.
+    pub(crate) value_bytes_max: usize,
     /// Known nodes, starting with the last that replied.
     known_nodes: Mutex<Vec<Address>>,
     pub(crate) commands: tokio::sync::Mutex<Option<(Instant, Arc<Commands>)>>,
@@ -84,6 +89,7 @@ impl Console {
             sentinel_password: options.sentinel_password,
             allow_remote: options.allow_remote,
             assets_dir: options.assets_dir,
+            value_bytes_max: if options.is_embedded { 16 << 20 } else { 512 << 20 },
             known_nodes: Mutex::default(),
             commands: tokio::sync::Mutex::default(),
             sessions: Sessions::default(),
@@ -182,7 +188,7 @@ impl Shared {
     /// Resolves a seed: a sentinel to its nodes, a node to itself.
     async fn resolve_seed(&self, seed: &Address) -> Vec<Address> {
         let fallback = vec![seed.clone()];
-        let Ok(mut link) = self.security.connect(seed).await else { return fallback };
+        let Ok(mut link) = self.connect(seed).await else { return fallback };
         if !self.sentinel_password.is_empty() {
             // Data nodes reject this password; they are contacted again with the user's
             // credentials.

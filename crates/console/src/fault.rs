@@ -4,6 +4,7 @@ use std::io;
 
 use serde_json::{Value as Json, json};
 use slotward_http::{Response, Status};
+use slotward_resp::Value;
 
 /// An API error.
 #[derive(Debug)]
@@ -20,6 +21,8 @@ pub(crate) enum ApiError {
     NotFound(String),
     /// A dangerous command needs confirmation. Holds a description of its effect.
     Unconfirmed(String),
+    /// The data changed after the page read it.
+    Conflict(String),
     /// Rate-limited for this many seconds.
     RateLimited(u64),
     /// A node is unreachable or returned an error.
@@ -46,6 +49,7 @@ impl ApiError {
             | ApiError::ReadOnly(text)
             | ApiError::BadRequest(text)
             | ApiError::NotFound(text)
+            | ApiError::Conflict(text)
             | ApiError::Node(text) => text.clone(),
             ApiError::Unconfirmed(effect) => format!("confirm this first: {effect}"),
             ApiError::RateLimited(seconds) => {
@@ -71,6 +75,7 @@ impl ApiError {
                 body["what"] = effect.as_str().into();
                 Status::CONFLICT
             }
+            ApiError::Conflict(_) => Status::CONFLICT,
             ApiError::RateLimited(_) => Status::TOO_MANY_REQUESTS,
             ApiError::Node(_) => Status::BAD_GATEWAY,
             ApiError::Http(response) => response.status,
@@ -92,6 +97,20 @@ impl From<io::Error> for ApiError {
             io::ErrorKind::UnexpectedEof => ApiError::Node("the connection was closed".to_owned()),
             _ => ApiError::Node(error.to_string()),
         }
+    }
+}
+
+impl From<Response> for ApiError {
+    fn from(rejection: Response) -> ApiError {
+        ApiError::Http(Box::new(rejection))
+    }
+}
+
+/// Converts an error reply to an error.
+pub(crate) fn checked(reply: Value) -> Result<Value, ApiError> {
+    match reply {
+        Value::Error(text) => Err(ApiError::from_reply(text)),
+        reply => Ok(reply),
     }
 }
 

@@ -29,8 +29,9 @@ pub(crate) fn check_csrf(request: &Request) -> Result<(), ApiError> {
         return Err(ApiError::Forbidden(why.to_owned()));
     }
     let content_type = request.header("content-type").unwrap_or_default();
-    if is_post && content_type.split(';').next() != Some("application/json") {
-        // Any site can submit a form, but not with this content type.
+    let content_type = content_type.split(';').next().unwrap_or_default();
+    if is_post && !["application/json", "application/octet-stream"].contains(&content_type) {
+        // Any site can submit a form, but not with these content types.
         return Err(ApiError::BadRequest("the body has to be application/json".to_owned()));
     }
     Ok(())

@@ -9,6 +9,7 @@
 //! or that are on the introspection allowlist.
 
 mod api;
+mod bulk_reader;
 mod cluster;
 mod commands;
 mod console;
@@ -24,5 +25,5 @@ mod session;
 mod user_client;
 
 pub use console::{Console, Options, PATH};
-pub use link::Security;
+pub use slotward_client::Security;
 pub use slotward_http::Credentials;

@@ -2,17 +2,17 @@
 
 use std::fmt;
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 use slotward_client::RespClient;
 use slotward_http::Credentials;
 use slotward_resp::Value;
-use slotward_tls::{Tls, TlsClient, Wire};
+use slotward_tls::Wire;
 use slotward_types::host_port;
 use tokio::time::timeout;
 
-use crate::fault::ApiError;
+use crate::console::Shared;
+use crate::fault::{ApiError, checked};
 
 /// A connection to a node.
 pub(crate) type NodeClient = RespClient<Wire>;
@@ -24,15 +24,35 @@ pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum reply size. Some replies are much larger in memory than on the wire.
 const REPLY_BYTES_MAX: usize = 16 << 20;
 
-/// Transport security for connections to nodes.
-#[derive(Debug, Clone)]
-pub enum Security {
-    /// Plaintext.
-    Plaintext,
-    /// TLS with a node's or sentinel's own configuration.
-    Server(Arc<Tls>),
-    /// TLS configured by command-line options.
-    Tool(TlsClient),
+/// A connection for commands on one key, which may have left its slot's owner in a move.
+pub(crate) struct KeyLink {
+    pub(crate) link: NodeClient,
+    pub(crate) needs_asking: bool,
+}
+
+impl KeyLink {
+    /// Prepares the connection for one command or transaction.
+    pub(crate) async fn prepare(&mut self) -> Result<(), ApiError> {
+        if self.needs_asking {
+            checked(self.link.request(&["ASKING"]).await?)?;
+        }
+        Ok(())
+    }
+
+    /// Sends a command outside a transaction. An error reply becomes an `Err`.
+    pub(crate) async fn query<T: AsRef<[u8]>>(&mut self, words: &[T]) -> Result<Value, ApiError> {
+        self.prepare().await?;
+        checked(self.link.request(words).await?)
+    }
+}
+
+/// Sends `EXEC`. Returns `None` if a watched key has changed.
+pub(crate) async fn commit(link: &mut NodeClient) -> Result<Option<Vec<Value>>, ApiError> {
+    let reply = link.request(&["EXEC"]).await.map_err(|error| {
+        let cause = ApiError::from(error).text();
+        ApiError::Node(format!("{cause}: reload the key to see whether the edit was applied"))
+    })?;
+    Ok(if let Value::Array(replies) = checked(reply)? { Some(replies) } else { None })
 }
 
 /// A node's client address.
@@ -60,22 +80,10 @@ impl fmt::Display for Address {
     }
 }
 
-impl Security {
-    /// Whether connections use TLS.
-    pub(crate) fn uses_tls(&self) -> bool {
-        !matches!(self, Security::Plaintext)
-    }
-
+impl Shared {
     /// Connects without authenticating.
     pub(crate) async fn connect(&self, address: &Address) -> io::Result<NodeClient> {
-        let (host, port) = (&address.host, address.port);
-        let connecting = async {
-            match self {
-                Security::Plaintext => slotward_tls::connect(None, host, port).await,
-                Security::Server(tls) => slotward_tls::connect(Some(tls), host, port).await,
-                Security::Tool(tool) => tool.connect(host, port).await,
-            }
-        };
+        let connecting = self.security.connect(&address.host, address.port);
         let wire = timeout(CONNECT_TIMEOUT, connecting).await??;
         Ok(RespClient::new(wire, REPLY_TIMEOUT).with_max_reply_bytes(REPLY_BYTES_MAX))
     }
@@ -114,6 +122,14 @@ impl Security {
 
 fn user_or_default(user: &[u8]) -> &[u8] {
     if user.is_empty() { b"default" } else { user }
+}
+
+/// Parses `MOVED 5 HOST:PORT` or `ASK 5 HOST:PORT`.
+pub(crate) fn parse_redirect(reply: &Value) -> Option<(&str, Address)> {
+    let Value::Error(text) = reply else { return None };
+    let mut words = text.split(' ');
+    let word = words.next().filter(|word| ["MOVED", "ASK"].contains(word))?;
+    Some((word, Address::parse(words.nth(1)?)?))
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde_json::{Map, Value as Json, json};
+use slotward_metrics::percentile_between;
 use slotward_resp::Value;
 use slotward_resp::info::subfield;
 use tokio::sync::watch;
@@ -210,9 +211,33 @@ impl Sample {
         };
         let busy = cpu(&self.info).zip(cpu(&before.info)).map(|(now, prev)| (now - prev).max(0.0));
         metrics.insert("cpu".to_owned(), busy.map(|busy| rate(busy * 100.0)).into());
+        let (now, prev) = (self.merged_latencies(before), before.merged_latencies(self));
+        for (name, quantile) in [("p50", 0.5), ("p99", 0.99)] {
+            metrics.insert(name.to_owned(), percentile_between(&now, &prev, quantile).into());
+        }
         metrics.insert("lagBytes".to_owned(), node.lag_bytes.into());
         metrics.insert("commands".to_owned(), self.commands_since(before, rate));
         super::api::without_nulls(metrics.into())
+    }
+
+    /// One histogram for the commands that both samples cover.
+    fn merged_latencies(&self, other: &Sample) -> Vec<(u64, u64)> {
+        let mut counts = BTreeMap::<u64, u64>::new();
+        for (_, buckets) in
+            self.latencies.iter().filter(|(name, _)| other.latencies.contains_key(*name))
+        {
+            let mut below = 0;
+            for &(bound, count) in buckets {
+                *counts.entry(bound).or_default() += count.saturating_sub(below);
+                below = count;
+            }
+        }
+        let mut sum = 0;
+        let cumulative = counts.into_iter().map(|(bound, count)| {
+            sum += count;
+            (bound, sum)
+        });
+        cumulative.collect()
     }
 
     fn commands_since(&self, before: &Sample, rate: impl Fn(f64) -> f64) -> Json {
@@ -231,7 +256,7 @@ impl Sample {
             if let (Some(now), Some(prev)) = (self.latencies.get(name), before.latencies.get(name))
             {
                 for (field, quantile) in [("p50", 0.5), ("p99", 0.99)] {
-                    if let Some(usec) = percentile(now, prev, quantile) {
+                    if let Some(usec) = percentile_between(now, prev, quantile) {
                         metrics[field] = usec.into();
                     }
                 }
@@ -268,34 +293,9 @@ pub(crate) fn pairs(value: &Value) -> Vec<(&Value, &Value)> {
     }
 }
 
-/// Returns the latency in microseconds at `quantile` of the calls between two histograms.
-fn percentile(now: &[(u64, u64)], prev: &[(u64, u64)], quantile: f64) -> Option<u64> {
-    // Empty buckets are omitted, so use the nearest lower one.
-    let earlier = |up_to: u64| {
-        let below = prev.iter().take_while(|(bound, _)| *bound <= up_to);
-        below.last().map_or(0, |(_, count)| *count)
-    };
-    let delta = |(up_to, count): &(u64, u64)| count.saturating_sub(earlier(*up_to));
-    let total = delta(now.last()?);
-    let rank = (total as f64 * quantile).ceil() as u64;
-    let found = now.iter().find(|bucket| total > 0 && delta(bucket) >= rank);
-    found.map(|(up_to, _)| *up_to)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn percentiles_cover_the_last_interval() {
-        let prev = [(1, 100), (4, 110)];
-        let now = [(1, 100), (2, 150), (4, 210), (64, 211)];
-        assert_eq!(percentile(&now, &prev, 0.5), Some(4));
-        assert_eq!(percentile(&now, &prev, 0.99), Some(4));
-        assert_eq!(percentile(&now, &prev, 1.0), Some(64));
-        assert_eq!(percentile(&now, &now, 0.5), None, "nothing was called");
-        assert_eq!(percentile(&[], &[], 0.5), None);
-    }
 
     #[test]
     fn rates_are_per_second() {

@@ -26,11 +26,11 @@ pub(crate) struct Session {
     pub(crate) credentials: Option<Credentials>,
     writable: AtomicBool,
     last_used: Mutex<Instant>,
-    links: Mutex<Vec<(Address, NodeClient, Instant)>>,
+    links: Mutex<Vec<(Address, u32, NodeClient, Instant)>>,
     /// The cached topology and its fetch time. The lock coalesces concurrent refreshes.
     pub(crate) cluster: tokio::sync::Mutex<Option<(Instant, Arc<Cluster>)>>,
-    /// The cached total key count and its fetch time.
-    pub(crate) key_count: tokio::sync::Mutex<Option<(Instant, u64)>>,
+    /// The cached key count, after its fetch time and database.
+    pub(crate) key_count: tokio::sync::Mutex<Option<(Instant, u32, u64)>>,
 }
 
 impl Session {
@@ -61,21 +61,22 @@ impl Session {
         self.writable.store(!read_only, Ordering::Relaxed);
     }
 
-    /// Takes a pooled connection to this node.
-    pub(crate) fn take_link(&self, to: &Address) -> Option<NodeClient> {
+    /// Takes a pooled connection to this node and database.
+    pub(crate) fn take_link(&self, to: &Address, db: u32) -> Option<NodeClient> {
         let mut links = lock(&self.links);
         links.retain(|(.., since)| since.elapsed() < LINK_IDLE_TIMEOUT);
-        let at = links.iter().rposition(|(address, ..)| address == to)?;
-        Some(links.swap_remove(at).1)
+        let at =
+            links.iter().rposition(|(address, selected, ..)| address == to && *selected == db)?;
+        Some(links.swap_remove(at).2)
     }
 
     /// Returns a connection to the pool. Its state must be unchanged.
-    pub(crate) fn return_link(&self, to: &Address, link: NodeClient) {
+    pub(crate) fn return_link(&self, to: &Address, db: u32, link: NodeClient) {
         let mut links = lock(&self.links);
         if links.len() >= LINKS_MAX {
             links.remove(0);
         }
-        links.push((to.clone(), link, Instant::now()));
+        links.push((to.clone(), db, link, Instant::now()));
     }
 }
 

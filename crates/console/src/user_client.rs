@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value as Json;
 use slotward_resp::{Value, encode_command};
+use slotward_transfer::probe_masters;
 use slotward_types::slot_of;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -13,13 +14,15 @@ use tokio::time::timeout;
 use crate::cluster::{Cluster, Mode, Node};
 use crate::commands::Commands;
 use crate::console::Shared;
-use crate::fault::ApiError;
+use crate::fault::{ApiError, checked};
 use crate::info::Info;
-use crate::link::{Address, NodeClient, REPLY_TIMEOUT};
+use crate::link::{Address, KeyLink, NodeClient, REPLY_TIMEOUT, parse_redirect};
 use crate::session::Session;
 
 /// TTL of the cached topology.
 const TOPOLOGY_TTL: Duration = Duration::from_secs(1);
+/// Probing costs one command per slot. A redirect or a failed connection repeats it earlier.
+const PROBED_TOPOLOGY_TTL: Duration = Duration::from_secs(60);
 /// Maximum number of nodes queried concurrently.
 const FAN_OUT_CONCURRENCY: usize = 64;
 /// Per-node timeout in a fan-out.
@@ -30,6 +33,8 @@ const FAN_OUT_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct UserClient {
     pub(crate) console: Arc<Shared>,
     pub(crate) session: Arc<Session>,
+    /// The selected database.
+    pub(crate) db: u32,
 }
 
 /// The per-node results of a fan-out.
@@ -60,7 +65,7 @@ impl UserClient {
         for address in nodes {
             match self.link(address).await {
                 Ok(link) => {
-                    self.session.return_link(address, link);
+                    self.return_link(address, link);
                     return Ok(Ok(address.clone()));
                 }
                 Err(ApiError::Node(text)) => failures.push(text),
@@ -73,7 +78,9 @@ impl UserClient {
     /// Returns the topology, briefly cached.
     pub(crate) async fn cluster(&self) -> Result<Arc<Cluster>, ApiError> {
         let mut cached = self.session.cluster.lock().await;
-        if let Some((_, cluster)) = cached.as_ref().filter(|(at, _)| at.elapsed() < TOPOLOGY_TTL) {
+        let ttl =
+            |cluster: &Cluster| if cluster.is_probed { PROBED_TOPOLOGY_TTL } else { TOPOLOGY_TTL };
+        if let Some((_, cluster)) = cached.as_ref().filter(|(at, it)| at.elapsed() < ttl(it)) {
             return Ok(Arc::clone(cluster));
         }
         let address = self.connect_any().await?;
@@ -104,7 +111,12 @@ impl UserClient {
             Value::Error(text) if text.starts_with("NOPERM") => {
                 if !self.is_standalone(address).await? {
                     let why = format!("{text}. The console needs +cluster|nodes to locate keys");
-                    return Err(ApiError::Forbidden(why));
+                    let mut link = self.open_link(address).await?;
+                    let masters =
+                        timeout(REPLY_TIMEOUT, probe_masters(&mut link, &address.to_string()))
+                            .await;
+                    let masters = masters.map_err(std::io::Error::from).flatten()?;
+                    return masters.map(Cluster::from_masters).ok_or(ApiError::Forbidden(why));
                 }
             }
             Value::Error(text) => return Err(ApiError::from_reply(text)),
@@ -153,7 +165,7 @@ impl UserClient {
 
     /// Returns a pooled or new connection to the node.
     pub(crate) async fn link(&self, address: &Address) -> Result<NodeClient, ApiError> {
-        while let Some(link) = self.session.take_link(address) {
+        while let Some(link) = self.session.take_link(address, self.db) {
             // No data is expected, so a readable socket means that the connection was closed.
             let mut byte = [0];
             let read = link.stream().socket().try_read(&mut byte);
@@ -161,7 +173,39 @@ impl UserClient {
                 return Ok(link);
             }
         }
-        self.console.security.log_in(address, self.session.credentials.as_ref()).await
+        self.open_link(address).await.inspect_err(|_| {
+            if let Ok(mut cached) = self.session.cluster.try_lock() {
+                cached.take_if(|(_, cluster)| cluster.is_probed);
+            }
+        })
+    }
+
+    async fn open_link(&self, address: &Address) -> Result<NodeClient, ApiError> {
+        let mut link = self.console.log_in(address, self.session.credentials.as_ref()).await?;
+        if self.db != 0 {
+            checked(link.request(&["SELECT", &self.db.to_string()]).await?)?;
+        }
+        Ok(link)
+    }
+
+    /// Returns a connection to the pool. Its state must be unchanged.
+    pub(crate) fn return_link(&self, address: &Address, link: NodeClient) {
+        self.session.return_link(address, self.db, link);
+    }
+
+    /// Returns a connection to the node that holds `key`.
+    pub(crate) async fn link_to_key(&self, key: &[u8]) -> Result<KeyLink, ApiError> {
+        let mut address = self.cluster().await?.owner(key)?.address.clone();
+        let reply = self.reply(&address, &[b"TYPE", key]).await?;
+        let mut needs_asking = false;
+        if let Some((kind, target)) = parse_redirect(&reply) {
+            let cluster = self.refresh_cluster().await?;
+            needs_asking = kind == "ASK";
+            address =
+                cluster.node_at(&target).map_or_else(|| cluster.owner(key), Ok)?.address.clone();
+        }
+        let link = self.link(&address).await?.with_max_reply_bytes(self.console.value_bytes_max);
+        Ok(KeyLink { link, needs_asking })
     }
 
     /// Sends a command. An error reply is returned as a value.
@@ -172,7 +216,7 @@ impl UserClient {
     ) -> Result<Value, ApiError> {
         let mut link = self.link(address).await?;
         let reply = link.request(words).await.map_err(|error| node_error(address, error))?;
-        self.session.return_link(address, link);
+        self.return_link(address, link);
         Ok(reply)
     }
 
@@ -202,11 +246,11 @@ impl UserClient {
         let exchange = timeout(REPLY_TIMEOUT, link.pipeline(&bytes, commands.len())).await;
         let replies = exchange.map_err(std::io::Error::from).flatten();
         let replies = replies.map_err(|error| node_error(address, error))?;
-        self.session.return_link(address, link);
+        self.return_link(address, link);
         Ok(replies)
     }
 
-    /// Pipelines commands to the master that owns `key`.
+    /// Pipelines reads to the master that holds `key`.
     pub(crate) async fn pipeline_to_owner(
         &self,
         key: &[u8],
@@ -215,6 +259,13 @@ impl UserClient {
         let mut cluster = self.cluster().await?;
         for _ in 0..2 {
             let replies = self.pipeline(&cluster.owner(key)?.address, commands).await?;
+            let asked = replies.iter().find_map(parse_redirect).filter(|(kind, _)| *kind == "ASK");
+            if let Some(target) = asked.and_then(|(_, address)| cluster.node_at(&address)) {
+                let asking =
+                    commands.iter().flat_map(|words| [vec![&b"ASKING"[..]], words.clone()]);
+                let replies = self.pipeline(&target.address, &asking.collect::<Vec<_>>()).await?;
+                return Ok(replies.into_iter().skip(1).step_by(2).collect());
+            }
             let has_moved =
                 |reply: &Value| matches!(reply, Value::Error(text) if text.starts_with("MOVED "));
             if !replies.iter().any(has_moved) {

@@ -14,7 +14,7 @@ use crate::response::{Response, Status};
 /// Maximum number of events queued for a slow client before the sender waits.
 const QUEUE_CAPACITY: usize = 4;
 
-/// Limits the number of concurrent streams. A stream ends with its connection's maximum lifetime;
+/// Limits the number of concurrent streams. A stream ends at the request timeout;
 /// browsers then reconnect.
 #[derive(Debug, Clone)]
 pub struct Streams(Arc<Semaphore>);
@@ -41,12 +41,26 @@ impl Streams {
     /// # Errors
     /// A 503 response if the limit is reached.
     pub fn open(&self) -> Result<(Events, Response), Response> {
+        self.open_as("text/event-stream")
+    }
+
+    /// Opens a file download, which [`Events::send_bytes`] fills. Browsers reject it if it ends early.
+    ///
+    /// # Errors
+    /// As [`Streams::open`].
+    pub fn open_download(&self, bytes: u64) -> Result<(Events, Response), Response> {
+        let (sender, response) = self.open_as("application/octet-stream")?;
+        let response = response.with_header("content-disposition", "attachment");
+        Ok((sender, response.with_header("content-length", &bytes.to_string())))
+    }
+
+    fn open_as(&self, content_type: &'static str) -> Result<(Events, Response), Response> {
         let Ok(permit) = Arc::clone(&self.0).try_acquire_owned() else {
             let line = "too many streams are open: close another page";
             return Err(Response::text(Status::SERVICE_UNAVAILABLE, line));
         };
         let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
-        let mut response = Response::ok("text/event-stream", "");
+        let mut response = Response::ok(content_type, "");
         response.stream = Some(Stream(receiver));
         // Disable buffering in proxies.
         Ok((Events { sender, _permit: permit }, response.with_header("x-accel-buffering", "no")))
@@ -59,6 +73,11 @@ impl Events {
     pub async fn send(&self, line: &str) -> bool {
         debug_assert!(!line.contains('\n'), "a newline would end the event");
         self.sender.send(format!("data: {line}\n\n").into()).await.is_ok()
+    }
+
+    /// Sends a part of a download. Returns `false` if the client has disconnected.
+    pub async fn send_bytes(&self, bytes: Vec<u8>) -> bool {
+        self.sender.send(bytes.into()).await.is_ok()
     }
 
     /// Sends a line without waiting. Returns whether it was queued.

@@ -125,6 +125,22 @@ impl Request {
         }
     }
 
+    /// Reads the next part of the body. Returns `None` at its end.
+    ///
+    /// # Errors
+    /// An error response if the body is incomplete or stalls.
+    pub async fn next_chunk(&self) -> Result<Option<Bytes>, Response> {
+        let body = self.body.lock().expect("the lock is not poisoned").take();
+        let Some(mut body) = body else { return Ok(None) };
+        let frame = timeout(BODY_TIMEOUT, body.frame()).await;
+        *self.body.lock().expect("the lock is not poisoned") = Some(body);
+        match frame {
+            Ok(None) => Ok(None),
+            Ok(Some(Ok(frame))) => Ok(frame.into_data().ok()),
+            _ => Err(Response::text(Status::BAD_REQUEST, "the request body is incomplete")),
+        }
+    }
+
     /// Returns the first query parameter with this name.
     pub fn query_param(&self, name: &str) -> Option<&str> {
         self.query.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())

@@ -16,6 +16,7 @@ use slotward_system::SpareDescriptor;
 use slotward_tls::{Tls, Wire};
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
@@ -31,8 +32,8 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum size of the request line plus headers.
 const HEAD_BYTES_MAX: usize = 16 << 10;
 const HEADERS_MAX: usize = 64;
-/// Maximum connection lifetime. Bounds the wait for a client that does not read its response.
-const LIFETIME_MAX: Duration = Duration::from_secs(600);
+/// Maximum duration of a request. Bounds the wait for a client that does not read its response.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Time and size limits for discarding unread input before closing.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -122,7 +123,9 @@ async fn connection<S: Site>(
         cert_name: wire.peer_name(),
         is_tls: matches!(wire, Wire::Secured(_)),
     };
+    let requested = Notify::new();
     let service = service_fn(|request: hyper::Request<Incoming>| {
+        requested.notify_one();
         let request = Request::new(request, &peer_info);
         let (site, is_streaming) = (Arc::clone(&site), Arc::clone(&is_streaming));
         async move {
@@ -147,7 +150,8 @@ async fn connection<S: Site>(
         Ok(())
     };
     // Any error response has already been sent, if possible.
-    if let Ok(Err(error)) = timeout(LIFETIME_MAX, task).await {
+    let expired = async { while timeout(REQUEST_TIMEOUT, requested.notified()).await.is_ok() {} };
+    if let Err(error) = tokio::select! { outcome = task => outcome, () = expired => Ok(()) } {
         tracing::debug!(%peer, %error, "an HTTP connection ended");
     }
     // Give a client that is still sending time to read the response.

@@ -11,11 +11,13 @@ mod fields;
 mod info;
 mod labelled;
 mod node;
+mod percentile;
 pub mod sentinel;
 mod text;
 
 pub use info::SECTION;
 pub use node::{node, unreachable};
+pub use percentile::percentile_between;
 pub use text::{CONTENT_TYPE, Exposition, Kind, Metric};
 
 /// Returns all declared metrics, sorted by name. Used to generate the documentation.

@@ -81,6 +81,11 @@ pub(crate) fn verify_footer(payload: &[u8]) -> Result<(&[u8], u32), RdbError> {
     Ok((body, version))
 }
 
+/// Whether a payload is undamaged. Its type need not be supported.
+pub fn has_valid_checksum(payload: &[u8]) -> bool {
+    verify_footer(payload).is_ok()
+}
+
 /// Deserializes a payload.
 ///
 /// # Errors

@@ -12,6 +12,7 @@ pub mod info;
 mod number;
 mod reply;
 mod reply_decoder;
+mod reply_scanner;
 mod value;
 
 pub use args::{Args, OwnedArgs, Span};
@@ -19,4 +20,5 @@ pub use command::{CommandDecoder, Decoded, Limits, ProtocolError};
 pub use number::format_double;
 pub use reply::{Deferred, Protocol, Reply, SharedBulk, encode_command, encoded_len};
 pub use reply_decoder::ReplyDecoder;
+pub use reply_scanner::ReplyScanner;
 pub use value::{InvalidReply, Value, decode_value};

@@ -1,6 +1,7 @@
 //! Incremental decoding of partial and pipelined replies.
 
-use crate::value::{InvalidReply, Value, decode};
+use crate::reply_scanner::ReplyScanner;
+use crate::value::{InvalidReply, Value, decode_value};
 
 /// A client's receive buffer and reply decoder.
 #[derive(Debug)]
@@ -8,16 +9,19 @@ pub struct ReplyDecoder {
     buffer: Vec<u8>,
     /// Index of the first unconsumed byte.
     at: usize,
-    /// Lower bound on the next reply's size. Avoids decoding a large reply from its start on every
-    /// read.
-    needed_bytes: usize,
+    scanner: ReplyScanner,
     reply_bytes_max: usize,
 }
 
 impl ReplyDecoder {
     /// Creates a decoder for replies of up to `reply_bytes_max` bytes.
     pub fn new(reply_bytes_max: usize) -> ReplyDecoder {
-        ReplyDecoder { buffer: Vec::new(), at: 0, needed_bytes: 0, reply_bytes_max }
+        ReplyDecoder {
+            buffer: Vec::new(),
+            at: 0,
+            scanner: ReplyScanner::default(),
+            reply_bytes_max,
+        }
     }
 
     /// The buffer to append received data to.
@@ -31,19 +35,22 @@ impl ReplyDecoder {
     /// If the reply is malformed or too large.
     pub fn decode(&mut self) -> Result<Option<Value>, InvalidReply> {
         let received = &self.buffer[self.at..];
-        if received.len() >= self.needed_bytes {
-            self.needed_bytes = 0;
-            if let Some((value, consumed)) = decode(received, &mut self.needed_bytes)? {
-                self.at += consumed;
-                return Ok(Some(value));
-            }
+        if let Some(length) = self.scanner.scan(received)? {
+            let (value, _) = decode_value(&received[..length])?.ok_or(InvalidReply)?;
+            self.at += length;
+            return Ok(Some(value));
         }
-        if self.needed_bytes > self.reply_bytes_max {
+        if self.is_oversized() {
             return Err(InvalidReply);
         }
         self.buffer.drain(..self.at);
         self.at = 0;
         Ok(None)
+    }
+
+    /// Whether the incomplete reply exceeds the size limit.
+    pub fn is_oversized(&self) -> bool {
+        self.scanner.bytes_min().max(self.buffer.len() - self.at + 1) > self.reply_bytes_max
     }
 
     /// Returns the unconsumed bytes.
@@ -88,20 +95,5 @@ mod tests {
             }
             assert_eq!(decoder.decode(), Err(InvalidReply), "{why}");
         }
-    }
-
-    #[test]
-    fn long_array_is_not_redecoded_on_every_read() {
-        let mut all = b"*100000\r\n".to_vec();
-        (0..100_000).for_each(|_| all.extend_from_slice(b"$10\r\n0123456789\r\n"));
-        let mut decoder = ReplyDecoder::new(all.len());
-        let (mut looks, mut looked_at) = (0, 0);
-        for bytes in all.chunks(100) {
-            decoder.buffer_mut().extend_from_slice(bytes);
-            looks += usize::from(decoder.buffer_mut().len() >= decoder.needed_bytes);
-            looked_at += usize::from(decoder.decode().expect("a valid reply").is_some());
-        }
-        assert_eq!(looked_at, 1, "the array has arrived");
-        assert!(looks < 200, "decoded {looks} times from its beginning");
     }
 }

@@ -28,8 +28,6 @@ pub struct InvalidReply;
 const DEPTH_MAX: usize = 32;
 const BULK_BYTES_MAX: i64 = 512 << 20;
 const ELEMENTS_MAX: i64 = 1 << 24;
-/// Size of the shortest value: `_\n`, since the `\r` is optional here.
-const VALUE_BYTES_MIN: usize = 2;
 
 /// Decodes the reply at the start of `buffer`. Returns the value and its encoded length, or `None`
 /// if it is incomplete.
@@ -37,16 +35,8 @@ const VALUE_BYTES_MIN: usize = 2;
 /// # Errors
 /// If the reply is malformed.
 pub fn decode_value(buffer: &[u8]) -> Result<Option<(Value, usize)>, InvalidReply> {
-    decode(buffer, &mut 0)
-}
-
-/// Like `decode_value`, but sets `needed` to the minimum buffer length if the reply is incomplete.
-pub(crate) fn decode(
-    buffer: &[u8],
-    needed: &mut usize,
-) -> Result<Option<(Value, usize)>, InvalidReply> {
     let mut at = 0;
-    Ok(value(buffer, &mut at, needed, 0)?.map(|value| (value, at)))
+    Ok(value(buffer, &mut at, 0)?.map(|value| (value, at)))
 }
 
 impl Value {
@@ -78,17 +68,11 @@ impl Value {
     }
 }
 
-fn value(
-    buffer: &[u8],
-    at: &mut usize,
-    needed: &mut usize,
-    depth: usize,
-) -> Result<Option<Value>, InvalidReply> {
+fn value(buffer: &[u8], at: &mut usize, depth: usize) -> Result<Option<Value>, InvalidReply> {
     if depth > DEPTH_MAX {
         return Err(InvalidReply);
     }
     let Some(line) = line(buffer, at) else {
-        *needed = (buffer.len() + 1).max(*at + VALUE_BYTES_MIN);
         return Ok(None);
     };
     let (&kind, rest) = line.split_first().ok_or(InvalidReply)?;
@@ -97,7 +81,10 @@ fn value(
     Ok(Some(match kind {
         b'+' => Value::Simple(String::from_utf8_lossy(rest).into_owned()),
         b'-' => Value::Error(String::from_utf8_lossy(rest).into_owned()),
-        b':' => Value::Integer(number()?),
+        // Array indexes are unsigned.
+        b':' => number().map(Value::Integer).or_else(|error| {
+            text()?.parse::<u64>().map(|_| Value::Bulk(rest.to_vec())).map_err(|_| error)
+        })?,
         b'_' => Value::Null,
         b'#' => Value::Boolean(rest == b"t"),
         b',' => Value::Double(text()?.parse().map_err(|_| InvalidReply)?),
@@ -112,7 +99,6 @@ fn value(
             }
             let end = *at + len as usize;
             if buffer.len() < end + 2 {
-                *needed = end + 2;
                 return Ok(None);
             }
             let bytes = &buffer[*at..end];
@@ -131,7 +117,7 @@ fn value(
             if len > ELEMENTS_MAX {
                 return Err(InvalidReply);
             }
-            return collection(buffer, (at, needed), depth, kind, len as usize);
+            return collection(buffer, at, depth, kind, len as usize);
         }
         _ => return Err(InvalidReply),
     }))
@@ -139,7 +125,7 @@ fn value(
 
 fn collection(
     buffer: &[u8],
-    (at, needed): (&mut usize, &mut usize),
+    at: &mut usize,
     depth: usize,
     kind: u8,
     len: usize,
@@ -147,13 +133,10 @@ fn collection(
     let count = if kind == b'%' { len * 2 } else { len };
     // Grow as elements arrive; never allocate based on the declared length.
     let mut items = Vec::new();
-    for index in 0..count {
-        match value(buffer, at, needed, depth + 1)? {
+    for _ in 0..count {
+        match value(buffer, at, depth + 1)? {
             Some(item) => items.push(item),
-            None => {
-                *needed += (count - index - 1) * VALUE_BYTES_MIN;
-                return Ok(None);
-            }
+            None => return Ok(None),
         }
     }
     Ok(Some(match kind {

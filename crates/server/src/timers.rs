@@ -42,6 +42,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
             continue;
         }
         node.stats.sample(clock::unix_now().0);
+        node.observe.history.lock().tick(clock::unix_now().0, &node.stats, || node.clients.count());
         node.free_removed_values();
         if ticks.is_multiple_of(MACHINE_TICKS) {
             let node = node.clone();

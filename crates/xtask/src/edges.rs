@@ -55,7 +55,14 @@ pub(crate) const CRATES: &[Crate] = &[
     impure("auth", &["net", "system", "tls"]),
     impure("http", &["types", "system", "tls"]),
     impure("client", &["net", "resp", "config", "tls"]),
-    impure("console", &["topology", "types", "resp", "config", "system", "tls", "http", "client"]),
+    impure("transfer", &["client", "rdb", "resp", "tls", "topology", "types"]),
+    impure(
+        "console",
+        &[
+            "metrics", "transfer", "topology", "types", "resp", "config", "system", "tls", "http",
+            "client",
+        ],
+    ),
     impure(
         "server",
         &[
@@ -123,6 +130,7 @@ pub(crate) const CRATES: &[Crate] = &[
             "system",
             "tls",
             "topology",
+            "transfer",
             "types",
         ],
     ),

@@ -137,10 +137,7 @@ impl Source {
                 Err(error) => failures.push(error.to_string()),
             }
         }
-        bail!(
-            "cannot read the cluster's history: {}. Specify a node with --cluster HOST:PORT",
-            failures.join("; ")
-        )
+        Err(self.error("history", &failures))
     }
 }
 

@@ -2,7 +2,7 @@
 
 pub(crate) mod apply;
 mod change;
-mod doctor;
+pub(crate) mod doctor;
 pub(crate) mod form;
 mod history;
 pub(crate) mod managed;
@@ -27,6 +27,7 @@ use slotward_config::Role;
 use process::Instance;
 
 use crate::access::Access;
+use crate::profile::Target;
 
 /// Timeout for one call to a local node.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -73,6 +74,18 @@ pub(crate) enum Command {
     Password(Box<password::Password>),
     /// Perform a rolling upgrade of all nodes, replicas first
     Upgrade(Box<change::Upgrade>),
+}
+
+impl Command {
+    /// Which sources may choose the cluster.
+    pub(crate) fn target(&self) -> Target {
+        match self {
+            Command::Up(_) | Command::Down(_) | Command::Form(_) | Command::Apply(_) => {
+                Target::Explicit
+            }
+            _ => Target::Implicit,
+        }
+    }
 }
 
 /// The layout of a local cluster. Its directory holds no state beyond the processes' own files.
@@ -161,13 +174,7 @@ pub(crate) fn run(access: &Access, command: &Command) -> ExitCode {
         Command::Password(options) => password::password(access, options),
         Command::Upgrade(options) => change::upgrade(access, options),
     };
-    match result {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            let _ = writeln!(std::io::stderr(), "Error: {error:#}");
-            ExitCode::FAILURE
-        }
-    }
+    crate::exit_code(result)
 }
 
 impl Layout {

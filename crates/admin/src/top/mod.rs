@@ -9,7 +9,7 @@ mod screen;
 mod watch;
 
 use std::collections::BTreeMap;
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::mpsc::RecvTimeoutError;
@@ -24,6 +24,7 @@ use serde_json::json;
 
 use crate::access::Access;
 use crate::cluster::print_line;
+use crate::terminal;
 use keys::CostlyKeys;
 use page::COLUMNS;
 use sample::Row;
@@ -58,13 +59,7 @@ pub(crate) struct Options {
 
 /// Runs `top`.
 pub(crate) fn run(access: &Access, options: &Options) -> ExitCode {
-    match top(access, options) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            let _ = writeln!(std::io::stderr(), "Error: {error:#}");
-            ExitCode::FAILURE
-        }
-    }
+    crate::exit_code(top(access, options))
 }
 
 fn top(access: &Access, options: &Options) -> anyhow::Result<()> {
@@ -128,9 +123,11 @@ fn once(access: &Access, options: &Options) -> anyhow::Result<()> {
         }
         return print_line(&json!({ "nodes": nodes, "problems": problems }).to_string());
     }
-    problems.iter().try_for_each(|problem| print_line(&page::problem(problem)))?;
+    problems.iter().try_for_each(|problem| {
+        print_line(&terminal::wrap(&page::problem(problem), "   ", terminal::width()))
+    })?;
     if !options.keys {
-        return print_line(&page::nodes(&rows).join("\n"));
+        return print_line(&page::nodes(&rows, 0, terminal::width()).join("\n"));
     }
     let pages = rows.iter().zip(&found).map(|(row, found)| page::node(row, found.as_ref(), false));
     print_line(&pages.map(|lines| lines.join("\n")).collect::<Vec<_>>().join("\n\n"))
@@ -180,7 +177,7 @@ impl TopView {
         let head = HEADER_LINES + problems.len();
         lines.extend(problems.map(|problem| page::problem(problem)));
         lines.push(String::new());
-        let mut table = page::nodes(&rows).into_iter();
+        let mut table = page::nodes(&rows, self.sort_column, terminal::width()).into_iter();
         lines.extend(table.next());
         // Scroll to keep the selected node visible.
         let visible_rows = height.saturating_sub(head).max(1);

@@ -1,9 +1,10 @@
 //! Renders the node table and the node detail view.
 
-use comfy_table::{CellAlignment, Table, presets};
+use comfy_table::{Table, presets};
 
 use super::keys::CostlyKeys;
 use super::sample::{Row, SlowlogEntry};
+use crate::terminal;
 
 /// A column of the table of nodes.
 pub(super) struct Column {
@@ -108,24 +109,29 @@ pub(super) fn sort(rows: &mut [Row], column: usize, is_reversed: bool) {
     });
 }
 
-/// Renders the node table: a header, then one line per node.
-pub(super) fn nodes(rows: &[Row]) -> Vec<String> {
-    let titles = COLUMNS.iter().map(|column| column.title.to_owned()).collect();
-    let cells = rows.iter().map(|row| match &row.silent {
-        Some(why) => vec![row.node.clone(), format!("silent: {why}")],
-        None => COLUMNS.iter().map(|column| (column.render)(row)).collect(),
+/// The hotkeys of the columns, in the order in which they are hidden on a narrow terminal.
+const OPTIONAL_COLUMNS: &str = "e5uhtlkc9m";
+
+/// Renders the node table within `width` columns: a header, then one line per node.
+pub(super) fn nodes(rows: &[Row], sort_column: usize, width: usize) -> Vec<String> {
+    let addresses: Vec<&str> = rows.iter().map(|row| &*row.node).collect();
+    let names = terminal::shorten_addresses(&addresses, width.saturating_sub(90).max(22));
+    // Keep errors out of the table, so that a long message does not widen a column.
+    let cells = rows.iter().zip(&names).map(|(row, name)| {
+        let mut cells: Vec<String> = COLUMNS.iter().map(|column| (column.render)(row)).collect();
+        cells[0].clone_from(name);
+        cells
     });
-    // Keep error rows out of the table, so that a long message does not widen a column.
-    let (reasons, cells): (Vec<_>, Vec<_>) = cells.partition(|cells| cells.len() == 2);
-    let mut lines = columns(titles, cells, 2);
-    let mut reachable = lines.split_off(lines.len().min(1)).into_iter();
-    let width = reasons.iter().map(|cells| cells[0].len()).max().unwrap_or(0);
-    let mut reasons = reasons.into_iter();
-    for row in rows {
-        lines.extend(match row.silent {
-            Some(_) => reasons.next().map(|it| format!(" {:width$}  {}", it[0], it[1])),
-            None => reachable.next(),
-        });
+    let mut table = columns(&COLUMNS.map(|column| column.title), cells.collect(), 2);
+    let optional =
+        OPTIONAL_COLUMNS.chars().filter_map(|key| COLUMNS.iter().position(|it| it.hotkey == key));
+    terminal::hide_columns(&mut table, optional.filter(|index| *index != sort_column), width);
+    let mut lines: Vec<String> = table.lines().collect();
+    for ((line, row), name) in lines.iter_mut().skip(1).zip(rows).zip(&names) {
+        if let Some(why) = &row.silent {
+            let text = format!(" {name}  silent: {}", why.replace(&row.node, name));
+            *line = console::truncate_str(&text, width, "…").into_owned();
+        }
     }
     lines
 }
@@ -137,7 +143,7 @@ pub(super) fn problem(what: &str) -> String {
 
 /// Renders one node's commands, slow log and, if requested, costly keys.
 pub(super) fn node(row: &Row, keys: Option<&CostlyKeys>, is_searching: bool) -> Vec<String> {
-    let mut lines = nodes(std::slice::from_ref(row));
+    let mut lines = nodes(std::slice::from_ref(row), 0, terminal::width());
     let traffic = format!(
         " in {}/s, out {}/s, expired {}/s",
         bytes(row.in_bytes_per_second.map(|rate| rate as u64)),
@@ -154,8 +160,8 @@ pub(super) fn node(row: &Row, keys: Option<&CostlyKeys>, is_searching: bool) -> 
             percent(command.load),
         ]
     });
-    let titles = ["command", "calls/s", "mean", "p99", "cpu"].map(str::to_owned).to_vec();
-    lines.extend(columns(titles, commands.collect(), 1));
+    let titles = ["command", "calls/s", "mean", "p99", "cpu"];
+    lines.extend(columns(&titles, commands.collect(), 1).lines());
     lines.push(String::new());
     lines.push(" slowest of the last slow commands (SLOWLOG)".to_owned());
     let mut slow: Vec<&SlowlogEntry> = row.slow.iter().collect();
@@ -186,18 +192,13 @@ fn key_lines(found: &CostlyKeys) -> Vec<String> {
 }
 
 /// Renders a borderless table. Columns after the first `text_columns` are right-aligned.
-fn columns(titles: Vec<String>, rows: Vec<Vec<String>>, text_columns: usize) -> Vec<String> {
-    let count = titles.len();
+fn columns(titles: &[&str], rows: Vec<Vec<String>>, text_columns: usize) -> Table {
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
     table.set_header(titles);
     table.add_rows(rows);
-    for index in text_columns..count {
-        if let Some(column) = table.column_mut(index) {
-            column.set_cell_alignment(CellAlignment::Right);
-        }
-    }
-    table.to_string().lines().map(str::to_owned).collect()
+    terminal::align_right(&mut table, text_columns..titles.len());
+    table
 }
 
 fn text(text: Option<&str>) -> String {
@@ -268,12 +269,17 @@ mod tests {
         let mut rows = vec![row("a:1", 20.0), silent, row("c:1", 123_456.0)];
         let by = |key| COLUMNS.iter().position(|column| column.hotkey == key).unwrap();
         sort(&mut rows, by('o'), false);
-        let lines = nodes(&rows);
+        let lines = nodes(&rows, 0, usize::MAX);
         let begins: Vec<&str> =
             lines.iter().filter_map(|line| line.split_whitespace().next()).collect();
         assert_eq!(begins, ["node", "c:1", "b:1", "a:1"]);
         assert!(lines[1].contains("123k") && lines[1].contains("75 %"), "{}", lines[1]);
         assert!(lines[2].contains("no answer"), "{}", lines[2]);
+        let long = [row("slotward-0.slotward-headless.production.svc.cluster.local:6379", 1.0)];
+        let narrow = nodes(&long, by('e'), 80);
+        assert!(
+            narrow.iter().all(|line| line.chars().count() <= 80) && narrow[0].contains("evicted")
+        );
         sort(&mut rows, by('n'), true);
         assert_eq!(rows[0].node, "c:1");
     }

@@ -5,14 +5,17 @@ export function read() {
   return { view, params: new URLSearchParams(query) };
 }
 
+/** The selected database. Links keep it. */
+export const database = () => Number(read().params.get('db')) || 0;
+
 /**
  * @param {string} view
  * @param {Record<string, string | number | null | undefined>} [params]
  */
 export function link(view, params = {}) {
   const words = new URLSearchParams();
-  for (const [name, value] of Object.entries(params)) {
-    if (value !== null && value !== undefined && value !== '') words.set(name, String(value));
+  for (const [name, value] of Object.entries({ db: database() || null, ...params })) {
+    if (value !== null && value !== undefined && String(value)) words.set(name, String(value));
   }
   // These characters have no special meaning in a fragment and are more readable unescaped.
   const query = String(words).replace(/%(3A|2A|2F|2C|40)/g, decodeURIComponent);

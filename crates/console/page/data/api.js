@@ -1,5 +1,10 @@
 /** Requests to the back end. All URLs are relative, so the page works under any path prefix. */
 
+import { database } from './address.js';
+
+/** The endpoints that work on the selected database. */
+const DATA_PATHS = /^(command|explain|edit|keys?|key-facts|copy|value|export|import|delete-by-pattern|memory|largest-keys)$/;
+
 /** An error with a user-facing message. */
 export class Problem extends Error {
   /**
@@ -23,32 +28,32 @@ export function whenLoginNeeded(call) {
 }
 
 /**
- * @param {string} path
+ * @param {string} url
  * @param {RequestInit} options
  */
-async function request(path, options) {
+async function request(url, options) {
   let response;
   try {
-    response = await fetch(`api/${path}`, options);
+    response = await fetch(url, options);
   } catch (error) {
     if (options.signal?.aborted) throw error;
     throw new Problem('The console does not answer. Check that its process is running. Reconnecting automatically.', 0);
   }
   if (response.ok) return response;
   const body = await response.json().catch(() => ({}));
-  if (response.status === 401 && path !== 'login') onLoginNeeded();
+  if (response.status === 401 && url !== 'api/login') onLoginNeeded();
   throw new Problem(body.error ?? `The console returned HTTP status ${response.status}.`, response.status, body);
 }
 
-/** @param {Record<string, unknown>} [query] */
-function queryOf(query = {}) {
+/** @param {string} path @param {Record<string, unknown>} [query] */
+export function urlOf(path, query = {}) {
   const words = new URLSearchParams();
-  for (const [name, value] of Object.entries(query)) {
+  for (const [name, value] of Object.entries({ db: (DATA_PATHS.test(path) && database()) || null, ...query })) {
     for (const one of Array.isArray(value) ? value : [value]) {
       if (one !== undefined && one !== null && one !== '') words.append(name, String(one));
     }
   }
-  return words.size ? `?${words}` : '';
+  return `api/${path}${words.size ? `?${words}` : ''}`;
 }
 
 /** @param {unknown} body */
@@ -65,7 +70,7 @@ const posted = (body) => ({
  * @returns {Promise<any>}
  */
 export async function get(path, query, signal) {
-  return (await request(path + queryOf(query), { signal })).json();
+  return (await request(urlOf(path, query), { signal })).json();
 }
 
 /**
@@ -75,7 +80,12 @@ export async function get(path, query, signal) {
  * @returns {Promise<any>}
  */
 export async function post(path, body, signal) {
-  return (await request(path, { ...posted(body), signal })).json();
+  return (await request(urlOf(path), { ...posted(body), signal })).json();
+}
+
+/** @param {string} path @param {Record<string, unknown>} query @param {Blob} body @returns {Promise<any>} */
+export async function upload(path, query, body) {
+  return (await request(urlOf(path, query), { method: 'POST', headers: { 'content-type': 'application/octet-stream' }, body })).json();
 }
 
 /**
@@ -87,12 +97,15 @@ export async function post(path, body, signal) {
  */
 export async function* events(path, { query, body, signal }) {
   try {
-    const response = await request(path + queryOf(query), { ...(body === undefined ? {} : posted(body)), signal });
+    const response = await request(urlOf(path, query), { ...(body === undefined ? {} : posted(body)), signal });
     const reader = /** @type {ReadableStream<Uint8Array>} */ (response.body).getReader();
     const decoder = new TextDecoder();
     let text = '';
     for (let part = await reader.read(); !part.done; part = await reader.read()) {
-      const blocks = (text + decoder.decode(part.value, { stream: true })).split(/\r?\n\r?\n/);
+      const received = decoder.decode(part.value, { stream: true });
+      text += received;
+      if (!received.includes('\n')) continue;
+      const blocks = text.split(/\r?\n\r?\n/);
       text = /** @type {string} */ (blocks.pop());
       for (const block of blocks) {
         const { name, data } = eventOf(block);
@@ -130,4 +143,8 @@ export async function command(words, options = {}) {
 }
 
 /** @param {unknown} error */
-export const messageOf = (error) => (error instanceof Error ? error.message : String(error));
+export function messageOf(error) {
+  const text = error instanceof Error ? error.message : String(error);
+  const denied = /NOPERM .* to run the '([^']+)' command$/.exec(text)?.[1];
+  return denied ? `${text}. This needs the permission +${denied.toLowerCase()}.` : text;
+}

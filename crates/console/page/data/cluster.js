@@ -33,6 +33,7 @@ export function start() {
 export function stop() {
   running?.abort();
   running = null;
+  state.samples = [];
 }
 
 /** @param {AbortSignal} signal @param {number} ms */

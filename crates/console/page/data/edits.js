@@ -1,7 +1,7 @@
 /** Conditional edits: for each change to a value, its commands and the conditions under which they may run. */
 
 import { Problem, post } from './api.js';
-import { toArguments } from './bytes.js';
+import { fromArray, toArguments, toArray } from './bytes.js';
 import { show } from './reply.js';
 
 /** @typedef {import('./types.js').Bytes} Bytes */
@@ -20,13 +20,13 @@ import { show } from './reply.js';
  * @typedef {object} Item  An element of a collection, as shown.
  * @property {number} at
  * @property {any} item
- * @property {any[]} all  The loaded elements.
+ * @property {Record<number, any>} all  At least the first element and the predecessor, by index.
  * @property {number} [expiresAtMs]  For a hash field with a TTL.
  */
 
 /**
  * @typedef {object} CollectionEdits
- * @property {(key: Bytes, values: Record<string, string>) => Edit} add
+ * @property {(key: Bytes, values: Record<string, string>) => Edit} [add]
  * @property {(key: Bytes, values: Record<string, string>, item: Item) => Edit} [replace]
  * @property {(key: Bytes, item: Item) => Edit} remove
  */
@@ -86,6 +86,12 @@ export const replaceValue = (key, type, shown, text) => (type === 'string'
   ? editOf(key, type, [unchanged('value', ['GET', key], shown)], [['SET', key, text, 'KEEPTTL']])
   : editOf(key, type, [unchanged('document', ['JSON.GET', key], shown)], [['JSON.SET', key, '$', text]]));
 
+/** @param {Bytes} key @param {import('./types.js').Value} shown */
+export function deleteKey(key, { type, value, cursor }) {
+  const read = { string: 'GET', 'ReJSON-RL': 'JSON.GET' }[type];
+  return editOf(key, type, read && !cursor && !value.cut ? [unchanged('value', [read, key], value)] : [], [['DEL', key]]);
+}
+
 /** @param {number | string | {number: string}} score */
 export const scoreText = (score) => (typeof score === 'object' ? score.number : String(score));
 
@@ -113,6 +119,21 @@ function sameElement(key, { at, item, all }) {
     ...neighbors.map((index) => returns(['LINDEX', key, String(index)], all[index], 'Another client has changed the list before this element.')),
   ];
 }
+
+/** @param {Bytes} key @param {string} index */
+const noElement = (key, index) => returns(['ARGET', key, index], null, 'An element with this index already exists.');
+
+/** @param {Bytes} key @param {Item} item */
+const sameArrayElement = (key, { item: [index, value] }) => unchanged('element', ['ARGET', key, index], value);
+
+/** @param {Bytes} key @param {Item} item */
+const sameAttributes = (key, { item: [name, attributes] }) => [
+  returns(['VRANGE', key, prefixed('[', name), prefixed('[', name), '1'], [name], 'The element no longer exists.'),
+  returns(['VGETATTR', key, name], attributes, 'Another client has changed the attributes.'),
+];
+
+/** @param {string} prefix @param {Bytes} name */
+const prefixed = (prefix, name) => fromArray(Uint8Array.from([...toArray(prefix), ...toArray(name)]));
 
 /** @type {Record<string, CollectionEdits>} */
 export const collectionEdits = {
@@ -156,6 +177,23 @@ export const collectionEdits = {
   stream: {
     add: (key, { fields }) => editOf(key, 'stream', [], [['XADD', key, '*', ...toArguments(fields)]]),
     remove: (key, { item: [id] }) => editOf(key, 'stream', [], [['XDEL', key, id]]),
+  },
+  array: {
+    add: (key, { index, value }) => editOf(key, 'array', [noElement(key, index)], [['ARSET', key, index, value]]),
+    replace(key, { index, value }, item) {
+      const [oldIndex] = item.item;
+      const edit = editOf(key, 'array', [sameArrayElement(key, item)], [['ARSET', key, index, value]]);
+      if (index !== oldIndex) {
+        edit.conditions.push(noElement(key, index));
+        edit.commands.push(['ARDEL', key, oldIndex]);
+      }
+      return edit;
+    },
+    remove: (key, item) => editOf(key, 'array', [sameArrayElement(key, item)], [['ARDEL', key, item.item[0]]]),
+  },
+  vectorset: {
+    replace: (key, { attributes }, item) => editOf(key, 'vectorset', sameAttributes(key, item), [['VSETATTR', key, item.item[0], attributes]]),
+    remove: (key, item) => editOf(key, 'vectorset', sameAttributes(key, item), [['VREM', key, item.item[0]]]),
   },
 };
 

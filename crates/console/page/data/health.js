@@ -35,7 +35,7 @@ export function findings(cluster, shardName) {
   for (const shard of cluster.shards.filter((one) => one.serving)) {
     const replicas = cluster.nodes.filter((node) => node.shard === shard.id && node.role === 'replica');
     const ready = replicas.some((node) => node.reachable && node.inSync !== false && node.link !== 'down');
-    if (!ready && cluster.mode !== 'single') {
+    if (!ready && cluster.mode !== 'single' && !cluster.mastersOnly) {
       add('warn', `${shardName(shard.id)} has no replica ready for failover.`, 'If its master fails, the shard becomes unavailable. Start a replica, or wait until one has caught up.');
     }
   }

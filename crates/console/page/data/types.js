@@ -22,6 +22,7 @@
  * @property {number?} [clients]
  * @property {string?} [version]
  * @property {number?} [uptimeS]
+ * @property {string} [error]  Why the node returned no statistics.
  *
  * @typedef {{epoch: number, from?: string?, to: string, lost_bytes?: number?, exact?: boolean}} Takeover  A recent master change, without a timestamp.
  * @typedef {{id: string, epoch?: number?, master?: string?, slots: [number, number][], serving: boolean, takeovers?: Takeover[]}} Shard
@@ -42,6 +43,7 @@
  * @property {string?} [name]
  * @property {string} state
  * @property {number | string | null} [version]
+ * @property {boolean} [mastersOnly]  The user may not list the replicas.
  * @property {ClusterNode[]} nodes
  * @property {Shard[]} shards
  * @property {Sentinel[]} sentinels
@@ -62,6 +64,8 @@
  * @property {number} [expired]
  * @property {number?} [lagBytes]
  * @property {number} [cpu]
+ * @property {number} [p50]  In microseconds.
+ * @property {number} [p99]
  * @property {Record<string, CommandLoad>} commands
  *
  * @typedef {{atMs: number, nodes: Record<string, NodeLoad>}} Sample
@@ -77,7 +81,9 @@
  * @property {number?} [length]
  * @property {string?} [cursor]
  * @property {any} value
- * @property {any[]} [groups]
+ * @property {any[]} [items]  The elements, if `value` is a summary.
+ * @property {string} [digest]  Identifies the contents of a string or JSON document.
+ * @property {any} [groups]
  *
  * @typedef {object} HistoryEvent
  * @property {number} atMs

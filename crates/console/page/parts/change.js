@@ -13,6 +13,7 @@ import { refresh } from './refresh.js';
 /** @typedef {import('../data/types.js').Bytes} Bytes */
 /** @typedef {import('../data/edits.js').Edit} Edit */
 /** @typedef {import('../data/types.js').Explanation} Explanation */
+/** @typedef {{description: string, run: () => Promise<unknown>}} Operation  A change with an endpoint of its own. */
 
 /**
  * @typedef {object} Field  A form field.
@@ -30,7 +31,7 @@ import { refresh } from './refresh.js';
  * @property {string} title
  * @property {string} action
  * @property {Field[]} [fields]
- * @property {(values: Record<string, string>) => Bytes[] | Edit} words  The command, or a conditional edit. Throws on invalid input.
+ * @property {(values: Record<string, string>) => Bytes[] | Edit | Operation} words  What to run. Throws on invalid input.
  * @property {(values: Record<string, string>) => Promise<void>} [check]  Runs just before the command, and throws to prevent it.
  * @property {string} [node]
  * @property {boolean} [danger]  The change is irreversible.
@@ -79,14 +80,21 @@ async function execute({ words, check, node, noEffect }, values) {
   const planned = words(values);
   await allowChanges();
   await check?.(values);
+  if ('run' in planned) {
+    await planned.run();
+    return;
+  }
   const reply = Array.isArray(planned) ? await command(planned, { node, confirm: true }) : await applyEdit(planned);
   // Commands on hash fields return one status per field.
   const status = Array.isArray(reply) ? reply[0] : reply;
   if (noEffect && typeof status === 'number' && status <= 0) throw new Error(`Nothing was changed. ${noEffect}`);
 }
 
-/** @param {Bytes[] | Edit} planned */
-const commandsOf = (planned) => (Array.isArray(planned) ? [planned] : planned.commands);
+/** @param {Bytes[] | Edit | Operation} planned */
+function commandsOf(planned) {
+  if ('run' in planned) return [];
+  return Array.isArray(planned) ? [planned] : planned.commands;
+}
 
 /**
  * Shows the dialog, and stores its input in `values`.
@@ -104,7 +112,8 @@ async function confirmChange({ title, action, fields = [], words, danger }, valu
     latest += 1;
     const asked = latest;
     try {
-      const said = await post('explain', { arguments: commandsOf(words(values))[0] });
+      const planned = words(values);
+      const said = 'run' in planned ? { what: planned.description } : await post('explain', { arguments: commandsOf(planned)[0] });
       if (asked === latest) explained = { said };
     } catch (error) {
       if (asked === latest) explained = { problem: messageOf(error) };

@@ -11,6 +11,15 @@ import { colourNow, onThemeChange } from './colours.js';
 
 const HEIGHT = 150;
 
+/** Labels ticks with the precision that their distance needs. @param {number[]} times */
+function timeLabels(times) {
+  const [step, span] = [times[1] - times[0], times[times.length - 1] - times[0]];
+  /** @type {Intl.DateTimeFormatOptions} */
+  let format = { hour: '2-digit', minute: '2-digit', second: step >= 60 ? undefined : '2-digit', fractionalSecondDigits: step < 1 ? 3 : undefined };
+  if (span > 43_200) format = { day: 'numeric', month: 'short', ...(step > 80_000 ? { year: 'numeric' } : format) };
+  return times.map((time) => new Date(time * 1000).toLocaleString('en-GB', format));
+}
+
 class LinePlot extends HTMLElement {
   /** @type {UPlot?} */
   #plot = null;
@@ -24,6 +33,9 @@ class LinePlot extends HTMLElement {
   unit = String;
   /** Upper bound of the y-axis. By default it scales to the data. */
   most = Infinity;
+  fromZero = true;
+  /** Whether to draw separate events instead of a line. */
+  scatter = false;
   /** @type {(index: number | null) => void} */
   onpoint = () => {};
 
@@ -69,12 +81,12 @@ class LinePlot extends HTMLElement {
       legend: { show: false },
       padding: [8, 6, 0, 0],
       cursor: { sync: { key: 'live' }, drag: { x: false, y: false }, points: { size: 5 } },
-      scales: { y: { range: (_plot, _low, high) => [0, Number.isFinite(this.most) ? this.most : (high > 0 ? high * 1.1 : 1)] } },
+      scales: { y: !this.fromZero ? {} : { range: (_plot, _low, high) => [0, Number.isFinite(this.most) ? this.most : (high > 0 ? high * 1.1 : 1)] } },
       axes: [
-        { ...axis, font, size: 24, space: 70, values: (_plot, times) => times.map((time) => new Date(time * 1000).toLocaleTimeString('en-GB')) },
+        { ...axis, font, size: 24, space: 90, values: (_plot, times) => timeLabels(times) },
         { ...axis, font, size: 58, space: 32, values: (_plot, values) => values.map((value) => this.unit(value)) },
       ],
-      series: [{}, ...this.#lines.map(({ label, colour }) => ({ label, stroke: colour, width: 1.6, points: { show: false } }))],
+      series: [{}, ...this.#lines.map(({ label, colour }) => ({ label, stroke: colour, width: this.scatter ? 0 : 1.6, points: { show: this.scatter || (this.fromZero ? false : undefined), size: 5, fill: colour } }))],
       hooks: { setCursor: [(plot) => this.onpoint(plot.cursor.idx ?? null)] },
     }, /** @type {UPlot.AlignedData} */ (known), this);
   }

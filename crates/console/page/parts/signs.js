@@ -32,6 +32,10 @@ const shapes = {
   remove: html`<svg class="sign" viewBox="0 0 16 16" aria-hidden="true"><path d="M2.5 4.5h11M6 4.5V2.5h4v2M4 4.5l.7 9h6.6l.7-9"/></svg>`,
   copy: html`<svg class="sign" viewBox="0 0 16 16" aria-hidden="true"><rect x="5.5" y="5.5" width="8" height="8" rx="1.2"/><path d="M3.5 10.5h-1v-8h8v1"/></svg>`,
   twin: html`<svg class="sign" viewBox="0 0 16 16" aria-hidden="true"><rect x="5.5" y="5.5" width="8" height="8" rx="1.2"/><path d="M3.5 10.5h-1v-8h8v1M9.5 7.7v3.6M7.7 9.5h3.6"/></svg>`,
+  download: html`<svg class="sign" viewBox="0 0 16 16" aria-hidden="true"><path d="M8 2v8M4.8 7 8 10.2 11.2 7M2.5 13.5h11"/></svg>`,
+  upload: html`<svg class="sign" viewBox="0 0 16 16" aria-hidden="true"><path d="M8 10.5v-8M4.8 5.5 8 2.3l3.2 3.2M2.5 13.5h11"/></svg>`,
+  latency: html`<svg class="sign" viewBox="0 0 16 16" aria-hidden="true"><path d="M3 13a6.2 6.2 0 1 1 10 0M8 9.5l3-3.5"/></svg>`,
+  largest: html`<svg class="sign" viewBox="0 0 16 16" aria-hidden="true"><path d="M2.5 4h11M2.5 8h7M2.5 12h3"/></svg>`,
   back: html`<svg class="sign" viewBox="0 0 16 16" aria-hidden="true"><path d="M10 3 5 8l5 5"/></svg>`,
 };
 

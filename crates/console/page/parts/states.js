@@ -44,7 +44,7 @@ export const missing = (silent) => (silent?.length ? html`
   <p class="note">Results are incomplete because some nodes did not respond: ${silent.map((one) => (typeof one === 'string' ? one : one.error)).join('; ')}</p>` : nothing);
 
 /** @param {string} what */
-export const loading = (what) => html`<p class="loading" role="status">Loading${what} …</p>`;
+export const loading = (what) => html`<p class="loading" role="status">Loading ${what} …</p>`;
 
 /**
  * An inline bar for a fraction from 0 to 1.

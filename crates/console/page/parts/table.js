@@ -92,7 +92,7 @@ export class Table {
     if (sort) order = sort.down ? 'descending' : 'ascending';
     return html`
       <th scope="col" class=${classOf(column)} aria-sort=${column.by ? order : nothing}>
-        ${column.by ? html`<button class="heading" @click=${() => this.#sortBy(index)}>${column.title}</button>` : column.title}
+        ${column.by ? html`<button type="button" class="heading" @click=${() => this.#sortBy(index)}>${column.title}</button>` : column.title}
       </th>`;
   }
 

@@ -7,3 +7,9 @@ export const typed = (call) => (/** @type {Event} */ event) => {
   call(/** @type {HTMLInputElement} */ (event.currentTarget).value);
   refresh();
 };
+
+/** Submit handler for a form that stays on the page. @param {() => unknown} call */
+export const submitted = (call) => (/** @type {Event} */ event) => {
+  event.preventDefault();
+  call();
+};

@@ -16,6 +16,8 @@ export const views = {
   commands: { title: 'Command line', sign: 'commands', load: async () => new (await import('./commands.js')).Commands() },
   messages: { title: 'Publish & subscribe', sign: 'messages', load: async () => new (await import('./messages.js')).Messages() },
   memory: { title: 'Memory', sign: 'memory', load: async () => new (await import('./memory.js')).Memory() },
+  largest: { title: 'Largest keys', sign: 'largest', load: async () => new (await import('./largest.js')).LargestKeys() },
+  latency: { title: 'Latency', sign: 'latency', load: async () => new (await import('./latency.js')).Latency() },
   hot: { title: 'Hot keys', sign: 'hot', load: async () => new (await import('./hot.js')).HotKeys() },
   slow: { title: 'Slow log', sign: 'slow', load: async () => new (await import('./slow.js')).Slow() },
   profiler: { title: 'Profiler', sign: 'profiler', load: async () => new (await import('./profiler.js')).Profiler() },
@@ -28,6 +30,6 @@ export const views = {
 export const groups = [
   { name: 'Cluster', members: ['topology', 'live', 'timeline', 'slots'] },
   { name: 'Data', members: ['keys', 'search', 'commands', 'messages'] },
-  { name: 'Diagnostics', members: ['memory', 'hot', 'slow', 'profiler', 'clients'] },
+  { name: 'Diagnostics', members: ['memory', 'largest', 'hot', 'latency', 'slow', 'profiler', 'clients'] },
   { name: 'Administration', members: ['users', 'settings'] },
 ];

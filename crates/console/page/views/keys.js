@@ -13,6 +13,8 @@ import { empty, missing, problem, progress } from '../parts/states.js';
 import { typed } from '../parts/typed.js';
 import { deletePattern } from './delete.js';
 import { newKey } from './new-key.js';
+import { exportKeys, importKeys } from './transfer.js';
+import { createFromFile } from './value-file.js';
 import { ValueView } from './value.js';
 
 /** @typedef {import('../data/tree.js').Line} Line */
@@ -22,10 +24,11 @@ const MORE = 10_000;
 const BEYOND = 20;
 
 const TYPES = [['', 'All types'], ['string', 'Strings'], ['hash', 'Hashes'], ['list', 'Lists'], ['set', 'Sets'], ['zset', 'Sorted sets'],
-  ['stream', 'Streams'], ['ReJSON-RL', 'JSON'], ['vectorset', 'Vector sets'], ['array', 'Arrays'], ['TSDB-TYPE', 'Time series']];
+  ['stream', 'Streams'], ['ReJSON-RL', 'JSON'], ['vectorset', 'Vector sets'], ['array', 'Arrays'], ['TSDB-TYPE', 'Time series'],
+  ['MBbloom--', 'Bloom filters'], ['MBbloomCF', 'Cuckoo filters'], ['CMSk-TYPE', 'Count-min sketches'], ['TopK-TYPE', 'Top-k lists'], ['TDIS-TYPE', 't-digests']];
 
 /** @type {Record<string, string>} */
-const SHORT = { 'ReJSON-RL': 'json', 'TSDB-TYPE': 'series', vectorset: 'vector', 'MBbloom--': 'bloom', 'MBbloomCF': 'cuckoo', 'CMSk-TYPE': 'cms', 'TopK-TYPE': 'topk', 'TDIS-TYPE': 't-digest' };
+const SHORT = { 'ReJSON-RL': 'json', 'TSDB-TYPE': 'series', vectorset: 'vector', 'MBbloom--': 'bloom', 'MBbloomCF': 'cuckoo', 'CMSk-TYPE': 'cms', 'TopK-TYPE': 'topk', 'TDIS-TYPE': 't-digest', trietype0: 'suggest' };
 
 /** @param {string} type */
 export const typeName = (type) => SHORT[type] ?? type;
@@ -63,11 +66,13 @@ export class Keys {
       this.#read(wanted);
     }
     const key = params.get('key');
+    if (this.#value?.id !== key) this.#value?.close();
     if (!key) this.#value = null;
     else if (this.#value?.id !== key) this.#value = new ValueView(key, fromId(key), () => this.#changed());
   }
 
   close() {
+    this.#value?.close();
     this.#reading?.stop();
   }
 
@@ -77,6 +82,7 @@ export class Keys {
     // Keep folders expanded when reloading after an edit.
     if (wanted !== this.#reading?.wanted) this.#turned = new Set();
     this.#reading = new Reading(wanted);
+    this.#known = { key: '', lines: [] };
     this.#top = 0;
     void this.#reading.read(FIRST);
   }
@@ -105,7 +111,8 @@ export class Keys {
           ${this.#search(reading)}
           ${reading.problem ? problem(reading.problem, () => reading.read(FIRST)) : nothing}
           ${missing(reading.missing)}
-          ${reading.tree.count || reading.running ? this.#tree(reading) : this.#nothing(reading)}
+          ${reading.tree.count || reading.running ? this.#tree(reading) : nothing}
+          ${reading.done && !reading.tree.count ? this.#nothing(reading) : nothing}
           ${this.#foot(reading)}
         </section>
         <section class="pane value" aria-label="Selected key">
@@ -135,6 +142,11 @@ export class Keys {
           <option value="size" .selected=${wanted.sizes}>By size</option>
         </select>
         <button type="button" class="icon" aria-label="New key" title="New key" @click=${this.#make}>${sign('add')}</button>
+        <div class="file-actions">
+          <button type="button" class="quiet small" @click=${() => exportKeys(wanted.pattern, wanted.type)}>${sign('download')}Export</button>
+          <button type="button" class="quiet small" @click=${() => importKeys(() => this.#changed())}>${sign('upload')}Import</button>
+          <button type="button" class="quiet small" @click=${() => createFromFile(() => this.#changed())}>${sign('add')}Key from file</button>
+        </div>
       </form>`;
   }
 
@@ -181,7 +193,7 @@ export class Keys {
         <button class="line" role="treeitem" tabindex="-1" data-index=${index} aria-level=${line.depth + 1} aria-expanded=${open} aria-selected="false"
           .style=${inset} @click=${() => this.#toggle(folder.path)}>
           ${sign(open ? 'unfolded' : 'folder')}<span class="one-line mono">${toLine(folder.name) || '(empty)'}${this.separator()}</span>
-          <small>${sizes && folder.bytes ? size(folder.bytes) : count(folder.count)}</small>
+          <small>${this.#reading?.done ? '' : '≥ '}${sizes && folder.bytes ? size(folder.bytes) : count(folder.count)}</small>
         </button>`;
     }
     const { key } = line;
@@ -245,6 +257,7 @@ export class Keys {
       return wanted.pattern || wanted.type ? `${found} so far` : `${found} of ${count(total)}`;
     };
     return html`
+      ${done || !tree.count ? nothing : html`<p class="sample">This is a sample: counts, sizes and order cover only the keys loaded so far.</p>`}
       <footer class="foot">
         ${running ? html`${progress('Scanned', scanned, total)}<button class="small" @click=${() => reading.stop()}>Stop</button>` : html`
           <span class="muted">${footOf()}</span>

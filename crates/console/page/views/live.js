@@ -1,9 +1,11 @@
-/** Live metrics by node or by command, as charts of the last few minutes and as a table. */
+/** Live metrics by node or by command, as charts of the last hour and as a table. */
 
 import { html, nothing } from '../vendor/lit-html.js';
 import { change } from '../data/address.js';
 import { nodeName, state } from '../data/cluster.js';
 import { clock, duration, short, size } from '../data/format.js';
+import { MetricsHistory, PERIODS } from '../data/metrics-history.js';
+import { tabs } from '../parts/choice.js';
 import { colourOf } from '../parts/colours.js';
 import '../parts/plot.js';
 import { refresh } from '../parts/refresh.js';
@@ -21,6 +23,7 @@ const ofNode = (value) => (/** @type {Sample} */ sample, /** @type {string} */ i
 /** @type {Measure[]} */
 const NODE_MEASURES = [
   { title: 'Ops/s', unit: short, of: ofNode((load) => load.ops) },
+  { title: 'p99 latency', unit: duration, of: ofNode((load) => load.p99 && load.p99 / 1000) },
   { title: 'Memory', unit: size, of: ofNode((load) => load.memory) },
   { title: 'Network out/s', unit: size, of: ofNode((load) => load.outBytes) },
   { title: 'Network in/s', unit: size, figuresOnly: true, of: ofNode((load) => load.inBytes) },
@@ -62,7 +65,10 @@ export class Live {
   #drawn = new Map();
   /** Whether the user selected lines. Otherwise the busiest are drawn. */
   #chosen = false;
+  #learnedFromMs = Infinity;
   #by = 'node';
+  #history = new MetricsHistory();
+  #minutes = 60;
 
   /** @param {URLSearchParams} params */
   open(params) {
@@ -71,8 +77,10 @@ export class Live {
       this.#names = [];
       this.#drawn = new Map();
       this.#chosen = false;
+      this.#learnedFromMs = Infinity;
     }
     this.#by = by;
+    this.#minutes = Number(params.get('minutes')) || 60;
   }
 
   #point = (/** @type {number | null} */ index) => {
@@ -82,7 +90,7 @@ export class Live {
   };
 
   render() {
-    const samples = this.#paused ?? state.samples;
+    const samples = this.#paused ?? this.#history.samples(this.#minutes);
     if (samples.length < 2) {
       return state.liveProblem ? problem(state.liveProblem) : empty('Collecting metrics', 'Charts appear after two samples.');
     }
@@ -99,7 +107,8 @@ export class Live {
           ${['node', 'command'].map((by) => html`
             <button aria-pressed=${by === this.#by} @click=${() => change({ by: by === 'node' ? null : by }, { kept: true })}>By ${by}</button>`)}
         </div>
-        <button @click=${() => { this.#paused = this.#paused ? null : [...state.samples]; refresh(); }}>${this.#paused ? 'Resume' : 'Pause'}</button>
+        ${tabs('Period', PERIODS, String(this.#minutes), (minutes) => change({ minutes }))}
+        <button @click=${() => { this.#paused = this.#paused ? null : samples; refresh(); }}>${this.#paused ? 'Resume' : 'Pause'}</button>
         <span class="muted">${names.length > drawn.length ? `${drawn.length} of ${names.length} series shown; select others in the table` : nothing}</span>
       </div>
       <div class="plots">
@@ -137,7 +146,8 @@ export class Live {
    * @param {Measure} measure
    */
   #learn(samples, measure) {
-    const recent = samples.slice(-10);
+    const recent = samples[0].atMs < this.#learnedFromMs ? samples : samples.slice(-10);
+    this.#learnedFromMs = samples[0].atMs;
     const there = new Set(recent.flatMap((sample) => (this.#by === 'node' ? Object.keys(sample.nodes)
       : Object.values(sample.nodes).flatMap((load) => Object.keys(load.commands ?? {})))));
     const load = (/** @type {string} */ name) => recent.reduce((all, sample) => all + (measure.of(sample, name) ?? 0), 0);

@@ -3,7 +3,7 @@
 import { html, nothing } from '../vendor/lit-html.js';
 import { link } from '../data/address.js';
 import { get } from '../data/api.js';
-import { toId } from '../data/bytes.js';
+import { toId, toLine } from '../data/bytes.js';
 import { count, plural, size } from '../data/format.js';
 import { refresh } from '../parts/refresh.js';
 import { sign } from '../parts/signs.js';
@@ -12,6 +12,22 @@ import { Table } from '../parts/table.js';
 
 /** @typedef {{prefix: string, keys: number, bytes: number, sampled?: boolean}} Group */
 /** @typedef {{groups: Group[], scanned: number, total: number, cursor?: string?, leftOut?: number}} Answer */
+
+/** Adds the next part of a scan. @param {Answer?} sum @param {Answer} part @returns {Answer} */
+function merge(sum, part) {
+  const groups = new Map(sum?.groups.map((group) => [group.prefix, group]));
+  for (const group of part.groups) {
+    const prefix = typeof group.prefix === 'string' ? group.prefix : toLine(group.prefix);
+    const { keys = 0, bytes = 0 } = groups.get(prefix) ?? {};
+    groups.set(prefix, { ...group, prefix, keys: keys + group.keys, bytes: bytes + group.bytes });
+  }
+  return {
+    ...part,
+    groups: [...groups.values()].toSorted((left, right) => right.bytes - left.bytes),
+    scanned: Math.min(part.total, (sum?.scanned ?? 0) + part.scanned),
+    leftOut: Math.max(sum?.leftOut ?? 0, part.leftOut ?? 0),
+  };
+}
 
 export class Memory {
   #prefix = '';
@@ -63,7 +79,7 @@ export class Memory {
       do {
         /** @type {Answer} */
         const answer = await get('memory', { prefix: this.#prefix, separator: ':', cursor }, signal);
-        this.#answer = answer;
+        this.#answer = merge(this.#answer, answer);
         ({ cursor } = answer);
         refresh();
       } while (cursor && !signal.aborted);

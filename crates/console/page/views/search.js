@@ -1,92 +1,123 @@
-/** Queries an index with FT.SEARCH: full-text, tag, numeric and geo. */
+/** Search indexes: queries, aggregations, query plans and schemas. */
 
-import { html } from '../vendor/lit-html.js';
-import { change, link } from '../data/address.js';
-import { command, post } from '../data/api.js';
-import { toId, toLine } from '../data/bytes.js';
-import { duration, plural } from '../data/format.js';
-import { objectOf } from '../data/reply.js';
+import { html, nothing } from '../vendor/lit-html.js';
+import { change, go, link, read } from '../data/address.js';
+import { command } from '../data/api.js';
+import { fromId, quoted, toId, toLine } from '../data/bytes.js';
+import { count, duration, plural } from '../data/format.js';
+import { objectOf, show } from '../data/reply.js';
+import { PAGE_ROWS, aggregate, explain, listOf, search } from '../data/search.js';
 import { Asked } from '../parts/asked.js';
-import { empty, loading, problem } from '../parts/states.js';
-import { Table } from '../parts/table.js';
-import { typed } from '../parts/typed.js';
+import { dropdown, tabs } from '../parts/choice.js';
+import { sign } from '../parts/signs.js';
+import { empty } from '../parts/states.js';
+import { submitted, typed } from '../parts/typed.js';
+import { createIndex, dropIndex, fieldsOf, schema } from './search-index.js';
 
-/** @typedef {import('../data/types.js').Bytes} Bytes */
-/** @typedef {{id: Bytes, fields: [string, Bytes][]}} Found */
-/** @typedef {{total: number, rows: Found[], tookMs: number}} Answer */
+/** @typedef {import('../data/search.js').Results} Results */
 
-const ROWS = 200;
-const EXAMPLE = 'FT.CREATE users ON HASH PREFIX 1 user: SCHEMA name TEXT plan TAG visits NUMERIC SORTABLE';
+const MODES = [['', 'Documents'], ['aggregate', 'Aggregate'], ['explain', 'Explain'], ['schema', 'Schema']];
+const COLUMNS_MAX = 30;
 
-/** @param {any} reply */
-const listOf = (reply) => (Array.isArray(reply) ? reply : reply?.set ?? []);
-
-/** @param {any} reply @param {number} tookMs @returns {Answer} */
-function answerOf(reply, tookMs) {
-  if (Array.isArray(reply)) {
-    // RESP2: the total, then alternating keys and field lists.
-    const rows = [];
-    for (let at = 1; at < reply.length; at += 2) rows.push({ id: reply[at], fields: Object.entries(objectOf(reply[at + 1])) });
-    return { total: reply[0], rows, tookMs };
-  }
-  const { total_results: total, results } = objectOf(reply);
-  const rows = listOf(results).map(objectOf).map((/** @type {Record<string, any>} */ row) => ({ id: row.id, fields: Object.entries(objectOf(row.extra_attributes)) }));
-  return { total, rows, tookMs };
-}
+/** @param {any} value */
+const cell = (value = '') => (typeof value === 'string' || value?.base64 ? toLine(value) : show(value)).replace(/(?<=^.{200}).+/s, ' …');
 
 export class Search {
-  #index = '';
-  #query = '';
-  #typed = '';
-  /** @type {Asked<string[]>} */
-  #indexes = new Asked('indexes', async () => {
-    // Fails if the server does not support the command.
-    await post('explain', { arguments: ['FT._LIST'] });
-    return listOf(await command(['FT._LIST'])).toSorted();
-  });
-  /** @type {Asked<Answer>} */
-  #found = new Asked('documents', async () => {
-    const begun = performance.now();
-    const reply = await command(['FT.SEARCH', this.#index, this.#query || '*', 'LIMIT', '0', String(ROWS)]);
-    return answerOf(reply, performance.now() - begun);
-  });
+  #mode = '';
+  /** @type {import('../data/search.js').Query} */
+  #request = { index: '', query: '', dialect: '', sort: '', order: '', steps: '', page: 0 };
+  #typed = { query: '', steps: '' };
+  #indexes = new Asked('indexes', async () => listOf(await command(['FT._LIST'])).map(toId).toSorted());
+  #info = new Asked('the schema', async () => objectOf(await command(['FT.INFO', this.#request.index])));
+  #plan = new Asked('the plan', () => explain(this.#request));
+  #results = new Asked('results', () => (this.#mode === 'aggregate' ? aggregate : search)(this.#request));
 
-  /** @type {Table<Found>} */
-  #table = new Table('Documents', [
-    { title: 'Key', cell: ({ id }) => html`<a class="mono" href=${link('keys', { key: toId(id) })}>${toLine(id)}</a>`, by: ({ id }) => toLine(id) },
-    { title: 'Fields', cell: ({ fields }) => fields.map(([name, value]) => html`<span class="pair mono"><b>${name}</b> ${toLine(value).slice(0, 200)}</span>`), wide: true },
-  ]);
-
-  /** @param {URLSearchParams} params */
-  async open(params) {
+  async open() {
     if (!this.#indexes.value) await this.#indexes.again();
-    const index = params.get('index') ?? this.#indexes.value?.[0] ?? '';
-    const query = params.get('query') ?? '';
-    if (index === this.#index && query === this.#query && this.#found.value) return;
-    [this.#index, this.#query, this.#typed] = [index, query, query];
-    if (index) await this.#found.again();
+    const { index = this.#indexes.value?.[0], mode = '', query = '', dialect = '', sort = '', order = '', steps = '', page } = Object.fromEntries(read().params);
+    if (!index) return;
+    const request = { index: fromId(index), query, dialect, sort, order, steps, page: Math.max(0, Math.floor(Number(page)) || 0) };
+    [this.#mode, this.#request, this.#typed, this.#results.value] = [mode, request, { query, steps }, null];
+    await this.#info.again();
+    if (this.#request !== request) return;
+    if (mode === 'aggregate' && !steps) {
+      const tag = fieldsOf(this.#info.value).find(({ type }) => type === 'TAG');
+      request.steps = `GROUPBY ${tag ? `1 ${quoted(`@${tag.attribute}`)}` : 0} REDUCE COUNT 0 AS count SORTBY 2 @count DESC`;
+      this.#typed.steps ||= request.steps;
+    }
+    if (mode !== 'schema') await (mode === 'explain' ? this.#plan : this.#results).again();
   }
 
+  /** @param {Record<string, string>} changes */
+  #apply(changes) {
+    const before = location.hash;
+    change({ index: toId(this.#request.index), ...this.#typed, page: null, ...changes }, { kept: true });
+    if (location.hash === before) void this.open();
+  }
+
+  /** @param {Record<string, string>} params */
+  async #reload(params) {
+    await this.#indexes.again();
+    go('search', params);
+    await this.open();
+  }
+
+  #create = async () => {
+    const name = await createIndex();
+    if (name !== null) await this.#reload({ index: toId(name), mode: 'schema' });
+  };
+
   render() {
-    const { value: indexes, problem: why } = this.#indexes;
-    if (why && !/unknown command|know no command/i.test(why)) return problem(why, this.#indexes.again);
-    if (!indexes && !why) return loading('indexes');
-    if (!indexes?.length && why) {
-      return empty('Search is not available', 'These servers do not support the FT commands.');
-    }
-    if (!indexes?.length) {
-      return empty('No indexes', html`An index lets you search hashes and JSON documents by content. Create one on the command line: <code>${EXAMPLE}</code>`,
-        html`<a class="button" href=${link('commands', { line: EXAMPLE })}>Open command line</a>`);
-    }
+    if (/unknown command/i.test(this.#indexes.problem ?? '')) return empty('Search is not available', 'These servers do not support the FT commands.');
+    return this.#indexes.render((indexes) => (indexes.length ? html`
+      <div class="bar-of-tools">
+        ${dropdown('Index', indexes.map((id) => [id, toLine(fromId(id))]), toId(this.#request.index), (index) => go('search', { index, mode: this.#mode }))}
+        ${tabs('Mode', MODES, this.#mode, (mode) => this.#apply({ mode }))}
+        <span class="space"></span>
+        <button @click=${this.#create}>${sign('add')}New index</button>
+        ${this.#mode === 'schema' ? html`<button class="danger" @click=${async () => await dropIndex(this.#request.index) && this.#reload({})}>Drop index</button>` : nothing}
+      </div>
+      ${this.#mode === 'schema' ? this.#info.render(schema) : this.#queryPane()}`
+      : empty('No indexes', 'An index lets you search hashes and JSON documents by content.', html`<button class="main" @click=${this.#create}>New index</button>`)));
+  }
+
+  #queryPane() {
+    const { dialect, sort, order } = this.#request;
+    const sortable = fieldsOf(this.#info.value).filter(({ type }) => ['TEXT', 'TAG', 'NUMERIC'].includes(type)).map(({ attribute }) => [attribute]);
+    /** @param {'query' | 'steps'} name @param {string} label @param {string} placeholder */
+    const input = (name, label, placeholder) => html`
+      <label class="inline grow query"><span>${label}</span><input type="search" class="mono" placeholder=${placeholder} spellcheck="false"
+        .value=${this.#typed[name]} @input=${typed((value) => { this.#typed[name] = value; })}></label>`;
     return html`
-      <form class="bar-of-tools" role="search" @submit=${(/** @type {Event} */ event) => { event.preventDefault(); change({ index: this.#index, query: this.#typed }, { kept: true }); }}>
-        <label class="inline"><span>Index</span><select @change=${typed((index) => change({ index, query: null }, { kept: true }))}>
-          ${indexes.map((name) => html`<option value=${name} .selected=${name === this.#index}>${name}</option>`)}</select></label>
-        <label class="inline grow"><span>Query</span><input type="search" class="mono" placeholder="ann @visits:[10 +inf]" .value=${this.#typed} @input=${typed((value) => { this.#typed = value; })}></label>
+      <form class="bar-of-tools" role="search" @submit=${submitted(() => this.#apply({}))}>
+        ${input('query', 'Query', 'ann @visits:[10 +inf]')}
+        ${this.#mode === 'aggregate' ? input('steps', 'Steps', 'GROUPBY 1 @plan REDUCE COUNT 0') : nothing}
+        ${this.#mode ? nothing : dropdown('Sort by', [['', 'Relevance'], ...sortable], sort, (value) => this.#apply({ sort: value }))}
+        ${this.#mode || !sort ? nothing : dropdown('Order', [['', 'Ascending'], ['DESC', 'Descending']], order, (value) => this.#apply({ order: value }))}
+        ${dropdown('Dialect', [['', 'Default'], ['1'], ['2'], ['3']], dialect, (value) => this.#apply({ dialect: value }))}
         <button class="main">Search</button>
       </form>
-      ${this.#found.render(({ total, rows, tookMs }) => html`
-        <p class="muted">${plural(total, 'document')} in ${duration(Math.round(tookMs))}${total > rows.length ? `, the first ${rows.length} are shown` : ''}</p>
-        ${rows.length ? html`<section class="card fill">${this.#table.render(rows)}</section>` : empty('No results', 'Terms match whole words. Use ann* for a prefix search.')}`)}`;
+      ${this.#mode === 'explain' ? this.#plan.render((plan) => html`<pre class="text card" tabindex="0">${plan}</pre>`) : this.#results.render((results) => this.#table(results))}`;
+  }
+
+  /** @param {Results} results */
+  #table({ total, rows, warnings, hasMore, tookMs }) {
+    const [{ page }, hasKeys] = [this.#request, this.#mode !== 'aggregate'];
+    const names = [...new Set(rows.flatMap(({ fields }) => Object.keys(fields)))];
+    const hidden = names.splice(COLUMNS_MAX);
+    const range = rows.length ? `${count(page * PAGE_ROWS + 1)}–${count(page * PAGE_ROWS + rows.length)}` : '0';
+    return html`
+      ${warnings.map((text) => html`<p class="note">${text}</p>`)}
+      <div class="bar-of-tools">
+        <span class="muted" role="status">${hasKeys ? `${range} of ${plural(total, 'document')}` : `Rows ${range}`} in ${duration(Math.round(tookMs))}${hidden.length ? `; ${plural(hidden.length, 'field')} not shown` : ''}</span>
+        <button class="small" ?disabled=${!page} @click=${() => change({ page: page - 1 || null }, { kept: true })}>Previous</button>
+        <button class="small" ?disabled=${!hasMore} @click=${() => change({ page: page + 1 }, { kept: true })}>Next</button>
+      </div>
+      ${rows.length ? html`<section class="card fill"><div class="table" role="region" aria-label="Results" tabindex="0"><table>
+        <thead><tr>${[...(hasKeys ? ['Key'] : []), ...names].map((name) => html`<th scope="col">${name}</th>`)}</tr></thead>
+        <tbody class="mono">${rows.map(({ id, fields }) => html`<tr>
+          ${hasKeys ? html`<td><a href=${link('keys', { key: toId(id) })}>${toLine(id)}</a></td>` : nothing}
+          ${names.map((name) => html`<td>${Object.hasOwn(fields, name) ? cell(fields[name]) : ''}</td>`)}</tr>`)}</tbody>
+      </table></div></section>` : empty('No results', 'Terms match whole words. Use ann* for a prefix search.')}`;
   }
 }

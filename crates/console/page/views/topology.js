@@ -2,6 +2,7 @@
 
 import { html, nothing } from '../vendor/lit-html.js';
 import { link } from '../data/address.js';
+import { messageOf } from '../data/api.js';
 import { shardIndex, shardName, state } from '../data/cluster.js';
 import { duration, plural, short, size, slotCount, slotRanges } from '../data/format.js';
 import { findings } from '../data/health.js';
@@ -19,9 +20,11 @@ export class Topology {
   render() {
     const { cluster } = state;
     if (!cluster) return state.problem ? problem(state.problem) : loading('the cluster');
+    const denied = cluster.nodes.find((node) => node.reachable && node.error)?.error;
     const found = findings(cluster, shardName);
     return html`
-      ${figures(cluster)}
+      ${denied ? html`<p class="note">Node statistics are not available. ${messageOf(denied)}</p>` : figures(cluster)}
+      ${cluster.mastersOnly ? html`<p class="note">Only masters are shown. Listing all nodes needs the permission +cluster|nodes.</p>` : nothing}
       ${found.length ? html`
         <ul class="findings" aria-label="Problems">
           ${found.map(({ level, text, advice }) => html`<li class=${`finding ${level}-finding`}><strong>${text}</strong> ${advice}</li>`)}

@@ -5,18 +5,21 @@ import { change as changeAddress, go } from '../data/address.js';
 import { post } from '../data/api.js';
 import { fromArray, toArray, toId, toLine } from '../data/bytes.js';
 import { nodeName } from '../data/cluster.js';
-import { replaceValue, validTtl } from '../data/edits.js';
+import { deleteKey, replaceValue, validTtl } from '../data/edits.js';
 import { count, duration, size } from '../data/format.js';
 import { remember } from '../data/recent.js';
-import { show } from '../data/reply.js';
 import { change } from '../parts/change.js';
 import { complain, tell } from '../parts/notice.js';
+import { properties } from '../parts/properties.js';
 import { refresh } from '../parts/refresh.js';
 import { sign } from '../parts/signs.js';
 import { loading, problem } from '../parts/states.js';
-import { ItemsView, kinds } from './items.js';
+import { kinds } from './item-kinds.js';
+import { ItemsView } from './items.js';
 import { typeName } from './keys.js';
+import { SeriesView } from './series.js';
 import { TextView } from './text.js';
+import { downloadValue, isPlain, replaceFromFile } from './value-file.js';
 
 /** @typedef {import('../data/types.js').Bytes} Bytes */
 /** @typedef {import('../data/types.js').Value & {slot?: number, node?: string}} Value */
@@ -58,10 +61,9 @@ export class ValueView {
   #value = null;
   /** @type {unknown} */
   #problem = null;
-  /** @type {{render: () => unknown}?} */
+  /** @type {{render: () => unknown, close?: () => void}?} */
   #body = null;
   #askedMs = 0;
-  #reading = false;
 
   /** @param {string} id @param {Bytes} key @param {() => void} changed  Called when the key list needs reloading. */
   constructor(id, key, changed) {
@@ -73,11 +75,12 @@ export class ValueView {
 
   load = async () => {
     try {
-      const value = await whole(/** @type {Value} */ (await post('key', { key: this.key, count: PAGE })), this.key);
+      const value = await whole(/** @type {Value} */ (await post('key', { key: this.key, count: PAGE, reverse: true })), this.key);
       this.#value = value;
       this.#askedMs = Date.now();
       this.#problem = null;
       remember(this.id);
+      this.close();
       this.#body = this.#bodyOf(value);
     } catch (error) {
       this.#problem = error;
@@ -87,9 +90,13 @@ export class ValueView {
 
   /** @param {Value} value */
   #bodyOf(value) {
-    if (value.type in kinds && Array.isArray(value.value)) return new ItemsView(this.key, value, this.load);
-    const editable = value.type === 'ReJSON-RL' || value.type === 'string';
-    if (!editable) return new TextView(show(value.value, { plain: true }), null);
+    const previous = this.#body;
+    if (value.type in kinds) {
+      if (previous instanceof ItemsView && previous.value.type === value.type) return previous.reset(value);
+      return new ItemsView(this.key, value, this.load);
+    }
+    if (value.type === 'TSDB-TYPE') return new SeriesView(this.key, value.value, previous instanceof SeriesView ? previous.options : undefined);
+    if (!isPlain(value.type)) return { render: () => properties(value.value) };
     const given = value.cursor ? { cut: value.length ?? 0, value: value.value } : value.value;
     return new TextView(given, (/** @type {string} */ changed) => this.#save(value, changed));
   }
@@ -106,20 +113,9 @@ export class ValueView {
     return done;
   }
 
-  #more = async () => {
-    const value = /** @type {Value} */ (this.#value);
-    this.#reading = true;
-    refresh();
-    try {
-      const next = await post('key', { key: this.key, cursor: value.cursor, count: PAGE * 5 });
-      this.#value = { ...value, cursor: next.cursor, value: [...value.value, ...next.value] };
-      /** @type {ItemsView} */ (this.#body).value = this.#value;
-    } catch (error) {
-      complain(error);
-    }
-    this.#reading = false;
-    refresh();
-  };
+  close() {
+    this.#body?.close?.();
+  }
 
   #expire = async () => {
     const left = this.#value?.ttlMs;
@@ -143,15 +139,18 @@ export class ValueView {
       title: 'Copy or rename',
       action: 'Apply',
       fields: [
-        { name: 'to', label: 'New name', required: true, value: typeof this.key === 'string' ? this.key : '', hint: 'In a cluster, both names must hash to the same slot. Use a common {hash tag}.' },
+        { name: 'to', label: 'New name', required: true, value: typeof this.key === 'string' ? this.key : '' },
         { name: 'how', label: 'Operation', choices: [['COPY', 'Copy'], ['RENAMENX', 'Rename']] },
       ],
       words: ({ to, how }) => {
         name = to;
-        return [how, this.key, to];
+        const rename = how !== 'COPY';
+        return {
+          description: `${rename ? 'Renames' : 'Copies'} ${toLine(this.key)} to ${toLine(to)} with its TTL, unless that name is taken.`,
+          run: () => post('copy', { key: this.key, to, rename }),
+        };
       },
       done: 'Key saved under the new name.',
-      noEffect: 'A key with the new name already exists, or this key no longer exists.',
     });
     if (!done) return;
     this.changed();
@@ -159,7 +158,7 @@ export class ValueView {
   };
 
   #remove = async () => {
-    const done = await change({ title: 'Delete this key', action: 'Delete', danger: true, words: () => ['DEL', this.key], done: 'Key deleted.', noEffect: 'The key no longer exists.' });
+    const done = await change({ title: 'Delete this key', action: 'Delete', danger: true, words: () => deleteKey(this.key, /** @type {Value} */ (this.#value)), done: 'Key deleted.', noEffect: 'The key no longer exists.' });
     if (!done) return;
     this.changed();
     changeAddress({ key: null });
@@ -183,15 +182,15 @@ export class ValueView {
         <button class="quiet icon" aria-label="Copy key name" title="Copy key name" @click=${this.#copyName}>${sign('copy')}</button>
         <button class="quiet icon" aria-label="Refresh" title="Refresh" @click=${this.load}>${sign('again')}</button>
         ${value ? html`
+          <button class="quiet icon" aria-label="Download the value" title="Download" @click=${() => downloadValue(this.key, value.type)}>${sign('download')}</button>
+          ${value.digest ? html`<button class="quiet icon" aria-label="Upload a value" title="Upload" @click=${async () => await replaceFromFile(this.key, value) && this.load()}>${sign('upload')}</button>` : nothing}
           <button class="quiet icon" aria-label="Copy or rename the key" title="Copy or rename" @click=${this.#rename}>${sign('twin')}</button>
           <button class="quiet icon danger" aria-label="Delete the key" title="Delete" @click=${this.#remove}>${sign('remove')}</button>` : nothing}
       </header>
       ${this.#problem ? problem(this.#problem, this.load) : nothing}
       ${value ? this.#facts(value) : nothing}
-      ${value && this.#body ? html`
-        ${this.#body.render()}
-        ${value.cursor && Array.isArray(value.value) ? html`<footer class="foot"><span class="muted">${count(value.value.length)} of ${count(value.length)}</span>
-          <button class="small" ?disabled=${this.#reading} @click=${this.#more}>Load more</button></footer>` : nothing}` : nothing}
+      ${value?.items ? html`<details class="groups"><summary>Properties</summary>${properties(value.value)}</details>` : nothing}
+      ${this.#body?.render()}
       ${!value && !this.#problem ? loading('the value') : nothing}`;
   }
 

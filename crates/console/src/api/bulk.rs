@@ -1,15 +1,17 @@
-//! Bulk key scans: delete by pattern, and memory usage by prefix.
+//! Bulk key scans: delete by pattern, and memory usage by prefix or key.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value as Json, json};
 use slotward_http::{Events, Response};
+use slotward_resp::Value;
 
 use super::RequestContext;
 use super::keys::{Cursor, KeyFilter, SCAN_COUNT, ScanBatch};
 use crate::fault::{ApiError, json_response};
 use crate::json::bytes;
+use crate::link::parse_redirect;
 use crate::user_client::UserClient;
 
 /// Interval between progress events.
@@ -18,6 +20,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 const MEMORY_TIME_BUDGET: Duration = Duration::from_secs(1);
 /// Maximum number of groups per response, largest first.
 const GROUPS_MAX: usize = 500;
+/// The length of the list of largest keys.
+const LARGEST_KEYS: usize = 100;
 /// The first `SAMPLE_FIRST_KEYS` keys of each group are all measured; after that, one in
 /// `SAMPLE_INTERVAL`.
 const SAMPLE_FIRST_KEYS: u64 = 10;
@@ -31,13 +35,12 @@ pub(super) async fn delete(ctx: &RequestContext<'_>) -> Result<Response, ApiErro
     }
     // Default to a dry run.
     let is_dry_run = ctx.body["dryRun"] != false;
-    if !is_dry_run && ctx.client.session.is_read_only() {
-        return Err(ApiError::ReadOnly("this session is read-only".to_owned()));
+    if !is_dry_run {
+        ctx.require_writable()?;
     }
     let client = ctx.client.clone();
     let total = super::command::total_keys(&client).await?;
-    let (events, response) =
-        client.console.streams.open().map_err(|rejection| ApiError::Http(Box::new(rejection)))?;
+    let (events, response) = client.console.streams.open()?;
     tokio::spawn(async move {
         let scan =
             DeleteScan { client, filter, is_dry_run, total, found: 0, deleted: 0, scanned: 0 };
@@ -96,8 +99,8 @@ impl DeleteScan {
         let replies = self.client.pipeline(&batch.node.address, &commands).await?;
         for reply in replies {
             match reply {
-                slotward_resp::Value::Integer(count) => self.deleted += count.unsigned_abs(),
-                slotward_resp::Value::Error(text) => return Err(ApiError::from_reply(text)),
+                Value::Integer(count) => self.deleted += count.unsigned_abs(),
+                Value::Error(text) => return Err(ApiError::from_reply(text)),
                 _ => {}
             }
         }
@@ -134,12 +137,7 @@ pub(super) async fn memory(ctx: &RequestContext<'_>) -> Result<Response, ApiErro
     let prefix = request.query_param("prefix").unwrap_or_default().as_bytes();
     let separator = request.query_param("separator").filter(|it| !it.is_empty()).unwrap_or(":");
     let filter = KeyFilter::with_prefix(prefix);
-    let mut cursor = match request.query_param("cursor").filter(|text| !text.is_empty()) {
-        None => Some(Cursor::start()),
-        Some(text) => Some(Cursor::parse(text).ok_or_else(|| {
-            ApiError::BadRequest("'cursor' must come from the previous response".to_owned())
-        })?),
-    };
+    let mut cursor = Some(requested_cursor(ctx)?);
     let (started, mut scanned) = (Instant::now(), 0);
     let mut groups: BTreeMap<Vec<u8>, PrefixGroup> = BTreeMap::new();
     while let Some(at) = cursor.take() {
@@ -197,17 +195,81 @@ async fn measure(
     if sampled_keys.is_empty() {
         return Ok(());
     }
-    // Without `READONLY`, a cluster replica redirects to its master.
-    let mut commands: Vec<Vec<&[u8]>> = vec![vec![b"READONLY"]];
-    commands.extend(sampled_keys.iter().map(|(key, _)| vec![&b"MEMORY"[..], b"USAGE", key]));
-    let replies = client.pipeline(&batch.node.address, &commands).await?;
-    for ((_, name), reply) in sampled_keys.iter().zip(replies.into_iter().skip(1)) {
+    let keys: Vec<_> = sampled_keys.iter().map(|(key, _)| *key).collect();
+    let replies = for_each_key(client, batch, &[b"MEMORY", b"USAGE"], &keys).await?;
+    for ((_, name), reply) in sampled_keys.iter().zip(replies) {
         if let (Some(group), Some(bytes)) = (groups.get_mut(name), reply.as_integer()) {
             group.sampled_keys += 1;
             group.sampled_bytes += bytes.unsigned_abs();
         }
     }
     Ok(())
+}
+
+/// Returns the largest keys of part of the keyspace, with a cursor to continue from.
+pub(super) async fn largest_keys(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
+    let (client, filter) = (&ctx.client, KeyFilter::with_prefix(b""));
+    let (mut cursor, started) = (Some(requested_cursor(ctx)?), Instant::now());
+    let (mut largest, mut scanned) = (Vec::<(i64, Json)>::new(), 0);
+    while started.elapsed() < MEMORY_TIME_BUDGET
+        && let Some(at) = cursor.take()
+    {
+        let Some(batch) = filter.scan_batch(client, &at, SCAN_COUNT).await.map_err(|it| it.0)?
+        else {
+            break;
+        };
+        let keys: Vec<_> = batch.keys.iter().collect();
+        let sizes = for_each_key(client, &batch, &[b"MEMORY", b"USAGE"], &keys).await?;
+        let threshold = largest.get(LARGEST_KEYS - 1).map_or(0, |(size, _)| *size);
+        let sized =
+            keys.into_iter().zip(sizes).filter_map(|(key, size)| Some((key, size.as_integer()?)));
+        let (keys, sizes): (Vec<_>, Vec<_>) = sized.filter(|(_, size)| *size > threshold).unzip();
+        let types = for_each_key(client, &batch, &[b"TYPE"], &keys).await?;
+        for ((key, size), kind) in keys.into_iter().zip(sizes).zip(types) {
+            largest.push((size, json!({"name": bytes(key), "bytes": size, "type": kind.as_str()})));
+        }
+        largest.sort_by_key(|(size, _)| -size);
+        largest.truncate(LARGEST_KEYS);
+        scanned += batch.keys.len();
+        cursor = batch.next;
+    }
+    let keys: Vec<Json> = largest.into_iter().map(|(_, key)| key).collect();
+    let (total, cursor) = (super::command::total_keys(client).await?, cursor.map(|it| it.encode()));
+    Ok(json_response(&json!({"keys": keys, "scanned": scanned, "total": total, "cursor": cursor})))
+}
+
+fn requested_cursor(ctx: &RequestContext<'_>) -> Result<Cursor, ApiError> {
+    let text = ctx.request.query_param("cursor").filter(|text| !text.is_empty());
+    let invalid =
+        || ApiError::BadRequest("'cursor' must come from the previous response".to_owned());
+    text.map_or(Some(Cursor::start()), Cursor::parse).ok_or_else(invalid)
+}
+
+/// Runs a read for each key on the node that was scanned.
+async fn for_each_key(
+    client: &UserClient,
+    batch: &ScanBatch,
+    command: &[&[u8]],
+    keys: &[&Vec<u8>],
+) -> Result<Vec<Value>, ApiError> {
+    // Without `READONLY`, a cluster replica redirects to its master.
+    let mut commands: Vec<Vec<&[u8]>> = vec![vec![b"READONLY"]];
+    commands.extend(keys.iter().map(|key| [command, &[&key[..]]].concat()));
+    let mut replies = client.pipeline(&batch.node.address, &commands).await?.split_off(1);
+    // The user may lack the permission for `READONLY`.
+    let cluster = client.cluster().await?;
+    if let Some((_, owner)) = replies.iter().find_map(parse_redirect)
+        && !batch.node.is_master
+        && cluster.node_at(&owner).is_some()
+    {
+        replies = client.pipeline(&owner, &commands[1..]).await?;
+    }
+    match replies.first() {
+        Some(Value::Error(text)) if text.starts_with("NOPERM") && text.contains("to run") => {
+            Err(ApiError::Forbidden(text.clone()))
+        }
+        _ => Ok(replies),
+    }
 }
 
 #[cfg(test)]

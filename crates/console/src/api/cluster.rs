@@ -98,6 +98,7 @@ fn document(cluster: &Cluster, results: &NodeResults<Info>, slot_moves: &[Value]
         "mode": mode,
         "name": name.map(|shard| &shard.id),
         "state": cluster.state(),
+        "mastersOnly": cluster.is_probed,
         "version": cluster.version,
         "nodes": results.iter().map(|(entry, info)| node(entry, info, results)).collect::<Vec<_>>(),
         "shards": shards.collect::<Vec<_>>(),
@@ -116,7 +117,7 @@ fn node(node: &Node, info: &Result<Info, ApiError>, all: &NodeResults<Info>) -> 
         "lagBytes": node.lag_bytes,
         "leaseLeftMs": node.lease_ms_left,
         "inSync": node.in_sync,
-        "reachable": info.is_ok(),
+        "reachable": matches!(info, Ok(_) | Err(ApiError::Forbidden(_))),
     });
     let info = match info {
         Ok(info) => info,

@@ -12,7 +12,7 @@ use crate::cluster::{Cluster, Mode, Node};
 use crate::commands::{Classification, rejection_reason};
 use crate::fault::{ApiError, json_response};
 use crate::json::{bytes, reply, to_bytes};
-use crate::link::Address;
+use crate::link::parse_redirect;
 use crate::user_client::UserClient;
 
 /// Maximum number of redirects per command.
@@ -72,7 +72,10 @@ pub(super) async fn run(ctx: &RequestContext<'_>) -> Result<Response, ApiError> 
         (&ctx.client, Command::parse(&ctx.client, &ctx.body["arguments"]).await?);
     if command.classification.may_write && client.session.is_read_only() {
         let name = command.classification.name.to_uppercase().replace('|', " ");
-        let why = format!("{name} may modify state, and this session is read-only");
+        let mut why = format!("{name} may modify state, and this session is read-only");
+        if client.commands().await?.is_empty() {
+            why += ". To recognize reads, the console needs the permission +command";
+        }
         return Err(ApiError::ReadOnly(why));
     }
     let is_dangerous = command.classification.may_write && command.classification.info.is_dangerous;
@@ -123,7 +126,7 @@ async fn send(
         }
         let result = link.request(&command.arguments).await.map_err(node_error)?;
         if command.classification.keeps_connection_clean {
-            client.session.return_link(&node.address, link);
+            client.return_link(&node.address, link);
         }
         let Some((word, address)) = parse_redirect(&result).filter(|_| !is_pinned) else {
             return Ok((node, result));
@@ -142,18 +145,13 @@ async fn send(
     Err(ApiError::Node("the key's slot is being moved: try again".to_owned()))
 }
 
-/// Parses `MOVED 5 HOST:PORT` or `ASK 5 HOST:PORT`.
-fn parse_redirect(reply: &Value) -> Option<(&str, Address)> {
-    let Value::Error(text) = reply else { return None };
-    let mut words = text.split(' ');
-    let word = words.next().filter(|word| ["MOVED", "ASK"].contains(word))?;
-    Some((word, Address::parse(words.nth(1)?)?))
-}
-
 /// Describes what a command would do, without running it.
 pub(super) async fn explain(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
     let command = Command::parse(&ctx.client, &ctx.body["arguments"]).await?;
     if !command.classification.is_known {
+        if ctx.client.commands().await?.is_empty() {
+            return Err(ApiError::Forbidden("changes need the permission +command".to_owned()));
+        }
         let name = command.classification.name.to_uppercase().replace('|', " ");
         return Err(ApiError::BadRequest(format!("the servers know no command {name}")));
     }
@@ -215,7 +213,9 @@ async fn existing(client: &UserClient, keys: &[Vec<u8>]) -> Result<u64, ApiError
 /// Returns the total key count of all reachable masters, briefly cached.
 pub(super) async fn total_keys(client: &UserClient) -> Result<u64, ApiError> {
     let mut cached = client.session.key_count.lock().await;
-    if let Some((_, size)) = cached.filter(|(at, _)| at.elapsed() < KEY_COUNT_TTL) {
+    if let Some((.., size)) =
+        cached.filter(|(at, db, _)| at.elapsed() < KEY_COUNT_TTL && *db == client.db)
+    {
         return Ok(size);
     }
     let masters = client.cluster().await?.masters().cloned().collect();
@@ -224,13 +224,14 @@ pub(super) async fn total_keys(client: &UserClient) -> Result<u64, ApiError> {
         .await;
     let sizes = result.iter().filter_map(|(_, size)| size.as_ref().ok()?.as_integer());
     let size = sizes.sum::<i64>().unsigned_abs();
-    *cached = Some((Instant::now(), size));
+    *cached = Some((Instant::now(), client.db, size));
     Ok(size)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::link::Address;
 
     #[test]
     fn redirects_are_parsed() {

@@ -8,9 +8,9 @@ use slotward_resp::Value;
 
 use super::RequestContext;
 use super::command::Command;
-use crate::fault::{ApiError, json_response};
+use crate::fault::{ApiError, checked, json_response};
 use crate::json::{reply, to_bytes};
-use crate::link::NodeClient;
+use crate::link::{KeyLink, commit};
 
 /// A write to any part of the key aborts the transaction, so a busy key needs several attempts.
 const ATTEMPTS_MAX: usize = 200;
@@ -43,23 +43,17 @@ enum Outcome {
 
 /// Applies an edit. Returns the commands' replies, or status 409 with the condition that failed.
 pub(super) async fn apply(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
-    let client = &ctx.client;
-    if client.session.is_read_only() {
-        return Err(ApiError::ReadOnly("this session is read-only".to_owned()));
-    }
+    ctx.require_writable()?;
     let edit = Edit::parse(ctx).await?;
+    let mut link = ctx.client.link_to_key(&edit.key).await?;
     let mut was_redirected = false;
     for _ in 0..ATTEMPTS_MAX {
-        let address = client.cluster().await?.owner(&edit.key)?.address.clone();
-        // Only `EXEC` leaves the connection in a state fit for the pool.
-        let mut link = client.link(&address).await?;
         match edit.attempt(&mut link).await {
             Ok(Outcome::Applied(replies)) => {
-                client.session.return_link(&address, link);
                 let replies: Vec<Json> = replies.iter().map(reply).collect();
                 return Ok(json_response(&json!({"replies": replies})));
             }
-            Ok(Outcome::Aborted) => client.session.return_link(&address, link),
+            Ok(Outcome::Aborted) => {}
             Ok(Outcome::Conflict { index, actual }) => {
                 let error = "the value has changed";
                 let body = json!({"error": error, "condition": index, "actual": reply(&actual)});
@@ -71,7 +65,8 @@ pub(super) async fn apply(ctx: &RequestContext<'_>) -> Result<Response, ApiError
                         "the key is being moved, try again: {text}"
                     )));
                 }
-                client.refresh_cluster().await?;
+                ctx.client.refresh_cluster().await?;
+                link = ctx.client.link_to_key(&edit.key).await?;
             }
             Err(error) => return Err(error),
         }
@@ -130,34 +125,20 @@ impl<'r> Edit<'r> {
         Err(ApiError::BadRequest(format!("{name} is not a plain command on the edited key")))
     }
 
-    async fn attempt(&self, link: &mut NodeClient) -> Result<Outcome, ApiError> {
-        checked(link.request(&[&b"WATCH"[..], &self.key]).await?)?;
+    async fn attempt(&self, link: &mut KeyLink) -> Result<Outcome, ApiError> {
+        link.query(&[&b"WATCH"[..], &self.key]).await?;
         for Condition { index, command, expected } in &self.conditions {
-            let actual = checked(link.request(&command.arguments).await?)?;
+            let actual = link.query(&command.arguments).await?;
             if !is_expected(&actual, expected) {
                 return Ok(Outcome::Conflict { index: *index, actual });
             }
         }
         // Not pipelined: if `MULTI` is denied, the commands would run unconditionally.
-        checked(link.request(&["MULTI"]).await?)?;
+        link.query(&["MULTI"]).await?;
         for command in &self.commands {
-            checked(link.request(&command.arguments).await?)?;
+            checked(link.link.request(&command.arguments).await?)?;
         }
-        let result = link.request(&["EXEC"]).await.map_err(|error| {
-            let cause = ApiError::from(error).text();
-            ApiError::Node(format!("{cause}: reload the key to see whether the edit was applied"))
-        })?;
-        Ok(match checked(result)? {
-            Value::Array(replies) => Outcome::Applied(replies),
-            _ => Outcome::Aborted,
-        })
-    }
-}
-
-fn checked(reply: Value) -> Result<Value, ApiError> {
-    match reply {
-        Value::Error(text) => Err(ApiError::from_reply(text)),
-        reply => Ok(reply),
+        Ok(commit(&mut link.link).await?.map_or(Outcome::Aborted, Outcome::Applied))
     }
 }
 

@@ -1,13 +1,13 @@
-//! One key: its metadata and a page of its value. A page's cost does not depend on the size of the
-//! value.
+//! One key: its metadata and a page of its value.
 
 use serde_json::{Value as Json, json};
 use slotward_http::Response;
 use slotward_resp::Value;
 
+use super::value::{Preview, string_digest};
 use super::{RequestContext, without_nulls};
-use crate::fault::{ApiError, json_response};
-use crate::json::{bytes, reply};
+use crate::fault::{ApiError, checked, json_response};
+use crate::json::{bytes, reply, to_bytes};
 use crate::user_client::UserClient;
 
 const COUNT_DEFAULT: u64 = 100;
@@ -36,6 +36,10 @@ enum Paging {
     Hash,
     Stream,
     Json,
+    Array,
+    VectorSet,
+    TopK,
+    Suggestions,
     /// Not paginated: shows the reply of the type's info command.
     Summary,
 }
@@ -47,16 +51,21 @@ const KEY_TYPES: &[KeyType] = &[
     KeyType { name: "zset", length_command: "ZCARD", paging: Paging::SortedSet },
     KeyType { name: "hash", length_command: "HLEN", paging: Paging::Hash },
     KeyType { name: "stream", length_command: "XLEN", paging: Paging::Stream },
-    KeyType { name: "ReJSON-RL", length_command: "", paging: Paging::Json },
-    KeyType { name: "array", length_command: "ARINFO", paging: Paging::Summary },
-    KeyType { name: "vectorset", length_command: "VINFO", paging: Paging::Summary },
+    KeyType { name: "ReJSON-RL", length_command: "JSON.GET", paging: Paging::Json },
+    KeyType { name: "array", length_command: "ARCOUNT", paging: Paging::Array },
+    KeyType { name: "vectorset", length_command: "VCARD", paging: Paging::VectorSet },
     KeyType { name: "TSDB-TYPE", length_command: "TS.INFO", paging: Paging::Summary },
     KeyType { name: "MBbloom--", length_command: "BF.INFO", paging: Paging::Summary },
     KeyType { name: "MBbloomCF", length_command: "CF.INFO", paging: Paging::Summary },
     KeyType { name: "CMSk-TYPE", length_command: "CMS.INFO", paging: Paging::Summary },
-    KeyType { name: "TopK-TYPE", length_command: "TOPK.INFO", paging: Paging::Summary },
+    KeyType { name: "TopK-TYPE", length_command: "", paging: Paging::TopK },
+    KeyType { name: "trietype0", length_command: "FT.SUGLEN", paging: Paging::Suggestions },
     KeyType { name: "TDIS-TYPE", length_command: "TDIGEST.INFO", paging: Paging::Summary },
 ];
+
+/// Types that have both a summary, which is their `value`, and elements, which are their `items`.
+const SUMMARY_COMMANDS: &[(&str, &str)] =
+    &[("array", "ARINFO"), ("vectorset", "VINFO"), ("TopK-TYPE", "TOPK.INFO")];
 
 /// A page of a value and the cursor of the next.
 struct ValuePage {
@@ -92,16 +101,46 @@ pub(super) async fn show(ctx: &RequestContext<'_>) -> Result<Response, ApiError>
         document["value"] = Json::Null;
         return Ok(json_response(&document));
     };
-    let reader =
-        ValueReader { client, key: &key, count: ctx.count("count", COUNT_DEFAULT, COUNT_MAX) };
-    if !matches!(kind.paging, Paging::Json | Paging::Summary) {
+    let mut reader = ValueReader {
+        client,
+        key: &key,
+        count: ctx.count("count", COUNT_DEFAULT, COUNT_MAX),
+        is_reversed: ctx.body["reverse"] == true,
+    };
+    if !matches!(kind.paging, Paging::Json | Paging::TopK | Paging::Summary) {
         document["length"] = reply(&reader.query(&[kind.length_command.as_bytes(), &key]).await?);
     }
-    let value_page = reader.page(kind, cursor).await?;
+    if matches!(kind.paging, Paging::String) && cursor.is_empty() {
+        document["digest"] = string_digest(client, &key).await.ok().into();
+    }
+    let value_page = match kind.paging {
+        Paging::Json => {
+            let preview = Preview::read(client, &[b"JSON.GET", &key]).await?;
+            document["digest"] = preview.digest.into();
+            let text = String::from_utf8_lossy(&preview.start);
+            let is_whole = preview.start.len() as u64 == preview.bytes;
+            ValuePage {
+                value: if is_whole {
+                    text.into()
+                } else {
+                    json!({"cut": preview.bytes, "value": text})
+                },
+                next: None,
+            }
+        }
+        _ => reader.fitting_page(kind, cursor).await?,
+    };
     document["value"] = value_page.value;
+    if let Some((_, command)) = SUMMARY_COMMANDS.iter().find(|(other, _)| *other == name) {
+        document["items"] = document["value"].take();
+        document["value"] = reply(&reader.query(&[command.as_bytes(), &key]).await?);
+    }
     document["cursor"] = value_page.next.into();
     if let Paging::Stream = kind.paging {
-        document["groups"] = reply(&reader.query(&[b"XINFO", b"GROUPS", &key]).await?);
+        document["groups"] = reader
+            .query(&[b"XINFO", b"GROUPS", &key])
+            .await
+            .map_or_else(|error| json!({"error": error.text()}), |groups| reply(&groups));
     }
     let mut document = without_nulls(document);
     for name in ["ttlMs", "cursor"] {
@@ -116,6 +155,8 @@ struct ValueReader<'v> {
     client: &'v UserClient,
     key: &'v [u8],
     count: usize,
+    /// Whether a stream is read from its newest entry.
+    is_reversed: bool,
 }
 
 impl ValueReader<'_> {
@@ -124,6 +165,18 @@ impl ValueReader<'_> {
         match replies.pop() {
             Some(Value::Error(text)) => Err(ApiError::from_reply(text)),
             reply => Ok(reply.unwrap_or(Value::Null)),
+        }
+    }
+
+    /// Reads fewer elements if they are large.
+    async fn fitting_page(&mut self, kind: &KeyType, at: &str) -> Result<ValuePage, ApiError> {
+        loop {
+            match self.page(kind, at).await {
+                Err(ApiError::Node(text)) if text.ends_with("too large") && self.count > 1 => {
+                    self.count = self.count.div_ceil(8)
+                }
+                outcome => return outcome,
+            }
         }
     }
 
@@ -167,27 +220,90 @@ impl ValueReader<'_> {
                 };
                 let value = match is_hash {
                     true => self.fields(items).await?,
-                    false => reply(items),
+                    false => items.as_array().unwrap_or_default().iter().map(reply).collect(),
                 };
                 let next = next.as_str().filter(|next| *next != "0").map(str::to_owned);
                 Ok(ValuePage { value, next })
             }
-            Paging::Stream => {
-                let from = if at.is_empty() { "-".to_owned() } else { format!("({at}") };
-                let words: [&[u8]; 6] =
-                    [b"XRANGE", key, from.as_bytes(), b"+", b"COUNT", count.as_bytes()];
-                let result = self.query(&words).await?;
-                let entries = result.as_array().unwrap_or_default();
-                let last = entries.last().filter(|_| entries.len() == self.count);
-                let next = last.and_then(|entry| entry.as_array()?.first()?.as_str());
-                let next = next.map(str::to_owned);
-                Ok(ValuePage { value: entries.iter().map(entry).collect(), next })
+            Paging::Stream => self.stream_page(at).await,
+            Paging::Array => self.array_page(&begin).await,
+            Paging::VectorSet => self.vector_page(at).await,
+            Paging::TopK => {
+                single_page(pairs(&self.query(&[b"TOPK.LIST", key, b"WITHCOUNT"]).await?).into())
             }
-            Paging::Json => single_page(reply(&self.query(&[b"JSON.GET", key]).await?)),
-            Paging::Summary => {
+            Paging::Suggestions => single_page(reply(
+                &self.query(&[b"FT.SUGGET", key, b"", b"MAX", count.as_bytes()]).await?,
+            )),
+            Paging::Json | Paging::Summary => {
                 single_page(reply(&self.query(&[kind.length_command.as_bytes(), key]).await?))
             }
         }
+    }
+
+    async fn stream_page(&self, after: &str) -> Result<ValuePage, ApiError> {
+        let (command, first, last) =
+            if self.is_reversed { ("XREVRANGE", "+", b"-") } else { ("XRANGE", "-", b"+") };
+        let from = if after.is_empty() { first.to_owned() } else { format!("({after}") };
+        let count = self.count.to_string();
+        let result = self
+            .query(&[
+                command.as_bytes(),
+                self.key,
+                from.as_bytes(),
+                last,
+                b"COUNT",
+                count.as_bytes(),
+            ])
+            .await?;
+        let entries = result.as_array().unwrap_or_default();
+        let next =
+            entries.get(self.count - 1).and_then(|entry| entry.as_array()?.first()?.as_str());
+        Ok(ValuePage { value: entries.iter().map(entry).collect(), next: next.map(str::to_owned) })
+    }
+
+    /// Returns indexes and elements. The element after the page provides the cursor.
+    async fn array_page(&self, start: &str) -> Result<ValuePage, ApiError> {
+        let (last, limit) = ((u64::MAX - 1).to_string(), (self.count + 1).to_string());
+        let result = self
+            .query(&[
+                b"ARSCAN",
+                self.key,
+                start.as_bytes(),
+                last.as_bytes(),
+                b"LIMIT",
+                limit.as_bytes(),
+            ])
+            .await?;
+        let mut items = pairs(&result);
+        for item in &mut items {
+            let index = item[0].get("number").unwrap_or(&item[0]);
+            item[0] = bytes(&to_bytes(index).unwrap_or_default());
+        }
+        let next = items.get(self.count).and_then(|item| item[0].as_str()).map(str::to_owned);
+        items.truncate(self.count);
+        Ok(ValuePage { value: items.into(), next })
+    }
+
+    /// Returns element names and attributes. The cursor is the last name, as JSON.
+    async fn vector_page(&self, after: &str) -> Result<ValuePage, ApiError> {
+        let after = serde_json::from_str(after).ok().as_ref().and_then(to_bytes);
+        let from = after.map_or(b"-".to_vec(), |name| [b"(", &name[..]].concat());
+        let result = self
+            .query(&[b"VRANGE", self.key, &from, b"+", self.count.to_string().as_bytes()])
+            .await?;
+        let names: Vec<&[u8]> =
+            result.as_array().unwrap_or_default().iter().filter_map(Value::as_bytes).collect();
+        let commands: Vec<_> = names.iter().map(|name| vec![b"VGETATTR", self.key, name]).collect();
+        let mut items = Vec::new();
+        for (name, attributes) in
+            names.iter().zip(self.client.pipeline_to_owner(self.key, &commands).await?)
+        {
+            items.push(json!([bytes(name), reply(&checked(attributes)?)]));
+        }
+        Ok(ValuePage {
+            value: items.into(),
+            next: names.get(self.count - 1).map(|name| bytes(name).to_string()),
+        })
     }
 
     /// Builds a page of indexed elements. A full page may be followed by more.

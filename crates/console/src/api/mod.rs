@@ -3,15 +3,19 @@
 mod bulk;
 mod cluster;
 mod command;
+mod copy;
 mod edit;
 mod key;
 mod keys;
 mod manual;
+mod metrics;
 mod moves;
 mod nodes;
 mod session;
 mod slots;
 mod streams;
+mod transfer;
+mod value;
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -43,6 +47,8 @@ struct Endpoint {
     /// The path after `api/`.
     name: &'static str,
     method: Method,
+    /// Whether the handler reads the body itself.
+    is_upload: bool,
     handle: for<'a> fn(&'a RequestContext<'a>) -> HandlerFuture<'a>,
 }
 
@@ -50,14 +56,21 @@ const fn get(
     name: &'static str,
     handle: for<'a> fn(&'a RequestContext<'a>) -> HandlerFuture<'a>,
 ) -> Endpoint {
-    Endpoint { name, method: Method::GET, handle }
+    Endpoint { name, method: Method::GET, is_upload: false, handle }
 }
 
 const fn post(
     name: &'static str,
     handle: for<'a> fn(&'a RequestContext<'a>) -> HandlerFuture<'a>,
 ) -> Endpoint {
-    Endpoint { name, method: Method::POST, handle }
+    Endpoint { name, method: Method::POST, is_upload: false, handle }
+}
+
+const fn upload(
+    name: &'static str,
+    handle: for<'a> fn(&'a RequestContext<'a>) -> HandlerFuture<'a>,
+) -> Endpoint {
+    Endpoint { name, method: Method::POST, is_upload: true, handle }
 }
 
 /// All endpoints except those for login.
@@ -72,6 +85,14 @@ const ENDPOINTS: &[Endpoint] = &[
     post("keys", |ctx| Box::pin(keys::page(ctx))),
     post("key-facts", |ctx| Box::pin(keys::metadata(ctx))),
     post("key", |ctx| Box::pin(key::show(ctx))),
+    post("copy", |ctx| Box::pin(copy::run(ctx))),
+    get("value", |ctx| Box::pin(value::download(ctx))),
+    upload("value", |ctx| Box::pin(value::upload(ctx))),
+    post("export", |ctx| Box::pin(transfer::export(ctx))),
+    upload("import", |ctx| Box::pin(transfer::import(ctx))),
+    get("largest-keys", |ctx| Box::pin(bulk::largest_keys(ctx))),
+    get("databases", |ctx| Box::pin(nodes::databases(ctx))),
+    get("metrics-history", |ctx| Box::pin(metrics::history(ctx))),
     post("delete-by-pattern", |ctx| Box::pin(bulk::delete(ctx))),
     get("memory", |ctx| Box::pin(bulk::memory(ctx))),
     get("commands", |ctx| Box::pin(manual::show(ctx))),
@@ -115,22 +136,24 @@ pub(crate) async fn handle(
         let why = "log in first: without a password only this machine is served";
         return Err(ApiError::Unauthorized(why.to_owned()));
     };
-    let client = UserClient { console: Arc::clone(console), session };
+    let db = request.query_param("db").map_or(Ok(0), str::parse);
+    let db = db.map_err(|_| ApiError::BadRequest("'db' has to be a number".to_owned()))?;
+    let client = UserClient { console: Arc::clone(console), session, db };
     if console.is_anonymous(&client.session)
         && (name, method) != ("session", &Method::GET)
         && let Err(error @ ApiError::Unauthorized(_)) = client.connect_any().await
     {
         return Err(error);
     }
-    let body = read_json(request, BODY_BYTES_MAX).await?;
+    let body =
+        if endpoint.is_upload { Json::Null } else { read_json(request, BODY_BYTES_MAX).await? };
     let ctx = RequestContext { client, request, body };
     (endpoint.handle)(&ctx).await
 }
 
 /// Reads the request body and parses it as JSON.
 async fn read_json(request: &Request, bytes_max: usize) -> Result<Json, ApiError> {
-    let body =
-        request.body(bytes_max).await.map_err(|rejection| ApiError::Http(Box::new(rejection)))?;
+    let body = request.body(bytes_max).await?;
     if body.is_empty() {
         return Ok(Json::Null);
     }
@@ -152,6 +175,22 @@ impl RequestContext<'_> {
             None => cluster.masters().find(|node| node.is_online),
         };
         node.cloned().ok_or_else(|| ApiError::NotFound("there is no such node".to_owned()))
+    }
+
+    fn require_writable(&self) -> Result<(), ApiError> {
+        match self.client.session.is_read_only() {
+            true => Err(ApiError::ReadOnly("this session is read-only".to_owned())),
+            false => Ok(()),
+        }
+    }
+
+    /// A binary query parameter, encoded as in a body.
+    fn query_bytes(&self, name: &str) -> Result<Vec<u8>, ApiError> {
+        let json = self.request.query_param(name).and_then(|text| serde_json::from_str(text).ok());
+        let invalid = || {
+            ApiError::BadRequest(format!("'{name}' has to be a JSON string, or bytes as base64"))
+        };
+        json.as_ref().and_then(crate::json::to_bytes).ok_or_else(invalid)
     }
 
     /// A binary body field.

@@ -7,7 +7,7 @@ use slotward_http::Response;
 use slotward_resp::Value;
 
 use super::{RequestContext, without_nulls};
-use crate::cluster::Node;
+use crate::cluster::{Mode, Node};
 use crate::fault::{ApiError, json_response};
 use crate::json::{bytes, reply};
 use crate::live::pairs;
@@ -16,6 +16,7 @@ use crate::user_client::{NodeResults, UserClient};
 /// Maximum numbers of slow log entries and clients returned.
 const SLOWLOG_ENTRIES_MAX: usize = 500;
 const CLIENTS_MAX: usize = 1000;
+const PROBED_DATABASES_MAX: u32 = 256;
 
 /// The slow commands of all nodes, the newest first.
 pub(super) async fn slow_log(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
@@ -27,7 +28,7 @@ pub(super) async fn slow_log(ctx: &RequestContext<'_>) -> Result<Response, ApiEr
         let per_node = per_node.clone();
         async move { user_client.query(&node, &["SLOWLOG", "GET", &per_node]).await }
     };
-    let result = ctx.client.fan_out(nodes, query).await;
+    let result = permitted(ctx.client.fan_out(nodes, query).await)?;
     let mut entries: Vec<Json> = Vec::new();
     for (node, log) in &result {
         let log = log.as_ref().ok().and_then(Value::as_array).unwrap_or_default();
@@ -52,6 +53,33 @@ fn slowlog_entry(node: &Node, entry: &Value) -> Option<Json> {
     })))
 }
 
+/// Fails if the user lacks the permission for a fan-out.
+pub(super) fn permitted<T>(results: NodeResults<T>) -> Result<NodeResults<T>, ApiError> {
+    let mut errors = results.iter().filter_map(|(_, result)| result.as_ref().err());
+    match errors.find(|error| matches!(error, ApiError::Forbidden(_))) {
+        Some(error) => Err(ApiError::Forbidden(error.text())),
+        None => Ok(results),
+    }
+}
+
+/// Returns the number of databases that the user can select.
+pub(super) async fn databases(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
+    let (node, is_cluster) = (ctx.node().await?, ctx.client.cluster().await?.mode == Mode::Cluster);
+    let setting = if is_cluster { "cluster-databases" } else { "databases" };
+    let mut link = ctx.client.link(&node.address).await?;
+    let reply = link.request(&["CONFIG", "GET", setting]).await?;
+    let configured = pairs(&reply).first().and_then(|(_, count)| count.as_str()?.parse().ok());
+    let mut count: u32 = configured.unwrap_or(1);
+    // Most users may not read the settings.
+    while configured.is_none()
+        && count < PROBED_DATABASES_MAX
+        && link.request(&["SELECT", &count.to_string()]).await?.as_str().is_some()
+    {
+        count += 1;
+    }
+    Ok(json_response(&json!({"count": count})))
+}
+
 /// The nodes that failed to reply, with their errors; null if all replied.
 pub(super) fn failed_nodes<T>(result: &NodeResults<T>) -> Json {
     let failed = result.iter().filter_map(|(node, result)| Some((node, result.as_ref().err()?)));
@@ -66,7 +94,7 @@ pub(super) async fn hot_keys(ctx: &RequestContext<'_>) -> Result<Response, ApiEr
     let query = |user_client: UserClient, node: Node| async move {
         user_client.query(&node, &["HOTKEYS", "GET"]).await
     };
-    let result = ctx.client.fan_out(masters, query).await;
+    let result = permitted(ctx.client.fan_out(masters, query).await)?;
     let (mut keys, mut is_tracking) = (Vec::new(), false);
     for (node, result) in &result {
         let Ok(result) = result else { continue };

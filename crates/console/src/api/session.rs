@@ -34,14 +34,15 @@ pub(super) async fn log_in(console: &Arc<Shared>, request: &Request) -> Result<R
     attempt.map_err(|wait| ApiError::RateLimited(wait.as_secs().max(1)))?;
     if !console.allows_anonymous(request) {
         // A cluster without a password accepts any password.
-        let anonymous = UserClient { console: Arc::clone(console), session: console.anonymous() };
+        let anonymous =
+            UserClient { console: Arc::clone(console), session: console.anonymous(), db: 0 };
         if anonymous.connect_any().await.is_ok() {
             let why = "the cluster has no password: only this machine is served";
             return Err(ApiError::Forbidden(why.to_owned()));
         }
     }
     let session = Arc::new(Session::new(Some(login)));
-    let client = UserClient { console: Arc::clone(console), session: Arc::clone(&session) };
+    let client = UserClient { console: Arc::clone(console), session: Arc::clone(&session), db: 0 };
     if let Err(error) = client.connect_any().await {
         if let ApiError::Unauthorized(why) = &error {
             let user = String::from_utf8_lossy(session.user()).into_owned();
@@ -123,7 +124,7 @@ pub(super) async fn set_read_only(ctx: &RequestContext<'_>) -> Result<Response, 
     let Some(read_only) = ctx.body["readOnly"].as_bool() else {
         return Err(ApiError::BadRequest("'readOnly' has to be true or false".to_owned()));
     };
-    let UserClient { console, session } = &ctx.client;
+    let UserClient { console, session, .. } = &ctx.client;
     if !console.is_anonymous(session) {
         session.set_read_only(read_only);
         return show(ctx).await;
@@ -132,7 +133,7 @@ pub(super) async fn set_read_only(ctx: &RequestContext<'_>) -> Result<Response, 
     ctx.client.connect_any().await?;
     let session = Arc::new(Session::new(None));
     session.set_read_only(read_only);
-    start_session(&UserClient { console: Arc::clone(console), session }, ctx.request).await
+    start_session(&UserClient { console: Arc::clone(console), session, db: 0 }, ctx.request).await
 }
 
 /// Ends the session.

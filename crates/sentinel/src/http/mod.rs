@@ -57,6 +57,7 @@ pub(crate) async fn serve(
         allow_remote: false,
         login: None,
         assets_dir: None,
+        is_embedded: true,
     });
     let site = Arc::new(Http {
         server,

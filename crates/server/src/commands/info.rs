@@ -141,6 +141,15 @@ const SECTIONS: &[Section] = &[
     },
     Section { name: "cluster", title: "Cluster", by_default: true, body: Body::Fields(CLUSTER) },
     Section { name: "keyspace", title: "Keyspace", by_default: true, body: Body::Lines(keyspace) },
+    Section {
+        name: HISTORY,
+        title: "History",
+        by_default: false,
+        body: Body::Lines(|info, out| {
+            let name_of = |id| info.node.commands.registry().full_name(id).to_string();
+            info.node.observe.history.lock().info(name_of, out);
+        }),
+    },
     Section { name: DEBUG, title: "Debug", by_default: false, body: Body::Fields(EVENT_LOOP) },
     Section {
         name: slotward_metrics::SECTION,
@@ -155,6 +164,7 @@ const SEARCH: &str = "search";
 
 /// Included only if requested by name, like the metrics section.
 const DEBUG: &str = "debug";
+const HISTORY: &str = "history";
 
 /// Renders the requested sections, or the default ones if none are requested.
 pub(crate) fn render(node: &Arc<Node>, requested: &[String]) -> String {
@@ -175,7 +185,7 @@ pub(crate) fn render(node: &Arc<Node>, requested: &[String]) -> String {
     }
     let mut out = String::with_capacity(8 << 10);
     for section in SECTIONS {
-        let is_opt_in = [DEBUG, slotward_metrics::SECTION].contains(&section.name);
+        let is_opt_in = [DEBUG, HISTORY, slotward_metrics::SECTION].contains(&section.name);
         let is_included = (all_sections && !is_opt_in)
             || has(section.name)
             || (section.name == SEARCH && has("modules"))

@@ -81,6 +81,7 @@ fn console(node: &Node) -> Console {
         allow_remote: true,
         login: None,
         assets_dir: None,
+        is_embedded: true,
     })
 }
 

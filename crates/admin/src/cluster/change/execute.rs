@@ -395,14 +395,14 @@ impl Executor<'_> {
 }
 
 /// Resets a removed node's cluster state. A node that is down finds out when it comes back.
-fn reset(access: &Access, node: &str) {
+pub(super) fn reset(access: &Access, node: &str) {
     let _down = access.connect(node).and_then(|mut node| node.call(&["CLUSTER", "RESET"]));
 }
 
-/// Like `reset`, unless the node has joined another cluster meanwhile.
-pub(super) fn reset_if_alone(access: &Access, node: &str) {
+/// Whether the node runs without slots and peers, as it does after its removal.
+pub(super) fn is_empty_and_alone(access: &Access, node: &str) -> bool {
     let reply = access.connect(node).and_then(|mut node| node.text(&["CLUSTER", "NODES"]));
-    if reply.is_ok_and(|text| cluster_nodes::parse(&text).len() == 1) {
-        reset(access, node);
-    }
+    reply.is_ok_and(
+        |text| matches!(&cluster_nodes::parse(&text)[..], [only] if only.slots.is_empty()),
+    )
 }

@@ -124,6 +124,9 @@ pub(crate) struct Remove {
     sharing: BalanceOptions,
     /// The node: HOST:PORT or a node ID prefix; a master's slots are first moved to the others
     node: String,
+    /// Succeed if the node is not in the cluster
+    #[arg(long)]
+    if_exists: bool,
 }
 
 /// The options of `failover`.
@@ -398,12 +401,19 @@ fn previous_node_id(
 /// Removes a node from the cluster.
 pub(crate) fn remove(access: &Access, options: &Remove) -> anyhow::Result<()> {
     stop::listen()?;
-    let Remove { common, sharing, node } = options;
+    let Remove { common, sharing, node, if_exists } = options;
     let lines = access.nodes()?;
     if is_gone(&lines, node) {
+        let has_left = execute::is_empty_and_alone(access, node);
+        let members: Vec<&str> = lines.iter().map(|line| &*line.address).collect();
+        ensure!(
+            has_left || *if_exists,
+            "{node} is not in the cluster, whose nodes are {}",
+            members.join(", ")
+        );
         // An earlier run may have ended before resetting the node itself.
-        if !common.dry_run {
-            execute::reset_if_alone(access, node);
+        if has_left && !common.dry_run {
+            execute::reset(access, node);
         }
         if !common.json {
             print_line(&format!("{node} is not in the cluster."))?;

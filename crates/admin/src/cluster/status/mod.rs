@@ -61,7 +61,7 @@ fn print(source: &Source, options: &Status) -> anyhow::Result<()> {
         document["problems"] = report.problems().into();
         return print_line(&document.to_string());
     }
-    print_line(&table::render(&report, options.wide, now()))
+    print_line(&table::render(&report, options.wide, crate::terminal::width(), now()))
 }
 
 fn now() -> u64 {
@@ -73,5 +73,5 @@ fn now() -> u64 {
 pub(crate) fn table(source: &Source) -> anyhow::Result<String> {
     let document = source.document_with_stats(CALL_TIMEOUT)?;
     let report = serde_json::from_value(document).context("the status cannot be read")?;
-    Ok(table::render(&report, false, now()))
+    Ok(table::render(&report, false, crate::terminal::width(), now()))
 }

@@ -218,7 +218,9 @@ impl Source {
         let errors = results.iter().filter_map(|(_, reply)| reply.as_ref().err());
         let failures: Vec<String> = errors.map(|error| format!("{error:#}")).collect();
         let replies = results.into_iter().rev().filter_map(|(_, reply)| reply.ok());
-        replies.max_by_key(|reply| reply.report.recency()).ok_or_else(|| no_status_error(&failures))
+        replies
+            .max_by_key(|reply| reply.report.recency())
+            .ok_or_else(|| self.error("state", &failures))
     }
 
     /// Returns the raw status document from the first address that replies.
@@ -230,7 +232,15 @@ impl Source {
                 Err(error) => failures.push(format!("{error:#}")),
             }
         }
-        Err(no_status_error(&failures))
+        Err(self.error("state", &failures))
+    }
+
+    /// Combines the errors of all addresses.
+    pub(crate) fn error(&self, subject: &str, failures: &[String]) -> anyhow::Error {
+        let is_absent = self.addresses == DEFAULT_ADDRESSES
+            && failures.iter().all(|it| it.contains("cannot be reached"));
+        let advice = if is_absent { ". Specify a node with --cluster HOST:PORT" } else { "" };
+        anyhow!("cannot read the cluster's {subject}: {}{advice}", failures.join("; "))
     }
 
     /// The addresses to query, in order.
@@ -286,11 +296,6 @@ impl Source {
             (outcome, _) => outcome,
         }
     }
-}
-
-fn no_status_error(failures: &[String]) -> anyhow::Error {
-    let failures = failures.join("; ");
-    anyhow!("cannot read the cluster's state: {failures}. Specify a node with --cluster HOST:PORT")
 }
 
 /// Extracts the client addresses from a `sentinels` setting, whose entries are

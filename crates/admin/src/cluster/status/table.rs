@@ -1,9 +1,10 @@
 //! Renders the status as a table.
 
-use comfy_table::{CellAlignment, Table, presets};
+use comfy_table::{Table, presets};
 
 use super::node_stats::NodeStats;
 use super::report::{MoveReport, NodeReport, Report, ShardReport, TakeoverReport};
+use crate::terminal;
 
 /// A column: its title, whether it is numeric, and whether it needs `--wide`.
 struct Column(&'static str, bool, bool);
@@ -26,42 +27,69 @@ const COLUMNS: [Column; 15] = [
     Column("id", false, true),
 ];
 
-/// Renders the report. `now` is in Unix seconds.
-pub(super) fn render(report: &Report, wide: bool, now: u64) -> String {
-    let mut table = Table::new();
-    table.load_style(presets::UTF8_FULL_CONDENSED);
-    let is_visible = |index: &usize| wide || !COLUMNS[*index].2;
-    let select = |cells: Vec<String>| {
-        let cells = cells.into_iter().enumerate().filter(|(index, _)| is_visible(index));
-        cells.map(|(_, cell)| cell).collect::<Vec<_>>()
-    };
-    table.set_header(select(COLUMNS.iter().map(|column| column.0.to_owned()).collect()));
+/// The order in which columns are hidden on a narrow terminal.
+const OPTIONAL_COLUMNS: [&str; 7] = ["evicted", "saved", "ops/s", "memory", "keys", "lag", "slots"];
+/// The indexes of the columns that can be shortened.
+const SLOTS: usize = 1;
+const NODE: usize = 3;
+
+/// Renders the report within `width` columns, unless `wide` is set. `now` is in Unix seconds.
+pub(super) fn render(report: &Report, wide: bool, width: usize, now: u64) -> String {
+    let width = if wide { usize::MAX } else { width.max(40) };
+    let mut rows = rows(report, now);
+    let mut table = new_table(&rows, wide);
+    if !terminal::fits(&table, width) {
+        let addresses: Vec<&str> = rows.iter().map(|row| &*row[NODE]).collect();
+        let names = terminal::shorten_addresses(&addresses, width * 3 / 10);
+        for (row, name) in rows.iter_mut().zip(names) {
+            row[NODE] = name;
+            for cell in &mut row[..=SLOTS] {
+                *cell = terminal::wrap(cell, "", width / 7);
+            }
+        }
+        table = new_table(&rows, wide);
+        table.load_style(presets::NOTHING);
+        let index = |title: &&str| COLUMNS.iter().position(|column| column.0 == *title);
+        terminal::hide_columns(&mut table, OPTIONAL_COLUMNS.iter().filter_map(index), width);
+    }
+    let (shards, slots) = (report.shards.len(), report.slots_assigned);
+    let plural = if shards == 1 { "shard" } else { "shards" };
+    let mut lines = notes(report, now);
+    lines.push(format!("{shards} {plural}, {slots} slots; {}", sentinel_summary(report)));
+    let lines: Vec<String> = lines.iter().map(|line| terminal::wrap(line, "  ", width)).collect();
+    format!("{table}\n{}", lines.join("\n"))
+}
+
+fn rows(report: &Report, now: u64) -> Vec<Vec<String>> {
+    let mut rows = Vec::new();
     for shard in &report.shards {
         for (index, node) in shard.members.iter().enumerate() {
             let shard_cells = match index {
                 0 => [shard_label(shard), slot_ranges(&shard.slots), shard.epoch.to_string()],
                 _ => Default::default(),
             };
-            table.add_row(select(
-                [shard_cells.to_vec(), node_cells(node, &node.role, now)].concat(),
-            ));
+            rows.push([shard_cells.to_vec(), node_cells(node, &node.role, now)].concat());
         }
     }
     for node in &report.unassigned {
         let shard_cells = ["-".to_owned(), String::new(), String::new()];
-        table.add_row(select([shard_cells.to_vec(), node_cells(node, "unassigned", now)].concat()));
+        rows.push([shard_cells.to_vec(), node_cells(node, "unassigned", now)].concat());
     }
-    for (position, index) in (0..COLUMNS.len()).filter(is_visible).enumerate() {
-        if COLUMNS[index].1
-            && let Some(column) = table.column_mut(position)
-        {
-            column.set_cell_alignment(CellAlignment::Right);
-        }
-    }
-    let (shards, slots) = (report.shards.len(), report.slots_assigned);
-    let plural = if shards == 1 { "shard" } else { "shards" };
-    let lines: String = notes(report, now).iter().flat_map(|line| [line.as_str(), "\n"]).collect();
-    format!("{table}\n{lines}{shards} {plural}, {slots} slots; {}", sentinel_summary(report))
+    rows
+}
+
+fn new_table(rows: &[Vec<String>], wide: bool) -> Table {
+    let mut table = Table::new();
+    table.load_style(presets::UTF8_FULL_CONDENSED);
+    table.set_header(COLUMNS.iter().map(|column| column.0));
+    table.add_rows(rows);
+    terminal::align_right(&mut table, (0..COLUMNS.len()).filter(|index| COLUMNS[*index].1));
+    terminal::hide_columns(
+        &mut table,
+        (0..COLUMNS.len()).filter(|index| !wide && COLUMNS[*index].2),
+        0,
+    );
+    table
 }
 
 /// Returns the notes printed below the table.
@@ -74,6 +102,9 @@ fn notes(report: &Report, now: u64) -> Vec<String> {
         }
         if let Some(why) = silent.as_ref().filter(|_| node.state == "online") {
             lines.push(format!("{}: no statistics: {why}", node.address));
+        }
+        if node.figures.last_save_ok == Some(false) {
+            lines.push(format!("{}: the last snapshot failed", node.address));
         }
         if let Some(count @ 1..) = open_slots {
             lines.push(format!("{}: slots moved key by key: {count}", node.address));
@@ -246,7 +277,7 @@ mod tests {
                "taken":70,"end":90,"lost_bytes":20,"exact":true}]}]}"#;
         let report: Report = serde_json::from_str(json).unwrap();
         assert!(!report.is_ready());
-        let text = render(&report, true, 4600);
+        let text = render(&report, true, usize::MAX, 4600);
         for part in [
             "0-5460 9000",
             "870 ms",
@@ -269,10 +300,18 @@ mod tests {
         ] {
             assert!(text.contains(part), "{part:?} is missing:\n{text}");
         }
-        assert!(!render(&report, false, 4600).contains("870 ms"), "only the wide table has leases");
+        assert!(
+            !render(&report, false, usize::MAX, 4600).contains("870 ms"),
+            "only the wide table has leases"
+        );
+        let long =
+            json.replace("\"n:", "\"slotward-0.slotward-headless.production.svc.cluster.local:");
+        let narrow = render(&serde_json::from_str(&long).unwrap(), false, 80, 0);
+        assert!(narrow.lines().all(|line| line.chars().count() <= 80), "{narrow}");
+        assert!(narrow.contains("slotward-0…:7003") && narrow.contains("link up"), "{narrow}");
         for (exact, is_known) in [("true", true), ("false", false)] {
             let json = json.replace(r#"20,"exact":true"#, &format!(r#"0,"exact":{exact}"#));
-            let text = render(&serde_json::from_str(&json).unwrap(), false, 4600);
+            let text = render(&serde_json::from_str(&json).unwrap(), false, usize::MAX, 4600);
             assert_eq!(text.contains("nothing lost"), is_known, "{text}");
         }
     }

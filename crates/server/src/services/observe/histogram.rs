@@ -65,6 +65,11 @@ impl Durations {
         self.0.iter_mut().zip(buckets).for_each(|(sum, counter)| *sum += counter.get());
     }
 
+    /// Merges in another command's durations.
+    pub(crate) fn merge(&mut self, other: &Durations) {
+        self.0.iter_mut().zip(&other.0).for_each(|(sum, count)| *sum += count);
+    }
+
     /// Subtracts an earlier snapshot.
     pub(crate) fn subtract(&mut self, base: &Durations) {
         self.0.iter_mut().zip(&base.0).for_each(|(sum, base)| *sum -= base);

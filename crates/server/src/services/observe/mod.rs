@@ -10,6 +10,7 @@ mod audit;
 mod commands;
 mod execution;
 mod histogram;
+mod history;
 mod hot_keys;
 mod info;
 mod latency;
@@ -31,6 +32,7 @@ use crate::services::clients::{Client, mark};
 use audit::Audit;
 pub(crate) use commands::COMMANDS;
 pub(crate) use histogram::{Durations, Histogram};
+use history::History;
 use hot_keys::Session;
 use latency::{Latency, Sample};
 use logs::{CommandLog, Cost};
@@ -47,6 +49,7 @@ pub(crate) struct Observe {
     /// Microseconds spent in the current second, by [`BackgroundBurst`].
     burst_micros: [AtomicU64; 2],
     pub(crate) audit: Audit,
+    pub(crate) history: Mutex<History>,
     monitors: Monitors,
     notices: Notices,
     hot_keys: Mutex<Option<Session>>,

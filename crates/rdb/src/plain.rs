@@ -1,0 +1,62 @@
+//! Builds `RESTORE` payloads from plain elements, for tools that have no keyspace.
+
+use slotward_keyspace::Item;
+use slotward_types::UnixMillis;
+
+use crate::dump::with_footer;
+use crate::large::HashFormat;
+use crate::modules::{self, END, STRING};
+use crate::output::Output;
+use crate::wire::kind;
+
+/// A hash field with its value and expiry time.
+pub type PlainField = (Vec<u8>, Vec<u8>, Option<UnixMillis>);
+
+/// The contents of a key. Servers reject empty collections and duplicate members.
+#[derive(Debug, Clone, PartialEq)]
+#[allow(missing_docs)]
+pub enum PlainValue {
+    List(Vec<Vec<u8>>),
+    Set(Vec<Vec<u8>>),
+    SortedSet(Vec<(Vec<u8>, f64)>),
+    Hash(Vec<PlainField>),
+    Json(Vec<u8>),
+}
+
+impl PlainValue {
+    /// Returns the payload.
+    pub fn dump(&self) -> Vec<u8> {
+        let mut out = Output::new(false).without_keys();
+        match self {
+            PlainValue::List(items) | PlainValue::Set(items) => {
+                out.byte(if matches!(self, PlainValue::List(_)) { kind::LIST } else { kind::SET });
+                out.length(items.len());
+                items.iter().for_each(|item| out.string(item));
+            }
+            PlainValue::SortedSet(members) => {
+                out.byte(kind::ZSET);
+                out.length(members.len());
+                for (member, score) in members {
+                    out.string(member);
+                    out.double(*score);
+                }
+            }
+            PlainValue::Hash(fields) => {
+                let next_expiry = fields.iter().filter_map(|field| field.2).min();
+                let format = HashFormat::begin(&mut out, b"", fields.len(), next_expiry);
+                for (name, value, expires_at) in fields {
+                    format.field(&mut out, Item::Bytes(name), Item::Bytes(value), *expires_at);
+                }
+            }
+            PlainValue::Json(text) => {
+                let name = slotward_json::TYPE_NAME.as_bytes();
+                out.byte(kind::MODULE_2);
+                out.number(modules::module_type_id(name, slotward_json::VERSION));
+                out.number(STRING);
+                out.string(text);
+                out.number(END);
+            }
+        }
+        with_footer(out.bytes)
+    }
+}

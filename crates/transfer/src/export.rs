@@ -1,0 +1,178 @@
+//! Produces an export in chunks of bounded size.
+
+use std::collections::VecDeque;
+
+use serde::Serialize;
+use slotward_resp::Value;
+use slotward_resp::info::fields;
+
+use crate::encode::encode;
+use crate::record::{Content, Expiry, Record};
+use crate::router::{Request, Router, checked};
+use crate::scan::{Scan, Selection};
+use crate::{Error, read};
+
+/// Memory usage of the values read by one pipeline.
+const CHUNK_BYTES: usize = 1 << 20;
+/// Assumed if the user may not run `MEMORY USAGE`.
+const UNKNOWN_VALUE_BYTES: usize = CHUNK_BYTES / 16;
+
+/// The progress of an export.
+#[derive(Debug, Clone, Copy, Default, Serialize)]
+pub struct ExportCounts {
+    /// Keys written.
+    pub exported: u64,
+    /// Keys that the user may list but not read.
+    pub denied: u64,
+}
+
+/// A running export.
+pub struct Exporter {
+    router: Router,
+    scan: Scan,
+    /// Scanned keys that have not been read.
+    queue: VecDeque<QueuedKey>,
+    /// Compaction rules come last, because they need both of their keys.
+    rule_lines: String,
+    counts: ExportCounts,
+}
+
+struct QueuedKey {
+    key: Vec<u8>,
+    type_name: String,
+    bytes: usize,
+}
+
+impl Exporter {
+    /// Starts an export.
+    ///
+    /// # Errors
+    /// If some keys cannot be scanned.
+    pub async fn start(mut router: Router, selection: Selection) -> Result<Exporter, Error> {
+        let scan = Scan::start(&mut router, selection).await?;
+        Ok(Exporter {
+            router,
+            scan,
+            queue: VecDeque::new(),
+            rule_lines: String::new(),
+            counts: ExportCounts::default(),
+        })
+    }
+
+    /// The progress so far.
+    pub fn counts(&self) -> ExportCounts {
+        self.counts
+    }
+
+    /// The number of keys in the database, if available.
+    pub async fn total_keys(&mut self) -> Option<u64> {
+        let sizes = self.router.broadcast(&[b"DBSIZE"]).await.ok()?;
+        sizes.iter().map(|size| size.as_integer().map(i64::unsigned_abs)).sum()
+    }
+
+    /// Whether other databases are known to hold keys.
+    pub async fn has_other_databases(&mut self) -> bool {
+        let own = format!("db{}", self.router.endpoint.db);
+        let infos = self.router.broadcast(&[b"INFO", b"keyspace"]).await.unwrap_or_default();
+        infos.iter().filter_map(Value::as_str).flat_map(fields).any(|(name, _)| name != own)
+    }
+
+    /// Returns zero or more lines, or `None` at the end.
+    ///
+    /// # Errors
+    /// If the export cannot be completed.
+    pub async fn next_chunk(&mut self) -> Result<Option<String>, Error> {
+        if self.queue.is_empty() {
+            match self.scan.next(&mut self.router).await? {
+                Some(keys) => self.enqueue(keys).await?,
+                None => {
+                    return Ok(
+                        Some(std::mem::take(&mut self.rule_lines)).filter(|it| !it.is_empty())
+                    );
+                }
+            }
+        }
+        let mut records = self.read_values().await?;
+        read::add_field_expiries(&mut self.router, &mut records).await?;
+        for (key, rule) in read::rules(&mut self.router, &records).await? {
+            if self.scan.matches(&rule.destination) {
+                encode(
+                    &Record { key, expiry: None, content: Content::Rule(rule) },
+                    &mut self.rule_lines,
+                );
+            }
+        }
+        self.counts.exported += records.len() as u64;
+        let mut lines = String::new();
+        records.into_iter().for_each(|record| encode(&record, &mut lines));
+        Ok(Some(lines))
+    }
+
+    async fn enqueue(&mut self, keys: Vec<Vec<u8>>) -> Result<(), Error> {
+        let describe =
+            |key: &Vec<u8>| ["TYPE", "MEMORY USAGE"].map(|name| Request::new(name, key, &[]));
+        let requests: Vec<_> = keys.iter().flat_map(describe).collect();
+        let replies = self.router.read(&requests).await?;
+        for (key, replies) in keys.into_iter().zip(replies.chunks(2)) {
+            if is_key_denied(&replies[0]) {
+                self.counts.denied += 1;
+                continue;
+            }
+            let type_name = checked(replies[0].clone())?.as_str().unwrap_or_default().to_owned();
+            let bytes = replies[1].as_integer().map_or(UNKNOWN_VALUE_BYTES, |bytes| bytes as usize);
+            if bytes > self.router.endpoint.value_bytes_max {
+                return Err(Error::TooLarge(key));
+            }
+            if type_name != "none" {
+                self.queue.push_back(QueuedKey { key, type_name, bytes });
+            }
+        }
+        Ok(())
+    }
+
+    async fn read_values(&mut self) -> Result<Vec<Record>, Error> {
+        let (mut keys, mut requests, mut bytes) = (Vec::new(), Vec::new(), 0);
+        while bytes < CHUNK_BYTES
+            && let Some(queued) = self.queue.pop_front()
+        {
+            requests.push(read::request(&queued.type_name, &queued.key));
+            requests.push(Request::new("PEXPIRETIME", &queued.key, &[]));
+            bytes += queued.bytes;
+            keys.push(queued);
+        }
+        let mut replies = self.router.read(&requests).await?.into_iter();
+        let (mut records, mut replaced) = (Vec::new(), Vec::new());
+        for QueuedKey { key, type_name, .. } in keys {
+            let (value, expiry) = replies.next().zip(replies.next()).expect("two replies per key");
+            match value {
+                value if is_key_denied(&value) => self.counts.denied += 1,
+                Value::Error(text)
+                    if text.starts_with("WRONGTYPE") || text.contains("wrong Redis type") =>
+                {
+                    replaced.push(key)
+                }
+                Value::Error(text) => {
+                    return Err(Error::Reply(format!("{text} (key \"{}\")", key.escape_ascii())));
+                }
+                value => {
+                    let expiry = match checked(expiry)?.as_integer() {
+                        Some(-2) => continue,
+                        at => at.filter(|at| *at > 0).map(Expiry::AtMs),
+                    };
+                    records.extend(read::content(type_name, value)?.map(|content| Record {
+                        key,
+                        expiry,
+                        content,
+                    }));
+                }
+            }
+        }
+        self.enqueue(replaced).await?;
+        Ok(records)
+    }
+}
+
+/// Whether a key pattern, rather than a command rule, denied the request.
+fn is_key_denied(reply: &Value) -> bool {
+    matches!(reply, Value::Error(text) if text.starts_with("NOPERM") && text.contains("to access"))
+}

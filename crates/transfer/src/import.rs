@@ -1,0 +1,218 @@
+//! Writes records in pipelines. `RESTORE` checks for an existing key and stores a whole collection
+//! with its TTL in one atomic step, which ordinary commands cannot do in a pipeline.
+
+use std::collections::HashSet;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use serde::Serialize;
+use slotward_resp::Value;
+use slotward_resp::info::field;
+
+use crate::Error;
+use crate::decode::decode;
+use crate::record::{Content, Expiry, Record, Rule};
+use crate::router::{Request, Router, lookup};
+
+const BATCH_BYTES: usize = 1 << 20;
+const BATCH_LINES: usize = 1000;
+
+/// A valid line.
+#[derive(Debug)]
+pub struct Line {
+    number: u64,
+    record: Record,
+}
+
+impl Line {
+    /// Parses a line. Returns `None` if it is blank.
+    ///
+    /// # Errors
+    /// [`Error::Line`] if it is invalid.
+    pub fn parse(number: u64, text: &[u8]) -> Result<Option<Line>, Error> {
+        let record = decode(text).map_err(|cause| Error::Line(number, cause))?;
+        Ok(record.map(|record| Line { number, record }))
+    }
+
+    /// Whether the line holds a key, rather than a compaction rule.
+    pub fn is_key(&self) -> bool {
+        !matches!(self.record.content, Content::Rule(_))
+    }
+}
+
+/// The progress of an import, in keys.
+#[derive(Debug, Clone, Copy, Default, Serialize)]
+pub struct ImportCounts {
+    /// Written.
+    pub imported: u64,
+    /// Skipped because the key exists.
+    pub existing: u64,
+    /// Skipped because the expiry time has passed.
+    pub expired: u64,
+    /// Sent without a confirmation.
+    pub unconfirmed: u64,
+    /// Evicted by the servers in the meantime, whether imported or not.
+    pub evicted: u64,
+}
+
+/// A running import.
+pub struct Importer {
+    router: Router,
+    replace: bool,
+    /// A larger argument would make the server close the connection.
+    argument_bytes_max: usize,
+    evicted_at_start: u64,
+    batch: Batch,
+    counts: ImportCounts,
+}
+
+#[derive(Default)]
+struct Batch {
+    requests: Vec<Request>,
+    line_numbers: Vec<u64>,
+    keys: HashSet<Vec<u8>>,
+    bytes: usize,
+}
+
+impl Importer {
+    /// Starts an import. Existing keys are kept, unless `replace` is set.
+    ///
+    /// # Errors
+    /// If a master is unreachable.
+    pub async fn start(mut router: Router, replace: bool) -> Result<Importer, Error> {
+        const LIMIT: &str = "proto-max-bulk-len";
+        let limits = router.broadcast(&[b"CONFIG", b"GET", LIMIT.as_bytes()]).await?;
+        let limits = limits.iter().filter_map(|reply| lookup(reply, LIMIT)?.as_str()?.parse().ok());
+        Ok(Importer {
+            argument_bytes_max: limits.min().unwrap_or(usize::MAX),
+            evicted_at_start: evicted_keys(&mut router).await?,
+            router,
+            replace,
+            batch: Batch::default(),
+            counts: ImportCounts::default(),
+        })
+    }
+
+    /// The progress so far. It is also valid after an error.
+    pub fn counts(&self) -> ImportCounts {
+        self.counts
+    }
+
+    /// Queues a line.
+    ///
+    /// # Errors
+    /// If this or an earlier line is rejected, or a connection breaks.
+    pub async fn push(&mut self, Line { number, record }: Line) -> Result<(), Error> {
+        let Record { key, expiry, content } = record;
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        if matches!(expiry, Some(Expiry::AtMs(at)) if at <= now.as_millis() as i64) {
+            self.counts.expired += 1;
+            return Ok(());
+        }
+        let (is_string, value) = match content {
+            Content::Rule(rule) => return self.create_rule(number, &key, &rule).await,
+            Content::String(value) => (true, value),
+            Content::Plain(value) => (false, value.dump()),
+            Content::Dump { payload, .. } => (false, payload),
+        };
+        let is_too_large = value.len().max(key.len()) > self.argument_bytes_max;
+        // Redirects could reorder two writes of one key.
+        if is_too_large || self.batch.keys.contains(&key) {
+            self.flush().await?;
+        }
+        if is_too_large {
+            let why = format!(
+                "the value has {} bytes: raise the setting proto-max-bulk-len",
+                value.len()
+            );
+            return Err(Error::Line(number, why));
+        }
+        let request = if is_string { set } else { restore }(&key, &value, expiry, self.replace);
+        drop(value);
+        self.batch.bytes += request.bytes.len();
+        self.batch.requests.push(request);
+        self.batch.line_numbers.push(number);
+        self.batch.keys.insert(key);
+        if self.batch.bytes >= BATCH_BYTES || self.batch.requests.len() >= BATCH_LINES {
+            self.flush().await?;
+        }
+        Ok(())
+    }
+
+    /// Writes the queued lines.
+    ///
+    /// # Errors
+    /// As [`Importer::push`].
+    pub async fn finish(&mut self) -> Result<(), Error> {
+        self.flush().await?;
+        self.counts.evicted =
+            evicted_keys(&mut self.router).await?.saturating_sub(self.evicted_at_start);
+        Ok(())
+    }
+
+    /// Does not reconnect: a master that has failed may have lost acknowledged writes too.
+    async fn flush(&mut self) -> Result<(), Error> {
+        let Batch { requests, line_numbers, .. } = std::mem::take(&mut self.batch);
+        self.counts.unconfirmed += requests.len() as u64;
+        let replies = self.router.run(&requests).await?;
+        let mut outcome = Ok(());
+        for (number, reply) in line_numbers.into_iter().zip(replies) {
+            self.counts.unconfirmed -= 1;
+            match reply {
+                Value::Null => self.counts.existing += 1,
+                Value::Error(text) if text.starts_with("BUSYKEY") => self.counts.existing += 1,
+                Value::Error(text) => {
+                    self.counts.unconfirmed += u64::from(text.starts_with("UNCONFIRMED"));
+                    outcome = outcome.and(Err(Error::Line(number, text)));
+                }
+                _ => self.counts.imported += 1,
+            }
+        }
+        outcome
+    }
+
+    async fn create_rule(&mut self, number: u64, key: &[u8], rule: &Rule) -> Result<(), Error> {
+        self.flush().await?;
+        let [bucket, align] = [rule.bucket_ms, rule.align_ms].map(|ms| ms.to_string().into_bytes());
+        let arguments: [&[u8]; _] =
+            [&rule.destination, b"AGGREGATION", rule.aggregation.as_bytes(), &bucket, &align];
+        match self.router.run(&[Request::new("TS.CREATERULE", key, &arguments)]).await?.remove(0) {
+            // The rule exists, or one of its keys has expired.
+            Value::Error(text)
+                if text.contains("already has a src rule") || text.contains("not exist") =>
+            {
+                Ok(())
+            }
+            Value::Error(text) => {
+                Err(Error::Line(number, format!("cannot create the compaction rule: {text}")))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+fn set(key: &[u8], value: &[u8], expiry: Option<Expiry>, replace: bool) -> Request {
+    let expiry = expiry.map(|expiry| match expiry {
+        Expiry::AtMs(at) => ("PXAT", at.to_string()),
+        Expiry::AfterMs(ttl) => ("PX", ttl.to_string()),
+    });
+    let mut arguments = vec![value];
+    arguments.extend(expiry.iter().flat_map(|(option, ms)| [option.as_bytes(), ms.as_bytes()]));
+    arguments.extend((!replace).then_some(&b"NX"[..]));
+    Request::new("SET", key, &arguments)
+}
+
+fn restore(key: &[u8], payload: &[u8], expiry: Option<Expiry>, replace: bool) -> Request {
+    let ms = expiry.map_or(0, |(Expiry::AtMs(ms) | Expiry::AfterMs(ms))| ms).to_string();
+    let mut arguments = vec![ms.as_bytes(), payload];
+    arguments.extend(matches!(expiry, Some(Expiry::AtMs(_))).then_some(&b"ABSTTL"[..]));
+    arguments.extend(replace.then_some(&b"REPLACE"[..]));
+    Request::new("RESTORE", key, &arguments)
+}
+
+async fn evicted_keys(router: &mut Router) -> Result<u64, Error> {
+    let infos = router.broadcast(&[b"INFO", b"stats"]).await?;
+    Ok(infos
+        .iter()
+        .filter_map(|info| field(info.as_str()?, "evicted_keys")?.parse::<u64>().ok())
+        .sum())
+}

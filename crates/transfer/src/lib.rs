@@ -1,0 +1,43 @@
+//! Export and import of keys as JSON Lines, for the command line and the console.
+//!
+//! Works as an ordinary client of a node, a group or a cluster. Files and progress displays belong to
+//! the caller.
+//!
+//! **Invariants:** memory use depends on the largest value, not on the number of keys. A key is
+//! imported by one command, so it is complete or untouched. Every omitted key is counted.
+
+mod decode;
+mod discovery;
+mod encode;
+mod export;
+mod import;
+mod read;
+mod record;
+mod router;
+mod scan;
+
+pub use discovery::{Master, probe_masters};
+pub use export::{ExportCounts, Exporter};
+pub use import::{ImportCounts, Importer, Line};
+pub use router::{Endpoint, Router};
+pub use scan::Selection;
+
+/// Why a transfer stopped.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// A connection failed.
+    #[error("{0}: {1}")]
+    Connection(String, std::io::Error),
+    /// A server returned an error reply.
+    #[error("{0}")]
+    Reply(String),
+    /// A line is invalid, or was rejected by a server.
+    #[error("line {0}: {1}")]
+    Line(u64, String),
+    /// A value exceeds [`Endpoint::value_bytes_max`].
+    #[error("the value of the key \"{}\" is too large", .0.escape_ascii())]
+    TooLarge(Vec<u8>),
+    /// The deployment's state does not allow a complete transfer.
+    #[error("{0}")]
+    Unavailable(String),
+}

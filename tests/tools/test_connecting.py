@@ -1,0 +1,86 @@
+"""Profiles, URLs, and the errors for wrong connection options."""
+
+import pytest
+
+from support.certificates import Authority
+from support.harness import HOST, free_port, run_binary
+
+
+@pytest.fixture
+def profiles(tmp_path, monkeypatch):
+    monkeypatch.setenv("SLOTWARD_PROFILES_FILE", str(tmp_path / "profiles.yaml"))
+    return tmp_path / "profiles.yaml"
+
+
+@pytest.fixture
+def node(profiles, start_node):
+    node = start_node()
+    node.call("CONFIG", "SET", "requirepass", "1.50")
+    return node
+
+
+def succeeds(*words, **environment):
+    status, out, error = run_binary(*words, environment=environment)
+    assert status == 0, error
+    return out
+
+
+def fails(*words, **environment):
+    status, _, error = run_binary(*words, environment=environment)
+    assert status != 0
+    return error
+
+
+def test_options_override_the_environment_which_overrides_the_profile(profiles, node):
+    profiles.write_text(f"# mine\nprofiles:\n  a:\n    cluster: {node.address}\n    pass: 1.50\n")
+    assert node.address in succeeds("status", "--profile", "a")
+    succeeds("export", SLOTWARD_PROFILE="a")
+    succeeds("profile", "use", "a")
+    assert "# mine" in profiles.read_text()
+    assert "WRONGPASS" in fails("status", SLOTWARD_CLI_PASS="1.5")
+    succeeds("status", "--pass", "1.50", SLOTWARD_CLI_PASS_FILE="missing")
+    succeeds("status", "--cluster", f"redis://:1%2E50@{node.address}", REDISCLI_AUTH="other")
+    # The default profile applies neither to another cluster nor to a destructive command.
+    assert "NOAUTH" in fails("status", "--cluster", node.address)
+    assert "no nodes specified" in fails("cluster", "form")
+
+
+def test_profile_commands_keep_passwords_private(profiles, node):
+    succeeds("profile", "set", "a", "--cluster", f"redis://:1.50@{node.address}")
+    succeeds("profile", "set", "a", "--user", "default")
+    succeeds("export", "--profile", "a")
+    listed = succeeds("profile", "list")
+    assert node.address in listed and "1.50" not in listed and profiles.stat().st_mode & 0o777 == 0o600
+    succeeds("profile", "remove", "a")
+    assert "has no profile" in fails("export", "--profile", "a")
+
+
+@pytest.mark.parametrize(("line", "cause"), [
+    ("    tsl: true", "line 4"), ("    pass: #x", "quotes"), ("    tls: maybe", "true or false"), ("  a: {}", "twice"),
+])
+def test_invalid_profiles_name_the_cause(profiles, line, cause):
+    profiles.write_text(f"profiles:\n  a:\n    cluster: {HOST}:{free_port()}\n{line}\n")
+    error = fails("status", "--profile", "a")
+    assert cause in error and str(profiles) in error
+
+
+def test_errors_name_the_wrong_option(start_node, folder):
+    authority, port = Authority(folder), free_port()
+    node = start_node("--tls-port", port, *authority.server_options())
+    node.call("CONFIG", "SET", "requirepass", "secret")
+    for command in (["status"], ["doctor"], ["top", "--once"], ["cluster", "history"], ["export"]):
+        for options, cause in [
+            ([node.address], "--pass"),
+            ([node.address, "--pass", "wrong"], "Check the user name and the password"),
+            ([f"{HOST}:{port}"], "add --tls"),
+            ([f"rediss://{HOST}:{port}", "--cacert", authority.trusted], "--cert and --key"),
+            ([node.address, "--tls", "--insecure"], "without --tls"),
+        ]:
+            error = fails(*command, "--cluster", *options)
+            assert cause in error and "HOST:PORT" not in error, (command, error)
+
+
+def test_tables_fit_80_columns(shared_cluster):
+    for command in (["status"], ["top", "--once"]):
+        out = succeeds(*command, "--cluster", shared_cluster.nodes[0].address, COLUMNS="80")
+        assert max(map(len, out.splitlines())) <= 80 and all(node.address in out for node in shared_cluster.nodes)

@@ -1,0 +1,133 @@
+"""`slotward export` and `slotward import`. The route matrix checks every type."""
+
+import json
+import os
+import re
+import subprocess
+
+import pytest
+import redis
+
+from support.harness import BINARY, ROOT, eventually, run_binary
+
+KEYS = int(os.environ.get("KEYS", "20000"))
+EXAMPLE = re.search(r"```json\n(.*?)```", (ROOT / "docs/operate/export.md").read_text(), re.DOTALL)[1]
+
+
+def tool(node, *words, status=0, **options):
+    actual, out, error = run_binary(*words, "--cluster", node.address, **options)
+    assert actual == status, error
+    return out, error
+
+
+def strings(count, value="v"):
+    return "".join(json.dumps({"key": f"k{n}", "type": "string", "value": value}) + "\n" for n in range(count))
+
+
+def names(lines):
+    return {json.loads(line)["key"] for line in lines.splitlines()}
+
+
+def test_documented_lines_round_trip_in_another_database(start_node):
+    node = start_node()
+    assert "Imported 7 keys" in tool(node, "import", "-", "--db", 3, input=EXAMPLE)[1]
+    assert sorted(tool(node, "export", "--db", 3)[0].splitlines()) == sorted(EXAMPLE.splitlines())
+    assert names(tool(node, "export", "--db", 3, "--type", "string", "--pattern", "*t*")[0]) == {"motd"}
+    assert "Other databases" in tool(node, "export")[1]
+
+
+def test_redis_accepts_and_returns_the_same_lines(start_redis):
+    server, lines = start_redis(), EXAMPLE.splitlines()[:5] + ['{"key":"h","type":"hash","value":{"a":"b"}}']
+    tool(server, "import", "-", input="\n".join(lines))
+    assert sorted(tool(server, "export")[0].splitlines()) == sorted(lines)
+
+
+def test_existing_keys_are_kept_unless_replaced(start_node):
+    node = start_node()
+    node.call("MSET", "motd", "old", "jobs", "old")
+    assert "Kept 2 keys" in tool(node, "import", "-", input=EXAMPLE)[1]
+    assert node.call("MGET", "motd", "jobs") == ["old", "old"]
+    expired = EXAMPLE.replace("4102444800000", "1", 1)
+    assert "Skipped 1 key" in tool(node, "import", "-", "--replace", input=expired)[1]
+    assert (node.call("GET", "motd"), node.call("LLEN", "jobs")) == ("old", 2)
+
+
+def test_failures_report_the_line_and_what_was_imported(start_node, tmp_path):
+    node, path = start_node("--proto-max-bulk-len", "1mb"), tmp_path / "keys.jsonl"
+    path.write_text(strings(1500) + '\n{"key":"cut')
+    assert "nothing was imported: line 1502" in tool(node, "import", path, status=1)[1]
+    assert node.call("DBSIZE") == 0
+    error = tool(node, "import", "-", input=path.read_text(), status=1)[1]
+    assert "Imported 1,500 keys" in error and "line 1502" in error
+    assert "proto-max-bulk-len" in tool(node, "import", "-", input=strings(1, "x" * 2**21), status=1)[1]
+    assert "line 1" in tool(node, "import", "/dev/zero", status=1)[1]
+
+    node.call("FLUSHALL")
+    node.call("CONFIG", "SET", "maxmemory", node.info("memory")["used_memory"] + 2**21)
+    error = tool(node, "import", "-", input=strings(900, "x" * 9000), status=1)[1]
+    assert f"Imported {node.call('DBSIZE')} keys" in error and "OOM" in error
+    node.call("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
+    assert "evicted" in tool(node, "import", "-", input=strings(900, "x" * 9000))[1]
+
+
+def test_failed_export_leaves_the_previous_file(start_node, tmp_path):
+    node, path = start_node(), tmp_path / "keys.jsonl"
+    tool(node, "import", "-", input=EXAMPLE)
+    path.write_text("previous")
+    assert "--force" in tool(node, "export", path, status=1)[1]
+    node.call("ACL", "SETUSER", "default", "-lrange")
+    assert "lrange" in tool(node, "export", path, "--force", status=1)[1]
+    assert [file.read_text() for file in tmp_path.iterdir()] == ["previous"]
+
+
+def start(node, *words, **options):
+    return subprocess.Popen([BINARY, *words, "--cluster", node.address], text=True, **options)
+
+
+def test_transfers_follow_slot_moves_and_failovers(cluster):
+    lines, first = strings(6000, "x" * 200), cluster.nodes[0]
+    with start(first, "import", "-", stdin=subprocess.PIPE) as importing:
+        importing.stdin.write(lines[:len(lines) // 2])
+        tool(first, "cluster", "failover", cluster.master_of("a").address)
+        importing.stdin.write(lines[len(lines) // 2:])
+    assert importing.returncode == 0
+
+    # The full pipe suspends the export, while slots move from the end of the scan to its start.
+    with start(first, "export", stdout=subprocess.PIPE) as exporting:
+        exported = exporting.stdout.readline()
+        target = first.call("CLUSTER", "MYID")
+        cluster.master_of("a").call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 15400, 15600, "NODE", target)
+        eventually(lambda: cluster.master_of("a") is first, "the move")
+        cluster.wait_healthy()
+        cluster.master_of("c").kill()
+        exported += exporting.stdout.read()
+    assert exporting.returncode == 0 and names(exported) == names(lines)
+
+    first.call("ACL", "SETUSER", "reader", "on", ">secret", "~k1??", "+@read")
+    exported, report = tool(first, "export", "--user", "reader", "--pass", "secret")
+    assert len(names(exported)) == 100 and "Skipped 5,900 keys" in report
+
+
+def peak_mib(process):
+    """The rusage of a child would include the memory of this process before the exec."""
+    peak = 0
+    while True:
+        with open(f"/proc/{process.pid}/status") as status:
+            peak = max([peak, *map(int, re.findall(r"RssAnon:\s*(\d+)", status.read()))])
+        try:
+            assert process.wait(0.005) == 0
+            return peak / 1024
+        except subprocess.TimeoutExpired:
+            continue
+
+
+@pytest.mark.parametrize(("count", "size"), [(KEYS, 100), (120, 400_000)])
+def test_memory_does_not_grow_with_the_data(start_node, tmp_path, count, size):
+    source, target = (start_node("--enable-debug-command", "yes") for _ in range(2))
+    with redis.Redis(port=source.port).pipeline(transaction=False) as pipeline:
+        for n in range(count):
+            pipeline.set(n, "x" * size)
+        pipeline.execute()
+    peaks = [peak_mib(start(node, word, tmp_path / "keys")) for word, node in [("export", source), ("import", target)]]
+    print(f"{count} keys: {peaks} MiB")
+    assert max(peaks) < 32 and source.call("DEBUG", "DIGEST") == target.call("DEBUG", "DIGEST")
