@@ -21,7 +21,8 @@ DATA_VIEWS = ["keys?key=temperature", "keys?key=orders", "keys?key=seats", "keys
 VIEWS = ["topology", "live", "timeline", "slots", "keys", "keys?key=user:1", "keys?key=motd", "search", "commands",
          "messages", "memory", "hot", "slow", "profiler", "clients", "users", "settings", "node", *DATA_VIEWS]
 # Colours and widths are the same everywhere: these views have all that is made of them.
-SOME = ["topology", "live", "timeline", "slots", "keys?key=user:1", "commands", "users", *DATA_VIEWS]
+SOME = ["topology", "live", "timeline", "slots", "keys?key=user:1", "commands", "users"]
+SOME += DATA_VIEWS if "SCREENSHOTS" in os.environ else ["keys?key=temperature", "search?mode=schema"]
 # Those of docs/operate/console.md.
 PICTURES = {"topology": "topology", "keys": "keys?pattern=user&key=user:1", "timeline": "timeline"}
 

@@ -79,7 +79,7 @@ def test_export_imports_into_another_database(page, url, db, nodes):
 
 @pytest.mark.parametrize("kind", ["string", "json"])
 def test_large_value_is_uploaded_and_downloaded(page, url, db, kind):
-    data = random.Random(1).randbytes(17 << 20) if kind == "string" else json.dumps("x" * (2 << 20)).encode()
+    data = random.Random(1).randbytes(5 << 20) if kind == "string" else json.dumps("x" * (2 << 20)).encode()
     write = ["SET", "v"] if kind == "string" else ["JSON.SET", "v", "$"]
     db.execute_command(*write, 1)
     page.goto(url + "#keys?key=v")

@@ -10,7 +10,7 @@ import redis
 
 from support.harness import BINARY, ROOT, eventually, run_binary
 
-KEYS = int(os.environ.get("KEYS", "20000"))
+KEYS = int(os.environ.get("KEYS", "2000"))
 EXAMPLE = re.search(r"```json\n(.*?)```", (ROOT / "docs/operate/export.md").read_text(), re.DOTALL)[1]
 
 

@@ -88,7 +88,9 @@ pub(crate) fn with_host(address: &str, queried: &str) -> String {
 /// # Errors
 /// If the connection breaks.
 pub async fn probe_masters(link: &mut Link, address: &str) -> io::Result<Option<Vec<Master>>> {
-    if let Value::Error(_) = link.request(&["CLUSTERSCAN", "0"]).await? {
+    if let Value::Error(text) = link.request(&["CLUSTERSCAN", "0"]).await?
+        && (text.starts_with("NOPERM") || text.starts_with("ERR"))
+    {
         return Ok(None);
     }
     let mut commands = Vec::new();
