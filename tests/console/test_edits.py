@@ -174,6 +174,15 @@ def test_user_gets_exactly_the_rules_shown(api, tab, db):
     assert db("ACL", "GETUSER", "app") == db("ACL", "GETUSER", "model")
 
 
+def test_user_with_binary_rules_is_not_overwritten(api, tab, db):
+    db("ACL", "SETUSER", "odd", b"~\xff*", "+get")
+    before = db("ACL", "GETUSER", "odd")
+    visit(tab, api, "users")
+    tab.locator("li.card", has_text="odd").get_by_role("button", name="Change").click()
+    confirm(tab, "not UTF-8")
+    assert db("ACL", "GETUSER", "odd") == before
+
+
 def increment(seen):
     conditions = [{"arguments": ["GET", "n"], "reply": seen}]
     return {"key": "n", "conditions": conditions, "commands": [["SET", "n", str(int(seen) + 1)]]}

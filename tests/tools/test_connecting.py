@@ -1,5 +1,7 @@
 """Profiles, URLs, and the errors for wrong connection options."""
 
+import concurrent.futures
+
 import pytest
 
 from support.certificates import Authority
@@ -53,6 +55,18 @@ def test_profile_commands_keep_passwords_private(profiles, node):
     assert node.address in listed and "1.50" not in listed and profiles.stat().st_mode & 0o777 == 0o600
     succeeds("profile", "remove", "a")
     assert "has no profile" in fails("export", "--profile", "a")
+
+
+def test_concurrent_changes_are_kept_and_a_url_replaces_the_profile(profiles):
+    succeeds("profile", "set", 0, "--cluster", f"rediss://:old@{HOST}:1/3")
+    with concurrent.futures.ThreadPoolExecutor(6) as pool:
+        list(pool.map(lambda name: succeeds("profile", "set", name, "--cluster", f"redis://{HOST}:2"), range(6)))
+    assert profiles.read_text().count(f"{HOST}:2") == 6 and "tls" not in profiles.read_text()
+
+
+def test_sentinel_of_a_group_is_not_taken_for_an_empty_cluster(plain_group):
+    for command in (["doctor"], ["top", "--once"]):
+        assert "specify a data node" in fails(*command, "--cluster", plain_group.sentinels[0].address)
 
 
 @pytest.mark.parametrize(("line", "cause"), [

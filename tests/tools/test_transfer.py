@@ -70,6 +70,16 @@ def test_failures_report_the_line_and_what_was_imported(start_node, tmp_path):
     assert "evicted" in tool(node, "import", "-", input=strings(900, "x" * 9000))[1]
 
 
+def test_omissions_are_reported(start_node):
+    node = start_node()
+    node.call("ACL", "SETUSER", "default", "-info")
+    lines = [{"key": "h", "type": "hash", "value": {"a": 1}, "field_expires_at_ms": {"a": 1}},
+             {"key": "a", "type": "compaction-rule",
+              "value": {"destination": "b", "aggregation": "avg", "bucket_ms": 1}}]
+    report = tool(node, "import", "-", input="\n".join(map(json.dumps, lines)))[1]
+    assert all(text in report for text in ("Imported 0", "Skipped 1 key", "rules skipped", "+info")), report
+
+
 def test_failed_export_leaves_the_previous_file(start_node, tmp_path):
     node, path = start_node(), tmp_path / "keys.jsonl"
     tool(node, "import", "-", input=EXAMPLE)

@@ -301,6 +301,19 @@ impl Access {
         bail!("cannot connect to the cluster: {}", failures.join("; "))
     }
 
+    /// Fails if the only seed is a sentinel that reports no cluster nodes.
+    pub(crate) fn reject_sentinel_of_group(&self) -> anyhow::Result<()> {
+        let [seed] = &self.cluster[..] else { return Ok(()) };
+        let reply = self
+            .connect_with_timeout(seed, PROBE_TIMEOUT)
+            .and_then(|mut it| it.text(&["CLUSTER", "NODES"]));
+        ensure!(
+            !reply.is_ok_and(|text| text.trim().is_empty()),
+            "{seed} is a sentinel that knows no cluster; for a group without slots, specify a data node"
+        );
+        Ok(())
+    }
+
     /// Puts these nodes first in [`Access::candidates`], because a seed node may leave the cluster.
     pub(crate) fn set_members(&self, members: Vec<String>) {
         *self.members.lock() = members;

@@ -58,7 +58,7 @@ pub(crate) fn with_footer(bytes: Vec<u8>) -> Vec<u8> {
     with_versioned_footer(VERSION_WRITTEN, bytes)
 }
 
-fn with_versioned_footer(version: u32, mut bytes: Vec<u8>) -> Vec<u8> {
+pub(crate) fn with_versioned_footer(version: u32, mut bytes: Vec<u8>) -> Vec<u8> {
     bytes.extend_from_slice(&(version as u16).to_le_bytes());
     let checksum = crc64(0, &bytes);
     bytes.extend_from_slice(&checksum.to_le_bytes());

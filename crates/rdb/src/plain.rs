@@ -3,11 +3,12 @@
 use slotward_keyspace::Item;
 use slotward_types::UnixMillis;
 
-use crate::dump::with_footer;
+use crate::dump::with_versioned_footer;
 use crate::large::HashFormat;
 use crate::modules::{self, END, STRING};
 use crate::output::Output;
-use crate::wire::kind;
+use crate::wire::{VERSION_VALKEY_MIN, VERSION_WRITTEN, kind};
+use crate::writer::Dialect;
 
 /// A hash field with its value and expiry time.
 pub type PlainField = (Vec<u8>, Vec<u8>, Option<UnixMillis>);
@@ -24,9 +25,10 @@ pub enum PlainValue {
 }
 
 impl PlainValue {
-    /// Returns the payload.
-    pub fn dump(&self) -> Vec<u8> {
-        let mut out = Output::new(false).without_keys();
+    /// Returns the payload for a server of this dialect.
+    pub fn dump(&self, dialect: Dialect) -> Vec<u8> {
+        let mut out = Output::new(false).with_dialect(dialect).without_keys();
+        let mut version = VERSION_WRITTEN;
         match self {
             PlainValue::List(items) | PlainValue::Set(items) => {
                 out.byte(if matches!(self, PlainValue::List(_)) { kind::LIST } else { kind::SET });
@@ -43,6 +45,9 @@ impl PlainValue {
             }
             PlainValue::Hash(fields) => {
                 let next_expiry = fields.iter().filter_map(|field| field.2).min();
+                if next_expiry.is_some() && dialect == Dialect::Valkey {
+                    version = VERSION_VALKEY_MIN;
+                }
                 let format = HashFormat::begin(&mut out, b"", fields.len(), next_expiry);
                 for (name, value, expires_at) in fields {
                     format.field(&mut out, Item::Bytes(name), Item::Bytes(value), *expires_at);
@@ -57,6 +62,6 @@ impl PlainValue {
                 out.number(END);
             }
         }
-        with_footer(out.bytes)
+        with_versioned_footer(version, out.bytes)
     }
 }

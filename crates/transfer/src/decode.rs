@@ -41,11 +41,13 @@ pub(crate) fn decode(line: &[u8]) -> Parsed<Option<Record>> {
         false => format!("invalid JSON at column {}: {}", error.column(), cause(&error)),
     })?;
     let key = object.required("key", bytes)?;
-    let expiry =
-        match (object.optional("expires_at_ms", millis)?, object.optional("ttl_ms", millis)?) {
-            (Some(_), Some(_)) => return Err("give either expires_at_ms or ttl_ms".to_owned()),
-            (at, ttl) => at.map(Expiry::AtMs).or(ttl.map(Expiry::AfterMs)),
-        };
+    let expiry = match (
+        object.optional("expires_at_ms", millis)?,
+        object.optional("ttl_ms", bounded_millis)?,
+    ) {
+        (Some(_), Some(_)) => return Err("give either expires_at_ms or ttl_ms".to_owned()),
+        (at, ttl) => at.map(Expiry::AtMs).or(ttl.map(Expiry::AfterMs)),
+    };
     let content = content(&mut object)?;
     object.finish()?;
     Ok(Some(Record { key, expiry, content }))
@@ -72,9 +74,7 @@ fn content(object: &mut Object<'_>) -> Parsed<Content> {
             PlainValue::SortedSet(object.required("value", |raw| non_empty(map(raw, score)?))?)
         }
         "hash" => hash(object)?,
-        "json" | "rejson-rl" => {
-            PlainValue::Json(object.required("value", |raw| Ok(raw.get().into()))?)
-        }
+        "json" | "rejson-rl" => PlainValue::Json(object.required("value", document)?),
         _ => {
             return Err(format!(
                 "the type \"{}\" needs a dump; the types with a value are string, list, set, zset, hash and json",
@@ -86,7 +86,7 @@ fn content(object: &mut Object<'_>) -> Parsed<Content> {
 
 fn hash(object: &mut Object<'_>) -> Parsed<PlainValue> {
     let fields = object.required("value", |raw| non_empty(map(raw, bytes)?))?;
-    let expiries = object.optional("field_expires_at_ms", |raw| map(raw, millis))?;
+    let expiries = object.optional("field_expires_at_ms", |raw| map(raw, bounded_millis))?;
     let mut expiries: HashMap<_, _> = expiries.into_iter().flatten().collect();
     let fields = fields.into_iter().map(|(name, value)| {
         let expires_at = expiries.remove(&name).map(UnixMillis);
@@ -166,7 +166,22 @@ fn score(raw: &RawValue) -> Parsed<f64> {
 fn millis(raw: &RawValue) -> Parsed<i64> {
     let text = raw.get().trim_matches('"');
     let number = text.strip_suffix(".0").unwrap_or(text).parse().ok().filter(|ms| *ms > 0);
-    number.ok_or_else(|| format!("{} is not a positive integer", excerpt(raw.get().as_bytes())))
+    number.ok_or_else(|| {
+        format!("{} is not a positive number of milliseconds", excerpt(raw.get().as_bytes()))
+    })
+}
+
+/// Applies the limit of field expiry times, which also catches microseconds.
+fn bounded_millis(raw: &RawValue) -> Parsed<i64> {
+    millis(raw).and_then(|ms| if ms < 1 << 48 { Ok(ms) } else { Err(format!("{ms} is too large")) })
+}
+
+/// Checks numbers and escapes, which raw JSON skips. The server limits the depth.
+fn document(raw: &RawValue) -> Parsed<Vec<u8>> {
+    match parse::<serde_json::Value>(raw) {
+        Err(error) if !error.contains("recursion limit") => Err(error),
+        _ => Ok(raw.get().into()),
+    }
 }
 
 fn parse<'a, T: Deserialize<'a>>(raw: &'a RawValue) -> Parsed<T> {
@@ -253,6 +268,8 @@ mod tests {
             (r#""string","value":{"base64":"!"}"#, "invalid base64"),
             (r#""string","value":"a"#, "truncated"),
             (r#""list","value":[]"#, "empty"),
+            (r#""json","value":[1e999]"#, "out of range"),
+            (r#""string","value":"a","ttl_ms":9223372036854775807"#, "too large"),
             (r#""set","value":[1,"1"]"#, "twice"),
             (r#""zset","value":{"a":"nan"}"#, "score"),
             (r#""zset","value":{"a":1e999}"#, "score"),

@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde::Serialize;
+use slotward_rdb::{Dialect, PlainValue};
 use slotward_resp::Value;
 use slotward_resp::info::field;
 
@@ -39,7 +40,7 @@ impl Line {
     }
 }
 
-/// The progress of an import, in keys.
+/// The progress of an import.
 #[derive(Debug, Clone, Copy, Default, Serialize)]
 pub struct ImportCounts {
     /// Written.
@@ -52,12 +53,19 @@ pub struct ImportCounts {
     pub unconfirmed: u64,
     /// Evicted by the servers in the meantime, whether imported or not.
     pub evicted: u64,
+    /// Masters whose evictions the user may not read.
+    pub unmonitored: u64,
+    /// Compaction rules created.
+    pub rules: u64,
+    /// Compaction rules skipped because a series is missing or in another slot.
+    pub unlinked: u64,
 }
 
 /// A running import.
 pub struct Importer {
     router: Router,
     replace: bool,
+    dialect: Dialect,
     /// A larger argument would make the server close the connection.
     argument_bytes_max: usize,
     evicted_at_start: u64,
@@ -82,9 +90,14 @@ impl Importer {
         const LIMIT: &str = "proto-max-bulk-len";
         let limits = router.broadcast(&[b"CONFIG", b"GET", LIMIT.as_bytes()]).await?;
         let limits = limits.iter().filter_map(|reply| lookup(reply, LIMIT)?.as_str()?.parse().ok());
+        let greetings = router.broadcast(&[b"HELLO", b"2"]).await?;
+        let is_valkey = greetings
+            .iter()
+            .any(|reply| lookup(reply, "server").and_then(Value::as_str) == Some("valkey"));
         Ok(Importer {
+            dialect: if is_valkey { Dialect::Valkey } else { Dialect::Redis },
             argument_bytes_max: limits.min().unwrap_or(usize::MAX),
-            evicted_at_start: evicted_keys(&mut router).await?,
+            evicted_at_start: evicted_keys(&mut router).await?.iter().sum(),
             router,
             replace,
             batch: Batch::default(),
@@ -104,14 +117,21 @@ impl Importer {
     pub async fn push(&mut self, Line { number, record }: Line) -> Result<(), Error> {
         let Record { key, expiry, content } = record;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        if matches!(expiry, Some(Expiry::AtMs(at)) if at <= now.as_millis() as i64) {
+        let has_passed = |at: i64| at <= now.as_millis() as i64;
+        let has_no_fields = match &content {
+            Content::Plain(PlainValue::Hash(fields)) => {
+                fields.iter().all(|field| field.2.is_some_and(|at| has_passed(at.0)))
+            }
+            _ => false,
+        };
+        if has_no_fields || matches!(expiry, Some(Expiry::AtMs(at)) if has_passed(at)) {
             self.counts.expired += 1;
             return Ok(());
         }
         let (is_string, value) = match content {
             Content::Rule(rule) => return self.create_rule(number, &key, &rule).await,
             Content::String(value) => (true, value),
-            Content::Plain(value) => (false, value.dump()),
+            Content::Plain(value) => (false, value.dump(self.dialect)),
             Content::Dump { payload, .. } => (false, payload),
         };
         let is_too_large = value.len().max(key.len()) > self.argument_bytes_max;
@@ -144,8 +164,9 @@ impl Importer {
     /// As [`Importer::push`].
     pub async fn finish(&mut self) -> Result<(), Error> {
         self.flush().await?;
-        self.counts.evicted =
-            evicted_keys(&mut self.router).await?.saturating_sub(self.evicted_at_start);
+        let evicted = evicted_keys(&mut self.router).await?;
+        self.counts.evicted = evicted.iter().sum::<u64>().saturating_sub(self.evicted_at_start);
+        self.counts.unmonitored = (self.router.masters().len() - evicted.len()) as u64;
         Ok(())
     }
 
@@ -162,7 +183,11 @@ impl Importer {
                 Value::Error(text) if text.starts_with("BUSYKEY") => self.counts.existing += 1,
                 Value::Error(text) => {
                     self.counts.unconfirmed += u64::from(text.starts_with("UNCONFIRMED"));
-                    outcome = outcome.and(Err(Error::Line(number, text)));
+                    let advice = match text.contains("Bad data format") {
+                        true => ": the server does not support this type or value",
+                        false => "",
+                    };
+                    outcome = outcome.and(Err(Error::Line(number, text + advice)));
                 }
                 _ => self.counts.imported += 1,
             }
@@ -176,17 +201,19 @@ impl Importer {
         let arguments: [&[u8]; _] =
             [&rule.destination, b"AGGREGATION", rule.aggregation.as_bytes(), &bucket, &align];
         match self.router.run(&[Request::new("TS.CREATERULE", key, &arguments)]).await?.remove(0) {
-            // The rule exists, or one of its keys has expired.
-            Value::Error(text)
-                if text.contains("already has a src rule") || text.contains("not exist") =>
-            {
-                Ok(())
+            Value::Error(text) if text.contains("already has a src rule") => {}
+            Value::Error(text) if text.contains("not exist") || text.starts_with("CROSSSLOT") => {
+                self.counts.unlinked += 1
             }
             Value::Error(text) => {
-                Err(Error::Line(number, format!("cannot create the compaction rule: {text}")))
+                return Err(Error::Line(
+                    number,
+                    format!("cannot create the compaction rule: {text}"),
+                ));
             }
-            _ => Ok(()),
+            _ => self.counts.rules += 1,
         }
+        Ok(())
     }
 }
 
@@ -209,10 +236,10 @@ fn restore(key: &[u8], payload: &[u8], expiry: Option<Expiry>, replace: bool) ->
     Request::new("RESTORE", key, &arguments)
 }
 
-async fn evicted_keys(router: &mut Router) -> Result<u64, Error> {
+async fn evicted_keys(router: &mut Router) -> Result<Vec<u64>, Error> {
     let infos = router.broadcast(&[b"INFO", b"stats"]).await?;
     Ok(infos
         .iter()
         .filter_map(|info| field(info.as_str()?, "evicted_keys")?.parse::<u64>().ok())
-        .sum())
+        .collect())
 }

@@ -223,6 +223,9 @@ impl Router {
                 if is_closed { io::Error::other("the connection was closed") } else { error };
             Error::Connection(address.to_owned(), error)
         })?;
+        if matches!(replies.first(), Some(Value::Error(text)) if text.starts_with("NOAUTH")) {
+            return Err(Error::Reply(format!("NOAUTH {address} requires a password")));
+        }
         self.links.insert(address.to_owned(), link);
         Ok(replies)
     }
@@ -243,7 +246,9 @@ impl Endpoint {
             Some((user, password)) => vec![b"AUTH", user, password],
         };
         match link.request(&words).await.map_err(broken)? {
-            Value::Error(text) if !text.contains("without any password") => Err(Error::Reply(text)),
+            Value::Error(text) if !text.contains("without any password") => {
+                Err(Error::Reply(format!("{text} (node {address}).")))
+            }
             _ => Ok(link),
         }
     }

@@ -14,7 +14,7 @@ use crate::cluster::print_line;
 pub(crate) enum Command {
     /// List the profiles, without their passwords
     List,
-    /// Create or update a profile from the connection options
+    /// Create or update a profile from the connection options; a URL replaces all its settings
     Set {
         /// The profile's name
         name: String,
@@ -39,6 +39,7 @@ pub(crate) enum Command {
 
 /// Runs a subcommand.
 pub(crate) fn run(command: &Command) -> anyhow::Result<()> {
+    let _lock = (!matches!(command, Command::List)).then(super::file::lock).transpose()?;
     let mut file = ProfilesFile::read()?;
     match command {
         Command::List => return list(&file),
@@ -48,7 +49,9 @@ pub(crate) fn run(command: &Command) -> anyhow::Result<()> {
             for path in options.paths() {
                 *path = std::path::absolute(&*path)?.to_string_lossy().into_owned();
             }
-            let existing = file.contents.profiles.remove(name).unwrap_or_default();
+            let has_url = options.cluster.iter().any(|entry| entry.contains("://"));
+            let existing =
+                file.contents.profiles.remove(name).filter(|_| !has_url).unwrap_or_default();
             let mut profile = merge([existing, Profile::default(), options])?;
             profile.pass.take_if(|_| profile.pass_file.is_some());
             profile.validate().with_context(|| format!("profile {name:?}"))?;

@@ -33,10 +33,7 @@ pub(super) struct Contents {
 impl ProfilesFile {
     /// A missing file has no profiles.
     pub(super) fn read() -> anyhow::Result<ProfilesFile> {
-        let folder =
-            variable("XDG_CONFIG_HOME").map_or_else(|| home().join(".config"), PathBuf::from);
-        let path = variable("SLOTWARD_PROFILES_FILE")
-            .map_or_else(|| folder.join("slotward/profiles.yaml"), PathBuf::from);
+        let path = location();
         let context = || format!("cannot read {}", path.display());
         let text = read_text(&path).with_context(context)?;
         let contents = serde_yaml::from_str(&text).with_context(context)?;
@@ -86,11 +83,24 @@ impl ProfilesFile {
             text.len() as u64 <= FILE_BYTES_MAX,
             "the file would exceed {FILE_BYTES_MAX} bytes"
         );
-        let created = self.path.parent().map_or(Ok(()), fs::create_dir_all);
-        let written =
-            created.and_then(|()| slotward_system::replace_private(&self.path, text.as_bytes()));
+        let written = slotward_system::replace_private(&self.path, text.as_bytes());
         written.with_context(|| format!("cannot write {}", self.path.display()))
     }
+}
+
+fn location() -> PathBuf {
+    let folder = variable("XDG_CONFIG_HOME").map_or_else(|| home().join(".config"), PathBuf::from);
+    variable("SLOTWARD_PROFILES_FILE")
+        .map_or_else(|| folder.join("slotward/profiles.yaml"), PathBuf::from)
+}
+
+/// Creates and locks the file's directory, so that concurrent changes are not lost.
+pub(super) fn lock() -> anyhow::Result<File> {
+    let folder = std::path::absolute(location())?.with_file_name("");
+    let locked = fs::create_dir_all(&folder)
+        .and_then(|()| File::open(&folder))
+        .and_then(|it| it.lock().map(|()| it));
+    locked.with_context(|| format!("cannot lock {}", folder.display()))
 }
 
 fn home() -> PathBuf {

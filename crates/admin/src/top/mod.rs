@@ -68,6 +68,7 @@ fn top(access: &Access, options: &Options) -> anyhow::Result<()> {
     } else {
         access.with_seeds(vec![DEFAULT_SEED.to_owned()])
     };
+    access.reject_sentinel_of_group()?;
     if options.once || options.json {
         return once(&access, options);
     }
@@ -130,6 +131,8 @@ fn once(access: &Access, options: &Options) -> anyhow::Result<()> {
         return print_line(&page::nodes(&rows, 0, terminal::width()).join("\n"));
     }
     let pages = rows.iter().zip(&found).map(|(row, found)| page::node(row, found.as_ref(), false));
+    let fit = |line: &String| console::truncate_str(line, terminal::width(), "…").into_owned();
+    let pages = pages.map(|lines| lines.iter().map(fit).collect::<Vec<_>>());
     print_line(&pages.map(|lines| lines.join("\n")).collect::<Vec<_>>().join("\n\n"))
 }
 

@@ -61,7 +61,7 @@ async fn import(access: &Access, options: &Options) -> anyhow::Result<()> {
         Importer::start(router, options.replace).await.context("nothing was imported")?;
     let outcome = interruptible(write(&file, &mut importer, total)).await;
     summarize(importer.counts());
-    outcome.context("the import is incomplete, and can be run again")
+    outcome.context("the import is incomplete")
 }
 
 fn open(path: &Path) -> io::Result<File> {
@@ -113,6 +113,20 @@ fn summarize(counts: ImportCounts) {
         if count > 0 {
             report(&format!("{before} {} {after}.", keys(count)));
         }
+    }
+    if counts.rules > 0 {
+        report(&format!("Compaction rules created: {}.", counts.rules));
+    }
+    if counts.unlinked > 0 {
+        report(&format!(
+            "Compaction rules skipped because a series is missing or in another slot: {}.",
+            counts.unlinked
+        ));
+    }
+    if counts.unmonitored > 0 {
+        report(
+            "Evictions during the import could not be checked: that needs the permission +info.",
+        );
     }
 }
 

@@ -146,5 +146,6 @@ export async function command(words, options = {}) {
 export function messageOf(error) {
   const text = error instanceof Error ? error.message : String(error);
   const denied = /NOPERM .* to run the '([^']+)' command$/.exec(text)?.[1];
+  if (text.endsWith('No permissions to access a key')) return `${text}. The user needs a key pattern (~) that matches it.`;
   return denied ? `${text}. This needs the permission +${denied.toLowerCase()}.` : text;
 }

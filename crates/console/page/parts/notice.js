@@ -17,18 +17,18 @@ function drop(one) {
 /** @param {string} text */
 export function tell(text) {
   const one = { text, bad: false };
-  shown = [...shown.slice(-2), one];
+  shown = [one];
   setTimeout(drop, 5000, one);
   refresh();
 }
 
 /**
- * Shows an error until it is dismissed.
+ * Shows an error until it is dismissed, or a later action succeeds.
  *
  * @param {unknown} error
  */
 export function complain(error) {
-  shown = [...shown.slice(-2), { text: messageOf(error), bad: true }];
+  shown = [...shown.filter(({ bad }) => bad).slice(-2), { text: messageOf(error), bad: true }];
   refresh();
 }
 

@@ -57,3 +57,6 @@ export const bar = (share, colour) => html`
 
 /** @param {string} colour */
 export const swatch = (colour) => html`<i class="swatch" aria-hidden="true" .style=${`background: ${colour}`}></i>`;
+
+/** @param {number} [keys]  The number of keys that could not be measured. */
+export const unreadable = (keys) => (keys ? html`<p class="note">Sizes are incomplete: some keys could not be measured. This needs read access to all keys (%R~*).</p>` : nothing);

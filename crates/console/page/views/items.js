@@ -47,7 +47,6 @@ export class ItemsView {
     const expiry = this.kind.expire ? [{
       title: 'Expires in',
       by: ({ item }) => item[2],
-      spare: true,
       cell: (item) => html`<button class="quiet small" @click=${withinRow(() => this.#expire(item))}>${item.item[2] ? duration(item.item[2]) : 'never'}</button>`,
     }] : [];
     this.table = new Table('Value', [...this.kind.columns, ...expiry, { title: '', cell: (item) => this.#actions(item) }],
@@ -166,7 +165,9 @@ export class ItemsView {
     if (this.edits && values && Object.values(values).every((value) => typeof value === 'string')) return this.#set(await this.#withExpiry(item));
     const parts = values ?? (Array.isArray(item.item) ? Object.fromEntries((item.item[1] ?? []).map((/** @type {[Bytes, Bytes]} */ [name, value]) => [toLine(name), value])) : { value: item.item });
     const views = Object.entries(parts).map(([name, value]) => ({ name, view: new TextView(/** @type {Bytes} */ (value), null) }));
-    await ask({ title: `View ${this.kind.one}`, wide: true, body: () => views.map(({ name, view }) => html`<h3>${name}</h3>${view.render()}`) });
+    await ask({ title: `View ${this.kind.one}`, wide: true, body: () => html`
+      ${values && this.edits ? html`<p class="muted">Binary data and values above 1 MiB cannot be edited as text.</p>` : nothing}
+      ${views.map(({ name, view }) => html`<h3>${name}</h3>${view.render()}`)}` });
     return undefined;
   }
 }

@@ -7,7 +7,7 @@ import { toId, toLine } from '../data/bytes.js';
 import { plural, size } from '../data/format.js';
 import { refresh } from '../parts/refresh.js';
 import { sign } from '../parts/signs.js';
-import { bar, problem, progress } from '../parts/states.js';
+import { bar, problem, progress, unreadable } from '../parts/states.js';
 import { Table } from '../parts/table.js';
 import { typeName } from './keys.js';
 
@@ -20,6 +20,7 @@ export class LargestKeys {
   #rows = [];
   #scanned = 0;
   #total = 0;
+  #unreadable = 0;
   #isComplete = false;
   /** @type {unknown} */
   #problem = null;
@@ -36,11 +37,12 @@ export class LargestKeys {
     if (this.#running) return;
     this.#running = new AbortController();
     const { signal } = this.#running;
-    [this.#rows, this.#scanned, this.#isComplete, this.#problem] = [[], 0, false, null];
+    [this.#rows, this.#scanned, this.#isComplete, this.#problem, this.#unreadable] = [[], 0, false, null, 0];
     try {
       for (let cursor = ''; !this.#isComplete; this.#isComplete = !cursor) {
         refresh();
         const page = await get('largest-keys', { cursor }, signal);
+        this.#unreadable += page.unreadable;
         const distinct = new Map([...this.#rows, ...page.keys].map((row) => [toId(row.name), row]));
         this.#rows = [...distinct.values()].toSorted((left, right) => right.bytes - left.bytes).slice(0, ROWS_MAX);
         [cursor, this.#scanned, this.#total] = [page.cursor, this.#scanned + page.scanned, page.total];
@@ -59,8 +61,9 @@ export class LargestKeys {
   render() {
     return html`
       ${this.#problem ? problem(this.#problem) : nothing}
+      ${unreadable(this.#unreadable)}
       <div class="bar-of-tools">${this.#running ? html`${progress('Scanned', this.#scanned, this.#total)}<button @click=${() => this.close()}>Stop</button>` : html`
-        <span class="muted">Measured ${this.#isComplete ? 'all' : 'a sample of'} ${plural(this.#scanned, 'key')}</span>
+        <span class="muted">Measured ${this.#isComplete && !this.#unreadable ? 'all' : 'a sample of'} ${plural(this.#scanned - this.#unreadable, 'key')}</span>
         <button @click=${() => this.open()}>${sign('again')}Refresh</button>`}
       </div>
       <section class="card fill">${this.#table.render(this.#rows)}</section>`;

@@ -7,11 +7,11 @@ import { toId, toLine } from '../data/bytes.js';
 import { count, plural, size } from '../data/format.js';
 import { refresh } from '../parts/refresh.js';
 import { sign } from '../parts/signs.js';
-import { bar, empty, loading, problem, progress } from '../parts/states.js';
+import { bar, empty, loading, problem, progress, unreadable } from '../parts/states.js';
 import { Table } from '../parts/table.js';
 
 /** @typedef {{prefix: string, keys: number, bytes: number, sampled?: boolean}} Group */
-/** @typedef {{groups: Group[], scanned: number, total: number, cursor?: string?, leftOut?: number}} Answer */
+/** @typedef {{groups: Group[], scanned: number, total: number, cursor?: string?, leftOut?: number, unreadable: number}} Answer */
 
 /** Adds the next part of a scan. @param {Answer?} sum @param {Answer} part @returns {Answer} */
 function merge(sum, part) {
@@ -25,6 +25,7 @@ function merge(sum, part) {
     ...part,
     groups: [...groups.values()].toSorted((left, right) => right.bytes - left.bytes),
     scanned: Math.min(part.total, (sum?.scanned ?? 0) + part.scanned),
+    unreadable: (sum?.unreadable ?? 0) + part.unreadable,
     leftOut: Math.max(sum?.leftOut ?? 0, part.leftOut ?? 0),
   };
 }
@@ -105,6 +106,7 @@ export class Memory {
         ${this.#prefix ? html`<a class="button" href=${link('keys', { pattern: `${this.#prefix}*` })}>Show these keys</a>` : nothing}
         <button @click=${this.#measure}>${sign('again')}Refresh</button>
       </div>
+      ${unreadable(answer.unreadable)}
       ${answer.cursor ? progress('Scanned', answer.scanned, answer.total) : nothing}
       ${answer.leftOut ? html`<p class="muted">${plural(answer.leftOut, 'smaller prefix', 'smaller prefixes')} not shown.</p>` : nothing}
       ${answer.groups.length ? html`<section class="card fill">${this.#table.render(answer.groups)}</section>`

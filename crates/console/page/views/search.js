@@ -1,7 +1,7 @@
 /** Search indexes: queries, aggregations, query plans and schemas. */
 
 import { html, nothing } from '../vendor/lit-html.js';
-import { change, go, link, read } from '../data/address.js';
+import { change, database, go, link, read } from '../data/address.js';
 import { command } from '../data/api.js';
 import { fromId, quoted, toId, toLine } from '../data/bytes.js';
 import { count, duration, plural } from '../data/format.js';
@@ -70,6 +70,7 @@ export class Search {
   render() {
     if (/unknown command/i.test(this.#indexes.problem ?? '')) return empty('Search is not available', 'These servers do not support the FT commands.');
     return this.#indexes.render((indexes) => (indexes.length ? html`
+      ${database() ? html`<p class="note">Indexes cover database 0 only.</p>` : nothing}
       <div class="bar-of-tools">
         ${dropdown('Index', indexes.map((id) => [id, toLine(fromId(id))]), toId(this.#request.index), (index) => go('search', { index, mode: this.#mode }))}
         ${tabs('Mode', MODES, this.#mode, (mode) => this.#apply({ mode }))}
@@ -116,7 +117,7 @@ export class Search {
       ${rows.length ? html`<section class="card fill"><div class="table" role="region" aria-label="Results" tabindex="0"><table>
         <thead><tr>${[...(hasKeys ? ['Key'] : []), ...names].map((name) => html`<th scope="col">${name}</th>`)}</tr></thead>
         <tbody class="mono">${rows.map(({ id, fields }) => html`<tr>
-          ${hasKeys ? html`<td><a href=${link('keys', { key: toId(id) })}>${toLine(id)}</a></td>` : nothing}
+          ${hasKeys ? html`<td><a href=${link('keys', { key: toId(id), db: null })}>${toLine(id)}</a></td>` : nothing}
           ${names.map((name) => html`<td>${Object.hasOwn(fields, name) ? cell(fields[name]) : ''}</td>`)}</tr>`)}</tbody>
       </table></div></section>` : empty('No results', 'Terms match whole words. Use ann* for a prefix search.')}`;
   }

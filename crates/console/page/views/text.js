@@ -38,6 +38,10 @@ export class TextView {
     });
   }
 
+  get isEditing() {
+    return this.#draft !== null;
+  }
+
   render() {
     const decoded = this.#decoded;
     if (!decoded) return nothing;

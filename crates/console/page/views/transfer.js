@@ -59,7 +59,7 @@ export async function saveExport(selection, name) {
 class ImportPass {
   keys = 0;
   /** @type {Record<string, number>} */
-  counts = { imported: 0, existing: 0, expired: 0, unconfirmed: 0, evicted: 0 };
+  counts = { imported: 0, existing: 0, expired: 0, unconfirmed: 0, evicted: 0, unmonitored: 0, rules: 0, unlinked: 0 };
   failure = '';
   isComplete = false;
   isStopped = false;
@@ -86,13 +86,16 @@ class ImportPass {
   }
 
   summary() {
-    const { imported, existing, expired, unconfirmed, evicted } = this.counts;
+    const { imported, existing, expired, unconfirmed, evicted, unmonitored, rules, unlinked } = this.counts;
     return [
       `Imported ${plural(imported, 'key')}.`,
       existing && `Kept ${plural(existing, 'key')} that already existed.`,
       expired && `Skipped ${plural(expired, 'key')} whose expiry time has passed.`,
       unconfirmed && `No reply came for ${plural(unconfirmed, 'key')} that may have been imported.`,
       evicted && `The servers evicted ${plural(evicted, 'key')} to stay within maxmemory.`,
+      unmonitored && 'Evictions could not be checked: that needs the permission +info.',
+      rules && `Created ${plural(rules, 'compaction rule')}.`,
+      unlinked && `Skipped ${plural(unlinked, 'compaction rule')} whose series are missing or in different slots.`,
     ].filter(Boolean).join(' ');
   }
 }

@@ -58,6 +58,7 @@ function changesOf(user, { status, password, rules }) {
  * @param {User} [shown]  Absent for a new user.
  */
 async function checkUnchanged(name, shown) {
+  if (shown?.line.includes('\ufffd')) throw new Error('Nothing was changed. The name or a rule is not UTF-8: use ACL SETUSER on the command line.');
   const current = (await fetchUsers()).find((user) => user.name === name);
   if (current?.line === shown?.line) return;
   if (!current) throw new Error('Nothing was changed. The user no longer exists.');

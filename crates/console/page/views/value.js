@@ -9,6 +9,7 @@ import { deleteKey, replaceValue, validTtl } from '../data/edits.js';
 import { count, duration, size } from '../data/format.js';
 import { remember } from '../data/recent.js';
 import { change } from '../parts/change.js';
+import { ask } from '../parts/dialog.js';
 import { complain, tell } from '../parts/notice.js';
 import { properties } from '../parts/properties.js';
 import { refresh } from '../parts/refresh.js';
@@ -164,6 +165,11 @@ export class ValueView {
     changeAddress({ key: null });
   };
 
+  #reload = async () => {
+    const hasDraft = this.#body instanceof TextView && this.#body.isEditing;
+    if (!hasDraft || await ask({ title: 'Discard your edit', action: 'Discard', danger: true, body: () => 'Refreshing replaces your input with the stored value.' })) await this.load();
+  };
+
   #copyName = async () => {
     try {
       await navigator.clipboard.writeText(toLine(this.key));
@@ -180,7 +186,7 @@ export class ValueView {
         <button class="quiet icon back" aria-label="Back to the list" @click=${() => changeAddress({ key: null })}>${sign('back')}</button>
         <h2 class="mono">${toLine(this.key) || '(empty name)'}</h2>
         <button class="quiet icon" aria-label="Copy key name" title="Copy key name" @click=${this.#copyName}>${sign('copy')}</button>
-        <button class="quiet icon" aria-label="Refresh" title="Refresh" @click=${this.load}>${sign('again')}</button>
+        <button class="quiet icon" aria-label="Refresh" title="Refresh" @click=${this.#reload}>${sign('again')}</button>
         ${value ? html`
           <button class="quiet icon" aria-label="Download the value" title="Download" @click=${() => downloadValue(this.key, value.type)}>${sign('download')}</button>
           ${value.digest ? html`<button class="quiet icon" aria-label="Upload a value" title="Upload" @click=${async () => await replaceFromFile(this.key, value) && this.load()}>${sign('upload')}</button>` : nothing}

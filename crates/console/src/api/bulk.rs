@@ -24,7 +24,7 @@ const GROUPS_MAX: usize = 500;
 const LARGEST_KEYS: usize = 100;
 /// The first `SAMPLE_FIRST_KEYS` keys of each group are all measured; after that, one in
 /// `SAMPLE_INTERVAL`.
-const SAMPLE_FIRST_KEYS: u64 = 10;
+const SAMPLE_FIRST_KEYS: u64 = 1000;
 const SAMPLE_INTERVAL: u64 = 20;
 
 /// Deletes or counts the keys that match a pattern. Stops when the browser disconnects.
@@ -138,13 +138,15 @@ pub(super) async fn memory(ctx: &RequestContext<'_>) -> Result<Response, ApiErro
     let separator = request.query_param("separator").filter(|it| !it.is_empty()).unwrap_or(":");
     let filter = KeyFilter::with_prefix(prefix);
     let mut cursor = Some(requested_cursor(ctx)?);
-    let (started, mut scanned) = (Instant::now(), 0);
+    let (started, mut scanned, mut unreadable) = (Instant::now(), 0, 0);
     let mut groups: BTreeMap<Vec<u8>, PrefixGroup> = BTreeMap::new();
     while let Some(at) = cursor.take() {
         let batch = filter.scan_batch(client, &at, SCAN_COUNT).await.map_err(|it| it.0)?;
         let Some(batch) = batch else { break };
         scanned += SCAN_COUNT.max(batch.keys.len() as u64);
-        measure(client, &batch, &mut groups, |key| group_of(key, prefix.len(), separator)).await?;
+        unreadable +=
+            measure(client, &batch, &mut groups, |key| group_of(key, prefix.len(), separator))
+                .await?;
         cursor = batch.next;
         if started.elapsed() >= MEMORY_TIME_BUDGET {
             break;
@@ -161,6 +163,7 @@ pub(super) async fn memory(ctx: &RequestContext<'_>) -> Result<Response, ApiErro
     Ok(json_response(&super::without_nulls(json!({
         "groups": shown.collect::<Vec<_>>(),
         "leftOut": omitted,
+        "unreadable": unreadable,
         "scanned": scanned.min(total),
         "total": total,
         "done": cursor.is_none(),
@@ -176,13 +179,13 @@ fn group_of(key: &[u8], prefix_len: usize, separator: &str) -> Vec<u8> {
     key[..prefix_len.min(key.len()) + at.map_or(0, |at| at + separator.len())].to_vec()
 }
 
-/// Adds keys to their groups, and measures a sample of them.
+/// Adds keys to their groups, and measures a sample of them. Returns how many could not be read.
 async fn measure(
     client: &UserClient,
     batch: &ScanBatch,
     groups: &mut BTreeMap<Vec<u8>, PrefixGroup>,
     group_of: impl Fn(&[u8]) -> Vec<u8>,
-) -> Result<(), ApiError> {
+) -> Result<usize, ApiError> {
     let mut sampled_keys = Vec::new();
     for key in &batch.keys {
         let name = group_of(key);
@@ -193,24 +196,28 @@ async fn measure(
         group.keys += 1;
     }
     if sampled_keys.is_empty() {
-        return Ok(());
+        return Ok(0);
     }
     let keys: Vec<_> = sampled_keys.iter().map(|(key, _)| *key).collect();
     let replies = for_each_key(client, batch, &[b"MEMORY", b"USAGE"], &keys).await?;
-    for ((_, name), reply) in sampled_keys.iter().zip(replies) {
+    for ((_, name), reply) in sampled_keys.iter().zip(&replies) {
         if let (Some(group), Some(bytes)) = (groups.get_mut(name), reply.as_integer()) {
             group.sampled_keys += 1;
             group.sampled_bytes += bytes.unsigned_abs();
         }
     }
-    Ok(())
+    Ok(count_errors(&replies))
+}
+
+fn count_errors(replies: &[Value]) -> usize {
+    replies.iter().filter(|reply| matches!(reply, Value::Error(_))).count()
 }
 
 /// Returns the largest keys of part of the keyspace, with a cursor to continue from.
 pub(super) async fn largest_keys(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
     let (client, filter) = (&ctx.client, KeyFilter::with_prefix(b""));
     let (mut cursor, started) = (Some(requested_cursor(ctx)?), Instant::now());
-    let (mut largest, mut scanned) = (Vec::<(i64, Json)>::new(), 0);
+    let (mut largest, mut scanned, mut unreadable) = (Vec::<(i64, Json)>::new(), 0, 0);
     while started.elapsed() < MEMORY_TIME_BUDGET
         && let Some(at) = cursor.take()
     {
@@ -220,6 +227,7 @@ pub(super) async fn largest_keys(ctx: &RequestContext<'_>) -> Result<Response, A
         };
         let keys: Vec<_> = batch.keys.iter().collect();
         let sizes = for_each_key(client, &batch, &[b"MEMORY", b"USAGE"], &keys).await?;
+        unreadable += count_errors(&sizes);
         let threshold = largest.get(LARGEST_KEYS - 1).map_or(0, |(size, _)| *size);
         let sized =
             keys.into_iter().zip(sizes).filter_map(|(key, size)| Some((key, size.as_integer()?)));
@@ -235,7 +243,9 @@ pub(super) async fn largest_keys(ctx: &RequestContext<'_>) -> Result<Response, A
     }
     let keys: Vec<Json> = largest.into_iter().map(|(_, key)| key).collect();
     let (total, cursor) = (super::command::total_keys(client).await?, cursor.map(|it| it.encode()));
-    Ok(json_response(&json!({"keys": keys, "scanned": scanned, "total": total, "cursor": cursor})))
+    Ok(json_response(
+        &json!({"keys": keys, "scanned": scanned, "unreadable": unreadable, "total": total, "cursor": cursor}),
+    ))
 }
 
 fn requested_cursor(ctx: &RequestContext<'_>) -> Result<Cursor, ApiError> {

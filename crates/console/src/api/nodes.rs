@@ -152,8 +152,9 @@ pub(super) async fn settings(ctx: &RequestContext<'_>) -> Result<Response, ApiEr
 /// Returns a node's users and their rules, with password digests redacted.
 pub(super) async fn users(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
     let result = ctx.client.query(&ctx.node().await?, &["ACL", "LIST"]).await?;
-    let lines = result.as_array().unwrap_or_default().iter().filter_map(Value::as_str);
-    let entries: Vec<String> = lines.map(redact_digests).collect();
+    let lines = result.as_array().unwrap_or_default().iter().filter_map(Value::as_bytes);
+    let entries: Vec<String> =
+        lines.map(|line| redact_digests(&String::from_utf8_lossy(line))).collect();
     Ok(json_response(&json!({"entries": entries})))
 }
 

@@ -86,7 +86,7 @@ async fn store(ctx: &RequestContext<'_>) -> Result<u64, ApiError> {
     let bytes = request.header("content-length").and_then(|digits| digits.parse().ok());
     let bytes =
         bytes.ok_or_else(|| ApiError::BadRequest("Content-Length is required".to_owned()))?;
-    let conflict = |why| ApiError::Conflict(format!("Nothing was changed. {why}."));
+    let conflict = |why: &str| ApiError::Conflict(format!("Nothing was changed. {why}."));
     let changed = || conflict("Another client has changed the value");
     let mut link = client.link_to_key(key).await?;
     link.query(&[b"WATCH", key]).await?;
@@ -125,7 +125,10 @@ async fn store(ctx: &RequestContext<'_>) -> Result<u64, ApiError> {
         error => error,
     })?;
     let replies = commit(&mut link).await?.ok_or_else(changed)?;
-    replies.into_iter().try_for_each(|reply| checked(reply).map(drop))?;
+    replies
+        .into_iter()
+        .try_for_each(|reply| checked(reply).map(drop))
+        .map_err(|error| conflict(&format!("The server rejected the value: {}", error.text())))?;
     Ok(bytes)
 }
 

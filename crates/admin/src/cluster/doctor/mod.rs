@@ -66,6 +66,9 @@ pub(crate) fn run(access: &Access, options: &Doctor) -> ExitCode {
 
 fn gather_facts(access: &Access, options: &Doctor) -> anyhow::Result<Facts> {
     let mut facts = collect::facts(access, &options.sentinels)?;
+    if facts.nodes.is_empty() {
+        access.reject_sentinel_of_group()?;
+    }
     if let Some(store) = &options.backups {
         let newest = backup::newest(store, &options.store_options)?;
         facts.backup_age_s = Some(newest.map(|at_s| facts.now_s - at_s));
