@@ -37,7 +37,7 @@ def test_documented_lines_round_trip_in_another_database(start_node):
 
 
 def test_redis_accepts_and_returns_the_same_lines(start_redis):
-    server, lines = start_redis(), EXAMPLE.splitlines()[:5] + ['{"key":"h","type":"hash","value":{"a":"b"}}']
+    server, lines = start_redis(), [*EXAMPLE.splitlines()[:5], '{"key":"h","type":"hash","value":{"a":"b"}}']
     tool(server, "import", "-", input="\n".join(lines))
     assert sorted(tool(server, "export")[0].splitlines()) == sorted(lines)
 

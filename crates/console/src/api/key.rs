@@ -96,11 +96,28 @@ pub(super) async fn show(ctx: &RequestContext<'_>) -> Result<Response, ApiError>
         "ttlMs": result[2].as_integer().filter(|ms| *ms >= 0),
         "bytes": result[3].as_integer(),
     });
-    let cursor = ctx.body["cursor"].as_str().unwrap_or_default();
     let Some(kind) = KEY_TYPES.iter().find(|kind| kind.name == name) else {
         document["value"] = Json::Null;
         return Ok(json_response(&document));
     };
+    add_value(ctx, kind, key, &mut document).await?;
+    let mut document = without_nulls(document);
+    for name in ["ttlMs", "cursor"] {
+        if document.get(name).is_none() {
+            document[name] = Json::Null;
+        }
+    }
+    Ok(json_response(&document))
+}
+
+async fn add_value(
+    ctx: &RequestContext<'_>,
+    kind: &KeyType,
+    key: Vec<u8>,
+    document: &mut Json,
+) -> Result<(), ApiError> {
+    let (client, name) = (&ctx.client, kind.name);
+    let cursor = ctx.body["cursor"].as_str().unwrap_or_default();
     let mut reader = ValueReader {
         client,
         key: &key,
@@ -142,13 +159,7 @@ pub(super) async fn show(ctx: &RequestContext<'_>) -> Result<Response, ApiError>
             .await
             .map_or_else(|error| json!({"error": error.text()}), |groups| reply(&groups));
     }
-    let mut document = without_nulls(document);
-    for name in ["ttlMs", "cursor"] {
-        if document.get(name).is_none() {
-            document[name] = Json::Null;
-        }
-    }
-    Ok(json_response(&document))
+    Ok(())
 }
 
 struct ValueReader<'v> {
