@@ -98,9 +98,16 @@ fn main() -> ExitCode {
     };
     let name = arguments.first().cloned().unwrap_or_default();
     let name = Path::new(&name).file_name().and_then(|name| name.to_str()).unwrap_or_default();
-    match name {
-        "redis-server" => start::run(Role::Server, &arguments[1..]),
-        "redis-sentinel" => start::run(Role::Sentinel, &arguments[1..]),
+    // Building the parser for all tools would leave its pages in a server's resident memory.
+    let subcommand = arguments
+        .get(1)
+        .and_then(|word| word.to_str())
+        .filter(|_| arguments.get(2).is_none_or(|word| word != "--"));
+    match (name, subcommand) {
+        ("redis-server", _) => start::run(Role::Server, &arguments[1..]),
+        ("redis-sentinel", _) => start::run(Role::Sentinel, &arguments[1..]),
+        (_, Some("server")) => start::run(Role::Server, &arguments[2..]),
+        (_, Some("sentinel")) => start::run(Role::Sentinel, &arguments[2..]),
         _ => match Arguments::parse_from(arguments).command {
             Command::Server { arguments } => start::run(Role::Server, &arguments),
             Command::Sentinel { arguments } => start::run(Role::Sentinel, &arguments),
