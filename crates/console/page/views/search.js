@@ -91,7 +91,7 @@ export class Search {
         .value=${this.#typed[name]} @input=${typed((value) => { this.#typed[name] = value; })}></label>`;
     return html`
       <form class="bar-of-tools" role="search" @submit=${submitted(() => this.#apply({}))}>
-        ${input('query', 'Query', 'ann @visits:[10 +inf]')}
+        ${input('query', 'Query', 'word @field:[10 +inf]')}
         ${this.#mode === 'aggregate' ? input('steps', 'Steps', 'GROUPBY 1 @plan REDUCE COUNT 0') : nothing}
         ${this.#mode ? nothing : dropdown('Sort by', [['', 'Relevance'], ...sortable], sort, (value) => this.#apply({ sort: value }))}
         ${this.#mode || !sort ? nothing : dropdown('Order', [['', 'Ascending'], ['DESC', 'Descending']], order, (value) => this.#apply({ order: value }))}
@@ -119,6 +119,6 @@ export class Search {
         <tbody class="mono">${rows.map(({ id, fields }) => html`<tr>
           ${hasKeys ? html`<td><a href=${link('keys', { key: toId(id), db: null })}>${toLine(id)}</a></td>` : nothing}
           ${names.map((name) => html`<td>${Object.hasOwn(fields, name) ? cell(fields[name]) : ''}</td>`)}</tr>`)}</tbody>
-      </table></div></section>` : empty('No results', 'Terms match whole words. Use ann* for a prefix search.')}`;
+      </table></div></section>` : empty('No results', 'Check the field names in the schema. Terms match whole words; ann* matches a prefix.')}`;
   }
 }
