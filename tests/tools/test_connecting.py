@@ -1,11 +1,15 @@
 """Profiles, URLs, and the errors for wrong connection options."""
 
 import concurrent.futures
+import contextlib
+import os
+import subprocess
+import termios
 
 import pytest
 
 from support.certificates import Authority
-from support.harness import HOST, free_port, run_binary
+from support.harness import BINARY, HOST, free_port, run_binary
 
 
 @pytest.fixture
@@ -94,7 +98,19 @@ def test_errors_name_the_wrong_option(start_node, folder):
             assert cause in error and "HOST:PORT" not in error, (command, error)
 
 
+def on_terminal(*words):
+    (reader, terminal), out = os.openpty(), b""
+    termios.tcsetwinsize(terminal, (24, 80))
+    # The end of the output is an I/O error.
+    with subprocess.Popen([BINARY, *words], stdout=terminal), contextlib.suppress(OSError):
+        os.close(terminal)
+        while chunk := os.read(reader, 4096):
+            out += chunk
+    os.close(reader)
+    return out.decode()
+
+
 def test_tables_fit_80_columns(shared_cluster):
     for command in (["status"], ["top", "--once"]):
-        out = succeeds(*command, "--cluster", shared_cluster.nodes[0].address, COLUMNS="80")
+        out = on_terminal(*command, "--cluster", shared_cluster.nodes[0].address)
         assert max(map(len, out.splitlines())) <= 80 and all(node.address in out for node in shared_cluster.nodes)

@@ -69,13 +69,16 @@ impl TlsOptions {
 
     /// Finds out why these options do not work for a server. Sends no password.
     pub(crate) fn diagnose(&self, address: &str, timeout: Duration) -> Option<&'static str> {
+        // A busy node gives handshakes a low priority.
+        const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
         let failure = |options: &TlsOptions| {
+            let timeout = if self.tls { HANDSHAKE_TIMEOUT } else { timeout };
             let reply = options.connect(address, timeout).and_then(|mut it| it.call(&["PING"]));
             reply.err().filter(|error| !matches!(error, ClientError::ErrorReply(..)))
         };
         let error = failure(self)?.to_string();
         if !self.tls {
-            self.certificate_expiry(address, timeout)
+            self.certificate_expiry(address, HANDSHAKE_TIMEOUT)
                 .map(|_| "requires TLS: add --tls and --cacert")
         } else if error.contains("invalid peer certificate") {
             Some("has a certificate that cannot be verified: check --cacert")

@@ -7,11 +7,9 @@ use comfy_table::{CellAlignment, ColumnConstraint, Table};
 use console::{Term, measure_text_width};
 use slotward_types::host_port;
 
-/// The width of the terminal, or else `COLUMNS`. Other output has no limit.
+/// The width of the terminal. Other output has no limit, because scripts may parse it.
 pub(crate) fn width() -> usize {
-    let terminal = Term::stdout().size_checked().map(|(_, width)| usize::from(width));
-    let width = terminal.or_else(|| std::env::var("COLUMNS").ok()?.parse().ok());
-    width.filter(|width| *width > 0).unwrap_or(usize::MAX)
+    Term::stdout().size_checked().map_or(usize::MAX, |(_, width)| usize::from(width))
 }
 
 /// Whether no line of the table exceeds `width`.
