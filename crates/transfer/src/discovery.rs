@@ -5,7 +5,7 @@ use std::io;
 use slotward_resp::info::field;
 use slotward_resp::{Value, encode_command};
 use slotward_topology::cluster_nodes;
-use slotward_types::{Slot, host_port, slot_of};
+use slotward_types::{Slot, host_port, tag_of};
 
 use crate::Error;
 use crate::router::{Link, checked, lookup};
@@ -94,8 +94,8 @@ pub async fn probe_masters(link: &mut Link, address: &str) -> io::Result<Option<
         return Ok(None);
     }
     let mut commands = Vec::new();
-    for (slot, tag) in slot_tags().iter().enumerate() {
-        let (cursor, slot) = (format!("0-{{{tag}}}-0"), slot.to_string());
+    for slot in Slot::all() {
+        let (cursor, slot) = (format!("0-{{{}}}-0", tag_of(slot)), slot.to_string());
         let words = ["CLUSTERSCAN", &cursor, "SLOT", &slot, "COUNT", "1", "MATCH", "?"];
         encode_command(&mut commands, words.map(str::as_bytes));
     }
@@ -118,15 +118,4 @@ pub async fn probe_masters(link: &mut Link, address: &str) -> io::Result<Option<
         }
     }
     Ok(Some(masters))
-}
-
-/// A hash tag for each slot.
-fn slot_tags() -> Vec<u32> {
-    let (mut tags, mut missing, mut tag) = (vec![0; Slot::COUNT.into()], Slot::COUNT, 0_u32);
-    while missing > 0 {
-        tag += 1;
-        let slot = usize::from(slot_of(tag.to_string().as_bytes()).get());
-        missing -= u16::from(std::mem::replace(&mut tags[slot], tag) == 0);
-    }
-    tags
 }

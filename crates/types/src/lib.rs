@@ -25,7 +25,7 @@ pub use module_io::{InvalidParts, ReadParts, WriteParts};
 pub use prefetch::prefetch;
 #[cfg(target_arch = "x86_64")]
 pub use simd::has_simd_features;
-pub use slot::{InvalidSlot, Slot, hash_tag, slot_of};
+pub use slot::{InvalidSlot, Slot, hash_tag, slot_of, tag_of};
 pub use time::{Millis, UnixMillis};
 
 /// The Redis version advertised to clients, which use it to choose commands and reply formats.

@@ -4,6 +4,7 @@
 //! has none, modulo 16384.
 
 use std::fmt;
+use std::sync::OnceLock;
 
 use memchr::memchr;
 
@@ -142,6 +143,36 @@ const fn tables() -> [[u16; 256]; 8] {
         n += 1;
     }
     tables
+}
+
+/// A hash tag for the slot, identical on every node.
+pub fn tag_of(slot: Slot) -> &'static str {
+    const TAG_LEN: usize = 3;
+    static TAGS: OnceLock<Vec<[u8; TAG_LEN]>> = OnceLock::new();
+    let tags = TAGS.get_or_init(|| {
+        const LETTERS: &[u8; 62] =
+            b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
+        let mut tags = vec![[0; TAG_LEN]; usize::from(Slot::COUNT)];
+        let mut missing = tags.len();
+        'search: for first in LETTERS {
+            for second in LETTERS {
+                for third in LETTERS {
+                    let tag = [*first, *second, *third];
+                    let found = &mut tags[slot_of(&tag).index()];
+                    if *found == [0; TAG_LEN] {
+                        *found = tag;
+                        missing -= 1;
+                        if missing == 0 {
+                            break 'search;
+                        }
+                    }
+                }
+            }
+        }
+        assert_eq!(missing, 0, "every slot must have a three-character tag");
+        tags
+    });
+    str::from_utf8(&tags[slot.index()]).expect("tags are letters and digits")
 }
 
 #[cfg(test)]

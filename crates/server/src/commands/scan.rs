@@ -4,12 +4,10 @@
 //! across table resizes, but only in this process, since other processes order their tables
 //! differently.
 
-use std::sync::OnceLock;
-
 use slotward_commands::{Access, Arg, CmdError, Command, Flags, Group, KeySpec};
 use slotward_keyspace::DbIndex;
 use slotward_topology::Route;
-use slotward_types::{Slot, glob_match, slot_of};
+use slotward_types::{Slot, glob_match, slot_of, tag_of};
 
 use super::cluster::require_cluster_mode;
 use super::keyspace::{EXPIRED_PER_SLOT, next_visible_slot};
@@ -235,7 +233,7 @@ impl<'a> ClusterCursor<'a> {
 
     /// Formats a cursor. Position 0 is valid on every node, so it needs no fingerprint.
     fn encode(fingerprint: &str, slot: Slot, position: u64) -> String {
-        let tag = std::str::from_utf8(tag_of(slot)).expect("tags are letters and digits");
+        let tag = tag_of(slot);
         let fingerprint = if position == 0 { "0" } else { fingerprint };
         format!("{fingerprint}-{{{tag}}}-{position}")
     }
@@ -245,37 +243,6 @@ impl<'a> ClusterCursor<'a> {
 fn fingerprint(call: &NodeCall<'_>) -> String {
     // Positions depend on the hash seed, which is chosen at startup.
     format!("{:x}", call.node.keyspace.key(b"places").hash | 1)
-}
-
-const TAG_LEN: usize = 3;
-
-/// A hash tag for the slot, identical on every node.
-fn tag_of(slot: Slot) -> &'static [u8] {
-    static TAGS: OnceLock<Vec<[u8; TAG_LEN]>> = OnceLock::new();
-    let tags = TAGS.get_or_init(|| {
-        const LETTERS: &[u8; 62] =
-            b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
-        let mut tags = vec![[0; TAG_LEN]; usize::from(Slot::COUNT)];
-        let mut missing = tags.len();
-        'search: for first in LETTERS {
-            for second in LETTERS {
-                for third in LETTERS {
-                    let tag = [*first, *second, *third];
-                    let found = &mut tags[slot_of(&tag).index()];
-                    if *found == [0; TAG_LEN] {
-                        *found = tag;
-                        missing -= 1;
-                        if missing == 0 {
-                            break 'search;
-                        }
-                    }
-                }
-            }
-        }
-        assert_eq!(missing, 0, "every slot must have a three-character tag");
-        tags
-    });
-    &tags[slot.index()]
 }
 
 /// The only slot that a pattern can match, if it has a literal hash tag or no wildcards at all.
