@@ -131,7 +131,6 @@ const VIEW_READS: &[&str] = &[
     "ft.info",
     "ft.search",
     "hpexpiretime",
-    "tdigest.quantile",
     "ts.range",
     "vemb",
     "vsim",

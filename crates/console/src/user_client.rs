@@ -226,10 +226,7 @@ impl UserClient {
         node: &Node,
         words: &[T],
     ) -> Result<Value, ApiError> {
-        match self.reply(&node.address, words).await? {
-            Value::Error(text) => Err(ApiError::from_reply(text)),
-            reply => Ok(reply),
-        }
+        checked(self.reply(&node.address, words).await?)
     }
 
     /// Pipelines commands and returns their replies.

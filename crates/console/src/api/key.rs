@@ -173,10 +173,7 @@ struct ValueReader<'v> {
 impl ValueReader<'_> {
     async fn query(&self, words: &[&[u8]]) -> Result<Value, ApiError> {
         let mut replies = self.client.pipeline_to_owner(self.key, &[words.to_vec()]).await?;
-        match replies.pop() {
-            Some(Value::Error(text)) => Err(ApiError::from_reply(text)),
-            reply => Ok(reply.unwrap_or(Value::Null)),
-        }
+        checked(replies.pop().unwrap_or(Value::Null))
     }
 
     /// Reads fewer elements if they are large.
