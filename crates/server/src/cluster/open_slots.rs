@@ -220,9 +220,22 @@ impl ExecutionContext<'_> {
 
     /// Routes a node-level command. The one that writes keys (`MIGRATE`) may run on either side of
     /// an open slot: `redis-cli --cluster fix` sends imported keys back.
-    pub(crate) fn route_node_command(&self, slots: &[Slot], flags: Flags) -> Result<(), CmdError> {
+    pub(crate) fn route_node_command(
+        &mut self,
+        slots: &[Slot],
+        flags: Flags,
+    ) -> Result<(), CmdError> {
         match *slots {
             [slot] if flags.contains(Flags::WRITE) && self.node.open_slots.is_open(slot) => Ok(()),
+            // `WATCH` after an `ASK` redirect.
+            [slot]
+                if self.conn.asking
+                    && flags.contains(Flags::NOT_QUEUED)
+                    && self.node.open_slots.is_open(slot) =>
+            {
+                self.conn.asking = false;
+                Ok(())
+            }
             _ => self.route_all(slots, flags),
         }
     }
