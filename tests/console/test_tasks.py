@@ -110,6 +110,34 @@ def test_rename_across_slots_keeps_ttls_and_overwrites_nothing(page, url, db):
     assert [db.pexpiretime("b"), *db.hpexpiretime("b", "f")] == [LATER, LATER - 1]
 
 
+def test_rename_keeps_the_original_if_the_copy_is_evicted(console, db, nodes):
+    api, target = console(nodes[0]), nodes[1]
+    api.post("session", {"readOnly": False})
+    db.setrange("b", 4_000_000, "x")
+    limit = target.info("memory")["used_memory"] + 2_000_000
+    target.call("CONFIG", "SET", "maxmemory-policy", "allkeys-lru", "maxmemory", max(limit, 4_100_000))
+    try:
+        assert "evicted" in api.post("copy", {"key": "b", "to": "a", "rename": True}, want=409)["error"]
+    finally:
+        target.call("CONFIG", "SET", "maxmemory", 0)
+    assert db.exists("b")
+
+
+def test_migrated_key_is_editable_while_its_slot_moves(console, start_node):
+    source, target = (start_node("--cluster-enabled", "yes") for _ in range(2))
+    harness.join([source, target])
+    harness.eventually(lambda: source.call("SET", "b", "old"), "writes")
+    target.call("CLUSTER", "SETSLOT", 3300, "IMPORTING", source.call("CLUSTER", "MYID"))
+    source.call("CLUSTER", "SETSLOT", 3300, "MIGRATING", target.call("CLUSTER", "MYID"))
+    source.call("MIGRATE", HOST, target.port, "b", 0, 30000)
+    api = console(source)
+    api.post("session", {"readOnly": False})
+    edit = {"key": "b", "conditions": [{"arguments": ["GET", "b"], "reply": "old"}], "commands": [["SET", "b", "new"]]}
+    api.post("edit", edit)
+    assert api.post("edit", edit, want=409)["actual"] == "new"
+    assert "MOVED" in harness.redis_cli("-p", target.port, input="ASKING\nWATCH b\nGET b\n")
+
+
 def test_element_found_by_search_is_edited_at_its_index(page, url, db):
     db.rpush("jobs", *(f"job-{n}" for n in range(3000)))
     page.goto(url + "#keys?key=jobs")

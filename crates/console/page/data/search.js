@@ -32,6 +32,7 @@ export async function search(request) {
 export async function aggregate(request) {
   const { index, query, steps, page } = request;
   const words = toArguments(steps);
+  if (words.some((word) => /^WITHCURSOR$/i.test(String(word)))) throw new Error('Remove WITHCURSOR: this view pages the results itself.');
   // A second limit would replace the user's.
   const isLimited = words.some((word, at) => /^(LIMIT|MAX)$/i.test(String(word)) && !/^(REDUCE|AS)$/i.test(String(words[at - 1])));
   const results = await run(['FT.AGGREGATE', index, query || '*', ...words,

@@ -10,6 +10,8 @@ import { colourNow, onThemeChange } from './colours.js';
 /** @typedef {(number | null)[][]} Data */
 
 const HEIGHT = 150;
+/** A short series gets markers, because a point without neighbors draws no line. */
+const MARKED_POINTS_MAX = 100;
 
 /** Labels ticks with the precision that their distance needs. @param {number[]} times */
 function timeLabels(times) {
@@ -86,7 +88,7 @@ class LinePlot extends HTMLElement {
         { ...axis, font, size: 24, space: 90, values: (_plot, times) => timeLabels(times) },
         { ...axis, font, size: 58, space: 32, values: (_plot, values) => values.map((value) => this.unit(value)) },
       ],
-      series: [{}, ...this.#lines.map(({ label, colour }) => ({ label, stroke: colour, width: this.scatter ? 0 : 1.6, points: { show: this.scatter || (this.fromZero ? false : undefined), size: 5, fill: colour } }))],
+      series: [{}, ...this.#lines.map(({ label, colour }) => ({ label, stroke: colour, width: this.scatter ? 0 : 1.6, points: { show: (/** @type {UPlot} */ plot) => this.scatter || (!this.fromZero && plot.data[0].length <= MARKED_POINTS_MAX), size: 5, fill: colour } }))],
       hooks: { setCursor: [(plot) => this.onpoint(plot.cursor.idx ?? null)] },
     }, /** @type {UPlot.AlignedData} */ (known), this);
   }

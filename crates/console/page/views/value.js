@@ -2,11 +2,11 @@
 
 import { html, nothing } from '../vendor/lit-html.js';
 import { change as changeAddress, go } from '../data/address.js';
-import { post } from '../data/api.js';
+import { Problem, post } from '../data/api.js';
 import { fromArray, toArray, toId, toLine } from '../data/bytes.js';
 import { nodeName } from '../data/cluster.js';
 import { deleteKey, replaceValue, validTtl } from '../data/edits.js';
-import { count, duration, size } from '../data/format.js';
+import { duration, plural, size } from '../data/format.js';
 import { remember } from '../data/recent.js';
 import { change } from '../parts/change.js';
 import { ask } from '../parts/dialog.js';
@@ -85,6 +85,7 @@ export class ValueView {
       this.#body = this.#bodyOf(value);
     } catch (error) {
       this.#problem = error;
+      if (error instanceof Problem && error.status === 404) [this.#value, this.#body] = [null, null];
     }
     refresh();
   };
@@ -207,7 +208,7 @@ export class ValueView {
       <p class="facts">
         <span class="type" data-type=${typeName(value.type)}>${typeName(value.type)}</span>
         <button class="link" @click=${this.#expire}>${left === null ? 'never expires' : `expires in ${duration(left)}`}</button>
-        ${value.length == null || value.type === 'string' ? nothing : html`<span>${count(value.length)} entries</span>`}
+        ${value.length == null || value.type === 'string' ? nothing : html`<span>${plural(value.length, 'entry', 'entries')}</span>`}
         ${value.bytes == null ? nothing : html`<span>${size(value.bytes)}</span>`}
         ${value.encoding ? html`<span title="Internal encoding">${value.encoding}</span>` : nothing}
         ${value.slot == null ? nothing : html`<span>slot ${value.slot}</span>`}

@@ -76,6 +76,11 @@ async fn across_slots(
         Err(ApiError::Node(text)) if text.starts_with("BUSYKEY") => return Err(unchanged(EXISTS)),
         outcome => outcome?,
     };
+    // A node enforces `maxmemory` before its next command.
+    if target.query(&[b"TYPE", to]).await?.as_str() == Some("none") {
+        let why = "The copy was evicted or expired at once, so the original was kept.";
+        return Err(ApiError::Conflict(why.to_owned()));
+    }
     if !is_rename {
         return Ok(());
     }
