@@ -4,11 +4,12 @@ import json
 import os
 import re
 import subprocess
+import time
 
 import pytest
 import redis
 
-from support.harness import BINARY, ROOT, eventually, run_binary
+from support.harness import BINARY, ROOT, eventually, join, run_binary
 
 KEYS = int(os.environ.get("KEYS", "2000"))
 EXAMPLE = re.search(r"```json\n(.*?)```", (ROOT / "docs/operate/export.md").read_text(), re.DOTALL)[1]
@@ -116,6 +117,18 @@ def test_transfers_follow_slot_moves_and_failovers(cluster):
     first.call("ACL", "SETUSER", "reader", "on", ">secret", "~k1??", "+@read")
     exported, report = tool(first, "export", "--user", "reader", "--pass", "secret")
     assert len(names(exported)) == 100 and "Skipped 5,900 keys" in report
+
+
+def test_idle_shard_does_not_time_out(start_node):
+    nodes = [start_node("--cluster-enabled", "yes") for _ in range(2)]
+    join(nodes)
+    nodes[0].call("CONFIG", "SET", "timeout", 3)
+    with start(nodes[0], "import", "-", stdin=subprocess.PIPE) as importing:
+        for _ in range(25):
+            # A repeated key ends a batch. It belongs to the second node.
+            print(json.dumps({"key": "a", "type": "string", "value": 1}), file=importing.stdin, flush=True)
+            time.sleep(0.2)
+    assert importing.returncode == 0
 
 
 def peak_mib(process):

@@ -20,6 +20,9 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Below the shortest idle `timeout` of a server.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(300);
+
 pub(crate) type Link = RespClient<Wire>;
 
 /// How to connect to a deployment.
@@ -58,7 +61,8 @@ impl Request {
 pub struct Router {
     pub(crate) endpoint: Endpoint,
     pub(crate) layout: Layout,
-    links: HashMap<String, Link>,
+    /// With the time of their last use.
+    links: HashMap<String, (Link, Instant)>,
     /// The number of connections that have broken.
     pub(crate) disconnects: u64,
 }
@@ -162,6 +166,7 @@ impl Router {
         requests: &[Request],
         attempts: &mut [Attempt],
     ) -> Result<Option<String>, Error> {
+        self.ping_idle_links().await?;
         let mut pipelines: BTreeMap<String, (Vec<u8>, Vec<Option<usize>>)> = BTreeMap::new();
         for (index, (request, attempt)) in requests.iter().zip(&*attempts).enumerate() {
             let address = match attempt {
@@ -197,6 +202,17 @@ impl Router {
         Ok(rejection)
     }
 
+    /// Reconnecting later instead would hide that a master has restarted.
+    async fn ping_idle_links(&mut self) -> Result<(), Error> {
+        for address in self.masters() {
+            if self.links.get(&address).is_some_and(|(_, used)| used.elapsed() > KEEPALIVE_INTERVAL)
+            {
+                self.call(&address, &[b"PING"]).await?;
+            }
+        }
+        Ok(())
+    }
+
     pub(crate) fn owner(&self, slot: u16) -> Result<&String, Error> {
         let has_slot = |&(first, last): &(u16, u16)| (first..=last).contains(&slot);
         let owner = self.layout.masters.iter().find(|master| master.slots.iter().any(has_slot));
@@ -212,7 +228,7 @@ impl Router {
         count: usize,
     ) -> Result<Vec<Value>, Error> {
         let mut link = match self.links.remove(address) {
-            Some(link) => link,
+            Some((link, _)) => link,
             None => self.endpoint.open_database(address).await?,
         };
         let replies = timeout(REPLY_TIMEOUT, link.pipeline(bytes, count)).await;
@@ -226,7 +242,7 @@ impl Router {
         if matches!(replies.first(), Some(Value::Error(text)) if text.starts_with("NOAUTH")) {
             return Err(Error::Reply(format!("NOAUTH {address} requires a password")));
         }
-        self.links.insert(address.to_owned(), link);
+        self.links.insert(address.to_owned(), (link, Instant::now()));
         Ok(replies)
     }
 }

@@ -17,6 +17,10 @@ pub(super) fn expand(mut profile: Profile) -> anyhow::Result<Profile> {
             Some((scheme, rest)) => apply(scheme, rest, &mut profile)?,
             // The list was split at a comma in a password.
             None if has_url && entry.contains('@') => bail!(SYNTAX),
+            // A URL without its scheme.
+            None if entry.rsplit_once('@').is_some_and(|(_, rest)| rest.contains(':')) => {
+                bail!(SYNTAX)
+            }
             None => entry,
         };
         profile.cluster.push(address);
@@ -76,6 +80,7 @@ mod tests {
             "redis://",
             "redis://u:secret",
             "redis://h/x",
+            "u:secret@h:1",
             "redis://a,secret@h",
         ] {
             assert!(!format!("{:#}", parse(url).unwrap_err()).contains("secret"), "{url}");

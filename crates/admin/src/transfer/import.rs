@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use clap::Args;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use slotward_transfer::{ImportCounts, Importer, Line};
+use slotward_transfer::{Error, ImportCounts, Importer, Line};
 
 use super::{Meter, connect, interruptible, keys, report};
 use crate::access::Access;
@@ -61,6 +61,11 @@ async fn import(access: &Access, options: &Options) -> anyhow::Result<()> {
         Importer::start(router, options.replace).await.context("nothing was imported")?;
     let outcome = interruptible(write(&file, &mut importer, total)).await;
     summarize(importer.counts());
+    if let Err(error) = &outcome
+        && let Some(Error::Connection(..)) = error.downcast_ref()
+    {
+        report("If a master has failed, it may have lost keys that are counted as imported.");
+    }
     outcome.context("the import is incomplete")
 }
 
@@ -95,7 +100,9 @@ async fn write(file: &File, importer: &mut Importer, total: Option<u64>) -> anyh
         }
     };
     importer.finish().await?;
-    end.map(drop)
+    end?;
+    ensure!(total.is_none_or(|total| total == count), "the file changed after it was validated");
+    Ok(())
 }
 
 fn summarize(counts: ImportCounts) {
