@@ -109,7 +109,7 @@ def shown_certificate(server, authority):
 
 
 def test_certificates_change_while_it_runs(start, authority):
-    server = start(node, "--tls-auth-clients", "no")
+    server = start(node, "--tls-auth-clients", "no", "--tls-auto-reload-interval", 0)
     client = server.client()
     client.ping()
     for bad in ("/nowhere", authority.folder / "ca.key"):
