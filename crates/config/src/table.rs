@@ -72,6 +72,10 @@ settings! {
     unixsocketperm: u32 = "unixsocketperm", "0" => row(Octal).at_start();
     /// Group that owns the Unix socket, by name or ID; empty uses the process's group.
     unixsocketgroup: String = "unixsocketgroup", "" => row(Text).at_start();
+    /// Port that serves all keys like a single master (docs/operate/proxy.md); 0 disables it.
+    proxy_port: u16 = "proxy-port", "0" => row(PORT).per_node();
+    /// Like `proxy-port`, but read-only and served by replicas; 0 disables it.
+    proxy_read_port: u16 = "proxy-read-port", "0" => row(PORT).per_node();
     /// HTTP port for metrics and health checks (docs/operate/monitoring.md); 0 disables it.
     http_port: u16 = "http-port", "0" => row(PORT).per_node();
     /// Allowed HTTP host names, in addition to IP addresses and private network names.

@@ -14,6 +14,7 @@ mod http;
 mod node;
 mod persistence;
 mod platform;
+mod proxy;
 mod replication;
 mod run;
 mod search;

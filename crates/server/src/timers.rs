@@ -14,6 +14,7 @@ use crate::node::Node;
 use crate::persistence::aof;
 use crate::persistence::saves;
 use crate::platform::clock;
+use crate::proxy;
 use crate::search::commands as search;
 use crate::services::client_eviction;
 use crate::services::clients::{Client, mark};
@@ -25,13 +26,15 @@ const TICK_INTERVAL: Duration = Duration::from_millis(100);
 const NOTICE_TICKS: u64 = 50;
 /// Ticks between checks of the container's memory limit.
 const MACHINE_TICKS: u64 = 50;
+/// Ticks after which a master without a lease may have been replaced without knowing it.
+const LEASE_LOST_TICKS: u64 = 10;
 
 /// Runs the node's timers, on one of its workers.
 pub(crate) async fn run(worker: Rc<Worker>) {
     let mut ticker = tokio::time::interval(TICK_INTERVAL);
     ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let (mut client_cursor, mut unauthenticated) = (0, Unauthenticated::default());
-    let mut ticks = 0u64;
+    let (mut ticks, mut ticks_without_lease) = (0u64, 0);
     worker.node.stats.register_main_thread();
     loop {
         ticker.tick().await;
@@ -58,6 +61,12 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         saves::tick(node);
         aof::tick(node);
         node.in_sync.tick();
+        proxy::peers::tick(node);
+        ticks_without_lease =
+            if node.role.holds_lease(node.role.load()) { 0 } else { ticks_without_lease + 1 };
+        if ticks_without_lease == LEASE_LOST_TICKS {
+            node.clients.disconnect_master_only();
+        }
         if ticks.is_multiple_of(10) {
             check_mailboxes(node);
             node.observe.end_second(&node.live.load().settings);
@@ -104,7 +113,7 @@ fn check_clients(node: &Node, client_cursor: &mut u64, unauthenticated: &mut Una
         client_eviction::enforce_soft_limit(&node.stats, &client, &live.settings);
         close_if_idle(&client, live.settings.timeout);
         if client.account.load().is_none()
-            && !client.has_flag(mark::MASTER)
+            && !client.has_flag(mark::MASTER) && !client.has_flag(mark::RELAYED)
             && node.acl.implicit_account().is_none()
             // A pause also blocks AUTH.
             && !node.pause.blocks(false)
@@ -119,7 +128,14 @@ fn check_clients(node: &Node, client_cursor: &mut u64, unauthenticated: &mut Una
 /// Closes a connection that has been idle for more than `timeout_s` seconds.
 fn close_if_idle(client: &Client, timeout_s: u64) {
     let seconds = i64::try_from(timeout_s).unwrap_or(i64::MAX / 2000);
-    let exempt = [mark::REPLICA, mark::MASTER, mark::BLOCKED, mark::SUBSCRIBED];
+    let exempt = [
+        mark::REPLICA,
+        mark::MASTER,
+        mark::BLOCKED,
+        mark::SUBSCRIBED,
+        mark::RELAYED,
+        mark::PROXY_LINK,
+    ];
     let idle_ms = clock::unix_now().0 - client.last_active.load(Ordering::Relaxed);
     if timeout_s > 0
         && idle_ms > seconds * 1000

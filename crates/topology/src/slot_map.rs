@@ -110,6 +110,12 @@ impl SlotMap {
         Route::Moved { slot, to: &self.topology.nodes[&self.masters[usize::from(owner)]] }
     }
 
+    /// The master of the shard that owns the slot.
+    #[inline]
+    pub fn master_for(&self, slot: Slot) -> Option<NodeId> {
+        self.masters.get(usize::from(self.owners[slot.index()])).copied()
+    }
+
     /// Whether this node is the master of the shard that owns the slot.
     #[inline]
     pub fn is_mine(&self, slot: Slot) -> bool {

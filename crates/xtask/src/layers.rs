@@ -20,6 +20,7 @@ const LAYERS: &[&str] = &[
     "persistence",
     "replication",
     "cluster",
+    "proxy",
     "connections",
     "commands",
     "http",

@@ -84,15 +84,25 @@ pub(crate) async fn query_all<Q: ShardQuery>(
     query: &Q,
     args: Args<'_>,
 ) -> Result<Vec<Q::Part>, CmdError> {
+    query_slots(call, query, args, SlotRanges::full()).await
+}
+
+/// Like [`query_all`], for some of the slots.
+pub(crate) async fn query_slots<Q: ShardQuery>(
+    call: &mut NodeCall<'_>,
+    query: &Q,
+    args: Args<'_>,
+    slots: SlotRanges,
+) -> Result<Vec<Q::Part>, CmdError> {
     if !call.live.settings.cluster_enabled {
-        return Ok(query.run_local(call, &SlotRanges::full()).await?.parts);
+        return Ok(query.run_local(call, &slots).await?.parts);
     }
     if call.locked.is_some() {
         return Err(CmdError::text(
             "ERR A cluster-wide command cannot run inside a transaction or a script",
         ));
     }
-    let (mut uncovered, mut complete) = (SlotRanges::full(), Vec::new());
+    let (mut uncovered, mut complete) = (slots, Vec::new());
     let mut last_error = String::new();
     let deadline = Instant::now() + QUERY_TIMEOUT;
     loop {

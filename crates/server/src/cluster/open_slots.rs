@@ -83,6 +83,11 @@ impl OpenSlots {
         self.open.lock().get(&slot).map(|(open, _)| *open)
     }
 
+    /// The node that the slot is migrating to.
+    pub(crate) fn migration_target(&self, slot: Slot) -> Option<NodeId> {
+        if let OpenSlotState::Migrating(to) = self.get(slot)? { Some(to) } else { None }
+    }
+
     /// Whether the slot is migrating or importing.
     pub(crate) fn is_open(&self, slot: Slot) -> bool {
         self.get(slot).is_some()

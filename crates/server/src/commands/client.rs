@@ -406,13 +406,7 @@ fn max_staleness(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 fn write_acks(call: &mut NodeCall<'_>) -> CommandResult {
-    let words = [
-        ("ASYNC", WriteAcks::Async),
-        ("INSYNC", WriteAcks::InSync),
-        ("DEFAULT", WriteAcks::Default),
-    ];
-    let chosen = words.into_iter().find(|(word, _)| call.is_word(2, word));
-    let (_, acks) = chosen.ok_or(CmdError::Syntax)?;
+    let acks = WriteAcks::parse(call.arg(2)).ok_or(CmdError::Syntax)?;
     if acks == WriteAcks::InSync && !call.role.is_managed() {
         return Err(CmdError::text(NO_IN_SYNC_SET));
     }

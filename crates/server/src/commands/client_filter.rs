@@ -172,7 +172,7 @@ fn matches_client(condition: &Condition, client: &Client, call: &NodeCall<'_>) -
         Condition::Address(address) => *client.address() == **address,
         Condition::LocalAddress(local) => *client.local() == **local,
         Condition::Ip(ip) => {
-            host_port::parse(client.address()).is_some_and(|(host, _)| host == *ip)
+            host_port::parse(&client.address()).is_some_and(|(host, _)| host == *ip)
         }
         Condition::Name(name) => client.names.lock().name == *name,
         Condition::LibName(name) => client.names.lock().lib_name == *name,

@@ -137,6 +137,7 @@ fn set(call: &mut NodeCall<'_>) -> CommandResult {
 
 fn resetstat(call: &mut NodeCall<'_>) -> CommandResult {
     call.node.stats.reset();
+    call.node.proxy.reset_stats();
     call.node.lazy_free.reset();
     call.node.replication.counters().reset();
     call.node.observe.slot_costs.reset(|_| true);

@@ -162,7 +162,7 @@ fn reset(call: &mut NodeCall<'_>) -> CommandResult {
     call.conn.disable_tracking(call.node);
     call.node.observe.remove_monitor(&call.conn.client);
     call.conn.db = DbIndex::default();
-    call.conn.readonly = false;
+    call.conn.readonly = call.conn.client.has_flag(mark::READER);
     call.conn.fieldsets.clear();
     call.conn.asking = false;
     call.conn.no_touch = false;
@@ -181,7 +181,10 @@ fn reset(call: &mut NodeCall<'_>) -> CommandResult {
 fn select(call: &mut NodeCall<'_>) -> CommandResult {
     let number = slotward_commands::parse_integer(&call.argv[1]).ok_or(CmdError::NotAnInteger)?;
     if call.live.data.is_single_db_cluster() && number != 0 {
-        return Err(CmdError::text("ERR SELECT is not allowed in cluster mode"));
+        return Err(CmdError::text(match call.conn.is_proxy_client() {
+            true => "ERR DB index is out of range: set cluster-databases for more than one",
+            false => "ERR SELECT is not allowed in cluster mode",
+        }));
     }
     call.conn.db = db_index(call, 1)?;
     call.reply.ok();
@@ -262,8 +265,10 @@ fn hello(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 fn write_hello(call: &mut NodeCall<'_>) {
-    let mode = if call.live.settings.cluster_enabled { "cluster" } else { "standalone" };
-    let role = if call.node.role.load().is_master() { "master" } else { "replica" };
+    let is_proxied = call.conn.is_proxy_client();
+    let mode =
+        if call.live.settings.cluster_enabled && !is_proxied { "cluster" } else { "standalone" };
+    let role = if call.node.role.load().is_master() || is_proxied { "master" } else { "replica" };
     let zone = &call.live.settings.zone;
     let reply = &mut *call.reply;
     reply.map(7 + usize::from(!zone.is_empty()));

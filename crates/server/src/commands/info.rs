@@ -28,6 +28,8 @@ use crate::{REDIS_VERSION, VERSION, platform::clock};
 struct InfoSnapshot<'n> {
     node: &'n Arc<Node>,
     live: Arc<LiveSettings>,
+    /// Whether the reply is for a cluster's proxy port, which looks like a single master.
+    is_proxied: bool,
     totals: OnceCell<Totals>,
     memory: OnceCell<memory::Usage>,
     clients: OnceCell<ClientTotals>,
@@ -35,6 +37,10 @@ struct InfoSnapshot<'n> {
 }
 
 impl InfoSnapshot<'_> {
+    fn is_cluster(&self) -> bool {
+        self.node.is_cluster() && !self.is_proxied
+    }
+
     fn totals(&self) -> &Totals {
         self.totals.get_or_init(|| self.node.stats.totals())
     }
@@ -111,7 +117,10 @@ const SECTIONS: &[Section] = &[
         name: "replication",
         title: "Replication",
         by_default: true,
-        body: Body::Lines(|info, out| crate::replication::info(info.node, out)),
+        body: Body::Lines(|info, out| match info.is_proxied {
+            true => out.push_str("role:master\r\nconnected_slaves:0\r\n"),
+            false => crate::replication::info(info.node, out),
+        }),
     },
     Section { name: "cpu", title: "CPU", by_default: true, body: Body::Lines(cpu) },
     Section { name: "modules", title: "Modules", by_default: true, body: Body::Lines(modules) },
@@ -167,13 +176,14 @@ const DEBUG: &str = "debug";
 const HISTORY: &str = "history";
 
 /// Renders the requested sections, or the default ones if none are requested.
-pub(crate) fn render(node: &Arc<Node>, requested: &[String]) -> String {
+pub(crate) fn render(node: &Arc<Node>, requested: &[String], is_proxied: bool) -> String {
     let has = |name: &str| requested.iter().any(|requested| requested == name);
     let all_sections = has("all") || has("everything");
     let by_default = requested.is_empty() || has("default");
     let info = InfoSnapshot {
         node,
         live: node.live.load_full(),
+        is_proxied,
         totals: OnceCell::new(),
         memory: OnceCell::new(),
         clients: OnceCell::new(),
@@ -236,7 +246,7 @@ const SERVER: &[Field] = &[
     ("redis_git_sha1", |_| "00000000".to_owned()),
     ("redis_git_dirty", |_| "0".to_owned()),
     ("redis_build_id", |_| "0".to_owned()),
-    ("redis_mode", |info| if info.node.is_cluster() { "cluster" } else { "standalone" }.to_owned()),
+    ("redis_mode", |info| if info.is_cluster() { "cluster" } else { "standalone" }.to_owned()),
     ("slotward_version", |_| VERSION.to_owned()),
     ("os", |info| info.live.machine.os.clone()),
     ("arch_bits", |_| usize::BITS.to_string()),
@@ -587,6 +597,17 @@ const STATS: &[Field] = &[
     ("tracking_total_prefixes", |info| info.node.tracking.prefixes().to_string()),
     ("unexpected_error_replies", |info| count(&info.node.stats.shared.master_command_errors)),
     ("total_error_replies", |info| info.totals().errors.to_string()),
+    ("proxy_forwarded_commands", |info| {
+        info.node.proxy.forwarded_commands.load(Ordering::Relaxed).to_string()
+    }),
+    ("proxy_retries", |info| info.node.proxy.retries.load(Ordering::Relaxed).to_string()),
+    ("proxy_failed_requests", |info| {
+        info.node.proxy.failed_requests.load(Ordering::Relaxed).to_string()
+    }),
+    ("proxy_relayed_bytes", |info| {
+        info.node.proxy.relayed_bytes.load(Ordering::Relaxed).to_string()
+    }),
+    ("proxy_links", |info| info.node.proxy.links.load(Ordering::Relaxed).to_string()),
     ("acl_access_denied_auth", |info| info.node.acl.denial_count("auth").to_string()),
     ("acl_access_denied_cmd", |info| info.node.acl.denial_count("command").to_string()),
     ("acl_access_denied_key", |info| info.node.acl.denial_count("key").to_string()),
@@ -640,7 +661,7 @@ fn cpu(info: &InfoSnapshot<'_>, out: &mut String) {
 }
 
 const CLUSTER: &[Field] = &[
-    ("cluster_enabled", |info| u8::from(info.node.is_cluster()).to_string()),
+    ("cluster_enabled", |info| u8::from(info.is_cluster()).to_string()),
     ("slotward_open_slots", |info| {
         info.node.open_slots.nodes_suffix().split_whitespace().count().to_string()
     }),

@@ -4,6 +4,7 @@ pub(crate) mod backup;
 mod client;
 mod client_filter;
 mod cluster;
+mod cluster_keys;
 mod config;
 mod connection;
 mod debug;

@@ -4,8 +4,9 @@
 //! across table resizes, but only in this process, since other processes order their tables
 //! differently.
 
-use slotward_commands::{Access, Arg, CmdError, Command, Flags, Group, KeySpec};
+use slotward_commands::{Access, Arg, CmdError, Command, Flags, Group, KeySpec, parse_integer};
 use slotward_keyspace::DbIndex;
+use slotward_resp::Args;
 use slotward_topology::Route;
 use slotward_types::{Slot, glob_match, slot_of, tag_of};
 
@@ -15,7 +16,7 @@ use super::row;
 use crate::execution::call::{Handler, HandlerFuture, NodeCall, NodeCommand};
 
 /// The number of `SCAN` cursor bits that hold the slot.
-const SLOT_BITS: u32 = 14;
+pub(super) const SLOT_BITS: u32 = 14;
 
 const _: () = assert!(1 << SLOT_BITS == Slot::COUNT as u32);
 
@@ -72,40 +73,42 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
 ];
 
 /// The parsed scan options.
-struct ScanOptions {
+pub(super) struct ScanOptions {
     pattern: Option<Vec<u8>>,
-    count: usize,
+    pub(super) count: usize,
     type_name: Option<String>,
     /// Restricts `CLUSTERSCAN` to one slot.
     slot: Option<Slot>,
 }
 
 impl ScanOptions {
-    fn parse(call: &NodeCall<'_>, is_cluster: bool) -> Result<ScanOptions, CmdError> {
+    pub(super) fn parse(argv: Args<'_>, is_cluster: bool) -> Result<ScanOptions, CmdError> {
         let mut scan = ScanOptions { pattern: None, count: 10, type_name: None, slot: None };
+        let is_word = |at: usize, word: &str| argv[at].eq_ignore_ascii_case(word.as_bytes());
+        let int = |at: usize| parse_integer(&argv[at]).ok_or(CmdError::NotAnInteger);
         let mut at = 2;
-        while at < call.argv.len() {
-            if call.is_word(at, "NOVALUES") {
+        while at < argv.len() {
+            if is_word(at, "NOVALUES") {
                 return Err(CmdError::text("ERR NOVALUES option can only be used in HSCAN"));
             }
-            if at + 1 == call.argv.len() {
+            if at + 1 == argv.len() {
                 return Err(CmdError::Syntax);
             }
-            if call.is_word(at, "MATCH") {
-                scan.pattern = Some(call.arg(at + 1).to_vec());
-            } else if call.is_word(at, "COUNT") {
-                let count = call.int(at + 1)?;
+            if is_word(at, "MATCH") {
+                scan.pattern = Some(argv[at + 1].to_vec());
+            } else if is_word(at, "COUNT") {
+                let count = int(at + 1)?;
                 scan.count = usize::try_from(count)
                     .ok()
                     .filter(|count| *count > 0)
                     .ok_or(CmdError::Syntax)?;
-            } else if call.is_word(at, "TYPE") {
-                scan.type_name = Some(call.text(at + 1));
-            } else if is_cluster && call.is_word(at, "SLOT") {
+            } else if is_word(at, "TYPE") {
+                scan.type_name = Some(String::from_utf8_lossy(&argv[at + 1]).into_owned());
+            } else if is_cluster && is_word(at, "SLOT") {
                 if scan.slot.is_some() {
                     return Err(CmdError::text("ERR SLOT option can only be specified once"));
                 }
-                let number = call.int(at + 1).ok().and_then(|number| u64::try_from(number).ok());
+                let number = int(at + 1).ok().and_then(|number| u64::try_from(number).ok());
                 let slot = number.and_then(|number| Slot::new(number).ok());
                 scan.slot = Some(slot.ok_or(CmdError::text("ERR Invalid or out of range slot"))?);
             } else {
@@ -119,15 +122,15 @@ impl ScanOptions {
 
 /// The results collected so far.
 #[derive(Default)]
-struct ScanResults {
-    keys: Vec<Vec<u8>>,
+pub(super) struct ScanResults {
+    pub(super) keys: Vec<Vec<u8>>,
     /// The number of keys examined.
-    keys_visited: usize,
+    pub(super) keys_visited: usize,
 }
 
 /// Scans a slot from `position` until `count` keys are examined. Returns the next position (0 at
 /// the end), or `None` if `may_read`, checked under the slot's lock, is false.
-async fn scan_slot(
+pub(super) async fn scan_slot(
     call: &mut NodeCall<'_>,
     scan: &ScanOptions,
     (slot, position): (Slot, u64),
@@ -164,11 +167,16 @@ async fn scan_slot(
     .await
 }
 
-fn reply_results(call: &mut NodeCall<'_>, cursor: &str, found: &ScanResults) {
+pub(super) fn reply_results(call: &mut NodeCall<'_>, cursor: &str, found: &ScanResults) {
     call.reply.array(2);
     call.reply.bulk(cursor.as_bytes());
     call.reply.array(found.keys.len());
     found.keys.iter().for_each(|key| call.reply.bulk(key));
+}
+
+pub(super) fn parse_cursor(text: &[u8]) -> Result<u64, CmdError> {
+    let cursor = std::str::from_utf8(text).ok().and_then(|text| text.parse().ok());
+    cursor.ok_or(CmdError::text("ERR invalid cursor"))
 }
 
 fn next_slot(slot: Slot) -> Option<Slot> {
@@ -177,9 +185,8 @@ fn next_slot(slot: Slot) -> Option<Slot> {
 
 fn scan<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
-        let cursor = std::str::from_utf8(call.arg(1)).ok().and_then(|text| text.parse().ok());
-        let cursor: u64 = cursor.ok_or(CmdError::text("ERR invalid cursor"))?;
-        let scan = ScanOptions::parse(call, false)?;
+        let cursor = parse_cursor(call.arg(1))?;
+        let scan = ScanOptions::parse(call.argv, false)?;
         let slot = cursor & u64::from(Slot::COUNT - 1);
         let mut slot = Slot::new(slot).expect("a masked cursor is a valid slot");
         let mut position = cursor >> SLOT_BITS;
@@ -241,8 +248,12 @@ impl<'a> ClusterCursor<'a> {
 
 /// Distinguishes processes with different table orders. Never `0`.
 fn fingerprint(call: &NodeCall<'_>) -> String {
-    // Positions depend on the hash seed, which is chosen at startup.
-    format!("{:x}", call.node.keyspace.key(b"places").hash | 1)
+    format!("{:x}", table_order(call) | 1)
+}
+
+/// Identifies the hash seed, which is chosen at startup and determines the positions.
+pub(super) fn table_order(call: &NodeCall<'_>) -> u64 {
+    call.node.keyspace.key(b"places").hash
 }
 
 /// The only slot that a pattern can match, if it has a literal hash tag or no wildcards at all.
@@ -275,7 +286,7 @@ fn is_served(call: &NodeCall<'_>, slot: Slot) -> bool {
 fn clusterscan<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
         require_cluster_mode(call)?;
-        let scan = ScanOptions::parse(call, true)?;
+        let scan = ScanOptions::parse(call.argv, true)?;
         let pattern_slot = scan.pattern.as_deref().and_then(slot_of_pattern);
         let empty = ScanResults::default();
         // If `SLOT` and the pattern imply different slots, nothing can match.

@@ -147,7 +147,7 @@ fn info_command(call: &mut NodeCall<'_>) -> CommandResult {
     call.reply.buffer_mut().reserve(REPLY_BYTES);
     let sections: Vec<String> =
         (1..call.argv.len()).map(|index| call.text(index).to_ascii_lowercase()).collect();
-    let text = info::render(call.node, &sections);
+    let text = info::render(call.node, &sections, call.conn.is_proxy_client());
     call.reply.verbatim("txt", text.as_bytes());
     Ok(())
 }

@@ -9,6 +9,7 @@ use slotward_failover::StageKey;
 use slotward_topology::{Member, MoveId};
 use slotward_types::{Epoch, Incarnation};
 
+use super::cluster_keys::KeysQuery;
 use super::config::is_secret;
 use super::{ADMIN, container, membership, recovery, row};
 use crate::cluster::control::{self, HasVersion, SentinelGroup};
@@ -16,6 +17,7 @@ use crate::cluster::fan_out::{self, ShardQuery as _};
 use crate::cluster::moves;
 use crate::commands::settings::shared;
 use crate::execution::call::{CommandResult, Handler, HandlerFuture, NodeCall, NodeCommand};
+use crate::proxy::commands as proxy;
 use crate::search::commands::fan_out as search;
 use crate::services::pubsub::{Scope, relay};
 
@@ -126,6 +128,42 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
                 )
             },
             Handler::Immediate(invite),
+        ),
+        NodeCommand::new(
+            Command {
+                flags: ADMIN
+                    .union(Flags::NO_MULTI)
+                    .union(Flags::ALLOW_BUSY)
+                    .union(Flags::SKIP_SLOWLOG),
+                ..subcommand(
+                    "as",
+                    -4,
+                    "Serves this connection as a client of another node's proxy port.",
+                    &[
+                        Arg::string("user"),
+                        Arg::string("address"),
+                        Arg::string("primary|reader").optional(),
+                        Arg::string("write-acks").optional(),
+                        Arg::integer("max-staleness").optional(),
+                    ],
+                )
+            },
+            Handler::Immediate(proxy::act_as),
+        ),
+        NodeCommand::new(
+            subcommand(
+                "resume",
+                -6,
+                "Starts one client's commands on a proxy link.",
+                &[
+                    Arg::string("address"),
+                    Arg::string("name"),
+                    Arg::integer("db"),
+                    Arg::integer("flags"),
+                    Arg::string("script").optional().multiple(),
+                ],
+            ),
+            Handler::Immediate(proxy::resume),
         ),
         NodeCommand::new(
             subcommand("bus", 2, "Returns this node's ID and cluster bus port.", &[]),
@@ -328,6 +366,7 @@ fn ask<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
                 fan_out::reply::<SeriesSearch>(call).await
             }
             kind if kind == HasVersion::KIND.as_bytes() => fan_out::reply::<HasVersion>(call).await,
+            kind if kind == KeysQuery::KIND.as_bytes() => fan_out::reply::<KeysQuery>(call).await,
             _ => search::handle_request(call)
                 .await
                 .unwrap_or_else(|| Err(CmdError::text("ERR Unknown query type"))),

@@ -7,7 +7,7 @@ use slotward_keyspace::{Db, Key, Locked, SlotGuard};
 
 use super::{NODE, row};
 use crate::execution::call::{CommandResult, Handler, HandlerFuture, NodeCall, NodeCommand};
-use crate::execution::transaction::without_multi_error;
+use crate::execution::transaction::{WATCH_INSIDE_MULTI, without_multi_error};
 use crate::services::clients::mark;
 
 const FLAGS: Flags = NODE.union(Flags::FAST).union(Flags::ALLOW_BUSY).union(Flags::NOT_QUEUED);
@@ -92,6 +92,7 @@ fn discard(call: &mut NodeCall<'_>) -> CommandResult {
 
 fn unwatch(call: &mut NodeCall<'_>) -> CommandResult {
     call.conn.watched.clear();
+    call.conn.end_remote_watch();
     call.conn.client.watched_keys.store(0, Ordering::Relaxed);
     call.reply.ok();
     Ok(())
@@ -100,7 +101,7 @@ fn unwatch(call: &mut NodeCall<'_>) -> CommandResult {
 /// Returns `None` at the first locked slot. The keys before it stay watched.
 fn try_watch(call: &mut NodeCall<'_>) -> Option<CommandResult> {
     if call.conn.transaction.is_some() {
-        return Some(Err(CmdError::text("ERR WATCH inside MULTI is not allowed")));
+        return Some(Err(WATCH_INSIDE_MULTI));
     }
     let (keyspace, argv) = (call.node.keyspace, call.argv);
     for key in argv.from(1).iter().map(|bytes| keyspace.key(bytes)) {

@@ -7,6 +7,7 @@
 use std::io;
 use std::os::fd::AsRawFd;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
@@ -30,8 +31,11 @@ use crate::execution::worker::{PooledScratch, Worker};
 use crate::execution::writing::{self, deliver_pushes};
 use crate::node::Node;
 use crate::platform::clock;
-use crate::platform::stream::{AcceptedSocket, Stream, poll_read_vec};
+use crate::platform::stream::{AcceptedSocket, Peer, Stream, poll_read_vec};
+use crate::proxy::{forwarding, relay};
+use crate::services::acl::Account;
 use crate::services::clients::Client;
+use crate::services::proxy::Endpoint;
 
 /// Maximum bytes read in one turn while receiving a large argument.
 const READ_BYTES_PER_TURN: usize = 4 << 20;
@@ -66,7 +70,7 @@ impl QueryBuffer {
 /// Serves a connection until it ends.
 pub(crate) async fn serve(
     worker: Rc<Worker>,
-    accepted: AcceptedSocket,
+    (accepted, endpoint): (AcceptedSocket, Option<Endpoint>),
     limiter: Rc<ConnectionLimiter>,
     ring: Option<Ring>,
 ) {
@@ -81,24 +85,26 @@ pub(crate) async fn serve(
             return;
         }
     };
-    let now = clock::unix_now();
-    let client = node.clients.register(stream.as_raw_fd(), peer, now, worker.index);
-    if let Stream::Tls(tls) = &stream {
-        client.record_tls(tls.peer_name());
+    let client = register(&worker, &stream, peer);
+    if let Some(endpoint) = endpoint.filter(|_| !node.is_cluster()) {
+        let user = certificate_account(&node, &client)
+            .map(|account| account.name.clone())
+            .unwrap_or_default();
+        if Box::pin(relay::route(&node, &stream, &client, endpoint, &user)).await
+            == relay::Outcome::Closed
+        {
+            return unregister(&node, &client);
+        }
     }
-    node.stats.clients_peak.fetch_max(node.clients.count() as u64, Ordering::Relaxed);
-    let live = node.live.load_full();
-    client.record_origin(&live.settings);
     // The waker is stable for the task's lifetime.
     let waker = std::future::poll_fn(|context| Poll::Ready(context.waker().clone())).await;
-    let cert_account = node
-        .acl
-        .account_for_certificate(&live.settings, client.certificate_name.get().map(|name| &**name));
-    let account = cert_account.or_else(|| node.acl.implicit_account());
+    let account = certificate_account(&node, &client).or_else(|| node.acl.implicit_account());
     let mut conn = Conn::new(client.clone(), account, waker);
     conn.pending_reply_count = worker.pending_replies.clone();
     worker.subscribers.borrow_mut().register(&conn.mailbox);
-    drop(live);
+    if let Some(endpoint) = endpoint.filter(|_| node.is_cluster()) {
+        conn.start_proxy_session(endpoint);
+    }
     let mut input = QueryBuffer::default();
     if stream.readable().await.is_ok() {
         limiter.acquire(&worker).await;
@@ -128,6 +134,22 @@ pub(crate) async fn serve(
             unregister(&node, &detached.client);
         }
     }
+}
+
+fn register(worker: &Worker, stream: &Stream, peer: Peer) -> Arc<Client> {
+    let node = &worker.node;
+    let client = node.clients.register(stream.as_raw_fd(), peer, clock::unix_now(), worker.index);
+    if let Stream::Tls(tls) = stream {
+        client.record_tls(tls.peer_name());
+    }
+    node.stats.clients_peak.fetch_max(node.clients.count() as u64, Ordering::Relaxed);
+    client.record_origin(&node.live.load().settings);
+    client
+}
+
+fn certificate_account(node: &Node, client: &Client) -> Option<Arc<Account>> {
+    let name = client.certificate_name.get()?;
+    node.acl.account_for_certificate(&node.live.load().settings, Some(name))
 }
 
 /// Hands the connection over for use as an inter-node link, such as replication. Links do not use
@@ -172,7 +194,11 @@ async fn request_loop(
                 return reason;
             }
             // Boxed to keep the connection's future small.
-            match Box::pin(blocking::sleep(worker, stream, conn, &mut input.buffer)).await {
+            let ended = match conn.must_forward() {
+                true => Box::pin(forwarding::block(worker, stream, conn, &mut input.buffer)).await,
+                false => Box::pin(blocking::sleep(worker, stream, conn, &mut input.buffer)).await,
+            };
+            match ended {
                 Ok(reply) => unblocked = Some(reply),
                 Err(reason) => return reason,
             }
@@ -195,6 +221,13 @@ async fn request_loop(
             }
         };
         if let Err(reason) = serve_batch(worker, stream, conn, input, scratch, unblocked).await {
+            return reason;
+        }
+        if conn.proxy.is_some()
+            && conn.blocked.is_none()
+            && let Err(reason) =
+                forwarding::finish_batch(worker, stream, conn, !input.buffer.is_empty()).await
+        {
             return reason;
         }
         if !input.buffer.is_empty()

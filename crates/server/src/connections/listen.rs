@@ -17,10 +17,12 @@ use socket2::{Domain, Protocol, SockAddr, SockRef, Socket, Type};
 use tokio::io::unix::AsyncFd;
 use tokio::runtime::Handle;
 
+use crate::connections::proxy_ports::{self, ProxyListener};
 use crate::connections::tls;
 use crate::execution::worker::Job;
 use crate::node::Node;
 use crate::platform::stream::AcceptedSocket;
+use crate::services::proxy::Endpoint;
 
 /// Unix socket connections allowed beyond `maxclients`, so that an administrator can still connect.
 const UNIX_EXTRA_CLIENTS: usize = 32;
@@ -45,6 +47,8 @@ pub(crate) enum Listener {
     Tls(TcpListener),
     /// A Unix socket and its path.
     Unix(UnixListener, String),
+    /// A proxy port of one address.
+    Proxy(ProxyListener),
 }
 
 /// Opens all configured listeners.
@@ -60,6 +64,7 @@ pub(crate) fn open(settings: &Settings) -> anyhow::Result<Vec<Listener>> {
         listeners.push(open_unix(settings)?);
     }
     anyhow::ensure!(!listeners.is_empty(), "Configured to not listen anywhere, exiting.");
+    listeners.extend(proxy_ports::open(settings)?);
     Ok(listeners)
 }
 
@@ -104,12 +109,18 @@ pub(crate) fn serve(node: &Arc<Node>, listeners: Vec<Listener>) -> anyhow::Resul
         }
     };
     for listener in listeners {
-        match &listener {
-            Listener::Tcp(socket) => node.listen_sockets.register_tcp(socket),
-            Listener::Unix(_, path) => node.listen_sockets.register_unix(path),
-            Listener::Tls(_) => {}
+        match listener {
+            Listener::Tcp(socket) => {
+                node.listen_sockets.register_tcp(&socket);
+                thread.spawn(accept_tcp(node.clone(), socket, None));
+            }
+            Listener::Unix(socket, path) => {
+                node.listen_sockets.register_unix(&path);
+                thread.spawn(accept_unix(node.clone(), socket, path));
+            }
+            Listener::Tls(socket) => tls::serve(node, vec![socket])?,
+            Listener::Proxy(listener) => proxy_ports::serve(node, thread, listener)?,
         }
-        thread.spawn(accept(node.clone(), listener));
     }
     Ok(())
 }
@@ -266,22 +277,25 @@ fn set_mark(socket: &Socket, mark: u32) -> io::Result<()> {
 }
 
 /// Accepts connections and assigns them to workers round-robin.
-async fn accept(node: Arc<Node>, listener: Listener) {
-    let result = match listener {
-        Listener::Tcp(listener) => {
-            accept_from(&node, listener, |socket, peer| {
-                Some(AcceptedSocket::Tcp(socket.into(), peer?.try_into().ok()?))
-            })
-            .await
-        }
-        Listener::Unix(listener, path) => {
-            accept_from(&node, listener, |socket, _| {
-                Some(AcceptedSocket::Unix(socket.into(), path.clone()))
-            })
-            .await
-        }
-        Listener::Tls(listener) => tls::serve(&node, vec![listener]).map_err(io::Error::other),
-    };
+pub(super) async fn accept_tcp(
+    node: Arc<Node>,
+    listener: Arc<TcpListener>,
+    endpoint: Option<Endpoint>,
+) {
+    let accepting = accept_from(&node, listener, endpoint, |socket, peer| {
+        Some(AcceptedSocket::Tcp(socket.into(), peer?.try_into().ok()?))
+    });
+    log_failure(accepting.await);
+}
+
+async fn accept_unix(node: Arc<Node>, listener: UnixListener, path: String) {
+    let accepting = accept_from(&node, listener, None, |socket, _| {
+        Some(AcceptedSocket::Unix(socket.into(), path.clone()))
+    });
+    log_failure(accepting.await);
+}
+
+fn log_failure(result: io::Result<()>) {
     if let Err(error) = result {
         tracing::error!(%error, "a listener failed; no more connections are accepted on it");
     }
@@ -294,6 +308,7 @@ static NEXT_WORKER: AtomicUsize = AtomicUsize::new(0);
 async fn accept_from<L: AsFd + AsRawFd>(
     node: &Node,
     listener: L,
+    endpoint: Option<Endpoint>,
     accepted: impl Fn(OwnedFd, Option<SocketAddrAny>) -> Option<AcceptedSocket>,
 ) -> io::Result<()> {
     // SAFETY: the `AsyncFd` owns the listener, and unregisters its descriptor before dropping it.
@@ -326,7 +341,7 @@ async fn accept_from<L: AsFd + AsRawFd>(
         if let Some(accepted) =
             accepted(socket, peer).and_then(|accepted| admit(node, accepted, true))
         {
-            dispatch(node, accepted);
+            dispatch(node, accepted, endpoint);
         }
         if is_drained(listener.get_ref()) {
             ready.clear_ready();
@@ -380,9 +395,9 @@ pub(crate) fn admit(
 }
 
 /// Sends a connection to the next worker.
-pub(crate) fn dispatch(node: &Node, accepted: AcceptedSocket) {
+pub(crate) fn dispatch(node: &Node, accepted: AcceptedSocket, endpoint: Option<Endpoint>) {
     node.clients.pending_count.fetch_add(1, Ordering::Relaxed);
-    node.send(NEXT_WORKER.fetch_add(1, Ordering::Relaxed), Job::Serve(accepted));
+    node.send(NEXT_WORKER.fetch_add(1, Ordering::Relaxed), Job::Serve(accepted, endpoint));
 }
 
 /// Protected mode: without a password, only local clients are accepted.

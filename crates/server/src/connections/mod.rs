@@ -3,6 +3,7 @@
 pub(crate) mod connection;
 pub(crate) mod connection_limit;
 pub(crate) mod listen;
+pub(crate) mod proxy_ports;
 pub(crate) mod tls;
 pub(crate) mod unauthenticated;
 pub(crate) mod worker;

@@ -20,6 +20,7 @@ use crate::connections::listen;
 use crate::node::Node;
 use crate::platform::clock;
 use crate::platform::stream::AcceptedSocket;
+use crate::services::proxy::Endpoint;
 use crate::services::tls::AcceptRuntime;
 
 /// Timeout for the TLS handshake.
@@ -86,6 +87,15 @@ pub(crate) fn abort_accept_loops(loops: &[AbortHandle]) {
 /// # Errors
 /// When the thread cannot be started.
 pub(crate) fn serve(node: &Arc<Node>, listeners: Vec<TcpListener>) -> anyhow::Result<()> {
+    listeners.into_iter().try_for_each(|listener| spawn_accept_loop(node, listener, None).map(drop))
+}
+
+/// Accepts connections for `tls-port`, or for a proxy port.
+pub(super) fn spawn_accept_loop(
+    node: &Arc<Node>,
+    listener: TcpListener,
+    endpoint: Option<Endpoint>,
+) -> anyhow::Result<AbortHandle> {
     let mut accept_runtime = node.security.accept_runtime.lock();
     let accept_runtime = match &mut *accept_runtime {
         Some(accept_runtime) => accept_runtime,
@@ -94,17 +104,16 @@ pub(crate) fn serve(node: &Arc<Node>, listeners: Vec<TcpListener>) -> anyhow::Re
             accept_loops: Vec::new(),
         }),
     };
-    for listener in listeners {
-        let _guard = accept_runtime.handle.enter();
-        let listener = tokio::net::TcpListener::from_std(listener)?;
-        accept_runtime
-            .accept_loops
-            .push(accept_runtime.handle.spawn(accept(node.clone(), listener)).abort_handle());
+    let _guard = accept_runtime.handle.enter();
+    let listener = tokio::net::TcpListener::from_std(listener)?;
+    let task = accept_runtime.handle.spawn(accept(node.clone(), listener, endpoint));
+    if endpoint.is_none() {
+        accept_runtime.accept_loops.push(task.abort_handle());
     }
-    Ok(())
+    Ok(task.abort_handle())
 }
 
-async fn accept(node: Arc<Node>, listener: tokio::net::TcpListener) {
+async fn accept(node: Arc<Node>, listener: tokio::net::TcpListener, endpoint: Option<Endpoint>) {
     let (mut handshakes, mut spare) = (Handshakes::default(), SpareDescriptor::default());
     loop {
         handshakes.wait_for_capacity().await;
@@ -139,7 +148,7 @@ async fn accept(node: Arc<Node>, listener: tokio::net::TcpListener) {
         let node = node.clone();
         let handshake_task = tokio::spawn(async move {
             match handshake(&node, stream, peer).await {
-                Ok(accepted) => listen::dispatch(&node, accepted),
+                Ok(accepted) => listen::dispatch(&node, accepted, endpoint),
                 Err(error) => node.security.failures.record(peer, &error),
             }
         });

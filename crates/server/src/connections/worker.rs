@@ -110,10 +110,10 @@ async fn run(
             () = node.shutdown.stopping() => None,
         };
         match job {
-            Some(Job::Serve(accepted)) => {
+            Some(Job::Serve(accepted, endpoint)) => {
                 tokio::task::spawn_local(connection::serve(
                     worker.clone(),
-                    accepted,
+                    (accepted, endpoint),
                     limiter.clone(),
                     ring.clone().filter(|_| should_use_ring(&node)),
                 ));

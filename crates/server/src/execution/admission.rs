@@ -46,7 +46,7 @@ pub(crate) struct Admission {
     pub(crate) log_thresholds: Cell<LogThresholds>,
 }
 
-const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
+pub(crate) const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
 const NO_LEASE_CLUSTER: &str = "CLUSTERDOWN The cluster is down";
 const NO_LEASE: &str = "MASTERDOWN This master has no lease from its sentinels at the moment";
 const NO_REPLICAS: &str = "NOREPLICAS Not enough good replicas to write.";
@@ -159,6 +159,11 @@ impl Admission {
         {
             self.read_refusal = self.read_refusal.or(Some(MAX_STALENESS_EXCEEDED));
         }
+    }
+
+    /// Refuses writes as a replica does, for a client of `proxy-read-port`.
+    pub(crate) fn refuse_writes(&mut self) {
+        self.write_refusal = self.read_refusal.or(Some(READ_ONLY));
     }
 
     /// Whether the data are stale and must not be served.

@@ -19,6 +19,7 @@ use crate::execution::worker::{Scratch, Worker, YieldPermit};
 use crate::execution::writing::{self, REPLY_FLUSH_BYTES, WriteTiming};
 use crate::platform::clock::{self, Ticks};
 use crate::platform::stream::Stream;
+use crate::services::clients::mark;
 
 /// Time slice after which a connection yields to the worker's other connections.
 const TIME_SLICE_MICROS: f64 = 250.0;
@@ -133,13 +134,31 @@ impl<'b> Batch<'b> {
                     return Ok(BatchRemainder { consumed: at, needed, ends_connection: false });
                 }
                 Err(error) => {
-                    self.worker.stats.on_error("ERR");
-                    self.scratch.reply.error(&format!("ERR {error}"));
-                    self.flush(stream).await?;
+                    Box::pin(self.reply_protocol_error(stream, error)).await?;
                     return Ok(BatchRemainder { consumed: at, needed: at, ends_connection: true });
                 }
             }
         }
+    }
+
+    async fn reply_protocol_error(
+        &mut self,
+        stream: &Stream,
+        error: slotward_resp::ProtocolError,
+    ) -> Result<(), CloseReason> {
+        if self.conn.must_forward() {
+            self.forward(stream).await?;
+        }
+        self.worker.stats.on_error("ERR");
+        self.scratch.reply.error(&format!("ERR {error}"));
+        self.flush(stream).await
+    }
+
+    /// Forwards a proxy client's waiting commands in mid-batch.
+    pub(super) async fn forward(&mut self, stream: &Stream) -> Result<(), CloseReason> {
+        self.flush(stream).await?;
+        Box::pin(self.conn.forward(self.worker, stream)).await?;
+        self.refresh_admission()
     }
 
     /// Whether the group is one command, ending at `end`, that nearly fills the connection's own
@@ -294,7 +313,10 @@ impl<'b> Batch<'b> {
             if context.conn.ends_batch() || !context.conn.unserved_slots.is_empty() {
                 break;
             }
-            if output_max > 0 && context.reply.bytes_after(0) as u64 > output_max {
+            if output_max > 0
+                && context.reply.bytes_after(0) as u64 > output_max
+                && context.conn.client.has_output_limit()
+            {
                 context
                     .conn
                     .client
@@ -348,6 +370,9 @@ impl<'b> Batch<'b> {
     pub(crate) fn apply_conn_options(&mut self) {
         self.conn.refresh_ack_mode(self.admission.role, self.admission.live.waits_in_sync);
         self.admission.limit_staleness(&self.worker.node, self.conn.staleness_max);
+        if self.conn.client.has_flag(mark::READER) {
+            self.admission.refuse_writes();
+        }
         // A large command requires a large input buffer.
         let bytes = self.conn.client.input_bytes.load(Ordering::Relaxed);
         self.admission

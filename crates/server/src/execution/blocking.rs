@@ -26,8 +26,9 @@ use slotward_commands::{CommandId, Flags, WaitFor};
 use slotward_keyspace::{
     Db, DbIndex, ExpiryPolicy, Key, Locked, ReadyKey, WaitRegistration, Waiter,
 };
-use slotward_resp::{Args, OwnedArgs, Protocol, Reply};
-use slotward_types::{ReplOffset, Slot, UnixMillis, slot_of};
+use slotward_proxy::Rejection;
+use slotward_resp::{Args, OwnedArgs, Protocol, Reply, encode_command};
+use slotward_types::{Millis, ReplOffset, Slot, UnixMillis, slot_of};
 
 use crate::execution::admission::Admission;
 use crate::execution::call::Exec;
@@ -42,7 +43,7 @@ use crate::node::Node;
 use crate::node::role::RoleWord;
 use crate::platform::clock::{self, Ticks};
 use crate::platform::stream::{Stream, poll_read_vec};
-use crate::services::clients::Client;
+use crate::services::clients::{Client, mark};
 
 /// Maximum input buffered for a blocked client before reading stops.
 const READ_AHEAD_MAX: usize = 1 << 20;
@@ -107,7 +108,40 @@ pub(crate) struct SlotContended {
     pub(crate) ready: Vec<Slot>,
 }
 
+impl Blocked {
+    pub(crate) fn command(&self) -> Arc<BlockedCommand> {
+        self.wait.clone()
+    }
+}
+
+impl UnblockReply {
+    /// A reply from another node, which has counted the command.
+    pub(crate) fn forwarded(bytes: Vec<u8>) -> UnblockReply {
+        UnblockReply { bytes, role: None, executed_offset: Some(ReplOffset(0)), closes: false }
+    }
+}
+
 impl BlockedCommand {
+    /// Whether the command runs at another node, so that this node's role does not matter.
+    fn is_forwarded(&self) -> bool {
+        self.slots.is_empty() && self.ack_target.is_none()
+    }
+
+    /// Ends a wait that cannot continue here. A proxy resumes it elsewhere.
+    fn interrupt(&self, text: &str, closes: bool) -> bool {
+        if !self.client.has_flag(mark::PROXY_LINK) {
+            return self.fail(text, closes);
+        }
+        let (mut command, mut bytes) = (Vec::new(), Vec::new());
+        encode_command(&mut command, self.args.as_args().iter());
+        let remaining = self.deadline.map(|at| Millis((at.0 - clock::unix_now().0).max(0) as u64));
+        match self.ack_target {
+            Some(_) => Rejection::Unavailable(text.into()).encode(&mut bytes),
+            None => Rejection::Unblocked { remaining, command: &command }.encode(&mut bytes),
+        }
+        self.end(UnblockReply::forwarded(bytes))
+    }
+
     /// Marks the client as blocked on this command.
     fn mark_blocked(self: &Arc<Self>) {
         let wait: Arc<dyn Any + Send + Sync> = self.clone();
@@ -155,8 +189,11 @@ impl BlockedCommand {
 
     /// Ends the wait with the timeout reply, or the current acknowledgement count. Both expose
     /// data, so the role is recorded.
-    fn time_out(&self, node: &Node) -> bool {
-        let role = Some(node.role.load());
+    pub(crate) fn time_out(&self, node: &Node) -> bool {
+        // For a proxy, a dropped timeout would look like a write with an unknown outcome.
+        let is_proxied = self.is_forwarded()
+            || (self.client.has_flag(mark::PROXY_LINK) && self.ack_target.is_none());
+        let role = (!is_proxied).then(|| node.role.load());
         let mut reply = Reply::new(Vec::new(), self.protocol);
         match self.ack_target {
             None => match &*self.partial_reply.lock() {
@@ -245,9 +282,9 @@ impl ExecutionContext<'_> {
         // Pairs with the fence in `on_role_changed`: either it sees this wait, or we see the role change.
         fence(Ordering::SeqCst);
         if self.node.role.load() != self.admission.role {
-            wait.fail(ROLE_CHANGED, true);
+            wait.interrupt(ROLE_CHANGED, true);
         } else if let Some(text) = wait.redirect(self.node) {
-            wait.fail(&text, false);
+            wait.interrupt(&text, false);
         }
         self.conn.blocked = Some(Box::new(Blocked { wait, _registration: Some(registration) }));
     }
@@ -439,6 +476,15 @@ impl ExecutionContext<'_> {
 
 /// Blocks the connection until its writes have enough acknowledgements.
 pub(crate) fn wait_for_acks(conn: &mut Conn, ack_target: AckTarget, deadline: Option<UnixMillis>) {
+    wait_without_keys(conn, Some(ack_target), deadline);
+}
+
+/// Blocks a proxy client while its command runs at another node.
+pub(crate) fn wait_for_owner(conn: &mut Conn) {
+    wait_without_keys(conn, None, None);
+}
+
+fn wait_without_keys(conn: &mut Conn, ack_target: Option<AckTarget>, deadline: Option<UnixMillis>) {
     let wait = Arc::new(BlockedCommand {
         client: conn.client.clone(),
         id: CommandId(conn.last_command),
@@ -448,7 +494,7 @@ pub(crate) fn wait_for_acks(conn: &mut Conn, ack_target: AckTarget, deadline: Op
         deadline,
         slots: Vec::new(),
         required_slots: Vec::new(),
-        ack_target: Some(ack_target),
+        ack_target,
         replica_ok: false,
         partial_reply: Mutex::default(),
         state: Mutex::default(),
@@ -566,8 +612,10 @@ pub(crate) async fn sleep(
     if is_disconnected {
         let no_reply =
             UnblockReply { bytes: Vec::new(), role: None, executed_offset: None, closes: true };
-        wait.end(no_reply);
-        return Err(CloseReason::Closed);
+        // A peer that has only shut down its writes can still get an element popped meanwhile.
+        if wait.end(no_reply) || !conn.client.has_flag(mark::PROXY_LINK) {
+            return Err(CloseReason::Closed);
+        }
     }
     let reply = wait.state.lock().reply.take();
     Ok(reply.expect("an ended wait has a reply"))
@@ -613,8 +661,14 @@ pub(crate) fn on_role_changed(node: &Node) {
     if node.role.load().is_master() {
         return;
     }
-    for wait in node.clients.all().iter().filter_map(|client| BlockedCommand::of(client)) {
-        wait.fail(ROLE_CHANGED, true);
+    node.clients.disconnect_master_only();
+    let clients = node.clients.all();
+    for wait in clients
+        .iter()
+        .filter_map(|client| BlockedCommand::of(client))
+        .filter(|wait| !wait.is_forwarded())
+    {
+        wait.interrupt(ROLE_CHANGED, true);
     }
 }
 
@@ -623,7 +677,7 @@ pub(crate) fn on_slots_changed(node: &Node) {
     fence(Ordering::SeqCst);
     for wait in node.clients.all().iter().filter_map(|client| BlockedCommand::of(client)) {
         if let Some(text) = wait.redirect(node) {
-            wait.fail(&text, false);
+            wait.interrupt(&text, false);
         }
     }
 }

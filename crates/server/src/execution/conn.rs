@@ -28,6 +28,7 @@ use crate::execution::worker::Worker;
 use crate::node::cluster_change::ClusterChange;
 use crate::node::role::RoleWord;
 use crate::platform::stream::Stream;
+use crate::proxy::ProxyState;
 use crate::services::acl::{Account, CachedPermissions};
 use crate::services::clients::{Client, mark};
 use crate::services::fencing;
@@ -160,6 +161,8 @@ pub(crate) struct Conn {
     pub(crate) output_buffer: Option<Box<OutputBuffer>>,
     /// The client-side caching state.
     pub(crate) tracking: Option<Box<TrackingState>>,
+    /// Set for a client of a cluster's proxy port, and for a link from such a port.
+    pub(crate) proxy: Option<Box<ProxyState>>,
 }
 
 /// The reason the command loop ended.
@@ -249,6 +252,7 @@ impl Conn {
             large_request: None,
             output_buffer: None,
             tracking: None,
+            proxy: None,
         }
     }
 
@@ -284,6 +288,7 @@ impl Conn {
     pub(crate) fn end_transaction(&mut self) {
         self.transaction = None;
         self.watched.clear();
+        self.end_remote_watch();
         self.client.set_flag(mark::MULTI | mark::DIRTY, false);
         self.client.queued_bytes.store(0, Ordering::Relaxed);
         self.client.queued_commands.store(-1, Ordering::Relaxed);

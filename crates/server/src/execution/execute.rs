@@ -53,6 +53,7 @@ pub(crate) enum Flow {
     /// The command must wait first.
     Wait(Wait),
     /// The role, epoch or pause state changed since admission. Nothing was executed.
+    /// Also returned for a command that must be forwarded after all.
     Outdated,
 }
 
@@ -73,6 +74,10 @@ pub(crate) enum Wait {
     MoreSlots,
     /// A precondition of a script.
     Script(script::ParkReason),
+    /// The proxy client's earlier commands must be forwarded first.
+    Forward,
+    /// A proxy client's command needs the keys of all shards.
+    ClusterKeys(CommandId),
 }
 
 impl ExecutionContext<'_> {
@@ -84,6 +89,11 @@ impl ExecutionContext<'_> {
         argv: Args<'_>,
         slots: &[Slot],
     ) -> Flow {
+        if self.conn.proxy.is_some()
+            && let Some(flow) = self.intercept(prepared, argv, slots)
+        {
+            return flow;
+        }
         let CommandLookup::Command(id) = prepared.lookup() else {
             return self.reject_unknown(prepared.lookup(), argv);
         };

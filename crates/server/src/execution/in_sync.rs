@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering, fence};
 
 use parking_lot::Mutex;
 use slotward_failover::HighWater;
+use slotward_proxy::Rejection;
 use slotward_resp::decode_value;
 use slotward_topology::Member;
 use slotward_types::{Epoch, Millis, ReplOffset, Slot};
@@ -30,8 +31,7 @@ use crate::services::held_replies::HeldReplies;
 const UNCONFIRMED: &str = "UNCONFIRMED it was executed, but not all in-sync replicas have it yet: it \
                            may be lost if this master fails";
 /// The replacement for an `ASK` redirect, whose command was not executed.
-const ASK_UNCONFIRMED: &[u8] =
-    b"-TRYAGAIN not all in-sync replicas know yet that the keys have moved\r\n";
+const ASK_UNCONFIRMED: &str = "TRYAGAIN not all in-sync replicas know yet that the keys have moved";
 
 /// The error for writes on an unmanaged node, which has no in-sync set.
 pub(crate) const NO_IN_SYNC_SET: &str =
@@ -40,7 +40,7 @@ pub(crate) const NO_IN_SYNC_SET: &str =
 const WHOLE_LOG: ReplOffset = ReplOffset(u64::MAX);
 
 /// Which replies wait for the in-sync set (`CLIENT WRITE-ACKS`).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(crate) enum WriteAcks {
     /// Use the `write-acks` setting.
     #[default]
@@ -49,6 +49,22 @@ pub(crate) enum WriteAcks {
     Async,
     /// All replies that expose data wait.
     InSync,
+}
+
+impl WriteAcks {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            WriteAcks::Default => "DEFAULT",
+            WriteAcks::Async => "ASYNC",
+            WriteAcks::InSync => "INSYNC",
+        }
+    }
+
+    pub(crate) fn parse(word: &[u8]) -> Option<WriteAcks> {
+        [WriteAcks::Default, WriteAcks::Async, WriteAcks::InSync]
+            .into_iter()
+            .find(|acks| word.eq_ignore_ascii_case(acks.name().as_bytes()))
+    }
 }
 
 /// The node's view of its in-sync set.
@@ -264,7 +280,12 @@ fn replace_with_errors(mut replies: &[u8]) -> Option<Vec<u8>> {
         let (_, len) = decode_value(replies).ok()??;
         let (reply, rest) = replies.split_at(len);
         match reply[0] {
-            b'-' if reply.starts_with(b"-ASK ") => out.extend_from_slice(ASK_UNCONFIRMED),
+            b'-' if reply.starts_with(b"-ASK ") => {
+                out.extend_from_slice(format!("-{ASK_UNCONFIRMED}\r\n").as_bytes())
+            }
+            b'!' if matches!(Rejection::decode(reply), Some(Rejection::Ask(_))) => {
+                Rejection::Unavailable(ASK_UNCONFIRMED.into()).encode(&mut out)
+            }
             b'-' | b'!' | b'>' => out.extend_from_slice(reply),
             _ => out.extend_from_slice(format!("-{UNCONFIRMED}\r\n").as_bytes()),
         }

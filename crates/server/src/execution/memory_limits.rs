@@ -11,7 +11,7 @@ use crate::node::live::LiveSettings;
 use crate::platform::memory;
 
 /// The limit for a client's replies. It allows reading all stored data, even above `maxmemory`.
-pub(super) fn output_limit(node: &Node, live: &LiveSettings) -> SizeLimit {
+pub(crate) fn output_limit(node: &Node, live: &LiveSettings) -> SizeLimit {
     live.atomic_memory_limit.at_least(2 * node.keyspace.memory_used() as usize)
 }
 

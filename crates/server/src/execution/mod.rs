@@ -15,7 +15,7 @@ pub(crate) mod execute;
 pub(crate) mod expiry;
 pub(crate) mod in_sync;
 pub(crate) mod locking;
-mod memory_limits;
+pub(crate) mod memory_limits;
 mod node_command;
 pub(crate) mod output_buffer;
 pub(crate) mod parked;

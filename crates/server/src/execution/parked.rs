@@ -48,6 +48,8 @@ pub(crate) async fn wait(
                 None => Ok(true),
             }
         }
+        Wait::Forward => batch.forward(stream).await.map(|()| false),
+        Wait::ClusterKeys(id) => query_cluster_keys(batch, stream, buffer, index, id).await,
         Wait::Slots => run_multi_slot(batch, buffer, index).await,
         Wait::MoreSlots => run_with_dynamic_slots(batch, buffer, index).await,
         Wait::Script(reason) => run_script(batch, buffer, index, reason).await,
@@ -91,6 +93,26 @@ pub(crate) async fn wait(
             Ok(is_done)
         }
     }
+}
+
+async fn query_cluster_keys(
+    batch: &mut Batch<'_>,
+    stream: &Stream,
+    buffer: &[u8],
+    index: usize,
+    id: CommandId,
+) -> Result<bool, CloseReason> {
+    batch.flush(stream).await?;
+    batch.refresh_admission()?;
+    let spans = std::mem::take(&mut batch.scratch.spans);
+    let argv = batch.scratch.group[index].argv(buffer, &spans);
+    let mut context = batch.context();
+    context.effects.clear();
+    let outcome =
+        working_memory::track(Box::pin(context.node_call(argv, None).query_cluster_keys(id))).await;
+    context.finish_node_command(id, 0, outcome, argv);
+    batch.scratch.spans = spans;
+    batch.refresh_admission().map(|()| true)
 }
 
 async fn run_script(

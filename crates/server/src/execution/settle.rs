@@ -28,6 +28,9 @@ impl ExecutionContext<'_> {
     /// Rejects a known command without executing it.
     #[cold]
     pub(crate) fn reject(&mut self, id: CommandId, text: &str) -> Flow {
+        if let Some(flow) = self.retry_through_proxy(text) {
+            return flow;
+        }
         self.worker.stats.command(id.index()).rejected.add(1);
         self.reply_error(text)
     }
@@ -59,7 +62,10 @@ impl ExecutionContext<'_> {
             self.reply.truncate(start);
             // The buffer of a refused reply must not cause evictions.
             self.reply.buffer_mut().shrink_to(2 * (start + REPLY_FLUSH_BYTES));
-            if error == CmdError::ReplyTooLong && self.admission.live.output_limit.hard_bytes > 0 {
+            if error == CmdError::ReplyTooLong
+                && self.admission.live.output_limit.hard_bytes > 0
+                && self.conn.client.has_output_limit()
+            {
                 self.conn.client.kill_for_output_limit(
                     &self.node.stats,
                     "the requested reply exceeds the output buffer limit",

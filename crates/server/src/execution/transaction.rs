@@ -49,6 +49,15 @@ impl Transaction {
         self.bytes = 0;
     }
 
+    pub(crate) fn is_aborted(&self) -> bool {
+        self.is_aborted
+    }
+
+    /// The queued commands.
+    pub(crate) fn commands(&self) -> impl ExactSizeIterator<Item = (CommandId, Args<'_>)> {
+        self.queue.iter().map(|(id, args)| (*id, args.as_args()))
+    }
+
     /// Total size of the queued arguments.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
@@ -60,6 +69,8 @@ impl Transaction {
     }
 }
 
+pub(crate) const WATCH_INSIDE_MULTI: CmdError =
+    CmdError::text("ERR WATCH inside MULTI is not allowed");
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
 
 /// The locks and admission flags of a transaction.
@@ -120,7 +131,9 @@ async fn exec_queued(batch: &mut Batch<'_>) -> Result<(), CloseReason> {
             let worker = batch.worker;
             let _barrier_guard = worker.participant.enter();
             if let Some(text) = batch.context().admission(needs.flags) {
-                reply_error(batch, &execabort_error(text));
+                if batch.context().retry_through_proxy(text).is_none() {
+                    reply_error(batch, &execabort_error(text));
+                }
                 return Ok(());
             }
         }
@@ -400,15 +413,17 @@ fn begin(
         true => context.admission.refusal(needs.flags),
         false => context.admission.stale_refusal(needs.common_flags),
     };
-    let queue = transaction.queue.iter().map(|(id, args)| (*id, args.as_args()));
+    let queue = transaction.commands();
     let flags = if is_write { Flags::WRITE } else { Flags::READ };
     let error_text = refusal.map(execabort_error).or_else(|| {
         let routed = context.route_transaction(queue, &needs.key_slots, flags, locked);
         routed.err().map(|error| error.to_string())
     });
     if let Some(text) = error_text {
-        context.worker.stats.on_error(&text);
-        context.reply.error(&text);
+        if context.retry_through_proxy(refusal.unwrap_or(&text)).is_none() {
+            context.worker.stats.on_error(&text);
+            context.reply.error(&text);
+        }
         return false;
     }
     context.reply.array(transaction.len());
@@ -486,6 +501,11 @@ impl ExecutionContext<'_> {
         {
             return self.reject(id, refusal);
         }
+        self.queue_command(id, argv)
+    }
+
+    /// Queues a command that has passed all checks.
+    pub(crate) fn queue_command(&mut self, id: CommandId, argv: Args<'_>) -> Flow {
         let transaction = self.conn.transaction.as_mut().expect("inside MULTI");
         transaction.queue(id, OwnedArgs::from(argv));
         if let Err(error) =

@@ -23,8 +23,10 @@ use crate::node::Node;
 use crate::platform::barrier::{BarrierGuard, Participant};
 use crate::platform::clock;
 use crate::platform::stream::AcceptedSocket;
+use crate::proxy::LinkPool;
 use crate::services::eviction;
 use crate::services::held_replies;
+use crate::services::proxy::Endpoint;
 use crate::services::pubsub::{LocalSubscribers, PushQueue};
 use crate::services::stats::WorkerStats;
 
@@ -39,8 +41,8 @@ const REPLY_POOL_MAX: usize = 64;
 
 /// Work that is sent to a worker from outside.
 pub(crate) enum Job {
-    /// A connection to serve.
-    Serve(AcceptedSocket),
+    /// A connection to serve, and the proxy port that accepted it, if any.
+    Serve(AcceptedSocket, Option<Endpoint>),
     /// A task to run on the worker's thread.
     Run(Task),
 }
@@ -81,6 +83,8 @@ pub(crate) struct Worker {
     pub(crate) reply_waiters: held_replies::ReplyWaiters,
     /// Writes of the current group that are not in the log yet.
     pub(crate) staged_writes: StagedWrites,
+    /// Links that forward the commands of proxy clients.
+    pub(crate) proxy_links: LinkPool,
     /// Number of connections yielding in mid-batch.
     yielding_count: Cell<usize>,
     /// Number of time slices started after a yield.
@@ -172,6 +176,7 @@ impl Worker {
             slice_count: Cell::default(),
             reply_waiters: held_replies::ReplyWaiters::new(number),
             staged_writes: StagedWrites::default(),
+            proxy_links: LinkPool::default(),
             reply_pool: RefCell::default(),
             interpreters: InterpreterPool::default(),
             node: node.clone(),

@@ -104,11 +104,13 @@ pub(crate) async fn write(
     if reply_role.is_some_and(|reply_role| !node.role.may_reply(reply_role)) {
         return Err(CloseReason::Dropped);
     }
+    // A forwarded reply is in transit from here on. Dropping it would fail commands in a handover.
+    let reply_role = reply_role.filter(|_| conn.proxy.is_none());
     let stats = &worker.stats;
     stats.writes.add(1);
     if conn.output_buffer.is_some() || replies.len() > DEFERRED_BYTES_MAX {
         let limit = node.live.load().output_limit.hard_bytes;
-        if limit > 0 && replies.len() as u64 > limit {
+        if limit > 0 && replies.len() as u64 > limit && conn.client.has_output_limit() {
             conn.client.kill_for_output_limit(&node.stats, "a reply exceeds the limit");
             return Err(CloseReason::Closed);
         }

@@ -44,6 +44,8 @@ pub(super) struct HealthState {
     unassigned: bool,
     /// Whether the indexes of the loaded data are being built.
     indexing: bool,
+    /// Whether the node has a proxy port and is shutting down.
+    draining: bool,
     /// Whether the node is a master.
     master: bool,
     /// Whether the node holds a valid lease.
@@ -65,6 +67,7 @@ pub(super) fn sample(node: &Node) -> HealthState {
             .then(|| node.loading.current().fraction_done() * 100.0),
         unassigned: role.is_managed() && shard.is_none(),
         indexing: node.search.is_rebuilding() && node.is_indexing(),
+        draining: node.shutdown.is_requested() && !node.proxy.accept_loops.lock().is_empty(),
         master: role.is_master(),
         has_lease: node.role.holds_lease(role),
         link_up: node.replication.is_link_up(),
@@ -79,6 +82,7 @@ impl HealthState {
             return CheckResult::fail(format!("loading data: {percent:.0} %"));
         }
         match self {
+            HealthState { draining: true, .. } => CheckResult::fail("shutting down"),
             HealthState { unassigned: true, .. } => CheckResult::fail("in no shard yet"),
             HealthState { master: false, staleness: None, .. } => {
                 CheckResult::fail("the initial sync with the master has not finished")
@@ -142,6 +146,7 @@ mod tests {
         loading_percent: None,
         unassigned: false,
         indexing: false,
+        draining: false,
         master: true,
         has_lease: true,
         link_up: false,

@@ -62,6 +62,7 @@ use crate::services::listening::ListenSockets;
 use crate::services::observe::Observe;
 use crate::services::pause::{Pause, Paused};
 use crate::services::pressure::Pressure;
+use crate::services::proxy::Proxy;
 use crate::services::pubsub::PubSub;
 use crate::services::rollback::Rollbacks;
 use crate::services::stalls::Stalls;
@@ -179,6 +180,8 @@ pub(crate) struct Node {
     pub(crate) listen_sockets: ListenSockets,
     /// The HTTP listener for metrics and health checks.
     pub(crate) http_port: HttpPort,
+    /// The proxy ports.
+    pub(crate) proxy: Proxy,
     /// The runtime that accepts connections, once started.
     pub(crate) accept_runtime: OnceLock<Handle>,
     workers: OnceLock<Vec<Inbox>>,
@@ -295,6 +298,7 @@ impl Node {
             ttl_samples: TtlSampleCache::default(),
             listen_sockets: ListenSockets::default(),
             http_port: HttpPort::default(),
+            proxy: Proxy::default(),
             accept_runtime: OnceLock::new(),
             workers: OnceLock::new(),
             applier: OnceLock::new(),

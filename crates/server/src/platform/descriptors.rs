@@ -14,7 +14,10 @@ fn raise_limit(settings: &Settings, workers: usize) -> u32 {
     let clients = settings.maxclients;
     let http_fds = if settings.http_port == 0 { 0 } else { slotward_http::CONNECTIONS_MAX as u64 };
     let reserved = RESERVED_FDS + http_fds + RESERVED_FDS_PER_WORKER * workers as u64;
-    let fd_limit = slotward_system::raise_open_files(u64::from(clients) + reserved);
+    // A client of a proxy port may need its own connection to another node.
+    let links = if settings.proxy_port == 0 && settings.proxy_read_port == 0 { 0 } else { clients };
+    let fd_limit =
+        slotward_system::raise_open_files(u64::from(clients) + u64::from(links) + reserved);
     u32::try_from(max_clients_for(fd_limit, reserved))
         .map_or(clients, |client_limit| client_limit.min(clients))
 }

@@ -199,6 +199,22 @@ impl Stream {
 }
 
 impl Stream {
+    /// Calls `action` with the underlying socket.
+    pub(crate) fn with_socket<T>(&self, action: impl FnOnce(BorrowedFd<'_>) -> T) -> T {
+        match self {
+            Stream::Tcp(stream) => action(stream.as_fd()),
+            Stream::Ring(socket) => socket.inspect(|stream| action(stream.as_fd())),
+            Stream::Unix(stream) => action(stream.as_fd()),
+            Stream::Tls(stream) => action(stream.socket().as_fd()),
+        }
+    }
+
+    /// Signals the end of the output. Reading remains possible, and reports any error.
+    pub(crate) fn shut_down_writes(&self) {
+        let _ignored =
+            self.with_socket(|socket| rustix::net::shutdown(socket, rustix::net::Shutdown::Write));
+    }
+
     /// The peer and local addresses of a TCP connection.
     pub(crate) fn addresses(&self) -> io::Result<(SocketAddr, SocketAddr)> {
         match self {
@@ -271,11 +287,6 @@ pub(crate) fn poll_read_vec(
 
 impl AsRawFd for Stream {
     fn as_raw_fd(&self) -> RawFd {
-        match self {
-            Stream::Tcp(stream) => stream.as_raw_fd(),
-            Stream::Ring(socket) => socket.inspect(AsRawFd::as_raw_fd),
-            Stream::Unix(stream) => stream.as_raw_fd(),
-            Stream::Tls(stream) => stream.socket().as_raw_fd(),
-        }
+        self.with_socket(|socket| socket.as_raw_fd())
     }
 }

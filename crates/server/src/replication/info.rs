@@ -146,7 +146,8 @@ fn replicas(node: &Node, out: &mut String) {
 pub(crate) fn role(call: &mut NodeCall<'_>) -> CommandResult {
     let replication = &call.node.replication;
     let offset = replication.offset().0 as i64;
-    if replication.is_following() {
+    let is_proxied = call.conn.is_proxy_client();
+    if replication.is_following() && !is_proxied {
         let target = replication.link.target();
         let (host, port) =
             target.map_or((String::new(), 0), |target| (target.host.clone(), target.port));
@@ -160,7 +161,7 @@ pub(crate) fn role(call: &mut NodeCall<'_>) -> CommandResult {
         return Ok(());
     }
     let mut online = replication.replicas.all();
-    online.retain(|replica| replica.state() == ReplicaState::Online);
+    online.retain(|replica| replica.state() == ReplicaState::Online && !is_proxied);
     call.reply.array(3);
     call.reply.bulk(b"master");
     call.reply.integer(offset);

@@ -371,6 +371,11 @@ impl Replication {
         self.log.set_retention(retention(settings));
     }
 
+    /// As a replica: the master's host and port.
+    pub(crate) fn master_address(&self) -> Option<(String, u16)> {
+        self.link.target().map(|target| (target.host.clone(), target.port))
+    }
+
     /// Whether this node is, or is becoming, a replica.
     pub(crate) fn is_following(&self) -> bool {
         self.following.load(Ordering::Acquire)

@@ -203,7 +203,7 @@ impl Replicas {
 
     fn register(&self, detached: &DetachedConnection, peer: Peer, psync: bool) -> Arc<Replica> {
         let address = detached.client.address();
-        let ip = host_port::host(address);
+        let ip = host_port::host(&address);
         let ip = peer.ip.clone().unwrap_or_else(|| host_port::unbracket(ip).to_owned());
         let replica = Arc::new(Replica {
             client_id: detached.client.id,

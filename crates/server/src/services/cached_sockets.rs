@@ -1,6 +1,7 @@
 //! A pool of connections to other servers, for `MIGRATE` and for fan-out to other masters.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -34,8 +35,15 @@ struct CachedSocket {
     purpose: Purpose,
     host: String,
     port: u16,
-    stream: std::net::TcpStream,
+    stream: IdleStream,
     idle_since: Instant,
+}
+
+#[derive(Debug)]
+enum IdleStream {
+    Plain(std::net::TcpStream),
+    /// A TLS session stays registered with the runtime of the thread that started it.
+    Tls(ThreadId, Wire),
 }
 
 impl CachedSockets {
@@ -59,19 +67,28 @@ impl CachedSockets {
         let mut idle = self.idle.lock();
         self.remove_expired(&mut idle);
         let is_match = |socket: &CachedSocket| {
-            socket.purpose == purpose && socket.host == host && socket.port == port
+            socket.purpose == purpose
+                && socket.host == host
+                && socket.port == port
+                && !matches!(socket.stream, IdleStream::Tls(owner, _) if owner != thread::current().id())
         };
         let index = idle.iter().position(is_match)?;
         let socket = idle.swap_remove(index);
         self.count.store(idle.len(), Ordering::Relaxed);
-        TcpStream::from_std(socket.stream).ok().map(Wire::Plain)
+        match socket.stream {
+            IdleStream::Plain(stream) => TcpStream::from_std(stream).ok().map(Wire::Plain),
+            IdleStream::Tls(_, stream) => Some(stream),
+        }
     }
 
     /// Returns a connection to the pool.
     pub(crate) fn put(&self, purpose: Purpose, host: &str, port: u16, stream: Wire) {
-        // A TLS session is tied to the thread that started it.
-        let Wire::Plain(stream) = stream else { return };
-        let Ok(stream) = stream.into_std() else { return };
+        let stream = match stream {
+            Wire::Plain(stream) => stream.into_std().ok().map(IdleStream::Plain),
+            secured => (purpose == Purpose::FanOut)
+                .then(|| IdleStream::Tls(thread::current().id(), secured)),
+        };
+        let Some(stream) = stream else { return };
         let mut idle = self.idle.lock();
         if idle.len() < CACHED_MAX {
             let (host, idle_since) = (host.to_owned(), Instant::now());

@@ -5,6 +5,7 @@
 #![allow(unsafe_code)]
 
 use std::any::Any;
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::os::fd::{BorrowedFd, OwnedFd, RawFd};
@@ -65,6 +66,16 @@ pub(crate) mod mark {
     pub(crate) const IPV6: u32 = 1 << 17;
     /// Blocked with a timeout.
     pub(crate) const HAS_TIMEOUT: u32 = 1 << 18;
+    /// A client of a group's `proxy-port`. Closed when this node stops being master.
+    pub(crate) const MASTER_ONLY: u32 = 1 << 19;
+    /// A client of `proxy-read-port`, whose writes are refused.
+    pub(crate) const READER: u32 = 1 << 20;
+    /// Relayed to another node, which applies the timeouts.
+    pub(crate) const RELAYED: u32 = 1 << 21;
+    /// Carries the commands of proxy clients. Their entry applies timeouts and output limits.
+    pub(crate) const PROXY_LINK: u32 = 1 << 22;
+    /// Another node has reported the client's address.
+    pub(super) const FORWARDED: u32 = 1 << 23;
 }
 
 /// The letter that `CLIENT LIST` shows for each flag.
@@ -84,6 +95,8 @@ pub(crate) const FLAG_LETTERS: &[(u32, char)] = &[
     (mark::READONLY, 'r'),
     (mark::NO_EVICT, 'e'),
     (mark::NO_TOUCH, 'T'),
+    (mark::FORWARDED, 'F'),
+    (mark::RELAYED, 'f'),
 ];
 
 /// The state of a connection that is visible to the rest of the node.
@@ -95,6 +108,8 @@ pub(crate) struct Client {
     /// The formatted addresses, computed lazily.
     address: OnceLock<Box<str>>,
     local: OnceLock<Box<str>>,
+    /// The address reported by a proxy. For a link, that of its latest client.
+    forwarded_for: Mutex<String>,
     /// Time at which the client connected.
     pub(crate) connected_at: UnixMillis,
     /// Cleared before the socket is closed, so that a reused descriptor is never shut down by
@@ -182,8 +197,16 @@ impl Client {
             + TASK_BYTES
     }
 
+    /// Whether `client-output-buffer-limit` applies.
+    pub(crate) fn has_output_limit(&self) -> bool {
+        !self.has_flag(mark::PROXY_LINK)
+    }
+
     /// Whether pending output exceeds the hard limit, or has exceeded the soft limit for too long.
     pub(crate) fn exceeds_output_limit(&self, limit: &BufferLimit) -> bool {
+        if !self.has_output_limit() {
+            return false;
+        }
         let bytes = self.output_bytes.load(Ordering::Relaxed);
         if limit.hard_bytes > 0 && bytes > limit.hard_bytes {
             return true;
@@ -214,6 +237,7 @@ impl Client {
             peer,
             address: OnceLock::new(),
             local: OnceLock::new(),
+            forwarded_for: Mutex::default(),
             connected_at: now,
             socket: Mutex::new(socket),
             killed: AtomicBool::new(false),
@@ -258,11 +282,26 @@ impl Client {
         format!("{} from {}", self.user(), self.address())
     }
 
-    /// The peer's address.
-    pub(crate) fn address(&self) -> &str {
+    /// The client's address.
+    pub(crate) fn address(&self) -> Cow<'_, str> {
         match &self.peer {
-            Peer::Tcp(peer) => self.address.get_or_init(|| peer.to_string().into()),
-            Peer::Named(name) => name,
+            _ if self.is_forwarded() => Cow::Owned(self.forwarded_for.lock().clone()),
+            Peer::Tcp(peer) => Cow::Borrowed(self.address.get_or_init(|| peer.to_string().into())),
+            Peer::Named(name) => Cow::Borrowed(name),
+        }
+    }
+
+    /// Whether the peer is a proxy.
+    pub(crate) fn is_forwarded(&self) -> bool {
+        self.has_flag(mark::FORWARDED)
+    }
+
+    /// Sets the address of the client behind a proxy.
+    pub(crate) fn set_forwarded_for(&self, address: &str) {
+        address.clone_into(&mut self.forwarded_for.lock());
+        if !self.is_forwarded() {
+            self.set_flag(mark::FORWARDED, true);
+            self.set_flag(mark::UNIX, false);
         }
     }
 
@@ -293,8 +332,12 @@ impl Client {
 
     /// Whether the client connected from this machine.
     pub(crate) fn is_local(&self) -> bool {
+        let is_loopback = |peer: SocketAddr| peer.ip().to_canonical().is_loopback();
         match self.peer {
-            Peer::Tcp(peer) => peer.ip().to_canonical().is_loopback(),
+            Peer::Tcp(peer) => {
+                is_loopback(peer)
+                    && (!self.is_forwarded() || self.address().parse().is_ok_and(is_loopback))
+            }
             Peer::Named(_) => self.has_flag(mark::UNIX),
         }
     }
@@ -532,6 +575,14 @@ impl Clients {
     pub(crate) fn disconnect(&self, client: &Client) {
         client.kill();
         self.unregister(client.id);
+    }
+
+    /// Closes the clients of a group's `proxy-port`, so that they reconnect to the next master.
+    pub(crate) fn disconnect_master_only(&self) {
+        self.all()
+            .iter()
+            .filter(|client| client.has_flag(mark::MASTER_ONLY))
+            .for_each(|client| client.kill());
     }
 
     /// Looks up a connection by ID.

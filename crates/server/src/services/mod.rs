@@ -13,6 +13,7 @@ pub(crate) mod listening;
 pub(crate) mod observe;
 pub(crate) mod pause;
 pub(crate) mod pressure;
+pub(crate) mod proxy;
 pub(crate) mod pubsub;
 pub(crate) mod replica_slots;
 pub(crate) mod rollback;

@@ -234,6 +234,11 @@ pub(crate) fn health(node: &Node) -> Health {
     health
 }
 
+/// One node's health, as last reported by the sentinels.
+pub(crate) fn health_of(node: &Node, id: slotward_types::NodeId) -> slotward_topology::NodeHealth {
+    node.control.get().map(|control| control.health.load().of(id)).unwrap_or_default()
+}
+
 /// The data directory, which is the process's working directory.
 const DIR: &str = ".";
 

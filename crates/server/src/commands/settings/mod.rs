@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicI32, Ordering};
 use slotward_config::{Config, Setting, Settings};
 
 use crate::connections::listen;
+use crate::connections::proxy_ports;
 use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::{
@@ -77,6 +78,11 @@ const EFFECTS: &[Effect] = &[
         |old, new| old.bind != new.bind && old.port == new.port,
         |node, new| rebind(node, new).map_err(|_| "Failed to bind to specified addresses."),
     ),
+    ("proxy-port", proxy_ports::differ, |node, new| {
+        let result =
+            proxy_ports::rebind(node, new).inspect_err(|error| tracing::warn!("{error:#}"));
+        result.map_err(|_| "Unable to listen on this port. Check server logs.")
+    }),
     (
         "http-port",
         |old, new| old.http_port != new.http_port || (new.http_port != 0 && old.bind != new.bind),

@@ -23,6 +23,7 @@
 mod commands;
 mod copies;
 mod debug;
+mod forwarded;
 mod functions;
 mod host;
 mod machines;
@@ -34,6 +35,7 @@ mod thread;
 
 pub(crate) use commands::COMMANDS;
 pub(crate) use debug::Debug;
+pub(crate) use forwarded::{cache_text, is_missing, prepare_forwarding};
 pub(crate) use functions::{
     Functions, install_cluster_functions, reload_functions, stored_functions,
 };

@@ -371,6 +371,28 @@ impl NodeCall<'_> {
         false
     }
 
+    /// Authorizes `SLOTWARD AS`. An empty name stands for a client that has not logged in.
+    pub(crate) fn account_to_act_as(&self, name: &[u8]) -> Result<Option<Arc<Account>>, CmdError> {
+        self.check_member_permissions()?;
+        if name.is_empty() {
+            return Ok(self.node.acl.implicit_account());
+        }
+        let own_name = self.conn.account.as_ref().map(|account| &*account.name);
+        if !self.conn.is_unlimited()
+            && own_name != Some(name)
+            && own_name != Some(&self.live.settings.masteruser)
+        {
+            return Err(CmdError::text(
+                "NOPERM Only masteruser and unrestricted users may act as another user",
+            ));
+        }
+        self.node
+            .acl
+            .account(name)
+            .map(Some)
+            .ok_or(CmdError::text("ERR The user does not exist on this node"))
+    }
+
     /// Inter-node requests can reach any key, so only `masteruser` and users with access to all
     /// keys may send them.
     pub(crate) fn check_member_permissions(&self) -> Result<(), CmdError> {

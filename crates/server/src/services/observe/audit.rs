@@ -32,7 +32,7 @@ impl Audit {
             command = format_audit_command(registry, id, argv),
             user = user.as_deref(),
             client = client.id,
-            address = client.address(),
+            address = &*client.address(),
             name = client.names.lock().name.as_str(),
             error = error.map(|error| format_audit_error(registry, id, argv, error)),
             "audit"

@@ -62,7 +62,7 @@ impl ExecutionContext<'_> {
                 let client = &self.conn.client;
                 let name = client.names.lock().name.clone();
                 let at_s = clock::unix_now().0 / 1000;
-                let sender = Sender { at_s, address: client.address(), name: &name };
+                let sender = Sender { at_s, address: &client.address(), name: &name };
                 let args = self.node.commands.registry().command(id).secrets.redacted(argv);
                 let log_limits = LogLimits {
                     max_entries,
@@ -85,7 +85,8 @@ impl ExecutionContext<'_> {
         let origin = match self.effects.is_scripted() {
             true => format!("{} lua", self.conn.db.0),
             false if client.has_flag(mark::UNIX) => {
-                let path = client.address().strip_suffix(":0").unwrap_or(client.address());
+                let address = client.address();
+                let path = address.strip_suffix(":0").unwrap_or(&address);
                 format!("{} unix:{path}", self.conn.db.0)
             }
             false => format!("{} {}", self.conn.db.0, client.address()),

@@ -1,0 +1,18 @@
+//! The rules of a cluster's proxy ports: where a command goes, when it is retried, and how replies
+//! are merged.
+//!
+//! The *entry* is the node that a client has connected to, and the *owner* is the node that has the
+//! data. The server provides the links between them.
+//!
+//! **Invariants:** a write is sent again only if it is known not to have run. A client's commands
+//! on one slot run in order. Replies are returned in the order of the commands.
+
+mod merge;
+mod pipeline;
+mod policy;
+mod rejection;
+
+pub use merge::Merge;
+pub use pipeline::{LinkFailure, Pipeline, Segment, SegmentReplies, Target};
+pub use policy::{CROSS_SLOT, Policy, is_notification_channel};
+pub use rejection::Rejection;

@@ -1,0 +1,109 @@
+//! Combines the replies to a command's requests.
+
+use slotward_resp::{Reply, ReplyScanner, Value, decode_value};
+
+use crate::rejection::split_at_byte;
+
+/// How several replies become one. Except with `OneSucceeded`, any error is the result.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Merge {
+    /// The first reply.
+    AllSucceeded,
+    /// The first reply that is not an error.
+    OneSucceeded,
+    /// The sum of integers.
+    Sum,
+    /// The minimum of integers, or of each position in arrays of integers.
+    Min,
+    /// An array with one element per key, in the order of the arguments.
+    ByKey,
+}
+
+impl Merge {
+    /// Appends the merged reply. `key_parts` has the index of each key's part.
+    pub(crate) fn write(self, parts: &[&[u8]], key_parts: &[u16], out: &mut Reply) {
+        let start = out.len();
+        if self.try_write(parts, key_parts, out).is_none() {
+            out.truncate(start);
+            out.error("ERR Another node sent a reply in an unknown format");
+        }
+    }
+
+    fn try_write(self, parts: &[&[u8]], key_parts: &[u16], out: &mut Reply) -> Option<()> {
+        let is_error = |part: &[u8]| part.starts_with(b"-");
+        let mut values = parts.iter().map(|part| Some(decode_value(part).ok()??.0));
+        match (self, parts.iter().find(|part| is_error(part))) {
+            (Merge::OneSucceeded, _) => {
+                let rank = |part: &[u8]| (is_error(part), part.starts_with(b"-NOTBUSY"));
+                out.raw(parts.iter().min_by_key(|part| rank(part))?);
+            }
+            (_, Some(error)) => out.raw(error),
+            (Merge::AllSucceeded, None) => out.raw(parts.first()?),
+            (Merge::Sum, None) => {
+                out.integer(
+                    values.try_fold(0i64, |sum, value| sum.checked_add(value?.as_integer()?))?,
+                );
+            }
+            (Merge::Min, None) => write_min(&values.collect::<Option<Vec<_>>>()?, out)?,
+            (Merge::ByKey, None) => write_by_key(parts, key_parts, out)?,
+        }
+        Some(())
+    }
+}
+
+fn write_min(values: &[Value], out: &mut Reply) -> Option<()> {
+    let Some(first) = values.first()?.as_array() else {
+        out.integer(values.iter().map(Value::as_integer).min()??);
+        return Some(());
+    };
+    out.array(first.len());
+    for index in 0..first.len() {
+        out.integer(values.iter().map(|value| value.as_array()?.get(index)?.as_integer()).min()??);
+    }
+    Some(())
+}
+
+fn write_by_key(parts: &[&[u8]], key_parts: &[u16], out: &mut Reply) -> Option<()> {
+    let bodies = parts.iter().map(|part| Some(split_at_byte(part, b'\n')?.1));
+    let mut bodies: Vec<&[u8]> = bodies.collect::<Option<_>>()?;
+    out.array(key_parts.len());
+    for part in key_parts {
+        let body = &mut bodies[usize::from(*part)];
+        let (element, rest) = body.split_at(ReplyScanner::default().scan(body).ok()??);
+        out.raw(element);
+        *body = rest;
+    }
+    Some(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn merges_replies() {
+        for (merge, parts, want) in [
+            (Merge::Sum, [":1|", ":2|"], ":3|"),
+            (Merge::Sum, [":1|", "-OOM|"], "-OOM|"),
+            (Merge::AllSucceeded, ["+OK|", "-OOM|"], "-OOM|"),
+            (Merge::OneSucceeded, ["-NOTBUSY|", "+OK|"], "+OK|"),
+            (Merge::OneSucceeded, ["-NOTBUSY|", "-UNKILLABLE|"], "-UNKILLABLE|"),
+            (Merge::Min, [":2|", ":1|"], ":1|"),
+            (Merge::Min, ["*2|:1|:0|", "*2|:0|:3|"], "*2|:0|:0|"),
+            (Merge::ByKey, ["*2|$1|a|_|", "*1|$1|b|"], "*3|$1|a|$1|b|_|"),
+            (
+                Merge::ByKey,
+                ["*1|_|", "*1|_|"],
+                "-ERR Another node sent a reply in an unknown format|",
+            ),
+        ] {
+            let (parts, mut out) = (parts.map(|part| part.replace('|', "\r\n")), Reply::default());
+            merge.write(&parts.each_ref().map(String::as_bytes), &[0, 1, 0], &mut out);
+            assert_eq!(
+                out.as_bytes(),
+                want.replace('|', "\r\n").as_bytes(),
+                "{merge:?} of {parts:?}"
+            );
+        }
+    }
+}

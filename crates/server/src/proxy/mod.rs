@@ -1,0 +1,111 @@
+//! The proxy ports, which make a group or a cluster look like one server. See
+//! docs/internals/proxy.md.
+//!
+//! A non-clustered group only needs the [`relay`]. In a cluster, the [`entry`] queues a client's
+//! commands in its [`session`], and [`forwarding`] sends them over a [`link`] to the [`owner`].
+
+pub(crate) mod commands;
+mod connect;
+mod entry;
+pub(crate) mod forwarding;
+mod header;
+mod link;
+mod owner;
+pub(crate) mod peers;
+mod pool;
+pub(crate) mod relay;
+mod session;
+mod transaction;
+mod written;
+
+use std::time::Duration;
+
+use slotward_resp::Args;
+use slotward_types::Slot;
+
+use crate::execution::conn::Conn;
+use crate::execution::execute::{ExecutionContext, Flow};
+use crate::execution::prepare::{PreparedCommand, slots_of};
+use crate::services::clients::mark;
+use crate::services::proxy::Endpoint;
+use owner::SegmentState;
+pub(crate) use pool::LinkPool;
+use session::Session;
+
+/// How long a client waits for an unavailable node, or for its successor.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest delay between attempts.
+const RETRY_DELAY_MAX: Duration = Duration::from_millis(10);
+
+/// A connection's part in forwarding.
+pub(crate) enum ProxyState {
+    /// A client of a cluster's proxy port.
+    Entry(Session),
+    /// A link from an entry.
+    Owner(SegmentState),
+}
+
+impl Conn {
+    /// Sets up a connection that a cluster node accepted on a proxy port.
+    pub(crate) fn start_proxy_session(&mut self, endpoint: Endpoint) {
+        self.readonly = endpoint == Endpoint::Reader;
+        self.client.set_flag(mark::READER, self.readonly);
+        self.proxy = Some(Box::new(ProxyState::Entry(Session::new(endpoint))));
+    }
+
+    /// Whether the client sees the cluster as a single server.
+    pub(crate) fn is_proxy_client(&self) -> bool {
+        matches!(self.proxy.as_deref(), Some(ProxyState::Entry(_)))
+    }
+
+    /// Whether commands wait to be forwarded.
+    #[inline]
+    pub(crate) fn must_forward(&self) -> bool {
+        matches!(self.proxy.as_deref(), Some(ProxyState::Entry(session)) if !session.window.pipeline.is_empty())
+    }
+
+    /// Stops watching keys at another node.
+    pub(crate) fn end_remote_watch(&mut self) {
+        if let Some(ProxyState::Entry(session)) = self.proxy.as_deref_mut() {
+            session.watch = None;
+        }
+    }
+
+    fn session(&mut self) -> &mut Session {
+        match self.proxy.as_deref_mut() {
+            Some(ProxyState::Entry(session)) => session,
+            _ => unreachable!("the connection is a proxy client"),
+        }
+    }
+}
+
+impl ExecutionContext<'_> {
+    /// Handles a command of a proxy client or a link. Returns `None` if it runs as usual.
+    #[inline(never)]
+    pub(crate) fn intercept(
+        &mut self,
+        prepared: &PreparedCommand,
+        argv: Args<'_>,
+        slots: &[Slot],
+    ) -> Option<Flow> {
+        let slots = slots_of(prepared, slots);
+        match self.conn.is_proxy_client() {
+            true => self.intercept_at_entry(prepared.lookup(), argv, slots),
+            false => self.intercept_at_owner(prepared.lookup(), argv, slots),
+        }
+    }
+
+    /// Arranges a retry of a command that was refused with `error`. Returns `None` if the client
+    /// must get the error.
+    pub(crate) fn retry_through_proxy(&mut self, error: &str) -> Option<Flow> {
+        // A running transaction or script may already have written.
+        if self.conn.proxy.is_none() || self.conn.pending_effects.is_some() {
+            return None;
+        }
+        let rejection = self.rejection_for(error)?;
+        match self.conn.is_proxy_client() {
+            true => self.conn.session().on_local_rejection().then_some(Flow::Outdated),
+            false => Some(self.reject_segment(&rejection)),
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! The owner's side of a link.
+//!
+//! **Invariant:** after a rejection, nothing runs until the next segment.
+
+use std::sync::atomic::Ordering;
+
+use slotward_commands::CommandLookup;
+use slotward_proxy::{Policy, Rejection};
+use slotward_resp::{Args, Protocol};
+use slotward_types::Slot;
+
+use super::ProxyState;
+use super::header::{Header, flag};
+use crate::execution::call::Exec;
+use crate::execution::execute::{ExecutionContext, Flow};
+use crate::execution::script;
+
+/// After this many reply bytes, the rest of a segment is skipped. The entry sends it again once the
+/// client has read, which gives backpressure without stalling a shared link.
+const SEGMENT_REPLY_BYTES_MAX: u64 = 1 << 20;
+
+const NOT_MASTER: &str = "CLUSTERDOWN The shard has no master";
+
+/// The state of the segment that a link is executing.
+#[derive(Default, Clone, Copy)]
+pub(crate) struct SegmentState {
+    flags: u8,
+    is_rejected: bool,
+    /// The link's output before the segment's first command.
+    output_start: Option<u64>,
+}
+
+impl ExecutionContext<'_> {
+    fn segment(&mut self) -> &mut SegmentState {
+        match self.conn.proxy.as_deref_mut() {
+            Some(ProxyState::Owner(segment)) => segment,
+            _ => unreachable!("the connection is a link"),
+        }
+    }
+
+    pub(super) fn intercept_at_owner(
+        &mut self,
+        lookup: CommandLookup,
+        argv: Args<'_>,
+        slots: &[Slot],
+    ) -> Option<Flow> {
+        let (node, segment) = (self.node, *self.segment());
+        let CommandLookup::Command(id) = lookup else { return None };
+        let (info, policy) =
+            (node.commands.info(id), node.proxy.policy(node.commands.registry(), id));
+        if policy == Policy::Resume {
+            self.append_staged();
+            // The command has no reply that could carry an error.
+            self.conn.closing |= self.start_segment(argv).is_none();
+            return Some(Flow::Next);
+        }
+        if segment.is_rejected || self.is_segment_full() {
+            return Some(self.reject_segment(&Rejection::Skipped));
+        }
+        self.conn.asking = segment.flags & flag::ASKING != 0;
+        if !self.admission.role.is_master() && !self.conn.readonly && policy != Policy::AllNodes {
+            let map = node.slot_map.load();
+            let shard = map.me().and_then(|me| map.topology().shard_of(me));
+            let master =
+                shard.map(|shard| shard.master.node).filter(|master| map.me() != Some(*master));
+            return Some(self.reject_segment(
+                &master.map_or(Rejection::Unavailable(NOT_MASTER.into()), Rejection::Moved),
+            ));
+        }
+        match (policy, info.exec) {
+            // The client's writes came over other links.
+            (Policy::Wait, _) => self.conn.last_write = node.replication.last_write_offset(),
+            // Keys that have migrated must be watched at the target.
+            (Policy::Watch, _) => {
+                let error = self.route_queued((id, argv, info.flags), slots).err()?;
+                return Some(self.reject(id, &error.to_string()));
+            }
+            (_, Exec::Script(invocation))
+                if segment.flags & flag::HAS_SCRIPTS != 0
+                    && script::is_missing(node, invocation, argv) =>
+            {
+                return Some(self.reject_segment(&Rejection::NoScript));
+            }
+            _ => {}
+        }
+        None
+    }
+
+    fn start_segment(&mut self, argv: Args<'_>) -> Option<()> {
+        let (Header { address, name, db, flags }, scripts) = Header::parse(argv)?;
+        let conn = &mut *self.conn;
+        conn.db = (db.0 < self.node.keyspace.databases()).then_some(db)?;
+        if conn.transaction.is_some() || (!conn.watched.is_empty() && flags & flag::KEEP_WATCH == 0)
+        {
+            conn.end_transaction();
+        }
+        conn.no_touch = flags & flag::NO_TOUCH != 0;
+        conn.set_protocol(
+            if flags & flag::RESP3 != 0 { Protocol::Resp3 } else { Protocol::Resp2 },
+            self.reply,
+        );
+        conn.client.set_forwarded_for(address);
+        name.clone_into(&mut conn.client.names.lock().name);
+        scripts.iter().for_each(|text| script::cache_text(self.node, text, self.admission.now));
+        *self.segment() = SegmentState { flags, ..SegmentState::default() };
+        Some(())
+    }
+
+    fn is_segment_full(&mut self) -> bool {
+        let client = &self.conn.client;
+        let output = client.bytes_out.get()
+            + client.output_bytes.load(Ordering::Relaxed)
+            + self.reply.bytes_after(0) as u64;
+        let start = *self.segment().output_start.get_or_insert(output);
+        output > start + SEGMENT_REPLY_BYTES_MAX && self.conn.transaction.is_none()
+    }
+
+    pub(super) fn reject_segment(&mut self, rejection: &Rejection<'_>) -> Flow {
+        self.segment().is_rejected = true;
+        rejection.encode(self.reply.buffer_mut());
+        Flow::Next
+    }
+
+    /// Classifies the error for a command that was not executed. `None` if a retry cannot help.
+    pub(super) fn rejection_for<'e>(&self, error: &'e str) -> Option<Rejection<'e>> {
+        let mut words = error.split(' ');
+        let code = words.next()?;
+        let slot = words.next().and_then(|slot| Slot::new(slot.parse().ok()?).ok());
+        let redirect = match code {
+            "MOVED" => self.node.slot_map.load().master_for(slot?).map(Rejection::Moved),
+            "ASK" => self.node.open_slots.migration_target(slot?).map(Rejection::Ask),
+            "READONLY" if !self.conn.readonly => None,
+            "CLUSTERDOWN" | "LOADING" | "MASTERDOWN" | "STALE" | "TRYAGAIN" => {
+                Some(Rejection::Unavailable(error.into()))
+            }
+            _ => return None,
+        };
+        Some(redirect.unwrap_or(Rejection::Unavailable(NOT_MASTER.into())))
+    }
+}

@@ -1,0 +1,93 @@
+//! The node-wide state of the proxy ports.
+
+use std::collections::BTreeMap;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use slotward_commands::{CommandId, Registry};
+use slotward_proxy::Policy;
+use slotward_types::NodeId;
+use tokio::sync::watch;
+use tokio::task::AbortHandle;
+
+use crate::services::clients::mark;
+
+/// One of the two proxy ports.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub(crate) enum Endpoint {
+    /// `proxy-port`.
+    #[default]
+    Primary,
+    /// `proxy-read-port`.
+    Reader,
+}
+
+impl Endpoint {
+    /// The argument of `SLOTWARD AS`.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Endpoint::Primary => "PRIMARY",
+            Endpoint::Reader => "READER",
+        }
+    }
+
+    /// The flag of a client that a non-clustered node serves for this endpoint.
+    pub(crate) fn flag(self) -> u32 {
+        match self {
+            Endpoint::Primary => mark::MASTER_ONLY,
+            Endpoint::Reader => mark::READER,
+        }
+    }
+}
+
+/// A node that serves clients of a proxy port.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Upstream {
+    /// This node.
+    Local,
+    /// Another node of the topology.
+    Member(NodeId),
+    /// The master of a replica without sentinels.
+    Address(String, u16),
+}
+
+/// The conditions that end connections to other nodes.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct PeerStatus {
+    /// The master of a non-clustered group.
+    pub(crate) master: Option<Upstream>,
+    /// The failed nodes, and whether each is still a master.
+    pub(crate) failed: BTreeMap<NodeId, bool>,
+}
+
+/// State shared by all workers.
+#[derive(Default)]
+pub(crate) struct Proxy {
+    pub(crate) peers: watch::Sender<PeerStatus>,
+    pub(crate) accept_loops: Mutex<Vec<AbortHandle>>,
+    pub(crate) forwarded_commands: AtomicU64,
+    pub(crate) retries: AtomicU64,
+    pub(crate) failed_requests: AtomicU64,
+    pub(crate) relayed_bytes: AtomicU64,
+    /// The number of outgoing connections.
+    pub(crate) links: AtomicU64,
+    policies: OnceLock<Box<[Policy]>>,
+}
+
+impl Proxy {
+    #[inline]
+    pub(crate) fn policy(&self, registry: &Registry, id: CommandId) -> Policy {
+        self.policies.get_or_init(|| registry.ids().map(|id| Policy::of(registry, id)).collect())
+            [id.index()]
+    }
+
+    /// Resets the counters, for `CONFIG RESETSTAT`.
+    pub(crate) fn reset_stats(&self) {
+        for counter in
+            [&self.forwarded_commands, &self.retries, &self.failed_requests, &self.relayed_bytes]
+        {
+            counter.store(0, Ordering::Relaxed);
+        }
+    }
+}

@@ -1,0 +1,222 @@
+"""A healthy cluster looks like one server through its proxy ports."""
+
+import contextlib
+import hashlib
+
+import pytest
+
+from commands.test_contexts import CONTEXTS, FIXTURE, LIBRARY, VALUES, run
+from support import harness
+from support.command_table import DEBUG, Client, parse, rows, scripts, split
+from support.harness import eventually
+from support.proxy import address, fails, primary, reader, running
+from support.resp import Error, Status, Tagged
+from support.shards import replica_of
+
+OK = Status(b"OK")
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    """The keys `b` and `a` are in the first and the second shard."""
+    options = (*DEBUG, "--cluster-databases", 16, "--io-threads", 2)
+    with running(harness.Cluster(tmp_path_factory.mktemp("proxy"), masters=2, options=options)) as cluster:
+        cluster.entry, cluster.owner = cluster.master_of("b"), cluster.master_of("a")
+        cluster.replica = replica_of(cluster, cluster.entry)
+        yield cluster
+
+
+@pytest.fixture
+def client(cluster):
+    with contextlib.closing(primary(cluster.entry)) as client:
+        client.check("FLUSHALL")
+        yield client
+
+
+@pytest.mark.parametrize("context", [context for context in CONTEXTS if "undeclared" not in context])
+def test_every_data_command_replies_as_on_the_client_port(cluster, client, start_node, context):
+    direct = Client(start_node("--cluster-enabled", "yes", "--cluster-databases", 16))
+    direct.check("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+    differences, compared = [], 0
+    for connection in (direct, client):
+        connection.check("FUNCTION", "LOAD", "REPLACE", LIBRARY)
+        connection.check("HELLO", 3 if context == "multi" else 2)
+    for script in scripts(b"{%d}"):
+        script = [command for command in script if command.keys and not command.row.name.startswith("himport")]
+        varies = any(tip.startswith("nondeterministic") for command in script for tip in command.row.tips) or any(
+            word in command.row.name for command in script for word in ("expire", "ts.", "topk", "rand"))
+        for command, want, got in zip(script, run(direct, context, script), run(client, context, script)):
+            compared += not varies
+            if isinstance(want, Error) != isinstance(got, Error) or (not varies and repr(want) != repr(got)):
+                differences.append((command, want, got))
+    assert differences == [] and compared > 1000
+
+
+def test_no_command_reveals_that_the_entry_is_a_replica(cluster, client):
+    for row in (row for row in rows().values() if not row.script and "admin" not in row.flags):
+        for words in row.variants({**VALUES, "port": cluster.replica.port, "index": "idx"})[:2]:
+            command = parse(client, rows(), words)
+            client.pipeline([split(line) for line in FIXTURE])
+            for request in ([words], [["MULTI"], ["HLEN", "{n}doc"], words, ["EXEC"]]):
+                with contextlib.closing(primary(cluster.replica)) as connection:
+                    connection.send_all([*request, ["QUIT"]])
+                    lines = connection.file.read().split(b"\r\n")
+                assert not [line for line in lines if line.startswith((b"-MOVED", b"-READONLY", b"-CLUSTERD"))], command
+    entry = primary(cluster.replica)
+    assert {b"redis_mode:standalone", b"role:master", b"cluster_enabled:0"} <= {*entry.call("INFO").split()}
+    assert entry.call("ROLE")[0] == b"master" and b"standalone" in entry.call("HELLO")
+
+
+def test_multi_key_commands_are_split(client):
+    keys = [f"k{number}".encode() for number in range(3000)]
+    assert client.call("MSET", *(word for key in keys for word in (key, key))) == OK
+    assert client.call("MGET", "missing", *keys, keys[0]) == [None, *keys, keys[0]]
+    assert [client.call(name, *keys[:9], "k0", "missing") for name in ("EXISTS", "TOUCH", "UNLINK")] == [10, 10, 9]
+    assert fails(client.call("MSET", "a", 1, "b"), "wrong number") and client.call("EXISTS", "a") == 0
+    client.pipeline([["JSON.SET", "a", "$", 1], ["JSON.SET", "b", "$", 2], ["TS.CREATE", "{a}t"], ["TS.CREATE", "{b}t"]])
+    assert client.call("JSON.MGET", "a", "b", "c", "$") == [b"[1]", b"[2]", None]
+    assert client.call("TS.MADD", "{a}t", 1, 0, "{b}t", 2, 0, "{a}t", 3, 0) == [1, 2, 3]
+
+
+def test_keyspace_commands_cover_all_shards(cluster, client):
+    assert [client.call("RANDOMKEY"), client.call("SCAN", 0)] == [None, [b"0", []]]
+    keys = sorted(f"{tag}{number}".encode() for tag in ("k", "{a}") for number in range(200))
+    client.pipeline([["SET", key, 1] for key in keys])
+    assert client.call("DBSIZE") == 400 and sorted(client.call("KEYS", "*")) == keys
+    assert client.call("RANDOMKEY") in keys
+    entries, found, cursor = [primary(node) for node in cluster.nodes], [], 0
+    while cursor != b"0":
+        cursor, page = entries[len(found) % 4].call("SCAN", cursor, "COUNT", 20)
+        assert len(page) < 100 and int(cursor) < 2 ** 53
+        found += page
+    assert sorted(found) == keys
+    assert client.pipeline([["SELECT", 1], ["SET", "a", 1], ["DBSIZE"], ["FLUSHDB"], ["SELECT", 0], ["DBSIZE"]]) == [
+        OK, OK, 1, OK, OK, 400]
+
+
+@pytest.mark.parametrize(("lines", "error"), [
+    ("MSETNX a 1 b 2", "hash tag"),
+    ("RENAME a b", "hash tag"),
+    ("BLPOP a b 0", "hash tag"),
+    ("EVAL return 2 a b", "hash tag"),
+    ("MULTI; SET a 1; SET b 1; EXEC", "hash tag"),
+    ("WATCH a; MULTI; SET b 1; EXEC", "hash tag"),
+    ("MULTI; SET a 1; FLUSHALL; EXEC", "EXECABORT"),
+    ("MULTI; SET a 1; SELECT 1; EXEC", "SELECT cannot share"),
+    ("CLIENT TRACKING ON", "CLIENT TRACKING is not supported"),
+    ("PSUBSCRIBE __keyevent@0__:*", "Keyspace notifications"),
+    ("SYNC", "SYNC is not supported"),
+    ("SLOTWARD RESUME x y 0 0", "not supported"),
+    ("CLUSTER SLOTS", "cluster support disabled"),
+])
+def test_limits_are_named(client, lines, error):
+    assert fails(client.pipeline([line.split() for line in lines.split(";")])[-1], error)
+    assert client.call("DBSIZE") == 0
+
+
+def test_replies_keep_their_order(client):
+    client.send(b"INCR a\r\nNOSUCH\r\nINCR b\r\nINCR a\r\nINCR b\r\nGET\r\nCLIENT REPLY SKIP\r\nINCR a\r\nINCR a\r\n"
+                b"BLPOP {a}l 0.01\r\nECHO x\r\nINCR a\r\n*x\r\n")
+    replies = [client.read() for _ in range(11)]
+    assert ["error" if isinstance(reply, Error) else reply for reply in replies] == [
+        1, "error", 1, 2, 2, "error", 4, None, b"x", 5, "error"]
+
+
+@pytest.mark.parametrize("key", "ab")
+def test_watch(cluster, client, key):
+    def transaction():
+        return client.pipeline([["MULTI"], ["INCR", key], ["EXEC"]])[-1]
+
+    assert client.call("WATCH", key) == client.call("WATCH", f"{{{key}}}2") == OK
+    primary(cluster.replica).check("SET", key, 10)
+    assert transaction() is None
+    client.pipeline([["WATCH", key], ["SET", key, 20], ["UNWATCH"], ["WATCH", key]])
+    assert transaction() == [21]
+    client.check("WATCH", key)
+    assert cluster.master_of(key).call("CLIENT", "KILL", "FLAGS", "F") > 0
+    eventually(lambda: "F" not in {*"".join(one["flags"] for one in cluster.master_of(key).client().client_list())},
+               "closed links")
+    assert client.call("GET", key) == b"21" and transaction() is None
+
+
+def test_scripts_reach_every_owner_and_run_once(cluster, client):
+    text = "redis.call('INCR', KEYS[1]) return redis.error_reply('MOVED 1 127.0.0.1:1')"
+    sha = hashlib.sha1(text.encode()).hexdigest()
+    assert fails(client.call("EVALSHA", sha, 1, "a"), "NOSCRIPT")
+    assert fails(client.call("EVAL", text, 1, "b"), "MOVED 1")
+    assert client.pipeline([["EVALSHA", sha, 1, "a"], ["MGET", "a", "b"]])[1] == [b"1", b"1"]
+    cluster.owner.call("SCRIPT", "FLUSH")
+    assert client.pipeline([["MULTI"], ["EVALSHA", sha, 1, "a"], ["GET", "a"], ["EXEC"]])[-1][1] == b"2"
+    primary(cluster.replica).check("SCRIPT", "FLUSH")
+    assert fails(client.call("EVALSHA", sha, 1, "a"), "NOSCRIPT")
+    client.check("SCRIPT", "LOAD", text)
+    assert all(node.call("SCRIPT", "EXISTS", sha) == [1] for node in cluster.nodes)
+
+
+def test_a_blocked_client_that_leaves_pops_nothing(cluster, client):
+    for leave in (lambda blocked: blocked.close(), lambda blocked: client.check("CLIENT", "UNBLOCK", blocked.id)):
+        blocked = primary(cluster.entry)
+        blocked.send_all([["BLPOP", "a", 0]])
+        eventually(lambda: cluster.owner.info("clients")["blocked_clients"] == 1, "the client to block")
+        leave(blocked)
+        eventually(lambda: cluster.owner.info("clients")["blocked_clients"] == 0, "the wait to end")
+        assert client.pipeline([["RPUSH", "a", "x"], ["LPOP", "a"]]) == [1, b"x"]
+    assert blocked.read() is None
+
+
+def test_the_owner_sees_the_real_client(cluster, client):
+    client.check("ACL", "SETUSER", "app", "on", ">pw", "~a", "+@all", "-set")
+    app = primary(cluster.entry)
+    app.check("HELLO", 2, "AUTH", "app", "pw", "SETNAME", "web")
+    assert [fails(reply, "NOPERM") for reply in app.pipeline([["INCR", "a"], ["MGET", "a", "b"]])] == [False, True]
+    assert fails(app.call("EVAL", "return redis.call('SET', KEYS[1], 1)", 1, "a"), "User app has no permissions")
+    cluster.owner.call("CONFIG", "SET", "slowlog-log-slower-than", 0)
+    app.check("GET", "a")
+    cluster.owner.call("CONFIG", "SET", "slowlog-log-slower-than", 10000)
+    owner = Client(cluster.owner)
+    assert [[b"GET", b"a"], address(app).encode(), b"web"] in [entry[3:6] for entry in owner.call("SLOWLOG", "GET")]
+    assert f"addr={address(app)} ".encode() in owner.call("CLIENT", "LIST", "USER", "app")
+    app.check("FLUSHDB")
+    eventually(lambda: [line for line in cluster.owner.log.splitlines() if address(app) in line and "app" in line],
+               "the audit log")
+    client.check("ACL", "SETUSER", "app", "~*")
+    owner.check("AUTH", "app", "pw")
+    assert fails(owner.call("SLOTWARD", "AS", "default", "x"), "NOPERM")
+
+
+def test_the_read_port_uses_replicas_and_refuses_writes(cluster, client):
+    assert client.pipeline([["MSET", "a", 1, "b", 2], ["WAIT", 1, 0]]) == [OK, 1]
+    for entry in (cluster.entry, cluster.replica):
+        hits, connection = [node.info("stats")["keyspace_hits"] for node in (cluster.entry, cluster.owner)], reader(entry)
+        assert connection.pipeline([["GET", "b"], ["MGET", "a", "b"]]) == [b"2", [b"1", b"2"]]
+        assert [node.info("stats")["keyspace_hits"] for node in (cluster.entry, cluster.owner)] == hits
+        for write in (["SET", "b", 0], ["FLUSHALL"], ["EVAL", "return redis.call('DEL', KEYS[1])", 1, "b"]):
+            assert fails(connection.call(*write), "READONLY")
+
+
+def test_a_slow_client_affects_no_other(cluster, client):
+    client.check("MSET", "a", "x" * 500_000, "{a}n", 0)
+    slow = primary(cluster.entry)
+    try:
+        for node in (cluster.entry, cluster.owner):
+            node.call("CONFIG", "SET", "client-output-buffer-limit", "normal 1mb 0 0")
+        others, peak = [primary(cluster.entry) for _ in range(2)], cluster.entry.info("memory")["used_memory_peak"]
+        slow.send_all([["GET", "a"]] * 2000)
+        while client.call("CLIENT", "LIST", "ID", slow.id):
+            assert all(other.check("INCR", "{a}n") for other in others)
+        assert cluster.entry.info("memory")["used_memory_peak"] < peak + (32 << 20)
+    finally:
+        for node in (cluster.entry, cluster.owner):
+            node.call("CONFIG", "SET", "client-output-buffer-limit", "normal 0 0 0")
+    assert client.pipeline([["GET", "a"]] * 20) == [b"x" * 500_000] * 20
+
+
+def test_clients_share_links_whatever_their_protocol(cluster, client):
+    before, clients = cluster.replica.info("stats"), [primary(cluster.replica) for _ in range(200)]
+    for number, one in enumerate(clients):
+        one.send_all([["HELLO", 2 + number // 2 % 2], ["MGET", "a", "b"]])
+    for number, one in enumerate(clients):
+        assert one.read() and one.read() == [Tagged(("null",)) if number // 2 % 2 else None] * 2
+    after = cluster.replica.info("stats")
+    assert after["proxy_links"] <= before["proxy_links"] + 4
+    assert after["proxy_forwarded_commands"] == before["proxy_forwarded_commands"] + 200

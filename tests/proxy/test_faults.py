@@ -1,0 +1,141 @@
+"""A cluster's proxy ports during failovers and slot moves."""
+
+import concurrent.futures
+import contextlib
+import itertools
+import signal
+import threading
+
+import pytest
+
+from support import harness
+from support.command_table import DEBUG
+from support.harness import HOST, eventually
+from support.proxy import fails, primary, reader, running
+from support.shards import SLOT, hand_over, open_slot, replica_of
+
+
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory):
+    with running(harness.Cluster(tmp_path_factory.mktemp("proxy"), masters=2, options=DEBUG)) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def cluster(shared):
+    """`owner` has the key `b`, and `other` is the other master."""
+    for node in shared.nodes:
+        if not node.alive():
+            node.start()
+    shared.wait_healthy()
+    shared.owner = shared.master_of("b")
+    shared.other = next(shared.node_at(port) for port in shared.owners().values() if port != shared.owner.port)
+    primary(shared.other).check("FLUSHALL")
+    return shared
+
+
+def exercise(node, stop, rounds):
+    """Every reply is known in advance, so a failed, repeated or reordered command shows."""
+    client, replica, (x, y) = primary(node), reader(node), (f"{{{tag}}}{node.port}" for tag in "ba")
+    for number in itertools.takewhile(lambda _: not stop.wait(0.005), itertools.count(0, 4)):
+        *replies, size = client.pipeline([
+            ["INCR", x], ["INCRBY", y, 4], ["EVAL", "return redis.call('INCR', KEYS[1])", 1, x], ["INCR", x],
+            ["MULTI"], ["INCR", x], ["EXEC"], ["MGET", x, y], ["BLPOP", "{b}none", 0.001], ["KEYS", "*old*"]])
+        del replies[4:6]
+        assert replies == [number + 1, number + 4, number + 2, number + 3, [number + 4], [b"%d" % (number + 4)] * 2, None]
+        assert len(size) == 20
+        replica.check("GET", x)
+        rounds[node] += 1
+
+
+@contextlib.contextmanager
+def load(entries):
+    """Yields a function that waits until every client has made progress."""
+    primary(entries[0]).pipeline([["SET", f"{{b}}old{number}", 1] for number in range(20)])
+    stop, rounds = threading.Event(), dict.fromkeys(entries, 0)
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        futures = [pool.submit(exercise, node, stop, rounds) for node in entries]
+
+        def progress():
+            before = dict(rounds)
+            eventually(lambda: any(future.done() for future in futures)
+                       or all(rounds[node] > before[node] + 1 for node in entries), "progress")
+
+        try:
+            progress()
+            yield progress
+            progress()
+        finally:
+            stop.set()
+            for future in futures:
+                future.result()
+
+
+def move_slot(source, target):
+    source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", SLOT, SLOT, "NODE", target.call("CLUSTER", "MYID"))
+    eventually(lambda: target.call("EXISTS", "b") is not None, "the move")
+
+
+def test_no_request_fails_in_handovers_and_slot_moves(cluster):
+    waiters = [primary(node) for node in cluster.nodes]
+    for waiter in waiters:
+        waiter.send_all([["XREAD", "BLOCK", 0, "STREAMS", "{b}s", "$"], ["BLPOP", "{b}q", 0]])
+    with load(cluster.nodes) as progress:
+        source, target = cluster.owner, cluster.other
+        for _ in range(2):
+            hand_over(cluster, source := replica_of(cluster, source))
+            progress()
+            move_slot(source, target)
+            source, target = target, source
+    primary(source).pipeline([["XADD", "{b}s", "1-1", "f", "v"], ["RPUSH", "{b}q", *"wxyz"]])
+    assert all(waiter.read()[0][1][0][0] == b"1-1" for waiter in waiters)
+    assert sorted(waiter.read()[1] for waiter in waiters) == [b"w", b"x", b"y", b"z"]
+
+
+def test_no_request_fails_when_the_owner_stops(cluster):
+    with load([node for node in cluster.nodes if node is not cluster.owner]):
+        assert cluster.owner.stop() == 0
+
+
+def test_no_request_fails_while_keys_migrate_one_by_one(cluster):
+    source, target, client = cluster.owner, cluster.other, primary(cluster.owner)
+    with load(cluster.nodes) as progress:
+        open_slot(source, target)
+        while keys := source.call("CLUSTER", "GETKEYSINSLOT", SLOT, 9):
+            source.call("MIGRATE", HOST, target.port, "", 0, 5000, "KEYS", *keys)
+            progress()
+            assert client.call("DBSIZE") == 28
+            assert len(client.call("SCAN", 0, "MATCH", "*old*", "COUNT", 1)[1]) == 20
+        assert client.pipeline([["WATCH", "{b}old0"], ["MULTI"], ["INCR", "{b}old0"], ["EXEC"]])[-1] == [2]
+        for node in (target, source):
+            node.call("CLUSTER", "SETSLOT", SLOT, "NODE", target.call("CLUSTER", "MYID"))
+
+
+def test_scan_misses_no_key_across_a_handover(cluster):
+    client, keys = primary(cluster.other), {b"{b}%d" % number for number in range(500)}
+    client.pipeline([["SET", key, 1] for key in keys])
+    cursor, first = client.call("SCAN", 0, "COUNT", 250)
+    hand_over(cluster, replica_of(cluster, cluster.owner))
+    assert len(first) < 500 and {*first, *client.call("SCAN", cursor, "COUNT", 1000)[1]} == keys
+
+
+def test_a_write_to_a_frozen_master_is_not_repeated(cluster):
+    writer, getter, watcher, waiter = (primary(cluster.other) for _ in range(4))
+    waiter.check("SET", "{b}w", 1)
+    assert writer.pipeline([["INCR", "b"], ["WAIT", 1, 0]]) == [1, 1]
+    watcher.check("WATCH", "b")
+    cluster.owner.signal(signal.SIGSTOP)
+    getter.send_all([["GET", "b"]])
+    assert fails(writer.call("INCR", "b"), "UNCONFIRMED") and getter.read() == b"1"
+    assert watcher.pipeline([["MULTI"], ["INCR", "b"], ["EXEC"]])[-1] is None
+    assert fails(waiter.call("WAIT", 0, 0), "UNCONFIRMED")
+    assert writer.call("INCR", "b") == 2
+    cluster.owner.kill()
+
+
+def test_a_lost_shard_fails_a_long_pipeline_after_one_timeout(cluster):
+    for node in (replica_of(cluster, cluster.owner), cluster.owner):
+        node.kill()
+    client = primary(cluster.other)
+    client.send_all([["GET", "b"]] * 2000)
+    assert all(fails(client.read(), cluster.owner.address) for _ in range(2000))
