@@ -2,6 +2,7 @@
 #
 #   docker compose up -d --wait        builds the image, and returns when the cluster serves
 #   redis-cli -c -p 7000               from this machine
+#   redis-cli -p 7401                  without cluster support (docs/operate/proxy.md)
 #   docker compose exec cli redis-cli -c -h node1 -p 7000         from inside
 #   curl http://127.0.0.1:9121/metrics                            metrics (docs/operate/monitoring.md)
 #
@@ -68,6 +69,7 @@ x-plain-node: &plain-node
   profiles: [sentinel]
   environment:
     <<: *durability
+    SLOTWARD_PROXY_PORT: "6779"
     SLOTWARD_ANNOUNCE_TO: gateway 127.0.0.1
 
 x-plain-sentinel: &plain-sentinel
@@ -81,43 +83,43 @@ services:
   node1:
     <<: *node
     hostname: node1
-    command: [redis-server, --port, "7000", --announce-ip, node1]
-    ports: ["127.0.0.1:7000:7000"]
+    command: [redis-server, --port, "7000", --proxy-port, "7400", --proxy-read-port, "7600", --announce-ip, node1]
+    ports: ["127.0.0.1:7000:7000", "127.0.0.1:7400:7400", "127.0.0.1:7600:7600"]
     volumes: ["node1:/data"]
 
   node2:
     <<: *node
     hostname: node2
-    command: [redis-server, --port, "7001", --announce-ip, node2]
-    ports: ["127.0.0.1:7001:7001"]
+    command: [redis-server, --port, "7001", --proxy-port, "7401", --proxy-read-port, "7601", --announce-ip, node2]
+    ports: ["127.0.0.1:7001:7001", "127.0.0.1:7401:7401", "127.0.0.1:7601:7601"]
     volumes: ["node2:/data"]
 
   node3:
     <<: *node
     hostname: node3
-    command: [redis-server, --port, "7002", --announce-ip, node3]
-    ports: ["127.0.0.1:7002:7002"]
+    command: [redis-server, --port, "7002", --proxy-port, "7402", --proxy-read-port, "7602", --announce-ip, node3]
+    ports: ["127.0.0.1:7002:7002", "127.0.0.1:7402:7402", "127.0.0.1:7602:7602"]
     volumes: ["node3:/data"]
 
   node4:
     <<: *node
     hostname: node4
-    command: [redis-server, --port, "7003", --announce-ip, node4]
-    ports: ["127.0.0.1:7003:7003"]
+    command: [redis-server, --port, "7003", --proxy-port, "7403", --proxy-read-port, "7603", --announce-ip, node4]
+    ports: ["127.0.0.1:7003:7003", "127.0.0.1:7403:7403", "127.0.0.1:7603:7603"]
     volumes: ["node4:/data"]
 
   node5:
     <<: *node
     hostname: node5
-    command: [redis-server, --port, "7004", --announce-ip, node5]
-    ports: ["127.0.0.1:7004:7004"]
+    command: [redis-server, --port, "7004", --proxy-port, "7404", --proxy-read-port, "7604", --announce-ip, node5]
+    ports: ["127.0.0.1:7004:7004", "127.0.0.1:7404:7404", "127.0.0.1:7604:7604"]
     volumes: ["node5:/data"]
 
   node6:
     <<: *node
     hostname: node6
-    command: [redis-server, --port, "7005", --announce-ip, node6]
-    ports: ["127.0.0.1:7005:7005"]
+    command: [redis-server, --port, "7005", --proxy-port, "7405", --proxy-read-port, "7605", --announce-ip, node6]
+    ports: ["127.0.0.1:7005:7005", "127.0.0.1:7405:7405", "127.0.0.1:7605:7605"]
     volumes: ["node6:/data"]
 
   sentinel1:
@@ -176,21 +178,21 @@ services:
     <<: *plain-node
     hostname: redis-master
     command: [redis-server, --port, "6379", --announce-ip, redis-master]
-    ports: ["127.0.0.1:6379:6379"]
+    ports: ["127.0.0.1:6379:6379", "127.0.0.1:6779:6779"]
     volumes: ["redis-master:/data"]
 
   redis-replica-1:
     <<: *plain-node
     hostname: redis-replica-1
     command: [redis-server, --port, "6380", --announce-ip, redis-replica-1, --replicaof, redis-master, "6379"]
-    ports: ["127.0.0.1:6380:6380"]
+    ports: ["127.0.0.1:6380:6380", "127.0.0.1:6780:6779"]
     volumes: ["redis-replica-1:/data"]
 
   redis-replica-2:
     <<: *plain-node
     hostname: redis-replica-2
     command: [redis-server, --port, "6381", --announce-ip, redis-replica-2, --replicaof, redis-master, "6379"]
-    ports: ["127.0.0.1:6381:6381"]
+    ports: ["127.0.0.1:6381:6381", "127.0.0.1:6781:6779"]
     volumes: ["redis-replica-2:/data"]
 
   # The sentinels share one configuration file. Nodes discover them when they connect.

@@ -96,9 +96,7 @@ def test_the_operator_adopts_a_release(tmp_path):
 
 def test_the_charts_master_service_follows_a_password_change():
     with namespace() as space:
-        # The local base image has HAProxy.
-        image = {"image": f"{REPOSITORY}:test"} if os.environ.get("IN_TESTBED") else {}
-        prod = Chart(space, "group").change(masterService={"enabled": True, "replicas": 1, **image})
+        prod = Chart(space, "group").change(masterService={"enabled": True, "replicas": 1, "image": "unused"})
         with pytest.raises(AssertionError, match="mode cannot be changed"):
             Chart(space, "cluster").submit()
         with pytest.raises(AssertionError, match="pre-upgrade"):
@@ -116,3 +114,17 @@ def test_the_charts_master_service_follows_a_password_change():
             prod.login["password"] = "new"
             prod.restart()
             prod.wait_healthy()
+
+
+def test_the_operators_master_service_serves_a_cluster():
+    with namespace() as space:
+        prod = Operator(space).change(masters=2, masterService={"enabled": True})
+
+        def client(service):
+            return Client([(f"{prod.name}-{service}.{space.name}.svc.cluster.local", 6379)], **prod.login)
+
+        with Load(lambda: client("master"), 4) as load, load.during("restart", outage_s=3):
+            prod.restart()
+            prod.wait_healthy()
+        assert client("master").retry("DBSIZE") == 4
+        assert load.lost(client("replicas")) == 0

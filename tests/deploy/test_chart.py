@@ -69,7 +69,7 @@ def test_what_is_rendered_is_valid(name):
     ({"storage": {"size": "8"}}, "'/storage/size'"),
     ({"settings": {"port": 7000}}, "settings.port: the chart sets this itself"),
     ({"resources": {"limits": {"memory": "much"}}}, "'much' is no amount of memory"),
-    ({"masterService": {"enabled": True}}, "a cluster has many masters"),
+    ({"masterService": {"enabled": True}, "settings": {"proxy-port": 1}}, "sets the proxy ports itself"),
     ({"backup": {"store": "s3://a/b"}, "restore": {"store": "s3://a/b/"}}, "backup.store equals restore.store"),
     ({"backup": {"store": "/backups"}}, "backup.claimName has to name"),
     ({"restore": {"store": "/backups"}}, "restore.claimName has to name"),

@@ -37,6 +37,8 @@ pub(crate) async fn check(
     let is_cluster =
         text(&config["data"]["slotward.conf"]).lines().any(|line| line == "cluster-enabled yes");
     ensure!(is_cluster == (cluster.spec.mode == Mode::Cluster), differs("mode"));
+    let has_proxy = text(&config["data"]["slotward.conf"]).contains("proxy-port ");
+    ensure!(!has_proxy || cluster.spec.master_service.enabled, differs("masterService"));
     let volumes = items(&nodes["spec"]["template"]["spec"]["volumes"]);
     for (volume, is_wanted) in
         [("auth", cluster.spec.auth.secret_name.is_some()), ("tls", cluster.spec.tls.is_some())]

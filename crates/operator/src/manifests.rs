@@ -8,7 +8,7 @@ use crate::credentials;
 use crate::inventory::Inventory;
 use crate::merge::merge;
 use crate::resource::{Cluster, Component};
-use crate::settings::{self, HTTP_PORT};
+use crate::settings::{self, HTTP_PORT, PROXY_PORTS};
 use crate::volumes::MODE_ANNOTATION;
 
 pub(crate) const PASSWORD_FILE: &str = "/run/auth/password";
@@ -27,6 +27,12 @@ pub(crate) fn all(cluster: &Cluster, inventory: &Inventory) -> anyhow::Result<Ve
         objects.push((DISRUPTION_BUDGET, name.clone(), json!({"spec": budget})));
         objects.push((STATEFUL_SET, name, stateful_set(cluster, inventory, component, &file)));
         config["data"][settings::file_name(component)] = file.into();
+    }
+    if cluster.spec.master_service.enabled {
+        objects.extend(PROXY_PORTS.map(|(name, ..)| {
+            let port = json!({"name": "redis", "port": Component::Node.port(), "targetPort": name});
+            (SERVICE, cluster.child(name), json!({"spec": {"selector": selector, "ports": [port]}}))
+        }));
     }
     let headless =
         json!({"clusterIP": "None", "publishNotReadyAddresses": true, "selector": selector});
@@ -125,6 +131,11 @@ fn container(cluster: &Cluster, component: Component) -> Value {
         let names = ["SLOTWARD_REQUIREPASS_FILE", "SLOTWARD_MASTERAUTH_FILE"];
         env.extend(names.map(|name| json!({"name": name, "value": PASSWORD_FILE})));
     }
+    let mut ports = vec![(port_name(component), component.port()), ("http", HTTP_PORT)];
+    if component == Component::Node && cluster.spec.master_service.enabled {
+        ports.extend(PROXY_PORTS.map(|(name, _, port)| (name, port)));
+    }
+    let ports = ports.into_iter().map(|(name, port)| json!({"name": name, "containerPort": port}));
     json!({
         "name": component.name(),
         "args": [
@@ -134,10 +145,7 @@ fn container(cluster: &Cluster, component: Component) -> Value {
             cluster.host("$(POD_NAME)"),
         ],
         "env": env,
-        "ports": [
-            {"name": port_name(component), "containerPort": component.port()},
-            {"name": "http", "containerPort": HTTP_PORT},
-        ],
+        "ports": Vec::from_iter(ports),
         "startupProbe": probe("/health", 2, 60),
         "livenessProbe": probe("/health", 10, 6),
         "readinessProbe": probe("/health/ready?redundant", 2, 3),

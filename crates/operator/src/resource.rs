@@ -38,6 +38,8 @@ pub(crate) struct Spec {
     pub(crate) auth: Auth,
     pub(crate) tls: Option<Tls>,
     pub(crate) updates: Updates,
+    #[serde(default)]
+    pub(crate) master_service: MasterService,
     pub(crate) backup: Option<Backup>,
     pub(crate) restore: Option<Restore>,
 }
@@ -54,6 +56,11 @@ pub(crate) enum Mode {
 pub(crate) enum Updates {
     Automatic,
     PauseBeforeMasters,
+}
+
+#[derive(Debug, Default, Deserialize)]
+pub(crate) struct MasterService {
+    pub(crate) enabled: bool,
 }
 
 /// The fields that nodes and sentinels have in common.

@@ -7,6 +7,9 @@ use slotward_config::{Role, Sources};
 use crate::resource::{Cluster, Component, Invalid, Mode, bytes};
 
 pub(crate) const HTTP_PORT: u16 = 9121;
+/// The proxy ports: the name of the Service and container port, the setting, and the number.
+pub(crate) const PROXY_PORTS: [(&str, &str, u16); 2] =
+    [("master", "proxy-port", 6380), ("replicas", "proxy-read-port", 6381)];
 /// Settings that the operator's own configuration depends on.
 const RESERVED: &[&str] = &[
     "announce-ip",
@@ -22,6 +25,8 @@ const RESERVED: &[&str] = &[
     "masterauth",
     "peers",
     "port",
+    "proxy-port",
+    "proxy-read-port",
     "replica-announce-ip",
     "replicaof",
     "requirepass",
@@ -106,6 +111,9 @@ fn base_lines(cluster: &Cluster, component: Component) -> Vec<String> {
     }
     lines.extend([format!("sentinels {seeds}"), "appendonly yes".to_owned()]);
     lines.extend((spec.mode == Mode::Cluster).then(|| "cluster-enabled yes".to_owned()));
+    if spec.master_service.enabled {
+        lines.extend(PROXY_PORTS.map(|(_, setting, port)| format!("{setting} {port}")));
+    }
     let limit = bytes(&cluster.pods(component).resources["limits"]["memory"]);
     lines.extend(limit.map(|limit| format!("maxmemory {}", limit / 100 * spec.maxmemory_percent)));
     lines

@@ -58,15 +58,10 @@ sentinels:
 #   /health/ready   readiness probe: the pod has its data and can be reached by name; rolling updates wait for it
 httpPort: 9121
 
-# A RELEASE-master Service that routes to the current master, for clients without Cluster or Sentinel support. HAProxy
-# finds the master through health checks. Group mode only.
+# The Services RELEASE-master and RELEASE-replicas, for clients without Cluster or Sentinel support. They lead to the
+# nodes' proxy ports. The values `replicas`, `image` and `resources` are accepted here, and have no effect.
 masterService:
   enabled: false
-  replicas: 2
-  image: haproxy:lts-alpine
-  resources:
-    requests: {cpu: 50m, memory: 64Mi}
-    limits: {memory: 256Mi}
 
 metrics:
   # Both require the Prometheus Operator.

@@ -19,6 +19,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Offset of the metrics port from the client port.
 const HTTP_PORT_OFFSET: u16 = 2000;
+/// The proxy ports of a node, and their offsets from the client port.
+const PROXY_PORT_OFFSETS: [(&str, u16); 2] = [("--proxy-port", 400), ("--proxy-read-port", 600)];
 /// Start of the ephemeral port range. Metrics ports stay below it, because an outgoing connection
 /// may take a port in it at any time.
 const EPHEMERAL_PORT_MIN: u16 = 32_768;
@@ -70,10 +72,15 @@ impl Instance {
 
     /// The port on which it serves metrics, if it runs and has one.
     pub(crate) fn http_port(&self) -> Option<u16> {
+        self.port_option("--http-port")
+    }
+
+    /// The value of a port option of the running process.
+    pub(crate) fn port_option(&self, name: &str) -> Option<u16> {
         let command = fs::read(format!("/proc/{}/cmdline", self.pid()?)).ok()?;
         let words: Vec<&[u8]> = command.split(|&byte| byte == 0).collect();
         // The last occurrence wins.
-        let option = words.windows(2).rev().find(|pair| pair[0] == b"--http-port")?;
+        let option = words.windows(2).rev().find(|pair| pair[0] == name.as_bytes())?;
         std::str::from_utf8(option[1]).ok()?.parse().ok().filter(|port| *port != 0)
     }
 
@@ -84,6 +91,17 @@ impl Instance {
         let first = above.unwrap_or(10_000 + self.port % 20_000);
         (first..EPHEMERAL_PORT_MIN)
             .find(|port| TcpListener::bind((self.host.as_str(), *port)).is_ok())
+    }
+
+    /// The options for those of a node's proxy ports that are free.
+    pub(crate) fn proxy_options(&self) -> Vec<String> {
+        let options = PROXY_PORT_OFFSETS.into_iter().filter_map(|(name, offset)| {
+            let port = self.port.checked_add(offset).filter(|port| *port < EPHEMERAL_PORT_MIN)?;
+            TcpListener::bind((self.host.as_str(), port))
+                .ok()
+                .map(|_| [name.to_owned(), port.to_string()])
+        });
+        if matches!(self.role, Role::Sentinel) { Vec::new() } else { options.flatten().collect() }
     }
 
     /// Whether any process accepts connections on its port.

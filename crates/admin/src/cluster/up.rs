@@ -134,10 +134,12 @@ fn start_if_missing(
     children: &mut ChildrenByPort,
 ) -> anyhow::Result<()> {
     if instance.pid().is_none() && !children.contains_key(&instance.port) {
-        // Prepended, so that the user's options override this port.
+        // Prepended, so that the user's options override these ports.
         let http =
             instance.free_http_port().map(|port| ["--http-port".to_owned(), port.to_string()]);
-        let options = [http.as_ref().map_or(&[][..], |words| &words[..]), options].concat();
+        let options =
+            [http.as_ref().map_or(&[][..], |words| &words[..]), &instance.proxy_options(), options]
+                .concat();
         children.insert(instance.port, instance.start(&options)?);
     }
     Ok(())
@@ -170,17 +172,21 @@ fn wait_until_up(
     }
 }
 
-/// Lists the metrics ports of these instances.
-fn metrics_ports(instances: &[Instance]) -> String {
-    let ports: Vec<String> =
-        instances.iter().filter_map(|instance| Some(instance.http_port()?.to_string())).collect();
+/// Lists one port option of these instances.
+fn ports(instances: &[Instance], option: &str) -> String {
+    let ports: Vec<String> = instances
+        .iter()
+        .filter_map(|instance| Some(instance.port_option(option)?.to_string()))
+        .collect();
     if ports.is_empty() { "none".to_owned() } else { ports.join(" ") }
 }
 
 fn print_result(layout: &Layout, source: &Source) -> anyhow::Result<()> {
     print_line(&status::table(source)?)?;
-    let (node_ports, sentinel_ports) =
-        (metrics_ports(&layout.node_instances()), metrics_ports(&layout.sentinel_instances()));
+    let [node_ports, proxy_ports, read_ports] =
+        ["--http-port", "--proxy-port", "--proxy-read-port"]
+            .map(|option| ports(&layout.node_instances(), option));
+    let sentinel_ports = ports(&layout.sentinel_instances(), "--http-port");
     let (host, port) = (&layout.host, layout.port);
     let console = match layout.node_instances().iter().find_map(Instance::http_port) {
         Some(http) => format!("http://{host}:{http}{}", slotward_console::PATH),
@@ -189,6 +195,7 @@ fn print_result(layout: &Layout, source: &Source) -> anyhow::Result<()> {
     let stop = if layout.dir.as_os_str() == "data" { "make down" } else { "slotward cluster down" };
     print_line(&format!(
         "Connect:  redis-cli -c -h {host} -p {port}\n\
+         Proxy:    ports {proxy_ports}; read-only {read_ports}\n\
          Check:    redis-cli --cluster check {host}:{port}\n\
          Watch:    slotward cluster status --watch\n\
          Console:  {console}\n\

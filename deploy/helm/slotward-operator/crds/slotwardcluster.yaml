@@ -57,6 +57,11 @@ spec:
                       type: object
                       additionalProperties: {x-kubernetes-int-or-string: true, pattern: '^[0-9]+(\.[0-9]+)?([mk]|Ki|[MGT]i?)?$'}
                     limits: *quantities
+                masterService:
+                  description: The Services NAME-master and NAME-replicas, for clients without Cluster or Sentinel support.
+                  type: object
+                  properties:
+                    enabled: {type: boolean, default: false}
                 maxmemoryPercent:
                   description: maxmemory as a percentage of the memory limit, unless it is in settings.
                   type: integer

@@ -218,8 +218,8 @@ readinessProbe:
 {{- fail "\n\nbackup.store equals restore.store: this release would write into its source's backups. Set another backup.store, or restore.replacesSource=true if the source no longer runs." }}
 {{- end }}
 {{- end }}
-{{- if and .Values.masterService.enabled (ne .Values.mode "group") }}
-{{- fail "\n\nmasterService.enabled: a cluster has many masters, which clients discover themselves. This option requires mode=group." }}
+{{- if and .Values.masterService.enabled (or (hasKey .Values.settings "proxy-port") (hasKey .Values.settings "proxy-read-port")) }}
+{{- fail "\n\nsettings: with masterService.enabled, the chart sets the proxy ports itself." }}
 {{- end }}
 {{- range $name := list "port" "tls-port" "http-port" "cluster-enabled" "sentinels" "dir" "requirepass" "masterauth" "announce-ip" "replicaof" }}
 {{- if hasKey $.Values.settings $name }}
@@ -231,7 +231,7 @@ readinessProbe:
 {{- fail (printf "\n\nsentinels.settings.%s: the chart sets this itself." $name) }}
 {{- end }}
 {{- end }}
-{{- if has (int .Values.httpPort) (list 6379 26379 27379) }}
+{{- if has (int .Values.httpPort) (concat (list 6379 26379 27379) (ternary (list 6380 6381) list .Values.masterService.enabled)) }}
 {{- fail "\n\nhttpPort: nodes or sentinels already use this port." }}
 {{- end }}
 {{- with lookup "v1" "ConfigMap" .Release.Namespace (include "slotward.fullname" .) | dig "data" "slotward.conf" "" }}
@@ -286,32 +286,4 @@ spec:
       persistentVolumeClaim: {claimName: {{ quote . }}}
     {{- end }}
     {{- include "slotward.secretVolumes" .root | trim | nindent 4 }}
-{{- end }}
-
-{{/* Routes connections to the current master, and closes them when it loses that role. */}}
-{{- define "slotward.haproxy" }}
-global
-    # Without it, HAProxy reserves memory for as many connections as the machine allows descriptors.
-    fd-hard-limit 50000
-defaults
-    mode tcp
-    timeout connect 3s
-    # Clients may wait for keys, or be idle: the nodes' own `timeout` ends them.
-    timeout client 24h
-    timeout server 24h
-    timeout check 2s
-resolvers kubernetes
-    parse-resolv-conf
-    hold valid 2s
-frontend clients
-    bind :6379
-    default_backend master
-backend master
-    option httpchk
-    http-check send meth GET uri /health/master ver HTTP/1.1 hdr Host localhost
-    http-check expect status 200
-    default-server check{{ if .Values.tls.secretName }} check-ssl verify none{{ end }} port {{ .Values.httpPort }} inter 500ms fall 1 rise 1 on-marked-down shutdown-sessions resolvers kubernetes init-addr libc,none
-    {{- range $number := until (include "slotward.nodeCount" . | int) }}
-    server node-{{ $number }} {{ include "slotward.fullname" $ }}-node-{{ $number }}.{{ include "slotward.domain" $ }}:6379
-    {{- end }}
 {{- end }}

@@ -14,6 +14,10 @@ data:
   slotward.conf: |
     {{- include "slotward.ports" (dict "root" . "port" 6379) | trim | nindent 4 }}
     sentinels {{ include "slotward.sentinels" . }}
+    {{- if .Values.masterService.enabled }}
+    proxy-port 6380
+    proxy-read-port 6381
+    {{- end }}
     {{- if eq .Values.mode "cluster" }}
     cluster-enabled yes
     {{- end }}

@@ -59,6 +59,10 @@ spec:
           ports:
             - {name: {{ .portName }}, containerPort: {{ .port }}}
             - {name: http, containerPort: {{ $.Values.httpPort }}}
+            {{- if and $.Values.masterService.enabled (eq .component "node") }}
+            - {name: master, containerPort: 6380}
+            - {name: replicas, containerPort: 6381}
+            {{- end }}
           {{- include "slotward.probes" $ | nindent 10 }}
           {{- if $wait }}
           lifecycle:
