@@ -113,6 +113,7 @@ soak: build test-tools
 	$(PYTEST) -q -s tests/long/move_kills.py
 	KEYS=1000000 $(PYTEST) -q -s tests/tools/test_transfer.py -k memory
 	$(PYTHON) -m long.consistency --seed $(or $(SEED),1) --runs $(or $(RUNS),16) --duration 60
+	$(PYTHON) -m long.consistency --seed $(or $(SEED),1) --runs $(or $(RUNS),4) --duration 60 --proxy
 
 drill: build test-tools
 	ROUNDS=$(or $(ROUNDS),1) $(PYTEST) -s tests/long/drill_netns.py $(if $(T),-k $(T))
@@ -135,7 +136,7 @@ test-upgrade: build test-tools
 
 test-clients: build test-tools
 	@scripts/install.sh clients
-	unshare -rn sh -c 'ip link set lo up && $(PYTEST) -s tests/long/client_suite.py'
+	unshare -rn sh -c 'ip link set lo up && $(PYTEST) -s tests/long/client_suite.py tests/long/proxy_clients.py'
 
 TESTBED := scripts/testbed/run.sh
 test-compose test-kubernetes: export BINARY ?= $(CURDIR)/$(SLOTWARD)

@@ -161,7 +161,7 @@ client_suite() {
     $suite/venv/bin/pip download -q --no-deps --no-binary redis -d $suite "$(grep ^redis== tests/requirements.txt)"
     mkdir -p $suite/source
     tar -xzf $suite/redis-*.tar.gz -C $suite/source --strip-components 1
-    $suite/venv/bin/pip install -q -r $suite/source/dev_requirements.txt
+    $suite/venv/bin/pip install -q -r $suite/source/dev_requirements.txt celery==5.5.3 django==5.2.7
     touch $suite/installed
 }
 

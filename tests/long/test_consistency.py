@@ -13,8 +13,9 @@ from long.consistency.workload import KINDS, Workload
 from support.harness import eventually
 
 
-def test_faults_during_slot_moves_violate_nothing(tmp_path):
-    result = run(tmp_path, Settings("separate", "insync", "always"), seed=1, duration_s=20)
+@pytest.mark.parametrize("proxy", [False, True])
+def test_faults_during_slot_moves_violate_nothing(tmp_path, proxy):
+    result = run(tmp_path, Settings("separate", "insync", "always", proxy), seed=1, duration_s=12)
     assert not result.violations, f"logs and history are in {tmp_path}"
     assert result.rounds > 0
     assert {operation.kind for operation in result.history if operation.outcome == OK} == set(KINDS)
@@ -96,6 +97,11 @@ class ReversesReads(Client):
         return reply
 
 
+class ReversesPipelines(Client):
+    def pipeline(self, key, commands):
+        return super().pipeline(key, commands[::-1])[::-1]
+
+
 class DropsPartOfTransactions(Client):
     def request(self, key, commands):
         return super().request(key, [command for command in commands if command[0] != "INCR"])
@@ -108,6 +114,7 @@ class DropsPartOfTransactions(Client):
     (MisreportsOneWrite, {"refused-but-executed"}),
     (CachesReads, {"stale-read"}),
     (ReversesReads, {"stale-read"}),
+    (ReversesPipelines, {"reordered-pipeline"}),
     (DropsPartOfTransactions, {"torn-transaction"}),
 ])
 def test_bug_between_client_and_server(small_cluster, workload, client_class, failing):

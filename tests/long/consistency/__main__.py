@@ -29,6 +29,7 @@ def main():
     parser.add_argument("--form", choices=FORMS, help="sentinels as separate processes, or inside the nodes")
     parser.add_argument("--acks", choices=ACKS)
     parser.add_argument("--disk", choices=DISKS)
+    parser.add_argument("--proxy", action="store_true", help="connect the clients to the proxy ports")
     parser.add_argument("--faults", nargs="+", choices=KINDS, default=KINDS)
     arguments = parser.parse_args()
     if set(arguments.faults) == {"kill-shard"} and arguments.disk != "always":

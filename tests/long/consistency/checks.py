@@ -33,6 +33,7 @@ def verify(cluster, workload, loss_windows=(), stuck=None, timeout_s=harness.DEA
         found["old-key-missing"] = missing_old_keys(contents.old_keys)
         found["replica-differs"] = differing_replicas(digests)
     found["duplicate-write"] = duplicate_writes(history, lists)
+    found["reordered-pipeline"] = reordered_pipelines(lists)
     found["refused-but-executed"] = refused_but_executed(history, lists)
     found["torn-transaction"] = torn_transactions(history, audits)
     found["crash"] = cluster.take_crashes()
@@ -71,6 +72,16 @@ def duplicate_writes(history, lists):
         for value, count in collections.Counter(values).items():
             if count > 1:
                 yield f"{value} is in {key} {count} times"
+
+
+def reordered_pipelines(lists):
+    """The values of one pipeline are in the order in which they were sent."""
+    for key, values in lists.items():
+        latest = {}
+        for pipeline, _, position in (value.partition(".") for value in values):
+            if position < latest.get(pipeline, ""):
+                yield f"{pipeline}.{position} follows {pipeline}.{latest[pipeline]} in {key}"
+            latest[pipeline] = position
 
 
 def refused_but_executed(history, lists):

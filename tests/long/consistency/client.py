@@ -59,6 +59,18 @@ class Client:
             return self._disconnect(port, UNKNOWN, error)
         return self._classify(key, port, replies)
 
+    def pipeline(self, key, commands):
+        """Sends commands without waiting in between. Returns a reply for each. One attempt."""
+        port, replies = self._routes.pop(key, None) or random.choice(self.ports), []
+        try:
+            connection = self._connect(port)
+            connection.send_all(commands)
+            for _ in commands:
+                replies.append(self._classify(key, port, [connection.read()]))
+        except OSError as error:
+            replies += [self._disconnect(port, UNKNOWN, error)] * (len(commands) - len(replies))
+        return replies
+
     def call(self, key, *commands):
         """Repeats an idempotent request until it succeeds; returns its result."""
         def attempt():

@@ -23,6 +23,8 @@ class Settings(NamedTuple):
     form: str = "separate"
     acks: str = "insync"
     disk: str = "always"
+    # Whether clients use the proxy ports.
+    proxy: bool = False
 
 
 class Shard(NamedTuple):
@@ -39,6 +41,7 @@ class Cluster:
         self.settings = settings
         self.shard_count = shard_count
         self.sentinels = harness.sentinels(folder) if settings.form == "separate" else []
+        self.client_ports = []
         self.nodes = [self._node() for _ in range(2 * shard_count)]
         self.processes = self.sentinels + self.nodes
         self._by_address = {process.address: process for process in self.processes}
@@ -48,9 +51,13 @@ class Cluster:
     def _node(self):
         form = (("--sentinels", harness.sentinel_list(self.sentinels)) if self.sentinels
                 else ("--cluster-port", harness.free_port()))
-        return harness.node(self.folder, "--cluster-enabled", "yes", "--enable-debug-command", "yes",
+        proxy_port = harness.free_port() if self.settings.proxy else 0
+        node = harness.node(self.folder, "--cluster-enabled", "yes", "--enable-debug-command", "yes",
                             "--slot-migration-bytes-per-second", MOVE_RATE,
                             "--write-acks", self.settings.acks, *DISKS[self.settings.disk], *form)
+        node.command += ["--proxy-port", str(proxy_port)] * self.settings.proxy
+        self.client_ports.append(proxy_port or node.port)
+        return node
 
     def __enter__(self):
         try:

@@ -25,9 +25,10 @@ def log(text):
 
 
 def run(folder, settings, seed, duration_s, kinds=KINDS):
-    log(f"--seed {seed} --duration {duration_s:g} --form {settings.form} --acks {settings.acks} --disk {settings.disk}")
+    log(f"--seed {seed} --duration {duration_s:g} --form {settings.form} --acks {settings.acks} --disk {settings.disk}"
+        + " --proxy" * settings.proxy)
     with Cluster(folder, settings) as cluster:
-        workload = Workload([node.port for node in cluster.nodes])
+        workload = Workload(cluster.client_ports)
         workload.write_old_keys()
         faults = Faults(cluster, seed, kinds, log)
         stuck = None

@@ -13,7 +13,8 @@ from typing import NamedTuple
 
 from .client import OK, Client
 
-KINDS = ("append", "read", "multi", "script", "audit")
+KINDS = ("append", "read", "multi", "script", "audit", "pipeline")
+PIPELINE_DEPTH = 4
 TRANSFER = """
 redis.call('DECR', KEYS[2])
 redis.call('INCR', KEYS[3])
@@ -78,13 +79,18 @@ class Workload:
     def perform(self, client, kind, index):
         """Attempts one operation on one of the active lists, and records it."""
         number = next(self._numbers)
-        family = "list" if kind in ("append", "read") else "journal"
+        family = "list" if kind in ("append", "read", "pipeline") else "journal"
         key = f"{{{self.prefix}:{number // OPERATIONS_PER_GENERATION}:{index}}}:{family}"
         value = None if kind in ("read", "audit") else f"v{number}"
         start = time.monotonic()
-        reply = client.request(key, _commands(kind, key, value))
-        self.history.append(Operation(kind, key, value, start, time.monotonic(), *reply))
-        return reply
+        if kind == "pipeline":
+            values = [f"{value}.{position}" for position in range(PIPELINE_DEPTH)]
+            replies = client.pipeline(key, [("RPUSH", key, value) for value in values])
+        else:
+            values, replies = [value], [client.request(key, _commands(kind, key, value))]
+        end = time.monotonic()
+        self.history += [Operation(kind, key, value, start, end, *reply) for value, reply in zip(values, replies)]
+        return replies[-1]
 
     @contextlib.contextmanager
     def running(self, seed):
