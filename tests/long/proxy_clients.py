@@ -19,7 +19,7 @@ from long.client_suite import OTHER_SERVERS, SUITE
 from support import harness
 from support.command_table import DEBUG
 from support.harness import HOST
-from support.proxy import running
+from support.proxy import primary, running
 from support.shards import pair
 
 PYTHON = SUITE / "venv/bin/python"
@@ -30,7 +30,7 @@ LIMITS = "same slot|cluster's proxy port|[cC]luster mode|cluster-wide command"
 @contextlib.contextmanager
 def serving(layout, folder):
     """Port 6379 is a master's client port, or the proxy port of a node that must forward."""
-    options = (*DEBUG, "--enable-protected-configs", "yes", "--user", "peer on >pw ~* &* +@all",
+    options = (*DEBUG, "--enable-protected-configs", "yes", *"--user peer on >pw ~* &* +@all".split(),
                "--masteruser", "peer", "--masterauth", "pw") if layout != "direct" else DEBUG
     if layout == "cluster":
         options += ("--cluster-enabled", "yes", "--cluster-databases", 16)
@@ -103,7 +103,10 @@ def test_celery_and_django_survive_a_killed_master(folder):
         for number in range(1, 5):
             master = group.wait_settled()
             if number > 1:
+                probe = primary(entry)
                 master.kill()
+                # Django does not retry a request that is in flight. The next one precedes the promotion.
+                assert probe.file.read() == b""
             app.stdin.write(b"go\n")
             assert app.stdout.readline() == b"%d 380\n" % number
             if number > 1:

@@ -2,6 +2,7 @@
 
 import contextlib
 import hashlib
+import socket
 
 import pytest
 
@@ -103,6 +104,7 @@ def test_keyspace_commands_cover_all_shards(cluster, client):
     ("WATCH a; MULTI; SET b 1; EXEC", "hash tag"),
     ("MULTI; SET a 1; FLUSHALL; EXEC", "EXECABORT"),
     ("MULTI; SET a 1; SELECT 1; EXEC", "SELECT cannot share"),
+    ("EVAL redis.call('FLUSHDB') 0", "involves all shards"),
     ("CLIENT TRACKING ON", "CLIENT TRACKING is not supported"),
     ("PSUBSCRIBE __keyevent@0__:*", "Keyspace notifications"),
     ("SYNC", "SYNC is not supported"),
@@ -164,6 +166,13 @@ def test_a_blocked_client_that_leaves_pops_nothing(cluster, client):
     assert blocked.read() is None
 
 
+def test_a_half_closed_client_gets_the_element_that_was_popped(cluster, client):
+    client.send_all([["RPUSH", "a", "x"], ["BLPOP", "a", 0], ["BLPOP", "a", 0]])
+    client.socket.shutdown(socket.SHUT_WR)
+    assert [client.read(), client.read(), client.file.read()] == [1, [b"a", b"x"], b""]
+    assert cluster.owner.info("clients")["blocked_clients"] == 0
+
+
 def test_the_owner_sees_the_real_client(cluster, client):
     client.check("ACL", "SETUSER", "app", "on", ">pw", "~a", "+@all", "-set")
     app = primary(cluster.entry)
@@ -220,3 +229,38 @@ def test_clients_share_links_whatever_their_protocol(cluster, client):
     after = cluster.replica.info("stats")
     assert after["proxy_links"] <= before["proxy_links"] + 4
     assert after["proxy_forwarded_commands"] == before["proxy_forwarded_commands"] + 200
+
+
+def test_a_paused_write_delays_no_read(cluster, client):
+    others, retries = [primary(cluster.entry) for _ in range(2)], cluster.entry.info("stats")["proxy_retries"]
+    cluster.owner.call("CLIENT", "PAUSE", 100_000, "WRITE")
+    try:
+        client.send_all([["INCR", "a"]])
+        eventually(lambda: cluster.owner.info("clients")["blocked_clients"], "the write to wait")
+        assert cluster.entry.info("stats")["proxy_retries"] == retries + 1
+        assert [other.call("GET", "a") for other in others] == [None, None]
+    finally:
+        cluster.owner.call("CLIENT", "UNPAUSE")
+    assert client.read() == 1
+
+
+def test_search_cursors_and_settings_work_through_any_entry(cluster, client):
+    client.check("FT.CREATE", "paged", "SCHEMA", "n", "NUMERIC")
+    client.pipeline([["HSET", number, "n", number] for number in range(5)])
+    query = "FT.AGGREGATE paged * SORTBY 1 @n WITHCURSOR COUNT 1".split()
+    cursor = primary(cluster.replica).call(*query)[1]
+    client.check(*query)
+    pages = [primary(node).check("FT.CURSOR", "READ", "paged", cursor)[0] for node in cluster.nodes]
+    assert [page[1] for page in pages] == [[b"n", b"%d" % number] for number in range(1, 5)]
+    client.check("FT.CONFIG", "SET", "TIMEOUT", 54321)
+    assert all(Client(node).call("FT.CONFIG", "GET", "TIMEOUT")[0][1] == b"54321" for node in cluster.nodes)
+
+
+def test_a_large_reply_evicts_no_client_of_the_owner(cluster, client):
+    client.check("SET", "a", "x" * 1_000_000)
+    idle = Client(cluster.owner)
+    idle.check("CONFIG", "SET", "maxmemory-clients", "1mb")
+    try:
+        assert len(client.call("MGET", *"a" * 60)) == 60 and idle.check("PING")
+    finally:
+        cluster.owner.call("CONFIG", "SET", "maxmemory-clients", 0)

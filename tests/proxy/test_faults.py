@@ -111,6 +111,40 @@ def test_no_request_fails_while_keys_migrate_one_by_one(cluster):
             node.call("CLUSTER", "SETSLOT", SLOT, "NODE", target.call("CLUSTER", "MYID"))
 
 
+def test_handovers_under_wait_and_in_sync_queries(cluster):
+    def repeat(node, *commands):
+        client = primary(node)
+        client.check("CLIENT", "WRITE-ACKS", "INSYNC" if len(commands) == 1 else "ASYNC")
+        while not stop.is_set():
+            for command in commands:
+                client.check(*command.split())
+
+    def full_syncs():
+        return sum(node.info("stats")["sync_full"] for node in cluster.nodes)
+
+    stop, before, master = threading.Event(), full_syncs(), cluster.owner
+    with concurrent.futures.ThreadPoolExecutor(6) as pool:
+        futures = [pool.submit(repeat, cluster.other, "INCR b", "WAIT 2 1", "WAIT 2 1") for _ in range(2)]
+        futures += [pool.submit(repeat, node, "TS.MGET FILTER a=b") for node in cluster.nodes]
+        try:
+            for _ in range(4):
+                hand_over(cluster, master := replica_of(cluster, master))
+        finally:
+            stop.set()
+    assert [future.exception() for future in futures] == [None] * 6 and full_syncs() == before
+
+
+def test_a_starting_entry_waits_for_the_topology(cluster):
+    entry = replica_of(cluster, cluster.owner)
+    entry.kill()
+    entry.command += ["--replica-serve-stale-data", "no"]
+    entry.start(wait=False)
+    del entry.command[-2:]
+    client = eventually(lambda: primary(entry), "the port")
+    assert client.check("PING") and client.call("DBSIZE") == 0
+    entry.kill()
+
+
 def test_scan_misses_no_key_across_a_handover(cluster):
     client, keys = primary(cluster.other), {b"{b}%d" % number for number in range(500)}
     client.pipeline([["SET", key, 1] for key in keys])
@@ -139,3 +173,13 @@ def test_a_lost_shard_fails_a_long_pipeline_after_one_timeout(cluster):
     client = primary(cluster.other)
     client.send_all([["GET", "b"]] * 2000)
     assert all(fails(client.read(), cluster.owner.address) for _ in range(2000))
+
+
+def test_a_removed_entry_closes_its_clients(folder):
+    with running(harness.Cluster(folder, masters=1)) as cluster:
+        master = cluster.master_of("b")
+        entry = replica_of(cluster, master)
+        client = primary(entry)
+        assert client.call("BLPOP", "b", 0.2) is None
+        assert harness.run_binary("cluster", "remove", entry.address, "--cluster", master.address)[0] == 0
+        assert client.file.read() == b""

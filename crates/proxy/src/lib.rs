@@ -14,5 +14,5 @@ mod rejection;
 
 pub use merge::Merge;
 pub use pipeline::{LinkFailure, Pipeline, Segment, SegmentReplies, Target};
-pub use policy::{CROSS_SLOT, Policy, is_notification_channel};
+pub use policy::{CROSS_SLOT, CURSOR_COUNTER_BITS, Policy, cursor_prefix, is_notification_channel};
 pub use rejection::Rejection;

@@ -37,6 +37,8 @@ pub enum Target {
     Slot(Slot),
     /// At the master of the shard.
     Shard(ShardId),
+    /// At this node.
+    Node(NodeId),
     /// At this node, if the first attempt succeeds. Its reply is ignored.
     Optional(NodeId),
 }
@@ -302,7 +304,6 @@ impl Pipeline {
                 }
                 // A slot's requests must not be on two links at once.
                 (_, target) if redirected.contains(&target) => continue,
-                (_, Target::Optional(node)) => Some(node),
                 (_, target @ Target::Slot(slot)) => {
                     self.moved.get(&slot).copied().or_else(|| locate(target))
                 }
@@ -378,7 +379,7 @@ impl Pipeline {
             }
         }
         match rejection {
-            Rejection::Skipped | Rejection::NoScript => {}
+            Rejection::Skipped | Rejection::NoScript | Rejection::WouldBlock => {}
             Rejection::Moved(_) => request.state = State::Failed(UNSTABLE.into()),
             Rejection::Ask(node) => request.state = State::Asking(*node),
             Rejection::Unavailable(error) => request.state = State::Failed(error.as_ref().into()),

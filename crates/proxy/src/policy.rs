@@ -1,12 +1,16 @@
 //! Derives each command's handling from its table row.
 
 use slotward_commands::{CommandId, Flags, Group, KeyShape, Registry};
+use slotward_types::NodeId;
 
 use crate::Merge;
 
 /// The error for keys that must share a slot.
 pub const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot. Give keys that \
     are used together the same hash tag, such as {user1}:name and {user1}:cart";
+
+/// The low bits of a search cursor.
+pub const CURSOR_COUNTER_BITS: u32 = 28;
 
 /// How the entry handles a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,6 +33,8 @@ pub enum Policy {
     Subscribe,
     /// `WAIT` and `WAITAOF`.
     Wait,
+    /// `FT.CURSOR`: see [`cursor_prefix`].
+    Cursor,
     /// `WATCH`.
     Watch,
     /// `EXEC`.
@@ -50,7 +56,8 @@ const BY_NAME: &[(Policy, &[&str])] = &[
     (Policy::AllMasters(Merge::AllSucceeded), &["flushall", "flushdb"]),
     (Policy::AllMasters(Merge::Min), &["script|exists"]),
     (Policy::AllMasters(Merge::OneSucceeded), &["script|kill", "function|kill"]),
-    (Policy::AllNodes, &["script|load", "script|flush"]),
+    (Policy::AllNodes, &["ft.config", "script|load", "script|flush"]),
+    (Policy::Cursor, &["ft.cursor"]),
     (Policy::Keyspace, &["dbsize", "keys", "randomkey", "scan"]),
     (Policy::Anywhere, &["echo", "ping", "publish", "time", "unwatch"]),
     (Policy::Subscribe, &["subscribe", "psubscribe"]),
@@ -88,10 +95,22 @@ impl Policy {
         }
     }
 
+    /// Whether running the command on one node would give a partial result.
+    pub fn involves_all_shards(self) -> bool {
+        matches!(self, Policy::AllMasters(_) | Policy::AllNodes | Policy::Keyspace)
+    }
+
     /// Whether the command may be part of a transaction that is forwarded.
     pub fn runs_at_owner(self) -> bool {
         matches!(self, Policy::Owner | Policy::Split(_) | Policy::Anywhere)
     }
+}
+
+/// The high bits of the search cursors that a node creates for proxy clients. They lead a read
+/// through any entry back to it. IDs stay below 2^53, for clients that parse them as doubles.
+pub fn cursor_prefix(node: NodeId) -> u64 {
+    let bytes = node.as_bytes();
+    u64::from(u32::from_le_bytes([bytes[0], bytes[1], bytes[2], 1])) << CURSOR_COUNTER_BITS
 }
 
 /// Whether a channel or pattern asks for keyspace notifications, which each node publishes only to

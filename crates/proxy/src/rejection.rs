@@ -18,6 +18,8 @@ pub enum Rejection<'a> {
     Ask(NodeId),
     /// The owner lacks the script.
     NoScript,
+    /// The command must wait, and would delay the other clients of a shared link.
+    WouldBlock,
     /// A temporary error, which the client gets if it persists.
     Unavailable(Cow<'a, str>),
     /// The command was blocked, and must continue on another node.
@@ -37,6 +39,7 @@ impl<'a> Rejection<'a> {
             Rejection::Moved(node) => (format!("MOVED {node}"), b""),
             Rejection::Ask(node) => (format!("ASK {node}"), b""),
             Rejection::NoScript => ("NOSCRIPT ".into(), b""),
+            Rejection::WouldBlock => ("WOULDBLOCK ".into(), b""),
             Rejection::Unavailable(error) => ("UNAVAILABLE ".into(), error.as_bytes()),
             Rejection::Unblocked { remaining: None, command } => ("UNBLOCKED - ".into(), command),
             Rejection::Unblocked { remaining: Some(Millis(ms)), command } => {
@@ -63,6 +66,7 @@ impl<'a> Rejection<'a> {
             b"MOVED" => Rejection::Moved(parse(rest)?),
             b"ASK" => Rejection::Ask(parse(rest)?),
             b"NOSCRIPT" => Rejection::NoScript,
+            b"WOULDBLOCK" => Rejection::WouldBlock,
             b"UNAVAILABLE" => Rejection::Unavailable(String::from_utf8_lossy(rest)),
             b"UNBLOCKED" => {
                 let (ms, command) = split_at_byte(rest, b' ')?;
@@ -93,6 +97,7 @@ mod tests {
             Rejection::Skipped,
             Rejection::Moved(node),
             Rejection::Ask(node),
+            Rejection::WouldBlock,
             Rejection::NoScript,
             Rejection::Unavailable("CLUSTERDOWN The cluster is down".into()),
             Rejection::Unblocked { remaining: None, command: b"*1\r\n$2\r\n \xff\r\n" },

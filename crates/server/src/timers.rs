@@ -65,7 +65,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         ticks_without_lease =
             if node.role.holds_lease(node.role.load()) { 0 } else { ticks_without_lease + 1 };
         if ticks_without_lease == LEASE_LOST_TICKS {
-            node.clients.disconnect_master_only();
+            node.clients.kill_flagged(mark::MASTER_ONLY);
         }
         if ticks.is_multiple_of(10) {
             check_mailboxes(node);

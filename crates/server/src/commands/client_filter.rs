@@ -6,6 +6,7 @@ use slotward_commands::{CmdError, parse_integer};
 use slotward_types::host_port;
 
 use crate::execution::call::NodeCall;
+use crate::services::clients::mark;
 use crate::services::clients::{Client, FLAG_LETTERS};
 
 /// One filter condition.
@@ -168,7 +169,7 @@ fn matches_client(condition: &Condition, client: &Client, call: &NodeCall<'_>) -
     match condition {
         Condition::Ids(ids) => ids.contains(&client.id),
         Condition::Kind(kind) => client.kind() == *kind,
-        Condition::User(user) => *client.user() == **user,
+        Condition::User(user) => *client.user() == **user && !client.has_flag(mark::RELAYED),
         Condition::Address(address) => *client.address() == **address,
         Condition::LocalAddress(local) => *client.local() == **local,
         Condition::Ip(ip) => {

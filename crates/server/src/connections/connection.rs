@@ -32,7 +32,7 @@ use crate::execution::writing::{self, deliver_pushes};
 use crate::node::Node;
 use crate::platform::clock;
 use crate::platform::stream::{AcceptedSocket, Peer, Stream, poll_read_vec};
-use crate::proxy::{forwarding, relay};
+use crate::proxy::{forwarding, peers, relay};
 use crate::services::acl::Account;
 use crate::services::clients::Client;
 use crate::services::proxy::Endpoint;
@@ -104,6 +104,7 @@ pub(crate) async fn serve(
     worker.subscribers.borrow_mut().register(&conn.mailbox);
     if let Some(endpoint) = endpoint.filter(|_| node.is_cluster()) {
         conn.start_proxy_session(endpoint);
+        Box::pin(peers::wait_for_routes(&node)).await;
     }
     let mut input = QueryBuffer::default();
     if stream.readable().await.is_ok() {

@@ -166,6 +166,11 @@ impl Admission {
         self.write_refusal = self.read_refusal.or(Some(READ_ONLY));
     }
 
+    /// Allows commands without keys on a stale replica, for a client that reads from other nodes.
+    pub(crate) fn ignore_staleness(&mut self) {
+        self.is_stale = false;
+    }
+
     /// Whether the data are stale and must not be served.
     pub(crate) fn is_stale(&self) -> bool {
         self.is_stale

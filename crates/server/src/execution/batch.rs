@@ -370,6 +370,9 @@ impl<'b> Batch<'b> {
     pub(crate) fn apply_conn_options(&mut self) {
         self.conn.refresh_ack_mode(self.admission.role, self.admission.live.waits_in_sync);
         self.admission.limit_staleness(&self.worker.node, self.conn.staleness_max);
+        if self.conn.is_proxy_client() {
+            self.admission.ignore_staleness();
+        }
         if self.conn.client.has_flag(mark::READER) {
             self.admission.refuse_writes();
         }

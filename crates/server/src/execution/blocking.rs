@@ -345,7 +345,7 @@ impl ExecutionContext<'_> {
             let mut state = wait.state.lock();
             let is_write = node.commands.info(wait.id).flags.contains(Flags::WRITE);
             let refused = is_write && self.admission.refusal(Flags::WRITE).is_some();
-            if state.ended || refused {
+            if state.ended || refused || wait.client.is_killed() {
                 continue;
             }
             for slot in wait.slots.iter().copied() {
@@ -661,7 +661,7 @@ pub(crate) fn on_role_changed(node: &Node) {
     if node.role.load().is_master() {
         return;
     }
-    node.clients.disconnect_master_only();
+    node.clients.kill_flagged(mark::MASTER_ONLY);
     let clients = node.clients.all();
     for wait in clients
         .iter()

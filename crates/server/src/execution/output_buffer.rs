@@ -54,6 +54,8 @@ pub(crate) struct OutputBuffer {
     is_stalled: bool,
     /// The time buffering started.
     started_at: Option<Instant>,
+    /// A proxy link is always read, so no keys are evicted for its output.
+    link_memory: WorkingMemory,
 }
 
 #[derive(Debug)]
@@ -158,6 +160,9 @@ impl Conn {
         if written > 0 {
             self.client.bytes_out.add(written as u64);
             output.is_stalled = false;
+        }
+        if !self.client.has_output_limit() {
+            output.link_memory.set(output.allocated_bytes);
         }
         let (remaining, since) = (output.pending_bytes, output.started_at);
         self.client.output_bytes.store(output.allocated_bytes as u64, Ordering::Relaxed);

@@ -37,6 +37,9 @@ pub(crate) async fn wait(
     index: usize,
     wait: Wait,
 ) -> Result<bool, CloseReason> {
+    if batch.context().reject_if_link_would_stall(&wait) {
+        return Ok(true);
+    }
     match wait {
         Wait::Slot(slot) => {
             let worker = batch.worker;
@@ -80,7 +83,7 @@ pub(crate) async fn wait(
                 batch.refresh_admission()?;
                 is_done = node_command(batch, buffer, index, id).await;
                 batch.record_query_reply();
-                if flags.accesses_data() {
+                if flags.accesses_data() && !batch.context().has_entry_handed_over() {
                     batch.conn.depend_on_whole_log(batch.admission.role);
                 }
             }

@@ -106,6 +106,7 @@ pub(crate) async fn exec(batch: &mut Batch<'_>) -> Result<(), CloseReason> {
     let mut context = batch.context();
     *context.last_tick = started_at;
     context.record_stats(id, start, has_failed, argv);
+    context.suppress_reply(start);
     Ok(())
 }
 

@@ -9,6 +9,7 @@ use slotward_types::{ReplOffset, UnixMillis};
 use crate::execution::blocking;
 use crate::execution::call::{CommandResult, NodeCall};
 use crate::node::Node;
+use crate::services::pause::Paused;
 
 const AOF_DISABLED: &str =
     "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.";
@@ -142,7 +143,10 @@ fn wait_for(
         target.write(call.node, call.reply);
         return Ok(());
     }
-    if target.min_replicas > 0 {
+    // After a handover has fixed the log's end, the request would count as a lost write.
+    let may_append =
+        call.node.pause.hold_mode() == Paused::Nothing && call.node.role.may_reply(call.role);
+    if target.min_replicas > 0 && may_append {
         call.node.replication.request_acks();
     }
     blocking::wait_for_acks(call.conn, target, until);

@@ -37,7 +37,7 @@ pub(crate) fn act_as(call: &mut NodeCall<'_>) -> CommandResult {
             conn.staleness_max = (staleness > 0).then_some(Millis(staleness));
             conn.readonly = endpoint == Some(Endpoint::Reader);
             conn.client.set_flag(mark::READER, conn.readonly);
-            conn.client.set_flag(mark::PROXY_LINK | mark::NO_EVICT, true);
+            conn.client.set_flag(mark::PROXY_LINK, true);
             conn.proxy = Some(Box::new(ProxyState::Owner(SegmentState::default())));
         }
         (None, Some(endpoint))

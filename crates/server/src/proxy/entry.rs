@@ -3,10 +3,12 @@
 //! **Invariant:** nothing is executed or answered locally while earlier commands wait to be
 //! forwarded.
 
-use slotward_commands::{CommandId, CommandLookup, Flags, KeyShape};
-use slotward_proxy::{CROSS_SLOT, Merge, Policy, Target, is_notification_channel};
+use slotward_commands::{CommandId, CommandLookup, Flags, KeyShape, parse_integer};
+use slotward_proxy::{
+    CROSS_SLOT, CURSOR_COUNTER_BITS, Merge, Policy, Target, cursor_prefix, is_notification_channel,
+};
 use slotward_resp::Args;
-use slotward_types::Slot;
+use slotward_types::{NodeId, Slot};
 
 use super::peers;
 use super::session::{LocalAttempt, WindowKind};
@@ -16,6 +18,7 @@ use crate::execution::call::{CommandInfo, Exec};
 use crate::execution::conn::ReplyMode;
 use crate::execution::execute::{ExecutionContext, Flow, Wait};
 use crate::execution::script;
+use crate::services::pause::Paused;
 use crate::services::proxy::Endpoint;
 
 const NO_SHARDS: &str = "CLUSTERDOWN Hash slot not served";
@@ -97,6 +100,9 @@ impl ExecutionContext<'_> {
             return Some(self.reject(id, &error));
         }
         self.conn.last_command = id.0;
+        if let Some(wait) = self.client_pause_wait(&request) {
+            return Some(Flow::Wait(wait));
+        }
         if self.conn.transaction.is_some() {
             return self.intercept_in_transaction(&request);
         }
@@ -107,6 +113,7 @@ impl ExecutionContext<'_> {
             Policy::AllMasters(merge) => Some(self.broadcast(&request, merge)),
             Policy::AllNodes => Some(self.broadcast(&request, Merge::AllSucceeded)),
             Policy::Wait => Some(self.broadcast(&request, Merge::Min)),
+            Policy::Cursor => self.forward_to_cursor(argv),
             Policy::Watch => Some(self.forward_watch(&request)),
             Policy::Keyspace => Some(Flow::Wait(Wait::ClusterKeys(id))),
             _ => None,
@@ -119,9 +126,24 @@ impl ExecutionContext<'_> {
         window.kind == WindowKind::Pipelined
             && !window.pipeline.is_full()
             && request.is_pipelined()
+            && self.client_pause_wait(request).is_none()
             && !self.writes_on_read_port(request)
             && (!self.conn.needs_acl_check(request.id, request.argv)
                 || self.allows(request.id, request.argv))
+    }
+
+    /// Applies the entry's `CLIENT PAUSE` to a command that may be forwarded.
+    fn client_pause_wait(&self, request: &Request<'_>) -> Option<Wait> {
+        let (mode, commands) = (self.node.pause.client_mode(), &self.node.commands);
+        let writes = match &self.conn.transaction {
+            _ if mode == Paused::Nothing => return None,
+            Some(queue) if request.policy == Policy::Exec => {
+                queue.commands().any(|(id, _)| may_write(commands.info(id)))
+            }
+            Some(_) => return None,
+            None => may_write(request.info),
+        };
+        (writes || mode == Paused::Everything).then_some(Wait::Pause(writes))
     }
 
     fn writes_on_read_port(&mut self, request: &Request<'_>) -> bool {
@@ -154,6 +176,28 @@ impl ExecutionContext<'_> {
             Policy::Split(_) if self.conn.transaction.is_none() => return None,
             _ => CROSS_SLOT.into(),
         })
+    }
+
+    /// Whether the entry has given up its role without losing writes since the command began. A
+    /// proxy client's reply then stays valid.
+    pub(crate) fn has_entry_handed_over(&self) -> bool {
+        let (node, role) = (self.node, self.admission.role);
+        if !self.conn.is_proxy_client() || node.role.may_reply(role) {
+            return false;
+        }
+        let map = node.slot_map.load();
+        let promotion = map.me().and_then(|me| map.topology().shard_of(me)?.last_promotion());
+        match promotion.filter(|promotion| promotion.epoch > role.epoch()) {
+            Some(promotion) => promotion.cut.exact && promotion.cut.lost_bytes() == 0,
+            None => node.pause.hold_mode() != Paused::Nothing,
+        }
+    }
+
+    pub(super) fn all_shards_error(&self, id: CommandId) -> String {
+        let name = self.display_name(id);
+        format!(
+            "ERR {name} involves all shards, so a transaction or script cannot run it on a cluster's proxy port"
+        )
     }
 
     pub(super) fn display_name(&self, id: CommandId) -> String {
@@ -224,6 +268,20 @@ impl ExecutionContext<'_> {
         {
             window.scripts.push(script);
         }
+    }
+
+    /// Returns `None` unless another node has the cursor.
+    fn forward_to_cursor(&mut self, argv: Args<'_>) -> Option<Flow> {
+        let (map, id) = (self.node.slot_map.load(), parse_integer(argv.get(3)?)? as u64);
+        let has_cursor = |node: &&NodeId| {
+            (cursor_prefix(**node) ^ id) >> CURSOR_COUNTER_BITS == 0 && map.me() != Some(**node)
+        };
+        let target = Target::Node(*map.topology().nodes.keys().find(has_cursor)?);
+        let window = &mut self.conn.session().window;
+        // Like a write, since a second attempt would skip a page.
+        window.pipeline.push(target, argv, true);
+        (window.kind, window.needs_own_link) = (WindowKind::Single, true);
+        Some(self.finish_queueing(false))
     }
 
     fn broadcast(&mut self, request: &Request<'_>, merge: Merge) -> Flow {

@@ -25,6 +25,7 @@ use crate::execution::conn::{CloseReason, Conn};
 use crate::execution::worker::Worker;
 use crate::execution::{memory_limits, writing};
 use crate::platform::stream::Stream;
+use crate::platform::working_memory::WorkingMemory;
 use crate::services::clients::Client;
 use crate::services::proxy::Endpoint;
 
@@ -46,6 +47,8 @@ struct Forwarder<'w> {
     sends_scripts: bool,
     /// Cleared once a replica has failed to serve.
     prefers_replicas: bool,
+    /// The replies received so far, for which no keys are evicted.
+    reply_memory: WorkingMemory,
     idle_rounds: u32,
     retry_deadline: Option<Instant>,
     /// Set for a command that may block.
@@ -114,8 +117,8 @@ pub(crate) async fn finish_batch(
     Ok(())
 }
 
-/// Like [`blocking::sleep`], for a command that runs at its owner. If the client disconnects, the
-/// link is closed, so that the owner pops no element for it.
+/// Like [`blocking::sleep`], for a command that runs at its owner. If the client disconnects, its
+/// socket stays open until the owner has ended the wait. A push after that is not popped for it.
 pub(crate) async fn block(
     worker: &Rc<Worker>,
     stream: &mut Stream,
@@ -127,21 +130,21 @@ pub(crate) async fn block(
     let mut forwarder = Forwarder::new(worker, conn);
     forwarder.block = Some(Block { unblocked: &unblocked, deadline: None, is_cancelled: false });
     let mut session = std::mem::take(conn.session());
-    let (reply, timeout_reply) = tokio::try_join!(
+    let (reply, ended) = tokio::join!(
         async {
             let reply = forwarder.run_blocking(&mut session).await;
             wait.time_out(&worker.node);
-            Ok(reply)
-        },
-        async {
-            let reply = blocking::sleep(worker, stream, conn, input).await;
-            unblocked.notify_one();
             reply
         },
-    )?;
+        async {
+            let ended = blocking::sleep(worker, stream, conn, input).await;
+            unblocked.notify_one();
+            ended
+        },
+    );
     forwarder.finish(&mut session);
     *conn.session() = Session { has_timed_out: false, ..session };
-    Ok(reply.map_or(timeout_reply, UnblockReply::forwarded))
+    reply.map(UnblockReply::forwarded).map_or(ended, Ok)
 }
 
 /// Disconnects a client whose collected replies exceed the limits for its output.
@@ -183,6 +186,7 @@ impl<'w> Forwarder<'w> {
             // A watched transaction gets no second attempt.
             sends_scripts: kind == WindowKind::WatchedExec,
             prefers_replicas: endpoint == Endpoint::Reader && !matches!(kind, WindowKind::Watch(_)),
+            reply_memory: WorkingMemory::default(),
             idle_rounds: 0,
             retry_deadline: None,
             block: None,
@@ -298,7 +302,7 @@ impl<'w> Forwarder<'w> {
             }
             Target::Slot(slot) => map.master_for(slot),
             Target::Shard(id) => Some(map.topology().shards.get(&id)?.master.node),
-            Target::Optional(node) => Some(node),
+            Target::Node(node) | Target::Optional(node) => Some(node),
         }
     }
 
@@ -313,6 +317,7 @@ impl<'w> Forwarder<'w> {
         for (is_set, bit) in [
             (self.protocol == Protocol::Resp3, flag::RESP3),
             (self.no_touch, flag::NO_TOUCH),
+            (link.is_shared, flag::SHARED),
             (!window.scripts.is_empty() && !self.sends_scripts, flag::HAS_SCRIPTS),
         ] {
             flags |= if is_set { bit } else { 0 };
@@ -366,6 +371,7 @@ impl<'w> Forwarder<'w> {
         let write_count = pipeline.write_count();
         self.prefers_replicas &= replies.failure.is_none();
         match (pipeline.on_replies(segment, replies), &mut self.block) {
+            (Some(Rejection::WouldBlock), _) => session.window.needs_own_link = true,
             (Some(Rejection::NoScript), _) => self.sends_scripts = true,
             (Some(Rejection::Unavailable(_)), _) => self.prefers_replicas = false,
             (Some(Rejection::Unblocked { remaining, .. }), Some(block)) => {
@@ -375,6 +381,7 @@ impl<'w> Forwarder<'w> {
             }
             _ => {}
         }
+        self.reply_memory.set(pipeline.held_bytes());
         if pipeline.write_count() > write_count {
             session.written.record(map.topology(), segment.node);
         }

@@ -14,6 +14,8 @@ pub(super) mod flag {
     pub(in crate::proxy) const KEEP_WATCH: u8 = 1 << 3;
     /// The entry can send scripts that the owner lacks.
     pub(in crate::proxy) const HAS_SCRIPTS: u8 = 1 << 4;
+    /// Other clients use the link too.
+    pub(in crate::proxy) const SHARED: u8 = 1 << 5;
 }
 
 /// The arguments before the scripts.

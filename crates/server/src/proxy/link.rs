@@ -24,6 +24,7 @@ use super::connect::{self, LinkOptions};
 use super::peers;
 use crate::execution::worker::Worker;
 use crate::platform::stream::{Stream, poll_read_vec};
+use crate::platform::working_memory::WorkingMemory;
 use crate::services::proxy::Upstream;
 
 /// A link is closed after a whole interval without use.
@@ -40,7 +41,7 @@ pub(super) struct Link {
     pub(super) options: Rc<LinkOptions>,
     /// Whether a client has the link to itself.
     pub(super) is_leased: Cell<bool>,
-    is_shared: bool,
+    pub(super) is_shared: bool,
     state: RefCell<State>,
 }
 
@@ -58,6 +59,7 @@ struct State {
     input: Vec<u8>,
     ends: Vec<usize>,
     scanner: ReplyScanner,
+    input_memory: WorkingMemory,
     waker: Option<Waker>,
     was_used: bool,
     is_half_closed: bool,
@@ -166,6 +168,7 @@ impl State {
     ) -> io::Result<()> {
         loop {
             self.input.reserve(read_bytes);
+            self.input_memory.set(self.input.capacity());
             match poll_read_vec(stream, context, &mut self.input)? {
                 Poll::Pending => return Ok(()),
                 Poll::Ready(0) => return Err(io::Error::other("it closed the connection")),

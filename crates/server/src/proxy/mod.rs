@@ -50,10 +50,12 @@ impl Conn {
     pub(crate) fn start_proxy_session(&mut self, endpoint: Endpoint) {
         self.readonly = endpoint == Endpoint::Reader;
         self.client.set_flag(mark::READER, self.readonly);
+        self.client.set_flag(mark::PROXY_CLIENT, true);
         self.proxy = Some(Box::new(ProxyState::Entry(Session::new(endpoint))));
     }
 
     /// Whether the client sees the cluster as a single server.
+    #[inline]
     pub(crate) fn is_proxy_client(&self) -> bool {
         matches!(self.proxy.as_deref(), Some(ProxyState::Entry(_)))
     }

@@ -4,7 +4,7 @@
 
 use std::sync::atomic::Ordering;
 
-use slotward_commands::CommandLookup;
+use slotward_commands::{CommandId, CommandLookup};
 use slotward_proxy::{Policy, Rejection};
 use slotward_resp::{Args, Protocol};
 use slotward_types::Slot;
@@ -12,8 +12,9 @@ use slotward_types::Slot;
 use super::ProxyState;
 use super::header::{Header, flag};
 use crate::execution::call::Exec;
-use crate::execution::execute::{ExecutionContext, Flow};
+use crate::execution::execute::{ExecutionContext, Flow, Wait};
 use crate::execution::script;
+use crate::services::pause::Paused;
 
 /// After this many reply bytes, the rest of a segment is skipped. The entry sends it again once the
 /// client has read, which gives backpressure without stalling a shared link.
@@ -58,7 +59,10 @@ impl ExecutionContext<'_> {
             return Some(self.reject_segment(&Rejection::Skipped));
         }
         self.conn.asking = segment.flags & flag::ASKING != 0;
-        if !self.admission.role.is_master() && !self.conn.readonly && policy != Policy::AllNodes {
+        if !self.admission.role.is_master()
+            && !self.conn.readonly
+            && !matches!(policy, Policy::AllNodes | Policy::Cursor)
+        {
             let map = node.slot_map.load();
             let shard = map.me().and_then(|me| map.topology().shard_of(me));
             let master =
@@ -84,6 +88,26 @@ impl ExecutionContext<'_> {
             _ => {}
         }
         None
+    }
+
+    /// Rejects a command on a shared link if it may wait for long. Returns whether it did.
+    pub(crate) fn reject_if_link_would_stall(&mut self, wait: &Wait) -> bool {
+        let is_shared = matches!(self.conn.proxy.as_deref(), Some(ProxyState::Owner(segment)) if segment.flags & flag::SHARED != 0);
+        let would_stall = is_shared
+            && matches!(wait, Wait::Pause(_) | Wait::Slot(_) | Wait::Exec)
+            && (self.node.pause.client_mode() == Paused::Writes
+                || self.node.scripts.longest_running().is_some());
+        if would_stall {
+            self.reject_segment(&Rejection::WouldBlock);
+        }
+        would_stall
+    }
+
+    /// The error for a forwarded script's command that would silently cover one shard.
+    #[cold]
+    pub(crate) fn proxy_error_in_script(&self, id: CommandId) -> Option<String> {
+        let policy = self.node.proxy.policy(self.node.commands.registry(), id);
+        policy.involves_all_shards().then(|| self.all_shards_error(id))
     }
 
     fn start_segment(&mut self, argv: Args<'_>) -> Option<()> {

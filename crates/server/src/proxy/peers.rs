@@ -3,11 +3,12 @@
 use slotward_topology::{Liveness, Shard, SlotMap};
 use slotward_types::NodeId;
 use smallvec::SmallVec;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
-use super::RETRY_TIMEOUT;
+use super::{RETRY_DELAY_MAX, RETRY_TIMEOUT};
 use crate::cluster::control;
 use crate::node::Node;
+use crate::services::clients::mark;
 use crate::services::proxy::{PeerStatus, Upstream};
 
 /// The master of a non-clustered group, if it is known.
@@ -74,6 +75,18 @@ pub(super) fn shards_with_data(map: &SlotMap) -> Vec<&Shard> {
     topology.shards.values().filter(has_data).collect()
 }
 
+fn has_routes(node: &Node) -> bool {
+    !shards_with_data(&node.slot_map.load()).is_empty()
+}
+
+/// Gives a cluster node that has just started time to learn the topology.
+pub(crate) async fn wait_for_routes(node: &Node) {
+    let deadline = Instant::now() + RETRY_TIMEOUT;
+    while !has_routes(node) && Instant::now() < deadline {
+        sleep(RETRY_DELAY_MAX).await;
+    }
+}
+
 /// Completes when the node has failed and is no master, or has not been replaced in time. A frozen
 /// node never closes its connections.
 pub(super) async fn failed(node: &Node, id: NodeId) {
@@ -101,9 +114,14 @@ pub(crate) fn tick(node: &Node) {
     let is_master = |id| map.topology().shard_of(id).is_some_and(|shard| shard.master.node == id);
     let status = PeerStatus {
         master: group_master(node),
+        has_routes: has_routes(node),
         failed: failed.map(|id| (id, is_master(id))).collect(),
     };
     if *node.proxy.peers.borrow() != status {
-        node.proxy.peers.send_replace(status);
+        let has_routes = status.has_routes;
+        if node.proxy.peers.send_replace(status).has_routes && !has_routes {
+            // The node has left its cluster, so its clients must reconnect to another.
+            node.clients.kill_flagged(mark::PROXY_CLIENT);
+        }
     }
 }

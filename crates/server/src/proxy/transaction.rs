@@ -32,9 +32,8 @@ impl ExecutionContext<'_> {
             }
             _ if request.info.flags.contains(Flags::NO_MULTI) => None,
             Policy::Owner | Policy::Split(_) => Some(self.queue_command(id, request.argv)),
-            Policy::AllMasters(_) | Policy::AllNodes | Policy::Keyspace | Policy::Wait => {
-                let name = self.display_name(id);
-                Some(self.reject(id, &format!("ERR {name} involves all shards, so it cannot run in a transaction on a cluster's proxy port")))
+            policy if policy.involves_all_shards() || policy == Policy::Wait => {
+                Some(self.reject(id, &self.all_shards_error(id)))
             }
             _ => None,
         }

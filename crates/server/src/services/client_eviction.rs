@@ -17,7 +17,9 @@ use crate::services::stats::Stats;
 /// Updates the total after a connection's memory usage may have changed.
 #[inline]
 pub(crate) fn update_usage(clients: &Clients, stats: &Stats, limit: Option<u64>, client: &Client) {
-    if let Some(limit) = limit {
+    if let Some(limit) = limit
+        && client.has_output_limit()
+    {
         update_and_enforce(clients, stats, limit, client);
     }
 }
@@ -48,6 +50,7 @@ pub(crate) fn evict(clients: &Clients, stats: &Stats, limit: u64) {
     let mut candidates: Vec<(u64, Arc<Client>)> = clients
         .all()
         .into_iter()
+        .filter(|client| client.has_output_limit())
         .filter(|client| !client.is_killed() && matches!(client.kind(), "normal" | "pubsub"))
         .map(|client| (client.memory_bytes(), client))
         .collect();

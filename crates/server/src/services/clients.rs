@@ -76,6 +76,8 @@ pub(crate) mod mark {
     pub(crate) const PROXY_LINK: u32 = 1 << 22;
     /// Another node has reported the client's address.
     pub(super) const FORWARDED: u32 = 1 << 23;
+    /// A client of a cluster's proxy port.
+    pub(crate) const PROXY_CLIENT: u32 = 1 << 24;
 }
 
 /// The letter that `CLIENT LIST` shows for each flag.
@@ -197,7 +199,7 @@ impl Client {
             + TASK_BYTES
     }
 
-    /// Whether `client-output-buffer-limit` applies.
+    /// Whether `client-output-buffer-limit` and `maxmemory-clients` apply.
     pub(crate) fn has_output_limit(&self) -> bool {
         !self.has_flag(mark::PROXY_LINK)
     }
@@ -577,12 +579,9 @@ impl Clients {
         self.unregister(client.id);
     }
 
-    /// Closes the clients of a group's `proxy-port`, so that they reconnect to the next master.
-    pub(crate) fn disconnect_master_only(&self) {
-        self.all()
-            .iter()
-            .filter(|client| client.has_flag(mark::MASTER_ONLY))
-            .for_each(|client| client.kill());
+    /// Closes the clients that have a flag.
+    pub(crate) fn kill_flagged(&self, flag: u32) {
+        self.all().iter().filter(|client| client.has_flag(flag)).for_each(|client| client.kill());
     }
 
     /// Looks up a connection by ID.

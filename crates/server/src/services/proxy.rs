@@ -57,6 +57,8 @@ pub(crate) enum Upstream {
 pub(crate) struct PeerStatus {
     /// The master of a non-clustered group.
     pub(crate) master: Option<Upstream>,
+    /// Whether this node knows the owner of any slot.
+    pub(crate) has_routes: bool,
     /// The failed nodes, and whether each is still a master.
     pub(crate) failed: BTreeMap<NodeId, bool>,
 }

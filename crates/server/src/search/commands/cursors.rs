@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use slotward_commands::CmdError;
+use slotward_proxy::{CURSOR_COUNTER_BITS, cursor_prefix};
 use slotward_search::CursorOptions;
 
 use super::super::SearchIndex;
@@ -67,6 +68,7 @@ impl Cursors {
     /// Stores the rest of a result as a cursor and returns its ID.
     pub(super) fn insert(
         &self,
+        id_prefix: Option<u64>,
         index: &SearchIndex,
         pipeline: Pipeline,
         options: CursorOptions,
@@ -83,7 +85,8 @@ impl Cursors {
         };
         let mut table = self.0.lock();
         table.last_id += 1;
-        let cursor_id = table.last_id;
+        let cursor_id = id_prefix
+            .map_or(table.last_id, |prefix| prefix | (table.last_id % (1 << CURSOR_COUNTER_BITS)));
         table.cursors.insert(cursor_id, cursor);
         Ok(cursor_id)
     }
@@ -104,10 +107,18 @@ pub(super) async fn open(
 ) -> CommandResult {
     let has_more =
         reply_rows(call, &mut pipeline, options.count.unwrap_or(DEFAULT_PAGE_ROWS)).await?;
-    let cursor_id =
-        if has_more { call.node.search.cursors.insert(index, pipeline, options)? } else { 0 };
+    let cursor_id = if has_more {
+        call.node.search.cursors.insert(id_prefix(call), index, pipeline, options)?
+    } else {
+        0
+    };
     call.reply.unsigned(cursor_id);
     Ok(())
+}
+
+/// A proxy client's next request may reach another node, so its cursor IDs identify this one.
+pub(super) fn id_prefix(call: &NodeCall<'_>) -> Option<u64> {
+    call.node.slot_map.load().me().filter(|_| call.conn.is_proxy_client()).map(cursor_prefix)
 }
 
 /// Writes the reply except for the cursor ID. Returns whether the cursor stays open; as in Redis,

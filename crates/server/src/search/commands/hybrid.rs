@@ -195,7 +195,7 @@ fn reply_cursors(
         cursor_ids.push(if pipeline.is_exhausted() {
             0
         } else {
-            cursors.insert(index, pipeline, options)?
+            cursors.insert(super::cursors::id_prefix(call), index, pipeline, options)?
         });
     }
     call.reply.map(3);

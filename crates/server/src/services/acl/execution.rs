@@ -229,6 +229,11 @@ impl ExecutionContext<'_> {
     /// Returns the error if the connection's script may not run a command.
     #[inline]
     pub(crate) fn denial_in_script(&mut self, id: CommandId, argv: Args<'_>) -> Option<String> {
+        if self.conn.proxy.is_some()
+            && let Some(error) = self.proxy_error_in_script(id)
+        {
+            return Some(error);
+        }
         if self.conn.is_unlimited() {
             return None;
         }
