@@ -1,5 +1,7 @@
 """A slot that is moved by hand: what each side answers is what a real Redis answers."""
 
+import concurrent.futures
+
 from support import harness
 from support.harness import join
 from support.resp import Connection, Error, Status
@@ -73,3 +75,21 @@ def test_both_sides_answer_as_redis(folder):
     finally:
         for node in ours + theirs:
             node.kill()
+
+
+def test_the_old_owner_serves_nothing_while_the_slot_changes_hands(folder):
+    target, source = masters = [harness.node(folder, "--cluster-enabled", "yes").start() for _ in range(2)]
+    join(masters)
+    source.call("SET", HERE, 1)
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        for _ in range(6):
+            new_owner, connection, codes = target.call("CLUSTER", "MYID"), Connection(source.port), set()
+            target.call("CLUSTER", "SETSLOT", 15495, "IMPORTING", source.call("CLUSTER", "MYID"))
+            source.call("CLUSTER", "SETSLOT", 15495, "MIGRATING", new_owner)
+            source.call("MIGRATE", harness.HOST, target.port, HERE, 0, 5000)
+            assigned = pool.submit(target.call, "CLUSTER", "SETSLOT", 15495, "NODE", new_owner)
+            while b"MOVED" not in codes:
+                connection.socket.sendall(f"SET {HERE} lost\r\n".encode() * 3000)
+                codes |= {connection.file.readline()[1:].split()[0] for _ in range(3000)}
+            assert assigned.result() and codes <= {b"ASK", b"MOVED"}
+            source, target = target, source

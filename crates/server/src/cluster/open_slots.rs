@@ -155,8 +155,8 @@ pub(crate) fn set(node: &Node, slot: Slot, open: Option<OpenSlotState>) {
     node.served_slots.set_slot(slot, map.is_mine(slot) && !is_migrating && !is_down(node, &map));
 }
 
-/// Publishes which slots are served here.
-pub(crate) fn publish(node: &Node, map: &SlotMap) {
+/// Publishes a slot map, and which slots are served here.
+pub(crate) fn publish(node: &Node, map: &Arc<SlotMap>) {
     let mut slots = node.open_slots.open.lock();
     // Use shard ownership rather than the current role, so that a reconfirmed master continues its
     // migrations.
@@ -193,6 +193,8 @@ pub(crate) fn publish(node: &Node, map: &SlotMap) {
     };
     log_slots(node, map, &slots);
     node.served_slots.rebuild(is_served);
+    // Under the lock: a command that finds a slot closed must also find its new owner.
+    node.slot_map.store(Arc::clone(map));
     node.observe.slot_costs.reset(|slot| !is_ours(&slot));
 }
 

@@ -100,8 +100,7 @@ impl LocalAuthority {
     fn publish(&self, node: &Node) {
         let topology = self.topology.lock();
         let map = SlotMap::new(Arc::new(topology.clone()), Some(self.me.node));
-        open_slots::publish(node, &map);
-        node.slot_map.store(Arc::new(map));
+        open_slots::publish(node, &Arc::new(map));
         execution::on_slots_changed(node);
     }
 

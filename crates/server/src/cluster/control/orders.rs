@@ -124,9 +124,10 @@ impl DataPlaneControl {
         let has_lost_shard = topology.has_lost_shard(&control::health(&self.node));
         let map = if has_lost_shard { map.with_lost_shard() } else { map };
         if self.node.is_cluster() {
-            open_slots::publish(&self.node, &map);
+            open_slots::publish(&self.node, &Arc::new(map));
+        } else {
+            self.node.slot_map.store(Arc::new(map));
         }
-        self.node.slot_map.store(Arc::new(map));
         execution::on_slots_changed(&self.node);
     }
 
