@@ -42,16 +42,10 @@ def in_sync_replicas(master):
     return master.info("replication")["slotward_in_sync_replicas"]
 
 
-def reports_about(cluster, node):
-    clients = [sentinel.client() for sentinel in cluster.sentinels if sentinel.alive()]
-    return [replica for client in clients for name in client.sentinel_masters()
-            for replica in client.sentinel_slaves(name) if replica["port"] == node.port]
-
-
 def hand_over(cluster, to):
-    # The sentinels drop the request until a heartbeat has reported the link.
-    eventually(lambda: to.info("replication")["master_link_status"] == "up" and all(
-        replica["master-link-status"] == "ok" for replica in reports_about(cluster, to)), "the link")
     to.call("CLUSTER", "FAILOVER")
     eventually(lambda: to.info("replication")["role"] == "master", "the failover")
+    # A sentinel that lags behind still reports the old in-sync set.
+    eventually(lambda: all(to.port in [master["port"] for master in sentinel.client().sentinel_masters().values()]
+                           for sentinel in cluster.sentinels if sentinel.alive()), "the sentinels to know it")
     eventually(cluster.promotable, "the old master to follow")
