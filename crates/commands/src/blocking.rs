@@ -35,6 +35,8 @@ pub struct WaitFor {
     pub retry_args: Option<OwnedArgs>,
     /// On timeout or key deletion, the client gets the handler's latest reply.
     pub accepts_partial: bool,
+    /// When to retry even if no key has changed.
+    pub retry_at: Option<UnixMillis>,
 }
 
 impl Call<'_> {
@@ -47,6 +49,7 @@ impl Call<'_> {
     ) {
         let wake_mask = WakeMask::of(kind);
         self.effects.wait_for(WaitFor {
+            retry_at: None,
             keys,
             wake_mask,
             deadline,

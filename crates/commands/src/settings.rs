@@ -18,6 +18,8 @@ pub struct DataSettings {
     pub memory_limit: SizeLimit,
     /// Maximum size of a sparse HyperLogLog (`hll-sparse-max-bytes`).
     pub hll_sparse_bytes_max: usize,
+    /// `stream-idmp-duration` and `stream-idmp-maxsize`.
+    pub idmp_limits: (u32, usize),
     /// Enabled keyspace events (`notify-keyspace-events`).
     pub notify: EventClass,
     /// Number of databases.
@@ -105,6 +107,7 @@ impl Default for DataSettings {
             string_bytes_max: 512 << 20,
             memory_limit: SizeLimit::NONE,
             hll_sparse_bytes_max: 3000,
+            idmp_limits: (100, 100),
             notify: EventClass::NONE,
             databases: 16,
             cluster_enabled: false,

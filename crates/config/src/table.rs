@@ -403,9 +403,9 @@ settings! {
     /// Maximum entries per stream block; 0 is unlimited.
     stream_node_max_entries: u64 = "stream-node-max-entries", "100" => row(Int(0, MAX));
     /// Retention of a new stream's idempotent IDs, in seconds; `XCFGSET` changes it.
-    stream_idmp_duration: u32 = "stream-idmp-duration", "100" => row(Int(1, 86_400)).stored();
+    stream_idmp_duration: u32 = "stream-idmp-duration", "100" => row(Int(1, 86_400));
     /// Maximum idempotent IDs per producer in a new stream.
-    stream_idmp_maxsize: u32 = "stream-idmp-maxsize", "100" => row(Int(1, 10_000)).stored();
+    stream_idmp_maxsize: u32 = "stream-idmp-maxsize", "100" => row(Int(1, 10_000));
     /// Elements per slice of an array.
     array_slice_size: u32 = "array-slice-size", "4096" => row(Int(256, 65_536)).stored();
     /// Element count at which an array slice becomes dense.

@@ -257,6 +257,11 @@ impl Keyspace {
         self.watches.end_wait(key.slot, key.db, &key.key, seq);
     }
 
+    /// Lets the waiters of an unchanged key retry. The caller holds the slot.
+    pub fn mark_ready(&self, db: DbIndex, key: &Key<'_>) {
+        self.watches.mark_ready(key.slot, db, key.bytes, self.watches.next_seq());
+    }
+
     /// Requeues a ready key that could not be served, in its original order.
     pub fn requeue_ready(&self, key: &ReadyKey) {
         self.watches.mark_ready(key.slot, key.db, &key.key, key.seq);

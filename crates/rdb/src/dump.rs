@@ -43,14 +43,14 @@ pub fn dump_detached(value: &ValueRef<'_>, compress: bool) -> Vec<u8> {
 
 /// The uncompressed payload for a server of this dialect.
 pub fn dump_for(dialect: Dialect, value: &ValueRef<'_>) -> Vec<u8> {
-    if dialect == Dialect::Redis
-        || !matches!(value, ValueRef::Hash(hash) if hash.next_expiry().is_some())
-    {
-        return dump(value, false);
-    }
+    let is_valkey_only = dialect == Dialect::Valkey
+        && matches!(value, ValueRef::Hash(hash) if hash.next_expiry().is_some());
     let mut out = Output::new(false).with_dialect(dialect).without_keys();
     write_value(&mut out, b"", value);
-    with_versioned_footer(VERSION_VALKEY_MIN, out.bytes)
+    with_versioned_footer(
+        if is_valkey_only { VERSION_VALKEY_MIN } else { VERSION_WRITTEN },
+        out.bytes,
+    )
 }
 
 /// Appends the version and checksum footer.

@@ -1,25 +1,31 @@
 //! RDB encoding of the stream data type.
 //!
 //! Written in the Redis 7.0 format, which all later servers load. It lacks a consumer's active
-//! time, so the seen time is used on load.
+//! time, so the seen time is used on load. A stream that has used `IDMP` or `XNACK` needs the
+//! format of Redis 8.8.
 
 use std::io::Read;
 
-use slotward_keyspace::{Stream, StreamGroup, StreamId};
+use slotward_keyspace::{Idempotency, Stream, StreamGroup, StreamId};
 use slotward_types::UnixMillis;
 
 use crate::error::RdbError;
 use crate::input::Input;
 use crate::output::Output;
-use crate::values::write_pack;
+use crate::values::{write_pack, write_type_and_key};
 use crate::wire::kind;
+use crate::writer::Dialect;
 
 const CORRUPT: RdbError = RdbError::Corrupt("invalid stream value");
 /// Encodes an unknown `entries_read`.
 const ENTRIES_READ_UNKNOWN: u64 = u64::MAX;
 
-/// Writes a stream's body, which follows the type byte and key.
-pub(crate) fn write(out: &mut Output, stream: &Stream) {
+/// Writes a stream with its type byte and key.
+pub(crate) fn write(out: &mut Output, key: &[u8], stream: &Stream) {
+    let is_extended = out.dialect == Dialect::Redis
+        && (stream.idempotency().is_some()
+            || stream.groups().any(|(_, group)| group.released_count() > 0));
+    write_type_and_key(out, if is_extended { kind::STREAM_5 } else { kind::STREAM_2 }, key);
     let log = stream.log();
     let blocks = log.blocks();
     out.length(blocks.len());
@@ -35,8 +41,27 @@ pub(crate) fn write(out: &mut Output, stream: &Stream) {
     let groups = stream.groups();
     out.length(groups.len());
     for (name, group) in groups {
-        write_group(out, name, group);
+        write_group(out, name, group, is_extended);
     }
+    if is_extended {
+        write_idempotency(out, stream.idempotency().unwrap_or(&Idempotency::default()));
+    }
+}
+
+fn write_idempotency(out: &mut Output, state: &Idempotency) {
+    out.number(state.duration_s().into());
+    out.length(state.iids_max());
+    out.length(state.producers().len());
+    for (producer, iids) in state.producers() {
+        out.string(producer);
+        out.length(iids.len());
+        for (iid, id) in iids {
+            out.string(iid);
+            write_id(out, id);
+        }
+    }
+    out.number(state.iids_added());
+    out.number(state.duplicates());
 }
 
 fn write_id(out: &mut Output, id: StreamId) {
@@ -44,7 +69,7 @@ fn write_id(out: &mut Output, id: StreamId) {
     out.number(id.seq);
 }
 
-fn write_group(out: &mut Output, name: &[u8], group: &StreamGroup) {
+fn write_group(out: &mut Output, name: &[u8], group: &StreamGroup, is_extended: bool) {
     out.string(name);
     write_id(out, group.last_id);
     out.number(group.entries_read.unwrap_or(ENTRIES_READ_UNKNOWN));
@@ -59,8 +84,16 @@ fn write_group(out: &mut Output, name: &[u8], group: &StreamGroup) {
     for consumer in consumers {
         out.string(consumer.name());
         out.raw(&consumer.seen_at.0.to_le_bytes());
+        if is_extended {
+            out.raw(&consumer.active_at.map_or(-1, |at| at.0).to_le_bytes());
+        }
         out.length(consumer.pending_count());
         consumer.pending_from(StreamId::MIN).for_each(|id| out.raw(&id.to_bytes()));
+    }
+    if is_extended {
+        let released = group.released();
+        out.length(released.len());
+        released.iter().for_each(|id| out.raw(&id.to_bytes()));
     }
 }
 
@@ -92,23 +125,31 @@ pub(crate) fn read<R: Read>(input: &mut Input<R>, value_kind: u8) -> Result<Stre
         read_group(input, value_kind, &mut stream)?;
     }
     if value_kind >= kind::STREAM_4 {
-        skip_producers(input)?;
+        let state = read_idempotency(input)?;
+        if !state.is_unused() {
+            *stream.idempotency_mut() = state;
+        }
     }
     Ok(stream)
 }
 
-/// Skips the producers' idempotency IDs. They are discarded on the assumption that retries do not
-/// outlive the connection, which loading breaks.
-fn skip_producers<R: Read>(input: &mut Input<R>) -> Result<(), RdbError> {
-    let (_duration, _iids_max) = (input.length()?, input.length()?);
+fn read_idempotency<R: Read>(input: &mut Input<R>) -> Result<Idempotency, RdbError> {
+    let (duration_s, iids_max) = (input.length()?, input.length()?);
+    if !(1..=Idempotency::DURATION_S_MAX.into()).contains(&duration_s)
+        || !(1..=Idempotency::IIDS_MAX as u64).contains(&iids_max)
+    {
+        return Err(CORRUPT);
+    }
+    let mut state = Idempotency::default();
+    state.configure(Some(duration_s as u32), Some(iids_max as usize));
     for _ in 0..input.length()? {
-        let _producer = input.string()?;
+        let producer = input.string()?;
         for _ in 0..input.length()? {
-            let (_iid, _id) = (input.string()?, read_id(input)?);
+            state.load(&producer, &input.string()?, read_id(input)?);
         }
     }
-    let (_added, _duplicates) = (input.length()?, input.length()?);
-    Ok(())
+    state.set_counters(input.length()?, input.length()?);
+    Ok(state)
 }
 
 fn read_id<R: Read>(input: &mut Input<R>) -> Result<StreamId, RdbError> {
@@ -160,9 +201,14 @@ fn read_group<R: Read>(
         }
     }
     if value_kind == kind::STREAM_5 {
-        // Released entries are already in the PEL, without an owner.
+        // Released entries are already in the PEL, without an owner. This gives their order.
         for _ in 0..input.length()? {
-            group.pending(StreamId::from_bytes(input.array()?)).ok_or(CORRUPT)?;
+            let id = StreamId::from_bytes(input.array()?);
+            let pending = *group
+                .pending(id)
+                .filter(|pending| group.owner(pending).is_none())
+                .ok_or(CORRUPT)?;
+            group.release(id, pending.delivered_at, pending.deliveries);
         }
     }
     if stream.add_group(&name, group) { Ok(()) } else { Err(CORRUPT) }

@@ -44,10 +44,7 @@ pub(crate) fn write_value(out: &mut Output, key: &[u8], value: &ValueRef<'_>) {
         ValueRef::Hash(hash) => write_hash(out, key, hash),
         ValueRef::Set(set) => write_set(out, key, set),
         ValueRef::ZSet(zset) => write_zset(out, key, zset),
-        ValueRef::Stream(stream) => {
-            write_type_and_key(out, kind::STREAM_2, key);
-            stream_values::write(out, stream);
-        }
+        ValueRef::Stream(stream) => stream_values::write(out, key, stream),
         ValueRef::Array(array) => {
             write_type_and_key(out, kind::ARRAY, key);
             array_values::write(out, array);

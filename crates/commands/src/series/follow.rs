@@ -91,6 +91,7 @@ fn read(call: &mut Call<'_>) -> Result<(), CmdError> {
         let args = argv.iter().enumerate().map(|(at, arg)| if at == 2 { from } else { arg });
         let (mask, args) = (WakeMask::ANY, Some(args.collect()));
         call.effects.wait_for(WaitFor {
+            retry_at: None,
             keys: 1..2,
             wake_mask: mask,
             deadline: until,

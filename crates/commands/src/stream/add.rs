@@ -16,7 +16,7 @@ const LIMIT_MAX: u64 = 1_000_000;
 const LIMIT_UNBOUNDED: u64 = 10_000;
 
 const IDMP_NEEDS_AUTO_ID: CmdError =
-    CmdError::text("ERR IDMP and IDMPAUTO can be used only with an ID that is generated (*)");
+    CmdError::text("ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs");
 const CONFLICTING_TRIM: CmdError = CmdError::text(
     "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
 );
@@ -61,12 +61,13 @@ impl<'a> Options<'a> {
                 options.no_mkstream = true;
             } else if let (None, Some(references)) = (options.references, references(call, index)) {
                 options.references = Some(references);
-            } else if is_xadd
-                && options.idmp.is_none()
-                && let Some(idmp) = IdmpOption::parse(call, index)?
-            {
+            } else if is_xadd && let Some(idmp) = IdmpOption::parse(call, index)? {
                 index = idmp.arg_range.end - 1;
-                options.idmp = Some(idmp);
+                if options.idmp.replace(idmp).is_some() {
+                    return Err(CmdError::text(
+                        "ERR syntax error, IDMP/IDMPAUTO specified multiple times",
+                    ));
+                }
             } else if is_xadd {
                 options.id = Some(ids::parse_new(call.arg(index), 0)?);
                 break;
@@ -145,7 +146,9 @@ impl<'a> Options<'a> {
     fn apply_trim(&self, stream: &mut slotward_keyspace::Stream) -> (u64, Option<TrimThreshold>) {
         let Some(trim) = &self.trim else { return (0, None) };
         match (self.references.unwrap_or_default(), trim.to) {
-            (RefPolicy::Acked, TrimThreshold::Length(_)) if !trim.approximate => {
+            (RefPolicy::Acked, to)
+                if trim.approximate || matches!(to, TrimThreshold::Length(_)) =>
+            {
                 let (removed, last) = stream.trim_acknowledged(trim);
                 (removed, Some(last.next().map_or(TrimThreshold::Length(0), TrimThreshold::Id)))
             }
@@ -203,11 +206,15 @@ pub(super) fn xadd(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     let iid = options.idmp.as_ref().map(|idmp| (idmp, idmp.iid(&fields)));
     if let Some((idmp, iid)) = &iid {
-        if new != NewId::Auto {
-            return Err(IDMP_NEEDS_AUTO_ID);
-        }
-        if idmp.reply_if_duplicate(call, iid)? {
-            return Ok(());
+        // Redis replicates a new entry with its final ID, and a duplicate with `*`.
+        let is_replayed = call.db.policy() == ExpiryPolicy::Ignore;
+        match new {
+            NewId::Auto if idmp.reply_if_duplicate(call, iid, &fields)? || is_replayed => {
+                return Ok(());
+            }
+            NewId::Auto => {}
+            _ if is_replayed => {}
+            _ => return Err(IDMP_NEEDS_AUTO_ID),
         }
     }
     let (key, now_ms) = (call.key(1), call.now().0.max(0) as u64);

@@ -7,7 +7,6 @@ use std::borrow::Cow;
 use std::ops::Range;
 
 use slotward_keyspace::{ExpiryPolicy, Idempotency, Stream, StreamId};
-use slotward_resp::Args;
 use slotward_types::UnixMillis;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -25,8 +24,6 @@ pub(super) struct IdmpOption<'a> {
     pub(super) arg_range: Range<usize>,
 }
 
-const EMPTY_ID: CmdError = CmdError::text("ERR producer ID and idempotent ID must not be empty");
-
 impl<'a> IdmpOption<'a> {
     /// Parses the option at `index`, if present.
     ///
@@ -43,22 +40,18 @@ impl<'a> IdmpOption<'a> {
             }
             _ => return Ok(None),
         };
-        let is_empty = option.producer.is_empty() || option.iid.is_some_and(<[u8]>::is_empty);
-        if is_empty { Err(EMPTY_ID) } else { Ok(Some(option)) }
+        let error = match (option.producer, option.iid) {
+            ([], None) => "ERR syntax error, IDMPAUTO requires a non-empty producer ID",
+            ([], _) => "ERR syntax error, IDMP requires a non-empty producer ID",
+            (_, Some([])) => "ERR syntax error, IDMP requires a non-empty idempotent ID",
+            _ => return Ok(Some(option)),
+        };
+        Err(CmdError::text(error))
     }
 
     /// Returns the idempotent ID of an entry with these fields.
     pub(super) fn iid(&self, fields: &[&[u8]]) -> Cow<'a, [u8]> {
-        if let Some(iid) = self.iid {
-            return Cow::Borrowed(iid);
-        }
-        let mut hash = Xxh3::new();
-        for field in fields {
-            // Length prefixes keep field boundaries significant.
-            hash.update(&(field.len() as u64).to_le_bytes());
-            hash.update(field);
-        }
-        Cow::Owned(hash.digest128().to_be_bytes().to_vec())
+        self.iid.map_or_else(|| Cow::Owned(content_iid(fields)), Cow::Borrowed)
     }
 
     /// If this idempotent ID is known, replies with the original entry's ID and returns true.
@@ -66,9 +59,13 @@ impl<'a> IdmpOption<'a> {
         &self,
         call: &mut Call<'_>,
         iid: &[u8],
+        fields: &[&[u8]],
     ) -> Result<bool, CmdError> {
         let (key, now) = (call.key(1), call.now());
-        let find_entry = |stream: &Stream| stream.idempotency()?.find(self.producer, iid, now);
+        let find_entry = |stream: &Stream| {
+            let find = |iid: &[u8]| stream.idempotency()?.find(self.producer, iid, now);
+            find(iid).or_else(|| self.iid.is_none().then(|| find(&legacy_content_iid(fields)))?)
+        };
         let Some(id) = call.db.stream(&key)?.and_then(find_entry) else { return Ok(false) };
         if let Some(stream) = call.db.stream_mut(&key)? {
             stream.idempotency_mut().count_duplicate();
@@ -86,6 +83,7 @@ impl<'a> IdmpOption<'a> {
         id: StreamId,
     ) -> Result<(), CmdError> {
         let (key, now) = (call.key(1), call.now());
+        apply_default_limits(call)?;
         let Some(stream) = call.db.stream_mut(&key)? else { return Ok(()) };
         stream.idempotency_mut().record(self.producer, iid, id, now);
         if stream.log().contains(id) {
@@ -102,41 +100,97 @@ impl<'a> IdmpOption<'a> {
     }
 }
 
-/// Parses an integer in `1..=max`.
-fn parse_bounded(
-    call: &Call<'_>,
-    index: usize,
-    max: usize,
-    text: &'static str,
-) -> Result<usize, CmdError> {
-    let number = call.int(index)?;
-    let number = usize::try_from(number).ok().filter(|number| (1..=max).contains(number));
-    number.ok_or(CmdError::text(text))
+/// The IID of `IDMPAUTO`, which ignores the order of the fields. It equals Redis's, so that a retry
+/// is recognized after a migration.
+fn content_iid(fields: &[&[u8]]) -> Vec<u8> {
+    let (mut sums, mut xors) = ([0u64; 2], [0u64; 2]);
+    for [field, value] in fields.as_chunks().0 {
+        let mut hash = Xxh3::new();
+        [field, &(field.len() as u64).to_le_bytes()[..], value]
+            .into_iter()
+            .for_each(|part| hash.update(part));
+        let digest = hash.digest128();
+        for (half, bits) in [digest as u64, (digest >> 64) as u64].into_iter().enumerate() {
+            sums[half] = sums[half].wrapping_add(bits);
+            xors[half] ^= bits;
+        }
+    }
+    [0, 1].map(|half| (sums[half] ^ xors[1 - half].rotate_left(1)).to_le_bytes()).concat()
+}
+
+/// The IID that version 0.2 recorded, which a producer may retry across an upgrade.
+fn legacy_content_iid(fields: &[&[u8]]) -> [u8; 16] {
+    let mut hash = Xxh3::new();
+    for field in fields {
+        hash.update(&(field.len() as u64).to_le_bytes());
+        hash.update(field);
+    }
+    hash.digest128().to_be_bytes()
+}
+
+/// The stream's retention time and per-producer limit. Until first use, they follow the settings.
+pub(super) fn limits_of(stream: &Stream, defaults: (u32, usize)) -> (u32, usize) {
+    stream.idempotency().map_or(defaults, |state| (state.duration_s(), state.iids_max()))
+}
+
+fn apply_default_limits(call: &mut Call<'_>) -> Result<(), CmdError> {
+    let (key, limits, built_in) = (call.key(1), call.settings.idmp_limits, Idempotency::default());
+    if limits != (built_in.duration_s(), built_in.iids_max())
+        && call.db.stream(&key)?.is_some_and(|stream| stream.idempotency().is_none())
+    {
+        configure(call, limits)?;
+    }
+    Ok(())
+}
+
+/// Propagates both limits, since a replica may have other defaults.
+fn configure(call: &mut Call<'_>, (duration_s, iids_max): (u32, usize)) -> Result<(), CmdError> {
+    let key = call.key(1);
+    let stream = call.db.stream_mut(&key)?.ok_or(CmdError::NoSuchKey)?;
+    stream.idempotency_mut().configure(Some(duration_s), Some(iids_max));
+    let (duration, size) = (duration_s.to_string(), iids_max.to_string());
+    call.effects.propagate([
+        b"XCFGSET",
+        key.bytes,
+        b"IDMP-DURATION",
+        duration.as_bytes(),
+        b"IDMP-MAXSIZE",
+        size.as_bytes(),
+    ]);
+    Ok(())
 }
 
 pub(super) fn xcfgset(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (mut duration_s, mut iids_max) = (None, None);
-    let argv: Args<'_> = call.argv;
-    let mut index = 2;
-    while index < argv.len() {
-        let has_more = index + 1 < argv.len();
-        if has_more && duration_s.is_none() && call.is_keyword(index, "IDMP-DURATION") {
-            let max = Idempotency::DURATION_S_MAX as usize;
-            duration_s = Some(parse_bounded(call, index + 1, max, "ERR invalid duration")? as u32);
-        } else if has_more && iids_max.is_none() && call.is_keyword(index, "IDMP-MAXSIZE") {
-            iids_max =
-                Some(parse_bounded(call, index + 1, Idempotency::IIDS_MAX, "ERR invalid maxsize")?);
-        } else {
-            return Err(CmdError::Syntax);
+    const OPTIONS: [(&str, i64, &str); 2] = [
+        ("IDMP-DURATION", Idempotency::DURATION_S_MAX as i64, "seconds"),
+        ("IDMP-MAXSIZE", Idempotency::IIDS_MAX as i64, "entries"),
+    ];
+    let (key, mut given) = (call.key(1), [None; 2]);
+    let current =
+        limits_of(call.db.stream(&key)?.ok_or(CmdError::NoSuchKey)?, call.settings.idmp_limits);
+    for index in (2..call.argv.len()).step_by(2) {
+        let option = OPTIONS.iter().position(|(name, ..)| call.is_keyword(index, name));
+        let option = option.filter(|_| index + 1 < call.argv.len()).ok_or(CmdError::Syntax)?;
+        let ((name, max, unit), number) = (OPTIONS[option], call.int(index + 1)?);
+        if given[option].replace(number).is_some() {
+            return Err(CmdError::Other(format!("ERR {name} specified multiple times").into()));
         }
-        index += 2;
+        if !(1..=max).contains(&number) {
+            return Err(CmdError::Other(
+                format!("ERR {name} must be between 1 and {max} {unit}").into(),
+            ));
+        }
     }
-    if duration_s.is_none() && iids_max.is_none() {
-        return Err(CmdError::Syntax);
+    if given == [None; 2] {
+        return Err(CmdError::text("ERR At least one parameter must be specified"));
     }
-    let key = call.key(1);
-    let stream = call.db.stream_mut(&key)?.ok_or(CmdError::NoSuchKey)?;
-    stream.idempotency_mut().configure(duration_s, iids_max);
+    configure(
+        call,
+        (
+            given[0].map_or(current.0, |seconds| seconds as u32),
+            given[1].map_or(current.1, |count| count as usize),
+        ),
+    )?;
     call.effects.add_changes(1);
     call.reply.ok();
     Ok(())
@@ -145,13 +199,16 @@ pub(super) fn xcfgset(call: &mut Call<'_>) -> Result<(), CmdError> {
 pub(super) fn xidmprecord(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (key, producer, iid) = (call.key(1), call.arg(2), call.arg(3));
     let id = call.stream_id(4)?;
-    if producer.is_empty() || iid.is_empty() {
-        return Err(EMPTY_ID);
+    if producer.is_empty() {
+        return Err(CmdError::text("ERR producer ID must be non-empty"));
+    }
+    if iid.is_empty() {
+        return Err(CmdError::text("ERR idempotent ID must be non-empty"));
     }
     let now: UnixMillis = call.now();
     let stream = call.db.stream(&key)?.ok_or(CmdError::NoSuchKey)?;
     if !stream.log().contains(id) {
-        return Err(CmdError::text("ERR The stream ID refers to an entry that does not exist"));
+        return Err(CmdError::text("ERR No such message in stream"));
     }
     let recorded = stream.idempotency().and_then(|recorded| recorded.find(producer, iid, now));
     // The master may have expired the ID by its own clock, so replicated records always win.
@@ -159,7 +216,9 @@ pub(super) fn xidmprecord(call: &mut Call<'_>) -> Result<(), CmdError> {
     match recorded {
         Some(other) if other == id => {}
         Some(_) if !is_replayed => {
-            return Err(CmdError::text("ERR The idempotent ID is that of another entry"));
+            return Err(CmdError::text(
+                "ERR IID already exists for this producer with a different stream ID",
+            ));
         }
         _ => {
             let stream = call.db.stream_mut(&key)?.ok_or(CmdError::NoSuchKey)?;

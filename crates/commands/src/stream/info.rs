@@ -3,8 +3,10 @@
 use slotward_keyspace::{Stream, StreamConsumer, StreamEntry, StreamGroup, StreamId};
 use slotward_resp::Reply;
 use slotward_types::UnixMillis;
+use slotward_types::UnixMillis;
 
 use super::group_not_found;
+use super::idempotent::limits_of;
 use super::range::{reply_entries, reply_entry, reply_id};
 use crate::call::Call;
 use crate::error::CmdError;
@@ -35,11 +37,12 @@ pub(super) fn xinfo_stream(call: &mut Call<'_>) -> Result<(), CmdError> {
             count = usize::try_from(call.int(5)?).unwrap_or(FULL_COUNT);
         }
     }
+    let now = call.now();
     let stream = call.db.stream(&key)?.ok_or(CmdError::NoSuchKey)?;
     let reply = &mut *call.reply;
-    let idmp_fields = if stream.idempotency().is_some() { 6 } else { 0 };
-    reply.map(idmp_fields + if argc > 3 { 9 } else { 10 });
+    reply.map(if argc > 3 { 15 } else { 16 });
     reply_counters(reply, stream);
+    reply_idempotency(reply, stream, call.settings.idmp_limits, now);
     if argc > 3 {
         reply_full(reply, stream, count);
         return Ok(());
@@ -86,14 +89,17 @@ fn reply_counters(reply: &mut Reply, stream: &Stream) {
     id(reply, "max-deleted-entry-id", log.max_deleted_id());
     number(reply, "entries-added", log.entries_added() as i64);
     id(reply, "recorded-first-entry-id", log.first_id());
-    if let Some(idmp) = stream.idempotency() {
-        number(reply, "idmp-duration", idmp.duration_s().into());
-        number(reply, "idmp-maxsize", idmp.iids_max() as i64);
-        number(reply, "pids-tracked", idmp.producers() as i64);
-        number(reply, "iids-tracked", idmp.iid_count() as i64);
-        number(reply, "iids-added", idmp.iids_added() as i64);
-        number(reply, "iids-duplicates", idmp.duplicates() as i64);
-    }
+}
+
+fn reply_idempotency(reply: &mut Reply, stream: &Stream, defaults: (u32, usize), now: UnixMillis) {
+    let (state, (duration_s, iids_max)) = (stream.idempotency(), limits_of(stream, defaults));
+    let (producers, iids) = state.map_or((0, 0), |state| state.tracked(now));
+    number(reply, "idmp-duration", duration_s.into());
+    number(reply, "idmp-maxsize", iids_max as i64);
+    number(reply, "pids-tracked", producers as i64);
+    number(reply, "iids-tracked", iids as i64);
+    number(reply, "iids-added", state.map_or(0, |state| state.iids_added() as i64));
+    number(reply, "iids-duplicates", state.map_or(0, |state| state.duplicates() as i64));
 }
 
 /// Writes the `FULL` details: entries, groups, consumers and pending entries. A count of 0 means no
@@ -105,11 +111,12 @@ fn reply_full(reply: &mut Reply, stream: &Stream, count: usize) {
     reply.array(stream.groups().len());
     let max = if count == 0 { usize::MAX } else { count };
     for (name, group) in stream.groups() {
-        reply.map(7);
+        reply.map(8);
         reply.bulk(b"name");
         reply.bulk(name);
         reply_progress(reply, stream, group);
         number(reply, "pel-count", group.pending_count() as i64);
+        number(reply, "nacked-count", group.released_count() as i64);
         reply.bulk(b"pending");
         reply.array(group.pending_count().min(max));
         for (id, pending) in group.pending_from(StreamId::MIN).take(max) {

@@ -35,27 +35,37 @@ impl Options {
         let mode = [("SILENT", Mode::Silent), ("FAIL", Mode::Fail), ("FATAL", Mode::Fatal)]
             .into_iter()
             .find(|(word, _)| call.is_keyword(3, word));
-        let (_, mode) = mode.ok_or(CmdError::Syntax)?;
-        if !call.is_keyword(4, "IDS") {
-            return Err(CmdError::Syntax);
-        }
-        let ids = call.counted_ids(5)?;
-        let mut index = ids.end;
-        let mut options = Options { mode, ids, deliveries: None, force: false };
-        while index < call.argv.len() {
+        let (_, mode) = mode.ok_or(CmdError::text("ERR mode must be SILENT, FAIL, or FATAL"))?;
+        let (mut options, mut index) =
+            (Options { mode, ids: 0..0, deliveries: None, force: false }, 4);
+        while let Some(word) = call.argv.get(index) {
+            let has_more = index + 1 < call.argv.len();
             if call.is_keyword(index, "FORCE") {
                 options.force = true;
-            } else if call.is_keyword(index, "RETRYCOUNT") && index + 1 < call.argv.len() {
-                let count = call.int(index + 1).ok().and_then(|count| u64::try_from(count).ok());
-                options.deliveries =
-                    Some(count.ok_or(CmdError::text(
-                        "ERR Invalid RETRYCOUNT option argument for XNACK",
-                    ))?);
                 index += 1;
+            } else if has_more && call.is_keyword(index, "RETRYCOUNT") {
+                let count = u64::try_from(call.int(index + 1)?).ok();
+                options.deliveries = Some(
+                    count.ok_or(CmdError::text("ERR Invalid RETRYCOUNT value, must be >= 0"))?,
+                );
+                index += 2;
+            } else if has_more && call.is_keyword(index, "IDS") && options.ids.is_empty() {
+                let count = call.int(index + 1).ok().filter(|count| *count > 0);
+                let count = count.ok_or(CmdError::text("ERR numids must be a positive integer"))?;
+                options.ids = index + 2..index + 2 + count as usize;
+                index = options.ids.end;
+                if index > call.argv.len() {
+                    return Err(CmdError::text("ERR number of IDs doesn't match numids"));
+                }
             } else {
-                return Err(CmdError::Syntax);
+                let word = String::from_utf8_lossy(word);
+                return Err(CmdError::Other(
+                    format!("ERR Unrecognized XNACK option '{word}'").into(),
+                ));
             }
-            index += 1;
+        }
+        if options.ids.is_empty() {
+            return Err(CmdError::text("ERR syntax error, expected IDS keyword"));
         }
         Ok(options)
     }
@@ -72,11 +82,11 @@ impl Options {
 
 pub(super) fn xnack(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (key, name) = (call.key(1), call.arg(2));
-    let options = Options::parse(call)?;
-    let ids = call.stream_ids(options.ids.clone())?;
     if call.db.stream(&key)?.is_none_or(|stream| stream.group(name).is_none()) {
         return Err(no_such_key_or_group(key.bytes, name, ""));
     }
+    let options = Options::parse(call)?;
+    let ids = call.stream_ids(options.ids.clone())?;
     let stream = call.db.stream_mut(&key)?.ok_or(CmdError::NoSuchKey)?;
     let released = stream.with_group(name, |log, group| {
         let mut released = 0;
@@ -95,6 +105,11 @@ pub(super) fn xnack(call: &mut Call<'_>) -> Result<(), CmdError> {
     let released = released.unwrap_or(0);
     if released == 0 {
         call.db.mark_unchanged();
+    } else {
+        // Replicas of version 0.2 accept options only after the IDs.
+        let (argv, ids) = (call.argv, options.ids.start - 2..options.ids.end);
+        let order = (0..4).chain(ids.clone()).chain(4..ids.start).chain(ids.end..argv.len());
+        call.effects.propagate(order.map(|index| &argv[index]));
     }
     call.effects.add_changes(released);
     call.reply.integer(released as i64);

@@ -312,13 +312,32 @@ fn wait(
         });
         resolved.collect()
     });
+    let retry_at = after.iter().filter_map(|(key, _)| next_claim_time(call, options, key)).min();
     call.effects.wait_for(WaitFor {
+        retry_at,
         keys,
         wake_mask: wanted,
         deadline: until,
         retry_args: again,
         accepts_partial: false,
     });
+}
+
+/// The earliest time at which `CLAIM` may find an entry, including one that is delivered later.
+fn next_claim_time(
+    call: &mut Call<'_>,
+    options: &Options<'_>,
+    key: &Key<'_>,
+) -> Option<UnixMillis> {
+    /// Limits the polling of a client with a tiny `min-idle-time`.
+    const DELAY_MS_MIN: i64 = 20;
+    let (idle_ms, reader, now) = (options.claim_idle_ms?, options.reader?, call.now());
+    let oldest = call.db.stream_mut(key).ok()??.with_group(reader.group, |_, group| {
+        let id = group.claimable(now).next()?;
+        Some(group.pending(id)?.delivered_at)
+    });
+    call.db.mark_unchanged();
+    Some(UnixMillis(oldest?.unwrap_or(now).0.saturating_add(idle_ms).max(now.0 + DELAY_MS_MIN)))
 }
 
 fn begin_stream(reply: &mut Reply, key: &[u8]) {

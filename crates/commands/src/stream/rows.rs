@@ -104,7 +104,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         script: "> XADD s IDMP ann 1 * f a\n1700000000000-0\n> XADD s IDMP ann 1 * f b\n\
             1700000000000-0\n> XLEN s\n1\n> XCFGSET s IDMP-DURATION 60 IDMP-MAXSIZE 10\nOK\n\
             > XADD s IDMP ann 1 * f c\n1700000000000-1\n> XCFGSET s IDMP-MAXSIZE 0\n\
-            (error) ERR invalid maxsize\n> XCFGSET s\n(error) ERR syntax error\n",
+            (error) ERR IDMP-MAXSIZE must be between 1 and 10000 entries\n> XCFGSET s\n(error) ERR syntax error\n",
         ..stream_command("xcfgset", Arity::AtLeast(2), WRITE_FAST, idempotent::xcfgset)
     },
     Command {
@@ -114,7 +114,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Records a producer's idempotent ID for an entry. Used by replication.",
         script: "> XADD s 1 f a\n1-0\n> XADD s 2 f b\n2-0\n> XIDMPRECORD s ann x 1-0\nOK\n\
             > XADD s IDMP ann x * f c\n1-0\n> XIDMPRECORD s ann x 2-0\n\
-            (error) ERR The idempotent ID is that of another entry\n",
+            (error) ERR IID already exists for this producer with a different stream ID\n",
         ..stream_command("xidmprecord", Arity::Exactly(5), WRITE_OOM_FAST, idempotent::xidmprecord)
     },
     Command {

@@ -369,12 +369,12 @@ fn idempotent_xadd_ignores_duplicates() {
         (
             "an explicit ID",
             "XADD s IDMP ann b 1800000000000-0 f 1",
-            "(error) ERR IDMP and IDMPAUTO can be used only with an ID that is generated (*)",
+            "(error) ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs",
         ),
         (
             "no name",
             "XADD s IDMP ann \"\" * f 1",
-            "(error) ERR producer ID and idempotent ID must not be empty",
+            "(error) ERR syntax error, IDMP requires a non-empty idempotent ID",
         ),
         ("no stream", "XADD none NOMKSTREAM IDMP ann a * f 1", "(nil)"),
         ("a name that is an option", "XADD s IDMP MAXLEN IDMP * f 1", "1700000000000-4"),
@@ -389,7 +389,7 @@ fn idempotent_xadd_ignores_duplicates() {
     assert_replica_matches(&node);
     node.now.0 += 100_001;
     assert_eq!(node.run("XADD s IDMP ann a * f 1"), "1700000100001-0", "the name is forgotten");
-    let wrong = "(error) ERR The stream ID refers to an entry that does not exist";
+    let wrong = "(error) ERR No such message in stream";
     assert_eq!(node.run("XIDMPRECORD s ann a 5-5"), wrong);
     assert_eq!(node.run("XIDMPRECORD none ann a 5-5"), "(error) ERR no such key");
 }

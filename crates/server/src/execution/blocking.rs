@@ -29,6 +29,7 @@ use slotward_keyspace::{
 use slotward_proxy::Rejection;
 use slotward_resp::{Args, OwnedArgs, Protocol, Reply, encode_command};
 use slotward_types::{Millis, ReplOffset, Slot, UnixMillis, slot_of};
+use tokio::sync::watch;
 
 use crate::execution::admission::Admission;
 use crate::execution::call::Exec;
@@ -70,6 +71,8 @@ pub(crate) struct BlockedCommand {
     replica_ok: bool,
     /// The reply on timeout, for a command that accepts a partial result.
     partial_reply: Mutex<Option<Vec<u8>>>,
+    /// For a command that time alone can satisfy: its first key, and when to run it again.
+    retry: Option<(usize, watch::Sender<UnixMillis>)>,
     state: Mutex<State>,
 }
 
@@ -174,6 +177,23 @@ impl BlockedCommand {
         true
     }
 
+    /// Completes when the command should run again, and returns one of its keys.
+    async fn retry_due(&self) -> &[u8] {
+        /// Applies if the command cannot run, for example during a pause.
+        const FALLBACK_MS: i64 = 100;
+        let Some((key_index, retry_at)) = &self.retry else { return std::future::pending().await };
+        let mut changes = retry_at.subscribe();
+        loop {
+            let at = *changes.borrow_and_update();
+            tokio::select! {
+                () = sleep_until(Some(at)) => break,
+                _ = changes.changed() => {}
+            }
+        }
+        retry_at.send_replace(UnixMillis(clock::unix_now().0 + FALLBACK_MS));
+        self.args.as_args().get(*key_index).expect("the command has this key")
+    }
+
     /// Completes when the wait has ended.
     async fn ended(&self) {
         poll_fn(|context| {
@@ -271,6 +291,7 @@ impl ExecutionContext<'_> {
             protocol: self.conn.protocol,
             deadline: wait_for.deadline,
             partial_reply: Mutex::new(partial_reply),
+            retry: wait_for.retry_at.map(|at| (wait_for.keys.start, watch::Sender::new(at))),
             state: Mutex::default(),
             args: wait_for.retry_args.unwrap_or_else(|| data.argv.into()),
         });
@@ -405,6 +426,11 @@ impl ExecutionContext<'_> {
         };
         let outcome = context.call_and_propagate(&data, locked);
         let wait_for = if outcome.is_ok() { context.effects.take_wait() } else { None };
+        if let (Some((_, retry)), Some(at)) =
+            (&wait.retry, wait_for.as_ref().and_then(|wait_for| wait_for.retry_at))
+        {
+            retry.send_replace(at);
+        }
         let stays_blocked =
             wait_for.is_some_and(|wait_for| !(wait_for.accepts_partial && is_deleted));
         if !stays_blocked {
@@ -497,6 +523,7 @@ fn wait_without_keys(conn: &mut Conn, ack_target: Option<AckTarget>, deadline: O
         ack_target,
         replica_ok: false,
         partial_reply: Mutex::default(),
+        retry: None,
         state: Mutex::default(),
     });
     wait.mark_blocked();
@@ -559,16 +586,7 @@ pub(crate) async fn sleep(
     let node = &worker.node;
     let blocked = conn.blocked.take().expect("the connection is blocked");
     let wait = &blocked.wait;
-    let timeout = async {
-        match wait.deadline {
-            None => std::future::pending().await,
-            Some(deadline) => {
-                let millis = u64::try_from(deadline.0 - clock::unix_now().0).unwrap_or(0);
-                tokio::time::sleep(Duration::from_millis(millis)).await;
-            }
-        }
-    };
-    let mut timeout = std::pin::pin!(timeout);
+    let mut timeout = std::pin::pin!(sleep_until(wait.deadline));
     let acked = async {
         match wait.ack_target {
             None => std::future::pending().await,
@@ -601,6 +619,7 @@ pub(crate) async fn sleep(
                 wait.time_out(node);
                 break;
             }
+            key = wait.retry_due() => Box::pin(retry(worker, wait.db, key)).await,
             is_open = read_ahead(worker, stream, input), if input.len() < READ_AHEAD_MAX => {
                 if !is_open {
                     is_disconnected = true;
@@ -619,6 +638,24 @@ pub(crate) async fn sleep(
     }
     let reply = wait.state.lock().reply.take();
     Ok(reply.expect("an ended wait has a reply"))
+}
+
+async fn sleep_until(deadline: Option<UnixMillis>) {
+    let Some(deadline) = deadline else { return std::future::pending().await };
+    let millis = u64::try_from(deadline.0 - clock::unix_now().0).unwrap_or(0);
+    tokio::time::sleep(Duration::from_millis(millis)).await;
+}
+
+/// Runs the commands that are blocked on a key, although it has not changed.
+async fn retry(worker: &Rc<Worker>, db: DbIndex, key: &[u8]) {
+    let (node, key) = (&worker.node, worker.node.keyspace.key(key));
+    let (_barrier_guard, guard) = worker.lock(key.slot).await;
+    if !node.pause.blocks(true) && node.may_read(key.slot) {
+        node.keyspace.mark_ready(db, &key);
+        // If another slot is locked, the key stays ready for the timer.
+        drop(serve(worker, &mut Locked::from(guard)));
+        node.replication.wake();
+    }
 }
 
 /// Buffers the client's input. Returns `false` on disconnect.

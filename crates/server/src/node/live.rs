@@ -117,6 +117,7 @@ fn data_settings(settings: &Settings, memory_limit: SizeLimit) -> DataSettings {
         },
         string_bytes_max: to_usize(settings.proto_max_bulk_len),
         hll_sparse_bytes_max: to_usize(settings.hll_sparse_max_bytes),
+        idmp_limits: (settings.stream_idmp_duration, settings.stream_idmp_maxsize as usize),
         notify: pubsub::classes(settings),
         databases: u16::try_from(database_count(settings)).unwrap_or(u16::MAX),
         cluster_enabled: settings.cluster_enabled,

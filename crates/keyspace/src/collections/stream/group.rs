@@ -253,6 +253,19 @@ impl StreamGroup {
         }
     }
 
+    /// The number of pending entries that no consumer owns.
+    pub fn released_count(&self) -> usize {
+        self.pending_count() - self.consumers().map(StreamConsumer::pending_count).sum::<usize>()
+    }
+
+    /// The pending entries that no consumer owns, in release order.
+    pub fn released(&self) -> Vec<StreamId> {
+        let released = self.pending.iter().filter(|(_, pending)| pending.consumer().is_none());
+        let mut keys: Vec<_> = released.map(|(id, pending)| pending.redelivery_key(*id)).collect();
+        keys.sort_unstable();
+        keys.into_iter().map(|(.., id)| id).collect()
+    }
+
     /// Removes a pending entry. Returns whether it existed.
     pub fn acknowledge(&mut self, id: StreamId) -> bool {
         let Some(pending) = self.pending.remove(&id) else { return false };

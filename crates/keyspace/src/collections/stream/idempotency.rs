@@ -26,7 +26,6 @@ pub struct Idempotency {
     producers: BTreeMap<Box<[u8]>, Producer>,
     /// The last producer swept.
     sweep_cursor: Box<[u8]>,
-    iid_count: usize,
     bytes: usize,
     iids_added: u64,
     duplicates: u64,
@@ -46,7 +45,6 @@ impl Default for Idempotency {
             iids_max: 100,
             producers: BTreeMap::new(),
             sweep_cursor: Box::default(),
-            iid_count: 0,
             bytes: 0,
             iids_added: 0,
             duplicates: 0,
@@ -70,14 +68,37 @@ impl Idempotency {
         self.iids_max
     }
 
-    /// Number of tracked producers.
-    pub fn producers(&self) -> usize {
-        self.producers.len()
+    /// The numbers of producers and IIDs, without the expired ones.
+    pub fn tracked(&self, now: UnixMillis) -> (usize, usize) {
+        let cutoff = self.cutoff(now);
+        let counts = self.producers.values().map(|producer| {
+            producer.order.len() - producer.order.partition_point(|(at, _)| *at < cutoff)
+        });
+        counts.fold((0, 0), |(producers, iids), count| {
+            (producers + usize::from(count > 0), iids + count)
+        })
     }
 
-    /// Number of tracked IIDs.
-    pub fn iid_count(&self) -> usize {
-        self.iid_count
+    /// Each producer with its IIDs and their entries, oldest first.
+    pub fn producers(
+        &self,
+    ) -> impl ExactSizeIterator<Item = (&[u8], impl ExactSizeIterator<Item = (&[u8], StreamId)>)>
+    {
+        self.producers.iter().map(|(name, producer)| {
+            (&**name, producer.order.iter().map(|(_, iid)| (&**iid, producer.by_iid[iid])))
+        })
+    }
+
+    /// Whether the state equals that of a new stream.
+    pub fn is_unused(&self) -> bool {
+        let new = Idempotency::default();
+        (self.duration_s, self.iids_max, self.iids_added) == (new.duration_s, new.iids_max, 0)
+            && self.producers.is_empty()
+    }
+
+    /// Restores the counters from a snapshot.
+    pub fn set_counters(&mut self, iids_added: u64, duplicates: u64) {
+        (self.iids_added, self.duplicates) = (iids_added, duplicates);
     }
 
     /// Total number of IIDs ever recorded.
@@ -90,14 +111,17 @@ impl Idempotency {
         self.duplicates
     }
 
-    /// Sets the retention time and per-producer limit, and clears all IIDs.
+    /// Sets the retention time and per-producer limit. A change clears all IIDs.
     pub fn configure(&mut self, duration_s: Option<u32>, iids_max: Option<usize>) {
+        let before = (self.duration_s, self.iids_max);
         self.duration_s = duration_s.unwrap_or(self.duration_s);
         self.iids_max = iids_max.unwrap_or(self.iids_max);
         assert!((1..=Self::DURATION_S_MAX).contains(&self.duration_s), "duration out of range");
         assert!((1..=Self::IIDS_MAX).contains(&self.iids_max), "IID limit out of range");
-        self.producers.clear();
-        (self.iid_count, self.bytes) = (0, 0);
+        if before != (self.duration_s, self.iids_max) {
+            self.producers.clear();
+            self.bytes = 0;
+        }
     }
 
     /// Returns the entry that `producer` added with this IID, unless the IID has expired.
@@ -111,7 +135,7 @@ impl Idempotency {
 
     /// Counts an entry skipped as a duplicate.
     pub fn count_duplicate(&mut self) {
-        self.duplicates += 1;
+        self.duplicates = self.duplicates.saturating_add(1);
     }
 
     fn cutoff(&self, now: UnixMillis) -> UnixMillis {
@@ -120,11 +144,20 @@ impl Idempotency {
 
     /// Records that `producer` added entry `id` with this IID, replacing any previous mapping.
     pub fn record(&mut self, producer: &[u8], iid: &[u8], id: StreamId, now: UnixMillis) {
+        self.insert(producer, iid, id, now);
+        self.after_insert(now);
+    }
+
+    /// Adds an IID from a snapshot, which stores no times. Its age is that of its entry.
+    pub fn load(&mut self, producer: &[u8], iid: &[u8], id: StreamId) {
+        self.insert(producer, iid, id, UnixMillis(i64::try_from(id.ms).unwrap_or(i64::MAX)));
+    }
+
+    fn insert(&mut self, producer: &[u8], iid: &[u8], id: StreamId, now: UnixMillis) {
         if let Some(state) = self.producers.get_mut(producer)
             && state.by_iid.remove(iid).is_some()
         {
             state.order.retain(|(_, other)| **other != *iid);
-            self.iid_count -= 1;
             self.bytes -= IID_BYTES + 2 * iid.len();
         }
         self.evict(producer, now, self.iids_max - 1);
@@ -135,9 +168,12 @@ impl Idempotency {
         let old = state.by_iid.insert(iid.into(), id);
         assert!(old.is_none(), "an IID maps to one entry");
         state.order.push_back((now, iid.into()));
-        self.iid_count += 1;
         self.bytes += IID_BYTES + 2 * iid.len();
-        self.iids_added += 1;
+    }
+
+    /// Counts an insert, and evicts the expired IIDs of a few producers.
+    fn after_insert(&mut self, now: UnixMillis) {
+        self.iids_added = self.iids_added.saturating_add(1);
         for _ in 0..SWEEP_BATCH {
             let after = (Bound::Excluded(&*self.sweep_cursor), Bound::Unbounded);
             let next = self.producers.range::<[u8], _>(after).next();
@@ -157,7 +193,6 @@ impl Idempotency {
             if *at >= cutoff && state.order.len() <= iids_max {
                 return;
             }
-            self.iid_count -= 1;
             self.bytes -= IID_BYTES + 2 * iid.len();
             state.by_iid.remove(iid).expect("every queued IID is indexed");
             state.order.pop_front();
@@ -197,16 +232,16 @@ mod tests {
         }
         kept.record(b"p", b"c", id(4), UnixMillis(6_000));
         assert_eq!(kept.find(b"p", b"a", UnixMillis(6_000)), None, "the third takes its place");
-        assert_eq!((kept.producers(), kept.iid_count(), kept.iids_added()), (2, 3, 4));
+        assert_eq!((kept.tracked(UnixMillis(0)), kept.iids_added()), ((2, 3), 4));
         // An evicted IID can be reused.
         kept.record(b"p", b"a", id(5), UnixMillis(30_000));
         assert_eq!(kept.find(b"p", b"a", UnixMillis(30_000)), Some(id(5)));
-        assert_eq!((kept.producers(), kept.iid_count()), (1, 1), "others are dropped gradually");
+        assert_eq!(kept.tracked(UnixMillis(0)), (1, 1), "others are dropped gradually");
         kept.record(b"p", b"a", id(6), UnixMillis(30_000));
         assert_eq!(kept.find(b"p", b"a", UnixMillis(30_000)), Some(id(6)));
-        assert_eq!(kept.iid_count(), 1, "the later one has the name");
+        assert_eq!(kept.tracked(UnixMillis(0)).1, 1, "the later one has the name");
         kept.configure(None, Some(5));
-        assert_eq!((kept.iid_count(), kept.bytes, kept.duration_s()), (0, 0, 10));
+        assert_eq!((kept.tracked(UnixMillis(0)).1, kept.bytes, kept.duration_s()), (0, 0, 10));
     }
 
     #[test]
@@ -216,12 +251,12 @@ mod tests {
             let producer = format!("p{number}");
             kept.record(producer.as_bytes(), b"n", id(number + 1), UnixMillis(0));
         }
-        assert_eq!(kept.producers(), 1000);
+        assert_eq!([0, 100_001].map(|now| kept.tracked(UnixMillis(now))), [(1000, 1000), (0, 0)]);
         for number in 0..1100u64 {
             let iid = number.to_be_bytes();
             kept.record(b"one", &iid, id(number + 2000), UnixMillis(1_000_000));
         }
-        assert_eq!((kept.producers(), kept.iid_count()), (1, 100));
+        assert_eq!(kept.tracked(UnixMillis(0)), (1, 100));
         let one = PRODUCER_BYTES + 3 + 100 * (IID_BYTES + 16);
         assert_eq!(kept.bytes, one, "dropped entries no longer count");
     }

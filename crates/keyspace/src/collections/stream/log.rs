@@ -240,30 +240,30 @@ impl StreamLog {
     }
 
     /// Trims the log and returns the number of entries removed. `may_remove`, if given, is called
-    /// for each candidate.
+    /// for each candidate, which makes even an approximate trim split blocks. Blocks after
+    /// `last_candidate` are not examined.
     pub(super) fn trim(
         &mut self,
         trim: &Trim,
+        last_candidate: StreamId,
         mut may_remove: Option<&mut dyn FnMut(StreamId) -> bool>,
     ) -> u64 {
-        if trim.approximate && may_remove.is_some() {
-            // As in Redis 8.2: approximate trimming only drops whole blocks, which reference checks
-            // prevent.
-            return 0;
-        }
         let mut removed = 0;
         let mut from = StreamId::MIN;
         while let Some((&first, pack)) = self.blocks.range(from..).next() {
             let live = block::live(pack);
             let over_limit = trim.limit != 0 && removed + live > trim.limit;
-            if over_limit || matches!(trim.to, TrimThreshold::Length(max) if self.length <= max) {
+            if first > last_candidate
+                || over_limit
+                || matches!(trim.to, TrimThreshold::Length(max) if self.length <= max)
+            {
                 break;
             }
             let whole_block = match trim.to {
                 TrimThreshold::Length(max) => self.length - live >= max,
                 TrimThreshold::Id(id) => block::last_id(first, pack) < id,
             };
-            if !whole_block && trim.approximate {
+            if !whole_block && trim.approximate && may_remove.is_none() {
                 break;
             }
             let trimmed = match &mut may_remove {

@@ -65,7 +65,7 @@ impl Stream {
         &mut self.log
     }
 
-    /// The idempotency state, if it was ever used. It is not included in snapshots.
+    /// The idempotency state, if it was ever used.
     pub fn idempotency(&self) -> Option<&Idempotency> {
         self.idempotency.as_deref()
     }
@@ -136,9 +136,10 @@ impl Stream {
     pub fn trim(&mut self, trim: &Trim, references: RefPolicy) -> u64 {
         let Stream { log, groups, group_bytes, .. } = self;
         match references {
-            RefPolicy::Keep => log.trim(trim, None),
+            RefPolicy::Keep => log.trim(trim, StreamId::MAX, None),
             RefPolicy::Remove => log.trim(
                 trim,
+                StreamId::MAX,
                 Some(&mut |id| {
                     remove_from_pels(groups, group_bytes, id);
                     true
@@ -158,7 +159,9 @@ impl Stream {
             last = if is_unreferenced { id } else { last };
             is_unreferenced
         };
-        (self.log.trim(trim, Some(&mut may_remove)), last)
+        // Do not scan the backlog of a group that has fallen behind.
+        let read_by_all = self.groups.values().map(|group| group.last_id).min();
+        (self.log.trim(trim, read_by_all.unwrap_or(StreamId::MAX), Some(&mut may_remove)), last)
     }
 
     /// Number of entries not yet delivered to the group, if known.
