@@ -114,4 +114,18 @@ impl<'a> Call<'a> {
     pub fn notify(&mut self, class: EventClass, name: &'static str, key: &[u8]) {
         self.effects.notify(class, name, self.db.index(), key);
     }
+
+    /// Emits a keyspace event for fields of a hash.
+    #[inline]
+    pub(crate) fn notify_fields<'f>(
+        &mut self,
+        name: &'static str,
+        key: &[u8],
+        fields: impl IntoIterator<Item = &'f [u8]>,
+    ) {
+        self.notify(EventClass::HASH, name, key);
+        if self.effects.reports_fields() {
+            self.effects.set_event_fields(&mut fields.into_iter());
+        }
+    }
 }

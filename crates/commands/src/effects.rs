@@ -36,6 +36,8 @@ pub struct Event {
     pub db: DbIndex,
     /// The key.
     pub key: Box<[u8]>,
+    /// The affected hash fields, if field notifications are enabled.
+    pub fields: Vec<Box<[u8]>>,
 }
 
 impl Effects {
@@ -149,8 +151,21 @@ impl Effects {
     #[inline]
     pub fn notify(&mut self, class: EventClass, name: &'static str, db: DbIndex, key: &[u8]) {
         if self.event_mask.intersects(class) {
-            self.events.push(Event { class, name, db, key: key.into() });
+            self.events.push(Event { class, name, db, key: key.into(), fields: Vec::new() });
         }
+    }
+
+    /// Whether events should list their fields.
+    #[inline]
+    pub(crate) fn reports_fields(&self) -> bool {
+        self.event_mask.intersects(EventClass::SUBKEY_CHANNELS)
+            && self.event_mask.intersects(EventClass::HASH)
+    }
+
+    /// Sets the fields of the latest event.
+    #[cold]
+    pub(crate) fn set_event_fields(&mut self, fields: &mut dyn Iterator<Item = &[u8]>) {
+        self.events.last_mut().expect("an event was recorded").fields.extend(fields.map(Box::from));
     }
 
     /// Number of changes.
@@ -277,6 +292,14 @@ classes! {
     OVERWRITTEN = 16, 'o';
     /// Values overwritten with another type (`c`).
     TYPE_CHANGED = 17, 'c';
+    /// Publish on `__subkeyspace@…` channels (`S`).
+    SUBKEYSPACE = 18, 'S';
+    /// Publish on `__subkeyevent@…` channels (`T`).
+    SUBKEYEVENT = 19, 'T';
+    /// Publish on `__subkeyspaceitem@…` channels (`I`).
+    SUBKEYSPACE_ITEM = 20, 'I';
+    /// Publish on `__subkeyspaceevent@…` channels (`V`).
+    SUBKEYSPACE_EVENT = 21, 'V';
 }
 
 impl EventClass {
@@ -287,6 +310,11 @@ impl EventClass {
         .union(EventClass::NEW)
         .union(EventClass::OVERWRITTEN)
         .union(EventClass::TYPE_CHANGED);
+    /// The channels of field notifications.
+    pub const SUBKEY_CHANNELS: EventClass = EventClass::SUBKEYSPACE
+        .union(EventClass::SUBKEYEVENT)
+        .union(EventClass::SUBKEYSPACE_ITEM)
+        .union(EventClass::SUBKEYSPACE_EVENT);
     /// The alias `A`: every class except misses, new keys and overwrites.
     pub const ALL: EventClass = EventClass(0x3ff).union(EventClass::ARRAY);
 

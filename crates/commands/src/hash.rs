@@ -240,7 +240,7 @@ fn set_fields(call: &mut Call<'_>, name: &'static str) -> Result<i64, CmdError> 
         added += i64::from(hash.insert(field, value, limits));
     }
     call.effects.add_changes((call.argv.len() as u64 - 2) / 2);
-    call.notify(EventClass::HASH, "hset", key.bytes);
+    call.notify_fields("hset", key.bytes, call.argv.from(2).iter().step_by(2));
     Ok(added)
 }
 
@@ -252,7 +252,7 @@ fn hsetnx(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     call.db.hash_or_new(&key)?.insert(field, value, &call.settings.limits);
     call.effects.add_changes(1);
-    call.notify(EventClass::HASH, "hset", key.bytes);
+    call.notify_fields("hset", key.bytes, [field]);
     call.reply.integer(1);
     Ok(())
 }
@@ -350,13 +350,17 @@ fn hdel(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.reply.integer(0);
         return Ok(());
     };
-    let removed = call.argv.from(2).iter().filter(|field| hash.remove(field)).count();
+    let (mut removed, mut reported) = (0usize, Vec::new());
+    for field in call.argv.from(2).iter().filter(|field| hash.remove(field)) {
+        removed += 1;
+        reported.extend(call.effects.reports_fields().then_some(field));
+    }
     let emptied = hash.is_empty();
     if removed == 0 {
         call.db.mark_unchanged();
     } else {
         call.effects.add_changes(removed as u64);
-        call.notify(EventClass::HASH, "hdel", key.bytes);
+        call.notify_fields("hdel", key.bytes, reported);
     }
     if emptied {
         call.db.remove_if_empty(&key);
@@ -377,7 +381,7 @@ fn hincrby(call: &mut Call<'_>) -> Result<(), CmdError> {
     let text = digits.format(new).as_bytes();
     call.db.hash_or_new(&key)?.set_value(field, text, &call.settings.limits);
     call.effects.add_changes(1);
-    call.notify(EventClass::HASH, "hincrby", key.bytes);
+    call.notify_fields("hincrby", key.bytes, [call.arg(2)]);
     call.reply.integer(new);
     Ok(())
 }
@@ -405,7 +409,7 @@ fn hincrbyfloat(call: &mut Call<'_>) -> Result<(), CmdError> {
     } else {
         call.effects.propagate([b"HSET", key.bytes].into_iter().chain(new_value));
     }
-    call.notify(EventClass::HASH, "hincrbyfloat", key.bytes);
+    call.notify_fields("hincrbyfloat", key.bytes, [call.arg(2)]);
     call.reply.bulk(new.as_bytes());
     Ok(())
 }

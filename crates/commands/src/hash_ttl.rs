@@ -244,6 +244,15 @@ fn fields<'a>(
     Ok(fields)
 }
 
+/// Splits off a `FIELDS` clause at `index` that is followed by an option. Returns the fields and the
+/// option's index.
+fn leading_fields<'a>(call: &Call<'a>, index: usize) -> Option<(Vec<&'a [u8]>, usize)> {
+    let count = usize::try_from(parse_integer(call.argv.get(index + 1)?)?).ok()?;
+    let end = index + 2 + count;
+    (count > 0 && end < call.argv.len() && call.is_keyword(index, "FIELDS"))
+        .then(|| (call.argv.to(end).from(index + 2).iter().collect(), end))
+}
+
 const NOT_POSITIVE: &str = "ERR Number of fields must be a positive integer";
 
 /// Parses an expiry time: `number` units after `base` milliseconds.
@@ -305,7 +314,7 @@ impl<'a> FieldChanges<'a> {
             [(&self.expiring, "hexpire"), (&self.persisted, "hpersist"), (&self.removed, "hdel")]
         {
             if !fields.is_empty() {
-                call.notify(EventClass::HASH, event, key.bytes);
+                call.notify_fields(event, key.bytes, fields.iter().copied());
             }
         }
         if call.db.remove_if_empty(key) {
@@ -357,9 +366,19 @@ fn set_expiries(
     let key = call.key(1);
     call.db.hash(&key)?;
     let at = expiry_time(call.arg(2), unit, base, name)?;
-    let conditions = Conditions::from_keyword(call.arg(3));
-    let first = if conditions.is_some() { 4 } else { 3 };
-    let fields = fields(call, first, "ERR Parameter `numFields` should be greater than 0")?;
+    let condition_at = |index| Conditions::from_keyword(call.arg(index));
+    let (fields, conditions) = match leading_fields(call, 3) {
+        Some((fields, end)) if end + 1 == call.argv.len() && condition_at(end).is_some() => {
+            (fields, condition_at(end))
+        }
+        _ => {
+            let first = 3 + usize::from(condition_at(3).is_some());
+            (
+                fields(call, first, "ERR Parameter `numFields` should be greater than 0")?,
+                condition_at(3),
+            )
+        }
+    };
     let conditions = conditions.unwrap_or_default();
     let is_expired = is_expired(call, at);
     call.reply.array(fields.len());
@@ -483,13 +502,19 @@ fn reply_values(call: &mut Call<'_>, key: &Key<'_>, fields: &[&[u8]]) -> Result<
 fn hgetex(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
     call.db.hash(&key)?;
-    let expiry_option = expiry_option(call, 2);
-    let persists = call.is_keyword(2, "PERSIST");
+    let (leading, option_at) =
+        leading_fields(call, 2).map_or((None, 2), |(fields, end)| (Some(fields), end));
+    let expiry_option = expiry_option(call, option_at);
+    let persists = call.is_keyword(option_at, "PERSIST");
     let at = expiry_option
-        .map(|expiry_option| option_expiry_time(call, 3, expiry_option, "hgetex"))
+        .map(|expiry_option| option_expiry_time(call, option_at + 1, expiry_option, "hgetex"))
         .transpose()?;
-    let first = 2 + usize::from(persists) + 2 * usize::from(expiry_option.is_some());
-    let fields = fields(call, first, NOT_POSITIVE)?;
+    let option_end = option_at + usize::from(persists) + 2 * usize::from(expiry_option.is_some());
+    let fields = match leading {
+        Some(fields) if option_end == call.argv.len() => fields,
+        Some(_) => fields(call, 2, NOT_POSITIVE)?,
+        None => fields(call, option_end, NOT_POSITIVE)?,
+    };
     if fields.len() > 1
         && let Some(hash) = call.db.hash(&key)?
     {
@@ -558,8 +583,8 @@ struct SetOptions {
     fields_exist: Option<bool>,
     keeps_ttl: bool,
     expires_at: Option<UnixMillis>,
-    /// Index of the first field.
-    first_field: usize,
+    /// The indexes of the fields and values.
+    pairs: std::ops::Range<usize>,
 }
 
 impl SetOptions {
@@ -594,10 +619,12 @@ impl SetOptions {
                             return Err(CmdError::Syntax);
                         }
                     }
-                    b"FIELDS" => {
-                        options.first_field = index + 2;
-                        options.check_count(call, index + 1)?;
-                        return Ok(options);
+                    b"FIELDS" if options.pairs.is_empty() => {
+                        options.pairs = index + 2..Self::end_of_pairs(call, index + 1)?;
+                        index = options.pairs.end - 1;
+                    }
+                    _ if !options.pairs.is_empty() => {
+                        return Err(CmdError::WrongArgCount("hsetex"));
                     }
                     _ => {
                         let word = String::from_utf8_lossy(word).into_owned();
@@ -609,20 +636,17 @@ impl SetOptions {
             }
             index += 1;
         }
-        Err(CmdError::WrongArgCount("hsetex"))
+        if options.pairs.is_empty() { Err(CmdError::WrongArgCount("hsetex")) } else { Ok(options) }
     }
 
-    fn check_count(&self, call: &Call<'_>, index: usize) -> Result<(), CmdError> {
+    /// Parses the number of fields at `index`, and returns the index after the last value.
+    fn end_of_pairs(call: &Call<'_>, index: usize) -> Result<usize, CmdError> {
         let count = call.argv.get(index).ok_or(CmdError::WrongArgCount("hsetex"))?;
         let count = parse_integer(count).and_then(|count| u64::try_from(count).ok());
         let count = count.filter(|count| *count > 0);
         let count = count.ok_or(CmdError::text("ERR invalid number of fields"))?;
-        let rest = (call.argv.len() - self.first_field) as u64;
-        if count.checked_mul(2) == Some(rest) {
-            Ok(())
-        } else {
-            Err(CmdError::WrongArgCount("hsetex"))
-        }
+        let end = (2 * count as usize).checked_add(index + 1);
+        end.filter(|end| *end <= call.argv.len()).ok_or(CmdError::WrongArgCount("hsetex"))
     }
 
     /// Whether the conditions hold for the hash, if there is one.
@@ -638,7 +662,8 @@ impl SetOptions {
 fn hsetex(call: &mut Call<'_>) -> Result<(), CmdError> {
     let options = SetOptions::parse(call)?;
     let key = call.key(1);
-    let args: Vec<&[u8]> = call.argv.iter().skip(options.first_field).collect();
+    let args: Vec<&[u8]> =
+        call.argv.to(options.pairs.end).iter().skip(options.pairs.start).collect();
     let (pairs, _) = args.as_chunks::<2>();
     let pairs: Vec<(&[u8], &[u8])> = pairs.iter().map(|[field, value]| (*field, *value)).collect();
     let hash = call.db.hash(&key)?;
@@ -665,9 +690,9 @@ fn hsetex(call: &mut Call<'_>) -> Result<(), CmdError> {
         }
         call.effects.add_changes(pairs.len() as u64);
         propagate_set(call, &key, &options, &args);
-        call.notify(EventClass::HASH, "hset", key.bytes);
+        call.notify_fields("hset", key.bytes, pairs.iter().map(|(field, _)| *field));
         if options.expires_at.is_some() {
-            call.notify(EventClass::HASH, "hexpire", key.bytes);
+            call.notify_fields("hexpire", key.bytes, pairs.iter().map(|(field, _)| *field));
         }
     }
     call.reply.integer(1);
@@ -681,15 +706,15 @@ fn expire_immediately(
     pairs: &[(&[u8], &[u8])],
     existed: bool,
 ) -> Result<(), CmdError> {
-    call.notify(EventClass::HASH, "hset", key.bytes);
-    let Some(hash) = call.db.hash_mut(key)?.filter(|_| existed) else { return Ok(()) };
-    let mut changes = FieldChanges::default();
-    for (field, _) in pairs {
-        if hash.remove(field) {
-            changes.removed.push(field);
-        }
+    call.notify_fields("hset", key.bytes, pairs.iter().map(|(field, _)| *field));
+    if let Some(hash) = call.db.hash_mut(key)?.filter(|_| existed) {
+        pairs.iter().for_each(|(field, _)| _ = hash.remove(field));
+        let removed = pairs.iter().map(|(field, _)| *field).collect();
+        FieldChanges { removed, ..FieldChanges::default() }.finish(call, key, UnixMillis(0));
+    } else {
+        call.notify_fields("hdel", key.bytes, pairs.iter().map(|(field, _)| *field));
+        call.notify(EventClass::GENERIC, "del", key.bytes);
     }
-    changes.finish(call, key, UnixMillis(0));
     Ok(())
 }
 

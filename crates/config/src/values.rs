@@ -319,7 +319,7 @@ pub struct KeyspaceEvents(pub u32);
 
 impl KeyspaceEvents {
     /// The letters and the bit of each, in the order in which they are printed.
-    const LETTERS: [(u8, u32); 16] = [
+    const LETTERS: [(u8, u32); 21] = [
         (b'g', 1 << 2),
         (b'$', 1 << 3),
         (b'l', 1 << 4),
@@ -330,15 +330,20 @@ impl KeyspaceEvents {
         (b'e', 1 << 9),
         (b't', 1 << 10),
         (b'd', 1 << 13),
+        (b'a', 1 << 17),
         (b'K', 1 << 0),
         (b'E', 1 << 1),
         (b'm', 1 << 11),
         (b'n', 1 << 14),
         (b'o', 1 << 15),
         (b'c', 1 << 16),
+        (b'S', 1 << 18),
+        (b'T', 1 << 19),
+        (b'I', 1 << 20),
+        (b'V', 1 << 21),
     ];
     /// The alias `A`: every class except misses, new keys and overwrites.
-    const ALL: u32 = 0b10_0111_1111_1100;
+    const ALL: u32 = 0b10_0010_0111_1111_1100;
 
     /// Whether the event class with this flag letter is enabled.
     pub fn has(self, letter: u8) -> bool {
@@ -356,7 +361,9 @@ impl Field for KeyspaceEvents {
                     .iter()
                     .find_map(|&(known, bit)| (known == letter).then_some(bit))
                     .ok_or_else(|| {
-                        BadValue::other("Invalid event class character. Use 'Ag$lshzxeKEtmdnoc'.")
+                        BadValue::other(
+                            "Invalid event class character. Use 'Ag$lshzxeKEtmdnocaSTIV'.",
+                        )
                     })?,
             };
         }

@@ -20,7 +20,7 @@ const NAME: Arg = Arg::string("fieldset-name");
 /// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[HIMPORT, HSETC];
 
-/// The form in which Redis propagates `HIMPORT SET`: all field names, then all values.
+/// From a draft of Redis 8.10. No release sends it, but programs written for 0.2 may use it.
 const HSETC: Command = Command {
     keys: &[KeySpec::at(1, Access::OVERWRITE)],
     args: &[Arg::key("key"), Arg::string("field").multiple(), Arg::string("value").multiple()],
@@ -163,7 +163,8 @@ fn set(call: &mut Call<'_>) -> Result<(), CmdError> {
     let pairs: Vec<(&[u8], &[u8])> =
         fields.iter().map(|field| &**field).zip(values.iter()).collect();
     replace_hash(&mut call.db, call.settings, call.effects, &key, &pairs)?;
-    call.notify(EventClass::HASH, "hset", key.bytes);
+    let reported = if call.effects.reports_fields() { fields.to_vec() } else { Vec::new() };
+    call.notify_fields("hset", key.bytes, reported.iter().map(|field| &**field));
     call.reply.ok();
     Ok(())
 }
@@ -176,7 +177,7 @@ fn hsetc(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (key, fields, values) = (call.key(1), call.argv.from(2), call.argv.from(2 + count));
     let pairs: Vec<(&[u8], &[u8])> = fields.iter().take(count).zip(values.iter()).collect();
     replace_hash(&mut call.db, call.settings, call.effects, &key, &pairs)?;
-    call.notify(EventClass::HASH, "hset", key.bytes);
+    call.notify_fields("hset", key.bytes, fields.iter().take(count));
     call.reply.ok();
     Ok(())
 }

@@ -435,9 +435,7 @@ impl<'w> Applier<'w> {
         drop(call);
         let node = &self.worker.node;
         node.pubsub.notify_db_events(event_classes, db_events, false);
-        for event in scratch.effects.events() {
-            node.pubsub.notify(event_classes, (event.class, event.name), event.db, &event.key);
-        }
+        node.pubsub.notify_events(event_classes, scratch.effects.events());
         outcome
     }
 

@@ -24,9 +24,7 @@ impl ExecutionContext<'_> {
             .iter()
             .for_each(|expiration| node.pubsub.notify_expiration(event_classes, expiration));
         node.pubsub.notify_db_events(event_classes, db_events, data.flags.contains(Flags::READ));
-        for event in self.effects.events() {
-            node.pubsub.notify(event_classes, (event.class, event.name), event.db, &event.key);
-        }
+        node.pubsub.notify_events(event_classes, self.effects.events());
     }
 
     /// Appends the last command's effects: deletions of expired keys, then the rewritten or

@@ -1,18 +1,20 @@
 //! Keyspace notifications.
 
-use slotward_commands::{EventClass, Expiration};
+use slotward_commands::{Event, EventClass, Expiration};
 use slotward_config::Settings;
 use slotward_keyspace::{DbEvent, DbEvents, DbIndex};
 
 use super::{PubSub, Scope};
 
-/// The enabled event classes; none unless keyspace or keyevent channels are enabled.
+/// The enabled event classes; none unless a kind of channel is enabled.
 pub(crate) fn classes(settings: &Settings) -> EventClass {
     let enabled = settings.notify_keyspace_events;
     let letters: String =
         EventClass::letters().filter(|letter| enabled.has(*letter as u8)).collect();
     let classes = EventClass::from_letters(&letters).expect("the letters come from EventClass");
-    if classes.intersects(EventClass::KEYSPACE.union(EventClass::KEYEVENT)) {
+    if classes.intersects(
+        EventClass::KEYSPACE.union(EventClass::KEYEVENT).union(EventClass::SUBKEY_CHANNELS),
+    ) {
         classes
     } else {
         EventClass::NONE
@@ -32,17 +34,65 @@ impl PubSub {
         if !enabled.intersects(class) || !self.has_subscribers() {
             return;
         }
-        let publish = |kind: &str, suffix: &[u8], text: &[u8]| {
-            let mut channel = Vec::with_capacity(suffix.len() + 24);
-            channel.extend_from_slice(format!("__{kind}@{}__:", db.0).as_bytes());
-            channel.extend_from_slice(suffix);
-            self.publish(Scope::Channel, &channel, text, || ());
-        };
         if enabled.intersects(EventClass::KEYSPACE) {
-            publish("keyspace", key, name.as_bytes());
+            self.publish_event("keyspace", db, &[key], name.as_bytes());
         }
         if enabled.intersects(EventClass::KEYEVENT) {
-            publish("keyevent", name.as_bytes(), key);
+            self.publish_event("keyevent", db, &[name.as_bytes()], key);
+        }
+    }
+
+    fn publish_event(&self, kind: &str, db: DbIndex, suffix: &[&[u8]], text: &[u8]) {
+        let mut channel = format!("__{kind}@{}__:", db.0).into_bytes();
+        suffix.iter().for_each(|part| channel.extend_from_slice(part));
+        self.publish(Scope::Channel, &channel, text, || ());
+    }
+
+    /// Publishes the events of a command.
+    pub(crate) fn notify_events(&self, enabled: EventClass, events: &[Event]) {
+        for Event { class, name, db, key, fields } in events {
+            self.notify(enabled, (*class, name), *db, key);
+            if !fields.is_empty() {
+                self.notify_fields(enabled, name, (*db, key), fields.iter().map(|field| &**field));
+            }
+        }
+    }
+
+    fn notify_fields<'f>(
+        &self,
+        enabled: EventClass,
+        name: &str,
+        (db, key): (DbIndex, &[u8]),
+        fields: impl Iterator<Item = &'f [u8]>,
+    ) {
+        if !enabled.intersects(EventClass::SUBKEY_CHANNELS)
+            || !enabled.intersects(EventClass::HASH)
+            || !self.has_subscribers()
+        {
+            return;
+        }
+        let with_length = |bytes: &[u8]| [format!("{}:", bytes.len()).as_bytes(), bytes].concat();
+        let (name, fields) = (name.as_bytes(), Vec::from_iter(fields));
+        let list = Vec::from_iter(fields.iter().copied().map(with_length)).join(&b',');
+        if enabled.intersects(EventClass::SUBKEYSPACE) {
+            self.publish_event("subkeyspace", db, &[key], &[name, &list].join(&b'|'));
+        }
+        if enabled.intersects(EventClass::SUBKEYEVENT) {
+            self.publish_event(
+                "subkeyevent",
+                db,
+                &[name],
+                &[&with_length(key)[..], &list].join(&b'|'),
+            );
+        }
+        // A line break in the key would make the channel ambiguous.
+        if enabled.intersects(EventClass::SUBKEYSPACE_ITEM) && !key.contains(&b'\n') {
+            for field in fields {
+                self.publish_event("subkeyspaceitem", db, &[key, b"\n", field], name);
+            }
+        }
+        if enabled.intersects(EventClass::SUBKEYSPACE_EVENT) {
+            self.publish_event("subkeyspaceevent", db, &[name, b"|", key], &list);
         }
     }
 
@@ -50,6 +100,14 @@ impl PubSub {
     pub(crate) fn notify_expiration(&self, enabled: EventClass, expiration: &Expiration) {
         for event in expiration.events() {
             self.notify(enabled, *event, expiration.db, expiration.key());
+            if event.0 == EventClass::HASH {
+                self.notify_fields(
+                    enabled,
+                    event.1,
+                    (expiration.db, expiration.key()),
+                    expiration.command.as_args().from(2).iter(),
+                );
+            }
         }
     }
 
