@@ -145,7 +145,8 @@ fn restore(call: &mut Call<'_>) -> Result<(), CmdError> {
         RdbError::ModuleValue { module, .. } => CmdError::Other(
             format!("ERR Bad data format: the module type {module} is not known here").into(),
         ),
-        RdbError::UnknownKind { kind, .. } => {
+        RdbError::UnknownKind { kind, name, .. } => {
+            let kind = name.map_or(kind.to_string(), |name| format!("{kind} ({name})"));
             CmdError::Other(format!("ERR Bad data format: the type {kind} is not known").into())
         }
         _ => CmdError::text("ERR Bad data format"),

@@ -96,7 +96,7 @@ impl DataSettings {
     /// Maximum size of a string inside a stored value. Filters and documents can exceed
     /// `string_bytes_max`.
     pub fn stored_bytes_max(&self) -> usize {
-        self.string_bytes_max.max(slotward_json::BYTES_MAX)
+        self.string_bytes_max.max(slotward_json::BYTES_MAX).max(slotward_sketch::BYTES_MAX)
     }
 }
 

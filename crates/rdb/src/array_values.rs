@@ -77,7 +77,9 @@ pub(crate) fn read<R: Read>(input: &mut Input<R>) -> Result<Array, RdbError> {
                 if !number.is_finite() {
                     return Err(CORRUPT);
                 }
-                number.to_string().into_bytes()
+                // Redis uses this type only for text with a decimal point.
+                let suffix = if number.fract() == 0.0 { ".0" } else { "" };
+                format!("{number}{suffix}").into_bytes()
             }
             _ => return Err(CORRUPT),
         };

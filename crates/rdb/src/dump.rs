@@ -10,8 +10,8 @@ use crate::crc64::crc64;
 use crate::error::RdbError;
 use crate::input::{Input, ReadLimits};
 use crate::output::Output;
-use crate::values::{DecodedValue, read_value, write_value};
-use crate::wire::{VERSION_READ_MAX, VERSION_VALKEY_MIN, VERSION_WRITTEN, kind_for_version};
+use crate::values::{DecodedValue, read_compact_hash, read_value, write_value};
+use crate::wire::{VERSION_READ_MAX, VERSION_VALKEY_MIN, VERSION_WRITTEN, kind, kind_for_version};
 use crate::writer::Dialect;
 
 const VERSION_BYTES: usize = 2;
@@ -75,7 +75,8 @@ pub(crate) fn verify_footer(payload: &[u8]) -> Result<(&[u8], u32), RdbError> {
     if version > VERSION_READ_MAX {
         return Err(RdbError::BadVersion(version));
     }
-    if crc64(0, checksummed) != u64::from_le_bytes(*checksum) {
+    // Zero stands for "not computed".
+    if *checksum != [0; CHECKSUM_BYTES] && crc64(0, checksummed) != u64::from_le_bytes(*checksum) {
         return Err(RdbError::BadChecksum);
     }
     Ok((body, version))
@@ -83,7 +84,7 @@ pub(crate) fn verify_footer(payload: &[u8]) -> Result<(&[u8], u32), RdbError> {
 
 /// Whether a payload is undamaged. Its type need not be supported.
 pub fn has_valid_checksum(payload: &[u8]) -> bool {
-    verify_footer(payload).is_ok()
+    !payload.ends_with(&[0; CHECKSUM_BYTES]) && verify_footer(payload).is_ok()
 }
 
 /// Deserializes a payload.
@@ -99,9 +100,13 @@ pub fn restore(
     let (body, version) = verify_footer(payload)?;
     let mut input = Input::without_crc(body, read_limits);
     let byte = input.byte()?;
-    let unknown = || RdbError::UnknownKind { key: String::new(), kind: byte };
-    let value_kind = kind_for_version(version, byte).ok_or_else(unknown)?;
-    let value = read_value(&mut input, value_kind, limits)?;
+    let unknown = || RdbError::unknown_kind(b"", version, byte);
+    let value = match byte {
+        kind::HASH_COMPACT_LISTPACK | kind::HASH_COMPACT if version < VERSION_VALKEY_MIN => {
+            read_compact_hash(&mut input, byte, limits)?
+        }
+        _ => read_value(&mut input, kind_for_version(version, byte).ok_or_else(unknown)?, limits)?,
+    };
     let (rest, unread) = input.into_rest();
     if !rest.is_empty() || !unread.is_empty() {
         return Err(RdbError::Corrupt("trailing bytes after the value"));

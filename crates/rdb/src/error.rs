@@ -2,6 +2,8 @@
 
 use std::io;
 
+use crate::wire::unsupported_type_name;
+
 /// An error while reading an RDB stream or `DUMP` payload.
 #[derive(Debug, thiserror::Error)]
 pub enum RdbError {
@@ -54,12 +56,22 @@ pub enum RdbError {
     #[error("found data of the module type {0}, which this server does not support")]
     ModuleData(String),
     /// A key with an unknown value type.
-    #[error("the key {key:?} holds a value of unknown type {kind}")]
+    #[error("the key {key:?} holds a value of unknown type {kind}{}", name.map(|name| format!(" ({name})")).unwrap_or_default())]
     UnknownKind {
         /// The key.
         key: String,
         /// The type byte.
         kind: u8,
+        /// The type's name in newer servers.
+        name: Option<&'static str>,
+    },
+    /// A value that exceeds a size limit.
+    #[error("the key {key:?} holds {what}")]
+    ValueTooLarge {
+        /// The key.
+        key: String,
+        /// The type and the limit.
+        what: &'static str,
     },
     /// An unknown opcode.
     #[error("unknown RDB opcode {0}")]
@@ -86,11 +98,22 @@ pub(crate) fn display_key(key: &[u8]) -> String {
 }
 
 impl RdbError {
-    /// Attaches the key to a `ModuleValue` error.
+    pub(crate) fn unknown_kind(key: &[u8], version: u32, kind: u8) -> RdbError {
+        RdbError::UnknownKind {
+            key: display_key(key),
+            kind,
+            name: unsupported_type_name(version, kind),
+        }
+    }
+
+    /// Attaches the key to an error about its value.
     pub(crate) fn with_key(self, key: &[u8]) -> RdbError {
         match self {
             RdbError::ModuleValue { module, .. } => {
                 RdbError::ModuleValue { key: display_key(key), module }
+            }
+            RdbError::Corrupt(what) if what == slotward_sketch::TOO_LARGE.0 => {
+                RdbError::ValueTooLarge { key: display_key(key), what }
             }
             other => other,
         }
@@ -112,6 +135,7 @@ impl RdbError {
             | RdbError::StreamCompression
             | RdbError::ModuleValue { .. }
             | RdbError::ModuleData(_)
+            | RdbError::ValueTooLarge { .. }
             | RdbError::UnknownKind { .. }
             | RdbError::UnknownOpcode(_)
             | RdbError::InUnknownVersion { .. }

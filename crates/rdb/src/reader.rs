@@ -213,7 +213,7 @@ impl<'l, R: Read> Reader<'l, R> {
         expires_at: Option<UnixMillis>,
     ) -> Result<Event, RdbError> {
         let key = self.input.string()?;
-        let unknown = || RdbError::UnknownKind { key: display_key(&key), kind: byte };
+        let unknown = || RdbError::unknown_kind(&key, version, byte);
         let value_kind = kind_for_version(version, byte).ok_or_else(unknown)?;
         let found = read_value(&mut self.input, value_kind, self.limits);
         match found.map_err(|error| error.with_key(&key))? {

@@ -338,6 +338,32 @@ fn add_field(
     Ok(())
 }
 
+/// Reads all field names, then all values.
+pub(crate) fn read_compact_hash<R: Read>(
+    input: &mut Input<R>,
+    value_kind: u8,
+    limits: &EncodingLimits,
+) -> Result<DecodedValue, RdbError> {
+    const CORRUPT: RdbError = RdbError::Corrupt("invalid compact hash");
+    let fields: Vec<_> = match input.length()? {
+        0 => pack(input.string()?)?.iter().map(Item::to_vec).collect(),
+        1 => (0..input.length()?).map(|_| input.string()).collect::<Result<_, _>>()?,
+        _ => return Err(CORRUPT),
+    };
+    let values: Vec<_> = match value_kind {
+        // The first item is the ID of the source's template.
+        kind::HASH_COMPACT_LISTPACK => {
+            pack(input.string()?)?.iter().skip(1).map(Item::to_vec).collect()
+        }
+        _ => fields.iter().map(|_| input.string()).collect::<Result<_, _>>()?,
+    };
+    let mut hash = Hash::new();
+    let is_valid = !fields.is_empty()
+        && fields.len() == values.len()
+        && fields.iter().zip(&values).all(|(field, value)| hash.insert(field, value, limits));
+    if is_valid { Ok(DecodedValue::Value(Value::Hash(hash))) } else { Err(CORRUPT) }
+}
+
 fn fill_hash(hash: &mut Hash, items: &[Item<'_>], limits: &EncodingLimits) -> Result<(), RdbError> {
     const CORRUPT: RdbError = RdbError::Corrupt("invalid hash");
     let (pairs, []) = items.as_chunks::<2>() else { return Err(CORRUPT) };

@@ -44,6 +44,17 @@ pub(crate) fn kind_for_version(version: u32, byte: u8) -> Option<u8> {
     }
 }
 
+/// Names the types of newer servers that cannot be loaded.
+pub(crate) fn unsupported_type_name(version: u32, byte: u8) -> Option<&'static str> {
+    Some(match (version >= VERSION_VALKEY_MIN, byte) {
+        (true, 23) => "path hash",
+        (false, 29..=32) => "compact hash",
+        (false, 33) => "native bitmap",
+        (false, 34 | 35) => "set with member TTLs",
+        _ => return None,
+    })
+}
+
 pub(crate) mod op {
     //! Opcodes, which appear in place of a type byte.
     /// The lowest opcode.
@@ -98,6 +109,9 @@ pub(crate) mod kind {
     pub(crate) const STREAM_5: u8 = 27;
     /// A sparse array, from Redis 8.8 on.
     pub(crate) const ARRAY: u8 = 28;
+    /// The `DUMP` forms of a compact hash, in which Redis 8.10 replicates `HIMPORT SET`.
+    pub(crate) const HASH_COMPACT_LISTPACK: u8 = 29;
+    pub(crate) const HASH_COMPACT: u8 = 31;
     /// Internal code for Valkey's hash with field TTLs. Its type byte is 22, which has a different
     /// meaning in Redis; see [`super::kind_for_version`].
     pub(crate) const HASH_VALKEY: u8 = 222;

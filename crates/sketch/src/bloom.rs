@@ -371,6 +371,9 @@ impl Bloom {
             let layer =
                 Layer { capacity, error, hashes, bits_per_item, bits, bits_log2, data, items };
             bloom.layers.push(layer);
+            if bloom.data_bytes() > BYTES_MAX {
+                return Err(crate::TOO_LARGE.into());
+            }
             if !bloom.is_valid() {
                 return Err(INVALID.into());
             }

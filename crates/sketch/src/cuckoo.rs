@@ -382,7 +382,7 @@ impl Cuckoo {
         for _ in 0..layers {
             let buckets = if version < 4 { buckets } else { input.number()? };
             let data = Bits::from_bytes(&input.string()?);
-            bytes_left = bytes_left.checked_sub(data.len()).ok_or(INVALID)?;
+            bytes_left = bytes_left.checked_sub(data.len()).ok_or(crate::TOO_LARGE)?;
             let bytes = buckets.checked_mul(bucket_size);
             if buckets == 0 || bytes != Some(data.len() as u64) {
                 return Err(INVALID.into());

@@ -20,12 +20,15 @@ pub use bloom::{BadBloomChunk, Bloom, BloomFull, BloomLayer};
 pub use count_min::{CountMin, CountOverflow};
 pub use cuckoo::{Cuckoo, CuckooFull, CuckooParams};
 pub use hash::murmur64;
-use slotward_types::{Defrag, ReadParts, WriteParts};
+use slotward_types::{Defrag, InvalidParts, ReadParts, WriteParts};
 pub use t_digest::{COMPRESSION_MAX, Summary, TDigest, WeightOverflow};
 pub use top_k::TopK;
 
-/// Maximum sketch size. Keeps a dump within the maximum string length.
-pub const BYTES_MAX: usize = 511 << 20;
+/// Maximum sketch size. Keeps a dump within the largest replicated command.
+pub const BYTES_MAX: usize = 1023 << 20;
+/// The error for loading a filter above [`BYTES_MAX`].
+pub const TOO_LARGE: InvalidParts =
+    InvalidParts("a Bloom or cuckoo filter above the limit of 1023 MB");
 
 /// A sketch of any kind.
 #[derive(Debug, Clone)]

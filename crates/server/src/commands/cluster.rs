@@ -5,6 +5,7 @@ use slotward_commands::{Arg, CmdError, Command, Flags, Group};
 use slotward_topology::{SlotMap, TopologyView};
 use slotward_types::{NodeId, Slot, slot_of};
 
+use super::foreign_moves;
 use super::setslot::setslot;
 use super::slot_moves::{cancelslotmigrations, getslotmigrations, migrateslots, migration};
 use super::slot_stats::{SLOT_STATS_ARGS, slot_stats};
@@ -66,6 +67,8 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
     NodeCommand::container(
         container("cluster", Group::Cluster, "3.0.0", "Inspects and manages the cluster."),
         &[
+            foreign_moves::FLUSHSLOT,
+            foreign_moves::SYNCSLOTS,
             NodeCommand::new(
                 cluster(
                     "info",

@@ -9,6 +9,7 @@ mod config;
 mod connection;
 mod debug;
 mod debug_data;
+mod foreign_moves;
 pub(crate) mod info;
 mod keyspace;
 mod lolwut;
@@ -52,6 +53,7 @@ pub(crate) fn all() -> Vec<&'static [NodeCommand]> {
         config::COMMANDS,
         debug::COMMANDS,
         cluster::COMMANDS,
+        foreign_moves::COMMANDS,
         slotward::COMMANDS,
         crate::services::acl::COMMANDS,
         crate::services::observe::COMMANDS,
