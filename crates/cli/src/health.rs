@@ -80,8 +80,8 @@ fn role_of(argv: &[String]) -> Option<(Role, Vec<String>)> {
     argv.iter().enumerate().find_map(|(at, word)| {
         let name = Path::new(word).file_name()?.to_str()?;
         let (role, first_arg) = match (name, argv.get(at + 1).map(String::as_str)) {
-            ("redis-server", _) => (Role::Server, at + 1),
-            ("redis-sentinel", _) => (Role::Sentinel, at + 1),
+            ("redis-server" | "valkey-server", _) => (Role::Server, at + 1),
+            ("redis-sentinel" | "valkey-sentinel", _) => (Role::Sentinel, at + 1),
             ("slotward", Some("server")) => (Role::Server, at + 2),
             ("slotward", Some("sentinel")) => (Role::Sentinel, at + 2),
             _ => return None,

@@ -104,8 +104,8 @@ fn main() -> ExitCode {
         .and_then(|word| word.to_str())
         .filter(|_| arguments.get(2).is_none_or(|word| word != "--"));
     match (name, subcommand) {
-        ("redis-server", _) => start::run(Role::Server, &arguments[1..]),
-        ("redis-sentinel", _) => start::run(Role::Sentinel, &arguments[1..]),
+        ("redis-server" | "valkey-server", _) => start::run(Role::Server, &arguments[1..]),
+        ("redis-sentinel" | "valkey-sentinel", _) => start::run(Role::Sentinel, &arguments[1..]),
         (_, Some("server")) => start::run(Role::Server, &arguments[2..]),
         (_, Some("sentinel")) => start::run(Role::Sentinel, &arguments[2..]),
         _ => match Arguments::parse_from(arguments).command {

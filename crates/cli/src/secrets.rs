@@ -126,8 +126,11 @@ fn redact(arguments: &[OsString]) -> Option<Vec<OsString>> {
 /// Whether the arguments are those of a node or a sentinel, whose options are settings.
 fn is_server(arguments: &[OsString]) -> bool {
     let name = arguments.first().and_then(|name| Path::new(name).file_name());
-    let has_redis_name =
-        name.is_some_and(|name| name == "redis-server" || name == "redis-sentinel");
+    let has_redis_name = name.is_some_and(|name| {
+        ["redis-server", "redis-sentinel", "valkey-server", "valkey-sentinel"]
+            .iter()
+            .any(|known| name == *known)
+    });
     has_redis_name || arguments.get(1).is_some_and(|role| role == "server" || role == "sentinel")
 }
 

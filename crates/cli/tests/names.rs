@@ -17,6 +17,7 @@ fn redis_names_select_the_redis_command_line() {
     for (name, arguments, code, wanted) in [
         ("slotward", &["--version"][..], 0, "slotward 0."),
         ("redis-server", &["--version"], 0, "Slotward server v="),
+        ("valkey-server", &["--version"], 0, "Slotward server v="),
         ("redis-server", &["--no-such-setting", "1"], 1, "there is no option 'no-such-setting'"),
         ("redis-sentinel", &["--version"], 0, "Slotward sentinel v="),
     ] {

@@ -36,7 +36,7 @@ pub use command_line::{CommandLine, parse_command_line};
 pub use field::BadValue;
 pub use file::{quote_word, split_words};
 pub use load::{LoadError, ReadFiles, Sources, is_yaml, load};
-pub use options::{ChunkBytes, Percentiles, Probability, ShutdownOptions, Tolerance};
+pub use options::{ChunkBytes, Percentiles, Probability, ShutdownOptions, SlotStats, Tolerance};
 pub use rewrite::{
     included_masters_changed, included_users, rewrite, rewrite_all, rewrite_only, strip_for_redis,
     was_rewritten_with_secrets,

@@ -51,7 +51,7 @@ impl Field for ShutdownOptions {
         // The options may arrive as a single string.
         for word in words.iter().flat_map(|word| word.split(' ')) {
             match word.to_ascii_lowercase().as_str() {
-                "default" => {}
+                "default" | "safe" | "failover" => {}
                 "save" | "nosave" => {
                     let save = word.eq_ignore_ascii_case("save");
                     if options.save.is_some_and(|previous| previous != save) {
@@ -80,6 +80,31 @@ impl Field for ShutdownOptions {
         let names: Vec<&str> =
             words.iter().filter(|(is_set, _)| *is_set).map(|(_, word)| *word).collect();
         if names.is_empty() { "default".to_owned() } else { names.join(" ") }
+    }
+}
+
+/// The per-slot statistics to collect.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct SlotStats(Vec<&'static str>);
+
+impl SlotStats {
+    /// Whether commands are measured. CPU time and traffic are always collected together.
+    pub fn measures_commands(&self) -> bool {
+        self.0.iter().any(|word| !matches!(*word, "no" | "mem"))
+    }
+}
+
+impl Field for SlotStats {
+    fn update(&mut self, _: Kind, words: &[String], _: bool) -> Result<(), BadValue> {
+        const WORDS: [&str; 5] = ["no", "yes", "cpu", "net", "mem"];
+        let find = |word: &str| WORDS.into_iter().find(|known| known.eq_ignore_ascii_case(word));
+        let found: Option<_> = words.join(" ").split(' ').map(find).collect();
+        self.0 = found.ok_or_else(|| BadValue::NotAChoice(WORDS.join(", ")))?;
+        Ok(())
+    }
+
+    fn render(&self, _: Kind) -> String {
+        self.0.join(" ")
     }
 }
 

@@ -6,6 +6,7 @@ use crate::Kind::{
 };
 use crate::client_hosts::ClientHosts;
 use crate::field::Field;
+use crate::options::SlotStats;
 use crate::options::{ChunkBytes, Percentiles, Probability, ShutdownOptions, Tolerance};
 use crate::row::{Row, Setting, row};
 use crate::sentinel::SentinelLines;
@@ -126,9 +127,9 @@ settings! {
     tls_cluster: bool = "tls-cluster", "no" => row(Bool).at_start();
     /// Whether clients must present a certificate.
     tls_auth_clients: &'static str = "tls-auth-clients", "yes" => row(Choice(&["no", "yes", "optional"]));
-    /// Log clients in as the ACL user whose name is in their certificate.
+    /// Log clients in as the ACL user named by their certificate's common name or, except over HTTP, a URI in it.
     tls_auth_clients_user: &'static str = "tls-auth-clients-user", "off" =>
-        row(Choice(&["off", "CN"]));
+        row(Choice(&["off", "CN", "URI"]));
     /// This node's certificate chain (PEM).
     tls_cert_file: String = "tls-cert-file", "" => row(Text);
     /// Private key for `tls-cert-file` (PEM).
@@ -213,7 +214,7 @@ settings! {
     syslog_facility: &'static str = "syslog-facility", "local0" => row(Choice(&["user", "local0",
         "local1", "local2", "local3", "local4", "local5", "local6", "local7"])).at_start().stored();
     /// Number of databases.
-    databases: u32 = "databases", "16" => row(Int(1, 1024)).at_start();
+    databases: u32 = "databases", "16" => row(Int(1, 16_384)).at_start();
     /// Number of databases in cluster mode.
     cluster_databases: u32 = "cluster-databases", "1" => row(Int(1, 1024)).at_start();
     /// Print the logo even if the output is not a terminal.
@@ -268,7 +269,7 @@ settings! {
     shutdown_timeout: u64 = "shutdown-timeout", "10" => row(Int(0, INT));
     /// Shutdown options for SIGINT: `default`, or `save`, `nosave`, `now`, `force`.
     shutdown_on_sigint: ShutdownOptions = "shutdown-on-sigint", "default" => row(Words);
-    /// Shutdown options for SIGTERM: `default`, or `save`, `nosave`, `now`, `force`.
+    /// Shutdown options for SIGTERM: `default`, or `save`, `nosave`, `now`, `force`. `safe` and `failover` have no effect: a master always tries to hand over.
     shutdown_on_sigterm: ShutdownOptions = "shutdown-on-sigterm", "default" => row(Words);
     /// Socket mark on client connections, for packet filters; 0 disables it.
     socket_mark_id: u64 = "socket-mark-id", "0" => row(Int(0, u32::MAX as i64)).at_start();
@@ -626,7 +627,7 @@ settings! {
     repl_diskless_sync_max_replicas: u32 = "repl-diskless-sync-max-replicas", "0" => row(Int(0, INT));
     /// Snapshot load mode of a replica; Slotward keeps the old data until the load completes.
     repl_diskless_load: &'static str = "repl-diskless-load", "disabled" =>
-        row(Choice(&["disabled", "on-empty-db", "swapdb"])).stored();
+        row(Choice(&["disabled", "on-empty-db", "swapdb", "flushdb", "flush-before-load"])).stored();
     /// Send the snapshot on a separate connection; Slotward's replicas never block each other.
     dual_channel_replication_enabled: bool = "dual-channel-replication-enabled", "no" =>
         row(Bool).alias(&["repl-rdb-channel"]).stored();
@@ -706,8 +707,8 @@ settings! {
     cluster_migration_barrier: u32 = "cluster-migration-barrier", "1" => row(Int(0, INT));
     /// Move replicas to orphaned masters; emptied masters replicate their slots' new owner.
     cluster_allow_replica_migration: bool = "cluster-allow-replica-migration", "yes" => row(Bool);
-    /// Collect per-slot command statistics for `CLUSTER SLOT-STATS`.
-    cluster_slot_stats_enabled: bool = "cluster-slot-stats-enabled", "no" => row(Bool);
+    /// Collect per-slot command statistics for `CLUSTER SLOT-STATS`: `yes`, `no`, or any of `cpu`, `net`, `mem`.
+    cluster_slot_stats_enabled: SlotStats = "cluster-slot-stats-enabled", "no" => row(Words);
     /// Send buffer limit per cluster link; 0 uses 64 MiB.
     cluster_link_sendbuf_limit: u64 = "cluster-link-sendbuf-limit", "0" => row(Memory(0, MAX));
     /// Seconds that a forgotten node stays banned; in Slotward, until the next `CLUSTER MEET`.

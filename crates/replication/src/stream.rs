@@ -286,7 +286,7 @@ impl StreamParser {
             Some(other) => return Err(StreamError::NoCommand(*other)),
         }
         let max = self.limits.unit_bytes_max;
-        let limits = Limits { bulk_bytes_max: max, args_max: 1 << 24, ..Limits::default() };
+        let limits = Limits { bulk_bytes_max: max, ..Limits::default() };
         match self.decoder.decode(&mut self.buffer, self.at, &mut self.spans, &limits)? {
             Decoded::Command { end } => Ok(Some(end)),
             Decoded::Incomplete { .. } if unit_bytes > max => Err(StreamError::TooLong(max)),

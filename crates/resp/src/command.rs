@@ -17,7 +17,11 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        Limits { bulk_bytes_max: 512 << 20, args_max: 1 << 20, inline_bytes_max: 64 << 10 }
+        Limits {
+            bulk_bytes_max: 512 << 20,
+            args_max: i32::MAX as usize,
+            inline_bytes_max: 64 << 10,
+        }
     }
 }
 

@@ -5,6 +5,7 @@ use rustls::pki_types::{SignatureVerificationAlgorithm, UnixTime};
 
 const INTEGER: u8 = 0x02;
 const BIT_STRING: u8 = 0x03;
+const OCTET_STRING: u8 = 0x04;
 const OBJECT_ID: u8 = 0x06;
 const UTC_TIME: u8 = 0x17;
 const GENERALIZED_TIME: u8 = 0x18;
@@ -14,6 +15,13 @@ const SET: u8 = 0x31;
 const VERSION: u8 = 0xa0;
 /// `2.5.4.3`.
 const COMMON_NAME: &[u8] = &[0x55, 0x04, 0x03];
+
+/// The tag of the extensions.
+const EXTENSIONS: u8 = 0xa3;
+/// `2.5.29.17`.
+const SUBJECT_ALT_NAME: &[u8] = &[0x55, 0x1d, 0x11];
+/// The tag of a URI among the alternative names.
+const URI: u8 = 0x86;
 
 /// The parts of a certificate. Everything is borrowed from its bytes.
 #[derive(Debug, Clone, Copy)]
@@ -28,6 +36,7 @@ pub(crate) struct Certificate<'a> {
     not_before: u64,
     /// The expiry time, in Unix seconds.
     pub(crate) not_after: u64,
+    extensions: &'a [u8],
     signed: &'a [u8],
     signature_algorithm: &'a [u8],
     signature: &'a [u8],
@@ -56,6 +65,7 @@ impl<'a> Certificate<'a> {
             issuer,
             not_before,
             not_after,
+            extensions: fields.find(EXTENSIONS).unwrap_or_default(),
             signed: signed.der,
             signature_algorithm,
             signature,
@@ -73,6 +83,20 @@ impl<'a> Certificate<'a> {
             }
         }
         None
+    }
+
+    /// The URIs among the subject's alternative names.
+    pub(crate) fn uris(&self) -> Option<Vec<String>> {
+        let mut extensions = Reader(Reader(self.extensions).find(SEQUENCE)?);
+        loop {
+            let mut extension = Reader(extensions.find(SEQUENCE)?);
+            if extension.find(OBJECT_ID)? == SUBJECT_ALT_NAME {
+                let mut names = Reader(Reader(extension.find(OCTET_STRING)?).find(SEQUENCE)?);
+                return std::iter::from_fn(|| names.find(URI))
+                    .map(|uri| String::from_utf8(uri.to_vec()).ok())
+                    .collect();
+            }
+        }
     }
 
     /// Whether `now` is within the validity period.
@@ -147,6 +171,11 @@ impl<'a> Reader<'a> {
     /// Consumes the next element if it has this tag.
     fn next(&mut self, tag: u8) -> Option<Element<'a>> {
         if self.0.first() == Some(&tag) { self.next_any() } else { None }
+    }
+
+    /// Skips to the next element with this tag, and returns its content.
+    fn find(&mut self, tag: u8) -> Option<&'a [u8]> {
+        Some(std::iter::from_fn(|| self.next_any()).find(|element| element.tag == tag)?.content)
     }
 
     fn next_any(&mut self) -> Option<Element<'a>> {

@@ -201,6 +201,13 @@ impl Session {
         certificate::common_name(chain?.first()?)
     }
 
+    /// The URIs in the peer's certificate.
+    pub(crate) fn peer_uris(&self) -> Option<Vec<String>> {
+        let chain: Option<&[CertificateDer<'_>]> =
+            machine!(&self.side, machine => machine.peer_certificates());
+        certificate::Certificate::parse(chain?.first()?)?.uris()
+    }
+
     /// Reads as much plaintext as is available and fits. Reads nothing at EOF or during the
     /// handshake.
     ///

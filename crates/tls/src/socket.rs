@@ -33,6 +33,11 @@ impl TlsSocket {
         self.session.borrow().peer_name()
     }
 
+    /// The URIs among the alternative names in the peer's certificate.
+    pub fn peer_uris(&self) -> Vec<String> {
+        self.session.borrow().peer_uris().unwrap_or_default()
+    }
+
     /// Reads available data, or registers the waker.
     ///
     /// # Errors

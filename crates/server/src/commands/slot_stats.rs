@@ -138,7 +138,7 @@ async fn maybe_yield(call: &NodeCall<'_>) {
 pub(super) fn slot_stats<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
         require_cluster_mode(call)?;
-        let stats_enabled = call.live.settings.cluster_slot_stats_enabled;
+        let stats_enabled = call.live.settings.cluster_slot_stats_enabled.measures_commands();
         let Filter { slot_range, order, count } = parse(call, stats_enabled)?;
         let by_memory = matches!(order, Some((MEMORY, _)));
         let map = call.node.slot_map.load_full();

@@ -34,7 +34,7 @@ use crate::platform::clock;
 use crate::platform::stream::{AcceptedSocket, Peer, Stream, poll_read_vec};
 use crate::proxy::{forwarding, peers, relay};
 use crate::services::acl::Account;
-use crate::services::clients::Client;
+use crate::services::clients::{Client, mark};
 use crate::services::proxy::Endpoint;
 
 /// Maximum bytes read in one turn while receiving a large argument.
@@ -87,7 +87,7 @@ pub(crate) async fn serve(
     };
     let client = register(&worker, &stream, peer);
     if let Some(endpoint) = endpoint.filter(|_| !node.is_cluster()) {
-        let user = certificate_account(&node, &client)
+        let user = certificate_account(&node, &stream)
             .map(|account| account.name.clone())
             .unwrap_or_default();
         if Box::pin(relay::route(&node, &stream, &client, endpoint, &user)).await
@@ -98,7 +98,7 @@ pub(crate) async fn serve(
     }
     // The waker is stable for the task's lifetime.
     let waker = std::future::poll_fn(|context| Poll::Ready(context.waker().clone())).await;
-    let account = certificate_account(&node, &client).or_else(|| node.acl.implicit_account());
+    let account = certificate_account(&node, &stream).or_else(|| node.acl.implicit_account());
     let mut conn = Conn::new(client.clone(), account, waker);
     conn.pending_reply_count = worker.pending_replies.clone();
     worker.subscribers.borrow_mut().register(&conn.mailbox);
@@ -140,17 +140,19 @@ pub(crate) async fn serve(
 fn register(worker: &Worker, stream: &Stream, peer: Peer) -> Arc<Client> {
     let node = &worker.node;
     let client = node.clients.register(stream.as_raw_fd(), peer, clock::unix_now(), worker.index);
-    if let Stream::Tls(tls) = stream {
-        client.record_tls(tls.peer_name());
-    }
+    client.set_flag(mark::TLS, matches!(stream, Stream::Tls(_)));
     node.stats.clients_peak.fetch_max(node.clients.count() as u64, Ordering::Relaxed);
     client.record_origin(&node.live.load().settings);
     client
 }
 
-fn certificate_account(node: &Node, client: &Client) -> Option<Arc<Account>> {
-    let name = client.certificate_name.get()?;
-    node.acl.account_for_certificate(&node.live.load().settings, Some(name))
+fn certificate_account(node: &Node, stream: &Stream) -> Option<Arc<Account>> {
+    let Stream::Tls(tls) = stream else { return None };
+    let settings = &node.live.load().settings;
+    match settings.tls_auth_clients_user {
+        "URI" => tls.peer_uris().iter().find_map(|uri| node.acl.enabled_account(uri)),
+        _ => node.acl.account_for_certificate(settings, tls.peer_name().as_deref()),
+    }
 }
 
 /// Hands the connection over for use as an inter-node link, such as replication. Links do not use

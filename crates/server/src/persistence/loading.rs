@@ -195,6 +195,9 @@ fn remove_temp_files(node: &Node) {
 /// If the file cannot be read.
 pub(crate) async fn load_snapshot(node: &Arc<Node>) -> anyhow::Result<()> {
     let settings = node.live.load().settings.clone();
+    if settings.dbfilename.is_empty() {
+        return Ok(());
+    }
     let fatal = |error: &dyn std::fmt::Display| {
         anyhow::anyhow!("Fatal error loading the DB {}: {error}. Exiting.", settings.dbfilename)
     };

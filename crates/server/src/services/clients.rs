@@ -160,8 +160,6 @@ pub(crate) struct Client {
     pub(crate) worker: u16,
     /// The host reported to this client for every node, overriding their announced addresses.
     pub(crate) announced_host: OnceLock<Arc<str>>,
-    /// The common name of the client certificate, if any.
-    pub(crate) certificate_name: OnceLock<Box<str>>,
     /// The authenticated user; `None` before authentication.
     pub(crate) account: ArcSwapOption<Account>,
     /// The client-supplied names.
@@ -265,7 +263,7 @@ impl Client {
             redirect_id: AtomicU64::new(0),
             worker,
             announced_host: OnceLock::new(),
-            certificate_name: OnceLock::new(),
+
             account: ArcSwapOption::empty(),
             names: Mutex::default(),
             blocked: Mutex::default(),
@@ -341,14 +339,6 @@ impl Client {
                     && (!self.is_forwarded() || self.address().parse().is_ok_and(is_loopback))
             }
             Peer::Named(_) => self.has_flag(mark::UNIX),
-        }
-    }
-
-    /// Records that the connection uses TLS, and the name in its certificate.
-    pub(crate) fn record_tls(&self, certificate_name: Option<String>) {
-        self.set_flag(mark::TLS, true);
-        if let Some(name) = certificate_name {
-            self.certificate_name.get_or_init(|| name.into());
         }
     }
 

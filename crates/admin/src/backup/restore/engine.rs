@@ -17,7 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const OPTIONS: [[&str; 2]; 9] = [
     ["--port", "0"],
     ["--unixsocket", "socket"],
-    ["--databases", "1024"],
+    ["--databases", "16384"],
     ["--appendonly", "yes"],
     ["--appendfsync", "no"],
     ["--aof-load-truncated", "no"],

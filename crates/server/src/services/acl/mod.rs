@@ -179,7 +179,11 @@ impl Acl {
         settings: &Settings,
         name: Option<&str>,
     ) -> Option<Arc<Account>> {
-        let name = name.filter(|_| settings.tls_auth_clients_user == "CN")?;
+        self.enabled_account(name.filter(|_| settings.tls_auth_clients_user == "CN")?)
+    }
+
+    /// The user with this name, unless it is disabled.
+    pub(crate) fn enabled_account(&self, name: &str) -> Option<Arc<Account>> {
         self.account(name.as_bytes()).filter(|account| account.user.load().is_enabled())
     }
 

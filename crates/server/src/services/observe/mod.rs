@@ -120,7 +120,7 @@ impl LogThresholds {
 
 /// Whether per-slot statistics are enabled.
 fn slot_stats_enabled(settings: &Settings) -> bool {
-    settings.cluster_enabled && settings.cluster_slot_stats_enabled
+    settings.cluster_enabled && settings.cluster_slot_stats_enabled.measures_commands()
 }
 
 impl Observe {
