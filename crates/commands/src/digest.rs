@@ -44,17 +44,12 @@ pub fn digest_slot(db: &mut Db<'_>, slot: Slot) -> Digest {
     let mut cursor = 0;
     loop {
         cursor = db.scan_slot(slot, cursor, &mut |entry: EntryRef<'_>| {
-            let value = match entry.value {
-                // Replicas, and masters that may not write, still store expired fields.
-                ValueRef::Hash(hash)
-                    if expiry_cutoff.is_some_and(|now| hash.has_expired_fields(now)) =>
-                {
-                    let mut visible = hash.clone();
-                    expiry_cutoff.into_iter().for_each(|now| drop(visible.take_expired(now)));
-                    digest_value(ValueRef::Hash(&visible), entry.expires_at)
-                }
-                value => digest_value(value, entry.expires_at),
-            };
+            // Replicas, and masters that may not write, still store expired members.
+            let visible = expiry_cutoff.and_then(|now| entry.value.without_expired(now));
+            let value = digest_value(
+                visible.as_ref().map_or(entry.value, |copy| copy.as_ref()),
+                entry.expires_at,
+            );
             digest.mix(Digest::of(&[&index, entry.key, &value.0]));
         });
         if cursor == 0 {
@@ -80,9 +75,7 @@ pub fn digest_value(value: ValueRef<'_>, expires_at: Option<UnixMillis>) -> Dige
             for (field, value) in hash.iter() {
                 digest.mix(field.with_bytes(|f| value.with_bytes(|v| Digest::of(&[f, v]))));
             }
-            for (field, at) in hash.field_expiries() {
-                digest.mix(Digest::of(&[b"ends", field, &at.0.to_le_bytes()]));
-            }
+
             digest
         }
         ValueRef::Set(set) => {
@@ -116,6 +109,11 @@ pub fn digest_value(value: ValueRef<'_>, expires_at: Option<UnixMillis>) -> Dige
             Digest::of(&[b"suggestions", &slotward_rdb::dump(&value, false)])
         }
     };
+    for (member, at) in
+        value.as_expiring().into_iter().flat_map(|members| members.member_expiries())
+    {
+        digest.mix(Digest::of(&[b"ends", member, &at.0.to_le_bytes()]));
+    }
     if let Some(at) = expires_at {
         digest.mix(Digest::of(&[b"expires", &at.0.to_le_bytes()]));
     }

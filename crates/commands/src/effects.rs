@@ -5,6 +5,7 @@ use slotward_resp::OwnedArgs;
 use slotward_types::Slot;
 
 use crate::blocking::WaitFor;
+use crate::member_ttl::Family;
 use crate::settings::delete_command;
 
 /// The effects of one call. A call that records none changed nothing.
@@ -199,7 +200,7 @@ pub struct Expiration {
 }
 
 impl Expiration {
-    /// Number of expired hash fields; 0 if the key itself expired.
+    /// Number of expired fields or members; 0 if the key itself expired.
     pub fn field_count(&self) -> usize {
         self.field_count
     }
@@ -225,9 +226,6 @@ pub fn take_expirations(db: &mut Db<'_>, lazy: bool) -> Vec<Expiration> {
 #[cold]
 fn take_expirations_slow(db: &mut Db<'_>, lazy: bool) -> Vec<Expiration> {
     const KEY: &[(EventClass, &str)] = &[(EventClass::EXPIRED, "expired")];
-    const FIELDS: &[(EventClass, &str)] = &[(EventClass::HASH, "hexpired")];
-    const ALL_FIELDS: &[(EventClass, &str)] =
-        &[(EventClass::HASH, "hexpired"), (EventClass::GENERIC, "del")];
     let keys = db.take_expired();
     let fields = db.take_expired_fields();
     let key_expiration = |(db, key): (DbIndex, Box<[u8]>)| {
@@ -235,10 +233,11 @@ fn take_expirations_slow(db: &mut Db<'_>, lazy: bool) -> Vec<Expiration> {
         Expiration { db, command, events: KEY, field_count: 0 }
     };
     let field_expiration = |expired: ExpiredFields| {
-        let head = [b"HDEL".as_slice(), &expired.key];
+        let family = Family::of(expired.kind);
+        let head = [family.remove_command, &expired.key];
         let fields = expired.fields.iter().map(|field| &**field);
         let command = head.into_iter().chain(fields).collect();
-        let events = if expired.key_deleted { ALL_FIELDS } else { FIELDS };
+        let events = &family.expired_events[..=usize::from(expired.key_deleted)];
         Expiration { db: expired.db, command, events, field_count: expired.fields.len() }
     };
     keys.into_iter().map(key_expiration).chain(fields.into_iter().map(field_expiration)).collect()

@@ -2,7 +2,7 @@
 
 pub(crate) mod import;
 
-use slotward_keyspace::{HashView, Item, Key};
+use slotward_keyspace::{Expiring, HashView, Item, Key};
 use slotward_resp::Protocol;
 
 use crate::arg::Arg;
@@ -399,7 +399,7 @@ fn hincrbyfloat(call: &mut Call<'_>) -> Result<(), CmdError> {
     let new = old.checked_add(increment).ok_or(CmdError::NanOrInfinity)?.to_string();
     let hash = call.db.hash_or_new(&key)?;
     hash.set_value(field, new.as_bytes(), &call.settings.limits);
-    let has_ttl = hash.field_expiry(field).is_some();
+    let has_ttl = hash.member_expiry(field).is_some();
     call.effects.add_changes(1);
     // Floating-point results may differ between nodes, so propagate the result.
     let new_value = [field, new.as_bytes()];

@@ -1,6 +1,6 @@
 //! Hash field expiry.
 
-use slotward_keyspace::{ExpiryPolicy, Hash, HashView, Key};
+use slotward_keyspace::{Expiring, HashView, Key};
 use slotward_types::UnixMillis;
 
 use crate::arg::Arg;
@@ -8,19 +8,14 @@ use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Group, Run};
 use crate::effects::EventClass;
 use crate::error::CmdError;
-use crate::expire::{Conditions, Unit};
+use crate::expire::Unit;
 use crate::keys::{Access, KeySpec};
 use crate::list::reply_item;
+use crate::member_ttl::{
+    CONDITION, Changes, EXPIRY_ARGS, HASH, expiry_option, is_expired, option_expiry_time,
+};
 use crate::number::parse_integer;
 
-/// Maximum expiry time of a field, in Unix milliseconds. Redis stores 46 bits.
-const EXPIRY_TIME_MAX: i64 = ((1 << 48) - 2) >> 2;
-
-const CONDITION: Arg = Arg::one_of(
-    "condition",
-    &[Arg::word("nx", "NX"), Arg::word("xx", "XX"), Arg::word("gt", "GT"), Arg::word("lt", "LT")],
-)
-.optional();
 const FIELDS: Arg =
     Arg::block("fields", &[Arg::integer("numfields"), Arg::string("field").multiple()])
         .token("FIELDS");
@@ -32,12 +27,6 @@ const PAIRS: Arg = Arg::block(
     ],
 )
 .token("FIELDS");
-const EXPIRY_ARGS: [Arg; 4] = [
-    Arg::integer("seconds").token("EX"),
-    Arg::integer("milliseconds").token("PX"),
-    Arg::unix_time("unix-time-seconds").token("EXAT"),
-    Arg::unix_time("unix-time-milliseconds").token("PXAT"),
-];
 const CHANGED_KEY: &[KeySpec] = &[KeySpec::at(1, Access::CHANGE)];
 const READ_KEY: &[KeySpec] = &[KeySpec::at(1, Access::READ)];
 const KEY_FIELDS: &[Arg] = &[Arg::key("key"), FIELDS];
@@ -70,7 +59,7 @@ const fn getter(name: &'static str, summary: &'static str) -> Command {
 /// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
-        run: Run::Data(hexpire),
+        run: Run::Data(|call| HASH.expire(call, Unit::Seconds, false, "hexpire")),
         script: "> HSET h a 1 b 2\n2\n> HEXPIRE h 10 FIELDS 2 a x\n1) 1\n2) -2\n\
             > HTTL h FIELDS 2 a b\n1) 10\n2) -1\n> HEXPIRE h 20 NX FIELDS 2 a b\n1) 0\n2) 1\n\
             > HEXPIRE h 0 FIELDS 1 a\n1) 2\n> HKEYS h\n1) b\n> HEXPIRE h 10 FIELDS 2 a\n\
@@ -84,7 +73,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
     },
     Command {
-        run: Run::Data(hpexpire),
+        run: Run::Data(|call| HASH.expire(call, Unit::Millis, false, "hpexpire")),
         script: "> HSET h a 1\n1\n> HPEXPIRE h 1500 FIELDS 1 a\n1) 1\n> HPTTL h FIELDS 1 a\n\
             1) 1500\n> HPEXPIRE h 1000 GT FIELDS 1 a\n1) 0\n> HPEXPIRE h 1000 LT FIELDS 1 a\n\
             1) 1\n",
@@ -95,7 +84,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
     },
     Command {
-        run: Run::Data(hexpireat),
+        run: Run::Data(|call| HASH.expire(call, Unit::Seconds, true, "hexpireat")),
         script: "> HSET h a 1\n1\n> HEXPIREAT h 33177117420 FIELDS 1 a\n1) 1\n\
             > HEXPIRETIME h FIELDS 1 a\n1) 33177117420\n> HEXPIREAT h 1 FIELDS 1 a\n1) 2\n\
             > EXISTS h\n0\n",
@@ -106,7 +95,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
     },
     Command {
-        run: Run::Data(hpexpireat),
+        run: Run::Data(|call| HASH.expire(call, Unit::Millis, true, "hpexpireat")),
         script: "> HSET h a 1\n1\n> HPEXPIREAT h 33177117420000 FIELDS 1 a\n1) 1\n\
             > HPEXPIRETIME h FIELDS 1 a\n1) 33177117420000\n",
         ..setter(
@@ -116,7 +105,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
     },
     Command {
-        run: Run::Data(httl),
+        run: Run::Data(|call| HASH.ttl(call, Unit::Seconds, false)),
         script: "> HSET h a 1\n1\n> HPEXPIRE h 1500 FIELDS 1 a\n1) 1\n> HTTL h FIELDS 2 a x\n\
             1) 2\n2) -2\n> HTTL absent FIELDS 1 a\n1) -2\n> HTTL h FIELDS 0 a\n\
             (error) ERR Number of fields must be a positive integer\n",
@@ -124,14 +113,14 @@ pub(crate) const COMMANDS: &[Command] = &[
             .with_tips(&["nondeterministic_output"])
     },
     Command {
-        run: Run::Data(hpttl),
+        run: Run::Data(|call| HASH.ttl(call, Unit::Millis, false)),
         script: "> HSET h a 1 b 2\n2\n> HPEXPIRE h 1500 FIELDS 1 a\n1) 1\n\
             > HPTTL h FIELDS 2 a b\n1) 1500\n2) -1\n",
         ..getter("hpttl", "Returns field TTLs in milliseconds (-1: no TTL, -2: no such field).")
             .with_tips(&["nondeterministic_output"])
     },
     Command {
-        run: Run::Data(hexpiretime),
+        run: Run::Data(|call| HASH.ttl(call, Unit::Seconds, true)),
         script: "> HSET h a 1\n1\n> HEXPIREAT h 33177117420 FIELDS 1 a\n1) 1\n\
             > HEXPIRETIME h FIELDS 2 a x\n1) 33177117420\n2) -2\n",
         ..getter(
@@ -140,7 +129,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
     },
     Command {
-        run: Run::Data(hpexpiretime),
+        run: Run::Data(|call| HASH.ttl(call, Unit::Millis, true)),
         script: "> HSET h a 1\n1\n> HPEXPIRETIME h FIELDS 2 a x\n1) -1\n2) -2\n",
         ..getter(
             "hpexpiretime",
@@ -151,7 +140,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[KeySpec::at(1, Access::CHANGE)],
         args: &[Arg::key("key"), FIELDS],
         summary: "Removes the TTL of hash fields.",
-        run: Run::Data(hpersist),
+        run: Run::Data(|call| HASH.persist(call)),
         script: "> HSET h a 1 b 2\n2\n> HEXPIRE h 10 FIELDS 1 a\n1) 1\n\
             > HPERSIST h FIELDS 3 a b x\n1) 1\n2) -1\n3) -2\n> HTTL h FIELDS 1 a\n1) -1\n",
         ..row("hpersist", "7.4.0", 5, Flags::WRITE.union(Flags::FAST))
@@ -222,271 +211,6 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
 ];
 
-/// Parses the trailing `FIELDS` clause at `index`.
-fn fields<'a>(
-    call: &Call<'a>,
-    index: usize,
-    not_positive: &'static str,
-) -> Result<Vec<&'a [u8]>, CmdError> {
-    if call.argv.get(index).is_none_or(|word| !word.eq_ignore_ascii_case(b"FIELDS")) {
-        return Err(CmdError::text(
-            "ERR Mandatory argument FIELDS is missing or not at the right position",
-        ));
-    }
-    let count = call.argv.get(index + 1).and_then(parse_integer).filter(|count| *count > 0);
-    let count = count.ok_or(CmdError::text(not_positive))?;
-    let fields: Vec<&[u8]> = call.argv.iter().skip(index + 2).collect();
-    if fields.len() as u64 != count as u64 {
-        return Err(CmdError::text(
-            "ERR The `numfields` parameter must match the number of arguments",
-        ));
-    }
-    Ok(fields)
-}
-
-/// Splits off a `FIELDS` clause at `index` that is followed by an option. Returns the fields and the
-/// option's index.
-fn leading_fields<'a>(call: &Call<'a>, index: usize) -> Option<(Vec<&'a [u8]>, usize)> {
-    let count = usize::try_from(parse_integer(call.argv.get(index + 1)?)?).ok()?;
-    let end = index + 2 + count;
-    (count > 0 && end < call.argv.len() && call.is_keyword(index, "FIELDS"))
-        .then(|| (call.argv.to(end).from(index + 2).iter().collect(), end))
-}
-
-const NOT_POSITIVE: &str = "ERR Number of fields must be a positive integer";
-
-/// Parses an expiry time: `number` units after `base` milliseconds.
-fn expiry_time(
-    number: &[u8],
-    unit: Unit,
-    base: i64,
-    command: &'static str,
-) -> Result<UnixMillis, CmdError> {
-    let number = parse_integer(number).ok_or(CmdError::NotAnInteger)?;
-    if number < 0 {
-        return Err(CmdError::text("ERR invalid expire time, must be >= 0"));
-    }
-    let millis = match unit {
-        Unit::Seconds => number.checked_mul(1000),
-        Unit::Millis => Some(number),
-    };
-    let at = millis.and_then(|millis| millis.checked_add(base)).filter(|at| *at <= EXPIRY_TIME_MAX);
-    at.map(UnixMillis).ok_or(CmdError::InvalidExpireTime(command))
-}
-
-/// The fields that a command changed, by kind of change.
-#[derive(Default)]
-struct FieldChanges<'a> {
-    expiring: Vec<&'a [u8]>,
-    removed: Vec<&'a [u8]>,
-    persisted: Vec<&'a [u8]>,
-}
-
-impl<'a> FieldChanges<'a> {
-    /// Sets an existing field's expiry time, or deletes the field if that time has passed.
-    fn expire(&mut self, hash: &mut Hash, field: &'a [u8], at: UnixMillis, is_expired: bool) {
-        if is_expired {
-            hash.remove(field);
-            self.removed.push(field);
-        } else {
-            hash.set_field_expiry(field, Some(at));
-            self.expiring.push(field);
-        }
-    }
-
-    /// Propagates the changes, emits events, and removes the key if it is empty.
-    fn finish(self, call: &mut Call<'_>, key: &Key<'_>, at: UnixMillis) {
-        let count = self.expiring.len() + self.removed.len() + self.persisted.len();
-        if count == 0 {
-            call.db.mark_unchanged();
-            return;
-        }
-        call.effects.add_changes(count as u64);
-        let mut digits = itoa::Buffer::new();
-        let at = digits.format(at.0).as_bytes();
-        propagate_fields(call, &[b"HPEXPIREAT", key.bytes, at], &self.expiring);
-        propagate_fields(call, &[b"HPERSIST", key.bytes], &self.persisted);
-        if !self.removed.is_empty() {
-            let args = [b"HDEL", key.bytes];
-            call.effects.propagate(args.into_iter().chain(self.removed.iter().copied()));
-        }
-        for (fields, event) in
-            [(&self.expiring, "hexpire"), (&self.persisted, "hpersist"), (&self.removed, "hdel")]
-        {
-            if !fields.is_empty() {
-                call.notify_fields(event, key.bytes, fields.iter().copied());
-            }
-        }
-        if call.db.remove_if_empty(key) {
-            call.notify(EventClass::GENERIC, "del", key.bytes);
-        }
-    }
-}
-
-fn propagate_fields(call: &mut Call<'_>, args: &[&[u8]], fields: &[&[u8]]) {
-    if fields.is_empty() {
-        return;
-    }
-    let mut digits = itoa::Buffer::new();
-    let count = digits.format(fields.len()).as_bytes();
-    let head = args.iter().copied().chain([&b"FIELDS"[..], count]);
-    call.effects.propagate(head.chain(fields.iter().copied()));
-}
-
-/// Whether a field expiring at `at` must be deleted now. Only a master does so; replicas wait for
-/// the propagated deletion.
-fn is_expired(call: &Call<'_>, at: UnixMillis) -> bool {
-    at <= call.now() && call.db.policy() == ExpiryPolicy::Delete
-}
-
-fn hexpire(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let base = call.now().0;
-    set_expiries(call, Unit::Seconds, base, "hexpire")
-}
-
-fn hpexpire(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let base = call.now().0;
-    set_expiries(call, Unit::Millis, base, "hpexpire")
-}
-
-fn hexpireat(call: &mut Call<'_>) -> Result<(), CmdError> {
-    set_expiries(call, Unit::Seconds, 0, "hexpireat")
-}
-
-fn hpexpireat(call: &mut Call<'_>) -> Result<(), CmdError> {
-    set_expiries(call, Unit::Millis, 0, "hpexpireat")
-}
-
-fn set_expiries(
-    call: &mut Call<'_>,
-    unit: Unit,
-    base: i64,
-    name: &'static str,
-) -> Result<(), CmdError> {
-    let key = call.key(1);
-    call.db.hash(&key)?;
-    let at = expiry_time(call.arg(2), unit, base, name)?;
-    let condition_at = |index| Conditions::from_keyword(call.arg(index));
-    let (fields, conditions) = match leading_fields(call, 3) {
-        Some((fields, end)) if end + 1 == call.argv.len() && condition_at(end).is_some() => {
-            (fields, condition_at(end))
-        }
-        _ => {
-            let first = 3 + usize::from(condition_at(3).is_some());
-            (
-                fields(call, first, "ERR Parameter `numFields` should be greater than 0")?,
-                condition_at(3),
-            )
-        }
-    };
-    let conditions = conditions.unwrap_or_default();
-    let is_expired = is_expired(call, at);
-    call.reply.array(fields.len());
-    let Some(hash) = call.db.hash_mut(&key)? else {
-        fields.iter().for_each(|_| call.reply.integer(-2));
-        return Ok(());
-    };
-    let mut changes = FieldChanges::default();
-    for field in fields {
-        let code = if !hash.contains(field) {
-            -2
-        } else if !conditions.allows(hash.field_expiry(field), at) {
-            0
-        } else {
-            changes.expire(hash, field, at, is_expired);
-            if is_expired { 2 } else { 1 }
-        };
-        call.reply.integer(code);
-    }
-    changes.finish(call, &key, at);
-    Ok(())
-}
-
-fn httl(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let now = call.now().0;
-    reply_expiries(call, |at| (at + 999 - now) / 1000)
-}
-
-fn hpttl(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let now = call.now().0;
-    reply_expiries(call, |at| at - now)
-}
-
-fn hexpiretime(call: &mut Call<'_>) -> Result<(), CmdError> {
-    reply_expiries(call, |at| (at + 999) / 1000)
-}
-
-fn hpexpiretime(call: &mut Call<'_>) -> Result<(), CmdError> {
-    reply_expiries(call, |at| at)
-}
-
-/// Replies per field with `convert(expiry time)`, -1 if it has no TTL, or -2 if it does not exist.
-fn reply_expiries(call: &mut Call<'_>, convert: impl Fn(i64) -> i64) -> Result<(), CmdError> {
-    let key = call.key(1);
-    call.db.hash(&key)?;
-    let fields = fields(call, 2, NOT_POSITIVE)?;
-    let hash = call.db.hash(&key)?;
-    call.reply.array(fields.len());
-    for field in fields {
-        let found = hash.filter(|hash| hash.contains(field));
-        let number = match found.map(|hash| hash.field_expiry(field)) {
-            None => -2,
-            Some(None) => -1,
-            Some(Some(at)) => convert(at.0),
-        };
-        call.reply.integer(number);
-    }
-    Ok(())
-}
-
-fn hpersist(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let key = call.key(1);
-    call.db.hash(&key)?;
-    let fields = fields(call, 2, NOT_POSITIVE)?;
-    call.reply.array(fields.len());
-    let Some(hash) = call.db.hash_mut(&key)? else {
-        fields.iter().for_each(|_| call.reply.integer(-2));
-        return Ok(());
-    };
-    let mut changes = FieldChanges::default();
-    for field in fields {
-        let code = match hash.field_expiry(field) {
-            _ if !hash.contains(field) => -2,
-            None => -1,
-            Some(_) => {
-                hash.set_field_expiry(field, None);
-                changes.persisted.push(field);
-                1
-            }
-        };
-        call.reply.integer(code);
-    }
-    changes.finish(call, &key, UnixMillis(0));
-    Ok(())
-}
-
-/// Parses `EX`, `PX`, `EXAT` or `PXAT`. Returns the unit and whether the time is absolute.
-fn expiry_option(call: &Call<'_>, index: usize) -> Option<(Unit, bool)> {
-    let (unit, is_absolute) = match call.argv.get(index)?.to_ascii_uppercase().as_slice() {
-        b"EX" => (Unit::Seconds, false),
-        b"PX" => (Unit::Millis, false),
-        b"EXAT" => (Unit::Seconds, true),
-        b"PXAT" => (Unit::Millis, true),
-        _ => return None,
-    };
-    Some((unit, is_absolute))
-}
-
-fn option_expiry_time(
-    call: &Call<'_>,
-    index: usize,
-    (unit, is_absolute): (Unit, bool),
-    command: &'static str,
-) -> Result<UnixMillis, CmdError> {
-    let number = call.argv.get(index).ok_or(CmdError::WrongArgCount(command))?;
-    expiry_time(number, unit, if is_absolute { 0 } else { call.now().0 }, command)
-}
-
 fn reply_values(call: &mut Call<'_>, key: &Key<'_>, fields: &[&[u8]]) -> Result<(), CmdError> {
     let hash = call.db.hash(key)?;
     call.reply.array(fields.len());
@@ -503,7 +227,7 @@ fn hgetex(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
     call.db.hash(&key)?;
     let (leading, option_at) =
-        leading_fields(call, 2).map_or((None, 2), |(fields, end)| (Some(fields), end));
+        HASH.leading_members(call, 2).map_or((None, 2), |(fields, end)| (Some(fields), end));
     let expiry_option = expiry_option(call, option_at);
     let persists = call.is_keyword(option_at, "PERSIST");
     let at = expiry_option
@@ -512,8 +236,8 @@ fn hgetex(call: &mut Call<'_>) -> Result<(), CmdError> {
     let option_end = option_at + usize::from(persists) + 2 * usize::from(expiry_option.is_some());
     let fields = match leading {
         Some(fields) if option_end == call.argv.len() => fields,
-        Some(_) => fields(call, 2, NOT_POSITIVE)?,
-        None => fields(call, option_end, NOT_POSITIVE)?,
+        Some(_) => HASH.members(call, 2)?,
+        None => HASH.members(call, option_end)?,
     };
     if fields.len() > 1
         && let Some(hash) = call.db.hash(&key)?
@@ -531,7 +255,7 @@ fn hgetex(call: &mut Call<'_>) -> Result<(), CmdError> {
         fields.iter().for_each(|_| call.reply.null());
         return Ok(());
     };
-    let mut changes = FieldChanges::default();
+    let mut changes = Changes::default();
     for field in fields {
         let Some(value) = hash.get(field) else {
             call.reply.null();
@@ -540,27 +264,27 @@ fn hgetex(call: &mut Call<'_>) -> Result<(), CmdError> {
         reply_item(call.reply, value);
         match at {
             Some(at) => changes.expire(hash, field, at, is_expired),
-            None if hash.field_expiry(field).is_some() => {
-                hash.set_field_expiry(field, None);
+            None if hash.member_expiry(field).is_some() => {
+                hash.set_member_expiry(field, None);
                 changes.persisted.push(field);
             }
             None => {}
         }
     }
-    changes.finish(call, &key, at.unwrap_or(UnixMillis(0)));
+    changes.finish(call, &HASH, &key, at.unwrap_or(UnixMillis(0)));
     Ok(())
 }
 
 fn hgetdel(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
     call.db.hash(&key)?;
-    let fields = fields(call, 2, NOT_POSITIVE)?;
+    let fields = HASH.members(call, 2)?;
     call.reply.array(fields.len());
     let Some(hash) = call.db.hash_mut(&key)? else {
         fields.iter().for_each(|_| call.reply.null());
         return Ok(());
     };
-    let mut changes = FieldChanges::default();
+    let mut changes = Changes::default();
     for field in fields {
         match hash.get(field) {
             Some(value) => reply_item(call.reply, value),
@@ -570,7 +294,7 @@ fn hgetdel(call: &mut Call<'_>) -> Result<(), CmdError> {
             changes.removed.push(field);
         }
     }
-    changes.finish(call, &key, UnixMillis(0));
+    changes.finish(call, &HASH, &key, UnixMillis(0));
     Ok(())
 }
 
@@ -685,7 +409,7 @@ fn hsetex(call: &mut Call<'_>) -> Result<(), CmdError> {
                 hash.insert(field, value, limits);
             }
             if options.expires_at.is_some() {
-                hash.set_field_expiry(field, options.expires_at);
+                hash.set_member_expiry(field, options.expires_at);
             }
         }
         call.effects.add_changes(pairs.len() as u64);
@@ -710,7 +434,7 @@ fn expire_immediately(
     if let Some(hash) = call.db.hash_mut(key)?.filter(|_| existed) {
         pairs.iter().for_each(|(field, _)| _ = hash.remove(field));
         let removed = pairs.iter().map(|(field, _)| *field).collect();
-        FieldChanges { removed, ..FieldChanges::default() }.finish(call, key, UnixMillis(0));
+        Changes { removed, ..Changes::default() }.finish(call, &HASH, key, UnixMillis(0));
     } else {
         call.notify_fields("hdel", key.bytes, pairs.iter().map(|(field, _)| *field));
         call.notify(EventClass::GENERIC, "del", key.bytes);

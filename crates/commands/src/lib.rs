@@ -34,6 +34,7 @@ mod json;
 mod keys;
 mod lcs;
 mod list;
+mod member_ttl;
 mod number;
 mod random;
 #[cfg(test)]
@@ -112,6 +113,8 @@ pub fn all() -> impl Iterator<Item = &'static Command> {
         set::card::COMMANDS,
         zset::COMMANDS,
         zset::blocking::COMMANDS,
+        zset::move_members::COMMANDS,
+        member_ttl::COMMANDS,
         stream::COMMANDS,
         stream::GROUP_COMMANDS,
         array::COMMANDS,

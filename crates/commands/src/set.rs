@@ -2,7 +2,7 @@
 
 pub(crate) mod card;
 
-use slotward_keyspace::{Item, Key, Set, Value, ValueRef};
+use slotward_keyspace::{Db, Expiring, Item, Key, Set, SetView, Value, ValueRef};
 use slotward_resp::Args;
 
 use crate::arg::Arg;
@@ -12,6 +12,7 @@ use crate::effects::EventClass;
 use crate::error::CmdError;
 use crate::keys::{Access, KeySpec};
 use crate::list::reply_item;
+use crate::member_ttl::combined_expiry;
 use crate::number::parse_integer;
 use crate::sample::{Sample, distinct, repeat};
 use crate::scan::{ScanKind, ScanOptions, cursor, reply_empty_scan, reply_scan_page};
@@ -258,7 +259,7 @@ fn smove(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.reply.integer(0);
         return Ok(());
     };
-    let is_member = set.contains(member);
+    let (is_member, expires_at) = (set.contains(member), set.member_expiry(member));
     call.db.set(&target)?;
     if source.bytes == target.bytes || !is_member {
         call.reply.integer(i64::from(is_member));
@@ -270,7 +271,9 @@ fn smove(call: &mut Call<'_>) -> Result<(), CmdError> {
     call.notify(EventClass::SET, "srem", source.bytes);
     delete_if_emptied(call, &source, emptied);
     call.effects.add_changes(1);
-    if call.db.set_or_new(&target)?.insert(member, &call.settings.limits) {
+    let set = call.db.set_or_new(&target)?;
+    if set.insert(member, &call.settings.limits) || set.member_expiry(member) != expires_at {
+        set.set_member_expiry(member, expires_at);
         call.effects.add_changes(1);
         call.notify(EventClass::SET, "sadd", target.bytes);
     } else {
@@ -300,7 +303,7 @@ fn smismember(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 fn scard(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
-    let len = call.db.set(&key)?.map_or(0, Set::len);
+    let len = call.db.set(&key)?.map_or(0, SetView::len);
     call.reply.integer(len as i64);
     Ok(())
 }
@@ -308,8 +311,8 @@ fn scard(call: &mut Call<'_>) -> Result<(), CmdError> {
 fn smembers(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
     let set = call.db.set(&key)?;
-    call.reply.set(set.map_or(0, Set::len));
-    for member in set.into_iter().flat_map(Set::iter) {
+    call.reply.set(set.map_or(0, SetView::len));
+    for member in set.into_iter().flat_map(SetView::iter) {
         reply_item(call.reply, member);
     }
     Ok(())
@@ -419,20 +422,21 @@ enum SetOp {
     Diff,
 }
 
-/// Downcasts the values to sets. Missing keys yield `None`.
-fn as_sets<'v>(values: &'v [Option<ValueRef<'v>>]) -> Result<Vec<Option<&'v Set>>, CmdError> {
-    let as_set = |value: &Option<ValueRef<'v>>| match value {
+/// The sets at these keys. Missing keys yield `None`.
+fn sets_at<'v>(db: &'v mut Db<'_>, keys: &[Key<'_>]) -> Result<Vec<Option<SetView<'v>>>, CmdError> {
+    let hidden_before = db.hidden_before();
+    let as_set = |value| match value {
         None => Ok(None),
-        Some(ValueRef::Set(set)) => Ok(Some(*set)),
+        Some(ValueRef::Set(set)) => Ok(Some(SetView::new(set, hidden_before))),
         Some(_) => Err(CmdError::WrongType),
     };
-    values.iter().map(as_set).collect()
+    db.values(keys).into_iter().map(as_set).collect()
 }
 
 /// Calls `visit` with each member of the result until it returns false. A union may yield
 /// duplicates.
-fn combine<'v>(sets: &[Option<&'v Set>], op: SetOp, visit: &mut dyn FnMut(Item<'v>) -> bool) {
-    let has = |set: &Set, member: Item<'_>| member.with_bytes(|bytes| set.contains(bytes));
+fn combine<'v>(sets: &[Option<SetView<'v>>], op: SetOp, visit: &mut dyn FnMut(Item<'v>) -> bool) {
+    let has = |set: &SetView<'_>, member: Item<'_>| member.with_bytes(|bytes| set.contains(bytes));
     match op {
         SetOp::Union => {
             let mut members = sets.iter().flatten().flat_map(|set| set.iter());
@@ -448,7 +452,7 @@ fn combine<'v>(sets: &[Option<&'v Set>], op: SetOp, visit: &mut dyn FnMut(Item<'
         }
         SetOp::Diff => {
             let Some((Some(first), rest)) = sets.split_first() else { return };
-            let mut rest: Vec<&Set> = rest.iter().copied().flatten().collect();
+            let mut rest: Vec<SetView<'_>> = rest.iter().copied().flatten().collect();
             // Check the largest set first, as it is the most likely to contain a member.
             rest.sort_by_key(|set| std::cmp::Reverse(set.len()));
             let mut difference =
@@ -466,11 +470,17 @@ fn parse_keys<'a>(call: &Call<'a>, keys: Args<'a>) -> Vec<Key<'a>> {
 fn compute_set(call: &mut Call<'_>, first: usize, op: SetOp) -> Result<Set, CmdError> {
     let keys = parse_keys(call, call.argv.from(first));
     let limits = &call.settings.limits;
-    let values = call.db.values(&keys);
-    let sets = as_sets(&values)?;
-    let mut result = Set::new();
+    let sets = sets_at(&mut call.db, &keys)?;
+    let (mut result, has_ttls) = (Set::new(), sets.iter().flatten().any(|set| set.has_ttls()));
     combine(&sets, op, &mut |member| {
-        member.with_bytes(|bytes| result.insert(bytes, limits));
+        member.with_bytes(|member| {
+            if result.insert(member, limits) && has_ttls {
+                let holders = sets.iter().flatten().filter(|set| set.contains(member));
+                let times = holders.map(|set| set.member_expiry(member));
+                result
+                    .set_member_expiry(member, combined_expiry(times, matches!(op, SetOp::Union)));
+            }
+        });
         true
     });
     Ok(result)
@@ -479,8 +489,7 @@ fn compute_set(call: &mut Call<'_>, first: usize, op: SetOp) -> Result<Set, CmdE
 /// Replies with the result of an operation that yields no duplicates.
 fn reply_combined(call: &mut Call<'_>, op: SetOp) -> Result<(), CmdError> {
     let keys = parse_keys(call, call.argv.from(1));
-    let values = call.db.values(&keys);
-    let sets = as_sets(&values)?;
+    let sets = sets_at(&mut call.db, &keys)?;
     let (at, mut count) = (call.reply.deferred_array(), 0);
     combine(&sets, op, &mut |member| {
         reply_item(call.reply, member);

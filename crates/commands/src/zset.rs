@@ -8,6 +8,7 @@ mod add;
 pub(crate) mod blocking;
 pub(crate) mod bounds;
 mod combine;
+pub(crate) mod move_members;
 mod pop;
 mod range;
 mod read;

@@ -37,6 +37,7 @@ use slotward_suggest::Suggestions;
 use slotward_timeseries::Series;
 use slotward_types::UnixMillis;
 
+use crate::collections::Expiring;
 use crate::collections::{Array, Hash, List, Set, SortedSet, Stream, VectorSet};
 use crate::table::Thin;
 use crate::value::{Encoding, EntryRef, Str, StrBuf, Value, ValueRef, parse_int};
@@ -313,25 +314,25 @@ impl<'a> EntryView<'a> {
         Some(UnixMillis(unsafe { self.at::<i64>(expiry_offset(self.shape())).read_unaligned() }))
     }
 
-    /// The earliest field expiry time, if the value is a hash with field TTLs.
+    /// The earliest expiry time of a field or member.
     #[inline]
     pub(crate) fn field_expiry(self) -> Option<UnixMillis> {
-        match self.hash() {
-            Some(hash) => hash.next_expiry(),
-            None => None,
-        }
-    }
-
-    /// Returns the value if it is a hash.
-    #[inline]
-    pub(crate) fn hash(self) -> Option<&'a Hash> {
-        if self.kind_code() != HASH {
+        if !matches!(self.kind_code(), HASH | SET | ZSET) {
             return None;
         }
         match self.value() {
-            ValueRef::Hash(hash) => Some(hash),
+            ValueRef::Hash(hash) => hash.next_expiry(),
+            ValueRef::Set(set) => set.next_expiry(),
+            ValueRef::ZSet(zset) => zset.next_expiry(),
             _ => None,
         }
+    }
+
+    /// Whether the value is a collection whose members have all expired.
+    #[inline]
+    pub(crate) fn is_fully_expired(self, now: UnixMillis) -> bool {
+        self.field_expiry().is_some()
+            && self.value().as_expiring().is_some_and(|members| members.is_fully_expired(now))
     }
 
     /// Returns the value if it is a time series.

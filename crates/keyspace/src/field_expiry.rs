@@ -1,4 +1,5 @@
-//! Index of the hashes with field TTLs, by slot and expiry time.
+//! Index of the hashes with field TTLs, by slot and expiry time. Sets and sorted sets with member
+//! TTLs count as hashes here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;

@@ -4,7 +4,7 @@
 //! kind (1)  RDB-encoded value  version (2, little endian)  CRC-64 of all before (8)
 //! ```
 
-use slotward_keyspace::{EncodingLimits, Value, ValueRef};
+use slotward_keyspace::{EncodingLimits, Expiring, Value, ValueRef};
 
 use crate::crc64::crc64;
 use crate::error::RdbError;
@@ -149,7 +149,7 @@ mod tests {
         ] {
             for payload in [payload.to_vec(), dump(&read(payload).unwrap().as_ref(), true)] {
                 let Ok(Value::Hash(hash)) = read(&payload) else { panic!("{why}") };
-                let at = hash.field_expiry(b"a").expect(why).0 - 1_795_267_381_800;
+                let at = hash.member_expiry(b"a").expect(why).0 - 1_795_267_381_800;
                 assert!((0..1000).contains(&at), "{why}: {at}");
                 assert_eq!(hash.expiring_len(), 1, "{why}");
             }

@@ -15,6 +15,7 @@ mod functions;
 mod input;
 mod large;
 mod lzf;
+mod member_ttls;
 mod module_data;
 mod module_values;
 mod modules;

@@ -6,13 +6,14 @@
 use std::io::Read;
 
 use slotward_json::Document;
-use slotward_keyspace::{Value, VectorSet};
+use slotward_keyspace::{EncodingLimits, Value, VectorSet};
 use slotward_sketch::{Sketch, SketchKind};
 use slotward_suggest::Suggestions;
 use slotward_timeseries::Series;
 
 use crate::error::RdbError;
 use crate::input::Input;
+use crate::member_ttls;
 use crate::modules::{self, END, PartReader, PartWriter};
 use crate::output::Output;
 use crate::values::{DecodedValue, write_type_and_key};
@@ -64,7 +65,10 @@ pub(crate) fn write_suggestions(out: &mut Output, key: &[u8], suggestions: &Sugg
 }
 
 /// Reads the module value that follows a key.
-pub(crate) fn read<R: Read>(input: &mut Input<R>) -> Result<DecodedValue, RdbError> {
+pub(crate) fn read<R: Read>(
+    input: &mut Input<R>,
+    limits: &EncodingLimits,
+) -> Result<DecodedValue, RdbError> {
     let type_id = input.length()?;
     let (name, version) = (modules::type_name(type_id), modules::type_version(type_id));
     let mut parts = PartReader(input);
@@ -75,6 +79,8 @@ pub(crate) fn read<R: Read>(input: &mut Input<R>) -> Result<DecodedValue, RdbErr
         } else {
             DecodedValue::Value(Value::VectorSet(Box::new(set)))
         }
+    } else if matches!(type_id, member_ttls::SET_ID | member_ttls::ZSET_ID) {
+        DecodedValue::Value(member_ttls::read(&mut parts, type_id, limits)?)
     } else if let Some(kind) = SketchKind::from_name(&name).filter(|kind| version <= kind.version())
     {
         DecodedValue::Value(Value::Sketch(Box::new(Sketch::load(kind, version, &mut parts)?)))

@@ -7,8 +7,8 @@
 use std::io::Read;
 
 use slotward_keyspace::{
-    EncodingLimits, Hash, IntSet, Item, List, ListNode, Pack, Set, SortedSet, Str, StrBuf, Value,
-    ValueRef,
+    EncodingLimits, Expiring, Hash, IntSet, Item, List, ListNode, Pack, Set, SortedSet, Str,
+    StrBuf, Value, ValueRef,
 };
 
 use slotward_types::UnixMillis;
@@ -17,6 +17,7 @@ use crate::array_values;
 use crate::error::RdbError;
 use crate::input::Input;
 use crate::large::HashFormat;
+use crate::member_ttls;
 use crate::module_values;
 use crate::modules;
 use crate::output::Output;
@@ -42,6 +43,10 @@ pub(crate) fn write_value(out: &mut Output, key: &[u8], value: &ValueRef<'_>) {
             write_list(out, list);
         }
         ValueRef::Hash(hash) => write_hash(out, key, hash),
+        ValueRef::Set(set) if set.next_expiry().is_some() => member_ttls::write_set(out, key, set),
+        ValueRef::ZSet(zset) if zset.next_expiry().is_some() => {
+            member_ttls::write_zset(out, key, zset)
+        }
         ValueRef::Set(set) => write_set(out, key, set),
         ValueRef::ZSet(zset) => write_zset(out, key, zset),
         ValueRef::Stream(stream) => stream_values::write(out, key, stream),
@@ -111,7 +116,7 @@ fn write_hash(out: &mut Output, key: &[u8], hash: &Hash) {
     for (field, value) in hash.iter() {
         let expires_at = match format {
             HashFormat::Plain => None,
-            _ => field.with_bytes(|field| hash.field_expiry(field)),
+            _ => field.with_bytes(|field| hash.member_expiry(field)),
         };
         format.field(out, field, value, expires_at);
     }
@@ -182,7 +187,11 @@ pub(crate) fn read_value<R: Read>(
             let hash = read_hash(input, value_kind, limits)?;
             (!hash.is_empty()).then(|| Value::Hash(hash))
         }
-        kind::SET | kind::SET_INTSET | kind::SET_LISTPACK => {
+        kind::SET
+        | kind::SET_INTSET
+        | kind::SET_LISTPACK
+        | kind::SET_EXPIRING_LISTPACK
+        | kind::SET_EXPIRING => {
             let set = read_set(input, value_kind, limits)?;
             (!set.is_empty()).then(|| Value::Set(set))
         }
@@ -197,7 +206,7 @@ pub(crate) fn read_value<R: Read>(
             let array = array_values::read(input)?;
             (!array.is_empty()).then_some(Value::Array(array))
         }
-        kind::MODULE_2 => return module_values::read(input),
+        kind::MODULE_2 => return module_values::read(input, limits),
         kind::MODULE => {
             // The legacy module format has no opcodes, so the value cannot be skipped.
             let module = modules::type_name(input.length()?);
@@ -333,7 +342,7 @@ fn add_field(
         return Err(RdbError::Corrupt("invalid hash"));
     }
     if at.is_some() {
-        hash.set_field_expiry(field, at.map(UnixMillis));
+        hash.set_member_expiry(field, at.map(UnixMillis));
     }
     Ok(())
 }
@@ -383,6 +392,9 @@ fn read_set<R: Read>(
 ) -> Result<Set, RdbError> {
     const CORRUPT: RdbError = RdbError::Corrupt("invalid set");
     match value_kind {
+        kind::SET_EXPIRING_LISTPACK | kind::SET_EXPIRING => {
+            member_ttls::read_redis_set(input, value_kind, limits)
+        }
         kind::SET_INTSET => {
             let ints = IntSet::from_untrusted(&input.string()?).map_err(|_| CORRUPT)?;
             Ok(Set::from_ints(ints, limits))

@@ -39,7 +39,9 @@ pub(crate) fn kind_for_version(version: u32, byte: u8) -> Option<u8> {
         // it in that dialect.
         kind::ARRAY if version == VERSION_VALKEY_MIN => Some(byte),
         _ if version >= VERSION_VALKEY_MIN => None,
-        kind::HASH_EXPIRING_PRE_GA..=kind::ARRAY => Some(byte),
+        kind::HASH_EXPIRING_PRE_GA..=kind::ARRAY
+        | kind::SET_EXPIRING_LISTPACK
+        | kind::SET_EXPIRING => Some(byte),
         _ => None,
     }
 }
@@ -50,7 +52,7 @@ pub(crate) fn unsupported_type_name(version: u32, byte: u8) -> Option<&'static s
         (true, 23) => "path hash",
         (false, 29..=32) => "compact hash",
         (false, 33) => "native bitmap",
-        (false, 34 | 35) => "set with member TTLs",
+
         _ => return None,
     })
 }
@@ -112,6 +114,9 @@ pub(crate) mod kind {
     /// The `DUMP` forms of a compact hash, in which Redis 8.10 replicates `HIMPORT SET`.
     pub(crate) const HASH_COMPACT_LISTPACK: u8 = 29;
     pub(crate) const HASH_COMPACT: u8 = 31;
+    /// A set with member TTLs (Redis 8.12 and later).
+    pub(crate) const SET_EXPIRING_LISTPACK: u8 = 34;
+    pub(crate) const SET_EXPIRING: u8 = 35;
     /// Internal code for Valkey's hash with field TTLs. Its type byte is 22, which has a different
     /// meaning in Redis; see [`super::kind_for_version`].
     pub(crate) const HASH_VALKEY: u8 = 222;

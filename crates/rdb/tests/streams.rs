@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 use slotward_json::Document;
 use slotward_keyspace::{
-    Array, DbIndex, EncodingLimits, EntryRef, Hash, List, Projection, Quantization, Set, SortedSet,
-    StrBuf, Stream, StreamGroup, StreamId, Value, ValueRef, VectorSet, VectorShape,
+    Array, DbIndex, EncodingLimits, EntryRef, Expiring, Hash, List, Projection, Quantization, Set,
+    SortedSet, StrBuf, Stream, StreamGroup, StreamId, Value, ValueRef, VectorSet, VectorShape,
 };
 use slotward_rdb::{
     Dialect, Entry, Event, LargeEntry, Preamble, RdbError, RdbItem, RdbOptions, ReadLimits, Reader,
@@ -437,7 +437,7 @@ fn frozen_values_ignore_later_writes() {
         list.push_back(name.as_bytes(), &limits());
     }
     let mut ending = hash.clone();
-    ending.set_field_expiry(b"name 7", Some(UnixMillis(1 << 41)));
+    ending.set_member_expiry(b"name 7", Some(UnixMillis(1 << 41)));
     let text = vec![b'x'; 100_000];
     let mut values = [
         Value::Hash(hash),
@@ -481,7 +481,7 @@ fn frozen_values_ignore_later_writes() {
         entries.iter().map(|(_, entry)| content(entry.value.as_ref())).collect();
     assert_eq!(after, before);
     let Value::Hash(ending) = &entries[1].1.value else { panic!("no hash") };
-    assert_eq!(ending.field_expiry(b"name 7"), Some(UnixMillis(1 << 41)));
+    assert_eq!(ending.member_expiry(b"name 7"), Some(UnixMillis(1 << 41)));
 }
 
 #[test]
@@ -496,7 +496,7 @@ fn writes_the_lowest_sufficient_version() {
         hash.insert(b"f", b"v", &limits());
         hash.insert(b"g", b"w", &limits());
         if field_ttls {
-            hash.set_field_expiry(b"g", Some(UnixMillis(1 << 41)));
+            hash.set_member_expiry(b"g", Some(UnixMillis(1 << 41)));
         }
         let form = RdbOptions { field_ttls, dialect, ..RdbOptions::default() };
         let mut writer = Writer::new(&preamble(), form);
@@ -507,7 +507,7 @@ fn writes_the_lowest_sufficient_version() {
         let entries = read(&bytes, 4096).expect(why);
         let Value::Hash(again) = &entries[0].1.value else { panic!("{why}: no hash") };
         assert_eq!(content(ValueRef::Hash(again)), content(value), "{why}");
-        assert_eq!(again.field_expiry(b"g"), hash.field_expiry(b"g"), "{why}");
+        assert_eq!(again.member_expiry(b"g"), hash.member_expiry(b"g"), "{why}");
     }
 }
 

@@ -94,6 +94,7 @@ impl Exporter {
         }
         let mut records = self.read_values().await?;
         read::add_field_expiries(&mut self.router, &mut records).await?;
+        read::dump_sets_with_ttls(&mut self.router, &mut records).await?;
         for (key, rule) in read::rules(&mut self.router, &records).await? {
             if self.scan.matches(&rule.destination) {
                 encode(

@@ -1,5 +1,7 @@
 //! Reads values and converts the replies to records.
 
+use std::collections::BTreeSet;
+
 use slotward_rdb::{PlainField, PlainValue};
 use slotward_resp::Value;
 use slotward_types::UnixMillis;
@@ -77,15 +79,10 @@ pub(crate) async fn add_field_expiries(
         }
     }
     for (chunk, reply) in chunks.into_iter().zip(router.read(&requests).await?) {
-        let reply = match reply {
-            // The server has no field TTLs, or the hash has been replaced since it was read.
-            Value::Error(text)
-                if text.starts_with("ERR unknown") || text.starts_with("WRONGTYPE") =>
-            {
-                continue;
-            }
-            reply => checked(reply)?,
-        };
+        if lacks_ttls(&reply) {
+            continue;
+        }
+        let reply = checked(reply)?;
         for (field, at) in chunk.iter_mut().zip(reply.as_array().unwrap_or_default()) {
             field.2 = at.as_integer().filter(|at| *at != -1).map(UnixMillis);
         }
@@ -96,6 +93,60 @@ pub(crate) async fn add_field_expiries(
         !fields.is_empty()
     });
     Ok(())
+}
+
+/// Replaces sets and sorted sets by their dumps if a member has a TTL, or may have just expired.
+pub(crate) async fn dump_sets_with_ttls(
+    router: &mut Router,
+    records: &mut Vec<Record>,
+) -> Result<(), Error> {
+    let (mut requests, mut owners) = (Vec::new(), Vec::new());
+    for (index, Record { key, content, .. }) in records.iter().enumerate() {
+        let (type_name, command, members): (_, _, Vec<&[u8]>) = match content {
+            Content::Plain(PlainValue::Set(members)) => {
+                ("set", "SPTTL", members.iter().map(Vec::as_slice).collect())
+            }
+            Content::Plain(PlainValue::SortedSet(pairs)) => {
+                ("zset", "ZPTTL", pairs.iter().map(|pair| &pair.0[..]).collect())
+            }
+            _ => continue,
+        };
+        for chunk in members.chunks(FIELDS_PER_COMMAND) {
+            requests.push(Request::new(
+                command,
+                key,
+                &[&[b"MEMBERS", chunk.len().to_string().as_bytes()], chunk].concat(),
+            ));
+            owners.push((index, type_name));
+        }
+    }
+    let mut expiring = BTreeSet::new();
+    for (owner, reply) in owners.into_iter().zip(router.read(&requests).await?) {
+        if !lacks_ttls(&reply)
+            && checked(reply)?
+                .as_array()
+                .unwrap_or_default()
+                .iter()
+                .any(|ttl| ttl.as_integer() != Some(-1))
+        {
+            expiring.insert(owner);
+        }
+    }
+    let requests: Vec<_> =
+        expiring.iter().map(|(index, _)| Request::new("DUMP", &records[*index].key, &[])).collect();
+    for ((index, type_name), reply) in expiring.into_iter().zip(router.read(&requests).await?).rev()
+    {
+        match content(type_name.to_owned(), reply)? {
+            Some(dump) => records[index].content = dump,
+            None => drop(records.remove(index)),
+        }
+    }
+    Ok(())
+}
+
+/// Whether the server has no such TTLs, or the key has been replaced since it was read.
+fn lacks_ttls(reply: &Value) -> bool {
+    matches!(reply, Value::Error(text) if text.starts_with("ERR unknown") || text.starts_with("WRONGTYPE"))
 }
 
 /// Returns the compaction rules of the time series among `records`, with their source keys.

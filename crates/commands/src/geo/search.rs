@@ -1,6 +1,6 @@
 //! Searches within a circle, box or polygon.
 
-use slotward_keyspace::{Key, ScoreBound, SortedSet, Value};
+use slotward_keyspace::{Expiring, Key, ScoreBound, SortedSet, Value, ZSetView};
 use slotward_resp::Args;
 
 use super::area::{Area, GeoPoint, Shape};
@@ -348,7 +348,7 @@ impl Search {
     }
 
     /// The members of the set that are in the area.
-    fn run(&self, set: &SortedSet, area: &Area) -> Vec<GeoMatch> {
+    fn run(&self, set: ZSetView<'_>, area: &Area) -> Vec<GeoMatch> {
         let limit = if self.any { self.count } else { None };
         let mut found = Vec::new();
         for cell in area.cells() {
@@ -406,11 +406,16 @@ impl Search {
 
     fn store(&self, call: &mut Call<'_>, index: usize, found: &[GeoMatch]) {
         let target = call.key(index);
-        let mut set = SortedSet::new();
+        let source = call.key(self.syntax.source_index);
+        let (mut set, source) = (SortedSet::new(), call.db.zset(&source).ok().flatten());
         for found in found {
             let distance = found.distance / self.metres_per_unit;
             let score = if self.store_distances { distance } else { found.score };
             set.insert(&found.member, score, &call.settings.limits);
+            set.set_member_expiry(
+                &found.member,
+                source.and_then(|source| source.member_expiry(&found.member)),
+            );
         }
         if set.is_empty() {
             if call.db.remove(&target) {

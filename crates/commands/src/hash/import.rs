@@ -10,7 +10,7 @@ use super::{WRITE_OOM, hash_command};
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Run};
-use crate::effects::{Effects, EventClass};
+use crate::effects::Effects;
 use crate::error::CmdError;
 use crate::keys::{Access, KeySpec};
 use crate::settings::DataSettings;

@@ -2,7 +2,7 @@
 
 use slotward_keyspace::{Key, Set};
 
-use super::{ALL_SETS_COMPLEXITY, READ, SetOp, as_sets, combine, set_command};
+use super::{ALL_SETS_COMPLEXITY, READ, SetOp, combine, set_command, sets_at};
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Run};
@@ -96,8 +96,7 @@ impl<'a> CardRequest<'a> {
 /// Counts the result of an operation that yields no duplicates.
 fn count(call: &mut Call<'_>, op: SetOp) -> Result<(), CmdError> {
     let request = CardRequest::parse(call, false)?;
-    let values = call.db.values(&request.keys);
-    let sets = as_sets(&values)?;
+    let sets = sets_at(&mut call.db, &request.keys)?;
     let mut found = 0;
     combine(&sets, op, &mut |_| {
         found += 1;
@@ -118,8 +117,7 @@ fn sdiffcard(call: &mut Call<'_>) -> Result<(), CmdError> {
 fn sunioncard(call: &mut Call<'_>) -> Result<(), CmdError> {
     let request = CardRequest::parse(call, true)?;
     let limits = &call.settings.limits;
-    let values = call.db.values(&request.keys);
-    let sets = as_sets(&values)?;
+    let sets = sets_at(&mut call.db, &request.keys)?;
     let cardinality = if request.approximate {
         let mut estimator = Estimator::default();
         combine(&sets, SetOp::Union, &mut |member| {

@@ -3,7 +3,6 @@
 use slotward_keyspace::{Stream, StreamConsumer, StreamEntry, StreamGroup, StreamId};
 use slotward_resp::Reply;
 use slotward_types::UnixMillis;
-use slotward_types::UnixMillis;
 
 use super::group_not_found;
 use super::idempotent::limits_of;

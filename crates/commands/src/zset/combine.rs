@@ -4,10 +4,14 @@ use std::borrow::Cow;
 
 use foldhash::quality::FixedState;
 use hashbrown::HashMap;
-use slotward_keyspace::{EncodingLimits, Item, Key, Set, SortedSet, ValueRef};
+use slotward_keyspace::{
+    EncodingLimits, Expiring, Item, Key, SetView, SortedSet, ValueRef, ZSetView,
+};
+use slotward_types::UnixMillis;
 
 use crate::call::Call;
 use crate::error::CmdError;
+use crate::member_ttl::combined_expiry;
 use crate::number::{parse_double, parse_integer};
 use crate::zset::bounds::{members_header, reply_member};
 use crate::zset::range::store;
@@ -121,16 +125,24 @@ impl Options {
 #[derive(Clone, Copy)]
 enum Input<'v> {
     Absent,
-    Plain(&'v Set),
-    Sorted(&'v SortedSet),
+    Plain(SetView<'v>),
+    Sorted(ZSetView<'v>),
 }
 
 impl<'v> Input<'v> {
-    fn of(value: Option<ValueRef<'v>>) -> Result<Input<'v>, CmdError> {
+    fn of(
+        value: Option<ValueRef<'v>>,
+        hidden_before: Option<UnixMillis>,
+    ) -> Result<Input<'v>, CmdError> {
         match value {
             None => Ok(Input::Absent),
-            Some(ValueRef::Set(set)) => Ok(Input::Plain(set)),
-            Some(ValueRef::ZSet(set)) => Ok(Input::Sorted(set)),
+            Some(ValueRef::Set(set)) => match SetView::new(set, hidden_before) {
+                set if set.has_ttls() => {
+                    Err(CmdError::text("ERR sets with member TTLs are not supported as input"))
+                }
+                set => Ok(Input::Plain(set)),
+            },
+            Some(ValueRef::ZSet(set)) => Ok(Input::Sorted(ZSetView::new(set, hidden_before))),
             Some(_) => Err(CmdError::WrongType),
         }
     }
@@ -188,16 +200,20 @@ fn run(
     let keys: Vec<Key<'_>> = (numkeys_index + 1..end).map(|index| call.key(index)).collect();
     let (limits, seed) = (&call.settings.limits, call.random.next_u64());
     let parsed = Options::parse(call, end, keys.len(), op, output);
-    let values = call.db.values(&keys);
+    let (hidden_before, values) = (call.db.hidden_before(), call.db.values(&keys));
     // Type errors take precedence over option errors, as in Redis.
-    let inputs = values.iter().map(|value| Input::of(*value)).collect::<Result<Vec<_>, _>>()?;
+    let inputs = values
+        .iter()
+        .map(|value| Input::of(*value, hidden_before))
+        .collect::<Result<Vec<_>, _>>()?;
     let options = parsed?;
     if output == OutputMode::Count {
         call.reply.integer(intersection_len(inputs, options.limit) as i64);
         return Ok(());
     }
-    let result = combine(inputs, op, &options, limits, seed);
+    let mut result = combine(&inputs, op, &options, limits, seed);
     if output == OutputMode::Store {
+        copy_ttls(&inputs, op, &mut result);
         let target = call.key(1);
         store(call, &target, result, name);
         return Ok(());
@@ -209,8 +225,22 @@ fn run(
     Ok(())
 }
 
+fn copy_ttls(inputs: &[Input<'_>], op: SetOp, result: &mut SortedSet) {
+    if !inputs.iter().any(|input| matches!(input, Input::Sorted(set) if set.has_ttls())) {
+        return;
+    }
+    for member in Vec::from_iter(result.iter().map(|(member, _)| member.to_vec())) {
+        let holders = inputs.iter().filter(|input| input.score(&member).is_some());
+        let times = holders.map(|input| match input {
+            Input::Sorted(set) => set.member_expiry(&member),
+            _ => None,
+        });
+        result.set_member_expiry(&member, combined_expiry(times, op == SetOp::Union));
+    }
+}
+
 fn combine(
-    inputs: Vec<Input<'_>>,
+    inputs: &[Input<'_>],
     op: SetOp,
     options: &Options,
     limits: &EncodingLimits,
@@ -218,7 +248,7 @@ fn combine(
 ) -> SortedSet {
     let mut result = SortedSet::new();
     let mut weighted: Vec<(Input<'_>, f64)> =
-        inputs.into_iter().zip(options.weights.iter().copied()).collect();
+        inputs.iter().copied().zip(options.weights.iter().copied()).collect();
     if op != SetOp::Diff {
         weighted.sort_by_key(|(input, _)| input.len());
     }

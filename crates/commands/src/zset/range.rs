@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use slotward_keyspace::{LexBound, ScoreBound, SortedSet, Value};
+use slotward_keyspace::{Expiring, LexBound, ScoreBound, SortedSet, Value, ZSetView};
 
 use crate::call::Call;
 use crate::effects::EventClass;
@@ -93,7 +93,7 @@ impl<'a> Query<'a> {
     }
 
     /// Returns the ranks of the range within `set`, after applying `LIMIT`.
-    fn ranks(&self, set: &SortedSet) -> Range<usize> {
+    fn ranks(&self, set: ZSetView<'_>) -> Range<usize> {
         let ranks = match self.endpoints {
             // Rank ranges have no `LIMIT`. A count of -1 is accepted, and its offset is ignored.
             Endpoints::Ranks(start, stop) => {
@@ -130,7 +130,7 @@ impl<'a> Endpoints<'a> {
         })
     }
 
-    fn ranks(self, set: &SortedSet) -> Range<usize> {
+    fn ranks(self, set: ZSetView<'_>) -> Range<usize> {
         match self {
             Endpoints::Ranks(start, stop) => {
                 let (first, end) = resolve_range(start, stop, set.len());
@@ -199,7 +199,10 @@ pub(super) fn zrangestore(call: &mut Call<'_>) -> Result<(), CmdError> {
     if let Some(set) = call.db.zset(&source)? {
         let ranks = query.ranks(set);
         for (item, score) in set.iter_from(ranks.start).take(ranks.len()) {
-            item.with_bytes(|text| stored.insert(text, score, limits));
+            item.with_bytes(|member| {
+                stored.insert(member, score, limits);
+                stored.set_member_expiry(member, set.member_expiry(member));
+            });
         }
         if let Some([first, last]) = ranks_to_propagate(query.endpoints, set, &ranks) {
             call.effects.propagate([
@@ -219,7 +222,7 @@ pub(super) fn zrangestore(call: &mut Call<'_>) -> Result<(), CmdError> {
 /// replica, so it is propagated by rank.
 fn ranks_to_propagate(
     endpoints: Endpoints<'_>,
-    set: &SortedSet,
+    set: ZSetView<'_>,
     ranks: &Range<usize>,
 ) -> Option<[Vec<u8>; 2]> {
     let score = |rank| set.iter_from(rank).next().map(|(_, score)| score);
@@ -274,7 +277,8 @@ fn remove(call: &mut Call<'_>, by: RangeKind, event: &'static str) -> Result<(),
     if count > 0
         && let Some(set) = call.db.zset_mut(&key)?
     {
-        if let Some([first, last]) = ranks_to_propagate(endpoints, set, &ranks) {
+        if let Some([first, last]) = ranks_to_propagate(endpoints, ZSetView::new(set, None), &ranks)
+        {
             call.effects.propagate([&b"ZREMRANGEBYRANK"[..], key.bytes, &first, &last]);
         }
         set.remove_ranks(ranks);

@@ -1,6 +1,6 @@
 //! Sorted set lookups, scans and random sampling.
 
-use slotward_keyspace::{Item, SortedSet};
+use slotward_keyspace::{Item, ZSetView};
 use slotward_resp::format_double;
 
 use crate::call::Call;
@@ -12,7 +12,7 @@ use crate::zset::bounds::{members_header, reply_member};
 
 pub(super) fn zcard(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
-    let len = call.db.zset(&key)?.map_or(0, SortedSet::len);
+    let len = call.db.zset(&key)?.map_or(0, ZSetView::len);
     call.reply.integer(len as i64);
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Expiry times of hash fields.
+//! Expiry times of hash fields, and of the members of sets and sorted sets.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use crate::entry::round_up;
 
 /// Expiry times of the fields that have a TTL.
 #[derive(Debug, Clone)]
-pub(crate) enum Expiries {
+pub enum Expiries {
     /// Packed entries of expiry time, name length and name, earliest first.
     Packed(Box<[u8]>),
     /// The indexed encoding, for many fields or long names.
@@ -17,7 +17,7 @@ pub(crate) enum Expiries {
 
 /// Expiry times indexed by field and by time.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct ExpiryMaps {
+pub struct ExpiryMaps {
     by_field: BTreeMap<Box<[u8]>, i64>,
     by_time: BTreeSet<(i64, Box<[u8]>)>,
     /// Total size of the field names in both maps.

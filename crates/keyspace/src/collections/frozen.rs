@@ -28,7 +28,7 @@ pub enum Frozen {
     Hash(FrozenHash),
     /// A sorted set.
     ZSet(FrozenZSet),
-    /// A copy of a value of any other type.
+    /// A copy of any other value, including a set or sorted set with TTLs.
     Copy(Value),
 }
 
@@ -53,6 +53,9 @@ impl ValueRef<'_> {
         let is_large = match *self {
             ValueRef::Hash(hash) if hash.len() >= ELEMENTS_MIN => {
                 return hash.freeze().map(Frozen::Hash);
+            }
+            ValueRef::Set(_) | ValueRef::ZSet(_) if self.next_member_expiry().is_some() => {
+                self.content_bytes() >= BYTES_MIN
             }
             ValueRef::Set(set) if set.len() >= ELEMENTS_MIN => {
                 return set.freeze().map(Frozen::Set);

@@ -1,39 +1,27 @@
 //! Hashes: fields with values.
 //!
 //! A small hash is one packed sequence of alternating fields and values; a large one is a hash
-//! table of field/value records. Either is wrapped with expiry metadata once a field gets a TTL. A
-//! hash has no clock: the caller removes expired fields before exposing it.
+//! table of field/value records.
 
-use std::collections::BTreeMap;
+use slotward_types::{Defrag, Relocate};
 
-use slotward_types::{Defrag, Relocate, UnixMillis};
-
-use super::DefragStep;
 use super::expiries::Expiries;
 use super::frozen::FrozenHash;
 use super::has_duplicates;
 use super::index::Index;
 use super::item::Item;
-use super::one_of::{Form, OneOf};
+use super::one_of::{Form, Never, OneOf};
 use super::pack::{InvalidPack, PACK_BYTES_MAX, Pack, PackIter};
 use super::record::{FieldRecord, FieldView};
+use super::{DefragStep, Expiring};
 use crate::value::{Encoding, EncodingLimits};
 
 /// A map from fields to values.
 pub struct Hash {
-    /// `Special` if any field has ever had a TTL.
-    body: Body,
+    pub(super) body: Body,
 }
 
-type Body = OneOf<Pack, Box<Index<FieldRecord>>, Box<HashWithTtls>>;
-
-/// A hash that has had fields with a TTL.
-#[derive(Clone)]
-struct HashWithTtls {
-    /// Always packed or large.
-    plain: Hash,
-    expiries: Expiries,
-}
+type Body = OneOf<Pack, Box<Index<FieldRecord>>, Never>;
 
 impl Clone for Hash {
     fn clone(&self) -> Self {
@@ -46,9 +34,8 @@ impl Clone for Hash {
                 }
                 Body::large(copy)
             }
-            Form::Special(expiring) => Body::special(Box::new(expiring.clone())),
         };
-        Hash { body }
+        Hash { body: body.with_expiries_of(&self.body) }
     }
 }
 
@@ -90,30 +77,18 @@ impl Hash {
     /// Returns the pack if the hash is small and no field has a TTL.
     pub fn as_pack(&self) -> Option<&Pack> {
         match self.body.get() {
-            Form::Packed(pack) => Some(pack),
-            Form::Large(_) => None,
-            Form::Special(expiring) => {
-                if expiring.expiries.len() == 0 {
-                    expiring.plain.as_pack()
-                } else {
-                    None
-                }
-            }
+            Form::Packed(pack) if self.next_expiry().is_none() => Some(pack),
+            _ => None,
         }
     }
 
     /// Returns a point-in-time view if the hash is stored as a table.
     pub(super) fn freeze(&self) -> Option<FrozenHash> {
-        match self.body.get() {
-            Form::Packed(_) => None,
-            Form::Large(table) => {
-                Some(FrozenHash { fields: table.freeze(), expiry_times: BTreeMap::new() })
-            }
-            Form::Special(expiring) => {
-                let expiry_times = expiring.expiries.by_field();
-                expiring.plain.freeze().map(|frozen| FrozenHash { expiry_times, ..frozen })
-            }
-        }
+        let Form::Large(table) = self.body.get() else { return None };
+        Some(FrozenHash {
+            fields: table.freeze(),
+            expiry_times: self.expiries().map(Expiries::by_field).unwrap_or_default(),
+        })
     }
 
     /// Number of fields.
@@ -121,7 +96,6 @@ impl Hash {
         match self.body.get() {
             Form::Packed(pack) => pack.len() / 2,
             Form::Large(table) => table.len(),
-            Form::Special(expiring) => expiring.plain.len(),
         }
     }
 
@@ -130,33 +104,25 @@ impl Hash {
         match self.body.get() {
             Form::Packed(pack) => pack.is_empty(),
             Form::Large(table) => table.len() == 0,
-            Form::Special(expiring) => expiring.plain.is_empty(),
         }
     }
 
     /// `listpack`, `listpackex` or `hashtable`.
     pub fn encoding(&self) -> Encoding {
         match self.body.get() {
+            Form::Packed(_) if self.expiries().is_some() => Encoding::ListPackEx,
             Form::Packed(_) => Encoding::ListPack,
             Form::Large(_) => Encoding::HashTable,
-            Form::Special(expiring) => match expiring.plain.encoding() {
-                Encoding::ListPack => Encoding::ListPackEx,
-                large => large,
-            },
         }
     }
 
     /// Heap usage in bytes.
     pub fn heap_bytes(&self) -> usize {
-        match self.body.get() {
+        let members = match self.body.get() {
             Form::Packed(pack) => pack.allocated_bytes(),
             Form::Large(table) => table.heap_bytes(),
-            Form::Special(expiring) => {
-                size_of::<HashWithTtls>()
-                    + expiring.plain.heap_bytes()
-                    + expiring.expiries.heap_bytes()
-            }
-        }
+        };
+        members + self.body.expiry_bytes()
     }
 
     /// The value of a field.
@@ -170,7 +136,6 @@ impl Hash {
             Form::Large(table) => {
                 table.get(table.hash(field), field).map(|found| Item::Bytes(found.value))
             }
-            Form::Special(expiring) => expiring.plain.get(field),
         }
     }
 
@@ -179,7 +144,6 @@ impl Hash {
         match self.body.get() {
             Form::Packed(_) => {}
             Form::Large(table) => table.prefetch(fields),
-            Form::Special(expiring) => expiring.plain.prefetch(fields),
         }
     }
 
@@ -188,25 +152,19 @@ impl Hash {
         match self.body.get() {
             Form::Packed(pack) => pack.find(field, 2).is_some(),
             Form::Large(table) => table.get(table.hash(field), field).is_some(),
-            Form::Special(expiring) => expiring.plain.contains(field),
         }
     }
 
     /// Sets a field's value and clears its TTL. Returns `true` if the field is new.
     #[inline]
     pub fn insert(&mut self, field: &[u8], value: &[u8], limits: &EncodingLimits) -> bool {
-        if let Form::Special(expiring) = self.body.get_mut() {
-            expiring.expiries.remove(field);
-        }
+        self.body.clear_expiry(field);
         self.set_value(field, value, limits)
     }
 
     /// Sets a field's value and keeps its TTL. Returns `true` if the field is new.
     #[inline]
     pub fn set_value(&mut self, field: &[u8], value: &[u8], limits: &EncodingLimits) -> bool {
-        if let Form::Special(expiring) = self.body.get_mut() {
-            return expiring.plain.set_value(field, value, limits);
-        }
         if let Form::Packed(pack) = self.body.get_mut() {
             let longest = field.len().max(value.len());
             if longest <= limits.hash_max_listpack_value {
@@ -227,12 +185,13 @@ impl Hash {
         }
         match self.body.get_mut() {
             Form::Large(table) => set_in_table(table, field, value),
-            Form::Packed(_) | Form::Special(_) => unreachable!("converted to a table above"),
+            Form::Packed(_) => unreachable!("converted to a table above"),
         }
     }
 
     /// Removes a field. Returns whether it existed.
     pub fn remove(&mut self, field: &[u8]) -> bool {
+        self.body.clear_expiry(field);
         match self.body.get_mut() {
             Form::Packed(pack) => {
                 let Some(at) = pack.find(field, 2) else { return false };
@@ -240,109 +199,14 @@ impl Hash {
                 true
             }
             Form::Large(table) => table.remove(table.hash(field), field).is_some(),
-            Form::Special(expiring) => {
-                expiring.expiries.remove(field);
-                expiring.plain.remove(field)
-            }
         }
-    }
-
-    // --- field expiry
-
-    fn expiries(&self) -> Option<&Expiries> {
-        match self.body.get() {
-            Form::Special(expiring) => Some(&expiring.expiries),
-            Form::Packed(_) | Form::Large(_) => None,
-        }
-    }
-
-    /// The field's expiry time, if any.
-    pub fn field_expiry(&self, field: &[u8]) -> Option<UnixMillis> {
-        self.expiries()?.get(field)
-    }
-
-    /// Sets or clears a field's expiry time. Does nothing if the field does not exist.
-    pub fn set_field_expiry(&mut self, field: &[u8], at: Option<UnixMillis>) {
-        if !self.contains(field) {
-            return;
-        }
-        match (self.body.get_mut(), at) {
-            (Form::Special(expiring), Some(at)) => expiring.expiries.set(field, at),
-            (Form::Special(expiring), None) => expiring.expiries.remove(field),
-            (_, None) => {}
-            (_, Some(at)) => {
-                let mut expiries = Expiries::default();
-                expiries.set(field, at);
-                let plain = std::mem::take(self);
-                self.body = Body::special(Box::new(HashWithTtls { plain, expiries }));
-            }
-        }
-    }
-
-    /// The earliest field expiry time.
-    #[inline]
-    pub fn next_expiry(&self) -> Option<UnixMillis> {
-        self.expiries()?.earliest()
-    }
-
-    /// Number of fields with a TTL.
-    pub fn expiring_len(&self) -> usize {
-        self.expiries().map_or(0, Expiries::len)
-    }
-
-    /// Iterates over the fields with a TTL and their expiry times, sorted by name.
-    pub fn field_expiries(&self) -> impl Iterator<Item = (&[u8], UnixMillis)> {
-        self.expiries().into_iter().flat_map(Expiries::iter)
-    }
-
-    /// Whether any field has expired. As in Redis, its expiry time must be strictly before `now`.
-    #[inline]
-    pub fn has_expired_fields(&self, now: UnixMillis) -> bool {
-        self.next_expiry().is_some_and(|at| now > at)
-    }
-
-    /// Whether all fields have expired, leaving the hash logically empty.
-    pub fn is_fully_expired(&self, now: UnixMillis) -> bool {
-        self.expiries().is_some_and(|expiries| {
-            expiries.len() == self.len() && expiries.latest().is_some_and(|at| now > at)
-        })
-    }
-
-    /// The expired fields, earliest first.
-    pub(crate) fn expired(&self, now: UnixMillis) -> Vec<Box<[u8]>> {
-        self.expiries().map(|expiries| expiries.expired(now, usize::MAX)).unwrap_or_default()
-    }
-
-    /// Number of expired fields.
-    pub(crate) fn expired_len(&self, now: UnixMillis) -> usize {
-        self.expiries().map_or(0, |expiries| expiries.expired_len(now))
-    }
-
-    /// Removes and returns the expired fields, earliest first.
-    pub fn take_expired(&mut self, now: UnixMillis) -> Vec<Box<[u8]>> {
-        self.take_expired_up_to(now, usize::MAX)
-    }
-
-    /// Removes and returns up to `max` expired fields, earliest first.
-    pub fn take_expired_up_to(&mut self, now: UnixMillis, max: usize) -> Vec<Box<[u8]>> {
-        let expired =
-            self.expiries().map(|expiries| expiries.expired(now, max)).unwrap_or_default();
-        for field in &expired {
-            self.remove(field);
-        }
-        expired
     }
 
     /// All fields with their values.
     pub fn iter(&self) -> impl Iterator<Item = (Item<'_>, Item<'_>)> {
-        let plain = match self.body.get() {
-            Form::Special(expiring) => &expiring.plain,
-            Form::Packed(_) | Form::Large(_) => self,
-        };
-        let (pack, table) = match plain.body.get() {
+        let (pack, table) = match self.body.get() {
             Form::Packed(pack) => (Some(Pairs(pack.iter())), None),
             Form::Large(table) => (None, Some(table.iter())),
-            Form::Special(_) => unreachable!("expiring hashes do not nest"),
         };
         let records = table.into_iter().flatten();
         pack.into_iter().flatten().chain(records.map(items_of))
@@ -356,7 +220,6 @@ impl Hash {
                 Pairs(pack.iter()).for_each(|(field, value)| visit(field, value));
                 0
             }
-            Form::Special(expiring) => expiring.plain.scan(cursor, visit),
             Form::Large(table) => table
                 .scan(cursor, |found| visit(Item::Bytes(found.field), Item::Bytes(found.value))),
         }
@@ -372,7 +235,6 @@ impl Hash {
                 Some((field, pack.read(next).0))
             }
             Form::Large(table) => table.random(random).map(items_of),
-            Form::Special(expiring) => expiring.plain.random(random),
         }
     }
 
@@ -386,27 +248,21 @@ impl Hash {
                 })
             });
         }
-        self.body = Body::large(table);
+        self.body.convert(Body::large(table));
     }
 
     /// Runs one step of defragmentation. Returns the next position if more steps are needed.
     pub(crate) fn defragment(&mut self, step: DefragStep, defrag: &mut Defrag) -> Option<u128> {
         self.body.relocate(defrag);
-        match self.body.get_mut() {
-            Form::Packed(_) => None,
-            Form::Large(table) => table.defragment(step, defrag),
-            Form::Special(expiring) => {
-                expiring.expiries.relocate(defrag);
-                let Form::Large(table) = expiring.plain.body.get_mut() else {
-                    return expiring.plain.defragment(step, defrag);
-                };
-                // Updating the two trees costs far more than moving a record.
-                let step = DefragStep { budget: step.budget.div_ceil(16), ..step };
-                table.defragment_with(step, defrag, |record, defrag| {
+        match self.body.split_mut() {
+            (Form::Large(table), None) => table.defragment(step, defrag),
+            (Form::Large(table), Some(expiries)) => {
+                table.defragment_with(step.with_ttls(), defrag, |record, defrag| {
                     record.relocate(defrag);
-                    expiring.expiries.defragment_field(record.view().field, defrag);
+                    expiries.defragment_field(record.view().field, defrag);
                 })
             }
+            _ => None,
         }
     }
 }
@@ -489,30 +345,30 @@ mod tests {
         for field in ["a", "b", "c"] {
             hash.insert(field.as_bytes(), b"1", &limits);
         }
-        hash.set_field_expiry(b"absent", Some(UnixMillis(5)));
+        hash.set_member_expiry(b"absent", Some(UnixMillis(5)));
         assert_eq!((hash.encoding(), hash.next_expiry()), (Encoding::ListPack, None));
-        hash.set_field_expiry(b"a", Some(UnixMillis(50)));
-        hash.set_field_expiry(b"b", Some(UnixMillis(20)));
+        hash.set_member_expiry(b"a", Some(UnixMillis(50)));
+        hash.set_member_expiry(b"b", Some(UnixMillis(20)));
         assert_eq!(hash.encoding(), Encoding::ListPackEx);
         assert_eq!(hash.next_expiry(), Some(UnixMillis(20)));
         assert!(hash.as_pack().is_none(), "the packed form alone would not be all of it");
         hash.set_value(b"b", b"2", &limits);
-        assert_eq!(hash.field_expiry(b"b"), Some(UnixMillis(20)), "a new value may keep the TTL");
+        assert_eq!(hash.member_expiry(b"b"), Some(UnixMillis(20)), "a new value may keep the TTL");
         hash.insert(b"b", b"3", &limits);
-        assert_eq!(hash.field_expiry(b"b"), None, "or clear it");
+        assert_eq!(hash.member_expiry(b"b"), None, "or clear it");
         hash.insert(b"d", b"1", &limits);
         assert_eq!(hash.encoding(), Encoding::HashTable);
-        hash.set_field_expiry(b"d", Some(UnixMillis(50)));
-        assert_eq!(hash.clone().field_expiries().count(), 2);
+        hash.set_member_expiry(b"d", Some(UnixMillis(50)));
+        assert_eq!(hash.clone().member_expiries().count(), 2);
         assert!(
-            !hash.has_expired_fields(UnixMillis(50)),
+            !hash.has_expired_members(UnixMillis(50)),
             "in its last millisecond a field is there"
         );
-        assert!(hash.has_expired_fields(UnixMillis(51)) && !hash.is_fully_expired(UnixMillis(51)));
+        assert!(hash.has_expired_members(UnixMillis(51)) && !hash.is_fully_expired(UnixMillis(51)));
         assert_eq!(hash.take_expired(UnixMillis(51)), [Box::from(&b"a"[..]), Box::from(&b"d"[..])]);
         assert_eq!((hash.len(), hash.next_expiry()), (2, None));
-        hash.set_field_expiry(b"b", Some(UnixMillis(60)));
-        hash.set_field_expiry(b"c", Some(UnixMillis(70)));
+        hash.set_member_expiry(b"b", Some(UnixMillis(60)));
+        hash.set_member_expiry(b"c", Some(UnixMillis(70)));
         assert!(!hash.is_fully_expired(UnixMillis(70)) && hash.is_fully_expired(UnixMillis(71)));
     }
 

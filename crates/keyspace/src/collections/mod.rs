@@ -12,9 +12,9 @@ mod blob;
 mod chunk;
 mod codec;
 mod expiries;
+mod expiring;
 mod frozen;
 mod hash;
-mod hash_view;
 mod index;
 mod intset;
 mod item;
@@ -26,12 +26,13 @@ mod set;
 mod stream;
 mod tree;
 mod vector;
+mod view;
 mod zset;
 
 pub use array::{Array, ArrayElement, ArrayLayout, Decimal};
+pub use expiring::Expiring;
 pub use frozen::{Frozen, FrozenHash, FrozenSet, FrozenZSet};
 pub use hash::Hash;
-pub use hash_view::HashView;
 pub use intset::IntSet;
 pub use item::Item;
 pub use list::{End, List, ListIter, ListIterBack, ListNode};
@@ -45,6 +46,7 @@ pub use vector::{
     DIM_MAX, InvalidVectors, LINKS_DEFAULT, LINKS_MAX, LINKS_MIN, Projection, Quantization,
     StoredVector, VectorQuery, VectorSearch, VectorSet, VectorSetLoader, VectorShape,
 };
+pub use view::{HashView, SetView, View, ZSetView};
 pub use zset::{LexBound, ScoreBound, SortedIter, SortedIterBack, SortedSet};
 
 /// The part of a collection to defragment in one step.
@@ -58,6 +60,11 @@ pub(crate) struct DefragStep {
 }
 
 impl DefragStep {
+    /// Updating the expiry times costs far more than moving a record.
+    fn with_ttls(self) -> DefragStep {
+        DefragStep { budget: self.budget.div_ceil(16), ..self }
+    }
+
     /// The indexes to visit out of `len` items that have `weight` allocations each, and the next
     /// position.
     fn range(self, len: usize, weight: usize) -> (std::ops::Range<usize>, Option<u128>) {

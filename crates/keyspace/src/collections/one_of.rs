@@ -1,7 +1,8 @@
 //! A tagged pointer to one of up to three encodings of a collection.
 //!
 //! Every small collection pays for the bytes stored inline in its entry, so only one pointer is
-//! stored. Its low bits, which alignment leaves free, identify the encoding.
+//! stored. Its low bits, which alignment leaves free, identify the encoding. A collection
+//! whose members have TTLs is boxed together with them, so that other collections do not grow.
 //!
 //! **Invariant:** the tag identifies the type that the word was created from.
 #![allow(unsafe_code)]
@@ -11,12 +12,15 @@ use std::ptr::NonNull;
 
 use slotward_types::{Defrag, Relocate};
 
+use super::expiries::Expiries;
+
 /// Required pointer alignment, and therefore the number of available tags.
 pub(crate) const TAG_ALIGN: usize = 8;
 
 const PACKED: usize = 0;
 const LARGE: usize = 1;
 const SPECIAL: usize = 2;
+const WITH_TTLS: usize = 3;
 
 /// One of the three encodings, owned or borrowed.
 pub(crate) enum Form<P, L, S> {
@@ -132,7 +136,13 @@ pub(crate) struct OneOf<P: Taggable, L: Taggable, S: Taggable> {
     owns: PhantomData<(P, L, S)>,
 }
 
-// SAFETY: a `OneOf` owns only a `P`, an `L` or an `S`, all of which are `Send`.
+/// The pointee for [`WITH_TTLS`]. `plain` never has that tag.
+struct WithTtls<T> {
+    plain: T,
+    expiries: Expiries,
+}
+
+// SAFETY: a `OneOf` owns only expiry times and a `P`, an `L` or an `S`, all of which are `Send`.
 unsafe impl<P: Taggable + Send, L: Taggable + Send, S: Taggable + Send> Send for OneOf<P, L, S> {}
 // SAFETY: a shared reference gives only shared access to the active variant, which is `Sync`.
 unsafe impl<P: Taggable + Sync, L: Taggable + Sync, S: Taggable + Sync> Sync for OneOf<P, L, S> {}
@@ -167,15 +177,95 @@ impl<P: Taggable, L: Taggable, S: Taggable> OneOf<P, L, S> {
         self.word.addr().get() % TAG_ALIGN
     }
 
+    #[inline]
+    fn with_ttls(&self) -> Option<&WithTtls<Self>> {
+        // SAFETY: the tag identifies the word's type.
+        (self.tag() == WITH_TTLS).then(|| unsafe { Box::<WithTtls<Self>>::lend(&self.word) })
+    }
+
+    #[inline]
+    fn with_ttls_mut(&mut self) -> Option<&mut WithTtls<Self>> {
+        // SAFETY: the tag identifies the word's type.
+        (self.tag() == WITH_TTLS)
+            .then(|| unsafe { Box::<WithTtls<Self>>::lend_mut(&mut self.word) })
+    }
+
+    #[inline]
+    fn plain_mut(&mut self) -> &mut Self {
+        if self.tag() == WITH_TTLS {
+            &mut self.with_ttls_mut().expect("checked above").plain
+        } else {
+            self
+        }
+    }
+
+    /// The members' expiry times, if any member has ever had a TTL.
+    #[inline]
+    pub(crate) fn expiries(&self) -> Option<&Expiries> {
+        Some(&self.with_ttls()?.expiries)
+    }
+
+    #[inline]
+    pub(crate) fn expiries_mut(&mut self) -> Option<&mut Expiries> {
+        Some(&mut self.with_ttls_mut()?.expiries)
+    }
+
+    pub(crate) fn expiries_or_new(&mut self) -> &mut Expiries {
+        if self.tag() != WITH_TTLS {
+            // Ownership passes to `plain`: overwriting the word drops nothing.
+            let plain = Self { word: self.word, owns: PhantomData };
+            let boxed = Box::new(WithTtls { plain, expiries: Expiries::default() });
+            self.word = boxed.into_word().map_addr(|address| address | WITH_TTLS);
+        }
+        self.expiries_mut().expect("added above")
+    }
+
+    #[inline]
+    pub(crate) fn clear_expiry(&mut self, member: &[u8]) {
+        if let Some(expiries) = self.expiries_mut() {
+            expiries.remove(member);
+        }
+    }
+
+    /// Adds a copy of another collection's expiry times.
+    pub(crate) fn with_expiries_of(mut self, other: &Self) -> Self {
+        if let Some(expiries) = other.expiries() {
+            *self.expiries_or_new() = expiries.clone();
+        }
+        self
+    }
+
+    /// The heap usage of the expiry times.
+    #[inline]
+    pub(crate) fn expiry_bytes(&self) -> usize {
+        self.expiries().map_or(0, |expiries| size_of::<WithTtls<Self>>() + expiries.heap_bytes())
+    }
+
+    /// Changes the encoding, and keeps the expiry times.
+    pub(crate) fn convert(&mut self, plain: Self) {
+        assert!(plain.tag() != WITH_TTLS, "expiry times do not nest");
+        *self.plain_mut() = plain;
+    }
+
+    /// Mutably borrows the active variant and the expiry times.
+    pub(crate) fn split_mut(&mut self) -> (FormMut<'_, P, L, S>, Option<&mut Expiries>) {
+        if self.tag() != WITH_TTLS {
+            return (self.get_mut(), None);
+        }
+        let WithTtls { plain, expiries } = self.with_ttls_mut().expect("checked above");
+        (plain.get_mut(), Some(expiries))
+    }
+
     /// Borrows the active variant.
     #[inline]
     pub(crate) fn get(&self) -> FormRef<'_, P, L, S> {
+        let plain = self.with_ttls().map_or(self, |boxed| &boxed.plain);
         // SAFETY: the tag identifies the word's type.
         unsafe {
-            match self.tag() {
-                PACKED => Form::Packed(P::lend(&self.word)),
-                LARGE => Form::Large(L::lend(&self.word)),
-                _ => Form::Special(S::lend(&self.word)),
+            match plain.tag() {
+                PACKED => Form::Packed(P::lend(&plain.word)),
+                LARGE => Form::Large(L::lend(&plain.word)),
+                _ => Form::Special(S::lend(&plain.word)),
             }
         }
     }
@@ -183,12 +273,13 @@ impl<P: Taggable, L: Taggable, S: Taggable> OneOf<P, L, S> {
     /// Mutably borrows the active variant.
     #[inline]
     pub(crate) fn get_mut(&mut self) -> FormMut<'_, P, L, S> {
+        let plain = self.plain_mut();
         // SAFETY: the tag identifies the word's type.
         unsafe {
-            match self.tag() {
-                PACKED => Form::Packed(P::lend_mut(&mut self.word)),
-                LARGE => Form::Large(L::lend_mut(&mut self.word)),
-                _ => Form::Special(S::lend_mut(&mut self.word)),
+            match plain.tag() {
+                PACKED => Form::Packed(P::lend_mut(&mut plain.word)),
+                LARGE => Form::Large(L::lend_mut(&mut plain.word)),
+                _ => Form::Special(S::lend_mut(&mut plain.word)),
             }
         }
     }
@@ -203,6 +294,7 @@ impl<P: Taggable, L: Taggable, S: Taggable> Drop for OneOf<P, L, S> {
             match self.tag() {
                 PACKED => drop(P::from_word(word)),
                 LARGE => drop(L::from_word(word)),
+                WITH_TTLS => drop(Box::<WithTtls<Self>>::from_word(word)),
                 _ => drop(S::from_word(word)),
             }
         }
@@ -230,6 +322,12 @@ where
             match tag {
                 PACKED => relocated(P::from_word(word), defrag),
                 LARGE => relocated(L::from_word(word), defrag),
+                WITH_TTLS => {
+                    let mut boxed = Box::<WithTtls<Self>>::from_word(word);
+                    boxed.plain.relocate(defrag);
+                    boxed.expiries.relocate(defrag);
+                    relocated(boxed, defrag)
+                }
                 _ => relocated(S::from_word(word), defrag),
             }
         };

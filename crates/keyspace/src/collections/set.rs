@@ -19,7 +19,7 @@ use crate::value::{Encoding, EncodingLimits, parse_int};
 /// An unordered set of strings.
 pub struct Set {
     /// `Special` is the intset encoding.
-    body: Body,
+    pub(super) body: Body,
 }
 
 type Body = OneOf<Pack, Box<Index<MemberRecord>>, IntSet>;
@@ -40,7 +40,7 @@ impl Clone for Set {
                 Body::large(copy)
             }
         };
-        Set { body }
+        Set { body: body.with_expiries_of(&self.body) }
     }
 }
 
@@ -136,11 +136,12 @@ impl Set {
 
     /// Heap usage in bytes.
     pub fn heap_bytes(&self) -> usize {
-        match self.body.get() {
+        let members = match self.body.get() {
             Form::Special(ints) => ints.allocated_bytes(),
             Form::Packed(pack) => pack.allocated_bytes(),
             Form::Large(table) => table.heap_bytes(),
-        }
+        };
+        members + self.body.expiry_bytes()
     }
 
     /// Whether `member` is in the set.
@@ -225,6 +226,7 @@ impl Set {
 
     /// Removes a member. Returns whether it was present.
     pub fn remove(&mut self, member: &[u8]) -> bool {
+        self.body.clear_expiry(member);
         match self.body.get_mut() {
             Form::Special(ints) => parse_int(member).is_some_and(|number| ints.remove(number)),
             Form::Packed(pack) => {
@@ -271,11 +273,6 @@ impl Set {
 
     /// Removes a member selected by `random` and passes it to `visit`.
     pub fn pop_with<R>(&mut self, random: u64, visit: impl FnOnce(&[u8]) -> R) -> Option<R> {
-        if let Form::Large(table) = self.body.get_mut() {
-            let member = table.random(random)?.to_vec();
-            table.remove(table.hash(&member), &member);
-            return Some(visit(&member));
-        }
         let member = self.random(random)?.to_vec();
         self.remove(&member);
         Some(visit(&member))
@@ -284,7 +281,7 @@ impl Set {
     fn convert_to_pack(&mut self) {
         let mut pack = Pack::new();
         self.iter().for_each(|item| pack.push_back(item));
-        self.body = Body::packed(pack);
+        self.body.convert(Body::packed(pack));
     }
 
     fn convert_to_table(&mut self) {
@@ -294,14 +291,22 @@ impl Set {
                 table.insert(table.hash(member), MemberRecord::new(member));
             });
         }
-        self.body = Body::large(table);
+        self.body.convert(Body::large(table));
     }
 
     /// Runs one step of defragmentation. Returns the next position if more steps are needed.
     pub(crate) fn defragment(&mut self, step: DefragStep, defrag: &mut Defrag) -> Option<u128> {
         self.body.relocate(defrag);
-        let Form::Large(table) = self.body.get_mut() else { return None };
-        table.defragment(step, defrag)
+        match self.body.split_mut() {
+            (Form::Large(table), None) => table.defragment(step, defrag),
+            (Form::Large(table), Some(expiries)) => {
+                table.defragment_with(step.with_ttls(), defrag, |record, defrag| {
+                    record.relocate(defrag);
+                    expiries.defragment_field(record.member(), defrag);
+                })
+            }
+            _ => None,
+        }
     }
 }
 

@@ -13,6 +13,7 @@ use slotward_types::{Defrag, Relocate};
 
 use super::DefragStep;
 use super::codec;
+use super::expiries::Expiries;
 use super::frozen::FrozenZSet;
 use super::has_duplicates;
 use super::hash::Pairs;
@@ -27,12 +28,12 @@ use crate::value::{Encoding, EncodingLimits};
 
 /// Members with scores, which are never NaN.
 pub struct SortedSet {
-    body: Body,
+    pub(super) body: Body,
 }
 
 type Body = OneOf<Pack, Box<LargeZSet>, Never>;
 
-struct LargeZSet {
+pub(super) struct LargeZSet {
     // The tree points into the records, so it is declared (and dropped) first.
     tree: Tree<ScorePtr>,
     index: Index<ScoreRecord>,
@@ -94,10 +95,11 @@ impl LexBound<'_> {
 
 impl Clone for SortedSet {
     fn clone(&self) -> Self {
-        match self.body.get() {
-            Form::Packed(pack) => SortedSet { body: Body::packed(pack.clone()) },
-            Form::Large(_) => SortedSet { body: Body::large(self.to_large()) },
-        }
+        let body = match self.body.get() {
+            Form::Packed(pack) => Body::packed(pack.clone()),
+            Form::Large(_) => Body::large(self.to_large()),
+        };
+        SortedSet { body: body.with_expiries_of(&self.body) }
     }
 }
 
@@ -184,11 +186,12 @@ impl SortedSet {
 
     /// Heap usage in bytes. The tree's share is estimated.
     pub fn heap_bytes(&self) -> usize {
-        match self.body.get() {
+        let members = match self.body.get() {
             Form::Packed(pack) => pack.allocated_bytes(),
             // A leaf entry takes 16 bytes, and leaves are about three quarters full.
             Form::Large(large) => large.index.heap_bytes() + large.tree.len() * 22,
-        }
+        };
+        members + self.body.expiry_bytes()
     }
 
     /// Prefetches the scores of these members of a large set.
@@ -196,6 +199,11 @@ impl SortedSet {
         if let Form::Large(large) = self.body.get() {
             large.index.prefetch(members);
         }
+    }
+
+    /// Whether `member` is in the set.
+    pub fn contains(&self, member: &[u8]) -> bool {
+        self.score(member).is_some()
     }
 
     /// The score of a member.
@@ -255,6 +263,7 @@ impl SortedSet {
 
     /// Removes a member and returns its score.
     pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
+        self.body.clear_expiry(member);
         match self.body.get_mut() {
             Form::Packed(pack) => {
                 let at = pack.find(member, 2)?;
@@ -357,6 +366,7 @@ impl SortedSet {
         if count == 0 {
             return;
         }
+        self.clear_expiries(ranks.start, count);
         match self.body.get_mut() {
             Form::Packed(pack) => {
                 let at = pack.seek(ranks.start * 2).expect("the ranks were checked");
@@ -372,6 +382,7 @@ impl SortedSet {
     pub fn pop_with<R>(&mut self, end: End, visit: impl FnOnce(Item<'_>, f64) -> R) -> Option<R> {
         let last = self.len().checked_sub(1)?;
         let rank = if end == End::Front { 0 } else { last };
+        self.clear_expiries(rank, 1);
         match self.body.get_mut() {
             Form::Packed(pack) => {
                 let at = pack.seek(rank * 2).expect("the set is not empty");
@@ -406,6 +417,16 @@ impl SortedSet {
         self.iter_from(rank).next()
     }
 
+    /// Clears the TTLs of `count` members, starting at `rank`.
+    #[inline]
+    fn clear_expiries(&mut self, rank: usize, count: usize) {
+        let Some(mut expiries) = self.body.expiries_mut().map(std::mem::take) else { return };
+        for (member, _) in self.iter_from(rank).take(count) {
+            member.with_bytes(|member| expiries.remove(member));
+        }
+        *self.body.expiries_or_new() = expiries;
+    }
+
     fn to_large(&self) -> Box<LargeZSet> {
         let mut large = Box::new(LargeZSet { tree: Tree::new(), index: Index::new() });
         for (member, score) in self.iter() {
@@ -415,7 +436,7 @@ impl SortedSet {
     }
 
     fn make_large(&mut self) -> &mut LargeZSet {
-        self.body = Body::large(self.to_large());
+        self.body.convert(Body::large(self.to_large()));
         match self.body.get_mut() {
             Form::Large(large) => large,
             Form::Packed(_) => unreachable!("converted above"),
@@ -425,8 +446,8 @@ impl SortedSet {
     /// Runs one step of defragmentation. Returns the next position if more steps are needed.
     pub(crate) fn defragment(&mut self, step: DefragStep, defrag: &mut Defrag) -> Option<u128> {
         self.body.relocate(defrag);
-        let Form::Large(large) = self.body.get_mut() else { return None };
-        large.defragment(step, defrag)
+        let (Form::Large(large), expiries) = self.body.split_mut() else { return None };
+        large.defragment(if expiries.is_some() { step.with_ttls() } else { step }, expiries, defrag)
     }
 }
 
@@ -472,7 +493,12 @@ impl LargeZSet {
     }
 
     /// Positions count the buckets first, then the ranks.
-    fn defragment(&mut self, step: DefragStep, defrag: &mut Defrag) -> Option<u128> {
+    fn defragment(
+        &mut self,
+        step: DefragStep,
+        mut expiries: Option<&mut Expiries>,
+        defrag: &mut Defrag,
+    ) -> Option<u128> {
         let LargeZSet { tree, index } = self;
         let buckets = index.buckets() as u128;
         let Some(position) = step.position.checked_sub(buckets) else {
@@ -487,6 +513,9 @@ impl LargeZSet {
         while rank < ranks.end {
             rank += tree.defragment_leaf(rank, defrag, &mut |ptr, defrag| {
                 ptr.member().clone_into(&mut member);
+                if let Some(expiries) = &mut expiries {
+                    expiries.defragment_field(&member, defrag);
+                }
                 index.update(index.hash(&member), &member, |mut record| {
                     record.relocate(defrag);
                     *ptr = record.view().ptr;

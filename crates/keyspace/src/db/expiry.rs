@@ -3,7 +3,7 @@
 use slotward_types::{Slot, UnixMillis};
 
 use super::{Db, ExpiredFields, ExpiryPolicy};
-use crate::collections::Hash;
+
 use crate::counters::DbCounter;
 use crate::entry::{Entry, EntryView, VOLATILE};
 use crate::expiry::{ExpiryIndex, KeyDeadline};
@@ -228,16 +228,16 @@ impl<'a> Db<'a> {
         self.discard(entry);
     }
 
-    /// Removes and records up to `max` expired fields of a hash, earliest first, and returns their
-    /// count. Does nothing if the key is not a hash.
+    /// Removes and records up to `max` expired fields or members, earliest first, and returns their
+    /// count.
     pub(super) fn expire_fields(&mut self, db: DbIndex, key: &Key<'_>, max: usize) -> usize {
         self.end_borrow();
         let selected_db = std::mem::replace(&mut self.index, db);
         let actor = std::mem::take(&mut self.actor);
         let (now, mut removed) = (self.now, 0);
         let raw = self.table_mut(db, key.slot).find_mut(key.hash, key.bytes).map(|cell| cell.raw());
-        if let Some(Ok(hash)) = raw.map(|raw| self.collection_mut_raw::<Hash>(key, raw)) {
-            let (fields, emptied) = (hash.take_expired_up_to(now, max), hash.is_empty());
+        if let Some((kind, members)) = raw.and_then(|raw| self.expiring_mut_raw(key, raw)) {
+            let (fields, emptied) = (members.take_expired(now, max), members.member_count() == 0);
             if fields.is_empty() {
                 self.mark_unchanged();
             }
@@ -254,6 +254,7 @@ impl<'a> Db<'a> {
             if !fields.is_empty() {
                 let key = key.bytes.into();
                 self.cold().expired_fields.push(ExpiredFields {
+                    kind,
                     db,
                     key,
                     fields,

@@ -17,7 +17,7 @@ fn add(world: &Fixture, number: u32) {
         let [hash, set, zset, list] = KEYS.map(|key| db.key(key.as_bytes()));
         let fields = db.hash_or_new(&hash).unwrap();
         fields.insert(&member, &member, limits);
-        fields.set_field_expiry(&member, Some(UnixMillis(5_000_000)));
+        fields.set_member_expiry(&member, Some(UnixMillis(5_000_000)));
         db.set_or_new(&set).unwrap().insert(&member, limits);
         db.zset_or_new(&zset).unwrap().insert(&member, f64::from(number % 7), limits);
         db.list_or_new(&list).unwrap().push(End::Back, &member, limits);

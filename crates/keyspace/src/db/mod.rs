@@ -18,14 +18,14 @@ use bytes::Bytes;
 use slotward_types::{Slot, UnixMillis};
 
 use crate::access::AccessClock;
-use crate::collections::Hash;
+
 use crate::entry::{Entry, EntryView};
 use crate::hash::Key;
 use crate::keyspace::{DbIndex, Keyspace};
 use crate::listen::{DbEvent, DbEvents};
 use crate::lock::Locked;
 use crate::table::{Table, Thin};
-use crate::value::EncodingLimits;
+use crate::value::{EncodingLimits, Kind, Value};
 use crate::watch::Watch;
 
 /// How to treat an expired key.
@@ -50,16 +50,18 @@ pub enum SetExpiry {
     At(UnixMillis),
 }
 
-/// Expired fields removed from a hash.
+/// Expired fields or members removed from a collection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExpiredFields {
     /// The database.
     pub db: DbIndex,
-    /// The key of the hash.
+    /// The collection's type.
+    pub kind: Kind,
+    /// The collection's key.
     pub key: Box<[u8]>,
     /// The fields, earliest first.
     pub fields: Vec<Box<[u8]>>,
-    /// Whether the hash became empty and its key was deleted.
+    /// Whether the collection became empty and its key was deleted.
     pub key_deleted: bool,
 }
 
@@ -71,7 +73,7 @@ struct MutBorrow {
     /// The entry, which does not move until `end_borrow`.
     raw: u64,
     memory_before: usize,
-    /// The earliest field expiry time before the borrow, for hashes.
+    /// The earliest field expiry time before the borrow.
     expiry_before: Option<UnixMillis>,
     /// Set by [`Db::mark_unchanged`].
     unchanged: bool,
@@ -82,8 +84,8 @@ struct MutBorrow {
 struct ColdState {
     expired_keys: Vec<(DbIndex, Box<[u8]>)>,
     expired_fields: Vec<ExpiredFields>,
-    /// On a replica, a temporary copy of a hash without its expired fields.
-    filtered_hash: Option<Box<Hash>>,
+    /// On a replica, a temporary copy of a collection without its expired members.
+    filtered_value: Option<Value>,
     /// See [`Db::share_request`].
     request: Option<(Bytes, usize)>,
 }
@@ -251,7 +253,7 @@ impl<'a> Db<'a> {
         self.cold.as_mut().map(|cold| std::mem::take(&mut cold.expired_keys)).unwrap_or_default()
     }
 
-    /// Like [`Db::take_expired`], for hash fields.
+    /// Like [`Db::take_expired`], for fields and members.
     #[inline]
     pub fn take_expired_fields(&mut self) -> Vec<ExpiredFields> {
         self.cold.as_mut().map(|cold| std::mem::take(&mut cold.expired_fields)).unwrap_or_default()

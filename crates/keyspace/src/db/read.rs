@@ -8,12 +8,14 @@ use slotward_timeseries::Series;
 use slotward_types::UnixMillis;
 
 use super::{Db, ExpiryPolicy};
-use crate::collections::{Array, Hash, HashView, List, Set, SortedSet, Stream, VectorSet};
+use crate::collections::{
+    Array, Expiring, HashView, List, SetView, Stream, VectorSet, View, ZSetView,
+};
 use crate::entry::{Collection, Entry, EntryView, Foreign, collection_at};
 use crate::hash::Key;
 use crate::listen::DbEvent;
 use crate::table::Thin;
-use crate::value::{Kind, ObjectInfo, Str, ValueRef, WrongType};
+use crate::value::{Kind, ObjectInfo, Str, Value, ValueRef, WrongType};
 
 impl Db<'_> {
     /// The key's stored entry, even if expired.
@@ -32,13 +34,13 @@ impl Db<'_> {
             return None;
         }
         let raw = occupied.raw();
-        match view.hash() {
-            Some(hash) if hash.has_expired_fields(self.now) => self.handle_expired_fields(key, raw),
+        match view.field_expiry() {
+            Some(at) if self.now > at => self.handle_expired_fields(key, raw),
             _ => Some(raw),
         }
     }
 
-    /// Applies the expiry policy to a hash with expired fields. Returns its entry if any field
+    /// Applies the expiry policy to a collection with expired members. Returns its entry if any member
     /// remains visible.
     #[cold]
     fn handle_expired_fields(&mut self, key: &Key<'_>, raw: u64) -> Option<u64> {
@@ -49,37 +51,31 @@ impl Db<'_> {
             }
             ExpiryPolicy::Hide => {
                 // SAFETY: the entry is live; the view is not kept.
-                let hash = unsafe { <Entry as Thin>::view(raw) }.hash();
-                let is_expired = hash.is_some_and(|hash| hash.is_fully_expired(self.now));
+                let is_expired = unsafe { <Entry as Thin>::view(raw) }.is_fully_expired(self.now);
                 (!is_expired).then_some(raw)
             }
             ExpiryPolicy::Ignore => Some(raw),
         }
     }
 
-    /// Under `Hide`, prepares a copy of the key's hash without its expired fields. Returns `true`
+    /// Under `Hide`, prepares a copy of the key's value without its expired members. Returns `true`
     /// if the caller must use that copy.
-    fn prepare_filtered_hash(&mut self, key: &Key<'_>) -> bool {
+    fn prepare_filtered_value(&mut self, key: &Key<'_>) -> bool {
         if self.policy != ExpiryPolicy::Hide || self.live_entry(key).is_none() {
             return false;
         }
-        let hash = self.stored_entry(key).and_then(EntryView::hash);
-        let due = hash.filter(|hash| hash.has_expired_fields(self.now));
-        let filtered_hash = due.map(|hash| {
-            let mut filtered_hash = hash.clone();
-            filtered_hash.take_expired(self.now);
-            Box::new(filtered_hash)
-        });
-        let is_filtered = filtered_hash.is_some();
+        let filtered_value =
+            self.stored_entry(key).and_then(|entry| entry.value().without_expired(self.now));
+        let is_filtered = filtered_value.is_some();
         if is_filtered || self.cold.is_some() {
-            self.cold().filtered_hash = filtered_hash;
+            self.cold().filtered_value = filtered_value;
         }
         is_filtered
     }
 
-    /// The copy made by [`Db::prepare_filtered_hash`].
-    fn filtered_hash(&self) -> Option<&Hash> {
-        self.cold.as_ref()?.filtered_hash.as_deref()
+    /// The copy made by [`Db::prepare_filtered_value`].
+    fn filtered_value(&self) -> Option<ValueRef<'_>> {
+        self.cold.as_ref()?.filtered_value.as_ref().map(Value::as_ref)
     }
 
     /// Applies the expiry policy to an expired key. Returns `true` if it counts as present.
@@ -136,24 +132,25 @@ impl Db<'_> {
 
     /// The value of the key, whatever its type.
     pub fn value(&mut self, key: &Key<'_>) -> Option<ValueRef<'_>> {
-        if self.prepare_filtered_hash(key) {
+        if self.prepare_filtered_value(key) {
             self.lookup_and_touch(key)?;
-            return self.filtered_hash().map(ValueRef::Hash);
+            return self.filtered_value();
         }
         self.lookup_and_touch(key).map(EntryView::value)
     }
 
     /// The key's value, of any type. Does not touch the key.
     pub fn peek(&mut self, key: &Key<'_>) -> Option<ValueRef<'_>> {
-        let is_filtered = self.prepare_filtered_hash(key);
+        let is_filtered = self.prepare_filtered_value(key);
         self.lookup(key)?;
         if is_filtered {
-            return self.filtered_hash().map(ValueRef::Hash);
+            return self.filtered_value();
         }
         self.stored_entry(key).map(EntryView::value)
     }
 
-    /// Returns the values of several keys. Duplicate keys are allowed.
+    /// Returns the values of several keys. Duplicate keys are allowed. The caller hides
+    /// expired members: see [`Db::hidden_before`].
     pub fn values(&mut self, keys: &[Key<'_>]) -> Vec<Option<ValueRef<'_>>> {
         // Remove expired keys first: nothing may change while values are borrowed.
         let is_live: Vec<bool> =
@@ -205,6 +202,36 @@ impl Db<'_> {
         }
     }
 
+    /// The argument for [`View::new`].
+    #[inline]
+    pub fn hidden_before(&self) -> Option<UnixMillis> {
+        (self.policy == ExpiryPolicy::Hide).then_some(self.now)
+    }
+
+    #[inline]
+    fn view<C: Collection + Expiring>(
+        &mut self,
+        key: &Key<'_>,
+    ) -> Result<Option<View<'_, C>>, WrongType> {
+        let hidden_before = self.hidden_before();
+        Ok(self.collection(key)?.map(|stored| View::new(stored, hidden_before)))
+    }
+
+    /// The hash, set or sorted set at the key.
+    ///
+    /// # Errors
+    /// When the key holds another type than `kind`.
+    pub fn expiring(
+        &mut self,
+        key: &Key<'_>,
+        kind: Kind,
+    ) -> Result<Option<View<'_, dyn Expiring + '_>>, WrongType> {
+        let hidden_before = self.hidden_before();
+        let Some(value) = self.lookup_and_touch(key).map(EntryView::value) else { return Ok(None) };
+        let stored = value.as_expiring().filter(|_| value.kind() == kind).ok_or(WrongType)?;
+        Ok(Some(View::new(stored, hidden_before)))
+    }
+
     /// The list at the key.
     ///
     /// # Errors
@@ -218,24 +245,23 @@ impl Db<'_> {
     /// # Errors
     /// When the key holds another type.
     pub fn hash(&mut self, key: &Key<'_>) -> Result<Option<HashView<'_>>, WrongType> {
-        let hidden_before = (self.policy == ExpiryPolicy::Hide).then_some(self.now);
-        Ok(self.collection(key)?.map(|hash| HashView::new(hash, hidden_before)))
+        self.view(key)
     }
 
     /// The set at the key.
     ///
     /// # Errors
     /// When the key holds another type.
-    pub fn set(&mut self, key: &Key<'_>) -> Result<Option<&Set>, WrongType> {
-        self.collection(key)
+    pub fn set(&mut self, key: &Key<'_>) -> Result<Option<SetView<'_>>, WrongType> {
+        self.view(key)
     }
 
     /// The sorted set at the key.
     ///
     /// # Errors
     /// When the key holds another type.
-    pub fn zset(&mut self, key: &Key<'_>) -> Result<Option<&SortedSet>, WrongType> {
-        self.collection(key)
+    pub fn zset(&mut self, key: &Key<'_>) -> Result<Option<ZSetView<'_>>, WrongType> {
+        self.view(key)
     }
 
     /// The stream at the key.

@@ -3,7 +3,7 @@
 use slotward_types::Slot;
 
 use super::{Db, ExpiryPolicy};
-use crate::collections::Hash;
+
 use crate::entry::EntryView;
 use crate::table::{bucket_of, mix};
 use crate::value::EntryRef;
@@ -20,9 +20,8 @@ impl Db<'_> {
     }
 
     fn is_visible(&self, entry: EntryView<'_>) -> bool {
-        let is_expired = |hash: &Hash| hash.is_fully_expired(self.now);
         self.policy == ExpiryPolicy::Ignore
-            || !entry.is_expired(self.now) && !entry.hash().is_some_and(is_expired)
+            || !entry.is_expired(self.now) && !entry.is_fully_expired(self.now)
     }
 
     /// Visits the bucket at `cursor` (0 to start) and returns the next cursor, or 0 when done.

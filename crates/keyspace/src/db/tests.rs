@@ -589,7 +589,7 @@ fn with_fields(world: &Fixture, key: &str, expiry_times: &[(&str, Option<i64>)])
         let hash = db.hash_or_new(key).unwrap();
         for (field, at) in expiry_times {
             hash.insert(field.as_bytes(), b"v", limits);
-            hash.set_field_expiry(field.as_bytes(), at.map(UnixMillis));
+            hash.set_member_expiry(field.as_bytes(), at.map(UnixMillis));
         }
     });
 }
@@ -643,7 +643,7 @@ fn fields_are_actively_expired() {
     with_fields(&world, "{t}2", &[("a", Some(now + 7))]);
     with_fields(&world, "{t}3", &[("a", Some(now + 9))]);
     // Later changes must be tracked too.
-    world.with("{t}3", |db, key| db.hash_mut(key).unwrap().unwrap().set_field_expiry(b"a", None));
+    world.with("{t}3", |db, key| db.hash_mut(key).unwrap().unwrap().set_member_expiry(b"a", None));
     let slot = world.keyspace.key(b"{t}1").slot;
     let expire = |world: &Fixture| {
         world.with("{t}1", |db, _| {

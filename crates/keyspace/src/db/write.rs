@@ -12,7 +12,7 @@ use slotward_timeseries::{Label, Series};
 use slotward_types::{Slot, UnixMillis};
 
 use super::{Db, ExpiryPolicy, MutBorrow, SetExpiry};
-use crate::collections::{Array, Hash, List, Set, SortedSet, Stream, VectorSet};
+use crate::collections::{Array, Expiring, Hash, List, Set, SortedSet, Stream, VectorSet};
 use crate::counters::DbCounter;
 use crate::entry::{
     Collection, Entry, EntryView, Foreign, Payload, SHARED_BYTES_MIN, can_share, collection_at,
@@ -21,7 +21,7 @@ use crate::hash::Key;
 use crate::keyspace::DbIndex;
 use crate::listen::DbEvent;
 use crate::table::{Bucket, OccupiedEntry, Table, Thin};
-use crate::value::{Str, Value, ValueRef, WrongType, parse_int};
+use crate::value::{Kind, Str, Value, ValueRef, WrongType, parse_int};
 
 /// Values with at least this many elements are freed lazily, via
 /// [`crate::Keyspace::take_lazy_free`].
@@ -246,6 +246,29 @@ impl<'a> Db<'a> {
     /// When the key holds another type.
     pub fn zset_mut(&mut self, key: &Key<'_>) -> Result<Option<&mut SortedSet>, WrongType> {
         self.collection_mut(key)
+    }
+
+    /// Mutably borrows the key's hash, set or sorted set. Call [`Db::mark_unchanged`] if it is not
+    /// modified.
+    pub fn expiring_mut(&mut self, key: &Key<'_>) -> Option<&mut dyn Expiring> {
+        let raw = self.live_entry(key)?;
+        Some(self.expiring_mut_raw(key, raw)?.1)
+    }
+
+    pub(super) fn expiring_mut_raw(
+        &mut self,
+        key: &Key<'_>,
+        raw: u64,
+    ) -> Option<(Kind, &mut dyn Expiring)> {
+        // SAFETY: the entry is live; the view is not kept.
+        let kind = unsafe { <Entry as Thin>::view(raw) }.value().kind();
+        let collection: &mut dyn Expiring = match kind {
+            Kind::Hash => self.collection_mut_raw::<Hash>(key, raw).ok()?,
+            Kind::Set => self.collection_mut_raw::<Set>(key, raw).ok()?,
+            Kind::ZSet => self.collection_mut_raw::<SortedSet>(key, raw).ok()?,
+            _ => return None,
+        };
+        Some((kind, collection))
     }
 
     /// Mutably borrows the key's stream. Call [`Db::mark_unchanged`] if it is not modified.

@@ -1,6 +1,6 @@
 //! Serializes a key as the commands that recreate it.
 
-use slotward_keyspace::Value;
+use slotward_keyspace::{Expiring, Value};
 use slotward_resp::encode_command;
 use slotward_types::UnixMillis;
 
@@ -18,11 +18,11 @@ pub fn write_entry(out: &mut Vec<u8>, key: &[u8], value: &Value, expires_at: Opt
             elements.begin(b"RPUSH", 1);
             list.iter().for_each(|item| item.with_bytes(|item| elements.push(&[item])));
         }
-        Value::Set(set) => {
+        Value::Set(set) if set.next_expiry().is_none() => {
             elements.begin(b"SADD", 1);
             set.iter().for_each(|item| item.with_bytes(|item| elements.push(&[item])));
         }
-        Value::ZSet(zset) => {
+        Value::ZSet(zset) if zset.next_expiry().is_none() => {
             elements.begin(b"ZADD", 2);
             for (member, score) in zset.iter() {
                 member
@@ -35,7 +35,7 @@ pub fn write_entry(out: &mut Vec<u8>, key: &[u8], value: &Value, expires_at: Opt
                 field.with_bytes(|field| value.with_bytes(|value| elements.push(&[field, value])));
             }
             elements.flush();
-            for (field, at) in hash.field_expiries() {
+            for (field, at) in hash.member_expiries() {
                 let at = at.0.to_string();
                 let args = [b"HPEXPIREAT", key, at.as_bytes(), b"FIELDS", b"1", field];
                 encode_command(elements.out, args);
@@ -44,7 +44,9 @@ pub fn write_entry(out: &mut Vec<u8>, key: &[u8], value: &Value, expires_at: Opt
         Value::Json(document) => {
             encode_command(elements.out, [&b"JSON.SET"[..], key, b".", &document.to_text()]);
         }
-        Value::Stream(_)
+        Value::Set(_)
+        | Value::ZSet(_)
+        | Value::Stream(_)
         | Value::Array(_)
         | Value::VectorSet(_)
         | Value::Sketch(_)
@@ -122,7 +124,7 @@ mod tests {
         (0..65).for_each(|_| list.push_back(b"e", &limits));
         let mut hash = Hash::new();
         hash.insert(b"f", b"v", &limits);
-        hash.set_field_expiry(b"f", Some(UnixMillis(5)));
+        hash.set_member_expiry(b"f", Some(UnixMillis(5)));
         let mut zset = SortedSet::new();
         zset.insert(b"a", f64::NEG_INFINITY, &limits);
         zset.insert(b"b", 0.1, &limits);

@@ -239,7 +239,7 @@ fn fields_expire_in_batches() {
         let hash = db.hash_or_new(key).unwrap();
         for field in 0..1000u32 {
             hash.insert(&field.to_le_bytes(), b"v", limits);
-            hash.set_field_expiry(&field.to_le_bytes(), Some(ends));
+            hash.set_member_expiry(&field.to_le_bytes(), Some(ends));
         }
     });
     world.now.0 += 1;

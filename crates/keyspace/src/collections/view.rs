@@ -1,0 +1,241 @@
+//! Read-only views that hide expired members without removing them.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use slotward_types::UnixMillis;
+
+use super::{Expiring, Hash, Item, LexBound, ScoreBound, Set, SortedSet};
+use crate::table::mix;
+
+/// A reader's view of a collection. On a replica it hides expired members, which remain stored until
+/// the master removes them.
+#[derive(Debug)]
+pub struct View<'a, C: ?Sized> {
+    stored: &'a C,
+    /// Members that expired before this time are hidden. `None` if no member is hidden.
+    hidden_before: Option<UnixMillis>,
+}
+
+/// A view of a hash.
+pub type HashView<'a> = View<'a, Hash>;
+/// A view of a set.
+pub type SetView<'a> = View<'a, Set>;
+/// A view of a sorted set. Ranks count only the visible members.
+pub type ZSetView<'a> = View<'a, SortedSet>;
+
+impl<C: ?Sized> Clone for View<'_, C> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<C: ?Sized> Copy for View<'_, C> {}
+
+impl<'a, C: Expiring + ?Sized> View<'a, C> {
+    /// Creates a view that hides members that expired before `hidden_before`, if given.
+    #[inline]
+    pub fn new(stored: &'a C, hidden_before: Option<UnixMillis>) -> Self {
+        View { stored, hidden_before: hidden_before.filter(|now| stored.has_expired_members(*now)) }
+    }
+
+    /// Number of visible members.
+    #[inline]
+    pub fn len(self) -> usize {
+        let hidden =
+            self.hidden_before.and_then(|now| Some(self.stored.expiries()?.expired_len(now)));
+        self.stored.member_count() - hidden.unwrap_or(0)
+    }
+
+    /// Whether no member is visible.
+    pub fn is_empty(self) -> bool {
+        self.len() == 0
+    }
+
+    /// Whether the member exists and is visible.
+    #[inline]
+    pub fn contains(self, member: &[u8]) -> bool {
+        self.stored.has_member(member) && !self.hides(member)
+    }
+
+    /// The member's expiry time, if any.
+    pub fn member_expiry(self, member: &[u8]) -> Option<UnixMillis> {
+        self.stored.member_expiry(member).filter(|at| Some(*at) >= self.hidden_before)
+    }
+
+    /// Whether any visible member has a TTL.
+    pub fn has_ttls(self) -> bool {
+        self.stored
+            .expiries()
+            .and_then(|expiries| expiries.latest())
+            .is_some_and(|at| Some(at) >= self.hidden_before)
+    }
+
+    #[inline]
+    fn hides(self, member: &[u8]) -> bool {
+        self.hidden_before
+            .is_some_and(|now| self.stored.member_expiry(member).is_some_and(|at| now > at))
+    }
+
+    #[inline]
+    fn shows(self, member: Item<'_>) -> bool {
+        self.hidden_before.is_none() || !member.with_bytes(|member| self.hides(member))
+    }
+
+    fn hidden(self) -> Vec<Box<[u8]>> {
+        self.hidden_before
+            .and_then(|now| Some(self.stored.expiries()?.expired(now, usize::MAX)))
+            .unwrap_or_default()
+    }
+
+    /// Draws until `draw` returns a visible member. Falls back to `nth` if most have expired.
+    fn sample<T>(
+        self,
+        random: u64,
+        draw: impl Fn(u64) -> Option<T>,
+        nth: impl FnOnce(usize) -> Option<T>,
+    ) -> Option<T> {
+        const DRAWS_MAX: u64 = 32;
+        draw(random)
+            .or_else(|| (0..DRAWS_MAX).find_map(|round| draw(mix(random ^ mix(round)))))
+            .or_else(|| nth(random.checked_rem(self.len() as u64)? as usize))
+    }
+}
+
+impl<'a> HashView<'a> {
+    /// The value of a field.
+    #[inline]
+    pub fn get(self, field: &[u8]) -> Option<Item<'a>> {
+        self.stored.get(field).filter(|_| !self.hides(field))
+    }
+
+    /// All fields with their values.
+    pub fn iter(self) -> impl Iterator<Item = (Item<'a>, Item<'a>)> {
+        // Collecting the expired fields once is faster than an expiry lookup per field.
+        let hidden = BTreeSet::from_iter(self.hidden());
+        self.stored.iter().filter(move |(field, _)| {
+            hidden.is_empty() || !field.with_bytes(|field| hidden.contains(field))
+        })
+    }
+
+    /// Runs one scan step, like [`Hash::scan`].
+    pub fn scan(self, cursor: u64, visit: &mut dyn FnMut(Item<'_>, Item<'_>)) -> u64 {
+        self.stored.scan(cursor, &mut |field, value| {
+            if self.shows(field) {
+                visit(field, value);
+            }
+        })
+    }
+
+    /// Returns a field and its value, selected by `random`.
+    pub fn random(self, random: u64) -> Option<(Item<'a>, Item<'a>)> {
+        let draw = |random| self.stored.random(random).filter(|(field, _)| self.shows(*field));
+        self.sample(random, draw, |index| self.iter().nth(index))
+    }
+}
+
+impl<'a> SetView<'a> {
+    /// All members.
+    pub fn iter(self) -> impl Iterator<Item = Item<'a>> {
+        self.stored.iter().filter(move |member| self.shows(*member))
+    }
+
+    /// Runs one scan step, like [`Set::scan`].
+    pub fn scan(self, cursor: u64, visit: &mut dyn FnMut(Item<'_>)) -> u64 {
+        self.stored.scan(cursor, &mut |member| {
+            if self.shows(member) {
+                visit(member);
+            }
+        })
+    }
+
+    /// Returns a member selected by `random`.
+    pub fn random(self, random: u64) -> Option<Item<'a>> {
+        let draw = |random| self.stored.random(random).filter(|member| self.shows(*member));
+        self.sample(random, draw, |index| self.iter().nth(index))
+    }
+}
+
+impl<'a> ZSetView<'a> {
+    /// The score of a member.
+    #[inline]
+    pub fn score(self, member: &[u8]) -> Option<f64> {
+        self.stored.score(member).filter(|_| !self.hides(member))
+    }
+
+    /// The member's rank and score.
+    pub fn rank(self, member: &[u8]) -> Option<(usize, f64)> {
+        let (rank, score) = self.stored.rank(member).filter(|_| !self.hides(member))?;
+        Some((self.visible_ranks(0..rank).end, score))
+    }
+
+    /// See [`SortedSet::ranks_by_score`].
+    pub fn ranks_by_score(self, min: ScoreBound, max: ScoreBound) -> Range<usize> {
+        self.visible_ranks(self.stored.ranks_by_score(min, max))
+    }
+
+    /// See [`SortedSet::ranks_by_lex`].
+    pub fn ranks_by_lex(self, min: LexBound<'_>, max: LexBound<'_>) -> Range<usize> {
+        self.visible_ranks(self.stored.ranks_by_lex(min, max))
+    }
+
+    /// All members with their scores, ascending.
+    pub fn iter(self) -> impl Iterator<Item = (Item<'a>, f64)> {
+        self.iter_from(0)
+    }
+
+    /// Iterates in ascending order from `rank`.
+    pub fn iter_from(self, rank: usize) -> impl Iterator<Item = (Item<'a>, f64)> {
+        self.stored.iter_from(self.stored_rank(rank)).filter(move |(member, _)| self.shows(*member))
+    }
+
+    /// The members with ranks below `end`, descending.
+    pub fn iter_back_from(self, end: usize) -> impl Iterator<Item = (Item<'a>, f64)> {
+        self.stored
+            .iter_back_from(self.stored_rank(end))
+            .filter(move |(member, _)| self.shows(*member))
+    }
+
+    /// Runs one scan step, like [`SortedSet::scan`].
+    pub fn scan(self, cursor: u64, visit: &mut dyn FnMut(Item<'_>, f64)) -> u64 {
+        self.stored.scan(cursor, &mut |member, score| {
+            if self.shows(member) {
+                visit(member, score);
+            }
+        })
+    }
+
+    /// Returns a member and its score, selected by `random`.
+    pub fn random(self, random: u64) -> Option<(Item<'a>, f64)> {
+        let draw = |random| self.stored.random(random).filter(|(member, _)| self.shows(*member));
+        self.sample(random, draw, |rank| self.iter_from(rank).next())
+    }
+
+    #[inline]
+    fn visible_ranks(self, stored: Range<usize>) -> Range<usize> {
+        if self.hidden_before.is_none() {
+            return stored;
+        }
+        let hidden = self.hidden_ranks();
+        let visible = |rank| rank - hidden.partition_point(|other| *other < rank);
+        visible(stored.start)..visible(stored.end)
+    }
+
+    #[inline]
+    fn stored_rank(self, visible: usize) -> usize {
+        if self.hidden_before.is_none() || visible == 0 {
+            return visible;
+        }
+        self.hidden_ranks()
+            .into_iter()
+            .fold(visible, |rank, hidden| rank + usize::from(hidden <= rank))
+    }
+
+    #[cold]
+    fn hidden_ranks(self) -> Vec<usize> {
+        let mut ranks: Vec<_> =
+            self.hidden().iter().filter_map(|member| Some(self.stored.rank(member)?.0)).collect();
+        ranks.sort_unstable();
+        ranks
+    }
+}
