@@ -245,6 +245,28 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Immediate(tracking::caching),
         ),
         NodeCommand::new(
+            subcommand(
+                "maint_notifications",
+                -3,
+                NODE,
+                "8.2.0",
+                "Enables or disables push messages about handovers and slot moves.",
+                &[ON_OFF[0], Arg::string("type").token("MOVING-ENDPOINT-TYPE").optional()],
+            ),
+            Handler::Immediate(maint_notifications),
+        ),
+        NodeCommand::new(
+            subcommand(
+                "capa",
+                -3,
+                NODE,
+                "8.0.0",
+                "Declares capabilities of the client, such as `redirect`.",
+                &[Arg::string("capability").multiple()],
+            ),
+            Handler::Immediate(capa),
+        ),
+        NodeCommand::new(
             subcommand("help", 2, ANYTIME, "5.0.0", "Lists the subcommands.", &[]),
             Handler::Immediate(help),
         ),
@@ -389,6 +411,44 @@ fn no_evict(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
+fn maint_notifications(call: &mut NodeCall<'_>) -> CommandResult {
+    let on = parse_on_off(call)?;
+    let takes_endpoint = match call.argv.len() {
+        3 => true,
+        5 if call.is_word(3, "MOVING-ENDPOINT-TYPE") => {
+            match call.text(4).to_ascii_lowercase().as_str() {
+                "internal-ip" | "internal-fqdn" => true,
+                "external-ip" | "external-fqdn" | "none" => false,
+                _ => return Err(CmdError::text("ERR unknown moving-endpoint-type")),
+            }
+        }
+        _ => return Err(CmdError::Syntax),
+    };
+    // These ports hide the topology.
+    let client = &call.conn.client;
+    client.set_flag(
+        mark::MAINTENANCE,
+        on && !call.conn.is_proxy_client() && !client.has_flag(mark::READER),
+    );
+    client.set_flag(mark::MOVING_ENDPOINT, takes_endpoint && !client.has_flag(mark::MASTER_ONLY));
+    for notification in call.node.maintenance.running() {
+        call.conn
+            .mailbox
+            .put_notification(&notification, &call.live.settings.client_output_buffer_limit.pubsub);
+    }
+    call.reply.ok();
+    Ok(())
+}
+
+/// Unknown capabilities are ignored, as in Valkey.
+fn capa(call: &mut NodeCall<'_>) -> CommandResult {
+    if (2..call.argv.len()).any(|index| call.is_word(index, "REDIRECT")) {
+        call.conn.client.set_flag(mark::REDIRECT, true);
+    }
+    call.reply.ok();
+    Ok(())
+}
+
 fn no_touch(call: &mut NodeCall<'_>) -> CommandResult {
     let on = parse_on_off(call)?;
     call.conn.client.set_flag(mark::NO_TOUCH, on);
@@ -417,11 +477,9 @@ fn write_acks(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 fn pause(call: &mut NodeCall<'_>) -> CommandResult {
-    let timeout = call
-        .int(2)
-        .ok()
-        .and_then(|ms| u64::try_from(ms).ok())
-        .ok_or(CmdError::text("ERR timeout is not an integer or out of range"))?;
+    let timeout =
+        call.int(2).map_err(|_| CmdError::text("ERR timeout is not an integer or out of range"))?;
+    let timeout = u64::try_from(timeout).map_err(|_| CmdError::text("ERR timeout is negative"))?;
     let mode = match call.argv.len() {
         3 => Paused::Everything,
         4 if call.is_word(3, "ALL") => Paused::Everything,
@@ -466,6 +524,7 @@ fn help(call: &mut NodeCall<'_>) -> CommandResult {
             "    IP <ip> | NAME <name> | LIB-NAME <name> | LIB-VER <version> | FLAGS <flags> | DB <db>",
             "    (each also with NOT- in front) | MAXAGE <seconds> | IDLE <seconds> | SKIPME yes|no",
             "REPLY ON|OFF|SKIP",
+            "CAPA <capability> ... | MAINT_NOTIFICATIONS ON|OFF [MOVING-ENDPOINT-TYPE <type>]",
             "PAUSE <milliseconds> [WRITE|ALL] | UNPAUSE",
             "NO-EVICT ON|OFF | NO-TOUCH ON|OFF",
             "WRITE-ACKS ASYNC|INSYNC|DEFAULT | MAX-STALENESS <milliseconds>",

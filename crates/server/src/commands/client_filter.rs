@@ -1,5 +1,6 @@
 //! Filters for `CLIENT LIST` and `CLIENT KILL`. A client must match all conditions.
 
+use std::mem::discriminant;
 use std::sync::atomic::Ordering;
 
 use slotward_commands::{CmdError, parse_integer};
@@ -22,6 +23,7 @@ enum Condition {
     LibVersion(String),
     Flags(String),
     Db(u16),
+    CanRedirect,
     AgeSeconds(i64),
     IdleSeconds(i64),
 }
@@ -64,6 +66,13 @@ const OPTIONS: &[(&str, bool, ParseValue)] = &[
             text_error(format!("ERR DB number should be between 0 and {}", count - 1))
         })
     }),
+    ("CAPA", true, |call, at| match call.arg(at) {
+        b"r" => Ok(Condition::CanRedirect),
+        _ => Err(text_error(format!(
+            "ERR Unknown capa found in the provided filter: {}",
+            call.text(at)
+        ))),
+    }),
     ("MAXAGE", false, |call, at| seconds(call, at, "maxage").map(Condition::AgeSeconds)),
     ("IDLE", false, |call, at| seconds(call, at, "idle").map(Condition::IdleSeconds)),
 ];
@@ -73,9 +82,11 @@ fn text_error(text: String) -> CmdError {
 }
 
 fn seconds(call: &NodeCall<'_>, at: usize, name: &str) -> Result<i64, CmdError> {
-    parse_integer(call.arg(at))
-        .filter(|seconds| *seconds > 0)
-        .ok_or_else(|| text_error(format!("ERR {name} is not an integer or out of range")))
+    match parse_integer(call.arg(at)) {
+        Some(seconds @ 1..) => Ok(seconds),
+        Some(_) => Err(text_error(format!("ERR {name} should be greater than 0"))),
+        None => Err(text_error(format!("ERR {name} is not an integer or out of range"))),
+    }
 }
 
 fn client_kind(call: &NodeCall<'_>, index: usize) -> Result<&'static str, CmdError> {
@@ -118,7 +129,7 @@ impl Filter {
             if name == "ID" {
                 let ids = ids(call, at)?;
                 at += ids.len();
-                filter.conditions.push((is_negated, Condition::Ids(ids)));
+                filter.add(is_negated, Condition::Ids(ids));
                 continue;
             }
             if word == "SKIPME" {
@@ -132,11 +143,25 @@ impl Filter {
                     *known == name && (*may_be_negated || !is_negated)
                 });
                 let (_, _, parse_value) = known.ok_or(CmdError::Syntax)?;
-                filter.conditions.push((is_negated, parse_value(call, at)?));
+                filter.add(is_negated, parse_value(call, at)?);
             }
             at += 1;
         }
         Ok(filter)
+    }
+
+    /// A repeated option replaces the earlier value, but IDs, flags and negations add up.
+    fn add(&mut self, is_negated: bool, condition: Condition) {
+        let earlier = self.conditions.iter_mut().find(|(was_negated, other)| {
+            !is_negated && !was_negated && discriminant(other) == discriminant(&condition)
+        });
+        match (earlier, condition) {
+            (Some((_, Condition::Ids(ids))), Condition::Ids(more)) => ids.extend(more),
+            (None | Some((_, Condition::Flags(_))), condition) => {
+                self.conditions.push((is_negated, condition))
+            }
+            (Some((_, earlier)), condition) => *earlier = condition,
+        }
     }
 
     /// Returns the matching connections, oldest first.
@@ -182,6 +207,7 @@ fn matches_client(condition: &Condition, client: &Client, call: &NodeCall<'_>) -
             let letters = client.flag_letters();
             flags.chars().all(|flag| letters.contains(flag))
         }
+        Condition::CanRedirect => client.has_flag(mark::REDIRECT),
         Condition::Db(db) => client.db.load(Ordering::Relaxed) == *db,
         Condition::AgeSeconds(seconds) => is_older_than(client.connected_at.0, *seconds),
         Condition::IdleSeconds(seconds) => {

@@ -171,7 +171,9 @@ fn reset(call: &mut NodeCall<'_>) -> CommandResult {
     call.conn.refresh_ack_mode(call.role, call.live.waits_in_sync);
     call.conn.reply_mode = ReplyMode::On;
     call.conn.set_account(call.node.acl.implicit_account());
-    call.conn.client.set_flag(mark::READONLY | mark::NO_EVICT | mark::NO_TOUCH, false);
+    call.conn
+        .client
+        .set_flag(mark::READONLY | mark::NO_EVICT | mark::NO_TOUCH | mark::MAINTENANCE, false);
     call.conn.client.names.lock().name.clear();
     call.conn.set_protocol(Protocol::Resp2, call.reply);
     call.reply.simple("RESET");

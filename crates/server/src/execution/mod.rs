@@ -39,6 +39,7 @@ use crate::node::Node;
 
 /// Call after the served slots change. Notifies affected blocked, tracking and subscribed clients.
 pub(crate) fn on_slots_changed(node: &Node) {
+    node.maintenance.on_topology(&node.pubsub, &node.maintenance_context());
     blocking::on_slots_changed(node);
     node.tracking.on_slots_changed(|slot| node.may_read(slot));
     node.pubsub.on_slots_changed(&node.slot_map.load());

@@ -27,6 +27,7 @@ use crate::platform::stream::Stream;
 use crate::platform::working_memory;
 use crate::services::clients::mark;
 use crate::services::pause::Paused;
+use crate::services::pubsub::deliver_pending;
 
 /// Waits for the requirements of the command at `index`, then runs it. Returns `false` if it must
 /// be retried.
@@ -57,6 +58,8 @@ pub(crate) async fn wait(
         Wait::MoreSlots => run_with_dynamic_slots(batch, buffer, index).await,
         Wait::Script(reason) => run_script(batch, buffer, index, reason).await,
         Wait::Pause(writes) => {
+            // A maintenance notification must precede the pause that it announces.
+            deliver_pending(batch.worker);
             batch.flush(stream).await?;
             batch.conn.client.set_flag(mark::BLOCKED, true);
             batch.worker.node.pause.wait(writes).await;
@@ -66,6 +69,7 @@ pub(crate) async fn wait(
         }
         Wait::Exec => {
             if batch.worker.node.pause.data_mode() != Paused::Nothing {
+                deliver_pending(batch.worker);
                 batch.flush(stream).await?;
             }
             transaction::exec(batch).await?;

@@ -2,12 +2,14 @@
 
 use slotward_commands::{CmdError, CommandId, CommandLookup};
 use slotward_resp::Args;
+use slotward_resp::Protocol;
 
 use crate::execution::call::CommandResult;
 use crate::execution::conn::ReplyMode;
 use crate::execution::execute::{ExecutionContext, Flow};
 use crate::execution::writing::REPLY_FLUSH_BYTES;
 use crate::platform::clock::Ticks;
+use crate::services::clients::mark;
 use crate::services::pubsub;
 
 impl ExecutionContext<'_> {
@@ -32,7 +34,38 @@ impl ExecutionContext<'_> {
             return flow;
         }
         self.worker.stats.command(id.index()).rejected.add(1);
+        if text.starts_with("READONLY")
+            && let Some((host, port)) = self.master_for_redirect()
+        {
+            return self.reply_error(&format!("REDIRECT {host}:{port}"));
+        }
+        if text.starts_with("READONLY") && self.redirect_writer() {
+            self.conn.closing = true;
+            return Flow::Next;
+        }
         self.reply_error(text)
+    }
+
+    /// The master's address, for a client that has sent `CLIENT CAPA redirect`.
+    fn master_for_redirect(&self) -> Option<(String, u16)> {
+        let client = &self.conn.client;
+        (client.has_flag(mark::REDIRECT)
+            && !client.has_flag(mark::READER)
+            && !self.node.is_cluster())
+        .then(|| self.node.replication.master_address())?
+    }
+
+    /// Sends `MOVING` in place of an error. Clients retry the command if the connection then closes.
+    fn redirect_writer(&mut self) -> bool {
+        self.conn.client.has_flag(mark::MAINTENANCE)
+            && self.conn.protocol == Protocol::Resp3
+            && self.conn.pending_effects.is_none()
+            && !self.node.is_cluster()
+            && self.node.maintenance.redirect(
+                &self.conn.client,
+                &self.admission.live.settings,
+                self.reply,
+            )
     }
 
     #[cold]

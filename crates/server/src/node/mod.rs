@@ -59,6 +59,7 @@ use crate::services::eviction;
 use crate::services::held_replies::HeldReplies;
 use crate::services::http_port::HttpPort;
 use crate::services::listening::ListenSockets;
+use crate::services::maintenance::{Maintenance, MaintenanceContext};
 use crate::services::observe::Observe;
 use crate::services::pause::{Pause, Paused};
 use crate::services::pressure::Pressure;
@@ -182,6 +183,8 @@ pub(crate) struct Node {
     pub(crate) http_port: HttpPort,
     /// The proxy ports.
     pub(crate) proxy: Proxy,
+    /// Maintenance notifications.
+    pub(crate) maintenance: Maintenance,
     /// The runtime that accepts connections, once started.
     pub(crate) accept_runtime: OnceLock<Handle>,
     workers: OnceLock<Vec<Inbox>>,
@@ -299,6 +302,7 @@ impl Node {
             listen_sockets: ListenSockets::default(),
             http_port: HttpPort::default(),
             proxy: Proxy::default(),
+            maintenance: Maintenance::default(),
             accept_runtime: OnceLock::new(),
             workers: OnceLock::new(),
             applier: OnceLock::new(),
@@ -464,6 +468,19 @@ impl Node {
             self.stats.shared.on_expired(keys, fields);
         }
         keys + hashes.len()
+    }
+
+    pub(crate) fn maintenance_context(&self) -> MaintenanceContext {
+        MaintenanceContext {
+            map: self.slot_map.load_full(),
+            settings: self.live.load().settings.clone(),
+        }
+    }
+
+    /// Resumes the clients after a change of master, or after an attempt at one.
+    pub(crate) fn end_handover(&self, successor: Option<(String, u16)>) {
+        self.maintenance.end_handover(&self.pubsub, &self.maintenance_context(), successor);
+        self.pause.release_hold();
     }
 
     /// Whether this node, as master or replica, serves reads of the slot's keys and shard channels.

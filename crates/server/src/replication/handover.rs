@@ -215,6 +215,7 @@ async fn run(node: &Arc<Node>, attempt: &Attempt, request: FailoverRequest) {
             attempt.abort_notify.notify_one();
         }
     }
+    node.maintenance.begin_handover(&node.pubsub, &node.maintenance_context());
     node.barrier.run(|| node.pause.hold(Paused::Writes, Millis(u64::MAX))).await;
     let timeout = timeout.saturating_sub(started.elapsed());
     let ready = tokio::select! {
@@ -227,11 +228,11 @@ async fn run(node: &Arc<Node>, attempt: &Attempt, request: FailoverRequest) {
             request.target.clone().filter(|_| request.is_forced)
         }
     };
-    match ready {
+    match ready.clone() {
         Some((host, port)) => hand_over(node, attempt, host, port).await,
         None => tracing::info!("FAILOVER aborted"),
     }
-    node.pause.release_hold();
+    node.end_handover(ready.filter(|_| !node.role.load().is_master()));
     *node.replication.handover.current.lock() = None;
 }
 

@@ -78,6 +78,12 @@ pub(crate) mod mark {
     pub(super) const FORWARDED: u32 = 1 << 23;
     /// A client of a cluster's proxy port.
     pub(crate) const PROXY_CLIENT: u32 = 1 << 24;
+    /// Receives maintenance notifications.
+    pub(crate) const MAINTENANCE: u32 = 1 << 25;
+    /// Can connect to an internal address in `MOVING`.
+    pub(crate) const MOVING_ENDPOINT: u32 = 1 << 26;
+    /// Sent `CLIENT CAPA redirect`.
+    pub(crate) const REDIRECT: u32 = 1 << 27;
 }
 
 /// The letter that `CLIENT LIST` shows for each flag.
@@ -492,7 +498,7 @@ impl Client {
              psub={patterns} ssub={shard_channels} multi={} qbuf={input} qbuf-free={} argv-mem=0 \
              multi-mem={} rbs=0 rbp=0 obl=0 oll={} omem={output} tot-mem={} events={} cmd={command} \
              user={} redir={} resp={} lib-name={} lib-ver={} watch={} io-thread={} \
-             tot-net-in={received} tot-net-out={sent} tot-cmds={commands}",
+             tot-net-in={received} tot-net-out={sent} tot-cmds={commands} capa={}",
             self.id,
             self.address(),
             self.local(),
@@ -515,6 +521,7 @@ impl Client {
             names.lib_version,
             self.watched_keys.load(Ordering::Relaxed),
             self.worker,
+            if self.has_flag(mark::REDIRECT) { "r" } else { "" }
         )
     }
 }
@@ -601,9 +608,9 @@ impl Clients {
 
     /// Aggregates statistics over all clients.
     pub(crate) fn totals(&self) -> ClientTotals {
-        let mut totals = ClientTotals::default();
+        let (mut totals, now) = (ClientTotals::default(), clock::unix_now());
         // A single pass: there may be many clients, and the lock blocks writers.
-        self.registered.read().values().for_each(|client| totals.add(client));
+        self.registered.read().values().for_each(|client| totals.add(client, now));
         totals
     }
 }
@@ -615,6 +622,8 @@ pub(crate) struct ClientTotals {
     pub(crate) connections: u64,
     /// Connections other than replicas and the master.
     pub(crate) clients: u64,
+    /// Clients that sent a command in the last half second.
+    pub(crate) active: u64,
     /// Blocked clients.
     pub(crate) blocked: u64,
     /// Blocked clients with a timeout.
@@ -637,7 +646,8 @@ pub(crate) struct ClientTotals {
 }
 
 impl ClientTotals {
-    fn add(&mut self, client: &Client) {
+    fn add(&mut self, client: &Client, now: UnixMillis) {
+        self.active += u64::from(now.0 - client.last_active.load(Ordering::Relaxed) < 512);
         let flag = |bits| u64::from(client.has_flag(bits));
         let watched_keys = u64::from(client.watched_keys.load(Ordering::Relaxed));
         self.connections += 1;

@@ -10,6 +10,7 @@ pub(crate) mod fencing;
 pub(crate) mod held_replies;
 pub(crate) mod http_port;
 pub(crate) mod listening;
+pub(crate) mod maintenance;
 pub(crate) mod observe;
 pub(crate) mod pause;
 pub(crate) mod pressure;

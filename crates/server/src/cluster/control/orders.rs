@@ -91,7 +91,7 @@ impl DataPlaneControl {
                 let role_word = role.load();
                 if role_word.is_master() && role_word.epoch() == epoch {
                     role.set_lease(until);
-                    self.node.pause.release_hold();
+                    self.node.end_handover(None);
                 }
             }
         }
@@ -154,9 +154,10 @@ impl DataPlaneControl {
                 let before = node.role.load();
                 self.set_role(false, epoch);
                 node.moves.step_down().await;
+                let successor = (host.clone(), port);
                 let order = FollowOrder { epoch, master, identity: self.me, host, port };
                 let end = replication.follow(node, order).await;
-                node.pause.release_hold();
+                node.end_handover(Some(successor));
                 if before.is_master() && before.epoch() > Epoch(0) {
                     return Some(NodeEvent::HistoryEnded { epoch: before.epoch(), end });
                 }
@@ -176,7 +177,7 @@ impl DataPlaneControl {
                     // The node serves no slots, so split brain is impossible.
                     node.role.set_lease(Millis(u64::MAX));
                 }
-                node.pause.release_hold();
+                node.end_handover(None);
             }
             Order::ApplySharedState(kind, common) => self.apply_shared_state(kind, common).await,
             Order::FlushData { reply, to } => {
@@ -245,6 +246,9 @@ impl DataPlaneControl {
     /// paused rather than refused: most master changes take a fraction of the maximum pause.
     async fn drain_and_release_lease(&self) {
         let node = &self.node;
+        if node.role.load().is_master() {
+            node.maintenance.begin_handover(&node.pubsub, &node.maintenance_context());
+        }
         let until = clock::boot_now() + PAUSE_MAX;
         // Commands waiting on a paused slot must not execute when its move is abandoned.
         node.pause.hold(Paused::Everything, until);

@@ -150,7 +150,7 @@ pub(super) async fn become_unmanaged(node: &Arc<Node>, me: NodeId, released: Rel
     *node.sentinel_group.lock().await = None;
     crate::execution::blocking::on_role_changed(node);
     node.in_sync.tick();
-    node.pause.release_hold();
+    node.end_handover(None);
 }
 
 /// The error for a local release while a sentinel is reachable.

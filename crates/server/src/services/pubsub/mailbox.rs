@@ -19,6 +19,7 @@ use slotward_types::Millis;
 use super::message::{Body, Scope, head};
 use crate::platform::clock;
 use crate::services::clients::{Client, mark};
+use crate::services::maintenance::Notification;
 
 /// Memory overhead of a queued message, excluding its shared body.
 const OVERHEAD_BYTES: usize = size_of::<QueuedMessage>();
@@ -142,6 +143,18 @@ impl Mailbox {
     /// Queues a message, or disconnects the client if that exceeds its limit.
     pub(crate) fn put(&self, body: &Body, limit: &BufferLimit) {
         self.enqueue(head(self.protocol()), body, limit);
+    }
+
+    /// Queues a maintenance notification if the client wants it. Returns whether it does.
+    pub(crate) fn put_notification(
+        &self,
+        notification: &Notification,
+        limit: &BufferLimit,
+    ) -> bool {
+        notification
+            .render(&self.client, self.protocol())
+            .inspect(|body| self.put(body, limit))
+            .is_some()
     }
 
     /// Like [`Mailbox::put`] for a simple string, which is the same in RESP2 and RESP3.

@@ -20,6 +20,7 @@ mod mailbox;
 mod message;
 mod push_queue;
 
+use crate::services::maintenance::Notification;
 use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -265,6 +266,12 @@ impl PubSub {
             Scope::Pattern => self.patterns.read().len(),
             _ => self.shards.iter().map(|shard| shard.lock().names(scope).len()).sum(),
         }
+    }
+
+    pub(crate) fn notify_maintenance(&self, notification: &Arc<Notification>) {
+        self.push_queues
+            .iter()
+            .for_each(|queue| queue.put(Delivery::Maintenance(Arc::clone(notification))));
     }
 
     /// Call this after a change of the slots served here, or of the topology.

@@ -17,6 +17,7 @@ use tokio::sync::Notify;
 use super::mailbox::Mailbox;
 use super::message::{Body, Scope, invalidation, redirect_broken};
 use crate::services::clients::{Client, mark};
+use crate::services::maintenance::Notification;
 
 /// Queued bytes per worker above which publishers get backpressure.
 const CONGESTED_BYTES: u64 = 32 << 20;
@@ -59,6 +60,8 @@ pub(crate) enum Delivery {
         /// The encoded line.
         body: Body,
     },
+    /// For all clients that have enabled maintenance notifications.
+    Maintenance(Arc<Notification>),
     /// Slot ownership has changed.
     SlotsChanged,
 }
@@ -70,7 +73,9 @@ impl Delivery {
             Delivery::Invalidated { keys, .. } => {
                 keys.iter().flat_map(|keys| keys.iter()).map(|key| key.len() + 16).sum()
             }
-            Delivery::RedirectBroken { .. } | Delivery::SlotsChanged => 0,
+            Delivery::RedirectBroken { .. } | Delivery::Maintenance(_) | Delivery::SlotsChanged => {
+                0
+            }
         };
         (content + size_of::<Delivery>()) as u64
     }
@@ -215,6 +220,11 @@ impl LocalSubscribers {
                 }
                 1
             }
+            Delivery::Maintenance(notification) => self
+                .mailboxes
+                .values()
+                .filter(|mailbox| mailbox.put_notification(notification, limit))
+                .count(),
             Delivery::SlotsChanged => 1,
         }
     }

@@ -1,0 +1,224 @@
+//! Maintenance notifications: RESP3 push messages about handovers and slot moves.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use slotward_config::Settings;
+use slotward_resp::{Protocol, Reply};
+use slotward_topology::{MoveId, SlotMap, SlotRanges, Viewpoint};
+use slotward_types::{NodeId, UnixMillis};
+
+use crate::platform::clock;
+use crate::services::clients::{Client, mark};
+use crate::services::pubsub::PubSub;
+
+/// The duration announced for a handover, and how long writers are redirected after it.
+const GRACE_SECONDS: i64 = 15;
+/// Some clients expect a JSON list of shard IDs.
+const SHARD_IDS: &[u8] = b"[\"1\"]";
+
+/// One message, which is rendered per client.
+#[derive(Debug)]
+pub(crate) struct Notification {
+    /// Clients deduplicate by this number across nodes, so it is a time rather than a counter.
+    sequence: i64,
+    is_end: bool,
+    slots: SlotRanges,
+    context: MaintenanceContext,
+}
+
+/// The node's state at the time of a notification.
+#[derive(Debug, Clone)]
+pub(crate) struct MaintenanceContext {
+    pub(crate) map: Arc<SlotMap>,
+    pub(crate) settings: Arc<Settings>,
+}
+
+impl Notification {
+    /// The message without its first byte, or `None` if the client has not asked for it.
+    pub(crate) fn render(&self, client: &Client, protocol: Protocol) -> Option<Arc<[u8]>> {
+        if protocol != Protocol::Resp3 || !client.has_flag(mark::MAINTENANCE) {
+            return None;
+        }
+        let (mut reply, settings) = (Reply::default(), &self.context.settings);
+        let mut begin = |name: &[u8], arguments: usize| {
+            reply.push(2 + arguments);
+            reply.bulk(name);
+            reply.integer(self.sequence);
+        };
+        match (settings.cluster_enabled, self.is_end) {
+            (true, false) => {
+                begin(b"SMIGRATING", 1);
+                write_slots(&mut reply, &self.slots);
+            }
+            (true, true) => {
+                begin(b"SMIGRATED", 1);
+                self.write_owners(&mut reply, &client.viewpoint(settings));
+            }
+            (false, false) => {
+                begin(b"FAILING_OVER", 2);
+                reply.integer(GRACE_SECONDS);
+                reply.bulk(SHARD_IDS);
+            }
+            (false, true) => {
+                begin(b"FAILED_OVER", 1);
+                reply.bulk(SHARD_IDS);
+            }
+        }
+        Some(reply.as_bytes()[1..].into())
+    }
+
+    /// Writes `[source, destination, slots]` per owner. After a cancelled move, both are this node.
+    fn write_owners(&self, reply: &mut Reply, client: &Viewpoint) {
+        let (map, topology) = (&self.context.map, self.context.map.topology());
+        let address = |id: NodeId| {
+            let node = topology.nodes.get(&id)?;
+            let host = Some(client.endpoint(node)).filter(|host| !matches!(*host, "" | "?"));
+            Some(format!("{}:{}", host.unwrap_or(client.ip(node)), client.port(node)))
+        };
+        let owners = topology.shards.values().filter(|shard| shard.slots.intersects(&self.slots));
+        let owners: Vec<_> = owners
+            .filter_map(|shard| Some((address(map.me()?)?, address(shard.master.node)?, shard)))
+            .collect();
+        reply.array(owners.len());
+        for (source, destination, shard) in owners {
+            reply.array(3);
+            reply.bulk(source.as_bytes());
+            reply.bulk(destination.as_bytes());
+            write_slots(reply, &shard.slots.intersection(&self.slots));
+        }
+    }
+}
+
+fn write_slots(reply: &mut Reply, slots: &SlotRanges) {
+    reply.bulk(slots.to_string().replace(' ', ",").as_bytes());
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Operation {
+    Handover,
+    Move(MoveId),
+}
+
+#[derive(Debug, Default)]
+struct State {
+    running: BTreeMap<Operation, Arc<Notification>>,
+    sequence: i64,
+    /// The end of the last handover, and the new master's host and port.
+    successor: Option<(UnixMillis, (String, u16))>,
+}
+
+impl State {
+    fn publish(
+        &mut self,
+        pubsub: &PubSub,
+        context: &MaintenanceContext,
+        slots: SlotRanges,
+        is_end: bool,
+    ) -> Arc<Notification> {
+        self.sequence = (self.sequence + 1).max(clock::unix_micros());
+        let notification = Arc::new(Notification {
+            sequence: self.sequence,
+            is_end,
+            slots,
+            context: context.clone(),
+        });
+        pubsub.notify_maintenance(&notification);
+        notification
+    }
+
+    fn begin(
+        &mut self,
+        pubsub: &PubSub,
+        context: &MaintenanceContext,
+        operation: Operation,
+        slots: &SlotRanges,
+    ) {
+        if !self.running.contains_key(&operation) {
+            let notification = self.publish(pubsub, context, slots.clone(), false);
+            self.running.insert(operation, notification);
+        }
+    }
+
+    fn end(&mut self, pubsub: &PubSub, context: &MaintenanceContext, operation: Operation) -> bool {
+        let Some(started) = self.running.remove(&operation) else { return false };
+        self.publish(pubsub, context, started.slots.clone(), true);
+        // A client restores its timeouts at the first end, even if other operations continue.
+        self.running.values().take(1).for_each(|other| pubsub.notify_maintenance(other));
+        true
+    }
+}
+
+/// The operations that have been announced.
+#[derive(Debug, Default)]
+pub(crate) struct Maintenance(Mutex<State>);
+
+impl Maintenance {
+    /// The notifications that a new client has missed.
+    pub(crate) fn running(&self) -> Vec<Arc<Notification>> {
+        self.0.lock().running.values().cloned().collect()
+    }
+
+    /// Call before a master pauses its clients.
+    pub(crate) fn begin_handover(&self, pubsub: &PubSub, context: &MaintenanceContext) {
+        let shard = context.map.me().and_then(|me| context.map.topology().shard_of(me));
+        let slots = shard.map(|shard| shard.slots.clone()).unwrap_or_default();
+        if !slots.is_empty() || !context.settings.cluster_enabled {
+            self.0.lock().begin(pubsub, context, Operation::Handover, &slots);
+        }
+    }
+
+    /// Call before the clients resume. Does nothing outside a handover.
+    pub(crate) fn end_handover(
+        &self,
+        pubsub: &PubSub,
+        context: &MaintenanceContext,
+        successor: Option<(String, u16)>,
+    ) {
+        let mut state = self.0.lock();
+        if state.end(pubsub, context, Operation::Handover) {
+            state.successor = successor.map(|address| (clock::unix_now(), address));
+        }
+    }
+
+    /// Announces the moves out of this node's shard that have started or ended.
+    pub(crate) fn on_topology(&self, pubsub: &PubSub, context: &MaintenanceContext) {
+        let (mut state, topology) = (self.0.lock(), context.map.topology());
+        let (moves, shard) = (
+            &topology.moves.running,
+            context.map.me().and_then(|me| Some(topology.shard_of(me)?.id)),
+        );
+        for operation in Vec::from_iter(state.running.keys().copied()) {
+            if matches!(operation, Operation::Move(id) if !moves.contains_key(&id)) {
+                state.end(pubsub, context, operation);
+            }
+        }
+        for (id, slot_move) in moves.iter().filter(|(_, slot_move)| Some(slot_move.source) == shard)
+        {
+            state.begin(pubsub, context, Operation::Move(*id), &slot_move.slots);
+        }
+    }
+
+    /// Writes `MOVING` for a writer that has just lost its master in a handover. Returns whether it did.
+    /// Other clients never get this message, because they may have chosen this node on purpose.
+    pub(crate) fn redirect(&self, client: &Client, settings: &Settings, reply: &mut Reply) -> bool {
+        let state = self.0.lock();
+        let Some((ended, (host, port))) = &state.successor else { return false };
+        if client.connected_at > *ended || clock::unix_now().0 > ended.0 + GRACE_SECONDS * 1000 {
+            return false;
+        }
+        // redis-py takes only the host, which with another port would lead to an unrelated server.
+        let has_endpoint = client.has_flag(mark::MOVING_ENDPOINT)
+            && *port == settings.own_port()
+            && !client.is_forwarded();
+        reply.push(4);
+        reply.bulk(b"MOVING");
+        reply.integer(state.sequence + 1);
+        reply.integer(GRACE_SECONDS);
+        reply.bulk_or_null(
+            has_endpoint.then(|| format!("{host}:{port}")).as_deref().map(str::as_bytes),
+        );
+        true
+    }
+}
