@@ -120,7 +120,7 @@ def test_info_has_the_fields_of_redis(oracle, pair, role):
 def test_values_of_keyspace_have_the_parts_of_redis(oracle, pair):
     ours, theirs = (sections(node, "keyspace")["Keyspace"]["db0"] for node in (pair[0], oracle[0]))
     names = [[part.partition("=")[0] for part in line.split(",")] for line in (ours, theirs)]
-    assert names[0] == names[1]
+    assert names[0] == [*names[1], "keys_with_volatile_items"]
     parts = dict(part.split("=") for part in ours.split(","))
     assert parts["expires"] == "1" and parts["subexpiry"] == "1"
     assert 50_000 < int(parts["avg_ttl"]) <= 100_000, ours

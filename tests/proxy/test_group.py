@@ -33,7 +33,7 @@ def test_a_replica_relays_everything_to_the_master(group):
 
 
 def test_the_read_port_leads_to_a_replica(group):
-    assert [reader(node).call("ROLE")[0] for node in group.nodes] == [b"slave"] * 3
+    eventually(lambda: [reader(node).call("ROLE")[0] for node in group.nodes] == [b"slave"] * 3, "the first sync")
 
 
 @pytest.mark.parametrize("fault", ["handover", signal.SIGKILL, signal.SIGSTOP])

@@ -72,7 +72,6 @@ impl Call<'_> {
     pub(crate) fn timeout_seconds(&self, index: usize) -> Result<Option<UnixMillis>, CmdError> {
         let text = self.arg(index);
         let seconds = parse_double(text)
-            .or_else(|| parse_hexadecimal(text))
             .ok_or(CmdError::text("ERR timeout is not a float or out of range"))?;
         let millis = (seconds * 1000.0).ceil();
         if millis >= i64::MAX as f64 {
@@ -103,17 +102,6 @@ impl Call<'_> {
             .map(|deadline| Some(UnixMillis(deadline)))
             .ok_or(CmdError::text("ERR timeout is out of range"))
     }
-}
-
-/// Redis parses timeouts with `strtold`, which accepts `0x…`.
-fn parse_hexadecimal(text: &[u8]) -> Option<f64> {
-    let digits = text.strip_prefix(b"0x").or_else(|| text.strip_prefix(b"0X"))?;
-    let digits = std::str::from_utf8(digits).ok()?;
-    // `from_str_radix` would accept a sign.
-    if digits.starts_with(['+', '-']) {
-        return None;
-    }
-    u64::from_str_radix(digits, 16).ok().map(|number| number as f64)
 }
 
 #[cfg(test)]

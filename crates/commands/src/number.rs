@@ -34,7 +34,8 @@ pub fn parse_integer(text: &[u8]) -> Option<i64> {
 /// Parses a decimal with an optional exponent, or `inf`, `+inf`, `-inf` or `infinity`. Rejects
 /// `nan`.
 pub fn parse_double(text: &[u8]) -> Option<f64> {
-    let number: f64 = std::str::from_utf8(text).ok()?.parse().ok()?;
+    let string = std::str::from_utf8(text).ok()?;
+    let Ok(number) = string.parse::<f64>() else { return parse_hexadecimal(string) };
     // Redis rejects overflow and underflow, but accepts an explicit infinity.
     let is_explicit_inf = text.iter().any(|byte| matches!(byte, b'i' | b'I'));
     let has_nonzero_digit = || {
@@ -44,6 +45,26 @@ pub fn parse_double(text: &[u8]) -> Option<f64> {
     let out_of_range =
         number.is_infinite() && !is_explicit_inf || number == 0.0 && has_nonzero_digit();
     (!number.is_nan() && !out_of_range).then_some(number)
+}
+
+/// Parses the hexadecimal form of `strtod`, such as `0x1.8p+1`.
+#[cold]
+fn parse_hexadecimal(text: &str) -> Option<f64> {
+    let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
+    let rest = unsigned.strip_prefix('0')?.strip_prefix(['x', 'X'])?;
+    let (mantissa, exponent) = rest.split_once(['p', 'P']).unwrap_or((rest, "0"));
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    let digits = Some([whole, fraction].concat()).filter(|digits| !digits.starts_with('+'))?;
+    let digits = u128::from_str_radix(&digits, 16).ok()?;
+    let exponent = i32::from(exponent.parse::<i16>().ok()?)
+        - 4 * i32::from(u8::try_from(fraction.len()).ok()?);
+    // A single factor could leave the range although the product does not.
+    let number = digits as f64 * 2f64.powi(exponent / 2) * 2f64.powi(exponent - exponent / 2);
+    (number.is_finite() && (number != 0.0 || digits == 0)).then_some(if text.starts_with('-') {
+        -number
+    } else {
+        number
+    })
 }
 
 /// An `INCRBYFLOAT` operand, exact to 17 decimal places where possible.

@@ -10,7 +10,7 @@ pub(crate) struct ScanOptions<'a> {
     pattern: Option<&'a [u8]>,
     /// Approximate number of elements visited per call.
     pub(crate) count: usize,
-    /// Return hash fields without their values.
+    /// Omit the values or scores.
     pub(crate) no_values: bool,
 }
 
@@ -18,7 +18,8 @@ pub(crate) struct ScanOptions<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ScanKind {
     Hash,
-    SetOrZset,
+    Set,
+    ZSet,
 }
 
 const NOT_A_HASH: CmdError = CmdError::text("ERR NOVALUES option can only be used in HSCAN");
@@ -45,6 +46,11 @@ impl<'a> ScanOptions<'a> {
                 if kind != ScanKind::Hash {
                     return Err(NOT_A_HASH);
                 }
+                options.no_values = true;
+                index += 1;
+                continue;
+            }
+            if kind == ScanKind::ZSet && call.is_keyword(index, "NOSCORES") {
                 options.no_values = true;
                 index += 1;
                 continue;

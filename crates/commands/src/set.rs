@@ -550,7 +550,7 @@ fn sscan(call: &mut Call<'_>) -> Result<(), CmdError> {
         reply_empty_scan(call);
         return Ok(());
     }
-    let options = ScanOptions::parse(call, ScanKind::SetOrZset)?;
+    let options = ScanOptions::parse(call, ScanKind::Set)?;
     let mut found = Vec::new();
     let mut scanned = 0;
     if let Some(set) = call.db.set(&key)? {

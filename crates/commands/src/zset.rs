@@ -415,7 +415,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         run: Run::Data(read::zscan),
         script: "> ZADD z 1 a 2.5 b\n2\n> ZSCAN z 0\n1) 0\n2) 1) a\n   2) 1\n   3) b\n   4) 2.5\n\
             > ZSCAN z 0 MATCH b* COUNT 100\n1) 0\n2) 1) b\n   2) 2.5\n> ZSCAN z -1\n\
-            (error) ERR invalid cursor\n",
+            (error) ERR invalid cursor\n> ZSCAN z 0 MATCH a NOSCORES\n1) 0\n2) 1) a\n",
         ..zset_command("zscan", Arity::AtLeast(3), READ)
     },
     Command {

@@ -308,7 +308,7 @@ unsafe extern "C-unwind" fn checked_unpack(state: *mut lua_State) -> c_int {
             ffi::LUA_TNIL | ffi::LUA_TNONE => ffi::lua_objlen(state, 1) as f64,
             _ => ffi::luaL_checknumber(state, 3),
         };
-        let fits_i32 = |number: f64| number.abs() < f64::from(i32::MAX);
+        let fits_i32 = |number: f64| (f64::from(i32::MIN)..f64::from(i32::MAX)).contains(&number);
         if !fits_i32(first) || !fits_i32(last) || last - first >= 8000.0 {
             raise_string(state, b"too many results to unpack");
         }

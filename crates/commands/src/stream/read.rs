@@ -74,7 +74,12 @@ impl<'a> Options<'a> {
             } else if remaining > 0 && call.is_keyword(index, "MAXSIZE") {
                 options.bytes_max = parse_positive(call, index + 1, INVALID_MAXSIZE)?;
                 index += 1;
-            } else if is_xreadgroup && remaining > 0 && call.is_keyword(index, "CLAIM") {
+            } else if remaining > 0 && call.is_keyword(index, "CLAIM") {
+                if !is_xreadgroup {
+                    return Err(CmdError::text(
+                        "ERR The CLAIM option is only supported by XREADGROUP. You called XREAD instead.",
+                    ));
+                }
                 options.claim_idle_ms = Some(parse_claim_idle(call, index + 1)?);
                 index += 1;
             } else if remaining > 0 && call.is_keyword(index, "STREAMS") {

@@ -127,8 +127,8 @@ fn digest(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 fn delex(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
-    // As in Redis, a missing key returns 0 before the arguments are validated.
-    if !call.db.exists(&key) {
+    // As in Redis, a missing key returns 0 before the condition is validated.
+    if matches!(call.argv.len(), 2 | 4) && !call.db.exists(&key) {
         call.reply.integer(0);
         return Ok(());
     }

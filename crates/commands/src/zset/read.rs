@@ -127,13 +127,14 @@ pub(super) fn zscan(call: &mut Call<'_>) -> Result<(), CmdError> {
         reply_empty_scan(call);
         return Ok(());
     }
-    let options = ScanOptions::parse(call, ScanKind::SetOrZset)?;
+    let options = ScanOptions::parse(call, ScanKind::ZSet)?;
     let (mut found, mut scanned) = (Vec::new(), 0);
     if let Some(set) = call.db.zset(&key)? {
         let mut visit = |item: Item<'_>, score: f64| {
             scanned += 1;
             if item.with_bytes(|name| options.matches(name)) {
-                found.extend([item.to_vec(), format_double(score).into_bytes()]);
+                found.push(item.to_vec());
+                found.extend((!options.no_values).then(|| format_double(score).into_bytes()));
             }
             scanned
         };

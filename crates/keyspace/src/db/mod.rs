@@ -259,6 +259,15 @@ impl<'a> Db<'a> {
         self.cold.as_mut().map(|cold| std::mem::take(&mut cold.expired_fields)).unwrap_or_default()
     }
 
+    /// The number of fields and members that [`Db::take_expired_fields`] would return.
+    pub fn expired_field_count(&self) -> usize {
+        self.cold
+            .iter()
+            .flat_map(|cold| &cold.expired_fields)
+            .map(|expired| expired.fields.len())
+            .sum()
+    }
+
     /// Keyspace hits and misses of the read accessors.
     #[inline]
     pub fn hits_and_misses(&self) -> (u32, u32) {

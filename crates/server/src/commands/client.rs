@@ -251,7 +251,10 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
                 NODE,
                 "8.2.0",
                 "Enables or disables push messages about handovers and slot moves.",
-                &[ON_OFF[0], Arg::string("type").token("MOVING-ENDPOINT-TYPE").optional()],
+                &[
+                    Arg::one_of("enabled", &[Arg::word("on", "ON"), Arg::word("off", "OFF")]),
+                    Arg::string("type").token("MOVING-ENDPOINT-TYPE").optional(),
+                ],
             ),
             Handler::Immediate(maint_notifications),
         ),

@@ -20,7 +20,7 @@ use crate::services::cached_sockets::Purpose;
 use crate::services::clients::ClientTotals;
 use crate::services::pause::Paused;
 use crate::services::pubsub::Scope;
-use crate::services::stats::Totals;
+use crate::services::stats::{SlowTotals, Totals};
 use crate::services::ttl_sample::TtlSample;
 use crate::{REDIS_VERSION, VERSION, platform::clock};
 
@@ -48,6 +48,10 @@ impl InfoSnapshot<'_> {
     /// Computed lazily, because allocator statistics take about 0.1 ms.
     fn memory(&self) -> &memory::Usage {
         self.memory.get_or_init(memory::usage)
+    }
+
+    fn slow_totals(&self) -> SlowTotals {
+        self.node.stats.slow_commands.lock().values().fold(SlowTotals::default(), SlowTotals::merge)
     }
 
     fn clients(&self) -> &ClientTotals {
@@ -306,6 +310,7 @@ const CLIENTS: &[Field] = &[
     ("client_recent_max_input_buffer", |info| info.clients().input_max.to_string()),
     ("client_recent_max_output_buffer", |info| info.clients().output_max.to_string()),
     ("blocked_clients", |info| info.clients().blocked.to_string()),
+    ("active_clients", |info| info.clients().active.to_string()),
     ("pubsub_clients", |info| info.clients().subscribed.to_string()),
     ("tracking_clients", |info| info.node.tracking.clients().to_string()),
     ("watching_clients", |info| info.clients().watching.to_string()),
@@ -514,6 +519,7 @@ const PERSISTENCE: &[Field] = &[
         elapsed_s.unwrap_or_else(|| "-1".to_owned())
     }),
     ("rdb_saves", |info| info.node.saves.state().count.to_string()),
+    ("rdb_saves_consecutive_failures", |info| count(&info.node.saves.failures)),
     ("rdb_last_cow_size", |info| info.node.saves.state().last_cow_bytes.to_string()),
     ("rdb_last_load_keys_expired", |info| {
         count(&info.node.loading.current().progress.expired_keys)
@@ -558,6 +564,9 @@ const STATS: &[Field] = &[
     ("sync_partial_ok", |info| count(&info.node.replication.counters().partial)),
     ("sync_partial_err", |info| count(&info.node.replication.counters().partial_denied)),
     ("expired_subkeys", |info| count(&info.node.stats.shared.expired_fields)),
+    ("expired_subkeys_active", |info| count(&info.node.stats.shared.expired_fields_active)),
+    ("expired_fields", |info| count(&info.node.stats.shared.expired_fields)),
+    ("expired_keys_active", |info| count(&info.node.stats.shared.expired_keys_active)),
     ("expired_keys", |info| count(&info.node.stats.shared.expired_keys)),
     ("expired_stale_perc", |info| format!("{:.2}", TtlSample::expired_percent(info.ttl_samples()))),
     ("expired_time_cap_reached_count", |info| {
@@ -612,6 +621,7 @@ const STATS: &[Field] = &[
     ("acl_access_denied_cmd", |info| info.node.acl.denial_count("command").to_string()),
     ("acl_access_denied_key", |info| info.node.acl.denial_count("key").to_string()),
     ("acl_access_denied_channel", |info| info.node.acl.denial_count("channel").to_string()),
+    ("acl_access_denied_tls_cert", |info| count(&info.node.stats.shared.unmatched_certificates)),
     ("acl_access_denied_db", |info| info.node.acl.denial_count("database").to_string()),
     ("dump_payload_sanitizations", |_| "0".to_owned()),
     ("total_reads_processed", |info| info.totals().reads.to_string()),
@@ -645,6 +655,10 @@ const STATS: &[Field] = &[
         let [.., rounds, micros] = info.node.stats.per_second();
         format!("{:.0}", (micros / rounds.max(1.0)).ceil())
     }),
+    ("avg_pipeline_length", |info| ratio(info.totals().commands, info.totals().reads)),
+    ("slowlog_commands_count", |info| info.slow_totals().count.to_string()),
+    ("slowlog_commands_time_ms_max", |info| format!("{:.2}", info.slow_totals().max_ms)),
+    ("slowlog_commands_time_ms_sum", |info| format!("{:.2}", info.slow_totals().sum_ms)),
     ("commands_set_aside", |info| info.totals().parked.to_string()),
 ];
 
@@ -687,10 +701,19 @@ fn command_stats(info: &InfoSnapshot<'_>, out: &mut String) {
         let _infallible = write!(
             out,
             "cmdstat_{}:calls={calls},usec={micros},usec_per_call={:.2},rejected_calls={rejected},\
-             failed_calls={failed}\r\n",
+             failed_calls={failed}",
             info.node.commands.registry().full_name(id),
             micros as f64 / calls.max(1) as f64,
         );
+        if let Some(SlowTotals { count, sum_ms, max_ms }) =
+            info.node.stats.slow_commands.lock().get(&id)
+        {
+            let _infallible = write!(
+                out,
+                ",slowlog_count={count},slowlog_time_ms_sum={sum_ms:.2},slowlog_time_ms_max={max_ms:.2}"
+            );
+        }
+        out.push_str("\r\n");
     }
 }
 
@@ -767,9 +790,14 @@ fn keyspace(info: &InfoSnapshot<'_>, out: &mut String) {
             let hashes = info.node.keyspace.hashes_with_expiring_fields_in(db);
             let _infallible = write!(
                 out,
-                "db{}:keys={keys},expires={volatile},avg_ttl={mean_ms},subexpiry={hashes}\r\n",
+                "db{}:keys={keys},expires={volatile},avg_ttl={mean_ms},subexpiry={hashes}",
                 db.0
             );
+            if hashes > 0 {
+                // Valkey's name for the same number.
+                let _infallible = write!(out, ",keys_with_volatile_items={hashes}");
+            }
+            out.push_str("\r\n");
         }
     }
 }

@@ -259,8 +259,11 @@ fn swapdb(call: &mut NodeCall<'_>) -> CommandResult {
             Ok(db) => Ok(db),
         }
     };
-    let first = index(1, "ERR invalid first DB index")?;
-    let second = index(2, "ERR invalid second DB index")?;
+    let (first, second) =
+        match (index(1, "ERR invalid first DB index"), index(2, "ERR invalid second DB index")) {
+            (Err(CmdError::DbOutOfRange), Err(error)) => return Err(error),
+            (first, second) => (first?, second?),
+        };
     if first != second {
         let no_locks = Locked::new();
         let held_locks = call.locked.as_deref().unwrap_or(&no_locks);

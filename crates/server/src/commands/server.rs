@@ -4,6 +4,7 @@ use slotward_commands::{
     Arg, CmdError, Command, Flags, Group, Secrets, command_count, command_docs, command_getkeys,
     command_getkeysandflags, command_info, command_list,
 };
+use slotward_types::Slot;
 
 use super::{ADMIN, ANYTIME, row};
 use crate::execution::call::{CommandResult, Handler, HandlerFuture, NodeCall, NodeCommand};
@@ -170,7 +171,7 @@ fn time(call: &mut NodeCall<'_>) -> CommandResult {
 /// On success the connection just closes. A reply is sent only if the shutdown is aborted.
 fn shutdown<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
-        let (mut request, mut abort) = (ShutdownOptions::default(), false);
+        let (mut request, mut abort, mut is_safe) = (ShutdownOptions::default(), false, false);
         for index in 1..call.argv.len() {
             match call.text(index).to_ascii_uppercase().as_str() {
                 "NOSAVE" if request.save != Some(true) => request.save = Some(false),
@@ -178,6 +179,9 @@ fn shutdown<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
                 "NOW" => request.now = true,
                 "FORCE" => request.force = true,
                 "ABORT" => abort = true,
+                // A master always tries to hand over.
+                "FAILOVER" => {}
+                "SAFE" => is_safe = true,
                 _ => return Err(CmdError::Syntax),
             }
         }
@@ -190,6 +194,13 @@ fn shutdown<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             }
             call.reply.simple("OK");
             return Ok(());
+        }
+        if is_safe
+            && !request.force
+            && call.node.is_cluster()
+            && Slot::all().any(|slot| call.node.slot_map.load().is_mine(slot))
+        {
+            return Err(CmdError::text("ERR Errors trying to SHUTDOWN: this master serves slots"));
         }
         tracing::warn!("User requested shutdown...");
         audit::audit_before_run(call);

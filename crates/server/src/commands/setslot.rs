@@ -28,7 +28,11 @@ pub(super) fn setslot<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         let (node, slot) = (call.node.clone(), slot(call, 2)?);
         let client = Arc::clone(&call.conn.client);
         let action = call.text(3).to_ascii_uppercase();
-        let open = match (action.as_str(), call.argv.len()) {
+        // Valkey's timeout is for its replicas. Here the sentinels store the change.
+        let argc = call.argv.len();
+        let has_timeout =
+            argc >= 6 && call.is_word(argc - 2, "TIMEOUT") && call.int(argc - 1)? >= 0;
+        let open = match (action.as_str(), if has_timeout { argc - 2 } else { argc }) {
             ("STABLE", 4) => None,
             ("MIGRATING", 5) => {
                 let to = master_id(call, 4)?;

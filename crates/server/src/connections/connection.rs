@@ -149,10 +149,14 @@ fn register(worker: &Worker, stream: &Stream, peer: Peer) -> Arc<Client> {
 fn certificate_account(node: &Node, stream: &Stream) -> Option<Arc<Account>> {
     let Stream::Tls(tls) = stream else { return None };
     let settings = &node.live.load().settings;
-    match settings.tls_auth_clients_user {
+    let account = match settings.tls_auth_clients_user {
         "URI" => tls.peer_uris().iter().find_map(|uri| node.acl.enabled_account(uri)),
         _ => node.acl.account_for_certificate(settings, tls.peer_name().as_deref()),
+    };
+    if account.is_none() && settings.tls_auth_clients_user != "off" && tls.peer_name().is_some() {
+        node.stats.shared.unmatched_certificates.fetch_add(1, Ordering::Relaxed);
     }
+    account
 }
 
 /// Hands the connection over for use as an inter-node link, such as replication. Links do not use

@@ -261,14 +261,17 @@ fn expire(
     let (mut locked, must_propagate) = (Locked::from(guard), node.has_expiry_listeners());
     let (policy, limits) = (ExpiryPolicy::Delete, &live.data.limits);
     let mut db = Db::new(node.keyspace, &mut locked, DbIndex(0), now, policy, limits);
-    if must_propagate {
-        db.expire_due(slot, budget);
-        return Some(node.propagate_expired(&mut db));
+    if !must_propagate {
+        db.stop_recording_expired();
     }
-    db.stop_recording_expired();
-    let (removed, hashes) = (db.expire_due(slot, budget), db.take_expired_fields());
-    let fields: usize = hashes.iter().map(|hash| hash.fields.len()).sum();
-    Some(node.count_expired(removed - fields, &hashes))
+    let (removed, fields) = (db.expire_due(slot, budget), db.expired_field_count());
+    node.stats.shared.expired_keys_active.fetch_add((removed - fields) as u64, Ordering::Relaxed);
+    node.stats.shared.expired_fields_active.fetch_add(fields as u64, Ordering::Relaxed);
+    Some(if must_propagate {
+        node.propagate_expired(&mut db)
+    } else {
+        node.count_expired(removed - fields, &db.take_expired_fields())
+    })
 }
 
 /// The result of freeing memory by removing expired keys.

@@ -4,6 +4,7 @@ use slotward_commands::{CommandId, Flags};
 use slotward_keyspace::Locked;
 use slotward_resp::Args;
 
+use crate::execution::admission::OUT_OF_MEMORY;
 use crate::execution::call::{CommandInfo, CommandResult, Handler, NodeCall};
 use crate::execution::execute::{ExecutionContext, Flow, Wait};
 
@@ -27,6 +28,10 @@ impl ExecutionContext<'_> {
             true => self.admission(info.flags),
             false => self.admission.stale_refusal(info.flags),
         };
+        let allocates = info.flags.contains(Flags::PUBSUB.union(Flags::DENYOOM));
+        if allocates && self.admission.limits_memory && !self.make_room(true) {
+            return self.reject(id, OUT_OF_MEMORY);
+        }
         if let Some(refusal) = refusal {
             return self.reject(id, refusal);
         }

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -32,8 +33,8 @@ const STOPPING: &str = "ERR the node is stopping";
 #[derive(Debug)]
 pub(crate) struct Saves {
     state: Mutex<SaveStatus>,
-    /// Whether the last save failed.
-    failed: AtomicBool,
+    /// The number of saves that have failed since the last success.
+    pub(crate) failures: AtomicU64,
     /// Whether an empty snapshot is being written after `FLUSHALL`.
     saving_after_flush: AtomicBool,
 }
@@ -91,7 +92,7 @@ impl Default for Saves {
         };
         Saves {
             state: Mutex::new(state),
-            failed: AtomicBool::new(false),
+            failures: AtomicU64::new(0),
             saving_after_flush: AtomicBool::new(false),
         }
     }
@@ -117,7 +118,7 @@ impl Saves {
 
     /// Whether the last save failed.
     pub(crate) fn has_failed(&self) -> bool {
-        self.failed.load(Ordering::Relaxed)
+        self.failures.load(Ordering::Relaxed) > 0
     }
 
     /// Whether writes are refused because the last save failed.
@@ -166,10 +167,10 @@ impl Saves {
                 state.last_duration_s = state.last_save_s - save.started_at_s;
                 state.count += 1;
                 state.saved_changes = changes;
-                self.failed.store(false, Ordering::Relaxed);
+                self.failures.store(0, Ordering::Relaxed);
             }
             Err(SaveError::Stopped) => {}
-            Err(SaveError::Io(_)) => self.failed.store(true, Ordering::Relaxed),
+            Err(SaveError::Io(_)) => _ = self.failures.fetch_add(1, Ordering::Relaxed),
         }
     }
 
@@ -333,7 +334,7 @@ pub(crate) async fn save_on_shutdown(node: &Arc<Node>, request: ShutdownOptions)
     node.barrier.run(|| node.pause.hold(Paused::Everything, Millis(u64::MAX))).await;
     node.flush_replies().await;
     tracing::info!("Saving the final RDB snapshot before exiting.");
-    let had_failed = node.saves.has_failed();
+    let failures = node.saves.failures.load(Ordering::Relaxed);
     match save_when_idle(node).await {
         Ok(()) => true,
         // The error has been logged.
@@ -344,7 +345,7 @@ pub(crate) async fn save_on_shutdown(node: &Arc<Node>, request: ShutdownOptions)
         Err(_) => {
             tracing::warn!("Error trying to save the DB, can't exit.");
             // Only the client that requested the shutdown sees the error.
-            node.saves.failed.store(had_failed, Ordering::Relaxed);
+            node.saves.failures.store(failures, Ordering::Relaxed);
             node.pause.release_hold();
             false
         }

@@ -238,8 +238,13 @@ impl Totals {
 pub(crate) struct SharedCounters {
     /// Expired keys.
     pub(crate) expired_keys: AtomicU64,
-    /// Expired hash fields.
+    /// Expired fields and members.
     pub(crate) expired_fields: AtomicU64,
+    /// The shares of both that active expiry removed.
+    pub(crate) expired_keys_active: AtomicU64,
+    pub(crate) expired_fields_active: AtomicU64,
+    /// Client certificates that named no enabled user.
+    pub(crate) unmatched_certificates: AtomicU64,
     /// Active expiry cycles that hit their time limit.
     pub(crate) expiry_time_cap_reached: AtomicU64,
     /// Full sync and log bytes: read from the master, and written to replicas.
@@ -262,10 +267,13 @@ pub(crate) struct SharedCounters {
 }
 
 impl SharedCounters {
-    fn all(&self) -> [&AtomicU64; 13] {
+    fn all(&self) -> [&AtomicU64; 16] {
         [
             &self.expired_keys,
             &self.expired_fields,
+            &self.expired_keys_active,
+            &self.expired_fields_active,
+            &self.unmatched_certificates,
             &self.expiry_time_cap_reached,
             &self.replication_in,
             &self.replication_out,
@@ -295,6 +303,24 @@ impl SharedCounters {
     }
 }
 
+/// Totals of the commands that have entered the slow log.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct SlowTotals {
+    pub(crate) count: u64,
+    pub(crate) sum_ms: f64,
+    pub(crate) max_ms: f64,
+}
+
+impl SlowTotals {
+    pub(crate) fn merge(self, other: &SlowTotals) -> SlowTotals {
+        SlowTotals {
+            count: self.count + other.count,
+            sum_ms: self.sum_ms + other.sum_ms,
+            max_ms: self.max_ms.max(other.max_ms),
+        }
+    }
+}
+
 /// The statistics of the node.
 #[derive(Debug)]
 pub(crate) struct Stats {
@@ -313,6 +339,7 @@ pub(crate) struct Stats {
     /// Peak number of connections.
     pub(crate) clients_peak: AtomicU64,
     pub(crate) shared: SharedCounters,
+    pub(crate) slow_commands: Mutex<BTreeMap<CommandId, SlowTotals>>,
     /// Monotonic time at which memory usage exceeded the limit; 0 if it is within the limit.
     memory_exceeded_since: AtomicU64,
     /// The OS thread ID of the timer thread.
@@ -357,6 +384,7 @@ impl Stats {
             input_limit_disconnects: AtomicU64::new(0),
             clients_peak: AtomicU64::new(0),
             shared: SharedCounters::default(),
+            slow_commands: Mutex::default(),
             memory_exceeded_since: AtomicU64::new(0),
             main_thread: AtomicI32::new(0),
             rates: Mutex::default(),
@@ -440,7 +468,15 @@ impl Stats {
             counter.store(0, Ordering::Relaxed);
         }
         self.shared.all().into_iter().for_each(|counter| counter.store(0, Ordering::Relaxed));
+        self.slow_commands.lock().clear();
         self.rates.lock().per_second = Default::default();
+    }
+
+    /// Counts an entry of the slow log.
+    pub(crate) fn on_slow_command(&self, id: CommandId, micros: u64) {
+        let (mut by_command, ms) = (self.slow_commands.lock(), micros as f64 / 1000.0);
+        let totals = by_command.entry(id).or_default();
+        *totals = totals.merge(&SlowTotals { count: 1, sum_ms: ms, max_ms: ms });
     }
 
     /// Records the duration of a timer run.

@@ -7,7 +7,7 @@ use slotward_types::slot_of;
 
 use super::logs::{LogLimits, Sender};
 use super::slot_costs::Costs;
-use super::slot_stats_enabled;
+use super::{Cost, slot_stats_enabled};
 use crate::execution::execute::ExecutionContext;
 use crate::platform::clock;
 use crate::services::clients::mark;
@@ -69,6 +69,9 @@ impl ExecutionContext<'_> {
                     max_args: settings.slowlog_entry_max_argc,
                     max_arg_bytes: settings.slowlog_entry_max_string_len,
                 };
+                if index == Cost::Time as usize {
+                    self.node.stats.on_slow_command(id, costs[index]);
+                }
                 self.node.observe.logs[index].record(log_limits, costs[index], args, sender);
             }
         }

@@ -54,7 +54,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             ..pubsub_row(
                 "subscribe",
                 -2,
-                SUBSCRIBE_FLAGS,
+                SUBSCRIBE_FLAGS.union(Flags::DENYOOM),
                 "2.0.0",
                 "Subscribes to channels.",
                 "O(N) in the number of channels",
@@ -81,7 +81,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             ..pubsub_row(
                 "psubscribe",
                 -2,
-                SUBSCRIBE_FLAGS,
+                SUBSCRIBE_FLAGS.union(Flags::DENYOOM),
                 "2.0.0",
                 "Subscribes to channels that match glob patterns.",
                 "O(N) in the number of patterns",
@@ -109,7 +109,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             ..pubsub_row(
                 "ssubscribe",
                 -2,
-                SUBSCRIBE_FLAGS,
+                SUBSCRIBE_FLAGS.union(Flags::DENYOOM),
                 "7.0.0",
                 "Subscribes to shard channels.",
                 "O(N) in the number of shard channels",
