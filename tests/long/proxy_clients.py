@@ -24,11 +24,12 @@ from support.shards import pair
 
 PYTHON = SUITE / "venv/bin/python"
 # The errors of the limits in docs/operate/proxy.md.
-LIMITS = "same slot|cluster's proxy port|[cC]luster mode|cluster-wide command|different slots|non local key"
+LIMITS = "same slot|cluster's proxy port|[cC]luster mode|cluster-wide command|different slots|non local key|node.s shard"
 # Tests that meet such a limit, but do not report its error.
 LIMITED_TESTS = "|".join([
-    "test_monitor", "test_function_(load|delete)$", "test_client_kill_filter_by_addr", "msetnx", "spub/ssub",
+    "^monitor|test_monitor", "test_function_(load|delete)$", "test_client_kill_filter_by_addr", "msetnx", "spub/ssub",
     "pipeline custom commands", "pipeline exec should (check and load|reload scripts)", "^scripting ",
+    "test_search.*(default_scorer|phonetic_matcher|skip_initial|casesensitive|synupdate|with_coordinator|text_params)",
     "reconnectOnError.*pipelined multi", "send command should support key prefixing"])
 
 
@@ -52,7 +53,7 @@ def serving(layout, folder):
         harness.assert_no_panic([first, second])
 
 
-def redis_py(report):
+def redis_py(report, _layout):
     url = "redis://localhost:6379/0"
     subprocess.run([PYTHON, "-m", "pytest", "-q", "--tb=short", "--junitxml", report, "-m", f"not ({OTHER_SERVERS})",
                     "--ignore-glob=*scenario*", "--ignore-glob=*multidb*", "--redis-url", url, "--redis-mod-url", url],
@@ -62,11 +63,13 @@ def redis_py(report):
             for case in ElementTree.parse(report).iter("testcase")}
 
 
-def ioredis(report):
+def ioredis(report, layout):
     if "IOREDIS" not in os.environ:
         pytest.skip("IOREDIS is not set")
+    # Their callbacks throw after the test, which aborts the run.
+    skipped = ["--grep", "^monitor|pipeline custom commands", "--invert"] if layout == "cluster" else []
     subprocess.run(["node_modules/.bin/mocha", "--exit", "--reporter=json", f"--reporter-option=output={report}",
-                    "--ignore=test/functional/cluster/**", "test/helpers/*.ts", "test/functional/**/*.ts"],
+                    "--ignore=test/functional/cluster/**", "test/helpers/*.ts", "test/functional/**/*.ts", *skipped],
                    cwd=os.environ["IOREDIS"], env={**os.environ, "TS_NODE_TRANSPILE_ONLY": "true", "NODE_ENV": "test"},
                    capture_output=True)
     with open(report) as file:
@@ -78,7 +81,7 @@ def ioredis(report):
 def errors(suite, layout):
     """Each test's error, which is empty if it has passed."""
     with tempfile.TemporaryDirectory() as folder, serving(layout, folder):
-        return suite(f"{folder}/report")
+        return suite(f"{folder}/report", layout)
 
 
 @pytest.mark.timeout(7200)
