@@ -125,7 +125,8 @@ def old_server(*settings):
             ("sh", ["redis-server /etc/redis/redis.conf  # on 10.0.0.1", "redis-cli -h 10.0.0.1 SET old data"])]
 
 
-OLD_CLUSTER = [("sh", ["redis-server --protected-mode no --cluster-enabled yes  # on 10.0.0.1 to 10.0.0.3",
+OLD_CLUSTER = [("sh", ["redis-server --protected-mode no --cluster-enabled yes --repl-diskless-sync-delay 0"
+                       "  # on 10.0.0.1 to 10.0.0.3",
                        "redis-cli --cluster create 10.0.0.{1,2,3}:6379 --cluster-yes",
                        "redis-cli --cluster check 10.0.0.1:6379  # wait for [OK]",
                        "redis-cli -c -h 10.0.0.1 SET old data  # wait for OK"])]
@@ -166,7 +167,8 @@ STORIES = {
     "migration by replication": Story(
         "migration", ("Before you begin", "One server without downtime", "Verify the migration"), old_server()),
     "migration with Sentinel": Story("migration", ("A master with replicas and Sentinel",), OLD_GROUP),
-    "migration of a cluster": Story("migration", ("A Redis Cluster",), OLD_CLUSTER),
+    "migration of a cluster": Story("migration", ("A Redis Cluster",), OLD_CLUSTER,
+                                    "redis-cli -c -h 10.0.0.1 APPEND old s  # wait for 5"),
     "migration into a cluster": Story(
         "migration", ("One server into a cluster",), old_server() + NEW_CLUSTER,
         "redis-cli -c -h 10.0.1.1 -p 7000 GET old  # wait for data"),

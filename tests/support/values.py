@@ -10,8 +10,9 @@ TAG, SLOT = b"{b}", 3300
 LATER = 33177117420000
 # Replies that depend on time, chance or the layout in memory.
 VOLATILE = ("ttl", "pttl", "httl", "hpttl", "object|", "json.debug", "dump", "hscan", "sscan", "zscan", "hrandfield",
-            "srandmember", "zrandmember", "vrandmember", "arinfo", "pfdebug")
-VOLATILE_FIELDS = {b"idle", b"inactive", b"seen-time", b"active-time", b"memoryUsage", b"Memory usage", b"vset-uid"}
+            "srandmember", "zrandmember", "vrandmember", "arinfo", "pfdebug", "sttl", "spttl", "zttl", "zpttl")
+VOLATILE_FIELDS = {b"idle", b"inactive", b"seen-time", b"active-time", b"memoryUsage", b"Memory usage", b"vset-uid",
+                   b"iids-duplicates", b"pids-tracked", b"iids-tracked"}
 
 
 def large_values():
@@ -26,6 +27,8 @@ def large_values():
         f"SADD integers {many('{n}', 100)}", f"ZADD zset {many('{x} m{n}')} inf top -inf bottom 5e-324 tiny",
         f"HSET hash {many('f{n} {x}')}", f"HPEXPIREAT hash {LATER} FIELDS 2 f1 f2", f"PEXPIREAT hash {LATER + 1}",
         f"PFADD hll {many('{x}', 3000)}", f"ARSET array 5000 {many('{x}')} text 007 -0 1.0",
+        f"SADDEX expiring PXAT {LATER} MEMBERS 600 {many('m{n}')}", "SADD expiring stays",
+        f"ZADDEX ranked PXAT {LATER} MEMBERS 600 {many('{x} m{n}')}", "ZADD ranked 1 stays",
         "BF.RESERVE wide 0.01 2000000", "BF.ADD wide 1", f"BF.MADD bloom {many('{n}')}",
         f"CF.INSERT cuckoo CAPACITY 200 ITEMS {many('{n}')}", "CF.DEL cuckoo 1",
         "CMS.INITBYDIM cms 50 3", f"CMS.INCRBY cms {many('{n} {n}')}",
@@ -47,9 +50,6 @@ def fill(client):
     """Stores the values of all rows' scripts and the large ones. Returns the reads that fit them."""
     reads, by_type = [], collections.defaultdict(dict)
     for script in scripts(TAG + b"%d:"):
-        # Snapshots do not hold idempotency state (docs/reference/compatibility.md).
-        if any(word.startswith((b"IDMP", b"XIDMP")) for command in script for word in command.words):
-            continue
         for command in script:
             reply, row = client.run(command), command.row
             is_stable = not row.name.startswith(VOLATILE) and not {b"BLOCK", b"IDLE"} & {*command.words}
@@ -58,8 +58,10 @@ def fill(client):
                 by_type[client.call("TYPE", command.keys[0])][repr(command.with_keys(lambda _: b""))] = command
     for key in client.call("KEYS", "*"):
         client.call("PEXPIREAT", key, LATER, "XX")
-        if isinstance(names := client.call("HKEYS", key), list) and names:
-            client.call("HPEXPIREAT", key, LATER, "XX", "FIELDS", len(names), *names)
+        for read, *bounds in [("HKEYS",), ("SMEMBERS",), ("ZRANGE", 0, -1)]:
+            if isinstance(names := client.call(read, key, *bounds), list) and names:
+                keyword = "FIELDS" if read == "HKEYS" else "MEMBERS"
+                client.call(f"{read[0]}PEXPIREAT", key, LATER, "XX", keyword, len(names), *names)
     for line in large_values():
         client.check(*parse(client, rows(), split(line)).with_keys(lambda key: TAG + b"large:" + key).words)
     for key in client.call("KEYS", TAG + b"large:*"):

@@ -130,6 +130,17 @@ pub(crate) fn read_secret(path: &Path) -> anyhow::Result<String> {
 }
 
 impl Access {
+    /// The settings for a list of addresses or URLs, or for the name of a profile.
+    pub(crate) fn for_deployment(name: &str, tls: &TlsOptions) -> anyhow::Result<Access> {
+        let mut access = Access::default().with_tls(tls.clone());
+        if name.contains(':') {
+            access.cluster = name.split(',').map(str::to_owned).collect();
+        } else {
+            access.profile = Some(name.to_owned());
+        }
+        access.resolve(Target::Explicit)?.load()
+    }
+
     /// Whether a cluster was specified.
     pub(crate) fn has_seeds(&self) -> bool {
         !self.cluster.is_empty()

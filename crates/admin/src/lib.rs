@@ -1,5 +1,5 @@
 //! The operator's tools: cluster management, backup and restore, export and import, checks, drills,
-//! `top`, and the standalone console.
+//! migration, `top`, and the standalone console.
 //!
 //! Each `…Command` type is one subcommand with its options, and [`ManagedCluster`] serves the
 //! Kubernetes operator. The tools keep no state: pid files show what runs locally, and the nodes
@@ -14,6 +14,7 @@ mod client;
 mod cluster;
 mod console;
 mod drill;
+mod migrate;
 mod on_disk;
 mod profile;
 mod stop;
@@ -76,6 +77,20 @@ impl RestoreCommand {
     /// Runs the command, and prints its result.
     pub fn run(&self) -> ExitCode {
         run_connected(&self.access, Target::Explicit, &self.options, backup::restore)
+    }
+}
+
+/// `slotward migrate`.
+#[derive(Debug, Args)]
+pub struct MigrateCommand {
+    #[command(flatten)]
+    options: migrate::Options,
+}
+
+impl MigrateCommand {
+    /// Runs the command, and prints its result.
+    pub fn run(&self) -> ExitCode {
+        exit_code(migrate::run(&self.options))
     }
 }
 

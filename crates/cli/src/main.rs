@@ -65,6 +65,8 @@ enum Command {
     Export(Box<admin::ExportCommand>),
     /// Load keys from JSON Lines into a node or cluster
     Import(Box<admin::ImportCommand>),
+    /// Move a running Redis, Valkey or Slotward deployment into another one
+    Migrate(Box<admin::MigrateCommand>),
     /// Back up a whole cluster, once or continuously with --follow
     Backup(Box<admin::BackupCommand>),
     /// Restore a backup into a cluster with any number of shards, or into the data directories of a
@@ -118,6 +120,7 @@ fn main() -> ExitCode {
             Command::Profile(command) => command.run(),
             Command::Export(command) => command.run(),
             Command::Import(command) => command.run(),
+            Command::Migrate(command) => command.run(),
             Command::Backup(command) => command.run(),
             Command::Restore(command) => command.run(),
             Command::Check(command) => command.run(),

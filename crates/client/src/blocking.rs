@@ -78,6 +78,11 @@ impl Client {
         Client { address: address.to_owned(), stream, decoder }
     }
 
+    /// Changes the maximum size of a reply. Call between replies.
+    pub fn set_reply_bytes_max(&mut self, bytes: usize) {
+        self.decoder = ReplyDecoder::new(bytes);
+    }
+
     /// Sends a command and returns its reply; an error reply becomes `Err`. Arguments pass through
     /// [`bytes_of`], so a password can hold any bytes.
     pub fn call(&mut self, arguments: &[&str]) -> Result<Value, ClientError> {

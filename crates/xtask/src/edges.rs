@@ -121,6 +121,7 @@ pub(crate) const CRATES: &[Crate] = &[
         "admin",
         &[
             "client",
+            "commands",
             "config",
             "console",
             "keyspace",
@@ -130,6 +131,7 @@ pub(crate) const CRATES: &[Crate] = &[
             "resp",
             "server",
             "system",
+            "timeseries",
             "tls",
             "topology",
             "transfer",

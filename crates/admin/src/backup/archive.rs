@@ -152,7 +152,7 @@ impl Archive<'_> {
 }
 
 /// The SHA-256 of a document with sorted keys and no white space.
-pub(super) fn checksum(value: &serde_json::Value) -> String {
+pub(crate) fn checksum(value: &serde_json::Value) -> String {
     let mut value = value.clone();
     value.sort_all_objects();
     hex(&Sha256::digest(value.to_string()))

@@ -10,6 +10,7 @@ use slotward_replication::{
     Framing, Handshake, HandshakeError, HandshakeParams, Payload, PayloadProgress, Resume,
     SyncGrant,
 };
+use slotward_resp::encode_command;
 
 use crate::access::Access;
 use crate::client::{self, Stream};
@@ -25,7 +26,7 @@ const READ_BUFFER_BYTES: usize = 256 << 10;
 
 /// The reason a link ended.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum LinkError {
+pub(crate) enum LinkError {
     /// Cancelled locally.
     #[error("cancelled")]
     Cancelled,
@@ -41,19 +42,20 @@ pub(super) enum LinkError {
 }
 
 /// A replication link to a node.
-pub(super) struct NodeStream {
+pub(crate) struct NodeStream {
     stream: Box<dyn Stream>,
     /// Bytes received but not yet consumed.
     received: Vec<u8>,
     read_buffer: Vec<u8>,
     last_received: Instant,
     last_ack: Instant,
+    acked_offset: u64,
     cancelled: Arc<AtomicBool>,
 }
 
 impl NodeStream {
     /// Requests a full sync, or a partial sync from `resume`.
-    pub(super) fn open(
+    pub(crate) fn open(
         access: &Access,
         address: &str,
         resume: Option<Resume>,
@@ -73,6 +75,7 @@ impl NodeStream {
             read_buffer,
             last_received: now,
             last_ack: now,
+            acked_offset: 0,
             cancelled,
         };
         let access = access.refreshed();
@@ -89,7 +92,11 @@ impl NodeStream {
         loop {
             link.stream.write_all(&out)?;
             out.clear();
-            let line = link.line()?;
+            let mut line = link.line()?;
+            // The password may be meant for other servers.
+            if String::from_utf8_lossy(&line).contains("without any password") {
+                line = b"+OK".to_vec();
+            }
             if let Some(granted) = handshake.on_line(&line, &mut out)? {
                 return Ok((link, granted));
             }
@@ -129,7 +136,7 @@ impl NodeStream {
     }
 
     /// Streams the snapshot to `sink`.
-    pub(super) fn payload(
+    pub(crate) fn payload(
         &mut self,
         framing: Framing,
         mut sink: impl FnMut(&[u8]) -> anyhow::Result<()>,
@@ -153,14 +160,14 @@ impl NodeStream {
     }
 
     /// Keeps the link alive for one poll interval without reading.
-    pub(super) fn wait(&mut self) -> Result<(), LinkError> {
+    pub(crate) fn wait(&mut self) -> Result<(), LinkError> {
         std::thread::sleep(POLL_INTERVAL);
         self.last_received = Instant::now();
         if self.last_ack.elapsed() >= ACK_PERIOD { self.acknowledge() } else { Ok(()) }
     }
 
     /// Returns the next bytes of the stream; empty if none arrive within one poll interval.
-    pub(super) fn stream(&mut self) -> Result<Vec<u8>, LinkError> {
+    pub(crate) fn stream(&mut self) -> Result<Vec<u8>, LinkError> {
         if self.last_ack.elapsed() >= ACK_PERIOD {
             self.acknowledge()?;
         }
@@ -170,10 +177,21 @@ impl NodeStream {
         Ok(std::mem::take(&mut self.received))
     }
 
-    /// Sends a heartbeat. The offset is always 0 so that `WAIT` never counts this link as a copy.
+    /// Acknowledges an offset that the node must not wait for in vain.
+    pub(crate) fn acknowledge_up_to(&mut self, offset: u64) -> Result<(), LinkError> {
+        self.acked_offset = offset;
+        self.acknowledge()
+    }
+
+    /// Sends a heartbeat. The offset does not advance, so that `WAIT` does not count this link as a copy.
     fn acknowledge(&mut self) -> Result<(), LinkError> {
         self.last_ack = Instant::now();
-        Ok(self.stream.write_all(b"*3\r\n$8\r\nREPLCONF\r\n$3\r\nACK\r\n$1\r\n0\r\n")?)
+        let mut out = Vec::new();
+        encode_command(
+            &mut out,
+            ["REPLCONF", "ACK", &self.acked_offset.to_string()].map(str::as_bytes),
+        );
+        Ok(self.stream.write_all(&out)?)
     }
 }
 

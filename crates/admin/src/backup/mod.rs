@@ -11,16 +11,16 @@ mod check;
 mod cut;
 mod encryption;
 mod follow;
-mod link;
+pub(crate) mod link;
 mod losses;
 mod manifest;
 mod ownership;
 mod pool;
 mod removal;
-mod restore;
+pub(crate) mod restore;
 mod retention;
 mod shard;
-mod state;
+pub(crate) mod state;
 mod store;
 mod take;
 mod trial;
@@ -32,6 +32,7 @@ use std::time::Duration;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use slotward_replication::StreamLimits;
 
+pub(crate) use archive::checksum;
 pub(crate) use check::{Options as CheckOptions, run as check};
 pub(crate) use restore::Options as RestoreOptions;
 pub(crate) use store::StoreOptions;
@@ -40,7 +41,7 @@ pub(crate) use take::Options;
 use crate::access::Access;
 
 /// Matches the node's own limits on the stream it sends.
-const STREAM_LIMITS: StreamLimits =
+pub(crate) const STREAM_LIMITS: StreamLimits =
     StreamLimits { unit_bytes_max: 1 << 30, databases: u16::MAX, annotated: false };
 
 /// Runs `backup`.
@@ -70,12 +71,12 @@ pub(crate) fn newest(store: &str, options: &StoreOptions) -> anyhow::Result<Opti
     Ok(newest)
 }
 
-fn warn(text: &str) {
+pub(crate) fn warn(text: &str) {
     let _ignored = writeln!(std::io::stderr(), "Warning: {text}");
 }
 
 /// Prints progress. A closed stdout does not abort a backup.
-fn report(line: &str) {
+pub(crate) fn report(line: &str) {
     let _ignored = crate::cluster::print_line(line);
 }
 

@@ -15,13 +15,13 @@ use super::archive::{Archive, FileDigest};
 use crate::client::{Client, ClientError};
 
 /// A command with its arguments.
-pub(super) type Argv = Vec<Vec<u8>>;
+pub(crate) type Argv = Vec<Vec<u8>>;
 /// The content of each kind's file: the reply of `FUNCTION DUMP`, or commands in RESP.
 pub(super) type State = BTreeMap<Kind, Vec<u8>>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     Functions,
     Indexes,
     Users,
@@ -67,7 +67,7 @@ impl Kind {
     }
 
     /// Fetches this kind's file contents from a node.
-    pub(super) fn fetch(self, client: &mut Client) -> Result<Vec<u8>, ClientError> {
+    pub(crate) fn fetch(self, client: &mut Client) -> Result<Vec<u8>, ClientError> {
         let commands: Vec<Argv> = match self {
             Kind::Functions => {
                 return Ok(client
@@ -93,7 +93,7 @@ impl Kind {
 
     /// Parses this kind's file. Only allowlisted commands are accepted, so a file cannot make a
     /// restore send arbitrary ones.
-    pub(super) fn commands(self, content: &[u8]) -> anyhow::Result<Vec<Argv>> {
+    pub(crate) fn commands(self, content: &[u8]) -> anyhow::Result<Vec<Argv>> {
         let mut parser = StreamParser::new(ReplOffset(0), 0, super::STREAM_LIMITS);
         parser.feed(content);
         let mut commands = Vec::new();
@@ -123,7 +123,7 @@ impl Kind {
 }
 
 /// The strings of an array reply.
-pub(super) fn strings(reply: &Value) -> Argv {
+pub(crate) fn strings(reply: &Value) -> Argv {
     reply
         .as_array()
         .unwrap_or_default()

@@ -9,7 +9,7 @@ use slotward_resp::encode_command;
 use slotward_resp::info::field;
 use slotward_types::{Slot, slot_of};
 
-use super::{Dataset, Definitions, Options, Scratch};
+use super::{Dataset, Definitions, Scratch, TargetOptions};
 use crate::access::{Access, Topology};
 use crate::backup::state::{Argv, Kind, strings};
 use crate::backup::{report, warn};
@@ -24,7 +24,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(300);
 /// Sentinels may have to elect a leader first.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(super) struct Cluster<'a> {
+pub(crate) struct Cluster<'a> {
     pub(super) access: &'a Access,
     pub(super) topology: Topology,
     pub(super) masters: Vec<Master>,
@@ -47,7 +47,7 @@ pub(super) struct Master {
 }
 
 impl<'a> Cluster<'a> {
-    pub(super) fn connect(access: &'a Access, may_hold_keys: bool) -> anyhow::Result<Cluster<'a>> {
+    pub(crate) fn connect(access: &'a Access, may_hold_keys: bool) -> anyhow::Result<Cluster<'a>> {
         let topology = access.topology()?;
         let (mut masters, mut owners) = (Vec::new(), vec![0; usize::from(Slot::COUNT)]);
         for (index, shard) in topology.shards.iter().enumerate() {
@@ -81,8 +81,27 @@ impl<'a> Cluster<'a> {
         dataset: &Dataset,
         definitions: &mut Definitions,
         scratch: &mut Scratch,
-        options: &Options,
+        options: &TargetOptions,
     ) -> anyhow::Result<String> {
+        self.prepare(definitions, scratch, options)?;
+        let keys = self.send_keys(dataset, definitions, options)?;
+        report("All keys were sent. Waiting until they are on disk.");
+        let written = on_disk::persist(self.access, &self.topology.shards)?;
+        ensure!(
+            self.access.topology()?.owners().eq(self.topology.owners()),
+            "slots have changed their master meanwhile"
+        );
+        self.warn_if_unsaved(definitions);
+        Ok(format!("{keys} keys were restored. {written}"))
+    }
+
+    /// Empties the target, and creates the definitions.
+    pub(crate) fn prepare(
+        &mut self,
+        definitions: &mut Definitions,
+        scratch: &mut Scratch,
+        options: &TargetOptions,
+    ) -> anyhow::Result<()> {
         scratch.keep();
         // Run the steps that may still be rejected before dropping any keys.
         self.set_settings(&definitions.settings).context("the settings cannot be restored")?;
@@ -112,6 +131,16 @@ impl<'a> Cluster<'a> {
             set_indexes(&mut self.masters[0].client, definitions, replaces)
                 .context("the indexes cannot be restored")?;
         }
+        Ok(())
+    }
+
+    /// Returns the number of keys.
+    pub(crate) fn send_keys(
+        &mut self,
+        dataset: &Dataset,
+        definitions: &mut Definitions,
+        options: &TargetOptions,
+    ) -> anyhow::Result<u64> {
         let keys = dataset.scan("restoring", |db, entry| {
             let owner = self.owner(&entry.key);
             self.masters[owner].restore_key(db, entry)
@@ -125,17 +154,54 @@ impl<'a> Cluster<'a> {
             );
             definitions.omitted.extend((evicted > 0).then_some(what));
         }
-        report("All keys were sent. Waiting until they are on disk.");
-        let written = on_disk::persist(self.access, &self.topology.shards)?;
-        ensure!(
-            self.access.topology()?.owners().eq(self.topology.owners()),
-            "slots have changed their master meanwhile"
-        );
-        self.warn_if_unsaved(definitions);
-        Ok(format!("{keys} keys were restored. {written}"))
+        Ok(keys)
     }
 
-    fn warn_if_unsaved(&mut self, definitions: &Definitions) {
+    /// Replaces the definitions of `old` by those of `new`. Unchanged indexes are not rebuilt.
+    pub(crate) fn update(
+        &mut self,
+        old: &Definitions,
+        new: &mut Definitions,
+    ) -> anyhow::Result<()> {
+        self.set_users(&new.users).context("cannot copy the users (--skip-users)")?;
+        for words in
+            old.users.iter().filter(|words| new.users.iter().all(|user| user[2] != words[2]))
+        {
+            for node in self.access.live_nodes()? {
+                call_with_quorum(
+                    &mut self.access.connect(&node)?,
+                    &[&b"ACL"[..], b"DELUSER", &words[2]],
+                )?;
+            }
+        }
+        for master in
+            self.masters.iter_mut().filter(|_| old.libraries.len() + new.libraries.len() > 0)
+        {
+            set_functions(&mut master.client, new).context("cannot copy the functions")?;
+        }
+        if old.indexes == new.indexes {
+            return Ok(());
+        }
+        let client = &mut self.masters[0].client;
+        for words in old.indexes.iter().filter(|words| !new.indexes.contains(words)) {
+            let (name, arguments) = match &words[0][..] {
+                b"FT.DICTADD" => ("FT.DICTDEL", &words[1..]),
+                b"FT.ALIASUPDATE" => ("FT.ALIASDEL", &words[1..2]),
+                _ => ("FT.DROPINDEX", &words[1..2]),
+            };
+            match call_with_quorum(client, &[&[Vec::from(name)], arguments].concat()) {
+                // It is gone already.
+                Err(ClientError::ErrorReply(_, text))
+                    if ["unknown", "no such", "not exist", "not found"]
+                        .iter()
+                        .any(|part| text.to_lowercase().contains(part)) => {}
+                outcome => outcome?,
+            }
+        }
+        set_indexes(client, new, false).context("cannot copy the indexes (--skip-indexes)")
+    }
+
+    pub(crate) fn warn_if_unsaved(&mut self, definitions: &Definitions) {
         let has_config = !definitions.users.is_empty() || !definitions.settings.is_empty();
         if has_config && self.masters[0].client.call(&["SLOTWARD", "STATUS"]).is_err() {
             warn(
@@ -148,7 +214,7 @@ impl<'a> Cluster<'a> {
     fn drop_keys(
         &mut self,
         definitions: &mut Definitions,
-        options: &Options,
+        options: &TargetOptions,
     ) -> anyhow::Result<()> {
         if !options.skip_indexes && self.masters.iter().any(Master::holds_keys) {
             // If the target refuses a definition, it still has its keys. A flush may drop the indexes again.

@@ -11,6 +11,7 @@ use slotward_keyspace::EncodingLimits;
 use slotward_rdb::{Entry, Event, ModuleData, ReadLimits, Reader};
 use slotward_replication::StreamParser;
 use slotward_resp::encode_command;
+use slotward_topology::SlotRanges;
 use slotward_types::{ReplOffset, slot_of};
 
 use super::engine::ScratchNode;
@@ -25,13 +26,24 @@ const BUFFER_BYTES: usize = 1 << 20;
 const BASE_FILE: &str = "appendonly.aof.1.base.rdb";
 const INCR_FILE: &str = "appendonly.aof.1.incr.aof";
 
-pub(in crate::backup) struct Dataset {
+pub(crate) struct Dataset {
     sources: Vec<(SlotSource, PathBuf)>,
     /// Keys that the last scan found in slots which their shard did not serve.
     pub(super) unserved: Cell<u64>,
 }
 
 impl Dataset {
+    /// The keys of these slots in these snapshots.
+    pub(crate) fn from_snapshots(snapshots: Vec<(SlotRanges, PathBuf)>) -> Dataset {
+        let source = |(shard, (owned, path))| {
+            (SlotSource { shard, end: None, owned, importing: SlotRanges::new() }, path)
+        };
+        Dataset {
+            sources: snapshots.into_iter().enumerate().map(source).collect(),
+            unserved: Cell::new(0),
+        }
+    }
+
     /// Fetches and replays every slot source.
     pub(in crate::backup) fn fetch(plan: &Plan<'_>, scratch: &Scratch) -> anyhow::Result<Dataset> {
         let mut sources = Vec::new();
@@ -46,14 +58,14 @@ impl Dataset {
     }
 
     /// Returns the indexes and dictionaries, which are identical on every shard.
-    pub(super) fn module_data(&self) -> anyhow::Result<Vec<ModuleData>> {
+    pub(crate) fn module_data(&self) -> anyhow::Result<Vec<ModuleData>> {
         self.sources
             .first()
             .map_or(Ok(Vec::new()), |(_, path)| read_snapshot(path, "reading", |_, _| Ok(())))
     }
 
     /// Calls `visit` once for each key that has not expired, with its database. Returns their number.
-    pub(in crate::backup) fn scan(
+    pub(crate) fn scan(
         &self,
         label: &str,
         mut visit: impl FnMut(u16, &Entry) -> anyhow::Result<()>,

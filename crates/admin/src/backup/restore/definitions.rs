@@ -12,7 +12,7 @@ use super::scratch::Scratch;
 use crate::backup::state::{Argv, Kind};
 
 #[derive(Default)]
-pub(in crate::backup) struct Definitions {
+pub(crate) struct Definitions {
     /// The functions in `FUNCTION DUMP` format. `libraries` has their source.
     pub(super) function_dump: Vec<u8>,
     pub(super) libraries: Vec<Vec<u8>>,
@@ -22,11 +22,23 @@ pub(in crate::backup) struct Definitions {
     pub(super) users: Vec<Argv>,
     pub(super) settings: Vec<Argv>,
     /// Items that are not restored, each with the reason.
-    pub(super) omitted: Vec<String>,
+    pub(crate) omitted: Vec<String>,
     are_indexes_in_snapshot: bool,
 }
 
 impl Definitions {
+    /// The definitions of a running deployment.
+    pub(crate) fn new(libraries: Vec<Vec<u8>>, users: Vec<Argv>, indexes: &[Argv]) -> Definitions {
+        let function_dump = slotward_rdb::dump_functions(libraries.iter().map(Vec::as_slice), true);
+        Definitions {
+            function_dump,
+            libraries,
+            users,
+            indexes: normalize_index_commands(indexes),
+            ..Definitions::default()
+        }
+    }
+
     /// Reads every kind for which `skip_reason` returns `None`.
     pub(in crate::backup) fn read(
         plan: &Plan<'_>,
@@ -80,11 +92,7 @@ impl Definitions {
 
     /// Takes the indexes from the snapshots if they have no file of their own, then validates all
     /// definitions on a temporary node.
-    pub(in crate::backup) fn verify(
-        &mut self,
-        dataset: &Dataset,
-        scratch: &Scratch,
-    ) -> anyhow::Result<()> {
+    pub(crate) fn verify(&mut self, dataset: &Dataset, scratch: &Scratch) -> anyhow::Result<()> {
         if self.are_indexes_in_snapshot {
             for data in dataset.module_data()? {
                 self.indexes.extend(

@@ -8,7 +8,7 @@ mod definitions;
 mod engine;
 mod folders;
 mod plan;
-mod preflight;
+pub(crate) mod preflight;
 mod scratch;
 
 use std::path::PathBuf;
@@ -25,11 +25,11 @@ use super::state::Kind;
 use super::store::{self, StoreOptions};
 use crate::access::Access;
 use crate::stop;
-use cluster::Cluster;
-pub(super) use dataset::Dataset;
-pub(super) use definitions::Definitions;
+pub(crate) use cluster::Cluster;
+pub(crate) use dataset::Dataset;
+pub(crate) use definitions::Definitions;
 pub(super) use plan::Plan;
-pub(super) use scratch::Scratch;
+pub(crate) use scratch::{AlreadyRunning, Scratch};
 
 /// How long a restore may wait for a node or the store after Ctrl-C.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -51,9 +51,8 @@ pub(crate) struct Options {
     /// are split evenly in the order given
     #[arg(long, value_name = "FOLDER", value_delimiter = ',')]
     folders: Vec<PathBuf>,
-    /// Delete existing data in the cluster or the directories
-    #[arg(long)]
-    replace: bool,
+    #[command(flatten)]
+    target: TargetOptions,
     /// Scratch directory with space for the backup plus one shard
     #[arg(long, value_name = "FOLDER")]
     scratch: Option<PathBuf>,
@@ -63,15 +62,11 @@ pub(crate) struct Options {
     /// Restore the settings that all nodes share, except secrets
     #[arg(long, conflicts_with = "folders")]
     settings: bool,
-    /// Skip search indexes, for a target that does not support them
-    #[arg(long)]
-    skip_indexes: bool,
+
     /// Restore up to the first missing or damaged increment
     #[arg(long)]
     accept_gap: bool,
-    /// Continue even if the keys may not fit in maxmemory
-    #[arg(long)]
-    allow_eviction: bool,
+
     /// Resume an interrupted restore from the files it left in --scratch
     #[arg(long)]
     resume: bool,
@@ -82,6 +77,20 @@ pub(crate) struct Options {
     identity: IdentityOptions,
     #[command(flatten)]
     store_options: StoreOptions,
+}
+
+/// What may be lost at the target.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct TargetOptions {
+    /// Delete the target's existing data
+    #[arg(long)]
+    pub(crate) replace: bool,
+    /// Skip search indexes, for a target that does not support them
+    #[arg(long)]
+    pub(crate) skip_indexes: bool,
+    /// Continue even if the keys may not fit in maxmemory
+    #[arg(long)]
+    pub(crate) allow_eviction: bool,
 }
 
 /// Parses a timestamp. Defaults to UTC, like all times that these commands print.
@@ -97,7 +106,7 @@ impl Options {
     fn skip_reason(&self, kind: Kind) -> Option<&'static str> {
         match kind {
             Kind::Functions => None,
-            Kind::Indexes => self.skip_indexes.then_some("--skip-indexes"),
+            Kind::Indexes => self.target.skip_indexes.then_some("--skip-indexes"),
             Kind::Users | Kind::Settings if !self.folders.is_empty() => {
                 Some("snapshots do not hold them")
             }
@@ -156,10 +165,10 @@ pub(crate) fn run(access: &Access, options: &Options) -> anyhow::Result<()> {
         plan.restore_point()?
     ));
     let (mut scratch, has_begun) = open_scratch(access, &plan, options)?;
-    let may_hold_keys = options.replace || has_begun;
+    let may_hold_keys = options.target.replace || has_begun;
     match access.has_seeds() {
         true => drop(Cluster::connect(access, may_hold_keys)?),
-        false => folders::check(&options.folders, options.replace)?,
+        false => folders::check(&options.folders, options.target.replace)?,
     }
     let mut definitions =
         Definitions::read(&plan, |kind| options.skip_reason(kind)).context(UNCHANGED)?;
@@ -167,8 +176,9 @@ pub(crate) fn run(access: &Access, options: &Options) -> anyhow::Result<()> {
     definitions.verify(&dataset, &scratch).context(UNCHANGED)?;
     let result = if access.has_seeds() {
         let mut cluster = Cluster::connect(access, may_hold_keys)?;
-        preflight::check(&mut cluster, &dataset, &mut definitions, options).context(UNCHANGED)?;
-        let restore = || cluster.restore(&dataset, &mut definitions, &mut scratch, options);
+        preflight::check(&mut cluster, &dataset, &mut definitions, &options.target)
+            .context(UNCHANGED)?;
+        let restore = || cluster.restore(&dataset, &mut definitions, &mut scratch, &options.target);
         (!options.dry_run).then(restore).transpose().with_context(|| {
             let time = plan.second.and_then(|_| plan.restore_point().ok()).map(|time| format!(" --to-time {time}"));
             let (time, files) = (time.unwrap_or_default(), scratch.path().display());

@@ -11,7 +11,7 @@ use slotward_topology::cluster_nodes;
 use slotward_types::slot_of;
 
 use super::cluster::{Cluster, Master, has_functions};
-use super::{Dataset, Definitions, Options};
+use super::{Dataset, Definitions, TargetOptions};
 use crate::backup::state::{Argv, strings};
 use crate::client::{Client, ClientError};
 
@@ -72,12 +72,13 @@ impl MasterStats {
     }
 }
 
-pub(super) fn check(
+/// Returns a line about the memory of each master.
+pub(crate) fn check(
     cluster: &mut Cluster<'_>,
     dataset: &Dataset,
     definitions: &mut Definitions,
-    options: &Options,
-) -> anyhow::Result<()> {
+    options: &TargetOptions,
+) -> anyhow::Result<Vec<String>> {
     adapt_definitions(cluster, definitions)?;
     if definitions.libraries.is_empty() && !options.replace {
         definitions.function_dump.clear();
@@ -104,11 +105,12 @@ pub(super) fn check(
         per_master[index].add(db, entry, dump_for(master.dialect, &entry.value.as_ref()));
         if may_write_any_key { Ok(()) } else { check_key(&mut master.client, &entry.key) }
     })?;
+    let mut memory = Vec::new();
     for (index, stats) in per_master.iter().enumerate() {
         check_limits(&mut cluster.masters[index], stats)?;
         check_types(cluster, index, stats)?;
         if !options.allow_eviction {
-            check_memory(&cluster.masters[index], stats, &definitions.settings)?;
+            memory.push(check_memory(&cluster.masters[index], stats, &definitions.settings)?);
         }
     }
     let rules: usize = per_master.iter().map(|stats| stats.cross_slot_rules).sum();
@@ -117,12 +119,12 @@ pub(super) fn check(
             "{rules} compaction rules (a cluster does not support cross-slot rules)"
         ));
     }
-    Ok(())
+    Ok(memory)
 }
 
 /// Drops definitions that would lock out the restore or the replicas, or that cluster mode does not
 /// support.
-fn adapt_definitions(
+pub(crate) fn adapt_definitions(
     cluster: &mut Cluster<'_>,
     definitions: &mut Definitions,
 ) -> anyhow::Result<()> {
@@ -134,7 +136,7 @@ fn adapt_definitions(
         let in_use = [member, own].map(|name| name.unwrap_or_else(|| b"default".to_vec()));
         for words in definitions.users.extract_if(.., |words| in_use.contains(&words[2])) {
             definitions.omitted.push(format!(
-                "user {} (the restore or the nodes log in as it)",
+                "user {} (this command or the nodes log in as it)",
                 words[2].escape_ascii()
             ));
         }
@@ -168,7 +170,7 @@ fn adapt_definitions(
 }
 
 /// Fails if the server would refuse this command with any arguments.
-fn probe(client: &mut Client, words: &[impl AsRef<[u8]>]) -> Result<(), ClientError> {
+pub(crate) fn probe(client: &mut Client, words: &[impl AsRef<[u8]>]) -> Result<(), ClientError> {
     match client.call_bytes(words) {
         Err(ClientError::ErrorReply(_, text))
             if !FATAL_ERRORS.iter().any(|code| text.starts_with(code)) =>
@@ -183,7 +185,7 @@ fn probe(client: &mut Client, words: &[impl AsRef<[u8]>]) -> Result<(), ClientEr
 fn check_commands(
     master: &mut Master,
     definitions: &Definitions,
-    options: &Options,
+    options: &TargetOptions,
 ) -> anyhow::Result<()> {
     let (holds_keys, client) = (master.holds_keys(), &mut master.client);
     let needed = [
@@ -277,7 +279,7 @@ fn check_limits(master: &mut Master, stats: &MasterStats) -> anyhow::Result<()> 
             master
                 .client
                 .call(&["SELECT", &db.to_string()])
-                .with_context(|| format!("the backup has keys in database {db}"))?;
+                .with_context(|| format!("the data set has keys in database {db}"))?;
         }
     }
     for name in ["proto-max-bulk-len", "client-query-buffer-limit"] {
@@ -308,7 +310,7 @@ fn parse_size(text: &[u8], total: u64) -> Option<u64> {
     Some(config.settings().maxmemory.to_bytes(total).unwrap_or(0))
 }
 
-fn check_memory(master: &Master, stats: &MasterStats, settings: &[Argv]) -> anyhow::Result<()> {
+fn check_memory(master: &Master, stats: &MasterStats, settings: &[Argv]) -> anyhow::Result<String> {
     let available = match master.info_number("slotward_container_memory") {
         0 => master.info_number("total_system_memory"),
         limit => limit,
@@ -328,12 +330,12 @@ fn check_memory(master: &Master, stats: &MasterStats, settings: &[Argv]) -> anyh
     };
     let baseline_field = if master.holds_keys() { "used_memory_startup" } else { "used_memory" };
     let needed = master.info_number(baseline_field) + stats.bytes + stats.keys * entry;
-    ensure!(
-        limit == 0 || needed <= limit,
-        "{} needs about {} MB for its keys, and has {} MB of {name} (--allow-eviction tries anyway)",
+    let line = format!(
+        "{} needs about {} MB for its keys, and has {} MB of {name}",
         master.address,
         needed.div_ceil(1_000_000),
         limit / 1_000_000
     );
-    Ok(())
+    ensure!(limit == 0 || needed <= limit, "{line} (--allow-eviction tries anyway)");
+    Ok(line)
 }

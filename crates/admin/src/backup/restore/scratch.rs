@@ -1,4 +1,4 @@
-//! A restore's private working directory. It holds decrypted data.
+//! The private working directory of a restore or a migration. It holds decrypted data.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::ErrorKind;
@@ -11,7 +11,12 @@ const PREFIX: &str = "slotward-restore-";
 /// Marker file, created once the target holds only data written by this restore.
 const STARTED_MARKER: &str = "begun";
 
-pub(in crate::backup) struct Scratch {
+/// Another process has locked the directory.
+#[derive(Debug, thiserror::Error)]
+#[error("the same restore is running in {}", .0.display())]
+pub(crate) struct AlreadyRunning(pub(crate) PathBuf);
+
+pub(crate) struct Scratch {
     path: PathBuf,
     /// Whether to keep the directory after an error, for `--resume`.
     is_kept: bool,
@@ -22,7 +27,7 @@ pub(in crate::backup) struct Scratch {
 
 impl Scratch {
     /// Creates a directory private to this process.
-    pub(in crate::backup) fn temporary(parent: Option<&Path>) -> anyhow::Result<Scratch> {
+    pub(crate) fn temporary(parent: Option<&Path>) -> anyhow::Result<Scratch> {
         Scratch::open(
             parent,
             &format!("{}-{}", std::process::id(), jiff::Timestamp::now().subsec_nanosecond()),
@@ -31,7 +36,7 @@ impl Scratch {
     }
 
     /// Opens the directory of the restore with this ID.
-    pub(super) fn open(parent: Option<&Path>, id: &str, resumes: bool) -> anyhow::Result<Scratch> {
+    pub(crate) fn open(parent: Option<&Path>, id: &str, resumes: bool) -> anyhow::Result<Scratch> {
         let parent = std::path::absolute(parent.map_or_else(std::env::temp_dir, Path::to_owned))?;
         let path = parent.join(format!("{PREFIX}{id}"));
         match fs::create_dir_all(&parent).and_then(|()| DirBuilder::new().mode(0o700).create(&path))
@@ -50,8 +55,7 @@ impl Scratch {
         let lock = File::open(&path)?;
         ensure!(
             !matches!(lock.try_lock(), Err(fs::TryLockError::WouldBlock)),
-            "the same restore is running in {}",
-            path.display()
+            AlreadyRunning(path)
         );
         Ok(Scratch {
             is_kept: resumes || path.join(STARTED_MARKER).exists(),
@@ -62,12 +66,12 @@ impl Scratch {
         })
     }
 
-    pub(super) fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
     /// Creates an empty directory for a scratch node.
-    pub(super) fn work_folder(&self) -> anyhow::Result<PathBuf> {
+    pub(crate) fn work_folder(&self) -> anyhow::Result<PathBuf> {
         let folder = self.path.join("work");
         let _missing = fs::remove_dir_all(&folder);
         fs::create_dir(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
@@ -75,17 +79,17 @@ impl Scratch {
     }
 
     /// Whether this file was left by an earlier run and should be reused.
-    pub(super) fn can_reuse(&self, file: &Path) -> bool {
+    pub(crate) fn can_reuse(&self, file: &Path) -> bool {
         self.resumes && file.exists()
     }
 
     /// Whether an earlier run has emptied the target.
-    pub(super) fn has_begun(&self) -> bool {
+    pub(crate) fn has_begun(&self) -> bool {
         self.has_begun
     }
 
     /// The id of an interrupted restore of this source, into a target with one of these replication ids.
-    pub(super) fn find_interrupted(
+    pub(crate) fn find_interrupted(
         parent: Option<&Path>,
         source: &str,
         ids: &[String],
@@ -100,20 +104,20 @@ impl Scratch {
     }
 
     /// Marks this as the directory returned by [`Scratch::find_interrupted`].
-    pub(super) fn resumed(mut self) -> Scratch {
+    pub(crate) fn resumed(mut self) -> Scratch {
         self.has_begun = true;
         self
     }
 
-    pub(super) fn keep(&mut self) {
+    pub(crate) fn keep(&mut self) {
         self.is_kept = true;
     }
 
-    pub(super) fn mark_started(&self, target: &str) -> anyhow::Result<()> {
+    pub(crate) fn mark_started(&self, target: &str) -> anyhow::Result<()> {
         Ok(fs::write(self.path.join(STARTED_MARKER), target)?)
     }
 
-    pub(super) fn finish(mut self) {
+    pub(crate) fn finish(mut self) {
         self.is_kept = false;
     }
 }

@@ -1,0 +1,88 @@
+//! Compares all keys of both sides while the source takes writes, and copies those that differ.
+
+use anyhow::bail;
+use slotward_types::slot_of;
+
+use super::copier::Copier;
+use super::deployment::Deployment;
+use crate::backup::state::strings;
+
+const SCAN_COUNT: &str = "1000";
+
+/// One database of one master.
+struct Scan {
+    is_source: bool,
+    master: u16,
+    db: u16,
+    cursor: String,
+}
+
+/// Valid only while both topologies stay the same.
+pub(super) struct Comparison {
+    scans: Vec<Scan>,
+    /// The number of source keys so far.
+    pub(super) key_count: u64,
+    /// Whether a master has keys of another's slot, so that key counts say nothing.
+    pub(super) has_stray_keys: bool,
+}
+
+impl Comparison {
+    pub(super) fn new(copier: &Copier) -> Comparison {
+        let mut scans = Vec::new();
+        // The target comes first, because deleting its surplus keys frees memory.
+        for (side, is_source) in [(&copier.source, true), (&copier.target, false)] {
+            for (index, master) in (0..).zip(&side.masters) {
+                scans.extend(master.keyspace("keys").map(|(db, _)| Scan {
+                    is_source,
+                    master: index,
+                    db,
+                    cursor: "0".to_owned(),
+                }));
+            }
+        }
+        Comparison { scans, key_count: 0, has_stray_keys: false }
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        self.scans.is_empty()
+    }
+
+    /// Handles one page of keys. After an error, the page is repeated.
+    pub(super) fn step(&mut self, copier: &mut Copier) -> anyhow::Result<()> {
+        let Some(scan) = self.scans.last_mut() else { return Ok(()) };
+        let side = if scan.is_source { &mut copier.source } else { &mut copier.target };
+        let ((cursor, names), owners) = (scan.page(side)?, side.owners());
+        self.has_stray_keys |=
+            names.iter().any(|name| owners[slot_of(name).index()] != scan.master);
+        let count = if scan.is_source { names.len() as u64 } else { 0 };
+        let different = match scan.is_source {
+            true => copier.differences(scan.db, names)?,
+            false => copier
+                .source
+                .chunks(scan.db, names)?
+                .into_iter()
+                .flatten()
+                .filter(|key| key.bytes == 0)
+                .map(|key| key.name)
+                .collect(),
+        };
+        copier.copy(scan.db, different)?;
+        (self.key_count, scan.cursor) = (self.key_count + count, cursor);
+        self.scans.pop_if(|scan| scan.cursor == "0");
+        Ok(())
+    }
+}
+
+impl Scan {
+    fn page(&self, side: &mut Deployment) -> anyhow::Result<(String, Vec<Vec<u8>>)> {
+        let address = side.masters[usize::from(self.master)].address().to_owned();
+        let reply =
+            side.call_in(&address, self.db, &["SCAN", &self.cursor, "COUNT", SCAN_COUNT])?;
+        if let Some([cursor, names]) = reply.as_array()
+            && let Some(cursor) = cursor.as_str()
+        {
+            return Ok((cursor.to_owned(), strings(names)));
+        }
+        bail!("{address} has sent an invalid reply to SCAN")
+    }
+}

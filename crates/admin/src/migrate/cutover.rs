@@ -1,0 +1,301 @@
+//! The cutover: pauses the source's writers, copies the last changes, compares, and fences the source.
+//!
+//! **Invariant:** an attempt that fails leaves the source writable. The pause ends by itself.
+
+use std::collections::BTreeMap;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, anyhow, ensure};
+use clap::Args;
+use serde::{Deserialize, Serialize};
+
+use super::copier::ROUND_KEYS;
+use super::deployment::{Unavailable, is_transient};
+use super::follow::Migration;
+use super::state::Requester;
+use super::values::describe;
+use crate::{on_disk, stop};
+
+const ATTEMPTS: u32 = 3;
+/// How long a cutover waits without getting closer.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long writers wait for `--on-cutover` before they get errors.
+const HOOK_PAUSE_MS: &str = "10000";
+/// A low estimate of the speed of a comparison, in memory usage.
+const COMPARED_BYTES_PER_MS: u128 = 8 << 10;
+
+#[derive(Debug, Clone, Args, Serialize, Deserialize)]
+pub(super) struct CutoverOptions {
+    /// Give up an attempt that would pause the writers for longer
+    #[arg(long, value_name = "MS", default_value_t = 900, value_parser = clap::value_parser!(u64).range(1..=3_600_000), requires = "cutover")]
+    max_pause_ms: u64,
+    /// A shell command that points the clients to the target. They stay paused while it runs, and are then disconnected
+    #[arg(long, value_name = "COMMAND", requires = "cutover")]
+    on_cutover: Option<String>,
+}
+
+/// A cutover whose source is fenced and still paused.
+pub(super) struct Committed {
+    nodes: Vec<String>,
+    paused_at: Instant,
+    /// Replayed keys that were too large to compare during the pause.
+    uncompared: usize,
+}
+
+fn retry(reason: impl Into<String>) -> anyhow::Error {
+    Unavailable(reason.into()).into()
+}
+
+impl Migration<'_> {
+    pub(super) fn cut_over(&mut self, options: &CutoverOptions) -> anyhow::Result<Committed> {
+        self.report("Cutover: comparing all keys. Writers are not paused yet.");
+        (self.copier.verifies, self.comparison) = (true, None);
+        let mut attempt = 1;
+        loop {
+            self.wait_until_in_sync()?;
+            match self.attempt(Duration::from_millis(options.max_pause_ms)) {
+                Err(error) if is_transient(&error) && attempt < ATTEMPTS => {
+                    self.report(&format!("Attempt {attempt} was given up: {error:#}."))
+                }
+                outcome => return outcome,
+            }
+            attempt += 1;
+            stop::sleep(Duration::from_secs(1));
+        }
+    }
+
+    fn check_wanted(&self) -> anyhow::Result<()> {
+        ensure!(
+            self.requester.as_ref().is_none_or(Requester::is_waiting),
+            "the request was withdrawn"
+        );
+        Ok(stop::check()?)
+    }
+
+    fn wait_until_in_sync(&mut self) -> anyhow::Result<()> {
+        let (mut least_work, mut progressed) = (u64::MAX, Instant::now());
+        loop {
+            self.check_wanted()?;
+            let fault = self.step()?;
+            if fault.is_none()
+                && self.is_in_sync()
+                && self.lag_bytes() == Some(0)
+                && self.copier.backlog() < ROUND_KEYS
+            {
+                return Ok(());
+            }
+            let is_comparing = !self.is_in_sync() && fault.is_none();
+            let backlog = self.copier.backlog() as u64;
+            if is_comparing || backlog < least_work {
+                (least_work, progressed) = (backlog, Instant::now());
+            }
+            if progressed.elapsed() > STALL_TIMEOUT {
+                return Err(fault.unwrap_or_else(|| {
+                    anyhow!("the source changes faster than it can be copied")
+                }));
+            }
+        }
+    }
+
+    fn attempt(&mut self, limit: Duration) -> anyhow::Result<Committed> {
+        self.sync_catalog(true)?;
+        self.persist().map_err(|error| retry(format!("{error:#}")))?;
+        let nodes = self.copier.source.nodes();
+        self.poll()?;
+        self.wait_until_in_sync()?;
+        self.copier.round(true)?;
+        self.wait_for_replicas(Instant::now() + Duration::from_secs(3))?;
+        self.copier.round(true)?;
+        self.check_wanted()?;
+        ensure!(
+            self.copier.source.addresses().iter().all(|master| nodes.contains(master)),
+            retry("the source has a new master")
+        );
+        let paused_at = Instant::now();
+        let outcome = self
+            .on_all(&nodes, &["CLIENT", "PAUSE", &limit.as_millis().to_string(), "WRITE"])
+            .and_then(|()| self.finish_paused(&nodes, paused_at + limit));
+        if outcome.is_err() {
+            let _expires = self.on_all(&nodes, &["CLIENT", "UNPAUSE"]);
+        }
+        Ok(Committed { uncompared: outcome?, nodes, paused_at })
+    }
+
+    fn finish_paused(&mut self, nodes: &[String], deadline: Instant) -> anyhow::Result<usize> {
+        self.drain(deadline)?;
+        ensure!(
+            self.read_catalog(None)? == self.catalog,
+            retry("users, functions or indexes have just changed")
+        );
+        let uncompared = self.compare_replayed(deadline)?;
+        self.wait_for_replicas(deadline)?;
+        self.drain(deadline)?;
+        self.compare_counts().inspect_err(|_| self.comparison = None)?;
+        // Another client may have lifted the pause, so only a drain behind the fence is final.
+        let updates = self.copier.update_count;
+        let outcome =
+            self.copier.source.set_fence(nodes, true).and_then(|()| self.drain(deadline)).and_then(
+                |()| {
+                    ensure!(
+                        self.copier.update_count == updates,
+                        retry("the source took writes during the pause")
+                    );
+                    self.remove_checkpoint()
+                },
+            );
+        if outcome.is_err() {
+            self.copier.source.set_fence(nodes, false).map_err(|error| anyhow!("a source node may refuse writes until its min-replicas-to-write is reset: {error:#}"))?;
+        }
+        outcome.map(|()| uncompared)
+    }
+
+    /// Applies everything up to the source's current offsets.
+    fn drain(&mut self, deadline: Instant) -> anyhow::Result<()> {
+        self.poll()?;
+        loop {
+            // In this order: a feed records its changes before it advances.
+            let (has_all, backlog) = (self.lag_bytes() == Some(0), self.copier.backlog());
+            ensure!(self.is_in_sync(), retry("a topology has changed, or a link broke"));
+            ensure!(
+                Instant::now() < deadline,
+                retry("the last changes take longer than --max-pause-ms")
+            );
+            match backlog {
+                0 if has_all => return Ok(()),
+                0 => std::thread::sleep(Duration::from_millis(1)),
+                _ => self.copier.round(true)?,
+            }
+        }
+    }
+
+    /// Compares replayed keys for up to a third of the remaining time. Returns how many are left.
+    fn compare_replayed(&mut self, deadline: Instant) -> anyhow::Result<usize> {
+        let (keys, until) = (self.copier.replayed_keys(), Instant::now() + time_left(deadline) / 3);
+        for (index, (bytes, (db, name))) in keys.iter().enumerate() {
+            if *bytes as u128 > time_left(until).as_millis() * COMPARED_BYTES_PER_MS {
+                return Ok(keys.len() - index);
+            }
+            for name in self.copier.differences(*db, vec![name.clone()])? {
+                self.report(&format!(
+                    "Copying {} again, because replaying its commands gave another result.",
+                    describe(*db, &name)
+                ));
+                self.copier.changes.lock().mark((*db, name));
+                self.copier.round(true)?;
+            }
+        }
+        Ok(0)
+    }
+
+    fn compares_counts(&self) -> bool {
+        !self.options.target.allow_eviction
+            && self.comparison.as_ref().is_some_and(|comparison| !comparison.has_stray_keys)
+    }
+
+    /// Counts keys without a TTL, because each side deletes expired keys at its own pace.
+    fn compare_counts(&mut self) -> anyhow::Result<()> {
+        let mut counts = BTreeMap::<u16, ([u64; 2], u64)>::new();
+        for (index, side) in [&self.copier.source, &self.copier.target].into_iter().enumerate() {
+            for master in &side.masters {
+                for ((db, keys), (_, expiring)) in
+                    master.keyspace("keys").zip(master.keyspace("expires"))
+                {
+                    counts.entry(db).or_default().0[index] += keys.saturating_sub(expiring);
+                }
+                for (db, count) in
+                    master.keyspace("subexpiry").chain(master.keyspace("keys_with_volatile_items"))
+                {
+                    counts.entry(db).or_default().1 += count;
+                }
+            }
+        }
+        for (db, ([source, target], may_expire)) in
+            counts.into_iter().filter(|_| self.compares_counts())
+        {
+            ensure!(
+                source.abs_diff(target) <= may_expire,
+                retry(format!(
+                    "database {db} has {source} keys without a TTL at the source, and {target} at the target"
+                ))
+            );
+        }
+        Ok(())
+    }
+
+    /// Waits until a failover of the target cannot lose a write.
+    fn wait_for_replicas(&mut self, deadline: Instant) -> anyhow::Result<()> {
+        let target = &mut self.copier.target;
+        for master in target.masters.clone() {
+            let (count, timeout) =
+                (master.shard.replicas.len(), time_left(deadline).as_millis().clamp(1, 3000));
+            let reply = target
+                .call(master.address(), &["WAIT", &count.to_string(), &timeout.to_string()])?;
+            ensure!(
+                reply.as_integer() >= Some(count as i64),
+                retry(format!("a replica of {} is behind", master.address()))
+            );
+        }
+        Ok(())
+    }
+
+    fn persist(&self) -> anyhow::Result<String> {
+        let shards: Vec<_> =
+            self.copier.target.masters.iter().map(|master| master.shard.clone()).collect();
+        Ok(on_disk::persist(&self.copier.target.access, &shards)?.to_string())
+    }
+
+    /// Runs a command on source nodes. Tries all, and returns the first error.
+    fn on_all(&mut self, nodes: &[String], words: &[&str]) -> anyhow::Result<()> {
+        let outcomes: Vec<_> =
+            nodes.iter().map(|node| self.copier.source.call(node, words).map(drop)).collect();
+        outcomes.into_iter().collect()
+    }
+
+    /// Releases the writers, and reports.
+    pub(super) fn complete(
+        &mut self,
+        done: &Committed,
+        options: &CutoverOptions,
+    ) -> anyhow::Result<()> {
+        self.report(
+            "Cutover complete: the target has every write, and the source refuses new ones.",
+        );
+        let hook = options
+            .on_cutover
+            .as_ref()
+            .map_or(Ok(()), |command| self.run_hook(command, &done.nodes));
+        let _expires = self.on_all(&done.nodes, &["CLIENT", "UNPAUSE"]);
+        self.report(&format!(
+            "Writers were paused for {} ms.",
+            done.paused_at.elapsed().as_millis()
+        ));
+        self.feeds.clear();
+        let compared = self.comparison.as_ref().map_or(0, |comparison| comparison.key_count);
+        self.report(&format!("Compared {compared} keys by value and TTL, and every later copy. The target has {} keys.", self.copier.target.key_count()));
+        if done.uncompared > 0 {
+            self.report(&format!("{} large keys received commands after their comparison; a higher --max-pause-ms compares them again.", done.uncompared));
+        }
+        if !self.compares_counts() {
+            self.report("Key counts were not compared, because of --allow-eviction or of keys outside their slot's master.");
+        }
+        self.omissions().iter().for_each(|line| self.report(line));
+        self.report(&self.persist().context(
+            "the cutover is complete, but the last writes may not be on the target's disks",
+        )?);
+        hook.context("the cutover is complete, but the clients may still use the source")
+    }
+
+    fn run_hook(&mut self, command: &str, nodes: &[String]) -> anyhow::Result<()> {
+        let _fenced_anyway = self.on_all(nodes, &["CLIENT", "PAUSE", HOOK_PAUSE_MS, "WRITE"]);
+        let status = Command::new("sh").args(["-c", command]).stdin(Stdio::null()).status()?;
+        ensure!(status.success(), "--on-cutover has failed ({status})");
+        ["normal", "pubsub"]
+            .iter()
+            .try_for_each(|kind| self.on_all(nodes, &["CLIENT", "KILL", "TYPE", kind]))
+    }
+}
+
+fn time_left(deadline: Instant) -> Duration {
+    deadline.saturating_duration_since(Instant::now())
+}

@@ -1,0 +1,41 @@
+//! Makes a deployment refuse writes, by requiring more replicas than it can have.
+
+use super::deployment::{Deployment, is_transient};
+
+const SETTING: &str = "min-replicas-to-write";
+/// Added to the setting, so that its previous value needs no other storage.
+const FENCE: u64 = 1_000_000;
+
+impl Deployment {
+    /// The masters, then the reachable replicas, which may become masters.
+    pub(super) fn nodes(&mut self) -> Vec<String> {
+        let mut replicas: Vec<_> =
+            self.masters.iter().flat_map(|master| master.shard.replicas.clone()).collect();
+        replicas.retain(|replica| {
+            !self.setting(replica, SETTING).is_err_and(|error| is_transient(&error))
+        });
+        [self.addresses(), replicas].concat()
+    }
+
+    pub(super) fn is_fenced(&mut self) -> anyhow::Result<bool> {
+        self.addresses()
+            .iter()
+            .try_fold(false, |found, master| Ok(found | (self.setting(master, SETTING)? >= FENCE)))
+    }
+
+    /// Tries every node, and returns the first error.
+    pub(super) fn set_fence(&mut self, nodes: &[String], is_on: bool) -> anyhow::Result<()> {
+        let outcomes: Vec<_> = nodes
+            .iter()
+            .map(|node| {
+                let value = self.setting(node, SETTING)? % FENCE + if is_on { FENCE } else { 0 };
+                // Zero disables the requirement.
+                if is_on && self.setting(node, "min-replicas-max-lag")? == 0 {
+                    self.call(node, &["CONFIG", "SET", "min-replicas-max-lag", "10"])?;
+                }
+                self.call(node, &["CONFIG", "SET", SETTING, &value.to_string()]).map(drop)
+            })
+            .collect();
+        outcomes.into_iter().collect()
+    }
+}

@@ -1,0 +1,301 @@
+//! The main loop: keeps the target in sync until a cutover succeeds.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::net::UnixListener;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+
+use super::Options;
+use super::catalog::Catalog;
+use super::compare::Comparison;
+use super::copier::{Copier, ROUND_KEYS};
+use super::deployment::{Deployment, is_transient};
+use super::discovery::Master;
+use super::feed::{Feed, Position};
+use super::state::{self, Message, Requester};
+use crate::access::Access;
+use crate::backup::restore::Scratch;
+use crate::backup::state::Argv;
+use crate::backup::{report, warn};
+use crate::stop;
+
+pub(super) const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const CATALOG_INTERVAL: Duration = Duration::from_secs(2);
+/// Lets the changes of a hot key accumulate.
+const IDLE_INTERVAL: Duration = Duration::from_millis(20);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// When something was last done.
+#[derive(Default)]
+struct Timer(Option<Instant>);
+
+impl Timer {
+    fn is_due(&mut self, interval: Duration) -> bool {
+        let is_due = self.0.is_none_or(|last| last.elapsed() >= interval);
+        if is_due {
+            self.0 = Some(Instant::now());
+        }
+        is_due
+    }
+}
+
+#[derive(Default)]
+struct Timers {
+    poll: Timer,
+    catalog: Timer,
+    report: Timer,
+    warning: Timer,
+}
+
+pub(super) struct Migration<'a> {
+    pub(super) options: &'a Options,
+    pub(super) scratch: Scratch,
+    pub(super) copier: Copier,
+    /// By the master's address.
+    pub(super) feeds: BTreeMap<String, Feed>,
+    /// Where ended streams can be resumed, latest last.
+    pub(super) positions: Vec<Position>,
+    /// `None` while a new one must be started.
+    pub(super) comparison: Option<Comparison>,
+    /// The result of [`Migration::conditions`] when the comparison started.
+    compared_under: String,
+    /// The definitions that the target has received.
+    pub(super) catalog: Catalog,
+    /// The indexes of the last snapshot, with the number of index changes before it.
+    pub(super) snapshot_indexes: Option<(u64, Vec<Argv>)>,
+    pub(super) omitted: Vec<String>,
+    /// Definitions on which the source's masters differ.
+    pub(super) conflicts: BTreeSet<String>,
+    listener: UnixListener,
+    pub(super) requester: Option<Requester>,
+    timers: Timers,
+}
+
+impl<'a> Migration<'a> {
+    pub(super) fn new(
+        source: Deployment,
+        target: Deployment,
+        scratch: Scratch,
+        options: &'a Options,
+    ) -> anyhow::Result<Migration<'a>> {
+        Ok(Migration {
+            options,
+            listener: state::listen(scratch.path())
+                .context("cannot create a socket in --scratch")?,
+            scratch,
+            copier: Copier::new(source, target, options.target.allow_eviction),
+            feeds: BTreeMap::new(),
+            positions: Vec::new(),
+            comparison: None,
+            compared_under: String::new(),
+            catalog: Catalog::default(),
+            snapshot_indexes: None,
+            omitted: Vec::new(),
+            conflicts: BTreeSet::new(),
+            requester: None,
+            timers: Timers::default(),
+        })
+    }
+
+    pub(super) fn follow(mut self) -> anyhow::Result<()> {
+        const STOPPED: &str = "the migration has stopped, and the source still takes the writes; the same command resumes it";
+        let mut options = self.options.cutover.then(|| self.options.cutover_options.clone());
+        loop {
+            if options.is_none() {
+                (self.requester, options) = Requester::accept(&self.listener).unzip();
+            }
+            let Some(options) = options.take() else {
+                if stop::is_requested() {
+                    report("Stopped. The same command resumes the migration.");
+                    return self.save_checkpoint();
+                }
+                self.step().context(STOPPED)?;
+                continue;
+            };
+            let attempt = self.cut_over(&options);
+            let is_done = attempt.is_ok();
+            let outcome = attempt
+                .context("there was no cutover, and the source still takes the writes")
+                .and_then(|done| self.complete(&done, &options));
+            if let Some(requester) = self.requester.take() {
+                requester.send(&outcome.as_ref().map_or_else(
+                    |error| Message::Failed(format!("{error:#}")),
+                    |()| Message::Done,
+                ));
+                if let (Err(error), false) = (&outcome, is_done) {
+                    warn(&format!("{error:#}"));
+                    self.copier.verifies = false;
+                    continue;
+                }
+            }
+            if is_done {
+                self.scratch.finish();
+            }
+            return outcome;
+        }
+    }
+
+    /// Does a bounded amount of work. Returns a transient error as a value, after a delay.
+    pub(super) fn step(&mut self) -> anyhow::Result<Option<anyhow::Error>> {
+        match self.try_step() {
+            Err(error) if is_transient(&error) => {
+                self.warn_and_wait(&error);
+                self.timers.poll = Timer::default();
+                Ok(Some(error))
+            }
+            outcome => outcome.map(|()| None),
+        }
+    }
+
+    fn try_step(&mut self) -> anyhow::Result<()> {
+        if self.timers.poll.is_due(POLL_INTERVAL) {
+            self.poll()?;
+            self.save_checkpoint()?;
+        }
+        if self.timers.catalog.is_due(CATALOG_INTERVAL) {
+            self.sync_catalog(false)?;
+        }
+        if self.compared_under != self.conditions() {
+            self.comparison = None;
+        }
+        if self.comparison.is_none() && self.lag_bytes().is_some() {
+            // The databases in use must be read after the last gap.
+            self.compared_under = self.conditions();
+            self.poll()?;
+            self.copier.forget_baselines();
+            self.comparison = Some(Comparison::new(&self.copier));
+        }
+        self.copier.round(false)?;
+        if let Some(comparison) =
+            self.comparison.as_mut().filter(|comparison| !comparison.is_complete())
+        {
+            comparison.step(&mut self.copier)?;
+            if comparison.is_complete() {
+                self.timers.report = Timer::default();
+            }
+        } else if self.copier.backlog() < ROUND_KEYS {
+            std::thread::sleep(IDLE_INTERVAL);
+        }
+        if self.timers.report.is_due(REPORT_INTERVAL) {
+            self.report(&self.status());
+        }
+        Ok(())
+    }
+
+    /// Refreshes both topologies, and starts a feed for each source master that has none.
+    pub(super) fn poll(&mut self) -> anyhow::Result<()> {
+        let Copier { source, target, changes, .. } = &mut self.copier;
+        let before = source.masters.clone();
+        source.refresh()?;
+        for (old, new) in same_addresses(&before, &source.masters) {
+            ensure!(
+                old.field("run_id") == new.field("run_id")
+                    || 2 * new.key_count() >= old.key_count(),
+                "{} has restarted with {} of its {} keys. Following it would delete the others at the target",
+                new.address(),
+                new.key_count(),
+                old.key_count()
+            );
+        }
+        let addresses = source.addresses();
+        let outcomes: Vec<_> = self.feeds.values_mut().map(Feed::check).collect();
+        let ended = self
+            .feeds
+            .extract_if(.., |address, feed| feed.has_ended() || !addresses.contains(address));
+        self.positions.extend(ended.filter_map(|(_, feed)| feed.progress().position));
+        for master in &source.masters {
+            self.feeds.entry(master.address().to_owned()).or_insert_with(|| {
+                let position = self
+                    .positions
+                    .extract_if(.., |(resume, _)| {
+                        master.ids().any(|id| id == resume.id.to_string())
+                    })
+                    .last();
+                // A stream that is resumed may repeat commands.
+                changes.lock().gaps += 1;
+                Feed::start(&source.access, master.address(), position, None, changes)
+            });
+        }
+        let before = target.masters.clone();
+        target.refresh()?;
+        for (old, new) in same_addresses(&before, &target.masters) {
+            ensure!(
+                self.options.target.allow_eviction
+                    || new.number("evicted_keys") <= old.number("evicted_keys"),
+                "{} evicts keys: raise maxmemory, or use --allow-eviction",
+                new.address()
+            );
+        }
+        outcomes.into_iter().collect()
+    }
+
+    /// Everything whose change voids a comparison.
+    fn conditions(&self) -> String {
+        let Copier { source, target, changes, .. } = &self.copier;
+        format!(
+            "{} {} {} {}",
+            source.fingerprint(),
+            target.fingerprint(),
+            target.broken_pipelines,
+            changes.lock().gaps
+        )
+    }
+
+    /// Whether the sides differ only by the changes that the feeds report.
+    pub(super) fn is_in_sync(&self) -> bool {
+        self.comparison.as_ref().is_some_and(Comparison::is_complete)
+            && self.compared_under == self.conditions()
+    }
+
+    /// How far the feeds are behind the offsets of the last poll. `None` unless all are connected.
+    pub(super) fn lag_bytes(&self) -> Option<u64> {
+        self.copier
+            .source
+            .masters
+            .iter()
+            .map(|master| self.feeds.get(master.address())?.lag(master))
+            .sum()
+    }
+
+    pub(super) fn status(&self) -> String {
+        let total = self.copier.source.key_count();
+        let phase = match &self.comparison {
+            None => "Connecting to the source's streams".to_owned(),
+            Some(_) if self.is_in_sync() => format!("In sync with {total} keys"),
+            Some(comparison) => format!("Comparing, at {} of {total} keys", comparison.key_count),
+        };
+        let age = self.copier.changes.lock().age().as_secs_f64();
+        format!(
+            "{phase}: {} changes applied, {} waiting; lag {age:.2} s and {} bytes.",
+            self.copier.update_count,
+            self.copier.backlog(),
+            self.lag_bytes().unwrap_or(0)
+        )
+    }
+
+    pub(super) fn report(&self, line: &str) {
+        report(line);
+        self.requester.iter().for_each(|requester| requester.send(&Message::Line(line.to_owned())));
+    }
+
+    pub(super) fn warn_and_wait(&mut self, error: &anyhow::Error) {
+        if self.timers.warning.is_due(REPORT_INTERVAL) {
+            self.report(&format!("Waiting: {error:#}"));
+        }
+        stop::sleep(RETRY_INTERVAL);
+    }
+
+    pub(super) fn target_access(&self) -> Access {
+        self.copier.target.access.with_seeds(self.copier.target.addresses())
+    }
+}
+
+fn same_addresses<'m>(
+    old: &'m [Master],
+    new: &'m [Master],
+) -> impl Iterator<Item = (&'m Master, &'m Master)> {
+    old.iter()
+        .filter_map(|one| Some((one, new.iter().find(|other| other.address() == one.address())?)))
+}

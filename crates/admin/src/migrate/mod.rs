@@ -1,0 +1,139 @@
+//! `slotward migrate`: moves a running deployment into another one.
+//!
+//! The source's replication streams report which keys change, and their current values are copied. A
+//! copy can be repeated, so failovers, slot moves and restarts need no exactly-once delivery. See
+//! docs/internals/migration.md.
+//!
+//! **Invariants:** the target changes only after the check has passed. A cutover needs a complete
+//! comparison that started after the last gap in a stream and the last change of either topology.
+
+mod catalog;
+mod changes;
+mod compare;
+mod copier;
+mod cutover;
+mod deployment;
+mod discovery;
+mod feed;
+mod fence;
+mod follow;
+mod initial;
+mod state;
+mod values;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use clap::Args;
+
+use crate::access::Access;
+use crate::backup::restore::{AlreadyRunning, Scratch, TargetOptions};
+use crate::backup::{checksum, report};
+use crate::client::{TlsOptions, any_bytes};
+use crate::stop;
+use cutover::CutoverOptions;
+use deployment::Deployment;
+use follow::Migration;
+
+const STOP_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The options of `migrate`.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Options {
+    /// Nodes or sentinels of the source, as a list of HOST:PORT or URLs; or the name of a profile
+    #[arg(long, value_name = "SOURCE")]
+    from: String,
+    /// The same for the target
+    #[arg(long, value_name = "TARGET")]
+    to: String,
+    /// The source's group, if its sentinels monitor several
+    #[arg(long, value_name = "NAME")]
+    from_group: Option<String>,
+    /// The target's group, if its sentinels monitor several
+    #[arg(long, value_name = "NAME")]
+    to_group: Option<String>,
+    /// The sentinels' password, if it differs from that of the nodes
+    #[arg(long, value_name = "PASSWORD", value_parser = any_bytes())]
+    sentinel_pass: Option<String>,
+    /// Run the check, and change nothing
+    #[arg(long, alias = "check", conflicts_with = "cutover")]
+    dry_run: bool,
+    /// Finish the migration, also one that is already running. The source then refuses writes
+    #[arg(long)]
+    cutover: bool,
+    #[command(flatten)]
+    cutover_options: CutoverOptions,
+    #[command(flatten)]
+    target: TargetOptions,
+    /// Do not copy the users
+    #[arg(long)]
+    skip_users: bool,
+    /// Directory for the source's snapshots and the state of the migration
+    #[arg(long, value_name = "FOLDER")]
+    scratch: Option<PathBuf>,
+    #[command(flatten)]
+    tls: TlsOptions,
+}
+
+impl Options {
+    fn access(&self, name: &str) -> anyhow::Result<Access> {
+        let access = Access::for_deployment(name, &self.tls)?;
+        ensure!(access.db() == 0, "all databases are migrated: remove the database number");
+        Ok(access)
+    }
+
+    fn connect(&self, access: &Access, group: Option<&String>) -> anyhow::Result<Deployment> {
+        Deployment::connect(access.clone(), group.cloned(), self.sentinel_pass.clone())
+            .inspect_err(|_| access.report_tls_mismatch())
+    }
+}
+
+/// Runs `migrate`.
+pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
+    stop::listen_with_timeout(STOP_TIMEOUT)?;
+    let (from, to) = (
+        options.access(&options.from).context("--from")?,
+        options.access(&options.to).context("--to")?,
+    );
+    let id = checksum(&serde_json::json!([
+        from.seeds(),
+        options.from_group,
+        to.seeds(),
+        options.to_group
+    ]));
+    let scratch = match options.dry_run {
+        true => Scratch::temporary(options.scratch.as_deref()),
+        false => {
+            Scratch::open(options.scratch.as_deref(), &format!("migration-{}", &id[..16]), false)
+        }
+    };
+    let scratch = match scratch.map_err(anyhow::Error::downcast) {
+        Ok(scratch) => scratch,
+        Err(Ok(AlreadyRunning(folder))) if options.cutover => {
+            return state::request_cutover(&folder, &options.cutover_options);
+        }
+        Err(Ok(_)) => bail!("this migration is already running: add --cutover to finish it"),
+        Err(Err(error)) => return Err(error),
+    };
+    let source =
+        options.connect(&from, options.from_group.as_ref()).context("cannot use the source")?;
+    let target =
+        options.connect(&to, options.to_group.as_ref()).context("cannot use the target")?;
+    ensure!(
+        !source.masters.iter().any(|one| target
+            .masters
+            .iter()
+            .any(|other| one.field("run_id") == other.field("run_id"))),
+        "the source and the target are the same deployment"
+    );
+    report(&format!("Source: {source}.\nTarget: {target}."));
+    let mut migration = Migration::new(source, target, scratch, options)?;
+    if !migration.resume()? {
+        migration.start()?;
+    }
+    if options.dry_run {
+        return Ok(());
+    }
+    migration.follow()
+}

@@ -1,0 +1,175 @@
+//! The files in the scratch directory: the state for a restart, and a socket for cutover requests.
+
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
+use std::os::fd::AsRawFd;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use slotward_replication::Resume;
+use slotward_types::ReplOffset;
+
+use super::cutover::CutoverOptions;
+use super::follow::Migration;
+use crate::backup::report;
+use crate::stop;
+
+const CHECKPOINT: &str = "checkpoint.json";
+const CATALOG: &str = "catalog.json";
+
+/// Need not be current, because a resumed migration compares all keys.
+#[derive(Serialize, Deserialize)]
+struct Checkpoint {
+    source_ids: Vec<String>,
+    target_ids: Vec<String>,
+    /// The replication ID, offset and database of each stream.
+    positions: Vec<(String, u64, u16)>,
+}
+
+impl Migration<'_> {
+    /// Loads the state of an earlier run between the same data sets. Returns whether there is one.
+    pub(super) fn resume(&mut self) -> anyhow::Result<bool> {
+        let Some(checkpoint) = self.load_file::<Checkpoint>(CHECKPOINT)? else { return Ok(false) };
+        let overlap = |old: &[String], new: Vec<String>| new.iter().any(|id| old.contains(id));
+        if !overlap(&checkpoint.source_ids, self.copier.source.ids())
+            || !overlap(&checkpoint.target_ids, self.copier.target.ids())
+        {
+            report(
+                "The earlier run cannot be resumed: the source or the target has been restarted or replaced.",
+            );
+            return Ok(false);
+        }
+        self.catalog = self.load_file(CATALOG)?.unwrap_or_default();
+        let positions = checkpoint.positions.into_iter();
+        self.positions = positions
+            .filter_map(|(id, offset, db)| {
+                Some((Resume { id: id.parse().ok()?, next: ReplOffset(offset) }, db))
+            })
+            .collect();
+        report("Resuming the earlier run.");
+        if self.copier.source.is_fenced()? {
+            report("Its cutover was not completed, so the source accepts writes again.");
+            let nodes = self.copier.source.nodes();
+            self.copier.source.set_fence(&nodes, false)?;
+        }
+        Ok(true)
+    }
+
+    pub(super) fn save_checkpoint(&self) -> anyhow::Result<()> {
+        let positions = self.feeds.values().filter_map(|feed| feed.progress().position);
+        let positions =
+            positions.map(|(resume, db)| (resume.id.to_string(), resume.next.0, db)).collect();
+        self.save_file(
+            CHECKPOINT,
+            &Checkpoint {
+                source_ids: self.copier.source.ids(),
+                target_ids: self.copier.target.ids(),
+                positions,
+            },
+        )
+    }
+
+    pub(super) fn save_catalog(&self) -> anyhow::Result<()> {
+        self.save_file(CATALOG, &self.catalog)
+    }
+
+    /// The commit point of a cutover. Resuming after it would undo the target's own writes.
+    pub(super) fn remove_checkpoint(&self) -> anyhow::Result<()> {
+        fs::remove_file(self.scratch.path().join(CHECKPOINT))?;
+        Ok(File::open(self.scratch.path())?.sync_all()?)
+    }
+
+    fn save_file(&self, name: &str, content: &impl Serialize) -> anyhow::Result<()> {
+        let path = self.scratch.path().join(name);
+        slotward_system::replace_private(&path, &serde_json::to_vec(content)?)
+            .with_context(|| format!("cannot write {}", path.display()))
+    }
+
+    fn load_file<T: DeserializeOwned>(&self, name: &str) -> anyhow::Result<Option<T>> {
+        let path = self.scratch.path().join(name);
+        match fs::read(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            bytes => serde_json::from_slice(&bytes?).with_context(|| {
+                format!(
+                    "{} is damaged: remove its directory, and start again with --replace",
+                    path.display()
+                )
+            }),
+        }
+    }
+}
+
+/// What a running migration sends to the process that asked for the cutover.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Message {
+    Line(String),
+    Failed(String),
+    Done,
+}
+
+/// The directory's path may be too long for a socket address.
+fn with_socket_path<T>(
+    folder: &Path,
+    open: impl FnOnce(&str) -> std::io::Result<T>,
+) -> std::io::Result<T> {
+    let handle = File::open(folder)?;
+    open(&format!("/proc/self/fd/{}/socket", handle.as_raw_fd()))
+}
+
+pub(super) fn listen(folder: &Path) -> std::io::Result<UnixListener> {
+    let listener = with_socket_path(folder, |path| {
+        let _missing = fs::remove_file(path);
+        UnixListener::bind(path)
+    })?;
+    listener.set_nonblocking(true)?;
+    Ok(listener)
+}
+
+/// A process that waits for the cutover.
+pub(super) struct Requester(UnixStream);
+
+impl Requester {
+    pub(super) fn accept(listener: &UnixListener) -> Option<(Requester, CutoverOptions)> {
+        let (stream, _) = listener.accept().ok()?;
+        stream.set_read_timeout(Some(Duration::from_secs(1))).ok()?;
+        let options = serde_json::from_str(&BufReader::new(&stream).lines().next()?.ok()?).ok()?;
+        stream.set_nonblocking(true).ok()?;
+        Some((Requester(stream), options))
+    }
+
+    pub(super) fn send(&self, message: &Message) {
+        let _gone = (&self.0).write_all(format!("{}\n", serde_json::json!(message)).as_bytes());
+    }
+
+    pub(super) fn is_waiting(&self) -> bool {
+        (&self.0).read(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+    }
+}
+
+/// Asks the migration that runs in `folder` to cut over, and prints its messages.
+pub(super) fn request_cutover(folder: &Path, options: &CutoverOptions) -> anyhow::Result<()> {
+    const ENDED: &str = "the running migration has ended: see its output";
+    let mut stream = with_socket_path(folder, |path| UnixStream::connect(path))
+        .context("cannot reach the running migration")?;
+    writeln!(stream, "{}", serde_json::json!(options))?;
+    stream.set_read_timeout(Some(Duration::from_millis(100)))?;
+    report("Asked the running migration to cut over.");
+    let (mut reader, mut line) = (BufReader::new(stream), Vec::new());
+    loop {
+        stop::check().context("the running migration reports whether it has cut over")?;
+        match reader.read_until(b'\n', &mut line) {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => continue,
+            Ok(0) | Err(_) => bail!(ENDED),
+            Ok(_) => {}
+        }
+        match serde_json::from_slice(&std::mem::take(&mut line)).context(ENDED)? {
+            Message::Line(text) => report(&text),
+            Message::Failed(text) => bail!(text),
+            Message::Done => return Ok(()),
+        }
+    }
+}

@@ -1,0 +1,154 @@
+"""`slotward migrate`: types, definitions, refusals and interruptions."""
+
+import signal
+
+import pytest
+
+from support import harness, values
+from support.command_table import DEBUG, Client, scripts, split
+from support.harness import eventually
+from support.proxy import fails
+from support.resp import Connection
+
+
+def run(node, lines):
+    client = Client(node)
+    return [client.check(*split(line)) for line in lines.split("; ")][-1]
+
+
+def wait_equal(source, target):
+    eventually(lambda: source.call("DEBUG", "DIGEST") == target.call("DEBUG", "DIGEST"), "equal digests")
+
+
+@pytest.fixture
+def pair(start_node):
+    return start_node(*DEBUG), start_node(*DEBUG)
+
+
+@pytest.mark.parametrize("route", ["snapshot", "stream"])
+def test_every_type_arrives(pair, migration, route):
+    running = migration(*pair).follow() if route == "stream" else migration(*pair)
+    reads = values.fill(Client(pair[0]))
+    if route == "stream":
+        wait_equal(*pair)
+    running.run("--cutover")
+    for command, *replies in zip(reads, *(values.answers(node, reads, values.VOLATILE_FIELDS) for node in pair)):
+        assert replies[0] == replies[1], command
+    assert fails(Client(pair[0]).call("SET", "late", 1), "NOREPLICAS")
+
+
+def test_every_write_to_a_large_key_arrives(pair, migration):
+    client, by_type = Client(pair[0]), {}
+    for line in values.large_values():
+        client.check(*split(line))
+    padding = "x" * 40000
+    run(pair[0], f"SADD set {padding}; HSET hash {padding} 1; ZADD zset 0 {padding}; XADD stream * f {padding}")
+    large = {client.call("TYPE", key): key for key in b"string list set hash zset stream wide".split()}
+    for script in scripts(b"%d:"):
+        for command in script:
+            client.run(command)
+            if "write" in command.row.flags and len(command.keys) == 1:
+                by_type.setdefault(client.call("TYPE", command.keys[0]), {})[command.row.name] = command
+    cases = [(key, command.with_keys(lambda _: key + command.row.name.encode()))
+             for kind, key in large.items() for command in by_type[kind].values()]
+    migration(*pair).follow()
+    client.pipeline([["COPY", key, command.keys[0]] for key, command in cases])
+    wait_equal(*pair)
+    for _, command in cases:
+        client.run(command)
+    wait_equal(*pair)
+    assert {"cmdstat_rpush", "cmdstat_zadd", "cmdstat_hset"} <= set(pair[1].info("commandstats"))
+
+
+def test_commands_across_keys_and_databases(pair, migration):
+    migration(*pair).follow()
+    for lines in ["MSET a 1 b 2; RENAME a c; MOVE b 3; COPY c d DB 4", "SWAPDB 0 3", "SELECT 4; FLUSHDB",
+                  f"RPUSH q a b c {'x' * 50000}", "LMOVE q w LEFT RIGHT; PEXPIRE q 1", "FLUSHALL; SET e 1"]:
+        run(pair[0], lines)
+        wait_equal(*pair)
+
+
+def test_definitions_follow_the_source(pair, migration):
+    source, target = pair
+    run(source, "FT.CREATE a SCHEMA f TAG; FT.CREATE b SCHEMA f TAG; FT.ALIASADD all a; ACL SETUSER old; HSET h g x")
+    running = migration(*pair).follow()
+    run(source, "FT.ALTER a SCHEMA ADD g TAG; FT.DROPINDEX b; ACL DELUSER old; ACL SETUSER new on >pw")
+    source.call("FUNCTION", "LOAD", "#!lua name=lib\nredis.register_function('one', function() return 1 end)")
+    assert "Not migrated: user default" in running.run("--cutover")
+    for line in ["FT._LIST", "FT.SEARCH all @g:{x}", "ACL LIST", "FUNCTION LIST"]:
+        assert run(target, line) == run(source, line)
+
+
+def test_the_cutover_repairs_the_target_and_cannot_be_repeated(pair, migration, folder):
+    source, target = pair
+    run(source, "MSET a 1 b 2 c 3")
+    running, client = migration(*pair).follow(), Connection(source.port)
+    assert "already running" in running.run(status=1)
+    run(target, "SET a 9; DEL b; EXPIRE c 1000; SELECT 5; SET extra 1")
+    running.run("--cutover", "--on-cutover", f"redis-cli -p {target.port} SET switched 1")
+    assert client.file.read() == b"" and running.process.wait(30) == 0
+    assert "already been cut over" in running.run("--replace", status=1)
+    assert target.call("DEL", "switched") and source.call("DEBUG", "DIGEST") == target.call("DEBUG", "DIGEST")
+
+
+def test_a_failed_cutover_leaves_the_source_writable(pair, migration):
+    running = migration(*pair).follow()
+    assert "no cutover" in running.run("--cutover", "--max-pause-ms", 1, status=1)
+    run(pair[0], "SET later 1")
+    wait_equal(*pair)
+
+
+def test_it_resumes_without_a_snapshot(pair, migration):
+    run(pair[0], "SELECT 2; MSET a 1 b 2")
+    running = migration(*pair).follow()
+    running.signal(signal.SIGINT)
+    assert running.process.wait(30) == 0
+    run(pair[0], "SELECT 2; INCR a; DEL b")
+    running.follow()
+    run(pair[0], "SELECT 2; INCR a")
+    wait_equal(*pair)
+    assert pair[0].info("stats")["sync_full"] == 1
+
+
+def test_an_empty_restart_is_repaired_at_the_target_and_not_copied_from_the_source(pair, migration):
+    run(pair[0], "MSET a 1 b 2")
+    running = migration(*pair).follow()
+    for node in reversed(pair):
+        wait_equal(*pair)
+        node.kill()
+        node.start()
+    assert running.process.wait(30) == 1 and "restarted with 0 of its 2 keys" in running.log
+    assert pair[1].call("DBSIZE") == 2
+
+
+@pytest.mark.parametrize("lines, options, error", [
+    ("ARSET new 0 x", (), "key new of type array"), ("ZADDEX z EX 999 MEMBERS 1 1 a", (), "key z of type zset"),
+    ("SELECT 9; SET a 1", ("--databases", 2), "database 9"), ("FT.CREATE i SCHEMA f TAG", (), "--skip-indexes"),
+    ("SETRANGE big 9000000 x", ("--maxmemory", "5mb"), "MB of maxmemory"),
+    ("SET a 1", ("--rename-command", "DUMP", ""), "target refuses"),
+])
+def test_the_check_stops_before_anything_is_replaced(start_node, start_redis, migration, lines, options, error):
+    source, target = start_node(), start_redis(*options)
+    run(source, lines)
+    run(target, "SET kept 1")
+    assert "--replace" in migration(source, target).run(status=1)
+    assert error in migration(source, target).run("--replace", status=1)
+    assert target.call("KEYS", "*") == ["kept"]
+
+
+def test_a_later_key_that_the_target_cannot_hold_stops_it(start_node, start_redis, migration):
+    running = migration(source := start_node(), start_redis()).follow()
+    run(source, "ARSET new 0 x")
+    assert running.process.wait(30) == 1 and 'key "new" of type array' in running.log
+
+
+def test_a_group_is_followed_through_its_sentinels(plain_group, start_node, migration):
+    master, target = plain_group.wait_settled(), start_node("--requirepass", "p@ss")
+    sentinels = ",".join(sentinel.address for sentinel in plain_group.sentinels)
+    assert "same deployment" in migration(sentinels, master, "--replace").run(status=1)
+    running = migration(sentinels, f"redis://:p%40ss@{target.address}").follow()
+    master.kill()
+    plain_group.wait_settled().call("SET", "after", 1)
+    running.run("--cutover")
+    assert target.call("GET", "after", password="p@ss") == "1"
+    harness.assert_no_panic([running])
