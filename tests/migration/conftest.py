@@ -1,12 +1,16 @@
 """Fixtures for other servers, and for a running `slotward migrate`."""
 
 import contextlib
+import os
 import pathlib
 
 import pytest
 
 from support import harness
 from support.harness import eventually
+
+# `make soak` sets the default limit, which needs a release build on an idle machine.
+MAX_PAUSE_MS = os.environ.get("MAX_PAUSE_MS", 20000)
 
 
 @pytest.fixture
@@ -34,6 +38,8 @@ class Migration(harness.Process):
                          None, pathlib.Path(folder) / "migrate")
 
     def run(self, *options, status=0):
+        if "--cutover" in options and "--max-pause-ms" not in options:
+            options += ("--max-pause-ms", MAX_PAUSE_MS)
         actual, out, error = harness.run_binary(*self.command[1:], *options)
         assert actual == status, out + error + self.log
         return out + error
@@ -50,5 +56,6 @@ class Migration(harness.Process):
 def migration(folder, cleanup):
     def create(*arguments):
         cleanup.callback((new := Migration(folder, *arguments)).kill)
+        cleanup.callback(lambda: print(new.log))
         return new
     return create

@@ -79,7 +79,7 @@ def test_definitions_follow_the_source(pair, migration):
         assert run(target, line) == run(source, line)
 
 
-def test_the_cutover_repairs_the_target_and_cannot_be_repeated(pair, migration, folder):
+def test_the_cutover_repairs_the_target_and_cannot_be_repeated(pair, migration):
     source, target = pair
     run(source, "MSET a 1 b 2 c 3")
     running, client = migration(*pair).follow(), Connection(source.port)

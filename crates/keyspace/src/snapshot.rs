@@ -289,7 +289,7 @@ impl Keyspace {
         state.last_number += 1;
         state.last_id += 1;
         let (id, number) = (SnapshotId(state.last_id), state.last_number);
-        let databases = (0..self.databases()).map(DbIndex);
+        let databases = (0..self.databases()).map(DbIndex).filter(|db| self.dbsize(*db) > 0);
         let contents = databases.map(|db| (self.slots.content_id(db), db)).collect();
         state.running.push(Snapshot { id, number, sink, contents });
         self.snapshots.newest.store(number, Ordering::Release);

@@ -8,7 +8,7 @@ use slotward_types::{Epoch, Incarnation, NodeId, ReplId, ReplOffset};
 
 use crate::history::Resume;
 use crate::payload::Framing;
-use crate::peer::CAPA_COPY;
+use crate::peer::{CAPA_COPY, CAPA_SLOTWARD};
 
 /// The identity of a managed shard's member on the replication link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -134,9 +134,18 @@ impl Handshake {
         if let Some(ip) = &params.announced_ip {
             send(ExpectedReply::Any, &[b"REPLCONF", b"ip-address", ip.as_bytes()]);
         }
-        let capabilities: [&[u8]; 7] =
-            [b"REPLCONF", b"capa", b"eof", b"capa", b"psync2", b"capa", CAPA_COPY];
-        send(ExpectedReply::Any, &capabilities[..if params.is_copy_only { 7 } else { 5 }]);
+        let capabilities: [&[u8]; 9] = [
+            b"REPLCONF",
+            b"capa",
+            b"eof",
+            b"capa",
+            b"psync2",
+            b"capa",
+            CAPA_SLOTWARD,
+            b"capa",
+            CAPA_COPY,
+        ];
+        send(ExpectedReply::Any, &capabilities[..if params.is_copy_only { 9 } else { 7 }]);
         send(ExpectedReply::Any, &[b"REPLCONF", b"version", VALKEY_VERSION]);
         if let Some((member, _)) = &params.identities {
             let (node, incarnation, epoch) = (

@@ -21,6 +21,8 @@ pub struct Peer {
     pub member: Option<Member>,
     /// Announced a version that reads Valkey's RDB format.
     pub supports_valkey_rdb: bool,
+    /// A Slotward replica, which announces a Valkey version only for the sake of Valkey masters.
+    pub is_slotward: bool,
     /// A copy-only replica, never waited for.
     pub is_copy_only: bool,
     /// Requested only the RDB, without the stream.
@@ -65,6 +67,7 @@ fn major_version(text: &str) -> u32 {
 
 /// The capability that marks a copy-only replica.
 pub(crate) const CAPA_COPY: &[u8] = b"slotward-copy";
+pub(crate) const CAPA_SLOTWARD: &[u8] = b"slotward";
 
 /// The outcome of a `REPLCONF` command.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -111,6 +114,7 @@ impl Peer {
                 "capa" if value == "eof" => self.supports_eof = true,
                 "capa" if value == "psync2" => self.supports_psync2 = true,
                 "capa" if value.as_bytes() == CAPA_COPY => self.is_copy_only = true,
+                "capa" if value.as_bytes() == CAPA_SLOTWARD => self.is_slotward = true,
                 // Ignore unknown capabilities.
                 "capa" => {}
                 "version" => self.supports_valkey_rdb = major_version(&value) >= VALKEY_MAJOR,

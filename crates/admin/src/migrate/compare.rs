@@ -51,7 +51,7 @@ impl Comparison {
     pub(super) fn step(&mut self, copier: &mut Copier) -> anyhow::Result<()> {
         let Some(scan) = self.scans.last_mut() else { return Ok(()) };
         let side = if scan.is_source { &mut copier.source } else { &mut copier.target };
-        let ((cursor, names), owners) = (scan.page(side)?, side.owners());
+        let ((cursor, names), owners) = (scan.page(side)?, &side.owners);
         self.has_stray_keys |=
             names.iter().any(|name| owners[slot_of(name).index()] != scan.master);
         let count = if scan.is_source { names.len() as u64 } else { 0 };

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use slotward_resp::{Value, encode_command};
-use slotward_types::{host_port, slot_of};
+use slotward_types::{Slot, host_port, slot_of};
 
 use super::discovery::{Master, is_sentinel};
 use crate::access::Access;
@@ -117,6 +117,8 @@ pub(super) struct Deployment {
     sentinel_password: Option<String>,
     pub(super) is_cluster: bool,
     pub(super) masters: Vec<Master>,
+    /// The index of each slot's master.
+    pub(super) owners: Vec<u16>,
     /// The number of pipelines with an unknown outcome.
     pub(super) broken_pipelines: u64,
     links: HashMap<String, Link>,
@@ -135,6 +137,7 @@ impl Deployment {
             sentinel_password,
             is_cluster: false,
             masters: Vec::new(),
+            owners: vec![0; Slot::COUNT.into()],
             broken_pipelines: 0,
             links: HashMap::new(),
         };
@@ -231,17 +234,6 @@ impl Deployment {
         reply.inspect_err(|_| drop(self.links.remove(address)))
     }
 
-    /// The index of each slot's master.
-    pub(super) fn owners(&self) -> Vec<u16> {
-        let mut owners = vec![0; slotward_types::Slot::COUNT.into()];
-        for (index, master) in (0..).zip(&self.masters) {
-            for &(first, last) in &master.shard.slots {
-                owners[first.into()..=last.into()].fill(index);
-            }
-        }
-        owners
-    }
-
     /// Runs each request at most once, on all masters concurrently. `value_bytes` is the expected size
     /// of the values. Permanent errors are returned as replies.
     pub(super) fn run(
@@ -250,7 +242,7 @@ impl Deployment {
         requests: &[Request],
         value_bytes: usize,
     ) -> anyhow::Result<Vec<Value>> {
-        let (owners, mut by_master) = (self.owners(), vec![Vec::new(); self.masters.len()]);
+        let (owners, mut by_master) = (&self.owners, vec![Vec::new(); self.masters.len()]);
         for (index, request) in requests.iter().enumerate() {
             by_master[usize::from(owners[usize::from(request.slot)])].push((index, false));
         }

@@ -1,5 +1,6 @@
 //! Finds the current masters of a cluster, a sentinel group or a single server.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use anyhow::{Context, anyhow, ensure};
@@ -16,7 +17,7 @@ const HOPS_MAX: usize = 8;
 #[derive(Clone)]
 pub(super) struct Master {
     pub(super) shard: Shard,
-    info: String,
+    info: BTreeMap<String, String>,
     /// How far its clock is ahead of ours.
     pub(super) clock_lead_ms: i64,
 }
@@ -28,7 +29,7 @@ impl Master {
 
     /// A field of `INFO`; empty if it is missing.
     pub(super) fn field(&self, name: &str) -> &str {
-        field(&self.info, name).unwrap_or_default()
+        self.info.get(name).map_or("", String::as_str)
     }
 
     pub(super) fn number(&self, name: &str) -> u64 {
@@ -37,7 +38,7 @@ impl Master {
 
     /// One count of `INFO keyspace`, for each database that holds keys.
     pub(super) fn keyspace(&self, count: &str) -> impl Iterator<Item = (u16, u64)> {
-        fields(&self.info).filter_map(move |(name, line)| {
+        self.info.iter().filter_map(move |(name, line)| {
             Some((name.strip_prefix("db")?.parse().ok()?, subfield(line, count)?.parse().ok()?))
         })
     }
@@ -160,6 +161,11 @@ impl Deployment {
                 _ => {}
             }
         }
+        for (index, master) in (0..).zip(&masters) {
+            for &(first, last) in &master.shard.slots {
+                self.owners[first.into()..=last.into()].fill(index);
+            }
+        }
         (self.is_cluster, self.masters) = (topology.is_cluster, masters);
         Ok(())
     }
@@ -176,6 +182,7 @@ impl Deployment {
         let micros = field(&info, "server_time_usec").and_then(|text| text.parse::<i64>().ok());
         let clock_lead_ms =
             micros.map_or(0, |micros| micros / 1000 - jiff::Timestamp::now().as_millisecond());
+        let info = fields(&info).map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         Ok(Master { shard, info, clock_lead_ms })
     }
 

@@ -64,7 +64,8 @@ pub(crate) struct StartedSnapshot {
 
 struct WaitingReplica {
     supports_eof: bool,
-    supports_valkey_rdb: bool,
+    /// `None` for that of `rdb-dialect`.
+    dialect: Option<Dialect>,
     start_tx: oneshot::Sender<StartedSnapshot>,
 }
 
@@ -89,8 +90,17 @@ impl FullSyncs {
         let (start, started) = oneshot::channel();
         let is_first = {
             let mut waiting = self.waiting.lock();
-            let Peer { supports_eof, supports_valkey_rdb, .. } = *peer;
-            waiting.push(WaitingReplica { supports_eof, supports_valkey_rdb, start_tx: start });
+            // Valkey's format has no idempotency state.
+            let dialect = if peer.is_slotward {
+                Some(Dialect::Redis)
+            } else {
+                peer.supports_valkey_rdb.then_some(Dialect::Valkey)
+            };
+            waiting.push(WaitingReplica {
+                supports_eof: peer.supports_eof,
+                dialect,
+                start_tx: start,
+            });
             waiting.len() == 1
         };
         if is_first {
@@ -140,7 +150,7 @@ fn should_delay(node: &Node, keys: u64, waited: Duration) -> bool {
         && waited < Duration::from_secs(delay)
 }
 
-/// Waits for more replicas to join, then starts one snapshot for all of them.
+/// Waits for more replicas to join, then starts one snapshot per dialect.
 async fn start_shared_snapshot(node: Arc<Node>) {
     let keys: u64 =
         (0..node.keyspace.databases()).map(|db| node.keyspace.dbsize(DbIndex(db))).sum();
@@ -150,15 +160,22 @@ async fn start_shared_snapshot(node: Arc<Node>) {
     }
     let mut waiting = std::mem::take(&mut *node.replication.full_syncs.waiting.lock());
     waiting.retain(|waiting| !waiting.start_tx.is_closed());
-    let count = waiting.len();
-    if count == 0 {
-        return;
+    while let Some(dialect) = waiting.first().map(|first| first.dialect) {
+        start_snapshot(
+            node.clone(),
+            waiting.extract_if(.., |other| other.dialect == dialect).collect(),
+        )
+        .await;
     }
+}
+
+async fn start_snapshot(node: Arc<Node>, waiting: Vec<WaitingReplica>) {
+    let count = waiting.len();
     let progress = Arc::<Progress>::default();
     node.replication.full_syncs.running.lock().push(progress.clone());
     let mut prepared = PreparedSnapshot::new(&node, progress.clone());
-    if waiting.iter().all(|waiting| waiting.supports_valkey_rdb) {
-        prepared.set_dialect(Dialect::Valkey);
+    if let Some(dialect) = waiting[0].dialect {
+        prepared.set_dialect(dialect);
     }
     let new_id = random_id();
     let replication = &node.replication;

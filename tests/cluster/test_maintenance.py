@@ -1,0 +1,99 @@
+"""Maintenance notifications, on the wire and with redis-py."""
+
+import concurrent.futures
+import contextlib
+import threading
+
+import redis
+from redis.backoff import ConstantBackoff
+from redis.maint_notifications import MaintNotificationsConfig
+from redis.retry import Retry
+
+from support import harness
+from support.command_table import Client
+from support.harness import HOST, eventually
+from support.proxy import fails
+from support.shards import SLOT, hand_over, in_sync_replicas, replica_of
+
+REQUIRED = {"protocol": 3, "maint_notifications_config": MaintNotificationsConfig(enabled=True)}
+
+
+def listener(node):
+    client = Client(node)
+    client.pipeline([["HELLO", 3], ["CLIENT", "MAINT_NOTIFICATIONS", "ON"]])
+    return client
+
+
+def message(client):
+    name, _sequence, *arguments = client.read()[1]
+    return [name, *arguments]
+
+
+@contextlib.contextmanager
+def counting(client):
+    """Fails if an increment fails, is lost or runs twice."""
+    def count():
+        number = 0
+        while not stop.wait(0.002):
+            assert client.incr("b") == (number := number + 1)
+        assert client.incr("b") == number + 1
+
+    stop = threading.Event()
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        future = pool.submit(count)
+        try:
+            eventually(lambda: client.get("b"), "the first write")
+            yield
+        finally:
+            stop.set()
+        future.result()
+
+
+def test_a_cluster_announces_handovers_and_slot_moves(cluster):
+    first, third = cluster.master_of("b"), cluster.master_of("a")
+    second = replica_of(cluster, first)
+    with counting(cluster.client(**REQUIRED)):
+        silent, clients = Client(first), [listener(first), listener(second)]
+        silent.call("HELLO", 3)
+        hand_over(cluster, second)
+        second.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", SLOT, SLOT, "NODE", third.call("CLUSTER", "MYID"))
+        for client, target, slots in zip(clients, (second, third), (b"0-5460", b"%d" % SLOT)):
+            assert message(client) == [b"SMIGRATING", slots]
+            assert message(client) == [b"SMIGRATED", [[client.node.address.encode(), target.address.encode(), slots]]]
+        assert silent.call("ECHO", "x") == b"x"
+
+
+def test_a_group_announces_a_handover_and_redirects_only_writers(plain_group):
+    old = plain_group.wait_settled()
+    client = listener(old)
+    plain_group.sentinels[0].call("SENTINEL", "FAILOVER", "mymaster")
+    assert [message(client)[0] for _ in range(2)] == [b"FAILING_OVER", b"FAILED_OVER"]
+    assert client.call("EXISTS", "none") == 0
+    client.send_all([["SET", "k", 1], ["PING"]])
+    assert message(client) == [b"MOVING", 15, ("null",)] and client.file.read() == b""
+    new, late = plain_group.wait_settled(), listener(old)
+    assert fails(late.call("SET", "k", 1), "READONLY")
+    assert fails(late.pipeline([["CLIENT", "CAPA", "redirect"], ["SET", "k", 1]])[1], f"REDIRECT {new.address}")
+
+
+def test_a_client_of_one_address_moves_to_the_new_master(start_node, folder):
+    old = start_node()
+    start_node("--bind", "127.0.0.2", "--replica-announce-ip", "127.0.0.2", "--dir", folder,
+               "--replicaof", HOST, old.port, port=old.port)
+    eventually(lambda: old.info("replication")["slave0"]["state"] == "online", "the replica")
+    with counting(redis.Redis(HOST, old.port, **REQUIRED)):
+        old.call("FAILOVER")
+        eventually(lambda: old.info("replication")["master_link_status"] == "up", "the handover")
+
+
+def test_a_sentinel_client_moves_to_the_new_master(start_node, folder, request):
+    group = harness.PlainGroup(folder, nodes=1)
+    request.addfinalizer(group.kill)
+    old, sentinel = group.start().wait_settled(), group.sentinels[0]
+    start_node("--bind", "127.0.0.2", "--replica-announce-ip", "127.0.0.2", "--dir", folder,
+               "--sentinels", harness.sentinel_list(group.sentinels), port=old.port)
+    eventually(lambda: in_sync_replicas(old), "the replica")
+    with counting(redis.Sentinel([(HOST, sentinel.port)]).master_for("mymaster", retry=Retry(ConstantBackoff(0.2), 3),
+                                                                     **REQUIRED)):
+        eventually(lambda: sentinel.call("SENTINEL", "FAILOVER", "mymaster"), "the request")
+        eventually(lambda: old.info("replication")["master_link_status"] == "up", "the handover")
