@@ -35,7 +35,8 @@ RUN groupadd -r -g 999 redis && useradd -r -g redis -u 999 redis \
 COPY --from=build /usr/local/bin/slotward /usr/local/bin/slotward
 COPY deploy/docker/docker-entrypoint.sh deploy/docker/docker-healthcheck.sh /usr/local/bin/
 # Under these names, the binary accepts the corresponding Redis command line.
-RUN ln -s slotward /usr/local/bin/redis-server && ln -s slotward /usr/local/bin/redis-sentinel
+RUN ln -s slotward /usr/local/bin/redis-server && ln -s slotward /usr/local/bin/redis-sentinel \
+    && ln -s slotward /usr/local/bin/valkey-server && ln -s slotward /usr/local/bin/valkey-sentinel
 VOLUME /data
 WORKDIR /data
 EXPOSE 6379 9121

@@ -14,7 +14,7 @@ case "${1-}" in
 esac
 
 case "$1" in
-redis-server | redis-sentinel) serves=yes ;;
+redis-server | redis-sentinel | valkey-server | valkey-sentinel) serves=yes ;;
 slotward)
     case "${2-}" in
     server | sentinel) serves=yes ;;

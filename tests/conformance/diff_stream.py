@@ -157,7 +157,7 @@ def _without_clocks(value, named=None):
 
 
 def _without_new_fields(reply):
-    """Redis 8.8 always has these fields. Here they appear once a stream has used them."""
+    """Servers before Redis 8.8 lack these fields."""
     def is_other(name):
         return not (isinstance(name, bytes) and name.startswith((b"idmp-", b"pids-", b"iids-", b"nacked-")))
     if isinstance(reply, tuple) and reply[0] == "map":
@@ -165,6 +165,11 @@ def _without_new_fields(reply):
     if isinstance(reply, list):
         return [_without_new_fields(item) for at, item in enumerate(reply) if is_other(reply[at - at % 2])]
     return reply
+
+
+def comparable_info(reply):
+    """With the fields of Redis 8.8."""
+    return _without_clocks(reply)
 
 
 def comparable_stream(command, reply):

@@ -2,6 +2,7 @@
 
 import functools
 
+from conformance import diff_stream
 from conformance.differences import comparable, near
 from support.command_table import rows
 from support.resp import Error
@@ -10,7 +11,7 @@ from support.resp import Error
 UNSTABLE = ("PTTL", "PEXPIRETIME", "HPTTL", "HPEXPIRETIME", "DUMP", "OBJECT", "SPOP", "SRANDMEMBER", "HRANDFIELD",
             "ZRANDMEMBER", "VRANDMEMBER", "HSCAN", "SSCAN", "ZSCAN", "ARINFO", "JSON.DEBUG", "CF.SCANDUMP")
 # Options that the peers lack or that come from another peer.
-EXTENSIONS = {"BYPOLYGON", "MAXSIZE", "MAXCOUNT", "FPHA", "COUNTALL", "COUNTNAN", "NaN"}
+EXTENSIONS = {"BYPOLYGON", "MAXSIZE", "MAXCOUNT", "FPHA", "COUNTALL", "COUNTNAN", "NaN", "NOSCORES"}
 
 
 @functools.cache
@@ -50,7 +51,7 @@ def commands(w):
 
 
 def changed_in_8_8(command):
-    """An approximate trim with references removes nothing here, as in Redis 8.2."""
+    """An approximate trim with references removes nothing in Redis 8.2."""
     return "~" in command and ("DELREF" in command or "ACKED" in command)
 
 
@@ -58,7 +59,7 @@ def is_portable(command):
     """Whether the peers have its options, and survive its sizes."""
     reserves = command[0].startswith(("TOPK.", "CF.RESERVE", "BF.RESERVE"))
     is_huge = reserves and any(len(word) > 8 for word in command[2:])
-    return not EXTENSIONS & {*command} and not is_huge and not changed_in_8_8(command)
+    return not EXTENSIONS & {*command} and not is_huge
 
 
 def is_recordable(command):
@@ -76,6 +77,8 @@ def is_same(command, ours, theirs):
     uses_clock |= command[0].endswith("EXPIRE") and ("GT" in command or "LT" in command)
     if command[0] in UNSTABLE or uses_clock or (command[0].startswith("SORT") and "BY" in command):
         return True
+    if command[0] == "XINFO":
+        return diff_stream.comparable_info(ours) == diff_stream.comparable_info(theirs)
     return near(comparable(command, ours), comparable(command, theirs))
 
 

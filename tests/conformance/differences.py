@@ -5,6 +5,7 @@ For everything that compares a node with a real server: test_differential.py, co
 
 import random
 
+from conformance import diff_array
 from conformance import diff_bitmap
 from conformance import diff_geo
 from conformance import diff_hash_ttl
@@ -289,7 +290,7 @@ FAMILIES = {"string": _string, "generic": _generic, "hash": _hash, "list": _list
 YOUNG = {"redis-8.2": {"hash-ttl": diff_hash_ttl.commands, "vector": diff_vector.commands,
                        "scan": _young_scan},
          "valkey-9.1": {"young-string": diff_young_string.commands, "scan": _young_scan}}
-YOUNG["redis-8.8"] = YOUNG["redis-8.2"]
+YOUNG["redis-8.8"] = {**YOUNG["redis-8.2"], "array": diff_array.commands}
 
 # Families that only the modules of this server have; all others are compared with the servers above.
 OF_MODULES = {"redis-stack-7.4": {**diff_sketch.COMMANDS, **diff_series.COMMANDS, **diff_json.COMMANDS,

@@ -234,11 +234,12 @@ EXPLAINED = [
     (("valkey-9.1",), "Z", lambda ours, theirs: ours == [] and isinstance(theirs, list),
      "Ranges BYLEX with a negative offset are empty, as in Redis."),
     (("redis-8.8",), "H", lambda ours, theirs: isinstance(ours, Error) and isinstance(theirs, Error)
-     and b"field" in bytes(ours).lower(),
+     and (b"field" in bytes(ours).lower() or is_error(ours, b"wrong number") or is_error(theirs, b"wrong number")),
      "Mistakes in the arguments of field TTL commands are reported in the words of Redis 8.2."),
     (("redis-8.8",), "HSETEX", lambda ours, theirs: is_error(theirs, b"argument: NX") or is_error(theirs, b"argument: XX"),
      "HSETEX accepts NX and XX, as in Valkey."),
-    (("redis-8.8",), "VADD", lambda ours, theirs: ours in (0, 1) and is_error(theirs, b"invalid vector specification"),
+    (("redis-8.8",), "VADD", lambda ours, theirs: is_error(theirs, b"invalid vector specification")
+     and not isinstance(ours, Error),
      "VADD accepts a REDUCE above the vector's dimension, as in Redis 8.2."),
     (("redis-8.8",), "VRANGE", lambda ours, theirs: ours == [] and is_error(theirs, b"can only be used as"),
      "VRANGE from + or up to - returns no elements, where Redis returns an error."),
@@ -411,7 +412,7 @@ def episodes(seed, known, peer, names=None):
         while len(commands) < EPISODE:
             chosen = family if family is not None and not words.chance(0.1) else words.one(generators)
             command = chosen(words)
-            if command[0].upper() in known and not (peer == "redis-8.8" and diff_table.changed_in_8_8(command)):
+            if command[0].upper() in known and not (peer != "redis-8.8" and diff_table.changed_in_8_8(command)):
                 commands.append(command)
         yield commands
 

@@ -6,7 +6,7 @@ import pytest
 import redis
 
 from support.certificates import Authority
-from support.kubernetes import PASSWORD, REPOSITORY, Chart, Operator, namespace, wait
+from support.kubernetes import PASSWORD, Chart, Operator, namespace, wait
 from support.writers import Client, Load
 
 pytestmark = pytest.mark.timeout(1800)

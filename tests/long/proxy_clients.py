@@ -24,7 +24,8 @@ from support.shards import pair
 
 PYTHON = SUITE / "venv/bin/python"
 # The errors of the limits in docs/operate/proxy.md.
-LIMITS = "same slot|cluster's proxy port|[cC]luster mode|cluster-wide command|different slots|non local key|node.s shard"
+LIMITS = ("same slot|cluster's proxy port|[cC]luster mode|cluster-wide command|different slots|non local key|"
+          "node.s shard")
 # Tests that meet such a limit, but do not report its error.
 LIMITED_TESTS = "|".join([
     "^monitor|test_monitor", "test_function_(load|delete)$", "test_client_kill_filter_by_addr", "msetnx", "spub/ssub",
@@ -36,7 +37,7 @@ LIMITED_TESTS = "|".join([
 @contextlib.contextmanager
 def serving(layout, folder):
     """Port 6379 is a master's client port, or the proxy port of a node that must forward."""
-    options = (*DEBUG, "--enable-protected-configs", "yes", *"--user peer on >pw ~* &* +@all".split(),
+    options = (*DEBUG, "--enable-protected-configs", "yes", *["--user", "peer", "on", ">pw", "~*", "&*", "+@all"],
                "--masteruser", "peer", "--masterauth", "pw") if layout != "direct" else DEBUG
     if layout == "cluster":
         options += ("--cluster-enabled", "yes", "--cluster-databases", 16)

@@ -49,8 +49,8 @@ class Writer:
     """Sends each acknowledged write to a reference server too, and switches clusters at a cutover."""
 
     def __init__(self, tag, router, reference, commands):
-        self.tag, self.router, self.reference, self.commands = f"{{{tag}}}", router, Connection(reference.port), commands
-        self.rounds = 0
+        self.tag, self.router, self.commands = f"{{{tag}}}", router, commands
+        self.reference, self.rounds = Connection(reference.port), 0
         self.write("RPUSH {}l " + " ".join(f"element-{number}" for number in range(5000)))
         self.write("ZADD {}z " + " ".join(f"1 member-{number}" for number in range(1000)))
 
@@ -78,8 +78,8 @@ def peer_cluster(start_peer, name):
     for node in nodes[:3]:
         nodes[3].call("CLUSTER", "MEET", HOST, node.port)
     eventually(lambda: nodes[3].call("CLUSTER", "REPLICATE", nodes[0].call("CLUSTER", "MYID")), "the replica")
-    eventually(lambda: all("cluster_state:ok" in node.call("CLUSTER", "INFO") and "slave" in node.call("CLUSTER", "NODES")
-                           for node in nodes), "the cluster")
+    eventually(lambda: all("cluster_state:ok" in node.call("CLUSTER", "INFO")
+                           and "slave" in node.call("CLUSTER", "NODES") for node in nodes), "the cluster")
     return nodes
 
 
@@ -112,7 +112,8 @@ def cut_over(migration):
 def test_a_cluster_moves_in_and_back_without_losing_a_write(name, start_peer, migration, folder, cleanup):
     old, reference, new = peer_cluster(start_peer, name), start_peer(name), harness.Cluster(folder, masters=4)
     cleanup.callback(new.kill)
-    assert harness.run_binary("cluster", "create", "--masters", 4, *(node.address for node in new.start().nodes))[0] == 0
+    new.start()
+    assert harness.run_binary("cluster", "create", "--masters", 4, *(node.address for node in new.nodes))[0] == 0
     new.wait_healthy()
     for node in old[:3]:
         node.call("FUNCTION", "LOAD", LIBRARY)

@@ -74,7 +74,8 @@ def test_multi_key_commands_are_split(client):
     assert client.call("MGET", "missing", *keys, keys[0]) == [None, *keys, keys[0]]
     assert [client.call(name, *keys[:9], "k0", "missing") for name in ("EXISTS", "TOUCH", "UNLINK")] == [10, 10, 9]
     assert fails(client.call("MSET", "a", 1, "b"), "wrong number") and client.call("EXISTS", "a") == 0
-    client.pipeline([["JSON.SET", "a", "$", 1], ["JSON.SET", "b", "$", 2], ["TS.CREATE", "{a}t"], ["TS.CREATE", "{b}t"]])
+    client.pipeline([["JSON.SET", "a", "$", 1], ["JSON.SET", "b", "$", 2],
+                     ["TS.CREATE", "{a}t"], ["TS.CREATE", "{b}t"]])
     assert client.call("JSON.MGET", "a", "b", "c", "$") == [b"[1]", b"[2]", None]
     assert client.call("TS.MADD", "{a}t", 1, 0, "{b}t", 2, 0, "{a}t", 3, 0) == [1, 2, 3]
 
@@ -196,7 +197,8 @@ def test_the_owner_sees_the_real_client(cluster, client):
 def test_the_read_port_uses_replicas_and_refuses_writes(cluster, client):
     assert client.pipeline([["MSET", "a", 1, "b", 2], ["WAIT", 1, 0]]) == [OK, 1]
     for entry in (cluster.entry, cluster.replica):
-        hits, connection = [node.info("stats")["keyspace_hits"] for node in (cluster.entry, cluster.owner)], reader(entry)
+        hits = [node.info("stats")["keyspace_hits"] for node in (cluster.entry, cluster.owner)]
+        connection = reader(entry)
         assert connection.pipeline([["GET", "b"], ["MGET", "a", "b"]]) == [b"2", [b"1", b"2"]]
         assert [node.info("stats")["keyspace_hits"] for node in (cluster.entry, cluster.owner)] == hits
         for write in (["SET", "b", 0], ["FLUSHALL"], ["EVAL", "return redis.call('DEL', KEYS[1])", 1, "b"]):
@@ -247,7 +249,7 @@ def test_a_paused_write_delays_no_read(cluster, client):
 def test_search_cursors_and_settings_work_through_any_entry(cluster, client):
     client.check("FT.CREATE", "paged", "SCHEMA", "n", "NUMERIC")
     client.pipeline([["HSET", number, "n", number] for number in range(5)])
-    query = "FT.AGGREGATE paged * SORTBY 1 @n WITHCURSOR COUNT 1".split()
+    query = ["FT.AGGREGATE", "paged", "*", "SORTBY", "1", "@n", "WITHCURSOR", "COUNT", "1"]
     cursor = primary(cluster.replica).call(*query)[1]
     client.check(*query)
     pages = [primary(node).check("FT.CURSOR", "READ", "paged", cursor)[0] for node in cluster.nodes]

@@ -42,7 +42,8 @@ def exercise(node, stop, rounds):
             ["INCR", x], ["INCRBY", y, 4], ["EVAL", "return redis.call('INCR', KEYS[1])", 1, x], ["INCR", x],
             ["MULTI"], ["INCR", x], ["EXEC"], ["MGET", x, y], ["BLPOP", "{b}none", 0.001], ["KEYS", "*old*"]])
         del replies[4:6]
-        assert replies == [number + 1, number + 4, number + 2, number + 3, [number + 4], [b"%d" % (number + 4)] * 2, None]
+        assert replies == [number + 1, number + 4, number + 2, number + 3, [number + 4],
+                           [b"%d" % (number + 4)] * 2, None]
         assert len(size) == 20
         replica.check("GET", x)
         rounds[node] += 1

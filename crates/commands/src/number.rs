@@ -135,6 +135,12 @@ impl Decimal {
     }
 }
 
+impl From<i64> for Decimal {
+    fn from(number: i64) -> Decimal {
+        Decimal::Exact(i128::from(number) * SCALE)
+    }
+}
+
 /// Formats a finite double without an exponent.
 pub fn format_decimal(number: f64) -> String {
     Decimal::Float(number).to_string()

@@ -6,7 +6,7 @@ use slotward_keyspace::{Array, ArrayElement};
 
 use crate::call::Call;
 use crate::error::CmdError;
-use crate::number::{parse_double, parse_integer};
+use crate::number::{Decimal, parse_double, parse_integer};
 
 /// The aggregation to compute.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,7 +26,7 @@ enum Operation<'a> {
 enum Aggregate {
     Count(u64),
     Bits(Option<i64>),
-    Number(Option<f64>),
+    Number(Option<Decimal>),
 }
 
 const NAMES: &[(&str, Operation<'_>)] = &[
@@ -105,25 +105,31 @@ fn accumulate(
                 _ => bits ^ operand,
             }),
         }),
-        Aggregate::Number(number) => Aggregate::Number(match (number, to_double(element)) {
+        Aggregate::Number(number) => Aggregate::Number(match (number, to_decimal(element)) {
             (None, found) => found,
             (number, None) => number,
             (Some(number), Some(operand)) => Some(match operation {
-                Operation::Sum => number + operand,
-                Operation::Min => number.min(operand),
-                _ => number.max(operand),
+                Operation::Sum => number
+                    .checked_add(operand)
+                    .unwrap_or(Decimal::Float(number.to_f64() + operand.to_f64())),
+                Operation::Min if number.is_greater_than(operand) => operand,
+                Operation::Max if operand.is_greater_than(number) => operand,
+                _ => number,
             }),
         }),
     }
 }
 
 /// The element's numeric value, if any.
-fn to_double(element: ArrayElement<'_>) -> Option<f64> {
-    match element {
-        ArrayElement::Int(number) => Some(number as f64),
-        ArrayElement::Decimal(decimal) => Some(decimal.to_f64()),
-        ArrayElement::Bytes(text) => parse_double(text),
+fn to_decimal(element: ArrayElement<'_>) -> Option<Decimal> {
+    if let ArrayElement::Int(number) = element {
+        return Some(Decimal::from(number));
     }
+    let (float, exact) =
+        element.with_bytes(|text| Some((parse_double(text)?, Decimal::parse(text)?)))?;
+    // A fixed number of decimal places loses the digits of tiny values, and the sign of zero.
+    let is_precise = (exact.to_f64() - float).abs() < float.abs() * 4.0 * f64::EPSILON;
+    Some(if is_precise || float.to_bits() == 0 { exact } else { Decimal::Float(float) })
 }
 
 /// The element's numeric value truncated to an integer, if it fits an `i64`.
@@ -142,28 +148,26 @@ fn truncate_to_i64(number: f64) -> Option<i64> {
     (-END..END).contains(&number).then_some(number as i64)
 }
 
-/// A number with 17 significant digits, as C prints it with `%.17g`.
-fn format_g17(number: f64) -> String {
-    if number.is_nan() {
-        return "nan".to_owned();
-    }
-    if number.is_infinite() {
-        return if number > 0.0 { "inf" } else { "-inf" }.to_owned();
-    }
-    let scientific = format!("{number:.16e}");
+/// A number with up to 17 significant digits, as C prints a `long double` with `%.17Lg`.
+fn format_g17(number: Decimal) -> String {
+    let (scientific, shift) = match number {
+        Decimal::Float(float) if !float.is_finite() => return float.to_string().to_lowercase(),
+        Decimal::Float(float) => (format!("{float:e}"), 0),
+        Decimal::Exact(0) => return "0".to_owned(),
+        Decimal::Exact(scaled) => (format!("{scaled:.16e}"), 17),
+    };
     let (mantissa, exponent) =
         scientific.split_once('e').expect("scientific notation has an exponent");
-    let exponent: i32 = exponent.parse().expect("the exponent is an integer");
-    let without_zeros = |text: &str| match text.contains('.') {
-        true => text.trim_end_matches('0').trim_end_matches('.').to_owned(),
-        false => text.to_owned(),
+    let exponent = exponent.parse::<i32>().expect("the exponent is an integer") - shift;
+    let sign = if mantissa.starts_with('-') { "-" } else { "" };
+    let (digits, magnitude) = (mantissa.replace(['-', '.'], ""), exponent.unsigned_abs() as usize);
+    let (digits, point, suffix) = match exponent {
+        -4..0 => ("0".repeat(magnitude) + &digits, 1, String::new()),
+        0..17 => (format!("{digits:0<17}"), magnitude + 1, String::new()),
+        _ => (digits, 1, format!("e{exponent:+03}")),
     };
-    if (-4..17).contains(&exponent) {
-        let places = usize::try_from(16 - exponent).expect("the exponent is below 17");
-        return without_zeros(&format!("{number:.places$}"));
-    }
-    let sign = if exponent < 0 { '-' } else { '+' };
-    format!("{}e{sign}{:02}", without_zeros(mantissa), exponent.abs())
+    let plain = format!("{}.{}", &digits[..point], digits[point..].trim_end_matches('0'));
+    format!("{sign}{}{suffix}", plain.trim_end_matches('.'))
 }
 
 #[cfg(test)]
@@ -172,26 +176,23 @@ mod tests {
 
     #[test]
     fn numbers_print_as_c_prints_them() {
-        // Expected values come from C's printf("%.17g").
-        for (number, want) in [
-            (60.0, "60"),
-            (0.1, "0.10000000000000001"),
-            (0.1 + 0.2, "0.30000000000000004"),
-            (-1.5, "-1.5"),
-            (0.0, "0"),
-            (-0.0, "-0"),
-            (1e16, "10000000000000000"),
-            (1e17, "1e+17"),
-            (123_456_789_012_345_680_000.0, "1.2345678901234568e+20"),
-            (0.0001, "0.0001"),
-            (0.00001, "1.0000000000000001e-05"),
-            (1e300, "1.0000000000000001e+300"),
-            (f64::INFINITY, "inf"),
-            (f64::NEG_INFINITY, "-inf"),
-            (f64::NAN, "nan"),
-            (9_007_199_254_740_991.0, "9007199254740991"),
+        // Expected values come from C's printf("%.17Lg").
+        for (text, want) in [
+            ("60", "60"),
+            ("0.1", "0.1"),
+            ("-1.5", "-1.5"),
+            ("0", "0"),
+            ("-0.0", "-0"),
+            ("1e16", "10000000000000000"),
+            ("1e17", "1e+17"),
+            ("9223372036854775807", "9.2233720368547758e+18"),
+            ("0.0001", "0.0001"),
+            ("0.00001", "1e-05"),
+            ("1.5e-20", "1.5e-20"),
+            ("1e300", "1e+300"),
+            ("-inf", "-inf"),
         ] {
-            assert_eq!(format_g17(number), want);
+            assert_eq!(format_g17(to_decimal(ArrayElement::Bytes(text.as_bytes())).unwrap()), want);
         }
     }
 

@@ -48,7 +48,8 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
                 .with_tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
                 .audited()
             },
-            Handler::Immediate(set),
+            // Not immediate, so that the rest of the pipeline sees the new settings.
+            Handler::Async(|call| Box::pin(async move { set(call) })),
         ),
         NodeCommand::new(
             row("resetstat", 2, ADMIN, Group::Server, "2.0.0", "Resets the statistics counters.")

@@ -434,8 +434,7 @@ impl<'w> Applier<'w> {
         let db_events = call.db.take_events();
         drop(call);
         let node = &self.worker.node;
-        node.pubsub.notify_db_events(event_classes, db_events, false);
-        node.pubsub.notify_events(event_classes, scratch.effects.events());
+        node.pubsub.notify_command(event_classes, (db_events, scratch.effects.events()), false);
         outcome
     }
 

@@ -23,8 +23,11 @@ impl ExecutionContext<'_> {
         expired
             .iter()
             .for_each(|expiration| node.pubsub.notify_expiration(event_classes, expiration));
-        node.pubsub.notify_db_events(event_classes, db_events, data.flags.contains(Flags::READ));
-        node.pubsub.notify_events(event_classes, self.effects.events());
+        node.pubsub.notify_command(
+            event_classes,
+            (db_events, self.effects.events()),
+            data.flags.contains(Flags::READ),
+        );
     }
 
     /// Appends the last command's effects: deletions of expired keys, then the rewritten or

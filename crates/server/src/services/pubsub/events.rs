@@ -111,9 +111,30 @@ impl PubSub {
         }
     }
 
+    /// Publishes the events of one command: those that the keyspace recorded, and the handler's.
+    pub(crate) fn notify_command(
+        &self,
+        enabled: EventClass,
+        (mut db_events, events): (DbEvents, &[Event]),
+        is_read: bool,
+    ) {
+        // As in Redis, `restore` precedes the events about the replaced value.
+        let late = match events {
+            [event] if event.name == "restore" => db_events
+                .extract_if(.., |(event, ..)| {
+                    matches!(event, DbEvent::Overwritten | DbEvent::TypeChanged)
+                })
+                .collect(),
+            _ => Vec::new(),
+        };
+        self.notify_db_events(enabled, db_events, is_read);
+        self.notify_events(enabled, events);
+        self.notify_db_events(enabled, late, is_read);
+    }
+
     /// Publishes the events recorded by a database view. Misses are included only if `is_read` is
     /// set.
-    pub(crate) fn notify_db_events(&self, enabled: EventClass, events: DbEvents, is_read: bool) {
+    fn notify_db_events(&self, enabled: EventClass, events: DbEvents, is_read: bool) {
         let mut last_missed: Option<Box<[u8]>> = None;
         for (db_event, db, key) in events {
             let event = match db_event {
