@@ -152,3 +152,25 @@ def test_a_group_is_followed_through_its_sentinels(plain_group, start_node, migr
     running.run("--cutover")
     assert target.call("GET", "after", password="p@ss") == "1"
     harness.assert_no_panic([running])
+
+
+def test_conflicting_migrations_and_unrelated_seeds_are_refused(pair, migration):
+    source, target = pair
+    assert "another deployment" in migration(f"{source.address},{target.address}", target).run(status=1)
+    running = migration(source, target).follow()
+    for ends in [(target, source), (f"localhost:{source.port}", target)]:
+        assert "another migration" in migration(*ends).run("--replace", "--cutover", status=1)
+    source.call("CONFIG", "SET", "min-replicas-to-write", 1000000)
+    assert running.process.wait(30) == 1 and "has cut the source over" in running.log
+
+
+@pytest.mark.parametrize("side", [0, 1])
+def test_a_cutover_waits_while_a_group_has_two_masters(pair, start_node, migration, side):
+    replica = start_node("--replicaof", harness.HOST, pair[side].port)
+    eventually(lambda: pair[side].info("replication")["slave0"]["state"] == "online", "the replica")
+    running = migration(*pair).follow()
+    replica.call("REPLICAOF", "NO", "ONE")
+    cutover = migration(*pair, "--cutover", "--max-pause-ms", 20000).start(wait=False)
+    eventually(lambda: "act as masters" in running.log, "the cutover to wait")
+    replica.call("REPLICAOF", harness.HOST, pair[side].port)
+    assert cutover.process.wait(60) == 0, running.log

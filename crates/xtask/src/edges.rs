@@ -130,6 +130,7 @@ pub(crate) const CRATES: &[Crate] = &[
             "replication",
             "resp",
             "server",
+            "sketch",
             "system",
             "timeseries",
             "tls",

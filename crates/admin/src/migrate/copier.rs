@@ -49,6 +49,8 @@ pub(super) struct Copier {
     pub(super) update_count: u64,
     /// What the target cannot hold, each with the first key concerned.
     pub(super) losses: BTreeMap<&'static str, String>,
+    /// The size and description of the largest key copied since this was reset.
+    pub(super) largest_copy: Option<(usize, String)>,
     baselines: HashMap<Key, Baseline>,
     deferred: BTreeSet<Key>,
     cooldown_until: Instant,
@@ -64,6 +66,7 @@ impl Copier {
             allows_eviction,
             update_count: 0,
             losses: BTreeMap::new(),
+            largest_copy: None,
             baselines: HashMap::new(),
             deferred: BTreeSet::new(),
             cooldown_until: Instant::now(),
@@ -133,6 +136,10 @@ impl Copier {
             let (id, tracked) = ((db, key.name.clone()), &mut self.changes.lock().tracked);
             self.baselines.remove(&id);
             tracked.remove(&id);
+            if key.is_large() {
+                self.largest_copy =
+                    self.largest_copy.take().max(Some((key.bytes, describe(db, &key.name))));
+            }
             if key.is_large() && tracked.len() < TRACKED_KEYS_MAX {
                 tracked.insert(id);
             }
@@ -222,10 +229,16 @@ impl Copier {
     fn equality(&self) -> impl Fn(Option<&Stored>, Option<&Stored>) -> bool + use<> {
         let time = self.source.now_ms().max(self.target.now_ms()) + EXPIRY_MARGIN_MS;
         let tolerance = if self.source.has_expiry_times() { 0 } else { EXPIRY_MARGIN_MS as u64 };
+        let reencodes = self.target.product() != Product::Slotward;
         move |one, other| match [one, other]
             .map(|stored| Some((stored?.digest_at(time)?, stored?.expires_at.unwrap_or(0))))
         {
-            [Some(one), Some(other)] => one.0 == other.0 && one.1.abs_diff(other.1) <= tolerance,
+            [Some(a), Some(b)] => {
+                a.1.abs_diff(b.1) <= tolerance
+                    && (a.0 == b.0
+                        || (reencodes
+                            && one.zip(other).is_some_and(|(one, other)| one.is_equivalent(other))))
+            }
             [one, other] => one == other,
         }
     }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
+use indicatif::HumanBytes;
 use serde::{Deserialize, Serialize};
 
 use super::copier::ROUND_KEYS;
@@ -73,17 +74,26 @@ impl Migration<'_> {
         Ok(stop::check()?)
     }
 
-    fn wait_until_in_sync(&mut self) -> anyhow::Result<()> {
+    /// Returns the reachable members of the source and of the target.
+    fn wait_until_in_sync(&mut self) -> anyhow::Result<[Vec<String>; 2]> {
         let (mut least_work, mut progressed) = (u64::MAX, Instant::now());
         loop {
             self.check_wanted()?;
-            let fault = self.step()?;
+            let mut fault = self.step()?;
             if fault.is_none()
                 && self.is_in_sync()
                 && self.lag_bytes() == Some(0)
                 && self.copier.backlog() < ROUND_KEYS
             {
-                return Ok(());
+                match self
+                    .copier
+                    .source
+                    .ensure_no_failover()
+                    .and_then(|source| Ok([source, self.copier.target.ensure_no_failover()?]))
+                {
+                    Ok(members) => return Ok(members),
+                    Err(error) => self.warn_and_wait(fault.insert(error)),
+                }
             }
             let is_comparing = !self.is_in_sync() && fault.is_none();
             let backlog = self.copier.backlog() as u64;
@@ -103,7 +113,7 @@ impl Migration<'_> {
         self.persist().map_err(|error| retry(format!("{error:#}")))?;
         let nodes = self.copier.source.nodes();
         self.poll()?;
-        self.wait_until_in_sync()?;
+        let members = self.wait_until_in_sync()?;
         self.copier.round(true)?;
         self.wait_for_replicas(Instant::now() + Duration::from_secs(3))?;
         self.copier.round(true)?;
@@ -112,17 +122,23 @@ impl Migration<'_> {
             self.copier.source.addresses().iter().all(|master| nodes.contains(master)),
             retry("the source has a new master")
         );
+        self.copier.largest_copy = None;
         let paused_at = Instant::now();
         let outcome = self
             .on_all(&nodes, &["CLIENT", "PAUSE", &limit.as_millis().to_string(), "WRITE"])
-            .and_then(|()| self.finish_paused(&nodes, paused_at + limit));
+            .and_then(|()| self.finish_paused(&nodes, members, paused_at + limit));
         if outcome.is_err() {
             let _expires = self.on_all(&nodes, &["CLIENT", "UNPAUSE"]);
         }
         Ok(Committed { uncompared: outcome?, nodes, paused_at })
     }
 
-    fn finish_paused(&mut self, nodes: &[String], deadline: Instant) -> anyhow::Result<usize> {
+    fn finish_paused(
+        &mut self,
+        nodes: &[String],
+        [source, target]: [Vec<String>; 2],
+        deadline: Instant,
+    ) -> anyhow::Result<usize> {
         self.drain(deadline)?;
         ensure!(
             self.read_catalog(None)? == self.catalog,
@@ -141,6 +157,8 @@ impl Migration<'_> {
                         self.copier.update_count == updates,
                         retry("the source took writes during the pause")
                     );
+                    self.copier.source.ensure_one_master(source)?;
+                    self.copier.target.ensure_one_master(target)?;
                     self.remove_checkpoint()
                 },
             );
@@ -157,16 +175,24 @@ impl Migration<'_> {
             // In this order: a feed records its changes before it advances.
             let (has_all, backlog) = (self.lag_bytes() == Some(0), self.copier.backlog());
             ensure!(self.is_in_sync(), retry("a topology has changed, or a link broke"));
-            ensure!(
-                Instant::now() < deadline,
-                retry("the last changes take longer than --max-pause-ms")
-            );
+            ensure!(Instant::now() < deadline, self.timeout_error(deadline));
             match backlog {
                 0 if has_all => return Ok(()),
                 0 => std::thread::sleep(Duration::from_millis(1)),
                 _ => self.copier.round(true)?,
             }
         }
+    }
+
+    fn timeout_error(&self, deadline: Instant) -> anyhow::Error {
+        let largest = self.copier.largest_copy.as_ref().map(|(bytes, key)| {
+            format!("; {key} ({}) had to be copied whole", HumanBytes(*bytes as u64))
+        });
+        retry(format!(
+            "the last changes take longer than --max-pause-ms, by at least {} ms{}",
+            deadline.elapsed().as_millis(),
+            largest.unwrap_or_default()
+        ))
     }
 
     /// Compares replayed keys for up to a third of the remaining time. Returns how many are left.
@@ -273,6 +299,17 @@ impl Migration<'_> {
         self.feeds.clear();
         let compared = self.comparison.as_ref().map_or(0, |comparison| comparison.key_count);
         self.report(&format!("Compared {compared} keys by value and TTL, and every later copy. The target has {} keys.", self.copier.target.key_count()));
+        let evicted: u64 =
+            self.copier.target.masters.iter().map(|master| master.number("evicted_keys")).sum();
+        if self.options.target.allow_eviction && evicted > 0 {
+            self.report(&format!(
+                "Warning: the target has evicted keys (--allow-eviction). The source has {} keys.",
+                self.copier.source.key_count()
+            ));
+        }
+        for node in self.copier.source.members.iter().filter(|node| !done.nodes.contains(node)) {
+            self.report(&format!("Warning: {node} was not reachable as a node of the source. If it becomes a master, it accepts writes."));
+        }
         if done.uncompared > 0 {
             self.report(&format!("{} large keys received commands after their comparison; a higher --max-pause-ms compares them again.", done.uncompared));
         }

@@ -1,6 +1,6 @@
 //! The connections to one side of a migration.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::ErrorKind;
 use std::net::TcpStream;
 use std::time::Duration;
@@ -48,6 +48,7 @@ pub(super) fn is_transient(error: &anyhow::Error) -> bool {
 
 fn is_transient_reply(text: &str) -> bool {
     TRANSIENT_CODES.contains(&text.split(' ').next().unwrap_or_default())
+        || text.starts_with("ERR WAIT cannot be used with replica")
 }
 
 /// A command or a transaction on one key.
@@ -119,6 +120,10 @@ pub(super) struct Deployment {
     pub(super) masters: Vec<Master>,
     /// The index of each slot's master.
     pub(super) owners: Vec<u16>,
+    /// Every node that has been seen as a master or replica.
+    pub(super) members: BTreeSet<String>,
+    /// The name of the connections, by which other migrations recognize this one.
+    pub(super) client_name: String,
     /// The number of pipelines with an unknown outcome.
     pub(super) broken_pipelines: u64,
     links: HashMap<String, Link>,
@@ -129,6 +134,7 @@ impl Deployment {
         access: Access,
         group: Option<String>,
         sentinel_password: Option<String>,
+        client_name: String,
     ) -> anyhow::Result<Deployment> {
         let mut new = Deployment {
             seeds: access.seeds().to_vec(),
@@ -139,6 +145,8 @@ impl Deployment {
             masters: Vec::new(),
             owners: vec![0; Slot::COUNT.into()],
             broken_pipelines: 0,
+            members: BTreeSet::new(),
+            client_name,
             links: HashMap::new(),
         };
         new.refresh().map_err(|error| match error.downcast_ref() {
@@ -167,7 +175,7 @@ impl Deployment {
             outcome => drop(outcome?),
         }
         // Both are optional. Reads should not make every key look recently used.
-        for words in [["CLIENT", "SETNAME", "slotward-migrate"], ["CLIENT", "NO-TOUCH", "ON"]] {
+        for words in [["CLIENT", "SETNAME", &self.client_name], ["CLIENT", "NO-TOUCH", "ON"]] {
             match client.call(&words) {
                 Err(ClientError::ErrorReply(..)) => {}
                 outcome => drop(outcome?),

@@ -153,6 +153,7 @@ impl Deployment {
     fn read_masters(&mut self, topology: Topology) -> anyhow::Result<()> {
         let mut masters = Vec::new();
         for shard in topology.shards {
+            self.members.extend(shard.replicas.iter().chain([&shard.master]).cloned());
             let has_slots = !shard.slots.is_empty();
             match self.read_master(shard) {
                 // A master without slots may be importing its first one.

@@ -1,5 +1,7 @@
 //! Makes a deployment refuse writes, by requiring more replicas than it can have.
 
+use slotward_resp::info::field;
+
 use super::deployment::{Deployment, is_transient};
 
 const SETTING: &str = "min-replicas-to-write";
@@ -11,6 +13,21 @@ impl Deployment {
     pub(super) fn nodes(&mut self) -> Vec<String> {
         let mut replicas: Vec<_> =
             self.masters.iter().flat_map(|master| master.shard.replicas.clone()).collect();
+        if !self.is_cluster {
+            // The master lists only the replicas that are connected.
+            let mut others = self.members.clone();
+            others.retain(|other| {
+                !replicas.contains(other)
+                    && self
+                        .with_client(other, |client| Ok(client.text(&["INFO", "replication"])?))
+                        .is_ok_and(|info| {
+                            field(&info, "role") == Some("slave")
+                                && field(&info, "master_replid")
+                                    .is_some_and(|id| self.masters[0].ids().any(|own| own == id))
+                        })
+            });
+            replicas.extend(others);
+        }
         replicas.retain(|replica| {
             !self.setting(replica, SETTING).is_err_and(|error| is_transient(&error))
         });

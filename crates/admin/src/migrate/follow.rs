@@ -100,7 +100,7 @@ impl<'a> Migration<'a> {
     }
 
     pub(super) fn follow(mut self) -> anyhow::Result<()> {
-        const STOPPED: &str = "the migration has stopped, and the source still takes the writes; the same command resumes it";
+        const STOPPED: &str = "the migration has stopped";
         let mut options = self.options.cutover.then(|| self.options.cutover_options.clone());
         loop {
             if options.is_none() {
@@ -152,6 +152,11 @@ impl<'a> Migration<'a> {
     fn try_step(&mut self) -> anyhow::Result<()> {
         if self.timers.poll.is_due(POLL_INTERVAL) {
             self.poll()?;
+            if self.copier.source.is_fenced()? {
+                // Resuming would undo the writes that the target has taken since.
+                self.remove_checkpoint()?;
+                anyhow::bail!("another migration has cut the source over");
+            }
             self.save_checkpoint()?;
         }
         if self.timers.catalog.is_due(CATALOG_INTERVAL) {
@@ -193,7 +198,7 @@ impl<'a> Migration<'a> {
             ensure!(
                 old.field("run_id") == new.field("run_id")
                     || 2 * new.key_count() >= old.key_count(),
-                "{} has restarted with {} of its {} keys. Following it would delete the others at the target",
+                "{} has restarted with {} of its {} keys. The target may now have the only copy of the others, which --replace would delete",
                 new.address(),
                 new.key_count(),
                 old.key_count()

@@ -17,6 +17,7 @@ mod discovery;
 mod feed;
 mod fence;
 mod follow;
+mod guards;
 mod initial;
 mod state;
 mod values;
@@ -83,9 +84,27 @@ impl Options {
         Ok(access)
     }
 
-    fn connect(&self, access: &Access, group: Option<&String>) -> anyhow::Result<Deployment> {
-        Deployment::connect(access.clone(), group.cloned(), self.sentinel_pass.clone())
-            .inspect_err(|_| access.report_tls_mismatch())
+    fn connect(
+        &self,
+        access: &Access,
+        group: Option<&String>,
+        side: &str,
+    ) -> anyhow::Result<Deployment> {
+        let name = guards::client_name(if self.dry_run { "check" } else { side })?;
+        let connect = |access| {
+            Deployment::connect(access, group.cloned(), self.sentinel_pass.clone(), name.clone())
+        };
+        let deployment = connect(access.clone()).inspect_err(|_| access.report_tls_mismatch())?;
+        for seed in access.seeds().iter().skip(1) {
+            let is_unrelated =
+                |other: Deployment| !other.ids().iter().any(|id| deployment.ids().contains(id));
+            ensure!(
+                !connect(access.with_seeds(vec![seed.clone()])).is_ok_and(is_unrelated),
+                "{seed} belongs to another deployment than {}",
+                deployment.masters[0].address()
+            );
+        }
+        Ok(deployment)
     }
 }
 
@@ -116,10 +135,12 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
         Err(Ok(_)) => bail!("this migration is already running: add --cutover to finish it"),
         Err(Err(error)) => return Err(error),
     };
-    let source =
-        options.connect(&from, options.from_group.as_ref()).context("cannot use the source")?;
-    let target =
-        options.connect(&to, options.to_group.as_ref()).context("cannot use the target")?;
+    let mut source = options
+        .connect(&from, options.from_group.as_ref(), guards::SOURCE)
+        .context("cannot use the source")?;
+    let mut target = options
+        .connect(&to, options.to_group.as_ref(), guards::TARGET)
+        .context("cannot use the target")?;
     ensure!(
         !source.masters.iter().any(|one| target
             .masters
@@ -128,6 +149,9 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
         "the source and the target are the same deployment"
     );
     report(&format!("Source: {source}.\nTarget: {target}."));
+    if !options.dry_run {
+        guards::ensure_no_other_migration(&mut source, &mut target)?;
+    }
     let mut migration = Migration::new(source, target, scratch, options)?;
     if !migration.resume()? {
         migration.start()?;

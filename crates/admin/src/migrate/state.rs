@@ -39,8 +39,15 @@ impl Migration<'_> {
             || !overlap(&checkpoint.target_ids, self.copier.target.ids())
         {
             report(
-                "The earlier run cannot be resumed: the source or the target has been restarted or replaced.",
+                "The earlier run cannot be resumed: the source or the target has been restarted or replaced. --replace starts again, and deletes the target's keys.",
             );
+            if overlap(&checkpoint.source_ids, self.copier.source.ids())
+                && self.copier.source.is_fenced()?
+            {
+                report(
+                    "Its cutover was not completed: reset min-replicas-to-write on the source's nodes.",
+                );
+            }
             return Ok(false);
         }
         self.catalog = self.load_file(CATALOG)?.unwrap_or_default();

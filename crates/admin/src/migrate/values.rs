@@ -1,12 +1,16 @@
 //! Reads, writes and compares whole values, independently of each server's encodings.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context, anyhow, bail};
+use serde_json::Value as Json;
 use slotward_commands::{Digest, digest_value};
-use slotward_keyspace::{EncodingLimits, Value};
+use slotward_keyspace::{EncodingLimits, Value, ValueRef};
 use slotward_rdb::{Dialect, ReadLimits, dump_for};
 use slotward_replication::Resume;
 use slotward_resp::Value as Reply;
 use slotward_resp::info::field;
+use slotward_sketch::Sketch;
 use slotward_timeseries::{Aggregator, Rule, Series};
 use slotward_types::{ReplOffset, UnixMillis};
 
@@ -15,6 +19,8 @@ use super::discovery::Product;
 
 /// Memory usage from which a key's commands are replayed, rather than its value copied each time.
 const LARGE_BYTES: usize = 32 << 10;
+/// The error of parsing a JSON number twice without exact rounding.
+const ROUNDING_ULPS_MAX: u64 = 8;
 /// Memory usage of the values in one pipeline.
 const CHUNK_BYTES: usize = 4 << 20;
 
@@ -51,6 +57,23 @@ impl Stored {
         Some(digest_value(value.without_expired(time).as_ref().map_or(value, Value::as_ref), None))
     }
 
+    /// Whether the values differ only as Redis's modules change them on loading: they merge a
+    /// t-digest, reorder a top-k list, and may round the last digit of a JSON number.
+    pub(super) fn is_equivalent(&self, other: &Stored) -> bool {
+        match [self, other].map(|stored| stored.value.as_ref()) {
+            [ValueRef::Sketch(Sketch::TDigest(a)), ValueRef::Sketch(Sketch::TDigest(b))] => {
+                (a.compression(), a.weight(), a.range()) == (b.compression(), b.weight(), b.range())
+            }
+            [ValueRef::Sketch(Sketch::TopK(a)), ValueRef::Sketch(Sketch::TopK(b))] => {
+                (a.k(), BTreeSet::from_iter(a.list())) == (b.k(), BTreeSet::from_iter(b.list()))
+            }
+            [ValueRef::Json(a), ValueRef::Json(b)] => {
+                matches!([a, b].map(|document| serde_json::from_slice(&document.to_text())), [Ok(a), Ok(b)] if is_nearly_equal(&a, &b))
+            }
+            _ => false,
+        }
+    }
+
     /// The compaction rules of a time series.
     pub(super) fn rules(&self) -> &[Rule] {
         if let Value::Series(series) = &self.value { series.rules() } else { &[] }
@@ -66,6 +89,22 @@ pub(super) fn describe(db: u16, name: &[u8]) -> String {
     const NAME_BYTES_MAX: usize = 200;
     let place = if db == 0 { String::new() } else { format!(" in database {db}") };
     format!("the key \"{}\"{place}", name[..name.len().min(NAME_BYTES_MAX)].escape_ascii())
+}
+
+fn is_nearly_equal(one: &Json, other: &Json) -> bool {
+    match (one, other) {
+        (Json::Array(a), Json::Array(b)) => {
+            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| is_nearly_equal(a, b))
+        }
+        (Json::Object(a), Json::Object(b)) => {
+            a.keys().eq(b.keys()) && a.values().zip(b.values()).all(|(a, b)| is_nearly_equal(a, b))
+        }
+        _ if one.is_f64() && other.is_f64() => one
+            .as_f64()
+            .zip(other.as_f64())
+            .is_some_and(|(a, b)| a.to_bits().abs_diff(b.to_bits()) <= ROUNDING_ULPS_MAX),
+        _ => one == other,
+    }
 }
 
 fn checked(reply: Reply) -> anyhow::Result<Reply> {

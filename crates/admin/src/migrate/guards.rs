@@ -1,0 +1,107 @@
+//! Detects what would make a migration lose writes: another migration, or a running failover.
+
+use anyhow::{bail, ensure};
+use slotward_resp::Value;
+use slotward_resp::info::field;
+
+use super::deployment::{Deployment, Unavailable};
+
+pub(super) const SOURCE: &str = "source";
+pub(super) const TARGET: &str = "target";
+const NAME_PREFIX: &str = "slotward-migrate-";
+
+/// A unique name for the connections to one side.
+pub(super) fn client_name(side: &str) -> anyhow::Result<String> {
+    Ok(format!("{NAME_PREFIX}{side}-{:08x}", u32::from_le_bytes(slotward_system::random_bytes()?)))
+}
+
+/// A migration undoes all other writes to its target, including those of a second migration.
+pub(super) fn ensure_no_other_migration(
+    source: &mut Deployment,
+    target: &mut Deployment,
+) -> anyhow::Result<()> {
+    for (deployment, conflicting) in [(source, &[TARGET][..]), (target, &[SOURCE, TARGET])] {
+        let address = deployment.masters[0].address().to_owned();
+        // The user may lack the permission.
+        let clients =
+            deployment.call(&address, &["CLIENT", "LIST", "TYPE", "normal"]).unwrap_or(Value::Null);
+        for line in clients
+            .as_str()
+            .unwrap_or_default()
+            .lines()
+            .filter(|line| !line.contains(&deployment.client_name))
+        {
+            if let Some(side) = conflicting
+                .iter()
+                .find(|side| line.contains(&format!(" name={NAME_PREFIX}{side}-")))
+            {
+                let client =
+                    line.split(' ').find_map(|word| word.strip_prefix("addr=")).unwrap_or_default();
+                bail!(
+                    "{address} is the {side} of another migration, which is connected from {client}. Stop that one, or cut over with exactly its --from, --to and --scratch"
+                );
+            }
+        }
+    }
+    Ok(())
+}
+
+fn property<'v>(instance: &'v Value, name: &str) -> &'v str {
+    let mut pairs = instance.as_array().unwrap_or_default().chunks_exact(2);
+    pairs
+        .find(|pair| pair[0].as_str() == Some(name))
+        .and_then(|pair| pair[1].as_str())
+        .unwrap_or_default()
+}
+
+impl Deployment {
+    /// Fails during a group's failover, in which the old master goes on accepting writes for some
+    /// seconds. Returns the reachable members, for [`Deployment::ensure_one_master`].
+    pub(super) fn ensure_no_failover(&mut self) -> anyhow::Result<Vec<String>> {
+        if let Some(group) = self.group.clone() {
+            for sentinel in self.seeds.clone() {
+                let Ok(master) = self.call(&sentinel, &["SENTINEL", "MASTER", &group]) else {
+                    continue;
+                };
+                ensure!(
+                    !property(&master, "flags").contains("failover_in_progress"),
+                    Unavailable(format!("{sentinel} is failing over the group {group}"))
+                );
+                let replicas =
+                    self.call(&sentinel, &["SENTINEL", "REPLICAS", &group]).unwrap_or(Value::Null);
+                self.members.extend(replicas.as_array().unwrap_or_default().iter().map(
+                    |replica| format!("{}:{}", property(replica, "ip"), property(replica, "port")),
+                ));
+            }
+        }
+        self.ensure_one_master(Vec::from_iter(self.members.clone()))
+    }
+
+    /// Fails if one of these members of a group has become a second master. Returns those that reply.
+    pub(super) fn ensure_one_master(
+        &mut self,
+        mut members: Vec<String>,
+    ) -> anyhow::Result<Vec<String>> {
+        let (master, mut second) = (self.masters[0].clone(), None);
+        members.retain(|member| {
+            !self.is_cluster
+                && self
+                    .with_client(member, |client| Ok(client.text(&["INFO", "replication"])?))
+                    .is_ok_and(|info| {
+                        if field(&info, "role") == Some("master")
+                            && field(&info, "master_replid") != Some(master.field("master_replid"))
+                        {
+                            second = Some(member.clone());
+                        }
+                        true
+                    })
+        });
+        match second {
+            None => Ok(members),
+            Some(second) => bail!(Unavailable(format!(
+                "both {} and {second} act as masters. If this is no failover, restart the migration",
+                master.address()
+            ))),
+        }
+    }
+}
