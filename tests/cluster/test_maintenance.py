@@ -65,12 +65,19 @@ def test_a_cluster_announces_handovers_and_slot_moves(cluster):
 
 def test_a_group_announces_a_handover_and_redirects_only_writers(plain_group):
     old = plain_group.wait_settled()
-    client = listener(old)
+    client, blocked, script, transaction = (listener(old) for _ in range(4))
+    blocked.send_all([["BLPOP", "queue", 0]])
+    eventually(lambda: old.info("clients")["blocked_clients"], "the blocked client")
+    transaction.pipeline([["MULTI"], ["INCR", "n"]])
     plain_group.sentinels[0].call("SENTINEL", "FAILOVER", "mymaster")
     assert [message(client)[0] for _ in range(2)] == [b"FAILING_OVER", b"FAILED_OVER"]
     assert client.call("EXISTS", "none") == 0
     client.send_all([["SET", "k", 1], ["PING"]])
     assert message(client) == [b"MOVING", 15, ("null",)] and client.file.read() == b""
+    script.send_all([["EVAL", "return redis.call('INCR', 'n')", 0]])
+    transaction.send_all([["EXEC"]])
+    for writer in (blocked, script, transaction):
+        assert b"MOVING" in writer.file.read()
     new, late = plain_group.wait_settled(), listener(old)
     assert fails(late.call("SET", "k", 1), "READONLY")
     assert fails(late.pipeline([["CLIENT", "CAPA", "redirect"], ["SET", "k", 1]])[1], f"REDIRECT {new.address}")

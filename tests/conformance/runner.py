@@ -245,8 +245,8 @@ EXPLAINED = [
      "VRANGE from + or up to - returns no elements, where Redis returns an error."),
     (("redis-8.8",), "XREAD", lambda ours, theirs: isinstance(ours, Error) and is_error(theirs, b"CROSSSLOT"),
      "XREAD with fewer ids than keys reports that before it checks the slots, as in Redis 8.2."),
-    (("redis-8.8",), "AR", lambda ours, theirs: is_error(ours, b"invalid array index") or is_error(ours, b"regular expression"),
-     "Array commands refuse an index with leading zeros, and a regular expression that begins with a repetition."),
+    (("redis-8.8",), "AR", lambda ours, theirs: is_error(ours, b"regular expression"),
+     "ARGREP refuses a regular expression that begins with a repetition."),
 ]
 
 

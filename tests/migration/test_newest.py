@@ -74,3 +74,32 @@ def test_their_settings_and_large_commands_are_accepted(start_node):
                       "--shutdown-on-sigterm", "safe failover", "--tls-auth-clients-user", "URI")
     assert Client(node).pipeline([["SELECT", 1999], ["RPUSH", "l", *[b"1"] * 2**20]])[1] == 2**20
     assert fails(replies(node, ["CONFIG SET maxmemory 1", "SUBSCRIBE news"])[1], "OOM")
+
+
+@pytest.mark.parametrize("name, write, read", [
+    ("valkey-9.1", "HSETEX h EX 100 FIELDS 1 a 1; HEXPIRE h 999999999999 XX GT FIELDS 1 a", "HPEXPIRETIME h FIELDS 1 a"),
+    ("valkey-9.1", "HSETEX h KEEPTTL KEEPTTL FIELDS 2 a 1 b 2; HGETDEL h FIELD 1 a", "HGETALL h"),
+    ("redis-8.8", "ZADD z 1 a 2 b; ZREMRANGEBYSCORE z 2 1.79769313486232E+308", "ZRANGE z 0 -1"),
+    ("redis-8.8", "ARMSET a 007 x +8 y -0 z", "ARSCAN a 0 9"),
+    ("redis-8.8", "SADD s 1 2 3; SORT s BY nosort DESC STORE d", "LRANGE d 0 -1"),
+])
+def test_a_replica_accepts_the_syntax_of_its_master(start_peer, start_node, name, write, read):
+    master = start_peer(name)
+    replica = start_node("--replicaof", HOST, master.port)
+    eventually(lambda: replica.info("replication")["master_link_status"] == "up", "the sync")
+    assert replies(master, [*write.split("; "), "WAIT 1 20000"])[-1] == 1
+    assert replies(replica, [read]) == replies(master, [read]) and master.info("stats")["sync_full"] == 1
+
+
+def test_a_log_that_valkey_rewrote_during_an_import_loads(start_peer, start_node, folder):
+    source, target = nodes = [start_peer("valkey-9.1", "--cluster-enabled", "yes", "--appendonly", "yes") for _ in range(2)]
+    harness.join(nodes)
+    replies(source, ["SET b 1", "CONFIG SET rdb-key-save-delay 2000000"])
+    source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 3300, 3300, "NODE", target.call("CLUSTER", "MYID"))
+    eventually(lambda: Client(target).call("CLUSTER", "GETSLOTMIGRATIONS"), "the import")
+    target.call("BGREWRITEAOF")
+    eventually(lambda: target.call("GET", "b"), "the move")
+    target.stop()
+    shutil.copytree(target.folder / "appendonlydir", f"{folder}/copy/appendonlydir")
+    ours = start_node("--appendonly", "yes", "--dir", f"{folder}/copy")
+    assert eventually(lambda: ours.call("KEYS", "*"), "the log to load") == ["b"]

@@ -22,15 +22,9 @@ pub(crate) use rows::COMMANDS;
 const BAD_INDEX: CmdError = CmdError::text("ERR invalid array index");
 const BAD_LIMIT: CmdError = CmdError::text("ERR LIMIT must be positive");
 
-/// Parses a `u64` in canonical form.
+/// Parses an unsigned number. As in Redis, it may have a plus sign or leading zeros.
 fn parse_unsigned(text: &[u8]) -> Option<u64> {
-    if text.is_empty() || text.len() > 20 || text.len() > 1 && text[0] == b'0' {
-        return None;
-    }
-    text.iter().try_fold(0u64, |number, byte| {
-        let digit = byte.checked_sub(b'0').filter(|digit| *digit <= 9)?;
-        number.checked_mul(10)?.checked_add(u64::from(digit))
-    })
+    if text == b"-0" { Some(0) } else { std::str::from_utf8(text).ok()?.parse().ok() }
 }
 
 fn parse_index(text: &[u8]) -> Result<u64, CmdError> {

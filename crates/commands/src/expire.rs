@@ -223,6 +223,16 @@ pub(crate) struct Conditions {
 }
 
 impl Conditions {
+    /// The conditions of both.
+    pub(crate) fn and(self, other: Conditions) -> Conditions {
+        Conditions {
+            if_no_ttl: self.if_no_ttl || other.if_no_ttl,
+            if_has_ttl: self.if_has_ttl || other.if_has_ttl,
+            if_later: self.if_later || other.if_later,
+            if_earlier: self.if_earlier || other.if_earlier,
+        }
+    }
+
     fn parse(call: &Call<'_>) -> Result<Conditions, CmdError> {
         let mut conditions = Conditions::default();
         for index in 3..call.argv.len() {

@@ -327,7 +327,10 @@ impl SetOptions {
                     Some(option_expiry_time(call, index, expiry_option, "hsetex")?);
             } else {
                 match word.to_ascii_uppercase().as_slice() {
-                    b"KEEPTTL" if options.keeps_ttl || options.expires_at.is_some() => {
+                    b"KEEPTTL"
+                        if (options.keeps_ttl && !crate::member_ttl::is_replayed(call))
+                            || options.expires_at.is_some() =>
+                    {
                         return Err(CONFLICTING_TTL);
                     }
                     b"KEEPTTL" => options.keeps_ttl = true,

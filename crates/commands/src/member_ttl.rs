@@ -96,7 +96,9 @@ impl Family {
     ) -> Result<Vec<&'a [u8]>, CmdError> {
         let (keyword, noun) = (self.keyword, || self.keyword.to_ascii_lowercase());
         let error = match call.argv.get(index + 1).and_then(parse_integer) {
-            _ if index >= call.argv.len() || !call.is_keyword(index, keyword) => {
+            _ if index >= call.argv.len()
+                || !(call.is_keyword(index, keyword) || is_replayed(call)) =>
+            {
                 format!("ERR Mandatory argument {keyword} is missing or not at the right position")
             }
             None | Some(..=0) => format!("ERR Number of {} must be a positive integer", noun()),
@@ -157,7 +159,13 @@ impl Family {
         let key = call.key(1);
         call.db.expiring(&key, self.kind)?;
         let at = option_expiry_time(call, 2, (unit, is_absolute), name)?;
-        let (members, conditions) = self.members_with_option(call, Conditions::from_keyword)?;
+        let keywords = || call.argv.from(3).iter().map_while(Conditions::from_keyword);
+        let (members, conditions) = match keywords().count() {
+            count @ 2.. if is_replayed(call) => {
+                (self.members(call, 3 + count)?, keywords().reduce(Conditions::and))
+            }
+            _ => self.members_with_option(call, Conditions::from_keyword)?,
+        };
         let (conditions, is_expired) = (conditions.unwrap_or_default(), is_expired(call, at));
         let (mut stored, mut changes) = (call.db.expiring_mut(&key), Changes::default());
         call.reply.array(members.len());
@@ -319,6 +327,11 @@ pub(crate) fn combined_expiry(
     }
 }
 
+/// Whether the command comes from a master or an AOF. Valkey accepts more forms than Redis.
+pub(crate) fn is_replayed(call: &Call<'_>) -> bool {
+    call.db.policy() == ExpiryPolicy::Ignore
+}
+
 /// Parses an expiry time: `number` units after `base` milliseconds.
 fn expiry_time(
     number: &[u8],
@@ -334,7 +347,7 @@ fn expiry_time(
         Unit::Seconds => number.checked_mul(1000),
         Unit::Millis => Some(number),
     };
-    let at = millis.and_then(|millis| millis.checked_add(base)).filter(|at| *at <= EXPIRY_TIME_MAX);
+    let at = millis.and_then(|millis| millis.checked_add(base));
     at.map(UnixMillis).ok_or(CmdError::InvalidExpireTime(command))
 }
 
@@ -363,5 +376,10 @@ pub(crate) fn option_expiry_time(
     command: &'static str,
 ) -> Result<UnixMillis, CmdError> {
     let number = call.argv.get(index).ok_or(CmdError::WrongArgCount(command))?;
-    expiry_time(number, unit, if is_absolute { 0 } else { call.now().0 }, command)
+    let at = expiry_time(number, unit, if is_absolute { 0 } else { call.now().0 }, command)?;
+    if at.0 <= EXPIRY_TIME_MAX || is_replayed(call) {
+        Ok(at)
+    } else {
+        Err(CmdError::InvalidExpireTime(command))
+    }
 }

@@ -190,6 +190,9 @@ fn sort_by(call: &mut Call<'_>, options: &Options<'_>) -> Result<(), CmdError> {
         // Sets are unordered, but replicas must store the same list and scripts rely on a
         // deterministic order.
         elements.sort_unstable();
+        if options.descending {
+            elements.reverse();
+        }
     } else if options.descending {
         elements.reverse();
     }

@@ -92,7 +92,7 @@ settings! {
     /// Source address for outgoing connections.
     bind_source_addr: String = "bind-source-addr", "" => row(Text).per_node();
     /// Maximum number of connected clients.
-    maxclients: u32 = "maxclients", "10000" => row(Int(1, INT));
+    maxclients: u32 = "maxclients", "10000" => row(Int(1, u32::MAX as i64));
     /// Maximum connections that a worker opens or closes before serving other clients.
     max_new_connections_per_cycle: u32 = "max-new-connections-per-cycle", "10" => row(Int(1, 1000));
     /// Maximum new TLS connections per cycle; Slotward runs handshakes on a separate thread.
@@ -354,7 +354,7 @@ settings! {
     /// Maximum CPU percentage for defragmentation.
     active_defrag_cycle_max: u32 = "active-defrag-cycle-max", "25" => row(Int(1, 99));
     /// Maximum number of elements defragmented in one step.
-    active_defrag_max_scan_fields: u64 = "active-defrag-max-scan-fields", "1000" => row(Int(1, INT));
+    active_defrag_max_scan_fields: u64 = "active-defrag-max-scan-fields", "1000" => row(Int(1, MAX));
     /// Time slice for defragmentation, in microseconds.
     active_defrag_cycle_us: u32 = "active-defrag-cycle-us", "500" => row(Int(0, 100_000));
     /// Enable jemalloc's background thread, which returns memory to the OS.
@@ -490,7 +490,7 @@ settings! {
     /// Maximum number of arguments in a slow log or command log entry.
     slowlog_entry_max_argc: usize = "slowlog-entry-max-argc", "32" => row(Int(2, INT));
     /// Maximum bytes per argument in a slow log or command log entry.
-    slowlog_entry_max_string_len: usize = "slowlog-entry-max-string-len", "128" => row(Int(1, INT));
+    slowlog_entry_max_string_len: usize = "slowlog-entry-max-string-len", "128" => row(Int(1, MAX));
     /// Threshold of the large request log, in bytes; a negative value disables it.
     commandlog_request_larger_than: i64 = "commandlog-request-larger-than", "1048576" => row(Int(-1, MAX));
     /// Maximum number of large request log entries.
@@ -662,7 +662,7 @@ settings! {
     /// Gossip failure timeout in milliseconds; see `down-after-ms`.
     cluster_node_timeout: u64 = "cluster-node-timeout", "15000" => row(Int(0, MAX)).stored();
     /// Milliseconds between gossip pings; see `heartbeat-ms`.
-    cluster_ping_interval: u64 = "cluster-ping-interval", "1000" => row(Int(0, INT)).stored().hidden();
+    cluster_ping_interval: u64 = "cluster-ping-interval", "1000" => row(Int(0, MAX)).stored().hidden();
     /// Percentage of nodes included in a gossip message.
     cluster_message_gossip_perc: u32 = "cluster-message-gossip-perc", "10" =>
         row(Int(0, 100)).stored().hidden();
@@ -712,7 +712,7 @@ settings! {
     /// Send buffer limit per cluster link; 0 uses 64 MiB.
     cluster_link_sendbuf_limit: u64 = "cluster-link-sendbuf-limit", "0" => row(Memory(0, MAX));
     /// Seconds that a forgotten node stays banned; in Slotward, until the next `CLUSTER MEET`.
-    cluster_blacklist_ttl: u64 = "cluster-blacklist-ttl", "60" => row(Int(0, INT)).stored();
+    cluster_blacklist_ttl: i64 = "cluster-blacklist-ttl", "60" => row(Int(-1, MAX)).stored();
     /// Behavior when the cluster state cannot be saved.
     cluster_config_save_behavior: &'static str = "cluster-config-save-behavior", "sync" =>
         row(Choice(&["sync", "best-effort"])).stored();
@@ -721,10 +721,13 @@ settings! {
         row(Int(1, INT)).stored();
     /// Maximum number of finished slot moves kept in the history.
     cluster_slot_migration_log_max_len: usize = "cluster-slot-migration-log-max-len", "1000" =>
-        row(Int(0, INT)).alias(&["cluster-slot-migration-max-archived-tasks"]);
+        row(Int(0, MAX)).alias(&["cluster-slot-migration-max-archived-tasks"]);
     /// Maximum lag of a slot move's target, in bytes, when writes pause for the handoff.
     cluster_slot_migration_handoff_max_lag_bytes: u64 = "cluster-slot-migration-handoff-max-lag-bytes",
         "256kb" => row(Memory(0, MAX)).alias(&["slot-migration-max-failover-repl-bytes"]).at_start();
+    /// Milliseconds that the target of a slot move may take to apply buffered writes.
+    cluster_slot_migration_sync_buffer_drain_timeout: u64 = "cluster-slot-migration-sync-buffer-drain-timeout",
+        "60000" => row(Int(0, MAX)).stored().hidden();
     /// Maximum write pause in milliseconds; Slotward allows 1 s, then retries the slot move.
     cluster_slot_migration_write_pause_timeout: u64 = "cluster-slot-migration-write-pause-timeout",
         "10000" => row(Int(0, MAX)).stored();

@@ -151,7 +151,7 @@ mod tests {
                 let Ok(Value::Hash(hash)) = read(&payload) else { panic!("{why}") };
                 let at = hash.member_expiry(b"a").expect(why).0 - 1_795_267_381_800;
                 assert!((0..1000).contains(&at), "{why}: {at}");
-                assert_eq!(hash.expiring_len(), 1, "{why}");
+                assert_eq!(slotward_keyspace::Expiring::member_expiries(&hash).len(), 1, "{why}");
             }
         }
     }

@@ -160,8 +160,13 @@ impl<'l, R: Read> Reader<'l, R> {
                         }
                     }
                 }
+                // In Valkey, the name and slot ranges of a running import. Later commands complete or
+                // undo it.
                 op::KEY_META => {
-                    return Err(RdbError::Unsupported("an unfinished slot import"));
+                    input.string()?;
+                    for _ in 0..input.length()?.saturating_mul(2) {
+                        input.length()?;
+                    }
                 }
                 op::SLOT_INFO => {
                     for _ in 0..3 {

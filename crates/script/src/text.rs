@@ -77,7 +77,10 @@ impl ScriptFlags {
     /// The flag of this name, if there is one.
     pub fn by_name(name: &[u8]) -> Option<ScriptFlags> {
         let named = ScriptFlags::NAMES.iter();
-        named.clone().find(|(_, known)| known.as_bytes() == name).map(|(flag, _)| *flag)
+        named
+            .clone()
+            .find(|(_, known)| known.as_bytes().eq_ignore_ascii_case(name))
+            .map(|(flag, _)| *flag)
     }
 
     /// The union of both sets.

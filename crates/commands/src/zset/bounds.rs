@@ -16,8 +16,19 @@ pub(super) fn score_bound(text: &[u8]) -> Result<ScoreBound, CmdError> {
         _ => (false, text),
     };
     // Redis parses an empty number as zero here.
-    let value = if number.is_empty() { Some(0.0) } else { parse_double(number) };
+    let value = if number.is_empty() { Some(0.0) } else { parse_saturating(number) };
     value.map(|value| ScoreBound { value, exclusive }).ok_or(CmdError::MinMaxNotAFloat)
+}
+
+/// Unlike a score, a bound may be out of range or have leading blanks.
+fn parse_saturating(text: &[u8]) -> Option<f64> {
+    parse_double(text).or_else(|| {
+        std::str::from_utf8(text.trim_ascii_start())
+            .ok()?
+            .parse()
+            .ok()
+            .filter(|number: &f64| !number.is_nan())
+    })
 }
 
 /// Parses a lexicographic bound: `-`, `+`, or a string after `[` or `(`.

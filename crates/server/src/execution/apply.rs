@@ -37,7 +37,7 @@ pub(crate) struct ApplyError {
     pub(crate) is_partial: bool,
 }
 
-/// Maximum length of an unknown command's name in an error message.
+/// Maximum length of a command's or key's name in an error message.
 const NAME_BYTES_MAX: usize = 100;
 
 impl ApplyError {
@@ -57,7 +57,16 @@ impl ApplyError {
 
     /// The error for a command that failed during execution.
     pub(crate) fn partial(node: &Node, argv: Args<'_>, why: &str) -> ApplyError {
-        ApplyError { is_partial: true, ..ApplyError::new(node, argv, why) }
+        let key = only_key(node, argv).map(|key| {
+            format!(
+                " (key \"{}\")",
+                key.bytes[..key.bytes.len().min(NAME_BYTES_MAX)].escape_ascii()
+            )
+        });
+        ApplyError {
+            is_partial: true,
+            ..ApplyError::new(node, argv, &format!("{why}{}", key.unwrap_or_default()))
+        }
     }
 
     /// Validates commands before any is applied.

@@ -481,6 +481,9 @@ impl ExecutionContext<'_> {
             None => self.count_unserved(&reply),
         }
         self.conn.closing |= reply.closes;
+        if reply.closes && self.redirect_writer() {
+            return Ok(());
+        }
         let start = self.reply.len();
         self.reply.raw(&reply.bytes);
         self.suppress_reply(start);

@@ -40,7 +40,6 @@ impl ExecutionContext<'_> {
             return self.reply_error(&format!("REDIRECT {host}:{port}"));
         }
         if text.starts_with("READONLY") && self.redirect_writer() {
-            self.conn.closing = true;
             return Flow::Next;
         }
         self.reply_error(text)
@@ -56,8 +55,8 @@ impl ExecutionContext<'_> {
     }
 
     /// Sends `MOVING` in place of an error. Clients retry the command if the connection then closes.
-    fn redirect_writer(&mut self) -> bool {
-        self.conn.client.has_flag(mark::MAINTENANCE)
+    pub(crate) fn redirect_writer(&mut self) -> bool {
+        let is_sent = self.conn.client.has_flag(mark::MAINTENANCE)
             && self.conn.protocol == Protocol::Resp3
             && self.conn.pending_effects.is_none()
             && !self.node.is_cluster()
@@ -65,7 +64,9 @@ impl ExecutionContext<'_> {
                 &self.conn.client,
                 &self.admission.live.settings,
                 self.reply,
-            )
+            );
+        self.conn.closing |= is_sent;
+        is_sent
     }
 
     #[cold]

@@ -9,10 +9,12 @@ use slotward_resp::{Args, OwnedArgs, Span};
 use slotward_types::Slot;
 
 use crate::execution::admission::Admission;
+use crate::execution::admission::READ_ONLY;
 use crate::execution::batch::Batch;
 use crate::execution::call::{CommandInfo, CommandResult, Exec, Handler};
 use crate::execution::conn::{CloseReason, ReplyMode};
 use crate::execution::data_command::DataCall;
+use crate::execution::execute::Wait;
 use crate::execution::execute::{ExecutionContext, Flow};
 use crate::execution::locking;
 use crate::execution::parked;
@@ -23,6 +25,7 @@ use crate::node::Node;
 use crate::platform::barrier::BarrierGuard;
 use crate::platform::clock::{self, Ticks};
 use crate::services::clients::mark;
+use crate::services::pause::Paused;
 
 /// The commands queued since `MULTI`.
 #[derive(Debug, Default)]
@@ -420,6 +423,9 @@ fn begin(
         let routed = context.route_transaction(queue, &needs.key_slots, flags, locked);
         routed.err().map(|error| error.to_string())
     });
+    if refusal == Some(READ_ONLY) && context.redirect_writer() {
+        return false;
+    }
     if let Some(text) = error_text {
         if context.retry_through_proxy(refusal.unwrap_or(&text)).is_none() {
             context.worker.stats.on_error(&text);
@@ -500,6 +506,10 @@ impl ExecutionContext<'_> {
         if (is_data || flags.contains(Flags::WRITE))
             && let Some(refusal) = self.admission(flags)
         {
+            // A handover is in progress: wait until the new master is known.
+            if self.node.pause.hold_mode() != Paused::Nothing {
+                return Flow::Wait(Wait::Pause(true));
+            }
             return self.reject(id, refusal);
         }
         self.queue_command(id, argv)

@@ -229,7 +229,10 @@ async fn run(node: &Arc<Node>, attempt: &Attempt, request: FailoverRequest) {
         }
     };
     match ready.clone() {
-        Some((host, port)) => hand_over(node, attempt, host, port).await,
+        Some((host, port)) => {
+            node.maintenance.set_successor((host.clone(), port));
+            hand_over(node, attempt, host, port).await;
+        }
         None => tracing::info!("FAILOVER aborted"),
     }
     node.end_handover(ready.filter(|_| !node.role.load().is_master()));

@@ -169,6 +169,14 @@ impl Maintenance {
         }
     }
 
+    /// Call before blocked clients are interrupted. Does nothing outside a handover.
+    pub(crate) fn set_successor(&self, address: (String, u16)) {
+        let mut state = self.0.lock();
+        if state.running.contains_key(&Operation::Handover) {
+            state.successor = Some((clock::unix_now(), address));
+        }
+    }
+
     /// Call before the clients resume. Does nothing outside a handover.
     pub(crate) fn end_handover(
         &self,

@@ -152,6 +152,7 @@ impl DataPlaneControl {
         match order {
             Order::Follow { epoch, master, host, port } => {
                 let before = node.role.load();
+                node.maintenance.set_successor((host.clone(), port));
                 self.set_role(false, epoch);
                 node.moves.step_down().await;
                 let successor = (host.clone(), port);

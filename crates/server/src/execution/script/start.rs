@@ -231,6 +231,13 @@ impl ExecutionContext<'_> {
             }
             return Err(self.reject(id, refusal));
         }
+        // A script without flags would fail only at its first write.
+        if !self.admission.role.is_master()
+            && flags.contains(Flags::MAY_REPLICATE)
+            && self.redirect_writer()
+        {
+            return Err(Flow::Next);
+        }
         match Self::pause_wait(self.node.pause.data_mode(), flags) {
             // A transaction has already waited out the pause.
             Some(wait) if self.conn.pending_effects.is_none() => Err(Flow::Wait(wait)),
