@@ -11,7 +11,7 @@ endif
 
 .PHONY: help up down status failover check test tests-only fix fmt docs tidy clean build test-tools bench bench-guards \
 	growth ship package test-rules monitoring test-packages test-upgrade test-clients conformance torture \
-	fuzz asan asan-build soak drill drill-history far test-compose test-kubernetes test-image
+	fuzz asan asan-build soak drill drill-history far test-regions test-compose test-kubernetes test-image
 
 help:
 	@echo "make up          build, then start a cluster of 6 data nodes and 3 sentinels"
@@ -30,7 +30,7 @@ help:
 	@echo
 	@echo "Long suites (tests/README.md): torture conformance soak fuzz asan drill far"
 	@echo "  drill-history monitoring test-upgrade test-clients test-packages"
-	@echo "  test-compose test-kubernetes test-image"
+	@echo "  test-regions test-compose test-kubernetes test-image"
 
 # A local cluster
 
@@ -109,6 +109,7 @@ torture: build test-tools
 soak: build test-tools
 	cargo xtask sim --seeds $(or $(SEEDS),10000)
 	cargo xtask sim --moves $(or $(SEEDS),10000)
+	cargo xtask sim --regions $(or $(SEEDS),20000)
 	DISCOVERY_ROUNDS=20 $(PYTEST) -q tests/sentinel/test_discovery.py
 	$(PYTEST) -q -s tests/long/move_kills.py
 	MAX_PAUSE_MS=900 $(PYTEST) -q -s tests/migration/test_clusters.py
@@ -125,6 +126,10 @@ drill-history: build test-tools
 far: build test-tools
 	@scripts/install.sh far
 	MS=$(or $(MS),150) $(PYTEST) -s tests/long/far_netns.py
+
+test-regions: build test-tools
+	@scripts/install.sh far
+	$(PYTEST) -s tests/long/regions_netns.py $(if $(T),-k $(T))
 
 monitoring: build test-tools
 	$(PYTEST) -s tests/long/prometheus_drill.py

@@ -22,6 +22,8 @@
 #
 # Backups of the cluster, into a volume: docker compose --profile backup up -d
 #
+# Two small regions (docs/operate/regions.md): docker compose --profile regions run --rm regions
+#
 # See docs/operate/drills.md for failure drills.
 
 x-service: &service
@@ -78,6 +80,20 @@ x-plain-sentinel: &plain-sentinel
   command: [redis-sentinel, /etc/slotward/sentinel.conf]
   environment: &plain-sentinel-environment
     SLOTWARD_ANNOUNCE_TO: gateway 127.0.0.1
+
+x-region-node: &region-node
+  <<: *service
+  profiles: [regions]
+  depends_on:
+    region-certificates: {condition: service_completed_successfully}
+  environment:
+    <<: *durability
+    SLOTWARD_CLUSTER_ENABLED: "yes"
+    SLOTWARD_ANNOUNCE_TO: gateway 127.0.0.1
+    SLOTWARD_REGION_PORT: "7443"
+    SLOTWARD_REGION_CERT_FILE: /certificates/node.crt
+    SLOTWARD_REGION_KEY_FILE: /certificates/node.key
+    SLOTWARD_REGION_CA_CERT_FILE: /certificates/ca.crt
 
 services:
   node1:
@@ -217,6 +233,54 @@ services:
     ports: ["127.0.0.1:26481:26379"]
     volumes: ["sentinel-3:/data", "./deploy/docker/sentinel.conf:/etc/slotward/sentinel.conf:ro"]
 
+  east1:
+    <<: *region-node
+    hostname: east1
+    command: [redis-server, --port, "7100", --announce-ip, east1, --region-name, east]
+    ports: ["127.0.0.1:7100:7100"]
+    volumes: ["east1:/data", "region-certificates:/certificates:ro"]
+
+  east2:
+    <<: *region-node
+    hostname: east2
+    command: [redis-server, --port, "7101", --announce-ip, east2, --region-name, east]
+    ports: ["127.0.0.1:7101:7101"]
+    volumes: ["east2:/data", "region-certificates:/certificates:ro"]
+
+  west1:
+    <<: *region-node
+    hostname: west1
+    command: [redis-server, --port, "7200", --announce-ip, west1, --region-name, west]
+    ports: ["127.0.0.1:7200:7200"]
+    volumes: ["west1:/data", "region-certificates:/certificates:ro"]
+
+  region-certificates:
+    <<: *service
+    profiles: [regions]
+    restart: "no"
+    command: [sh, /create.sh]
+    volumes: ["region-certificates:/certificates", "./deploy/docker/region-certificates.sh:/create.sh:ro"]
+    healthcheck:
+      disable: true
+
+  # Forms both clusters, makes west follow east, and exits. Idempotent.
+  regions:
+    <<: *service
+    profiles: [regions]
+    restart: "no"
+    depends_on: [east1, east2, west1]
+    command:
+      - sh
+      - -ec
+      - |
+        slotward cluster form --masters 2 east1:7100 east2:7101
+        slotward cluster form --masters 1 west1:7200
+        if redis-cli -h west1 -p 7200 INFO regions | grep -q region_role:none; then
+            slotward cluster follow --cluster west1:7200 --source east1:7443
+        fi
+    healthcheck:
+      disable: true
+
   # Daily full backups plus continuous backup, for point-in-time recovery over the last week (docs/operate/backup.md).
   backup:
     image: slotward
@@ -278,3 +342,7 @@ volumes:
   sentinel-1:
   sentinel-2:
   sentinel-3:
+  east1:
+  east2:
+  west1:
+  region-certificates:

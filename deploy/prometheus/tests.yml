@@ -251,3 +251,45 @@ tests:
       - expr: 'count by (alertname, instance) (ALERTS{alertstate="firing"})'
         eval_time: 4m
         exp_samples: [{labels: '{alertname="SlotwardCertificateEnds",instance="node1"}', value: 1}]
+
+  - name: a follower region falls behind
+    interval: 15s
+    input_series:
+      - {series: 'slotward_region_lag_seconds{instance="node1"}', values: '0.2x30 15+15x30'}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 7m, exp_samples: []}
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 14m
+        exp_samples: [{labels: '{alertname="SlotwardRegionBehind"}', value: 1}]
+
+  - name: a primary region loses its links
+    interval: 15s
+    input_series:
+      - {series: 'slotward_region_links{instance="node1"}', values: '1x30 0x30'}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 7m, exp_samples: []}
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 14m
+        exp_samples: [{labels: '{alertname="SlotwardRegionBehind"}', value: 1}]
+
+  - name: slots stop following
+    interval: 15s
+    input_series:
+      - {series: 'slotward_region_slots_stopped{instance="node1"}', values: '0x30 3x30'}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 7m, exp_samples: []}
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 14m
+        exp_samples: [{labels: '{alertname="SlotwardRegionStopped"}', value: 1}]
+
+  - name: a region log fills within minutes
+    interval: 15s
+    input_series:
+      - {series: 'slotward_region_log_seconds{instance="node1"}', values: '300x60'}
+      - {series: 'slotward_region_log_bytes{instance="node1"}', values: '10x30 99x30'}
+      - {series: 'slotward_region_log_max_bytes{instance="node1"}', values: '100x60'}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 7m, exp_samples: []}
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 14m
+        exp_samples: [{labels: '{alertname="SlotwardRegionLogShort"}', value: 1}]

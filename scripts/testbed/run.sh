@@ -20,7 +20,7 @@ install_packages() {
     ln -sf "$dir"/env/bin/{docker-compose,kube*,helm,etcd,coredns} "$dir/conda/bin"
     mkdir -p "$dir/client/cli-plugins"
     ln -sf "$dir/env/bin/docker-compose" "$dir/client/cli-plugins"
-    "$here/bootstrap.sh" "$dir/base" redis-tools
+    "$here/bootstrap.sh" "$dir/base" openssl,redis-tools
     touch "$dir/installed"
 }
 

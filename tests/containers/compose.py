@@ -8,6 +8,7 @@ import pytest
 import yaml
 
 from support.harness import ROOT, eventually, redis_cli, run_binary
+from support.pages import blocks, commands
 from support.writers import Client, Load
 
 pytestmark = pytest.mark.timeout(900)
@@ -101,6 +102,16 @@ def test_the_sentinel_profile():
         with load.during("down and up", outage_s=90):
             compose("--profile", "sentinel", "down")
             compose("--profile", "sentinel", "up", "-d", "--wait", *GROUP)
+
+
+def test_the_regions_profile():
+    (lines,) = [lines for section, _, lines in blocks("drills") if section == "Lose a region"]
+    for command, comment in commands(lines):
+        def run():
+            done = subprocess.run(command, shell=True, text=True, capture_output=True, stdin=subprocess.DEVNULL)
+            assert done.returncode == 0 and comment.partition("wait for ")[2] in done.stdout, done
+            return True
+        eventually(run, command, 60 if comment else 0)
 
 
 def test_the_backup_profile():

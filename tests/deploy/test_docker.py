@@ -35,7 +35,8 @@ def test_linters_are_content():
     linted("shellcheck", *SCRIPTS.glob("*.sh"))
 
 
-@pytest.mark.parametrize("profile", [[], ["--profile", "sentinel", "--profile", "monitoring", "--profile", "backup"]],
+@pytest.mark.parametrize("profile",
+                         [[], [f"--profile={name}" for name in ("sentinel", "monitoring", "backup", "regions")]],
                          ids=["cluster", "all"])
 def test_compose_accepts_its_file(profile):
     harness.need("docker-compose")
@@ -78,7 +79,9 @@ def test_every_setting_in_the_compose_file_exists_and_ports_agree():
         assert all(address == "127.0.0.1" for address, _, _ in published), f"{name}: no password"
         if "--port" in options:
             # A client outside is told our port at its own host.
-            published = [ports for ports in published if ports[1:] != ["9121", "9121"]]
+            others = ["9121", options.get("--proxy-port"), options.get("--proxy-read-port"),
+                      environment.get("SLOTWARD_PROXY_PORT")]
+            published = [ports for ports in published if ports[2] not in others]
             assert published == [["127.0.0.1", options["--port"], options["--port"]]], name
         if "--announce-ip" in options:
             assert options["--announce-ip"] == name == service["hostname"]

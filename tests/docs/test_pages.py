@@ -27,7 +27,7 @@ from support.pages import blocks, commands
 pytestmark = [pytest.mark.privileged, pytest.mark.skipif(netns.why_not() is not None, reason=str(netns.why_not()))]
 
 OPERATOR = "10.0.9.9"
-PAGES = ["first-steps", "migration", "cluster", "backup", "users", "tls", "monitoring"]
+PAGES = ["first-steps", "migration", "cluster", "backup", "users", "tls", "monitoring", "regions"]
 SERVER = re.compile(r"^(slotward (server|sentinel)|redis-server|redis-sentinel)\b")
 
 

@@ -32,6 +32,9 @@ pub use cluster::apply::{DesiredState, Outcome, Sharding};
 pub use cluster::managed::{ManagedCluster, ShardSummary, Snapshot};
 use profile::Target;
 
+/// Set in the environment of a tool's temporary node, which must exit if the tool is killed.
+pub const SCRATCH_NODE_VARIABLE: &str = "_SLOTWARD_SCRATCH_NODE";
+
 /// `slotward cluster`.
 #[derive(Debug, Args)]
 pub struct ClusterCommand {

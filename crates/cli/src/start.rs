@@ -38,6 +38,9 @@ pub(crate) fn run(role: Role, arguments: &[OsString]) -> ExitCode {
 }
 
 fn try_run(role: Role, arguments: &[String]) -> anyhow::Result<()> {
+    if std::env::var_os(slotward_admin::SCRATCH_NODE_VARIABLE).is_some() {
+        rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))?;
+    }
     let (role, config, file) = match parse_command_line(arguments).map_err(anyhow::Error::msg)? {
         CommandLine::Version => return print_stdout(&version(role)),
         CommandLine::Help => return print_stdout(&help(role)),

@@ -769,6 +769,26 @@ settings! {
     rollback_max_age: u64 = "rollback-max-age", "604800" => row(Int(1, MAX));
     /// Total size of rollback files beyond which the oldest are removed. The newest stays.
     rollback_max_size: u64 = "rollback-max-size", "1gb" => row(Memory(0, MAX));
+    /// Port for links between regions (docs/operate/regions.md); 0 disables it.
+    region_port: u16 = "region-port", "0" => row(PORT).per_node().at_start();
+    /// This region's name, read by `slotward cluster follow`.
+    region_name: String = "region-name", "" => row(Text);
+    /// `HOST:PORT` at which the other region reaches this one; empty announces the node's own.
+    region_announce: String = "region-announce", "" => row(Text).per_node();
+    /// Certificate chain for `region-port` (PEM).
+    region_cert_file: String = "region-cert-file", "" => row(Text).at_start();
+    /// Private key for `region-cert-file` (PEM).
+    region_key_file: String = "region-key-file", "" => row(Text).at_start();
+    /// CA certificates for `region-port` (PEM). Any certificate they sign can read all data.
+    region_ca_cert_file: String = "region-ca-cert-file", "" => row(Text).at_start();
+    /// Disk space per node for the writes from which a follower resumes.
+    region_log_size: u64 = "region-log-size", "16gb" => row(Memory(1 << 20, MAX));
+    /// Limit on what a master sends to the other region, in bytes per second; 0 is unlimited.
+    region_bytes_per_second: u64 = "region-bytes-per-second", "0" => row(Memory(0, MAX));
+    /// Compression of links between regions.
+    region_compression: &'static str = "region-compression", "lz4" => row(Choice(&["lz4", "none"]));
+    /// Number of connections over which a follower's master copies slots.
+    region_connections: u64 = "region-connections", "4" => row(Int(1, 16));
     /// Milliseconds between heartbeats to the sentinels.
     heartbeat_ms: u64 = "heartbeat-ms", "100" => row(Int(1, 60_000)).at_start();
     /// Duration of a master's write lease, in milliseconds; acknowledged heartbeats renew it.

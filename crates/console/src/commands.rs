@@ -116,6 +116,7 @@ const INTROSPECTION: &[&str] = &[
     "script|exists",
     "script|help",
     "slotward|history",
+    "slotward|regions",
     "slotward|status",
     "slowlog|get",
     "slowlog|help",

@@ -17,6 +17,7 @@ use crate::plant::{Plant, enforced, is_broken, planted};
 mod common;
 mod groups;
 mod moves;
+mod regions;
 mod slots;
 
 type ApplyResult = Result<Vec<Change>, Rejected>;
@@ -30,6 +31,7 @@ pub fn apply(topology: &mut Topology, index: u64, entry: &Entry) -> ApplyResult 
     assert!(index > topology.version, "entry {index} applied to version {}", topology.version);
     // A rejected entry counts too, since it is in the log.
     topology.features_used = topology.features_used.union(entry.required_features());
+    regions::check(topology, entry)?;
     let changes = match entry {
         Entry::Register(registration) => groups::register(topology, registration),
         Entry::Meet { by, host, port } => meet(topology, *by, host, *port),

@@ -114,6 +114,7 @@ fn topology() -> Topology {
         users: SharedState { version: 7, payload: b"user default on".to_vec() },
         settings: SharedState { version: 8, payload: b"hz 20".to_vec() },
         auth_keys: SharedState { version: 3, payload: vec![5] },
+        regions: SharedState { version: 2, payload: vec![6] },
         indexes: SharedState { version: 9, payload: vec![4] },
         unmanaged: UnmanagedGroups {
             claimed: ["a".to_owned()].into(),

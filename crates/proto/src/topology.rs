@@ -262,6 +262,7 @@ impl From<&ours::Topology> for wire::Topology {
             users: Some((&topology.users).into()),
             settings: Some((&topology.settings).into()),
             auth_keys: Some((&topology.auth_keys).into()),
+            regions: (topology.regions.version > 0).then(|| (&topology.regions).into()),
             indexes: Some((&topology.indexes).into()),
             unmanaged: Some((&topology.unmanaged).into()),
             features_used: topology.features_used.0,
@@ -293,6 +294,7 @@ impl TryFrom<wire::Topology> for ours::Topology {
             users: topology.users.map(Into::into).unwrap_or_default(),
             settings: topology.settings.map(Into::into).unwrap_or_default(),
             auth_keys: topology.auth_keys.map(Into::into).unwrap_or_default(),
+            regions: topology.regions.map(Into::into).unwrap_or_default(),
             indexes: topology.indexes.map(Into::into).unwrap_or_default(),
             unmanaged: topology.unmanaged.map(TryInto::try_into).transpose()?.unwrap_or_default(),
         })
@@ -359,6 +361,7 @@ impl From<ours::SharedStateKind> for wire::CommonKind {
             ours::SharedStateKind::Settings => wire::CommonKind::Settings,
             ours::SharedStateKind::Indexes => wire::CommonKind::Indexes,
             ours::SharedStateKind::AuthKeys => wire::CommonKind::AuthKeys,
+            ours::SharedStateKind::Regions => wire::CommonKind::Regions,
         }
     }
 }
@@ -371,6 +374,7 @@ pub(crate) fn common_kind(number: i32) -> Result<ours::SharedStateKind, InvalidM
         Ok(wire::CommonKind::Settings) => Ok(ours::SharedStateKind::Settings),
         Ok(wire::CommonKind::Indexes) => Ok(ours::SharedStateKind::Indexes),
         Ok(wire::CommonKind::AuthKeys) => Ok(ours::SharedStateKind::AuthKeys),
+        Ok(wire::CommonKind::Regions) => Ok(ours::SharedStateKind::Regions),
         _ => Err(InvalidMessage::Invalid("the kind of cluster-wide state")),
     }
 }

@@ -15,6 +15,7 @@ mod node;
 mod persistence;
 mod platform;
 mod proxy;
+mod regions;
 mod replication;
 mod run;
 mod search;

@@ -55,6 +55,9 @@ pub fn run(
     let settings = config.settings().clone();
     let _dir_lock = lock_data_dir();
     let listeners = listen::open(&settings)?;
+    let region_port = (settings.region_port != 0)
+        .then(|| listen::open_port(&settings, settings.region_port))
+        .transpose()?;
     let node = Node::new(NodeParams {
         config_file: config_file.to_owned(),
         sentinel_group,
@@ -74,6 +77,7 @@ pub fn run(
         AfterLoad::Serve(listeners) => listeners,
         AfterLoad::Exit => return Ok(()),
     };
+    crate::regions::start(&node, region_port)?;
     replication::start(&node);
     control::start(&node)?;
     node.loading.end();
@@ -92,6 +96,7 @@ pub fn run(
         anyhow::ensure!(thread.join().is_ok(), "a worker panicked");
     }
     aof::finish(&node);
+    crate::regions::finish(&node);
     node.listen_sockets.remove_unix();
     drop(pid_file);
     tracing::warn!("Slotward is now ready to exit, bye bye...");

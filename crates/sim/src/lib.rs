@@ -14,6 +14,7 @@ mod history;
 pub mod moves;
 mod random;
 mod random_run;
+pub mod regions;
 mod register;
 mod scale;
 mod scenarios;

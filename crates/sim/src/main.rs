@@ -7,7 +7,7 @@ use std::sync::{LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
 use slotward_failover::{Plant, plant};
-use slotward_sim::{Report, SCENARIOS, World, plan, simulate, simulate_seed};
+use slotward_sim::{Report, SCENARIOS, World, plan, regions, simulate, simulate_seed};
 
 const USAGE: &str = "\
 Usage: cargo xtask sim [--seed N | --seeds N [--from N]] [--plant NAME]
@@ -21,6 +21,7 @@ Usage: cargo xtask sim [--seed N | --seeds N [--from N]] [--plant NAME]
   --stories     run every scenario with and without its planted bug
   --scale N     measure clusters of up to N shards: the table in docs/reference/performance.md
   --moves N     run N seeds of the slot move simulation
+  --regions N   run N seeds of two regions, then find each of their planted bugs
   --hunt        print the first of 1500 seeds that detects each planted bug
 ";
 
@@ -33,6 +34,7 @@ struct Options {
     story: Option<String>,
     with_bug: bool,
     moves: Option<u64>,
+    regions: Option<u64>,
     scale: Option<usize>,
 }
 
@@ -56,6 +58,7 @@ fn main() -> ExitCode {
     let result = match options(&arguments) {
         Ok(Options { seed: Some(seed), plant: bug, story: None, .. }) => trace(seed, bug),
         Ok(Options { moves: Some(count), from, plant: bug, .. }) => moves(from, count, bug),
+        Ok(Options { regions: Some(count), from, .. }) => regions(from..from + count),
         Ok(Options { scale: Some(shards_max), .. }) => scale(shards_max),
         Ok(options) if options.story.is_some() => story(&options),
         Ok(options) => run_many(&options),
@@ -85,6 +88,7 @@ fn options(arguments: &[String]) -> Result<Options, String> {
             "--story" => options.story = Some(value.clone()),
             "--broken" => options.with_bug = value == "yes",
             "--moves" => options.moves = Some(number()?),
+            "--regions" => options.regions = Some(number()?),
             "--scale" => options.scale = Some(number()? as usize),
             "--from" => options.from = number()?,
             "--plant" => {
@@ -122,6 +126,20 @@ fn moves(from: u64, count: u64, bug: Option<Plant>) -> Result<String, String> {
         "{count} seeds of moves: no violations; {begun} begun, {committed} committed, \
          {acknowledged} writes acknowledged"
     ))
+}
+
+/// Runs the simulation of two regions, without and with each planted bug.
+fn regions(seeds: std::ops::Range<u64>) -> Result<String, String> {
+    let mut report = regions::Report::default();
+    seeds.clone().try_for_each(|seed| regions::run(seed, &mut report))?;
+    let mut text =
+        format!("{} seeds of regions: no violations; {report:?}", seeds.end - seeds.start);
+    for &bug in slotward_regions::Plant::ALL {
+        slotward_regions::plant(Some(bug));
+        let found = seeds.clone().find_map(|seed| regions::run(seed, &mut report).err());
+        text += &format!("\n{bug:?}: {}", found.as_deref().unwrap_or("NOT FOUND"));
+    }
+    Ok(text)
 }
 
 /// Real time since the first call, for cost measurements.

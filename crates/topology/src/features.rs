@@ -23,14 +23,17 @@ impl Features {
     pub const OPEN_SLOTS: Features = Features(1 << 2);
     /// Mutual authentication of nodes and sentinels.
     pub const MEMBER_AUTH: Features = Features(1 << 3);
+    /// Replication between regions.
+    pub const REGIONS: Features = Features(1 << 4);
     /// All features supported by this version.
-    pub const ALL: Features = Features(0b1111);
+    pub const ALL: Features = Features(0b1_1111);
 
-    const NAMES: [(Features, &str); 4] = [
+    const NAMES: [(Features, &str); 5] = [
         (Features::FORCED_PROMOTION, "forced-promotion"),
         (Features::SHARED_STATE_DELTAS, "common-deltas"),
         (Features::OPEN_SLOTS, "open-slots"),
         (Features::MEMBER_AUTH, "member-auth"),
+        (Features::REGIONS, "regions"),
     ];
 
     /// Whether every feature of `other` is in this set.

@@ -313,16 +313,19 @@ pub enum SharedStateKind {
     Indexes,
     /// The keys with which members authenticate to each other.
     AuthKeys,
+    /// Roles in replication between regions.
+    Regions,
 }
 
 impl SharedStateKind {
     /// Every kind.
-    pub const ALL: [SharedStateKind; 5] = [
+    pub const ALL: [SharedStateKind; 6] = [
         SharedStateKind::Functions,
         SharedStateKind::Users,
         SharedStateKind::Settings,
         SharedStateKind::Indexes,
         SharedStateKind::AuthKeys,
+        SharedStateKind::Regions,
     ];
 }
 
@@ -334,6 +337,7 @@ impl fmt::Display for SharedStateKind {
             SharedStateKind::Settings => "settings",
             SharedStateKind::Indexes => "index definitions",
             SharedStateKind::AuthKeys => "authentication keys",
+            SharedStateKind::Regions => "regions",
         })
     }
 }
@@ -381,6 +385,9 @@ pub struct Topology {
     /// Member authentication keys. Serialized separately, like `unmanaged`.
     #[serde(skip)]
     pub auth_keys: SharedState,
+    /// Roles in replication between regions. Serialized separately, like `unmanaged`.
+    #[serde(skip)]
+    pub regions: SharedState,
     /// The features that log entries have required: a sentinel without them cannot join. Serialized
     /// separately, like `unmanaged`.
     #[serde(skip)]
@@ -424,6 +431,7 @@ impl Topology {
             SharedStateKind::Settings => &self.settings,
             SharedStateKind::Indexes => &self.indexes,
             SharedStateKind::AuthKeys => &self.auth_keys,
+            SharedStateKind::Regions => &self.regions,
         }
     }
 
@@ -435,6 +443,7 @@ impl Topology {
             SharedStateKind::Settings => &mut self.settings,
             SharedStateKind::Indexes => &mut self.indexes,
             SharedStateKind::AuthKeys => &mut self.auth_keys,
+            SharedStateKind::Regions => &mut self.regions,
         }
     }
 

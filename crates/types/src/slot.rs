@@ -10,7 +10,20 @@ use memchr::memchr;
 
 /// One of the 16384 hash slots. Always in range.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(
+    feature = "serde",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(try_from = "u16")
+)]
 pub struct Slot(u16);
+
+impl TryFrom<u16> for Slot {
+    type Error = InvalidSlot;
+
+    fn try_from(number: u16) -> Result<Slot, InvalidSlot> {
+        Slot::new(number.into())
+    }
+}
 
 /// A slot number outside `0..16384`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

@@ -20,6 +20,7 @@ const LAYERS: &[&str] = &[
     "persistence",
     "replication",
     "cluster",
+    "regions",
     "proxy",
     "connections",
     "commands",

@@ -36,7 +36,7 @@ impl Kind {
             SharedStateKind::Users => Some(Kind::Users),
             SharedStateKind::Settings => Some(Kind::Settings),
             // Auth keys grant cluster membership, so the restore target keeps its own.
-            SharedStateKind::AuthKeys => None,
+            SharedStateKind::AuthKeys | SharedStateKind::Regions => None,
         }
     }
 

@@ -12,6 +12,7 @@ mod placement;
 pub(crate) mod process;
 pub(crate) mod progress;
 mod recover;
+mod regions;
 mod rollback;
 pub(crate) mod status;
 mod up;
@@ -74,6 +75,14 @@ pub(crate) enum Command {
     Password(Box<password::Password>),
     /// Perform a rolling upgrade of all nodes, replicas first
     Upgrade(Box<change::Upgrade>),
+    /// Make this cluster or group a read-only follower of another region
+    Follow(regions::Follow),
+    /// Show the roles, lag and problems of both regions
+    Regions(regions::Regions),
+    /// Make this region the primary
+    Switch(regions::Switch),
+    /// Make this region independent of the other one, and writable
+    Unfollow,
 }
 
 impl Command {
@@ -172,6 +181,10 @@ pub(crate) fn run(access: &Access, command: &Command) -> ExitCode {
         Command::Rollback(options) => rollback::rollback(access, options),
         Command::Config(options) => change::config(access, options),
         Command::Password(options) => password::password(access, options),
+        Command::Follow(options) => regions::follow(access, options),
+        Command::Regions(options) => regions::regions(access, options),
+        Command::Switch(options) => regions::switch(access, options),
+        Command::Unfollow => regions::unfollow(access),
         Command::Upgrade(options) => change::upgrade(access, options),
     };
     crate::exit_code(result)

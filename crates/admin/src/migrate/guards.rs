@@ -69,9 +69,17 @@ impl Deployment {
                 );
                 let replicas =
                     self.call(&sentinel, &["SENTINEL", "REPLICAS", &group]).unwrap_or(Value::Null);
-                self.members.extend(replicas.as_array().unwrap_or_default().iter().map(
-                    |replica| format!("{}:{}", property(replica, "ip"), property(replica, "port")),
-                ));
+                // A sentinel lists this tool's own link as a replica without a port.
+                self.members.extend(
+                    replicas
+                        .as_array()
+                        .unwrap_or_default()
+                        .iter()
+                        .filter(|replica| property(replica, "port") != "0")
+                        .map(|replica| {
+                            format!("{}:{}", property(replica, "ip"), property(replica, "port"))
+                        }),
+                );
             }
         }
         self.ensure_one_master(Vec::from_iter(self.members.clone()))

@@ -7,6 +7,7 @@ const shapes = {
   live: html`<svg class="sign" viewBox="0 0 16 16" aria-hidden="true"><path d="M1.5 9h2.6l2-5.5 3.4 9 2-5h3"/></svg>`,
   timeline: html`<svg class="sign" viewBox="0 0 16 16" aria-hidden="true"><circle cx="8" cy="8" r="6.2"/><path d="M8 4.6V8l2.4 1.6"/></svg>`,
   slots: html`<svg class="sign" viewBox="0 0 16 16" aria-hidden="true"><rect x="2" y="2" width="12" height="12" rx="1.5"/><path d="M2 6h12M2 10h12M6 2v12M10 2v12"/></svg>`,
+  regions: html`<svg class="sign" viewBox="0 0 16 16" aria-hidden="true"><circle cx="8" cy="8" r="6.2"/><path d="M1.8 8h12.4M8 1.8c-3.4 3.4-3.4 9 0 12.4 3.4-3.4 3.4-9 0-12.4"/></svg>`,
   keys: html`<svg class="sign" viewBox="0 0 16 16" aria-hidden="true"><circle cx="5" cy="8" r="3"/><path d="M8 8h6.5M12 8v2.6M14.3 8v2"/></svg>`,
   commands: html`<svg class="sign" viewBox="0 0 16 16" aria-hidden="true"><path d="m2.5 4.5 3.4 3.4-3.4 3.4M8 12h5.5"/></svg>`,
   memory: html`<svg class="sign" viewBox="0 0 16 16" aria-hidden="true"><path d="M2.5 13.5v-5M6.2 13.5v-11M9.9 13.5V6M13.6 13.5v-3"/></svg>`,

@@ -11,6 +11,7 @@ export const views = {
   live: { title: 'Live', sign: 'live', load: async () => new (await import('./live.js')).Live() },
   timeline: { title: 'Timeline', sign: 'timeline', load: async () => new (await import('./timeline.js')).Timeline() },
   slots: { title: 'Slots', sign: 'slots', load: async () => new (await import('./slots.js')).Slots() },
+  regions: { title: 'Regions', sign: 'regions', load: async () => new (await import('./regions.js')).Regions() },
   keys: { title: 'Keys', sign: 'keys', silent: true, load: async () => new (await import('./keys.js')).Keys() },
   search: { title: 'Search', sign: 'search', load: async () => new (await import('./search.js')).Search() },
   commands: { title: 'Command line', sign: 'commands', load: async () => new (await import('./commands.js')).Commands() },
@@ -28,7 +29,7 @@ export const views = {
 };
 
 export const groups = [
-  { name: 'Cluster', members: ['topology', 'live', 'timeline', 'slots'] },
+  { name: 'Cluster', members: ['topology', 'live', 'timeline', 'slots', 'regions'] },
   { name: 'Data', members: ['keys', 'search', 'commands', 'messages'] },
   { name: 'Diagnostics', members: ['memory', 'largest', 'hot', 'latency', 'slow', 'profiler', 'clients'] },
   { name: 'Administration', members: ['users', 'settings'] },

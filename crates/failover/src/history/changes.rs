@@ -33,6 +33,7 @@ pub(crate) fn changes(
     }
     diff_slots(before, after, &mut events);
     diff_moves(before, after, &mut events);
+    events.extend(super::regions::changes(before, after));
     events.extend(
         SharedStateKind::ALL.into_iter().filter_map(|kind| diff_shared_state(before, after, kind)),
     );
@@ -238,6 +239,7 @@ fn diff_shared_state(
         SharedStateKind::Indexes => {
             return Some(ClusterEvent::new(EventKind::Indexes, "the search indexes have changed"));
         }
+        SharedStateKind::Regions => return None,
         SharedStateKind::AuthKeys => {
             return Some(ClusterEvent::new(
                 EventKind::Settings,

@@ -4,6 +4,7 @@
 //! are informational only.
 
 mod changes;
+mod regions;
 
 use serde::{Deserialize, Serialize};
 use slotward_topology::{Node, Shard, SlotRanges, Topology};
@@ -73,6 +74,16 @@ pub enum EventKind {
     Rebuilt,
     /// `slotward cluster apply` was started.
     Apply,
+    /// A second region was added.
+    RegionPaired,
+    /// A switch between regions has started.
+    RegionSwitching,
+    /// The primary role has passed to or from this region.
+    RegionSwitched,
+    /// A switch was abandoned.
+    RegionSwitchCancelled,
+    /// The second region was removed.
+    RegionUnpaired,
     /// An event type from a newer version.
     #[serde(untagged)]
     Other(String),

@@ -32,15 +32,20 @@ pub(super) fn set(
     version: u64,
     payload: &[u8],
 ) -> ApplyResult {
-    let common = topology.shared_state_mut(kind);
+    let common = topology.shared_state(kind);
     if common.version != version {
         return Err(Rejected::StaleCommon { kind, version: common.version });
     }
     if payload.len() > SHARED_STATE_BYTES_MAX {
         return refused(&format!("the {kind} are too long for a cluster"));
     }
-    *common = SharedState { version: version + 1, payload: payload.to_vec() };
-    Ok(vec![Change::Common(kind)])
+    let mut changes = vec![Change::Common(kind)];
+    if kind == SharedStateKind::Regions {
+        changes.extend(super::regions::prepare_change(topology, payload)?);
+    }
+    *topology.shared_state_mut(kind) =
+        SharedState { version: version + 1, payload: payload.to_vec() };
+    Ok(changes)
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ mod departed;
 mod directory;
 mod handover;
 mod master_offsets;
+mod outdated;
 mod peers;
 mod pending_events;
 mod propose;
@@ -245,6 +246,7 @@ struct Task {
     fast_tick_until: Millis,
     /// Whether this sentinel is a voter.
     is_voter: bool,
+    outdated: outdated::OutdatedNodes,
     /// The group's features, as last reported to the state machine.
     features: Features,
     /// The last logged leader.
@@ -313,6 +315,7 @@ pub(crate) async fn run(
         fast_tick_until: now,
         is_voter: false,
         features: Features::NONE,
+        outdated: outdated::OutdatedNodes::default(),
         leader: None,
         propose_timing_at: now,
         context,
@@ -358,6 +361,8 @@ impl Task {
 
     fn on_message(&mut self, message: Message) {
         match message {
+            Message::Event(SentinelEvent::FromNode(stream, message))
+                if self.outdated.ignores(self.machine.topology(), stream, &message) => {}
             Message::Event(mut event) => {
                 let is_from_node = matches!(event, SentinelEvent::FromNode(..));
                 if let SentinelEvent::FailoverRequested(request)
@@ -452,6 +457,7 @@ impl Task {
 
     fn on_closed(&mut self, stream: StreamId) {
         self.streams.retain(|_, open| open.id != stream);
+        self.outdated.on_closed(stream);
         self.fast_tick_until = clock::now() + Millis(FAST_TICK_PERIOD.as_millis() as u64);
     }
 

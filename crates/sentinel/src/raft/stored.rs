@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! postcard(Topology)  [ 1  postcard(Unmanaged)  [ 2  postcard(indexes) ]  [ 4  postcard(features used, open slots) ]
-//!                       [ 5  postcard(authentication keys) ]  [ 3  the cluster's history ] ]
+//!                       [ 5  postcard(authentication keys) ]  [ 6  postcard(regions) ]  [ 3  the cluster's history ] ]
 //! ```
 //!
 //! Sections in brackets were added later. Older readers skip them, and a missing section reads as
@@ -22,6 +22,7 @@ const TAG_INDEXES: u8 = 2;
 /// Tag of the features section.
 const TAG_FEATURES: u8 = 4;
 const TAG_AUTH_KEYS: u8 = 5;
+const TAG_REGIONS: u8 = 6;
 /// Tag of the history section, which comes last.
 const TAG_HISTORY: u8 = 3;
 
@@ -42,6 +43,11 @@ pub(super) fn encode(topology: &Topology, history: &ClusterHistory) -> io::Resul
     if topology.auth_keys.version > 0 {
         let section = (TAG_AUTH_KEYS, &topology.auth_keys);
         bytes.extend(postcard::to_stdvec(&section).map_err(io::Error::other)?);
+    }
+    if topology.regions.version > 0 {
+        bytes.extend(
+            postcard::to_stdvec(&(TAG_REGIONS, &topology.regions)).map_err(io::Error::other)?,
+        );
     }
     bytes.push(TAG_HISTORY);
     bytes.extend(history.encode()?);
@@ -75,6 +81,9 @@ pub(super) fn decode(bytes: &[u8]) -> io::Result<(Topology, Option<ClusterHistor
     }
     if let [TAG_AUTH_KEYS, section @ ..] = rest {
         (topology.auth_keys, rest) = postcard::take_from_bytes(section).map_err(invalid)?;
+    }
+    if let [TAG_REGIONS, section @ ..] = rest {
+        (topology.regions, rest) = postcard::take_from_bytes(section).map_err(invalid)?;
     }
     match rest {
         [] => Ok((topology, None)),

@@ -61,7 +61,7 @@ pub(super) const SYNCSLOTS: NodeCommand = NodeCommand::new(
     Handler::Immediate(require_replay),
 );
 
-fn require_replay(call: &mut NodeCall<'_>) -> CommandResult {
+pub(super) fn require_replay(call: &mut NodeCall<'_>) -> CommandResult {
     match call.conn.client.has_flag(mark::MASTER) {
         true => Ok(()),
         false => Err(CmdError::text("ERR This command is accepted only from a master or an AOF")),
@@ -101,7 +101,7 @@ fn delete_slots(
     Ok(())
 }
 
-fn delete_slot(call: &mut NodeCall<'_>, db: DbIndex, slot: Slot) {
+pub(super) fn delete_slot(call: &mut NodeCall<'_>, db: DbIndex, slot: Slot) {
     let keyspace = call.node.keyspace;
     let locked = match call.locked.as_deref_mut().filter(|locked| locked.holds(slot)) {
         Some(locked) => locked,

@@ -126,6 +126,12 @@ const SECTIONS: &[Section] = &[
             false => crate::replication::info(info.node, out),
         }),
     },
+    Section {
+        name: "regions",
+        title: "Regions",
+        by_default: true,
+        body: Body::Lines(|info, out| crate::regions::info(info.node, out)),
+    },
     Section { name: "cpu", title: "CPU", by_default: true, body: Body::Lines(cpu) },
     Section { name: "modules", title: "Modules", by_default: true, body: Body::Lines(modules) },
     Section {

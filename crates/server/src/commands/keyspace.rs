@@ -229,7 +229,7 @@ fn flush(call: &mut NodeCall<'_>, dbs: DbSet) -> CommandResult {
     check_flush_args(call)?;
     let no_locks = Locked::new();
     let held_locks = call.locked.as_deref().unwrap_or(&no_locks);
-    call.node.moves.on_flush();
+    call.node.moves.on_flush(call.node);
     let detached = call.node.keyspace.flush_holding(dbs, held_locks);
     call.node.lazy_free.drop_later(detached);
     call.effects.add_changes(1);

@@ -20,6 +20,7 @@ mod migrate;
 mod module;
 mod persistence;
 mod recovery;
+mod regions;
 mod scan;
 mod series;
 mod server;

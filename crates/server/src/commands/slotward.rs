@@ -11,7 +11,7 @@ use slotward_types::{Epoch, Incarnation};
 
 use super::cluster_keys::KeysQuery;
 use super::config::is_secret;
-use super::{ADMIN, container, membership, recovery, row};
+use super::{ADMIN, container, membership, recovery, regions, row};
 use crate::cluster::control::{self, HasVersion, SentinelGroup};
 use crate::cluster::fan_out::{self, ShardQuery as _};
 use crate::cluster::moves;
@@ -22,7 +22,7 @@ use crate::search::commands::fan_out as search;
 use crate::services::pubsub::{Scope, relay};
 
 /// Builds the row of an internal subcommand, used only by nodes, sentinels and admin tools.
-const fn subcommand(
+pub(super) const fn subcommand(
     name: &'static str,
     arity: i16,
     summary: &'static str,
@@ -47,6 +47,12 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
         "Internal commands for sentinels, other nodes and admin tools.",
     ),
     &[
+        regions::FOLLOW,
+        regions::UNFOLLOW,
+        regions::SWITCH,
+        regions::REGIONS,
+        regions::REGION_PORT,
+        regions::EMPTY,
         NodeCommand::new(
             subcommand(
                 "fence",

@@ -17,6 +17,7 @@ use crate::node::role::RoleWord;
 use crate::platform::clock;
 use crate::services::observe::LogThresholds;
 use crate::services::pause::Paused;
+use crate::services::regions::{Gate, Mode};
 
 /// The node state that a batch runs under. Read once, and refreshed after every wait.
 pub(crate) struct Admission {
@@ -31,6 +32,10 @@ pub(crate) struct Admission {
     pub(crate) expiry_policy: ExpiryPolicy,
     /// Whether a pause was in effect, during which expired keys are only hidden.
     paused: bool,
+    /// The region's mode.
+    gate: Gate,
+    /// A follower's error reply for reads. It also applies to commands without keys.
+    region_refusal: Option<&'static str>,
     /// The error reply for writes, if they are refused.
     write_refusal: Option<&'static str>,
     /// The error reply for reads, if they are refused.
@@ -60,6 +65,8 @@ const STALE: &str =
     "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.";
 const MAX_STALENESS_EXCEEDED: &str =
     "STALE This replica may be further behind than CLIENT MAX-STALENESS allows";
+const REGION_TOO_STALE: &str =
+    "STALE This region may be further behind than CLIENT MAX-STALENESS allows";
 pub(crate) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
 impl Admission {
@@ -69,6 +76,8 @@ impl Admission {
         let live = node.live.load();
         let settings = &live.settings;
         let has_lease = node.role.holds_lease(role);
+        let gate = node.regions.gate();
+        let (region_refusal, region_write_refusal) = node.region_refusals(gate.mode());
         let paused = node.pause.data_mode() != Paused::Nothing;
         let is_stale = !role.is_master()
             && !settings.replica_serve_stale_data
@@ -85,6 +94,8 @@ impl Admission {
         };
         let write_refusal = if read_refusal.is_some() {
             read_refusal
+        } else if region_write_refusal.is_some() {
+            region_write_refusal
         } else if !role.is_master() {
             (settings.replica_read_only || role.is_managed()).then_some(READ_ONLY)
         } else if settings.min_replicas_to_write > 0
@@ -109,7 +120,9 @@ impl Admission {
                 && (role.is_master() || !settings.replica_ignore_maxmemory),
             busy_error: node.scripts.busy().filter(|_| busy_refuses_all(settings)),
             write_refusal,
-            read_refusal,
+            read_refusal: read_refusal.or(region_refusal),
+            gate,
+            region_refusal,
             is_stale,
             is_loading,
             log_thresholds: Cell::new(node.observe.thresholds(live.log_thresholds)),
@@ -123,6 +136,7 @@ impl Admission {
             expiry_policy: ExpiryPolicy::Ignore,
             write_refusal: None,
             read_refusal: None,
+            region_refusal: None,
             busy_error: None,
             is_stale: false,
             is_loading: false,
@@ -147,16 +161,21 @@ impl Admission {
         if self.is_loading && !flags.contains(Flags::LOADING) {
             return Some(LOADING);
         }
-        (self.is_stale && !flags.contains(Flags::STALE)).then_some(STALE)
+        (self.is_stale && !flags.contains(Flags::STALE))
+            .then_some(STALE)
+            .or(self.region_refusal.filter(|_| flags.contains(Flags::READ)))
     }
 
-    /// Refuses reads if this replica may exceed the client's staleness limit.
+    /// Refuses reads if this replica or follower may exceed the client's staleness limit.
     #[inline]
     pub(crate) fn limit_staleness(&mut self, node: &Node, staleness_max: Option<Millis>) {
-        if let Some(staleness_max) = staleness_max
-            && !self.role.is_master()
-            && node.replication.staleness() > staleness_max
-        {
+        let Some(staleness_max) = staleness_max else { return };
+        if self.gate.mode() == Mode::Follower {
+            if node.region_lag(&node.shard_slots()).is_none_or(|lag| lag > staleness_max) {
+                self.region_refusal = self.region_refusal.or(Some(REGION_TOO_STALE));
+                self.read_refusal = self.read_refusal.or(self.region_refusal);
+            }
+        } else if !self.role.is_master() && node.replication.staleness() > staleness_max {
             self.read_refusal = self.read_refusal.or(Some(MAX_STALENESS_EXCEEDED));
         }
     }
@@ -176,11 +195,13 @@ impl Admission {
         self.is_stale
     }
 
-    /// Whether the role, epoch or pause state has changed. Overwriting an expired key hidden by a
+    /// Whether the role, epoch, region or pause has changed. Overwriting an expired key hidden by a
     /// pause would not propagate its deletion, and replicas would still have it.
     #[inline]
     pub(crate) fn is_outdated(&self, node: &Node) -> bool {
-        node.role.load() != self.role || (node.pause.data_mode() != Paused::Nothing) != self.paused
+        node.role.load() != self.role
+            || (node.pause.data_mode() != Paused::Nothing) != self.paused
+            || node.regions.gate() != self.gate
     }
 
     /// The error reply for a command with these flags, if it is refused.

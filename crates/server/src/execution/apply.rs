@@ -240,14 +240,18 @@ impl<'w> Applier<'w> {
         after: impl FnOnce(),
     ) {
         let (_barrier, guard) = self.worker.lock(commands[0].key.slot).await;
+        let mut locked = Locked::from(guard);
+        self.run_in_slot(commands, &mut locked);
+        after();
+    }
+
+    fn run_in_slot(&mut self, commands: &[SingleKeyCommand<'_>], locked: &mut Locked<'static>) {
         self.prefetch(commands);
         self.last_tick = Ticks::now();
-        let mut locked = Locked::from(guard);
         for command in commands {
-            self.run_by_id(command.id, command.db, command.argv, Some(command.key), &mut locked);
+            self.run_by_id(command.id, command.db, command.argv, Some(command.key), locked);
         }
-        self.serve_blocked(&mut locked);
-        after();
+        self.serve_blocked(locked);
     }
 
     fn prefetch(&self, commands: &[SingleKeyCommand<'_>]) {
@@ -260,11 +264,29 @@ impl<'w> Applier<'w> {
     /// log append is ordered with the effects. The caller must call [`ApplyError::check`] before
     /// and [`Applier::outcome`] after.
     pub(crate) async fn apply(&mut self, commands: &[(DbIndex, Args<'_>)], after: impl FnOnce()) {
+        self.apply_if(commands, || true, |_| after()).await;
+    }
+
+    /// Like [`Applier::apply`], but returns `false` without running the commands unless `admit` holds
+    /// under the locks. `after` receives whether all commands have succeeded.
+    pub(crate) async fn apply_if(
+        &mut self,
+        commands: &[(DbIndex, Args<'_>)],
+        admit: impl Fn() -> bool,
+        after: impl FnOnce(bool),
+    ) -> bool {
         if let [(db, argv)] = commands
             && let Some(command) = SingleKeyCommand::of(&self.worker.node, *db, *argv)
             && !command.may_need_more_slots(&self.worker.node)
         {
-            return self.apply_in_slot(&[command], after).await;
+            let (_barrier, guard) = self.worker.lock(command.key.slot).await;
+            if !admit() {
+                return false;
+            }
+            let mut locked = Locked::from(guard);
+            self.run_in_slot(&[command], &mut locked);
+            after(self.failure.is_none());
+            return true;
         }
         let mut required = lock_requirements(&self.worker.node, commands);
         let node = &self.worker.node;
@@ -272,22 +294,30 @@ impl<'w> Applier<'w> {
             required.slots = Slot::all().collect();
         }
         if required.dynamic_slots && !required.whole_keyspace {
-            return self.apply_with_dynamic_slots(commands, &required.slots, after).await;
+            return self.apply_with_dynamic_slots(commands, &required.slots, admit, after).await;
         }
         if required.whole_keyspace {
             let mut after = Some(after);
-            node.barrier
+            return node
+                .barrier
                 .run_when(|| {
                     let mut locked = locking::try_lock_in_action(node, &required.slots)?;
+                    if !admit() {
+                        return Some(false);
+                    }
                     self.run_all(commands, &mut locked);
-                    after.take().map(|after| after())
+                    after.take()?(self.failure.is_none());
+                    Some(true)
                 })
                 .await;
-            return;
         }
         let (_multi_slot, _barrier, mut locked) = locking::lock(self.worker, &required.slots).await;
+        if !admit() {
+            return false;
+        }
         self.run_all(commands, &mut locked);
-        after();
+        after(self.failure.is_none());
+        true
     }
 
     /// Runs commands that may discover more slots. Holds the multi-slot lock exclusively, so it can
@@ -296,11 +326,15 @@ impl<'w> Applier<'w> {
         &mut self,
         commands: &[(DbIndex, Args<'_>)],
         slots: &[Slot],
-        after: impl FnOnce(),
-    ) {
+        admit: impl Fn() -> bool,
+        after: impl FnOnce(bool),
+    ) -> bool {
         let worker = self.worker;
         let multi_slot = MultiSlotGuard::exclusive(&worker.node.barrier).await;
         let (barrier, mut locked) = locking::lock_under(&multi_slot, worker, slots).await;
+        if !admit() {
+            return false;
+        }
         let mut barrier = Some(barrier);
         self.last_tick = Ticks::now();
         for (db, argv) in commands {
@@ -313,7 +347,8 @@ impl<'w> Applier<'w> {
             }
         }
         self.serve_blocked(&mut locked);
-        after();
+        after(self.failure.is_none());
+        true
     }
 
     fn run_all(&mut self, commands: &[(DbIndex, Args<'_>)], locked: &mut Locked<'static>) {

@@ -45,6 +45,7 @@ use crate::node::role::RoleWord;
 use crate::platform::clock::{self, Ticks};
 use crate::platform::stream::{Stream, poll_read_vec};
 use crate::services::clients::{Client, mark};
+use crate::services::regions::Mode;
 
 /// Maximum input buffered for a blocked client before reading stops.
 const READ_AHEAD_MAX: usize = 1 << 20;
@@ -324,7 +325,11 @@ impl ExecutionContext<'_> {
             "blocked clients are served only after a transaction ends"
         );
         // While a master refuses writes, the keys stay ready for later.
-        if self.admission.role.is_master() && self.admission.refusal(Flags::WRITE).is_some() {
+        let mode = self.node.regions.gate().mode();
+        if self.admission.role.is_master()
+            && mode != Mode::Follower
+            && (mode == Mode::Paused || self.admission.refusal(Flags::WRITE).is_some())
+        {
             return Ok(());
         }
         let keyspace = self.node.keyspace;
@@ -702,6 +707,11 @@ pub(crate) fn on_role_changed(node: &Node) {
         return;
     }
     node.clients.kill_flagged(mark::MASTER_ONLY);
+    interrupt_all(node);
+}
+
+/// Unblocks all clients, because the node no longer accepts writes.
+pub(crate) fn interrupt_all(node: &Node) {
     let clients = node.clients.all();
     for wait in clients
         .iter()

@@ -240,8 +240,7 @@ async fn try_exclusive(batch: &mut Batch<'_>, buffer: &[u8], index: usize, id: C
     let start = batch.scratch.reply.len();
     let mut context = batch.context();
     let is_done = node.barrier.try_run(|| {
-        if accesses_data && node.pause.blocks(writes) || node.role.load() != context.admission.role
-        {
+        if accesses_data && node.pause.blocks(writes) || context.admission.is_outdated(&node) {
             return false;
         }
         let outcome = run(&mut context.node_call(argv, None));
@@ -312,7 +311,7 @@ async fn run_exclusive(
                 return;
             }
             // The role may have changed while waiting for the barrier.
-            if context.node.role.load() != context.admission.role
+            if context.admission.is_outdated(node)
                 && let Some(refusal) = Admission::new(node).refusal(flags)
             {
                 context.reject(id, refusal);

@@ -65,6 +65,7 @@ use crate::services::pause::{Pause, Paused};
 use crate::services::pressure::Pressure;
 use crate::services::proxy::Proxy;
 use crate::services::pubsub::PubSub;
+use crate::services::regions::RegionState;
 use crate::services::rollback::Rollbacks;
 use crate::services::stalls::Stalls;
 use crate::services::stats::Stats;
@@ -183,6 +184,8 @@ pub(crate) struct Node {
     pub(crate) http_port: HttpPort,
     /// The proxy ports.
     pub(crate) proxy: Proxy,
+    /// Replication between regions.
+    pub(crate) regions: RegionState,
     /// Maintenance notifications.
     pub(crate) maintenance: Maintenance,
     /// The runtime that accepts connections, once started.
@@ -302,6 +305,7 @@ impl Node {
             listen_sockets: ListenSockets::default(),
             http_port: HttpPort::default(),
             proxy: Proxy::default(),
+            regions: RegionState::default(),
             maintenance: Maintenance::default(),
             accept_runtime: OnceLock::new(),
             workers: OnceLock::new(),
@@ -416,7 +420,7 @@ impl Node {
         has_lease: bool,
         paused: bool,
     ) -> ExpiryPolicy {
-        if role.is_master() && has_lease && !paused {
+        if role.is_master() && has_lease && !paused && self.regions.gate().is_writable() {
             ExpiryPolicy::Delete
         } else {
             ExpiryPolicy::Hide

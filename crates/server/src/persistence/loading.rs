@@ -21,6 +21,7 @@ use crate::node::Node;
 use crate::persistence::aof;
 use crate::persistence::load::{self, ExpiredKeyPolicy, LoadError, LoadProgress, RdbMetadata};
 use crate::platform::clock;
+use crate::services::regions::POSITIONS_AUX;
 use crate::{persistence::saves, persistence::snapshot};
 
 /// Interval between progress log lines.
@@ -138,6 +139,7 @@ pub(crate) async fn load_rdb(
     let outcome = current.with_progress_log(receiver).await;
     let (metadata, file, rest) = outcome.map_err(|_| LoadError::ThreadExited)??;
     install_functions(node, metadata.functions.clone(), metadata.scripts.clone()).await?;
+    node.load_positions(metadata.aux.get(POSITIONS_AUX));
     let search = node.search.apply_loaded(&metadata.search);
     search.map_err(|error| LoadError::Search(error.to_string()))?;
     Ok(LoadedRdb { metadata, file, trailing_bytes: rest })

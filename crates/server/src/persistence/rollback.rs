@@ -21,12 +21,21 @@ use crate::node::Node;
 use crate::platform::clock;
 use crate::services::rollback;
 
+/// The reason why writes are discarded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// The shard's new master lacks them.
+    Failover,
+    /// The primary region lacks them.
+    Region,
+}
+
 /// Writes commands to a rollback file.
 pub(crate) struct RollbackWriter {
     file: BufWriter<Replacement>,
     db: Option<u16>,
     command_count: u64,
-    move_filter: MoveFilter,
+    move_filter: Option<MoveFilter>,
 }
 
 /// Recognises writes made by slot moves. Replaying them would overwrite or delete keys on the
@@ -95,7 +104,7 @@ impl RollbackWriter {
             return Ok(());
         }
         let (mut bytes, is_transaction) = (Vec::new(), unit.commands().count() > 1);
-        if self.move_filter.matches(unit) {
+        if self.move_filter.as_ref().is_some_and(|filter| filter.matches(unit)) {
             bytes.extend_from_slice(SLOT_MOVE_MARK);
         }
         for (index, (db, args)) in unit.commands().enumerate() {
@@ -155,19 +164,23 @@ fn report(node: &Node, name: &str, content: &str) {
 /// writes no file if `source` is incomplete.
 pub(crate) async fn save_commands(
     node: &Arc<Node>,
-    label: &str,
+    (cause, label): (Cause, &str),
     source: impl FnOnce(&Node, &mut RollbackWriter) -> anyhow::Result<bool> + Send + 'static,
 ) -> anyhow::Result<bool> {
     let (node, label) = (Arc::clone(node), format!("{label}.aof"));
+    let (reason, successor) = match cause {
+        Cause::Failover => ("tail", "new master"),
+        Cause::Region => ("region", "primary region"),
+    };
     let write = move || {
-        let Some((disk, name)) = prepare(&node, "tail", &label)? else { return Ok(true) };
+        let Some((disk, name)) = prepare(&node, reason, &label)? else { return Ok(true) };
         let temp_name = super::snapshot::temporary_name(node.live.load().settings.port);
         let file = BufWriter::new(Replacement::begin(disk, &temp_name)?);
         let mut commands = RollbackWriter {
             file,
             db: None,
             command_count: 0,
-            move_filter: MoveFilter::new(Arc::clone(&node)),
+            move_filter: (cause == Cause::Failover).then(|| MoveFilter::new(Arc::clone(&node))),
         };
         let is_complete = source(&node, &mut commands)?;
         if is_complete && commands.command_count > 0 {
@@ -175,7 +188,7 @@ pub(crate) async fn save_commands(
             report(
                 &node,
                 &name,
-                &format!("{} writes that the new master lacks", commands.command_count),
+                &format!("{} writes that the {successor} lacks", commands.command_count),
             );
         }
         anyhow::Ok(is_complete)
@@ -200,6 +213,16 @@ pub(crate) async fn save_slots(node: &Arc<Node>, slots: &SlotRanges) -> anyhow::
         "of slots that belong to other shards",
     )
     .await
+}
+
+/// Writes the keys that a copy from the primary region is about to replace.
+pub(crate) async fn save_replaced(
+    node: &Arc<Node>,
+    label: &str,
+    slots: &SlotRanges,
+) -> anyhow::Result<()> {
+    let slots = node.is_cluster().then(|| slots.slots().collect());
+    save_keys(node, ("region", label), slots, "that a copy from the primary region replaces").await
 }
 
 async fn save_keys(

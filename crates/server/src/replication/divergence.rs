@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use slotward_keyspace::DbIndex;
+use slotward_regions::{Regions, Resync};
 use slotward_replication::{Resume, StreamLimits, StreamParser};
 use slotward_types::{Epoch, ReplOffset};
 
 use crate::node::Node;
 use crate::persistence::aof;
-use crate::persistence::rollback::{self, RollbackWriter};
+use crate::persistence::rollback::{self, Cause, RollbackWriter};
 
 /// Maximum size of a tail copied from the backlog.
 const TAIL_BYTES_MAX: u64 = 256 << 20;
@@ -31,16 +32,19 @@ pub(super) async fn save(node: &Arc<Node>, master: Resume) -> anyhow::Result<()>
     let label = format!("{:.8}-{}", local.id.to_string(), local.next);
     match divergence(node, local, master) {
         Divergence::None => return Ok(()),
+        Divergence::Tail(_) if was_follower(node) => return Ok(()),
         Divergence::Tail(from) => {
             let read_backlog =
                 move |node: &Node, out: &mut RollbackWriter| copy_backlog(node, from, out);
-            if rollback::save_commands(node, &label, read_backlog).await? {
+            if rollback::save_commands(node, (Cause::Failover, &label), read_backlog).await? {
                 return Ok(());
             }
             let read_aof = move |node: &Node, out: &mut RollbackWriter| {
                 aof::read_tail(node, from, local.next, |unit| out.add(unit))
             };
-            if aof::flush(node).await && rollback::save_commands(node, &label, read_aof).await? {
+            if aof::flush(node).await
+                && rollback::save_commands(node, (Cause::Failover, &label), read_aof).await?
+            {
                 return Ok(());
             }
         }
@@ -48,6 +52,15 @@ pub(super) async fn save(node: &Arc<Node>, master: Resume) -> anyhow::Result<()>
     }
     let has_keys = (0..node.keyspace.databases()).any(|db| node.keyspace.dbsize(DbIndex(db)) > 0);
     if has_keys { rollback::save_data_set(node, &label).await } else { Ok(()) }
+}
+
+/// Whether the node's last writes came from another region, which still has them.
+fn was_follower(node: &Node) -> bool {
+    let known = node.rollbacks.topology.load_full().zip(node.slot_map.load().me());
+    let region = known.and_then(|(topology, me)| Regions::of_node(&topology, me));
+    region.zip(node.regions.region()).is_some_and(|(then, now)| {
+        then.role.is_follower() && then.resync == Resync::Never && then.term == now.term
+    })
 }
 
 fn divergence(node: &Node, local: Resume, master: Resume) -> Divergence {

@@ -374,7 +374,9 @@ impl Follower {
                 node.scripts.install_loaded(functions.clone());
                 let old = node.keyspace.replace(&loaded.keyspace);
                 let search = node.search.apply_loaded(&loaded.search);
-                replication.log.restart(id, offset, Some(db));
+                node.replace_positions(loaded.positions.as_ref(), || {
+                    replication.log.restart(id, offset, Some(db))
+                });
                 if let Some((identity, _)) = self.target.members {
                     let shard = node
                         .slot_map

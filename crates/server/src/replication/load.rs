@@ -10,6 +10,7 @@ use crate::node::live::LiveSettings;
 use crate::persistence::load::{self, ExpiredKeyPolicy, LoadError, LoadProgress, RdbMetadata};
 use crate::platform::threads::lowest_priority;
 use crate::search::stored::StoredSearch;
+use crate::services::regions::POSITIONS_AUX;
 
 /// Number of loader threads. Few, because the old data is still being served.
 const THREADS: usize = 2;
@@ -28,6 +29,8 @@ pub(crate) struct LoadedDataSet {
     pub(crate) scripts: Vec<Vec<u8>>,
     /// Search index definitions.
     pub(crate) search: StoredSearch,
+    /// The slots' positions, if there is a second region.
+    pub(crate) positions: Option<String>,
 }
 
 /// Receives the result of a load.
@@ -84,6 +87,15 @@ fn load(
     let (metadata, _, _) = load::load(source, (&keyspace, live), options, &progress)?;
     let stream_db = metadata.aux.get("repl-stream-db").and_then(|db| db.parse().ok()).unwrap_or(0);
     let keys = progress.keys.into_inner();
+    let positions = metadata.aux.get(POSITIONS_AUX).cloned();
     let RdbMetadata { functions, scripts, search, .. } = metadata;
-    Ok(LoadedDataSet { keyspace, stream_db, key_count: keys, functions, scripts, search })
+    Ok(LoadedDataSet {
+        keyspace,
+        stream_db,
+        key_count: keys,
+        functions,
+        scripts,
+        search,
+        positions,
+    })
 }

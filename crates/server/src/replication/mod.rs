@@ -53,6 +53,7 @@ pub(crate) use info::info;
 use link::{LinkPhase, MasterLink, ReplicationTarget};
 use session::Replicas;
 use snapshot::FullSyncs;
+pub(crate) use snapshot::spool_file;
 use times::LogTimestamps;
 
 /// The control plane's instruction to replicate from a master.
@@ -310,6 +311,17 @@ impl Replication {
             self.is_propagating.store(true, Ordering::SeqCst);
         }
         self.log.attach_at_end(is_master)
+    }
+
+    /// Attaches a reader at the log's end, without changing the log.
+    pub(crate) fn read_from_end(&self) -> (LogReader, StreamPoint) {
+        self.log.attach_at_end(false)
+    }
+
+    /// Appends a unit that changes no data, but must reach the AOF.
+    pub(crate) fn append_record(&self, unit: &[u8]) {
+        self.log.append_one(self.log.db().unwrap_or(0), Target::Barrier, unit);
+        self.wake();
     }
 
     /// Attaches a frame reader at the log's end. Call inside a barrier action.

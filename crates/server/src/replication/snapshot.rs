@@ -344,8 +344,8 @@ impl ReplicaSinks {
     }
 }
 
-/// Creates an unlinked temporary file, which is freed when the last replica is done.
-fn spool_file(dir: &str) -> io::Result<File> {
+/// Creates an unlinked temporary file, which is freed when it is closed.
+pub(crate) fn spool_file(dir: &str) -> io::Result<File> {
     let suffix: String = new_eof_mark()[..16].iter().map(|byte| char::from(*byte)).collect();
     let path = std::path::Path::new(dir).join(format!("temp-sync-{suffix}.rdb"));
     let file = File::options().read(true).write(true).create_new(true).open(&path)?;

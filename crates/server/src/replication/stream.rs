@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use slotward_failover::{LeasePing, NodeEvent};
 use slotward_keyspace::DbIndex;
+use slotward_regions::Record;
 use slotward_replication::{Freshness, LinkDecoder, LinkEvent, StreamParser, Target, Unit, Units};
 use slotward_resp::{Args, encode_command};
 use slotward_types::{Millis, ReplOffset};
@@ -211,7 +212,11 @@ impl Streaming<'_> {
                 }
                 if commands.is_empty() {
                     let _inside = worker.participant.enter();
-                    append_unit(node, &unit, Target::Barrier);
+                    let append = || append_unit(node, &unit, Target::Barrier);
+                    match Record::from_unit(unit.bytes()) {
+                        Some(record) => node.on_record(&record, append),
+                        None => append(),
+                    }
                     continue;
                 }
                 ApplyError::check(node, &commands)?;

@@ -75,7 +75,7 @@ impl StoredSearch {
         self.indexes.iter_mut().for_each(|index| index.aliases.retain(|name| name != alias));
     }
 
-    fn to_payload(&self) -> Vec<u8> {
+    pub(crate) fn to_payload(&self) -> Vec<u8> {
         let indexes = Vec::from_iter(
             self.indexes
                 .iter()

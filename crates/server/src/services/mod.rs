@@ -16,6 +16,7 @@ pub(crate) mod pause;
 pub(crate) mod pressure;
 pub(crate) mod proxy;
 pub(crate) mod pubsub;
+pub(crate) mod regions;
 pub(crate) mod replica_slots;
 pub(crate) mod rollback;
 pub(crate) mod stalls;

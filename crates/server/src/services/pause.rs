@@ -24,6 +24,11 @@ const HELD_SHIFT: u32 = 2;
 /// Mask of the `CLIENT PAUSE` bits.
 const CLIENT_PAUSE_MASK: u8 = (1 << HELD_SHIFT) - 1;
 
+/// Mask of the hold's bits.
+const HELD_MASK: u8 = CLIENT_PAUSE_MASK << HELD_SHIFT;
+/// Set while writes wait for a switch between regions.
+const SWITCHING_BIT: u8 = 1 << 4;
+
 /// The pause of a node.
 #[derive(Debug, Default)]
 pub(crate) struct Pause {
@@ -56,7 +61,11 @@ impl Pause {
     pub(crate) fn data_mode(&self) -> Paused {
         match self.state.load(Ordering::Relaxed) {
             0 => Paused::Nothing,
-            _ => self.client_mode().max(self.hold_mode()),
+            state => {
+                let switching =
+                    if state & SWITCHING_BIT == 0 { Paused::Nothing } else { Paused::Writes };
+                self.client_mode().max(self.hold_mode()).max(switching)
+            }
         }
     }
 
@@ -86,7 +95,10 @@ impl Pause {
     /// The data commands that are held until the shard's master is known.
     #[cold]
     pub(crate) fn hold_mode(&self) -> Paused {
-        Self::unless_expired(self.state.load(Ordering::Acquire) >> HELD_SHIFT, &self.held_until)
+        Self::unless_expired(
+            (self.state.load(Ordering::Acquire) & HELD_MASK) >> HELD_SHIFT,
+            &self.held_until,
+        )
     }
 
     /// Holds data commands until they are released or the deadline passes.
@@ -97,7 +109,7 @@ impl Pause {
 
     /// Releases held commands once the master is known.
     pub(crate) fn release_hold(&self) {
-        if self.state.fetch_and(CLIENT_PAUSE_MASK, Ordering::AcqRel) & !CLIENT_PAUSE_MASK != 0 {
+        if self.state.fetch_and(!HELD_MASK, Ordering::AcqRel) & HELD_MASK != 0 {
             self.changed.notify_waiters();
         }
     }
@@ -114,6 +126,15 @@ impl Pause {
         self.paused_until.store(paused_until, Ordering::Release);
         self.set(current.max(state));
         // Make existing waiters pick up the new deadline.
+        self.changed.notify_waiters();
+    }
+
+    /// Pauses or resumes writes for a switch between regions. Call inside the worker barrier.
+    pub(crate) fn set_switching(&self, is_switching: bool) {
+        match is_switching {
+            true => self.state.fetch_or(SWITCHING_BIT, Ordering::AcqRel),
+            false => self.state.fetch_and(!SWITCHING_BIT, Ordering::AcqRel),
+        };
         self.changed.notify_waiters();
     }
 
@@ -135,6 +156,10 @@ impl Pause {
             let changed = self.changed.notified();
             if !self.blocks(writes) {
                 return;
+            }
+            if writes && self.state.load(Ordering::Acquire) & SWITCHING_BIT != 0 {
+                changed.await;
+                continue;
             }
             let is_held = self.hold_mode() > if writes { Paused::Nothing } else { Paused::Writes };
             let paused_until = if is_held { &self.held_until } else { &self.paused_until };

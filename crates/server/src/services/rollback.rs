@@ -28,7 +28,7 @@ pub(crate) struct RollbackFile {
     pub(crate) name: String,
     pub(crate) bytes: u64,
     pub(crate) created: UnixMillis,
-    /// `tail`, `diverged` or `slots`.
+    /// `tail`, `diverged`, `slots` or `region`.
     pub(crate) reason: String,
 }
 

@@ -53,6 +53,7 @@ impl ScratchNode {
             .args(OPTIONS.as_flattened())
             .env_clear()
             .envs(environment)
+            .env(crate::SCRATCH_NODE_VARIABLE, "1")
             .current_dir(folder)
             .stdin(Stdio::null())
             .stdout(output.try_clone()?)

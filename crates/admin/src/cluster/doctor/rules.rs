@@ -6,6 +6,8 @@
 //! Advice must never lose data. If every remedy might, it points to `slotward cluster recover`,
 //! which shows a plan first.
 
+mod regions;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
@@ -54,6 +56,10 @@ const RULES: &[(&str, Rule)] = &[
     ("no-replica", no_replica),
     ("sentinels", sentinels),
     ("rollback-files", rollback_files),
+    ("region-stopped", regions::stopped),
+    ("region-link", regions::link),
+    ("region-log", regions::short_log),
+    ("region-port", regions::missing_port),
     ("disk-full", disk_full),
     ("save-failed", save_failed),
     ("memory-full", memory_full),

@@ -251,6 +251,7 @@ pub(super) async fn flush_data(node: &Arc<Node>) {
     let had_keys = has_keys(node);
     let flush = || {
         let detached = node.keyspace.flush(DbSet::All);
+        node.replace_positions(None, || ());
         node.tracking.flush();
         detached
     };

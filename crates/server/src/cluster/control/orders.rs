@@ -165,6 +165,9 @@ impl DataPlaneControl {
             }
             Order::BecomeMaster { epoch } => {
                 replication.become_master(node, self.me, epoch).await;
+                if node.regions.region().is_some() || node.regions.is_counting() {
+                    node.barrier.run(|| node.log_region_role()).await;
+                }
                 // The sentinels' next acknowledgements grant the lease, which ends this pause.
                 node.pause.hold(Paused::Everything, clock::boot_now() + PAUSE_MAX);
                 self.set_role(true, epoch);
@@ -220,6 +223,7 @@ impl DataPlaneControl {
                 let SharedState { version, payload } = common;
                 node.barrier.run(|| node.search.apply_cluster_definitions(version, &payload)).await;
             }
+            SharedStateKind::Regions => node.apply_regions(&common).await,
             SharedStateKind::AuthKeys => node.apply_auth_keys(&common),
         }
     }
@@ -240,6 +244,7 @@ impl DataPlaneControl {
         if self.node.role.load().is_master() {
             self.drain_and_release_lease().await;
         }
+        self.node.apply_regions(&SharedState::default()).await;
         release::become_unmanaged(&self.node, self.me.node, released).await;
     }
 

@@ -31,6 +31,7 @@ pub(super) fn applied_version(node: &Node, kind: SharedStateKind) -> u64 {
         SharedStateKind::Users => node.acl.version(),
         SharedStateKind::Settings => node.settings_version.load(Ordering::Acquire),
         SharedStateKind::AuthKeys => node.security.keys_version.load(Ordering::Acquire),
+        SharedStateKind::Regions => node.regions.version.load(Ordering::Acquire),
         SharedStateKind::Indexes => node.search.cluster_version(),
     }
 }

@@ -32,19 +32,20 @@ const ELEMENTS_MAX: usize = 512;
 const ELEMENT_BYTES_MAX: usize = 64 << 10;
 
 /// A copy in progress.
-pub(super) struct SlotCopy {
+pub(crate) struct SlotCopy {
     /// The snapshot's parts. An empty part marks the end.
-    pub(super) parts: mpsc::Receiver<Vec<u8>>,
+    pub(crate) parts: mpsc::Receiver<Vec<u8>>,
     /// The writes after the snapshot.
     pub(super) changes: FrameReader,
 }
 
-/// Begins a copy of these slots (ascending).
-pub(super) async fn begin(
+/// Begins a copy of these slots (ascending). Calls `capture` at the same point in time.
+pub(crate) async fn begin<T>(
     node: &Arc<Node>,
     slots: Arc<[Slot]>,
     progress: Arc<Progress>,
-) -> io::Result<SlotCopy> {
+    capture: impl FnOnce() -> T,
+) -> io::Result<(SlotCopy, T)> {
     let sink = Arc::new(Sink {
         slots: slots.clone(),
         out: Mutex::default(),
@@ -52,8 +53,9 @@ pub(super) async fn begin(
         progress,
     });
     let participant = node.barrier.participant();
-    let begin = || (node.keyspace.begin_snapshot(sink.clone()), node.replication.read_frames());
-    let (id, changes) = node.barrier.run(begin).await;
+    let begin =
+        || (node.keyspace.begin_snapshot(sink.clone()), node.replication.read_frames(), capture());
+    let (id, changes, captured) = node.barrier.run(begin).await;
     let (parts, receiver) = mpsc::channel(QUEUED_PARTS_MAX);
     let scan_node = node.clone();
     let scan = move || {
@@ -79,7 +81,7 @@ pub(super) async fn begin(
     };
     let thread = std::thread::Builder::new().name("slots".to_owned()).spawn(scan);
     thread.inspect_err(|_| node.keyspace.end_snapshot(id))?;
-    Ok(SlotCopy { parts: receiver, changes })
+    Ok((SlotCopy { parts: receiver, changes }, captured))
 }
 
 /// Receives entries from the scan, and from writers that are about to modify them.

@@ -9,7 +9,7 @@
 //! return by other means.
 
 mod clear;
-mod copy;
+pub(crate) mod copy;
 pub(crate) mod flush;
 mod reports;
 mod source;
@@ -26,7 +26,8 @@ use slotward_failover::{
     Entry, MoveConfig, MoveEffect, MoveEvent, MoveMachine, MoveOffsets, MoveRecord, Piece, StageKey,
 };
 use slotward_keyspace::{DbIndex, Keyspace, Locked};
-use slotward_replication::{StreamLimits, StreamParser, Unit, Units};
+use slotward_regions::Record;
+use slotward_replication::{Unit, Units};
 use slotward_resp::Args;
 use slotward_topology::{Liveness, Member, MoveId, ShardId, SlotRanges, Topology};
 use slotward_types::{Millis, ReplOffset, Slot};
@@ -95,6 +96,8 @@ pub(crate) struct Moves {
     clear_wakeup: Notify,
     /// Aborts long-running work because the node is stepping down.
     stepping_down: AtomicBool,
+    /// Whether slots are locked for the final handoff of a move.
+    has_paused_slots: AtomicBool,
     /// The number of database flushes.
     flush_count: AtomicU64,
     /// The log offset covered by the last snapshot that a move requested in this epoch.
@@ -145,7 +148,10 @@ impl Moves {
     }
 
     /// Called before a database flush, which also deletes staged data.
-    pub(crate) fn on_flush(&self) {
+    pub(crate) fn on_flush(&self, node: &Node) {
+        // The flush is no part of the source's era.
+        let staged = self.unserved.lock().staged.clone();
+        staged.values().for_each(|slots| node.begin_era(slots));
         self.flush_count.fetch_add(1, Ordering::SeqCst);
     }
 
@@ -164,6 +170,11 @@ impl Moves {
             }
         }
         unservable
+    }
+
+    /// Whether a move may have been committed without this node knowing.
+    pub(crate) fn is_handing_off(&self) -> bool {
+        self.has_paused_slots.load(Ordering::SeqCst)
     }
 
     /// Whether the slot's data must be hidden from clients.
@@ -290,6 +301,7 @@ impl MoveDriver {
                 let _result = done.send(());
             }
         }
+        self.node.moves.has_paused_slots.store(!self.paused.is_empty(), Ordering::SeqCst);
         let is_busy = !self.machine.is_idle();
         if is_busy != std::mem::replace(&mut self.was_busy, is_busy) {
             // The machine waits for acknowledgements.
@@ -417,6 +429,7 @@ impl MoveDriver {
             tracing::warn!("slot move {id}: a command holds one of the slots for too long");
             return Some(MoveEvent::StreamDown { id, attempt });
         };
+        self.node.moves.has_paused_slots.store(true, Ordering::SeqCst);
         // The sender runs on this thread, so reading the log's end and setting its limit is atomic.
         let end = self.node.replication.offset();
         if let Some(outgoing) = self.outgoing.get(&id) {
@@ -426,7 +439,25 @@ impl MoveDriver {
         Some(MoveEvent::Paused { id, end })
     }
 
+    /// Keeps the positions of a cluster with regions consistent with a step of a move.
+    fn update_positions(&self, record: &MoveRecord) {
+        let (node, _barrier) = (&self.node, self.worker.participant.enter());
+        match record {
+            MoveRecord::Begin { slots, .. }
+            | MoveRecord::Discard { slots }
+            | MoveRecord::Leave { slots } => node.forget_positions(slots),
+            MoveRecord::Drop { key } => {
+                self.staged.get(key).into_iter().for_each(|slots| node.forget_positions(slots))
+            }
+            MoveRecord::Piece { key, piece: Piece::Final(_) } => {
+                self.staged.get(key).into_iter().for_each(|slots| node.begin_era(slots))
+            }
+            MoveRecord::Piece { .. } | MoveRecord::Install { .. } => {}
+        }
+    }
+
     async fn apply_record(&mut self, record: MoveRecord) -> Option<MoveEvent> {
+        self.update_positions(&record);
         match record {
             MoveRecord::Begin { key, slots, attempt: _ } => {
                 return self.begin_staging(key, slots).await;
@@ -514,9 +545,7 @@ impl MoveDriver {
     /// Executes commands of the source, and appends them to our log.
     async fn execute(&self, commands: &[u8]) -> anyhow::Result<()> {
         let node = &self.node;
-        let databases = node.keyspace.databases();
-        let limits = StreamLimits { unit_bytes_max: usize::MAX, databases, annotated: false };
-        let mut parser = StreamParser::new(ReplOffset(0), 0, limits);
+        let mut parser = node.log_parser(ReplOffset(0), 0);
         parser.feed(commands);
         let mut applier = Applier::new(&self.worker);
         loop {
@@ -584,6 +613,9 @@ async fn execute_unit(applier: &mut Applier<'_>, unit: &Unit<'_>) -> Result<(), 
             node.replication.append(slot, &commands);
         };
         applier.apply(&commands, append).await;
+    } else if let Some(record) = Record::from_unit(unit.bytes()) {
+        let _barrier = applier.worker().participant.enter();
+        applier.worker().node.append_record(&record);
     }
     Ok(())
 }

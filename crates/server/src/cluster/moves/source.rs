@@ -11,7 +11,8 @@ use anyhow::{Context, bail, ensure};
 use slotward_commands::{CommandLookup, Flags};
 use slotward_failover::{MoveEvent, StageKey};
 use slotward_keyspace::{Db, DbIndex, Locked};
-use slotward_replication::{Frame, StreamLimits, StreamParser, Target};
+use slotward_regions::Record;
+use slotward_replication::{Frame, Target};
 use slotward_resp::encode_command;
 use slotward_topology::{Member, SlotRanges};
 use slotward_types::{ReplOffset, Slot, slot_of};
@@ -102,14 +103,24 @@ async fn send_slots(
     let mut link = TargetConnection::open(node, job).await?;
     let slots: Arc<[Slot]> = job.slots.slots().collect();
     let progress = node.moves.reports.begin_copy(job.key.id, count_keys(worker, &slots).await);
-    let mut copy = copy::begin(node, slots.clone(), progress).await?;
+    let histories = || node.with_ledger(|ledger, _| ledger.histories(&job.slots));
+    let (mut copy, histories) = copy::begin(node, slots.clone(), progress, histories).await?;
+    let mut positions = Record::Set(histories).for_move(&job.slots);
     let at = copy.changes.position();
     let (id, attempt) = (job.key.id, job.attempt);
     let report_progress = || node.moves.notify(MoveEvent::CopyProgress { id, attempt });
     let mut throttle = Throttle { excess_bytes: 0.0, since: Instant::now() };
     for number in 0u32.. {
-        let part = copy.parts.recv().await.context("the copy ended early")?;
+        let mut part = copy.parts.recv().await.context("the copy ended early")?;
         let is_last = part.is_empty();
+        if let Some(record) = positions.take_if(|_| is_last) {
+            part = record.to_unit();
+            // A follower region may still need the units before the copy, which only this shard has.
+            while node.in_sync.status(at).0 < at {
+                report_progress();
+                tokio::time::sleep(super::TICK).await;
+            }
+        }
         let at = if is_last { at.to_string() } else { String::new() };
         link.send(&[b"PART", number.to_string().as_bytes(), at.as_bytes(), &part]).await?;
         if is_last {
@@ -122,8 +133,12 @@ async fn send_slots(
         }
         report_progress();
     }
-    let mut filter =
-        SlotFilter { node, slots, commands: Commands::default(), cross_slot_command: None };
+    let mut filter = SlotFilter {
+        node,
+        slots: &job.slots,
+        commands: Commands::default(),
+        cross_slot_command: None,
+    };
     let mut sent_offset = at;
     let mut final_sent = false;
     loop {
@@ -179,7 +194,7 @@ impl Throttle {
 /// Filters the log for writes to the moving slots.
 struct SlotFilter<'n> {
     node: &'n Arc<Node>,
-    slots: Arc<[Slot]>,
+    slots: &'n SlotRanges,
     commands: Commands,
     /// A command that affects both moving and other slots.
     cross_slot_command: Option<String>,
@@ -187,7 +202,7 @@ struct SlotFilter<'n> {
 
 impl SlotFilter<'_> {
     fn contains(&self, slot: Slot) -> bool {
-        self.slots.binary_search(&slot).is_ok()
+        self.slots.contains(slot)
     }
 
     fn on_frame(&mut self, frame: &Frame, bytes: &[u8]) {
@@ -204,9 +219,12 @@ impl SlotFilter<'_> {
 
     /// Inspects a frame that is not limited to one slot, command by command.
     fn inspect(&mut self, frame: &Frame, bytes: &[u8]) {
-        let databases = self.node.keyspace.databases();
-        let limits = StreamLimits { unit_bytes_max: usize::MAX, databases, annotated: false };
-        let mut parser = StreamParser::new(frame.start, frame.db, limits);
+        if let Some(record) =
+            Record::from_unit(bytes).and_then(|record| record.for_move(self.slots))
+        {
+            return self.keep(frame, &record.to_unit());
+        }
+        let mut parser = self.node.log_parser(frame.start, frame.db);
         parser.feed(bytes);
         let table = &self.node.commands;
         let (mut moving, mut others, mut indexes) = (0, 0, Vec::new());

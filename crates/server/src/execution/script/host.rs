@@ -20,6 +20,7 @@ use crate::execution::locking::MultiSlotGuard;
 use crate::node::Node;
 use crate::platform::barrier::LongBarrierGuard;
 use crate::platform::clock::{self, Ticks};
+use crate::services::regions::Mode;
 use crate::services::tracking::PendingInvalidations;
 
 /// A script's time slice. Yielding costs a microsecond or two.
@@ -345,7 +346,13 @@ impl ScriptHost<'_, '_> {
                 let has_valid_keys =
                     node.commands.registry().key_indexes(id, argv, &mut indexes).is_ok();
                 let slots = indexes.iter().map(|index| slotward_types::slot_of(&argv[*index]));
-                let result = if has_valid_keys {
+                // A follower may have the slots on different nodes.
+                let must_split = info.flags.contains(Flags::WRITE)
+                    && node.regions.gate().mode() != Mode::Off
+                    && node.is_cluster();
+                let result = if must_split && slots.clone().min() != slots.clone().max() {
+                    Err(CROSS_SLOT.into())
+                } else if has_valid_keys {
                     slots.into_iter().try_for_each(|slot| self.lock_slot(slot, info.flags))
                 } else {
                     Ok(())

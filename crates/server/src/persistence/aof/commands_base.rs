@@ -6,11 +6,13 @@ use std::sync::Arc;
 use slotward_persistence::aof::write_entry;
 use slotward_persistence::{Disk, Replacement};
 use slotward_rdb::{Event, ReadLimits, Reader};
+use slotward_regions::Record;
 use slotward_resp::encode_command;
 
 use crate::node::live::LiveSettings;
 use crate::platform::clock;
 use crate::search::stored::index_commands;
+use crate::services::regions::POSITIONS_AUX;
 
 /// Converts a snapshot file into the base and removes the snapshot. Returns the size of the base.
 pub(super) fn write(
@@ -37,7 +39,7 @@ fn rdb_to_commands(
         Replacement::begin(disk.clone(), &format!("temp-{base}"))?,
     );
     let mut bytes = 0;
-    let mut commands = Vec::new();
+    let (mut commands, mut positions) = (Vec::new(), None);
     if live.settings.aof_timestamp_enabled {
         commands.extend_from_slice(format!("#TS:{}\r\n", clock::unix_now().0 / 1000).as_bytes());
     }
@@ -57,6 +59,9 @@ fn rdb_to_commands(
                     encode_command(&mut commands, command.iter().map(Vec::as_slice));
                 }
             }
+            Event::Aux { name, value } if name == POSITIONS_AUX.as_bytes() => {
+                positions = Record::from_text(&value)
+            }
             Event::End => break,
             _ => {}
         }
@@ -64,6 +69,8 @@ fn rdb_to_commands(
         file.write_all(&commands)?;
         commands.clear();
     }
+    // Last, so that the commands above are not counted.
+    commands.extend(positions.iter().flat_map(Record::to_unit));
     let tail_bytes = commands.len() as u64;
     file.write_all(&commands)?;
     file.into_inner().map_err(std::io::IntoInnerError::into_error)?.commit(base)?;

@@ -398,6 +398,7 @@ async fn replay(
             };
             let Some(unit) = unit else { break };
             position.on_unit(&unit);
+            worker.node.count_loaded(&unit);
             shard_epoch = parse_epoch(unit.bytes()).or(shard_epoch);
             let commands: SmallVec<[(DbIndex, Args<'_>); 4]> =
                 unit.commands().map(|(db, args)| (DbIndex(db), args)).collect();

@@ -26,6 +26,7 @@ use crate::platform::barrier::Participant;
 use crate::platform::clock;
 use crate::platform::threads::Yielder;
 pub(crate) use crate::services::pressure::Pressure;
+use crate::services::regions::POSITIONS_AUX;
 pub(crate) use save::{
     SaveError, SaveTarget, StartedSave, begin_save, begin_save_slots, remove_temp_files,
     temporary_name,
@@ -144,6 +145,8 @@ impl PreparedSnapshot {
             point.map(|point| ReplicationAux { id: point.id, offset: point.offset, db: point.db });
         self.preamble.extra_aux =
             self.node.replication.shard_epoch().map(epoch_aux).into_iter().collect();
+        let positions = self.slots.is_none().then(|| self.node.positions_aux()).flatten();
+        self.preamble.extra_aux.extend(positions.map(|text| (POSITIONS_AUX, text)));
         self.options.field_ttls = keyspace.has_expiring_fields();
         let keys = (0..keyspace.databases()).map(|db| keyspace.dbsize(DbIndex(db))).sum();
         let progress = self.progress;

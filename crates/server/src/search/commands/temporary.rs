@@ -41,7 +41,9 @@ pub(crate) async fn drop_idle_indexes(node: &Arc<Node>) {
             .run(|| {
                 let command: OwnedArgs = [&b"FT._DROPINDEXIFX"[..], &name].into_iter().collect();
                 // The index may have been dropped meanwhile.
-                if node.search.change(&Change::Remove(&name)).is_ok() {
+                if node.regions.gate().is_writable()
+                    && node.search.change(&Change::Remove(&name)).is_ok()
+                {
                     node.replication.append(None, &[(DbIndex(0), command.as_args())]);
                 }
             })
@@ -54,6 +56,7 @@ fn is_responsible(node: &Node) -> bool {
     let first = map.topology().shards.values().find(|shard| !shard.slots.is_empty());
     role.is_master()
         && node.role.holds_lease(role)
+        && node.regions.gate().is_writable()
         && (!control::shares_functions(node) || first.map(|shard| shard.master.node) == map.me())
 }
 

@@ -52,6 +52,16 @@ pub(super) async fn change<T>(
     call: &NodeCall<'_>,
     edit: impl Fn(&mut Draft<'_>) -> Result<T, CmdError>,
 ) -> Result<T, CmdError> {
+    if call
+        .node
+        .regions
+        .region()
+        .is_some_and(|region| region.with_users && region.role.is_follower())
+    {
+        return Err(CmdError::text(
+            "READONLY This region follows the users of the primary region. Change them there",
+        ));
+    }
     let client = &call.conn.client;
     change_as(call.node, (client.id, client.user_and_address()), call.locked.is_some(), edit).await
 }
@@ -165,4 +175,9 @@ pub(crate) fn remove_cached_users(node: &Node) {
         // The file exists only if the node ever received cluster users.
         let _ignored = fs::remove_file(cache_path(&node.live.load().settings));
     }
+}
+
+/// The node's users in the format of the Raft log.
+pub(crate) fn users_payload(node: &Node) -> Vec<u8> {
+    node.acl.draft().text()
 }

@@ -1,0 +1,81 @@
+//! The rules for a cluster with a second region.
+
+use super::{Diagnostics, Facts, Level, RuleHit, hit_if_any, nodes_matching};
+
+const LAG_MS_MAX: i64 = 10_000;
+/// The outage that a full region log should at least cover.
+const LOG_SECONDS_MIN: u64 = 600;
+const ADVICE: &str = "slotward cluster regions shows both sides (docs/operate/regions.md).";
+
+/// A finding with the first error that the matching nodes report.
+fn with_cause(
+    facts: &Facts,
+    level: Level,
+    what: &str,
+    matches: fn(&Diagnostics) -> bool,
+) -> Vec<RuleHit> {
+    let mut errors = facts
+        .reachable()
+        .filter(|(_, node)| matches(node))
+        .map(|(_, node)| node.text("region_error"));
+    let what = errors
+        .find(|error| !error.is_empty())
+        .map_or(what.to_owned(), |error| format!("{what}: {error}"));
+    Vec::from_iter(hit_if_any(level, what, nodes_matching(facts, matches), ADVICE))
+}
+
+pub(super) fn stopped(facts: &Facts) -> Vec<RuleHit> {
+    let is_undecided = |node: &Diagnostics| {
+        node.text("region_role") == "yielding" && !node.text("region_error").is_empty()
+    };
+    let mut hits = with_cause(
+        facts,
+        Level::Serious,
+        "slots have stopped following the primary region",
+        |node| node.number("region_slots_stopped") > 0,
+    );
+    hits.extend(with_cause(
+        facts,
+        Level::Serious,
+        "writes are refused until a switch between regions is decided",
+        is_undecided,
+    ));
+    hits
+}
+
+pub(super) fn link(facts: &Facts) -> Vec<RuleHit> {
+    with_cause(facts, Level::Warning, "the follower region is behind or disconnected", |node| {
+        let lags =
+            node.text("region_lag_ms").parse().is_ok_and(|lag| !(0..=LAG_MS_MAX).contains(&lag));
+        node.number("region_slots_stopped") == 0
+            && (lags || node.text("region_links") == "0" || !node.text("region_error").is_empty())
+    })
+}
+
+pub(super) fn short_log(facts: &Facts) -> Vec<RuleHit> {
+    let is_short = |node: &Diagnostics| {
+        node.number("region_log_bytes") > node.number("region_log_bytes_max") / 5 * 4
+            && node.number("region_log_seconds") < LOG_SECONDS_MIN
+    };
+    let what =
+        "the region log covers less than 10 minutes: after a longer outage, slots are copied again";
+    Vec::from_iter(hit_if_any(
+        Level::Warning,
+        what,
+        nodes_matching(facts, is_short),
+        "Raise region-log-size, or free disk space.",
+    ))
+}
+
+pub(super) fn missing_port(facts: &Facts) -> Vec<RuleHit> {
+    let nodes = nodes_matching(facts, |node| {
+        node.number("region_term") > 0 && node.number("region_port") == 0
+    });
+    let what = "nodes have no region-port, so they cannot reach the other region as masters";
+    Vec::from_iter(hit_if_any(
+        Level::Warning,
+        what,
+        nodes,
+        "Set region-port and its certificates, and restart them.",
+    ))
+}

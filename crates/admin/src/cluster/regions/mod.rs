@@ -1,0 +1,221 @@
+//! `slotward cluster follow`, `regions`, `switch` and `unfollow`. The nodes do the work, so an
+//! interrupted command leaves nothing half done.
+
+mod render;
+
+use std::io::{IsTerminal, Write};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, anyhow, bail, ensure};
+use clap::Args;
+use slotward_regions::status::RegionStatus;
+use slotward_regions::{Region, Resync, Role};
+
+use super::print_line;
+use crate::access::Access;
+use crate::client::ClientError;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+/// The time for which a problem may last before a command stops waiting.
+const PROBLEM_TIMEOUT: Duration = Duration::from_secs(20);
+const NO_REGION: &str = "there is no second region: slotward cluster follow adds one";
+
+/// The options of `follow`.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Follow {
+    /// The region-port of one or more nodes of the primary
+    #[arg(
+        long,
+        value_name = "HOST:PORT",
+        value_delimiter = ',',
+        required_unless_present = "replace"
+    )]
+    source: Vec<String>,
+    /// Replace this region's users with the primary's, and keep them equal
+    #[arg(long)]
+    with_users: bool,
+    /// Discard data that the primary lacks; also resumes slots that have stopped for that reason
+    #[arg(long)]
+    replace: bool,
+    /// Return without waiting for the first copy
+    #[arg(long)]
+    no_wait: bool,
+}
+
+/// The options of `regions`.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Regions {
+    /// Print one JSON document
+    #[arg(long)]
+    json: bool,
+    /// Refresh at this interval in seconds (default 1) until interrupted
+    #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "1")]
+    watch: Option<f64>,
+}
+
+/// The options of `switch`.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Switch {
+    /// Do not wait for the primary. Its newest writes are lost, and go to rollback files when it returns
+    #[arg(long)]
+    force: bool,
+}
+
+/// Sends a `SLOTWARD` subcommand to any node.
+fn call(access: &Access, arguments: &[&str]) -> anyhow::Result<String> {
+    access.connect_any()?.0.text(&[&["SLOTWARD"], arguments].concat()).map_err(
+        |error| match error {
+            ClientError::ErrorReply(address, text) if text.starts_with("ERR unknown") => anyhow!(
+                "{address} is not a data node with the feature regions: name a node, or upgrade it"
+            ),
+            ClientError::ErrorReply(_, text) if text.starts_with("ERR ") => {
+                anyhow!("{}", &text[4..])
+            }
+            error => error.into(),
+        },
+    )
+}
+
+fn own_status(access: &Access) -> anyhow::Result<RegionStatus> {
+    Ok(serde_json::from_str(&call(access, &["REGIONS"])?)?)
+}
+
+fn peer_status(access: &Access) -> anyhow::Result<RegionStatus> {
+    Ok(serde_json::from_str(&call(access, &["REGIONS", "PEER"])?)?)
+}
+
+pub(crate) fn follow(access: &Access, options: &Follow) -> anyhow::Result<()> {
+    let flags = [options.with_users.then_some("WITHUSERS"), options.replace.then_some("REPLACE")];
+    let arguments = ["FOLLOW"]
+        .into_iter()
+        .chain(options.source.iter().map(String::as_str))
+        .chain(flags.into_iter().flatten());
+    call(access, &Vec::from_iter(arguments))?;
+    if options.no_wait {
+        return print_line("The region follows. slotward cluster regions shows its progress.");
+    }
+    let (mut reported_at, mut healthy_at) = (Instant::now(), Instant::now());
+    loop {
+        let status =
+            own_status(access).context("the region follows, but its state cannot be read")?;
+        let region = status
+            .region
+            .as_ref()
+            .filter(|region| region.role.is_follower())
+            .context("the region no longer follows")?;
+        if status.is_following() && region.resync == Resync::Never {
+            return print_line(&render::region(&status));
+        }
+        match render::problems(&status).first() {
+            Some(problem) => ensure!(
+                healthy_at.elapsed() < PROBLEM_TIMEOUT,
+                "{problem}\nThe region remains a follower, and continues once this is resolved."
+            ),
+            None => healthy_at = Instant::now(),
+        }
+        if reported_at.elapsed() > REPORT_INTERVAL {
+            reported_at = Instant::now();
+            let (following, slots) =
+                status.masters.iter().fold((0, 0), |(following, slots), master| {
+                    (following + master.progress.streaming, slots + master.slots)
+                });
+            print_line(&format!("Copying: {following} of {slots} slots follow."))?;
+        }
+        sleep(4 * POLL_INTERVAL);
+    }
+}
+
+pub(crate) fn regions(access: &Access, options: &Regions) -> anyhow::Result<()> {
+    let Some(seconds) = options.watch else { return print_line(&describe(access, options.json)?) };
+    let interval =
+        Duration::try_from_secs_f64(seconds).context("--watch needs a number of seconds")?;
+    loop {
+        let text = describe(access, options.json).unwrap_or_else(|error| format!("{error:#}"));
+        // Clears the screen.
+        let prefix = if std::io::stdout().is_terminal() { "\x1b[2J\x1b[H" } else { "" };
+        if writeln!(std::io::stdout(), "{prefix}{text}").is_err() {
+            return Ok(());
+        }
+        sleep(interval);
+    }
+}
+
+fn describe(access: &Access, as_json: bool) -> anyhow::Result<String> {
+    let own = own_status(access)?;
+    let peer = peer_status(access).map_err(|error| format!("{error:#}"));
+    if as_json {
+        return Ok(serde_json::json!({"local": own, "peer": peer.as_ref().ok(), "peerError": peer.as_ref().err()}).to_string());
+    }
+    let Some(region) = &own.region else { return Ok(render::region(&own)) };
+    let peer = peer.map_or_else(
+        |error| format!("Region {} is unreachable: {error}", region.peer_name.escape_debug()),
+        |peer| render::region(&peer),
+    );
+    Ok(format!("{}\n\n{peer}", render::region(&own)))
+}
+
+pub(crate) fn switch(access: &Access, options: &Switch) -> anyhow::Result<()> {
+    let before = own_status(access)?;
+    let Region { name, peer_name, role, .. } = before.region.as_ref().context(NO_REGION)?;
+    if *role == Role::Primary {
+        return print_line(&format!("Region {name} is already the primary."));
+    }
+    if options.force {
+        print_line(&render::region(&before))?;
+    }
+    call(access, if options.force { &["SWITCH", "FORCE"] } else { &["SWITCH"] })
+        .context("there was no switch")?;
+    let started_at = Instant::now();
+    let (status, term) = loop {
+        let status =
+            own_status(access).context("the outcome is unknown: see slotward cluster regions")?;
+        let (region, is_late) =
+            (status.region.clone().context(NO_REGION)?, started_at.elapsed() > PROBLEM_TIMEOUT);
+        match region.role {
+            Role::Primary
+                if is_late || status.masters.iter().all(|master| master.term == region.term) =>
+            {
+                break (status, region.term);
+            }
+            Role::Following => bail!(
+                "the switch timed out, and {peer_name} remains the primary. It resumes writes when it hears of this: see slotward cluster regions"
+            ),
+            _ => ensure!(!is_late, "the switch is still undecided: see slotward cluster regions"),
+        }
+        sleep(POLL_INTERVAL);
+    };
+    for master in status.masters.iter().filter(|master| master.term != term) {
+        print_line(&format!(
+            "Warning: the master of {} has not confirmed the switch.",
+            master.shard
+        ))?;
+    }
+    print_line(&match options.force {
+        false => format!("Region {name} is the primary. No write was lost."),
+        true => format!(
+            "Region {name} is the primary. Keep clients away from {peer_name}, which accepts writes until it hears of this.\nIt then follows, and slotward cluster rollback there lists the lost writes."
+        ),
+    })
+}
+
+pub(crate) fn unfollow(access: &Access) -> anyhow::Result<()> {
+    let status = own_status(access)?;
+    let Region { name, peer_name, role, .. } = status.region.as_ref().context(NO_REGION)?;
+    for master in status.masters.iter().filter(|master| role.is_follower() && master.incomplete > 0)
+    {
+        print_line(&format!(
+            "Warning: {} slots of {} were not copied completely.",
+            master.incomplete, master.shard
+        ))?;
+    }
+    print_line(&match call(access, &["UNFOLLOW"])?.as_str() {
+        "BOTH" => {
+            format!("Regions {name} and {peer_name} are independent, and both accept writes.")
+        }
+        _ => format!(
+            "Region {name} is independent. If {peer_name} still exists, run slotward cluster unfollow there too."
+        ),
+    })
+}

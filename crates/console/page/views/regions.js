@@ -1,0 +1,88 @@
+/** The roles, lag and problems of both regions. */
+
+import { html, nothing } from '../vendor/lit-html.js';
+import { command } from '../data/api.js';
+import { count, duration, size } from '../data/format.js';
+import { Asked } from '../parts/asked.js';
+import { empty } from '../parts/states.js';
+import { Table } from '../parts/table.js';
+
+/**
+ * @typedef {{address: string, shard: string, slots: number, lagMs: number?, links: number, behindBytes: number,
+ *   logBytes: number, logSeconds: number, error: string?,
+ *   progress: {streaming: number, copying: number, stopped: Record<string, unknown>}}} Master
+ * @typedef {{region: {name: string, peerName: string, role: string, term: number}?, masters: Master[]}} Status
+ */
+
+const REFRESH_MS = 1000;
+
+/** @type {import('../parts/table.js').Column<Master>[]} */
+const COLUMNS = [
+  { title: 'Shard', cell: ({ shard }) => shard, by: ({ shard }) => shard, wide: true },
+  { title: 'Master', cell: ({ address }) => html`<span class="mono">${address}</span>`, spare: true },
+];
+
+/** One region's state. */
+class Side {
+  /** @type {Table<Master>} */
+  #follower = new Table('Shards of the follower', [
+    ...COLUMNS,
+    { title: 'Slots following', cell: ({ progress, slots }) => `${count(progress.streaming)} of ${count(slots)}`, number: true },
+    { title: 'Slots to copy', cell: ({ progress }) => count(progress.copying), number: true, spare: true },
+    { title: 'Lag', cell: ({ lagMs }) => (lagMs === null ? 'unknown' : duration(lagMs)), by: ({ lagMs }) => lagMs ?? Number.MAX_VALUE, number: true },
+  ]);
+  /** @type {Table<Master>} */
+  #primary = new Table('Shards of the primary', [
+    ...COLUMNS,
+    { title: 'Links', cell: ({ links }) => count(links), number: true },
+    { title: 'Region log', cell: ({ logBytes, logSeconds }) => `${size(logBytes)}, ${duration(logSeconds * 1000)}`, number: true, spare: true },
+    { title: 'Unsent', cell: ({ links, behindBytes }) => (links ? size(behindBytes) : 'unknown'), by: ({ behindBytes }) => behindBytes, number: true },
+  ]);
+
+  /** @param {string[]} options */
+  constructor(...options) {
+    /** @type {Asked<Status>} */
+    this.status = new Asked('the region', async () => JSON.parse(await command(['SLOTWARD', 'REGIONS', ...options])));
+  }
+
+  async reload() {
+    if (!this.status.busy) await this.status.again();
+  }
+
+  render() {
+    return this.status.render(({ region, masters }) => (region ? html`
+      <p><span class="tag">${region.role}</span> <span class="muted">term ${region.term}</span></p>
+      ${masters.map(({ shard, progress, error }) => html`
+        ${Object.keys(progress.stopped).map((why) => html`<p class="note">${shard}: slots have stopped: ${why}</p>`)}
+        ${error ? html`<p class="note">${shard}: ${error}</p>` : nothing}`)}
+      <section class="card">${(['follower', 'claiming'].includes(region.role) ? this.#follower : this.#primary).render(masters)}</section>`
+      : empty('No second region', html`<code>slotward cluster follow</code> makes another cluster follow this one.`)));
+  }
+}
+
+export class Regions {
+  #local = new Side();
+  #peer = new Side('PEER');
+  #timer = 0;
+
+  #reload = async () => {
+    await this.#local.reload();
+    if (this.#local.status.value?.region) await this.#peer.reload();
+  };
+
+  open() {
+    this.close();
+    this.#timer = setInterval(this.#reload, REFRESH_MS);
+    void this.#reload();
+  }
+
+  close() {
+    clearInterval(this.#timer);
+  }
+
+  render() {
+    const region = this.#local.status.value?.region;
+    if (!region) return this.#local.render();
+    return html`<h2>${region.name} (this region)</h2>${this.#local.render()}<h2>${region.peerName}</h2>${this.#peer.render()}`;
+  }
+}

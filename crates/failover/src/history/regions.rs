@@ -1,0 +1,49 @@
+//! Events for changes of a region's role.
+
+use slotward_regions::{Region, Regions, Role};
+use slotward_topology::Topology;
+
+use super::{ClusterEvent, EventKind};
+
+pub(super) fn changes(before: &Topology, after: &Topology) -> Vec<ClusterEvent> {
+    let (Regions(mut old), Regions(new)) = (Regions::of(before), Regions::of(after));
+    let mut events =
+        Vec::from_iter(new.iter().filter_map(|(kind, region)| change(old.remove(kind), region)));
+    events.extend(old.values().map(|Region { name, peer_name, .. }| {
+        ClusterEvent::new(
+            EventKind::RegionUnpaired,
+            format!("region {name} is independent of {peer_name}"),
+        )
+    }));
+    events
+}
+
+fn change(old: Option<Region>, new: &Region) -> Option<ClusterEvent> {
+    let Region { name, peer_name, term, .. } = new;
+    let (primary, follower) =
+        if new.role.is_follower() { (peer_name, name) } else { (name, peer_name) };
+    let (kind, text) = match (old.filter(|old| old.pair == new.pair), new.role) {
+        (None, _) => (EventKind::RegionPaired, format!("region {follower} follows {primary}")),
+        (Some(old), _) if old.term != *term => {
+            let manner = if new.is_forced { "forced" } else { "planned" };
+            (
+                EventKind::RegionSwitched,
+                format!("region {primary} is the primary after a {manner} switch (term {term})"),
+            )
+        }
+        (Some(old), role) if old.role == role => return None,
+        (_, Role::Claiming) => (
+            EventKind::RegionSwitching,
+            format!("region {name} requests the primary role of term {term}"),
+        ),
+        (_, Role::Yielding) => (
+            EventKind::RegionSwitching,
+            format!("region {name} pauses the writes of term {term} for a switch"),
+        ),
+        _ => (
+            EventKind::RegionSwitchCancelled,
+            format!("the switch timed out; region {primary} remains the primary"),
+        ),
+    };
+    Some(ClusterEvent::new(kind, text))
+}

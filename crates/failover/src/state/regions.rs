@@ -1,0 +1,57 @@
+//! The restrictions that replication between regions puts on other entries.
+
+use slotward_regions::{Region, Regions};
+use slotward_topology::{NodeKind, SharedStateKind, Topology};
+
+use super::{ApplyResult, refused};
+use crate::entry::{Change, Entry, Rejected};
+
+const SWITCHING: &str = "a switch between regions is in progress: try again";
+
+/// Rejects entries that a region's role rules out.
+pub(super) fn check(topology: &Topology, entry: &Entry) -> Result<(), Rejected> {
+    let Regions(regions) = Regions::of(topology);
+    let is_switching =
+        regions.get(&NodeKind::Cluster).is_some_and(|region| !region.allows_changes());
+    match entry {
+        Entry::BeginMove { .. } if is_switching => refused(SWITCHING),
+        Entry::SetCommon { kind, .. } | Entry::PatchCommon { kind, .. } => match kind {
+            SharedStateKind::Functions | SharedStateKind::Indexes if is_switching => {
+                refused(SWITCHING)
+            }
+            SharedStateKind::Users
+                if regions.values().any(|region| region.with_users && !region.allows_changes()) =>
+            {
+                refused(SWITCHING)
+            }
+            _ => Ok(()),
+        },
+        // `MIGRATE` logs a deletion, which the follower would apply.
+        Entry::SetOpenSlot { open: Some(_), .. } if regions.contains_key(&NodeKind::Cluster) => {
+            refused(
+                "slots cannot move key by key in a cluster with regions: use slotward cluster reshard",
+            )
+        }
+        Entry::Release { group, .. }
+            if regions.contains_key(&NodeKind::Plain { group: group.clone() }) =>
+        {
+            refused("the group has a second region: run slotward cluster unfollow first")
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Cancels the running moves when a cluster gains or loses its second region, or yields.
+pub(super) fn prepare_change(topology: &mut Topology, payload: &[u8]) -> ApplyResult {
+    let [old, new] = [Regions::of(topology), Regions::decode(payload).unwrap_or_default()]
+        .map(|regions| regions.0.get(&NodeKind::Cluster).map(Region::allows_changes));
+    if old == new {
+        return Ok(Vec::new());
+    }
+    if let Some((_, slot)) = topology.moves.open.keys().next().filter(|_| old.is_none()) {
+        return refused(&format!(
+            "Slot {slot} is being moved key by key: finish that with redis-cli --cluster fix"
+        ));
+    }
+    Ok(std::mem::take(&mut topology.moves.running).into_keys().map(Change::MoveCancelled).collect())
+}

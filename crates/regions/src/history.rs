@@ -1,0 +1,125 @@
+//! A slot's position, and the eras that led to it.
+
+use serde::{Deserialize, Serialize};
+
+use crate::plant::{Plant, planted};
+
+/// Maximum number of past eras per slot. Eras without a write to the slot do not count.
+const PAST_ERAS_MAX: usize = 32;
+
+/// A period in which one master writes a slot, like a Raft term. The ID is random.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Era(#[serde(with = "postcard::fixint::le")] pub u64);
+
+/// Identifies a unit (a command or transaction) of a slot, and the slot's data after it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Position {
+    /// The era in which the unit was written.
+    pub era: Era,
+    /// The number of units so far, over all eras.
+    pub count: u64,
+}
+
+impl Position {
+    /// Rules 2 and 3: whether this unit directly follows the one with `count`.
+    pub(crate) fn follows(self, count: u64) -> bool {
+        self.count.checked_sub(1) == Some(count)
+            || (planted(Plant::RepeatsUnits) && self.count == count)
+            || (planted(Plant::SkipsUnits) && self.count > count)
+    }
+}
+
+/// The positions that a slot has passed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct History {
+    position: Position,
+    /// The era of the next unit.
+    pub(crate) next_era: Era,
+    /// The last position of each past era, oldest first.
+    past: Vec<Position>,
+    /// The lowest count whose era is still known.
+    first_count: u64,
+}
+
+impl History {
+    /// Starts a history. Count 0 stands for the data that the slot already has.
+    pub(crate) fn new(era: Era) -> History {
+        History {
+            position: Position { era, count: 0 },
+            next_era: era,
+            past: Vec::new(),
+            first_count: 0,
+        }
+    }
+
+    /// The current position.
+    pub fn position(&self) -> Position {
+        self.position
+    }
+
+    /// Counts a unit, and returns its position.
+    #[inline]
+    pub(crate) fn advance(&mut self) -> Position {
+        if self.position.era != self.next_era {
+            if self.past.len() >= PAST_ERAS_MAX {
+                self.first_count = self.past.remove(0).count.saturating_add(1);
+            }
+            self.past.reserve_exact(1);
+            self.past.push(self.position);
+        }
+        self.position =
+            Position { era: self.next_era, count: self.position.count.saturating_add(1) };
+        self.position
+    }
+
+    fn era_ends(&self) -> impl Iterator<Item = &Position> {
+        self.past.iter().chain([&self.position])
+    }
+
+    /// Whether the slot has passed this position.
+    pub fn includes(&self, position: Position) -> bool {
+        position.count >= self.first_count
+            && self
+                .era_ends()
+                .find(|end| position.count <= end.count)
+                .is_some_and(|end| end.era == position.era)
+    }
+
+    /// The count of the last unit that both histories have, if they are related.
+    pub fn common_count(&self, other: &History) -> Option<u64> {
+        let shared_end = |ours: &Position| {
+            Some(other.era_ends().find(|end| end.era == ours.era)?.count.min(ours.count))
+        };
+        self.era_ends().filter_map(shared_end).max()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn written(eras: impl IntoIterator<Item = u64>) -> History {
+        let mut history = History::new(Era(1));
+        for era in eras {
+            history.next_era = Era(era);
+            history.advance();
+        }
+        history
+    }
+
+    #[test]
+    fn equal_counts_of_different_eras_do_not_match() {
+        let (old, new) = (written([1, 1, 1, 2]), written([1, 1, 3, 3, 3]));
+        assert!(!new.includes(old.position()) && !new.includes(written([1, 1, 1]).position()));
+        assert!(new.includes(written([1, 1]).position()) && new.includes(written([]).position()));
+        assert_eq!(old.common_count(&new), Some(2));
+        assert_eq!(old.common_count(&History::new(Era(9))), None);
+    }
+
+    #[test]
+    fn only_recent_eras_are_kept() {
+        let history = written(1..=100);
+        assert!(history.includes(written(1..=68).position()));
+        assert!(!history.includes(written(1..=67).position()));
+    }
+}

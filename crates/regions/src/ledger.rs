@@ -1,0 +1,219 @@
+//! The positions of a node's slots, derived from its replication log alone. Masters, replicas and
+//! the AOF loader therefore agree on them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use slotward_resp::{Args, encode_command};
+use slotward_topology::SlotRanges;
+use slotward_types::{Slot, tag_of};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::block::{Block, Entry};
+use crate::history::{History, Position};
+use crate::message::Histories;
+use crate::plant::{Plant, planted};
+use crate::record::Record;
+
+/// A larger unit does not cross; its slot is copied instead.
+const UNIT_BYTES_MAX: usize = 1 << 30;
+
+/// The data that a logged command changes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Scope {
+    /// Nothing that crosses, such as a published message.
+    Nothing,
+    /// One slot. A non-clustered group counts as slot 0.
+    Slot(Slot),
+    /// Several slots, in a way that cannot be split.
+    Slots(Vec<Slot>),
+    /// Every slot, in this database or in all.
+    Flush(Option<u16>),
+}
+
+/// Encodes the command that deletes a slot's keys in one database or in all (rule 12).
+pub fn encode_empty(out: &mut Vec<u8>, slot: Slot, db: Option<u16>) {
+    let db = db.map_or("ALL".to_owned(), |db| db.to_string());
+    encode_command(out, ["SLOTWARD", "EMPTY", tag_of(slot), &db].map(str::as_bytes));
+}
+
+/// A hash of the positions of some slots. Hashes add up, so any two layouts can be compared.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Checkpoint {
+    slots: SlotRanges,
+    hash: u64,
+}
+
+impl Checkpoint {
+    /// The hash of the positions.
+    pub fn hash(&self) -> u64 {
+        self.hash
+    }
+
+    /// Combines the checkpoints of all masters, if they cover each slot of `all` exactly once.
+    pub fn total(
+        parts: impl IntoIterator<Item = Checkpoint>,
+        all: &SlotRanges,
+    ) -> Option<Checkpoint> {
+        let mut total = Checkpoint::default();
+        for part in parts {
+            if total.slots.intersects(&part.slots) {
+                return None;
+            }
+            total.slots.extend(&part.slots);
+            total.hash = total.hash.wrapping_add(part.hash);
+        }
+        (total.slots == *all).then_some(total)
+    }
+}
+
+/// The history of each slot that has a position.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Ledger {
+    by_slot: Vec<Option<History>>,
+    slots: SlotRanges,
+}
+
+impl Ledger {
+    /// The slot's history.
+    pub fn get(&self, slot: Slot) -> Option<&History> {
+        self.by_slot.get(slot.index())?.as_ref()
+    }
+
+    /// The slots that have a position.
+    pub fn slots(&self) -> &SlotRanges {
+        &self.slots
+    }
+
+    /// The histories of those of the slots that have one.
+    pub fn histories(&self, slots: &SlotRanges) -> Histories {
+        slots.slots().filter_map(|slot| Some((slot, self.get(slot)?.clone()))).collect()
+    }
+
+    /// The checkpoint of those of the slots that have a position.
+    pub fn checkpoint(&self, slots: &SlotRanges) -> Checkpoint {
+        let hash = |slot: Slot| {
+            let Position { era, count } = self.get(slot)?.position();
+            Some(xxh3_64([slot.get().into(), era.0, count].map(u64::to_le_bytes).as_flattened()))
+        };
+        Checkpoint {
+            slots: slots.intersection(&self.slots),
+            hash: slots.slots().filter_map(hash).fold(0, u64::wrapping_add),
+        }
+    }
+
+    fn insert(&mut self, slot: Slot, history: History) {
+        if self.by_slot.len() <= slot.index() {
+            self.by_slot.resize((slot.index() + 1).next_power_of_two(), None);
+        }
+        self.by_slot[slot.index()] = Some(history);
+        self.slots.insert(slot);
+    }
+
+    /// Applies a record.
+    pub fn apply(&mut self, record: Record) {
+        let starts = matches!(record, Record::Start(..));
+        match record {
+            Record::Start(slots, era) | Record::Era(slots, era) => {
+                for slot in slots.slots() {
+                    match self.by_slot.get_mut(slot.index()) {
+                        Some(Some(_)) if starts && planted(Plant::ReusesEra) => {}
+                        Some(Some(history)) => history.next_era = era,
+                        _ if starts => self.insert(slot, History::new(era)),
+                        _ => {}
+                    }
+                }
+            }
+            Record::Set(histories) => {
+                histories.into_iter().for_each(|(slot, history)| self.insert(slot, history))
+            }
+            Record::Clear(slots) => {
+                slots
+                    .intersection(&self.slots)
+                    .slots()
+                    .for_each(|slot| self.by_slot[slot.index()] = None);
+                self.slots.remove(&slots);
+            }
+            Record::Stop => *self = Ledger::default(),
+        }
+    }
+
+    /// Counts a unit once in each slot that it changes, and appends its entries to `block`.
+    /// `commands` iterates over the unit's commands and their databases.
+    #[inline]
+    pub fn count<'u, I: Iterator<Item = (u16, Args<'u>)>>(
+        &mut self,
+        unit: &[u8],
+        commands: impl Fn() -> I,
+        scope: impl Fn(u16, Args<'_>) -> Scope,
+        block: &mut Block,
+    ) {
+        let mut scopes = commands().map(|(db, argv)| (db, scope(db, argv)));
+        match scopes.next() {
+            Some((db, Scope::Slot(slot)))
+                if scopes.all(|(_, other)| other == Scope::Slot(slot)) =>
+            {
+                self.advance(slot, (db, unit), false, block);
+            }
+            Some(_) => self.split(commands().map(|(db, argv)| (db, argv, scope(db, argv))), block),
+            None => {}
+        }
+    }
+
+    /// Returns `false` if the slot has no position.
+    #[inline]
+    fn advance(
+        &mut self,
+        slot: Slot,
+        (db, commands): (u16, &[u8]),
+        is_joined: bool,
+        block: &mut Block,
+    ) -> bool {
+        let Some(Some(history)) = self.by_slot.get_mut(slot.index()) else { return false };
+        let commands = if commands.len() > UNIT_BYTES_MAX { &[] } else { commands };
+        block.push(Entry { slot, position: history.advance(), db, is_joined, commands });
+        true
+    }
+
+    /// Splits a unit into one transaction per slot.
+    #[cold]
+    fn split<'u>(
+        &mut self,
+        commands: impl Iterator<Item = (u16, Args<'u>, Scope)>,
+        block: &mut Block,
+    ) {
+        let (mut parts, mut unsplittable, mut has_flush) =
+            (BTreeMap::<Slot, Vec<u8>>::new(), BTreeSet::new(), false);
+        for (db, argv, scope) in commands {
+            match scope {
+                Scope::Nothing => {}
+                Scope::Slot(slot) => {
+                    let part = parts.entry(slot).or_default();
+                    encode_command(part, [b"SELECT", db.to_string().as_bytes()]);
+                    encode_command(part, argv.iter());
+                }
+                Scope::Slots(slots) => unsplittable.extend(slots),
+                Scope::Flush(db) => {
+                    for slot in self.slots.slots() {
+                        has_flush = true;
+                        match parts.entry(slot).or_default() {
+                            part if planted(Plant::FlushesWholeNode) => {
+                                encode_command(part, argv.iter())
+                            }
+                            part => encode_empty(part, slot, db),
+                        }
+                    }
+                }
+            }
+        }
+        let mut is_joined = false;
+        for (slot, part) in parts.iter().filter(|(slot, _)| !unsplittable.contains(*slot)) {
+            let unit = [b"*1\r\n$5\r\nMULTI\r\n", &part[..], b"*1\r\n$4\r\nEXEC\r\n"].concat();
+            // Joining a flush would lock all of a follower's slots while it deletes their keys.
+            is_joined |= self.advance(*slot, (0, &unit), is_joined && !has_flush, block);
+        }
+        for slot in unsplittable {
+            self.advance(slot, (0, &[]), false, block);
+        }
+    }
+}

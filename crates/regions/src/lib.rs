@@ -1,0 +1,29 @@
+//! Replication between regions: slot positions, both ends of a link, and the primary role.
+//!
+//! The server and the simulator both drive these state machines. Rule numbers refer to
+//! docs/internals/cross-region.md.
+//!
+//! **Invariant:** a slot, an era and a count identify the same write on every node of both regions.
+
+mod block;
+pub mod frame;
+mod history;
+mod ledger;
+mod message;
+mod plant;
+mod receiver;
+mod record;
+mod region;
+mod sender;
+pub mod status;
+
+pub use block::{Block, Entry};
+pub use history::{Era, History, Position};
+pub use ledger::{Checkpoint, Ledger, Scope, encode_empty};
+pub use message::{Histories, Subscription, ToFollower, ToSource};
+#[cfg(feature = "plants")]
+pub use plant::{Plant, plant, planted};
+pub use receiver::{CopyJob, Divergence, LinkId, Receiver, Tenure, UnexpectedUnit};
+pub use record::Record;
+pub use region::{Region, Regions, Resync, Role};
+pub use sender::{Backfill, Sender, is_replicated};

@@ -1,0 +1,394 @@
+//! A follower's master: decides for each slot whether to subscribe, apply, copy or stop.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use slotward_topology::SlotRanges;
+use slotward_types::{Millis, Slot};
+
+use crate::block::Entry;
+use crate::history::{Era, Position};
+use crate::ledger::Ledger;
+use crate::message::{Histories, Subscription, ToSource};
+use crate::plant::{Plant, planted};
+use crate::record::Record;
+use crate::region::Resync;
+use crate::sender::Backfill;
+use crate::status::Progress;
+
+/// The time after which a stopped slot is tried again.
+const RETRY_DELAY: Millis = Millis(2000);
+const DIVERGED: &str = "the primary lacks writes that this region has: keep them with 'slotward cluster switch --force', or discard them with 'slotward cluster follow --replace'";
+
+/// Identifies a connection to a source master. Never reused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LinkId(pub u64);
+
+/// Identifies one uninterrupted ownership of a slot by this master.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Tenure(pub u32);
+
+impl Tenure {
+    /// Rule 4: whether the slot, whose tenure is now `current`, has stayed here.
+    fn lasts(self, current: Option<Tenure>) -> bool {
+        current.is_some_and(|current| current == self || planted(Plant::SubscriptionOutlivesSlot))
+    }
+}
+
+/// The source sent a unit out of order. The link must be closed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("the primary sent unit {count} of slot {slot} out of order")]
+pub struct UnexpectedUnit {
+    slot: Slot,
+    count: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Idle,
+    Requested(LinkId, u64),
+    Streaming(LinkId),
+    NeedsCopy,
+    Copying,
+    StoppedUntil(Millis),
+}
+
+#[derive(Debug)]
+struct SlotState {
+    tenure: Tenure,
+    phase: Phase,
+    /// While subscribed: the count of the last unit, and the era that the next would be counted in.
+    count: u64,
+    next_era: Era,
+    /// The slot has all writes that the primary acknowledged before this time.
+    fresh_as_of: Option<Millis>,
+    /// The position at which the slot's data went to a rollback file. Any copy may replace that data.
+    saved_at: Option<Position>,
+    /// The reason for the last stop, until the slot has caught up again.
+    problem: Option<Arc<str>>,
+}
+
+/// Slots to replace with a copy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CopyJob(BTreeMap<Slot, Tenure>);
+
+impl CopyJob {
+    /// Whether the copy may still change this slot. Check under the slot's lock.
+    pub fn covers(&self, slot: Slot, tenure: Option<Tenure>) -> bool {
+        self.0.get(&slot).is_some_and(|own| own.lasts(tenure))
+    }
+
+    /// The slots that the copy may still change.
+    pub fn slots(&self, tenure: impl Fn(Slot) -> Option<Tenure>) -> SlotRanges {
+        self.0.keys().copied().filter(|slot| self.covers(*slot, tenure(*slot))).collect()
+    }
+}
+
+/// Data that the primary lacks. Save it to a rollback file, then call [`Receiver::on_saved`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Divergence {
+    /// The affected slots.
+    pub job: CopyJob,
+    /// The units after the last common one.
+    pub surplus: Backfill,
+    /// The slots without a common unit.
+    pub unrelated: SlotRanges,
+}
+
+/// The state of a follower's master, for one epoch.
+#[derive(Debug, Default)]
+pub struct Receiver {
+    slots: Vec<Option<SlotState>>,
+    serial: u64,
+    unsubscriptions: BTreeMap<LinkId, SlotRanges>,
+}
+
+impl Receiver {
+    fn get(&mut self, slot: Slot) -> Option<&mut SlotState> {
+        self.slots.get_mut(slot.index())?.as_mut()
+    }
+
+    fn each(&mut self) -> impl Iterator<Item = (Slot, &mut SlotState)> {
+        Slot::all().zip(&mut self.slots).filter_map(|(slot, state)| Some((slot, state.as_mut()?)))
+    }
+
+    fn unsubscribe(&mut self, slot: Slot) {
+        if let Some(Phase::Requested(link, _) | Phase::Streaming(link)) =
+            self.get(slot).map(|state| state.phase)
+        {
+            self.unsubscriptions.entry(link).or_default().insert(slot);
+        }
+    }
+
+    /// Updates the ownership of the slots in `all`. Slots that arrive or return start afresh.
+    pub fn on_ownership(
+        &mut self,
+        all: &SlotRanges,
+        mut tenure: impl FnMut(Slot) -> Option<Tenure>,
+    ) {
+        for slot in all.slots() {
+            let current = tenure(slot);
+            if self.get(slot).map_or(current.is_none(), |state| state.tenure.lasts(current)) {
+                continue;
+            }
+            self.unsubscribe(slot);
+            self.slots.resize_with(self.slots.len().max(slot.index() + 1), || None);
+            self.slots[slot.index()] = current.map(|tenure| SlotState {
+                tenure,
+                phase: Phase::Idle,
+                count: 0,
+                next_era: Era(0),
+                fresh_as_of: None,
+                saved_at: None,
+                problem: None,
+            });
+        }
+    }
+
+    /// Returns the requests to send on a link whose source owns `slots`. The ledger must be current.
+    pub fn requests(
+        &mut self,
+        now: Millis,
+        link: LinkId,
+        slots: &SlotRanges,
+        ledger: &Ledger,
+    ) -> Vec<ToSource> {
+        self.serial += 1;
+        let (serial, mut positions) = (self.serial, Vec::new());
+        for slot in slots.slots() {
+            let Some(state) = self.get(slot) else { continue };
+            if state.phase != Phase::Idle
+                && !matches!(state.phase, Phase::StoppedUntil(at) if at <= now)
+            {
+                continue;
+            }
+            state.phase = Phase::NeedsCopy;
+            if let Some(history) =
+                ledger.get(slot).filter(|history| state.saved_at != Some(history.position()))
+            {
+                (state.phase, state.count, state.next_era) =
+                    (Phase::Requested(link, serial), history.position().count, history.next_era);
+                positions.push((slot, history.position()));
+            }
+        }
+        let subscription = (!positions.is_empty())
+            .then_some(ToSource::Subscribe(Subscription { serial, positions }));
+        self.unsubscriptions
+            .remove(&link)
+            .map(ToSource::Unsubscribe)
+            .into_iter()
+            .chain(subscription)
+            .collect()
+    }
+
+    /// Handles [`crate::ToFollower::Subscribed`]. Diverged slots stop unless `resync` allows
+    /// replacing them (rule 11).
+    pub fn on_subscribed(
+        &mut self,
+        now: Millis,
+        link: LinkId,
+        (serial, accepted, diverged): (u64, &SlotRanges, &Histories),
+        resync: Resync,
+        ledger: &Ledger,
+    ) -> Option<Divergence> {
+        let mut found = Divergence {
+            job: CopyJob(BTreeMap::new()),
+            surplus: Backfill::default(),
+            unrelated: SlotRanges::new(),
+        };
+        let mut stopped = SlotRanges::new();
+        let is_reply = |phase| matches!(phase, Phase::Requested(asked, number) if asked == link && (number == serial || planted(Plant::AcceptsOldSubscription)));
+        for (slot, state) in self.each().filter(|(_, state)| is_reply(state.phase)) {
+            state.phase =
+                if accepted.contains(slot) { Phase::Streaming(link) } else { Phase::Idle };
+            let Some((theirs, ours)) = diverged.get(&slot).zip(ledger.get(slot)) else { continue };
+            match (
+                ours.common_count(theirs),
+                if planted(Plant::ReplacesDiverged) { Resync::Replace } else { resync },
+            ) {
+                (Some(count), Resync::Rewind | Resync::Replace) => {
+                    found.surplus.add(slot, count, ours)
+                }
+                (None, Resync::Replace) => found.unrelated.insert(slot),
+                _ => {
+                    stopped.insert(slot);
+                    continue;
+                }
+            }
+            state.phase = Phase::Copying;
+            found.job.0.insert(slot, state.tenure);
+        }
+        self.stop(now, &stopped, DIVERGED);
+        (!found.job.0.is_empty()).then_some(found)
+    }
+
+    /// Whether to apply a unit. Check under the slot's lock.
+    ///
+    /// # Errors
+    /// If the unit does not follow the last one.
+    pub fn accepts(
+        &self,
+        link: LinkId,
+        entry: &Entry<'_>,
+        tenure: Option<Tenure>,
+    ) -> Result<bool, UnexpectedUnit> {
+        let Some(Some(state)) = self.slots.get(entry.slot.index()) else { return Ok(false) };
+        if state.phase != Phase::Streaming(link) || !state.tenure.lasts(tenure) {
+            return Ok(false);
+        }
+        entry
+            .position
+            .follows(state.count)
+            .then_some(true)
+            .ok_or(UnexpectedUnit { slot: entry.slot, count: entry.position.count })
+    }
+
+    /// Notes that an accepted unit was applied. Returns a record to log before it (rule 10).
+    pub fn on_applied(&mut self, entry: &Entry<'_>) -> Option<Record> {
+        let (state, era) = (self.get(entry.slot)?, entry.position.era);
+        state.count = entry.position.count;
+        let is_new =
+            std::mem::replace(&mut state.next_era, era) != era && !planted(Plant::ForgetsEras);
+        is_new.then(|| Record::Era(SlotRanges::from_iter([entry.slot]), era))
+    }
+
+    fn end_streams(&mut self, link: LinkId, slots: &SlotRanges, next: Phase) {
+        let ended = self
+            .each()
+            .filter(|(slot, state)| state.phase == Phase::Streaming(link) && slots.contains(*slot));
+        ended.for_each(|(_, state)| state.phase = next);
+    }
+
+    /// Handles [`crate::ToFollower::Missing`].
+    pub fn on_missing(&mut self, link: LinkId, slots: &SlotRanges) {
+        self.end_streams(link, slots, Phase::NeedsCopy);
+    }
+
+    /// Handles [`crate::ToFollower::Moved`].
+    pub fn on_moved(&mut self, link: LinkId, slots: &SlotRanges) {
+        self.end_streams(link, slots, Phase::Idle);
+    }
+
+    /// Handles [`crate::ToFollower::Answer`]. Ownership must be current.
+    pub fn on_answer(&mut self, link: LinkId, sent: Millis) {
+        for state in self.slots.iter_mut().flatten() {
+            // Rule 14.
+            if state.phase == Phase::Streaming(link) || planted(Plant::AnswerCoversAllSlots) {
+                (state.fresh_as_of, state.problem) = (Some(sent), None);
+            }
+        }
+    }
+
+    /// Releases the slots of a closed link. Its remaining messages are ignored.
+    pub fn on_link_closed(&mut self, link: LinkId) {
+        self.unsubscriptions.remove(&link);
+        for (_, state) in self.each() {
+            if matches!(state.phase, Phase::Requested(own, _) | Phase::Streaming(own) if own == link)
+            {
+                state.phase = Phase::Idle;
+            }
+        }
+    }
+
+    /// Stops slots for a while. They keep their data.
+    pub fn stop(&mut self, now: Millis, slots: &SlotRanges, why: &str) {
+        let why = Arc::<str>::from(why);
+        for slot in slots.slots() {
+            self.unsubscribe(slot);
+            if let Some(state) = self.get(slot) {
+                (state.phase, state.problem) =
+                    (Phase::StoppedUntil(now + RETRY_DELAY), Some(why.clone()));
+            }
+        }
+    }
+
+    /// Takes up to `max` of these slots that need a copy.
+    pub fn next_copy(&mut self, slots: &SlotRanges, max: usize) -> Option<CopyJob> {
+        let due = self
+            .each()
+            .filter(|(slot, state)| state.phase == Phase::NeedsCopy && slots.contains(*slot));
+        let job: BTreeMap<_, _> = due
+            .take(max)
+            .map(|(slot, state)| {
+                state.phase = Phase::Copying;
+                (slot, state.tenure)
+            })
+            .collect();
+        (!job.is_empty()).then_some(CopyJob(job))
+    }
+
+    fn end_job(&mut self, job: &CopyJob, next: Phase) {
+        let ended = self.each().filter(|(slot, state)| {
+            state.phase == Phase::Copying && job.covers(*slot, Some(state.tenure))
+        });
+        ended.for_each(|(_, state)| state.phase = next);
+    }
+
+    /// Schedules the copy of diverged slots whose data is saved.
+    pub fn on_saved(&mut self, job: &CopyJob, ledger: &Ledger) {
+        for (slot, state) in
+            self.each().filter(|(slot, state)| job.covers(*slot, Some(state.tenure)))
+        {
+            state.saved_at = ledger.get(slot).map(|history| history.position());
+            state.problem = None;
+        }
+        self.end_job(job, Phase::NeedsCopy);
+    }
+
+    /// The slots that a copy with these histories may replace. The primary may have lost data since
+    /// the copy was scheduled (rule 11).
+    pub fn replaceable(&self, job: &CopyJob, copied: &Histories, ledger: &Ledger) -> SlotRanges {
+        let may_replace = |slot: &Slot| {
+            let (Some(Some(state)), Some(theirs)) =
+                (self.slots.get(slot.index()), copied.get(slot))
+            else {
+                return false;
+            };
+            ledger.get(*slot).is_none_or(|ours| {
+                state.saved_at == Some(ours.position()) || theirs.includes(ours.position())
+            })
+        };
+        job.0.keys().copied().filter(may_replace).collect()
+    }
+
+    /// Ends a copy, complete or not. Its slots continue from their positions, if they have any.
+    pub fn on_copy_ended(&mut self, job: &CopyJob) {
+        self.end_job(job, Phase::Idle);
+    }
+
+    /// The time before which the slot has all acknowledged writes, if known.
+    pub fn fresh_as_of(&self, slot: Slot, tenure: Option<Tenure>) -> Option<Millis> {
+        self.slots
+            .get(slot.index())?
+            .as_ref()
+            .filter(|state| state.tenure.lasts(tenure))?
+            .fresh_as_of
+    }
+
+    /// The earliest [`Receiver::fresh_as_of`] of all owned slots, or `now` if there are none.
+    pub fn oldest(&self, now: Millis) -> Option<Millis> {
+        self.slots.iter().flatten().map(|state| state.fresh_as_of).fold(Some(now), Option::min)
+    }
+
+    /// Summarizes the slots' states.
+    pub fn progress(&self) -> Progress {
+        let (mut progress, mut stopped) =
+            (Progress::default(), BTreeMap::<&str, SlotRanges>::new());
+        for (slot, state) in Slot::all().zip(&self.slots) {
+            match state {
+                Some(SlotState { problem: Some(why), .. }) => {
+                    stopped.entry(why).or_default().insert(slot)
+                }
+                Some(SlotState { phase: Phase::Streaming(_), .. }) => progress.streaming += 1,
+                _ => {}
+            }
+            progress.copying += usize::from(matches!(
+                state,
+                Some(SlotState { phase: Phase::NeedsCopy | Phase::Copying, .. })
+            ));
+        }
+        progress.stopped =
+            stopped.into_iter().map(|(why, slots)| (why.to_owned(), slots)).collect();
+        progress
+    }
+}

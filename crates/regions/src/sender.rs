@@ -1,0 +1,216 @@
+//! The source's end of a link: selects the units that a follower needs next.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use serde::{Deserialize, Serialize};
+use slotward_topology::SlotRanges;
+use slotward_types::{Millis, ReplOffset, Slot};
+
+use crate::block::Block;
+use crate::history::History;
+use crate::message::{Histories, Subscription, ToFollower};
+use crate::plant::{Plant, planted};
+
+/// Maximum number of unanswered probes. Further ones are dropped.
+const PROBES_MAX: usize = 1024;
+
+/// Rule 1: whether data up to `end` may leave the region, given the in-sync set's offset.
+pub fn is_replicated(end: ReplOffset, in_sync: ReplOffset) -> bool {
+    end <= in_sync || planted(Plant::SendsUnreplicated)
+}
+
+/// A search for past units. Any node's log may be searched, in any order: units outside a slot's
+/// history are recognized by their era (rule 6).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Backfill(BTreeMap<Slot, (u64, History)>);
+
+impl Backfill {
+    /// Requests the units of `history` after `count`.
+    pub(crate) fn add(&mut self, slot: Slot, count: u64, history: &History) {
+        if count < history.position().count {
+            self.0.insert(slot, (count, history.clone()));
+        }
+    }
+
+    /// Whether all units were found.
+    pub fn is_done(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Each incomplete slot, with the count of the last unit found.
+    pub fn counts(&self) -> impl Iterator<Item = (Slot, u64)> {
+        self.0.iter().map(|(slot, (count, _))| (*slot, *count))
+    }
+
+    /// The incomplete slots.
+    pub fn slots(&self) -> SlotRanges {
+        self.0.keys().copied().collect()
+    }
+
+    /// The number of units still to find.
+    pub fn remaining(&self) -> u64 {
+        self.0
+            .values()
+            .map(|(count, history)| history.position().count.saturating_sub(*count))
+            .fold(0, u64::saturating_add)
+    }
+
+    /// Returns the units of a block that come next.
+    pub fn select(&mut self, block: &Block) -> Block {
+        block.filter(|entry| {
+            let Some((count, history)) = self.0.get_mut(&entry.slot) else { return false };
+            let is_next = entry.position.follows(*count)
+                && !entry.commands.is_empty()
+                && (history.includes(entry.position) || planted(Plant::ServesAnyEra));
+            if is_next {
+                *count = entry.position.count;
+                if *count >= history.position().count {
+                    self.0.remove(&entry.slot);
+                }
+            }
+            is_next
+        })
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Stream {
+    /// The count of the last unit sent or left to a backfill.
+    count: u64,
+    /// The first block after the subscription. Earlier ones may have units outside the history.
+    first_block: u64,
+}
+
+/// The state of one link on the source's master. Blocks are numbered in the order of the node's
+/// region log. The link ends with the master's epoch.
+#[derive(Debug)]
+pub struct Sender {
+    streams: Vec<Option<Stream>>,
+    slots: SlotRanges,
+    next_block: u64,
+    /// Unanswered probes, each with the end of the log at its arrival.
+    probes: VecDeque<(Millis, u64)>,
+}
+
+impl Sender {
+    /// Starts a link without slots at the end of the log.
+    pub fn new(log_end: u64) -> Sender {
+        Sender {
+            streams: Vec::new(),
+            slots: SlotRanges::new(),
+            next_block: log_end,
+            probes: VecDeque::new(),
+        }
+    }
+
+    /// The subscribed slots.
+    pub fn slots(&self) -> &SlotRanges {
+        &self.slots
+    }
+
+    /// The number of the block to pass to [`Sender::on_block`].
+    pub fn next_block(&self) -> u64 {
+        self.next_block
+    }
+
+    /// Handles a subscription, given the histories of the owned slots at `log_end`. Once the
+    /// in-sync set holds that end, send the reply and the backfill's units, then call
+    /// [`Sender::end_backfill`].
+    pub fn subscribe(
+        &mut self,
+        request: &Subscription,
+        histories: &Histories,
+        log_end: u64,
+    ) -> (ToFollower, Backfill) {
+        self.unsubscribe(&request.slots());
+        let (mut accepted, mut diverged, mut backfill) =
+            (SlotRanges::new(), Histories::new(), Backfill::default());
+        for &(slot, position) in &request.positions {
+            match histories.get(&slot) {
+                Some(history) if history.includes(position) => {
+                    accepted.insert(slot);
+                    backfill.add(slot, position.count, history);
+                    self.streams.resize(self.streams.len().max(slot.index() + 1), None);
+                    self.streams[slot.index()] =
+                        Some(Stream { count: history.position().count, first_block: log_end });
+                }
+                Some(history) => drop(diverged.insert(slot, history.clone())),
+                None => {}
+            }
+        }
+        self.slots.extend(&accepted);
+        (ToFollower::Subscribed { serial: request.serial, accepted, diverged }, backfill)
+    }
+
+    /// Skips to `log_end` because the next block is no longer in memory. Continue as after
+    /// [`Sender::subscribe`].
+    pub fn skip_to(&mut self, histories: &Histories, log_end: u64) -> Backfill {
+        let mut backfill = Backfill::default();
+        for (slot, history) in histories {
+            if let Some(Some(stream)) = self.streams.get_mut(slot.index()) {
+                backfill.add(
+                    *slot,
+                    std::mem::replace(&mut stream.count, history.position().count),
+                    history,
+                );
+            }
+        }
+        self.next_block = log_end;
+        backfill
+    }
+
+    /// Gives up the slots whose units were not found.
+    pub fn end_backfill(&mut self, backfill: &Backfill) -> Option<ToFollower> {
+        self.unsubscribe(&backfill.slots()).map(ToFollower::Missing)
+    }
+
+    /// Removes slots, and returns those that were subscribed, if any.
+    pub fn unsubscribe(&mut self, slots: &SlotRanges) -> Option<SlotRanges> {
+        if !slots.intersects(&self.slots) {
+            return None;
+        }
+        let removed = slots.intersection(&self.slots);
+        removed.slots().for_each(|slot| self.streams[slot.index()] = None);
+        self.slots.remove(&removed);
+        Some(removed)
+    }
+
+    /// Returns the messages for the next block. The in-sync set must hold the block, and slots that
+    /// moved away before its end must have been removed.
+    pub fn on_block(&mut self, block: &Block) -> impl Iterator<Item = ToFollower> + use<> {
+        let mut missing = SlotRanges::new();
+        let units = block.filter(|entry| {
+            let Some(Some(stream)) = self.streams.get_mut(entry.slot.index()) else { return false };
+            if self.next_block < stream.first_block {
+                return false;
+            }
+            let is_next = entry.position.follows(stream.count) && !entry.commands.is_empty();
+            if is_next {
+                stream.count = entry.position.count
+            } else {
+                missing.insert(entry.slot)
+            }
+            is_next
+        });
+        self.next_block += 1;
+        let units = (!units.is_empty()).then_some(ToFollower::Units(units));
+        units.into_iter().chain(self.unsubscribe(&missing).map(ToFollower::Missing))
+    }
+
+    /// Queues a probe. `log_end` includes unreplicated writes, which clients may have seen (rule 13).
+    pub fn on_probe(&mut self, sent: Millis, log_end: u64) {
+        if self.probes.len() < PROBES_MAX {
+            self.probes.push_back((sent, log_end));
+        }
+    }
+
+    /// Answers the newest probe whose units are all sent. The master must hold its lease.
+    pub fn answer(&mut self) -> Option<ToFollower> {
+        let is_due = |(_, log_end): &mut (Millis, u64)| {
+            *log_end <= self.next_block || planted(Plant::AnswersEarly)
+        };
+        std::iter::from_fn(|| self.probes.pop_front_if(is_due))
+            .last()
+            .map(|(sent, _)| ToFollower::Answer(sent))
+    }
+}

@@ -1,0 +1,54 @@
+//! The primary's end of a copy.
+
+use std::sync::Arc;
+
+use anyhow::Context;
+use serde_bytes::ByteBuf;
+use slotward_regions::Region;
+use slotward_topology::SlotRanges;
+use slotward_types::Slot;
+
+use super::connection::Connection;
+use super::definitions;
+use super::master::Master;
+use super::protocol::CopyHeader;
+use super::spool::Spool;
+use crate::cluster::moves::copy;
+
+/// Sends a snapshot of the slots. It goes through a file, so that a slow link causes no
+/// copy-on-write memory.
+pub(super) async fn send(
+    master: Master,
+    connection: &Connection,
+    follower: &Region,
+    slots: &SlotRanges,
+) -> anyhow::Result<()> {
+    master.ensure_serves(follower)?;
+    let (node, mut spool) = (&master.node, Spool::new(&master.node)?);
+    let capture = || {
+        let owned = slots.slots().filter(|slot| node.tenure(*slot).is_some()).collect();
+        let prelude =
+            if node.is_cluster() { Vec::new() } else { definitions::create_commands(node) };
+        node.with_ledger(|ledger, end| (ledger.histories(&owned), end, prelude))
+    };
+    let scanned = if node.is_cluster() { slots.slots().collect() } else { Slot::all().collect() };
+    let started = copy::begin(node, scanned, Arc::default(), capture).await;
+    let (mut parts, (histories, end, prelude)) =
+        started.map(|(copy, captured)| (copy.parts, captured))?;
+    let mut header = CopyHeader { histories, bytes: 0 };
+    spool.write(ByteBuf::from(prelude)).await?;
+    while let part = parts.recv().await.context("the copy ended early")?
+        && !part.is_empty()
+    {
+        header.bytes += part.len() as u64;
+        spool.write(ByteBuf::from(part)).await?;
+    }
+    master.wait_replicated(end.offset).await?;
+    master.ensure_serves(follower)?;
+    connection.reply(&header).await?;
+    spool.rewind()?;
+    while let Some(part) = spool.read().await? {
+        connection.reply_with_data(&Some(&part), part.len()).await?;
+    }
+    connection.reply(&None::<ByteBuf>).await
+}

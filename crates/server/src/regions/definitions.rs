@@ -1,0 +1,100 @@
+//! Functions, index definitions and users. Those in the Raft log cross as payloads. A
+//! non-clustered group's functions and indexes are data, and cross as commands.
+
+use serde_bytes::ByteBuf;
+use slotward_commands::CmdError;
+use slotward_rdb::dump_functions;
+use slotward_regions::Region;
+use slotward_resp::encode_command;
+use slotward_topology::SharedStateKind;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::pairing;
+use crate::cluster::control::update_shared_state;
+use crate::node::Node;
+
+fn kinds(node: &Node, region: &Region) -> impl Iterator<Item = SharedStateKind> + use<> {
+    let of_cluster =
+        node.is_cluster().then_some([SharedStateKind::Functions, SharedStateKind::Indexes]);
+    of_cluster.into_iter().flatten().chain(region.with_users.then_some(SharedStateKind::Users))
+}
+
+/// The payload in the Raft log or, until the first change, the node's own definitions.
+fn payload(node: &Node, kind: SharedStateKind) -> Vec<u8> {
+    let shared = node.slot_map.load().topology().shared_state(kind).clone();
+    match kind {
+        _ if shared.version > 0 => shared.payload,
+        SharedStateKind::Functions => dump_functions(node.scripts.functions.load().sources(), true),
+        SharedStateKind::Indexes => node.search.stored().to_payload(),
+        _ => crate::services::acl::users_payload(node),
+    }
+}
+
+/// The hashes of the payloads that cross.
+pub(super) fn hashes(node: &Node, region: &Region) -> Vec<(SharedStateKind, u64)> {
+    kinds(node, region).map(|kind| (kind, xxh3_64(&payload(node, kind)))).collect()
+}
+
+/// The payloads that differ from a follower's.
+pub(super) fn differing(
+    node: &Node,
+    region: &Region,
+    hashes: &[(SharedStateKind, u64)],
+) -> Vec<(SharedStateKind, ByteBuf)> {
+    kinds(node, region)
+        .filter_map(|kind| {
+            let (_, hash) = hashes.iter().find(|(other, _)| *other == kind)?;
+            Some((kind, ByteBuf::from(payload(node, kind))))
+                .filter(|(_, payload)| xxh3_64(payload) != *hash)
+        })
+        .collect()
+}
+
+/// Proposes a payload of the primary, whose state was `source`.
+pub(super) async fn adopt(
+    node: &Node,
+    source: &Region,
+    kind: SharedStateKind,
+    payload: &[u8],
+) -> Result<(), CmdError> {
+    let edit = || {
+        let version = node.slot_map.load().topology().shared_state(kind).version;
+        let follows = pairing::committed(node).is_some_and(|own| {
+            source.serves(&own) && kinds(node, &own).any(|crossing| crossing == kind)
+        });
+        follows
+            .then(|| (version, payload.to_vec(), ()))
+            .ok_or(CmdError::text("ERR the region's role has changed"))
+    };
+    update_shared_state(node, format!("region {}", source.name), kind, edit).await
+}
+
+/// The commands that create a non-clustered group's functions and indexes.
+pub(super) fn create_commands(node: &Node) -> Vec<u8> {
+    let mut out = Vec::new();
+    for source in node.scripts.functions.load().sources() {
+        encode_command(&mut out, [b"FUNCTION", &b"LOAD"[..], source]);
+    }
+    for command in node.search.stored().commands() {
+        encode_command(&mut out, command.iter().map(Vec::as_slice));
+    }
+    out
+}
+
+/// The commands that remove a non-clustered group's functions and indexes.
+pub(super) fn drop_commands(node: &Node) -> Vec<u8> {
+    let (mut out, search) = (Vec::new(), node.search.stored());
+    encode_command(&mut out, ["FUNCTION", "FLUSH"].map(str::as_bytes));
+    for index in &search.indexes {
+        encode_command(&mut out, [b"FT._DROPINDEXIFX", &index.name[..]]);
+    }
+    for (name, terms) in &search.dictionaries {
+        encode_command(
+            &mut out,
+            Vec::from_iter(
+                [b"FT.DICTDEL", &name[..]].into_iter().chain(terms.iter().map(Vec::as_slice)),
+            ),
+        );
+    }
+    out
+}

@@ -1,0 +1,200 @@
+//! The periodic exchange of state with the other region, which also drives a switch.
+//!
+//! Every master takes part, so that any of them can learn of a newer term. Only the coordinator
+//! adopts definitions and takes over.
+
+use std::convert::Infallible;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use slotward_regions::{Checkpoint, Region, Resync, Role};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::dial::{self, MEMBER_TIMEOUT};
+use super::follower::Follower;
+use super::master::Master;
+use super::pairing::{self, transition};
+use super::protocol::{Exchange, Request, SourceMaster, Summary};
+use super::{RETRY_DELAY, TICK, definitions, members, status};
+use crate::execution::worker::Worker;
+use crate::node::Node;
+
+const EXCHANGE_INTERVAL: Duration = Duration::from_millis(200);
+/// The interval and time limit for awaiting the last units of a switch, per exchange.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(10);
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time that a reply waits for a master's announced address. Without it, links are relayed.
+const ADDRESS_TIMEOUT: Duration = Duration::from_millis(50);
+/// Maximum number of the other region's addresses that are kept.
+pub(super) const ADDRESSES_MAX: usize = 16;
+
+struct Exchanger {
+    worker: Rc<Worker>,
+    master: Master,
+    follower: Option<Rc<Follower>>,
+}
+
+/// Runs until the master's epoch or the pairing ends.
+pub(super) async fn run(worker: Rc<Worker>, master: Master, pair: u64) {
+    let (node, mut exchanger) =
+        (&master.node, Exchanger { worker, master: master.clone(), follower: None });
+    let exchanging = async {
+        // The other region commits a new pairing a moment later.
+        let Err(_first) = exchanger.exchange().await;
+        loop {
+            sleep(RETRY_DELAY).await;
+            let Err(error) = exchanger.exchange().await;
+            status::report(
+                &node.regions.stats.peer_error,
+                format!("cannot reach the other region: {error:#}"),
+            );
+        }
+    };
+    let ended = async {
+        while master.is_current() && node.regions.region().is_some_and(|region| region.pair == pair)
+        {
+            sleep(TICK).await;
+        }
+    };
+    tokio::select! {
+        _ = exchanging => {}
+        () = ended => *node.regions.stats.peer_error.lock() = None,
+    }
+}
+
+impl Exchanger {
+    async fn exchange(&mut self) -> anyhow::Result<Infallible> {
+        let node = &self.master.node.clone();
+        let own = || pairing::committed(node).context("there is no second region");
+        let (mut connection, mut changed) =
+            (dial::peer(node, &own()?, None, None).await?, node.regions.changed.subscribe());
+        loop {
+            changed.mark_unchanged();
+            let (region, is_coordinator) = (
+                own()?,
+                members::masters(node).first().map(|first| first.id) == node.slot_map.load().me(),
+            );
+            let definitions = if is_coordinator && region.role.is_follower() {
+                definitions::hashes(node, &region)
+            } else {
+                Vec::new()
+            };
+            let request = Exchange {
+                region,
+                coordinator: is_coordinator.then(|| dial::own_endpoint(node).announced),
+                definitions,
+            };
+            let summary: Summary = connection.call(&Request::Exchange(request)).await?;
+            match self.on_summary(summary, is_coordinator).await {
+                Ok(()) => *node.regions.stats.peer_error.lock() = None,
+                Err(error) => status::report(&node.regions.stats.peer_error, format!("{error:#}")),
+            }
+            let _elapsed = timeout(EXCHANGE_INTERVAL, changed.changed()).await;
+        }
+    }
+
+    async fn on_summary(&mut self, summary: Summary, is_coordinator: bool) -> anyhow::Result<()> {
+        let (node, peer) = (&self.master.node, &summary.region);
+        transition(node, |own| own.on_peer(peer)).await?;
+        let Some(own) = node.regions.region().filter(|own| peer.serves(own)) else { return Ok(()) };
+        self.follower.take_if(|follower| !follower.is_current());
+        self.follower
+            .get_or_insert_with(|| Follower::start(&self.worker, &self.master, &own))
+            .set_sources(summary.masters);
+        for (kind, payload) in &summary.definitions {
+            definitions::adopt(node, peer, *kind, payload)
+                .await
+                .with_context(|| format!("cannot adopt the primary's {kind}"))?;
+        }
+        if let Some(last) = &summary.last {
+            let deadline = Instant::now() + CHECKPOINT_TIMEOUT;
+            while own.role == Role::Claiming && Instant::now() < deadline {
+                if let Some(reached) = total_checkpoint(node, &own).await
+                    && transition(node, |own| own.take_over(&reached, (peer, last))).await?
+                {
+                    break;
+                }
+                sleep(CHECKPOINT_INTERVAL).await;
+            }
+        } else if is_coordinator
+            && own.resync != Resync::Never
+            && status::region_status(node).await.is_following()
+        {
+            transition(node, |current| {
+                (*current == *own).then(|| {
+                    let mut next = current.clone();
+                    next.resync = Resync::Never;
+                    next
+                })
+            })
+            .await?;
+        }
+        Ok(())
+    }
+}
+
+/// Reacts to the other region's state, and describes this one.
+pub(super) async fn reply(node: &Arc<Node>, request: &Exchange) -> anyhow::Result<Summary> {
+    // A master with a lease is not cut off from its region.
+    Master::new(node)?;
+    pairing::ensure_paired(node, &request.region)?;
+    transition(node, |own| own.on_peer(&request.region)).await?;
+    let add_address = |own: &Region| {
+        let address =
+            request.coordinator.clone().filter(|address| !own.peer_addresses.contains(address))?;
+        let mut next = own.clone();
+        next.peer_addresses.insert(0, address);
+        next.peer_addresses.truncate(ADDRESSES_MAX);
+        Some(next)
+    };
+    transition(node, add_address).await?;
+    let region = pairing::ensure_paired(node, &request.region)?;
+    let mut summary = Summary { masters: Vec::new(), definitions: Vec::new(), last: None, region };
+    if summary.region.serves(&request.region) {
+        if summary.region.role == Role::Yielding && request.coordinator.is_some() {
+            summary.last = total_checkpoint(node, &summary.region).await;
+        }
+        summary.definitions = definitions::differing(node, &summary.region, &request.definitions);
+        summary.masters = source_masters(node).await;
+    }
+    Ok(summary)
+}
+
+async fn source_masters(node: &Arc<Node>) -> Vec<SourceMaster> {
+    let mut lookups = JoinSet::new();
+    for members::Member { id, slots, .. } in members::masters(node) {
+        let node = node.clone();
+        lookups.spawn_local(async move {
+            let endpoint = timeout(ADDRESS_TIMEOUT, dial::endpoint_of(&node, id))
+                .await
+                .ok()
+                .and_then(Result::ok);
+            SourceMaster { id, announced: endpoint.map(|(_, endpoint)| endpoint.announced), slots }
+        });
+    }
+    lookups.join_all().await
+}
+
+/// The checkpoint of all slots, if every master has entered `state`.
+async fn total_checkpoint(node: &Arc<Node>, state: &Region) -> Option<Checkpoint> {
+    let parts =
+        members::call_each(node, &members::masters(node), Request::Checkpoint(state.clone())).await;
+    Checkpoint::total(parts.into_iter().flatten(), &node.region_slots())
+}
+
+/// This master's checkpoint, once it has entered `state` and its in-sync set has caught up.
+pub(super) async fn checkpoint(node: &Arc<Node>, state: &Region) -> anyhow::Result<Checkpoint> {
+    let step = |region: &Region| (region.pair, region.term, region.role, region.attempt);
+    let has_entered = || node.regions.region().is_some_and(|own| step(&own) == step(state));
+    timeout(MEMBER_TIMEOUT, node.regions.changed.subscribe().wait_for(|()| has_entered()))
+        .await??;
+    let master = Master::new(node)?;
+    let (checkpoint, end) =
+        node.with_ledger(|ledger, end| (ledger.checkpoint(&node.shard_slots()), end));
+    timeout(MEMBER_TIMEOUT, master.wait_replicated(end.offset)).await??;
+    ensure!(has_entered(), "the region's role has changed");
+    Ok(checkpoint)
+}

@@ -1,0 +1,195 @@
+//! Executes the primary's units as this master's own writes, so that they reach its replicas and
+//! files.
+
+use std::time::Duration;
+
+use anyhow::ensure;
+use slotward_commands::{CommandLookup, Flags};
+use slotward_keyspace::DbIndex;
+use slotward_regions::{Block, Entry, LinkId, Record, Scope};
+use slotward_replication::StreamParser;
+use slotward_resp::{Args, encode_command};
+use slotward_types::ReplOffset;
+use smallvec::SmallVec;
+
+use super::Follower;
+use crate::execution::apply::{Applier, ApplyError, slot_of_unit};
+use crate::node::Node;
+use crate::platform::clock;
+
+pub(super) const OUT_OF_MEMORY: &str =
+    "the primary's data does not fit: raise maxmemory, because a follower cannot evict";
+/// The number of units between yields to the thread's other tasks.
+pub(super) const UNITS_PER_YIELD: usize = 256;
+const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+pub(super) type Commands<'c> = SmallVec<[(DbIndex, Args<'c>); 4]>;
+
+/// Parses the commands of entries.
+pub(super) struct EntryParser {
+    parser: StreamParser,
+    /// The selected database, if known.
+    db: Option<u16>,
+}
+
+impl EntryParser {
+    pub(super) fn new(node: &Node) -> EntryParser {
+        EntryParser { parser: node.log_parser(ReplOffset(0), 0), db: Some(0) }
+    }
+
+    /// Parses the entries of one transaction. The parser is unusable after an error.
+    pub(super) fn parse(
+        &mut self,
+        entries: &[Entry<'_>],
+    ) -> anyhow::Result<slotward_replication::Units<'_>> {
+        let mut count = entries.len();
+        for entry in entries {
+            if self.db.take() != Some(entry.db) {
+                let mut select = Vec::new();
+                encode_command(&mut select, [b"SELECT", entry.db.to_string().as_bytes()]);
+                self.parser.feed(&select);
+                count += 1;
+            }
+            self.parser.feed(entry.commands);
+        }
+        let units = self.parser.next_units(usize::MAX)?;
+        ensure!(
+            units.len() == count,
+            "a write of the primary is malformed, or uses a database that this node lacks"
+        );
+        self.db = units.iter().last().map(|unit| unit.db);
+        Ok(units)
+    }
+}
+
+impl Follower {
+    /// Whether the log may grow. Stable inside the barrier, except for the lease.
+    pub(super) fn is_writable(&self) -> bool {
+        !self.node.pause.blocks(true)
+            && self.master.may_append()
+            && self.is_current()
+            && !self.node.loading.is_active()
+    }
+
+    /// Waits out `CLIENT PAUSE` and a lapsed lease.
+    pub(super) async fn wait_writable(&self) -> anyhow::Result<()> {
+        while !self.is_writable() {
+            ensure!(self.is_current(), "the node's role has changed");
+            self.node.replication.wake();
+            tokio::time::sleep(PAUSE_POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Lets replicas and the thread's other tasks run.
+    pub(super) async fn yield_now(&self) {
+        self.node.replication.wake();
+        tokio::task::yield_now().await;
+    }
+
+    pub(super) fn append(&self, commands: &[(DbIndex, Args<'_>)]) {
+        self.node.replication.append_timestamp(clock::unix_now());
+        self.node.replication.append(slot_of_unit(&self.node, commands), commands);
+    }
+
+    /// Applies the accepted units of a block. A unit that cannot be applied stops its slots.
+    pub(super) async fn apply_block(&self, link: LinkId, block: &Block) -> anyhow::Result<()> {
+        let (mut applier, mut parser, entries) = (
+            Applier::new(&self.worker),
+            EntryParser::new(&self.node),
+            Vec::from_iter(block.entries()),
+        );
+        // The AOF would otherwise retain the replication log without limit.
+        if let Some(error) = self.node.aof.write_error() {
+            self.stop(&entries.iter().map(|entry| entry.slot).collect(), error);
+        }
+        for (index, unit) in entries.chunk_by(|_, next| next.is_joined).enumerate() {
+            loop {
+                let mut accepted = SmallVec::<[Entry<'_>; 1]>::new();
+                for entry in unit {
+                    if self.receiver.borrow().accepts(link, entry, self.node.tenure(entry.slot))? {
+                        accepted.push(*entry);
+                    }
+                }
+                if accepted.is_empty() {
+                    break;
+                }
+                match self.apply_unit((&mut applier, &mut parser), link, &accepted).await {
+                    Ok(true) => break,
+                    Ok(false) => self.wait_writable().await?,
+                    Err(error) => {
+                        parser = EntryParser::new(&self.node);
+                        self.stop(
+                            &accepted.iter().map(|entry| entry.slot).collect(),
+                            &error.to_string(),
+                        );
+                    }
+                }
+            }
+            if (index + 1) % UNITS_PER_YIELD == 0 {
+                self.yield_now().await;
+            }
+        }
+        self.yield_now().await;
+        Ok(())
+    }
+
+    /// Returns `false`, with nothing applied, if a condition changed while waiting for the locks.
+    async fn apply_unit(
+        &self,
+        (applier, parser): (&mut Applier<'_>, &mut EntryParser),
+        link: LinkId,
+        entries: &[Entry<'_>],
+    ) -> anyhow::Result<bool> {
+        let (node, units) = (&self.node, parser.parse(entries)?);
+        let commands: Commands<'_> = units
+            .iter()
+            .flat_map(|unit| unit.commands())
+            .map(|(db, argv)| (DbIndex(db), argv))
+            .collect();
+        ApplyError::check(node, &commands)?;
+        let is_cluster = node.is_cluster();
+        for (unit, entry) in units.iter().filter(|unit| !unit.is_empty()).zip(entries) {
+            // This node must count the unit exactly as the primary did.
+            ensure!(
+                unit.commands().all(
+                    |(db, argv)| node.scope_of(is_cluster, db, argv) == Scope::Slot(entry.slot)
+                ),
+                "the primary sent a command that is not a write to its slot"
+            );
+        }
+        ensure!(!self.lacks_memory(&commands), OUT_OF_MEMORY);
+        let admit = || {
+            self.is_writable()
+                && entries.iter().all(|entry| {
+                    self.receiver.borrow().accepts(link, entry, node.tenure(entry.slot)) == Ok(true)
+                })
+        };
+        let log = |has_succeeded| {
+            if has_succeeded {
+                entries
+                    .iter()
+                    .filter_map(|entry| self.receiver.borrow_mut().on_applied(entry))
+                    .for_each(|record| node.append_record(&record));
+                self.append(&commands);
+            } else if commands.len() > 1 {
+                // Half a transaction matches no position, so the slots must be copied.
+                node.append_record(&Record::Clear(
+                    entries.iter().map(|entry| entry.slot).collect(),
+                ));
+            }
+        };
+        let is_applied = applier.apply_if(&commands, admit, log).await;
+        applier.outcome()?;
+        Ok(is_applied)
+    }
+
+    fn lacks_memory(&self, commands: &[(DbIndex, Args<'_>)]) -> bool {
+        let (node, maxmemory) = (&self.node, self.node.live.load().maxmemory);
+        let allocates = |(_, argv): &(DbIndex, Args<'_>)| matches!(node.commands.find_logged(*argv), CommandLookup::Command(id) if node.commands.info(id).flags.contains(Flags::DENYOOM));
+        maxmemory > 0
+            && node.memory_counted() > maxmemory
+            && commands.iter().any(allocates)
+            && node.measure_memory() > maxmemory
+    }
+}

@@ -1,0 +1,179 @@
+//! The follower's end of a copy. Slots are replaced only once their whole copy is in a local file.
+
+use std::rc::Rc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use anyhow::bail;
+use serde_bytes::ByteBuf;
+use slotward_keyspace::DbIndex;
+use slotward_regions::{CopyJob, Record, Scope, encode_empty};
+use slotward_resp::encode_command;
+use slotward_topology::SlotRanges;
+use slotward_types::{ReplOffset, Slot};
+
+use super::Follower;
+use super::apply::{Commands, OUT_OF_MEMORY, UNITS_PER_YIELD};
+use crate::execution::apply::{Applier, ApplyError};
+use crate::regions::protocol::{CopyHeader, Request, SourceMaster};
+use crate::regions::spool::Spool;
+use crate::regions::{RETRY_DELAY, definitions, status};
+
+/// The time for which a copy that did not fit is not requested again, unless memory is freed.
+const REFUSAL_TTL: Duration = Duration::from_secs(60);
+
+impl Follower {
+    pub(super) async fn run_copy(self: Rc<Self>, job: CopyJob, source: SourceMaster) {
+        let slots = || job.slots(|slot| self.node.tenure(slot));
+        match self.while_source_lasts(source.id, self.download(&slots(), &source)).await {
+            Ok(None) => self.stop(&slots(), OUT_OF_MEMORY),
+            Ok(Some((header, parts))) => {
+                if let Err(error) = self.install(&job, header, parts).await {
+                    self.stop(&slots(), &format!("{error:#}"));
+                }
+            }
+            Err(error) if self.is_current() => {
+                status::report(
+                    &self.node.regions.stats.link_error,
+                    format!("a copy from the primary region failed: {error:#}"),
+                );
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+            Err(_) => {}
+        }
+        self.receiver.borrow_mut().on_copy_ended(&job);
+    }
+
+    /// The slots that have keys.
+    fn used_slots(&self) -> SlotRanges {
+        let keyspace = self.node.keyspace;
+        if !self.node.is_cluster() {
+            return self.node.region_slots();
+        }
+        (0..keyspace.databases()).flat_map(|db| keyspace.used_slots(DbIndex(db))).collect()
+    }
+
+    /// Whether a copy of this size is expected to fit in place of the slots' data.
+    fn has_room(&self, slots: &SlotRanges, bytes: u64) -> bool {
+        let (maxmemory, used) = (self.node.live.load().maxmemory, self.used_slots());
+        let freed = self.node.keyspace.memory_used() / used.count().max(1) as u64
+            * used.intersection(slots).count() as u64;
+        maxmemory == 0
+            || bytes <= freed
+            || self.node.measure_memory().saturating_add(bytes - freed) <= maxmemory
+    }
+
+    /// Returns `None` if the copy does not fit in memory.
+    async fn download(
+        &self,
+        slots: &SlotRanges,
+        source: &SourceMaster,
+    ) -> anyhow::Result<Option<(CopyHeader, Spool<ByteBuf>)>> {
+        if self
+            .refused_copy
+            .get()
+            .is_some_and(|(bytes, at)| at.elapsed() < REFUSAL_TTL && !self.has_room(slots, bytes))
+        {
+            return Ok(None);
+        }
+        let (mut parts, mut connection) = (Spool::new(&self.node)?, self.connect(source).await?);
+        connection.send(&Request::Copy(self.region.clone(), slots.clone())).await?;
+        let header: CopyHeader = connection.receive_reply().await?;
+        if !self.has_room(slots, header.bytes) {
+            self.refused_copy.set(Some((header.bytes, Instant::now())));
+            return Ok(None);
+        }
+        while let Some(part) = connection.receive_reply().await? {
+            parts.write(part).await?;
+        }
+        parts.rewind()?;
+        Ok(Some((header, parts)))
+    }
+
+    async fn install(
+        &self,
+        job: &CopyJob,
+        header: CopyHeader,
+        mut parts: Spool<ByteBuf>,
+    ) -> anyhow::Result<()> {
+        let (node, _turn) = (&self.node, self.installing.lock().await);
+        let slots = node.with_ledger(|ledger, _| {
+            self.receiver.borrow().replaceable(job, &header.histories, ledger)
+        });
+        let covers = |slot| slots.contains(slot) && job.covers(slot, node.tenure(slot));
+        if slots.is_empty() {
+            return Ok(());
+        }
+        anyhow::ensure!(self.has_room(&slots, header.bytes), OUT_OF_MEMORY);
+        self.log_record(|| Record::Clear(slots.slots().filter(|slot| covers(*slot)).collect()))
+            .await?;
+        let mut deletions = Vec::new();
+        if node.is_cluster() {
+            // Replicas may have keys that a failed transaction deleted here.
+            slots.slots().for_each(|slot| encode_empty(&mut deletions, slot, None));
+        } else {
+            deletions = definitions::drop_commands(node);
+            encode_command(&mut deletions, [&b"FLUSHALL"[..]]);
+        }
+        self.apply_part(&deletions, covers).await?;
+        while let Some(part) = parts.read().await? {
+            self.apply_part(&part, covers).await?;
+        }
+        self.log_record(|| {
+            Record::Set(
+                header.histories.clone().into_iter().filter(|(slot, _)| covers(*slot)).collect(),
+            )
+        })
+        .await?;
+        node.regions.stats.slots_copied.fetch_add(slots.count() as u64, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Logs a record in a barrier action, which excludes the handoff of a slot move.
+    async fn log_record(&self, record: impl Fn() -> Record) -> anyhow::Result<()> {
+        while self
+            .node
+            .barrier
+            .run(|| self.is_writable().then(|| self.node.append_record(&record())))
+            .await
+            .is_none()
+        {
+            self.wait_writable().await?;
+        }
+        Ok(())
+    }
+
+    async fn apply_part(&self, part: &[u8], covers: impl Fn(Slot) -> bool) -> anyhow::Result<()> {
+        let (node, is_cluster) = (&self.node, self.node.is_cluster());
+        if let Some(error) = node.aof.write_error() {
+            bail!(error);
+        }
+        let (mut applier, mut parser) =
+            (Applier::new(&self.worker), node.log_parser(ReplOffset(0), 0));
+        parser.feed(part);
+        while let units = parser.next_units(UNITS_PER_YIELD)?
+            && !units.is_empty()
+        {
+            for (db, argv) in units.iter().flat_map(|unit| unit.commands()) {
+                let command = Commands::from_iter([(DbIndex(db), argv)]);
+                ApplyError::check(node, &command)?;
+                let Scope::Slot(slot) = node.scope_of(is_cluster, db, argv) else {
+                    bail!("a copy has a command that is not a write to one slot")
+                };
+                let log = |has_succeeded| {
+                    if has_succeeded {
+                        self.append(&command)
+                    }
+                };
+                while !applier.apply_if(&command, || self.is_writable() && covers(slot), log).await
+                    && covers(slot)
+                {
+                    self.wait_writable().await?;
+                }
+                applier.outcome()?;
+            }
+            self.yield_now().await;
+        }
+        Ok(())
+    }
+}

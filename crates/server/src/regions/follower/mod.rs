@@ -1,0 +1,208 @@
+//! A follower's master: keeps a link to each source master of its slots, and starts copies.
+//!
+//! **Invariant:** tasks end by themselves and are never aborted, so no unit is applied in part.
+
+mod apply;
+mod copy;
+mod link;
+mod surplus;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Instant;
+
+use anyhow::bail;
+use slotward_regions::status::Progress;
+use slotward_regions::{LinkId, Receiver, Region};
+use slotward_topology::SlotRanges;
+use slotward_types::NodeId;
+use tokio::task::{JoinHandle, spawn_local};
+use tokio::time::sleep;
+
+use super::connection::Connection;
+use super::master::{Master, OwnershipWatch};
+use super::protocol::SourceMaster;
+use super::{TICK, dial};
+use crate::execution::worker::Worker;
+use crate::node::Node;
+use crate::platform::clock;
+use crate::services::regions::Freshness;
+
+/// Maximum number of slots per copy. A failed copy is repeated as a whole.
+const COPY_SLOTS_MAX: usize = 1024;
+
+/// The follower's state, for one epoch and term.
+pub(super) struct Follower {
+    worker: Rc<Worker>,
+    node: Arc<Node>,
+    master: Master,
+    region: Region,
+    receiver: RefCell<Receiver>,
+    sources: RefCell<Vec<SourceMaster>>,
+    ownership: RefCell<OwnershipWatch>,
+    /// The slots that the receiver knows.
+    owned: RefCell<SlotRanges>,
+    /// The size of the last copy that did not fit, and when it was refused.
+    refused_copy: Cell<Option<(u64, Instant)>>,
+    /// Copies are installed one at a time, so that each sees the memory of the previous ones.
+    installing: tokio::sync::Mutex<()>,
+    /// The last logged reason for stopping slots.
+    last_stop: RefCell<Vec<String>>,
+}
+
+impl Follower {
+    pub(super) fn start(worker: &Rc<Worker>, master: &Master, region: &Region) -> Rc<Follower> {
+        let follower = Rc::new(Follower {
+            worker: worker.clone(),
+            node: master.node.clone(),
+            master: master.clone(),
+            region: region.clone(),
+            receiver: RefCell::default(),
+            sources: RefCell::default(),
+            ownership: RefCell::default(),
+            owned: RefCell::default(),
+            refused_copy: Cell::default(),
+            installing: tokio::sync::Mutex::default(),
+            last_stop: RefCell::default(),
+        });
+        spawn_local(follower.clone().run());
+        follower
+    }
+
+    pub(super) fn is_current(&self) -> bool {
+        self.master.is_current()
+            && self
+                .node
+                .regions
+                .region()
+                .is_some_and(|own| (own.pair, own.term) == (self.region.pair, self.region.term))
+    }
+
+    pub(super) fn set_sources(&self, sources: Vec<SourceMaster>) {
+        self.sources.replace(sources);
+    }
+
+    async fn run(self: Rc<Self>) {
+        let (mut links, mut copies) =
+            (BTreeMap::<NodeId, JoinHandle<()>>::new(), Vec::<JoinHandle<()>>::new());
+        let (stats, mut link_ids) = (&self.node.regions.stats, (0..).map(LinkId));
+        while self.is_current() {
+            self.update_ownership();
+            links.retain(|_, task| !task.is_finished());
+            copies.retain(|task| !task.is_finished());
+            let progress = self.receiver.borrow().progress();
+            let copies_max = if progress.copying > 0 {
+                self.node.live.load().settings.region_connections as usize
+            } else {
+                0
+            };
+            for source in self
+                .sources
+                .borrow()
+                .iter()
+                .filter(|source| source.slots.intersects(&self.owned.borrow()))
+            {
+                links.entry(source.id).or_insert_with(|| {
+                    spawn_local(
+                        self.clone().run_link(
+                            link_ids.next().expect("the range is endless"),
+                            source.clone(),
+                        ),
+                    )
+                });
+                while copies.len() < copies_max
+                    && let Some(job) =
+                        self.receiver.borrow_mut().next_copy(&source.slots, COPY_SLOTS_MAX)
+                {
+                    copies.push(spawn_local(self.clone().run_copy(job, source.clone())));
+                }
+            }
+            self.publish(progress);
+            sleep(TICK).await;
+        }
+        (*stats.progress.lock(), *stats.link_error.lock()) = Default::default();
+    }
+
+    fn publish(&self, progress: Progress) {
+        let (stats, logged) = (
+            &self.node.regions.stats,
+            self.last_stop.replace(progress.stopped.keys().cloned().collect()),
+        );
+        for (why, slots) in progress.stopped.iter().filter(|(why, _)| !logged.contains(why)) {
+            tracing::error!("{} slots have stopped following: {why}", slots.count());
+        }
+        if progress.streaming == self.owned.borrow().count() {
+            *stats.link_error.lock() = None;
+        }
+        *stats.progress.lock() = progress;
+    }
+
+    fn update_ownership(&self) {
+        if self.ownership.borrow_mut().has_changed(&self.node) {
+            let (all, mut owned) = (self.node.region_slots(), SlotRanges::new());
+            self.receiver
+                .borrow_mut()
+                .on_ownership(&all, |slot| self.node.tenure(slot).inspect(|_| owned.insert(slot)));
+            self.owned.replace(owned);
+        }
+    }
+
+    /// Keeps the previous bound while a slot has none: it does not cover that slot.
+    fn publish_freshness(&self) {
+        if let Some(as_of) = self.receiver.borrow().oldest(clock::boot_now()) {
+            let freshness = Freshness {
+                as_of,
+                slots: self.owned.borrow().clone(),
+                epoch: self.master.role.epoch(),
+                term: self.region.term,
+            };
+            self.node.regions.freshness.store(Some(Arc::new(freshness)));
+        }
+    }
+
+    /// The owned slots that this source master serves, if there are any.
+    fn slots_from(&self, id: NodeId) -> Option<SlotRanges> {
+        let slots = self
+            .sources
+            .borrow()
+            .iter()
+            .find(|source| source.id == id)?
+            .slots
+            .intersection(&self.owned.borrow());
+        (self.is_current() && !slots.is_empty()).then_some(slots)
+    }
+
+    async fn connect(&self, source: &SourceMaster) -> anyhow::Result<Connection> {
+        let region = self.node.regions.region();
+        dial::peer(
+            &self.node,
+            region.as_deref().unwrap_or(&self.region),
+            Some(source.id),
+            source.announced.clone(),
+        )
+        .await
+    }
+
+    /// Awaits network I/O, unless the source is replaced first.
+    async fn while_source_lasts<T>(
+        &self,
+        id: NodeId,
+        io: impl Future<Output = anyhow::Result<T>>,
+    ) -> anyhow::Result<T> {
+        let replaced = async {
+            while self.slots_from(id).is_some() {
+                sleep(TICK).await;
+            }
+        };
+        tokio::select! {
+            result = io => result,
+            () = replaced => bail!("the slots have a new master"),
+        }
+    }
+
+    fn stop(&self, slots: &SlotRanges, why: &str) {
+        self.receiver.borrow_mut().stop(clock::boot_now(), slots, why);
+    }
+}

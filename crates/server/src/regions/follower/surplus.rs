@@ -1,0 +1,56 @@
+//! Saves the writes that the primary lacks to rollback files, before their slots are replaced.
+
+use std::rc::Rc;
+
+use slotward_regions::{Block, Divergence};
+
+use super::Follower;
+use super::apply::EntryParser;
+use crate::node::Node;
+use crate::persistence::rollback::{self, Cause, RollbackWriter};
+use crate::regions::backfill;
+use crate::regions::spool::Spool;
+
+impl Follower {
+    pub(super) async fn save_surplus(self: Rc<Self>, mut divergence: Divergence) {
+        match self.write_rollback_files(&mut divergence).await {
+            Ok(()) => self.node.with_ledger(|ledger, _| {
+                self.receiver.borrow_mut().on_saved(&divergence.job, ledger)
+            }),
+            Err(error) => self
+                .stop(&divergence.job.slots(|slot| self.node.tenure(slot)), &format!("{error:#}")),
+        }
+    }
+
+    async fn write_rollback_files(
+        &self,
+        Divergence { job, surplus, unrelated }: &mut Divergence,
+    ) -> anyhow::Result<()> {
+        let (node, mut blocks) = (&self.node, Spool::<Block>::new(&self.node)?);
+        // The same positions give the same name, so that a retry writes no second file.
+        let slots = job.slots(|slot| node.tenure(slot));
+        let label = format!(
+            "term-{}-{:08x}",
+            self.region.term,
+            node.with_ledger(|ledger, _| ledger.checkpoint(&slots).hash()) >> 32
+        );
+        backfill::search(node, surplus, &mut async |block| blocks.write(block).await).await?;
+        blocks.rewind()?;
+        let add_units = |node: &Node, out: &mut RollbackWriter| {
+            let mut parser = EntryParser::new(node);
+            for block in blocks.into_blocking_iter() {
+                for entry in block?.entries() {
+                    parser.parse(&[entry])?.iter().try_for_each(|unit| out.add(&unit))?;
+                }
+            }
+            Ok(true)
+        };
+        rollback::save_commands(node, (Cause::Region, &label), add_units).await?;
+        unrelated.extend(&surplus.slots());
+        if unrelated.is_empty() {
+            Ok(())
+        } else {
+            rollback::save_replaced(node, &label, unrelated).await
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! This node as its shard's master, for one epoch.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use anyhow::ensure;
+use slotward_regions::{Region, is_replicated};
+use slotward_topology::SlotMap;
+use slotward_types::{Epoch, ReplOffset};
+
+use crate::node::Node;
+use crate::node::role::RoleWord;
+use crate::services::pause::Paused;
+use crate::services::regions::Gate;
+
+const ACK_POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// The node, and the role that a task was started in.
+#[derive(Clone)]
+pub(super) struct Master {
+    pub(super) node: Arc<Node>,
+    pub(super) role: RoleWord,
+}
+
+impl Master {
+    pub(super) fn new(node: &Arc<Node>) -> anyhow::Result<Master> {
+        let role = node.role.load();
+        ensure!(
+            role.is_master()
+                && role.is_managed()
+                && role.epoch() > Epoch(0)
+                && node.role.holds_lease(role),
+            "the node is not a serving master"
+        );
+        Ok(Master { node: node.clone(), role })
+    }
+
+    /// Whether the epoch lasts.
+    pub(super) fn is_current(&self) -> bool {
+        self.node.role.load() == self.role
+    }
+
+    /// Whether the master holds its lease and is not handing over.
+    pub(super) fn may_append(&self) -> bool {
+        self.node.pause.hold_mode() == Paused::Nothing && self.node.role.may_reply(self.role)
+    }
+
+    /// Fails unless the master may send data to this follower.
+    pub(super) fn ensure_serves(&self, follower: &Region) -> anyhow::Result<()> {
+        ensure!(self.is_current(), "the shard has a new master");
+        ensure!(
+            self.node.regions.region().is_some_and(|region| region.serves(follower)),
+            "the other region is not the primary"
+        );
+        Ok(())
+    }
+
+    /// Waits until the in-sync set holds the log up to `end` (rule 1).
+    pub(super) async fn wait_replicated(&self, end: ReplOffset) -> anyhow::Result<()> {
+        let node = &self.node;
+        loop {
+            let is_held = is_replicated(end, node.in_sync.status(end).0);
+            ensure!(self.is_current(), "the shard has a new master");
+            if is_held && node.role.may_reply(self.role) {
+                return Ok(());
+            }
+            // Replicas would otherwise acknowledge only with the next lease renewal. The stored
+            // offset is beyond the log after a full sync.
+            let offset = node.replication.offset().0;
+            if !is_held
+                && !(end.0..=offset).contains(&node.regions.ack_requested.load(Ordering::Relaxed))
+            {
+                node.regions.ack_requested.store(offset, Ordering::Relaxed);
+                let master = self.clone();
+                node.spawn_on_applier(async move |worker| {
+                    let _barrier = worker.participant.enter();
+                    if master.may_append() {
+                        master.node.replication.request_acks();
+                    }
+                });
+            }
+            tokio::time::sleep(ACK_POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// Detects that slots may have arrived or left.
+#[derive(Default)]
+pub(super) struct OwnershipWatch(Option<(Arc<SlotMap>, Gate)>);
+
+impl OwnershipWatch {
+    pub(super) fn has_changed(&mut self, node: &Node) -> bool {
+        let (map, gate) = (node.slot_map.load_full(), node.regions.gate());
+        self.0
+            .replace((map.clone(), gate))
+            .is_none_or(|(old_map, old_gate)| !Arc::ptr_eq(&old_map, &map) || old_gate != gate)
+    }
+}

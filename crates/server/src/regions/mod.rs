@@ -1,0 +1,164 @@
+//! Replication between regions (docs/internals/cross-region.md): sockets, files and timers around the
+//! state machines of `slotward_regions`.
+//!
+//! `region-port` is served on its own thread. A follower's master applies units on the applier
+//! thread, which it shares with slot moves.
+
+mod backfill;
+mod connection;
+mod copy;
+mod definitions;
+mod dial;
+mod exchange;
+mod follower;
+mod master;
+mod members;
+mod pairing;
+mod protocol;
+mod replica;
+mod serve;
+mod source;
+mod spool;
+mod status;
+
+use std::net::TcpListener;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use slotward_regions::Region;
+use tokio::task::{JoinHandle, spawn_local};
+
+pub(crate) use dial::own_endpoint;
+use master::Master;
+pub(crate) use pairing::{FollowOptions, follow, switch, unfollow};
+pub(crate) use status::{info, peer_status, region_status};
+
+use crate::execution::worker::Worker;
+use crate::node::Node;
+use crate::services::regions::Mode;
+
+/// The interval of probes and of checks for a new role.
+const TICK: Duration = Duration::from_millis(40);
+/// The delay before a failed connection is opened again.
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+/// The interval at which units are counted and written.
+const LOG_INTERVAL: Duration = Duration::from_millis(10);
+/// The time after which a follower abandons a planned switch.
+const SWITCH_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time after which a yielding primary refuses writes instead of pausing them.
+const PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// Starts serving `region-port`, and following the region's role. Call after loading the data.
+///
+/// # Errors
+/// If the certificates cannot be loaded.
+pub(crate) fn start(node: &Arc<Node>, listeners: Option<Vec<TcpListener>>) -> anyhow::Result<()> {
+    node.start_counting();
+    node.spawn_on_applier(supervise);
+    listeners.map_or(Ok(()), |listeners| serve::start(node, listeners))
+}
+
+/// Completes the region log at shutdown.
+pub(crate) fn finish(node: &Node) {
+    if node.regions.is_counting() {
+        node.count_units();
+        write_log(node);
+    }
+}
+
+fn write_log(node: &Node) {
+    node.regions.log.flush(&node.live.load_full().settings);
+}
+
+/// Runs `work` periodically on its own thread, while the node keeps positions.
+fn keep_running(
+    node: &Arc<Node>,
+    thread: &mut Option<std::thread::JoinHandle<()>>,
+    name: &str,
+    work: fn(&Node),
+) {
+    if !node.regions.is_counting() || thread.as_ref().is_some_and(|thread| !thread.is_finished()) {
+        return;
+    }
+    let node = node.clone();
+    let run = move || {
+        while node.regions.is_counting() {
+            work(&node);
+            std::thread::sleep(LOG_INTERVAL);
+        }
+        work(&node);
+    };
+    *thread = std::thread::Builder::new()
+        .name(name.to_owned())
+        .spawn(run)
+        .inspect_err(|error| tracing::error!("cannot start the {name} thread: {error}"))
+        .ok();
+}
+
+/// Starts the tasks of the current role. Each ends by itself when its role does.
+async fn supervise(worker: Rc<Worker>) {
+    let (node, mut changed) = (&worker.node, worker.node.regions.changed.subscribe());
+    let (mut counting, mut writing) = (None, None);
+    let (mut task, mut state, mut since) = (None::<JoinHandle<()>>, None, Instant::now());
+    loop {
+        keep_running(node, &mut counting, "region-count", |node| _ = node.count_units());
+        keep_running(node, &mut writing, "region-log", write_log);
+        let region = node.regions.region();
+        let current = region.as_ref().map(|region| (region.term, region.role, region.attempt));
+        if std::mem::replace(&mut state, current) != current {
+            since = Instant::now();
+        }
+        maintain(node, region.clone(), since.elapsed()).await;
+        if let Some(region) = &region
+            && task.as_ref().is_none_or(JoinHandle::is_finished)
+        {
+            task = match Master::new(node) {
+                Ok(master) => Some(spawn_local(exchange::run(worker.clone(), master, region.pair))),
+                Err(_) => Some(spawn_local(replica::track_freshness(node.clone()))),
+            };
+        }
+        tokio::select! {
+            _ = changed.changed() => {}
+            () = tokio::time::sleep(TICK), if region.is_some() || node.regions.is_counting() => {}
+        }
+    }
+}
+
+/// Handles timeouts of a state that has lasted for `age`, and slots or data from elsewhere.
+async fn maintain(node: &Arc<Node>, region: Option<Arc<Region>>, age: Duration) {
+    let (mode, master) = (|| node.regions.gate().mode(), Master::new(node).ok());
+    let is_overdue =
+        || age > PAUSE_MAX && mode() == Mode::Paused && node.regions.region() == region;
+    run_if(node, is_overdue, || node.set_region_mode(Mode::Undecided)).await;
+    // Slots that were assigned without a move.
+    let has_new_slots = || {
+        mode() == Mode::Primary
+            && master.as_ref().is_some_and(Master::may_append)
+            && !node.incomplete_slots().is_empty()
+    };
+    run_if(node, has_new_slots, || node.start_histories(node.incomplete_slots())).await;
+    // A server without sentinels that has loaded or replicated a region's data.
+    let is_standalone = || {
+        let role = node.role.load();
+        role.is_master()
+            && !role.is_managed()
+            && node.live.load().settings.replicaof.is_none()
+            && node.regions.is_counting()
+    };
+    run_if(node, is_standalone, || node.log_region_role()).await;
+    if age > SWITCH_TIMEOUT && master.is_some() {
+        let abandon =
+            |current: &Region| current.on_timeout().filter(|_| Some(current) == region.as_deref());
+        if let Err(error) = pairing::transition(node, abandon).await {
+            tracing::debug!("cannot abandon the switch: {error:#}");
+        }
+    }
+}
+
+/// Runs a barrier action, if the condition holds before and inside the barrier.
+async fn run_if(node: &Node, condition: impl Fn() -> bool, action: impl FnOnce()) {
+    if condition() {
+        node.barrier.run(|| condition().then(action)).await;
+    }
+}

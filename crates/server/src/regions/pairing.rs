@@ -1,0 +1,315 @@
+//! Changes of the region's state in the Raft log: `follow`, `unfollow` and `switch`.
+
+use std::sync::Arc;
+
+use anyhow::{Context, bail, ensure};
+use slotward_commands::CmdError;
+use slotward_keyspace::DbIndex;
+use slotward_regions::status::NodeStatus;
+use slotward_regions::{Region, Regions, Resync, Role};
+use slotward_topology::SharedStateKind;
+use slotward_types::host_port;
+use tokio::time::timeout;
+
+use super::exchange::ADDRESSES_MAX;
+use super::protocol::{Hello, NodeFacts, Request};
+use super::status::{self, PEER_TIMEOUT};
+use super::{dial, members};
+use crate::cluster::control::{self, update_shared_state};
+use crate::node::Node;
+use crate::platform::memory::human_bytes;
+use crate::platform::random::random_bytes;
+
+pub(super) const NO_REGION: &str = "there is no second region: slotward cluster follow adds one";
+/// Maximum lag at which a planned switch starts, since writes pause for at least as long.
+const SWITCH_LAG_MS_MAX: u64 = 2000;
+
+/// The arguments of `SLOTWARD FOLLOW`.
+#[derive(Debug, Default)]
+pub(crate) struct FollowOptions {
+    pub(crate) sources: Vec<String>,
+    pub(crate) with_users: bool,
+    /// Whether data that the primary lacks may be discarded.
+    pub(crate) replace: bool,
+}
+
+/// The region's latest state, which the node may not have applied yet.
+pub(super) fn committed(node: &Node) -> Option<Region> {
+    let map = node.slot_map.load();
+    Regions::of_node(map.topology(), map.me()?)
+}
+
+/// Returns this region's state, if `peer` is the other region of its pair.
+pub(super) fn ensure_paired(node: &Node, peer: &Region) -> anyhow::Result<Region> {
+    committed(node).filter(|own| own.is_peer(peer)).with_context(|| format!("the node is not paired with region {}: it was unfollowed, or belongs to another cluster", peer.name))
+}
+
+/// Replaces the region's state. `edit` is called again after a conflict.
+async fn update(
+    node: &Node,
+    by: String,
+    edit: impl Fn(Option<Region>) -> anyhow::Result<Option<Region>>,
+) -> anyhow::Result<()> {
+    let kind = node
+        .kind()
+        .filter(|_| control::has_sentinels(node))
+        .context("the node has no sentinels, which regions need")?;
+    let next = || {
+        let map = node.slot_map.load();
+        let mut regions = Regions::of(map.topology());
+        let next = edit(regions.0.remove(&kind))
+            .map_err(|error| CmdError::Other(error.to_string().into()))?;
+        regions.0.extend(next.map(|region| (kind.clone(), region)));
+        Ok((map.topology().regions.version, regions.encode(), ()))
+    };
+    Ok(update_shared_state(node, by, SharedStateKind::Regions, next).await?)
+}
+
+/// Commits the state that `step` returns, if any. Returns whether it did.
+pub(super) async fn transition(
+    node: &Node,
+    step: impl Fn(&Region) -> Option<Region>,
+) -> anyhow::Result<bool> {
+    transition_by(node, String::new(), step).await
+}
+
+async fn transition_by(
+    node: &Node,
+    by: String,
+    step: impl Fn(&Region) -> Option<Region>,
+) -> anyhow::Result<bool> {
+    let is_due = || committed(node).as_ref().and_then(&step).is_some();
+    if !is_due() {
+        return Ok(false);
+    }
+    match update(node, by, |own| {
+        own.as_ref().and_then(&step).map(Some).context("the region's state has changed")
+    })
+    .await
+    {
+        // Another node has taken the step.
+        Err(_) if !is_due() => Ok(false),
+        result => result.map(|()| true),
+    }
+}
+
+pub(super) async fn pair(node: &Node, by: String, state: &Region) -> anyhow::Result<()> {
+    update(node, by, |own| match own {
+        None => Ok(Some(state.clone())),
+        Some(Region { name, peer_name, .. }) => bail!("region {name} is already paired with {peer_name}: run slotward cluster unfollow on it first"),
+    }).await
+}
+
+pub(super) async fn unpair(node: &Node, follower: &Region) -> anyhow::Result<()> {
+    update(node, format!("region {}", follower.name), |own| {
+        Ok(own.filter(|own| !own.is_peer(follower)))
+    })
+    .await
+}
+
+pub(super) fn node_facts(node: &Node) -> NodeFacts {
+    let (live, databases) = (node.live.load(), node.keyspace.databases());
+    NodeFacts {
+        id: node.slot_map.load().me(),
+        address: String::new(),
+        announced: dial::own_endpoint(node).announced,
+        region_name: live.settings.region_name.clone(),
+        is_cluster: node.is_cluster(),
+        is_master: node.role.load().is_master(),
+        has_data: (0..databases).any(|db| node.keyspace.dbsize(DbIndex(db)) > 0)
+            || node.scripts.functions.load().libraries() > 0
+            || !node.search.all().is_empty(),
+        slots: node.shard_slots(),
+        databases,
+        bulk_bytes_max: live.settings.proto_max_bulk_len,
+        data_bytes: node.keyspace.memory_used(),
+        maxmemory: live.maxmemory,
+    }
+}
+
+/// The facts of all nodes. Fails with the name of each node that cannot take part.
+pub(super) async fn region_facts(node: &Arc<Node>) -> anyhow::Result<Vec<NodeFacts>> {
+    ensure!(control::has_sentinels(node), "the node has no sentinels, which regions need");
+    dial::tls(node)?;
+    let owned: usize = members::masters(node).iter().map(|master| master.slots.count()).sum();
+    ensure!(owned == node.region_slots().count(), "not all slots have a master");
+    let (members, mut facts, mut problems) = (members::all(node), Vec::new(), Vec::new());
+    for (reply, member) in
+        members::call_each(node, &members, Request::NodeFacts).await.into_iter().zip(members)
+    {
+        match reply {
+            Ok(reply) => facts.push(NodeFacts { address: member.address, ..reply }),
+            Err(error) => problems.push(format!("{}: {error:#}", member.address)),
+        }
+    }
+    ensure!(problems.is_empty(), "{}", problems.join("; "));
+    Ok(facts)
+}
+
+/// Checks that a node can hold its part of the source's data.
+fn check_follower(own: &NodeFacts, sources: &[NodeFacts], replace: bool) -> anyhow::Result<()> {
+    let (address, mut bytes) = (&own.address, 0);
+    for source in sources {
+        ensure!(own.id != source.id, "a region cannot follow itself");
+        ensure!(
+            own.is_cluster == source.is_cluster,
+            "a cluster can only follow a cluster, and a non-clustered group only such a group"
+        );
+        ensure!(
+            own.databases == source.databases,
+            "{address} has {} databases, but the source has {}",
+            own.databases,
+            source.databases
+        );
+        ensure!(
+            own.bulk_bytes_max >= source.bulk_bytes_max,
+            "{address} has a lower proto-max-bulk-len than the source ({})",
+            source.bulk_bytes_max
+        );
+        if source.is_master {
+            bytes += source.data_bytes / source.slots.count().max(1) as u64
+                * source.slots.intersection(&own.slots).count() as u64;
+        }
+    }
+    ensure!(
+        own.maxmemory == 0 || bytes < own.maxmemory,
+        "{address} needs about {} for its slots, but its maxmemory is {}",
+        human_bytes(bytes),
+        human_bytes(own.maxmemory)
+    );
+    ensure!(
+        replace || !own.has_data,
+        "{address} has keys, functions or indexes: --replace discards them"
+    );
+    Ok(())
+}
+
+/// Makes this region a follower. In a follower, changes the primary's addresses or resumes
+/// diverged slots.
+pub(crate) async fn follow(
+    node: &Arc<Node>,
+    by: String,
+    options: FollowOptions,
+) -> anyhow::Result<()> {
+    ensure!(
+        options.sources.len() <= ADDRESSES_MAX,
+        "at most {ADDRESSES_MAX} source addresses are allowed"
+    );
+    for address in &options.sources {
+        host_port::parse(address).with_context(|| format!("{address:?} is not HOST:PORT"))?;
+    }
+    if let Some(region) = committed(node) {
+        return follow_again(node, by, region, options).await;
+    }
+    ensure!(!options.sources.is_empty(), "the source's address is missing");
+    let own = region_facts(node).await.context("this region is not ready")?;
+    let mut connection = dial::any(node, &options.sources, Hello { target: None, from: None })
+        .await
+        .context("cannot reach the source's region-port")?;
+    let sources: Vec<NodeFacts> =
+        connection.call(&Request::RegionFacts).await.context("the source is not ready")?;
+    own.iter().try_for_each(|own| check_follower(own, &sources, options.replace))?;
+    let names = [&sources, &own].map(|nodes| {
+        let names = nodes
+            .iter()
+            .map(|node| &*node.region_name)
+            .chain(nodes.iter().map(|node| &*node.address));
+        names.into_iter().find(|name| !name.is_empty()).unwrap_or_default()
+    });
+    ensure!(names[0] != names[1], "both regions are named {}: set region-name", names[0]);
+    // JSON readers keep 53 bits of a number.
+    let [mut primary, mut follower] =
+        Region::pair(u64::from_le_bytes(random_bytes()) >> 11, names, options.with_users);
+    [primary.peer_addresses, follower.peer_addresses] = [&own, &sources].map(|nodes| {
+        std::collections::BTreeSet::from_iter(nodes.iter().map(|node| node.announced.clone()))
+            .into_iter()
+            .take(ADDRESSES_MAX)
+            .collect()
+    });
+    follower.seeds = options.sources;
+    // Older sentinels refuse the entry. Find that out before the source changes.
+    update(node, by.clone(), Ok).await?;
+    connection.call::<()>(&Request::Pair(primary)).await.context("the source refuses")?;
+    pair(node, by, &follower)
+        .await
+        .context("run slotward cluster unfollow on the source, then try again")
+}
+
+async fn follow_again(
+    node: &Arc<Node>,
+    by: String,
+    region: Region,
+    options: FollowOptions,
+) -> anyhow::Result<()> {
+    ensure!(
+        region.role.is_follower(),
+        "region {} is the primary of {}: run slotward cluster switch on that one, or unfollow",
+        region.name,
+        region.peer_name
+    );
+    ensure!(
+        region.with_users || !options.with_users,
+        "users cannot be added later: unfollow, then follow again"
+    );
+    if !options.sources.is_empty() {
+        let hello = Hello { target: None, from: Some(region.clone()) };
+        dial::any(node, &options.sources, hello)
+            .await
+            .with_context(|| format!("this region already follows {}", region.peer_name))?;
+    }
+    let step = |own: &Region| {
+        let mut next = own.clone();
+        if options.replace {
+            next.resync = Resync::Replace;
+        }
+        if !options.sources.is_empty() {
+            next.seeds.clone_from(&options.sources);
+        }
+        (own.term == region.term && next != *own).then_some(next)
+    };
+    transition_by(node, by, step).await.map(drop)
+}
+
+/// Makes this region independent. A follower also releases its primary, and returns whether that
+/// succeeded. A primary's follower stays read-only.
+pub(crate) async fn unfollow(node: &Arc<Node>, by: String) -> anyhow::Result<bool> {
+    let region = committed(node).context(NO_REGION)?;
+    update(node, by, |_| Ok(None)).await?;
+    let release = async {
+        dial::peer(node, &region, None, None)
+            .await?
+            .call::<()>(&Request::Unpair(region.clone()))
+            .await
+    };
+    Ok(region.role.is_follower() && matches!(timeout(PEER_TIMEOUT, release).await, Ok(Ok(()))))
+}
+
+/// Starts a planned switch, or performs a forced one.
+pub(crate) async fn switch(node: &Arc<Node>, by: String, force: bool) -> anyhow::Result<()> {
+    let status = status::region_status(node).await;
+    let region = status.region.context(NO_REGION)?;
+    ensure!(region.role != Role::Primary, "region {} is already the primary", region.name);
+    ensure!(force || region.role == Role::Following, "a switch is already in progress");
+    for NodeStatus { shard, incomplete, lag_ms, progress, error, slots, .. } in &status.masters {
+        ensure!(
+            *incomplete == 0 || !region.role.is_follower(),
+            "{shard} has not copied {incomplete} slots yet: wait, or accept incomplete data with slotward cluster unfollow"
+        );
+        let why = progress
+            .stopped
+            .keys()
+            .next()
+            .or(error.as_ref())
+            .map_or(String::new(), |why| format!(" ({why})"));
+        ensure!(
+            force
+                || (progress.streaming == *slots
+                    && lag_ms.is_some_and(|lag| lag <= SWITCH_LAG_MS_MAX)),
+            "{shard} has not caught up with the primary{why}"
+        );
+    }
+    let step = |own: &Region| {
+        if force { own.force() } else { own.claim() }.filter(|_| own.term == region.term)
+    };
+    transition_by(node, by, step).await.map(drop)
+}

@@ -1,0 +1,157 @@
+//! The primary's end of a link.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use slotward_regions::{
+    Backfill, Histories, Region, Sender, Subscription, Tenure, ToFollower, ToSource,
+};
+use slotward_topology::SlotRanges;
+use slotward_types::Slot;
+
+use super::backfill;
+use super::connection::Connection;
+use super::master::{Master, OwnershipWatch};
+use crate::services::regions::execution::positions::LogEnd;
+use crate::services::regions::log::LoggedBlock;
+
+struct Link<'c> {
+    master: Master,
+    connection: &'c mut Connection,
+    follower: Region,
+    sender: Sender,
+    tenures: BTreeMap<Slot, Tenure>,
+    ownership: OwnershipWatch,
+    /// The replication offset up to which units are sent.
+    offset: Arc<AtomicU64>,
+}
+
+/// Serves a follower's master until the connection, the epoch or the term ends.
+pub(super) async fn serve(
+    master: Master,
+    connection: &mut Connection,
+    follower: Region,
+) -> anyhow::Result<Infallible> {
+    let (node, end) = (master.node.clone(), master.node.count_units());
+    let offset = Arc::new(AtomicU64::new(end.offset.0));
+    {
+        let mut offsets = node.regions.stats.link_offsets.lock();
+        offsets.retain(|offset| offset.strong_count() > 0);
+        offsets.push(Arc::downgrade(&offset));
+    }
+    let mut link = Link {
+        master,
+        connection,
+        follower,
+        sender: Sender::new(end.block),
+        tenures: BTreeMap::new(),
+        ownership: OwnershipWatch::default(),
+        offset,
+    };
+    loop {
+        tokio::select! {
+            message = link.connection.receive() => link.on_message(message?).await?,
+            block = node.regions.log.block(link.sender.next_block()) => link.on_block(block).await?,
+        }
+        // Another master may already be writing to a slot that is being handed off.
+        let has_all_writes = !node.moves.is_handing_off() && link.master.may_append();
+        link.release_moved_slots().await?;
+        if has_all_writes && let Some(answer) = link.sender.answer() {
+            link.send(answer).await?;
+        }
+    }
+}
+
+impl Link<'_> {
+    async fn send(&self, message: ToFollower) -> anyhow::Result<()> {
+        self.master.ensure_serves(&self.follower)?;
+        let bytes = if let ToFollower::Units(block) = &message { block.len() } else { 0 };
+        self.connection.reply_with_data(&message, bytes).await
+    }
+
+    async fn on_message(&mut self, message: ToSource) -> anyhow::Result<()> {
+        self.master.ensure_serves(&self.follower)?;
+        match message {
+            ToSource::Subscribe(request) => self.subscribe(&request).await?,
+            ToSource::Unsubscribe(slots) => drop(self.sender.unsubscribe(&slots)),
+            ToSource::Probe(sent) => {
+                let (offset, end) = (
+                    self.master.node.replication.last_write_offset(),
+                    self.master.node.count_units(),
+                );
+                if end.block == self.sender.next_block() {
+                    self.offset.store(offset.0, Ordering::Relaxed);
+                }
+                self.sender.on_probe(sent, end.block);
+            }
+        }
+        Ok(())
+    }
+
+    fn is_owned(&self, slot: Slot) -> bool {
+        self.master.node.tenure(slot).is_some_and(|tenure| self.tenures.get(&slot) == Some(&tenure))
+    }
+
+    /// The replicated histories of those of the slots that have stayed here.
+    async fn histories(&self, slots: &SlotRanges) -> anyhow::Result<(Histories, LogEnd)> {
+        let (mut histories, end) =
+            self.master.node.with_ledger(|ledger, end| (ledger.histories(slots), end));
+        histories.retain(|slot, _| self.is_owned(*slot));
+        self.master.wait_replicated(end.offset).await?;
+        Ok((histories, end))
+    }
+
+    async fn subscribe(&mut self, request: &Subscription) -> anyhow::Result<()> {
+        let slots = request.slots();
+        self.tenures
+            .extend(slots.slots().filter_map(|slot| Some((slot, self.master.node.tenure(slot)?))));
+        let (histories, end) = self.histories(&slots).await?;
+        let (reply, wanted) = self.sender.subscribe(request, &histories, end.block);
+        self.send(reply).await?;
+        self.backfill(wanted).await
+    }
+
+    async fn backfill(&mut self, mut wanted: Backfill) -> anyhow::Result<()> {
+        backfill::search(&self.master.node, &mut wanted, &mut async |block| {
+            self.send(ToFollower::Units(block)).await
+        })
+        .await?;
+        let Some(missing) = self.sender.end_backfill(&wanted) else { return Ok(()) };
+        tracing::warn!(
+            advice = "raise region-log-size",
+            "no region log has the next writes of {} slots: the follower copies them",
+            wanted.slots().count()
+        );
+        self.send(missing).await
+    }
+
+    async fn on_block(&mut self, block: Option<LoggedBlock>) -> anyhow::Result<()> {
+        let end = if let Some((block, end)) = block.as_deref() {
+            self.master.wait_replicated(*end).await?;
+            self.release_moved_slots().await?;
+            for message in self.sender.on_block(block) {
+                self.send(message).await?;
+            }
+            *end
+        } else {
+            let (histories, end) = self.histories(self.sender.slots()).await?;
+            let wanted = self.sender.skip_to(&histories, end.block);
+            self.backfill(wanted).await?;
+            end.offset
+        };
+        self.offset.store(end.0, Ordering::Relaxed);
+        Ok(())
+    }
+
+    async fn release_moved_slots(&mut self) -> anyhow::Result<()> {
+        if self.ownership.has_changed(&self.master.node) {
+            let moved = self.sender.slots().slots().filter(|slot| !self.is_owned(*slot)).collect();
+            if let Some(moved) = self.sender.unsubscribe(&moved) {
+                self.send(ToFollower::Moved(moved)).await?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,182 @@
+//! The node's state for replication between regions. The links are in `crate::regions`.
+
+pub(crate) mod execution;
+pub(crate) mod log;
+pub(crate) mod segments;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
+
+use arc_swap::{ArcSwap, ArcSwapOption};
+use parking_lot::Mutex;
+use slotward_regions::status::Progress;
+use slotward_regions::{Block, Ledger, Region, Tenure};
+use slotward_replication::{LogReader, StreamParser};
+use slotward_tls::Tls;
+use slotward_topology::{Member, SlotRanges};
+use slotward_types::{Epoch, Millis, ReplOffset, Slot};
+use tokio::sync::watch;
+
+/// The RDB auxiliary field with the slots' positions.
+pub(crate) const POSITIONS_AUX: &str = "slotward-positions";
+/// Number of bits for the mode in a [`Gate`].
+const MODE_BITS: u32 = 3;
+
+/// The effect of the region's role on clients.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Mode {
+    /// There is no second region.
+    Off,
+    Primary,
+    /// Writes wait for the outcome of a switch.
+    Paused,
+    /// The outcome of a switch is overdue, so writes are refused.
+    Undecided,
+    Follower,
+}
+
+/// The mode, and a counter of the other changes that outdate a batch's admission.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Gate(u32);
+
+impl Gate {
+    #[inline]
+    pub(crate) fn mode(self) -> Mode {
+        match self.0 % (1 << MODE_BITS) {
+            0 => Mode::Off,
+            1 => Mode::Primary,
+            2 => Mode::Paused,
+            3 => Mode::Undecided,
+            _ => Mode::Follower,
+        }
+    }
+
+    /// Whether a master may change data on its own, for example to expire keys.
+    #[inline]
+    pub(crate) fn is_writable(self) -> bool {
+        matches!(self.mode(), Mode::Off | Mode::Primary)
+    }
+}
+
+/// A follower's data in `slots` includes all writes acknowledged before `as_of`. Valid for one
+/// epoch and term.
+#[derive(Debug, Clone)]
+pub(crate) struct Freshness {
+    pub(crate) as_of: Millis,
+    pub(crate) slots: SlotRanges,
+    pub(crate) epoch: Epoch,
+    pub(crate) term: u64,
+}
+
+/// A member's `region-port`, and its address for the other region.
+#[derive(Debug, Clone)]
+pub(crate) struct Endpoint {
+    pub(crate) port: u16,
+    pub(crate) announced: String,
+}
+
+/// Counts the units of the replication log.
+#[derive(Default)]
+struct Counter {
+    ledger: Ledger,
+    /// Units that are not in the region log yet.
+    block: Block,
+    /// The offset after the last unit or record.
+    end: ReplOffset,
+    /// Absent while data is loaded at startup.
+    source: Option<(LogReader, StreamParser)>,
+}
+
+/// Statistics for `INFO regions`.
+#[derive(Debug, Default)]
+pub(crate) struct RegionStats {
+    /// Bytes of units and copies sent, before compression.
+    pub(crate) sent_bytes: AtomicU64,
+    /// Bytes written to links, after compression.
+    pub(crate) wire_bytes: AtomicU64,
+    pub(crate) slots_copied: AtomicU64,
+    pub(crate) progress: Mutex<Progress>,
+    /// The last failure to reach the other region, until the next success.
+    pub(crate) peer_error: Mutex<Option<String>>,
+    /// The last failure of a link or a copy, until all slots follow.
+    pub(crate) link_error: Mutex<Option<String>>,
+    /// The replication offset that each link to a follower has reached.
+    pub(crate) link_offsets: Mutex<Vec<std::sync::Weak<AtomicU64>>>,
+}
+
+/// The node's state. Without a second region, nothing is counted or logged.
+#[derive(Default)]
+pub(crate) struct RegionState {
+    gate: AtomicU32,
+    /// The region's state in effect on this node, and its version in the Raft log.
+    region: ArcSwapOption<Region>,
+    pub(crate) version: AtomicU64,
+    /// Signals a change of the region's state, or the start of counting.
+    pub(crate) changed: watch::Sender<()>,
+    /// A follower's error reply for writes.
+    read_only_error: Mutex<&'static str>,
+    /// Set once the data is loaded.
+    started: OnceLock<()>,
+    counter: Mutex<Option<Counter>>,
+    /// The slots that have a position.
+    positioned: ArcSwap<SlotRanges>,
+    /// The number of times that each slot has left this node.
+    departures: OnceLock<Box<[AtomicU32]>>,
+    pub(crate) log: log::RegionLog,
+    pub(crate) freshness: ArcSwapOption<Freshness>,
+    /// The offset for which the replicas were last asked to acknowledge.
+    pub(crate) ack_requested: AtomicU64,
+    /// The certificates, and when they were read.
+    pub(crate) tls: Mutex<Option<(Instant, Arc<Tls>)>>,
+    pub(crate) endpoints: Mutex<BTreeMap<Member, (Instant, Endpoint)>>,
+    /// The address at which the other region last replied.
+    pub(crate) peer_address: Mutex<Option<String>>,
+    /// The time until which `region-bytes-per-second` is used up.
+    pub(crate) busy_until: Mutex<Option<Instant>>,
+    pub(crate) stats: RegionStats,
+}
+
+impl RegionState {
+    #[inline]
+    pub(crate) fn gate(&self) -> Gate {
+        Gate(self.gate.load(Ordering::Acquire))
+    }
+
+    fn set_mode(&self, mode: Mode) {
+        self.gate.update(Ordering::SeqCst, Ordering::SeqCst, |word| {
+            (word >> MODE_BITS << MODE_BITS) | mode as u32
+        });
+    }
+
+    fn outdate_gate(&self) {
+        self.gate.fetch_add(1 << MODE_BITS, Ordering::SeqCst);
+    }
+
+    /// The region's state, if there is a second region.
+    pub(crate) fn region(&self) -> Option<Arc<Region>> {
+        self.region.load_full()
+    }
+
+    /// Whether the node keeps positions.
+    pub(crate) fn is_counting(&self) -> bool {
+        self.counter.lock().is_some()
+    }
+
+    fn set_positioned(&self, slots: &SlotRanges) {
+        if **self.positioned.load() != *slots {
+            self.positioned.store(Arc::new(slots.clone()));
+            self.outdate_gate();
+        }
+    }
+
+    fn departures(&self, slot: Slot) -> &AtomicU32 {
+        &self.departures.get_or_init(|| Slot::all().map(|_| AtomicU32::new(0)).collect())
+            [slot.index()]
+    }
+
+    fn tenure(&self, slot: Slot) -> Tenure {
+        Tenure(self.departures(slot).load(Ordering::SeqCst))
+    }
+}

@@ -1,0 +1,127 @@
+"""Failovers, slot moves, restarts and bad input on either side of a link."""
+
+import json
+import os
+import pathlib
+
+from support import certificates, shards
+from support.command_table import Client
+from support.harness import eventually
+from support.regions import Region, disconnected, two_regions, wait_equal
+
+AOF = ("--appendonly", "yes")
+
+
+def findings(region):
+    return {finding["rule"] for finding in json.loads(region.tool("doctor", "--json")[1])["findings"]}
+
+
+def restart(region):
+    for node in region.nodes:
+        assert node.stop() == 0
+    for node in region.nodes:
+        node.start()
+    region.wait_healthy()
+
+
+def test_failovers_moves_and_restarts_need_no_copy(folder):
+    def fail_over(region):
+        master = region.owner("{b}")
+        master.kill()
+        eventually(lambda: region.owner("{b}") is not master, "the failover")
+        east.write("list")
+        master.start()
+        region.wait_healthy()
+
+    def move(region):
+        target = next(master for master in region.masters() if master is not region.owner("{b}"))
+        region.run("reshard", "--to", target.address, "--ranges", "3000-5000")
+
+    with two_regions(folder, (2, 2), replicas=1, options=shards.DURABLE) as (east, west):
+        # This also resets the counters of copied slots.
+        restart(west)
+        for faults in ([move], [fail_over], [move, restart, move]):
+            with disconnected(*[east, west] * (len(faults) > 1)):
+                for fault in faults:
+                    for region in (east, west):
+                        east.write("list")
+                        fault(region)
+                east.write("list")
+            wait_equal(east, west)
+            assert not any(west.infos("slots_copied"))
+        assert not {rule for region in (east, west) for rule in findings(region) if rule.startswith("region")}
+
+
+def test_only_slots_whose_writes_left_the_log_are_copied(folder):
+    with two_regions(folder, options=(*AOF, "--region-log-size", "1mb")) as (east, west):
+        east.write("list")
+        wait_equal(east, west)
+        with disconnected(east, west):
+            for _ in range(80):
+                east.call("SET", "large", os.urandom(100_000))
+            east.write("list")
+            eventually(lambda: {"region-log", "region-link"} <= findings(east), "the findings")
+            assert east.infos("log_bytes")[0] < 1.5 * 2 ** 20
+        wait_equal(east, west)
+        assert west.infos("slots_copied") == [16384 + 1]
+
+
+def test_a_damaged_log_is_replaced_by_a_copy(folder):
+    with two_regions(folder, options=("--save", "3600 1")) as (east, west):
+        (master,) = east.nodes
+        with disconnected(east, west):
+            east.write("list", 10)
+            master.stop()
+            (segment,) = master.folder.glob("region-log-*/*.log")
+            segment.write_bytes(segment.read_bytes()[:-4] + b"oops")
+            master.start()
+        wait_equal(east, west)
+        assert 1 <= west.infos("slots_copied")[0] - 16384 <= 10
+        assert "damaged block: wrong checksum" in master.log
+
+
+def test_a_primary_that_restarts_empty_does_not_empty_the_follower(folder):
+    with two_regions(folder) as (east, west):
+        east.write("old")
+        wait_equal(east, west)
+        before = west.digests()
+        restart(east)
+        east.write("new")
+        west.wait_problem("the primary lacks writes that this region has")
+        assert "has not caught up" in west.refusal("switch")
+        assert "region-stopped" in findings(west) and west.digests() == before
+        west.run("follow", "--replace")
+        wait_equal(east, west)
+        assert west.call("EXISTS", "old:1") == 0
+        assert any(b"old:199" in path.read_bytes() for path in west.loss_reports())
+
+
+def test_a_full_follower_stops_and_evicts_nothing(folder):
+    with two_regions(folder, follow=False, options=("--maxmemory-policy", "allkeys-lru")) as (east, west):
+        client = Client(west.nodes[0])
+        east.write("list", 100, "x" * 100_000)
+        client.check("CONFIG", "SET", "maxmemory", "8mb")
+        assert "its maxmemory is 8" in west.refusal("follow", "--source", east.source)
+        client.check("CONFIG", "SET", "maxmemory", "40mb")
+        west.run("follow", "--source", east.source)
+        east.write("more", 500, "x" * 100_000)
+        west.wait_problem("raise maxmemory")
+        assert west.nodes[0].info("stats")["evicted_keys"] == 0 and len(client.call("KEYS", "list:*")) == 100
+        client.check("CONFIG", "SET", "maxmemory", 0)
+        wait_equal(east, west)
+        assert west.infos("slots_copied") == [16384]
+
+
+def test_follow_refuses_what_cannot_work(folder):
+    authority, stranger = (certificates.Authority(pathlib.Path(folder) / name) for name in ("ca", "stranger"))
+    with (Region(folder, "west", authority) as west, Region(folder, "east", authority) as east,
+          Region(folder, "group", authority, 0) as group, Region(folder, "other", stranger) as other):
+        west.write("own", 1)
+        for source, cause in [(other.source, "region-ca-cert-file"), (group.source, "only follow a cluster"),
+                              (west.source, "cannot follow itself"), ("no-port", "HOST:PORT"),
+                              (east.source, "--replace discards them")]:
+            assert cause in west.refusal("follow", "--source", source)
+            assert west.call("EXISTS", "own:0") == 1 and west.infos("role") == east.infos("role") == ["none"]
+        west.run("follow", "--source", east.source, "--replace")
+        assert west.call("EXISTS", "own:0") == 0
+        assert "is the primary of west" in east.refusal("follow", "--source", west.source)

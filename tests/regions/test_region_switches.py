@@ -1,0 +1,70 @@
+"""Planned and forced switches, and the end of a pairing."""
+
+import concurrent.futures
+import itertools
+
+import pytest
+
+from support.command_table import Client
+from support.harness import eventually
+from support.regions import commands_in, disconnected, two_regions, wait_equal
+from support.resp import Error
+
+
+def append_until_refused(region, key):
+    """Returns the number of acknowledged writes."""
+    client = Client(region.owner(key))
+    for count in itertools.count():
+        if isinstance(reply := client.call("RPUSH", key, count), Error):
+            assert reply.startswith(b"READONLY"), reply
+            return count
+
+
+@pytest.mark.parametrize("masters", [(2, 1), (0, 0)], ids=["cluster", "group"])
+def test_switches_lose_only_what_they_report(folder, masters):
+    with (concurrent.futures.ThreadPoolExecutor() as pool,
+          two_regions(folder, masters, replicas=1, options=("--appendonly", "yes")) as (east, west)):
+        for old, new in [(east, west), (west, east)]:
+            keys = [f"{{{tag}}}{old.name}" for tag in "ab"]
+            writers = {key: pool.submit(append_until_refused, old, key) for key in keys}
+            blocked = pool.submit(old.call, "BLPOP", "empty", 0)
+            eventually(lambda: all(new.call("EXISTS", key) for key in writers), "writes")
+            assert "No write was lost" in new.run("switch")
+            assert all(new.call("LLEN", key) == writer.result() for key, writer in writers.items())
+            assert isinstance(blocked.result(), Error)
+            new.write("list")
+            wait_equal(new, old)
+        assert not any(east.infos("slots_copied"))
+
+        with disconnected(east, west):
+            east.write("list", 7, "lost")
+            west.run("switch", "--force")
+            west.write("list", 200, "kept")
+        wait_equal(west, east)
+        assert east.call("LRANGE", "list:0", 0, -1) == [b"x", b"x", b"kept"]
+        assert sorted(commands_in(east.loss_reports())) == [["RPUSH", f"list:{n}", "lost"] for n in range(7)]
+        assert sum(east.infos("slots_copied")) == (7 if east.master_count else 1)
+        for path in east.loss_reports():
+            west.run("rollback", "--replay", path)
+        assert west.call("LINDEX", "list:0", -1) == b"lost"
+
+        wait_equal(west, east)
+        assert "both accept writes" in east.run("unfollow")
+        for region in (east, west):
+            region.write(region.name)
+            eventually(lambda: not list(region.folder.glob("*/region-log-*")), "the log's removal")
+            for kind in ("paired", "switching", "switched", "unpaired"):
+                eventually(lambda: f"region-{kind}" in region.run("history", "--json"), f"the event {kind}")
+        assert east.call("EXISTS", "west:0") == 0 and east.call("LLEN", "list:0") == 4
+
+
+def test_a_switch_that_cannot_finish_is_abandoned(folder):
+    with two_regions(folder) as (east, west):
+        # The follower holds its links during a pause, so it cannot reach the primary's last write.
+        west.nodes[0].call("CLIENT", "PAUSE", 60_000, "WRITE")
+        east.write("list")
+        assert "switch" in west.refusal("switch")
+        east.write("list")
+        west.nodes[0].call("CLIENT", "UNPAUSE")
+        wait_equal(east, west)
+        assert east.infos("role") == ["primary"] and west.infos("term") == [1]
