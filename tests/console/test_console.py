@@ -19,7 +19,8 @@ DATA_VIEWS = ["keys?key=temperature", "keys?key=orders", "keys?key=seats", "keys
               "search?sort=visits", "search?mode=aggregate", "search?mode=explain&query=ann|bob", "search?mode=schema",
               "largest", "latency"]
 VIEWS = ["topology", "live", "timeline", "slots", "keys", "keys?key=user:1", "keys?key=motd", "search", "commands",
-         "messages", "memory", "hot", "slow", "profiler", "clients", "users", "settings", "node", "regions", *DATA_VIEWS]
+         "messages", "memory", "hot", "slow", "profiler", "clients", "users", "settings", "node", "regions",
+         *DATA_VIEWS]
 # Colours and widths are the same everywhere: these views have all that is made of them.
 SOME = ["topology", "live", "timeline", "slots", "keys?key=user:1", "commands", "users"]
 SOME += DATA_VIEWS if "SCREENSHOTS" in os.environ else ["keys?key=temperature", "search?mode=schema"]

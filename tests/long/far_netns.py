@@ -7,62 +7,19 @@ import json
 import os
 import pathlib
 import shutil
-import socket
-import subprocess
 import tempfile
 import time
 
 import pytest
 
-from support import drills, harness, netns, resp
+from support import drills, netns, resp
 from support.harness import eventually
+from support.wires import Wire
 
 ONE_WAY_MS = int(os.environ.get("MS", "150"))
 PATTERNS = 10_000
 ABSENT_CHANGES = 5
 HOUR_OF_CHANGES = 3600
-
-
-class Wire:
-    """What goes to and from a place takes a while."""
-
-    def __init__(self, place, delay_ms):
-        network, number = place.network, place.number
-        switch, bridge, near, away = network.switch, f"w{number}", f"n{number}", f"a{number}"
-        netns._ip(f"-n {switch} link add {bridge} type bridge",
-                  f"-n {switch} tuntap add dev {near} mode tap",
-                  f"-n {switch} tuntap add dev {away} mode tap",
-                  *(f"-n {switch} link set {link} up" for link in (bridge, near, away)),
-                  f"-n {switch} link set {place.port} master {bridge}",
-                  f"-n {switch} link set {near} master {bridge}",
-                  f"-n {switch} link set {away} master br0")
-        sockets = network.folder / f"wire-{number}"
-        self.processes = []
-        self._run(switch, "vde_switch", "--hub", "--tap", near, "--sock", sockets)
-        eventually((sockets / "ctl").exists, "the wire's switch")
-        self.console = network.folder / f"console-{number}"
-        self._run(switch, "wirefilter", "-v", f"{sockets}:tap://{away}", "-d", delay_ms, "-M", self.console)
-
-    def _run(self, switch, *command):
-        # Both end with their input.
-        self.processes.append(subprocess.Popen(
-            ["ip", "netns", "exec", switch, *map(str, command)], stdin=subprocess.PIPE,
-            stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, preexec_fn=harness._die_with_us))
-
-    def delay(self, ms):
-        """From now on it takes so long."""
-        with socket.socket(socket.AF_UNIX) as console:
-            console.settimeout(5)
-            console.connect(str(self.console))
-            console.sendall(f"delay {ms}\n".encode())
-            said = b""
-            while b"1000 Success" not in said:
-                said += console.recv(1000) or pytest.fail(f"wirefilter says {said!r}")
-
-    def close(self):
-        for process in self.processes:
-            process.kill()
-            process.wait()
 
 
 class Watch:
@@ -173,12 +130,12 @@ def test_a_member_that_was_away_catches_up(network):
 def side_by_side(network):
     """All are beside each other for a while."""
     for wire in network.wires:
-        wire.delay(0)
+        wire.set("delay", 0)
     try:
         yield
     finally:
         for wire in network.wires:
-            wire.delay(ONE_WAY_MS / 2)
+            wire.set("delay", ONE_WAY_MS / 2)
 
 
 @pytest.mark.timeout(900)

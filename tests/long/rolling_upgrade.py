@@ -1,14 +1,18 @@
 """A rolling upgrade under writes, from the binary that OLD names: `make test-upgrade OLD=path`."""
 
+import itertools
 import json
 import os
+import pathlib
 import threading
 
 import pytest
 import redis
 
-from support import harness
+from support import certificates, harness
+from support.command_table import Client
 from support.harness import eventually, run_binary
+from support.regions import Region, wait_equal
 from support.secured import Secured, grpc_answers, passwords
 
 
@@ -94,3 +98,43 @@ def test_a_cluster_with_passwords_is_protected_after_the_last_upgrade(folder, se
         assert writer.failures == [] and len(writer.acknowledged) > 100
         assert [n for n in writer.acknowledged if client.get(f"key{n}") != str(n)] == []
         print(f"{len(writer.acknowledged)} requests, none failed")
+
+
+def test_an_upgraded_cluster_is_followed_and_unfollowed(folder):
+    authority = certificates.Authority(pathlib.Path(folder) / "ca")
+    east = Region(folder, "east", authority, 3, 1, ("--appendonly", "yes"), sentinels=3)
+    new = {process: process.command for process in east.nodes + east.sentinels}
+    old = {process: [os.environ["OLD"], *(word for before, word in itertools.pairwise(command)
+                                         if "--region-" not in before + word)] for process, command in new.items()}
+
+    def restart(processes, commands):
+        for process in processes:
+            process.stop()
+            process.command = commands[process]
+            process.start()
+            east.wait_healthy()
+
+    def contents():
+        return [east.call("LRANGE", f"list:{number}", 0, -1) for number in range(200)]
+
+    for process in old:
+        process.command = old[process]
+    with east, Region(folder, "west", authority, 2) as west:
+        east.write("list", value="old")
+        Client(east.masters()[0]).check("FT.CREATE", "index", "ON", "JSON", "SCHEMA", "$.text", "AS", "text", "TEXT")
+        east.call("JSON.SET", "document", "$", '{"text":"hello"}')
+        ports = east.gateway.ports
+        east.gateway.ports = ports[:1]
+        for processes in (east.nodes[:-1], east.sentinels):
+            restart(processes, new)
+            assert "pgrade" in west.refusal("follow", "--source", east.source)
+        restart(east.nodes[-1:], new)
+        east.gateway.ports = ports
+        eventually(lambda: west.run("follow", "--source", east.source), "the pairing")
+        east.write("list", value="followed")
+        wait_equal(east, west)
+        assert Client(west.masters()[0]).check("FT.SEARCH", "index", "hello", "NOCONTENT") == [1, b"document"]
+        west.run("unfollow")
+        digests = west.digests()
+        restart(new, new)
+        assert east.digests() == digests and contents() == [[b"old", b"followed"]] * 200

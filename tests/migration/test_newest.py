@@ -77,7 +77,8 @@ def test_their_settings_and_large_commands_are_accepted(start_node):
 
 
 @pytest.mark.parametrize("name, write, read", [
-    ("valkey-9.1", "HSETEX h EX 100 FIELDS 1 a 1; HEXPIRE h 999999999999 XX GT FIELDS 1 a", "HPEXPIRETIME h FIELDS 1 a"),
+    ("valkey-9.1", "HSETEX h EX 100 FIELDS 1 a 1; HEXPIRE h 999999999999 XX GT FIELDS 1 a",
+     "HPEXPIRETIME h FIELDS 1 a"),
     ("valkey-9.1", "HSETEX h KEEPTTL KEEPTTL FIELDS 2 a 1 b 2; HGETDEL h FIELD 1 a", "HGETALL h"),
     ("redis-8.8", "ZADD z 1 a 2 b; ZREMRANGEBYSCORE z 2 1.79769313486232E+308", "ZRANGE z 0 -1"),
     ("redis-8.8", "ARMSET a 007 x +8 y -0 z", "ARSCAN a 0 9"),
@@ -92,7 +93,8 @@ def test_a_replica_accepts_the_syntax_of_its_master(start_peer, start_node, name
 
 
 def test_a_log_that_valkey_rewrote_during_an_import_loads(start_peer, start_node, folder):
-    source, target = nodes = [start_peer("valkey-9.1", "--cluster-enabled", "yes", "--appendonly", "yes") for _ in range(2)]
+    source, target = nodes = [start_peer("valkey-9.1", "--cluster-enabled", "yes", "--appendonly", "yes")
+                              for _ in range(2)]
     harness.join(nodes)
     replies(source, ["SET b 1", "CONFIG SET rdb-key-save-delay 2000000"])
     source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 3300, 3300, "NODE", target.call("CLUSTER", "MYID"))

@@ -116,6 +116,9 @@ class Place:
         """Undoes `no_way_to`."""
         _ip(*(f"-n {self.namespace} neigh del {other.address} dev eth0" for other in others))
 
+    def inside(self):
+        return inside(self.namespace)
+
     def connect(self, address, port, timeout=1.0):
         """A connection from here."""
         with inside(self.namespace):

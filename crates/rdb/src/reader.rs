@@ -135,6 +135,18 @@ impl<'l, R: Read> Reader<'l, R> {
         })
     }
 
+    /// Skips what modules have attached to the next key.
+    fn skip_key_metadata(&mut self) -> Result<(), RdbError> {
+        let input = &mut self.input;
+        for _ in 0..input.length()? {
+            let class: [u8; 4] = input.array()?;
+            if modules::skip_parts(input)? && !self.skips_modules {
+                return Err(RdbError::ModuleData(display_key(&class)));
+            }
+        }
+        Ok(())
+    }
+
     fn read_event(&mut self, version: u32) -> Result<Event, RdbError> {
         if self.is_batch && self.input.buffered().is_empty() {
             return Ok(Event::End);
@@ -152,14 +164,7 @@ impl<'l, R: Read> Reader<'l, R> {
                 }
                 op::IDLE => _ = input.length()?,
                 op::FREQUENCY => _ = input.byte()?,
-                op::KEY_META if version < VERSION_VALKEY_MIN => {
-                    for _ in 0..input.length()? {
-                        let class: [u8; 4] = input.array()?;
-                        if modules::skip_parts(input)? && !self.skips_modules {
-                            return Err(RdbError::ModuleData(display_key(&class)));
-                        }
-                    }
-                }
+                op::KEY_META if version < VERSION_VALKEY_MIN => self.skip_key_metadata()?,
                 // In Valkey, the name and slot ranges of a running import. Later commands complete or
                 // undo it.
                 op::KEY_META => {

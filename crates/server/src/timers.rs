@@ -81,7 +81,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         if node.keyspace.has_ready() {
             blocking::serve_blocked_in(&worker, node.keyspace.ready_slots()).await;
         }
-        if node.active_expiry.load(Ordering::Relaxed) {
+        if node.expiry.is_active.load(Ordering::Relaxed) {
             replica_expiry::tick(&worker).await;
         }
         eviction::tick(&worker);

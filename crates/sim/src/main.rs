@@ -134,12 +134,14 @@ fn regions(seeds: std::ops::Range<u64>) -> Result<String, String> {
     seeds.clone().try_for_each(|seed| regions::run(seed, &mut report))?;
     let mut text =
         format!("{} seeds of regions: no violations; {report:?}", seeds.end - seeds.start);
+    let mut is_complete = true;
     for &bug in slotward_regions::Plant::ALL {
         slotward_regions::plant(Some(bug));
         let found = seeds.clone().find_map(|seed| regions::run(seed, &mut report).err());
+        is_complete &= found.is_some();
         text += &format!("\n{bug:?}: {}", found.as_deref().unwrap_or("NOT FOUND"));
     }
-    Ok(text)
+    if is_complete { Ok(text) } else { Err(text) }
 }
 
 /// Real time since the first call, for cost measurements.

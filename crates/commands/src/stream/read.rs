@@ -76,9 +76,7 @@ impl<'a> Options<'a> {
                 index += 1;
             } else if remaining > 0 && call.is_keyword(index, "CLAIM") {
                 if !is_xreadgroup {
-                    return Err(CmdError::text(
-                        "ERR The CLAIM option is only supported by XREADGROUP. You called XREAD instead.",
-                    ));
+                    return Err(group_only_error("CLAIM"));
                 }
                 options.claim_idle_ms = Some(parse_claim_idle(call, index + 1)?);
                 index += 1;

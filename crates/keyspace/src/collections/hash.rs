@@ -300,6 +300,7 @@ impl<'a> Iterator for Pairs<'a> {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+    use slotward_types::UnixMillis;
     use std::collections::BTreeMap;
 
     fn pack_of(texts: &[&str]) -> Pack {
@@ -359,13 +360,16 @@ mod tests {
         hash.insert(b"d", b"1", &limits);
         assert_eq!(hash.encoding(), Encoding::HashTable);
         hash.set_member_expiry(b"d", Some(UnixMillis(50)));
-        assert_eq!(hash.clone().member_expiries().count(), 2);
+        assert_eq!(hash.clone().member_expiries().len(), 2);
         assert!(
             !hash.has_expired_members(UnixMillis(50)),
             "in its last millisecond a field is there"
         );
         assert!(hash.has_expired_members(UnixMillis(51)) && !hash.is_fully_expired(UnixMillis(51)));
-        assert_eq!(hash.take_expired(UnixMillis(51)), [Box::from(&b"a"[..]), Box::from(&b"d"[..])]);
+        assert_eq!(
+            hash.take_expired(UnixMillis(51), 10),
+            [Box::from(&b"a"[..]), Box::from(&b"d"[..])]
+        );
         assert_eq!((hash.len(), hash.next_expiry()), (2, None));
         hash.set_member_expiry(b"b", Some(UnixMillis(60)));
         hash.set_member_expiry(b"c", Some(UnixMillis(70)));

@@ -6,6 +6,7 @@ use slotward_types::Defrag;
 
 use super::tests::Fixture;
 use super::*;
+use crate::Expiring;
 use crate::{End, Frozen, Sampler, Str};
 
 const DB: DbIndex = DbIndex(0);

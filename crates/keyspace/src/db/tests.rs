@@ -8,6 +8,7 @@ use slotward_timeseries::{
 };
 
 use super::*;
+use crate::Expiring;
 use crate::value::{Str, Value, WrongType};
 use crate::{DbSet, Encoding, StrBuf, Watch};
 

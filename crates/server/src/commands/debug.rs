@@ -59,7 +59,7 @@ fn debug<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             ("digest", 2) => digest(call).await,
             ("examples", 2) => examples(call),
             ("digest-value", _) => digest_values(call).await,
-            ("set-active-expire", 3) => set_flag(call, |node| &node.active_expiry),
+            ("set-active-expire", 3) => set_flag(call, |node| &node.expiry.is_active),
             ("set-disable-deny-scripts", 3) => set_flag(call, |node| &node.scripts.allows_noscript),
             ("pause-indexing", 3) => set_flag(call, |node| &node.search.is_scan_paused),
             ("pause-cron", 3) => set_flag(call, |node| &node.timers_paused),

@@ -67,7 +67,11 @@ impl InfoSnapshot<'_> {
     /// Sampled TTL statistics, per database.
     fn ttl_samples(&self) -> &[TtlSample] {
         self.ttl_samples.get_or_init(|| {
-            self.node.ttl_samples.get(self.node.keyspace, clock::unix_now(), &self.live.data.limits)
+            self.node.expiry.samples.get(
+                self.node.keyspace,
+                clock::unix_now(),
+                &self.live.data.limits,
+            )
         })
     }
 
@@ -597,7 +601,7 @@ const STATS: &[Field] = &[
     ("latest_fork_usec", |_| "0".to_owned()),
     ("total_forks", |_| "0".to_owned()),
     ("migrate_cached_sockets", |info| info.node.cached_sockets.count(Purpose::Migrate).to_string()),
-    ("slave_expires_tracked_keys", |info| info.node.replica_expiry.count().to_string()),
+    ("slave_expires_tracked_keys", |info| info.node.expiry.on_replica.count().to_string()),
     ("active_defrag_hits", |info| count(&info.node.stats.shared.defrag_hits)),
     ("active_defrag_misses", |info| count(&info.node.stats.shared.defrag_misses)),
     ("active_defrag_key_hits", |info| count(&info.node.stats.shared.defrag_key_hits)),

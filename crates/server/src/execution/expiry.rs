@@ -8,18 +8,20 @@
 
 use std::ops::Range;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Keyspace, Locked, SlotGuard};
 use slotward_types::{Slot, UnixMillis};
 use smallvec::SmallVec;
 
+use crate::execution::replica_expiry::ReplicaExpiry;
 use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::node::live::LiveSettings;
 use crate::platform::clock;
 use crate::services::observe::BackgroundBurst;
+use crate::services::ttl_sample::TtlSampleCache;
 
 /// Interval between cycles while few keys expire.
 const PERIOD: Duration = Duration::from_millis(100);
@@ -54,9 +56,31 @@ const _: () = assert!(BLOCKS * BLOCK_SLOTS == Slot::COUNT && 65_536 % BLOCKS as 
 
 type SlotBatch = SmallVec<[Slot; PREFETCH_SLOTS]>;
 
+/// The expiry state that all workers share.
+pub(crate) struct ExpiryState {
+    /// Whether active expiry is enabled (`DEBUG SET-ACTIVE-EXPIRE`).
+    pub(crate) is_active: AtomicBool,
+    /// Expiry of keys that clients wrote to a replica.
+    pub(crate) on_replica: ReplicaExpiry,
+    /// The latest TTL statistics.
+    pub(crate) samples: TtlSampleCache,
+    cursor: ExpiryCursor,
+}
+
+impl Default for ExpiryState {
+    fn default() -> ExpiryState {
+        ExpiryState {
+            is_active: AtomicBool::new(true),
+            on_replica: ReplicaExpiry::default(),
+            samples: TtlSampleCache::default(),
+            cursor: ExpiryCursor::default(),
+        }
+    }
+}
+
 /// A round-robin cursor over blocks of slots, shared by all workers.
 #[derive(Debug, Default)]
-pub(crate) struct ExpiryCursor {
+struct ExpiryCursor {
     next: AtomicU16,
 }
 
@@ -89,7 +113,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
 
 /// Only a master expires keys. Replicas get the deletions through the log.
 fn may_expire(node: &Node) -> bool {
-    node.active_expiry.load(Ordering::Relaxed)
+    node.expiry.is_active.load(Ordering::Relaxed)
         && !node.timers_paused.load(Ordering::Relaxed)
         && node.expiry_policy() == ExpiryPolicy::Delete
         && !node.loading.is_active()
@@ -157,7 +181,7 @@ impl<'w> Cycle<'w> {
         let node = &self.worker.node;
         for _ in 0..usize::from(BLOCKS).div_ceil(node.worker_count().max(1)) {
             // Leave keys that expire from now on for the next cycle, so that this one terminates.
-            let (now, mut slots) = (clock::unix_now(), node.expiry_cursor.next_block());
+            let (now, mut slots) = (clock::unix_now(), node.expiry.cursor.next_block());
             let mut due = SlotBatch::new();
             loop {
                 let spare = PREFETCH_SLOTS - due.len();
@@ -293,7 +317,7 @@ pub(crate) fn reclaim_expired(
     time_limit: Option<Duration>,
 ) -> ReclaimOutcome {
     let (node, now) = (&worker.node, clock::unix_now());
-    if !node.active_expiry.load(Ordering::Relaxed)
+    if !node.expiry.is_active.load(Ordering::Relaxed)
         || worker.nothing_due_at.get() == now
         || !node.keyspace.may_have_due_slots(now)
     {
@@ -301,7 +325,7 @@ pub(crate) fn reclaim_expired(
     }
     let (started_at, mut is_contended) = (Instant::now(), false);
     for _ in 0..BLOCKS {
-        let mut slots = node.expiry_cursor.next_block();
+        let mut slots = node.expiry.cursor.next_block();
         while let Some(slot) = node.keyspace.next_due_slot(now, slots.clone()) {
             let held = node.keyspace.try_lock(slot);
             is_contended |= held.is_none();

@@ -75,31 +75,40 @@ pub(crate) async fn wait(
             transaction::exec(batch).await?;
             Ok(true)
         }
-        Wait::Node(id) => {
-            let mut is_done = try_exclusive(batch, buffer, index, id).await;
-            if !is_done {
-                // This may be slow, so flush earlier replies first.
-                let flags = batch.worker.node.commands.info(id).flags;
-                match flags.contains(Flags::READ) {
-                    true => batch.flush_before_query(stream).await?,
-                    false => batch.flush(stream).await?,
-                }
-                batch.refresh_admission()?;
-                is_done = node_command(batch, buffer, index, id).await;
-                batch.record_query_reply();
-                if flags.accesses_data() && !batch.context().has_entry_handed_over() {
-                    batch.conn.depend_on_whole_log(batch.admission.role);
-                }
-            }
-            // The command may have made any key ready (`SWAPDB`).
-            let keyspace = batch.worker.node.keyspace;
-            if keyspace.has_ready() {
-                batch.conn.unserved_slots = keyspace.ready_slots();
-            }
-            batch.refresh_admission()?;
-            Ok(is_done)
+        Wait::Node(id) => run_node_command(batch, stream, buffer, index, id).await,
+    }
+}
+
+/// Returns whether the command is done.
+async fn run_node_command(
+    batch: &mut Batch<'_>,
+    stream: &Stream,
+    buffer: &[u8],
+    index: usize,
+    id: CommandId,
+) -> Result<bool, CloseReason> {
+    let mut is_done = try_exclusive(batch, buffer, index, id).await;
+    if !is_done {
+        // This may be slow, so flush earlier replies first.
+        let flags = batch.worker.node.commands.info(id).flags;
+        match flags.contains(Flags::READ) {
+            true => batch.flush_before_query(stream).await?,
+            false => batch.flush(stream).await?,
+        }
+        batch.refresh_admission()?;
+        is_done = node_command(batch, buffer, index, id).await;
+        batch.record_query_reply();
+        if flags.accesses_data() && !batch.context().has_entry_handed_over() {
+            batch.conn.depend_on_whole_log(batch.admission.role);
         }
     }
+    // The command may have made any key ready (`SWAPDB`).
+    let keyspace = batch.worker.node.keyspace;
+    if keyspace.has_ready() {
+        batch.conn.unserved_slots = keyspace.ready_slots();
+    }
+    batch.refresh_admission()?;
+    Ok(is_done)
 }
 
 async fn query_cluster_keys(

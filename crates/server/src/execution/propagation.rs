@@ -45,7 +45,7 @@ impl ExecutionContext<'_> {
         }
         if !self.node.replication.is_propagating() {
             if !self.admission.role.is_master() {
-                self.node.replica_expiry.track(self.node, self.conn.db, argv);
+                self.node.expiry.on_replica.track(self.node, self.conn.db, argv);
             }
             return;
         }

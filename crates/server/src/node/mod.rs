@@ -32,9 +32,8 @@ use crate::cluster::control::{
 use crate::cluster::moves::Moves;
 use crate::cluster::open_slots::OpenSlots;
 use crate::execution::call::CommandTable;
-use crate::execution::expiry::ExpiryCursor;
+use crate::execution::expiry::ExpiryState;
 use crate::execution::in_sync::InSync;
-use crate::execution::replica_expiry::ReplicaExpiry;
 use crate::execution::script::Scripts;
 use crate::execution::worker::{Inbox, Job, Worker};
 use crate::node::live::{LiveSettings, database_count};
@@ -71,7 +70,6 @@ use crate::services::stalls::Stalls;
 use crate::services::stats::Stats;
 use crate::services::tls::Security;
 use crate::services::tracking::Tracking;
-use crate::services::ttl_sample::TtlSampleCache;
 
 /// Timeout for a reply from another node.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -134,10 +132,8 @@ pub(crate) struct Node {
     pub(crate) search: Arc<Search>,
     /// Scripts and functions.
     pub(crate) scripts: Scripts,
-    /// The next slots for active expiry to scan.
-    pub(crate) expiry_cursor: ExpiryCursor,
-    /// Expiry of keys that clients wrote to a replica.
-    pub(crate) replica_expiry: ReplicaExpiry,
+    /// The state of active expiry.
+    pub(crate) expiry: ExpiryState,
     /// Replication state: the log, the replicas and the master link.
     pub(crate) replication: Replication,
     /// The control plane, once it runs.
@@ -152,8 +148,6 @@ pub(crate) struct Node {
     pub(crate) shutdown: Shutdown,
     /// How to reach the other members.
     pub(crate) directory: Arc<directory::Directory>,
-    /// Whether active expiry is enabled (`DEBUG SET-ACTIVE-EXPIRE`).
-    pub(crate) active_expiry: AtomicBool,
     /// `DEBUG PAUSE-CRON`: pauses all periodic work, including shutdown.
     pub(crate) timers_paused: AtomicBool,
     /// Whether the watchdog has found a worker blocked.
@@ -176,8 +170,6 @@ pub(crate) struct Node {
     pub(crate) memory: MemoryState,
     /// The state of the defragmentation thread.
     pub(crate) defrag: DefragState,
-    /// The latest TTL statistics.
-    pub(crate) ttl_samples: TtlSampleCache,
     /// The client listeners.
     pub(crate) listen_sockets: ListenSockets,
     /// The HTTP listener for metrics and health checks.
@@ -279,8 +271,7 @@ impl Node {
             clients,
             pubsub,
             scripts: Scripts::default(),
-            expiry_cursor: ExpiryCursor::default(),
-            replica_expiry: ReplicaExpiry::default(),
+            expiry: ExpiryState::default(),
             replication: Replication::new(&settings, managed),
             control: OnceLock::new(),
             sentinel_group: tokio::sync::Mutex::new(params.sentinel_group),
@@ -289,7 +280,6 @@ impl Node {
             sentinel_hellos: SentinelHellos::default(),
             shutdown: Shutdown::default(),
             directory: Arc::default(),
-            active_expiry: AtomicBool::new(true),
             timers_paused: AtomicBool::new(false),
             stalls: Stalls::default(),
             saves: Saves::default(),
@@ -301,7 +291,6 @@ impl Node {
             loading: Loading::default(),
             memory: MemoryState::new(),
             defrag: DefragState::default(),
-            ttl_samples: TtlSampleCache::default(),
             listen_sockets: ListenSockets::default(),
             http_port: HttpPort::default(),
             proxy: Proxy::default(),

@@ -345,22 +345,7 @@ impl Follower {
                 super::divergence::save(node, slotward_replication::Resume { id, next: offset });
             with_keepalive(wire, saving).await?.map_err(LinkError::Rollback)?;
         }
-        let payload = Payload::new(framing);
-        let outcome = match wire.stream.plain_socket() {
-            Some(socket) => {
-                let received = std::mem::take(&mut wire.received);
-                let (mut receiver, rest) =
-                    RdbReceiver::new(node.clone(), socket, payload, received)?;
-                let outcome = self.load(move || receiver.next_chunk())?;
-                let Ok(rest) = with_keepalive(wire, rest).await? else {
-                    return Err(load_error(outcome).await);
-                };
-                wire.received = rest?;
-                outcome
-            }
-            // With TLS, only the worker can decrypt the stream.
-            None => self.receive(wire, payload).await?,
-        };
+        let outcome = self.download(wire, Payload::new(framing)).await?;
         let loaded =
             with_keepalive(wire, outcome).await?.map_err(|_| LoadError::ThreadExited)??;
         let keys = loaded.key_count;
@@ -398,6 +383,25 @@ impl Follower {
         replication.replicas.disconnect_all();
         tracing::info!(keys, "MASTER <-> REPLICA sync: Finished with success");
         Ok(self.parser(offset, db))
+    }
+
+    /// Passes the snapshot to a loader thread.
+    async fn download(&self, wire: &mut Wire, payload: Payload) -> Result<LoadReceiver, LinkError> {
+        Ok(match wire.stream.plain_socket() {
+            Some(socket) => {
+                let received = std::mem::take(&mut wire.received);
+                let (mut receiver, rest) =
+                    RdbReceiver::new(self.node.clone(), socket, payload, received)?;
+                let outcome = self.load(move || receiver.next_chunk())?;
+                let Ok(rest) = with_keepalive(wire, rest).await? else {
+                    return Err(load_error(outcome).await);
+                };
+                wire.received = rest?;
+                outcome
+            }
+            // With TLS, only the worker can decrypt the stream.
+            None => self.receive(wire, payload).await?,
+        })
     }
 
     /// Starts a thread that loads the RDB into a new keyspace.

@@ -111,7 +111,7 @@ proptest! {
                 }
                 Step::TrimLength(length) => {
                     let trim = Trim { to: TrimThreshold::Length(length), approximate: false, limit: 0 };
-                    log.trim(&trim, None);
+                    log.trim(&trim, StreamId::MAX, None);
                     while model.len() as u64 > length {
                         model.pop_first();
                     }
@@ -120,12 +120,12 @@ proptest! {
                     let id = model.keys().nth(pick % (model.len() + 1)).copied();
                     let id = id.unwrap_or(StreamId::new(1, 1));
                     let trim = Trim { to: TrimThreshold::Id(id), approximate: false, limit: 0 };
-                    log.trim(&trim, None);
+                    log.trim(&trim, StreamId::MAX, None);
                     model.retain(|at, _| *at >= id);
                 }
                 Step::Approximate(length) => {
                     let trim = Trim { to: TrimThreshold::Length(length), approximate: true, limit: 0 };
-                    let removed = log.trim(&trim, None);
+                    let removed = log.trim(&trim, StreamId::MAX, None);
                     (0..removed).for_each(|_| { model.pop_first(); });
                     prop_assert!(removed == 0 || model.len() as u64 >= length);
                 }
@@ -137,7 +137,7 @@ proptest! {
         // A clone has its own memory accounting, which must reach zero when it is emptied.
         let mut copy = log.clone();
         model.keys().for_each(|id| assert!(copy.remove(*id)));
-        copy.trim(&Trim { to: TrimThreshold::Length(0), approximate: false, limit: 0 }, None);
+        copy.trim(&Trim { to: TrimThreshold::Length(0), approximate: false, limit: 0 }, StreamId::MAX, None);
         prop_assert!(copy.is_empty());
     }
 

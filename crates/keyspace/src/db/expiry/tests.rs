@@ -6,6 +6,7 @@ use proptest::prelude::*;
 
 use super::super::tests::Fixture;
 use super::*;
+use crate::Expiring;
 use crate::{DbSet, SetExpiry};
 
 /// Expiry times by database and key.

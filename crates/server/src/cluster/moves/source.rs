@@ -97,10 +97,10 @@ async fn count_keys(worker: &Worker, slots: &[Slot]) -> u64 {
 async fn send_slots(
     worker: &Worker,
     job: &Job,
-    mut end_rx: watch::Receiver<Option<ReplOffset>>,
+    end_rx: watch::Receiver<Option<ReplOffset>>,
 ) -> anyhow::Result<Infallible> {
     let node = &worker.node;
-    let mut link = TargetConnection::open(node, job).await?;
+    let link = TargetConnection::open(node, job).await?;
     let slots: Arc<[Slot]> = job.slots.slots().collect();
     let progress = node.moves.reports.begin_copy(job.key.id, count_keys(worker, &slots).await);
     let histories = || node.with_ledger(|ledger, _| ledger.histories(&job.slots));
@@ -133,13 +133,24 @@ async fn send_slots(
         }
         report_progress();
     }
+    send_changes(node, job, link, copy, end_rx).await
+}
+
+/// Sends the writes that follow the snapshot, up to the offset in `end_rx`.
+async fn send_changes(
+    node: &Arc<Node>,
+    job: &Job,
+    mut link: TargetConnection,
+    mut copy: copy::SlotCopy,
+    mut end_rx: watch::Receiver<Option<ReplOffset>>,
+) -> anyhow::Result<Infallible> {
     let mut filter = SlotFilter {
         node,
         slots: &job.slots,
         commands: Commands::default(),
         cross_slot_command: None,
     };
-    let mut sent_offset = at;
+    let mut sent_offset = copy.changes.position();
     let mut final_sent = false;
     loop {
         link.read_replies(node, job)?;

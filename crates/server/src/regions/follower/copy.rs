@@ -125,6 +125,7 @@ impl Follower {
             )
         })
         .await?;
+        tracing::info!("Copied {} slots from the primary region", slots.count());
         node.regions.stats.slots_copied.fetch_add(slots.count() as u64, Ordering::Relaxed);
         Ok(())
     }

@@ -1,0 +1,20 @@
+"""The console's view of two regions."""
+
+from support.browser import assert_accessible
+from support.harness import HOST
+from support.regions import disconnected, two_regions
+
+
+def test_roles_lag_and_a_failed_link_are_shown(folder, console, chromium):
+    with two_regions(folder, (0, 0)) as (east, west), chromium.page() as page:
+        page.goto(f"http://{HOST}:{console(*west.nodes).port}/console/#regions")
+        page.get_by_role("heading", name="west (this region)").wait_for()
+        page.get_by_role("cell", name="1 of 1").wait_for()
+        page.get_by_role("table", name="Shards of the primary").get_by_text(east.nodes[0].address).wait_for()
+        assert_accessible(page, "regions")
+        page.screenshot(path="/tmp/reg1.png")
+        west.run("switch")
+        page.get_by_role("table", name="Shards of the primary").get_by_text(west.nodes[0].address).wait_for()
+        with disconnected(east, west):
+            page.get_by_role("table", name="Shards of the primary").get_by_text("unknown").wait_for()
+            page.screenshot(path="/tmp/reg2.png")
