@@ -158,6 +158,7 @@ class Story(NamedTuple):
 STORIES = {
     **{page: Story(page) for page in PAGES if page != "migration"},
     "monitoring": Story("monitoring", before=NEW_CLUSTER),
+    "regions": Story("regions", before=[("sh", [f"true  # on 10.0.{net}.1 to 10.0.{net}.3" for net in (1, 2)])]),
     "migration by a dump file": Story(
         "migration", ("Before you begin", "A dump file"), old_server(),
         "redis-cli -h 10.0.0.1 GET old  # wait for data"),

@@ -127,7 +127,7 @@ settings! {
     tls_cluster: bool = "tls-cluster", "no" => row(Bool).at_start();
     /// Whether clients must present a certificate.
     tls_auth_clients: &'static str = "tls-auth-clients", "yes" => row(Choice(&["no", "yes", "optional"]));
-    /// Log clients in as the ACL user named by their certificate's common name or, except over HTTP, a URI in it.
+    /// Log clients in as the ACL user in their certificate's common name or (not over HTTP) URI.
     tls_auth_clients_user: &'static str = "tls-auth-clients-user", "off" =>
         row(Choice(&["off", "CN", "URI"]));
     /// This node's certificate chain (PEM).
@@ -269,7 +269,7 @@ settings! {
     shutdown_timeout: u64 = "shutdown-timeout", "10" => row(Int(0, INT));
     /// Shutdown options for SIGINT: `default`, or `save`, `nosave`, `now`, `force`.
     shutdown_on_sigint: ShutdownOptions = "shutdown-on-sigint", "default" => row(Words);
-    /// Shutdown options for SIGTERM: `default`, or `save`, `nosave`, `now`, `force`. `safe` and `failover` have no effect: a master always tries to hand over.
+    /// On SIGTERM: `default`, or `save`, `nosave`, `now`, `force`. `safe` and `failover` are ignored.
     shutdown_on_sigterm: ShutdownOptions = "shutdown-on-sigterm", "default" => row(Words);
     /// Socket mark on client connections, for packet filters; 0 disables it.
     socket_mark_id: u64 = "socket-mark-id", "0" => row(Int(0, u32::MAX as i64)).at_start();
@@ -707,7 +707,7 @@ settings! {
     cluster_migration_barrier: u32 = "cluster-migration-barrier", "1" => row(Int(0, INT));
     /// Move replicas to orphaned masters; emptied masters replicate their slots' new owner.
     cluster_allow_replica_migration: bool = "cluster-allow-replica-migration", "yes" => row(Bool);
-    /// Collect per-slot command statistics for `CLUSTER SLOT-STATS`: `yes`, `no`, or any of `cpu`, `net`, `mem`.
+    /// Statistics to collect for `CLUSTER SLOT-STATS`: `yes`, `no`, or any of `cpu`, `net`, `mem`.
     cluster_slot_stats_enabled: SlotStats = "cluster-slot-stats-enabled", "no" => row(Words);
     /// Send buffer limit per cluster link; 0 uses 64 MiB.
     cluster_link_sendbuf_limit: u64 = "cluster-link-sendbuf-limit", "0" => row(Memory(0, MAX));

@@ -602,7 +602,7 @@ fn unsupported_input_gets_a_specific_error() {
             b"REDIS0011\x63\x01k",
             "the key \"k\" holds a value of unknown type 99",
         ),
-        ("a newer type", b"REDIS0017\x22\x01k", "cannot parse unknown RDB version 17"),
+        ("a newer type", b"REDIS0017\x40\x01k", "cannot parse unknown RDB version 17"),
         ("a Valkey type", b"VALKEY081\x17\x01k", "cannot parse unknown RDB version 81"),
         ("a Redis type in a Valkey file", b"VALKEY080\x18\x01k", "of unknown type 24"),
         ("a newer opcode", b"REDIS0017\xf1", "unknown RDB opcode 241"),

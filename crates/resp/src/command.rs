@@ -479,7 +479,7 @@ mod tests {
     fn malformed_input_gives_specific_errors() {
         for (input, want) in [
             ("*abc\r\n", ProtocolError::BadArgCount),
-            ("*99999999\r\n", ProtocolError::BadArgCount),
+            ("*2147483648\r\n", ProtocolError::BadArgCount),
             ("*01\r\n$4\r\nPING\r\n", ProtocolError::BadArgCount),
             ("*-0\r\n$4\r\nPING\r\n", ProtocolError::BadArgCount),
             ("*1\r-$4\r\nPING\r\n", ProtocolError::BadArgCount),

@@ -110,7 +110,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[KEY, INDEX],
         summary: "Returns an element of an array.",
         script: "> ARSET a 7 x\n1\n> ARGET a 7\nx\n> ARGET a 8\n(nil)\n> ARGET absent 0\n(nil)\n\
-            > ARGET absent 01\n(error) ERR invalid array index\n",
+            > ARGET absent 1x\n(error) ERR invalid array index\n",
         ..array_command("arget", Arity::Exactly(3), READ_FAST, read::arget)
     },
     Command {

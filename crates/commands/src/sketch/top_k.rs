@@ -123,7 +123,7 @@ fn reserve(call: &mut Call<'_>) -> Result<(), CmdError> {
     } else {
         (8, 7, 0.9)
     };
-    let words = (width * depth).saturating_add(k * 3);
+    let words = width.saturating_mul(depth).saturating_add(k.saturating_mul(3));
     call.settings.memory_limit.check_items(words, 8)?;
     // RedisBloom has no specific error for an oversized sketch.
     let sketch = TopK::new(k, width, depth, decay);

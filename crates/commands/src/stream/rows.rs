@@ -104,7 +104,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         script: "> XADD s IDMP ann 1 * f a\n1700000000000-0\n> XADD s IDMP ann 1 * f b\n\
             1700000000000-0\n> XLEN s\n1\n> XCFGSET s IDMP-DURATION 60 IDMP-MAXSIZE 10\nOK\n\
             > XADD s IDMP ann 1 * f c\n1700000000000-1\n> XCFGSET s IDMP-MAXSIZE 0\n\
-            (error) ERR IDMP-MAXSIZE must be between 1 and 10000 entries\n> XCFGSET s\n(error) ERR syntax error\n",
+            (error) ERR IDMP-MAXSIZE must be between 1 and 10000 entries\n> XCFGSET s\n(error) ERR At least one parameter must be specified\n",
         ..stream_command("xcfgset", Arity::AtLeast(2), WRITE_FAST, idempotent::xcfgset)
     },
     Command {
@@ -245,8 +245,10 @@ const XINFO: &[Command] = &[
         script: "> XADD s 1 f a\n1-0\n> XINFO STREAM s\n 1) length\n 2) 1\n 3) radix-tree-keys\n \
             4) 1\n 5) radix-tree-nodes\n 6) 2\n 7) last-generated-id\n 8) 1-0\n \
             9) max-deleted-entry-id\n10) 0-0\n11) entries-added\n12) 1\n\
-            13) recorded-first-entry-id\n14) 1-0\n15) groups\n16) 0\n17) first-entry\n\
-            18) 1) 1-0\n    2) 1) f\n       2) a\n19) last-entry\n20) 1) 1-0\n    2) 1) f\n       \
+            13) recorded-first-entry-id\n14) 1-0\n15) idmp-duration\n16) 100\n17) idmp-maxsize\n\
+            18) 100\n19) pids-tracked\n20) 0\n21) iids-tracked\n22) 0\n23) iids-added\n24) 0\n\
+            25) iids-duplicates\n26) 0\n27) groups\n28) 0\n29) first-entry\n\
+            30) 1) 1-0\n    2) 1) f\n       2) a\n31) last-entry\n32) 1) 1-0\n    2) 1) f\n       \
             2) a\n> XINFO STREAM absent\n(error) ERR no such key\n",
         ..stream_command("stream", Arity::AtLeast(3), READ, info::xinfo_stream)
     },
@@ -348,7 +350,7 @@ pub(crate) const GROUP_COMMANDS: &[Command] = &[
             2) a\n> XNACK s g FAIL IDS 2 1 2\n1\n> XPENDING s g - + 1\n1) 1) 1-0\n   2) \"\"\n   \
             3) -1\n   4) 1\n> XREADGROUP GROUP g bob CLAIM 1000000 STREAMS s >\n\
             1) 1) s\n   2) 1) 1) 1-0\n         2) 1) f\n            2) a\n         3) 1700000000000\n         \
-            4) 1\n> XNACK s g QUIET IDS 1 1\n(error) ERR syntax error\n",
+            4) 1\n> XNACK s g QUIET IDS 1 1\n(error) ERR mode must be SILENT, FAIL, or FATAL\n",
         ..stream_command("xnack", Arity::AtLeast(7), WRITE_FAST, nack::xnack)
     },
     Command {

@@ -249,7 +249,7 @@ fn claimed_entries_come_first_in_order() {
         node.run("XREADGROUP GROUP g cy CLAIM -1 STREAMS s >"),
         "(error) ERR min-idle-time must be a positive integer"
     );
-    assert_eq!(node.run("XREAD CLAIM 1 STREAMS s 0"), "(error) ERR syntax error");
+    assert!(node.run("XREAD CLAIM 1 STREAMS s 0").contains("only supported by XREADGROUP"));
     assert_replica_matches(&node);
 }
 
@@ -297,10 +297,15 @@ fn xnack_mode_sets_the_delivery_count() {
     }
     assert_eq!(node.run("XNACK s g FAIL IDS 1 4 FORCE"), "1");
     assert_eq!(node.run("XPENDING s g 4 4 1"), "1) 1) 4-0\n   2) \"\"\n   3) -1\n   4) 0");
-    let syntax = "(error) ERR syntax error";
-    assert_eq!(node.run("XNACK s g MAYBE IDS 1 4"), syntax);
-    assert_eq!(node.run("XNACK s g FAIL 1 4 5 6"), syntax);
-    assert_eq!(node.run("XNACK s g FAIL IDS 1 4 MORE"), syntax);
+    assert_eq!(
+        node.run("XNACK s g MAYBE IDS 1 4"),
+        "(error) ERR mode must be SILENT, FAIL, or FATAL"
+    );
+    assert_eq!(node.run("XNACK s g FAIL 1 4 5 6"), "(error) ERR Unrecognized XNACK option '1'");
+    assert_eq!(
+        node.run("XNACK s g FAIL IDS 1 4 MORE"),
+        "(error) ERR Unrecognized XNACK option 'MORE'"
+    );
     assert!(node.run("XNACK s no FAIL IDS 1 4").starts_with("(error) NOGROUP"));
     // Released entries survive the deletion of their consumer and remain claimable.
     node.run("XGROUP DELCONSUMER s g ann");

@@ -201,7 +201,7 @@ mod tests {
             ("twice", "SET k v", "SET k w IFEQ v IFEQ v", "(error) ERR syntax error"),
             ("with NX before", "SET k v", "SET k w NX IFEQ v", "(error) ERR syntax error"),
             ("with XX after", "SET k v", "SET k w IFEQ v XX", "(error) ERR syntax error"),
-            ("an absent key comes first", "DEL k", "DELEX k IFEQ", "0"),
+            ("an absent key comes first", "DEL k", "DELEX k IF v", "0"),
             (
                 "too few",
                 "SET k v",

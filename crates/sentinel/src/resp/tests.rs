@@ -436,7 +436,8 @@ fn status_json() {
             "forced-promotion",
             "common-deltas",
             "open-slots",
-            "member-auth"
+            "member-auth",
+            "regions"
           ],
           "group": "00000000000000000000000000000007",
           "leader": "10.0.0.9:26371",
@@ -493,7 +494,8 @@ fn status_json() {
                     "forced-promotion",
                     "common-deltas",
                     "open-slots",
-                    "member-auth"
+                    "member-auth",
+                    "regions"
                   ],
                   "history_epoch": 3,
                   "id": "0101010101010101010101010101010101010101",
@@ -526,7 +528,8 @@ fn status_json() {
                     "forced-promotion",
                     "common-deltas",
                     "open-slots",
-                    "member-auth"
+                    "member-auth",
+                    "regions"
                   ],
                   "history_epoch": 3,
                   "id": "0202020202020202020202020202020202020202",

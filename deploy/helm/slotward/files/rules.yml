@@ -140,6 +140,33 @@ groups:
           summary: "Slots have been moving for {{ $value | humanizeDuration }}."
           description: "docs/operate/monitoring.md#slotwardslotmovestuck"
 
+      - alert: SlotwardRegionBehind
+        expr: >-
+          count by (cluster) (slotward_region_lag_seconds > 10 or slotward_region_lag_seconds < 0
+          or slotward_region_links == 0)
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The follower region is more than 10 s behind, or disconnected."
+          description: "docs/operate/monitoring.md#slotwardregionbehind"
+
+      - alert: SlotwardRegionStopped
+        expr: sum by (cluster) (slotward_region_slots_stopped) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} slots have stopped following the primary region."
+          description: "docs/operate/monitoring.md#slotwardregionstopped"
+
+      - alert: SlotwardRegionLogShort
+        expr: >-
+          slotward_region_log_seconds < 600 and slotward_region_log_bytes > 0.8 * slotward_region_log_max_bytes
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The region log of {{ $labels.instance }} covers only {{ $value | humanizeDuration }}."
+          description: "docs/operate/monitoring.md#slotwardregionlogshort"
+
       - alert: SlotwardSlow
         expr: >-
           histogram_quantile(0.99, sum by (cluster, instance, le)
