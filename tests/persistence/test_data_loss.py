@@ -126,7 +126,7 @@ def data_file(folder, content, name="dump.rdb"):
     ("a module's key", DATA % MODULE_KEY, 'the key "m" holds a value of the module type fooNNNNNA'),
     ("a module's other data", DATA % b"\xf7\x81~\x8a\r4\xd3M\x00\x00\x02\x01\x02\x07\x00",
      "found data of the module type fooNNNNNA"),
-    ("a younger type", b"REDIS0017\x22\x03key" + bytes(8), "unknown RDB version 17"),
+    ("a younger type", b"REDIS0017\x40\x03key" + bytes(8), "unknown RDB version 17"),
     ("functions that do not load", DATA % b"\xf5\x09#!lua x=y", "a function library"),
 ])
 def test_a_file_that_cannot_be_kept_whole_ends_the_start(folder, why, content, words):
@@ -198,10 +198,10 @@ class Master(threading.Thread):
 
 
 @pytest.mark.parametrize("why, commands, words", [
-    ("unknown", ["SET a 1", "SADDEX s MEMBERS 1 x", "SET b 2"],
-     "the command 'SADDEX' of the master cannot be applied: unknown command"),
-    ("unknown in a transaction", ["SET a 1", "MULTI", "SET b 2", "SADDEX s MEMBERS 1 x", "EXEC"],
-     "the command 'SADDEX' of the master"),
+    ("unknown", ["SET a 1", "NEWWRITE s MEMBERS 1 x", "SET b 2"],
+     "the command 'NEWWRITE' of the master cannot be applied: unknown command"),
+    ("unknown in a transaction", ["SET a 1", "MULTI", "SET b 2", "NEWWRITE s MEMBERS 1 x", "EXEC"],
+     "the command 'NEWWRITE' of the master"),
     ("failing", ["SET a 1", "LPUSH a x"], "the command 'lpush' of the master cannot be applied: WRONGTYPE"),
     ("too short", ["SET a 1", "SET b"], "the command 'set' of the master"),
 ])
@@ -219,9 +219,9 @@ def test_a_command_that_cannot_be_applied_stops_the_link(start_node, why, comman
 
 
 def test_a_link_that_was_stopped_begins_anew_with_everything(start_node):
-    replica, master = start_node(), Master(["SADDEX s MEMBERS 1 x"])
+    replica, master = start_node(), Master(["NEWWRITE s MEMBERS 1 x"])
     replica.call("REPLICAOF", HOST, master.port)
-    eventually(lambda: "SADDEX" in str(replica.info("replication")), "the refusal to show")
+    eventually(lambda: "NEWWRITE" in str(replica.info("replication")), "the refusal to show")
     master.commands = encode(["SET", "a", "1"])
     eventually(lambda: len(master.asked) == 2, "the next attempt")
     assert master.asked[1] == b"?"

@@ -3,6 +3,7 @@
 
 use slotward_regions::{Checkpoint, Plant, Region, Role, planted};
 
+use super::shards::ShardRef;
 use super::{Site, Verdict, World, all_slots};
 
 impl Site {
@@ -56,12 +57,18 @@ impl World<'_> {
                     own.checkpoints[index] = Some(shard.nodes[0].ledger.checkpoint(&slots));
                 }
             } else if applies && may_apply {
-                if std::mem::replace(&mut shard.applied, own.state.clone()).term != own.state.term {
-                    shard.end_links();
-                }
-                self.start_era((site, index));
+                self.apply_role((site, index));
             }
         }
+    }
+
+    pub(super) fn apply_role(&mut self, (site, index): ShardRef) {
+        let own = &mut self.sites[site];
+        let shard = &mut own.shards[index];
+        if std::mem::replace(&mut shard.applied, own.state.clone()).term != own.state.term {
+            shard.end_links();
+        }
+        self.start_era((site, index));
     }
 
     /// Sends the region's state, and receives one of the other's, in any order.

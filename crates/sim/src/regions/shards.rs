@@ -283,6 +283,10 @@ impl World<'_> {
             }
             source.forget(slot);
             own.owners[slot.index()] = running.to;
+            // The target applies a switch before it uses a slot that arrived later.
+            if target.applied.term < own.state.term {
+                self.apply_role((site, running.to));
+            }
             self.report.moves += 1;
             return Ok(false);
         }

@@ -1,6 +1,7 @@
 //! Executes the primary's units as this master's own writes, so that they reach its replicas and
 //! files.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -65,7 +66,11 @@ impl EntryParser {
 impl Follower {
     /// Whether the log may grow. Stable inside the barrier, except for the lease.
     pub(super) fn is_writable(&self) -> bool {
-        !self.node.pause.blocks(true)
+        // A slot that arrived after a switch must not be changed in the previous term.
+        let has_applied_role = self.node.regions.version.load(Ordering::Acquire)
+            >= self.node.slot_map.load().topology().regions.version;
+        has_applied_role
+            && !self.node.pause.blocks(true)
             && self.master.may_append()
             && self.is_current()
             && !self.node.loading.is_active()
