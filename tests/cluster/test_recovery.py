@@ -225,6 +225,21 @@ def test_a_lost_majority_inside_the_nodes_is_rebuilt(start_node):
     write(survivor, ["after"])
 
 
+@pytest.mark.parametrize("first", [0, 1])
+def test_two_nodes_rebuild_their_embedded_sentinels(start_node, first):
+    nodes = [start_node("--cluster-enabled", "yes", "--cluster-port", harness.free_port(), *DURABLE) for _ in range(2)]
+    run("cluster", "create", "--masters", 2, *[node.address for node in nodes])
+    write(nodes[0], KEYS)
+    for node in nodes:
+        node.kill()
+    for node in nodes:
+        shutil.rmtree(next(node.folder.glob("slotward-sentinel-*")))
+        node.start()
+    eventually(lambda: all("topology is older" in node.log for node in nodes), "the loss to show")
+    assert "group is rebuilt" in follow("Embedded sentinels", nodes[first])
+    expect(nodes[0], KEYS)
+
+
 @pytest.fixture
 def snapshot(start_node):
     """An RDB file with keys in all parts of the slot range, of which one expires."""

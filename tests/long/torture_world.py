@@ -147,12 +147,13 @@ def pipelined(connection, commands):
 
 # How the dump of a value begins that is of a module's type to Redis, and that of a vector set, which Redis 8 has.
 MODULE, VECTOR_SET = b"\x07", b"\x07\x81\xbd\xe7-\xa2\xbb\x1e\xb4\x00"
-ARRAY = b"\x1c"
+# Streams with IDMP or XNACK state, arrays, and sets with TTLs.
+NEWER_TYPES = (b"\x1a", b"\x1b", b"\x1c", b"\x22", b"\x23")
 
 
 def needs_module(dump):
     """Whether only a Redis with the module takes it, or one newer than 8.2."""
-    return dump.startswith((MODULE, ARRAY)) and not dump.startswith(VECTOR_SET)
+    return dump.startswith((MODULE, *NEWER_TYPES)) and not dump.startswith(VECTOR_SET)
 
 
 def carry(source, target, wanted=lambda dump: True, empties=True):

@@ -20,6 +20,8 @@ OTHER_FLAGS = {
     # Answered while data are loaded, as in Valkey.
     "loading": {"cluster|count-failure-reports", "cluster|info", "cluster|keyslot", "cluster|links", "cluster|myid",
                 "cluster|myshardid", "cluster|nodes", "cluster|replicas", "cluster|slaves"},
+    # As in Redis 8.8.
+    "denyoom": {"subscribe", "psubscribe", "ssubscribe"},
 }
 # Vector sets are no module here: COMMAND tells their real arity, flags and categories.
 OF_MODULES = re.compile("^v(add|card|dim|emb|getattr|info|ismember|links|randmember|rem|setattr|sim)$")

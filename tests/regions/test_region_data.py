@@ -84,6 +84,7 @@ def test_no_command_changes_a_follower(regions):
                   ("ACL", "SETUSER", "own"), ("EVAL", "return redis.call('SET', KEYS[1], 1)", 1, "{b}")]:
         assert b"READONLY" in client.call(*words), words
     assert client.pipeline([("MULTI",), ("SET", "{b}", 1), ("EXEC",)])[2].startswith(b"EXECABORT")
+    assert all(b"primary region, east" in west.proxy().call("SET", key, 1) for key in "ab")
     assert master.call("DEBUG", "DIGEST") == before
     # A write in the follower's log would make the slot diverge when the link resumes.
     with disconnected(east, west):
@@ -114,6 +115,18 @@ def test_commands_across_slots(regions):
     wait_equal(east, west)
 
 
+def test_scripts_read_across_slots_while_the_follower_applies_transactions(regions):
+    east, west = regions
+    script = "#!lua flags=allow-cross-slot-keys{0}\nreturn {{redis.call('{1}', '{{b}}'), redis.call('{1}', '{{f}}')}}"
+    writer, reader = Client(east.owner("{b}")), Client(west.owner("{b}"))
+    writer.pipeline([("SET", "{b}", 0), ("SET", "{f}", 0)])
+    wait_equal(east, west)
+    for _ in range(30):
+        writer.pipeline([("EVAL", script.format("", "INCR"), 0)] * 20)
+        for reply in reader.pipeline([("EVAL", script.format(",no-writes", "GET"), 0)] * 50):
+            assert reply == [reply[0]] * 2
+
+
 def test_a_follower_hides_expired_keys_and_leaves_their_deletion_to_the_primary(regions):
     east, west = regions
     east.call("SET", "ttl", 1, "PX", 2500)
@@ -140,5 +153,7 @@ def test_the_age_of_reads_is_never_understated(folder):
                 assert all(lag == -1 or lag >= age_ms for lag in west.infos("lag_ms"))
                 assert age_ms <= 700 or all(isinstance(client.call("GET", "key"), Error) for client in clients)
             assert west.call("GET", "key") == b"old"
+            (proxy := west.proxy()).call("CLIENT", "MAX-STALENESS", 700)
+            assert all(proxy.call(*words).startswith(b"STALE") for words in [("GET", "key"), ("DBSIZE",)])
         for client in clients:
             eventually(lambda: client.check("GET", "key") == b"new", "a fresh read")

@@ -4,6 +4,8 @@ import json
 import os
 import pathlib
 
+import pytest
+
 from support import certificates, shards
 from support.command_table import Client
 from support.harness import eventually
@@ -80,9 +82,12 @@ def test_a_damaged_log_is_replaced_by_a_copy(folder):
         assert "damaged block: wrong checksum" in master.log
 
 
-def test_a_primary_that_restarts_empty_does_not_empty_the_follower(folder):
+@pytest.mark.parametrize("command", [("follow", "--replace"), ("switch", "--force")], ids="-".join)
+def test_a_primary_that_restarts_empty_does_not_empty_the_follower(folder, command):
     with two_regions(folder) as (east, west):
         east.write("old")
+        Client(east.nodes[0]).check("FT.CREATE", "index", "SCHEMA", "a", "TAG")
+        eventually(lambda: west.nodes[0].call("FT._LIST"), "the index")
         wait_equal(east, west)
         before = west.digests()
         restart(east)
@@ -90,10 +95,31 @@ def test_a_primary_that_restarts_empty_does_not_empty_the_follower(folder):
         west.wait_problem("the primary lacks writes that this region has")
         assert "has not caught up" in west.refusal("switch")
         assert "region-stopped" in findings(west) and west.digests() == before
-        west.run("follow", "--replace")
+        east.wait_problem("west has stopped slots")
+        Client(east.nodes[0]).check("FT.DROPINDEX", "index")
+        west.run(*command)
+        winner, loser, key = (east, west, "old:199") if "follow" in command else (west, east, "new:199")
+        wait_equal(winner, loser)
+        assert loser.call("EXISTS", key) == 0
+        assert any(key.encode() in path.read_bytes() for path in loser.loss_reports())
+        assert bool(west.nodes[0].call("FT._LIST")) == (winner is west)
+
+
+def test_a_snapshot_covers_the_pairing(folder):
+    with two_regions(folder, (0, 0), options=("--save", "1 1")) as (east, west):
+        (master,) = east.nodes
+        eventually(lambda: b"slotward-positions" in (master.folder / "dump.rdb").read_bytes(), "a snapshot")
+        master.kill()
+        master.start()
+        east.write("list")
         wait_equal(east, west)
-        assert west.call("EXISTS", "old:1") == 0
-        assert any(b"old:199" in path.read_bytes() for path in west.loss_reports())
+
+
+def test_a_follower_keeps_up_with_a_full_cache(folder):
+    with two_regions(folder, (0, 0), options=("--maxmemory", "40mb", "--maxmemory-policy", "allkeys-lru")) as regions:
+        regions[0].write("list", 4000, "x" * 20_000)
+        assert regions[0].nodes[0].info("stats")["evicted_keys"] > 1000
+        wait_equal(*regions)
 
 
 def test_a_full_follower_stops_and_evicts_nothing(folder):
@@ -122,6 +148,9 @@ def test_follow_refuses_what_cannot_work(folder):
                               (east.source, "--replace discards them")]:
             assert cause in west.refusal("follow", "--source", source)
             assert west.call("EXISTS", "own:0") == 1 and west.infos("role") == east.infos("role") == ["none"]
+        (client := Client(east.nodes[0])).check("ACL", "SETUSER", "default", ">other")
+        assert "masterauth" in west.refusal("follow", "--source", east.source, "--replace", "--with-users")
+        client.check("ACL", "SETUSER", "default", "nopass")
         west.run("follow", "--source", east.source, "--replace")
         assert west.call("EXISTS", "own:0") == 0
         assert "is the primary of west" in east.refusal("follow", "--source", west.source)

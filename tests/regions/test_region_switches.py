@@ -68,3 +68,18 @@ def test_a_switch_that_cannot_finish_is_abandoned(folder):
         west.nodes[0].call("CLIENT", "UNPAUSE")
         wait_equal(east, west)
         assert east.infos("role") == ["primary"] and west.infos("term") == [1]
+
+
+def test_reports_list_what_clients_sent(folder):
+    with two_regions(folder) as (east, west):
+        client, create = Client(east.nodes[0]), ["FT.CREATE", "index", "SCHEMA", "a", "TAG"]
+        with disconnected(east, west):
+            west.run("switch", "--force")
+            client.pipeline([create, ["FLUSHALL"], ["SET", "session", "old", "PX", 50]])
+            eventually(lambda: client.call("DBSIZE") == 0, "the expiry")
+            west.call("SET", "session", "new")
+        wait_equal(west, east)
+        assert sorted(words[0] for words in commands_in(east.loss_reports())) == ["FLUSHALL", "FT.CREATE", "SET"]
+        for path in east.loss_reports():
+            west.run("rollback", "--replay", path)
+        assert west.call("GET", "session") == b"new" and west.nodes[0].call("FT._LIST") == ["index"]

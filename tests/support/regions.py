@@ -76,6 +76,7 @@ class Region(harness.Group):
         self.source = f"{site.address}:{ports[0]}" if site else self.gateway.address
         for port in ports:
             self.add_node(*DEBUG, "--cluster-enabled", "yes" if masters else "no", "--io-threads", 1,
+                          "--proxy-port", harness.free_port(),
                           "--region-name", name, "--region-port", port, *certificate_options(authority),
                           "--region-announce", f"{site.address}:{port}" if site else self.source,
                           *(["--bind", HOST, site.address] if site else []), *options)
@@ -110,6 +111,11 @@ class Region(harness.Group):
         status, output, error = self.tool(*arguments)
         assert status != 0, output
         return " ".join(error.split())
+
+    def proxy(self):
+        """A connection to the first node's proxy port."""
+        command = self.nodes[0].command
+        return resp.Connection(int(command[command.index("--proxy-port") + 1]))
 
     def living(self):
         return [node for node in self.nodes if node.alive()]

@@ -190,6 +190,11 @@ impl Keyspace {
         std::iter::successors(self.slots.next_used(db, 0), next)
     }
 
+    /// Whether the slot has keys in this database.
+    pub fn is_slot_used(&self, db: DbIndex, slot: Slot) -> bool {
+        self.slots.is_used(db, slot)
+    }
+
     /// The first slot at or after `from` that has keys in `db`.
     pub fn next_used_slot(&self, db: DbIndex, from: Slot) -> Option<Slot> {
         self.slots.next_used(db, from.index())

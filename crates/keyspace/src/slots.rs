@@ -217,6 +217,11 @@ impl Slots {
         set_bit(&self.database(db).used_slots, slot, used);
     }
 
+    pub(crate) fn is_used(&self, db: DbIndex, slot: Slot) -> bool {
+        let word = self.database(db).used_slots[slot.index() / 64].load(Ordering::Relaxed);
+        word & (1 << (slot.index() % 64)) != 0
+    }
+
     /// The first non-empty slot at or after `from`.
     pub(crate) fn next_used(&self, db: DbIndex, from: usize) -> Option<Slot> {
         next_set_bit(&self.database(db).used_slots, from)

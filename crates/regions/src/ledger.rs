@@ -37,6 +37,11 @@ pub fn encode_empty(out: &mut Vec<u8>, slot: Slot, db: Option<u16>) {
     encode_command(out, ["SLOTWARD", "EMPTY", tag_of(slot), &db].map(str::as_bytes));
 }
 
+/// Whether this is the command of [`encode_empty`].
+pub fn is_empty_command(argv: Args<'_>) -> bool {
+    argv.iter().take(2).eq([&b"SLOTWARD"[..], b"EMPTY"])
+}
+
 /// A hash of the positions of some slots. Hashes add up, so any two layouts can be compared.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Checkpoint {

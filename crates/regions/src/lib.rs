@@ -14,16 +14,18 @@ mod plant;
 mod receiver;
 mod record;
 mod region;
+mod removal;
 mod sender;
 pub mod status;
 
 pub use block::{Block, Entry};
 pub use history::{Era, History, Position};
-pub use ledger::{Checkpoint, Ledger, Scope, encode_empty};
+pub use ledger::{Checkpoint, Ledger, Scope, encode_empty, is_empty_command};
 pub use message::{Histories, Subscription, ToFollower, ToSource};
 #[cfg(feature = "plants")]
 pub use plant::{Plant, plant, planted};
 pub use receiver::{CopyJob, Divergence, LinkId, Receiver, Tenure, UnexpectedUnit};
 pub use record::Record;
 pub use region::{Region, Regions, Resync, Role};
+pub use removal::{is_automatic, mark_automatic};
 pub use sender::{Backfill, Sender, is_replicated};

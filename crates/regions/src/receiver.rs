@@ -18,7 +18,7 @@ use crate::status::Progress;
 
 /// The time after which a stopped slot is tried again.
 const RETRY_DELAY: Millis = Millis(2000);
-const DIVERGED: &str = "the primary lacks writes that this region has: keep them with 'slotward cluster switch --force', or discard them with 'slotward cluster follow --replace'";
+pub(crate) const DIVERGED: &str = "the primary lacks writes that this region has: keep them with 'slotward cluster switch --force', or discard them with 'slotward cluster follow --replace'";
 
 /// Identifies a connection to a source master. Never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -95,20 +95,62 @@ pub struct Divergence {
     pub unrelated: SlotRanges,
 }
 
+/// A summary that exists while all slots stream, so that probes cost no scan of the slots.
+#[derive(Debug, Default)]
+struct Steady {
+    slots: usize,
+    /// The latest answer for all slots of each link.
+    answers: BTreeMap<LinkId, Millis>,
+}
+
+impl Steady {
+    fn of(slots: &[Option<SlotState>]) -> Option<Steady> {
+        let mut steady = Steady::default();
+        for state in slots.iter().flatten() {
+            let (Phase::Streaming(link), Some(as_of), None) =
+                (state.phase, state.fresh_as_of, &state.problem)
+            else {
+                return None;
+            };
+            let oldest = steady.answers.entry(link).or_insert(as_of);
+            *oldest = as_of.min(*oldest);
+            steady.slots += 1;
+        }
+        Some(steady)
+    }
+
+    fn fresh_as_of(&self, state: &SlotState) -> Option<Millis> {
+        let Phase::Streaming(link) = state.phase else { return None };
+        self.answers.get(&link).copied()
+    }
+}
+
 /// The state of a follower's master, for one epoch.
 #[derive(Debug, Default)]
 pub struct Receiver {
     slots: Vec<Option<SlotState>>,
     serial: u64,
     unsubscriptions: BTreeMap<LinkId, SlotRanges>,
+    steady: Option<Steady>,
 }
 
 impl Receiver {
+    /// Call before changing a slot's phase.
+    fn leave_steady(&mut self) {
+        if let Some(steady) = self.steady.take() {
+            for state in self.slots.iter_mut().flatten() {
+                state.fresh_as_of = steady.fresh_as_of(state);
+            }
+        }
+    }
+
     fn get(&mut self, slot: Slot) -> Option<&mut SlotState> {
+        self.leave_steady();
         self.slots.get_mut(slot.index())?.as_mut()
     }
 
     fn each(&mut self) -> impl Iterator<Item = (Slot, &mut SlotState)> {
+        self.leave_steady();
         Slot::all().zip(&mut self.slots).filter_map(|(slot, state)| Some((slot, state.as_mut()?)))
     }
 
@@ -128,7 +170,8 @@ impl Receiver {
     ) {
         for slot in all.slots() {
             let current = tenure(slot);
-            if self.get(slot).map_or(current.is_none(), |state| state.tenure.lasts(current)) {
+            let state = self.slots.get(slot.index()).and_then(Option::as_ref);
+            if state.map_or(current.is_none(), |state| state.tenure.lasts(current)) {
                 continue;
             }
             self.unsubscribe(slot);
@@ -153,6 +196,9 @@ impl Receiver {
         slots: &SlotRanges,
         ledger: &Ledger,
     ) -> Vec<ToSource> {
+        if self.steady.is_some() && !self.unsubscriptions.contains_key(&link) {
+            return Vec::new();
+        }
         self.serial += 1;
         let (serial, mut positions) = (self.serial, Vec::new());
         for slot in slots.slots() {
@@ -245,7 +291,7 @@ impl Receiver {
 
     /// Notes that an accepted unit was applied. Returns a record to log before it (rule 10).
     pub fn on_applied(&mut self, entry: &Entry<'_>) -> Option<Record> {
-        let (state, era) = (self.get(entry.slot)?, entry.position.era);
+        let (state, era) = (self.slots.get_mut(entry.slot.index())?.as_mut()?, entry.position.era);
         state.count = entry.position.count;
         let is_new =
             std::mem::replace(&mut state.next_era, era) != era && !planted(Plant::ForgetsEras);
@@ -271,12 +317,17 @@ impl Receiver {
 
     /// Handles [`crate::ToFollower::Answer`]. Ownership must be current.
     pub fn on_answer(&mut self, link: LinkId, sent: Millis) {
+        if let Some(steady) = &mut self.steady {
+            steady.answers.entry(link).and_modify(|as_of| *as_of = sent);
+            return;
+        }
         for state in self.slots.iter_mut().flatten() {
             // Rule 14.
             if state.phase == Phase::Streaming(link) || planted(Plant::AnswerCoversAllSlots) {
                 (state.fresh_as_of, state.problem) = (Some(sent), None);
             }
         }
+        self.steady = Steady::of(&self.slots);
     }
 
     /// Releases the slots of a closed link. Its remaining messages are ignored.
@@ -304,6 +355,9 @@ impl Receiver {
 
     /// Takes up to `max` of these slots that need a copy.
     pub fn next_copy(&mut self, slots: &SlotRanges, max: usize) -> Option<CopyJob> {
+        if self.steady.is_some() {
+            return None;
+        }
         let due = self
             .each()
             .filter(|(slot, state)| state.phase == Phase::NeedsCopy && slots.contains(*slot));
@@ -358,20 +412,24 @@ impl Receiver {
 
     /// The time before which the slot has all acknowledged writes, if known.
     pub fn fresh_as_of(&self, slot: Slot, tenure: Option<Tenure>) -> Option<Millis> {
-        self.slots
-            .get(slot.index())?
-            .as_ref()
-            .filter(|state| state.tenure.lasts(tenure))?
-            .fresh_as_of
+        let state =
+            self.slots.get(slot.index())?.as_ref().filter(|state| state.tenure.lasts(tenure))?;
+        self.steady.as_ref().map_or(state.fresh_as_of, |steady| steady.fresh_as_of(state))
     }
 
     /// The earliest [`Receiver::fresh_as_of`] of all owned slots, or `now` if there are none.
     pub fn oldest(&self, now: Millis) -> Option<Millis> {
+        if let Some(steady) = &self.steady {
+            return Some(steady.answers.values().copied().fold(now, Millis::min));
+        }
         self.slots.iter().flatten().map(|state| state.fresh_as_of).fold(Some(now), Option::min)
     }
 
     /// Summarizes the slots' states.
     pub fn progress(&self) -> Progress {
+        if let Some(steady) = &self.steady {
+            return Progress { streaming: steady.slots, ..Progress::default() };
+        }
         let (mut progress, mut stopped) =
             (Progress::default(), BTreeMap::<&str, SlotRanges>::new());
         for (slot, state) in Slot::all().zip(&self.slots) {

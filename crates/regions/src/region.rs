@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use slotward_topology::{NodeKind, Topology};
-use slotward_types::NodeId;
+use slotward_types::{NodeId, UnixMillis};
 
 use crate::ledger::Checkpoint;
 use crate::plant::{Plant, planted};
@@ -79,6 +79,10 @@ pub struct Region {
     pub is_forced: bool,
     /// The handling of diverged slots.
     pub resync: Resync,
+    /// The value of `resync` for the region that this one took over from.
+    peer_resync: Resync,
+    /// The Unix time of the last known forced switch, in milliseconds. Never decreases.
+    forced_at: i64,
     /// Whether users cross too.
     pub with_users: bool,
     /// This region's name.
@@ -103,6 +107,8 @@ impl Region {
             is_forced: false,
             resync: Resync::Never,
             with_users,
+            peer_resync: Resync::Never,
+            forced_at: 0,
             name: names[side].to_owned(),
             peer_name: names[1 - side].to_owned(),
             seeds: Vec::new(),
@@ -156,21 +162,25 @@ impl Region {
             && peer.role == Role::Yielding
             && peer.serves(self)
             && peer.attempt == self.attempt;
-        (has_consent && own == last).then(|| self.promoted(false))
+        (has_consent && own == last).then(|| self.promoted(Resync::Never))
     }
 
-    /// Takes over without consent.
-    pub fn force(&self) -> Option<Region> {
-        (self.role != Role::Primary).then(|| self.promoted(true))
+    /// Takes over without consent. `peer_resync` applies to the old primary.
+    pub fn force(&self, now: UnixMillis, peer_resync: Resync) -> Option<Region> {
+        (self.role != Role::Primary).then(|| Region {
+            forced_at: now.0.max(self.forced_at + 1),
+            ..self.promoted(peer_resync)
+        })
     }
 
-    fn promoted(&self, is_forced: bool) -> Region {
+    fn promoted(&self, peer_resync: Resync) -> Region {
         let step = if (self.term % 2 == 1) == self.has_odd_terms { 2 } else { 1 };
         Region {
             role: Role::Primary,
             term: self.term + step,
             attempt: 0,
-            is_forced,
+            is_forced: peer_resync != Resync::Never,
+            peer_resync,
             resync: Resync::Never,
             ..self.clone()
         }
@@ -182,13 +192,20 @@ impl Region {
             return None;
         }
         if peer.term > self.term {
-            let resync = if peer.is_forced { Resync::Rewind } else { Resync::Never };
+            // Both were forced without knowing of each other. The later command wins.
+            if self.role == Role::Primary
+                && !peer.role.is_follower()
+                && self.forced_at > peer.forced_at
+            {
+                return Some(Region { term: peer.term, ..self.clone() }.promoted(self.peer_resync));
+            }
             let next = Region {
                 role: Role::Following,
                 term: peer.term,
                 attempt: 0,
                 is_forced: peer.is_forced,
-                resync,
+                resync: peer.peer_resync,
+                forced_at: peer.forced_at.max(self.forced_at),
                 ..self.clone()
             };
             return (!peer.role.is_follower()).then_some(next);
@@ -227,5 +244,24 @@ impl Regions {
     /// Encodes the payload for the Raft log.
     pub fn encode(&self) -> Vec<u8> {
         postcard::to_stdvec(&(FORMAT_VERSION, &self.0)).expect("regions are serializable")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_later_of_two_forced_switches_wins() {
+        let [primary, follower] = Region::pair(1, ["east", "west"], false);
+        let claiming = follower.claim().unwrap();
+        let yielding = primary.on_peer(&claiming).unwrap();
+        for (first, second) in [(&yielding, &claiming), (&claiming, &yielding)] {
+            let first = first.force(UnixMillis(10), Resync::Rewind).unwrap();
+            let second = second.force(UnixMillis(20), Resync::Rewind).unwrap();
+            let second = second.on_peer(&first).unwrap_or(second);
+            let first = first.on_peer(&second).unwrap();
+            assert!(second.serves(&first) && first.resync == Resync::Rewind);
+        }
     }
 }

@@ -19,6 +19,11 @@ pub struct Progress {
 }
 
 impl Progress {
+    /// Whether slots have stopped because the primary lacks their writes.
+    pub fn has_diverged(&self) -> bool {
+        self.stopped.contains_key(crate::receiver::DIVERGED)
+    }
+
     /// The number of stopped slots.
     pub fn stopped_count(&self) -> usize {
         self.stopped.values().map(SlotRanges::count).sum()

@@ -54,6 +54,9 @@ impl LossDetector {
             let Some(name) = args.get(0) else { continue };
             if name.eq_ignore_ascii_case(b"del") || name.eq_ignore_ascii_case(b"unlink") {
                 self.removed += args.len() as u64 - 1;
+            } else if slotward_regions::is_empty_command(args) {
+                let command = "A flush or copy from the primary region".to_owned();
+                self.record(Loss { second: self.second, command, keys: 0 });
             } else if let Some(name) =
                 DATABASE_COMMANDS.iter().find(|known| name.eq_ignore_ascii_case(known.as_bytes()))
             {

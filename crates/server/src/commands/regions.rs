@@ -159,7 +159,7 @@ fn empty(call: &mut NodeCall<'_>) -> CommandResult {
     for db in
         (0..keyspace.databases()).map(DbIndex).filter(|db| only.is_none_or(|only| only == *db))
     {
-        if keyspace.next_used_slot(db, slot) == Some(slot) {
+        if keyspace.is_slot_used(db, slot) {
             delete_slot(call, db, slot);
         }
     }

@@ -35,7 +35,7 @@ pub(crate) struct Admission {
     /// The region's mode.
     gate: Gate,
     /// A follower's error reply for reads. It also applies to commands without keys.
-    region_refusal: Option<&'static str>,
+    pub(crate) region_refusal: Option<&'static str>,
     /// The error reply for writes, if they are refused.
     write_refusal: Option<&'static str>,
     /// The error reply for reads, if they are refused.

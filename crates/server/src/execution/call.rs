@@ -166,8 +166,10 @@ impl NodeCall<'_> {
             // Keep the deletions in order among the effects of the transaction, which may have
             // swapped databases.
             Some(pending) => {
-                let removed = self.node.take_expired(view).into_iter();
-                pending.extend(removed.map(|expiration| (expiration.db, expiration.command)));
+                for mut expiration in self.node.take_expired(view) {
+                    self.node.regions.mark_automatic(&mut expiration.command);
+                    pending.push((expiration.db, expiration.command));
+                }
             }
             None => _ = self.node.propagate_expired(view),
         }

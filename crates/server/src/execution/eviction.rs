@@ -276,8 +276,9 @@ impl Evictor<'_> {
         }
         if is_removed {
             if node.replication.is_propagating() {
-                let command: OwnedArgs =
+                let mut command: OwnedArgs =
                     [delete_command(data.lazy_free.eviction), &key].into_iter().collect();
+                node.regions.mark_automatic(&mut command);
                 node.replication.append(Some(handle.slot), &[(handle.db, command.as_args())]);
             }
             node.pubsub.notify(data.notify, (EventClass::EVICTED, "evicted"), handle.db, &key);

@@ -117,6 +117,7 @@ fn may_expire(node: &Node) -> bool {
         && !node.timers_paused.load(Ordering::Relaxed)
         && node.expiry_policy() == ExpiryPolicy::Delete
         && !node.loading.is_active()
+        && !node.regions.defers_expiry()
 }
 
 fn volatile_count(node: &Node) -> u64 {

@@ -61,7 +61,10 @@ impl ExecutionContext<'_> {
 
     /// The slow path, kept separate so that the fast path stays short.
     #[inline(never)]
-    fn propagate_now(&mut self, slot: Option<Slot>, argv: Args<'_>, expired: Vec<Expiration>) {
+    fn propagate_now(&mut self, slot: Option<Slot>, argv: Args<'_>, mut expired: Vec<Expiration>) {
+        for expiration in &mut expired {
+            self.node.regions.mark_automatic(&mut expiration.command);
+        }
         let changes = self.effects.changes();
         let original = self.node.commands.with_original_name(argv);
         let argv = original.as_ref().map_or(argv, OwnedArgs::as_args);

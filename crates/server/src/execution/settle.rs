@@ -70,7 +70,7 @@ impl ExecutionContext<'_> {
     }
 
     #[cold]
-    fn reply_error(&mut self, text: &str) -> Flow {
+    pub(crate) fn reply_error(&mut self, text: &str) -> Flow {
         if let Some(transaction) = &mut self.conn.transaction {
             transaction.abort();
         }

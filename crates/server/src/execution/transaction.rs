@@ -404,6 +404,7 @@ fn begin(
             return false;
         }
         batch.admission = Admission::new(&batch.worker.node);
+        batch.apply_conn_options();
     }
     expire_watched(batch, watched, locked);
     let mut context = batch.context();

@@ -430,9 +430,10 @@ impl Node {
             let keys = db.take_expired().len();
             return self.count_expired(keys, &db.take_expired_fields());
         }
-        let removed = self.take_expired(db);
+        let mut removed = self.take_expired(db);
         if self.replication.is_propagating() {
-            for removal in &removed {
+            for removal in &mut removed {
+                self.regions.mark_automatic(&mut removal.command);
                 let slot = slotward_types::slot_of(removal.key());
                 self.replication.append(Some(slot), &[(removal.db, removal.command.as_args())]);
             }

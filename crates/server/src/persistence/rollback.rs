@@ -98,19 +98,38 @@ impl MoveFilter {
 }
 
 impl RollbackWriter {
+    fn select(&mut self, db: u16, bytes: &mut Vec<u8>) {
+        if self.db.replace(db) != Some(db) {
+            encode_command(bytes, [b"SELECT".as_slice(), db.to_string().as_bytes()]);
+        }
+    }
+
+    /// Adds a single command.
+    pub(crate) fn add_command(&mut self, db: u16, argv: &[impl AsRef<[u8]>]) -> io::Result<()> {
+        let mut bytes = Vec::new();
+        self.select(db, &mut bytes);
+        encode_command(&mut bytes, argv.iter().map(AsRef::as_ref));
+        self.command_count += 1;
+        self.file.write_all(&bytes)
+    }
+
     /// Adds a command or a transaction of a replication stream.
     pub(crate) fn add(&mut self, unit: &Unit<'_>) -> io::Result<()> {
         if unit.is_control {
             return Ok(());
         }
-        let (mut bytes, is_transaction) = (Vec::new(), unit.commands().count() > 1);
+        // Replaying an expiry or eviction would delete a newer value.
+        let commands =
+            || unit.commands().filter(|(_, argv)| !slotward_regions::is_automatic(*argv));
+        if commands().next().is_none() {
+            return Ok(());
+        }
+        let (mut bytes, is_transaction) = (Vec::new(), commands().count() > 1);
         if self.move_filter.as_ref().is_some_and(|filter| filter.matches(unit)) {
             bytes.extend_from_slice(SLOT_MOVE_MARK);
         }
-        for (index, (db, args)) in unit.commands().enumerate() {
-            if self.db.replace(db) != Some(db) {
-                encode_command(&mut bytes, [b"SELECT".as_slice(), db.to_string().as_bytes()]);
-            }
+        for (index, (db, args)) in commands().enumerate() {
+            self.select(db, &mut bytes);
             if is_transaction && index == 0 {
                 encode_command(&mut bytes, [b"MULTI".as_slice()]);
             }

@@ -115,7 +115,10 @@ impl ExecutionContext<'_> {
             Policy::Wait => Some(self.broadcast(&request, Merge::Min)),
             Policy::Cursor => self.forward_to_cursor(argv),
             Policy::Watch => Some(self.forward_watch(&request)),
-            Policy::Keyspace => Some(Flow::Wait(Wait::ClusterKeys(id))),
+            Policy::Keyspace => Some(match self.admission.region_refusal {
+                Some(refusal) => self.reply_error(refusal),
+                None => Flow::Wait(Wait::ClusterKeys(id)),
+            }),
             _ => None,
         }
     }

@@ -11,6 +11,7 @@ use slotward_types::Slot;
 
 use super::ProxyState;
 use super::header::{Header, flag};
+use crate::execution::admission::READ_ONLY;
 use crate::execution::call::Exec;
 use crate::execution::execute::{ExecutionContext, Flow, Wait};
 use crate::execution::script;
@@ -153,6 +154,11 @@ impl ExecutionContext<'_> {
         let redirect = match code {
             "MOVED" => self.node.slot_map.load().master_for(slot?).map(Rejection::Moved),
             "ASK" => self.node.open_slots.migration_target(slot?).map(Rejection::Ask),
+            // No other node of this region would reply differently.
+            "READONLY" if !self.node.regions.gate().is_writable() && error != READ_ONLY => {
+                return None;
+            }
+            "STALE" if self.admission.role.is_master() => return None,
             "READONLY" if !self.conn.readonly => None,
             "CLUSTERDOWN" | "LOADING" | "MASTERDOWN" | "STALE" | "TRYAGAIN" => {
                 Some(Rejection::Unavailable(error.into()))

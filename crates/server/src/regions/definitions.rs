@@ -1,9 +1,12 @@
 //! Functions, index definitions and users. Those in the Raft log cross as payloads. A
 //! non-clustered group's functions and indexes are data, and cross as commands.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
 use serde_bytes::ByteBuf;
 use slotward_commands::CmdError;
-use slotward_rdb::dump_functions;
+use slotward_rdb::{ReadLimits, dump_functions, restore_functions};
 use slotward_regions::Region;
 use slotward_resp::encode_command;
 use slotward_topology::SharedStateKind;
@@ -12,6 +15,8 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::pairing;
 use crate::cluster::control::update_shared_state;
 use crate::node::Node;
+use crate::persistence::rollback::{self, Cause, RollbackWriter};
+use crate::search::stored::StoredSearch;
 
 fn kinds(node: &Node, region: &Region) -> impl Iterator<Item = SharedStateKind> + use<> {
     let of_cluster =
@@ -20,7 +25,7 @@ fn kinds(node: &Node, region: &Region) -> impl Iterator<Item = SharedStateKind> 
 }
 
 /// The payload in the Raft log or, until the first change, the node's own definitions.
-fn payload(node: &Node, kind: SharedStateKind) -> Vec<u8> {
+pub(super) fn payload(node: &Node, kind: SharedStateKind) -> Vec<u8> {
     let shared = node.slot_map.load().topology().shared_state(kind).clone();
     match kind {
         _ if shared.version > 0 => shared.payload,
@@ -48,6 +53,43 @@ pub(super) fn differing(
                 .filter(|(_, payload)| xxh3_64(payload) != *hash)
         })
         .collect()
+}
+
+/// The commands that create the functions or indexes in a payload.
+fn commands_of(kind: SharedStateKind, payload: &[u8]) -> Vec<Vec<Vec<u8>>> {
+    match kind {
+        SharedStateKind::Functions => restore_functions(payload, ReadLimits::NONE)
+            .into_iter()
+            .flatten()
+            .map(|source| vec![b"FUNCTION".to_vec(), b"LOAD".to_vec(), source])
+            .collect(),
+        SharedStateKind::Indexes => {
+            StoredSearch::from_payload(payload).unwrap_or_default().commands()
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// The commands for this region's definitions that the primary's payload lacks.
+pub(super) fn surplus(node: &Node, kind: SharedStateKind, theirs: &[u8]) -> Vec<Vec<Vec<u8>>> {
+    let (mut ours, kept) =
+        (commands_of(kind, &payload(node, kind)), BTreeSet::from_iter(commands_of(kind, theirs)));
+    ours.retain(|command| !kept.contains(command));
+    ours
+}
+
+/// Saves a [`surplus`] to a rollback file.
+pub(super) async fn save(
+    node: &Arc<Node>,
+    term: u64,
+    commands: Vec<Vec<Vec<u8>>>,
+) -> anyhow::Result<()> {
+    let label = format!("term-{term}-{:08x}", xxh3_64(&commands.concat().concat()) >> 32);
+    let add = move |_: &Node, out: &mut RollbackWriter| {
+        commands.iter().try_for_each(|command| out.add_command(0, command))?;
+        Ok(true)
+    };
+    rollback::save_commands(node, (Cause::Region, &label), add).await.map(drop)
 }
 
 /// Proposes a payload of the primary, whose state was `source`.

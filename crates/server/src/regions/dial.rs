@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::connection::Connection;
+use super::connection::{Connection, IDLE_TIMEOUT};
 use super::protocol::{Hello, VERSION};
 use crate::node::Node;
 use crate::services::regions::Endpoint;
@@ -26,7 +26,7 @@ const CERTIFICATE_TTL: Duration = Duration::from_secs(1);
 const ENDPOINT_TTL: Duration = Duration::from_secs(60);
 /// The delay before the next address is tried in parallel.
 const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(800);
-/// The timeout for reaching a node of this region.
+/// The timeout for an urgent request to a node of this region.
 pub(super) const MEMBER_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// The TLS configuration of `region-port`. It trusts no CA of the client port, because an
@@ -144,7 +144,7 @@ pub(super) async fn open_member(
         let (host, endpoint) = endpoint_of(node, id).await?;
         open(node, (&host, endpoint.port), &Hello { target: Some(id), from }).await
     };
-    timeout(MEMBER_TIMEOUT, opening).await.ok().context("the connection timed out")?
+    timeout(IDLE_TIMEOUT, opening).await.ok().context("the connection timed out")?
 }
 
 async fn confirm(node: &Arc<Node>, wire: Wire) -> anyhow::Result<Connection> {

@@ -6,9 +6,11 @@
 use std::convert::Infallible;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use slotward_regions::status::NodeStatus;
 use slotward_regions::{Checkpoint, Region, Resync, Role};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -84,6 +86,7 @@ impl Exchanger {
             };
             let request = Exchange {
                 region,
+                problem: node.regions.stats.progress.lock().stopped.keys().next().cloned(),
                 coordinator: is_coordinator.then(|| dial::own_endpoint(node).announced),
                 definitions,
             };
@@ -99,17 +102,29 @@ impl Exchanger {
     async fn on_summary(&mut self, summary: Summary, is_coordinator: bool) -> anyhow::Result<()> {
         let (node, peer) = (&self.master.node, &summary.region);
         transition(node, |own| own.on_peer(peer)).await?;
+        if node.regions.region().is_some_and(|own| own.term >= peer.term) {
+            node.regions.has_asked_peer.store(true, Ordering::Relaxed);
+        }
         let Some(own) = node.regions.region().filter(|own| peer.serves(own)) else { return Ok(()) };
         self.follower.take_if(|follower| !follower.is_current());
         self.follower
             .get_or_insert_with(|| Follower::start(&self.worker, &self.master, &own))
             .set_sources(summary.masters);
+        let mut is_complete = true;
         for (kind, payload) in &summary.definitions {
+            let surplus = definitions::surplus(node, *kind, payload);
+            if own.resync != Resync::Never {
+                definitions::save(node, own.term, surplus).await?;
+            } else if !surplus.is_empty() && !shares_history(node).await {
+                // Rule 11: the primary may have lost the definitions, rather than dropped them.
+                is_complete = false;
+                continue;
+            }
             definitions::adopt(node, peer, *kind, payload)
                 .await
                 .with_context(|| format!("cannot adopt the primary's {kind}"))?;
         }
-        if let Some(last) = &summary.last {
+        if let Some(last) = summary.last.as_ref().filter(|_| is_complete) {
             let deadline = Instant::now() + CHECKPOINT_TIMEOUT;
             while own.role == Role::Claiming && Instant::now() < deadline {
                 if let Some(reached) = total_checkpoint(node, &own).await
@@ -136,6 +151,16 @@ impl Exchanger {
     }
 }
 
+/// Whether the primary has answered for all slots, and none has diverged.
+async fn shares_history(node: &Arc<Node>) -> bool {
+    status::region_status(node).await.masters.iter().all(
+        |NodeStatus { progress, slots, .. }| {
+            !progress.has_diverged()
+                && progress.streaming + progress.copying + progress.stopped_count() >= *slots
+        },
+    )
+}
+
 /// Reacts to the other region's state, and describes this one.
 pub(super) async fn reply(node: &Arc<Node>, request: &Exchange) -> anyhow::Result<Summary> {
     // A master with a lease is not cut off from its region.
@@ -158,6 +183,12 @@ pub(super) async fn reply(node: &Arc<Node>, request: &Exchange) -> anyhow::Resul
             summary.last = total_checkpoint(node, &summary.region).await;
         }
         summary.definitions = definitions::differing(node, &summary.region, &request.definitions);
+        if let Some(problem) = &request.problem {
+            *node.regions.stats.follower_problem.lock() = Some((
+                Instant::now(),
+                format!("region {} has stopped slots, and reports: {problem}", request.region.name),
+            ));
+        }
         summary.masters = source_masters(node).await;
     }
     Ok(summary)

@@ -51,7 +51,7 @@ impl Master {
         ensure!(self.is_current(), "the shard has a new master");
         ensure!(
             self.node.regions.region().is_some_and(|region| region.serves(follower)),
-            "the other region is not the primary"
+            "the other region is not the primary of this term; if it was restored from older files, run slotward cluster switch --force here"
         );
         Ok(())
     }

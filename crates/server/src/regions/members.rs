@@ -9,6 +9,7 @@ use slotward_types::NodeId;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::connection::IDLE_TIMEOUT;
 use super::dial::{self, MEMBER_TIMEOUT};
 use super::protocol::Request;
 use crate::node::Node;
@@ -64,15 +65,14 @@ pub(super) async fn call_each<T: DeserializeOwned + 'static>(
     members: &[Member],
     request: Request,
 ) -> Vec<anyhow::Result<T>> {
+    // A switch must not wait long for an unreachable node.
+    let limit = if matches!(request, Request::NodeFacts) { IDLE_TIMEOUT } else { MEMBER_TIMEOUT };
     let mut calls = JoinSet::new();
     for (index, &Member { id, .. }) in members.iter().enumerate() {
         let (node, request) = (node.clone(), request.clone());
         calls.spawn_local(async move {
             let call = async { dial::member(&node, id).await?.call(&request).await };
-            (
-                index,
-                timeout(MEMBER_TIMEOUT, call).await.ok().context("the request timed out").flatten(),
-            )
+            (index, timeout(limit, call).await.ok().context("the request timed out").flatten())
         });
     }
     let mut replies = calls.join_all().await;

@@ -24,6 +24,7 @@ mod status;
 use std::net::TcpListener;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use slotward_regions::Region;
@@ -46,7 +47,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 const LOG_INTERVAL: Duration = Duration::from_millis(10);
 /// The time after which a follower abandons a planned switch.
 const SWITCH_TIMEOUT: Duration = Duration::from_secs(5);
-/// The time after which a yielding primary refuses writes instead of pausing them.
+/// The time for which a primary waits for the other region, with writes or expiry paused.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// Starts serving `region-port`, and following the region's role. Call after loading the data.
@@ -108,6 +109,8 @@ async fn supervise(worker: Rc<Worker>) {
         let current = region.as_ref().map(|region| (region.term, region.role, region.attempt));
         if std::mem::replace(&mut state, current) != current {
             since = Instant::now();
+            // Save points must cover new positions, even without a write.
+            worker.stats.changes.add(1);
         }
         maintain(node, region.clone(), since.elapsed()).await;
         if let Some(region) = &region
@@ -128,6 +131,9 @@ async fn supervise(worker: Rc<Worker>) {
 /// Handles timeouts of a state that has lasted for `age`, and slots or data from elsewhere.
 async fn maintain(node: &Arc<Node>, region: Option<Arc<Region>>, age: Duration) {
     let (mode, master) = (|| node.regions.gate().mode(), Master::new(node).ok());
+    if region.is_some() && age > PAUSE_MAX {
+        node.regions.has_asked_peer.store(true, Ordering::Relaxed);
+    }
     let is_overdue =
         || age > PAUSE_MAX && mode() == Mode::Paused && node.regions.region() == region;
     run_if(node, is_overdue, || node.set_region_mode(Mode::Undecided)).await;

@@ -17,10 +17,13 @@ use super::status::{self, PEER_TIMEOUT};
 use super::{dial, members};
 use crate::cluster::control::{self, update_shared_state};
 use crate::node::Node;
+use crate::platform::clock;
 use crate::platform::memory::human_bytes;
 use crate::platform::random::random_bytes;
+use crate::services::acl::admits_members;
 
 pub(super) const NO_REGION: &str = "there is no second region: slotward cluster follow adds one";
+pub(super) const NO_SENTINELS: &str = "the node has no sentinels, which regions need: add a second node to the cluster, or set sentinels";
 /// Maximum lag at which a planned switch starts, since writes pause for at least as long.
 const SWITCH_LAG_MS_MAX: u64 = 2000;
 
@@ -50,10 +53,7 @@ async fn update(
     by: String,
     edit: impl Fn(Option<Region>) -> anyhow::Result<Option<Region>>,
 ) -> anyhow::Result<()> {
-    let kind = node
-        .kind()
-        .filter(|_| control::has_sentinels(node))
-        .context("the node has no sentinels, which regions need")?;
+    let kind = node.kind().filter(|_| control::has_sentinels(node)).context(NO_SENTINELS)?;
     let next = || {
         let map = node.slot_map.load();
         let mut regions = Regions::of(map.topology());
@@ -129,7 +129,7 @@ pub(super) fn node_facts(node: &Node) -> NodeFacts {
 
 /// The facts of all nodes. Fails with the name of each node that cannot take part.
 pub(super) async fn region_facts(node: &Arc<Node>) -> anyhow::Result<Vec<NodeFacts>> {
-    ensure!(control::has_sentinels(node), "the node has no sentinels, which regions need");
+    ensure!(control::has_sentinels(node), NO_SENTINELS);
     dial::tls(node)?;
     let owned: usize = members::masters(node).iter().map(|master| master.slots.count()).sum();
     ensure!(owned == node.region_slots().count(), "not all slots have a master");
@@ -209,6 +209,13 @@ pub(crate) async fn follow(
     let sources: Vec<NodeFacts> =
         connection.call(&Request::RegionFacts).await.context("the source is not ready")?;
     own.iter().try_for_each(|own| check_follower(own, &sources, options.replace))?;
+    if options.with_users {
+        let users: Vec<u8> = connection.call(&Request::Users).await?;
+        ensure!(
+            admits_members(node, &users),
+            "the source's users do not accept this region's masteruser and masterauth, so its replicas could not log in"
+        );
+    }
     let names = [&sources, &own].map(|nodes| {
         let names = nodes
             .iter()
@@ -253,9 +260,12 @@ async fn follow_again(
     );
     if !options.sources.is_empty() {
         let hello = Hello { target: None, from: Some(region.clone()) };
-        dial::any(node, &options.sources, hello)
-            .await
-            .with_context(|| format!("this region already follows {}", region.peer_name))?;
+        dial::any(node, &options.sources, hello).await.with_context(|| {
+            format!(
+                "this region already follows {} (slotward cluster unfollow ends that)",
+                region.peer_name
+            )
+        })?;
     }
     let step = |own: &Region| {
         let mut next = own.clone();
@@ -308,8 +318,12 @@ pub(crate) async fn switch(node: &Arc<Node>, by: String, force: bool) -> anyhow:
             "{shard} has not caught up with the primary{why}"
         );
     }
+    // With diverged slots, the operator has chosen this region's data over the primary's.
+    let has_diverged = status.masters.iter().any(|master| master.progress.has_diverged());
+    let resync = if has_diverged { Resync::Replace } else { Resync::Rewind };
     let step = |own: &Region| {
-        if force { own.force() } else { own.claim() }.filter(|_| own.term == region.term)
+        if force { own.force(clock::unix_now(), resync) } else { own.claim() }
+            .filter(|_| own.term == region.term)
     };
     transition_by(node, by, step).await.map(drop)
 }

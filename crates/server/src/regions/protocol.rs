@@ -30,6 +30,8 @@ pub(super) enum Request {
     NodeFacts,
     /// [`NodeFacts`] of all nodes.
     RegionFacts,
+    /// Returns the payload of the users.
+    Users,
     /// The master's `Checkpoint`, once it has entered this state.
     Checkpoint(Region),
     /// [`MasterLag`].
@@ -80,6 +82,8 @@ pub(super) struct Exchange {
     pub(super) region: Region,
     /// The sender's announced address, if it is the coordinator.
     pub(super) coordinator: Option<String>,
+    /// Why the sender has stopped slots.
+    pub(super) problem: Option<String>,
     /// The hashes of the definitions that a follower's coordinator has.
     pub(super) definitions: Vec<(SharedStateKind, u64)>,
 }

@@ -9,6 +9,7 @@ use serde::de::DeserializeOwned;
 use slotward_regions::Block;
 use slotward_regions::frame::{self, Decoder, HEADER_BYTES};
 use slotward_tls::Wire;
+use slotward_topology::SharedStateKind;
 use tokio::io::{AsyncReadExt, copy as copy_bytes, split};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{LocalSet, spawn_local};
@@ -18,7 +19,8 @@ use super::connection::{Connection, IDLE_TIMEOUT};
 use super::master::Master;
 use super::protocol::{Hello, Request, VERSION};
 use super::{
-    RETRY_DELAY, backfill, copy, dial, exchange, members, pairing, replica, source, status,
+    RETRY_DELAY, backfill, copy, definitions, dial, exchange, members, pairing, replica, source,
+    status,
 };
 use crate::node::Node;
 
@@ -93,10 +95,13 @@ async fn route(node: &Arc<Node>, wire: &mut Wire) -> anyhow::Result<Option<Wire>
         "the node speaks version {VERSION} of the region protocol, not {version}"
     );
     let Hello { target, from } = read_exact(wire).await?;
-    ensure!(node.role.load().is_managed(), "the node has no sentinels, which regions need");
+    ensure!(node.role.load().is_managed(), pairing::NO_SENTINELS);
     let id = target.or(members::own_master(node)).context("the node is in no shard")?;
     if node.slot_map.load().me() != Some(id) {
-        return dial::open_member(node, id, from).await.map(Some);
+        return dial::open_member(node, id, from)
+            .await
+            .map(Some)
+            .with_context(|| format!("cannot relay to node {id}"));
     }
     if let Some(from) = from {
         Master::new(node)?;
@@ -128,6 +133,9 @@ async fn handle_requests(
             Request::RegionFacts => connection.reply(&pairing::region_facts(node).await?).await,
             Request::Checkpoint(state) => {
                 connection.reply(&exchange::checkpoint(node, &state).await?).await
+            }
+            Request::Users => {
+                connection.reply(&definitions::payload(node, SharedStateKind::Users)).await
             }
             Request::Lag => connection.reply(&replica::master_lag(node)).await,
             Request::Search(mut wanted) => {

@@ -120,7 +120,7 @@ impl Link<'_> {
         .await?;
         let Some(missing) = self.sender.end_backfill(&wanted) else { return Ok(()) };
         tracing::warn!(
-            advice = "raise region-log-size",
+            advice = "unless a log was damaged or deleted, raise region-log-size",
             "no region log has the next writes of {} slots: the follower copies them",
             wanted.slots().count()
         );

@@ -19,6 +19,9 @@ use crate::platform::clock;
 /// The timeout for a single request to the other region.
 pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(4);
 
+/// The time for which a problem of the follower is shown after its last report.
+const PROBLEM_TTL: Duration = Duration::from_secs(2);
+
 /// Stores a problem, and logs it unless it is a repetition.
 pub(super) fn report(problem: &Mutex<Option<String>>, text: String) {
     if problem.lock().replace(text.clone()).as_ref() != Some(&text) {
@@ -55,7 +58,15 @@ pub(super) fn node_status(node: &Node) -> NodeStatus {
         error: [&stats.peer_error, &stats.link_error]
             .iter()
             .find_map(|error| error.lock().clone())
-            .or(usage.error),
+            .or(usage.error)
+            .or_else(|| {
+                stats
+                    .follower_problem
+                    .lock()
+                    .clone()
+                    .filter(|(at, _)| at.elapsed() < PROBLEM_TTL)
+                    .map(|(_, text)| text)
+            }),
         ..NodeStatus::default()
     }
 }

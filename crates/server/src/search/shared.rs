@@ -86,7 +86,8 @@ impl StoredSearch {
     }
 
     /// Decodes the output of [`StoredSearch::to_payload`]. `None` if the format is unknown.
-    fn from_payload(payload: &[u8]) -> Option<StoredSearch> {
+    /// The inverse of [`StoredSearch::to_payload`].
+    pub(crate) fn from_payload(payload: &[u8]) -> Option<StoredSearch> {
         type Words = Vec<Vec<u8>>;
         type Lists = Vec<(Vec<u8>, Words)>;
         type Payload = (Vec<(Vec<u8>, Words, Words, Lists)>, Lists);

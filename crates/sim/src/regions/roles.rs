@@ -1,7 +1,8 @@
 //! Switches: state changes in the Raft logs, their late arrival at the masters, and the exchange
 //! between the regions.
 
-use slotward_regions::{Checkpoint, Plant, Region, Role, planted};
+use slotward_regions::{Checkpoint, Plant, Region, Resync, Role, planted};
+use slotward_types::UnixMillis;
 
 use super::shards::ShardRef;
 use super::{Site, Verdict, World, all_slots};
@@ -32,7 +33,9 @@ impl World<'_> {
         let is_complete = all_slots()
             .slots()
             .all(|slot| self.sites[site].owner(slot).nodes[0].ledger.get(slot).is_some());
-        if is_complete && self.transition(site, Region::force) {
+        // Clocks may disagree by any amount.
+        let now = UnixMillis(self.random.below(1000) as i64);
+        if is_complete && self.transition(site, |own| own.force(now, Resync::Rewind)) {
             let oracle = &mut self.oracle;
             (oracle.may_diverge, oracle.may_discard, oracle.forbids_copies) = (true, true, false);
             self.report.forced_switches += 1;

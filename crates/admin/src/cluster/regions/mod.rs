@@ -195,7 +195,7 @@ pub(crate) fn switch(access: &Access, options: &Switch) -> anyhow::Result<()> {
     print_line(&match options.force {
         false => format!("Region {name} is the primary. No write was lost."),
         true => format!(
-            "Region {name} is the primary. Keep clients away from {peer_name}, which accepts writes until it hears of this.\nIt then follows, and slotward cluster rollback there lists the lost writes."
+            "Region {name} is the primary. Keep clients away from {peer_name}, which accepts writes until it hears of this.\nIf it is still paired, it then follows, and slotward cluster rollback there lists the lost writes."
         ),
     })
 }

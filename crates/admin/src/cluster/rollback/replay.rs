@@ -168,14 +168,34 @@ fn read_commands(
             let has_command = |name: &&str| {
                 commands.iter().any(|(_, words)| words[0].eq_ignore_ascii_case(name.as_bytes()))
             };
-            if let Some(name) = NOT_REPLAYED.into_iter().find(has_command) {
+            let flush = unit
+                .commands()
+                .any(|(_, argv)| slotward_regions::is_empty_command(argv))
+                .then_some("a flush");
+            if let Some(name) = NOT_REPLAYED.into_iter().find(has_command).or(flush) {
                 summary.skipped += 1;
                 summary.add_message(format!("Skipped: {name}, which would also affect newer data"));
+            } else if commands.iter().all(|(_, words)| sets_past_expiry(words)) {
+                // It would delete a newer value.
+                summary.expired += 1;
+                summary.add_message(format!("Expired: {}", Request::new(&commands).label));
             } else {
                 send(summary, &Request::new(&commands))?;
             }
         }
     }
+}
+
+/// Whether a logged `SET` has an expiry time that has passed.
+fn sets_past_expiry(words: &[&[u8]]) -> bool {
+    let [name, _, _, options @ ..] = words else { return false };
+    let is_past = |at| {
+        String::from_utf8_lossy(at)
+            .parse()
+            .is_ok_and(|at: i64| at <= Timestamp::now().as_millisecond())
+    };
+    name.eq_ignore_ascii_case(b"SET")
+        && options.windows(2).any(|pair| pair[0].eq_ignore_ascii_case(b"PXAT") && is_past(pair[1]))
 }
 
 fn read_keys(

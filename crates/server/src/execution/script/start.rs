@@ -248,7 +248,14 @@ impl ExecutionContext<'_> {
     /// Tries to take the script's locks without waiting.
     fn try_lock_script(&self, slots: &[Slot], callee: &Callee) -> Result<ScriptLocks, Flow> {
         let wait = |reason| Flow::Wait(Wait::Script(reason));
-        if !callee.uses_declared_keys && !self.admission.live.settings.cluster_enabled {
+        // A follower's applier may lock several slots, so taking the lock later could deadlock.
+        let crosses_slots = || {
+            callee.flags.is_some_and(|flags| flags.contains(ScriptFlags::CROSS_SLOT))
+                && !self.node.regions.gate().is_writable()
+        };
+        if !callee.uses_declared_keys
+            && (!self.admission.live.settings.cluster_enabled || crosses_slots())
+        {
             let multi_slot = MultiSlotGuard::try_exclusive(&self.node.barrier)
                 .ok_or(wait(ParkReason::MultiSlotLock))?;
             return Ok(ScriptLocks { locked: Locked::new(), multi_slot, long_guard: None });

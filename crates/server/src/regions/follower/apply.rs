@@ -190,7 +190,7 @@ impl Follower {
     }
 
     fn lacks_memory(&self, commands: &[(DbIndex, Args<'_>)]) -> bool {
-        let (node, maxmemory) = (&self.node, self.node.live.load().maxmemory);
+        let (node, maxmemory) = (&self.node, self.memory_max());
         let allocates = |(_, argv): &(DbIndex, Args<'_>)| matches!(node.commands.find_logged(*argv), CommandLookup::Command(id) if node.commands.info(id).flags.contains(Flags::DENYOOM));
         maxmemory > 0
             && node.memory_counted() > maxmemory

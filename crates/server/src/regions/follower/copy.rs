@@ -55,7 +55,7 @@ impl Follower {
 
     /// Whether a copy of this size is expected to fit in place of the slots' data.
     fn has_room(&self, slots: &SlotRanges, bytes: u64) -> bool {
-        let (maxmemory, used) = (self.node.live.load().maxmemory, self.used_slots());
+        let (maxmemory, used) = (self.memory_max(), self.used_slots());
         let freed = self.node.keyspace.memory_used() / used.count().max(1) as u64
             * used.intersection(slots).count() as u64;
         maxmemory == 0
@@ -125,6 +125,7 @@ impl Follower {
             )
         })
         .await?;
+        *node.regions.stats.link_error.lock() = None;
         tracing::info!("Copied {} slots from the primary region", slots.count());
         node.regions.stats.slots_copied.fetch_add(slots.count() as u64, Ordering::Relaxed);
         Ok(())

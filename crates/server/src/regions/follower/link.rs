@@ -30,6 +30,7 @@ impl Follower {
     async fn stream(self: &Rc<Self>, link: LinkId, source: &SourceMaster) -> anyhow::Result<()> {
         let mut connection = self.while_source_lasts(source.id, self.connect(source)).await?;
         connection.send(&Request::Link(self.region.clone())).await?;
+        *self.node.regions.stats.link_error.lock() = None;
         let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {

@@ -202,6 +202,14 @@ impl Follower {
         }
     }
 
+    /// The memory at which slots stop, or 0. The margin lets a follower keep up with a full cache that
+    /// has the same `maxmemory`.
+    fn memory_max(&self) -> u64 {
+        let live = self.node.live.load();
+        let margin = if live.settings.replica_ignore_maxmemory { live.maxmemory / 10 } else { 0 };
+        live.maxmemory.saturating_add(margin)
+    }
+
     fn stop(&self, slots: &SlotRanges, why: &str) {
         self.receiver.borrow_mut().stop(clock::boot_now(), slots, why);
     }

@@ -2,7 +2,8 @@
 
 use std::rc::Rc;
 
-use slotward_regions::{Block, Divergence};
+use slotward_regions::{Block, Divergence, is_empty_command};
+use slotward_replication::Unit;
 
 use super::Follower;
 use super::apply::EntryParser;
@@ -37,10 +38,12 @@ impl Follower {
         backfill::search(node, surplus, &mut async |block| blocks.write(block).await).await?;
         blocks.rewind()?;
         let add_units = |node: &Node, out: &mut RollbackWriter| {
-            let mut parser = EntryParser::new(node);
+            let (mut parser, mut last_flush) = (EntryParser::new(node), None);
             for block in blocks.into_blocking_iter() {
                 for entry in block?.entries() {
-                    parser.parse(&[entry])?.iter().try_for_each(|unit| out.add(&unit))?;
+                    for unit in parser.parse(&[entry])?.iter().filter(|unit| !unit.is_empty()) {
+                        add_unit(out, &unit, &mut last_flush)?;
+                    }
                 }
             }
             Ok(true)
@@ -53,4 +56,25 @@ impl Follower {
             rollback::save_replaced(node, &label, unrelated).await
         }
     }
+}
+
+/// A flush has a unit in each slot. Adds only the first of a run, as the command that was executed.
+fn add_unit(
+    out: &mut RollbackWriter,
+    unit: &Unit<'_>,
+    last_flush: &mut Option<Vec<u8>>,
+) -> std::io::Result<()> {
+    if !unit.commands().all(|(_, argv)| is_empty_command(argv)) {
+        *last_flush = None;
+        return out.add(unit);
+    }
+    for target in unit.commands().filter_map(|(_, argv)| argv.get(3)) {
+        if last_flush.replace(target.to_vec()).as_deref() != Some(target) {
+            match String::from_utf8_lossy(target).parse() {
+                Ok(db) => out.add_command(db, &[b"FLUSHDB"])?,
+                Err(_) => out.add_command(0, &[b"FLUSHALL"])?,
+            }
+        }
+    }
+    Ok(())
 }

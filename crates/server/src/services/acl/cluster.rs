@@ -181,3 +181,12 @@ pub(crate) fn remove_cached_users(node: &Node) {
 pub(crate) fn users_payload(node: &Node) -> Vec<u8> {
     node.acl.draft().text()
 }
+
+/// Whether this node's credentials for other members would be valid with these users.
+pub(crate) fn admits_members(node: &Node, payload: &[u8]) -> bool {
+    let settings = &node.live.load().settings;
+    let (name, password) = settings.peer_credentials();
+    parse_cluster_users(node.commands.registry(), settings, payload)
+        .get(name)
+        .is_some_and(|user| user.accepts_password(password))
+}

@@ -28,8 +28,8 @@ use slotward_config::Settings;
 use crate::services::clients::{Client, Clients};
 
 pub(crate) use cluster::{
-    apply_cluster_users, apply_recovery_password, propagate_password, remove_cached_users,
-    users_payload,
+    admits_members, apply_cluster_users, apply_recovery_password, propagate_password,
+    remove_cached_users, users_payload,
 };
 pub(crate) use commands::COMMANDS;
 use draft::Changes;

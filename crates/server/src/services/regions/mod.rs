@@ -5,7 +5,7 @@ pub(crate) mod log;
 pub(crate) mod segments;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use slotward_regions::status::Progress;
 use slotward_regions::{Block, Ledger, Region, Tenure};
 use slotward_replication::{LogReader, StreamParser};
+use slotward_resp::OwnedArgs;
 use slotward_tls::Tls;
 use slotward_topology::{Member, SlotRanges};
 use slotward_types::{Epoch, Millis, ReplOffset, Slot};
@@ -100,8 +101,10 @@ pub(crate) struct RegionStats {
     pub(crate) progress: Mutex<Progress>,
     /// The last failure to reach the other region, until the next success.
     pub(crate) peer_error: Mutex<Option<String>>,
-    /// The last failure of a link or a copy, until all slots follow.
+    /// The last failure of a link or a copy, until a link opens or a copy completes.
     pub(crate) link_error: Mutex<Option<String>>,
+    /// In a primary: why the follower has stopped slots, and when it last said so.
+    pub(crate) follower_problem: Mutex<Option<(Instant, String)>>,
     /// The replication offset that each link to a follower has reached.
     pub(crate) link_offsets: Mutex<Vec<std::sync::Weak<AtomicU64>>>,
 }
@@ -117,6 +120,8 @@ pub(crate) struct RegionState {
     pub(crate) changed: watch::Sender<()>,
     /// A follower's error reply for writes.
     read_only_error: Mutex<&'static str>,
+    /// Set once the other region has confirmed the term, or has not replied in time.
+    pub(crate) has_asked_peer: AtomicBool,
     /// Set once the data is loaded.
     started: OnceLock<()>,
     counter: Mutex<Option<Counter>>,
@@ -157,6 +162,20 @@ impl RegionState {
     /// The region's state, if there is a second region.
     pub(crate) fn region(&self) -> Option<Arc<Region>> {
         self.region.load_full()
+    }
+
+    /// Prepares the command of an expiry or eviction for the log.
+    #[inline]
+    pub(crate) fn mark_automatic(&self, command: &mut OwnedArgs) {
+        if self.gate().mode() != Mode::Off {
+            slotward_regions::mark_automatic(command);
+        }
+    }
+
+    /// Whether active expiry waits, because the other region may have taken over while this node was
+    /// down. Each expired key would then cost a copy of its slot.
+    pub(crate) fn defers_expiry(&self) -> bool {
+        self.gate().mode() != Mode::Off && !self.has_asked_peer.load(Ordering::Relaxed)
     }
 
     /// Whether the node keeps positions.

@@ -96,8 +96,12 @@ impl Agent {
                 };
                 Sentinel::new(&address, self.node.security.connector(&settings)).ok()
             });
-        let sentinels: Vec<Sentinel> =
-            embedded.into_iter().chain(self.sentinels_connected_first()).collect();
+        let mut sentinels = Vec::from_iter(self.sentinels_connected_first());
+        if let Some(embedded) = embedded {
+            // The nodes would not find a leader that they have no stream to.
+            let is_known = sentinels.iter().any(|known| known.name() == embedded.name());
+            sentinels.insert(if is_known { 0 } else { sentinels.len() }, embedded);
+        }
         tokio::task::spawn_local(async move {
             drop(reply_tx.send(streams::rebuild(&sentinels, &topology).await));
         });

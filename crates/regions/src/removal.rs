@@ -1,0 +1,20 @@
+//! Tells expiry and eviction from clients' deletions, so that loss reports can omit them.
+//!
+//! The mark is the case of the command's name, as in `dEL`, which every reader of the log ignores.
+
+use slotward_resp::{Args, OwnedArgs};
+
+const MARKED_NAMES: [&[u8]; 4] = [b"dEL", b"uNLINK", b"hDEL", b"sREM"];
+
+/// Marks a deletion that no client has requested.
+pub fn mark_automatic(command: &mut OwnedArgs) {
+    let argv = command.as_args();
+    if let Some(name) = MARKED_NAMES.into_iter().find(|name| name.eq_ignore_ascii_case(&argv[0])) {
+        *command = [name].into_iter().chain(argv.iter().skip(1)).collect();
+    }
+}
+
+/// Whether a logged command has the mark.
+pub fn is_automatic(argv: Args<'_>) -> bool {
+    MARKED_NAMES.contains(&&argv[0])
+}
