@@ -15,7 +15,7 @@ from support.command_table import Client
 from support.regions import Region, two_regions
 from support.wires import distant_sites
 
-REQUESTS = 3_000_000
+REQUESTS = 1_500_000
 ROUND_TRIP_MS = 150
 BYTES_PER_SECOND = 10_000_000
 VALUE_BYTES = 1000
@@ -41,8 +41,10 @@ def set_cost(region: Region, follower: Region | None) -> tuple[float, float]:
 
 def measure_cost(folder: pathlib.Path, rounds: int) -> None:
     with (two_regions(folder / "paired", replicas=1, options=("--save", "")) as (east, west),
-          two_regions(folder / "alone", follow=False, replicas=1, options=("--save", "")) as (alone, _)):
-        costs = [(set_cost(alone, None), set_cost(east, west)) for _ in range(rounds + 1)][1:]
+          two_regions(folder / "alone", follow=False, replicas=1, options=("--save", "")) as (alone, _),
+          concurrent.futures.ThreadPoolExecutor() as pool):
+        # Both loads run at once, so that the follower's processes disturb both masters' caches equally.
+        costs = [list(pool.map(set_cost, (alone, east), (None, west))) for _ in range(rounds + 1)][1:]
         assert sum(west.infos("slots_copied")) == 16384
     for column, name in enumerate(("workers", "all threads")):
         before, after = (statistics.median(pair[side][column] for pair in costs) for side in (0, 1))
@@ -87,7 +89,7 @@ def measure_distance(folder: pathlib.Path, rounds: int) -> None:
         # The first round opens TCP's congestion window.
         lags = [lag_p99_ms(east, west) for _ in range(rounds + 1)][1:]
         age, bound = map(statistics.median, zip(*lags, strict=True))
-        print(f"lag at 10 MB/s, p99: {age:.0f} ms; reported bound: {bound:.0f} ms")
+        print(f"lag at 10 MB/s, p99: {age:.0f} ms ({max(lags)[0]:.0f} in the worst round); reported bound: {bound:.0f} ms")
         pauses = [pause_ms(west, east) if number % 2 else pause_ms(east, west) for number in range(rounds)]
         print(f"write pause of a planned switch: {statistics.median(pauses):.0f} ms")
 

@@ -4,6 +4,7 @@ import itertools
 import json
 import os
 import pathlib
+import re
 import threading
 
 import pytest
@@ -105,7 +106,8 @@ def test_an_upgraded_cluster_is_followed_and_unfollowed(folder):
     east = Region(folder, "east", authority, 3, 1, ("--appendonly", "yes"), sentinels=3)
     new = {process: process.command for process in east.nodes + east.sentinels}
     old = {process: [os.environ["OLD"], *(word for before, word in itertools.pairwise(command)
-                                         if "--region-" not in before + word)] for process, command in new.items()}
+                                         if not re.search("--(region|proxy)-", before + word))]
+           for process, command in new.items()}
 
     def restart(processes, commands):
         for process in processes:

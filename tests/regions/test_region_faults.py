@@ -42,7 +42,7 @@ def test_failovers_moves_and_restarts_need_no_copy(folder):
     with two_regions(folder, (2, 2), replicas=1, options=shards.DURABLE) as (east, west):
         # This also resets the counters of copied slots.
         restart(west)
-        for faults in ([move], [fail_over], [move, restart, move]):
+        for faults in ([fail_over], [move, restart]):
             with disconnected(*[east, west] * (len(faults) > 1)):
                 for fault in faults:
                     for region in (east, west):

@@ -88,14 +88,23 @@ impl Block {
 
     /// Copies the selected entries. Those of one transaction stay joined.
     pub(crate) fn filter(&self, mut select: impl FnMut(&Entry<'_>) -> bool) -> Block {
-        let (mut selected, mut is_joined) = (Block(Vec::with_capacity(self.len())), false);
-        for entry in self.entries() {
+        // Runs of unchanged entries are copied at once.
+        let (mut selected, mut is_joined) = (Block::default(), false);
+        let (mut run, mut rest) = (&self.0[..], &self.0[..]);
+        while let run_len = run.len() - rest.len()
+            && let Some(entry) = Entry::take(&mut rest)
+        {
             is_joined &= entry.is_joined;
-            if select(&entry) {
-                selected.push(Entry { is_joined, ..entry });
-                is_joined = true;
+            let is_selected = select(&entry);
+            if !is_selected || is_joined != entry.is_joined {
+                selected.0.extend_from_slice(&std::mem::replace(&mut run, rest)[..run_len]);
+                if is_selected {
+                    selected.push(Entry { is_joined, ..entry });
+                }
             }
+            is_joined |= is_selected;
         }
+        selected.0.extend_from_slice(run);
         selected
     }
 

@@ -31,6 +31,7 @@ impl Position {
 
 /// The positions that a slot has passed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[repr(align(64))] // Counting a unit touches one cache line.
 pub struct History {
     position: Position,
     /// The era of the next unit.
