@@ -2,6 +2,7 @@
 
 pub(crate) mod barrier;
 pub(crate) mod clock;
+pub(crate) mod congestion;
 pub(crate) mod descriptors;
 pub(crate) mod lazy_free;
 pub(crate) mod machine;

@@ -17,6 +17,7 @@ use tokio::time::{timeout, timeout_at};
 
 use super::protocol::Request;
 use crate::node::Node;
+use crate::platform::congestion::Congestion;
 
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// The time without any received byte after which the peer counts as unreachable.
@@ -45,9 +46,10 @@ pub(super) struct Connection {
 
 impl Connection {
     pub(super) fn new(node: &Arc<Node>, wire: Wire) -> Connection {
+        let congestion = Congestion::new(wire.socket());
         let ((reader, writer), (outgoing, queue)) =
             (tokio::io::split(wire), mpsc::channel(QUEUED_MAX));
-        tokio::spawn(write_all(node.clone(), writer, queue));
+        tokio::spawn(write_all(node.clone(), writer, congestion, queue));
         Connection {
             node: node.clone(),
             reader,
@@ -149,6 +151,7 @@ impl Connection {
 async fn write_all(
     node: Arc<Node>,
     mut writer: WriteHalf<Wire>,
+    mut congestion: Option<Congestion>,
     mut queue: mpsc::Receiver<Outgoing>,
 ) -> io::Result<()> {
     while let Some((bytes, is_data)) = timeout(KEEPALIVE_INTERVAL, queue.recv())
@@ -159,6 +162,7 @@ async fn write_all(
         while !rest.is_empty() && !queue.is_closed() {
             let (chunk, len) = (rest, rest.len().min(CHUNK_BYTES));
             let len = if is_data { throttle(&node, len).await } else { len };
+            congestion.iter_mut().for_each(Congestion::adapt);
             timeout(WRITE_TIMEOUT, writer.write_all(&chunk[..len])).await??;
             rest = &rest[len..];
         }

@@ -11,7 +11,6 @@ use slotward_regions::frame::{self, Codec};
 use slotward_tls::{Tls, Wire};
 use slotward_types::{NodeId, host_port};
 use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -67,11 +66,6 @@ fn load_tls(settings: &Settings) -> anyhow::Result<Arc<Tls>> {
     Tls::new(&settings).context("cannot load the certificates of region-port")
 }
 
-/// Selects BBR where the kernel offers it: on a long path, loss throttles the other algorithms.
-pub(super) fn tune(socket: &TcpStream) {
-    let _unavailable = rustix::net::sockopt::set_tcp_congestion(socket, "bbr");
-}
-
 /// This node's endpoint.
 pub(crate) fn own_endpoint(node: &Node) -> Endpoint {
     let (map, settings) = (node.slot_map.load(), node.live.load().settings.clone());
@@ -125,7 +119,7 @@ pub(super) async fn endpoint_of(node: &Node, id: NodeId) -> anyhow::Result<(Stri
 
 async fn open(node: &Node, (host, port): (&str, u16), hello: &Hello) -> anyhow::Result<Wire> {
     let mut wire = slotward_tls::connect(Some(&*tls(node)?), host, port).await?;
-    tune(wire.socket());
+
     wire.write_all(
         &[frame::encode(&VERSION, Codec::None), frame::encode(hello, Codec::None)].concat(),
     )

@@ -23,6 +23,7 @@ use super::{
     status,
 };
 use crate::node::Node;
+use crate::platform::congestion;
 
 /// Maximum number of connections that have not completed the TLS handshake.
 const HANDSHAKES_MAX: usize = 256;
@@ -60,7 +61,6 @@ async fn accept(node: Arc<Node>, listener: TcpListener) {
 }
 
 async fn serve(node: Arc<Node>, socket: TcpStream, handshake: Rc<()>) -> anyhow::Result<()> {
-    dial::tune(&socket);
     let peer = socket.peer_addr()?;
     let mut wire = slotward_tls::accept_member(&*dial::tls(&node)?, socket)
         .await
@@ -112,6 +112,7 @@ async fn route(node: &Arc<Node>, wire: &mut Wire) -> anyhow::Result<Option<Wire>
 
 /// Copies in both directions. The target closes the connection when the client is silent.
 async fn relay(client: Wire, target: Wire) {
+    congestion::tolerate_loss(client.socket());
     let [(mut from_client, mut to_client), (mut from_target, mut to_target)] =
         [client, target].map(split);
     tokio::select! {
