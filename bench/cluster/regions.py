@@ -89,7 +89,7 @@ def measure_distance(folder: pathlib.Path, rounds: int) -> None:
         # The first round opens TCP's congestion window.
         lags = [lag_p99_ms(east, west) for _ in range(rounds + 1)][1:]
         age, bound = map(statistics.median, zip(*lags, strict=True))
-        print(f"lag at 10 MB/s, p99: {age:.0f} ms ({max(lags)[0]:.0f} in the worst round); reported bound: {bound:.0f} ms")
+        print(f"lag at 10 MB/s, p99: {age:.0f} ms ({max(lags)[0]:.0f} at worst); reported bound: {bound:.0f} ms")
         pauses = [pause_ms(west, east) if number % 2 else pause_ms(east, west) for number in range(rounds)]
         print(f"write pause of a planned switch: {statistics.median(pauses):.0f} ms")
 
