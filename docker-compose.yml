@@ -254,6 +254,13 @@ services:
     ports: ["127.0.0.1:7200:7200"]
     volumes: ["west1:/data", "region-certificates:/certificates:ro"]
 
+  west2:
+    <<: *region-node
+    hostname: west2
+    command: [redis-server, --port, "7201", --announce-ip, west2, --region-name, west]
+    ports: ["127.0.0.1:7201:7201"]
+    volumes: ["west2:/data", "region-certificates:/certificates:ro"]
+
   region-certificates:
     <<: *service
     profiles: [regions]
@@ -268,13 +275,13 @@ services:
     <<: *service
     profiles: [regions]
     restart: "no"
-    depends_on: [east1, east2, west1]
+    depends_on: [east1, east2, west1, west2]
     command:
       - sh
       - -ec
       - |
         slotward cluster form --masters 2 east1:7100 east2:7101
-        slotward cluster form --masters 1 west1:7200
+        slotward cluster form --masters 1 west1:7200 west2:7201
         if redis-cli -h west1 -p 7200 INFO regions | grep -q region_role:none; then
             slotward cluster follow --cluster west1:7200 --source east1:7443
         fi
@@ -345,4 +352,5 @@ volumes:
   east1:
   east2:
   west1:
+  west2:
   region-certificates:
