@@ -23,8 +23,9 @@ def node(start_node: Callable[..., Process]) -> Process:
     node = start_node("--enable-debug-command", "yes")
     node.call("FT.CREATE", "all", "SCHEMA", "n", "NUMERIC", "t", "TEXT")
     fill = "for n = 0, ARGV[1] - 1 do redis.call('HSET', 'doc:' .. n, 'n', n, 't', 'red sea', 'outside', n + 1) end"
-    node.call("EVAL", fill, "0", str(DOCUMENTS))
-    assert node.call("FT.SEARCH", "all", "@n:[0 0]", "NOCONTENT") == [1, "doc:0"]
+    # Indexing has a low priority, so it is slow on a busy machine.
+    node.call("EVAL", fill, "0", str(DOCUMENTS), socket_timeout=200)
+    assert node.call("FT.SEARCH", "all", "@n:[0 0]", "NOCONTENT", socket_timeout=200) == [1, "doc:0"]
     return node
 
 
