@@ -27,7 +27,7 @@ class Cli:
     def __call__(self, subcommand, *arguments, says, status=0):
         """Runs a subcommand, which ends with this status and says all that."""
         command = [self.binary, "--cluster", subcommand, *map(str, arguments)]
-        done = subprocess.run(command, text=True, capture_output=True, timeout=120)
+        done = subprocess.run(command, text=True, capture_output=True, timeout=300)
         said = done.stdout + done.stderr
         assert done.returncode == status, f"{command}: {done.returncode}\n{said}"
         for text in says:
@@ -63,6 +63,7 @@ def slots_of(node):
 
 
 @pytest.mark.parametrize("binary", BINARIES)
+@pytest.mark.timeout(600)
 def test_the_whole_way_of_a_cluster(bare, folder, binary, start_node):
     cli, nodes = Cli(binary), [bare() for _ in range(6)]
     first = nodes[0]

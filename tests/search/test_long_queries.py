@@ -25,7 +25,7 @@ def node(start_node: Callable[..., Process]) -> Process:
     fill = "for n = 0, ARGV[1] - 1 do redis.call('HSET', 'doc:' .. n, 'n', n, 't', 'red sea', 'outside', n + 1) end"
     # Indexing has a low priority, so it is slow on a busy machine.
     node.call("EVAL", fill, "0", str(DOCUMENTS), socket_timeout=200)
-    assert node.call("FT.SEARCH", "all", "@n:[0 0]", "NOCONTENT", socket_timeout=200) == [1, "doc:0"]
+    eventually(lambda: node.call("FT.SEARCH", "all", "@n:[0 0]", "NOCONTENT") == [1, "doc:0"], "the index", 200)
     return node
 
 
