@@ -113,7 +113,6 @@ soak: build test-tools
 	DISCOVERY_ROUNDS=20 $(PYTEST) -q tests/sentinel/test_discovery.py
 	$(PYTEST) -q -s tests/long/move_kills.py
 	MAX_PAUSE_MS=900 $(PYTEST) -q -s tests/migration/test_clusters.py
-	MAX_PAUSE_MS=900 $(PYTEST) -q tests -m soak
 	KEYS=1000000 $(PYTEST) -q -s tests/tools/test_transfer.py -k memory
 	$(PYTHON) -m long.consistency --seed $(or $(SEED),1) --runs $(or $(RUNS),16) --duration 60
 	$(PYTHON) -m long.consistency --seed $(or $(SEED),1) --runs $(or $(RUNS),4) --duration 60 --proxy

@@ -14,14 +14,6 @@ SLOW_FILES = {
 # Prefixes of test ids. Other tests carry the marker themselves.
 PRIVILEGED = ("deploy/test_netns.py", "long/drill_netns.py",
               "deploy/test_docker.py::test_what_is_kept_belongs_to_the_server")
-# Costly variants of tests that `make test` runs.
-SOAK = {
-    "test_a_cluster_moves_in_and_back_without_losing_a_write[valkey-9.1]",
-    "test_commands_about_the_node[one worker]",
-    "test_commands_on_data[one worker]",
-    "test_dead_keys_make_room_before_anything_that_lives[allkeys-random]",
-    "test_faults_during_slot_moves_violate_nothing[True]",
-}
 # Skips that depend on the host, and that no installation can avoid.
 HOST_LIMITS = ("io_uring", "has no query threads", "may raise its limits", "port 9121", "mount")
 FROM_CONDA = ("helm is not installed", "Redis 8.8", "redis-8.8")
@@ -40,8 +32,6 @@ def pytest_collection_modifyitems(items):
     for item in items:
         if item.path.stem.removeprefix("test_") in SLOW_FILES:
             item.add_marker("slow")
-        if item.name in SOAK:
-            item.add_marker("soak")
         if item.nodeid.startswith(PRIVILEGED):
             item.add_marker("privileged")
 
