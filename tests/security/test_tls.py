@@ -290,3 +290,9 @@ def test_ports_are_told_by_how_one_asks(start_node, authority):
         assert client.execute_command("CLUSTER", "SLOTS")[0][2][1] == port
         assert f"{HOST}:{port}@" in client.execute_command("CLUSTER", "NODES")
         assert "tls-port" in client.execute_command("CLUSTER", "SHARDS")[0][3][0]
+
+
+def test_the_first_handshake_does_not_collect_cpu_jitter():
+    """That takes seconds on a busy host, so .cargo/config.toml leaves the collector out."""
+    has_collector = b"jent_entropy_collector" in BINARY.read_bytes()
+    assert not has_collector
