@@ -305,6 +305,17 @@ def test_a_node_with_data_of_its_own_does_not_rejoin(start_node):
     assert node.call("GET", "mine") == "1"
 
 
+def test_a_configured_replica_that_starts_late_leads_to_its_master(found, start_node):
+    master = start_node()
+    replica = start_node("--replicaof", HOST, master.port)
+    replica.kill()
+    three = found(replica.port)
+    three.start()
+    eventually(lambda: all("+monitor" in sentinel.log for sentinel in three.sentinels), "monitoring")
+    replica.start()
+    assert eventually(lambda: settled(three, [master, replica]), "both nodes") is master
+
+
 def test_a_replica_is_watched(found, start_node):
     """The name in the file may have become a replica's: they meet there, and find the master."""
     master = start_node()

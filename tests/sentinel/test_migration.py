@@ -236,6 +236,33 @@ def test_from_redis_to_slotward_and_back(watch, start_redis, start_node):
     assert writer.masters == path, "at any time one server took writes"
 
 
+@pytest.mark.parametrize("returns", [True, False])
+def test_adoption_waits_for_a_former_master(watch, start_node, returns):
+    master = start_node()
+    replica = start_node("--replicaof", HOST, master.port)
+    master.call("SET", "key", 1)
+    master.call("SAVE")
+    eventually(lambda: replica.call("GET", "key"), "the replica")
+    sentinels = watch(master.port)
+    peers = " ".join(f"{HOST}:{port}" for port in sentinels.ports)
+    for file in sentinels.folder.glob("*/sentinel.conf"):
+        file.write_text(file.read_text() + f"sentinel adopt mymaster no\npeers {peers}\n")
+    sentinels.start_all()
+    eventually(lambda: sentinels.knows(2, 1), "the sentinels to meet")
+    master.kill()
+    eventually(lambda: sentinels.master() == replica.port, "the failover")
+    for sentinel in sentinels.all():
+        sentinel.call("SENTINEL", "SET", "mymaster", "adopt", "yes")
+    eventually(lambda: sentinels.shards() or any("former master" in s.log for s in sentinels.all()), "a decision")
+    if returns:
+        master.start()
+        eventually(lambda: follows(master, replica) and sentinels.in_log(master, replica), "one master")
+    else:
+        for sentinel in sentinels.all():
+            sentinel.call("SENTINEL", "RESET", "mymaster")
+        eventually(lambda: sentinels.in_log(replica), "adoption")
+
+
 def test_a_master_that_stops_while_sentinels_arrive_has_a_successor(watch, start_node):
     """At whatever moment of the takeover."""
     chance = random.Random(43)

@@ -38,6 +38,8 @@ pub struct Survey {
     pub master: Address,
     /// The replicas that are Slotward nodes and have the master's data.
     pub replicas: Vec<Address>,
+    /// A Slotward node that was replaced as the master, and has not become a replica yet.
+    pub former_master: Option<Address>,
     /// The server implementations.
     pub composition: Composition,
     /// Whether all sentinels consider the master healthy and no reconfiguration is in progress.
@@ -95,8 +97,11 @@ impl Group {
             self.is_misconfigured(server)
                 && now.since(server.master_changed_at) <= RECONFIGURE_TIMEOUT
         };
+        let former_master =
+            self.replicas().find(|(_, server)| server.role == Role::Master && is_slotward(server));
         Survey {
             master: master.address.clone(),
+            former_master: former_master.map(|(_, server)| server.address.clone()),
             replicas: synced_replicas.map(|server| server.address.clone()).collect(),
             composition: self.composition(now),
             is_stable: !down

@@ -69,6 +69,8 @@ impl Ownership<'_> {
 /// The local state of a group's takeover.
 struct TakeoverState {
     invitations: Invitations,
+    /// Whether the configured server is monitored as the master only because it did not reply.
+    is_master_assumed: bool,
     /// When a leader became known.
     leader_since: Option<Instant>,
     /// When this sentinel first saw the claim as leader, and when the master accepted.
@@ -85,6 +87,7 @@ impl Discovery {
         let mut log = RateLimitedLog::new(Duration::from_secs(30));
         let mut state = TakeoverState {
             invitations: Invitations::default(),
+            is_master_assumed: false,
             leader_since: None,
             claimed_at: None,
             accepted_at: None,
@@ -164,18 +167,38 @@ impl Discovery {
                 if is_behind {
                     return Ok(());
                 }
-                if !self.watched.has_group(name) {
-                    // As in Redis, a configured server that is down is assumed to be the master.
-                    let found = resolve_master(monitor).await;
-                    let (host, port) =
-                        found.unwrap_or_else(|_| (monitor.host.clone(), monitor.port));
-                    self.watched
-                        .watch_with_master(name, slotward_redis_sentinel::Address::new(host, port));
-                }
+                self.watch(monitor, state).await;
                 self.watched.suspend_failover(name, false);
                 if is_leader { self.claim(name, view, state).await } else { Ok(()) }
             }
         }
+    }
+
+    /// Starts monitoring the master of the configured server, which may be a replica.
+    async fn watch(&self, monitor: &Monitor, state: &mut TakeoverState) {
+        let name = &monitor.name;
+        let configured = slotward_redis_sentinel::Address::new(&monitor.host, monitor.port);
+        let is_resolved = |is_assumed: bool| {
+            self.watched.survey(name).is_some_and(|it| !is_assumed || it.master != configured)
+        };
+        if is_resolved(state.is_master_assumed) {
+            state.is_master_assumed = false;
+            return;
+        }
+        let found = resolve_master(monitor).await;
+        // A failover may have finished meanwhile.
+        if is_resolved(state.is_master_assumed) {
+            return;
+        }
+        state.is_master_assumed = found.is_err();
+        // As in Redis, a configured server that is down is assumed to be the master.
+        let master = found.map_or(configured.clone(), |(host, port)| {
+            slotward_redis_sentinel::Address::new(host, port)
+        });
+        if master != configured {
+            self.watched.hand_over(name);
+        }
+        self.watched.watch_with_master(name, master);
     }
 
     /// Claims a group if it is eligible for takeover.
@@ -190,6 +213,12 @@ impl Discovery {
         else {
             return Ok(());
         };
+        // Raft would not know it, so it would return as a second master.
+        if let Some(former) = &survey.former_master {
+            return Err(io::Error::other(format!(
+                "its former master {former} is not a replica yet: start it, or remove it with SENTINEL RESET"
+            )));
+        }
         let is_member =
             |id: &NodeId| view.group.members.values().any(|member| member.id == id.to_string());
         match survey.composition {
