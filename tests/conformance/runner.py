@@ -247,8 +247,6 @@ EXPLAINED = [
      "XREAD with fewer ids than keys reports that before it checks the slots, as in Redis 8.2."),
     (("redis-8.8",), "AR", lambda ours, theirs: is_error(ours, b"regular expression"),
      "ARGREP refuses a regular expression that begins with a repetition."),
-    (("redis-8.8",), "ARGREP", lambda ours, theirs: ours == [] and isinstance(theirs, list) and len(theirs) == 1,
-     "In ARGREP, + is the highest possible index. Redis takes the array's last one."),
     (("redis-8.8",), "AROP", lambda ours, theirs: isinstance(ours, bytes) and isinstance(theirs, bytes)
      and b"." in ours and ours[:16] == theirs[:16],
      "AROP SUM may differ from Redis in the last digits of a fraction."),

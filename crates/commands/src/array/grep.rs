@@ -4,7 +4,6 @@ use std::ops::ControlFlow;
 
 use memchr::memmem::Finder;
 use regex::bytes::{Regex, RegexBuilder};
-use slotward_keyspace::Array;
 use slotward_types::{glob_match, glob_match_nocase};
 
 use super::{parse_index, reply_element};
@@ -175,12 +174,12 @@ fn regex_error(error: &regex::Error) -> CmdError {
     }
 }
 
-/// Parses a range bound: an index, `-` or `+`.
-fn parse_bound(text: &[u8]) -> Result<u64, CmdError> {
+/// Parses a range bound: an index or `-`. Returns `None` for `+`, the array's last index.
+fn parse_bound(text: &[u8]) -> Result<Option<u64>, CmdError> {
     match text {
-        b"-" => Ok(0),
-        b"+" => Ok(Array::INDEX_MAX),
-        text => parse_index(text),
+        b"-" => Ok(Some(0)),
+        b"+" => Ok(None),
+        text => parse_index(text).map(Some),
     }
 }
 
@@ -192,7 +191,8 @@ pub(super) fn argrep(call: &mut Call<'_>) -> Result<(), CmdError> {
     let at = call.reply.deferred_array();
     let (mut found, mut lower) = (0, Vec::new());
     if let Some(array) = array {
-        let _ = array.visit(from, to, &mut |index, element| {
+        let last = array.len().saturating_sub(1);
+        let _ = array.visit(from.unwrap_or(last), to.unwrap_or(last), &mut |index, element| {
             let matches = element.with_bytes(|text| {
                 let mut outcomes = predicates.iter().map(|p| p.is_match(text, &mut lower));
                 if query.match_all {

@@ -151,6 +151,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             > ARGREP log 4 0 RE '^[A-Za-z]+: (cpu|net)$'\n1) 4\n2) 2\n\
             > ARGREP log 0 4 EXACT 'info: ready'\n1) 3\n> ARGREP log + - MATCH o LIMIT 1\n1) 4\n\
             > ARGREP log - + MATCH o MATCH k AND\n1) 0\n> ARGREP log - + EXACT 'BOOT: OK' NOCASE\n1) 0\n> ARGREP log - + RE (\n(error) ERR invalid regular expression: unclosed group\n\
+            > ARGREP log + + GLOB *\n1) 4\n> ARGREP log 9 + GLOB *\n1) 4\n\
             > ARGREP log - + NOCASE OR\n(error) ERR syntax error\n\
             > ARGREP log x + MATCH o\n(error) ERR invalid array index\n> ARGREP absent - + MATCH o\n\
             (empty array)\n",
