@@ -154,3 +154,13 @@ def test_follow_refuses_what_cannot_work(folder):
         west.run("follow", "--source", east.source, "--replace")
         assert west.call("EXISTS", "own:0") == 0
         assert "is the primary of west" in east.refusal("follow", "--source", west.source)
+
+
+def test_a_node_without_a_region_port_cannot_be_added(folder, start_node):
+    node = start_node("--cluster-enabled", "yes")
+    with two_regions(folder) as (east, west):
+        for region, role in [(east, ["--master"]), (west, [])]:
+            assert "has no region-port" in region.refusal("add", *role, node.address)
+        assert len(node.call("CLUSTER NODES")) == 1
+        west.run("unfollow")
+        eventually(lambda: west.run("add", "--dry-run", node.address), "a plan without regions")

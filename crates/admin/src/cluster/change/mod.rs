@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use serde::Serialize;
+use slotward_resp::info::field;
 use slotward_topology::cluster_nodes::NodeLine;
 use slotward_topology::rebalance::Owner;
 use slotward_types::Slot;
@@ -24,6 +25,7 @@ use super::print_line;
 use super::progress::Progress;
 use super::recover::guard::{self, LOST_DIR_ADVICE};
 use crate::access::{Access, Shard};
+use crate::client::Client;
 use crate::stop;
 use execute::Executor;
 use plan::{Step, masters};
@@ -343,6 +345,7 @@ pub(crate) fn add(access: &Access, options: &Add) -> anyhow::Result<()> {
     let Add { common, sharing, node, master, replica_of } = options;
     guard::refuse_lost_shard(access)?;
     let (mut lines, node) = (access.nodes()?, node.address());
+    require_region_port(access, &node)?;
     let (mut first_steps, mut old_master) = (Vec::new(), None);
     if let Some(old) = previous_node_id(access, &lines, &node)? {
         old_master = find_node(&lines, &old)?.master.clone();
@@ -373,6 +376,24 @@ pub(crate) fn add(access: &Access, options: &Add) -> anyhow::Result<()> {
     }
     plan.steps.splice(0..0, first_steps);
     common.run(access, &plan)
+}
+
+/// Fails if the cluster has a second region that the node at `address` could not reach as a master.
+fn require_region_port(access: &Access, address: &str) -> anyhow::Result<()> {
+    let is_set = |mut client: Client, name| {
+        let info = client.text(&["INFO", "regions"]).ok()?;
+        Some(field(&info, name).is_some_and(|value| !matches!(value, "0" | "none")))
+    };
+    if is_set(access.connect_any()?.0, "region_role") != Some(true) {
+        return Ok(());
+    }
+    // The join step waits for an unreachable node, and reports it.
+    let has_port = access.connect(address).ok().and_then(|node| is_set(node, "region_port"));
+    ensure!(
+        has_port != Some(false),
+        "{address} has no region-port, which every node of a cluster with regions needs"
+    );
+    Ok(())
 }
 
 /// Returns the previous node ID at this address, if the node there has lost its data directory and
