@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use slotward_types::{NodeId, Slot};
 
+use crate::SlotRanges;
 use crate::redirect::{ClusterDown, Route};
 use crate::topology::{Shard, Topology};
 
@@ -120,6 +121,13 @@ impl SlotMap {
     #[inline]
     pub fn is_mine(&self, slot: Slot) -> bool {
         self.master_of != NO_SHARD && self.owners[slot.index()] == self.master_of
+    }
+
+    /// The slots for which [`SlotMap::is_mine`] holds.
+    pub fn my_slots(&self) -> SlotRanges {
+        let me = self.me.filter(|_| self.master_of != NO_SHARD);
+        let shard = me.and_then(|me| self.topology.shard_of(me));
+        shard.map(|shard| shard.slots.clone()).unwrap_or_default()
     }
 
     /// Whether every slot has an owner that serves it, or will soon.

@@ -187,12 +187,11 @@ pub(crate) fn publish(node: &Node, map: &Arc<SlotMap>) {
         }));
     }
     let unservable = node.moves.unservable_slots(map.topology(), shard.map(|shard| shard.id));
-    let is_down = is_down(node, map);
-    let is_served = |slot| {
-        !is_down && map.is_mine(slot) && !slots.contains_key(&slot) && !unservable.contains(slot)
-    };
+    let mut served = if is_down(node, map) { SlotRanges::default() } else { map.my_slots() };
+    served.remove(&slots.keys().copied().collect());
+    served.remove(&unservable);
     log_slots(node, map, &slots);
-    node.served_slots.rebuild(is_served);
+    node.served_slots.rebuild(&served);
     // Under the lock: a command that finds a slot closed must also find its new owner.
     node.slot_map.store(Arc::clone(map));
     node.observe.slot_costs.reset(|slot| !is_ours(&slot));

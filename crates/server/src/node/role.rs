@@ -8,6 +8,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use slotward_topology::SlotRanges;
 use slotward_types::{Epoch, Millis, Slot};
 
 use crate::platform::clock;
@@ -166,10 +167,13 @@ impl ServedSlots {
     }
 
     /// Recomputes the whole bitmap.
-    pub(crate) fn rebuild(&self, served: impl Fn(Slot) -> bool) {
+    pub(crate) fn rebuild(&self, served: &SlotRanges) {
         let mut words = vec![0u64; self.bits.len()];
-        for slot in Slot::all().filter(|slot| served(*slot)) {
-            words[slot.index() / 64] |= 1 << (slot.index() % 64);
+        for &(first, last) in served.ranges() {
+            for index in first / 64..=last / 64 {
+                let (low, high) = (first.saturating_sub(index * 64), (last - index * 64).min(63));
+                words[usize::from(index)] |= (u64::MAX << low) & (u64::MAX >> (63 - high));
+            }
         }
         for (bits, word) in self.bits.iter().zip(words) {
             bits.store(word, Ordering::SeqCst);
@@ -236,9 +240,10 @@ mod tests {
     #[test]
     fn served_slots_reflect_updates() {
         let served = ServedSlots::new(false);
-        served.rebuild(|slot| slot.get() % 3 == 0);
-        for slot in Slot::all() {
-            assert_eq!(served.contains(slot), slot.get() % 3 == 0);
+        for width in [Slot::COUNT, 1, 3, 63, 64, 65, 200] {
+            let is_served = |slot: &Slot| slot.get() / width % 3 != 1;
+            served.rebuild(&Slot::all().filter(is_served).collect());
+            assert!(Slot::all().all(|slot| served.contains(slot) == is_served(&slot)), "{width}");
         }
         let all = ServedSlots::new(true);
         assert!(Slot::all().all(|slot| all.contains(slot)));
