@@ -15,7 +15,7 @@ def main() -> None:
     if sys.argv[1:] in ([], ["-h"], ["--help"]):
         for name, file in benchmarks.items():
             summary = (ast.get_docstring(ast.parse(file.read_text())) or "").partition("\n")[0]
-            print(f"{name:14}{summary.partition(': `make')[0]}")
+            print(f"{name:16}{summary.partition(': `make')[0]}")
         return
     name, *options = sys.argv[1:]
     if name not in benchmarks:
