@@ -1,6 +1,7 @@
 """Fixtures: processes that live as long as a test or a module, and are killed at its end."""
 
 import shutil
+import ssl
 import tempfile
 
 import pytest
@@ -13,6 +14,14 @@ def binary():
     if not harness.BINARY.exists():
         pytest.exit(f"{harness.BINARY} is missing: run `make test`, which builds it", 1)
     return harness.BINARY
+
+
+@pytest.fixture(scope="session", autouse=True)
+def no_system_certificates():
+    """Python would parse all of them for each TLS connection. The tests bring their own authorities."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(ssl.SSLContext, "load_default_certs", lambda *_: None)
+        yield
 
 
 def _folder():

@@ -1,6 +1,5 @@
 """Features that only the chart or only the operator has."""
 
-import os
 
 import pytest
 import redis
@@ -16,8 +15,6 @@ def issue(deployment, authority, days):
     certificate, key = authority.issue(f"server-{days}", days=days)
     files = {"ca.crt": authority.trusted, "tls.crt": certificate, "tls.key": key}
     deployment.space.apply("Secret", "tls", stringData={name: path.read_text() for name, path in files.items()})
-    # redis-py would parse the system's CA bundle on each connection, which takes seconds on a busy machine.
-    os.environ["SSL_CERT_FILE"] = str(authority.trusted)
     deployment.values["tls"] = {"secretName": "tls"}
     deployment.login |= {"ssl_ca_certs": str(authority.trusted), "ssl_check_hostname": False}
 

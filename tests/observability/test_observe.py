@@ -141,7 +141,7 @@ def test_the_log_of_a_sentinel_says_it_too(folder):
 
 
 def test_what_holds_clients_up_are_events(start_node):
-    node = start_node("--latency-monitor-threshold", 1)
+    node = start_node("--latency-monitor-threshold", 1, "--busy-reply-threshold", 60_000)
     client = node.client()
     events = lambda: {event[0] for event in node.call("LATENCY", "LATEST")}  # noqa: E731
     busy = "for i = 1, 300000 do redis.call('GET', KEYS[1]) end"

@@ -28,6 +28,8 @@ DEADLINE_S = int(os.environ.get("DEADLINE_S", "60"))
 
 _libc = ctypes.CDLL(None, use_errno=True)
 _running = set()
+# redis-py would read its version from disk for each client.
+_driver_info = redis.DriverInfo()
 
 
 def eventually(condition, what, deadline_s=DEADLINE_S):
@@ -36,7 +38,7 @@ def eventually(condition, what, deadline_s=DEADLINE_S):
     So does a look for something that is not there: a field of `INFO`, or the master of a node that has just started.
     """
     end = time.monotonic() + deadline_s
-    last = None
+    last, delay = None, 0.02
     while True:
         try:
             last = condition()
@@ -46,7 +48,8 @@ def eventually(condition, what, deadline_s=DEADLINE_S):
             last = error
         if time.monotonic() > end:
             raise AssertionError(f"waited {deadline_s} s in vain for: {what}; last seen: {last!r}")
-        time.sleep(0.02)
+        time.sleep(delay)
+        delay = min(delay * 1.1, 0.2)
 
 
 def _states(pid):
@@ -153,6 +156,7 @@ class Process:
         options.setdefault("decode_responses", True)
         options.setdefault("socket_timeout", 30)
         options.setdefault("protocol", 2)
+        options.setdefault("driver_info", _driver_info)
         # The tests themselves decide what to repeat.
         options.setdefault("retry", None)
         return redis.Redis(HOST, self.port, **options)
@@ -186,6 +190,11 @@ class Process:
         status = self.process.wait(deadline_s)
         _running.discard(self)
         return status
+
+
+def running():
+    """The processes that were started and not yet stopped."""
+    return sorted(_running, key=lambda process: process.port)
 
 
 @atexit.register
