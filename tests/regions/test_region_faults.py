@@ -82,6 +82,21 @@ def test_a_damaged_log_is_replaced_by_a_copy(folder):
         assert "damaged block: wrong checksum" in master.log
 
 
+def test_no_damage_to_the_log_makes_the_regions_differ(folder):
+    damages = [lambda log: b"", lambda log: log[:-7], lambda log: log[:5], lambda log: log + bytes(512),
+               lambda log: b"\xef\xbb\xbf" + log, lambda log: log.replace(b"\n", b"\r\n"), lambda log: log * 2]
+    with two_regions(folder, (0, 0), options=("--save", "3600 1")) as (east, west):
+        (master,) = east.nodes
+        for damage in damages:
+            with disconnected(east, west):
+                east.write("list", 10)
+                master.stop()
+                for file in master.folder.glob("region-log-*/*"):
+                    file.write_bytes(damage(file.read_bytes()))
+                master.start()
+            wait_equal(east, west)
+
+
 @pytest.mark.parametrize("command", [("follow", "--replace"), ("switch", "--force")], ids="-".join)
 def test_a_primary_that_restarts_empty_does_not_empty_the_follower(folder, command):
     with two_regions(folder) as (east, west):
