@@ -76,12 +76,14 @@ _workers = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
 
 
 def free_port():
-    """A port that is free, as is the one 1000 above it (gRPC of a sentinel)."""
+    """A port that is free, as are those that servers derive from it (gRPC, HTTP, the cluster bus)."""
     global _next_port
     while True:
         with _port_lock:
             port = _next_port = _next_port + 1 if _next_port < 21000 else 11000
-        if port % 1000 * _workers // 1000 == _worker % _workers and _is_free(port) and _is_free(port + 1000):
+        # The data directories of released versions have fixed ports from 23000 on.
+        is_ours = port % 1000 * _workers // 1000 == _worker % _workers and port // 1000 != 13
+        if is_ours and all(_is_free(port + offset) for offset in (0, 1000, 2000, 10000)):
             return port
 
 
@@ -194,7 +196,7 @@ class Process:
 
 def running():
     """The processes that were started and not yet stopped."""
-    return sorted(_running, key=lambda process: process.port)
+    return sorted(filter(Process.alive, _running), key=lambda process: process.port)
 
 
 @atexit.register

@@ -5,6 +5,6 @@ import os
 
 def pytest_configure(config):
     # Linux divides CPU time equally among sessions. In a shared one, a busy test would starve the low-priority
-    # threads of another test's servers.
-    if hasattr(config, "workerinput"):
+    # threads of another test's servers. The first worker stays, so that the build's low-priority jobs yield to it.
+    if hasattr(config, "workerinput") and config.workerinput["workerid"] != "gw0":
         os.setsid()

@@ -192,8 +192,10 @@ pub(crate) fn process_tests() -> Result<(), String> {
 fn pytest(arguments: &[&str]) -> Result<Command, String> {
     let mut command = Command::new(python()?);
     command.env("BINARY", root().join("target/debug/slotward"));
-    // The tests mostly wait, so three fit on two cores. Tests of one file share fixtures.
-    command.args(["-m", "pytest", "-q", "-n", "3", "--dist", "loadfile"]);
+    // One worker per core: with less, a cluster spends most of its CPU time on heartbeats.
+    // Tests of one file share fixtures.
+    let workers = std::thread::available_parallelism().map_or(2, |cores| cores.get().min(4));
+    command.args(["-m", "pytest", "-q", "-n", &workers.to_string(), "--dist", "loadfile"]);
     command.args(arguments).args(env::args().skip(2));
     Ok(command)
 }
