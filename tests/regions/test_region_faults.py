@@ -7,8 +7,8 @@ import pathlib
 import pytest
 
 from support import certificates, shards
-from support.command_table import Client
-from support.harness import eventually
+from support.command_table import DEBUG, Client
+from support.harness import eventually, free_port
 from support.regions import Region, disconnected, two_regions, wait_equal
 
 AOF = ("--appendonly", "yes")
@@ -171,11 +171,19 @@ def test_follow_refuses_what_cannot_work(folder):
         assert "is the primary of west" in east.refusal("follow", "--source", west.source)
 
 
-def test_a_node_without_a_region_port_cannot_be_added(folder, start_node):
+def test_only_a_node_with_a_region_port_can_be_added(folder, start_node):
     node = start_node("--cluster-enabled", "yes")
     with two_regions(folder) as (east, west):
         for region, role in [(east, ["--master"]), (west, [])]:
             assert "has no region-port" in region.refusal("add", *role, node.address)
+            port, command = free_port(), region.nodes[0].command
+            options = command[command.index("--region-cert-file"):]
+            valid = start_node(*DEBUG, "--cluster-enabled", "yes", "--region-name", region.name, "--region-port", port,
+                               *options)
+            region.run("add", valid.address)
+            region.nodes.append(valid)
+        east.write("list")
+        wait_equal(east, west)
         assert len(node.call("CLUSTER NODES")) == 1
         west.run("unfollow")
         eventually(lambda: west.run("add", "--dry-run", node.address), "a plan without regions")

@@ -25,7 +25,6 @@ use super::print_line;
 use super::progress::Progress;
 use super::recover::guard::{self, LOST_DIR_ADVICE};
 use crate::access::{Access, Shard};
-use crate::client::Client;
 use crate::stop;
 use execute::Executor;
 use plan::{Step, masters};
@@ -380,17 +379,17 @@ pub(crate) fn add(access: &Access, options: &Add) -> anyhow::Result<()> {
 
 /// Fails if the cluster has a second region that the node at `address` could not reach as a master.
 fn require_region_port(access: &Access, address: &str) -> anyhow::Result<()> {
-    let is_set = |mut client: Client, name| {
-        let info = client.text(&["INFO", "regions"]).ok()?;
-        Some(field(&info, name).is_some_and(|value| !matches!(value, "0" | "none")))
-    };
-    if is_set(access.connect_any()?.0, "region_role") != Some(true) {
+    let info = access.connect_any()?.0.text(&["INFO", "regions"]).unwrap_or_default();
+    if field(&info, "region_role").is_none_or(|role| role == "none") {
         return Ok(());
     }
     // The join step waits for an unreachable node, and reports it.
-    let has_port = access.connect(address).ok().and_then(|node| is_set(node, "region_port"));
+    let reply =
+        access.connect(address).and_then(|mut node| node.call(&["CONFIG", "GET", "region-port"]));
+    let Ok(reply) = reply else { return Ok(()) };
+    let port = reply.as_array().and_then(|pair| pair.get(1)?.as_str());
     ensure!(
-        has_port != Some(false),
+        port.is_some_and(|port| port != "0"),
         "{address} has no region-port, which every node of a cluster with regions needs"
     );
     Ok(())
