@@ -286,8 +286,7 @@ tests:
     interval: 15s
     input_series:
       - {series: 'slotward_region_log_seconds{instance="node1"}', values: '300x60'}
-      - {series: 'slotward_region_log_bytes{instance="node1"}', values: '10x30 99x30'}
-      - {series: 'slotward_region_log_max_bytes{instance="node1"}', values: '100x60'}
+      - {series: 'slotward_region_log_full{instance="node1"}', values: '0x30 1x30'}
     promql_expr_test:
       - {expr: 'ALERTS{alertstate="firing"}', eval_time: 7m, exp_samples: []}
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'

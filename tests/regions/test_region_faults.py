@@ -68,6 +68,18 @@ def test_only_slots_whose_writes_left_the_log_are_copied(folder):
         assert west.infos("slots_copied") == [16384 + 1]
 
 
+def test_a_log_of_large_values_counts_as_full_until_its_limit_is_raised(folder):
+    with two_regions(folder, (0, 0), options=("--region-log-size", "1mb")) as (east, west):
+        wait_equal(east, west)
+        assert "region-log" not in findings(east)
+        for size in (600_000, 600_000, 1):
+            east.call("SET", "large", os.urandom(size))
+        eventually(lambda: "region-log" in findings(east), "the finding")
+        assert east.infos("log_bytes")[0] < 700_000
+        east.nodes[0].call("CONFIG", "SET", "region-log-size", "100mb")
+        eventually(lambda: "region-log" not in findings(east), "the finding to end")
+
+
 def test_a_damaged_log_is_replaced_by_a_copy(folder):
     with two_regions(folder, options=("--save", "3600 1")) as (east, west):
         (master,) = east.nodes

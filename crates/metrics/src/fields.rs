@@ -180,6 +180,7 @@ pub(crate) static FIELDS: &[Field] = &[
     counter("region_wire_bytes", "slotward_region_wire_bytes_total", "Bytes sent to the follower region, after compression."),
     gauge("region_log_bytes", "slotward_region_log_bytes", "Size of the region log."),
     gauge("region_log_bytes_max", "slotward_region_log_max_bytes", "Size at which the region log drops old writes."),
+    gauge("region_log_full", "slotward_region_log_full", "1 if the region log has reached its limit and drops old writes."),
     gauge("region_log_seconds", "slotward_region_log_seconds", "Age of the oldest write in the region log."),
     counter("region_slots_copied", "slotward_region_slots_copied_total", "Slots copied from the primary region."),
     gauge("region_slots_copying", "slotward_region_slots_copying", "Slots that wait for a copy from the primary region."),

@@ -119,6 +119,7 @@ pub(crate) fn info(node: &Node, out: &mut String) {
     field("wire_bytes", &stats.wire_bytes.load(Ordering::Relaxed));
     field("log_bytes", &status.log_bytes);
     field("log_bytes_max", &node.regions.log.usage.lock().bytes_max);
+    field("log_full", &u8::from(node.regions.log.usage.lock().is_full()));
     field("log_seconds", &status.log_seconds);
     field("slots_copied", &stats.slots_copied.load(Ordering::Relaxed));
     field("slots_copying", &status.progress.copying);

@@ -160,7 +160,7 @@ groups:
 
       - alert: SlotwardRegionLogShort
         expr: >-
-          slotward_region_log_seconds < 600 and slotward_region_log_bytes > 0.8 * slotward_region_log_max_bytes
+          slotward_region_log_seconds < 600 and slotward_region_log_full == 1
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -31,8 +31,18 @@ pub(crate) struct Usage {
     pub(crate) bytes: u64,
     /// The size at which old segments are removed.
     pub(crate) bytes_max: u64,
+    /// The size before the last removal.
+    trimmed_at: u64,
     pub(crate) oldest: Option<UnixMillis>,
     pub(crate) error: Option<String>,
+}
+
+impl Usage {
+    /// Whether the current limit has displaced writes. `bytes` does not show this: removing a
+    /// segment of large values leaves the log well below its limit.
+    pub(crate) fn is_full(&self) -> bool {
+        self.trimmed_at > self.bytes_max
+    }
 }
 
 fn folder(settings: &Settings) -> PathBuf {
@@ -186,10 +196,11 @@ impl SegmentWriter {
                 // A segment may have no index.
                 let _absent = fs::remove_file(path(settings, created, extension));
             }
+            self.usage.trimmed_at = bytes;
             bytes -= len;
         }
         let oldest = segments.front().map(|(created, _)| UnixMillis(*created));
-        self.usage = Usage { bytes, bytes_max, oldest, error: self.usage.error.take() };
+        self.usage = Usage { bytes, bytes_max, oldest, ..std::mem::take(&mut self.usage) };
     }
 
     pub(super) fn remove_all(&mut self, settings: &Settings) {

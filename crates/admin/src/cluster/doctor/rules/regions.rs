@@ -54,8 +54,7 @@ pub(super) fn link(facts: &Facts) -> Vec<RuleHit> {
 
 pub(super) fn short_log(facts: &Facts) -> Vec<RuleHit> {
     let is_short = |node: &Diagnostics| {
-        node.number("region_log_bytes") > node.number("region_log_bytes_max") / 5 * 4
-            && node.number("region_log_seconds") < LOG_SECONDS_MIN
+        node.number("region_log_full") == 1 && node.number("region_log_seconds") < LOG_SECONDS_MIN
     };
     let what =
         "the region log covers less than 10 minutes: after a longer outage, slots are copied again";
