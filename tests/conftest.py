@@ -24,6 +24,14 @@ def no_system_certificates():
         yield
 
 
+@pytest.fixture(scope="module", autouse=True)
+def no_leftover_servers():
+    """They would take CPU time from all later tests."""
+    yield
+    for process in harness.running():
+        process.kill()
+
+
 def _folder():
     return tempfile.mkdtemp(prefix="slotward-test-")
 
