@@ -251,6 +251,9 @@ def test_adoption_waits_for_a_former_master(watch, start_node, returns):
     eventually(lambda: sentinels.knows(2, 1), "the sentinels to meet")
     master.kill()
     eventually(lambda: sentinels.master() == replica.port, "the failover")
+    if returns:
+        sentinels.kill()
+        sentinels.start_all()
     for sentinel in sentinels.all():
         sentinel.call("SENTINEL", "SET", "mymaster", "adopt", "yes")
     eventually(lambda: sentinels.shards() or any("former master" in s.log for s in sentinels.all()), "a decision")

@@ -10,6 +10,7 @@ use crate::info::{Report, Role};
 use crate::monitor::{Effect, LinkAddresses, MonitorShared, Quorum, RequestKind, is_alive};
 use crate::peers::GroupPeer;
 use crate::server::{Reconf, Server, ServerId};
+use crate::survey::is_slotward;
 use crate::{Address, PersistedGroup};
 
 /// Maximum number of replicas tracked per group.
@@ -106,6 +107,9 @@ impl Group {
         let quorum = group.settings.quorum.to_string();
         group.emit(shared, "+monitor", master, &["quorum", &quorum]);
         persisted.replicas.into_iter().for_each(|address| group.add_replica(shared, address));
+        for server in group.servers.values_mut() {
+            server.is_slotward_master = persisted.slotward_masters.contains(&server.address);
+        }
         for (id, address) in &persisted.sentinels {
             group.upsert_sentinel(shared, *id, address);
         }
@@ -117,11 +121,13 @@ impl Group {
         // During a failover, the promoted replica is not yet `self.master`.
         let promoted = self.promoted_replica().unwrap_or(self.master);
         let others = self.servers.iter().filter(|(id, _)| **id != promoted);
+        let masters = self.servers.values().filter(|server| server.is_slotward_master);
         PersistedGroup {
             master: self.servers[&promoted].address.clone(),
             config_epoch: self.config_epoch,
             vote: self.vote,
             replicas: others.map(|(_, server)| server.address.clone()).collect(),
+            slotward_masters: masters.map(|server| server.address.clone()).collect(),
             sentinels: self.sentinels.keys().filter_map(address).collect(),
         }
     }
@@ -254,6 +260,12 @@ impl Group {
         }
         if role != report.role {
             (server.role, server.role_since) = (report.role, now);
+        }
+        let is_slotward_master = report.role == Role::Master && is_slotward(server);
+        if std::mem::replace(&mut server.is_slotward_master, is_slotward_master)
+            != is_slotward_master
+        {
+            shared.persist();
         }
         if restarted {
             self.emit(shared, "+reboot", id, &[]);

@@ -27,6 +27,9 @@ pub struct PersistedGroup {
     pub vote: Option<(NodeId, u64)>,
     /// The replicas' addresses.
     pub replicas: Vec<Address>,
+    /// The Slotward nodes whose last reported role is master.
+    #[serde(default)]
+    pub slotward_masters: Vec<Address>,
     /// The other sentinels.
     pub sentinels: Vec<(NodeId, Address)>,
 }
@@ -39,6 +42,7 @@ impl PersistedGroup {
             config_epoch: 0,
             vote: None,
             replicas: Vec::new(),
+            slotward_masters: Vec::new(),
             sentinels: Vec::new(),
         }
     }

@@ -45,6 +45,8 @@ pub(crate) struct Server {
     /// The reported role, and when it last changed.
     pub(crate) role: Role,
     pub(crate) role_since: Millis,
+    /// Whether the last report, even before this sentinel's restart, came from a Slotward master.
+    pub(crate) is_slotward_master: bool,
     /// When the server's reported master last changed.
     pub(crate) master_changed_at: Millis,
     /// When the server entered SDOWN.
@@ -73,6 +75,7 @@ impl Server {
             info_requested_at: None,
             role,
             role_since: now,
+            is_slotward_master: false,
             master_changed_at: now,
             down_since: None,
             last_down: None,

@@ -97,8 +97,7 @@ impl Group {
             self.is_misconfigured(server)
                 && now.since(server.master_changed_at) <= RECONFIGURE_TIMEOUT
         };
-        let former_master =
-            self.replicas().find(|(_, server)| server.role == Role::Master && is_slotward(server));
+        let former_master = self.replicas().find(|(_, server)| server.is_slotward_master);
         Survey {
             master: master.address.clone(),
             former_master: former_master.map(|(_, server)| server.address.clone()),
@@ -134,7 +133,7 @@ impl Group {
     }
 }
 
-fn is_slotward(server: &Server) -> bool {
+pub(crate) fn is_slotward(server: &Server) -> bool {
     server.info.lines().any(|line| line.starts_with(SLOTWARD_FIELD))
 }
 

@@ -43,6 +43,7 @@ pub(super) fn state_from_config(monitor: &Monitor, me: NodeId) -> PersistedGroup
         // candidate gets one.
         vote: (monitor.leader_epoch > 0).then_some((me, monitor.leader_epoch)),
         replicas: monitor.replicas.iter().map(address).collect(),
+        slotward_masters: Vec::new(),
         sentinels: monitor.sentinels.iter().map(sentinel).collect(),
     }
 }
