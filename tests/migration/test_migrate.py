@@ -121,6 +121,18 @@ def test_an_empty_restart_is_repaired_at_the_target_and_not_copied_from_the_sour
     assert pair[1].call("DBSIZE") == 2
 
 
+def test_an_empty_restart_of_the_source_during_a_cutover_stops_the_migration(pair, migration):
+    run(pair[0], "MSET a 1 b 2")
+    running = migration(*pair).follow()
+    pair[0].kill()
+    request = migration(*pair, "--cutover").start(wait=False)
+    eventually(lambda: "Cutover: comparing" in running.log, "the cutover")
+    pair[0].start()
+    assert request.process.wait(30) == 1
+    eventually(lambda: not running.alive() or pair[1].call("DBSIZE") < 2, "the end")
+    assert pair[1].call("DBSIZE") == 2 and "restarted with 0 of its 2 keys" in running.log
+
+
 @pytest.mark.parametrize("lines, options, error", [
     ("ARSET new 0 x", (), "key new of type array"), ("ZADDEX z EX 999 MEMBERS 1 1 a", (), "key z of type zset"),
     ("SELECT 9; SET a 1", ("--databases", 2), "database 9"), ("FT.CREATE i SCHEMA f TAG", (), "--skip-indexes"),

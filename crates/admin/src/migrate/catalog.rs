@@ -131,6 +131,8 @@ impl Migration<'_> {
         if catalog == self.catalog && !is_forced {
             return Ok(());
         }
+        // The definitions may have been lost in a restart, rather than dropped.
+        self.poll()?;
         let access = self.target_access();
         let mut cluster = Cluster::connect(&access, true)?;
         let (mut old, mut new) = (self.catalog.definitions(), catalog.definitions());

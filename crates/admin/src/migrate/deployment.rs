@@ -47,6 +47,7 @@ pub(super) fn is_transient(error: &anyhow::Error) -> bool {
 }
 
 fn is_transient_reply(text: &str) -> bool {
+    let text = text.strip_prefix("EXECABORT Transaction discarded because of: ").unwrap_or(text);
     TRANSIENT_CODES.contains(&text.split(' ').next().unwrap_or_default())
         || text.starts_with("ERR WAIT cannot be used with replica")
 }
@@ -126,6 +127,8 @@ pub(super) struct Deployment {
     pub(super) client_name: String,
     /// The number of pipelines with an unknown outcome.
     pub(super) broken_pipelines: u64,
+    /// Whether a connection was replaced since the last poll, so that its node may have restarted.
+    pub(super) has_reconnected: bool,
     links: HashMap<String, Link>,
 }
 
@@ -145,6 +148,7 @@ impl Deployment {
             masters: Vec::new(),
             owners: vec![0; Slot::COUNT.into()],
             broken_pipelines: 0,
+            has_reconnected: false,
             members: BTreeSet::new(),
             client_name,
             links: HashMap::new(),
@@ -210,6 +214,7 @@ impl Deployment {
         {
             self.links.remove(address);
             if was_open && error.kind() != ErrorKind::TimedOut {
+                self.has_reconnected = true;
                 return self.with_client(address, run);
             }
         }
@@ -323,4 +328,18 @@ fn redirects(round: Round, replies: &[Value]) -> Result<Round, ClientError> {
         }
     }
     Ok(next)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_aborted_transaction_is_classified_by_its_cause() {
+        let is_transient = |cause| {
+            is_transient_reply(&format!("EXECABORT Transaction discarded because of: {cause}"))
+        };
+        assert!(is_transient("CLUSTERDOWN The cluster is down"));
+        assert!(!is_transient("NOPERM No permissions to access a key"));
+    }
 }

@@ -68,6 +68,8 @@ pub(super) struct Migration<'a> {
     pub(super) omitted: Vec<String>,
     /// Definitions on which the source's masters differ.
     pub(super) conflicts: BTreeSet<String>,
+    /// Set once the source has lost data. Unlike other errors of a cutover, this ends the migration.
+    has_lost_source: bool,
     listener: UnixListener,
     pub(super) requester: Option<Requester>,
     timers: Timers,
@@ -94,6 +96,7 @@ impl<'a> Migration<'a> {
             snapshot_indexes: None,
             omitted: Vec::new(),
             conflicts: BTreeSet::new(),
+            has_lost_source: false,
             requester: None,
             timers: Timers::default(),
         })
@@ -124,9 +127,10 @@ impl<'a> Migration<'a> {
                     |error| Message::Failed(format!("{error:#}")),
                     |()| Message::Done,
                 ));
-                if let (Err(error), false) = (&outcome, is_done) {
+                if let (Err(error), false) = (&outcome, is_done || self.has_lost_source) {
                     warn(&format!("{error:#}"));
                     self.copier.verifies = false;
+                    self.timers.poll = Timer::default();
                     continue;
                 }
             }
@@ -162,6 +166,9 @@ impl<'a> Migration<'a> {
         if self.timers.catalog.is_due(CATALOG_INTERVAL) {
             self.sync_catalog(false)?;
         }
+        if self.copier.source.has_reconnected {
+            self.poll()?;
+        }
         if self.compared_under != self.conditions() {
             self.comparison = None;
         }
@@ -194,10 +201,12 @@ impl<'a> Migration<'a> {
         let Copier { source, target, changes, .. } = &mut self.copier;
         let before = source.masters.clone();
         source.refresh()?;
+        source.has_reconnected = false;
         for (old, new) in same_addresses(&before, &source.masters) {
+            self.has_lost_source |=
+                old.field("run_id") != new.field("run_id") && 2 * new.key_count() < old.key_count();
             ensure!(
-                old.field("run_id") == new.field("run_id")
-                    || 2 * new.key_count() >= old.key_count(),
+                !self.has_lost_source,
                 "{} has restarted with {} of its {} keys. The target may now have the only copy of the others, which --replace would delete",
                 new.address(),
                 new.key_count(),
