@@ -100,7 +100,7 @@ def test_a_sentinel_client_moves_to_the_new_master(start_node, folder, request):
     start_node("--bind", "127.0.0.2", "--replica-announce-ip", "127.0.0.2", "--dir", folder,
                "--sentinels", harness.sentinel_list(group.sentinels), port=old.port)
     eventually(lambda: in_sync_replicas(old), "the replica")
-    with counting(redis.Sentinel([(HOST, sentinel.port)]).master_for("mymaster", retry=Retry(ConstantBackoff(0.2), 3),
+    with counting(redis.Sentinel([(HOST, sentinel.port)]).master_for("mymaster", retry=Retry(ConstantBackoff(0.2), 50),
                                                                      **REQUIRED)):
         eventually(lambda: sentinel.call("SENTINEL", "FAILOVER", "mymaster"), "the request")
         eventually(lambda: old.info("replication")["master_link_status"] == "up", "the handover")

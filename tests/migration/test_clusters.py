@@ -22,6 +22,8 @@ COMMON = {"INCR {}n": "GET {}n", "APPEND {}a ,%": "GET {}a", "RPUSH {}l %": "LRA
           f"SET {{}}t % PXAT {LATER}": "PEXPIRETIME {}t", "SET {}brief % PX 30": "EXISTS {}brief"}
 OF_REDIS = {"ARSET {}r % %.0": "ARGETRANGE {}r 0 9", "VADD {}v VALUES 2 1 % e%": "VCARD {}v",
             "XADD {}i IDMP p % * f v": "XLEN {}i"}
+# With this many processes, a stall must not cause a failover, which may lose asynchronous writes.
+LONG_LEASE = ("--lease-ms", 3000, "--down-after-ms", 3400)
 LIBRARY = "#!lua name=lib\nredis.register_function('one', function() return 1 end)"
 
 
@@ -29,16 +31,18 @@ class Router:
     """Repeats only commands that were refused, so each write runs exactly once."""
 
     def __init__(self, *clusters):
-        self.clusters = list(clusters)
+        self.clusters, self.is_cut_over = list(clusters), False
         self.connection = Connection(self.clusters[0][0].port)
 
     def call(self, *words):
         while isinstance(reply := self.connection.call(*words), Error):
             code = reply.split()[0]
             assert code in (b"MOVED", b"ASK", b"NOREPLICAS", b"TRYAGAIN", b"CLUSTERDOWN"), (words, reply)
-            if code == b"NOREPLICAS":
-                self.clusters.reverse()
-            is_redirect = code in (b"MOVED", b"ASK")
+            # An attempt that is given up may refuse writes too.
+            if code == b"NOREPLICAS" and self.is_cut_over:
+                self.clusters, self.is_cut_over = self.clusters[::-1], False
+            if not (is_redirect := code in (b"MOVED", b"ASK")):
+                time.sleep(0.02)
             self.connection = Connection(int(reply.split(b":")[-1]) if is_redirect else self.clusters[0][0].port)
             if code == b"ASK":
                 self.connection.call("ASKING")
@@ -102,15 +106,18 @@ def move_atomically(name, source, target, tag):
     eventually(lambda: target.call("EXISTS", tag) == 0, "the move")
 
 
-def cut_over(migration):
+def cut_over(migration, writers):
     assert "gave another result" not in migration.run("--cutover")
     assert migration.process.wait(30) == 0
+    for writer in writers:
+        writer.router.is_cut_over = True
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["redis-8.8", "valkey-9.1"])
 def test_a_cluster_moves_in_and_back_without_losing_a_write(name, start_peer, migration, folder, cleanup):
-    old, reference, new = peer_cluster(start_peer, name), start_peer(name), harness.Cluster(folder, masters=4)
+    old, reference = peer_cluster(start_peer, name), start_peer(name)
+    new = harness.Cluster(folder, masters=4, options=LONG_LEASE, sentinel_options=LONG_LEASE)
     cleanup.callback(new.kill)
     new.start()
     assert harness.run_binary("cluster", "create", "--masters", 4, *(node.address for node in new.nodes))[0] == 0
@@ -137,6 +144,7 @@ def test_a_cluster_moves_in_and_back_without_losing_a_write(name, start_peer, mi
     eventually(lambda: old[3].info("replication")["connected_slaves"] == 2, "the migration to follow")
     move_by_keys(old[3], old[1], key_slot(b"b"))
     move_atomically(name, old[2], old[1], "a")
+    new.wait_healthy()
     victim = new.master_of("c")
     victim.kill()
     eventually(lambda: new.master_of("c") is not victim, "the failover")
@@ -146,15 +154,16 @@ def test_a_cluster_moves_in_and_back_without_losing_a_write(name, start_peer, mi
     inbound.kill()
     progress()
     assert "Resuming" in inbound.follow().log
-    cut_over(inbound)
+    cut_over(inbound, writers)
     progress()
     assert new.master_of("b").call("FCALL", "one", 0) == 1
     assert new.master_of("b").call("EXISTS", "{b}n", username="app", password="pw")
 
     outbound = migration(new.nodes[0], old[0], "--replace").follow()
+    new.wait_healthy()
     hand_over(new, replica_of(new, new.master_of("b")))
     move_atomically("slotward", new.master_of("d"), new.master_of("a"), "d")
-    cut_over(outbound)
+    cut_over(outbound, writers)
     progress()
     stop.set()
     for writer, future in zip(writers, futures):

@@ -129,8 +129,7 @@ def test_scripts_read_across_slots_while_the_follower_applies_transactions(regio
 
 def test_a_follower_hides_expired_keys_and_leaves_their_deletion_to_the_primary(regions):
     east, west = regions
-    east.call("SET", "ttl", 1, "PX", 2500)
-    eventually(lambda: west.call("GET", "ttl"), "the key")
+    eventually(lambda: east.call("SET", "ttl", 1, "PX", 2500) and west.call("GET", "ttl") == b"1", "the key")
     with disconnected(east, west):
         is_kept = east.call("PERSIST", "ttl")
         eventually(lambda: west.call("GET", "ttl") is None, "the key to be hidden")

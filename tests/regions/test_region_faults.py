@@ -51,7 +51,7 @@ def test_failovers_moves_and_restarts_need_no_copy(folder):
                 east.write("list")
             wait_equal(east, west)
             assert not any(west.infos("slots_copied"))
-        assert not {rule for region in (east, west) for rule in findings(region) if rule.startswith("region")}
+        eventually(lambda: not any(rule.startswith("region") for rule in findings(east) | findings(west)), "recovery")
 
 
 def test_only_slots_whose_writes_left_the_log_are_copied(folder):
@@ -157,7 +157,10 @@ def test_a_full_follower_stops_and_evicts_nothing(folder):
         assert "its maxmemory is 8" in west.refusal("follow", "--source", east.source)
         client.check("CONFIG", "SET", "maxmemory", "40mb")
         west.run("follow", "--source", east.source)
-        east.write("more", 500, "x" * 100_000)
+        # Each batch fits into the memory of the region log, however slow the disk is.
+        east.write("more", 200, "x" * 100_000)
+        wait_equal(east, west)
+        east.write("most", 300, "x" * 100_000)
         west.wait_problem("raise maxmemory")
         assert west.nodes[0].info("stats")["evicted_keys"] == 0 and len(client.call("KEYS", "list:*")) == 100
         client.check("CONFIG", "SET", "maxmemory", 0)

@@ -28,7 +28,8 @@ def test_switches_lose_only_what_they_report(folder, masters):
             keys = [f"{{{tag}}}{old.name}" for tag in "ab"]
             writers = {key: pool.submit(append_until_refused, old, key) for key in keys}
             blocked = pool.submit(old.call, "BLPOP", "empty", 0)
-            eventually(lambda: all(new.call("EXISTS", key) for key in writers), "writes")
+            eventually(lambda: all(new.call("EXISTS", key) == 1 for key in writers), "writes")
+            new.wait_following()
             assert "No write was lost" in new.run("switch")
             assert all(new.call("LLEN", key) == writer.result() for key, writer in writers.items())
             assert isinstance(blocked.result(), Error)
