@@ -196,7 +196,7 @@ class Process:
 
 def running():
     """The processes that were started and not yet stopped."""
-    return sorted(filter(Process.alive, _running), key=lambda process: process.port)
+    return sorted(filter(Process.alive, _running), key=lambda process: process.folder)
 
 
 @atexit.register
