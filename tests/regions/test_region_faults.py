@@ -74,8 +74,8 @@ def test_a_log_of_large_values_counts_as_full_until_its_limit_is_raised(folder):
         assert "region-log" not in findings(east)
         for size in (600_000, 600_000, 1):
             east.call("SET", "large", os.urandom(size))
-        eventually(lambda: "region-log" in findings(east), "the finding")
-        assert east.infos("log_bytes")[0] < 700_000
+        eventually(lambda: east.infos("log_full") == [1], "a segment to be removed")
+        assert east.infos("log_bytes")[0] < 700_000 and "region-log" in findings(east)
         east.nodes[0].call("CONFIG", "SET", "region-log-size", "100mb")
         eventually(lambda: "region-log" not in findings(east), "the finding to end")
 
