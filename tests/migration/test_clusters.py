@@ -171,3 +171,17 @@ def test_a_cluster_moves_in_and_back_without_losing_a_write(name, start_peer, mi
         time.sleep(0.05)
         assert writer.router.clusters[0] is old
         writer.check()
+
+
+def test_a_migration_does_not_resume_after_a_shard_has_lost_its_keys(start_peer, start_node, migration):
+    old, target = peer_cluster(start_peer, "valkey-9.1"), start_node()
+    for key in "abc":
+        Router(old).call("SET", key, 1)
+    (stopped := migration(old[0], target).follow()).kill()
+    old[2].kill()
+    old[2].start()
+    assert Router(old).call("EXISTS", "a") == 0
+    assert "lacks 1 of 1" in stopped.run("--cutover", status=1)
+    assert target.call("DBSIZE") == 3
+    stopped.run("--cutover", "--replace")
+    assert target.call("DBSIZE") == 2

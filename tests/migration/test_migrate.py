@@ -117,8 +117,45 @@ def test_an_empty_restart_is_repaired_at_the_target_and_not_copied_from_the_sour
         wait_equal(*pair)
         node.kill()
         node.start()
-    assert running.process.wait(30) == 1 and "restarted with 0 of its 2 keys" in running.log
+    assert running.process.wait(30) == 1 and "lacks 2 of 2 sampled keys" in running.log
     assert pair[1].call("DBSIZE") == 2
+
+
+@pytest.mark.parametrize("fault", ["refill", "failover"])
+def test_a_master_with_other_keys_stops_the_migration(pair, start_node, migration, fault):
+    source, target = pair
+    run(source, "MSET a 1 b 2")
+    running = migration(*pair).follow()
+    running.signal(signal.SIGSTOP)
+    source.kill()
+    source.start()
+    if fault == "failover":
+        run(source, f"REPLICAOF {harness.HOST} {start_node().port}")
+    else:
+        run(source, "MSET c 1 d 2 e 3")
+    running.signal(signal.SIGCONT)
+    assert running.process.wait(30) == 1 and "lacks 2 of 2" in running.log
+    assert target.call("MGET", "a", "b") == ["1", "2"]
+
+
+def test_a_restarted_target_gets_its_indexes_again(pair, migration):
+    run(pair[0], "FT.CREATE i SCHEMA f TAG; HSET h f x")
+    running = migration(*pair).follow()
+    pair[1].kill()
+    pair[1].start()
+    running.run("--cutover")
+    assert pair[1].call("FT._LIST") == ["i"]
+
+
+def test_a_restart_of_the_target_during_the_hook_is_reported(pair, migration):
+    run(pair[0], "SET a 1")
+    running = migration(*pair, "--cutover", "--max-pause-ms", 20000,
+                        "--on-cutover", "timeout 60 sh -c 'until [ -e go ]; do sleep 0.1; done'").start(wait=False)
+    eventually(lambda: "Cutover complete" in running.log, "the hook")
+    pair[1].kill()
+    pair[1].start()
+    (running.folder / "go").touch()
+    assert running.process.wait(30) == 1 and "has restarted. Keep the source" in running.log
 
 
 def test_an_empty_restart_of_the_source_during_a_cutover_stops_the_migration(pair, migration):
@@ -130,7 +167,7 @@ def test_an_empty_restart_of_the_source_during_a_cutover_stops_the_migration(pai
     pair[0].start()
     assert request.process.wait(30) == 1
     eventually(lambda: not running.alive() or pair[1].call("DBSIZE") < 2, "the end")
-    assert pair[1].call("DBSIZE") == 2 and "restarted with 0 of its 2 keys" in running.log
+    assert pair[1].call("DBSIZE") == 2 and "lacks 2 of 2 sampled keys" in running.log
 
 
 @pytest.mark.parametrize("lines, options, error", [

@@ -8,6 +8,7 @@ use super::deployment::Deployment;
 use crate::backup::state::strings;
 
 const SCAN_COUNT: &str = "1000";
+const SAMPLE_KEYS: usize = 1000;
 
 /// One database of one master.
 struct Scan {
@@ -71,6 +72,32 @@ impl Comparison {
         self.scans.pop_if(|scan| scan.cursor == "0");
         Ok(())
     }
+}
+
+/// Samples the target's keys in `slots`. Returns how many the source lacks, and the sample's size.
+pub(super) fn sample_target(
+    copier: &mut Copier,
+    slots: &[(u16, u16)],
+) -> anyhow::Result<(usize, usize)> {
+    let (mut missing, mut sampled) = (0, 0);
+    for mut scan in Comparison::new(copier).scans.into_iter().filter(|scan| !scan.is_source) {
+        let limit = sampled + SAMPLE_KEYS;
+        loop {
+            let (cursor, mut names) = scan.page(&mut copier.target)?;
+            names.retain(|name| {
+                let slot = slot_of(name).get();
+                slots.iter().any(|(first, last)| (*first..=*last).contains(&slot))
+            });
+            sampled += names.len();
+            let keys = copier.source.chunks(scan.db, names)?;
+            missing += keys.iter().flatten().filter(|key| key.bytes == 0).count();
+            if cursor == "0" || sampled >= limit {
+                break;
+            }
+            scan.cursor = cursor;
+        }
+    }
+    Ok((missing, sampled))
 }
 
 impl Scan {

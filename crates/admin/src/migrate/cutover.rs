@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::copier::ROUND_KEYS;
 use super::deployment::{Unavailable, is_transient};
-use super::follow::Migration;
+use super::follow::{Migration, same_addresses};
 use super::state::Requester;
 use super::values::describe;
 use crate::{on_disk, stop};
@@ -110,10 +110,15 @@ impl Migration<'_> {
 
     fn attempt(&mut self, limit: Duration) -> anyhow::Result<Committed> {
         self.sync_catalog(true)?;
+        let prepared = self.copier.target.fingerprint();
         self.persist().map_err(|error| retry(format!("{error:#}")))?;
         let nodes = self.copier.source.nodes();
         self.poll()?;
         let members = self.wait_until_in_sync()?;
+        ensure!(
+            self.copier.target.fingerprint() == prepared,
+            retry("the target's masters have changed")
+        );
         self.copier.round(true)?;
         self.wait_for_replicas(Instant::now() + Duration::from_secs(3))?;
         self.copier.round(true)?;
@@ -317,10 +322,25 @@ impl Migration<'_> {
             self.report("Key counts were not compared, because of --allow-eviction or of keys outside their slot's master.");
         }
         self.omissions().iter().for_each(|line| self.report(line));
-        self.report(&self.persist().context(
+        let saved =
+            self.persist().and_then(|saved| self.ensure_no_target_restart().map(|()| saved));
+        self.report(&saved.context(
             "the cutover is complete, but the last writes may not be on the target's disks",
         )?);
         hook.context("the cutover is complete, but the clients may still use the source")
+    }
+
+    fn ensure_no_target_restart(&mut self) -> anyhow::Result<()> {
+        let before = self.copier.target.masters.clone();
+        self.copier.target.refresh()?;
+        for (old, new) in same_addresses(&before, &self.copier.target.masters) {
+            ensure!(
+                old.field("run_id") == new.field("run_id"),
+                "{} has restarted. Keep the source, which has every write up to the cutover",
+                new.address()
+            );
+        }
+        Ok(())
     }
 
     fn run_hook(&mut self, command: &str, nodes: &[String]) -> anyhow::Result<()> {

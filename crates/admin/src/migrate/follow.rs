@@ -13,6 +13,7 @@ use super::copier::{Copier, ROUND_KEYS};
 use super::deployment::{Deployment, is_transient};
 use super::discovery::Master;
 use super::feed::{Feed, Position};
+use super::source_loss::KnownMaster;
 use super::state::{self, Message, Requester};
 use crate::access::Access;
 use crate::backup::restore::Scratch;
@@ -68,6 +69,7 @@ pub(super) struct Migration<'a> {
     pub(super) omitted: Vec<String>,
     /// Definitions on which the source's masters differ.
     pub(super) conflicts: BTreeSet<String>,
+    pub(super) known_masters: Vec<KnownMaster>,
     /// Set once the source has lost data. Unlike other errors of a cutover, this ends the migration.
     has_lost_source: bool,
     listener: UnixListener,
@@ -87,6 +89,7 @@ impl<'a> Migration<'a> {
             listener: state::listen(scratch.path())
                 .context("cannot create a socket in --scratch")?,
             scratch,
+            known_masters: source.masters.iter().map(KnownMaster::new).collect(),
             copier: Copier::new(source, target, options.target.allow_eviction),
             feeds: BTreeMap::new(),
             positions: Vec::new(),
@@ -199,20 +202,8 @@ impl<'a> Migration<'a> {
     /// Refreshes both topologies, and starts a feed for each source master that has none.
     pub(super) fn poll(&mut self) -> anyhow::Result<()> {
         let Copier { source, target, changes, .. } = &mut self.copier;
-        let before = source.masters.clone();
         source.refresh()?;
         source.has_reconnected = false;
-        for (old, new) in same_addresses(&before, &source.masters) {
-            self.has_lost_source |=
-                old.field("run_id") != new.field("run_id") && 2 * new.key_count() < old.key_count();
-            ensure!(
-                !self.has_lost_source,
-                "{} has restarted with {} of its {} keys. The target may now have the only copy of the others, which --replace would delete",
-                new.address(),
-                new.key_count(),
-                old.key_count()
-            );
-        }
         let addresses = source.addresses();
         let outcomes: Vec<_> = self.feeds.values_mut().map(Feed::check).collect();
         let ended = self
@@ -241,6 +232,10 @@ impl<'a> Migration<'a> {
                 "{} evicts keys: raise maxmemory, or use --allow-eviction",
                 new.address()
             );
+        }
+        if let Some(loss) = self.find_source_loss()? {
+            self.has_lost_source = true;
+            anyhow::bail!(loss);
         }
         outcomes.into_iter().collect()
     }
@@ -306,7 +301,7 @@ impl<'a> Migration<'a> {
     }
 }
 
-fn same_addresses<'m>(
+pub(super) fn same_addresses<'m>(
     old: &'m [Master],
     new: &'m [Master],
 ) -> impl Iterator<Item = (&'m Master, &'m Master)> {

@@ -19,6 +19,7 @@ mod fence;
 mod follow;
 mod guards;
 mod initial;
+mod source_loss;
 mod state;
 mod values;
 

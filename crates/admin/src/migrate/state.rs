@@ -15,6 +15,7 @@ use slotward_types::ReplOffset;
 
 use super::cutover::CutoverOptions;
 use super::follow::Migration;
+use super::source_loss::KnownMaster;
 use crate::backup::report;
 use crate::stop;
 
@@ -26,6 +27,7 @@ const CATALOG: &str = "catalog.json";
 struct Checkpoint {
     source_ids: Vec<String>,
     target_ids: Vec<String>,
+    source_masters: Vec<KnownMaster>,
     /// The replication ID, offset and database of each stream.
     positions: Vec<(String, u64, u16)>,
 }
@@ -48,6 +50,12 @@ impl Migration<'_> {
                     "Its cutover was not completed: reset min-replicas-to-write on the source's nodes.",
                 );
             }
+            return Ok(false);
+        }
+        self.known_masters = checkpoint.source_masters;
+        if let Some(loss) = self.find_source_loss()? {
+            report(&format!("The earlier run cannot be resumed: {loss}."));
+            self.accept_source_masters();
             return Ok(false);
         }
         self.catalog = self.load_file(CATALOG)?.unwrap_or_default();
@@ -75,6 +83,7 @@ impl Migration<'_> {
             &Checkpoint {
                 source_ids: self.copier.source.ids(),
                 target_ids: self.copier.target.ids(),
+                source_masters: self.known_masters.clone(),
                 positions,
             },
         )

@@ -179,7 +179,8 @@ impl<'a> Cluster<'a> {
         {
             set_functions(&mut master.client, new).context("cannot copy the functions")?;
         }
-        if old.indexes == new.indexes {
+        // Unchanged indexes may have been lost in a restart of the target.
+        if old.indexes.is_empty() && new.indexes.is_empty() {
             return Ok(());
         }
         let client = &mut self.masters[0].client;
