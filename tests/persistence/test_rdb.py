@@ -127,6 +127,8 @@ def test_clients_hear_that_data_are_loaded(start):
     def refused():
         with pytest.raises(redis.exceptions.BusyLoadingError):
             client.get("key:1")
+        with pytest.raises(redis.exceptions.BusyLoadingError):
+            client.execute_command("SLOTWARD", "ATTEND", "0" * 32, "mymaster", "", second.address)
         return client.info("persistence")
 
     info = eventually(refused, "LOADING")

@@ -317,6 +317,10 @@ pub(crate) async fn join_sentinels(
     if settings.cluster_enabled {
         return Err("ERR a cluster node joins others with CLUSTER MEET".to_owned());
     }
+    // The control plane starts after loading, and would otherwise start twice.
+    if node.loading.is_active() {
+        return Err("LOADING Redis is loading the dataset in memory".to_owned());
+    }
     let mut own_group = node.sentinel_group.lock().await;
     if let Some(known) = &*own_group {
         if (&known.group, &known.name) != (&sentinel_group.group, &sentinel_group.name) {
