@@ -8,7 +8,7 @@ import pytest
 
 from support import certificates, shards
 from support.command_table import DEBUG, Client
-from support.harness import eventually, free_port
+from support.harness import eventually, free_port, run_binary
 from support.regions import Region, disconnected, two_regions, wait_equal
 
 AOF = ("--appendonly", "yes")
@@ -78,6 +78,21 @@ def test_a_log_of_large_values_counts_as_full_until_its_limit_is_raised(folder):
         assert east.infos("log_bytes")[0] < 700_000 and "region-log" in findings(east)
         east.nodes[0].call("CONFIG", "SET", "region-log-size", "100mb")
         eventually(lambda: "region-log" not in findings(east), "the finding to end")
+
+
+def test_a_backup_of_a_follower_states_its_lag(folder):
+    def back_up(region, name):
+        status, _, warnings = run_binary("backup", f"{folder}/{name}", "--cluster", region.nodes[0].address)
+        assert status == 0, warnings
+        return warnings
+
+    with two_regions(folder, (0, 0), options=AOF) as (east, west):
+        wait_equal(east, west)
+        assert "lags" not in back_up(east, "primary")
+        assert "lags its primary by up to" in back_up(west, "connected")
+        with disconnected(east, west):
+            restart(west)
+            assert "lags its primary by an unknown time" in back_up(west, "disconnected")
 
 
 def test_a_damaged_log_is_replaced_by_a_copy(folder):
@@ -191,6 +206,8 @@ def test_only_a_node_with_a_region_port_can_be_added(folder, start_node):
     with two_regions(folder) as (east, west):
         for region, role in [(east, ["--master"]), (west, [])]:
             assert "has no region-port" in region.refusal("add", *role, node.address)
+            assert "has no region-port" in region.refusal("apply", "--masters", 2, region.nodes[0].address,
+                                                          node.address)
             port, command = free_port(), region.nodes[0].command
             options = command[command.index("--region-cert-file"):]
             valid = start_node(*DEBUG, "--cluster-enabled", "yes", "--region-name", region.name, "--region-port", port,

@@ -36,13 +36,15 @@ pub(super) struct LossDetector {
     /// Keys deleted individually in the current second. `baseline` is the moving average.
     removed: u64,
     baseline: u64,
+    /// The last second in which a follower emptied a slot.
+    emptied_at: Option<i64>,
     found: Vec<Loss>,
 }
 
 impl LossDetector {
     /// Creates a detector for a stream that starts in `second`.
     pub(super) fn new(second: i64) -> LossDetector {
-        LossDetector { second, removed: 0, baseline: 0, found: Vec::new() }
+        LossDetector { second, removed: 0, baseline: 0, emptied_at: None, found: Vec::new() }
     }
 
     /// Processes the next unit. A time mark precedes the first command of its second.
@@ -55,6 +57,11 @@ impl LossDetector {
             if name.eq_ignore_ascii_case(b"del") || name.eq_ignore_ascii_case(b"unlink") {
                 self.removed += args.len() as u64 - 1;
             } else if slotward_regions::is_empty_command(args) {
+                // A flush arrives slot by slot. Only the time before the first slot restores all keys.
+                if self.emptied_at.replace(self.second).is_some_and(|last| self.second - last <= 1)
+                {
+                    continue;
+                }
                 let command = "A flush or copy from the primary region".to_owned();
                 self.record(Loss { second: self.second, command, keys: 0 });
             } else if let Some(name) =
@@ -149,6 +156,13 @@ mod tests {
             "PING 6",
         ];
         assert_eq!(detect(&lines), [loss(1, "FLUSHALL", 0), loss(5, "FLUSHDB in database 3", 0)]);
+    }
+
+    #[test]
+    fn a_flush_from_the_primary_is_listed_at_its_start() {
+        let empty = "SLOTWARD EMPTY a ALL";
+        let found = detect(&["PING 5", empty, "PING 6", empty, "PING 7", empty, "PING 9", empty]);
+        assert_eq!(Vec::from_iter(found.iter().map(|loss| loss.second)), [5, 9]);
     }
 
     #[test]

@@ -118,6 +118,20 @@ pub(crate) fn run(access: &Access, options: &Options) -> anyhow::Result<()> {
     }
 }
 
+/// In a follower region, the data is older than the backup's time.
+fn warn_of_region_lag(pool: &mut Pool<'_>, masters: &[&str]) {
+    let lags = masters.iter().filter_map(|master| {
+        let info = pool.with(master, |client| client.text(&["INFO", "regions"])).ok()?;
+        Some(field(&info, "region_lag_ms")?.parse().unwrap_or(u64::MAX))
+    });
+    let lag = match lags.max() {
+        None => return,
+        Some(u64::MAX) => "an unknown time".to_owned(),
+        Some(lag) => format!("up to {lag} ms"),
+    };
+    warn(&format!("this region lags its primary by {lag}: the backup may lack those writes"));
+}
+
 /// A backup in progress.
 struct Attempt<'a> {
     access: &'a Access,
@@ -214,6 +228,7 @@ impl<'a> Attempt<'a> {
             pool.with(master, request_marks)?;
         }
         let cut = cut(self.access, &masters, topology.is_cluster)?;
+        warn_of_region_lag(&mut pool, &masters);
         let state = state::fetch_all(
             &mut self.access.connect(masters[0])?,
             topology.is_cluster,

@@ -9,6 +9,7 @@ use super::plan::{Action, next_action};
 use super::{DesiredState, Outcome, Refused, is_same_address, transfer};
 use crate::access::Access;
 use crate::client::Client;
+use crate::cluster::change::require_region_port;
 use crate::cluster::form::{FormationSpec, NodeAddress};
 use crate::cluster::progress::Progress;
 use crate::cluster::recover::guard;
@@ -207,6 +208,10 @@ impl Driver {
                 field(&info, "cluster_known_nodes") == Some("1"),
                 "{address} belongs to another cluster"
             );
+        }
+        if let Ok(member) = self.connect_any(report) {
+            require_region_port(&self.access, member, address)
+                .map_err(|error| Refused(error.to_string()))?;
         }
         let is_in_shard = known.is_some_and(|node| !node.role.is_empty());
         let info = client.text(&["INFO", "persistence", "keyspace"])?;

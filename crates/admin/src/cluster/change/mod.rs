@@ -344,7 +344,7 @@ pub(crate) fn add(access: &Access, options: &Add) -> anyhow::Result<()> {
     let Add { common, sharing, node, master, replica_of } = options;
     guard::refuse_lost_shard(access)?;
     let (mut lines, node) = (access.nodes()?, node.address());
-    require_region_port(access, &node)?;
+    require_region_port(access, access.connect_any()?.0, &node)?;
     let (mut first_steps, mut old_master) = (Vec::new(), None);
     if let Some(old) = previous_node_id(access, &lines, &node)? {
         old_master = find_node(&lines, &old)?.master.clone();
@@ -378,8 +378,12 @@ pub(crate) fn add(access: &Access, options: &Add) -> anyhow::Result<()> {
 }
 
 /// Fails if the cluster has a second region that the node at `address` could not reach as a master.
-fn require_region_port(access: &Access, address: &str) -> anyhow::Result<()> {
-    let info = access.connect_any()?.0.text(&["INFO", "regions"]).unwrap_or_default();
+pub(super) fn require_region_port(
+    access: &Access,
+    mut member: crate::client::Client,
+    address: &str,
+) -> anyhow::Result<()> {
+    let info = member.text(&["INFO", "regions"]).unwrap_or_default();
     if field(&info, "region_role").is_none_or(|role| role == "none") {
         return Ok(());
     }
