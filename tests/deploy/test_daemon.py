@@ -247,7 +247,8 @@ def test_files_that_are_replaced_keep_permissions_owner_and_links(start, folder,
         assert new in (folder / name).read_text()
         assert (about.st_uid, about.st_gid, about.st_mode & 0o7777) == (12, 34, 0o640), name
         assert (folder / name).is_symlink() == (reached_by == "link"), name
-    assert not list(folder.rglob(".*.tmp"))
+    # The sentinel also saves its state in the background.
+    eventually(lambda: not list(folder.rglob(".*.tmp")), "temporary files to be removed")
 
 
 def test_a_snapshot_goes_where_a_link_leads(start, folder):

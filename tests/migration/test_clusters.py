@@ -82,8 +82,10 @@ def peer_cluster(start_peer, name):
     for node in nodes[:3]:
         nodes[3].call("CLUSTER", "MEET", HOST, node.port)
     eventually(lambda: nodes[3].call("CLUSTER", "REPLICATE", nodes[0].call("CLUSTER", "MYID")), "the replica")
+    # A master ignores the failover request of a replica that it knows only from gossip, without its master's ID.
+    role = f"slave {nodes[0].call('CLUSTER', 'MYID')}"
     eventually(lambda: all("cluster_state:ok" in node.call("CLUSTER", "INFO")
-                           and "slave" in node.call("CLUSTER", "NODES") for node in nodes), "the cluster")
+                           and role in node.call("CLUSTER", "NODES") for node in nodes), "the cluster")
     return nodes
 
 

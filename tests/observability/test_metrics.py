@@ -226,6 +226,7 @@ def watched_group(folder):
     try:
         group.start()
         group.wait_settled()
+        eventually(lambda: all(status(port, "/health/ready") == 200 for port in ports), "the sentinels to be ready")
         yield group, ports
     finally:
         group.kill()
@@ -235,7 +236,6 @@ def watched_group(folder):
 def test_sentinels_speak_for_nodes_that_are_gone(watched_group):
     group, ports = watched_group
     port = ports[0]
-    assert status(port, "/health/ready") == 200
     (found,) = json.loads(ask(port, "/discover-cluster-nodes")[2])
     assert set(found["targets"]) == {f"redis://{node.address}" for node in group.nodes}
     for target in found["targets"]:
