@@ -147,15 +147,17 @@ def test_a_restarted_target_gets_its_indexes_again(pair, migration):
     assert pair[1].call("FT._LIST") == ["i"]
 
 
-def test_a_restart_of_the_target_during_the_hook_is_reported(pair, migration):
+@pytest.mark.parametrize("side, message", [(0, "became writable"), (1, "has restarted. Keep the source")])
+def test_a_restart_during_the_hook_is_reported(pair, migration, side, message):
     run(pair[0], "SET a 1")
     running = migration(*pair, "--cutover", "--max-pause-ms", 20000,
                         "--on-cutover", "timeout 60 sh -c 'until [ -e go ]; do sleep 0.1; done'").start(wait=False)
     eventually(lambda: "Cutover complete" in running.log, "the hook")
-    pair[1].kill()
-    pair[1].start()
+    pair[side].kill()
+    pair[side].start()
     (running.folder / "go").touch()
-    assert running.process.wait(30) == 1 and "has restarted. Keep the source" in running.log
+    assert running.process.wait(30) == 1 and message in running.log
+    assert Connection(pair[0].port).call("SET", "late", 1).startswith(b"NOREPLICAS")
 
 
 def test_an_empty_restart_of_the_source_during_a_cutover_stops_the_migration(pair, migration):

@@ -301,6 +301,7 @@ impl Migration<'_> {
             "Writers were paused for {} ms.",
             done.paused_at.elapsed().as_millis()
         ));
+        let fenced = self.copier.source.ensure_still_fenced();
         self.feeds.clear();
         let compared = self.comparison.as_ref().map_or(0, |comparison| comparison.key_count);
         self.report(&format!("Compared {compared} keys by value and TTL, and every later copy. The target has {} keys.", self.copier.target.key_count()));
@@ -327,7 +328,9 @@ impl Migration<'_> {
         self.report(&saved.context(
             "the cutover is complete, but the last writes may not be on the target's disks",
         )?);
-        hook.context("the cutover is complete, but the clients may still use the source")
+        fenced
+            .and(hook)
+            .context("the cutover is complete, but the clients may still use the source")
     }
 
     fn ensure_no_target_restart(&mut self) -> anyhow::Result<()> {

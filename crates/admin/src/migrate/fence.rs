@@ -1,5 +1,6 @@
 //! Makes a deployment refuse writes, by requiring more replicas than it can have.
 
+use anyhow::bail;
 use slotward_resp::info::field;
 
 use super::deployment::{Deployment, is_transient};
@@ -38,6 +39,20 @@ impl Deployment {
         self.addresses()
             .iter()
             .try_fold(false, |found, master| Ok(found | (self.setting(master, SETTING)? >= FENCE)))
+    }
+
+    /// Fails if a reachable master has lost its fence, as in a restart, and fences it again.
+    pub(super) fn ensure_still_fenced(&mut self) -> anyhow::Result<()> {
+        let mut writable = self.addresses();
+        writable.retain(|master| self.setting(master, SETTING).is_ok_and(|value| value < FENCE));
+        if writable.is_empty() {
+            return Ok(());
+        }
+        self.set_fence(&writable, true)?;
+        bail!(
+            "{} became writable, as after a restart. It refuses writes again, but may have some that the target lacks",
+            writable.join(", ")
+        )
     }
 
     /// Tries every node, and returns the first error.
