@@ -244,7 +244,10 @@ impl Group {
     /// Handles a server's `INFO` report.
     fn on_report(&mut self, shared: &mut MonitorShared, id: ServerId, report: Report) {
         let now = shared.now;
+        let master = &self.servers[&self.master];
+        let follows_master = report.master.as_ref().is_some_and(|at| master.has_address(at));
         let server = self.servers.get_mut(&id).expect("the server exists");
+        server.is_switch_pending &= !follows_master;
         server.info_at = Some(now);
         let before = server.report.replace(report.clone());
         let (role, restarted, master_changed) = (
@@ -310,6 +313,7 @@ impl Group {
             || !is_master_healthy
             || now.since(subscribed_since) <= hello_wait
             || !server.is_up_for(now, hello_wait)
+            || !(server.is_switch_pending || self.is_config_confirmed_since(subscribed_since))
         {
             return;
         }
@@ -335,6 +339,7 @@ impl Group {
         self.master = known.unwrap_or_else(|| self.add_server(now, to.clone()));
         for server in self.servers.values_mut() {
             (server.reconf, server.role_since, server.rebooted_at) = (Reconf::None, now, None);
+            server.is_switch_pending = true;
         }
         for other in self.sentinels.values_mut() {
             (other.reports_down, other.queried_at) = (false, None);

@@ -122,6 +122,13 @@ impl Group {
         shared.persist();
     }
 
+    /// Whether the hellos received after `time` would have told us of any failover. Half of the
+    /// sentinels overlap with every majority that could have elected a leader.
+    pub(crate) fn is_config_confirmed_since(&self, time: Millis) -> bool {
+        let heard = self.sentinels.values().filter(|peer| peer.hello_received_at > time).count();
+        (1 + heard) * 2 > self.sentinels.len()
+    }
+
     /// Publishes a hello to every server and peer for which one is due.
     pub(crate) fn send_hello(&mut self, shared: &mut MonitorShared) {
         let now = shared.now;

@@ -56,6 +56,8 @@ pub(crate) struct Server {
     /// When a restart was detected. Cleared by the first `PONG`.
     pub(crate) rebooted_at: Option<Millis>,
     pub(crate) reconf: Reconf,
+    /// Whether we saw a master switch that this server has not followed yet.
+    pub(crate) is_switch_pending: bool,
     /// Whether `SCRIPT KILL` was sent.
     pub(crate) script_kill_sent: bool,
 }
@@ -81,6 +83,7 @@ impl Server {
             last_down: None,
             rebooted_at: None,
             reconf: Reconf::None,
+            is_switch_pending: false,
             script_kill_sent: false,
         }
     }

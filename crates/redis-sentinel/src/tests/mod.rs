@@ -238,6 +238,38 @@ fn misconfigured_servers_are_fixed() {
     assert_eq!(world.agreed_master(), Some(0));
 }
 
+#[test]
+fn a_minority_that_missed_a_failover_keeps_the_new_master() {
+    let mut world = World::new(7, 3, 3);
+    world.run(Millis(5000));
+    world.kill_sentinel(0);
+    world.kill_server(0);
+    world.run(Millis(20_000));
+    let promoted = (1..3).find(|index| world.servers[*index].follows.is_none()).unwrap();
+    (1..3).for_each(|index| world.kill_sentinel(index));
+    world.start_server(0);
+    world.start_sentinel(0);
+    world.run(Millis(30_000));
+    assert_eq!(world.servers[promoted].follows, None);
+    assert_eq!(event_count(&world, "+fix-slave-config"), 0);
+    (1..3).for_each(|index| world.start_sentinel(index));
+    world.run(Millis(20_000));
+    assert!(world.has_converged());
+    assert_eq!(world.agreed_master(), Some(promoted));
+}
+
+#[test]
+fn a_minority_that_saw_a_failover_demotes_the_old_master() {
+    let mut world = World::new(7, 3, 3);
+    world.run(Millis(5000));
+    world.kill_server(0);
+    world.run(Millis(20_000));
+    (1..3).for_each(|index| world.kill_sentinel(index));
+    world.start_server(0);
+    world.run(Millis(20_000));
+    assert!(world.servers[0].follows.is_some());
+}
+
 /// Runs with random crashes, restarts, partitions and manual failovers.
 fn run_with_faults(seed: u64, votes_for_all: bool) -> World {
     let mut world = World::new(seed, 3 + 2 * (seed as usize % 2), 4);
