@@ -4,6 +4,7 @@ import json
 import os
 import pathlib
 import random
+import shutil
 import signal
 import time
 
@@ -196,7 +197,6 @@ def test_too_few_form_nothing(found, start_node):
 
 
 def test_one_with_a_new_disk_takes_the_place_of_the_old(found, start_node):
-    import shutil
     master = start_node()
     three = found(master.port)
     three.start()
@@ -274,7 +274,6 @@ def test_nodes_that_name_no_sentinels_fail_over(found, start_node):
 
 
 def test_a_watched_node_that_lost_its_folder_comes_back_as_a_replica(found, start_node):
-    import shutil
     master = start_node()
     replica = start_node("--replicaof", HOST, master.port)
     # Known by a name, found again under it.
@@ -295,6 +294,35 @@ def test_a_watched_node_that_lost_its_folder_comes_back_as_a_replica(found, star
     master.start()
     eventually(lambda: master.call("GET", "precious") == "data", "the old master as a replica")
     assert master.info("replication")["role"] == "slave"
+
+
+@pytest.mark.parametrize("files", [None, "rdb", "aof"])
+def test_a_wiped_master_with_keys_rejoins_unless_it_loaded_them(found, start_node, files):
+    master = start_node("--appendonly", "no" if files == "rdb" else "yes")
+    nodes = [master, replica := start_node("--replicaof", HOST, master.port)]
+    master.call("SET", "precious", "data")
+    three = found(master.port)
+    three.start()
+    eventually(lambda: settled(three, nodes), "both nodes in the shard")
+    master.kill()
+    eventually(lambda: replica.call("SET", "more", "data"), "the replica to serve")
+    three.kill()
+    shutil.rmtree(master.folder)
+    master.folder.mkdir()
+    master.start().call("SET", "stray", "write")
+    if files:
+        master.call("SAVE")
+        master.stop()
+        master.start()
+    three.start()
+    if files:
+        eventually(lambda: any("with its own data" in one.log for one in three.sentinels), "the refusal")
+        assert master.call("KEYS", "*") == ["stray"]
+        return
+    eventually(lambda: master.call("GET", "precious") == "data", "the old master as a replica")
+    assert [node.call("ROLE")[0] for node in nodes] == ["slave", "master"]
+    (saved,) = master.folder.glob("rollback/*.rdb")
+    assert b"stray" in saved.read_bytes()
 
 
 def test_a_node_with_data_of_its_own_does_not_rejoin(start_node):

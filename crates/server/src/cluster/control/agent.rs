@@ -18,7 +18,7 @@ use slotward_failover::{
 use slotward_proto::control::NodeMessage;
 use slotward_system::LogContext;
 use slotward_topology::{Health, PromotionRecord, ReleasedGroup, SharedStateKind, Topology};
-use slotward_types::{Epoch, Incarnation, Millis, NodeId, ReplOffset};
+use slotward_types::{Epoch, Incarnation, Millis, ReplOffset};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
@@ -26,6 +26,7 @@ use super::changes;
 use super::emptied::EmptyShardTracker;
 use super::orders::{self, DataPlaneControl, Order};
 use super::orphans::Orphans;
+use super::proposals::propose_with_retry;
 use super::replacement;
 use super::state_file::StateFile;
 use super::streams::{self, Sentinel, Stream};
@@ -38,12 +39,6 @@ use crate::platform::clock;
 const TICK: Duration = Duration::from_millis(10);
 /// Maximum time that a client waits for its committed change to reach this node.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
-/// The total time and the interval for retrying a change that was requested too early.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
-const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// Timeout for a client's proposal. Generous, because a busy group is slow and an unknown outcome
-/// is worse than a delay.
-const CLIENT_PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval between checks for orphaned masters.
 const ORPHAN_CHECK_INTERVAL: Millis = Millis(1000);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(20);
@@ -719,57 +714,17 @@ impl Agent {
             Ok(changes::Plan::Done(reply)) => drop(reply_tx.send(Ok(reply))),
             Ok(changes::Plan::Propose { entry, reply, then_flush }) => {
                 let (sentinels, inbox) = (self.sentinels_connected_first(), self.inbox_tx.clone());
-                let me = self.myself.member.node;
+                let (node, me) = (Arc::clone(&self.node), self.myself.member.node);
                 tokio::task::spawn_local(async move {
-                    let (version, reply) =
-                        propose_with_retry(&sentinels, me, (&entry, &by), reply).await;
+                    let result = propose_with_retry(&node, &sentinels, me, (&entry, &by)).await;
+                    let version = *result.as_ref().unwrap_or(&0);
+                    let reply = result.map(|_| reply);
                     let deadline = Instant::now() + PROPAGATION_TIMEOUT;
                     let waiter = Waiter { version, deadline, then_flush, reply, reply_tx };
                     drop(inbox.send(Input::ChangeDone(waiter)));
                 });
             }
         }
-    }
-}
-
-/// Proposes an entry for a client, and returns the topology version to wait for and the reply.
-/// Retries while there is no leader or a new node has not registered yet, because tools that create
-/// a cluster treat the first error as final.
-pub(super) async fn propose_with_retry(
-    sentinels: &[Sentinel],
-    me: NodeId,
-    (entry, by): (&Entry, &str),
-    reply: String,
-) -> (u64, Result<String, ClusterChangeError>) {
-    let deadline = Instant::now() + RETRY_TIMEOUT;
-    loop {
-        let refusal: ClusterChangeError =
-            match streams::propose(sentinels, (entry, by), CLIENT_PROPOSAL_TIMEOUT).await {
-                None => "ERR no sentinel is accepting changes; nothing was changed".into(),
-                Some((Outcome::Applied, version)) => return (version, Ok(reply)),
-                Some((Outcome::Rejected(rejected), _)) if awaits_registration(&rejected, me) => {
-                    rejected.into()
-                }
-                Some((Outcome::Rejected(rejected), _)) => return (0, Err(rejected.into())),
-                Some((Outcome::Unknown, _)) => {
-                    let text =
-                        "ERR the sentinels did not answer in time; the change may still come";
-                    return (0, Err(text.into()));
-                }
-            };
-        if Instant::now() >= deadline {
-            return (0, Err(refusal));
-        }
-        tokio::time::sleep(RETRY_INTERVAL).await;
-    }
-}
-
-/// Whether a pending registration could resolve this rejection.
-fn awaits_registration(rejected: &Rejected, me: NodeId) -> bool {
-    match rejected {
-        Rejected::UnknownNode(node) => *node == me,
-        Rejected::UnknownAddress { .. } | Rejected::StaleIncarnation => true,
-        _ => false,
     }
 }
 

@@ -5,11 +5,13 @@
 //!
 //! **Invariant:** a node is not taken over if it replicates a master outside the group (so it is
 //! never promoted in that master's place), or if it has its own data while the group has a master.
+//! The exception is a member that has just restarted without its data directory.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use slotward_topology::{Shard, Topology};
+use slotward_types::NodeId;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -19,6 +21,8 @@ use crate::node::Node;
 
 /// Timeout for querying all sentinels in parallel. The requester waits for two seconds.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(900);
+/// The uptime after which a server at a member's address is assumed to have another purpose.
+const REPLACEMENT_UPTIME_SECONDS_MAX: u64 = 60;
 
 /// Checks with the sentinels that this node may join. Returns whether the group is new to the
 /// topology.
@@ -43,11 +47,30 @@ pub(super) async fn check_join(
             }
             Err(format!("ERR this node replicates {host}:{port}, which is not a member of {name}"))
         }
+        None if replaces_wiped_member(node, sentinel_group, &topology) => Ok(false),
         None if shard.is_some() && changes::has_keys(node) => Err(format!(
             "ERR this node is a master with its own data, and {name} already has a master"
         )),
         None => Ok(shard.is_none()),
     }
+}
+
+/// Whether the node has just started without data, at the address of a replica or former master.
+/// Any keys then come from clients that mistook it for the master. The full sync saves them to a
+/// rollback file.
+fn replaces_wiped_member(node: &Node, sentinel_group: &SentinelGroup, topology: &Topology) -> bool {
+    let settings = &node.live.load().settings;
+    let Some(shard) = topology.plain_group(&sentinel_group.name) else { return false };
+    let host = super::announced_host(settings, &sentinel_group.host, &sentinel_group.sentinels);
+    let port = super::announced_port(settings);
+    let has_my_address = |id: &NodeId| {
+        topology.nodes.get(id).is_some_and(|member| member.host == host && member.port == port)
+    };
+    node.loading.current().bytes_total == 0
+        && node.uptime_seconds() < REPLACEMENT_UPTIME_SECONDS_MAX
+        && !release::has_release_marker(settings)
+        && shard.members.iter().any(has_my_address)
+        && !has_my_address(&shard.master.node)
 }
 
 /// Fetches the sentinels' newest topology. A majority must reply, because a managed node serves

@@ -27,8 +27,9 @@ use socket2::{Domain, Socket, Type};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::agent::{self, Input};
+use super::agent::Input;
 use super::local::LocalAuthority;
+use super::proposals::propose_with_retry;
 use super::sentinel_group::SentinelGroup;
 use super::streams::Sentinel;
 use super::{
@@ -446,9 +447,7 @@ async fn transfer_authority(
     let sentinels = sentinels.collect::<anyhow::Result<Vec<_>>>();
     let sentinels = sentinels.map_err(|error| format!("ERR {error:#}"))?;
     let (me, id) = (registration.member, registration.member.node);
-    let propose = async |entry| {
-        agent::propose_with_retry(&sentinels, id, (&entry, ""), String::new()).await.1
-    };
+    let propose = async |entry| propose_with_retry(node, &sentinels, id, (&entry, "")).await;
     propose(Entry::Register(registration.clone())).await.map_err(|refusal| refusal.text)?;
     let (epoch, slots) = local.epoch_and_slots();
     if epoch > Epoch(0) {

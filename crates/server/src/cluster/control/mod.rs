@@ -17,6 +17,7 @@ mod join;
 mod local;
 mod orders;
 mod orphans;
+mod proposals;
 mod release;
 mod replacement;
 mod sentinel_group;
@@ -503,11 +504,7 @@ fn registration(
     member: Member,
     sentinel_group: Option<&SentinelGroup>,
 ) -> Registration {
-    let port =
-        [settings.cluster_announce_port, settings.replica_announce_port, settings.announce_port]
-            .into_iter()
-            .find(|&port| port > 0)
-            .unwrap_or_else(|| settings.own_port());
+    let port = announced_port(settings);
     let tls_port = match settings.cluster_announce_tls_port {
         0 => settings.tls_port,
         announced => announced,
@@ -545,6 +542,13 @@ fn registration(
             hidden: !settings.replica_announced,
         },
     }
+}
+
+fn announced_port(settings: &Settings) -> u16 {
+    [settings.cluster_announce_port, settings.replica_announce_port, settings.announce_port]
+        .into_iter()
+        .find(|&port| port > 0)
+        .unwrap_or_else(|| settings.own_port())
 }
 
 /// The host to announce. In order of preference: the configured host, the host known to the
