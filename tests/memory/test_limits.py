@@ -77,6 +77,18 @@ def test_scripts_are_limited(start_node, script):
     assert status_bytes(node, "VmHWM") < peak + 200 * MIB
 
 
+@pytest.mark.parametrize("command", ["SET", "PUBLISH"])
+def test_the_buffered_effects_of_a_script_are_limited(start_node, command):
+    node = start_node("--maxmemory", "12mb", "--appendonly", "yes")
+    peak, client = status_bytes(node, "VmHWM"), Connection(node.port)
+    script = "for i = 1, 400 do redis.call('INCR', 'n') redis.call(ARGV[1], 'k', ARGV[2]) end"
+    assert b"'maxmemory'" in client.call("EVAL", script, 0, command, bytes(MIB))
+    assert status_bytes(node, "VmHWM") < peak + 300 * MIB
+    count = client.call("GET", "n")
+    node.stop()
+    assert Connection(node.start().port).call("GET", "n") == count == b"64"
+
+
 def test_a_transaction_is_limited(start_node):
     client = Connection(start_node("--maxmemory", "12mb").port)
     for command in [("MULTI",), *(("SETRANGE", n, 8_000_000, "x") for n in range(100)), ("DEL", 0)]:

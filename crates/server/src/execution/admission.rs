@@ -145,6 +145,11 @@ impl Admission {
         }
     }
 
+    /// Whether the commands come from a log or a master, and so must not be refused.
+    pub(crate) fn is_replay(&self) -> bool {
+        self.expiry_policy == ExpiryPolicy::Ignore
+    }
+
     /// The expiry policy for a command. A write on a replica treats an expired key as missing, so
     /// the key must be deleted first.
     #[inline]

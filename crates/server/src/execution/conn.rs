@@ -13,13 +13,14 @@ use bytes::Bytes;
 use slotward_commands::Fieldsets;
 use slotward_keyspace::DbIndex;
 use slotward_replication::Peer;
-use slotward_resp::{OwnedArgs, Protocol, Reply};
+use slotward_resp::{Protocol, Reply};
 use slotward_types::{Millis, ReplOffset, Slot};
 
 use crate::execution::backpressure::Throttle;
 use crate::execution::blocking::Blocked;
 use crate::execution::in_sync::WriteAcks;
 use crate::execution::output_buffer::OutputBuffer;
+use crate::execution::pending_effects::PendingEffects;
 use crate::execution::pending_replies::{PendingReplies, PendingReplyCount};
 use crate::execution::script::{self, RunningScript};
 use crate::execution::transaction::Transaction;
@@ -121,8 +122,8 @@ pub(crate) struct Conn {
     pub(crate) reply_offset: ReplOffset,
     /// The log offset after the client's last write (`WAIT`).
     pub(crate) last_write: ReplOffset,
-    /// The effects to propagate, collected while `EXEC` runs.
-    pub(crate) pending_effects: Option<Vec<(DbIndex, OwnedArgs)>>,
+    /// The effects to propagate, collected while `EXEC` or a script runs.
+    pub(crate) pending_effects: Option<PendingEffects>,
     /// The suspended script, if any.
     pub(crate) script: Option<Box<RunningScript>>,
     /// The script debugging state.

@@ -6,6 +6,7 @@ use slotward_commands::{CmdError, Flags, SizeLimit};
 
 use crate::execution::call::CommandResult;
 use crate::execution::execute::ExecutionContext;
+use crate::execution::pending_effects::PendingEffects;
 use crate::node::Node;
 use crate::node::live::LiveSettings;
 use crate::platform::memory;
@@ -53,6 +54,21 @@ impl ExecutionContext<'_> {
             }
         } else if flags.contains(Flags::READ) && self.reply.len() > limit.bytes {
             output_limit(self.node, live).check(self.reply.len())?;
+        }
+        Ok(())
+    }
+
+    /// Checks a script's command against the effects buffered so far. A loop that overwrites one key
+    /// adds no data, but buffers every write. Deletions pass, since the data set bounds them.
+    #[inline]
+    pub(crate) fn check_script_effects(&self, flags: Flags) -> Result<(), CmdError> {
+        let live = &self.admission.live;
+        let bytes = self.conn.pending_effects.as_ref().map_or(0, PendingEffects::bytes);
+        if bytes > live.atomic_memory_limit.bytes
+            && (flags.contains(Flags::DENYOOM) || flags.contains(Flags::MAY_REPLICATE))
+            && !self.admission.is_replay()
+        {
+            output_limit(self.node, live).check(bytes)?;
         }
         Ok(())
     }

@@ -19,6 +19,7 @@ pub(crate) mod memory_limits;
 mod node_command;
 pub(crate) mod output_buffer;
 pub(crate) mod parked;
+pub(crate) mod pending_effects;
 pub(crate) mod pending_replies;
 pub(crate) mod prepare;
 mod propagation;

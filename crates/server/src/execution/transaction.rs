@@ -18,6 +18,7 @@ use crate::execution::execute::Wait;
 use crate::execution::execute::{ExecutionContext, Flow};
 use crate::execution::locking;
 use crate::execution::parked;
+use crate::execution::pending_effects::PendingEffects;
 use crate::execution::prepare::{PreparedCommand, slots_of};
 use crate::execution::script;
 use crate::execution::watched::WatchedKeys;
@@ -435,7 +436,7 @@ fn begin(
         return false;
     }
     context.reply.array(transaction.len());
-    context.conn.pending_effects = Some(Vec::new());
+    context.conn.pending_effects = Some(PendingEffects::default());
     true
 }
 
@@ -444,8 +445,7 @@ fn end(batch: &mut Batch<'_>, locked: &mut Locked<'static>) {
     let context = batch.context();
     let propagated = context.conn.pending_effects.take().expect("set when the transaction started");
     if !propagated.is_empty() {
-        let commands: Vec<(DbIndex, _)> =
-            propagated.iter().map(|(db, args)| (*db, args.as_args())).collect();
+        let commands = propagated.as_commands();
         let mut slots = locked.slots();
         let slot = slots.next().filter(|_| slots.next().is_none());
         context.node.replication.append_timestamp(context.admission.now);

@@ -17,6 +17,7 @@ use crate::execution::call::{CommandInfo, Exec};
 use crate::execution::data_command::DataCall;
 use crate::execution::execute::ExecutionContext;
 use crate::execution::locking::MultiSlotGuard;
+use crate::execution::pending_effects::PendingEffects;
 use crate::node::Node;
 use crate::platform::barrier::LongBarrierGuard;
 use crate::platform::clock::{self, Ticks};
@@ -231,7 +232,7 @@ impl ScriptHost<'_, '_> {
         }
         let key = self.lock_keys(id, &info, argv)?;
         let ScriptHost { context, session } = self;
-        let propagated_len = context.conn.pending_effects.as_ref().map_or(0, Vec::len);
+        let propagated_len = context.conn.pending_effects.as_ref().map_or(0, PendingEffects::len);
         let start = reply.len();
         let mut inner = ExecutionContext {
             node: context.node,
@@ -288,6 +289,7 @@ impl ScriptHost<'_, '_> {
         }
         context
             .check_atomic_budget(flags)
+            .and_then(|()| context.check_script_effects(flags))
             .map_err(|error| CallError::Refused(error.to_string().into()))?;
         // Check only before the first write: a script that has written must not be aborted halfway.
         if writes && !session.has_written {

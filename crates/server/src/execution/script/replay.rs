@@ -13,6 +13,7 @@ use crate::execution::apply::ApplyError;
 use crate::execution::batch::Batch;
 use crate::execution::call::Exec;
 use crate::execution::conn::Conn;
+use crate::execution::pending_effects::PendingEffects;
 use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::platform::clock;
@@ -59,7 +60,7 @@ pub(crate) async fn replay(
     let Exec::Script(invocation) = node.commands.info(id).exec else { return Ok(()) };
     let account = Some(node.acl.superuser());
     let mut conn = Conn::new(Client::for_master(), account, Waker::noop().clone());
-    (conn.db, conn.pending_effects) = (db, Some(Vec::new()));
+    (conn.db, conn.pending_effects) = (db, Some(PendingEffects::default()));
     // The script's source may be in a part of the log that this node does not have.
     let is_missing = is_missing(&node, invocation, argv);
     let mut scratch = worker.take_scratch();

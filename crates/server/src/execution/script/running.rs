@@ -156,8 +156,7 @@ impl ExecutionContext<'_> {
         if propagated.is_empty() {
             return;
         }
-        let commands: smallvec::SmallVec<[(DbIndex, Args<'_>); 4]> =
-            propagated.iter().map(|(db, args)| (*db, args.as_args())).collect();
+        let commands = propagated.as_commands();
         let mut slots = session.locks.locked.slots();
         let single_slot = slots.next().filter(|_| slots.next().is_none());
         self.node.replication.append_timestamp(self.admission.now);
