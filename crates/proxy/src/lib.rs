@@ -13,6 +13,6 @@ mod policy;
 mod rejection;
 
 pub use merge::Merge;
-pub use pipeline::{LinkFailure, Pipeline, Segment, SegmentReplies, Target};
+pub use pipeline::{BEGIN_TRANSACTION, LinkFailure, Pipeline, Segment, SegmentReplies, Target};
 pub use policy::{CROSS_SLOT, CURSOR_COUNTER_BITS, Policy, cursor_prefix, is_notification_channel};
 pub use rejection::Rejection;

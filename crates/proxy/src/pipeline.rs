@@ -27,6 +27,9 @@ const HELD_BYTES_MAX: usize = 4 << 20;
 /// A common pipeline depth.
 const INITIAL_CAPACITY: usize = 16;
 
+/// Starts a transaction on a link, whatever the owner's renamed commands and ACLs.
+pub const BEGIN_TRANSACTION: &[u8] = b"MULTI";
+
 const NOT_SERVED: &str = "CLUSTERDOWN Hash slot not served";
 const UNSTABLE: &str = "TRYAGAIN The nodes disagree about the owner of the slot";
 
@@ -61,6 +64,8 @@ struct Request {
     /// More than one for a transaction, whose result is the last.
     reply_count: usize,
     may_write: bool,
+    /// Whether it has a position such as `$`, which a second attempt would resolve to a later one.
+    is_relative: bool,
     state: State,
 }
 
@@ -114,6 +119,12 @@ pub struct LinkFailure {
 }
 
 impl SegmentReplies {
+    /// Whether the last complete reply is an error.
+    pub fn ends_with_error(&self) -> bool {
+        let last = self.ends.len().checked_sub(1).and_then(|index| self.range(index));
+        last.is_some_and(|range| self.bytes[range].starts_with(b"-"))
+    }
+
     fn range(&self, index: usize) -> Option<Range<usize>> {
         let end = *self.ends.get(index)?;
         Some(index.checked_sub(1).map_or(0, |previous| self.ends[previous])..end)
@@ -237,19 +248,25 @@ impl Pipeline {
         }
     }
 
-    /// Adds a transaction, which is retried as a whole.
+    /// Adds a transaction, which is retried as a whole. `exec` has the command's configured name.
     pub fn push_transaction<'a>(
         &mut self,
         target: Target,
         commands: impl ExactSizeIterator<Item = Args<'a>>,
+        exec: Args<'_>,
         may_write: bool,
     ) {
         let (start, reply_count) =
             (self.begin_command(Merge::AllSucceeded, Vec::new()), commands.len() + 2);
-        encode_command(&mut self.encoded, [&b"MULTI"[..]]);
+        encode_command(&mut self.encoded, [BEGIN_TRANSACTION]);
         commands.for_each(|argv| encode_command(&mut self.encoded, argv.iter()));
-        encode_command(&mut self.encoded, [&b"EXEC"[..]]);
+        encode_command(&mut self.encoded, exec.iter());
         self.add_request(target, start, reply_count, may_write);
+    }
+
+    /// Marks the last command as a read from the current end of a stream or time series.
+    pub fn mark_last_relative(&mut self) {
+        self.requests.last_mut().expect("a command was added").is_relative = true;
     }
 
     /// Discards the reply to the last command, for `CLIENT REPLY`.
@@ -281,6 +298,7 @@ impl Pipeline {
             bytes,
             reply_count,
             may_write,
+            is_relative: false,
             state: State::Pending,
         });
         self.commands.back_mut().expect("a command was begun").requests.end += 1;
@@ -385,6 +403,7 @@ impl Pipeline {
             Rejection::Unavailable(error) => request.state = State::Failed(error.as_ref().into()),
             Rejection::Unblocked { command, .. } => {
                 if self.encoded[request.bytes.clone()] != **command {
+                    request.is_relative = false;
                     request.bytes = self.encoded.len()..self.encoded.len() + command.len();
                     self.encoded.extend_from_slice(command);
                 }
@@ -404,8 +423,8 @@ impl Pipeline {
                         "UNCONFIRMED The command may or may not have been executed. {message}"
                     ),
                 );
-            } else if written.contains(&request.target) {
-                // A retry could observe the client's later write.
+            } else if written.contains(&request.target) || failure.was_sent && request.is_relative {
+                // A retry could observe the client's later write, or skip entries.
                 self.fail(index, &format!("TRYAGAIN {message}"));
             } else {
                 request.state = State::Failed(format!("CLUSTERDOWN {message}").into());

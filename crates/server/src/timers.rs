@@ -135,6 +135,7 @@ fn close_if_idle(client: &Client, timeout_s: u64) {
         mark::SUBSCRIBED,
         mark::RELAYED,
         mark::PROXY_LINK,
+        mark::FORWARDING,
     ];
     let idle_ms = clock::unix_now().0 - client.last_active.load(Ordering::Relaxed);
     if timeout_s > 0

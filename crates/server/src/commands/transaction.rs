@@ -8,7 +8,6 @@ use slotward_keyspace::{Db, Key, Locked, SlotGuard};
 use super::{NODE, row};
 use crate::execution::call::{CommandResult, Handler, HandlerFuture, NodeCall, NodeCommand};
 use crate::execution::transaction::{WATCH_INSIDE_MULTI, without_multi_error};
-use crate::services::clients::mark;
 
 const FLAGS: Flags = NODE.union(Flags::FAST).union(Flags::ALLOW_BUSY).union(Flags::NOT_QUEUED);
 
@@ -66,9 +65,7 @@ fn multi(call: &mut NodeCall<'_>) -> CommandResult {
     if call.conn.transaction.is_some() {
         return Err(CmdError::text("ERR MULTI calls can not be nested"));
     }
-    call.conn.transaction = Some(Box::default());
-    call.conn.client.set_flag(mark::MULTI, true);
-    call.conn.client.queued_commands.store(0, Ordering::Relaxed);
+    call.conn.begin_transaction();
     call.reply.ok();
     Ok(())
 }

@@ -285,6 +285,13 @@ impl Conn {
         self.closing || self.takeover.is_some() || self.blocked.is_some()
     }
 
+    /// Starts queueing commands.
+    pub(crate) fn begin_transaction(&mut self) {
+        self.transaction = Some(Box::default());
+        self.client.set_flag(mark::MULTI, true);
+        self.client.queued_commands.store(0, Ordering::Relaxed);
+    }
+
     /// Forgets the queued commands and the watched keys.
     pub(crate) fn end_transaction(&mut self) {
         self.transaction = None;

@@ -47,6 +47,13 @@ impl Request<'_> {
         keys.len().is_multiple_of(step.into()).then_some((keys, step.into()))
     }
 
+    /// Whether the command is like `XREAD BLOCK 0 STREAMS key $`.
+    fn waits_at_relative_position(&self) -> bool {
+        self.info.flags.contains(Flags::BLOCKING)
+            && self.argv.iter().any(|word| word.eq_ignore_ascii_case(b"block"))
+            && self.argv.iter().any(|word| matches!(word, b"$" | b"+"))
+    }
+
     /// Whether the command may be in flight together with others.
     fn is_pipelined(&self) -> bool {
         matches!(self.policy, Policy::Owner | Policy::Split(_))
@@ -244,6 +251,9 @@ impl ExecutionContext<'_> {
                 window.pipeline.push_split(argv, keys, may_write(info), merge)
             }
             _ => window.pipeline.push(target, argv, may_write(info)),
+        }
+        if request.waits_at_relative_position() {
+            window.pipeline.mark_last_relative();
         }
         if !request.is_pipelined() {
             window.kind = WindowKind::Single;

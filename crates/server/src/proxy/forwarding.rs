@@ -24,9 +24,10 @@ use crate::execution::blocking::{self, UnblockReply};
 use crate::execution::conn::{CloseReason, Conn};
 use crate::execution::worker::Worker;
 use crate::execution::{memory_limits, writing};
+use crate::platform::clock;
 use crate::platform::stream::Stream;
 use crate::platform::working_memory::WorkingMemory;
-use crate::services::clients::Client;
+use crate::services::clients::{Client, mark};
 use crate::services::proxy::Endpoint;
 
 /// Rounds without progress that follow each other at once: enough for `MOVED`, `ASK` and a script.
@@ -84,7 +85,10 @@ impl Conn {
     ) -> Result<(), CloseReason> {
         let mut forwarder = Forwarder::new(worker, self);
         while self.must_forward() {
+            self.client.set_flag(mark::FORWARDING, true);
             forwarder.run_round(self.session()).await;
+            self.client.last_active.store(clock::unix_now().0, Ordering::Relaxed);
+            self.client.set_flag(mark::FORWARDING, false);
             check_reply_size(
                 worker,
                 &forwarder.client,
@@ -249,6 +253,10 @@ impl<'w> Forwarder<'w> {
         for (segment, (receiver, link)) in segments.iter().zip(sent) {
             let Some(replies) = self.receive(&link, receiver).await else { continue };
             self.on_replies(session, &map, segment, &replies);
+            // An owner that refuses a request for its size discards all further input.
+            if segment.bytes > SHARED_SEGMENT_BYTES_MAX && replies.ends_with_error() {
+                link.half_close();
+            }
             if let WindowKind::Watch(slot) = session.window.kind
                 && replies.bytes.starts_with(b"+")
             {

@@ -5,7 +5,7 @@
 use std::sync::atomic::Ordering;
 
 use slotward_commands::{CommandId, CommandLookup};
-use slotward_proxy::{Policy, Rejection};
+use slotward_proxy::{BEGIN_TRANSACTION, Policy, Rejection};
 use slotward_resp::{Args, Protocol};
 use slotward_types::Slot;
 
@@ -47,6 +47,10 @@ impl ExecutionContext<'_> {
         slots: &[Slot],
     ) -> Option<Flow> {
         let (node, segment) = (self.node, *self.segment());
+        // The entry has admitted the client's `MULTI`. A refusal here would run the commands singly.
+        if argv.len() == 1 && &argv[0] == BEGIN_TRANSACTION {
+            return Some(self.begin_link_transaction());
+        }
         let CommandLookup::Command(id) = lookup else { return None };
         let (info, policy) =
             (node.commands.info(id), node.proxy.policy(node.commands.registry(), id));
@@ -89,6 +93,16 @@ impl ExecutionContext<'_> {
             _ => {}
         }
         None
+    }
+
+    fn begin_link_transaction(&mut self) -> Flow {
+        if self.segment().is_rejected || self.is_segment_full() {
+            return self.reject_segment(&Rejection::Skipped);
+        }
+        self.append_staged();
+        self.conn.begin_transaction();
+        self.reply.ok();
+        Flow::Next
     }
 
     /// Rejects a command on a shared link if it may wait for long. Returns whether it did.

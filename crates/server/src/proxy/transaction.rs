@@ -67,6 +67,7 @@ impl ExecutionContext<'_> {
         session.window.pipeline.push_transaction(
             target,
             transaction.commands().map(|(_, argv)| argv),
+            exec.argv,
             writes,
         );
         session.window.kind =

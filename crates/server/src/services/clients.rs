@@ -84,6 +84,8 @@ pub(crate) mod mark {
     pub(crate) const MOVING_ENDPOINT: u32 = 1 << 26;
     /// Sent `CLIENT CAPA redirect`.
     pub(crate) const REDIRECT: u32 = 1 << 27;
+    /// A proxy client that waits for another node's reply.
+    pub(crate) const FORWARDING: u32 = 1 << 28;
 }
 
 /// The letter that `CLIENT LIST` shows for each flag.
