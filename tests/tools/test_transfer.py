@@ -1,15 +1,18 @@
 """`slotward export` and `slotward import`. The route matrix checks every type."""
 
+import concurrent.futures
 import json
 import os
 import re
 import subprocess
+import threading
 import time
 
 import pytest
 import redis
 
 from support.harness import BINARY, ROOT, eventually, join, run_binary
+from support.resp import Connection
 
 KEYS = int(os.environ.get("KEYS", "2000"))
 EXAMPLE = re.search(r"```json\n(.*?)```", (ROOT / "docs/operate/export.md").read_text(), re.DOTALL)[1]
@@ -81,6 +84,37 @@ def test_omissions_are_reported(start_node):
     assert all(text in report for text in ("Imported 0", "Skipped 1 key", "rules skipped", "+info")), report
 
 
+def test_a_set_whose_members_have_expired_replaces_nothing(start_node):
+    node = start_node()
+    node.call("SADDEX", "s", "PX", 3000, "MEMBERS", 1, "old")
+    exported = tool(node, "export")[0]
+    eventually(lambda: not node.call("EXISTS", "s"), "the member to expire")
+    node.call("SADD", "s", "new")
+    tool(node, "import", "-", "--replace", input=exported)
+    assert node.call("SISMEMBER", "s", "new")
+
+
+def test_a_hash_whose_fields_are_replaced_meanwhile_is_exported(start_node):
+    node, stop = start_node(), threading.Event()
+    node.call("HSET", "h", 0, "v")
+    replace = """local old = redis.call('HKEYS', 'h')[1]
+        redis.call('HSET', 'h', old + 1, 'v') redis.call('HDEL', 'h', old)"""
+
+    def write(client):
+        while not stop.is_set():
+            client.send_all([["EVAL", replace, 0]] * 2000)
+            assert not any(client.read() for _ in range(2000))
+
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        writer = pool.submit(write, Connection(node.port))
+        try:
+            for _ in range(5):
+                assert list(json.loads(tool(node, "export")[0])["value"].values()) == ["v"]
+        finally:
+            stop.set()
+        writer.result()
+
+
 def test_failed_export_leaves_the_previous_file(start_node, tmp_path):
     node, path = start_node(), tmp_path / "keys.jsonl"
     tool(node, "import", "-", input=EXAMPLE)
@@ -115,6 +149,7 @@ def test_transfers_follow_slot_moves_and_failovers(cluster):
     assert exporting.returncode == 0 and names(exported) == names(lines)
 
     first.call("ACL", "SETUSER", "reader", "on", ">secret", "~k1??", "+@read")
+    eventually(lambda: all("reader" in node.call("ACL", "USERS") for node in cluster.nodes if node.alive()), "the user")
     exported, report = tool(first, "export", "--user", "reader", "--pass", "secret")
     assert len(names(exported)) == 100 and "Skipped 5,900 keys" in report
 

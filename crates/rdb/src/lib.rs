@@ -39,6 +39,6 @@ pub use input::ReadLimits;
 pub use large::LargeEntry;
 pub use module_data::ModuleData;
 pub use parallel::{RawEntries, RdbItem};
-pub use plain::{PlainField, PlainValue};
+pub use plain::{PlainField, PlainValue, is_dump_expired};
 pub use reader::{Entry, Event, Reader};
 pub use writer::{Dialect, Preamble, RdbOptions, ReplicationAux, Section, Writer};

@@ -1,9 +1,10 @@
-//! Builds `RESTORE` payloads from plain elements, for tools that have no keyspace.
+//! Converts between `DUMP` payloads and plain elements, for tools that have no keyspace.
 
-use slotward_keyspace::Item;
+use slotward_keyspace::{EncodingLimits, Expiring, Item, Value};
 use slotward_types::UnixMillis;
 
-use crate::dump::with_versioned_footer;
+use crate::dump::{restore, with_versioned_footer};
+use crate::input::ReadLimits;
 use crate::large::HashFormat;
 use crate::modules::{self, END, STRING};
 use crate::output::Output;
@@ -24,7 +25,27 @@ pub enum PlainValue {
     Json(Vec<u8>),
 }
 
+/// Whether a payload holds a collection whose members have all expired.
+pub fn is_dump_expired(payload: &[u8], now: UnixMillis) -> bool {
+    decode(payload).is_some_and(|value| {
+        value.as_ref().as_expiring().is_some_and(|members| members.is_fully_expired(now))
+    })
+}
+
+fn decode(payload: &[u8]) -> Option<Value> {
+    restore(payload, &EncodingLimits::default(), ReadLimits::default()).ok()
+}
+
 impl PlainValue {
+    /// Returns the fields of a payload, if it holds a hash in a known format.
+    pub fn from_hash_dump(payload: &[u8]) -> Option<PlainValue> {
+        let Value::Hash(hash) = decode(payload)? else { return None };
+        let fields = hash.iter().map(|(name, value)| {
+            (name.to_vec(), value.to_vec(), name.with_bytes(|name| hash.member_expiry(name)))
+        });
+        Some(PlainValue::Hash(fields.collect()))
+    }
+
     /// Returns the payload for a server of this dialect.
     pub fn dump(&self, dialect: Dialect) -> Vec<u8> {
         let mut out = Output::new(false).with_dialect(dialect).without_keys();

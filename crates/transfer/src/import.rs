@@ -5,9 +5,10 @@ use std::collections::HashSet;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde::Serialize;
-use slotward_rdb::{Dialect, PlainValue};
+use slotward_rdb::{Dialect, PlainValue, is_dump_expired};
 use slotward_resp::Value;
 use slotward_resp::info::field;
+use slotward_types::UnixMillis;
 
 use crate::Error;
 use crate::decode::decode;
@@ -117,14 +118,18 @@ impl Importer {
     pub async fn push(&mut self, Line { number, record }: Line) -> Result<(), Error> {
         let Record { key, expiry, content } = record;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let has_passed = |at: i64| at <= now.as_millis() as i64;
-        let has_no_fields = match &content {
+        let now = UnixMillis(now.as_millis() as i64);
+        let has_passed = |at: i64| at <= now.0;
+        let has_no_members = match &content {
             Content::Plain(PlainValue::Hash(fields)) => {
                 fields.iter().all(|field| field.2.is_some_and(|at| has_passed(at.0)))
             }
+            Content::Dump { type_name, payload } => {
+                matches!(&**type_name, "hash" | "set" | "zset") && is_dump_expired(payload, now)
+            }
             _ => false,
         };
-        if has_no_fields || matches!(expiry, Some(Expiry::AtMs(at)) if has_passed(at)) {
+        if has_no_members || matches!(expiry, Some(Expiry::AtMs(at)) if has_passed(at)) {
             self.counts.expired += 1;
             return Ok(());
         }

@@ -60,7 +60,7 @@ fn collection(type_name: &str, items: Vec<Value>) -> Option<PlainValue> {
     })
 }
 
-/// Adds the expiry times of hash fields, and removes fields that no longer exist.
+/// Adds the expiry times of hash fields. A hash that has lost a field since it was read is read again.
 pub(crate) async fn add_field_expiries(
     router: &mut Router,
     records: &mut Vec<Record>,
@@ -87,12 +87,12 @@ pub(crate) async fn add_field_expiries(
             field.2 = at.as_integer().filter(|at| *at != -1).map(UnixMillis);
         }
     }
-    records.retain_mut(|record| {
-        let Content::Plain(PlainValue::Hash(fields)) = &mut record.content else { return true };
-        fields.retain(|field| field.2 != Some(MISSING));
-        !fields.is_empty()
+    let changed = records.iter().enumerate().filter_map(|(index, record)| {
+        let Content::Plain(PlainValue::Hash(fields)) = &record.content else { return None };
+        fields.iter().any(|field| field.2 == Some(MISSING)).then_some((index, "hash"))
     });
-    Ok(())
+    let changed = changed.collect();
+    reread_with_dump(router, records, changed).await
 }
 
 /// Replaces sets and sorted sets by their dumps if a member has a TTL, or may have just expired.
@@ -132,13 +132,27 @@ pub(crate) async fn dump_sets_with_ttls(
             expiring.insert(owner);
         }
     }
+    reread_with_dump(router, records, expiring).await
+}
+
+/// Replaces the records at these indexes, given with their types. Only `DUMP` returns the members
+/// and their TTLs atomically.
+async fn reread_with_dump(
+    router: &mut Router,
+    records: &mut Vec<Record>,
+    selected: BTreeSet<(usize, &str)>,
+) -> Result<(), Error> {
     let requests: Vec<_> =
-        expiring.iter().map(|(index, _)| Request::new("DUMP", &records[*index].key, &[])).collect();
-    for ((index, type_name), reply) in expiring.into_iter().zip(router.read(&requests).await?).rev()
+        selected.iter().map(|(index, _)| Request::new("DUMP", &records[*index].key, &[])).collect();
+    for ((index, type_name), reply) in selected.into_iter().zip(router.read(&requests).await?).rev()
     {
-        match content(type_name.to_owned(), reply)? {
-            Some(dump) => records[index].content = dump,
-            None => drop(records.remove(index)),
+        let hash = reply.as_bytes().filter(|_| type_name == "hash");
+        if let Some(fields) = hash.and_then(PlainValue::from_hash_dump) {
+            records[index].content = Content::Plain(fields);
+        } else if let Some(dump) = content(type_name.to_owned(), reply)? {
+            records[index].content = dump;
+        } else {
+            records.remove(index);
         }
     }
     Ok(())
