@@ -46,6 +46,31 @@ def test_a_replica_hides_expired_members_from_every_read(start_node, extra):
     eventually(lambda: master.call("DEBUG", "DIGEST") == replica.call("DEBUG", "DIGEST"), "equal digests")
 
 
+def test_sampling_takes_linear_time_when_most_members_are_hidden(start_node):
+    node, names = start_node(*DEBUG), [f"m{number}" for number in range(30_000)]
+    client = Client(node)
+    client.check("DEBUG", "SET-ACTIVE-EXPIRE", 0)
+    pairs = [word for number, name in enumerate(names) for word in (number, name)]
+    for kind, create in [("S", ["SADD", "S", *names]), ("Z", ["ZADD", "Z", *pairs]),
+                         ("H", ["HSET", "H", *reversed(pairs)])]:
+        client.check(*create)
+        expired = [name for number, name in enumerate(names) if number % 100]
+        client.check(kind + "PEXPIRE", kind, 1, "FIELDS" if kind == "H" else "MEMBERS", len(expired), *expired)
+    # During a pause, expired members are only hidden.
+    client.check("CLIENT", "PAUSE", 300_000, "WRITE")
+    time.sleep(0.01)
+    for command in ("SRANDMEMBER", "ZRANDMEMBER", "HRANDFIELD"):
+        for count in (-30_000, 300):
+            assert {name.decode() for name in client.call(command, command[0], count)} == set(names[::100])
+
+
+def test_members_that_were_added_on_a_replica_expire(start_node):
+    replica = start_node("--replicaof", HOST, start_node().port, "--replica-read-only", "no")
+    eventually(lambda: replica.info("replication")["master_link_status"] == "up", "the link")
+    assert run(replica, "SADDEX s PX 500 MEMBERS 1 a; HSETEX h PX 500 FIELDS 1 a b") == 1
+    eventually(lambda: replica.call("DBSIZE") == 0, "both keys to be deleted")
+
+
 @pytest.mark.parametrize("kind, member", [("s", "a"), ("z", "1 a")])
 def test_members_expire_without_being_accessed(start_node, kind, member):
     node = start_node("--notify-keyspace-events", "KA", "--appendonly", "yes")

@@ -53,6 +53,8 @@ def make_cases(rng):
         "list-removal": Case([["RPUSH", *elements]], lrange, ["LPOP", 2], 2, [["RPUSH", binary, text, "c", binary]]),
         "set-removal": Case([["SADD", binary]], [["SMEMBERS"]], ["SREM", binary], 0, []),
         "zset": Case([["ZADD", "inf", binary, rng.choice(NUMBERS), text]], zrange, ["ZADD", 7, text]),
+        "zset-member-ttl": Case([["ZADDEX", "PXAT", EXPIRES_AT_MS, "MEMBERS", 1, 1, text]],
+                                [*zrange, ["ZPEXPIRETIME", "MEMBERS", 1, text]], ["ZPERSIST", "MEMBERS", 1, text]),
         "zset-removal": Case([["ZADD", "-inf", binary, 1, "a"]], zrange, ["ZADD", 0, binary], 0, [["ZADD", 1, "a"]]),
         "array": Case([["ARMSET", 0, binary, 2**63 + 1, text]], [["ARMGET", 0, 2**63 + 1], ["ARCOUNT"]],
                       ["ARSET", 2**63 + 1, "x"]),

@@ -418,7 +418,7 @@ fn hrandfield(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
     if call.argv.len() == 2 {
         let random = call.random.next_u64();
-        match call.db.hash(&key)?.and_then(|hash| hash.random(random)) {
+        match call.db.hash(&key)?.and_then(|hash| hash.sampler()(random)) {
             Some((field, _)) => reply_item(call.reply, field),
             None => call.reply.null(),
         }
@@ -438,18 +438,19 @@ fn hrandfield(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.reply.array(0);
         return Ok(());
     };
+    let draw = hash.sampler();
     let pairs = match sample {
         Sample::Distinct(count) => {
             let to_owned = |(field, value): (Item<'_>, Item<'_>)| (field.to_vec(), value.to_vec());
             distinct(call.random, hash.len(), count, hash.iter().map(to_owned), |random| {
-                hash.random(random).map(to_owned)
+                draw(random).map(to_owned)
             })
         }
         Sample::Repeating(count) => {
             let reply_len = if with_values && !nests_pairs(call.reply.protocol()) { 2 } else { 1 };
             call.reply.array(count * reply_len);
             repeat(call.reply, count, call.settings.memory_limit, |reply| {
-                if let Some(pair) = hash.random(call.random.next_u64()) {
+                if let Some(pair) = draw(call.random.next_u64()) {
                     reply_pair(reply, pair, with_values);
                 }
             })?;

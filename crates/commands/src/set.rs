@@ -379,7 +379,7 @@ fn srandmember(call: &mut Call<'_>) -> Result<(), CmdError> {
     match call.argv.len() {
         2 => {
             let random = call.random.next_u64();
-            match call.db.set(&key)?.and_then(|set| set.random(random)) {
+            match call.db.set(&key)?.and_then(|set| set.sampler()(random)) {
                 Some(member) => reply_item(call.reply, member),
                 None => call.reply.null(),
             }
@@ -393,11 +393,12 @@ fn srandmember(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.reply.array(0);
         return Ok(());
     };
+    let draw = set.sampler();
     match sample {
         Sample::Distinct(count) => {
             let members =
                 distinct(call.random, set.len(), count, set.iter().map(Item::to_vec), |random| {
-                    set.random(random).map(Item::to_vec)
+                    draw(random).map(Item::to_vec)
                 });
             call.reply.array(members.len());
             members.iter().for_each(|member| call.reply.bulk(member));
@@ -405,7 +406,7 @@ fn srandmember(call: &mut Call<'_>) -> Result<(), CmdError> {
         Sample::Repeating(count) => {
             call.reply.array(count);
             repeat(call.reply, count, call.settings.memory_limit, |reply| {
-                if let Some(member) = set.random(call.random.next_u64()) {
+                if let Some(member) = draw(call.random.next_u64()) {
                     reply_item(reply, member);
                 }
             })?;

@@ -3,6 +3,8 @@
 use slotward_keyspace::{DbIndex, Frozen, Item, Value};
 use slotward_types::UnixMillis;
 
+use crate::member_ttls::{SET_ID, ZSET_ID, write_header, write_member};
+use crate::modules::END;
 use crate::output::Output;
 use crate::values::{write_list_node, write_type_and_key, write_value};
 use crate::wire::kind;
@@ -40,6 +42,22 @@ impl Writer {
         };
         let key = &entry.key;
         match &entry.value {
+            Frozen::Set(set) if !set.expiry_times().is_empty() => {
+                write_header(self.out(), key, SET_ID, set.len());
+                for member in set.iter() {
+                    write_member(self.out(), member, None, set.expiry_times().get(member));
+                    flush(self)?;
+                }
+                self.out().number(END);
+            }
+            Frozen::ZSet(zset) if !zset.expiry_times().is_empty() => {
+                write_header(self.out(), key, ZSET_ID, zset.len());
+                for (member, score) in zset.iter() {
+                    write_member(self.out(), member, Some(score), zset.expiry_times().get(member));
+                    flush(self)?;
+                }
+                self.out().number(END);
+            }
             Frozen::Set(set) => {
                 write_type_and_key(self.out(), kind::SET, key);
                 self.out().length(set.len());

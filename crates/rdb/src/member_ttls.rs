@@ -37,18 +37,32 @@ fn write<'a>(
     collection: &dyn Expiring,
     members: impl Iterator<Item = (Item<'a>, Option<f64>)>,
 ) {
-    write_type_and_key(out, kind::MODULE_2, key);
-    out.number(type_id);
-    let mut parts = PartWriter(out);
-    parts.number(collection.member_count() as u64);
+    write_header(out, key, type_id, collection.member_count());
     for (member, score) in members {
         member.with_bytes(|member| {
-            parts.string(member);
-            score.into_iter().for_each(|score| parts.double(score));
-            parts.number(collection.member_expiry(member).map_or(0, |at| at.0 as u64 + 1));
+            write_member(out, member, score, collection.member_expiry(member))
         });
     }
     out.number(END);
+}
+
+/// Begins a value. Its `len` members and [`END`] must follow.
+pub(crate) fn write_header(out: &mut Output, key: &[u8], type_id: u64, len: usize) {
+    write_type_and_key(out, kind::MODULE_2, key);
+    out.number(type_id);
+    PartWriter(out).number(len as u64);
+}
+
+pub(crate) fn write_member(
+    out: &mut Output,
+    member: &[u8],
+    score: Option<f64>,
+    expires_at: Option<UnixMillis>,
+) {
+    let mut parts = PartWriter(out);
+    parts.string(member);
+    score.into_iter().for_each(|score| parts.double(score));
+    parts.number(expires_at.map_or(0, |at| at.0 as u64 + 1));
 }
 
 /// Reads one of the two module types.

@@ -77,7 +77,7 @@ fn rank(call: &mut Call<'_>, reverse: bool) -> Result<(), CmdError> {
 pub(super) fn zrandmember(call: &mut Call<'_>) -> Result<(), CmdError> {
     if call.argv.len() == 2 {
         let (key, random) = (call.key(1), call.random.next_u64());
-        match call.db.zset(&key)?.and_then(|set| set.random(random)) {
+        match call.db.zset(&key)?.and_then(|set| set.sampler()(random)) {
             Some((item, _)) => reply_item(call.reply, item),
             None => call.reply.null(),
         }
@@ -102,16 +102,15 @@ pub(super) fn zrandmember(call: &mut Call<'_>) -> Result<(), CmdError> {
             let draw = |random: u64| random.checked_rem(len as u64).map(|rank| rank as usize);
             let ranks = distinct(call.random, len, count, 0..len, draw);
             members_header(call.reply, ranks.len(), with_scores);
-            for rank in ranks {
-                if let Some((item, score)) = set.iter_from(rank).next() {
-                    reply_member(call.reply, item, score, with_scores);
-                }
+            for (item, score) in set.at_ranks(ranks) {
+                reply_member(call.reply, item, score, with_scores);
             }
         }
         Sample::Repeating(count) => {
+            let draw = set.sampler();
             members_header(call.reply, count, with_scores);
             repeat(call.reply, count, call.settings.memory_limit, |reply| {
-                if let Some((item, score)) = set.random(call.random.next_u64()) {
+                if let Some((item, score)) = draw(call.random.next_u64()) {
                     reply_member(reply, item, score, with_scores);
                 }
             })?;

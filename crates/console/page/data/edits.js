@@ -21,7 +21,7 @@ import { show } from './reply.js';
  * @property {number} at
  * @property {any} item
  * @property {Record<number, any>} all  At least the first element and the predecessor, by index.
- * @property {number} [expiresAtMs]  For a hash field with a TTL.
+ * @property {number} [expiresAtMs]  For a hash field or sorted-set member with a TTL.
  */
 
 /**
@@ -164,10 +164,12 @@ export const collectionEdits = {
   zset: {
     add: (key, { member, score }) => editOf(key, 'zset', [noScore(key, member)], [['ZADD', key, validScore(score), member]]),
     replace(key, { member, score }, item) {
-      const [oldMember] = item.item;
+      const { item: [oldMember], expiresAtMs = -1 } = item;
       const edit = editOf(key, 'zset', [sameScore(key, item)], [['ZADD', key, validScore(score), member]]);
       if (member !== oldMember) {
-        edit.conditions.push(noScore(key, member));
+        const sameTtl = returns(['ZPEXPIRETIME', key, 'MEMBERS', '1', oldMember], [expiresAtMs], 'Another client has changed the TTL of the member.');
+        edit.conditions.push(noScore(key, member), { ...sameTtl, ifSupported: true });
+        if (expiresAtMs > 0) edit.commands.push(['ZPEXPIREAT', key, String(expiresAtMs), 'MEMBERS', '1', member]);
         edit.commands.push(['ZREM', key, oldMember]);
       }
       return edit;

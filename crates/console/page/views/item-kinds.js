@@ -1,6 +1,7 @@
 /** The columns and form fields of each collection type. */
 
 import { html } from '../vendor/lit-html.js';
+import { command } from '../data/api.js';
 import { toLine } from '../data/bytes.js';
 import { scoreText, validTtl } from '../data/edits.js';
 import { count } from '../data/format.js';
@@ -15,6 +16,7 @@ import { count } from '../data/format.js';
  * @property {Field[]} fields  The form fields of an item.
  * @property {(item: any) => Record<string, Bytes>} [values]  Returns the field values of an existing item.
  * @property {(key: Bytes, item: any, seconds: string) => Bytes[]} [expire]  Only for types with per-item TTLs.
+ * @property {(key: Bytes, item: any) => Promise<number>} [expiresAtMs]  Reads an item's expiry time; negative if it has none.
  * @property {(item: Item) => Bytes} [element]  Identifies an item in a download.
  * @property {string} one
  */
@@ -34,6 +36,7 @@ export const kinds = {
     fields: [{ name: 'field', label: 'Field' }, { name: 'value', label: 'Value', type: 'text' }],
     values: ([field, value]) => ({ field, value }),
     expire: (key, [field], seconds) => (seconds ? ['HEXPIRE', key, validTtl(Number(seconds)), 'FIELDS', '1', field] : ['HPERSIST', key, 'FIELDS', '1', field]),
+    expiresAtMs: async (key, [field, , ttl]) => (ttl === null ? -1 : (await command(['HPEXPIRETIME', key, 'FIELDS', '1', field]))[0]),
   },
   list: {
     one: 'element',
@@ -58,6 +61,8 @@ export const kinds = {
     ],
     fields: [{ name: 'score', label: 'Score', value: '0' }, { name: 'member', label: 'Member' }],
     values: ([member, score]) => ({ member, score: scoreText(score) }),
+    // Other servers lack this command. The edit checks the result again wherever it exists.
+    expiresAtMs: (key, [member]) => command(['ZPEXPIRETIME', key, 'MEMBERS', '1', member]).then(([at]) => at, () => -1),
   },
   stream: {
     one: 'entry',

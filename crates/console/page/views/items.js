@@ -1,7 +1,6 @@
 /** Viewer and editor for collections. */
 
 import { html, nothing } from '../vendor/lit-html.js';
-import { command } from '../data/api.js';
 import { toLine } from '../data/bytes.js';
 import { collectionEdits } from '../data/edits.js';
 import { count, duration, plural } from '../data/format.js';
@@ -150,8 +149,7 @@ export class ItemsView {
 
   /** @param {Item} item @returns {Promise<Item>} */
   async #withExpiry(item) {
-    if (!this.kind.expire || item.item[2] === null) return item;
-    const [expiresAtMs] = await command(['HPEXPIRETIME', this.key, 'FIELDS', '1', item.item[0]]);
+    const expiresAtMs = await this.kind.expiresAtMs?.(this.key, item.item);
     return { ...item, expiresAtMs };
   }
 

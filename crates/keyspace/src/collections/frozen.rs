@@ -10,6 +10,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use slotward_types::UnixMillis;
 
+use super::Expiring;
+use super::expiries::Expiries;
 use super::record::{FieldRecord, MemberRecord, Record, ScoreRecord};
 use crate::table::{Groups, Table};
 use crate::value::{Str, Value, ValueRef};
@@ -28,24 +30,55 @@ pub enum Frozen {
     Hash(FrozenHash),
     /// A sorted set.
     ZSet(FrozenZSet),
-    /// A copy of any other value, including a set or sorted set with TTLs.
+    /// A copy of any other value.
     Copy(Value),
 }
 
 /// A frozen set, unordered.
 #[derive(Debug)]
-pub struct FrozenSet(pub(super) FrozenRecords<MemberRecord>);
+pub struct FrozenSet {
+    pub(super) members: FrozenRecords<MemberRecord>,
+    pub(super) expiry_times: ExpiryTimes,
+}
 
 /// A frozen hash, including field expiry times.
 #[derive(Debug)]
 pub struct FrozenHash {
     pub(super) fields: FrozenRecords<FieldRecord>,
-    pub(super) expiry_times: BTreeMap<Box<[u8]>, i64>,
+    pub(super) expiry_times: ExpiryTimes,
 }
 
 /// A frozen sorted set: members and scores, unordered.
 #[derive(Debug)]
-pub struct FrozenZSet(pub(super) FrozenRecords<ScoreRecord>);
+pub struct FrozenZSet {
+    pub(super) members: FrozenRecords<ScoreRecord>,
+    pub(super) expiry_times: ExpiryTimes,
+}
+
+/// The expiry times of a frozen collection's members.
+#[derive(Debug)]
+pub struct ExpiryTimes(BTreeMap<Box<[u8]>, i64>);
+
+impl ExpiryTimes {
+    pub(super) fn of(collection: &impl Expiring) -> ExpiryTimes {
+        ExpiryTimes(collection.expiries().map(Expiries::by_field).unwrap_or_default())
+    }
+
+    /// Whether no member has a TTL.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The member's expiry time, if any.
+    pub fn get(&self, member: &[u8]) -> Option<UnixMillis> {
+        self.0.get(member).copied().map(UnixMillis)
+    }
+
+    /// The members that have a TTL, with their expiry times.
+    pub fn iter(&self) -> impl Iterator<Item = (&[u8], UnixMillis)> {
+        self.0.iter().map(|(member, at)| (&**member, UnixMillis(*at)))
+    }
+}
 
 impl ValueRef<'_> {
     /// Freezes the value if reading it under the lock would block other clients for too long.
@@ -53,9 +86,6 @@ impl ValueRef<'_> {
         let is_large = match *self {
             ValueRef::Hash(hash) if hash.len() >= ELEMENTS_MIN => {
                 return hash.freeze().map(Frozen::Hash);
-            }
-            ValueRef::Set(_) | ValueRef::ZSet(_) if self.next_member_expiry().is_some() => {
-                self.content_bytes() >= BYTES_MIN
             }
             ValueRef::Set(set) if set.len() >= ELEMENTS_MIN => {
                 return set.freeze().map(Frozen::Set);
@@ -84,12 +114,17 @@ impl FrozenSet {
     /// Number of members.
     #[allow(clippy::len_without_is_empty, reason = "never empty")]
     pub fn len(&self) -> usize {
-        self.0.groups.len()
+        self.members.groups.len()
     }
 
     /// The members.
     pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
-        self.0.iter()
+        self.members.iter()
+    }
+
+    /// The expiry times.
+    pub fn expiry_times(&self) -> &ExpiryTimes {
+        &self.expiry_times
     }
 }
 
@@ -102,15 +137,19 @@ impl FrozenHash {
 
     /// The earliest field expiry time, if any.
     pub fn next_expiry(&self) -> Option<UnixMillis> {
-        self.expiry_times.values().min().copied().map(UnixMillis)
+        self.expiry_times.iter().map(|(_, at)| at).min()
     }
 
     /// Iterates over fields, values and expiry times.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8], Option<UnixMillis>)> {
-        self.fields.iter().map(|found| {
-            let expires_at = self.expiry_times.get(found.field).copied().map(UnixMillis);
-            (found.field, found.value, expires_at)
-        })
+        self.fields
+            .iter()
+            .map(|found| (found.field, found.value, self.expiry_times.get(found.field)))
+    }
+
+    /// The expiry times.
+    pub fn expiry_times(&self) -> &ExpiryTimes {
+        &self.expiry_times
     }
 }
 
@@ -118,12 +157,17 @@ impl FrozenZSet {
     /// Number of members.
     #[allow(clippy::len_without_is_empty, reason = "never empty")]
     pub fn len(&self) -> usize {
-        self.0.groups.len()
+        self.members.groups.len()
     }
 
     /// The members with their scores.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], f64)> {
-        self.0.iter().map(|found| (found.member, found.score))
+        self.members.iter().map(|found| (found.member, found.score))
+    }
+
+    /// The expiry times.
+    pub fn expiry_times(&self) -> &ExpiryTimes {
+        &self.expiry_times
     }
 }
 

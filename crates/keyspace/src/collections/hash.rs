@@ -5,8 +5,7 @@
 
 use slotward_types::{Defrag, Relocate};
 
-use super::expiries::Expiries;
-use super::frozen::FrozenHash;
+use super::frozen::{ExpiryTimes, FrozenHash};
 use super::has_duplicates;
 use super::index::Index;
 use super::item::Item;
@@ -85,10 +84,7 @@ impl Hash {
     /// Returns a point-in-time view if the hash is stored as a table.
     pub(super) fn freeze(&self) -> Option<FrozenHash> {
         let Form::Large(table) = self.body.get() else { return None };
-        Some(FrozenHash {
-            fields: table.freeze(),
-            expiry_times: self.expiries().map(Expiries::by_field).unwrap_or_default(),
-        })
+        Some(FrozenHash { fields: table.freeze(), expiry_times: ExpiryTimes::of(self) })
     }
 
     /// Number of fields.

@@ -31,7 +31,7 @@ mod zset;
 
 pub use array::{Array, ArrayElement, ArrayLayout, Decimal};
 pub use expiring::Expiring;
-pub use frozen::{Frozen, FrozenHash, FrozenSet, FrozenZSet};
+pub use frozen::{ExpiryTimes, Frozen, FrozenHash, FrozenSet, FrozenZSet};
 pub use hash::Hash;
 pub use intset::IntSet;
 pub use item::Item;

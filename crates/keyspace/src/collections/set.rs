@@ -6,7 +6,7 @@
 use slotward_types::{Defrag, Relocate};
 
 use super::DefragStep;
-use super::frozen::FrozenSet;
+use super::frozen::{ExpiryTimes, FrozenSet};
 use super::has_duplicates;
 use super::index::Index;
 use super::intset::IntSet;
@@ -103,7 +103,9 @@ impl Set {
     pub(super) fn freeze(&self) -> Option<FrozenSet> {
         match self.body.get() {
             Form::Special(_) | Form::Packed(_) => None,
-            Form::Large(table) => Some(FrozenSet(table.freeze())),
+            Form::Large(table) => {
+                Some(FrozenSet { members: table.freeze(), expiry_times: ExpiryTimes::of(self) })
+            }
         }
     }
 

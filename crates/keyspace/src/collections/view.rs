@@ -1,5 +1,6 @@
 //! Read-only views that hide expired members without removing them.
 
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
@@ -87,18 +88,22 @@ impl<'a, C: Expiring + ?Sized> View<'a, C> {
             .and_then(|now| Some(self.stored.expiries()?.expired(now, usize::MAX)))
             .unwrap_or_default()
     }
+}
 
-    /// Draws until `draw` returns a visible member. Falls back to `nth` if most have expired.
-    fn sample<T>(
-        self,
-        random: u64,
-        draw: impl Fn(u64) -> Option<T>,
-        nth: impl FnOnce(usize) -> Option<T>,
-    ) -> Option<T> {
-        const DRAWS_MAX: u64 = 32;
-        draw(random)
-            .or_else(|| (0..DRAWS_MAX).find_map(|round| draw(mix(random ^ mix(round)))))
-            .or_else(|| nth(random.checked_rem(self.len() as u64)? as usize))
+/// Returns a function that repeats `draw` until it finds a visible member. If most have expired, it
+/// picks from the list of `visible` ones, which is built once.
+fn sampler<T: Copy>(
+    draw: impl Fn(u64) -> Option<T>,
+    visible: impl Fn() -> Vec<T>,
+) -> impl Fn(u64) -> Option<T> {
+    const DRAWS_MAX: u64 = 32;
+    let list = OnceCell::new();
+    move |random| {
+        let redraw = || (0..DRAWS_MAX).find_map(|round| draw(mix(random ^ mix(round))));
+        draw(random).or_else(redraw).or_else(|| {
+            let list = list.get_or_init(&visible);
+            Some(list[random.checked_rem(list.len() as u64)? as usize])
+        })
     }
 }
 
@@ -127,10 +132,10 @@ impl<'a> HashView<'a> {
         })
     }
 
-    /// Returns a field and its value, selected by `random`.
-    pub fn random(self, random: u64) -> Option<(Item<'a>, Item<'a>)> {
-        let draw = |random| self.stored.random(random).filter(|(field, _)| self.shows(*field));
-        self.sample(random, draw, |index| self.iter().nth(index))
+    /// Returns a function that maps a random number to a field and its value.
+    pub fn sampler(self) -> impl Fn(u64) -> Option<(Item<'a>, Item<'a>)> {
+        let draw = move |random| self.stored.random(random).filter(|(field, _)| self.shows(*field));
+        sampler(draw, move || self.iter().collect())
     }
 }
 
@@ -149,10 +154,10 @@ impl<'a> SetView<'a> {
         })
     }
 
-    /// Returns a member selected by `random`.
-    pub fn random(self, random: u64) -> Option<Item<'a>> {
-        let draw = |random| self.stored.random(random).filter(|member| self.shows(*member));
-        self.sample(random, draw, |index| self.iter().nth(index))
+    /// Returns a function that maps a random number to a member.
+    pub fn sampler(self) -> impl Fn(u64) -> Option<Item<'a>> {
+        let draw = move |random| self.stored.random(random).filter(|member| self.shows(*member));
+        sampler(draw, move || self.iter().collect())
     }
 }
 
@@ -205,10 +210,19 @@ impl<'a> ZSetView<'a> {
         })
     }
 
-    /// Returns a member and its score, selected by `random`.
-    pub fn random(self, random: u64) -> Option<(Item<'a>, f64)> {
-        let draw = |random| self.stored.random(random).filter(|(member, _)| self.shows(*member));
-        self.sample(random, draw, |rank| self.iter_from(rank).next())
+    /// Returns a function that maps a random number to a member and its score.
+    pub fn sampler(self) -> impl Fn(u64) -> Option<(Item<'a>, f64)> {
+        let draw =
+            move |random| self.stored.random(random).filter(|(member, _)| self.shows(*member));
+        sampler(draw, move || self.iter().collect())
+    }
+
+    /// The members at these ranks, with their scores.
+    pub fn at_ranks(self, ranks: Vec<usize>) -> impl Iterator<Item = (Item<'a>, f64)> {
+        let hidden = self.visible_before_hidden();
+        ranks
+            .into_iter()
+            .filter_map(move |rank| self.stored.iter_from(skip_hidden(&hidden, rank)).next())
     }
 
     #[inline]
@@ -226,9 +240,12 @@ impl<'a> ZSetView<'a> {
         if self.hidden_before.is_none() || visible == 0 {
             return visible;
         }
-        self.hidden_ranks()
-            .into_iter()
-            .fold(visible, |rank, hidden| rank + usize::from(hidden <= rank))
+        skip_hidden(&self.visible_before_hidden(), visible)
+    }
+
+    /// For each hidden member in rank order, the number of visible members before it.
+    fn visible_before_hidden(self) -> Vec<usize> {
+        self.hidden_ranks().into_iter().enumerate().map(|(index, rank)| rank - index).collect()
     }
 
     #[cold]
@@ -238,4 +255,9 @@ impl<'a> ZSetView<'a> {
         ranks.sort_unstable();
         ranks
     }
+}
+
+/// Converts a visible rank to a stored one.
+fn skip_hidden(visible_before_hidden: &[usize], rank: usize) -> usize {
+    rank + visible_before_hidden.partition_point(|visible| *visible <= rank)
 }

@@ -14,7 +14,7 @@ use slotward_types::{Defrag, Relocate};
 use super::DefragStep;
 use super::codec;
 use super::expiries::Expiries;
-use super::frozen::FrozenZSet;
+use super::frozen::{ExpiryTimes, FrozenZSet};
 use super::has_duplicates;
 use super::hash::Pairs;
 use super::index::Index;
@@ -180,7 +180,10 @@ impl SortedSet {
     pub(super) fn freeze(&self) -> Option<FrozenZSet> {
         match self.body.get() {
             Form::Packed(_) => None,
-            Form::Large(large) => Some(FrozenZSet(large.index.freeze())),
+            Form::Large(large) => Some(FrozenZSet {
+                members: large.index.freeze(),
+                expiry_times: ExpiryTimes::of(self),
+            }),
         }
     }
 

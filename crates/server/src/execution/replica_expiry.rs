@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use slotward_commands::CommandLookup;
-use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Locked};
+use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Locked, ValueRef};
 use slotward_resp::Args;
 use slotward_types::UnixMillis;
 
@@ -73,7 +73,7 @@ pub(crate) async fn tick(worker: &Rc<Worker>) {
     }
 }
 
-/// Deletes the key if it has expired. Otherwise returns its next check time, if it has a TTL.
+/// Deletes the key or its members if they have expired. Returns the next check time, if a TTL remains.
 fn expire_if_due(worker: &Worker, db: DbIndex, key: &[u8]) -> Option<UnixMillis> {
     let node = &worker.node;
     let key = node.keyspace.key(key);
@@ -82,7 +82,8 @@ fn expire_if_due(worker: &Worker, db: DbIndex, key: &[u8]) -> Option<UnixMillis>
     let (mut locked, now, live) = (Locked::from(guard), clock::unix_now(), node.live.load());
     let (policy, limits) = (ExpiryPolicy::Delete, &live.data.limits);
     let mut view = Db::new(node.keyspace, &mut locked, db, now, policy, limits);
-    let expires_at = view.expires_at(&key).flatten();
+    let member_expires_at = view.peek(&key).and_then(ValueRef::next_member_expiry);
+    let expires_at = view.expires_at(&key).flatten().into_iter().chain(member_expires_at).min();
     // Do not propagate: sub-replicas receive only the master's stream.
     node.take_expired(&mut view);
     expires_at

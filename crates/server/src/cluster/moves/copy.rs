@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
 use slotward_keyspace::{
-    DbIndex, EntryRef, Frozen, SnapshotSink, Value, ValueRef, WalkCursor, WalkStep,
+    DbIndex, EntryRef, ExpiryTimes, Frozen, SnapshotSink, Value, ValueRef, WalkCursor, WalkStep,
 };
 use slotward_rdb::{LargeEntry, dump};
 use slotward_replication::FrameReader;
@@ -200,30 +200,20 @@ impl Commands {
         let mut writer = LargeValueWriter { commands: self, send_part, db, key, is_open: true };
         match &entry.value {
             Frozen::Set(set) => {
-                writer.write_elements(b"SADD", set.iter().map(|member| [member.to_vec()]))
+                writer.write_elements(b"SADD", set.iter().map(|member| [member.to_vec()]));
+                writer.write_expiries(b"SPEXPIREAT", b"MEMBERS", set.expiry_times());
             }
             Frozen::ZSet(zset) => {
                 let pairs = zset.iter();
                 let pairs = pairs
                     .map(|(member, score)| [format_double(score).into_bytes(), member.to_vec()]);
                 writer.write_elements(b"ZADD", pairs);
+                writer.write_expiries(b"ZPEXPIREAT", b"MEMBERS", zset.expiry_times());
             }
             Frozen::Hash(hash) => {
                 let pairs = hash.iter().map(|(field, value, _)| [field.to_vec(), value.to_vec()]);
                 writer.write_elements(b"HSET", pairs);
-                let expiries =
-                    hash.iter().filter_map(|(field, _, expires_at)| Some((field, expires_at?)));
-                for (field, expires_at) in expiries {
-                    let expires_at = expires_at.0.to_string();
-                    writer.write_command(&[
-                        b"HPEXPIREAT",
-                        key,
-                        expires_at.as_bytes(),
-                        b"FIELDS",
-                        b"1",
-                        field,
-                    ]);
-                }
+                writer.write_expiries(b"HPEXPIREAT", b"FIELDS", hash.expiry_times());
             }
             Frozen::Copy(Value::List(list)) => {
                 writer.write_elements(b"RPUSH", list.iter().map(|item| [item.to_vec()]));
@@ -262,6 +252,14 @@ impl<H: FnMut(Vec<u8>) -> bool> LargeValueWriter<'_, H> {
         self.commands.command(args);
         if self.is_open && self.commands.bytes.len() >= PART_BYTES {
             self.is_open = (self.send_part)(self.commands.take());
+        }
+    }
+
+    /// Writes one command per member that has a TTL.
+    fn write_expiries(&mut self, name: &[u8], keyword: &[u8], times: &ExpiryTimes) {
+        for (member, at) in times.iter() {
+            let at = at.0.to_string();
+            self.write_command(&[name, self.key, at.as_bytes(), keyword, b"1", member]);
         }
     }
 
