@@ -34,6 +34,14 @@ def test_a_retry_is_recognized_on_a_replica_and_after_a_reload(start_peer, start
     assert replica.client().xinfo_stream("s")["idmp-duration"] == 3600
 
 
+def test_loading_the_log_revives_no_expired_idempotent_id(start_node):
+    node = start_node("--appendonly", "yes", "--stream-idmp-duration", 2)
+    replies(node, RETRIES)
+    eventually(lambda: node.client().xinfo_stream("s")["iids-tracked"] == 0, "the IDs to expire")
+    node.stop()
+    assert replies(node.start(), [*RETRIES, "XLEN s"])[-1] == 4
+
+
 @pytest.mark.parametrize("name", ["redis-8.8", "valkey-9.1"])
 def test_logs_load_after_a_slot_move(start_peer, start_node, folder, name):
     source, target = nodes = [start_peer(name, "--cluster-enabled", "yes", "--appendonly", "yes") for _ in range(2)]

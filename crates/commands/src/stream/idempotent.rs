@@ -82,10 +82,10 @@ impl<'a> IdmpOption<'a> {
         iid: &[u8],
         id: StreamId,
     ) -> Result<(), CmdError> {
-        let (key, now) = (call.key(1), call.now());
+        let (key, added_at) = (call.key(1), added_at(call, id));
         apply_default_limits(call)?;
         let Some(stream) = call.db.stream_mut(&key)? else { return Ok(()) };
-        stream.idempotency_mut().record(self.producer, iid, id, now);
+        stream.idempotency_mut().record(self.producer, iid, id, added_at);
         if stream.log().contains(id) {
             let id = id_text(id);
             let args = [b"XIDMPRECORD", key.bytes, self.producer, iid, id.as_bytes()];
@@ -97,6 +97,14 @@ impl<'a> IdmpOption<'a> {
     /// Whether the argument at `index` belongs to this option.
     pub(super) fn contains_arg(&self, index: usize) -> bool {
         self.arg_range.contains(&index)
+    }
+}
+
+/// When an IID's retention time begins. A log may be replayed much later, so its entry's time applies.
+fn added_at(call: &Call<'_>, id: StreamId) -> UnixMillis {
+    match i64::try_from(id.ms) {
+        Ok(ms) if call.db.policy() == ExpiryPolicy::Ignore => call.now().min(UnixMillis(ms)),
+        _ => call.now(),
     }
 }
 
@@ -221,8 +229,9 @@ pub(super) fn xidmprecord(call: &mut Call<'_>) -> Result<(), CmdError> {
             ));
         }
         _ => {
+            let added_at = added_at(call, id);
             let stream = call.db.stream_mut(&key)?.ok_or(CmdError::NoSuchKey)?;
-            stream.idempotency_mut().record(producer, iid, id, now);
+            stream.idempotency_mut().record(producer, iid, id, added_at);
             call.effects.add_changes(1);
         }
     }
