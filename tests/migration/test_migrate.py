@@ -138,6 +138,41 @@ def test_a_master_with_other_keys_stops_the_migration(pair, start_node, migratio
     assert target.call("MGET", "a", "b") == ["1", "2"]
 
 
+def test_repeating_a_command_with_replace_does_not_delete_the_only_copy(pair, migration):
+    run(pair[0], "MSET a 1 b 2")
+    (stopped := migration(*pair, "--replace").follow()).kill()
+    pair[0].kill()
+    pair[0].start()
+    assert "start again, remove" in stopped.run("--cutover", status=1)
+    assert pair[1].call("DBSIZE") == 2
+
+
+def test_a_stopped_migration_does_not_undo_the_cutover_of_another(pair, migration):
+    run(pair[0], "SET a 1")
+    (stopped := migration(*pair).follow()).kill()
+    migration(f"localhost:{pair[0].port}", pair[1]).run("--replace", "--cutover")
+    run(pair[1], "SET a 2")
+    assert "already been cut over" in stopped.run("--cutover", status=1)
+    assert pair[1].call("GET", "a") == "2" and fails(Client(pair[0]).call("SET", "late", 1), "NOREPLICAS")
+
+
+def test_only_a_real_way_back_lifts_the_fence_and_it_restores_the_settings(pair, migration):
+    run(pair[0], "CONFIG SET min-replicas-max-lag 0 min-replicas-to-write 1; SET a 1")
+    settings = pair[0].client().config_get("min-replicas-*")
+    migration(*pair).run("--cutover")
+    back = migration(*reversed(pair), "--replace")
+    assert "would have to lift" in back.run("--dry-run", status=1)
+    back.run("--cutover")
+    assert pair[0].client().config_get("min-replicas-*") == settings
+
+
+def test_a_cutover_ends_if_its_comparison_keeps_restarting(pair, migration):
+    run(pair[0], "DEBUG POPULATE 20000")
+    running, client = migration(*pair, "--cutover").start(wait=False), Client(pair[0])
+    eventually(lambda: client.check("SWAPDB", 8, 9) and not running.alive(), "the end", 120)
+    assert "keeps restarting" in running.log and client.check("SET", "later", 1)
+
+
 def test_a_restarted_target_gets_its_indexes_again(pair, migration):
     run(pair[0], "FT.CREATE i SCHEMA f TAG; HSET h f x")
     running = migration(*pair).follow()

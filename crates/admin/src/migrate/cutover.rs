@@ -21,6 +21,8 @@ use crate::{on_disk, stop};
 const ATTEMPTS: u32 = 3;
 /// How long a cutover waits without getting closer.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often a comparison may start while a cutover waits for one to finish.
+const COMPARISONS_MAX: u64 = 50;
 /// How long writers wait for `--on-cutover` before they get errors.
 const HOOK_PAUSE_MS: &str = "10000";
 /// A low estimate of the speed of a comparison, in memory usage.
@@ -77,8 +79,13 @@ impl Migration<'_> {
     /// Returns the reachable members of the source and of the target.
     fn wait_until_in_sync(&mut self) -> anyhow::Result<[Vec<String>; 2]> {
         let (mut least_work, mut progressed) = (u64::MAX, Instant::now());
+        let comparisons_max = self.comparison_count + COMPARISONS_MAX;
         loop {
             self.check_wanted()?;
+            ensure!(
+                self.comparison_count <= comparisons_max,
+                "the comparison keeps restarting, as it does after each flush, SWAPDB, slot move or broken link"
+            );
             let mut fault = self.step()?;
             if fault.is_none()
                 && self.is_in_sync()
@@ -155,20 +162,17 @@ impl Migration<'_> {
         self.compare_counts().inspect_err(|_| self.comparison = None)?;
         // Another client may have lifted the pause, so only a drain behind the fence is final.
         let updates = self.copier.update_count;
-        let outcome =
-            self.copier.source.set_fence(nodes, true).and_then(|()| self.drain(deadline)).and_then(
-                |()| {
-                    ensure!(
-                        self.copier.update_count == updates,
-                        retry("the source took writes during the pause")
-                    );
-                    self.copier.source.ensure_one_master(source)?;
-                    self.copier.target.ensure_one_master(target)?;
-                    self.remove_checkpoint()
-                },
+        let outcome = self.raise_fence(nodes).and_then(|()| self.drain(deadline)).and_then(|()| {
+            ensure!(
+                self.copier.update_count == updates,
+                retry("the source took writes during the pause")
             );
+            self.copier.source.ensure_one_master(source)?;
+            self.copier.target.ensure_one_master(target)?;
+            self.remove_checkpoint()
+        });
         if outcome.is_err() {
-            self.copier.source.set_fence(nodes, false).map_err(|error| anyhow!("a source node may refuse writes until its min-replicas-to-write is reset: {error:#}"))?;
+            self.lift_fence(nodes).map_err(|error| anyhow!("a source node may refuse writes until its min-replicas-to-write is reset: {error:#}"))?;
         }
         outcome.map(|()| uncompared)
     }

@@ -6,7 +6,10 @@ use slotward_resp::info::field;
 use super::deployment::{Deployment, is_transient};
 
 const SETTING: &str = "min-replicas-to-write";
-/// Added to the setting, so that its previous value needs no other storage.
+/// Zero disables the requirement.
+const MAX_LAG: &str = "min-replicas-max-lag";
+/// Added to the setting, so that its previous value needs no other storage. It is added twice if
+/// [`MAX_LAG`] was zero.
 const FENCE: u64 = 1_000_000;
 
 impl Deployment {
@@ -59,15 +62,29 @@ impl Deployment {
     pub(super) fn set_fence(&mut self, nodes: &[String], is_on: bool) -> anyhow::Result<()> {
         let outcomes: Vec<_> = nodes
             .iter()
-            .map(|node| {
-                let value = self.setting(node, SETTING)? % FENCE + if is_on { FENCE } else { 0 };
-                // Zero disables the requirement.
-                if is_on && self.setting(node, "min-replicas-max-lag")? == 0 {
-                    self.call(node, &["CONFIG", "SET", "min-replicas-max-lag", "10"])?;
-                }
-                self.call(node, &["CONFIG", "SET", SETTING, &value.to_string()]).map(drop)
-            })
+            .map(|node| if is_on { self.fence(node) } else { self.unfence(node) })
             .collect();
         outcomes.into_iter().collect()
+    }
+
+    fn fence(&mut self, node: &str) -> anyhow::Result<()> {
+        let (value, is_disabled) =
+            (self.setting(node, SETTING)?, self.setting(node, MAX_LAG)? == 0);
+        if value < FENCE {
+            self.configure(node, SETTING, value + FENCE * (1 + u64::from(is_disabled)))?;
+        }
+        if is_disabled { self.configure(node, MAX_LAG, 10) } else { Ok(()) }
+    }
+
+    fn unfence(&mut self, node: &str) -> anyhow::Result<()> {
+        let value = self.setting(node, SETTING)?;
+        if value >= 2 * FENCE {
+            self.configure(node, MAX_LAG, 0)?;
+        }
+        self.configure(node, SETTING, value % FENCE)
+    }
+
+    fn configure(&mut self, node: &str, name: &str, value: u64) -> anyhow::Result<()> {
+        self.call(node, &["CONFIG", "SET", name, &value.to_string()]).map(drop)
     }
 }

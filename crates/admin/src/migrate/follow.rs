@@ -72,6 +72,10 @@ pub(super) struct Migration<'a> {
     pub(super) known_masters: Vec<KnownMaster>,
     /// Set once the source has lost data. Unlike other errors of a cutover, this ends the migration.
     has_lost_source: bool,
+    /// Whether a fence on the source belongs to an unfinished cutover of this migration.
+    pub(super) is_fencing: bool,
+    /// The number of comparisons that were started.
+    pub(super) comparison_count: u64,
     listener: UnixListener,
     pub(super) requester: Option<Requester>,
     timers: Timers,
@@ -100,6 +104,8 @@ impl<'a> Migration<'a> {
             omitted: Vec::new(),
             conflicts: BTreeSet::new(),
             has_lost_source: false,
+            is_fencing: false,
+            comparison_count: 0,
             requester: None,
             timers: Timers::default(),
         })
@@ -159,7 +165,10 @@ impl<'a> Migration<'a> {
     fn try_step(&mut self) -> anyhow::Result<()> {
         if self.timers.poll.is_due(POLL_INTERVAL) {
             self.poll()?;
-            if self.copier.source.is_fenced()? {
+            if self.is_fencing {
+                let nodes = self.copier.source.nodes();
+                self.lift_fence(&nodes)?;
+            } else if self.copier.source.is_fenced()? {
                 // Resuming would undo the writes that the target has taken since.
                 self.remove_checkpoint()?;
                 anyhow::bail!("another migration has cut the source over");
@@ -181,6 +190,7 @@ impl<'a> Migration<'a> {
             self.poll()?;
             self.copier.forget_baselines();
             self.comparison = Some(Comparison::new(&self.copier));
+            self.comparison_count += 1;
         }
         self.copier.round(false)?;
         if let Some(comparison) =

@@ -29,6 +29,10 @@ impl Migration<'_> {
     /// Checks that the target can take the source's data and, unless this is a dry run, copies it.
     pub(super) fn start(&mut self) -> anyhow::Result<()> {
         self.check_servers().context(UNCHANGED)?;
+        ensure!(
+            !(self.options.dry_run && self.copier.target.is_fenced().unwrap_or(false)),
+            "the target refuses writes since its cutover, and the check would have to lift that. Without --dry-run, the check still comes before any change"
+        );
         let dataset = self
             .with_retries(|this| {
                 let (masters, changes) =
@@ -43,9 +47,9 @@ impl Migration<'_> {
             Ok(true) => self.copier.target.nodes(),
             _ => Vec::new(),
         };
-        self.copier.target.set_fence(&fenced, false)?;
-        let checked = self.with_retries(|this| this.check_data(&dataset));
-        if checked.is_err() || self.options.dry_run {
+        let lifted = self.copier.target.set_fence(&fenced, false);
+        let checked = lifted.and_then(|()| self.with_retries(|this| this.check_data(&dataset)));
+        if checked.is_err() {
             self.copier.target.set_fence(&fenced, true)?;
         }
         let mut definitions = checked.context(UNCHANGED)?;

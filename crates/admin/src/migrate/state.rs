@@ -7,7 +7,7 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use slotward_replication::Resume;
@@ -30,22 +30,32 @@ struct Checkpoint {
     source_masters: Vec<KnownMaster>,
     /// The replication ID, offset and database of each stream.
     positions: Vec<(String, u64, u16)>,
+    /// See [`Migration::is_fencing`].
+    is_fencing: bool,
+    /// Whether the run had `--replace`.
+    replaces: bool,
 }
 
 impl Migration<'_> {
     /// Loads the state of an earlier run between the same data sets. Returns whether there is one.
     pub(super) fn resume(&mut self) -> anyhow::Result<bool> {
         let Some(checkpoint) = self.load_file::<Checkpoint>(CHECKPOINT)? else { return Ok(false) };
+        if !checkpoint.is_fencing && self.copier.source.is_fenced()? {
+            // Another migration has cut over. Resuming would undo the target's own writes.
+            self.remove_checkpoint()?;
+            return Ok(false);
+        }
         let overlap = |old: &[String], new: Vec<String>| new.iter().any(|id| old.contains(id));
-        if !overlap(&checkpoint.source_ids, self.copier.source.ids())
-            || !overlap(&checkpoint.target_ids, self.copier.target.ids())
-        {
+        let is_same_source = overlap(&checkpoint.source_ids, self.copier.source.ids());
+        let is_same_target = overlap(&checkpoint.target_ids, self.copier.target.ids());
+        if !is_same_source {
+            self.ensure_replace_is_new(checkpoint.replaces, "the source has been restarted")?;
+        }
+        if !is_same_source || !is_same_target {
             report(
                 "The earlier run cannot be resumed: the source or the target has been restarted or replaced. --replace starts again, and deletes the target's keys.",
             );
-            if overlap(&checkpoint.source_ids, self.copier.source.ids())
-                && self.copier.source.is_fenced()?
-            {
+            if is_same_source && self.copier.source.is_fenced()? {
                 report(
                     "Its cutover was not completed: reset min-replicas-to-write on the source's nodes.",
                 );
@@ -54,6 +64,7 @@ impl Migration<'_> {
         }
         self.known_masters = checkpoint.source_masters;
         if let Some(loss) = self.find_source_loss()? {
+            self.ensure_replace_is_new(checkpoint.replaces, &loss)?;
             report(&format!("The earlier run cannot be resumed: {loss}."));
             self.accept_source_masters();
             return Ok(false);
@@ -66,12 +77,35 @@ impl Migration<'_> {
             })
             .collect();
         report("Resuming the earlier run.");
-        if self.copier.source.is_fenced()? {
+        if checkpoint.is_fencing {
             report("Its cutover was not completed, so the source accepts writes again.");
             let nodes = self.copier.source.nodes();
-            self.copier.source.set_fence(&nodes, false)?;
+            self.lift_fence(&nodes)?;
         }
         Ok(true)
+    }
+
+    /// A repeated command line, as from a supervisor, is no consent to delete what may be the only copy.
+    fn ensure_replace_is_new(&self, had_replace: bool, cause: &str) -> anyhow::Result<()> {
+        ensure!(
+            !(had_replace && self.options.target.replace),
+            "the earlier run cannot be resumed: {cause}. To delete the target's keys and start again, remove {}",
+            self.scratch.path().display()
+        );
+        Ok(())
+    }
+
+    /// Makes these source nodes refuse writes. The checkpoint records whose fence it is.
+    pub(super) fn raise_fence(&mut self, nodes: &[String]) -> anyhow::Result<()> {
+        self.is_fencing = true;
+        self.save_checkpoint()?;
+        self.copier.source.set_fence(nodes, true)
+    }
+
+    pub(super) fn lift_fence(&mut self, nodes: &[String]) -> anyhow::Result<()> {
+        self.copier.source.set_fence(nodes, false)?;
+        self.is_fencing = false;
+        self.save_checkpoint()
     }
 
     pub(super) fn save_checkpoint(&self) -> anyhow::Result<()> {
@@ -85,6 +119,8 @@ impl Migration<'_> {
                 target_ids: self.copier.target.ids(),
                 source_masters: self.known_masters.clone(),
                 positions,
+                is_fencing: self.is_fencing,
+                replaces: self.options.target.replace,
             },
         )
     }
