@@ -6,7 +6,7 @@ import pytest
 
 from support import shards
 from support.command_table import Client, scripts
-from support.harness import eventually
+from support.harness import LONG_LEASE, eventually
 from support.regions import disconnected, two_regions, wait_equal
 from support.resp import Error
 from support.values import TAG, VOLATILE_FIELDS, answers, fill
@@ -81,6 +81,7 @@ def test_no_command_changes_a_follower(regions):
             if "write" in command.row.flags and "wrong number of arguments" not in repr(reply):
                 assert isinstance(reply, Error) and reply.startswith(b"READONLY") and b"east" in reply, (command, reply)
     for words in [("FLUSHALL",), ("FUNCTION", "FLUSH"), ("FT.CREATE", "own", "SCHEMA", "a", "TAG"),
+                  ("DEBUG", "POPULATE", 1), ("DEBUG", "RELOAD", "NOSAVE"),
                   ("ACL", "SETUSER", "own"), ("EVAL", "return redis.call('SET', KEYS[1], 1)", 1, "{b}")]:
         assert b"READONLY" in client.call(*words), words
     assert client.pipeline([("MULTI",), ("SET", "{b}", 1), ("EXEC",)])[2].startswith(b"EXECABORT")
@@ -138,7 +139,7 @@ def test_a_follower_hides_expired_keys_and_leaves_their_deletion_to_the_primary(
 
 
 def test_the_age_of_reads_is_never_understated(folder):
-    with two_regions(folder, replicas=1) as (east, west):
+    with two_regions(folder, replicas=1, lease=LONG_LEASE) as (east, west):
         east.call("SET", "key", "old")
         clients = [Client(node) for node in west.nodes]
         for client in clients:

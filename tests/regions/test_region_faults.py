@@ -92,6 +92,7 @@ def test_a_backup_of_a_follower_states_its_lag(folder):
         assert "lags its primary by up to" in back_up(west, "connected")
         with disconnected(east, west):
             restart(west)
+            eventually(lambda: west.infos("lag_ms") == [-1], "the follower's role")
             assert "lags its primary by an unknown time" in back_up(west, "disconnected")
 
 
@@ -145,6 +146,14 @@ def test_a_primary_that_restarts_empty_does_not_empty_the_follower(folder, comma
         assert loser.call("EXISTS", key) == 0
         assert any(key.encode() in path.read_bytes() for path in loser.loss_reports())
         assert bool(west.nodes[0].call("FT._LIST")) == (winner is west)
+
+
+def test_an_alias_that_an_index_hides_does_not_fail_the_copy(folder):
+    with two_regions(folder, (0, 0), follow=False) as (east, west):
+        for line in ("FT.CREATE b SCHEMA t TAG", "FT.ALIASADD a b", "FT.CREATE a SCHEMA t TAG"):
+            Client(east.nodes[0]).check(*line.split())
+        west.run("follow", "--source", east.source)
+        assert sorted(west.nodes[0].call("FT._LIST")) == ["a", "b"]
 
 
 def test_a_snapshot_covers_the_pairing(folder):

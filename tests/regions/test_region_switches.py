@@ -6,7 +6,7 @@ import itertools
 import pytest
 
 from support.command_table import Client
-from support.harness import eventually
+from support.harness import HOST, LONG_LEASE, eventually
 from support.regions import commands_in, disconnected, two_regions, wait_equal
 from support.resp import Error
 
@@ -23,14 +23,13 @@ def append_until_refused(region, key):
 @pytest.mark.parametrize("masters", [(2, 1), (0, 0)], ids=["cluster", "group"])
 def test_switches_lose_only_what_they_report(folder, masters):
     with (concurrent.futures.ThreadPoolExecutor() as pool,
-          two_regions(folder, masters, replicas=1, options=("--appendonly", "yes")) as (east, west)):
+          two_regions(folder, masters, replicas=1, options=("--appendonly", "yes"), lease=LONG_LEASE) as (east, west)):
         for old, new in [(east, west), (west, east)]:
             keys = [f"{{{tag}}}{old.name}" for tag in "ab"]
             writers = {key: pool.submit(append_until_refused, old, key) for key in keys}
             blocked = pool.submit(old.call, "BLPOP", "empty", 0)
             eventually(lambda: all(new.call("EXISTS", key) == 1 for key in writers), "writes")
-            new.wait_following()
-            assert "No write was lost" in new.run("switch")
+            assert "No write was lost" in new.switch()
             assert all(new.call("LLEN", key) == writer.result() for key, writer in writers.items())
             assert isinstance(blocked.result(), Error)
             new.write("list")
@@ -69,6 +68,42 @@ def test_a_switch_that_cannot_finish_is_abandoned(folder):
         west.nodes[0].call("CLIENT", "UNPAUSE")
         wait_equal(east, west)
         assert east.infos("role") == ["primary"] and west.infos("term") == [1]
+
+
+def test_writes_that_wait_through_a_switch_do_not_change_the_new_follower(folder, start_node):
+    with two_regions(folder, (0, 0)) as (east, west):
+        client, target = Client(east.nodes[0]), start_node()
+        client.pipeline([["SET", "k", "v"], ["FT.CREATE", "index", "SCHEMA", "a", "TAG"]])
+        wait_equal(east, west)
+        target.call("CLIENT", "PAUSE", 300_000, "WRITE")
+        client.send_all([["MIGRATE", HOST, target.port, "k", 0, 300_000]])
+        eventually(lambda: target.info("clients")["blocked_clients"], "the transfer")
+        west.switch()
+        target.call("CLIENT", "UNPAUSE")
+        assert isinstance(client.read(), Error)
+        wait_equal(west, east)
+
+        # A command that may be slow waits until the client has read the earlier replies.
+        slow = Client(west.nodes[0])
+        slow.send_all([["EVAL_RO", "return ('x'):rep(5e7)", 0], ["FT.DROPINDEX", "index"]])
+        length = int(slow.file.readline()[1:]) + 2
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            switch = pool.submit(east.switch)
+            while concurrent.futures.wait([switch], 0.02).not_done:
+                length -= len(slow.file.read(min(length, 200_000)))
+            switch.result()
+        slow.file.read(length)
+        slow.read()
+        eventually(lambda: east.nodes[0].call("FT._LIST") == west.nodes[0].call("FT._LIST"), "equal indexes")
+
+
+def test_a_switch_is_not_forced_while_a_shard_is_down(folder):
+    with two_regions(folder, (1, 2)) as (_, west):
+        west.nodes[1].kill()
+        assert "does not reply" in west.refusal("switch", "--force")
+        west.nodes[1].start()
+        west.wait_following()
+        west.run("switch", "--force")
 
 
 def test_reports_list_what_clients_sent(folder):

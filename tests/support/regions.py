@@ -67,8 +67,8 @@ class Region(harness.Group):
     With a `site` it runs in that network namespace. Otherwise the other region reaches it through a gateway.
     """
 
-    def __init__(self, folder, name, authority, masters=1, replicas=0, options=(), sentinels=1, site=None):
-        super().__init__(pathlib.Path(folder) / name, sentinels)
+    def __init__(self, folder, name, authority, masters=1, replicas=0, options=(), sentinels=1, site=None, lease=()):
+        super().__init__(pathlib.Path(folder) / name, sentinels, lease)
         self.name, self.master_count = name, masters
         self.inside = site.inside if site else contextlib.nullcontext
         ports = [harness.free_port() for _ in range(max(masters, 1) * (1 + replicas))]
@@ -79,7 +79,7 @@ class Region(harness.Group):
                           "--proxy-port", harness.free_port(),
                           "--region-name", name, "--region-port", port, *certificate_options(authority),
                           "--region-announce", f"{site.address}:{port}" if site else self.source,
-                          *(["--bind", HOST, site.address] if site else []), *options)
+                          *(["--bind", HOST, site.address] if site else []), *lease, *options)
 
     def __enter__(self):
         with self.inside():
@@ -111,6 +111,16 @@ class Region(harness.Group):
         status, output, error = self.tool(*arguments)
         assert status != 0, output
         return " ".join(error.split())
+
+    def switch(self):
+        """A planned switch, repeated while the lag is too high to start one. Returns its output."""
+        def attempt():
+            status, output, error = self.tool("switch")
+            assert "has not caught up" not in " ".join(error.split()), error
+            return status, output, error
+        status, output, error = eventually(attempt, f"{self.name} to catch up")
+        assert status == 0, output + error
+        return output
 
     def proxy(self):
         """A connection to the first node's proxy port."""

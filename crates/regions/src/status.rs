@@ -60,6 +60,13 @@ pub struct NodeStatus {
     pub error: Option<String>,
 }
 
+impl NodeStatus {
+    /// Whether the other fields come from the node.
+    pub fn has_replied(&self) -> bool {
+        self.term > 0
+    }
+}
+
 /// The state of one region.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RegionStatus {

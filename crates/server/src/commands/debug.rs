@@ -85,6 +85,11 @@ fn debug<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
                 tracing::error!("DEBUG {}: aborting to simulate a crash", call.text(1));
                 std::process::abort()
             }
+            ("replicate" | "populate", 3..) | ("reload", 3..)
+                if !call.node.regions.gate().is_writable() =>
+            {
+                Err(CmdError::text("READONLY This would make the region differ from its primary"))
+            }
             ("replicate", 3..) => {
                 call.node.replication.append(None, &[(call.conn.db, call.argv.from(2))]);
                 call.reply.ok();

@@ -96,6 +96,12 @@ async fn run_node_command(
             false => batch.flush(stream).await?,
         }
         batch.refresh_admission()?;
+        // The flush may have outlasted a switch of regions, so the command is admitted again.
+        if flags.contains(Flags::WRITE)
+            && (batch.admission.refusal(flags).is_some() || batch.worker.node.pause.blocks(true))
+        {
+            return Ok(false);
+        }
         is_done = node_command(batch, buffer, index, id).await;
         batch.record_query_reply();
         if flags.accesses_data() && !batch.context().has_entry_handed_over() {

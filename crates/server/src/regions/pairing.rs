@@ -300,7 +300,12 @@ pub(crate) async fn switch(node: &Arc<Node>, by: String, force: bool) -> anyhow:
     let region = status.region.context(NO_REGION)?;
     ensure!(region.role != Role::Primary, "region {} is already the primary", region.name);
     ensure!(force || region.role == Role::Following, "a switch is already in progress");
-    for NodeStatus { shard, incomplete, lag_ms, progress, error, slots, .. } in &status.masters {
+    for master in &status.masters {
+        let NodeStatus { shard, incomplete, lag_ms, progress, error, slots, .. } = master;
+        ensure!(
+            master.has_replied() || !region.role.is_follower(),
+            "{shard} does not reply, so its copy may be incomplete: retry after its failover, or accept its data as it is with slotward cluster unfollow"
+        );
         ensure!(
             *incomplete == 0 || !region.role.is_follower(),
             "{shard} has not copied {incomplete} slots yet: wait, or accept incomplete data with slotward cluster unfollow"

@@ -213,7 +213,10 @@ impl StoredSearch {
         for index in &self.indexes {
             let create = [word("FT.CREATE"), index.name.clone()];
             commands.push(create.into_iter().chain(index.args.iter().cloned()).collect());
-            for alias in &index.aliases {
+            // An index hides an alias of the same name, and `FT.ALIASADD` would refuse it.
+            let is_visible =
+                |alias: &&Vec<u8>| self.indexes.iter().all(|other| other.name != **alias);
+            for alias in index.aliases.iter().filter(is_visible) {
                 commands.push(vec![word("FT.ALIASADD"), alias.clone(), index.name.clone()]);
             }
             for (term, group) in index.groups() {

@@ -218,6 +218,7 @@ fn remove(
     if node.role.load() != call.role {
         return Err(CmdError::text("UNBLOCKED this node's role changed while the keys were sent"));
     }
+    node.regions.gate().check_writable()?;
     let key = node.keyspace.key(&moved.name);
     let (now, policy) = (clock::unix_now(), node.expiry_policy());
     let mut view = Db::new(node.keyspace, locked, db, now, policy, &call.live.data.limits);

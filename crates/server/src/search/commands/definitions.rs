@@ -196,8 +196,10 @@ async fn remove_index(call: &mut NodeCall<'_>, with_documents: bool) -> CommandR
         call.reply.ok();
         return Ok(());
     }
-    let remove =
-        || check_prefixes().and_then(|()| node.search.change(&removal).map_err(command_error));
+    let remove = || {
+        node.regions.gate().check_writable()?;
+        check_prefixes().and_then(|()| node.search.change(&removal).map_err(command_error))
+    };
     match call.locked.is_some() {
         true => remove()?,
         false => node.barrier.run(remove).await?,

@@ -146,9 +146,7 @@ fn check_ownership(call: &NodeCall<'_>, key: &[u8]) -> CommandResult {
     if call.node.role.load() != call.role {
         return Err(CmdError::text("UNBLOCKED this node is not the master any more"));
     }
-    if !call.node.regions.gate().is_writable() {
-        return Err(CmdError::text("UNBLOCKED this region is not the primary any more"));
-    }
+    call.node.regions.gate().check_writable()?;
     if call.node.is_cluster() && !is_served(call.node, slot_of(key)) {
         return Err(CmdError::text("TRYAGAIN the key's slot has moved"));
     }

@@ -11,6 +11,7 @@ use std::time::Instant;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::Mutex;
+use slotward_commands::CmdError;
 use slotward_regions::status::Progress;
 use slotward_regions::{Block, Ledger, Region, Tenure};
 use slotward_replication::{LogReader, StreamParser};
@@ -58,6 +59,14 @@ impl Gate {
     #[inline]
     pub(crate) fn is_writable(self) -> bool {
         matches!(self.mode(), Mode::Off | Mode::Primary)
+    }
+
+    /// For a write that has waited since its admission, possibly through a switch.
+    pub(crate) fn check_writable(self) -> Result<(), CmdError> {
+        match self.is_writable() {
+            true => Ok(()),
+            false => Err(CmdError::text("UNBLOCKED this region is not the primary any more")),
+        }
     }
 }
 
