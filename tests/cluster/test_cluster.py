@@ -92,7 +92,7 @@ def test_functions_are_the_clusters(shared_cluster):
 def test_replicas_serve_reads_when_asked(shared_cluster):
     owner = shared_cluster.master_of("read:me")
     owner.call("SET", "read:me", "yes")
-    assert owner.call("WAIT", 1, 30_000) == 1
+    owner.wait_replicated(1)
     topology = shared_cluster.topology()
     id = next(id for id, entry in topology.items() if entry["port"] == owner.port)
     replica = shared_cluster.node_at(
@@ -206,7 +206,7 @@ def test_a_killed_master_is_replaced_and_comes_back_as_replica(cluster):
 def test_a_master_that_comes_back_empty_at_once_is_not_followed(cluster):
     victim = cluster.master_of("precious")
     victim.call("SET", "precious", "data")
-    assert victim.call("WAIT", 1, 30_000) == 1
+    victim.wait_replicated(1)
     victim.kill()
     victim.start(wait=False)
     cluster.wait_healthy()

@@ -141,7 +141,8 @@ def test_a_clone_of_a_running_process_exits_and_says_why(start, folder, role):
     group = start(plain=1)
     master = group.wait_settled()
     original = master if role == "server" else group.sentinels[0]
-    copy, port = shutil.copytree(original.folder, f"{folder}/copy"), harness.free_port()
+    copy = shutil.copytree(original.folder, f"{folder}/copy", ignore=shutil.ignore_patterns(".*.tmp"))
+    port = harness.free_port()
     names = ["--sentinels" if role == "server" else "--seeds", harness.sentinel_list(group.sentinels)]
     status, out, err = run_binary(role, "--port", port, "--bind", harness.HOST, "--dir", copy, *names, timeout_s=30)
     assert status != 0 and "is a copy of" in out + err
@@ -166,7 +167,7 @@ def lose_a_tail(group):
     """The master executes writes that its replica never gets, and is replaced by it."""
     master, replica = pair(group)
     write(master, "old")
-    master.call("WAIT", 1, 0)
+    master.wait_replicated(1)
     replica.signal(signal.SIGSTOP)
     master.call("CLIENT", "KILL", "TYPE", "replica")
     eventually(lambda: in_sync_replicas(master) == 0, "the replica to leave the set")

@@ -97,7 +97,7 @@ def test_a_slot_that_is_on_its_way(cluster):
     assert source.call("MIGRATE", "127.0.0.1", target.port, "{a}here", 0, 5000) == "OK"
     target.call("CLUSTER", "SETSLOT", slot, "NODE", ids[1])
     eventually(lambda: cluster.client().mget("{a}here", "{a}there") == ["1", "2"], "the slot to arrive")
-    assert "->-" not in source.call("CLUSTER", "NODES")
+    eventually(lambda: "->-" not in source.call("CLUSTER", "NODES"), "the source to close the slot")
 
 
 def other_master(cluster, node):

@@ -15,13 +15,15 @@ def migrations(node):
 
 
 def move(source, target, first, last):
+    known = {one["name"] for one in migrations(source)}
     assert source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", first, last,
                        "NODE", target.call("CLUSTER", "MYID")) == "OK"
+    eventually(lambda: any(one["name"] not in known for one in migrations(source)), "the move to be listed")
 
 
 def has_ended(node, state="success"):
     def over():
-        (newest, *_) = migrations(node)
+        newest = migrations(node)[0]
         return newest["state"] != "migrating" and newest
     newest = eventually(over, "the move to end", 120)
     assert newest["state"] == state, newest
@@ -131,8 +133,11 @@ def test_nobody_sees_what_has_not_arrived(cluster):
     # Redis asks at the other end.
     task = target.call("CLUSTER", "MIGRATION", "IMPORT", slot, slot)
     eventually(lambda: cluster.master_of("{a}") is target, "the slot to arrive", 60)
-    (status,) = target.call("CLUSTER", "MIGRATION", "STATUS", "ID", task)
-    assert dict(zip(status[::2], status[1::2]))["state"] == "completed"
+
+    def state():
+        status = target.call("CLUSTER", "MIGRATION", "STATUS", "ID", task)[0]
+        return dict(zip(status[::2], status[1::2]))["state"]
+    eventually(lambda: state() == "completed", "the target to report the end")
     assert client.get("{a}1") == "new" and len(keys_of(target)) == 2000
 
 

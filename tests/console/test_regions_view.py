@@ -12,7 +12,7 @@ def test_roles_lag_and_a_failed_link_are_shown(folder, console, chromium):
         page.get_by_role("cell", name="1 of 1").wait_for()
         page.get_by_role("region", name="Shards of the primary").get_by_text(east.nodes[0].address).wait_for()
         assert_accessible(page, "regions")
-        west.run("switch")
+        west.switch()
         page.get_by_role("region", name="Shards of the primary").get_by_text(west.nodes[0].address).wait_for()
         page.get_by_role("region", name="Shards of the follower").get_by_text(east.nodes[0].address).wait_for()
         page.get_by_role("region", name="Shards of the primary").get_by_text("unknown").wait_for(state="detached")

@@ -177,6 +177,7 @@ def test_reader_sees_every_type_and_learns_missing_permissions(page, console, db
                  "TS.ADD b 1000 -3", "TS.ADD b 2000 10", "VADD c VALUES 2 1 0 east", "TOPK.RESERVE d 2",
                  "TOPK.ADD d hot", "SETRANGE large 99999 x", "ACL SETUSER reader on >secret ~* +@read"]:
         harness.redis_cli("-c", "-p", nodes[0].port, *line.split())
+    harness.eventually(lambda: all("reader" in node.call("ACL", "USERS") for node in nodes), "the user")
     # A new console has no command table from other users.
     url = f"http://{HOST}:{console(nodes[0]).port}/console/"
     page.request.post(url + "api/login", data={"user": "reader", "password": "secret"},
@@ -196,6 +197,7 @@ def test_reader_sees_every_type_and_learns_missing_permissions(page, console, db
     click(page, "Vector")
     page.get_by_text("1, 0", exact=True).wait_for()
     page.goto(url + "#largest")
+    page.get_by_text("Measured all 5 keys").wait_for()
     assert page.locator("td a").first.inner_text() == "large"
     for view, text in [("keys?key=d", "hot"), ("topology", "+info"), ("live", "+info"), ("slow", "+slowlog|get"),
                        ("latency", "+latency|histogram"), ("users", "+acl|list"), ("clients", "+client|list")]:

@@ -120,7 +120,7 @@ def test_the_lines_that_redis_test_suite_waits_for(start_node):
     process = start_node()
     assert f" PID: {process.pid}" in process.log
     assert "Server initialized" in process.log
-    assert "Ready to accept" in process.log
+    eventually(lambda: "Ready to accept" in process.log, "the line that it is ready")
     assert process.log.index(" PID: ") < process.log.index("Server initialized")
 
 

@@ -9,7 +9,7 @@ import pytest
 from redis.crc import key_slot
 
 from support import harness
-from support.harness import HOST, eventually, redis_cli
+from support.harness import HOST, LONG_LEASE, eventually, redis_cli
 from support.resp import Connection, Error
 from support.shards import hand_over, replica_of
 
@@ -22,8 +22,6 @@ COMMON = {"INCR {}n": "GET {}n", "APPEND {}a ,%": "GET {}a", "RPUSH {}l %": "LRA
           f"SET {{}}t % PXAT {LATER}": "PEXPIRETIME {}t", "SET {}brief % PX 30": "EXISTS {}brief"}
 OF_REDIS = {"ARSET {}r % %.0": "ARGETRANGE {}r 0 9", "VADD {}v VALUES 2 1 % e%": "VCARD {}v",
             "XADD {}i IDMP p % * f v": "XLEN {}i"}
-# With this many processes, a stall must not cause a failover, which may lose asynchronous writes.
-LONG_LEASE = ("--lease-ms", 3000, "--down-after-ms", 3400)
 LIBRARY = "#!lua name=lib\nredis.register_function('one', function() return 1 end)"
 
 

@@ -84,10 +84,11 @@ def start(start_node):
 
 
 def test_a_node_tells_what_it_does(start):
-    node, port = start("--latency-monitor-threshold", "1", "--enable-debug-command", "yes")
+    node, port = start("--latency-monitor-threshold", "1", "--enable-debug-command", "yes",
+                       "--slowlog-log-slower-than", "500000")
     client = node.client()
     client.set("text", "x", ex=1000)
-    client.execute_command("DEBUG", "SLEEP", "0.02")
+    client.execute_command("DEBUG", "SLEEP", "0.6")
     with pytest.raises(harness.redis.ResponseError):
         client.lpush("text", "x")
     code, headers, text = ask(port)
@@ -102,8 +103,8 @@ def test_a_node_tells_what_it_does(start):
     assert samples["redis_errors_total", (("err", "OOM"),)] == 0
     assert samples["redis_commands_latencies_usec_bucket", (("cmd", "set"), ("le", "+Inf"))] == 1
     assert samples["redis_slowlog_length", ()] == 1
-    assert samples["redis_last_slow_execution_duration_seconds", ()] >= 0.02
-    assert samples["redis_latency_spike_duration_seconds", (("event_name", "command"),)] >= 0.02
+    assert samples["redis_last_slow_execution_duration_seconds", ()] >= 0.6
+    assert samples["redis_latency_spike_duration_seconds", (("event_name", "command"),)] >= 0.6
     assert types["redis_commands_latencies_usec"] == "histogram"
     assert types["redis_commands_processed_total"] == "counter"
 

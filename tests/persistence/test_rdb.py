@@ -223,7 +223,7 @@ def test_a_group_keeps_its_data(plain_group):
     """A node that was stopped fetches the difference; a group that was stopped whole has everything."""
     master = plain_group.wait_settled()
     fill(master)
-    assert master.call("WAIT", 2, 30_000) == 2
+    master.wait_replicated(2)
     replica = next(node for node in plain_group.nodes if node is not master)
     full = master.info("stats")["sync_full"]
     replica.stop()

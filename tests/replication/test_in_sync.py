@@ -20,7 +20,7 @@ def in_sync(node):
 
 
 def roles(group):
-    master = group.settled()
+    master = group.wait_settled()
     return master, [node for node in group.nodes if node is not master], group
 
 
@@ -58,10 +58,10 @@ def test_what_is_answered_is_everywhere(master_and_replicas):
 
 def test_who_asked_waits_and_nobody_else(patient_group):
     master, replicas, _ = roles(patient_group)
-    master.call("CONFIG", "SET", "insync-timeout", 1000)
     master.call("SET", "old", "value")
     waiting, reading, other = in_sync(master), in_sync(master), Connection(master.port)
     assert waiting.call("SET", "new", "1") == Status(b"OK")
+    master.call("CONFIG", "SET", "insync-timeout", 1000)
     assert master.info("replication")["slotward_in_sync_replicas"] == 2
     replicas[0].signal(signal.SIGSTOP)
     try:
@@ -87,7 +87,6 @@ def test_who_asked_waits_and_nobody_else(patient_group):
 
 def test_commands_about_many_keys_show_nothing_that_may_be_lost(patient_group):
     master, replicas, _ = roles(patient_group)
-    master.call("CONFIG", "SET", "insync-timeout", 300)
     master.call("FT.CREATE", "index", "SCHEMA", "word", "TAG")
     search = ["FT.SEARCH", "index", "*"]
     pipelines = [[["KEYS", "*"]], [["SCAN", 0]], [["DBSIZE"]], [["RANDOMKEY"]], [["MEMORY", "USAGE", "new"]],
@@ -95,6 +94,7 @@ def test_commands_about_many_keys_show_nothing_that_may_be_lost(patient_group):
                  [["EVAL", "return redis.call('KEYS', '*')", 0]]]
     readers = [in_sync(master) for _ in pipelines]
     assert readers[0].call("SET", "old", "1") == Status(b"OK")
+    master.call("CONFIG", "SET", "insync-timeout", 300)
     replicas[0].signal(signal.SIGSTOP)
     try:
         master.call("HSET", "new", "word", "some")
@@ -144,11 +144,11 @@ def test_without_sentinels_nobody_could_keep_the_promise(start_node):
 def test_reads_of_a_bounded_age(master_and_replicas):
     master, replicas, _ = master_and_replicas
     master.call("SET", "key", "1")
-    assert master.call("WAIT", 2, 10_000) == 2
+    master.wait_replicated(2)
     reader = Connection(replicas[0].port)
     assert reader.call("CLIENT", "MAX-STALENESS", "1000") == Status(b"OK")
     eventually(lambda: reader.call("GET", "key") == b"1", "the replica to be fresh")
-    assert replicas[0].info("replication")["slotward_staleness_ms"] < 1000
+    eventually(lambda: replicas[0].info("replication")["slotward_staleness_ms"] < 1000, "the age in INFO")
     master.signal(signal.SIGSTOP)
     try:
         refused = eventually(lambda: isinstance(reply := reader.call("GET", "key"), Error) and reply,

@@ -251,8 +251,8 @@ def test_wait_role_and_read_only(pair):
     assert master.call("WAIT", 1, 1) == 0
     follow(replica, master)
     eventually(lambda: master.info("replication")["connected_slaves"] == 1, "the replica to be listed")
-    assert master.call("SET", "a", "1")
-    assert master.call("WAIT", 1, 30_000) == 1
+    writer = master.client(single_connection_client=True)
+    assert writer.set("a", "1") and writer.wait(1, 30_000) == 1
     assert replica.call("GET", "a") == "1"
     role = replica.call("ROLE")
     assert role[0] == "slave" and role[1] == HOST and int(role[2]) == master.port
@@ -474,6 +474,7 @@ def test_failover_with_conditions(pair):
     with pytest.raises(redis.ResponseError, match="requires connected replicas"):
         master.call("FAILOVER")
     follow(replica, master)
+    master.wait_replicated(1)
     for words, why in [
         (["TO", HOST, 1], "is not a replica"), (["ABORT"], "No failover in progress"), (["FORCE"], "requires both"),
         (["TO", HOST], "syntax"), (["TIMEOUT", 0], "greater than 0"),
@@ -489,7 +490,7 @@ def test_failover_with_conditions(pair):
     assert master.call("GET", "not") == "there"
     master.call("FAILOVER", "ABORT")
     master.call("SET", "still", "master")
-    master.call("FAILOVER", "TO", HOST, replica.port, "TIMEOUT", 50, "FORCE")
+    eventually(lambda: master.call("FAILOVER", "TO", HOST, replica.port, "TIMEOUT", 50, "FORCE"), "the abort to end")
     eventually(lambda: master.info("replication")["role"] == "slave", "the time to pass")
     assert master.info("replication")["master_failover_state"] == "failover-in-progress"
     os.kill(replica.pid, signal.SIGCONT)

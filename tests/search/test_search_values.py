@@ -188,7 +188,7 @@ def test_the_old_way_to_add_documents_writes_hashes(start_node: Callable[..., Pr
     add("1", "FIELDS", "title", "old", "other", "x")
     add("1", "REPLACE", "IF", "@title == 'old'", "LANGUAGE", "german", "PAYLOAD", "p", "FIELDS", "title", "Häuser")
     add("0.5", "REPLACE", "PARTIAL", "FIELDS", "n", "1")
-    master.call("WAIT", "1", "5000")
+    master.wait_replicated(1)
     for process in (master, replica):
         assert process.call("FT.SEARCH", "items", "haus", "LANGUAGE", "german", "SCORER", "DOCSCORE", "WITHSCORES",
                             "WITHPAYLOADS") == [1, "item:1", "0.5", "p", ["title", "Häuser", "n", "1"]]

@@ -263,7 +263,7 @@ def test_nodes_that_name_no_sentinels_fail_over(found, start_node):
     with pytest.raises(redis.ResponseError, match="the sentinels decide"):
         master.call("REPLICAOF", "NO", "ONE")
     master.call("SET", "precious", "more")
-    assert master.call("WAIT", 2, 30_000) == 2
+    master.wait_replicated(2)
     master.kill()
     new = eventually(lambda: settled(three, nodes), "another master")
     assert new is not master and new.call("GET", "precious") == "more"
@@ -286,7 +286,7 @@ def test_a_watched_node_that_lost_its_folder_comes_back_as_a_replica(found, star
             member["promotable"] for member in shard["members"])
     eventually(promotable, "both nodes in the shard")
     master.call("SET", "precious", "data")
-    assert master.call("WAIT", 1, 30_000) == 1
+    master.wait_replicated(1)
     master.kill()
     eventually(lambda: replica.call("SET", "more", "data"), "the replica to serve")
     shutil.rmtree(master.folder)

@@ -25,7 +25,7 @@ def test_redis_py_sentinel_survives_a_failover(plain_group):
         node.port for node in plain_group.nodes if node is not master)
     service = client.master_for("mymaster")
     assert service.set("before", "1")
-    assert master.call("WAIT", 2, 30_000) == 2
+    master.wait_replicated(2)
     master.kill()
     write_until_acknowledged(service, "after", "2")
     assert service.get("before") == "1"
@@ -84,7 +84,7 @@ def test_a_manual_failover_loses_nothing(plain_group):
 def test_a_master_that_comes_back_empty_is_not_followed(plain_group):
     master = plain_group.settled()
     master.call("SET", "precious", "data")
-    assert master.call("WAIT", 2, 30_000) == 2
+    master.wait_replicated(2)
     # Killed and back at once, with nothing in its memory: what a supervisor does.
     master.kill()
     master.start(wait=False)

@@ -275,7 +275,7 @@ def test_a_master_that_stops_while_sentinels_arrive_has_a_successor(watch, start
         replicas = [start_node("--replicaof", HOST, master.port) for _ in range(2)]
         master.call("SET", "precious", round_number)
         eventually(lambda: all(follows(r, master) for r in replicas), "the replicas")
-        assert master.call("WAIT", 2, 30_000) == 2
+        master.wait_replicated(2)
         sentinels = fresh(sentinels, master.port) if sentinels else watch(master.port)
         for port in sentinels.ports:
             sentinels.start(port, wait=False)

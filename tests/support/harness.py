@@ -11,6 +11,7 @@ import json
 import os
 import pathlib
 import random
+import re
 import shutil
 import signal
 import socket
@@ -25,6 +26,8 @@ BINARY = pathlib.Path(os.environ.get("BINARY", ROOT / "target/release/slotward")
 HOST = "127.0.0.1"
 # Generous: the machine may be busy with a build.
 DEADLINE_S = int(os.environ.get("DEADLINE_S", "60"))
+# For nodes and sentinels of tests in which a stall must not cause a failover.
+LONG_LEASE = ("--lease-ms", 3000, "--down-after-ms", 3400)
 
 _libc = ctypes.CDLL(None, use_errno=True)
 _running = set()
@@ -172,6 +175,15 @@ class Process:
 
     def info(self, section):
         return self.client().info(section)
+
+    def wait_replicated(self, replicas):
+        """Waits until so many replicas have all earlier writes. `WAIT` covers only those of its own connection."""
+        offset = self.info("replication")["master_repl_offset"]
+
+        def acknowledged():
+            links = (link for name, link in self.info("replication").items() if re.fullmatch(r"slave\d+", name))
+            return sum(link["state"] == "online" and link["offset"] >= offset for link in links)
+        eventually(lambda: acknowledged() >= replicas, f"{replicas} replicas to reach offset {offset}")
 
     def signal(self, number):
         os.kill(self.pid, number)
