@@ -416,7 +416,7 @@ impl Replication {
     /// As a master: whether `min-replicas-to-write` is satisfied.
     pub(crate) fn has_good_replicas(&self, settings: &Settings) -> bool {
         let good = self.replicas.count_good(settings.min_replicas_max_lag);
-        good >= settings.min_replicas_to_write as usize
+        settings.min_replicas_max_lag == 0 || good >= settings.min_replicas_to_write as usize
     }
 
     // --- control plane interface
