@@ -153,6 +153,30 @@ def test_existing_names_are_not_overwritten(api, tab, db):
     assert (db("HGET", "a", "f"), db("GET", "b")) == (b"1", b"2")
 
 
+def test_a_draft_survives_a_new_ttl_and_gains_no_indentation(api, tab, db):
+    db("SET", "key", '{"a":1}')
+    visit(tab, api, "keys?key=key")
+    tab.get_by_role("button", name="Edit").click()
+    editor = tab.get_by_label("Value", exact=True)
+    editor.fill(draft := editor.input_value().replace("1", "01"))
+    tab.get_by_text("never expires").click()
+    tab.get_by_label("Expires in").fill("1000")
+    confirm(tab, "TTL updated.")
+    tab.get_by_text("never expires").wait_for(state="detached")
+    assert editor.input_value() == draft
+    tab.get_by_role("button", name="Save").click()
+    tab.get_by_text("not valid JSON").wait_for()
+    assert db("GET", "key") == b'{"a":1}'
+
+
+def test_a_failed_deletion_counts_what_it_has_deleted(api, db):
+    db("MSET", "other", 1, *(word for number in range(50) for word in (f"app:{number}", 1)))
+    db("ACL", "SETUSER", "app", "on", ">secret", "~app:*", "+@all")
+    session = writable(api, user="app", password="secret")
+    *_, (_, progress), (name, _) = session.events("POST", "delete-by-pattern", {"pattern": "*", "dryRun": False})
+    assert (name, progress["done"], progress["deleted"]) == ("problem", False, 51 - db("DBSIZE"))
+
+
 def test_user_gets_exactly_the_rules_shown(api, tab, db):
     def open_user(rules):
         visit(tab, api, "users")

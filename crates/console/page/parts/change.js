@@ -1,6 +1,7 @@
 /** Confirmation dialog for changes. Previews the command and the back end's explanation of it. */
 
 import { html, nothing } from '../vendor/lit-html.js';
+import { database } from '../data/address.js';
 import { command, messageOf, post } from '../data/api.js';
 import { quoted } from '../data/bytes.js';
 import { applyEdit } from '../data/edits.js';
@@ -58,6 +59,7 @@ export async function allowChanges() {
 export async function change(request) {
   const { fields = [], done = 'Done.', failed } = request;
   const values = Object.fromEntries(fields.map((field) => [field.name, field.value ?? field.choices?.[0]?.[0] ?? '']));
+  const chosenDatabase = database();
   let failure = '';
   while (await confirmChange(request, values, failure)) {
     try {
@@ -67,7 +69,8 @@ export async function change(request) {
     } catch (error) {
       failed?.();
       failure = messageOf(error);
-      if (fields.length) continue;
+      // The form would now apply to another database.
+      if (fields.length && database() === chosenDatabase) continue;
       complain(error);
       break;
     }

@@ -47,6 +47,7 @@ export async function deletePattern(pattern, type, done) {
     await run(false);
   })();
   let ended = false;
+  const outcome = () => (now?.done ? `${plural(now.deleted, 'key')} deleted.` : `Incomplete: at least ${plural(now?.deleted ?? 0, 'key')} deleted.`);
   void deleting.catch((error) => complain(error)).finally(() => {
     ended = true;
     refresh();
@@ -55,8 +56,8 @@ export async function deletePattern(pattern, type, done) {
   await ask({
     title: 'Deleting',
     body: () => html`${progress('Scanned', now?.scanned ?? 0, now?.total)}
-      <p>${plural(now?.deleted ?? 0, 'key')} deleted${ended ? '.' : ' so far. Close this dialog to stop.'}</p>`,
+      <p>${ended ? outcome() : `${plural(now?.deleted ?? 0, 'key')} deleted so far. Close this dialog to stop.`}</p>`,
   });
   if (!ended) stop.abort();
-  tell(`${plural(/** @type {Progress?} */ (now)?.deleted ?? 0, 'key')} deleted.`);
+  tell(outcome());
 }

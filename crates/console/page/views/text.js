@@ -6,6 +6,7 @@ import { decode, hex } from '../data/decode.js';
 import { size } from '../data/format.js';
 import { compactJson } from '../data/json-text.js';
 import { restoreLineEndings } from '../data/line-endings.js';
+import { complain } from '../parts/notice.js';
 import { refresh } from '../parts/refresh.js';
 import { typed } from '../parts/typed.js';
 
@@ -82,7 +83,9 @@ export class TextView {
     const save = async () => {
       const edited = this.#draft ?? draft;
       const text = this.#isReformatted ? compactJson(edited) ?? edited : restoreLineEndings(String(this.bytes), edited);
-      if (await this.save?.(text)) put();
+      // Invalid JSON cannot be compacted, so it would keep the editor's indentation.
+      if (this.#isReformatted && text.includes('\n')) complain(new Error('This is not valid JSON. To save it anyway, edit the raw text.'));
+      else if (await this.save?.(text)) put();
     };
     return html`
       <textarea class="text" aria-label="Value" spellcheck="false" .value=${draft} @input=${typed((value) => { this.#draft = value; })}></textarea>

@@ -132,7 +132,11 @@ export class ValueView {
       done: 'TTL updated.',
       noEffect: 'The key no longer exists, or has no TTL to remove.',
     });
-    if (done) await this.load();
+    if (!done) return;
+    const editor = this.#body instanceof TextView && this.#body.isEditing ? this.#body : null;
+    await this.load();
+    if (editor && this.#body instanceof TextView) this.#body = editor;
+    refresh();
   };
 
   #rename = async () => {

@@ -42,11 +42,14 @@ pub(super) async fn delete(ctx: &RequestContext<'_>) -> Result<Response, ApiErro
     let total = super::command::total_keys(&client).await?;
     let (events, response) = client.console.streams.open()?;
     tokio::spawn(async move {
-        let scan =
+        let mut scan =
             DeleteScan { client, filter, is_dry_run, total, found: 0, deleted: 0, scanned: 0 };
         let (event, text) = match scan.run(&events).await {
             Ok(summary) => ("end", summary),
-            Err(error) => ("problem", json!({"error": error.text()})),
+            Err(error) => {
+                events.send(&scan.progress(false).to_string()).await;
+                ("problem", json!({"error": error.text()}))
+            }
         };
         events.send_named(event, &text.to_string()).await;
     });
@@ -64,7 +67,7 @@ struct DeleteScan {
 }
 
 impl DeleteScan {
-    async fn run(mut self, events: &Events) -> Result<Json, ApiError> {
+    async fn run(&mut self, events: &Events) -> Result<Json, ApiError> {
         let (mut cursor, mut reported_at) = (Some(Cursor::start()), Instant::now());
         while let Some(at) = cursor.take() {
             // Abort if a master is unreachable, or the deletion would appear complete.
@@ -97,14 +100,12 @@ impl DeleteScan {
         let commands: Vec<Vec<&[u8]>> =
             batch.keys.iter().map(|key| vec![&b"UNLINK"[..], key]).collect();
         let replies = self.client.pipeline(&batch.node.address, &commands).await?;
-        for reply in replies {
-            match reply {
-                Value::Integer(count) => self.deleted += count.unsigned_abs(),
-                Value::Error(text) => return Err(ApiError::from_reply(text)),
-                _ => {}
-            }
-        }
-        Ok(())
+        // The commands after a failed one have run too.
+        self.deleted += replies.iter().filter(|reply| reply.as_integer() == Some(1)).count() as u64;
+        replies.into_iter().try_for_each(|reply| match reply {
+            Value::Error(text) => Err(ApiError::from_reply(text)),
+            _ => Ok(()),
+        })
     }
 
     fn progress(&self, done: bool) -> Json {
