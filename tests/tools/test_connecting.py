@@ -46,6 +46,7 @@ def test_options_override_the_environment_which_overrides_the_profile(profiles, 
     assert "WRONGPASS" in fails("status", SLOTWARD_CLI_PASS="1.5")
     succeeds("status", "--pass", "1.50", SLOTWARD_CLI_PASS_FILE="missing")
     succeeds("status", "--cluster", f"redis://:1%2E50@{node.address}", REDISCLI_AUTH="other")
+    succeeds("status", SLOTWARD_CLI_CLUSTER=f"redis://:1.50@{node.address}", REDISCLI_AUTH="other")
     # The default profile applies neither to another cluster nor to a destructive command.
     assert "NOAUTH" in fails("status", "--cluster", node.address)
     assert "no nodes specified" in fails("cluster", "form")
@@ -59,6 +60,8 @@ def test_profile_commands_keep_passwords_private(profiles, node):
     assert node.address in listed and "1.50" not in listed and profiles.stat().st_mode & 0o777 == 0o600
     succeeds("profile", "remove", "a")
     assert "has no profile" in fails("export", "--profile", "a")
+    profiles.write_text("profiles: {a: 'redis://:1.50@localhost'}")
+    assert "line 1" in (error := fails("profile", "list")) and "1.50" not in error
 
 
 def test_concurrent_changes_are_kept_and_a_url_replaces_the_profile(profiles):

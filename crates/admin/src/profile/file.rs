@@ -36,7 +36,8 @@ impl ProfilesFile {
         let path = location();
         let context = || format!("cannot read {}", path.display());
         let text = read_text(&path).with_context(context)?;
-        let contents = serde_yaml::from_str(&text).with_context(context)?;
+        let contents = serde_yaml::from_str(&text).map_err(|error| without_value(&error));
+        let contents = contents.with_context(context)?;
         Ok(ProfilesFile { path, text, contents })
     }
 
@@ -117,6 +118,15 @@ fn read_text(path: &Path) -> anyhow::Result<String> {
     ensure!(bytes.len() as u64 <= FILE_BYTES_MAX, "it exceeds {FILE_BYTES_MAX} bytes");
     let text = normalize_text(&bytes).map_err(|error| anyhow!("{error}"))?;
     String::from_utf8(text.into_owned()).context("it is not UTF-8")
+}
+
+/// Removes the text that a type error quotes, which may be a URL with a password.
+fn without_value(error: &serde_yaml::Error) -> anyhow::Error {
+    let text = error.to_string();
+    match text.split_once(" \"").zip(text.rsplit_once("\", expected")) {
+        Some(((start, _), (_, end))) => anyhow!("{start}, expected{end}"),
+        None => anyhow!(text),
+    }
 }
 
 fn unique_profiles<'de, D: Deserializer<'de>>(

@@ -71,6 +71,8 @@ pub(crate) fn resolve(
     if !uses_default {
         environment.cluster.clear();
     }
+    let mut environment = url::expand(environment)?;
+    environment.pass = environment.pass.or_else(|| variable("REDISCLI_AUTH"));
     let name = match name {
         None if uses_default && environment.cluster.is_empty() => default_name()?,
         name => name.map(str::to_owned),
@@ -108,9 +110,7 @@ fn from_environment() -> anyhow::Result<Profile> {
         .ignore_empty(true)
         .source(Some(variables.collect()));
     let parsed = Config::builder().add_source(source).build()?.try_deserialize::<Profile>();
-    let mut profile = parsed.with_context(|| format!("invalid {ENVIRONMENT_PREFIX}_* variable"))?;
-    profile.pass = profile.pass.or_else(|| variable("REDISCLI_AUTH"));
-    Ok(profile)
+    parsed.with_context(|| format!("invalid {ENVIRONMENT_PREFIX}_* variable"))
 }
 
 /// As in redis-cli, an empty variable counts as unset.

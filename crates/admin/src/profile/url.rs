@@ -17,8 +17,11 @@ pub(super) fn expand(mut profile: Profile) -> anyhow::Result<Profile> {
             Some((scheme, rest)) => apply(scheme, rest, &mut profile)?,
             // The list was split at a comma in a password.
             None if has_url && entry.contains('@') => bail!(SYNTAX),
-            // A URL without its scheme.
-            None if entry.rsplit_once('@').is_some_and(|(_, rest)| rest.contains(':')) => {
+            // A URL without its scheme. In an address, only a bus port follows `@`.
+            None if entry
+                .rsplit_once('@')
+                .is_some_and(|(_, rest)| rest.parse::<u16>().is_err()) =>
+            {
                 bail!(SYNTAX)
             }
             None => entry,
@@ -81,6 +84,7 @@ mod tests {
             "redis://u:secret",
             "redis://h/x",
             "u:secret@h:1",
+            "u:secret@h",
             "redis://a,secret@h",
         ] {
             assert!(!format!("{:#}", parse(url).unwrap_err()).contains("secret"), "{url}");
