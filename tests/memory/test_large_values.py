@@ -5,7 +5,7 @@ import threading
 
 import pytest
 
-from memory.usage import MIB, used
+from memory.usage import MIB, status_bytes, used
 from support.harness import eventually
 from support.resp import Connection, encode
 
@@ -34,6 +34,16 @@ def test_pipelines_survive_any_split_and_a_restart(start_node, io_uring):
     node.start()
     client = Connection(node.port)
     eventually(lambda: all(client.call("GET", size) == value for size, value in stored.items()), "the AOF")
+
+
+@pytest.mark.parametrize("command", ["SET", "RPUSH"])
+def test_a_snapshot_copies_few_large_values_at_a_time(start_node, command):
+    node = start_node("--rdbcompression", "no")
+    for key in range(60):
+        node.call(command, key, bytes(MIB))
+    peak = status_bytes(node, "VmHWM")
+    node.call("SAVE")
+    assert status_bytes(node, "VmHWM") < peak + 40 * MIB
 
 
 def test_unread_replies_are_not_copies(start_node):

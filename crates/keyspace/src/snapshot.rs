@@ -28,6 +28,9 @@ const NUMBER_MAX: u16 = if cfg!(test) { 20 } else { u16::MAX };
 const NO_SLOT: u16 = Slot::COUNT;
 /// Maximum number of buckets that the walk delivers per lock acquisition.
 const BUCKETS_PER_LOCK: usize = 16;
+/// A value counts against the walk's budget once more per this many bytes, because sinks hold the
+/// values of one step in memory.
+const BYTES_PER_COST: usize = 16 << 10;
 /// Maximum number of consecutive yields. After that, the walk queues for the lock and does not
 /// yield, so that it makes progress on a permanently busy slot.
 const YIELDS_MAX: u8 = 4;
@@ -209,8 +212,8 @@ impl Snapshots {
 }
 
 impl State {
-    /// Delivers a bucket to the snapshots that lack it and returns the entry count. `walker` is the
-    /// snapshot being walked, if any.
+    /// Delivers a bucket to the snapshots that lack it and returns its cost for the walk's budget.
+    /// `walker` is the snapshot being walked, if any.
     fn deliver(
         &self,
         walker: Option<SnapshotId>,
@@ -233,9 +236,10 @@ impl State {
                 snapshot.sink.group_ahead(*db, entries);
             }
         }
-        let count = table.entries(bucket).count();
+        let sizes = table.entries(bucket).map(|entry| entry.entry_ref().value.content_bytes());
+        let cost = walker.map_or(0, |_| sizes.map(|bytes| 1 + bytes / BYTES_PER_COST).sum());
         table.set_stamp(bucket, newest.number);
-        count
+        cost
     }
 
     pub(crate) fn new_content_id(&mut self) -> u32 {
@@ -317,8 +321,8 @@ impl Keyspace {
         self.snapshots.newest.store(count, Ordering::Release);
     }
 
-    /// Delivers about `budget_entries` more entries to the snapshot. Takes slot locks itself; the
-    /// caller must hold none.
+    /// Delivers about `budget_entries` more entries to the snapshot, or fewer large ones. Takes slot
+    /// locks itself; the caller must hold none.
     pub fn walk_snapshot(
         &self,
         id: SnapshotId,

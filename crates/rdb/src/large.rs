@@ -94,7 +94,7 @@ impl Writer {
             }
             Frozen::Copy(value) => write_value(self.out(), key, &value.as_ref()),
         }
-        Ok(())
+        flush(self)
     }
 }
 
