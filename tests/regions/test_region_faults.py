@@ -186,6 +186,9 @@ def test_a_full_follower_stops_and_evicts_nothing(folder):
         wait_equal(east, west)
         east.write("most", 300, "x" * 100_000)
         west.wait_problem("raise maxmemory")
+        # The stopped slots must not keep this open for a divergence that comes later.
+        west.run("follow", "--replace", "--no-wait")
+        eventually(lambda: west.status()["region"]["resync"] == "never", "the replacement to end")
         assert west.nodes[0].info("stats")["evicted_keys"] == 0 and len(client.call("KEYS", "list:*")) == 100
         client.check("CONFIG", "SET", "maxmemory", 0)
         wait_equal(east, west)

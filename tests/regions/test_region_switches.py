@@ -111,11 +111,14 @@ def test_reports_list_what_clients_sent(folder):
         client, create = Client(east.nodes[0]), ["FT.CREATE", "index", "SCHEMA", "a", "TAG"]
         with disconnected(east, west):
             west.run("switch", "--force")
-            client.pipeline([create, ["FLUSHALL"], ["SET", "session", "old", "PX", 50]])
+            client.pipeline([create, ["FLUSHALL"], ["SET", "session", "old", "PX", 50],
+                             ["SADDEX", "s", "PX", 50, "MEMBERS", 1, "a"],
+                             ["ZADDEX", "z", "PX", 50, "MEMBERS", 1, 1, "a"]])
             eventually(lambda: client.call("DBSIZE") == 0, "the expiry")
             west.call("SET", "session", "new")
         wait_equal(west, east)
-        assert sorted(words[0] for words in commands_in(east.loss_reports())) == ["FLUSHALL", "FT.CREATE", "SET"]
+        reported = sorted(words[0].upper() for words in commands_in(east.loss_reports()))
+        assert reported == ["FLUSHALL", "FT.CREATE", "SADDEX", "SET", "ZADDEX"]
         for path in east.loss_reports():
             west.run("rollback", "--replay", path)
         assert west.call("GET", "session") == b"new" and west.nodes[0].call("FT._LIST") == ["index"]

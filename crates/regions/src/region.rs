@@ -49,7 +49,7 @@ impl Role {
     }
 }
 
-/// The handling of slots with writes that the primary lacks. Reset once all slots follow.
+/// The handling of slots with writes that the primary lacks. Reset once no such slot is left.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Resync {

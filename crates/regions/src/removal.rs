@@ -4,7 +4,7 @@
 
 use slotward_resp::{Args, OwnedArgs};
 
-const MARKED_NAMES: [&[u8]; 4] = [b"dEL", b"uNLINK", b"hDEL", b"sREM"];
+const MARKED_NAMES: [&[u8]; 5] = [b"dEL", b"uNLINK", b"hDEL", b"sREM", b"zREM"];
 
 /// Marks a deletion that no client has requested.
 pub fn mark_automatic(command: &mut OwnedArgs) {

@@ -84,4 +84,17 @@ impl RegionStatus {
         };
         !self.masters.is_empty() && self.masters.iter().all(follows)
     }
+
+    /// Whether no slot is left to replace. Slots that stopped for another reason, such as memory, must
+    /// not keep a resync open for a later divergence.
+    pub fn has_resynced(&self) -> bool {
+        let has_resynced = |NodeStatus { progress, slots, lag_ms, .. }: &NodeStatus| {
+            let stopped = progress.stopped_count();
+            progress.streaming + stopped == *slots
+                && (lag_ms.is_some() || stopped > 0)
+                && progress.copying == 0
+                && !progress.has_diverged()
+        };
+        !self.masters.is_empty() && self.masters.iter().all(has_resynced)
+    }
 }

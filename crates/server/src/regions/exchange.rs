@@ -136,7 +136,7 @@ impl Exchanger {
             }
         } else if is_coordinator
             && own.resync != Resync::Never
-            && status::region_status(node).await.is_following()
+            && status::region_status(node).await.has_resynced()
         {
             transition(node, |current| {
                 (*current == *own).then(|| {
