@@ -84,6 +84,16 @@ def test_omissions_are_reported(start_node):
     assert all(text in report for text in ("Imported 0", "Skipped 1 key", "rules skipped", "+info")), report
 
 
+def test_evictions_during_an_export_are_reported(start_node):
+    node = start_node("--maxmemory-policy", "allkeys-lru")
+    tool(node, "import", "-", input=strings(3000, "x" * 200))
+    with start(node, "export", stdout=subprocess.PIPE, stderr=subprocess.PIPE) as exporting:
+        exporting.stdout.readline()
+        node.call("CONFIG", "SET", "maxmemory", 1)
+        eventually(lambda: node.call("DBSIZE") == 0, "the evictions")
+        assert "evicted 3,000 keys" in exporting.communicate()[1]
+
+
 def test_a_set_whose_members_have_expired_replaces_nothing(start_node):
     node = start_node()
     node.call("SADDEX", "s", "PX", 3000, "MEMBERS", 1, "old")

@@ -176,11 +176,14 @@ fn bounded_millis(raw: &RawValue) -> Parsed<i64> {
     millis(raw).and_then(|ms| if ms < 1 << 48 { Ok(ms) } else { Err(format!("{ms} is too large")) })
 }
 
-/// Checks numbers and escapes, which raw JSON skips. The server limits the depth.
+/// Checks numbers, escapes and depth, which raw JSON skips. The servers have the same depth limit.
 fn document(raw: &RawValue) -> Parsed<Vec<u8>> {
     match parse::<serde_json::Value>(raw) {
-        Err(error) if !error.contains("recursion limit") => Err(error),
-        _ => Ok(raw.get().into()),
+        Ok(_) => Ok(raw.get().into()),
+        Err(error) if error.contains("recursion limit") => {
+            Err("it has more than 127 nested levels".to_owned())
+        }
+        Err(error) => Err(error),
     }
 }
 
@@ -281,6 +284,16 @@ mod tests {
                 decode(format!(r#"{{"key":"k","type":{members}}}"#).as_bytes()).unwrap_err();
             assert!(error.contains(cause), "{members}: {error}");
         }
+    }
+
+    #[test]
+    fn documents_have_the_depth_limit_of_the_servers() {
+        let nested = |depth| {
+            let value = "[".repeat(depth) + &"]".repeat(depth);
+            decode(format!(r#"{{"key":"k","type":"json","value":{value}}}"#).as_bytes())
+        };
+        assert!(nested(127).is_ok());
+        assert!(nested(128).unwrap_err().contains("127 nested levels"));
     }
 
     #[test]

@@ -7,6 +7,7 @@ use slotward_resp::Value;
 use slotward_resp::info::fields;
 
 use crate::encode::encode;
+use crate::import::evicted_keys;
 use crate::record::{Content, Expiry, Record};
 use crate::router::{Request, Router, checked};
 use crate::scan::{Scan, Selection};
@@ -24,6 +25,8 @@ pub struct ExportCounts {
     pub exported: u64,
     /// Keys that the user may list but not read.
     pub denied: u64,
+    /// Keys that the servers evicted meanwhile, if they report it. Set at the end.
+    pub evicted: u64,
 }
 
 /// A running export.
@@ -34,6 +37,7 @@ pub struct Exporter {
     queue: VecDeque<QueuedKey>,
     /// Compaction rules come last, because they need both of their keys.
     rule_lines: String,
+    evicted_at_start: u64,
     counts: ExportCounts,
 }
 
@@ -51,6 +55,7 @@ impl Exporter {
     pub async fn start(mut router: Router, selection: Selection) -> Result<Exporter, Error> {
         let scan = Scan::start(&mut router, selection).await?;
         Ok(Exporter {
+            evicted_at_start: evicted_keys(&mut router).await?.iter().sum(),
             router,
             scan,
             queue: VecDeque::new(),
@@ -86,6 +91,10 @@ impl Exporter {
             match self.scan.next(&mut self.router).await? {
                 Some(keys) => self.enqueue(keys).await?,
                 None => {
+                    // The export is complete, so a master that has just failed is no error.
+                    let evicted = evicted_keys(&mut self.router).await.unwrap_or_default();
+                    self.counts.evicted =
+                        evicted.iter().sum::<u64>().saturating_sub(self.evicted_at_start);
                     return Ok(
                         Some(std::mem::take(&mut self.rule_lines)).filter(|it| !it.is_empty())
                     );

@@ -241,7 +241,7 @@ fn restore(key: &[u8], payload: &[u8], expiry: Option<Expiry>, replace: bool) ->
     Request::new("RESTORE", key, &arguments)
 }
 
-async fn evicted_keys(router: &mut Router) -> Result<Vec<u64>, Error> {
+pub(crate) async fn evicted_keys(router: &mut Router) -> Result<Vec<u64>, Error> {
     let infos = router.broadcast(&[b"INFO", b"stats"]).await?;
     Ok(infos
         .iter()

@@ -88,6 +88,12 @@ async fn export(access: &Access, options: &Options) -> anyhow::Result<()> {
     if counts.denied > 0 {
         report(&format!("Skipped {} that this user may not read.", keys(counts.denied)));
     }
+    if counts.evicted > 0 {
+        report(&format!(
+            "Warning: the servers evicted {} during the export, which may lack them.",
+            keys(counts.evicted)
+        ));
+    }
     if db.is_none() && exporter.has_other_databases().await {
         report("Other databases also hold keys. Export each with --db.");
     }

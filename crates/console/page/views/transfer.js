@@ -31,13 +31,14 @@ export async function exportKeys(shown, type) {
 /** @param {Record<string, unknown>} selection @param {string} name */
 export async function saveExport(selection, name) {
   const stop = new AbortController();
-  let status = { counts: { exported: 0, denied: 0 }, done: false };
+  let status = { counts: { exported: 0, denied: 0, evicted: 0 }, done: false };
   let failure = '';
   void ask({
     title: 'Export',
     body: () => (failure ? problem(failure) : html`
       <p role="status">Exported ${plural(status.counts.exported, 'key')}${status.done ? '.' : ' so far. Close this dialog to cancel.'}</p>
-      ${status.counts.denied ? html`<p class="note">Skipped ${plural(status.counts.denied, 'key')} that this user may not read.</p>` : nothing}`),
+      ${status.counts.denied ? html`<p class="note">Skipped ${plural(status.counts.denied, 'key')} that this user may not read.</p>` : nothing}
+      ${status.counts.evicted ? html`<p class="note">The servers evicted ${plural(status.counts.evicted, 'key')} during the export, which may lack them.</p>` : nothing}`),
   }).then(() => stop.abort());
   try {
     // The browser moves blobs to disk.

@@ -266,7 +266,12 @@ fn check_types(cluster: &mut Cluster<'_>, index: usize, stats: &MasterStats) -> 
             Err(ClientError::ErrorReply(_, text))
                 if is_slotward && (text.starts_with("OOM") || text.starts_with("NOPERM")) => {}
             outcome => drop(outcome.with_context(|| {
-                format!("the target cannot take the key {} of type {name}", key.escape_ascii())
+                let has_ttls = payload[0] == MODULE_TYPE && matches!(*name, "set" | "zset");
+                let hint = if has_ttls { " (remove its member TTLs)" } else { "" };
+                format!(
+                    "the target cannot take the key {} of type {name}{hint}",
+                    key.escape_ascii()
+                )
             })?),
         }
     }
