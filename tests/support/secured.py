@@ -17,8 +17,6 @@ from support.harness import HOST, LONG_LEASE, eventually, run_binary
 
 MAGIC = b"SWAUTH1\n"
 GET_TOPOLOGY = "/slotward.control.v1.Control/GetTopology"
-# Retiring a key closes all streams to the sentinels. On a busy machine, reconnecting outlasts the default timeouts.
-TIMEOUTS = (*LONG_LEASE, "--reconnect-wait-ms", 3000)
 
 
 def passwords(word):
@@ -61,8 +59,8 @@ class Secured(contextlib.AbstractContextManager):
 
     def __init__(self, folder, password, options=(), sentinels=None):
         self.folder, self.tool_options = folder, []
-        self.sentinels = [] if sentinels is None else harness.sentinels(folder, 3, *TIMEOUTS, *sentinels)
-        self.joining = ["--cluster-enabled", "yes", *TIMEOUTS]
+        self.sentinels = [] if sentinels is None else harness.sentinels(folder, 3, *LONG_LEASE, *sentinels)
+        self.joining = ["--cluster-enabled", "yes", *LONG_LEASE]
         if self.sentinels:
             self.joining += ["--sentinels", harness.sentinel_list(self.sentinels)]
         self.nodes = [harness.node(folder, *self.joining, *passwords(password), *options) for _ in range(4)]

@@ -34,7 +34,7 @@ impl Connector {
     }
 
     async fn connect(&self, host: &str, port: u16) -> io::Result<Wire> {
-        let keys = self.keyring.keys();
+        let keys = self.keyring.keys().await;
         let mut wire = slotward_tls::connect(self.tls.as_deref(), host, port).await?;
         slotward_net::record_source(wire.local_addr()?.ip());
         if keys.is_empty() && !self.keyring.is_enforced() {

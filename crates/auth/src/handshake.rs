@@ -122,8 +122,8 @@ pub struct Challenge {
 
 impl Challenge {
     /// A challenge for the node with this id.
-    pub fn new(keyring: &Keyring, node_id: &[u8]) -> Challenge {
-        let (keys, nonce) = (keyring.keys(), random());
+    pub async fn new(keyring: &Keyring, node_id: &[u8]) -> Challenge {
+        let (keys, nonce) = (keyring.keys().await, random());
         let transcript = [b"node", &nonce[..], node_id].concat();
         let request = [&nonce[..], &client_tags(&keys, &transcript)].concat();
         Challenge { keys, transcript, request }
@@ -138,7 +138,8 @@ impl Challenge {
 /// Returns the response to a [`Challenge`], if a member issued it for this node.
 pub fn answer_challenge(keyring: &Keyring, node_id: &[u8], request: &[u8]) -> Option<Vec<u8>> {
     let (nonce, tags) = request.split_at_checked(KEY_BYTES)?;
-    server_tag(&keyring.keys(), &[b"node", nonce, node_id].concat(), tags).map(|(_, tag)| tag)
+    let transcript = [b"node", nonce, node_id].concat();
+    server_tag(&keyring.available_keys(), &transcript, tags).map(|(_, tag)| tag)
 }
 
 #[cfg(test)]
@@ -167,15 +168,15 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_proof_cannot_be_reflected_replayed_or_given_by_another_node() {
+    #[tokio::test]
+    async fn a_proof_cannot_be_reflected_replayed_or_given_by_another_node() {
         let keyring = Keyring::default();
         keyring.invite(b"secret");
-        let challenge = Challenge::new(&keyring, b"a");
+        let challenge = Challenge::new(&keyring, b"a").await;
         let reply = answer_challenge(&keyring, b"a", &challenge.request).unwrap();
         assert!(challenge.verify(&reply));
         assert!(!challenge.verify(&challenge.request[KEY_BYTES..]));
-        assert!(!Challenge::new(&keyring, b"a").verify(&reply));
+        assert!(!Challenge::new(&keyring, b"a").await.verify(&reply));
         assert_eq!(answer_challenge(&keyring, b"b", &challenge.request), None);
     }
 }

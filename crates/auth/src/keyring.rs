@@ -61,14 +61,15 @@ pub struct Announcement {
 struct DerivedKeys(Credentials, OnceLock<Vec<Key>>);
 
 impl DerivedKeys {
-    fn keys(&self) -> &[Key] {
+    /// Blocks the thread while the keys are derived.
+    fn derive(&self) {
         self.1.get_or_init(|| {
             let mut passwords: Vec<_> =
                 self.0.passwords.iter().filter(|one| !one.is_empty()).collect();
             passwords.sort();
             passwords.dedup();
             passwords.into_iter().map(|password| Key::from_password(password)).collect()
-        })
+        });
     }
 
     fn update(self: &mut Arc<Self>, credentials: Credentials) {
@@ -84,6 +85,26 @@ struct State {
     invitation: Arc<DerivedKeys>,
     group: Arc<GroupKeys>,
     stored_serial: u64,
+}
+
+impl State {
+    fn is_derived(&self) -> bool {
+        self.local.1.get().is_some() && self.invitation.1.get().is_some()
+    }
+
+    fn derive(&self) {
+        self.local.derive();
+        self.invitation.derive();
+    }
+
+    /// The keys that need no further derivation, the preferred one first.
+    fn available_keys(&self) -> Vec<Key> {
+        let group = &self.group;
+        let configured = self.local.1.get().into_iter().chain(self.invitation.1.get()).flatten();
+        let local_only =
+            configured.filter(|key| !group.retired.contains(key) && !group.passwords.contains(key));
+        group.cluster.iter().chain(&group.passwords).chain(local_only).copied().collect()
+    }
 }
 
 /// The keys of a process, shared by a node and its embedded sentinel.
@@ -147,8 +168,7 @@ impl Keyring {
     /// a runtime.
     pub fn maintain(self: &Arc<Self>) {
         let state = self.snapshot();
-        let needs_store =
-            state.local.1.get().is_none() || state.stored_serial != state.group.serial;
+        let needs_store = !state.is_derived() || state.stored_serial != state.group.serial;
         if needs_store && !self.path.is_locked() {
             let keyring = Arc::clone(self);
             drop(tokio::task::spawn_blocking(move || keyring.store()));
@@ -157,8 +177,9 @@ impl Keyring {
 
     fn store(&self) {
         let path = self.path.lock();
-        let State { local, group, stored_serial, .. } = self.snapshot();
-        local.keys();
+        let state = self.snapshot();
+        state.derive();
+        let State { group, stored_serial, .. } = state;
         let Some(path) = path.as_ref().filter(|_| stored_serial != group.serial) else { return };
         match slotward_system::replace_private(path, &group.encode()) {
             Ok(()) => self.state.lock().stored_serial = group.serial,
@@ -199,18 +220,57 @@ impl Keyring {
         self.state.lock().local.0.protected_mode
     }
 
-    /// All keys that prove membership, the preferred one first.
-    pub(crate) fn keys(&self) -> Vec<Key> {
-        let State { local, invitation, group, .. } = self.snapshot();
-        let configured = local.keys().iter().chain(invitation.keys());
-        let local_only =
-            configured.filter(|key| !group.retired.contains(key) && !group.passwords.contains(key));
-        group.cluster.iter().chain(&group.passwords).chain(local_only).copied().collect()
+    /// All keys that prove membership, the preferred one first. New passwords are derived on another
+    /// thread, because the caller's also handles heartbeats or commands.
+    pub(crate) async fn keys(&self) -> Vec<Key> {
+        let state = self.snapshot();
+        if !state.is_derived() {
+            let state = state.clone();
+            // Fails only when the runtime shuts down.
+            let _result = tokio::task::spawn_blocking(move || state.derive()).await;
+        }
+        state.available_keys()
+    }
+
+    /// Like `keys`, but omits those that are still being derived.
+    pub(crate) fn available_keys(&self) -> Vec<Key> {
+        self.snapshot().available_keys()
+    }
+
+    /// Like `keys`, but returns `None` while any is still being derived.
+    pub(crate) fn complete_keys(&self) -> Option<Vec<Key>> {
+        let state = self.snapshot();
+        state.is_derived().then(|| state.available_keys())
     }
 }
 
 impl fmt::Debug for Keyring {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Keyring").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Connector, Listener, answer_challenge};
+
+    #[tokio::test]
+    async fn a_new_password_is_derived_outside_the_callers_thread() {
+        let keyring = Arc::new(Keyring::default());
+        let passwords = vec![b"new".to_vec()];
+        keyring.configure(Credentials {
+            passwords,
+            mode: Mode::Required,
+            ..Credentials::default()
+        });
+        let connector = Connector { keyring: Arc::clone(&keyring), ..Connector::default() };
+        Listener::new(connector).revoke_stale(&[]);
+        assert_eq!(answer_challenge(&keyring, b"node", &[0; 64]), None);
+        assert_eq!(keyring.announcement(), None);
+
+        let other_task = tokio::spawn(async {});
+        assert_eq!(keyring.keys().await, [Key::from_password(b"new")]);
+        assert!(other_task.is_finished());
     }
 }

@@ -63,7 +63,7 @@ impl Listener {
         if !self.security.keyring.is_enforced() {
             return;
         }
-        let keys = self.security.keyring.keys();
+        let Some(keys) = self.security.keyring.complete_keys() else { return };
         let members: BTreeSet<_> = members.iter().map(Arc::as_ptr).collect();
         for peer in
             peers.iter().filter(|peer| !members.contains(&peer.as_ptr())).filter_map(Weak::upgrade)
@@ -135,7 +135,7 @@ impl Listener {
         let refusal = self.refusal_without_key(from.ip().to_canonical()).await;
         let (mut key, mut buffered_preface) = (None, head.to_vec());
         if head == MAGIC {
-            let (keys, binding) = (self.security.keyring.keys(), wire.channel_binding()?);
+            let (keys, binding) = (self.security.keyring.keys().await, wire.channel_binding()?);
             key = handshake::as_server(&mut wire, &keys, &binding, refusal.is_none()).await?;
             buffered_preface.clear();
         }

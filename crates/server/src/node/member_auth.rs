@@ -71,7 +71,7 @@ impl Node {
         for node in
             nodes.filter(|node| node.host == host && [node.port, node.tls_port].contains(&port))
         {
-            let challenge = Challenge::new(keyring, node.id.as_bytes());
+            let challenge = Challenge::new(keyring, node.id.as_bytes()).await;
             let reply =
                 client.request(&[&b"SLOTWARD"[..], b"IDENTIFY", &challenge.request]).await?;
             if reply.as_bytes().is_some_and(|proof| challenge.verify(proof)) {
