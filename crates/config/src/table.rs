@@ -639,7 +639,7 @@ settings! {
     /// Minimum number of replicas required to accept writes; 0 disables the check.
     min_replicas_to_write: u32 = "min-replicas-to-write", "0" =>
         row(Int(0, INT)).alias(&["min-slaves-to-write"]);
-    /// Maximum seconds since a replica's last ack to count for `min-replicas-to-write`.
+    /// Maximum seconds since a replica's last ack for `min-replicas-to-write`; 0 disables the check.
     min_replicas_max_lag: u64 = "min-replicas-max-lag", "10" =>
         row(Int(0, INT)).alias(&["min-slaves-max-lag"]);
     /// Reply to a write immediately (`async`), or once all in-sync replicas have it (`insync`).
