@@ -10,6 +10,7 @@
 pub mod cluster_nodes;
 mod features;
 mod lineage;
+mod marker;
 mod moves;
 mod patch;
 mod ranges;
@@ -23,6 +24,7 @@ mod viewpoint;
 
 pub use features::Features;
 pub use lineage::GENERATION_STEP;
+pub use marker::SlotMarker;
 pub use moves::{CommittedMove, MOVES_MAX, Move, MoveId, Moves, OpenSlot};
 pub use patch::TopologyPatch;
 pub use ranges::{InvalidRange, SlotRanges, to_ranges};

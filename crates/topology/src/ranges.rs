@@ -1,6 +1,7 @@
 //! Slot sets, stored as ranges in canonical form.
 
 use std::fmt;
+use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 use slotward_types::{InvalidSlot, Slot};
@@ -196,6 +197,20 @@ impl fmt::Display for SlotRanges {
             }
         }
         Ok(())
+    }
+}
+
+/// Parses the output of `Display`.
+impl FromStr for SlotRanges {
+    type Err = Box<dyn std::error::Error>;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let mut slots = SlotRanges::new();
+        for word in text.split_whitespace() {
+            let (first, last) = word.split_once('-').unwrap_or((word, word));
+            slots.insert_range(first.parse()?, last.parse()?)?;
+        }
+        Ok(slots)
     }
 }
 

@@ -6,8 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 use slotward_replication::Unit;
-use slotward_topology::SlotRanges;
-use slotward_topology::cluster_nodes;
+use slotward_topology::{SlotMarker, SlotRanges, cluster_nodes};
 
 /// The slots that a shard owns, starting at a log offset.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,15 +22,10 @@ pub(super) struct Claim {
 }
 
 impl Claim {
-    /// Reads `PING "slots VERSION;OWNED;IMPORTING"`.
+    /// Reads a [`SlotMarker`].
     pub(super) fn from_unit(unit: &Unit<'_>, second: i64) -> Option<Claim> {
-        let text = str::from_utf8(unit.is_control.then(|| unit.bytes())?).ok()?;
-        let mut fields = text.lines().last()?.strip_prefix("slots ")?.split(';');
-        let (version, owned, importing) = (
-            fields.next()?.parse().ok()?,
-            parse_ranges(fields.next()?)?,
-            parse_ranges(fields.next()?)?,
-        );
+        let SlotMarker { version, owned, importing } =
+            SlotMarker::from_command(unit.is_control.then(|| unit.bytes())?)?;
         Some(Claim { offset: unit.end.0, second, version, owned, importing })
     }
 
@@ -47,15 +41,6 @@ impl Claim {
         }
         Some(claim)
     }
-}
-
-fn parse_ranges(text: &str) -> Option<SlotRanges> {
-    let mut slots = SlotRanges::new();
-    for word in text.split_whitespace() {
-        let (first, last) = word.split_once('-').unwrap_or((word, word));
-        slots.insert_range(first.parse().ok()?, last.parse().ok()?).ok()?;
-    }
-    Some(slots)
 }
 
 /// Slots that are restored from one shard at one offset.
@@ -109,7 +94,7 @@ mod tests {
         let claim = |version, owned| Claim {
             offset: version * 10,
             version,
-            owned: parse_ranges(owned).unwrap(),
+            owned: owned.parse().unwrap(),
             ..Claim::default()
         };
         let (source, target) = ([claim(1, "0-1"), claim(2, "0")], [claim(1, "2"), claim(2, "1-2")]);
@@ -119,7 +104,7 @@ mod tests {
             let slot_sources =
                 slot_sources(&[source[..seen.0].to_vec(), target[..seen.1].to_vec()]);
             let owners =
-                slot_sources.iter().filter(|part| part.owned.includes(&parse_ranges("1").unwrap()));
+                slot_sources.iter().filter(|part| part.owned.includes(&"1".parse().unwrap()));
             assert_eq!(owners.map(|part| (part.shard, part.end)).collect::<Vec<_>>(), [want]);
         }
     }

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use slotward_commands::{CmdError, CommandId, Flags};
 use slotward_keyspace::{Db, DbIndex, Locked};
 use slotward_resp::Args;
-use slotward_topology::{OpenSlot, Route, SlotMap, SlotRanges};
+use slotward_topology::{OpenSlot, Route, SlotMap, SlotMarker, SlotRanges};
 use slotward_types::{NodeId, Slot};
 
 use super::fan_out::MigrationGate;
@@ -197,12 +197,12 @@ pub(crate) fn publish(node: &Node, map: &Arc<SlotMap>) {
     node.observe.slot_costs.reset(|slot| !is_ours(&slot));
 }
 
-/// Records the shard's slots in the replication log, for backups that follow it.
+/// Records the shard's slots in the replication log, for replicas and backups.
 fn log_slots(node: &Node, map: &SlotMap, open: &BTreeMap<Slot, (OpenSlotState, Origin)>) {
     let shard = map.me().and_then(|me| map.topology().shard_of(me));
     let owned = shard.map(|shard| shard.slots.clone()).unwrap_or_default();
     let importing = open.keys().copied().filter(|slot| !owned.contains(*slot)).collect();
-    node.replication.on_slots(map.topology().version, &owned, &importing);
+    node.replication.on_slots(&SlotMarker { version: map.topology().version, owned, importing });
 }
 
 /// Whether the cluster is down because full coverage is required and missing.

@@ -39,12 +39,15 @@ impl ExecutionContext<'_> {
         }
     }
 
-    /// Whether a slot move may hide keys from a client that has limited the staleness of its reads.
+    /// Whether a slot move has deleted the slot's keys on this replica, or may hide some from a
+    /// client that has limited the staleness of its reads.
     fn may_lack_keys(&self, map: &SlotMap, slot: Slot) -> bool {
-        self.conn.staleness_max.is_some_and(|limit| {
-            let age = self.node.replication.staleness();
-            self.node.moves.replica_slots.may_lack_keys(clock::boot_now(), (age, limit), map, slot)
-        })
+        let slots = &self.node.moves.replica_slots;
+        slots.has_left(map, slot)
+            || self.conn.staleness_max.is_some_and(|limit| {
+                let age = self.node.replication.staleness();
+                slots.may_lack_keys(clock::boot_now(), (age, limit), map, slot)
+            })
     }
 
     /// Whether the connection belongs to a `MIGRATE` with a stale fencing token.

@@ -10,6 +10,7 @@ use slotward_keyspace::DbIndex;
 use slotward_regions::Record;
 use slotward_replication::{Freshness, LinkDecoder, LinkEvent, StreamParser, Target, Unit, Units};
 use slotward_resp::{Args, encode_command};
+use slotward_topology::SlotMarker;
 use slotward_types::{Millis, ReplOffset};
 use smallvec::SmallVec;
 use tokio::time::{Instant, MissedTickBehavior, interval};
@@ -335,6 +336,9 @@ fn append_unit(node: &Node, unit: &Unit<'_>, target: Target) {
             unit.timestamp_s
                 .into_iter()
                 .for_each(|second| node.replication.on_master_timestamp(second));
+            if let Some(marker) = SlotMarker::from_command(unit.bytes()) {
+                node.moves.replica_slots.on_marker(marker);
+            }
             log.append_verbatim_control(unit.bytes(), unit.db)
         }
         false => log.append_verbatim(unit.bytes(), unit.db, target),

@@ -3,13 +3,13 @@
 //! A timestamp precedes every command read in that second or later. A stream truncated there has
 //! every write acknowledged before that second, by this node's clock, and none sent after it began.
 //!
-//! In a cluster, `PING "slots VERSION;OWNED;IMPORTING"` precedes each timestamp, and the first
-//! write after the shard's slots change. It records which keys in the log are valid at that offset.
+//! In a cluster, a [`SlotMarker`] precedes each timestamp, and the first write after the shard's
+//! slots change. Even without timestamps, one precedes the deletion of keys that have moved away.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use parking_lot::Mutex;
-use slotward_topology::SlotRanges;
+use slotward_topology::SlotMarker;
 use slotward_types::{Millis, UnixMillis};
 
 use super::Replication;
@@ -33,6 +33,8 @@ struct Marks {
     second: i64,
     /// The slot ownership marker; empty outside a cluster.
     slots: String,
+    /// Whether `slots` has been logged for a deletion.
+    is_removal_marked: bool,
 }
 
 impl Default for LogTimestamps {
@@ -100,11 +102,20 @@ impl Replication {
     }
 
     /// Call this before new slots are served, and before the keys of former ones are removed.
-    pub(crate) fn on_slots(&self, version: u64, owned: &SlotRanges, importing: &SlotRanges) {
+    pub(crate) fn on_slots(&self, marker: &SlotMarker) {
         let mut marks = self.timestamps.marks.lock();
-        marks.slots = format!("slots {version};{owned};{importing}");
+        (marks.slots, marks.is_removal_marked) = (marker.to_string(), false);
         if self.timestamps.next_due_ms.load(Ordering::Acquire) != NEVER {
             self.timestamps.next_due_ms.store(0, Ordering::Release);
+        }
+    }
+
+    /// Call this before logging the deletion of keys in a slot that the shard does not own. A
+    /// replica may apply it before it learns of the slot's new owner.
+    pub(crate) fn mark_slot_removal(&self) {
+        let mut marks = self.timestamps.marks.lock();
+        if !std::mem::replace(&mut marks.is_removal_marked, true) && !marks.slots.is_empty() {
+            self.append_control(&[b"PING", marks.slots.as_bytes()]);
         }
     }
 

@@ -3,20 +3,24 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use slotward_topology::{SlotMap, SlotRanges};
+use slotward_topology::{SlotMap, SlotMarker, SlotRanges};
 use slotward_types::{Millis, Slot};
 
-/// State that a replica needs to enforce `CLIENT MAX-STALENESS` during slot moves.
+/// State that a replica needs to serve reads during slot moves.
 #[derive(Debug, Default)]
 pub(crate) struct ReplicaSlots {
     slots: Mutex<Slots>,
     /// Time of the last contact with a sentinel.
     last_contact: AtomicU64,
+    /// The topology version of the master's latest marker.
+    marker_version: AtomicU64,
 }
 
 #[derive(Debug, Default)]
 struct Slots {
     owned: SlotRanges,
+    /// The shard's slots according to the master's latest marker.
+    marked: SlotRanges,
     /// Slots that the shard gained recently, and the time of the latest gain.
     gained: SlotRanges,
     gained_at: Millis,
@@ -39,6 +43,19 @@ impl ReplicaSlots {
             }
             (slots.gained, slots.gained_at) = (gained, now);
         }
+    }
+
+    /// Records a marker from the replication stream.
+    pub(crate) fn on_marker(&self, marker: SlotMarker) {
+        self.slots.lock().marked = marker.owned;
+        self.marker_version.store(marker.version, Ordering::Release);
+    }
+
+    /// Whether the slot has left the shard in a topology that this node has not received yet. Its
+    /// keys may already be deleted here.
+    pub(crate) fn has_left(&self, map: &SlotMap, slot: Slot) -> bool {
+        self.marker_version.load(Ordering::Acquire) > map.topology().version
+            && !self.slots.lock().marked.contains(slot)
     }
 
     /// Whether a slot move may have made this slot staler than `limit`, even though the replication
@@ -76,5 +93,18 @@ mod tests {
         assert!(lacks(11_000, 1500), "the data are from before the slot came");
         assert!(!lacks(11_000, 500));
         assert!(lacks(19_000, 0), "the slot may have left");
+    }
+
+    #[test]
+    fn a_marker_counts_only_while_it_is_ahead_of_the_topology() {
+        let (slots, map) = (ReplicaSlots::default(), SlotMap::new(Default::default(), None));
+        let has_left = |ahead, owned| {
+            let version = map.topology().version + ahead;
+            slots.on_marker(SlotMarker { version, owned, ..SlotMarker::default() });
+            slots.has_left(&map, Slot::ZERO)
+        };
+        assert!(has_left(1, SlotRanges::new()));
+        assert!(!has_left(1, SlotRanges::full()));
+        assert!(!has_left(0, SlotRanges::new()));
     }
 }

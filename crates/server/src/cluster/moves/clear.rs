@@ -118,6 +118,7 @@ async fn remove_batch(
     }
     let command: OwnedArgs = names.iter().map(Vec::as_slice).collect();
     node.replication.append_timestamp(now);
+    node.replication.mark_slot_removal();
     node.replication.append(Some(slot), &[(db, command.as_args())]);
     node.moves.record_removal(slot);
     node.tracking.flush();
