@@ -93,6 +93,34 @@ def test_no_request_fails_in_handovers_and_slot_moves(cluster):
     assert sorted(waiter.read()[1] for waiter in waiters) == [b"w", b"x", b"y", b"z"]
 
 
+def test_a_lagging_replica_does_not_report_moved_keys_as_missing(cluster):
+    source, target = cluster.owner, cluster.other
+    for _ in range(4):
+        replica, writer = replica_of(cluster, source), primary(source)
+        writer.pipeline([["SET", "b", "v"], ["WAIT", 1, 0]])
+        clients = [reader(replica) for _ in range(8)]
+        eventually(lambda: all(client.call("GET", "b") == b"v" for client in clients), "the key")
+        replica.signal(signal.SIGSTOP)
+        try:
+            move_slot(source, target)
+            eventually(lambda: source.call("DBSIZE") == 0, "the deletion")
+            for client in clients:
+                client.send_all([["GET", "b"]] * 200)
+        finally:
+            replica.signal(signal.SIGCONT)
+        assert {client.read() for client in clients for _ in range(200)} == {b"v"}
+        cluster.wait_healthy()
+        source, target = target, source
+
+
+def test_a_pipeline_runs_whole_although_its_client_has_closed(cluster):
+    for number in range(1, 11):
+        client = primary(cluster.other)
+        client.send_all([["INCR", "b"], ["PING"]] * 4)
+        client.close()
+        eventually(lambda: cluster.owner.call("GET", "b") == str(4 * number), "all increments")
+
+
 def test_no_request_fails_when_the_owner_stops(cluster):
     with load([node for node in cluster.nodes if node is not cluster.owner]):
         assert cluster.owner.stop() == 0

@@ -68,11 +68,30 @@ def test_a_master_without_support_is_named(start_node, start_redis):
     assert fails(Connection(port).call("PING"), f"{master.address} failed: its version does not support")
 
 
+def test_a_wrong_password_is_reported_and_retried_slowly(start_node):
+    master, port = start_node("--requirepass", "pw"), free_port()
+    entry = start_node("--replicaof", HOST, master.port, "--masterauth", "pw", "--proxy-port", port)
+    eventually(lambda: entry.info("replication")["master_link_status"] == "up", "the sync")
+    entry.call("CONFIG", "SET", "masterauth", "wrong")
+    assert fails(Connection(port).call("PING"), "WRONGPASS")
+    assert entry.info("stats")["proxy_failed_requests"] == 1
+    assert master.client(password="pw").info("stats")["acl_access_denied_auth"] < 20
+    eventually(lambda: "a proxy port cannot reach the master" in entry.log, "the warning")
+
+
+def test_a_replica_of_its_own_proxy_port_does_not_loop(start_node):
+    node = start_node("--proxy-port", port := free_port())
+    node.call("REPLICAOF", HOST, port)
+    assert fails(Connection(port).call("PING"), f"replication link to {HOST}:{port} is down")
+    assert node.info("stats")["total_connections_received"] < 50
+
+
 def test_ports_change_at_run_time(start_node):
     node, port = start_node(), free_port()
     node.call("CONFIG", "SET", "proxy-read-port", port)
-    with pytest.raises(redis.ResponseError, match="Unable to listen"):
-        node.call("CONFIG", "SET", "proxy-port", node.port)
+    for name in ("proxy-port", "proxy-read-port"):
+        with pytest.raises(redis.ResponseError, match=f"'{name}'.*Unable to listen"):
+            node.call("CONFIG", "SET", name, node.port)
     assert fails(Connection(port).call("SET", "a", 1), "READONLY")
     node.call("CONFIG", "SET", "proxy-read-port", 0)
     with pytest.raises(ConnectionRefusedError):
@@ -99,3 +118,6 @@ def test_tls_and_the_user_of_a_certificate(start_node, tmp_path, is_cluster):
     assert client.set("a", value := b"x" * 5_000_000) and client.get("a") == value
     assert client.acl_whoami() == "app" and [client.dbsize(), client.dbsize()] == [1, 1]
     assert "app" in [one["user"] for one in owner.client().client_list()]
+    if not is_cluster:
+        owner.call("ACL", "SETUSER", "app", "off")
+        assert redis.Redis(HOST, port, **authority.client_options("app")).acl_whoami() == "default"

@@ -127,6 +127,7 @@ pub(crate) async fn write(
     let written = match written {
         Ok(written) => written,
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
+        Err(error) if outlives_peer(conn, &error) => return Ok(()),
         Err(_) => return Err(CloseReason::Closed),
     };
     stats.bytes_out.add(written as u64);
@@ -135,6 +136,15 @@ pub(crate) async fn write(
         true => output_buffer::enqueue(worker, stream, conn, replies.parts(written), reply_role),
         false => Ok(()),
     }
+}
+
+/// Whether to discard the replies and execute the input that has been read. A proxy port writes
+/// replies in the middle of a pipeline, whose rest would be lost if the client has already closed.
+#[cold]
+fn outlives_peer(conn: &Conn, error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset)
+        && conn.is_proxy_client()
+        && !conn.client.is_killed()
 }
 
 /// Writes pending push messages, while the connection has no replies to write.

@@ -29,7 +29,12 @@ pub(crate) fn act_as(call: &mut NodeCall<'_>) -> CommandResult {
     if call.conn.client.is_forwarded() {
         return Err(CmdError::text("ERR This connection is already forwarded"));
     }
-    let account = call.account_to_act_as(&argv[2])?;
+    // A relayed client is logging in with its certificate, which a disabled user cannot do. The
+    // clients of a link have logged in before.
+    let is_refused_login = link.is_none()
+        && endpoint.is_some()
+        && call.node.acl.enabled_account(&call.text(2)).is_none();
+    let account = call.account_to_act_as(if is_refused_login { b"" } else { &argv[2] })?;
     match (link, endpoint) {
         (Some((acks, staleness)), _) => {
             let conn = &mut *call.conn;

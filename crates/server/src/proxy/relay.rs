@@ -20,6 +20,8 @@ use crate::services::stats::Counter;
 const CHUNK_BYTES: usize = 16 << 10;
 /// Time for a former master's last replies to arrive.
 const CLOSE_GRACE: Duration = Duration::from_millis(20);
+/// The retry interval after a refusal that no failover will end, such as a wrong password.
+const REFUSAL_DELAY: Duration = Duration::from_millis(500);
 
 /// What became of a new connection.
 #[derive(PartialEq, Eq)]
@@ -82,7 +84,11 @@ pub(crate) async fn route(
             }
             node.proxy.links.fetch_sub(1, Ordering::Relaxed);
         }
-        Err(_) => refuse(stream, &error),
+        Err(_) => {
+            node.proxy.failed_requests.fetch_add(1, Ordering::Relaxed);
+            node.observe.log_proxy_failure(clock::unix_now().0 / 1000, &error);
+            refuse(stream, &error);
+        }
     }
     Outcome::Closed
 }
@@ -105,6 +111,7 @@ async fn find_upstream(
 ) -> Option<(Upstream, Stream)> {
     let (address, mut tries_replica) = (client.address(), endpoint == Endpoint::Reader);
     loop {
+        let mut delay = RETRY_DELAY_MAX;
         match if tries_replica {
             peers::group_reader(node, client.id)
         } else {
@@ -112,17 +119,36 @@ async fn find_upstream(
         } {
             Some(Upstream::Local) if try_serve(node, client, endpoint) => return None,
             Some(Upstream::Local) | None => {}
+            // The address could be a proxy port that leads back here.
+            Some(Upstream::Address(host, port)) if !node.replication.is_linked() => {
+                *last_error = format!("This node's replication link to {host}:{port} is down");
+            }
             Some(upstream) => tokio::select! {
                 result = connect::open_relay(node, &upstream, endpoint, user, &address) => match result {
                     Ok(link) => return Some((upstream, link)),
-                    Err(error) => *last_error = connect::describe_failure(node, &upstream, &error),
+                    Err(error) => {
+                        *last_error = connect::describe_failure(node, &upstream, &error);
+                        if !tries_replica && is_refusal(&error) {
+                            delay = REFUSAL_DELAY;
+                        }
+                    }
                 },
                 () = replaced(node, endpoint, &upstream) => {}
             },
         }
         tries_replica = endpoint == Endpoint::Reader && !tries_replica;
-        sleep(RETRY_DELAY_MAX).await;
+        sleep(delay).await;
+        node.proxy.retries.fetch_add(1, Ordering::Relaxed);
     }
+}
+
+/// Whether the other node is running, and has refused the connection because of its settings.
+fn is_refusal(error: &io::Error) -> bool {
+    let text = error.to_string();
+    error.kind() == io::ErrorKind::Unsupported
+        || ["WRONGPASS", "NOAUTH", "NOPERM", "DENIED", "ERR "]
+            .iter()
+            .any(|code| text.starts_with(code))
 }
 
 /// Completes when `upstream` should no longer serve the endpoint.

@@ -388,6 +388,11 @@ impl Replication {
         self.link.target().map(|target| (target.host.clone(), target.port))
     }
 
+    /// As a replica: whether the master has accepted the replication link.
+    pub(crate) fn is_linked(&self) -> bool {
+        matches!(self.link.phase(), LinkPhase::Syncing | LinkPhase::Up)
+    }
+
     /// Whether this node is, or is becoming, a replica.
     pub(crate) fn is_following(&self) -> bool {
         self.following.load(Ordering::Acquire)

@@ -78,11 +78,12 @@ const EFFECTS: &[Effect] = &[
         |old, new| old.bind != new.bind && old.port == new.port,
         |node, new| rebind(node, new).map_err(|_| "Failed to bind to specified addresses."),
     ),
-    ("proxy-port", proxy_ports::differ, |node, new| {
-        let result =
-            proxy_ports::rebind(node, new).inspect_err(|error| tracing::warn!("{error:#}"));
-        result.map_err(|_| "Unable to listen on this port. Check server logs.")
-    }),
+    ("proxy-read-port", |old, new| old.proxy_read_port != new.proxy_read_port, rebind_proxy_ports),
+    (
+        "proxy-port",
+        |old, new| old.proxy_read_port == new.proxy_read_port && proxy_ports::differ(old, new),
+        rebind_proxy_ports,
+    ),
     (
         "http-port",
         |old, new| old.http_port != new.http_port || (new.http_port != 0 && old.bind != new.bind),
@@ -92,6 +93,11 @@ const EFFECTS: &[Effect] = &[
         },
     ),
 ];
+
+fn rebind_proxy_ports(node: &Arc<Node>, new: &Settings) -> Result<(), &'static str> {
+    let result = proxy_ports::rebind(node, new).inspect_err(|error| tracing::warn!("{error:#}"));
+    result.map_err(|_| "Unable to listen on this port. Check server logs.")
+}
 
 /// Applies the log level and format.
 fn set_log(node: &Arc<Node>, new: &Settings) -> Result<(), &'static str> {

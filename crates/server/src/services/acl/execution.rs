@@ -414,7 +414,7 @@ impl NodeCall<'_> {
         match is_member || (0..self.node.keyspace.databases()).all(has_all_keys) {
             true => Ok(()),
             false => Err(CmdError::text(
-                "NOPERM Only masteruser and users with access to all keys may run this",
+                "NOPERM Only this node's masteruser and users with access to all keys may run this",
             )),
         }
     }

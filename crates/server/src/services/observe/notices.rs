@@ -74,6 +74,13 @@ impl NoticeState {
 }
 
 impl Observe {
+    /// Logs why a client of a group's proxy port was refused.
+    pub(crate) fn log_proxy_failure(&self, now_s: i64, cause: &str) {
+        if self.notices.0.lock().is_due("proxy-failed", now_s) {
+            tracing::warn!(event = "proxy-failed", cause, "a proxy port cannot reach the master");
+        }
+    }
+
     /// Logs notices for changes since the last call. `errors` counts error replies by code;
     /// `lagging` yields replica addresses and their lag in bytes.
     pub(crate) fn log_notices(
