@@ -6,9 +6,9 @@ import pytest
 
 from support import shards
 from support.command_table import Client, scripts
-from support.harness import LONG_LEASE, eventually
+from support.harness import HOST, LONG_LEASE, eventually
 from support.regions import disconnected, two_regions, wait_equal
-from support.resp import Error
+from support.resp import Connection, Error
 from support.values import TAG, VOLATILE_FIELDS, answers, fill
 
 LIBRARY = """#!lua name={0}
@@ -157,3 +157,13 @@ def test_the_age_of_reads_is_never_understated(folder):
             assert all(proxy.call(*words).startswith(b"STALE") for words in [("GET", "key"), ("DBSIZE",)])
         for client in clients:
             eventually(lambda: client.check("GET", "key") == b"new", "a fresh read")
+
+
+def test_a_replica_without_a_region_role_gives_no_bound(folder, start_node):
+    with two_regions(folder, (0, 0), replicas=1, lease=LONG_LEASE) as (east, west):
+        east.call("SET", "key", "old")
+        replica = next(node for node in west.nodes if node.info("replication")["role"] == "slave")
+        client = Connection(start_node("--replicaof", HOST, replica.port).port)
+        eventually(lambda: client.call("GET", "key") == b"old", "the sync")
+        client.call("CLIENT", "MAX-STALENESS", 60_000)
+        assert client.call("GET", "key").startswith(b"STALE")

@@ -44,9 +44,9 @@ def test_switches_lose_only_what_they_report(folder, masters):
         assert east.call("LRANGE", "list:0", 0, -1) == [b"x", b"x", b"kept"]
         assert sorted(commands_in(east.loss_reports())) == [["RPUSH", f"list:{n}", "lost"] for n in range(7)]
         assert sum(east.infos("slots_copied")) == (7 if east.master_count else 1)
-        for path in east.loss_reports():
-            west.run("rollback", "--replay", path)
-        assert west.call("LINDEX", "list:0", -1) == b"lost"
+        # As after a failover during the copy, each write is in two files.
+        assert "7 skipped as duplicates" in west.run("rollback", "--replay", *[*east.loss_reports()] * 2)
+        assert west.call("LRANGE", "list:0", -2, -1) == [b"kept", b"lost"]
 
         wait_equal(west, east)
         assert "both accept writes" in east.run("unfollow")

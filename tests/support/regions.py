@@ -225,7 +225,10 @@ def commands_in(paths):
     for path in paths:
         reader = resp.Connection.__new__(resp.Connection)
         reader.file = io.BufferedReader(io.BytesIO(path.read_bytes()))
-        while reader.file.peek(1):
+        while first := reader.file.peek(1):
+            if first.startswith(b"#"):
+                reader.file.readline()
+                continue
             command = [word.decode(errors="replace") for word in reader.read()]
             if command[0] not in ("SELECT", "MULTI", "EXEC"):
                 yield command

@@ -17,6 +17,7 @@ mod region;
 mod removal;
 mod sender;
 pub mod status;
+mod write_id;
 
 pub use block::{Block, Entry};
 pub use history::{Era, History, Position};
@@ -29,3 +30,4 @@ pub use record::Record;
 pub use region::{Region, Regions, Resync, Role};
 pub use removal::{is_automatic, mark_automatic};
 pub use sender::{Backfill, Sender, is_replicated};
+pub use write_id::{SeenWrites, WriteId};

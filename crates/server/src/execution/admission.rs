@@ -180,8 +180,12 @@ impl Admission {
                 self.region_refusal = self.region_refusal.or(Some(REGION_TOO_STALE));
                 self.read_refusal = self.read_refusal.or(self.region_refusal);
             }
-        } else if !self.role.is_master() && node.replication.staleness() > staleness_max {
-            self.read_refusal = self.read_refusal.or(Some(MAX_STALENESS_EXCEEDED));
+        } else if !self.role.is_master() {
+            // The data belong to a region whose role is not known here. It may be the follower.
+            let is_age_unknown = self.gate.mode() == Mode::Off && node.regions.is_counting();
+            if is_age_unknown || node.replication.staleness() > staleness_max {
+                self.read_refusal = self.read_refusal.or(Some(MAX_STALENESS_EXCEEDED));
+            }
         }
     }
 

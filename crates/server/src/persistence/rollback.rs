@@ -115,6 +115,11 @@ impl RollbackWriter {
 
     /// Adds a command or a transaction of a replication stream.
     pub(crate) fn add(&mut self, unit: &Unit<'_>) -> io::Result<()> {
+        self.add_annotated(unit, "")
+    }
+
+    /// Like `add`, after an annotation line.
+    pub(crate) fn add_annotated(&mut self, unit: &Unit<'_>, annotation: &str) -> io::Result<()> {
         if unit.is_control {
             return Ok(());
         }
@@ -124,7 +129,7 @@ impl RollbackWriter {
         if commands().next().is_none() {
             return Ok(());
         }
-        let (mut bytes, is_transaction) = (Vec::new(), commands().count() > 1);
+        let (mut bytes, is_transaction) = (Vec::from(annotation), commands().count() > 1);
         if self.move_filter.as_ref().is_some_and(|filter| filter.matches(unit)) {
             bytes.extend_from_slice(SLOT_MOVE_MARK);
         }

@@ -315,12 +315,12 @@ pub(crate) async fn switch(node: &Arc<Node>, by: String, force: bool) -> anyhow:
             .keys()
             .next()
             .or(error.as_ref())
-            .map_or(String::new(), |why| format!(" ({why})"));
+            .map_or("it lags, or slots are moving; try again later", String::as_str);
         ensure!(
             force
                 || (progress.streaming == *slots
                     && lag_ms.is_some_and(|lag| lag <= SWITCH_LAG_MS_MAX)),
-            "{shard} has not caught up with the primary{why}"
+            "{shard} has not caught up with the primary ({why})"
         );
     }
     // With diverged slots, the operator has chosen this region's data over the primary's.

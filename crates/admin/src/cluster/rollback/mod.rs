@@ -22,15 +22,15 @@ use super::recover::note;
 use super::recover::survey::{self, Unreachable, call};
 use crate::access::Access;
 use crate::client::Client;
-use replay::Format;
+use replay::{Format, Summary};
 use router::Router;
 
 /// The options of `rollback`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Rollback {
-    /// Replay a file on the current masters: its name, HOST:PORT/NAME, or a local path
-    #[arg(long, value_name = "FILE", group = "action")]
-    replay: Option<String>,
+    /// Replay files on the current masters: each a name, HOST:PORT/NAME, or a local path
+    #[arg(long, value_name = "FILE", group = "action", num_args = 1..)]
+    replay: Vec<String>,
     /// Delete a file from its node: its name, or HOST:PORT/NAME
     #[arg(long, value_name = "NAME", group = "action")]
     delete: Option<String>,
@@ -69,8 +69,8 @@ pub(crate) fn rollback(access: &Access, options: &Rollback) -> anyhow::Result<()
         access.has_seeds(),
         "no cluster specified: pass one of its nodes with --cluster HOST:PORT"
     );
-    if let Some(name) = &options.replay {
-        return replay_file(access, name, options);
+    if !options.replay.is_empty() {
+        return replay_files(access, options);
     }
     let listing = Listing::fetch(access)?;
     if let Some(name) = &options.delete {
@@ -161,31 +161,52 @@ fn list(access: &Access, address: &str) -> anyhow::Result<(String, Vec<RollbackF
     Ok((field(&info, "run_id").unwrap_or(address).to_owned(), files))
 }
 
-fn replay_file(access: &Access, name: &str, options: &Rollback) -> anyhow::Result<()> {
-    let remote = match Path::new(name).is_file() {
-        true => None,
-        false => {
-            let listing =
-                Listing::fetch(access).with_context(|| format!("'{name}' is not a local file"))?;
-            Some(listing.find(name)?.clone())
+/// A file to replay.
+struct Source<'a> {
+    name: &'a str,
+    /// `None` for a local path.
+    remote: Option<RollbackFile>,
+}
+
+impl<'a> Source<'a> {
+    fn find(access: &Access, name: &'a str) -> anyhow::Result<Source<'a>> {
+        if Path::new(name).is_file() {
+            return Ok(Source { name, remote: None });
         }
-    };
-    let format = Format::from_name(name)?;
-    let open = || -> anyhow::Result<Box<dyn Read>> {
-        Ok(match &remote {
+        let listing =
+            Listing::fetch(access).with_context(|| format!("'{name}' is not a local file"))?;
+        Ok(Source { name, remote: Some(listing.find(name)?.clone()) })
+    }
+
+    fn open(&self, access: &Access) -> anyhow::Result<Box<dyn Read>> {
+        let name = self.name;
+        Ok(match &self.remote {
             None => Box::new(File::open(name).with_context(|| format!("cannot open {name}"))?),
             Some(RollbackFile { node, name, .. }) => {
                 let (client, name) = (access.connect(node)?, name.clone());
                 Box::new(Download { client, name, offset: 0, chunk: Cursor::default() })
             }
         })
-    };
+    }
+}
+
+fn replay_files(access: &Access, options: &Rollback) -> anyhow::Result<()> {
+    let sources = options.replay.iter().map(|name| Source::find(access, name));
+    let sources = sources.collect::<anyhow::Result<Vec<_>>>()?;
+    let (format, mut summary) = (Format::from_name(sources[0].name)?, Summary::default());
     // Check first, so that a damaged file is never partly applied.
-    let mut summary = replay::check(format, open()?)
-        .with_context(|| format!("{name} cannot be replayed, and nothing was sent"))?;
+    for source @ Source { name, .. } in &sources {
+        ensure!(Format::from_name(name)? == format, "replay .aof and .rdb files separately");
+        replay::check(format, source.open(access)?, &mut summary)
+            .with_context(|| format!("{name} cannot be replayed, and nothing was sent"))?;
+    }
     if !options.dry_run {
-        let mut router = Router::new(destination(access, remote.as_ref())?)?;
-        summary = replay::replay(format, open()?, &mut router, options.replace)?;
+        summary = Summary::default();
+        for source in &sources {
+            let mut router = Router::new(destination(access, source.remote.as_ref())?)?;
+            let file = source.open(access)?;
+            replay::replay(format, file, &mut router, options.replace, &mut summary)?;
+        }
     }
     print_line(&match options.json {
         true => serde_json::to_string(&summary)?,

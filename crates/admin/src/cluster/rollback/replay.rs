@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use serde::Serialize;
 use slotward_keyspace::EncodingLimits;
 use slotward_rdb::{Entry, Event, ReadLimits, Reader, dump};
+use slotward_regions::{SeenWrites, WriteId};
 use slotward_replication::{SLOT_MOVE_MARK, StreamLimits, StreamParser};
 use slotward_types::ReplOffset;
 
@@ -51,9 +52,13 @@ pub(super) struct Summary {
     skipped: u64,
     /// Commands that were part of a slot move, which are not replayed either.
     slot_moves: u64,
+    /// Lost writes of a region that an earlier file contains too.
+    duplicates: u64,
     pub(super) failed: u64,
     /// Messages for the first failed and skipped entries.
     messages: Vec<String>,
+    #[serde(skip)]
+    seen: SeenWrites,
 }
 
 impl Summary {
@@ -87,6 +92,7 @@ impl Summary {
             (self.expired, "have expired"),
             (self.skipped, "skipped"),
             (self.slot_moves, "skipped as part of a slot move"),
+            (self.duplicates, "skipped as duplicates from an earlier file"),
             (self.failed, "failed"),
         ] {
             if count > 0 {
@@ -98,13 +104,15 @@ impl Summary {
 }
 
 /// Validates the whole file without sending any request.
-pub(super) fn check(format: Format, source: impl Read) -> anyhow::Result<Summary> {
-    let mut summary = Summary::default();
+pub(super) fn check(
+    format: Format,
+    source: impl Read,
+    summary: &mut Summary,
+) -> anyhow::Result<()> {
     match format {
-        Format::Aof => read_commands(source, &mut summary, |_, _| Ok(())),
-        Format::Rdb => read_keys(source, &mut summary, |_, _, _| Ok(())),
-    }?;
-    Ok(summary)
+        Format::Aof => read_commands(source, summary, |_, _| Ok(())),
+        Format::Rdb => read_keys(source, summary, |_, _, _| Ok(())),
+    }
 }
 
 /// Sends the file to the masters.
@@ -113,21 +121,20 @@ pub(super) fn replay(
     source: impl Read,
     router: &mut Router,
     replace: bool,
-) -> anyhow::Result<Summary> {
-    let mut summary = Summary::default();
+    summary: &mut Summary,
+) -> anyhow::Result<()> {
     let outcome = match format {
         // One at a time: a redirect in a pipeline would change the order.
-        Format::Aof => read_commands(source, &mut summary, |summary, request| {
+        Format::Aof => read_commands(source, summary, |summary, request| {
             summary.record(format, request, router.send(request)?);
             Ok(())
         }),
-        Format::Rdb => restore_keys(source, &mut summary, router, replace),
+        Format::Rdb => restore_keys(source, summary, router, replace),
     };
     outcome.with_context(|| {
         let Summary { applied, failed, .. } = summary;
         format!("the replay stopped after {applied} were applied and {failed} failed")
-    })?;
-    Ok(summary)
+    })
 }
 
 fn read_commands(
@@ -137,7 +144,7 @@ fn read_commands(
 ) -> anyhow::Result<()> {
     let mut parser = StreamParser::new(ReplOffset(0), 0, LIMITS);
     let (mut chunk, mut bytes, mut valid_bytes) = (vec![0; CHUNK_BYTES], 0, 0);
-    let mut is_slot_move = false;
+    let (mut is_slot_move, mut is_duplicate) = (false, false);
     loop {
         let read = source.read(&mut chunk)?;
         if read == 0 {
@@ -158,9 +165,15 @@ fn read_commands(
                 unit.commands().map(|(db, args)| (db, args.iter().collect())).collect();
             if commands.is_empty() {
                 is_slot_move |= unit.bytes() == SLOT_MOVE_MARK;
+                is_duplicate |= WriteId::from_annotation(unit.bytes())
+                    .is_some_and(|id| !summary.seen.insert(id));
                 continue;
             }
             summary.total += 1;
+            if std::mem::take(&mut is_duplicate) {
+                (summary.duplicates, is_slot_move) = (summary.duplicates + 1, false);
+                continue;
+            }
             if std::mem::take(&mut is_slot_move) {
                 summary.slot_moves += 1;
                 continue;
@@ -273,13 +286,16 @@ mod tests {
     #[test]
     fn transactions_count_once_and_flushes_are_skipped() {
         let bytes = log(&["SELECT 0", "SET a 1", "MULTI", "INCR b", "INCR b", "EXEC", "flushall"]);
-        let summary = check(Format::Aof, &bytes[..]).unwrap();
+        let mut summary = Summary::default();
+        check(Format::Aof, &bytes[..], &mut summary).unwrap();
         assert_eq!((summary.total, summary.skipped), (3, 1));
     }
 
     #[test]
     fn damage_is_an_error() {
-        let error = |format, bytes: &[u8]| check(format, bytes).unwrap_err().to_string();
+        let error = |format, bytes: &[u8]| {
+            check(format, bytes, &mut Summary::default()).unwrap_err().to_string()
+        };
         assert!(error(Format::Aof, &log(&["SET a 1", "MULTI", "INCR b"])).ends_with("offset 27"));
         assert!(error(Format::Aof, b"text").contains("damaged"));
         assert!(error(Format::Rdb, b"REDIS0011").contains("cannot be read"));

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use slotward_regions::{Block, Divergence, is_empty_command};
+use slotward_regions::{Block, Divergence, WriteId, is_empty_command};
 use slotward_replication::Unit;
 
 use super::Follower;
@@ -42,7 +42,7 @@ impl Follower {
             for block in blocks.into_blocking_iter() {
                 for entry in block?.entries() {
                     for unit in parser.parse(&[entry])?.iter().filter(|unit| !unit.is_empty()) {
-                        add_unit(out, &unit, &mut last_flush)?;
+                        add_unit(out, &unit, WriteId::of(&entry), &mut last_flush)?;
                     }
                 }
             }
@@ -62,11 +62,12 @@ impl Follower {
 fn add_unit(
     out: &mut RollbackWriter,
     unit: &Unit<'_>,
+    id: WriteId,
     last_flush: &mut Option<Vec<u8>>,
 ) -> std::io::Result<()> {
     if !unit.commands().all(|(_, argv)| is_empty_command(argv)) {
         *last_flush = None;
-        return out.add(unit);
+        return out.add_annotated(unit, &id.to_annotation());
     }
     for target in unit.commands().filter_map(|(_, argv)| argv.get(3)) {
         if last_flush.replace(target.to_vec()).as_deref() != Some(target) {

@@ -7,11 +7,12 @@
 //!
 //! An index only saves reading its segment. Reading a segment stops at the first damaged frame.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::{self, File};
 use std::io::{self, BufReader, Write};
 use std::path::{Path, PathBuf};
 
+use parking_lot::Mutex;
 use slotward_config::Settings;
 use slotward_regions::frame::{self, Codec};
 use slotward_regions::{Backfill, Block};
@@ -74,6 +75,8 @@ pub(crate) fn search(
     backfill: &mut Backfill,
     mut emit: impl FnMut(Block) -> bool,
 ) {
+    /// The damaged segments that have been logged. A stopped slot searches again every 2 s.
+    static REPORTED: Mutex<BTreeSet<i64>> = Mutex::new(BTreeSet::new());
     for (created, _) in list(settings) {
         let open = |extension| File::open(path(settings, created, extension)).map(BufReader::new);
         let has_next = |index: Index| {
@@ -95,7 +98,7 @@ pub(crate) fn search(
                 Err(error) => break error,
             }
         };
-        if error.kind() != io::ErrorKind::UnexpectedEof {
+        if error.kind() != io::ErrorKind::UnexpectedEof && REPORTED.lock().insert(created) {
             tracing::warn!(
                 "skipping the rest of {}: {error}",
                 path(settings, created, "log").display()
