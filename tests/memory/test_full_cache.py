@@ -124,3 +124,31 @@ def test_a_query_evicts_nothing(start_node, steps):
     node.call("CONFIG", "SET", "maxmemory", used(node) + 4 * MIB)
     run_all(node, [("FT.AGGREGATE", "i", "*", "TIMEOUT", 0, *steps.split())] * 5)
     assert node.call("DBSIZE") == 20_000
+
+
+def test_a_limit_set_while_an_index_catches_up_keeps_the_keys_that_fit(start_node):
+    node, draw = start_node(*CACHE), random.Random(1)
+    node.call("FT.CREATE", "i", "SCHEMA", "f", "TEXT")
+    commands = [("HSET", n, "f", draw.randbytes(80).hex(" ", 4)) for n in range(10_000)]
+    run_all(node, [("MULTI",), *commands, ("EXEC",), ("CONFIG", "SET", "maxmemory", "24mb")])
+    eventually(lambda: indexed(node) == node.call("DBSIZE") < 10_000 and used(node) < 25 * MIB, "the limit", 120)
+    assert node.call("DBSIZE") > 2000
+
+
+@pytest.mark.parametrize("commands", [
+    lambda: [("EVAL", f"return #'{n}{'x' * 200_000}'", 0) for n in range(200)],
+    lambda: [("CLIENT", "TRACKING", "ON"), *(("GET", f"{n:0>20000}") for n in range(1500))]], ids=["EVAL", "tracking"])
+def test_server_side_caches_leave_room_for_keys(start_node, commands):
+    node = start_node(*CACHE, "--maxmemory", "24mb")
+    run_all(node, [("SET", n, "x" * 1000) for n in range(10_000)])
+    client = Connection(node.port)
+    for command in commands():
+        client.call(*command)
+    assert node.call("DBSIZE") == 10_000
+
+
+def test_flushed_scripts_release_their_memory(start_node):
+    node = start_node()
+    empty = used(node)
+    run_all(node, [*(("EVAL", f"return #'{n}{'x' * 200_000}'", 0) for n in range(100)), ("SCRIPT", "FLUSH")])
+    eventually(lambda: used(node) < empty + 3 * MIB, "the memory to return")

@@ -69,6 +69,17 @@ def test_huge_values_and_replies_are_refused(start_node):
     assert b"of parameters" in client.call("FT.SEARCH", "i", "@f:{$a} " * 900, "PARAMS", 2, "a", BIG, "DIALECT", 2)
 
 
+def test_commands_that_expand_compact_collections_are_refused(start_node):
+    node = start_node("--maxmemory", "12mb")
+    run_all(node, [("RPUSH", "list", *range(1000))] * 200)
+    run_all(node, [("SADD", "set", *range(first, first + 1000)) for first in range(0, 320_000, 1000)])
+    client = Connection(node.port)
+    for command in [("SORT", "list", "LIMIT", 0, 1), ("SORT", "list", "BY", "nosort", "STORE", "new"),
+                    ("ZUNIONSTORE", "new", 1, "set"), ("ZINTERSTORE", "new", 1, "set"), ("ZDIFF", 1, "set")]:
+        assert b"more than the 12582912 bytes that 'maxmemory'" in client.call(*command), command
+    assert client.call("SORT", "list", "BY", "nosort", "DESC", "LIMIT", 1, 2) == [b"998", b"997"]
+
+
 @pytest.mark.parametrize("script", SCRIPTS)
 def test_scripts_are_limited(start_node, script):
     node = start_node("--maxmemory", "12mb")

@@ -1,6 +1,7 @@
 //! `SORT` and `SORT_RO` for lists, sets and sorted sets.
 
 use std::cmp::Ordering;
+use std::ops::Range;
 
 use slotward_keyspace::{Item, Key, List, Value, ValueRef};
 use slotward_resp::Args;
@@ -113,6 +114,9 @@ fn key_pattern_option(argv: Args<'_>) -> Option<&'static str> {
     None
 }
 
+/// The working memory for an element, apart from its text.
+const ELEMENT_BYTES: u64 = 80;
+
 #[derive(Debug, Default)]
 struct Options<'a> {
     by: Option<&'a [u8]>,
@@ -161,7 +165,7 @@ impl<'a> Options<'a> {
         self.by.is_some_and(|pattern| !pattern.contains(&b'*'))
     }
 
-    fn range(&self, len: usize) -> std::ops::Range<usize> {
+    fn range(&self, len: usize) -> Range<usize> {
         let Some((offset, count)) = self.limit else { return 0..len };
         let start = usize::try_from(offset.max(0)).unwrap_or(len).min(len);
         match usize::try_from(count) {
@@ -183,24 +187,34 @@ fn sort_ro(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 fn sort_by(call: &mut Call<'_>, options: &Options<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
-    let (mut elements, is_set) = elements(call, &key)?;
-    if !options.is_unsorted() {
-        sort_elements(call, &key, options, &mut elements)?;
-    } else if is_set && (options.store.is_some() || call.effects.is_scripted()) {
-        // Sets are unordered, but replicas must store the same list and scripts rely on a
-        // deterministic order.
-        elements.sort_unstable();
+    let source = call.db.value(&key);
+    let (len, is_set) = source_len(source)?;
+    // Sets are unordered, but replicas must store the same list and scripts rely on a deterministic
+    // order.
+    let orders_set = is_set && (options.store.is_some() || call.effects.is_scripted());
+    let wanted = options.range(len);
+    let (copied, wanted) = match (options.is_unsorted() && !orders_set, options.descending) {
+        (false, _) => (0..len, wanted),
+        (true, false) => (wanted.clone(), 0..wanted.len()),
+        (true, true) => (len - wanted.end..len - wanted.start, 0..wanted.len()),
+    };
+    call.settings.memory_limit.check_items(copied.len() as u64, ELEMENT_BYTES)?;
+    let mut elements = elements(source, copied);
+    if options.is_unsorted() {
+        if orders_set {
+            elements.sort_unstable();
+        }
         if options.descending {
             elements.reverse();
         }
-    } else if options.descending {
-        elements.reverse();
+    } else {
+        sort_elements(call, &key, options, &mut elements)?;
     }
     // The result depends on keys whose slots must be locked first.
     if call.effects.needs_more_slots() {
         return Ok(());
     }
-    let elements = &elements[options.range(elements.len())];
+    let elements = &elements[wanted];
     match options.store {
         Some(index) => {
             let mut output = Vec::with_capacity(elements.len());
@@ -232,17 +246,28 @@ fn reply(
     result
 }
 
-/// Returns the elements and whether the source is a set. Sorted set members are in score order.
-fn elements(call: &mut Call<'_>, key: &Key<'_>) -> Result<(Vec<Vec<u8>>, bool), CmdError> {
-    Ok(match call.db.value(key) {
-        None => (Vec::new(), false),
-        Some(ValueRef::List(list)) => (list.iter().map(Item::to_vec).collect(), false),
-        Some(ValueRef::Set(set)) => (set.iter().map(Item::to_vec).collect(), true),
-        Some(ValueRef::ZSet(zset)) => {
-            (zset.iter().map(|(member, _)| member.to_vec()).collect(), false)
-        }
-        Some(_) => return Err(CmdError::WrongType),
-    })
+/// Returns the number of elements and whether the source is a set.
+fn source_len(source: Option<ValueRef<'_>>) -> Result<(usize, bool), CmdError> {
+    match source {
+        None => Ok((0, false)),
+        Some(ValueRef::List(list)) => Ok((list.len(), false)),
+        Some(ValueRef::Set(set)) => Ok((set.len(), true)),
+        Some(ValueRef::ZSet(zset)) => Ok((zset.len(), false)),
+        Some(_) => Err(CmdError::WrongType),
+    }
+}
+
+/// Copies a range of the elements. Sorted set members are in score order.
+fn elements(source: Option<ValueRef<'_>>, range: Range<usize>) -> Vec<Vec<u8>> {
+    let copy = |items: &mut dyn Iterator<Item = Item<'_>>| {
+        items.skip(range.start).take(range.len()).map(Item::to_vec).collect()
+    };
+    match source {
+        Some(ValueRef::List(list)) => copy(&mut list.iter()),
+        Some(ValueRef::Set(set)) => copy(&mut set.iter()),
+        Some(ValueRef::ZSet(zset)) => copy(&mut zset.iter().map(|(member, _)| member)),
+        _ => Vec::new(),
+    }
 }
 
 /// An element's sort key.

@@ -38,6 +38,8 @@ const STACK_HEADROOM_BYTES: usize = 3 << 20;
 const INSTRUCTIONS_PER_TICK: c_int = 4000;
 /// Minimum number of newly compiled scripts between sweeps for removed ones.
 const SWEEP_INTERVAL: usize = 256;
+/// Compiling this much source causes a sweep sooner.
+const SWEEP_BYTES: usize = 1 << 20;
 /// Memory usage above which a full garbage collection follows a script.
 const GC_THRESHOLD_BYTES: usize = 4 << 20;
 /// Buffers that grew beyond this size are not reused for the next script.
@@ -245,6 +247,8 @@ pub struct Machine {
     lua: ManuallyDrop<Lua>,
     scripts: HashMap<Sha, (Arc<Script>, c_int), foldhash::fast::FixedState>,
     sweep_threshold: usize,
+    /// The source compiled since the last sweep.
+    unswept_bytes: usize,
     /// Loaded functions by library ID.
     libraries: HashMap<u64, LoadedLibrary, foldhash::fast::FixedState>,
     /// Memory usage above which garbage is collected after a script.
@@ -313,6 +317,7 @@ impl Machine {
             lua: ManuallyDrop::new(lua),
             scripts: HashMap::default(),
             sweep_threshold: SWEEP_INTERVAL,
+            unswept_bytes: 0,
             libraries: HashMap::default(),
             gc_threshold: GC_THRESHOLD_BYTES,
             cjson_settings,
@@ -336,7 +341,8 @@ impl Machine {
         if self.compiled(script.sha()).is_some() {
             return Ok(());
         }
-        if self.scripts.len() >= self.sweep_threshold {
+        self.unswept_bytes += script.text().len();
+        if self.scripts.len() >= self.sweep_threshold || self.unswept_bytes > SWEEP_BYTES {
             self.sweep();
         }
         // SAFETY: nothing runs in the state.
@@ -403,6 +409,7 @@ impl Machine {
             }
             !script.is_removed()
         });
+        self.unswept_bytes = 0;
         // Keeps the amortized sweep cost per new script constant.
         self.sweep_threshold = self.scripts.len() + SWEEP_INTERVAL.max(self.scripts.len() / 4);
     }

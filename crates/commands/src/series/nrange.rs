@@ -107,6 +107,8 @@ fn rows(call: &mut Call<'_>, reverse: bool) -> Result<(), CmdError> {
     let mut row_iters = Vec::new();
     for ((key, latest), aggregators) in found.iter().zip(&aggregators) {
         let series = call.db.stored_series(key).expect("the series exists");
+        let rows_min = range.query.rows_min(series).min(range.count as u64);
+        call.settings.reply_limit().check_items(rows_min, reply::ROW_BYTES_MIN)?;
         row_iters.push(range.query.rows(series, *latest, aggregators));
     }
     let mut values = Vec::new();

@@ -4,15 +4,14 @@ use std::borrow::Cow;
 
 use foldhash::quality::FixedState;
 use hashbrown::HashMap;
-use slotward_keyspace::{
-    EncodingLimits, Expiring, Item, Key, SetView, SortedSet, ValueRef, ZSetView,
-};
+use slotward_keyspace::{Expiring, Item, Key, SetView, SortedSet, ValueRef, ZSetView};
 use slotward_types::UnixMillis;
 
 use crate::call::Call;
 use crate::error::CmdError;
 use crate::member_ttl::combined_expiry;
 use crate::number::{parse_double, parse_integer};
+use crate::settings::DataSettings;
 use crate::zset::bounds::{members_header, reply_member};
 use crate::zset::range::store;
 
@@ -60,6 +59,9 @@ enum OutputMode {
     Count,
     Store,
 }
+
+/// The least memory that a member of a large sorted set takes.
+const MEMBER_BYTES_MIN: usize = 40;
 
 struct Options {
     weights: Vec<f64>,
@@ -198,7 +200,7 @@ fn run(
     let numkeys_index = if output == OutputMode::Store { 2 } else { 1 };
     let end = inputs_end(call, numkeys_index, name)?;
     let keys: Vec<Key<'_>> = (numkeys_index + 1..end).map(|index| call.key(index)).collect();
-    let (limits, seed) = (&call.settings.limits, call.random.next_u64());
+    let (settings, seed) = (call.settings, call.random.next_u64());
     let parsed = Options::parse(call, end, keys.len(), op, output);
     let (hidden_before, values) = (call.db.hidden_before(), call.db.values(&keys));
     // Type errors take precedence over option errors, as in Redis.
@@ -211,7 +213,7 @@ fn run(
         call.reply.integer(intersection_len(inputs, options.limit) as i64);
         return Ok(());
     }
-    let mut result = combine(&inputs, op, &options, limits, seed);
+    let mut result = combine(&inputs, op, &options, settings, seed)?;
     if output == OutputMode::Store {
         copy_ttls(&inputs, op, &mut result);
         let target = call.key(1);
@@ -243,9 +245,10 @@ fn combine(
     inputs: &[Input<'_>],
     op: SetOp,
     options: &Options,
-    limits: &EncodingLimits,
+    settings: &DataSettings,
     seed: u64,
-) -> SortedSet {
+) -> Result<SortedSet, CmdError> {
+    let (limits, len_max) = (&settings.limits, settings.memory_limit.bytes / MEMBER_BYTES_MIN);
     let mut result = SortedSet::new();
     let mut weighted: Vec<(Input<'_>, f64)> =
         inputs.iter().copied().zip(options.weights.iter().copied()).collect();
@@ -254,12 +257,15 @@ fn combine(
     }
     match op {
         SetOp::Union => {
-            for (score, member) in sorted_union(&weighted, options.aggregate, seed) {
+            let members = sorted_union(&weighted, options.aggregate, len_max, seed);
+            for (score, member) in members.ok_or_else(|| settings.memory_limit.error())? {
                 result.insert(&member, score, limits);
             }
         }
         SetOp::Inter => {
-            let Some(((smallest, weight), rest)) = weighted.split_first() else { return result };
+            let Some(((smallest, weight), rest)) = weighted.split_first() else {
+                return Ok(result);
+            };
             smallest.visit(&mut |item, score| {
                 item.with_bytes(|text| {
                     let first = options.aggregate.weigh(score, *weight);
@@ -271,31 +277,32 @@ fn combine(
                         result.insert(text, score, limits);
                     }
                 });
-                true
+                result.len() <= len_max
             });
         }
         SetOp::Diff => {
-            let Some(((first, _), rest)) = weighted.split_first() else { return result };
+            let Some(((first, _), rest)) = weighted.split_first() else { return Ok(result) };
             first.visit(&mut |item, score| {
                 item.with_bytes(|text| {
                     if rest.iter().all(|(input, _)| input.score(text).is_none()) {
                         result.insert(text, score, limits);
                     }
                 });
-                true
+                result.len() <= len_max
             });
         }
     }
-    result
+    if result.len() <= len_max { Ok(result) } else { Err(settings.memory_limit.error()) }
 }
 
-/// Returns the union in score order. Scores accumulate in a hash map, since a sorted set would
-/// reposition a member on every update.
+/// Returns the union in score order, or `None` if it has over `len_max` members. Scores accumulate
+/// in a hash map, since a sorted set would reposition a member on every update.
 fn sorted_union(
     weighted: &[(Input<'_>, f64)],
     aggregate: Aggregate,
+    len_max: usize,
     seed: u64,
-) -> Vec<(f64, Box<[u8]>)> {
+) -> Option<Vec<(f64, Box<[u8]>)>> {
     let mut scores: HashMap<Box<[u8]>, f64, FixedState> =
         HashMap::with_hasher(FixedState::with_seed(seed));
     for (input, weight) in weighted {
@@ -307,12 +314,15 @@ fn sorted_union(
                     scores.insert(text.into(), score);
                 }
             });
-            true
+            scores.len() <= len_max
         });
+    }
+    if scores.len() > len_max {
+        return None;
     }
     let mut members: Vec<_> = scores.into_iter().map(|(member, score)| (score, member)).collect();
     members.sort_unstable_by(|(a, x), (b, y)| a.total_cmp(b).then_with(|| x.cmp(y)));
-    members
+    Some(members)
 }
 
 fn intersection_len(mut inputs: Vec<Input<'_>>, limit: usize) -> usize {

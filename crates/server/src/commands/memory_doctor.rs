@@ -14,6 +14,8 @@ use crate::services::clients::ClientTotals;
 const SHARE_DIVISOR: u64 = 10;
 /// Minimum size of a reported consumer.
 const BYTES_MIN: u64 = 1 << 20;
+/// The resident memory that code and stacks may take.
+const PROCESS_BYTES: u64 = 32 << 20;
 /// Minimum memory growth since startup for producing a report.
 const GROWTH_BYTES_MIN: u64 = 5 << 20;
 /// More cached scripts than this suggest that values are interpolated into their source.
@@ -29,6 +31,8 @@ const BATCHES_PER_TURN: usize = 16;
 struct MemoryStats {
     usage: memory::Usage,
     peak_bytes: u64,
+    /// The counted memory above `maxmemory`.
+    excess_bytes: u64,
     clients: ClientTotals,
     replica_bytes: u64,
     backlog_bytes: u64,
@@ -50,6 +54,14 @@ struct LargeKey {
 type Finding = (&'static str, fn(&MemoryStats) -> Option<String>);
 
 const FINDINGS: &[Finding] = &[
+    ("Limit", |stats| {
+        stats.is_significant(stats.excess_bytes).then(|| {
+            format!(
+                "Usage exceeds maxmemory by {}. Writes are refused unless maxmemory-policy can evict keys.",
+                human_bytes(stats.excess_bytes)
+            )
+        })
+    }),
     ("Big key", |stats| {
         stats.largest_key.as_ref().map(|key| {
             let name = key.name[..key.name.len().min(100)].escape_ascii();
@@ -111,9 +123,9 @@ const FINDINGS: &[Finding] = &[
     }),
     ("Fragmentation", |stats| {
         let overhead = stats.usage.resident.saturating_sub(stats.usage.allocated);
-        (stats.is_significant(overhead) && overhead > stats.usage.allocated / 5 * 2).then(|| {
+        (overhead > PROCESS_BYTES.max(stats.usage.allocated / 5 * 2)).then(|| {
             format!(
-                "RSS exceeds used memory by {}. MEMORY PURGE releases free pages; the rest is reused for new values.",
+                "RSS exceeds used memory by {}. activedefrag yes compacts the data, and MEMORY PURGE releases free pages.",
                 human_bytes(overhead)
             )
         })
@@ -167,6 +179,10 @@ pub(super) fn doctor<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         let stats = MemoryStats {
             usage,
             peak_bytes: node.memory.peak_bytes.load(Ordering::Relaxed).max(usage.allocated),
+            excess_bytes: match call.live.maxmemory {
+                0 => 0,
+                limit => node.measure_memory().saturating_sub(limit),
+            },
             clients: node.clients.totals(),
             replica_bytes: if has_replicas { node.replica_lag_bytes() } else { 0 },
             backlog_bytes: node.replication.memory_bytes(),
@@ -232,6 +248,7 @@ mod tests {
         MemoryStats {
             usage,
             peak_bytes: 110 * MB,
+            excess_bytes: 0,
             clients: ClientTotals {
                 connections: 10,
                 memory_bytes: MB,
@@ -250,7 +267,8 @@ mod tests {
     #[test]
     fn reports_large_consumers() {
         type Change = fn(&mut MemoryStats);
-        let changes: [(Change, &str, &str); 8] = [
+        let changes: [(Change, &str, &str); 9] = [
+            (|stats| stats.excess_bytes = 20 * MB, "Limit", "by 20.00M"),
             (
                 |stats| {
                     let name = b"a\xffb".to_vec();

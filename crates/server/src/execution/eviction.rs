@@ -64,8 +64,12 @@ pub(super) fn is_enforced(node: &Node) -> bool {
 
 /// Whether memory is so far above its target that eviction must not wait or yield.
 pub(super) fn is_far_above_target(node: &Node, live: &LiveSettings) -> bool {
+    node.memory_counted() > overshoot_limit(node, live)
+}
+
+fn overshoot_limit(node: &Node, live: &LiveSettings) -> u64 {
     let target = node.memory_target(live.maxmemory);
-    node.memory_counted() > target + (target / OVERSHOOT_DIVISOR).max(OVERSHOOT_BYTES_MIN)
+    target + (target / OVERSHOOT_DIVISOR).max(OVERSHOOT_BYTES_MIN)
 }
 
 /// Whether an excess may be working memory that is not reported yet. Only writers evict then.
@@ -174,13 +178,16 @@ impl Evictor<'_> {
                 node.search.wake();
             }
             if node.lazy_free.pending() > 0 && self.can_wait_for_lazy_free()
-                || is_indexing && !is_far_above_target(node, self.live)
+                || is_indexing && self.can_wait_for_indexes()
             {
                 return MemoryStatus::Waiting;
             }
             // The lazy-free thread may have finished since the last measurement.
             if node.memory_counted() <= goal {
                 return MemoryStatus::Available;
+            }
+            if is_indexing {
+                node.search.record_early_evictions(KEYS_PER_CHECK);
             }
             for _ in 0..KEYS_PER_CHECK {
                 if !(0..MISSES_MAX).any(|_| self.evict_next()) {
@@ -206,6 +213,14 @@ impl Evictor<'_> {
     /// The pending values may be huge, so wait unless the remaining data alone exceed the limit.
     fn can_wait_for_lazy_free(&self) -> bool {
         self.worker.node.keyspace.memory_used() <= self.live.maxmemory
+    }
+
+    /// Most of a document's memory may be in the indexes, which free it later. Ignoring that would
+    /// evict every key.
+    fn can_wait_for_indexes(&self) -> bool {
+        let node = &self.worker.node;
+        let remaining = node.memory_counted().saturating_sub(node.search.pending_release_bytes());
+        remaining.max(node.keyspace.memory_used()) <= overshoot_limit(node, self.live)
     }
 
     fn status_after_misses(&self) -> MemoryStatus {

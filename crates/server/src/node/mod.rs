@@ -528,7 +528,8 @@ impl Node {
         self.keyspace.set_access_rule(eviction::access_rule(config.settings()));
         self.on_memory_settings();
         self.replication.on_settings(config.settings());
-        self.tracking.enforce_limit(config.settings().tracking_table_max_keys);
+        let memory_limit = self.live.load().data.memory_limit;
+        self.tracking.enforce_limit(config.settings().tracking_table_max_keys, memory_limit);
         self.evict_clients();
     }
 

@@ -41,6 +41,8 @@ pub(super) struct IndexMemory {
     garbage_bytes: AtomicU64,
     /// The average garbage that deleting a document leaves.
     garbage_per_key: AtomicU64,
+    /// Keys evicted since the indexes fell behind.
+    early_evictions: AtomicU64,
 }
 
 impl IndexMemory {
@@ -80,10 +82,14 @@ impl Search {
     }
 
     #[inline]
-    fn backlog_bytes(&self) -> u64 {
+    fn bytes_per_key(&self) -> u64 {
         let per_key = self.memory.change_sum.load(Ordering::Relaxed) / AVERAGED_KEYS;
-        let per_key = per_key.max(self.memory.garbage_per_key.load(Ordering::Relaxed));
-        self.inbox.approximate_len() * (per_key + QUEUED_KEY_BYTES)
+        per_key.max(self.memory.garbage_per_key.load(Ordering::Relaxed)) + QUEUED_KEY_BYTES
+    }
+
+    #[inline]
+    fn backlog_bytes(&self) -> u64 {
+        self.inbox.approximate_len() * self.bytes_per_key()
     }
 
     /// Whether writers should wait for the indexer, on a node of this size.
@@ -94,9 +100,24 @@ impl Search {
 
     /// Whether eviction should wait until the indexes have freed the keys evicted so far.
     pub(crate) fn delays_eviction(&self, node_bytes: u64) -> bool {
-        self.backlog_bytes() > node_bytes / BACKLOG_PAUSE_DIVISOR
+        let is_behind = self.backlog_bytes() > node_bytes / BACKLOG_PAUSE_DIVISOR
             || self.memory.garbage_bytes.load(Ordering::Relaxed)
-                > node_bytes / GARBAGE_PAUSE_DIVISOR
+                > node_bytes / GARBAGE_PAUSE_DIVISOR;
+        if !is_behind && self.memory.early_evictions.load(Ordering::Relaxed) > 0 {
+            self.memory.early_evictions.store(0, Ordering::Relaxed);
+        }
+        is_behind
+    }
+
+    /// Records that keys are evicted although the indexes are behind.
+    pub(crate) fn record_early_evictions(&self, count: u32) {
+        self.memory.early_evictions.fetch_add(count.into(), Ordering::Relaxed);
+    }
+
+    /// The index memory that those evictions have yet to free.
+    pub(crate) fn pending_release_bytes(&self) -> u64 {
+        let expected = self.memory.early_evictions.load(Ordering::Relaxed) * self.bytes_per_key();
+        expected.min(self.backlog_bytes() + self.memory.garbage_bytes.load(Ordering::Relaxed))
     }
 
     /// Wakes the indexer for a caller that waits for it.

@@ -330,11 +330,21 @@ fn memory_full(facts: &Facts) -> Vec<RuleHit> {
             reply.number("used_memory").saturating_sub(reply.number("mem_not_counted_for_evict"));
         used.saturating_mul(100).checked_div(reply.number("maxmemory")).unwrap_or(0)
     };
-    // A node with an eviction policy is expected to be full.
-    let refuses = |reply: &Diagnostics| reply.text("maxmemory_policy") == "noeviction";
+    // A node is expected to be full while it has keys to evict.
+    let refuses = |reply: &Diagnostics| {
+        let mut databases = reply.info.iter().filter(|(name, _)| name.starts_with("db"));
+        match reply.text("maxmemory_policy") {
+            policy if policy.starts_with("allkeys-") => databases.next().is_none(),
+            policy if policy.starts_with("volatile-") => {
+                databases.all(|(_, counts)| counts.contains(",expires=0,"))
+            }
+            _ => true,
+        }
+    };
     let full = nodes_matching(facts, |it| refuses(it) && percent(it) >= 95);
     let near = nodes_matching(facts, |it| refuses(it) && (85..95).contains(&percent(it)));
-    let advice = "Raise maxmemory, or add masters: slotward cluster add --master.";
+    let advice = "Raise maxmemory, or add masters: slotward cluster add --master. A volatile-* policy \
+        evicts only keys with a TTL, and repl-backlog-size counts towards the limit.";
     let full = hit_if_any(
         Level::Serious,
         "memory is used up: writes are refused, or will be",

@@ -129,6 +129,11 @@ const FAULTS: &[(&str, Level, Plant)] = &[
     ("disk-full", Level::Serious, |it| set(it, 1, "slotward_disk_free_bytes", 0)),
     ("save-failed", Level::Serious, |it| set(it, 1, "rdb_last_bgsave_status", "err")),
     ("memory-full", Level::Serious, |it| set(it, 1, "used_memory", 3_900_000_000u64)),
+    ("memory-full", Level::Serious, |it| {
+        set(it, 1, "used_memory", 3_900_000_000u64);
+        set(it, 1, "maxmemory_policy", "volatile-lru");
+        set(it, 1, "db0", "keys=9,expires=0,avg_ttl=0");
+    }),
     ("memory-full", Level::Warning, |it| set(it, 1, "used_memory", 3_600_000_000u64)),
     ("memory-promised", Level::Serious, |it| set(it, 1, "total_system_memory", 3_000_000_000u64)),
     ("memory-promised", Level::Serious, |it| {

@@ -81,6 +81,7 @@ impl InterpreterPool {
 
     /// Drops removed scripts from idle interpreters.
     pub(crate) fn collect_garbage(&self, node: &Node) {
+        self.drop_removed_sources();
         for interpreter in self.free.borrow_mut().iter_mut() {
             interpreter.flushes_seen = node.scripts.flushes();
             interpreter.machine.collect_garbage();
@@ -108,9 +109,16 @@ impl InterpreterPool {
 
     /// Caches a script by its source.
     pub(super) fn cache(&self, script: &Arc<Script>) {
+        self.drop_removed_sources();
         let mut source_cache = self.source_cache.borrow_mut();
         source_cache.resize(SOURCE_CACHE_SIZE, None);
         source_cache[self.cache_index(script.text())] = Some(script.clone());
+    }
+
+    fn drop_removed_sources(&self) {
+        for entry in self.source_cache.borrow_mut().iter_mut() {
+            entry.take_if(|script| script.is_removed());
+        }
     }
 
     fn cache_index(&self, text: &[u8]) -> usize {

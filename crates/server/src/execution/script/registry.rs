@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, RwLock};
-use slotward_commands::{Flags, KeyShape, Registry};
+use slotward_commands::{Flags, KeyShape, Registry, SizeLimit};
 use slotward_resp::OwnedArgs;
 use slotward_script::{KeyPositions, Script, Sha};
 use slotward_types::Slot;
@@ -17,6 +17,9 @@ use super::functions::Functions;
 
 /// Maximum number of scripts cached by `EVAL` alone. Eviction is LRU.
 const EVALUATED_MAX: usize = 500;
+/// Their source may take this fraction of the memory limit. The compiled code is several times that.
+const EVALUATED_BYTES_DIVISOR: usize = 32;
+const EVALUATED_BYTES_MIN: usize = 1 << 20;
 
 pub(crate) const BUSY_SCRIPT: &str =
     "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.";
@@ -99,6 +102,20 @@ impl Scripts {
             self.evict_lru(&mut cache);
         }
         cache.evaluated.insert(sha, script.clone());
+    }
+
+    /// Evicts scripts that only `EVAL` has cached, to make room for another of `new_bytes`.
+    pub(super) fn make_room(&self, new_bytes: usize, limit: SizeLimit) {
+        let bytes_max = (limit.bytes / EVALUATED_BYTES_DIVISOR).max(EVALUATED_BYTES_MIN);
+        let mut cache = self.cache.write();
+        if cache.bytes + new_bytes <= bytes_max {
+            return;
+        }
+        let evaluated: usize = cache.evaluated.values().map(|script| script.text().len()).sum();
+        let loaded = cache.bytes - evaluated;
+        while !cache.evaluated.is_empty() && cache.bytes - loaded + new_bytes > bytes_max {
+            self.evict_lru(&mut cache);
+        }
     }
 
     fn evict_lru(&self, cache: &mut ScriptCache) {

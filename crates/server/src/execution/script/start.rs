@@ -328,6 +328,9 @@ pub(super) fn add_script(
     let script = match node.scripts.get(&Sha::of(text)) {
         Some(script) => script,
         None => {
+            if !permanent {
+                node.scripts.make_room(text.len(), node.live.load().data.memory_limit);
+            }
             let registry = node.commands.registry();
             let script = Script::new(text, &|name| key_positions(registry, name));
             Arc::new(script.map_err(|text| format!("ERR {text}"))?)

@@ -31,9 +31,7 @@ impl ExecutionContext<'_> {
                 tracking.invalidate_slot(slot);
             }
         }
-        let keys_max = self.admission.live.settings.tracking_table_max_keys;
-        if keys_max > 0 && tracking.table.keys() as u64 > keys_max {
-            tracking.enforce_limit(keys_max);
-        }
+        let live = &self.admission.live;
+        tracking.enforce_limit(live.settings.tracking_table_max_keys, live.data.memory_limit);
     }
 }

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering, fence};
 
 use parking_lot::RwLock;
+use slotward_commands::SizeLimit;
 use slotward_keyspace::{Keyspace, Listener};
 use slotward_types::Slot;
 
@@ -295,13 +296,18 @@ impl Tracking {
         self.pubsub.push_queue(usize::from(worker)).put(delivery);
     }
 
-    /// Evicts keys until at most `keys_max` remain (0 means unlimited), and sends invalidations to
-    /// their readers.
-    pub(crate) fn enforce_limit(&self, keys_max: u64) {
-        if keys_max == 0 {
+    /// Evicts keys until at most `keys_max` remain (0 means unlimited) and they fit into their share
+    /// of the memory limit. Sends invalidations to their readers.
+    pub(crate) fn enforce_limit(&self, keys_max: u64, memory_limit: SizeLimit) {
+        const MEMORY_DIVISOR: usize = 8;
+        let is_over_limit = || {
+            (1..self.table.keys() as u64).contains(&keys_max)
+                || self.table.bytes() > memory_limit.bytes / MEMORY_DIVISOR
+        };
+        if !is_over_limit() {
             return;
         }
-        while self.table.keys() as u64 > keys_max
+        while is_over_limit()
             && let Some((slot, key, readers)) = self.table.take_any()
         {
             PENDING.with_borrow_mut(|pending| {
@@ -388,9 +394,9 @@ mod tests {
         for key in [b"a", b"b", b"c"] {
             tracking.track_key(slot_of(key), key, &reader);
         }
-        tracking.enforce_limit(0);
+        tracking.enforce_limit(0, SizeLimit::NONE);
         assert_eq!(tracking.keys(), 3, "there is no limit");
-        tracking.enforce_limit(2);
+        tracking.enforce_limit(2, SizeLimit::NONE);
         assert_eq!(tracking.keys(), 2);
         tracking.on_slots_changed(|_| false);
         assert_eq!(tracking.keys(), 0);

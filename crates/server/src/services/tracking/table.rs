@@ -11,6 +11,8 @@ use smallvec::SmallVec;
 const SHARDS: usize = 64;
 /// Reader count per key at which disconnected clients are pruned.
 const PRUNE_THRESHOLD: usize = 32;
+/// The approximate memory of a key, apart from its name.
+const KEY_OVERHEAD_BYTES: usize = 64;
 
 /// IDs of the clients that have read a key.
 pub(super) type Readers = SmallVec<[u64; 2]>;
@@ -24,6 +26,7 @@ pub(super) struct Table {
     shards: Box<[Mutex<Shard>]>,
     keys: AtomicUsize,
     items: AtomicUsize,
+    name_bytes: AtomicUsize,
     /// The next shard to evict a key from.
     eviction_cursor: AtomicUsize,
 }
@@ -34,6 +37,7 @@ impl Default for Table {
             shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
             keys: AtomicUsize::new(0),
             items: AtomicUsize::new(0),
+            name_bytes: AtomicUsize::new(0),
             eviction_cursor: AtomicUsize::new(0),
         }
     }
@@ -52,9 +56,15 @@ impl Table {
         self.items.load(Ordering::Relaxed)
     }
 
-    fn subtract_counts(&self, keys: usize, items: usize) {
-        self.keys.fetch_sub(keys, Ordering::Relaxed);
-        self.items.fetch_sub(items, Ordering::Relaxed);
+    /// The approximate memory usage.
+    pub(super) fn bytes(&self) -> usize {
+        self.name_bytes.load(Ordering::Relaxed) + self.keys() * KEY_OVERHEAD_BYTES
+    }
+
+    fn subtract_key(&self, key: &[u8], readers: &Readers) {
+        self.keys.fetch_sub(1, Ordering::Relaxed);
+        self.items.fetch_sub(readers.len(), Ordering::Relaxed);
+        self.name_bytes.fetch_sub(key.len(), Ordering::Relaxed);
     }
 
     /// Adds a reader. `is_connected` is used to prune other readers; `on_first_key` is called if
@@ -80,12 +90,13 @@ impl Table {
             if readers.len() >= PRUNE_THRESHOLD && readers.len().is_power_of_two() {
                 let before = readers.len();
                 readers.retain(|reader| is_connected(*reader));
-                self.subtract_counts(0, before - readers.len());
+                self.items.fetch_sub(before - readers.len(), Ordering::Relaxed);
             }
             readers.push(reader);
         } else {
             keys.insert(key.into(), Readers::from_slice(&[reader]));
             self.keys.fetch_add(1, Ordering::Relaxed);
+            self.name_bytes.fetch_add(key.len(), Ordering::Relaxed);
         }
         self.items.fetch_add(1, Ordering::Relaxed);
     }
@@ -98,7 +109,7 @@ impl Table {
         if keys.is_empty() {
             shard.remove(&slot);
         }
-        self.subtract_counts(1, readers.len());
+        self.subtract_key(key, &readers);
         Some(readers)
     }
 
@@ -114,7 +125,7 @@ impl Table {
             if keys.is_empty() {
                 shard.remove(&slot);
             }
-            self.subtract_counts(1, readers.len());
+            self.subtract_key(&key, &readers);
             return Some((slot, key, readers));
         }
         None
@@ -123,7 +134,7 @@ impl Table {
     /// Removes all keys of a slot.
     pub(super) fn take_slot(&self, slot: Slot) -> Vec<(Box<[u8]>, Readers)> {
         let keys = self.shard(slot).lock().remove(&slot).unwrap_or_default();
-        self.subtract_counts(keys.len(), keys.values().map(SmallVec::len).sum());
+        keys.iter().for_each(|(key, readers)| self.subtract_key(key, readers));
         keys.into_iter().collect()
     }
 
@@ -147,9 +158,7 @@ impl Table {
     pub(super) fn clear(&self) {
         for shard in &self.shards {
             let shard = std::mem::take(&mut *shard.lock());
-            let keys = shard.values().map(HashMap::len).sum();
-            let items = shard.values().flat_map(HashMap::values).map(SmallVec::len).sum();
-            self.subtract_counts(keys, items);
+            shard.values().flatten().for_each(|(key, readers)| self.subtract_key(key, readers));
         }
     }
 }
