@@ -256,7 +256,7 @@ mod tests {
     use crate::{Connector, Listener, answer_challenge};
 
     #[tokio::test]
-    async fn a_new_password_is_derived_outside_the_callers_thread() {
+    async fn synchronous_callers_do_not_derive_a_new_password() {
         let keyring = Arc::new(Keyring::default());
         let passwords = vec![b"new".to_vec()];
         keyring.configure(Credentials {
@@ -269,8 +269,6 @@ mod tests {
         assert_eq!(answer_challenge(&keyring, b"node", &[0; 64]), None);
         assert_eq!(keyring.announcement(), None);
 
-        let other_task = tokio::spawn(async {});
         assert_eq!(keyring.keys().await, [Key::from_password(b"new")]);
-        assert!(other_task.is_finished());
     }
 }

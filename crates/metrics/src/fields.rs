@@ -170,7 +170,7 @@ pub(crate) static FIELDS: &[Field] = &[
     counter("total_error_replies", "redis_total_error_replies", "Error replies sent."),
     counter("proxy_forwarded_commands", "slotward_proxy_forwarded_commands_total", "Commands that a cluster's proxy ports forwarded."),
     counter("proxy_retries", "slotward_proxy_retries_total", "Times that forwarded commands were sent again."),
-    counter("proxy_failed_requests", "slotward_proxy_failed_requests_total", "Forwarded requests that timed out or lost their reply."),
+    counter("proxy_failed_requests", "slotward_proxy_failed_requests_total", "Forwarded requests or connections that failed."),
     counter("proxy_relayed_bytes", "slotward_proxy_relayed_bytes_total", "Bytes that a non-clustered group's proxy ports relayed."),
     gauge("region_term", "slotward_region_term", "The term of the primary role, which increases with each switch."),
     gauge("region_lag_ms", "slotward_region_lag_seconds", "Upper bound on the age of a follower's data; negative if unknown.").divided_by(1e3),

@@ -4,7 +4,6 @@
 //! in between, two files contain them.
 
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
 
 use crate::Entry;
 
@@ -40,19 +39,38 @@ impl WriteId {
     }
 }
 
-/// The writes read so far. A file has consecutive writes of a slot, so a range is enough.
+/// The writes read so far, as runs of consecutive counts for each slot and era.
 #[derive(Debug, Default)]
-pub struct SeenWrites(BTreeMap<(u16, u64), RangeInclusive<u64>>);
+pub struct SeenWrites(BTreeMap<(u16, u64), BTreeMap<u64, u64>>);
 
 impl SeenWrites {
     /// Records a write. Returns whether it is new.
     pub fn insert(&mut self, WriteId { slot, era, count }: WriteId) -> bool {
-        let Some(seen) = self.0.get_mut(&(slot, era)) else {
-            self.0.insert((slot, era), count..=count);
-            return true;
+        let runs = self.0.entry((slot, era)).or_default();
+        match runs.range_mut(..=count).next_back() {
+            Some((_, last)) if count <= *last => return false,
+            Some((_, last)) if count - 1 == *last => *last = count,
+            _ => _ = runs.insert(count, count),
+        }
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_writes_that_were_read_are_duplicates() {
+        let mut seen = SeenWrites::default();
+        let mut read = |slot, counts: &[u64]| -> Vec<u64> {
+            let id = |count| WriteId { slot, era: 7, count }.to_annotation();
+            let parsed = |count| WriteId::from_annotation(id(count).as_bytes()).unwrap();
+            counts.iter().copied().filter(|count| seen.insert(parsed(*count))).collect()
         };
-        let is_new = !seen.contains(&count);
-        *seen = *seen.start()..=count.max(*seen.end());
-        is_new
+        assert_eq!(read(1, &[3, 4, 8]), [3, 4, 8]);
+        assert_eq!(read(1, &[1, 2, 3, 4, 5, 7, 8, 9]), [1, 2, 5, 7, 9]);
+        assert_eq!(read(1, &[1, 5, 6, 7, 9]), [6]);
+        assert_eq!(read(2, &[3]), [3]);
     }
 }

@@ -280,7 +280,8 @@ fn slot_of_pattern(pattern: &[u8]) -> Option<Slot> {
 fn is_served(call: &NodeCall<'_>, slot: Slot) -> bool {
     let full_coverage = call.live.settings.cluster_require_full_coverage;
     let map = call.node.slot_map.load();
-    map.route(slot, call.conn.readonly, full_coverage) == Route::Serve
+    let replica_reads = call.conn.readonly && !call.node.moves.replica_slots.has_left(&map, slot);
+    map.route(slot, replica_reads, full_coverage) == Route::Serve
 }
 
 fn clusterscan<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {

@@ -138,7 +138,6 @@ async fn find_upstream(
         }
         tries_replica = endpoint == Endpoint::Reader && !tries_replica;
         sleep(delay).await;
-        node.proxy.retries.fetch_add(1, Ordering::Relaxed);
     }
 }
 

@@ -15,6 +15,7 @@ use slotward_replication::{
     BadFrame, Framing, Freshness, Handshake, HandshakeError, HandshakeParams, LinkDecoder, Payload,
     PayloadProgress, StreamError, StreamLimits, StreamParser, SyncGrant,
 };
+use slotward_topology::SlotMarker;
 use slotward_types::{ReplId, ReplOffset};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, interval, timeout};
@@ -275,6 +276,7 @@ impl Follower {
                 out.clear();
             }
             let line = wire.line().await?;
+            self.link().has_answered.fetch_or(line.starts_with(b"+"), Ordering::Relaxed);
             let grant = handshake.on_line(&line, &mut out);
             if handover.is_promoting()
                 && matches!(grant, Ok(Some(_)) | Err(HandshakeError::Refused(_)))
@@ -338,6 +340,8 @@ impl Follower {
         let (node, replication) = (&self.node, &self.node.replication);
         tracing::info!(%id, offset = offset.0, "MASTER <-> REPLICA sync: Loading DB in memory");
         self.link().set_phase(LinkPhase::Syncing);
+        // The new master may belong to another cluster, whose topology versions are unrelated.
+        node.moves.replica_slots.on_marker(SlotMarker::default());
         self.link().received_bytes.store(0, Ordering::Relaxed);
         if let Some((identity, _)) = self.target.members {
             replication.emit_event(NodeEvent::LinkSyncing { epoch: identity.epoch });

@@ -76,6 +76,8 @@ pub(crate) struct MasterLink {
     /// Sequence number of the target in effect. All older links have stopped.
     pub(super) active_version: watch::Sender<u64>,
     phase: AtomicU8,
+    /// Whether the master has accepted a request on the current connection.
+    pub(super) has_answered: AtomicBool,
     /// Monotonic time of the last data from the master.
     last_io_at: AtomicU64,
     /// Monotonic time as of which the data is known to be current.
@@ -107,6 +109,7 @@ impl Default for MasterLink {
             targets: watch::Sender::default(),
             active_version: watch::Sender::default(),
             phase: AtomicU8::new(LinkPhase::None as u8),
+            has_answered: AtomicBool::new(false),
             last_io_at: AtomicU64::new(0),
             fresh_as_of: AtomicU64::new(0),
             down_since: AtomicU64::new(0),
@@ -239,6 +242,9 @@ impl MasterLink {
         }
         if phase == LinkPhase::Up {
             self.up_since.store(clock::boot_now().0, Ordering::Relaxed);
+        }
+        if matches!(phase, LinkPhase::None | LinkPhase::Connect) {
+            self.has_answered.store(false, Ordering::Relaxed);
         }
         self.phase.store(phase as u8, Ordering::Release);
     }

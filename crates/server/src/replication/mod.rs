@@ -388,9 +388,10 @@ impl Replication {
         self.link.target().map(|target| (target.host.clone(), target.port))
     }
 
-    /// As a replica: whether the master has accepted the replication link.
+    /// As a replica: whether the master answers on the replication link, even if the sync is yet to
+    /// start.
     pub(crate) fn is_linked(&self) -> bool {
-        matches!(self.link.phase(), LinkPhase::Syncing | LinkPhase::Up)
+        self.link.has_answered.load(Ordering::Relaxed)
     }
 
     /// Whether this node is, or is becoming, a replica.

@@ -226,6 +226,7 @@ fn benign_states_are_not_reported() {
         ("a full cache", |it| {
             set(it, 1, "used_memory", 3_999_999_999u64);
             set(it, 1, "maxmemory_policy", "allkeys-lru");
+            set(it, 1, "db0", "keys=9,expires=0,avg_ttl=0");
         }),
         ("a cache that saves nothing", |it| {
             all(it, |it, index| {

@@ -325,12 +325,11 @@ pub(super) fn add_script(
     permanent: bool,
     now: UnixMillis,
 ) -> Result<Arc<Script>, String> {
-    let script = match node.scripts.get(&Sha::of(text)) {
+    let cached = node.scripts.get(&Sha::of(text));
+    let needs_room = cached.is_none() && !permanent;
+    let script = match cached {
         Some(script) => script,
         None => {
-            if !permanent {
-                node.scripts.make_room(text.len(), node.live.load().data.memory_limit);
-            }
             let registry = node.commands.registry();
             let script = Script::new(text, &|name| key_positions(registry, name));
             Arc::new(script.map_err(|text| format!("ERR {text}"))?)
@@ -338,6 +337,9 @@ pub(super) fn add_script(
     };
     compile(interpreter, &script)?;
     script.record_use(now.0 as u64 / 1000);
+    if needs_room {
+        node.scripts.make_room(text.len(), node.live.load().data.memory_limit);
+    }
     node.scripts.insert(&script, permanent);
     Ok(script)
 }
