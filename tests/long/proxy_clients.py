@@ -56,7 +56,9 @@ def serving(layout, folder):
 
 def redis_py(report, _layout):
     url = "redis://localhost:6379/0"
-    subprocess.run([PYTHON, "-m", "pytest", "-q", "--tb=short", "--junitxml", report, "-m", f"not ({OTHER_SERVERS})",
+    # Pytest's own tracebacks parse the test's file, which can outlast the suite's timeout and abort the run.
+    subprocess.run([PYTHON, "-m", "pytest", "-q", "--tb=native", "--timeout=300", "--junitxml", report,
+                    "-m", f"not ({OTHER_SERVERS})",
                     "--ignore-glob=*scenario*", "--ignore-glob=*multidb*", "--redis-url", url, "--redis-mod-url", url],
                    cwd=SUITE / "source", capture_output=True,
                    env={**os.environ, "PYTHONPATH": f"{harness.ROOT}/tests", "PYTEST_PLUGINS": "long.proxy_plugin"})
