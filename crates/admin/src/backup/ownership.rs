@@ -91,7 +91,7 @@ mod tests {
 
     #[test]
     fn moving_slot_has_one_source_despite_clock_skew() {
-        let claim = |version, owned| Claim {
+        let claim = |version, owned: &str| Claim {
             offset: version * 10,
             version,
             owned: owned.parse().unwrap(),
