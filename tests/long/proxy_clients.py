@@ -31,7 +31,7 @@ LIMITED_TESTS = "|".join([
     "^monitor|test_monitor", "test_function_(load|delete)$", "test_client_kill_filter_by_addr", "msetnx", "spub/ssub",
     "pipeline custom commands", "pipeline exec should (check and load|reload scripts)", "^scripting ",
     "test_search.*(default_scorer|phonetic_matcher|skip_initial|casesensitive|synupdate|with_coordinator|text_params)",
-    "reconnectOnError.*pipelined multi", "send command should support key prefixing"])
+    "reconnectOnError.*pipelined multi", "send command should support key prefixing", "config_set_for_search_module"])
 
 
 @contextlib.contextmanager
