@@ -12,6 +12,7 @@ from support import harness
 from support.command_table import DEBUG
 from support.harness import HOST, eventually
 from support.proxy import fails, primary, reader, running
+from support.resp import Connection
 from support.shards import SLOT, hand_over, open_slot, replica_of
 
 
@@ -93,24 +94,26 @@ def test_no_request_fails_in_handovers_and_slot_moves(cluster):
     assert sorted(waiter.read()[1] for waiter in waiters) == [b"w", b"x", b"y", b"z"]
 
 
-def test_a_lagging_replica_does_not_report_moved_keys_as_missing(cluster):
+def test_a_replica_that_is_behind_the_topology_redirects_reads_of_moved_slots(cluster):
     source, target = cluster.owner, cluster.other
-    for _ in range(4):
-        replica, writer = replica_of(cluster, source), primary(source)
-        writer.pipeline([["SET", "b", "v"], ["WAIT", 1, 0]])
-        clients = [reader(replica) for _ in range(8)]
-        eventually(lambda: all(client.call("GET", "b") == b"v" for client in clients), "the key")
-        replica.signal(signal.SIGSTOP)
-        try:
-            move_slot(source, target)
-            eventually(lambda: source.call("DBSIZE") == 0, "the deletion")
-            for client in clients:
-                client.send_all([["GET", "b"]] * 200)
-        finally:
-            replica.signal(signal.SIGCONT)
-        assert {client.read() for client in clients for _ in range(200)} == {b"v"}
-        cluster.wait_healthy()
-        source, target = target, source
+    replica, client = replica_of(cluster, source), primary(source)
+    client.check("SET", "b", "v")
+    direct = Connection(replica.port)
+    direct.call("READONLY")
+    eventually(lambda: direct.call("GET", "b") == b"v", "the key")
+    source.call("DEBUG", "REPLICATE", "PING", "slots 1000000;0-9;")
+    eventually(lambda: fails(direct.call("GET", "b"), "MOVED"), "a redirect")
+    assert reader(replica).call("GET", "b") == b"v"
+
+    stream = Connection(source.port)
+    stream.send_all([["SYNC"]])
+    assert any(line.startswith(b"$") for line in stream.file), "the snapshot begins"
+    move_slot(source, target)
+    first = next(line for line in stream.file if line.startswith((b"slots ", b"UNLINK")))
+    stream.close()
+    assert first.startswith(b"slots "), "the master logs its slots before the deletion"
+    move_slot(target, source)
+    eventually(lambda: direct.call("GET", "b") == b"v", "the slot to return")
 
 
 def test_a_pipeline_runs_whole_although_its_client_has_closed(cluster):

@@ -163,7 +163,9 @@ def test_a_replica_without_a_region_role_gives_no_bound(folder, start_node):
     with two_regions(folder, (0, 0), replicas=1, lease=LONG_LEASE) as (east, west):
         east.call("SET", "key", "old")
         replica = next(node for node in west.nodes if node.info("replication")["role"] == "slave")
-        client = Connection(start_node("--replicaof", HOST, replica.port).port)
+        node = start_node("--replicaof", HOST, replica.port)
+        client = Connection(node.port)
         eventually(lambda: client.call("GET", "key") == b"old", "the sync")
+        eventually(lambda: node.info("replication")["slotward_staleness_ms"] < 30_000, "a heartbeat of the master")
         client.call("CLIENT", "MAX-STALENESS", 60_000)
         assert client.call("GET", "key").startswith(b"STALE")
