@@ -167,8 +167,19 @@ fn prepare(node: &Node, reason: &str, label: &str) -> io::Result<Option<(Arc<dyn
     std::fs::create_dir_all(&path)?;
     Folder::new(&settings.dir).sync_dir()?;
     let folder = Folder::new(path);
-    super::snapshot::remove_temp_files(&folder, settings.port)?;
+    remove_leftovers(node, &folder, settings.port)?;
     Ok(Some((Arc::new(folder), format!("{}{suffix}", clock::unix_now().0))))
+}
+
+/// Removes the temporary files of an earlier process, before the first save. Later ones may belong to
+/// a concurrent save.
+fn remove_leftovers(node: &Node, folder: &Folder, port: u16) -> io::Result<()> {
+    let mut is_done = node.rollbacks.has_removed_leftovers.lock();
+    if !*is_done {
+        super::snapshot::remove_temp_files(folder, port)?;
+        *is_done = true;
+    }
+    Ok(())
 }
 
 fn report(node: &Node, name: &str, content: &str) {
