@@ -31,7 +31,7 @@ LIMITED_TESTS = "|".join([
     "^monitor|test_monitor", "test_function_(load|delete)$", "test_client_kill_filter_by_addr", "msetnx", "spub/ssub",
     "pipeline custom commands", "pipeline exec should (check and load|reload scripts)", "^scripting ",
     "test_search.*(default_scorer|phonetic_matcher|skip_initial|casesensitive|synupdate|with_coordinator|text_params)",
-    "reconnectOnError.*pipelined multi", "send command should support key prefixing", "config_set_for_search_module"])
+    "reconnectOnError.*pipelined multi", "send command should support key prefixing"])
 
 
 @contextlib.contextmanager
@@ -57,7 +57,7 @@ def serving(layout, folder):
 def redis_py(report, _layout):
     url = "redis://localhost:6379/0"
     # Pytest's own tracebacks parse the test's file, which can outlast the suite's timeout and abort the run.
-    subprocess.run([PYTHON, "-m", "pytest", "-q", "--tb=native", "--timeout=300", "--junitxml", report,
+    subprocess.run([PYTHON, "-m", "pytest", "-q", "--tb=native", "--junitxml", report,
                     "-m", f"not ({OTHER_SERVERS})",
                     "--ignore-glob=*scenario*", "--ignore-glob=*multidb*", "--redis-url", url, "--redis-mod-url", url],
                    cwd=SUITE / "source", capture_output=True,
