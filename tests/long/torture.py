@@ -32,8 +32,8 @@ VARIANTS = {
     "moves": (Moves, []),
 }
 
-# A run goes on until it has checked so often, but no longer than that.
-ENOUGH, GRACE_S = 2, 300
+# A run continues until it has made this many checks, for at most this long: well below a test's timeout.
+ENOUGH, GRACE_S = 2, 150
 
 
 def torture(minutes, seed, variant, connections, say=lambda line: None, record=False):

@@ -5,6 +5,8 @@ import random
 import re
 import time
 
+from redis.crc import key_slot
+
 from support import harness
 from support.harness import HOST, eventually
 from support.resp import Connection, Error, encode
@@ -17,8 +19,8 @@ TAGS = 40
 BATCHES_PER_TAG = 20
 # What looks like a key gets a tag; that some members do too does no harm.
 KEY = re.compile(r"[a-z]+:?\d+")
-# Slow enough for a move to be under way when it is looked at.
-SLOW = "100kb"
+# Bytes per second: slow enough that a move of any key is still running when it is checked.
+SLOW = 10
 
 
 def tagged(seed):
@@ -84,21 +86,23 @@ class Moves(World):
     def operator(self, server=None):
         return Connection((server or self.random.choice(self.masters)).port, timeout=300)
 
-    def begin_move(self):
-        """Some slots leave a master that has them. Its connection."""
+    def begin_move(self, needs_keys=False):
+        """Moves a random range of slots. With `needs_keys`, the range starts at a slot that has keys."""
         source, target = self.random.sample(self.masters, 2)
+        if needs_keys and not source.call("DBSIZE"):
+            source, target = target, source
         giver = self.operator(source)
-        mine = command(giver, "CLUSTER", "MYID").decode()
-        nodes = command(giver, "CLUSTER", "NODES").decode().splitlines()
-        ranges = next(line for line in nodes if line.startswith(mine)).split()[8:]
-        if ranges:
-            first, _, last = self.random.choice(ranges).partition("-")
-            first, last = int(first), int(last or first)
-            first = self.random.randint(first, last)
-            # It may have begun already, or the other way.
-            giver.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", first, last,
+        ranges = [(first, last) for first, last, owner, *_ in command(giver, "CLUSTER", "SLOTS")
+                  if owner[1] == source.port]
+        if needs_keys:
+            slots = {key_slot(name) for name in keys(giver)}
+            choices = [(slot, last) for slot in sorted(slots) for first, last in ranges if first <= slot <= last]
+        else:
+            choices = [(self.random.randint(first, last), last) for first, last in ranges]
+        if choices:
+            # This fails if the range overlaps a running move.
+            giver.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *self.random.choice(choices),
                        "NODE", command(self.operator(target), "CLUSTER", "MYID"))
-        return giver
 
     def move(self, _):
         self.begin_move()
@@ -121,7 +125,7 @@ class Moves(World):
     def check(self):
         """Nobody writes while a move ends that writers have seen; then all is as it was."""
         self.set_all("CONFIG", "SET", "slot-migration-bytes-per-second", SLOW)
-        self.begin_move()
+        self.begin_move(needs_keys=True)
         time.sleep(self.random.uniform(0, 1))
         self.set_all("CLIENT", "PAUSE", PAUSE_MS, "WRITE")
         try:
