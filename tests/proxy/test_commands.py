@@ -257,6 +257,9 @@ def test_search_cursors_and_settings_work_through_any_entry(cluster, client):
     assert [page[1] for page in pages] == [[b"n", b"%d" % number] for number in range(1, 5)]
     client.check("FT.CONFIG", "SET", "TIMEOUT", 54321)
     assert all(Client(node).call("FT.CONFIG", "GET", "TIMEOUT")[0][1] == b"54321" for node in cluster.nodes)
+    for timeout, node in enumerate(cluster.nodes, 54322):
+        primary(node).check("CONFIG", "SET", "search-timeout", timeout)
+        assert primary(node).call("FT.CONFIG", "GET", "TIMEOUT")[0][1] == b"%d" % timeout
 
 
 def test_a_large_reply_evicts_no_client_of_the_owner(cluster, client):

@@ -54,6 +54,13 @@ impl Request<'_> {
             && self.argv.iter().any(|word| matches!(word, b"$" | b"+"))
     }
 
+    /// Whether the command is `FT.CONFIG GET` or `HELP`. These must show what `CONFIG GET` shows, so
+    /// they run at the entry.
+    fn reads_settings(&self) -> bool {
+        self.argv[0].eq_ignore_ascii_case(b"ft.config")
+            && !self.argv[1].eq_ignore_ascii_case(b"set")
+    }
+
     /// Whether the command may be in flight together with others.
     fn is_pipelined(&self) -> bool {
         matches!(self.policy, Policy::Owner | Policy::Split(_))
@@ -118,6 +125,7 @@ impl ExecutionContext<'_> {
                 || !self.try_local(&request))
             .then(|| self.forward(&request)),
             Policy::AllMasters(merge) => Some(self.broadcast(&request, merge)),
+            Policy::AllNodes if request.reads_settings() => None,
             Policy::AllNodes => Some(self.broadcast(&request, Merge::AllSucceeded)),
             Policy::Wait => Some(self.broadcast(&request, Merge::Min)),
             Policy::Cursor => self.forward_to_cursor(argv),
