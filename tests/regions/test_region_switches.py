@@ -2,6 +2,7 @@
 
 import concurrent.futures
 import itertools
+import time
 
 import pytest
 
@@ -104,6 +105,38 @@ def test_a_switch_is_not_forced_while_a_shard_is_down(folder):
         west.nodes[1].start()
         west.wait_following()
         west.run("switch", "--force")
+
+
+def test_the_old_primary_follows_once_it_can_write_its_loss_report(folder):
+    with two_regions(folder) as (east, west):
+        directory = east.nodes[0].folder / "rollback"
+        directory.write_text("not a directory")
+        with disconnected(east, west):
+            east.write("list", 7, "lost")
+            west.run("switch", "--force")
+        east.wait_problem("cannot save the writes that the primary lacks")
+        # Long enough for several retries.
+        time.sleep(5)
+        assert east.call("LRANGE", "list:0", 0, -1) == [b"lost"]
+        directory.unlink()
+        wait_equal(west, east)
+        assert sorted(commands_in(east.loss_reports())) == [["RPUSH", f"list:{n}", "lost"] for n in range(7)]
+
+
+def test_temporary_rollback_files_are_removed_only_at_the_start(folder):
+    with two_regions(folder, options=("--appendonly", "yes")) as (east, west):
+        node = east.nodes[0]
+        temporary = node.folder / "rollback" / f"temp-{node.port}-999.rdb"
+        temporary.parent.mkdir()
+        temporary.write_text("the file of a concurrent save")
+        with disconnected(east, west):
+            east.write("list", 7, "lost")
+            west.run("switch", "--force")
+        wait_equal(west, east)
+        assert east.loss_reports() and temporary.exists()
+        node.kill()
+        node.start()
+        eventually(lambda: not temporary.exists(), "the file's removal")
 
 
 def test_reports_list_what_clients_sent(folder):

@@ -25,7 +25,7 @@ pub use ledger::{Checkpoint, Ledger, Scope, encode_empty, is_empty_command};
 pub use message::{Histories, Subscription, ToFollower, ToSource};
 #[cfg(feature = "plants")]
 pub use plant::{Plant, plant, planted};
-pub use receiver::{CopyJob, Divergence, LinkId, Receiver, Tenure, UnexpectedUnit};
+pub use receiver::{CopyJob, Divergence, LinkId, Receiver, Tenure, UNSAVED, UnexpectedUnit};
 pub use record::Record;
 pub use region::{Region, Regions, Resync, Role};
 pub use removal::{is_automatic, mark_automatic};

@@ -19,6 +19,8 @@ use crate::status::Progress;
 /// The time after which a stopped slot is tried again.
 const RETRY_DELAY: Millis = Millis(2000);
 pub(crate) const DIVERGED: &str = "the primary lacks writes that this region has: keep them with 'slotward cluster switch --force', or discard them with 'slotward cluster follow --replace'";
+/// The start of the reason for which diverged slots stop if their rollback file cannot be written.
+pub const UNSAVED: &str = "cannot save the writes that the primary lacks";
 
 /// Identifies a connection to a source master. Never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

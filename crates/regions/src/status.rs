@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use slotward_topology::SlotRanges;
 
+use crate::receiver::{DIVERGED, UNSAVED};
 use crate::region::Region;
 
 /// The slots of a follower's master, by state. The others wait for a link.
@@ -21,7 +22,7 @@ pub struct Progress {
 impl Progress {
     /// Whether slots have stopped because the primary lacks their writes.
     pub fn has_diverged(&self) -> bool {
-        self.stopped.contains_key(crate::receiver::DIVERGED)
+        self.stopped.contains_key(DIVERGED)
     }
 
     /// The number of stopped slots.
@@ -94,6 +95,7 @@ impl RegionStatus {
                 && (lag_ms.is_some() || stopped > 0)
                 && progress.copying == 0
                 && !progress.has_diverged()
+                && !progress.stopped.keys().any(|why| why.starts_with(UNSAVED))
         };
         !self.masters.is_empty() && self.masters.iter().all(has_resynced)
     }

@@ -18,11 +18,10 @@ use tokio::sync::oneshot;
 
 use crate::execution::script::{self, Functions};
 use crate::node::Node;
-use crate::persistence::aof;
 use crate::persistence::load::{self, ExpiredKeyPolicy, LoadError, LoadProgress, RdbMetadata};
+use crate::persistence::{aof, rollback, saves, snapshot};
 use crate::platform::clock;
 use crate::services::regions::POSITIONS_AUX;
-use crate::{persistence::saves, persistence::snapshot};
 
 /// Interval between progress log lines.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
@@ -182,11 +181,13 @@ fn remove_temp_files(node: &Node) {
     let snapshots = saves::rdb_location(&settings)
         .and_then(|(folder, _)| snapshot::remove_temp_files(&folder, settings.port));
     let log = if settings.appendonly { aof::remove_temp_files(&settings) } else { Ok(()) };
+    let rollbacks = rollback::remove_temp_files(&settings);
     // The config and ACL files are also written through temporary files.
     let config_files = [&node.config_file, &settings.aclfile];
     let config_files = config_files.into_iter().filter(|file| !file.is_empty());
     let config_files = config_files.map(|file| slotward_system::remove_temp_file(Path::new(file)));
-    for error in [snapshots, log].into_iter().chain(config_files).filter_map(Result::err) {
+    for error in [snapshots, log, rollbacks].into_iter().chain(config_files).filter_map(Result::err)
+    {
         tracing::warn!("cannot remove leftover temporary files: {error}");
     }
 }

@@ -7,6 +7,7 @@ use std::io::{self, BufWriter, Write};
 use std::sync::Arc;
 
 use anyhow::Context;
+use slotward_config::Settings;
 use slotward_keyspace::DbIndex;
 use slotward_persistence::{Disk, Replacement};
 use slotward_replication::{SLOT_MOVE_MARK, Unit};
@@ -166,20 +167,16 @@ fn prepare(node: &Node, reason: &str, label: &str) -> io::Result<Option<(Arc<dyn
     let path = rollback::folder(&settings);
     std::fs::create_dir_all(&path)?;
     Folder::new(&settings.dir).sync_dir()?;
-    let folder = Folder::new(path);
-    remove_leftovers(node, &folder, settings.port)?;
-    Ok(Some((Arc::new(folder), format!("{}{suffix}", clock::unix_now().0))))
+    Ok(Some((Arc::new(Folder::new(path)), format!("{}{suffix}", clock::unix_now().0))))
 }
 
-/// Removes the temporary files of an earlier process, before the first save. Later ones may belong to
-/// a concurrent save.
-fn remove_leftovers(node: &Node, folder: &Folder, port: u16) -> io::Result<()> {
-    let mut is_done = node.rollbacks.has_removed_leftovers.lock();
-    if !*is_done {
-        super::snapshot::remove_temp_files(folder, port)?;
-        *is_done = true;
+/// Removes temporary files left by a crash. Call this only at the start: saves run concurrently.
+pub(super) fn remove_temp_files(settings: &Settings) -> io::Result<()> {
+    let folder = Folder::new(rollback::folder(settings));
+    match super::snapshot::remove_temp_files(&folder, settings.port) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
     }
-    Ok(())
 }
 
 fn report(node: &Node, name: &str, content: &str) {

@@ -36,8 +36,6 @@ pub(crate) struct RollbackFile {
 #[derive(Debug, Default)]
 pub(crate) struct Rollbacks {
     count: AtomicU32,
-    /// Whether the temporary files of an earlier process have been removed.
-    pub(crate) has_removed_leftovers: Mutex<bool>,
     /// Pending cluster history events: time and message.
     pending_reports: Mutex<Vec<(UnixMillis, String)>>,
     /// The last known topology of the epoch that the node's data belongs to. Used to identify

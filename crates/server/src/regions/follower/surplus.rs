@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use slotward_regions::{Block, Divergence, WriteId, is_empty_command};
+use slotward_regions::{Block, Divergence, UNSAVED, WriteId, is_empty_command};
 use slotward_replication::Unit;
 
 use super::Follower;
@@ -18,8 +18,10 @@ impl Follower {
             Ok(()) => self.node.with_ledger(|ledger, _| {
                 self.receiver.borrow_mut().on_saved(&divergence.job, ledger)
             }),
-            Err(error) => self
-                .stop(&divergence.job.slots(|slot| self.node.tenure(slot)), &format!("{error:#}")),
+            Err(error) => {
+                let slots = divergence.job.slots(|slot| self.node.tenure(slot));
+                self.stop(&slots, &format!("{UNSAVED}: {error:#}"));
+            }
         }
     }
 
