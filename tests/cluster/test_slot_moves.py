@@ -6,6 +6,7 @@ import pytest
 import redis
 
 from support.harness import eventually
+from support.resp import Connection
 from cluster.test_reshard import Writers, other_master
 
 
@@ -105,6 +106,32 @@ def test_a_large_value_moves_in_pieces(cluster):
     assert client.hgetall("{a}hash") == {name: str(score) for name, score in members.items()}
     assert client.lrange("{a}list", 0, -1) == list(members)
     assert client.get("{a}string") == "x" * 3_000_000 and client.pttl("{a}string") > 0 and client.ttl("{a}list") > 0
+
+
+def test_writes_continue_while_a_large_value_waits_for_the_target(cluster):
+    source = cluster.master_of("{a}")
+    target = other_master(cluster, source)
+    client = cluster.client()
+    # The copy reaches the slot of {h} first, and stalls there.
+    first, last = client.keyslot("{h}"), client.keyslot("{a}")
+    assert cluster.master_of("{h}") is source and first < last
+    # Values of this size are copied separately from small ones, so a write takes the locks of both.
+    keys, size = [f"{{a}}{number}" for number in range(300)], 70_000
+    source.call("SET", "{h}stalled", "x" * 5_000_000)
+    source.call("MSET", *(word for key in keys for word in (key, "x" * size)))
+    source.call("CONFIG", "SET", "slot-migration-bytes-per-second", 1)
+    try:
+        move(source, target, first, last)
+        eventually(lambda: migrations(source)[0]["keys_done"], "the copy to start")
+        writer = Connection(source.port, timeout=20)
+        for key in keys:
+            assert writer.call("APPEND", key, "y") == size + 1
+        assert migrations(source)[0]["state"] == "migrating"
+    finally:
+        source.call("CONFIG", "SET", "slot-migration-bytes-per-second", 0)
+    has_ended(source)
+    eventually(lambda: cluster.master_of("{a}") is target, "the new owner")
+    assert client.strlen("{h}stalled") == 5_000_000 and set(client.mget(keys)) == {"x" * size + "y"}
 
 
 def test_nobody_sees_what_has_not_arrived(cluster):

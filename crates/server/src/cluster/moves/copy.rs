@@ -115,15 +115,19 @@ impl SnapshotSink for Sink {
 }
 
 impl Sink {
-    /// Sends the buffered commands if there are at least `bytes_min` bytes. Returns false if the
-    /// receiver is gone.
+    /// Sends the large values, and the buffered commands if there are at least `bytes_min` bytes.
+    /// Returns false if the receiver is gone.
+    ///
+    /// **Invariant:** no lock is held during `send_part`. It waits for a worker, which may need the
+    /// sink's locks to execute a write.
     fn send_part(&self, bytes_min: usize, send_part: &mut impl FnMut(Vec<u8>) -> bool) -> bool {
-        for entry in std::mem::take(&mut *self.large_entries.lock()) {
-            if !self.out.lock().append_large(&entry, send_part) {
-                return false;
-            }
+        let large_entries = std::mem::take(&mut *self.large_entries.lock());
+        let mut rest = Commands::default();
+        if !large_entries.into_iter().all(|entry| rest.append_large(&entry, send_part)) {
+            return false;
         }
         let mut out = self.out.lock();
+        out.append(rest);
         let part = if out.bytes.len() >= bytes_min { out.take() } else { Vec::new() };
         drop(out);
         part.is_empty() || send_part(part)
@@ -152,6 +156,13 @@ impl Commands {
         self.bytes.extend_from_slice(commands);
         if commands.starts_with(MULTI_PREFIX) {
             self.db = None;
+        }
+    }
+
+    fn append(&mut self, other: Commands) {
+        if !other.bytes.is_empty() {
+            self.bytes.extend_from_slice(&other.bytes);
+            self.db = other.db;
         }
     }
 
@@ -248,9 +259,12 @@ struct LargeValueWriter<'c, H> {
 
 impl<H: FnMut(Vec<u8>) -> bool> LargeValueWriter<'_, H> {
     fn write_command(&mut self, args: &[&[u8]]) {
+        if !self.is_open {
+            return;
+        }
         self.commands.select(self.db);
         self.commands.command(args);
-        if self.is_open && self.commands.bytes.len() >= PART_BYTES {
+        if self.commands.bytes.len() >= PART_BYTES {
             self.is_open = (self.send_part)(self.commands.take());
         }
     }
