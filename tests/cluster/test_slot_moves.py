@@ -1,12 +1,15 @@
 """Slots that move whole, while clients use them: `CLUSTER MIGRATESLOTS`, `CLUSTER MIGRATION`."""
 
+import contextlib
+import select
 import signal
 
 import pytest
 import redis
 
+from support import harness
 from support.harness import eventually
-from support.resp import Connection
+from support.resp import Connection, Status, encode
 from cluster.test_reshard import Writers, other_master
 
 
@@ -132,6 +135,46 @@ def test_writes_continue_while_a_large_value_waits_for_the_target(cluster):
     has_ended(source)
     eventually(lambda: cluster.master_of("{a}") is target, "the new owner")
     assert client.strlen("{h}stalled") == 5_000_000 and set(client.mget(keys)) == {"x" * size + "y"}
+
+
+def is_paused(node, key):
+    with contextlib.suppress(TimeoutError), contextlib.closing(Connection(node.port, timeout=1)) as reader:
+        reader.call("GET", key)
+        return False
+    return True
+
+
+def test_an_import_that_waits_for_a_paused_export_is_cancelled(folder):
+    lease = ("--lease-ms", 60_000, "--down-after-ms", 70_000)
+    cluster = harness.Cluster(folder, replicas=0, sentinel_options=lease)
+    try:
+        cluster.start()
+        cluster.create()
+        node, target, source = (cluster.master_of(key) for key in "bca")
+        for giver, taker, key, slots in [(node, target, "b", (3300, 3300)), (source, node, "a", (15363, 15495))]:
+            giver.call("SET", key, "x" * 1000)
+            giver.call("CONFIG", "SET", "slot-migration-bytes-per-second", 1)
+            move(giver, taker, *slots)
+            eventually(lambda: migrations(giver)[0]["keys_done"], "the copy to start")
+        # Applying this needs the multi-slot lock, which the pause holds and the snapshot waits for.
+        script = "#!lua flags=allow-cross-slot-keys\nredis.call('SET', 'a', 1) redis.call('SET', 'e', 1)"
+        source.call("EVAL", script, 0)
+        for sentinel in cluster.sentinels:
+            sentinel.signal(signal.SIGSTOP)
+        node.call("CONFIG", "SET", "slot-migration-bytes-per-second", 0)
+        eventually(lambda: is_paused(node, "b"), "the pause")
+        saver = Connection(node.port)
+        saver.send(encode(["SAVE"]))
+        assert not select.select([saver.socket], [], [], 1)[0], "the snapshot waits for the pause"
+        source.call("CONFIG", "SET", "slot-migration-bytes-per-second", 0)
+        eventually(lambda: "timed out while an outgoing move is paused" in node.log, "the import to fail")
+        for sentinel in cluster.sentinels:
+            sentinel.signal(signal.SIGCONT)
+        assert saver.read() == Status(b"OK")
+        has_ended(source, "cancelled")
+        assert cluster.client().mget_nonatomic("a", "e", "b") == ["1", "1", "x" * 1000]
+    finally:
+        cluster.kill()
 
 
 def test_nobody_sees_what_has_not_arrived(cluster):

@@ -1,10 +1,12 @@
 """What a stop, a file or another server's stream must not lose or change in silence."""
 
+import concurrent.futures
 import contextlib
 import pathlib
 import signal
 import socket
 import threading
+import time
 
 import pytest
 import redis
@@ -195,6 +197,27 @@ class Master(threading.Thread):
                     link.sendall(self.commands)
                 elif words[:2] != [b"REPLCONF", b"ACK"]:
                     link.sendall(b"+OK\r\n")
+
+
+@pytest.mark.parametrize("deletion", ["TRIMSLOTS RANGES 2 0 9 15490 15499", "CLUSTER FLUSHSLOT 15495"])
+def test_a_replica_deletes_a_slot_that_its_clients_contend_for(start_node, deletion):
+    replica = start_node("--io-threads", 4)
+    master = Master(["SETRANGE a 1000000 x", "SET b 1", deletion] * 100 + ["SET end 1"])
+
+    def read():
+        reader, deadline = Connection(replica.port, timeout=20), time.monotonic() + 120
+        while reader.call("EXISTS", "end") != 1:
+            assert time.monotonic() < deadline, "the readers starve the replication stream"
+            reader.send(encode(["BITCOUNT", "a"]) * 16)
+            for _ in range(16):
+                reader.read()
+
+    with concurrent.futures.ThreadPoolExecutor(8) as pool:
+        readers = [pool.submit(read) for _ in range(8)]
+        replica.call("REPLICAOF", HOST, master.port)
+        for reader in readers:
+            reader.result()
+    assert sorted(replica.call("KEYS", "*")) == ["b", "end"]
 
 
 @pytest.mark.parametrize("why, commands, words", [

@@ -21,8 +21,10 @@ use crate::keyspace::Keyspace;
 const LOCKED: u8 = 1;
 /// The slot has a wait queue. Changes only under the queue's mutex.
 const QUEUED: u8 = 2;
-/// Granted but not yet claimed. A [`BorrowedSlot`] may take the slot temporarily in this state.
+/// Granted but not yet claimed.
 const GRANTED: u8 = 4;
+/// Replaces `GRANTED` while a barrier action holds the slot. Unlocking restores the grant.
+const BORROWED: u8 = 8;
 
 /// Queues are spread over this many mutexes.
 const QUEUE_SHARDS: usize = 64;
@@ -55,6 +57,18 @@ impl LockByte {
     /// Whether a waiter is queued (as opposed to spinning).
     pub(crate) fn has_queue(&self) -> bool {
         self.0.load(Ordering::Relaxed) & QUEUED != 0
+    }
+
+    /// Takes the lock if it has an unclaimed grant.
+    fn try_borrow(&self) -> bool {
+        let borrow = |state| (state & GRANTED != 0).then_some(state ^ (GRANTED | BORROWED));
+        self.0.fetch_update(Ordering::Acquire, Ordering::Relaxed, borrow).is_ok()
+    }
+
+    /// Restores the grant if the lock is borrowed.
+    fn try_return(&self) -> bool {
+        let restore = |state| (state & BORROWED != 0).then_some(state ^ (GRANTED | BORROWED));
+        self.0.fetch_update(Ordering::Release, Ordering::Relaxed, restore).is_ok()
     }
 
     /// Claims a granted lock.
@@ -125,6 +139,9 @@ impl WaitQueues {
     /// Slow path of unlocking: grants the slot to the first waiter, if any.
     #[cold]
     fn hand_over(&self, slot: Slot, lock: &LockByte) {
+        if lock.try_return() {
+            return;
+        }
         let mut queue = self.shard(slot).lock();
         let Some(waiters) = queue.get_mut(&slot) else {
             // The last waiter cancelled after the caller's check.
@@ -224,48 +241,27 @@ impl Keyspace {
         }
     }
 
-    /// Takes a slot under the worker barrier, even if it has an unclaimed grant: the grantee's
-    /// worker is stopped at the barrier.
-    pub(crate) fn borrow_slot(&self, slot: Slot) -> BorrowedSlot<'_> {
+    /// Like `try_lock`, for an action under the worker barrier. It also takes a slot with an
+    /// unclaimed grant, whose grantee is stopped at the barrier.
+    pub fn try_borrow_slot(&self, slot: Slot) -> Option<SlotGuard<'_>> {
         let lock = self.lock_byte(slot);
-        for spins in 0u64.. {
-            let state = lock.0.load(Ordering::Relaxed);
-            if state == 0 && lock.try_acquire() {
-                return BorrowedSlot { keyspace: self, slot, granted: false };
+        (lock.try_acquire() || lock.try_borrow()).then(|| SlotGuard { keyspace: self, slot })
+    }
+
+    /// Like `try_borrow_slot`, but waits for a holder that is not a worker, such as the snapshot
+    /// thread.
+    pub(crate) fn borrow_slot(&self, slot: Slot) -> SlotGuard<'_> {
+        let mut spins = 0;
+        loop {
+            if let Some(guard) = self.try_borrow_slot(slot) {
+                return guard;
             }
-            let borrowed = state & !GRANTED;
-            if state & GRANTED != 0
-                && lock
-                    .0
-                    .compare_exchange(state, borrowed, Ordering::Acquire, Ordering::Relaxed)
-                    .is_ok()
-            {
-                return BorrowedSlot { keyspace: self, slot, granted: true };
-            }
-            // A non-worker thread, such as the snapshot thread, holds the slot and will release it
-            // soon.
-            if spins > SPINS as u64 {
+            if spins < SPINS {
+                spins += 1;
+                std::hint::spin_loop();
+            } else {
                 std::thread::yield_now();
             }
-            std::hint::spin_loop();
-        }
-        unreachable!("the loop above only ends by returning")
-    }
-}
-
-/// A slot taken for an action under the worker barrier.
-pub(crate) struct BorrowedSlot<'a> {
-    keyspace: &'a Keyspace,
-    slot: Slot,
-    granted: bool,
-}
-
-impl Drop for BorrowedSlot<'_> {
-    fn drop(&mut self) {
-        if self.granted {
-            self.keyspace.lock_byte(self.slot).0.fetch_or(GRANTED, Ordering::Release);
-        } else {
-            self.keyspace.unlock(self.slot);
         }
     }
 }

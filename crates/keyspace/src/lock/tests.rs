@@ -104,6 +104,9 @@ fn a_granted_slot_can_be_borrowed_under_the_barrier() {
     assert!(poll(&mut wait, &count).is_none());
     drop(held);
     drop(keyspace.borrow_slot(slot(5)));
+    let borrowed = keyspace.try_borrow_slot(slot(5)).expect("the grant is unclaimed");
+    assert!(keyspace.try_borrow_slot(slot(5)).is_none(), "it is held");
+    drop(borrowed);
     assert!(keyspace.try_lock(slot(5)).is_none(), "it is still granted");
     drop(poll(&mut wait, &count).expect("granted"));
     drop(keyspace.borrow_slot(slot(5)));

@@ -1,11 +1,11 @@
 //! The commands that Redis and Valkey write to their AOFs and replicas when they move slots.
 
 use slotward_commands::{Arg, CmdError, Command, Flags, Group};
-use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Locked};
-use slotward_topology::SlotRanges;
+use slotward_keyspace::{Db, DbIndex, ExpiryPolicy};
 use slotward_types::Slot;
 
 use super::{ADMIN, row};
+use crate::execution::apply::deleted_slots;
 use crate::execution::call::{CommandResult, Handler, NodeCall, NodeCommand};
 use crate::services::clients::mark;
 
@@ -27,7 +27,7 @@ pub(super) const COMMANDS: &[NodeCommand] = &[NodeCommand::new(
             "Deletes the keys of slots. Accepted only from a master or an AOF.",
         )
     },
-    Handler::Exclusive(trimslots),
+    Handler::Exclusive(delete_slots),
 )];
 
 pub(super) const FLUSHSLOT: NodeCommand = NodeCommand::new(
@@ -42,7 +42,7 @@ pub(super) const FLUSHSLOT: NodeCommand = NodeCommand::new(
             "Deletes the keys of a slot. Accepted only from a master or an AOF.",
         )
     },
-    Handler::Exclusive(flushslot),
+    Handler::Exclusive(delete_slots),
 );
 
 // The imported keys, and their deletion after a failed import, arrive as ordinary commands.
@@ -68,46 +68,23 @@ pub(super) fn require_replay(call: &mut NodeCall<'_>) -> CommandResult {
     }
 }
 
-fn trimslots(call: &mut NodeCall<'_>) -> CommandResult {
-    let argc = call.argv.len();
-    if !call.is_word(1, "RANGES") || call.int(2)?.checked_mul(2) != Some(argc as i64 - 3) {
-        return Err(CmdError::Syntax);
-    }
-    delete_slots(call, (3..argc).step_by(2).map(|index| (index, index + 1)))
-}
-
-fn flushslot(call: &mut NodeCall<'_>) -> CommandResult {
-    delete_slots(call, [(2, 2)])
-}
-
-/// `ranges` has the argument indexes of each first and last slot.
-fn delete_slots(
-    call: &mut NodeCall<'_>,
-    ranges: impl IntoIterator<Item = (usize, usize)>,
-) -> CommandResult {
-    const INVALID: CmdError = CmdError::text("ERR Invalid or out of range slot");
+fn delete_slots(call: &mut NodeCall<'_>) -> CommandResult {
     require_replay(call)?;
-    let (mut slots, number) =
-        (SlotRanges::new(), |index| u16::try_from(call.int(index)?).map_err(|_| INVALID));
-    for (first, last) in ranges {
-        slots.insert_range(number(first)?, number(last)?).map_err(|_| INVALID)?;
-    }
-    let keyspace = call.node.keyspace;
+    let (keyspace, slots) = (call.node.keyspace, deleted_slots(call.argv)?);
     for db in (0..keyspace.databases()).map(DbIndex) {
         let used: Vec<Slot> =
             keyspace.used_slots(db).filter(|slot| slots.contains(*slot)).collect();
-        used.into_iter().for_each(|slot| delete_slot(call, db, slot));
+        used.into_iter().try_for_each(|slot| delete_slot(call, db, slot))?;
     }
     Ok(())
 }
 
-pub(super) fn delete_slot(call: &mut NodeCall<'_>, db: DbIndex, slot: Slot) {
+/// Deletes the keys of a slot that the call holds. Waiting for the slot here could deadlock: it may
+/// have been granted to a client whose worker is stopped at the barrier.
+pub(super) fn delete_slot(call: &mut NodeCall<'_>, db: DbIndex, slot: Slot) -> CommandResult {
     let keyspace = call.node.keyspace;
-    let locked = match call.locked.as_deref_mut().filter(|locked| locked.holds(slot)) {
-        Some(locked) => locked,
-        // Inside the barrier, only background threads hold slots, and only briefly.
-        None => &mut Locked::from(keyspace.lock_blocking(slot)),
-    };
+    let locked = call.locked.as_deref_mut().filter(|locked| locked.holds(slot));
+    let locked = locked.ok_or(CmdError::text("ERR internal error: the slot is not locked"))?;
     let mut view =
         Db::new(keyspace, locked, db, call.now, ExpiryPolicy::Ignore, &call.live.data.limits);
     let (mut names, mut cursor) = (Vec::new(), 0);
@@ -117,7 +94,7 @@ pub(super) fn delete_slot(call: &mut NodeCall<'_>, db: DbIndex, slot: Slot) {
             names.drain(..).filter(|name| view.remove(&keyspace.key(name))).count() as u64,
         );
         if cursor == 0 {
-            return;
+            return Ok(());
         }
     }
 }

@@ -160,7 +160,7 @@ fn empty(call: &mut NodeCall<'_>) -> CommandResult {
         (0..keyspace.databases()).map(DbIndex).filter(|db| only.is_none_or(|only| only == *db))
     {
         if keyspace.is_slot_used(db, slot) {
-            delete_slot(call, db, slot);
+            delete_slot(call, db, slot)?;
         }
     }
     Ok(())

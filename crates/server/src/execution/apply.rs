@@ -1,6 +1,7 @@
 //! Applies the replication stream, using the normal command handlers without admission checks.
 
 mod parallel;
+mod slot_arguments;
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -26,6 +27,7 @@ use crate::platform::clock::{self, Ticks};
 use crate::services::clients::Client;
 
 pub(crate) use parallel::ParallelApplier;
+pub(crate) use slot_arguments::deleted_slots;
 
 /// A replicated command that this node cannot apply, which would make it diverge from its master.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -297,6 +299,12 @@ impl<'w> Applier<'w> {
             return self.apply_with_dynamic_slots(commands, &required.slots, admit, after).await;
         }
         if required.whole_keyspace {
+            // A command with invalid ranges fails when it runs.
+            for deleted in commands.iter().flat_map(|(_, argv)| deleted_slots(*argv)) {
+                required.slots.extend(deleted.slots());
+            }
+            required.slots.sort_unstable();
+            required.slots.dedup();
             let mut after = Some(after);
             return node
                 .barrier

@@ -5,7 +5,7 @@
 //! action holds the lock exclusively, so no task outside the barrier can hold a slot while the
 //! action runs.
 
-use slotward_keyspace::Locked;
+use slotward_keyspace::{Locked, SlotGuard};
 use slotward_types::Slot;
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard};
 
@@ -107,7 +107,7 @@ pub(crate) fn try_lock(node: &Node, slots: &[Slot]) -> Option<(MultiSlotGuard, L
             _guard: node.barrier.multi_slot_lock().clone().try_read_owned().ok()?,
         },
     };
-    Some((multi_slot, try_lock_all(node, slots)?))
+    Some((multi_slot, try_lock_all(slots, |slot| node.keyspace.try_lock(slot))?))
 }
 
 /// Tries to lock slots, given in ascending order, from a barrier action, which already holds the
@@ -117,7 +117,10 @@ pub(crate) fn try_lock(node: &Node, slots: &[Slot]) -> Option<(MultiSlotGuard, L
 /// If no barrier action is running.
 pub(crate) fn try_lock_in_action(node: &Node, slots: &[Slot]) -> Option<Locked<'static>> {
     assert!(node.barrier.is_raised(), "must be called from a barrier action");
-    try_lock_all(node, slots)
+    // A contended slot always has a grant, so waiting until it is free would starve the action.
+    try_lock_all(slots, |slot| {
+        node.keyspace.try_borrow_slot(slot).or_else(|| node.keyspace.try_lock(slot))
+    })
 }
 
 /// Locks slots, given in ascending order, from outside the barrier. This requires the multi-slot
@@ -134,10 +137,13 @@ pub(crate) async fn lock_outside_barrier(
     (multi_slot, locked)
 }
 
-fn try_lock_all(node: &Node, slots: &[Slot]) -> Option<Locked<'static>> {
+fn try_lock_all(
+    slots: &[Slot],
+    try_lock: impl Fn(Slot) -> Option<SlotGuard<'static>>,
+) -> Option<Locked<'static>> {
     let mut locked = Locked::new();
     for slot in slots {
-        locked.push(node.keyspace.try_lock(*slot)?);
+        locked.push(try_lock(*slot)?);
     }
     Some(locked)
 }

@@ -21,6 +21,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use anyhow::Context;
 use parking_lot::Mutex;
 use slotward_failover::{
     Entry, MoveConfig, MoveEffect, MoveEvent, MoveMachine, MoveOffsets, MoveRecord, Piece, StageKey,
@@ -57,6 +58,8 @@ const TICK: Duration = Duration::from_millis(10);
 const YIELD_PAUSE: Duration = Duration::from_millis(1);
 /// Timeout for the source to lock all slots for the final handoff.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
+/// Timeout for a step of an incoming move while the slots of an outgoing one are paused.
+const PAUSED_STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A message to the slot move task.
 pub(crate) enum Event {
@@ -468,7 +471,7 @@ impl MoveDriver {
                 if !self.staged.contains_key(&key) {
                     return Some(MoveEvent::StageFailed(key.id));
                 }
-                if let Err(error) = self.execute(&commands).await {
+                if let Err(error) = self.limit_wait(self.execute(&commands)).await.flatten() {
                     self.invalidated.insert(key.id);
                     tracing::error!("slot move {}: its copy cannot be stored: {error:#}", key.id);
                     return Some(MoveEvent::StageFailed(key.id));
@@ -479,12 +482,12 @@ impl MoveDriver {
             }
             MoveRecord::Install { key, slots: _ } => self.unstage(key),
             MoveRecord::Drop { key } => {
-                match self.staged.get(&key).cloned() {
-                    Some(slots) if self.have_live_owner(&slots) => {
-                        clear::clear(&self.worker, &slots).await
+                if let Some(slots) = self.staged.get(&key) {
+                    let is_cleared = self.have_live_owner(slots)
+                        && self.limit_wait(clear::clear(&self.worker, slots)).await.is_ok();
+                    if !is_cleared {
+                        self.discard(slots);
                     }
-                    Some(slots) => self.discard(&slots),
-                    None => {}
                 }
                 self.unstage(key);
             }
@@ -518,7 +521,8 @@ impl MoveDriver {
         stranded.remove(&stranded.intersection(&self.node.moves.unserved.lock().to_clear));
         if !stranded.is_empty()
             && !self.staged.contains_key(&key)
-            && let Err(error) = rollback::save_slots(&self.node, &stranded).await
+            && let Err(error) =
+                self.limit_wait(rollback::save_slots(&self.node, &stranded)).await.flatten()
         {
             tracing::error!("slot move {}: the slots hold other keys here: {error:#}", key.id);
             self.invalidated.insert(key.id);
@@ -531,9 +535,23 @@ impl MoveDriver {
             unserved.staged.insert(key.id, slots.clone());
         }
         self.invalidated.remove(&key.id);
-        clear::clear(&self.worker, &slots).await;
+        let cleared = self.limit_wait(clear::clear(&self.worker, &slots)).await;
         self.staged.insert(key, slots);
-        None
+        let error = cleared.err()?;
+        tracing::error!("slot move {}: the slots cannot be cleared: {error:#}", key.id);
+        self.invalidated.insert(key.id);
+        Some(MoveEvent::StageFailed(key.id))
+    }
+
+    /// Runs a step of an incoming move, with a timeout if an outgoing one is paused. Only this task
+    /// can end the pause, and the step may wait for a barrier action that the pause blocks.
+    async fn limit_wait<T>(&self, step: impl Future<Output = T>) -> anyhow::Result<T> {
+        if self.paused.is_empty() {
+            return Ok(step.await);
+        }
+        timeout(PAUSED_STEP_TIMEOUT, step)
+            .await
+            .context("timed out while an outgoing move is paused")
     }
 
     fn unstage(&mut self, key: StageKey) {
