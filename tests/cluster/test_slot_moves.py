@@ -151,11 +151,17 @@ def test_an_import_that_waits_for_a_paused_export_is_cancelled(folder):
         cluster.start()
         cluster.create()
         node, target, source = (cluster.master_of(key) for key in "bca")
-        for giver, taker, key, slots in [(node, target, "b", (3300, 3300)), (source, node, "a", (15363, 15495))]:
+        for giver, key in [(node, "b"), (source, "a")]:
             giver.call("SET", key, "x" * 1000)
             giver.call("CONFIG", "SET", "slot-migration-bytes-per-second", 1)
-            move(giver, taker, *slots)
-            eventually(lambda: migrations(giver)[0]["keys_done"], "the copy to start")
+        # A target refuses the stream of a move that it has not learned of yet.
+        source.signal(signal.SIGSTOP)
+        node.call("CLUSTER", "MIGRATION", "IMPORT", 15363, 15495)
+        eventually(lambda: migrations(node), "the import to be listed")
+        source.signal(signal.SIGCONT)
+        move(node, target, 3300, 3300)
+        for giver in (node, source):
+            eventually(lambda: any(one["keys_done"] for one in migrations(giver)), "the copy to start")
         # Applying this needs the multi-slot lock, which the pause holds and the snapshot waits for.
         script = "#!lua flags=allow-cross-slot-keys\nredis.call('SET', 'a', 1) redis.call('SET', 'e', 1)"
         source.call("EVAL", script, 0)

@@ -242,7 +242,7 @@ impl Keyspace {
     }
 
     /// Like `try_lock`, for an action under the worker barrier. It also takes a slot with an
-    /// unclaimed grant, whose grantee is stopped at the barrier.
+    /// unclaimed grant, which the grantee cannot claim until the guard is dropped.
     pub fn try_borrow_slot(&self, slot: Slot) -> Option<SlotGuard<'_>> {
         let lock = self.lock_byte(slot);
         (lock.try_acquire() || lock.try_borrow()).then(|| SlotGuard { keyspace: self, slot })

@@ -224,7 +224,7 @@ struct MoveDriver {
     staged: BTreeMap<StageKey, SlotRanges>,
     /// The last observed flush count.
     flush_count: u64,
-    /// Copies made incomplete by a flush. They must restart and are never committed.
+    /// Copies that a flush or an error has left incomplete. They are not committed unless they restart.
     invalidated: BTreeSet<MoveId>,
     /// The payload of the piece being processed.
     commands: Vec<u8>,
@@ -317,7 +317,7 @@ impl MoveDriver {
     fn check_flushes(&mut self) {
         let flush_count = self.node.moves.flush_count.load(Ordering::SeqCst);
         if flush_count != std::mem::replace(&mut self.flush_count, flush_count) {
-            self.invalidated = self.staged.keys().map(|key| key.id).collect();
+            self.invalidated.extend(self.staged.keys().map(|key| key.id));
             // This closes the sources' connections.
             self.acks.clear();
         }
