@@ -19,7 +19,7 @@ from long.client_suite import OTHER_SERVERS, SUITE
 from support import harness
 from support.command_table import DEBUG
 from support.harness import HOST
-from support.proxy import primary, running
+from support.proxy import running
 from support.shards import pair
 
 PYTHON = SUITE / "venv/bin/python"
@@ -99,6 +99,10 @@ def test_suite(suite, layout):
             if layout == "group" or not (re.search(LIMITS, error) or re.search(LIMITED_TESTS, name))} == {}
 
 
+def relayed_clients(entry):
+    return {client["id"] for client in entry.client().client_list() if client["laddr"].endswith(f":{entry.proxy_port}")}
+
+
 def test_celery_and_django_survive_a_killed_master(folder):
     with running(harness.PlainGroup(folder)) as group, contextlib.ExitStack() as stack:
         entry = pair(group)[1]
@@ -116,10 +120,11 @@ def test_celery_and_django_survive_a_killed_master(folder):
         for number in range(1, 5):
             master = group.wait_settled()
             if number > 1:
-                probe = primary(entry)
+                earlier = relayed_clients(entry)
+                assert earlier
                 master.kill()
                 # Django does not retry a request that is in flight. The next one precedes the promotion.
-                assert probe.file.read() == b""
+                harness.eventually(lambda: not earlier & relayed_clients(entry), "the old connections to close")
             app.stdin.write(b"go\n")
             assert app.stdout.readline() == b"%d 380\n" % number
             if number > 1:
