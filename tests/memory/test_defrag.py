@@ -47,6 +47,19 @@ def test_memory_returns_to_the_os(start_node, shape):
     assert node.call("DEBUG", "DIGEST") == digest
 
 
+@pytest.mark.parametrize("deletion", ["DEL", "UNLINK"])
+def test_a_pass_releases_cached_blocks_and_empty_pages(start_node, deletion):
+    node = start_node("--save", "")
+    empty = node.info("memory")["allocator_active"]
+    for size in range(8, 120, 8):
+        run_all(node, [("SADD", size, *(f"{n:0{size}}" for n in range(first, first + 500)))
+                       for first in range(0, 40_000, 500)])
+        node.call(deletion, size)
+    node.call("CONFIG", "SET", *DEFRAG)
+    eventually(lambda: defragment_again([node]) or node.info("memory")["allocator_active"] < empty + 2 * MIB,
+               "the pages to be released")
+
+
 def test_maxmemory_bounds_resident_memory_without_activedefrag(start_node):
     node = start_node("--save", "", "--maxmemory-defrag", "no")
     fragment(node, "strings", 40_000)

@@ -20,6 +20,23 @@ pub fn disable_thread_caches() {
     jemalloc::disable_thread_cache();
 }
 
+/// Empties the calling thread's caches. A cached block keeps its whole page allocated.
+pub fn flush_thread_caches() {
+    slab::flush_cache();
+    jemalloc::flush_thread_cache();
+}
+
+/// Returns unused memory to the OS, including the calling thread's caches and the free end of each
+/// page that is being filled. There is such a page for every size class of every arena, and moving
+/// data does not empty it.
+pub fn trim() {
+    slab::flush_cache();
+    slab::trim();
+    // Pages that were just released are in this cache.
+    jemalloc::flush_thread_cache();
+    jemalloc::purge();
+}
+
 /// Returns whether moving this allocation reduces fragmentation. If so, the calling thread's next
 /// allocations come from the same arena.
 ///

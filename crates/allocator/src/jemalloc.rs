@@ -1,7 +1,7 @@
 //! jemalloc's statistics and controls.
 
 use std::cell::Cell;
-use std::ffi::c_uint;
+use std::ffi::{CStr, c_uint};
 use std::ptr::NonNull;
 use std::sync::LazyLock;
 
@@ -68,10 +68,14 @@ pub fn shorten_decay_time() -> Result<(), Error> {
 
 /// Returns all unused pages to the OS.
 pub fn purge() {
-    let (name, null) = (c"arena.4096.purge", std::ptr::null_mut());
-    // SAFETY: this control takes no values. It requires null pointers, which `raw` cannot pass.
-    let status = unsafe { tikv_jemalloc_sys::mallctl(name.as_ptr(), null, null.cast(), null, 0) };
-    assert_eq!(status, 0, "jemalloc rejected {name:?}");
+    assert!(run(c"arena.4096.purge"), "jemalloc cannot purge");
+}
+
+/// Runs a control that takes no values. Returns whether it succeeded.
+fn run(name: &CStr) -> bool {
+    let null = std::ptr::null_mut();
+    // SAFETY: no values are passed. Such controls require null pointers, which `raw` cannot pass.
+    unsafe { tikv_jemalloc_sys::mallctl(name.as_ptr(), null, null.cast(), null, 0) == 0 }
 }
 
 /// The statistics report, without the long per-arena and per-size-class sections.
@@ -84,6 +88,11 @@ pub fn report() -> String {
         Ok(()) => String::from_utf8_lossy(&text).into_owned(),
         Err(error) => format!("Cannot read allocator statistics: {error}"),
     }
+}
+
+pub(crate) fn flush_thread_cache() {
+    // Fails if the thread has no cache.
+    run(c"thread.tcache.flush");
 }
 
 pub(crate) fn disable_thread_cache() {

@@ -13,6 +13,6 @@ pub mod jemalloc;
 mod slab;
 mod usage;
 
-pub use defrag::{disable_thread_caches, prepare_move};
+pub use defrag::{disable_thread_caches, flush_thread_caches, prepare_move, trim};
 pub use global::Allocator;
 pub use usage::{allocated_bytes, thread_allocated_bytes};

@@ -78,6 +78,15 @@ pub(super) unsafe fn put_back(blocks: &mut FreeList, class: SizeClass, count: us
     }
 }
 
+/// Shrinks the page that each bin is filling.
+pub(crate) fn trim() {
+    for bins in &BINS {
+        for (class, bin) in bins.iter().enumerate() {
+            lock(bin).trim(SizeClass(class));
+        }
+    }
+}
+
 // Access to a `Bin` implies holding its lock, which also guards its pages' headers.
 impl Bin {
     const EMPTY: Bin = Bin { first: None, last: None, unused_bytes: 0 };
@@ -113,11 +122,32 @@ impl Bin {
             // Keep the last page, or alternately allocating and freeing one block would thrash
             // pages.
             if page.state().is_unused() && self.first != self.last {
-                self.unlink(page);
-                page.release();
-                self.unused_bytes -= PAGE_BYTES;
+                self.release(page);
             }
         }
+    }
+
+    fn trim(&mut self, class: SizeClass) {
+        // SAFETY: the first page is in this bin's list.
+        unsafe {
+            if let Some(page) = self.first.filter(|page| page.state().is_unused()) {
+                self.release(page);
+            }
+            if let Some(page) = self.first {
+                page.trim(class);
+            }
+        }
+    }
+
+    /// # Safety
+    /// The page must be in this bin's list, and all its blocks must be free.
+    unsafe fn release(&mut self, page: Page) {
+        // SAFETY: guaranteed by the caller.
+        unsafe {
+            self.unlink(page);
+            page.release();
+        }
+        self.unused_bytes -= PAGE_BYTES;
     }
 
     /// # Safety

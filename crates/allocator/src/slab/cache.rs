@@ -102,6 +102,11 @@ pub(crate) fn disable_cache() {
     });
 }
 
+/// Returns the calling thread's cached blocks to their pages.
+pub(crate) fn flush_cache() {
+    CACHE.with(Cache::clear);
+}
+
 /// See [`crate::prepare_move`].
 ///
 /// # Safety

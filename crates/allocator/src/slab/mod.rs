@@ -16,7 +16,8 @@ mod page;
 
 use std::alloc::Layout;
 
-pub(crate) use cache::{allocate, disable_cache, free, prepare_move};
+pub(crate) use arena::trim;
+pub(crate) use cache::{allocate, disable_cache, flush_cache, free, prepare_move};
 
 /// Maximum block size.
 const BYTES_MAX: usize = 128;

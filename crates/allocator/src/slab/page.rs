@@ -6,8 +6,8 @@ use std::ptr::NonNull;
 
 use tikv_jemallocator::Jemalloc;
 
-use super::SizeClass;
 use super::list::FreeList;
+use super::{BYTES_MIN, SizeClass};
 
 /// Small, because a page is released only when all its blocks are free. The header and the backing
 /// allocator's metadata still cost under 1 %.
@@ -29,8 +29,11 @@ const _: () = assert!(size_of::<Header>() <= HEADER_BYTES);
 /// The header fields guarded by the bin's lock.
 pub(super) struct PageState {
     free: FreeList,
-    /// Offset of the page's untouched tail, which needs no physical memory yet.
+    /// Offset of the page's tail, whose blocks are free but not in the list.
     bump_offset: u32,
+    /// End of the resident memory after the last trim; `bump_offset` may have passed it since. A
+    /// new page may be recycled memory, so it counts as fully resident.
+    resident_end: u32,
     used_blocks: u32,
     /// Links in the bin's list of non-full pages.
     pub(super) previous: Option<Page>,
@@ -55,6 +58,7 @@ impl Page {
         let state = PageState {
             free: FreeList::EMPTY,
             bump_offset,
+            resident_end: PAGE_BYTES as u32,
             used_blocks: 0,
             previous: None,
             next: None,
@@ -95,7 +99,7 @@ impl Page {
         }
         state.used_blocks += 1;
         state.free.pop().or_else(|| {
-            // SAFETY: a non-full page with an empty free list has an untouched block.
+            // SAFETY: a non-full page with an empty free list has a block in its tail.
             let block = unsafe { self.0.cast::<u8>().add(state.bump_offset as usize) };
             state.bump_offset += class.bytes() as u32;
             Some(block)
@@ -110,6 +114,52 @@ impl Page {
             let state = self.state();
             state.free.push(block);
             state.used_blocks -= 1;
+        }
+    }
+
+    /// Returns the memory after the last used block to the OS.
+    ///
+    /// # Safety
+    /// As for [`Page::state`]; `class` must be the page's class.
+    pub(super) unsafe fn trim(self, class: SizeClass) {
+        // SAFETY: guaranteed by the caller. The discarded range is within the page and its tail,
+        // which holds no data.
+        unsafe {
+            let os_page_bytes = libc::sysconf(libc::_SC_PAGESIZE) as u32;
+            let state = self.state();
+            let old_end = state.resident_end.max(state.bump_offset);
+            self.extend_tail(state, class);
+            state.resident_end = state.bump_offset.next_multiple_of(os_page_bytes);
+            if state.resident_end < old_end {
+                let start = state.resident_end as usize;
+                // On failure the memory stays resident, which is harmless.
+                libc::madvise(
+                    self.0.byte_add(start).as_ptr().cast(),
+                    PAGE_BYTES - start,
+                    libc::MADV_DONTNEED,
+                );
+            }
+        }
+    }
+
+    /// Moves the free blocks after the last used one from the list to the tail, and sorts the rest
+    /// so that the lowest is used first.
+    ///
+    /// # Safety
+    /// `state` and `class` must be this page's.
+    unsafe fn extend_tail(self, state: &mut PageState, class: SizeClass) {
+        let index_of = |offset: usize| (offset - HEADER_BYTES) / class.bytes();
+        let mut is_free = [false; PAGE_BYTES / BYTES_MIN];
+        while let Some(block) = state.free.pop() {
+            is_free[index_of(block.addr().get() % PAGE_BYTES)] = true;
+        }
+        let is_free = &is_free[..index_of(state.bump_offset as usize)];
+        let kept = is_free.iter().rposition(|is_free| !is_free).map_or(0, |last| last + 1);
+        let offset_of = |index: usize| HEADER_BYTES + index * class.bytes();
+        state.bump_offset = offset_of(kept) as u32;
+        for index in (0..kept).rev().filter(|index| is_free[*index]) {
+            // SAFETY: the block is within the page, and was just taken from the list.
+            unsafe { state.free.push(self.0.cast::<u8>().add(offset_of(index))) };
         }
     }
 

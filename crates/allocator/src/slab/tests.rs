@@ -7,7 +7,7 @@ use std::sync::{Mutex, mpsc};
 
 use super::arena::{ARENAS, unused_bytes};
 use super::page::PAGE_BYTES;
-use super::{BYTES_MAX, SizeClass, allocate, free};
+use super::{BYTES_MAX, SizeClass, allocate, flush_cache, free, trim};
 
 /// Arenas are process-global, and some tests measure their contents.
 static ALONE: Mutex<()> = Mutex::new(());
@@ -122,4 +122,59 @@ fn blocks_can_be_freed_by_another_thread() {
     senders.clear();
     threads.into_iter().for_each(|thread| thread.join().unwrap());
     assert!(unused_bytes() <= before + ARENAS * PAGE_BYTES, "at most one page stays in each arena");
+}
+
+/// Whether the OS page that contains the address is in memory.
+#[cfg(target_arch = "x86_64")]
+fn is_resident(address: usize) -> bool {
+    let (mut state, start) = (0, address & !4095);
+    // SAFETY: one page's state is written to `state`.
+    let status = unsafe { libc::mincore(std::ptr::without_provenance_mut(start), 1, &mut state) };
+    assert_eq!(status, 0);
+    state & 1 == 1
+}
+
+#[test]
+#[cfg(target_arch = "x86_64")]
+fn trim_discards_the_free_end_of_a_page_each_time_it_was_used() {
+    let _alone = ALONE.lock().unwrap();
+    trim();
+    let first = TestBlock::new(102, 2, 1);
+    for _ in 0..2 {
+        let rest: Vec<_> = (0..250).map(|_| TestBlock::new(102, 2, 2)).collect();
+        let last = rest.iter().map(|block| block.0.addr().get()).max().unwrap();
+        assert_eq!(last / PAGE_BYTES, first.0.addr().get() / PAGE_BYTES);
+        drop(rest);
+        flush_cache();
+        assert!(is_resident(last));
+        trim();
+        assert!(!is_resident(last));
+    }
+    drop(first);
+    flush_cache();
+    let before = unused_bytes();
+    trim();
+    assert!(unused_bytes() <= before - PAGE_BYTES, "an empty page is released");
+}
+
+#[test]
+fn blocks_keep_their_contents_while_another_thread_trims() {
+    let _alone = ALONE.lock().unwrap();
+    let user = std::thread::spawn(|| {
+        let (mut kept, mut random) = (Vec::new(), 1usize);
+        for round in 0..600 {
+            let bytes = [8, 30, 128][round % 3];
+            kept.extend((0..round * 7 % 900).map(|number| TestBlock::new(bytes, 2, number as u8)));
+            kept.retain(|_| {
+                random = random.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(1);
+                (random >> 40).is_multiple_of(round % 40 + 1)
+            });
+            flush_cache();
+            trim();
+        }
+    });
+    while !user.is_finished() {
+        trim();
+    }
+    user.join().unwrap();
 }

@@ -100,7 +100,7 @@ fn usage<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 }
 
 fn purge(call: &mut NodeCall<'_>) -> CommandResult {
-    memory::purge();
+    memory::trim();
     call.reply.ok();
     Ok(())
 }

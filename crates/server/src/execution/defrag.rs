@@ -86,6 +86,14 @@ fn run(node: &Node) {
     }
 }
 
+/// Asks the threads that execute commands to empty their allocator caches, which would keep sparse
+/// pages allocated. Does not wait for them.
+fn flush_worker_caches(node: &Node) {
+    let flush = |_| async { slotward_allocator::flush_thread_caches() };
+    (0..node.worker_count()).for_each(|worker| node.spawn_on(worker, flush));
+    node.spawn_on_applier(flush);
+}
+
 fn fragmented(usage: &Usage) -> u64 {
     usage.active.saturating_sub(usage.allocated)
 }
@@ -145,8 +153,9 @@ impl<'n> Pass<'n> {
     fn run(mut self) -> bool {
         let (state, stats) = (&self.node.defrag, &self.node.stats.shared);
         state.started_at.store(clock::boot_now().0, Ordering::Relaxed);
+        flush_worker_caches(self.node);
         let _cancelled = self.visit_all();
-        memory::purge();
+        memory::trim();
         self.publish_counts();
         stats.defrag_ms.fetch_add(state.running_ms(), Ordering::Relaxed);
         state.effort.store(0, Ordering::Relaxed);

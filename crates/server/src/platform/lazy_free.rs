@@ -3,15 +3,31 @@
 use std::any::Any;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
+use std::time::Duration;
 
 use slotward_config::CpuList;
 
 use crate::platform::threads::pin_to_cpus;
 
+/// The idle time after which the thread empties its allocator caches.
+const FLUSH_DELAY: Duration = Duration::from_millis(100);
+
+/// A number of values, and the values.
+type Job = (u64, Box<dyn Any + Send>);
+
+/// Waits for a job. The thread never allocates, so blocks left in its caches would keep their pages
+/// allocated indefinitely.
+fn next_job(receiver: &mpsc::Receiver<Job>) -> Option<Job> {
+    receiver.recv_timeout(FLUSH_DELAY).ok().or_else(|| {
+        slotward_allocator::flush_thread_caches();
+        receiver.recv().ok()
+    })
+}
+
 /// A handle to the lazy-free thread.
 #[derive(Debug, Clone)]
 pub(crate) struct LazyFree {
-    sender: mpsc::Sender<(u64, Box<dyn Any + Send>)>,
+    sender: mpsc::Sender<Job>,
     pending: Arc<AtomicU64>,
     freed: Arc<AtomicU64>,
 }
@@ -19,14 +35,14 @@ pub(crate) struct LazyFree {
 impl LazyFree {
     /// Starts the thread, pinned to the given CPUs. It exits when the last handle is dropped.
     pub(crate) fn start(cpus: CpuList) -> std::io::Result<LazyFree> {
-        let (sender, receiver) = mpsc::channel::<(u64, Box<dyn Any + Send>)>();
+        let (sender, receiver) = mpsc::channel();
         let pending = Arc::new(AtomicU64::new(0));
         let freed = Arc::new(AtomicU64::new(0));
         let counts = (pending.clone(), freed.clone());
         std::thread::Builder::new().name("lazy-free".into()).stack_size(256 << 10).spawn(
             move || {
                 pin_to_cpus(&cpus);
-                for (count, values) in receiver {
+                while let Some((count, values)) = next_job(&receiver) {
                     drop(values);
                     counts.0.fetch_sub(count, Ordering::Relaxed);
                     counts.1.fetch_add(count, Ordering::Relaxed);

@@ -109,6 +109,12 @@ pub(crate) fn purge() {
 }
 
 /// Formats a byte count in human-readable form, as in `INFO`.
+/// Like [`purge`], but also shrinks partly used pages, which takes longer.
+pub(crate) fn trim() {
+    slotward_allocator::trim();
+    *CACHE.lock() = None;
+}
+
 pub(crate) fn human_bytes(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["B", "K", "M", "G", "T"];
     let mut value = bytes as f64;
