@@ -1,4 +1,4 @@
-//! Embeds the commit in the binary, for `slotward --version`.
+//! Embeds the commit in the binary, for `slotward --version`, and selects linker options.
 //!
 //! Only optimised builds query git: a development build would otherwise be recompiled after every
 //! commit.
@@ -20,6 +20,28 @@ fn main() {
     let commit = from_env.or_else(|| is_optimised.then(commit_from_git).flatten());
     let commit = commit.map(|commit| format!(" ({commit})")).unwrap_or_default();
     println!("cargo::rustc-env=VERSION_AND_COMMIT={version}{commit}");
+    // The loader reads every relocation at startup. Packed, they take 40 KB instead of 3 MB.
+    if supports_packed_relocations() {
+        println!("cargo::rustc-link-arg-bins=-Wl,-z,pack-relative-relocs");
+    }
+}
+
+/// Whether the binary is linked against this host's glibc, and that is 2.36 or later. Packages are
+/// linked against an older one, through a sysroot. Linkers for other architectures may lack the
+/// option.
+fn supports_packed_relocations() -> bool {
+    let is = |name, value| env::var(name).is_ok_and(|actual| actual == value);
+    let is_native = ["HOST", "TARGET"].iter().all(|name| is(name, "x86_64-unknown-linux-gnu"));
+    let has_sysroot =
+        env::var("CARGO_ENCODED_RUSTFLAGS").is_ok_and(|flags| flags.contains("--sysroot"));
+    is_native && !has_sysroot && glibc_version() >= Some((2, 36))
+}
+
+fn glibc_version() -> Option<(u32, u32)> {
+    let output = Command::new("getconf").arg("GNU_LIBC_VERSION").output().ok()?;
+    let text = String::from_utf8(output.stdout).ok()?;
+    let mut numbers = text.trim().strip_prefix("glibc ")?.split('.').map(str::parse);
+    Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
 }
 
 /// Returns the checked-out commit and its date.
