@@ -9,12 +9,13 @@ use slotward_commands::CommandId;
 use slotward_keyspace::DbIndex;
 use slotward_topology::Viewpoint;
 
+use crate::commands::info_value::Value::{self, Decimal, HumanBytes};
 use crate::commands::module::BUILT_IN_MODULES;
 use crate::node::Node;
 use crate::node::live::LiveSettings;
 use crate::persistence::saves::ActiveSave;
 use crate::platform::clock::CpuSeconds;
-use crate::platform::memory::{self, human_bytes};
+use crate::platform::memory;
 use crate::search::commands::write_summary;
 use crate::services::cached_sockets::Purpose;
 use crate::services::clients::ClientTotals;
@@ -82,7 +83,7 @@ impl InfoSnapshot<'_> {
     }
 }
 
-type Field = (&'static str, fn(&InfoSnapshot<'_>) -> String);
+type Field = (&'static str, for<'i> fn(&'i InfoSnapshot<'_>) -> Value<'i>);
 
 /// A section's contents.
 enum Body {
@@ -239,7 +240,7 @@ fn write_fields(fields: &[Field], info: &InfoSnapshot<'_>, out: &mut String) {
     for (name, value) in fields {
         out.push_str(name);
         out.push(':');
-        out.push_str(&value(info));
+        value(info).write(out);
         out.push_str("\r\n");
     }
 }
@@ -256,40 +257,40 @@ fn optional_server_fields(info: &InfoSnapshot<'_>, out: &mut String) {
 }
 
 const SERVER: &[Field] = &[
-    ("redis_version", |_| REDIS_VERSION.to_owned()),
-    ("redis_git_sha1", |_| "00000000".to_owned()),
-    ("redis_git_dirty", |_| "0".to_owned()),
-    ("redis_build_id", |_| "0".to_owned()),
-    ("redis_mode", |info| if info.is_cluster() { "cluster" } else { "standalone" }.to_owned()),
-    ("slotward_version", |_| VERSION.to_owned()),
-    ("os", |info| info.live.machine.os.clone()),
-    ("arch_bits", |_| usize::BITS.to_string()),
-    ("monotonic_clock", |_| "POSIX clock_gettime".to_owned()),
+    ("redis_version", |_| REDIS_VERSION.into()),
+    ("redis_git_sha1", |_| "00000000".into()),
+    ("redis_git_dirty", |_| 0.into()),
+    ("redis_build_id", |_| 0.into()),
+    ("redis_mode", |info| if info.is_cluster() { "cluster" } else { "standalone" }.into()),
+    ("slotward_version", |_| VERSION.into()),
+    ("os", |info| info.live.machine.os.as_str().into()),
+    ("arch_bits", |_| usize::BITS.into()),
+    ("monotonic_clock", |_| "POSIX clock_gettime".into()),
     ("multiplexing_api", |info| {
         if info.node.clients.uses_io_uring.load(Ordering::Relaxed) { "io_uring" } else { "epoll" }
-            .to_owned()
+            .into()
     }),
-    ("atomicvar_api", |_| "c11-builtin".to_owned()),
-    ("gcc_version", |_| "0.0.0".to_owned()),
-    ("process_id", |_| std::process::id().to_string()),
-    ("process_supervised", |_| "no".to_owned()),
-    ("run_id", |info| info.node.run_id.clone()),
-    ("tcp_port", |info| info.live.settings.own_port().to_string()),
-    ("server_time_usec", |_| clock::unix_micros().to_string()),
-    ("uptime_in_seconds", |info| info.node.uptime_seconds().to_string()),
-    ("uptime_in_days", |info| (info.node.uptime_seconds() / 86_400).to_string()),
-    ("hz", |info| info.live.settings.hz.to_string()),
-    ("configured_hz", |info| info.live.settings.hz.to_string()),
-    ("lru_clock", |_| ((clock::unix_now().0 / 1000) & 0xff_ffff).to_string()),
-    ("executable", |info| info.live.machine.executable.clone()),
-    ("config_file", |info| info.node.config_file.clone()),
-    ("io_threads_active", |info| u8::from(info.node.worker_count() > 1).to_string()),
-    ("io_threads", |info| info.node.worker_count().to_string()),
-    ("availability_zone", |info| info.live.settings.zone.clone()),
+    ("atomicvar_api", |_| "c11-builtin".into()),
+    ("gcc_version", |_| "0.0.0".into()),
+    ("process_id", |_| std::process::id().into()),
+    ("process_supervised", |_| "no".into()),
+    ("run_id", |info| info.node.run_id.as_str().into()),
+    ("tcp_port", |info| info.live.settings.own_port().into()),
+    ("server_time_usec", |_| clock::unix_micros().into()),
+    ("uptime_in_seconds", |info| info.node.uptime_seconds().into()),
+    ("uptime_in_days", |info| (info.node.uptime_seconds() / 86_400).into()),
+    ("hz", |info| info.live.settings.hz.into()),
+    ("configured_hz", |info| info.live.settings.hz.into()),
+    ("lru_clock", |_| ((clock::unix_now().0 / 1000) & 0xff_ffff).into()),
+    ("executable", |info| info.live.machine.executable.as_str().into()),
+    ("config_file", |info| info.node.config_file.as_str().into()),
+    ("io_threads_active", |info| Value::from(info.node.worker_count() > 1)),
+    ("io_threads", |info| info.node.worker_count().into()),
+    ("availability_zone", |info| info.live.settings.zone.as_str().into()),
     ("listener0", |info| {
         let live = info.node.live.load();
         let binds: String = live.settings.bind.iter().map(|to| format!("bind={to},")).collect();
-        format!("name=tcp,{binds}port={}", live.settings.port)
+        format!("name=tcp,{binds}port={}", live.settings.port).into()
     }),
 ];
 
@@ -304,33 +305,33 @@ fn threads(info: &InfoSnapshot<'_>, out: &mut String) {
 }
 
 const EVENT_LOOP: &[Field] = &[
-    ("eventloop_duration_aof_sum", |_| "0".to_owned()),
-    ("eventloop_duration_cron_sum", |info| info.node.stats.event_loop().timer_micros.to_string()),
-    ("eventloop_duration_max", |info| info.node.stats.event_loop().longest_micros.to_string()),
+    ("eventloop_duration_aof_sum", |_| 0.into()),
+    ("eventloop_duration_cron_sum", |info| info.node.stats.event_loop().timer_micros.into()),
+    ("eventloop_duration_max", |info| info.node.stats.event_loop().longest_micros.into()),
     ("eventloop_cmd_per_cycle_max", |info| {
         // Approximated by the mean, since batches are not measured individually.
-        (info.totals().commands / info.totals().reads.max(1)).max(1).to_string()
+        (info.totals().commands / info.totals().reads.max(1)).max(1).into()
     }),
 ];
 
 const CLIENTS: &[Field] = &[
-    ("connected_clients", |info| info.clients().clients.to_string()),
-    ("cluster_connections", |info| info.node.pubsub.links.connected().len().to_string()),
-    ("maxclients", |info| info.live.settings.maxclients.to_string()),
-    ("client_recent_max_input_buffer", |info| info.clients().input_max.to_string()),
-    ("client_recent_max_output_buffer", |info| info.clients().output_max.to_string()),
-    ("blocked_clients", |info| info.clients().blocked.to_string()),
-    ("active_clients", |info| info.clients().active.to_string()),
-    ("pubsub_clients", |info| info.clients().subscribed.to_string()),
-    ("tracking_clients", |info| info.node.tracking.clients().to_string()),
-    ("watching_clients", |info| info.clients().watching.to_string()),
-    ("clients_in_timeout_table", |info| info.clients().with_timeout.to_string()),
-    ("total_watched_keys", |info| info.clients().watched_keys.to_string()),
-    ("total_blocking_keys", |info| info.awaited_keys().0.to_string()),
-    ("total_blocking_keys_on_nokey", |info| info.awaited_keys().1.to_string()),
+    ("connected_clients", |info| info.clients().clients.into()),
+    ("cluster_connections", |info| info.node.pubsub.links.connected().len().into()),
+    ("maxclients", |info| info.live.settings.maxclients.into()),
+    ("client_recent_max_input_buffer", |info| info.clients().input_max.into()),
+    ("client_recent_max_output_buffer", |info| info.clients().output_max.into()),
+    ("blocked_clients", |info| info.clients().blocked.into()),
+    ("active_clients", |info| info.clients().active.into()),
+    ("pubsub_clients", |info| info.clients().subscribed.into()),
+    ("tracking_clients", |info| info.node.tracking.clients().into()),
+    ("watching_clients", |info| info.clients().watching.into()),
+    ("clients_in_timeout_table", |info| info.clients().with_timeout.into()),
+    ("total_watched_keys", |info| info.clients().watched_keys.into()),
+    ("total_blocking_keys", |info| info.awaited_keys().0.into()),
+    ("total_blocking_keys_on_nokey", |info| info.awaited_keys().1.into()),
     ("paused_reason", |info| {
         let is_paused = info.node.pause.client_mode() != Paused::Nothing;
-        if is_paused { "client_pause" } else { "none" }.to_owned()
+        if is_paused { "client_pause" } else { "none" }.into()
     }),
     ("paused_actions", |info| {
         match info.node.pause.client_mode() {
@@ -338,9 +339,9 @@ const CLIENTS: &[Field] = &[
             Paused::Writes => "write",
             Paused::Everything => "all",
         }
-        .to_owned()
+        .into()
     }),
-    ("paused_timeout_milliseconds", |info| info.node.pause.remaining().0.to_string()),
+    ("paused_timeout_milliseconds", |info| info.node.pause.remaining().0.into()),
 ];
 
 fn peak_bytes(info: &InfoSnapshot<'_>) -> u64 {
@@ -366,55 +367,53 @@ fn source_bytes(info: &InfoSnapshot<'_>) -> u64 {
 }
 
 const MEMORY: &[Field] = &[
-    ("used_memory", |info| info.memory().allocated.to_string()),
-    ("used_memory_human", |info| human_bytes(info.memory().allocated)),
-    ("used_memory_rss", |info| info.memory().resident.to_string()),
-    ("used_memory_rss_human", |info| human_bytes(info.memory().resident)),
-    ("used_memory_peak", |info| peak_bytes(info).to_string()),
-    ("used_memory_peak_human", |info| human_bytes(peak_bytes(info))),
-    ("used_memory_peak_time", |info| {
-        info.node.memory.peak_at_s.load(Ordering::Relaxed).to_string()
-    }),
+    ("used_memory", |info| info.memory().allocated.into()),
+    ("used_memory_human", |info| HumanBytes(info.memory().allocated)),
+    ("used_memory_rss", |info| info.memory().resident.into()),
+    ("used_memory_rss_human", |info| HumanBytes(info.memory().resident)),
+    ("used_memory_peak", |info| peak_bytes(info).into()),
+    ("used_memory_peak_human", |info| HumanBytes(peak_bytes(info))),
+    ("used_memory_peak_time", |info| info.node.memory.peak_at_s.load(Ordering::Relaxed).into()),
     ("used_memory_peak_perc", |info| {
         format!("{:.2}%", info.memory().allocated as f64 * 100.0 / peak_bytes(info).max(1) as f64)
+            .into()
     }),
-    ("used_memory_overhead", |info| (info.memory().allocated - dataset_bytes(info)).to_string()),
-    ("used_memory_startup", |info| info.node.memory.at_start.to_string()),
-    ("used_memory_dataset", |info| dataset_bytes(info).to_string()),
+    ("used_memory_overhead", |info| (info.memory().allocated - dataset_bytes(info)).into()),
+    ("used_memory_startup", |info| info.node.memory.at_start.into()),
+    ("used_memory_dataset", |info| dataset_bytes(info).into()),
     ("used_memory_dataset_perc", |info| {
         format!(
             "{:.2}%",
             dataset_bytes(info) as f64 * 100.0 / info.memory().allocated.max(1) as f64
         )
+        .into()
     }),
-    ("allocator_allocated", |info| info.memory().allocated.to_string()),
-    ("allocator_active", |info| info.memory().active.to_string()),
-    ("allocator_resident", |info| info.memory().mapped.to_string()),
-    ("allocator_muzzy", |info| info.memory().muzzy.to_string()),
-    ("total_system_memory", |info| info.live.machine.system_memory.to_string()),
-    ("total_system_memory_human", |info| human_bytes(info.live.machine.system_memory)),
-    ("slotward_container_memory", |info| {
-        info.live.machine.container_memory.unwrap_or(0).to_string()
-    }),
-    ("slotward_transparent_huge_pages", |info| info.live.machine.huge_pages.clone()),
-    ("slotward_overcommit_memory", |info| info.live.machine.overcommit.clone()),
-    ("used_memory_lua", |info| vm_bytes(info).to_string()),
-    ("used_memory_vm_eval", |info| vm_bytes(info).to_string()),
-    ("used_memory_lua_human", |info| human_bytes(vm_bytes(info))),
-    ("used_memory_scripts_eval", |info| info.node.scripts.counts().1.to_string()),
-    ("number_of_cached_scripts", |info| info.node.scripts.counts().0.to_string()),
-    ("number_of_functions", |info| info.node.scripts.functions.load().count().to_string()),
-    ("number_of_libraries", |info| info.node.scripts.functions.load().libraries().to_string()),
+    ("allocator_allocated", |info| info.memory().allocated.into()),
+    ("allocator_active", |info| info.memory().active.into()),
+    ("allocator_resident", |info| info.memory().mapped.into()),
+    ("allocator_muzzy", |info| info.memory().muzzy.into()),
+    ("total_system_memory", |info| info.live.machine.system_memory.into()),
+    ("total_system_memory_human", |info| HumanBytes(info.live.machine.system_memory)),
+    ("slotward_container_memory", |info| info.live.machine.container_memory.unwrap_or(0).into()),
+    ("slotward_transparent_huge_pages", |info| info.live.machine.huge_pages.as_str().into()),
+    ("slotward_overcommit_memory", |info| info.live.machine.overcommit.as_str().into()),
+    ("used_memory_lua", |info| vm_bytes(info).into()),
+    ("used_memory_vm_eval", |info| vm_bytes(info).into()),
+    ("used_memory_lua_human", |info| HumanBytes(vm_bytes(info))),
+    ("used_memory_scripts_eval", |info| info.node.scripts.counts().1.into()),
+    ("number_of_cached_scripts", |info| info.node.scripts.counts().0.into()),
+    ("number_of_functions", |info| info.node.scripts.functions.load().count().into()),
+    ("number_of_libraries", |info| info.node.scripts.functions.load().libraries().into()),
     // Functions run in the same interpreters as scripts.
-    ("used_memory_vm_functions", |_| "0".to_owned()),
-    ("used_memory_vm_total", |info| vm_bytes(info).to_string()),
-    ("used_memory_vm_total_human", |info| human_bytes(vm_bytes(info))),
-    ("used_memory_functions", |info| function_source_bytes(info).to_string()),
-    ("used_memory_scripts", |info| source_bytes(info).to_string()),
-    ("used_memory_scripts_human", |info| human_bytes(source_bytes(info))),
-    ("maxmemory", |info| info.live.maxmemory.to_string()),
-    ("maxmemory_human", |info| human_bytes(info.live.maxmemory)),
-    ("maxmemory_policy", |info| info.live.settings.maxmemory_policy.to_owned()),
+    ("used_memory_vm_functions", |_| 0.into()),
+    ("used_memory_vm_total", |info| vm_bytes(info).into()),
+    ("used_memory_vm_total_human", |info| HumanBytes(vm_bytes(info))),
+    ("used_memory_functions", |info| function_source_bytes(info).into()),
+    ("used_memory_scripts", |info| source_bytes(info).into()),
+    ("used_memory_scripts_human", |info| HumanBytes(source_bytes(info))),
+    ("maxmemory", |info| info.live.maxmemory.into()),
+    ("maxmemory_human", |info| HumanBytes(info.live.maxmemory)),
+    ("maxmemory_policy", |info| info.live.settings.maxmemory_policy.into()),
     ("allocator_frag_ratio", |info| ratio(info.memory().active, info.memory().allocated)),
     ("allocator_frag_bytes", |info| difference(info.memory().active, info.memory().allocated)),
     ("allocator_rss_ratio", |info| ratio(info.memory().mapped, info.memory().active)),
@@ -423,39 +422,42 @@ const MEMORY: &[Field] = &[
     ("rss_overhead_bytes", |info| difference(info.memory().resident, info.memory().mapped)),
     ("mem_fragmentation_ratio", |info| ratio(info.memory().resident, info.memory().allocated)),
     ("mem_fragmentation_bytes", |info| difference(info.memory().resident, info.memory().allocated)),
-    ("mem_not_counted_for_evict", |info| info.node.memory_not_counted().to_string()),
-    ("mem_replication_backlog", |info| info.node.replication.memory_bytes().to_string()),
-    ("mem_total_replication_buffers", |info| info.node.replication.memory_bytes().to_string()),
-    ("mem_replica_full_sync_buffer", |_| "0".to_owned()),
+    ("mem_not_counted_for_evict", |info| info.node.memory_not_counted().into()),
+    ("mem_replication_backlog", |info| info.node.replication.memory_bytes().into()),
+    ("mem_total_replication_buffers", |info| info.node.replication.memory_bytes().into()),
+    ("mem_replica_full_sync_buffer", |_| 0.into()),
     ("mem_clients_slaves", |info| {
         let has_replicas = !info.node.replication.replicas.all().is_empty();
-        if has_replicas { info.node.replica_lag_bytes() } else { 0 }.to_string()
+        if has_replicas { info.node.replica_lag_bytes() } else { 0 }.into()
     }),
-    ("mem_clients_normal", |info| info.clients().memory_bytes.to_string()),
-    ("mem_cluster_links", |info| info.node.pubsub.links.buffer_bytes().to_string()),
-    ("mem_aof_buffer", |_| "0".to_owned()),
+    ("mem_clients_normal", |info| info.clients().memory_bytes.into()),
+    ("mem_cluster_links", |info| info.node.pubsub.links.buffer_bytes().into()),
+    ("mem_aof_buffer", |_| 0.into()),
     ("mem_allocator", |info| {
         // Another allocator (in tests) keeps no statistics.
-        if info.memory().active > 0 { "jemalloc-5.3.0" } else { "system" }.to_owned()
+        if info.memory().active > 0 { "jemalloc-5.3.0" } else { "system" }.into()
     }),
-    ("mem_overhead_db_hashtable_rehashing", |_| "0".to_owned()),
-    ("active_defrag_running", |info| info.node.defrag.effort.load(Ordering::Relaxed).to_string()),
+    ("mem_overhead_db_hashtable_rehashing", |_| 0.into()),
+    ("active_defrag_running", |info| info.node.defrag.effort.load(Ordering::Relaxed).into()),
     ("lazyfree_pending_objects", |info| {
-        (info.node.lazy_free.pending() + info.node.keyspace.lazy_free_len() as u64).to_string()
+        (info.node.lazy_free.pending() + info.node.keyspace.lazy_free_len() as u64).into()
     }),
-    ("lazyfreed_objects", |info| info.node.lazy_free.freed().to_string()),
+    ("lazyfreed_objects", |info| info.node.lazy_free.freed().into()),
 ];
 
-fn ratio(value: u64, base: u64) -> String {
-    format!("{:.2}", value as f64 / base.max(1) as f64)
+fn ratio(value: u64, base: u64) -> Value<'static> {
+    Decimal(value as f64 / base.max(1) as f64)
 }
 
-fn difference(value: u64, base: u64) -> String {
-    (value as i64 - base as i64).to_string()
+fn difference(value: u64, base: u64) -> Value<'static> {
+    (value as i64 - base as i64).into()
 }
 
-/// Formats a property of the save in progress, if any.
-fn active_save_field(info: &InfoSnapshot<'_>, field: fn(&ActiveSave) -> String) -> Option<String> {
+/// A property of the save in progress, if any.
+fn active_save_field(
+    info: &InfoSnapshot<'_>,
+    field: fn(&ActiveSave) -> Value<'static>,
+) -> Option<Value<'static>> {
     info.node.saves.state().running.as_ref().map(field)
 }
 
@@ -470,105 +472,88 @@ fn persistence(info: &InfoSnapshot<'_>, out: &mut String) {
 
 /// Fields shown only while loading.
 const LOADING: &[Field] = &[
-    ("loading_start_time", |info| (info.node.loading.current().started_at_ms / 1000).to_string()),
-    ("loading_total_bytes", |info| info.node.loading.current().bytes_total.to_string()),
-    ("loading_rdb_used_mem", |_| "0".to_owned()),
+    ("loading_start_time", |info| (info.node.loading.current().started_at_ms / 1000).into()),
+    ("loading_total_bytes", |info| info.node.loading.current().bytes_total.into()),
+    ("loading_rdb_used_mem", |_| 0.into()),
     ("loading_loaded_bytes", |info| count(&info.node.loading.current().progress.bytes)),
-    ("loading_loaded_perc", |info| {
-        format!("{:.2}", info.node.loading.current().fraction_done() * 100.0)
-    }),
-    ("loading_eta_seconds", |info| info.node.loading.current().seconds_left().to_string()),
+    ("loading_loaded_perc", |info| Decimal(info.node.loading.current().fraction_done() * 100.0)),
+    ("loading_eta_seconds", |info| info.node.loading.current().seconds_left().into()),
 ];
 
 const PERSISTENCE: &[Field] = &[
-    ("loading", |info| u8::from(info.node.loading.is_active()).to_string()),
-    ("async_loading", |info| u8::from(info.node.replication.is_syncing()).to_string()),
+    ("loading", |info| Value::from(info.node.loading.is_active())),
+    ("async_loading", |info| Value::from(info.node.replication.is_syncing())),
     ("current_cow_peak", |info| {
-        active_save_field(info, |save| count(&save.progress.cow_bytes))
-            .unwrap_or_else(|| "0".to_owned())
+        active_save_field(info, |save| count(&save.progress.cow_bytes)).unwrap_or(0.into())
     }),
     ("current_cow_size", |info| {
-        active_save_field(info, |save| count(&save.progress.cow_bytes))
-            .unwrap_or_else(|| "0".to_owned())
+        active_save_field(info, |save| count(&save.progress.cow_bytes)).unwrap_or(0.into())
     }),
-    ("current_cow_size_age", |_| "0".to_owned()),
+    ("current_cow_size_age", |_| 0.into()),
     ("current_fork_perc", |info| {
-        let done =
-            active_save_field(info, |save| format!("{:.2}", save.progress.fraction_done() * 100.0));
-        done.unwrap_or_else(|| "0.00".to_owned())
+        let done = active_save_field(info, |save| Decimal(save.progress.fraction_done() * 100.0));
+        done.unwrap_or(Decimal(0.0))
     }),
     ("current_save_keys_processed", |info| {
-        active_save_field(info, |save| count(&save.progress.keys)).unwrap_or_else(|| "0".to_owned())
+        active_save_field(info, |save| count(&save.progress.keys)).unwrap_or(0.into())
     }),
     ("current_save_keys_total", |info| {
-        active_save_field(info, |save| count(&save.progress.keys_total))
-            .unwrap_or_else(|| "0".to_owned())
+        active_save_field(info, |save| count(&save.progress.keys_total)).unwrap_or(0.into())
     }),
     ("rdb_changes_since_last_save", |info| {
-        info.node.saves.unsaved_changes(info.totals().changes).to_string()
+        info.node.saves.unsaved_changes(info.totals().changes).into()
     }),
     ("rdb_bgsave_in_progress", |info| {
         let for_replicas = info.node.replication.is_snapshotting();
-        u8::from(for_replicas || info.node.saves.state().running.is_some()).to_string()
+        Value::from(for_replicas || info.node.saves.state().running.is_some())
     }),
-    ("rdb_last_save_time", |info| info.node.saves.state().last_save_s.to_string()),
-    ("slotward_last_backup_time", |info| {
-        info.node.last_backup_s.load(Ordering::Relaxed).to_string()
-    }),
+    ("rdb_last_save_time", |info| info.node.saves.state().last_save_s.into()),
+    ("slotward_last_backup_time", |info| info.node.last_backup_s.load(Ordering::Relaxed).into()),
     ("slotward_disk_free_bytes", |info| {
-        info.node.saves.state().disk_free_bytes.map_or(-1, i128::from).to_string()
+        info.node.saves.state().disk_free_bytes.map_or((-1).into(), Value::from)
     }),
     ("rdb_last_bgsave_status", |info| {
-        if info.node.saves.has_failed() { "err" } else { "ok" }.to_owned()
+        if info.node.saves.has_failed() { "err" } else { "ok" }.into()
     }),
-    ("rdb_last_bgsave_time_sec", |info| info.node.saves.state().last_duration_s.to_string()),
+    ("rdb_last_bgsave_time_sec", |info| info.node.saves.state().last_duration_s.into()),
     ("rdb_current_bgsave_time_sec", |info| {
-        let elapsed_s = active_save_field(info, |save| {
-            (clock::unix_now().0 / 1000 - save.started_at_s).to_string()
-        });
-        elapsed_s.unwrap_or_else(|| "-1".to_owned())
+        let elapsed_s =
+            active_save_field(info, |save| (clock::unix_now().0 / 1000 - save.started_at_s).into());
+        elapsed_s.unwrap_or((-1).into())
     }),
-    ("rdb_saves", |info| info.node.saves.state().count.to_string()),
+    ("rdb_saves", |info| info.node.saves.state().count.into()),
     ("rdb_saves_consecutive_failures", |info| count(&info.node.saves.failures)),
-    ("rdb_last_cow_size", |info| info.node.saves.state().last_cow_bytes.to_string()),
+    ("rdb_last_cow_size", |info| info.node.saves.state().last_cow_bytes.into()),
     ("rdb_last_load_keys_expired", |info| {
         count(&info.node.loading.current().progress.expired_keys)
     }),
     ("rdb_last_load_keys_loaded", |info| count(&info.node.loading.current().progress.keys)),
-    ("module_fork_in_progress", |_| "0".to_owned()),
-    ("module_fork_last_cow_size", |_| "0".to_owned()),
+    ("module_fork_in_progress", |_| 0.into()),
+    ("module_fork_last_cow_size", |_| 0.into()),
 ];
 
-fn count(counter: &AtomicU64) -> String {
-    counter.load(Ordering::Relaxed).to_string()
+fn count(counter: &AtomicU64) -> Value<'static> {
+    counter.load(Ordering::Relaxed).into()
 }
 
 const STATS: &[Field] = &[
     ("total_connections_received", |info| {
-        info.node.stats.connections.load(Ordering::Relaxed).to_string()
+        info.node.stats.connections.load(Ordering::Relaxed).into()
     }),
-    ("total_commands_processed", |info| info.totals().commands.to_string()),
-    ("instantaneous_ops_per_sec", |info| format!("{:.0}", info.node.stats.per_second()[0])),
-    ("total_net_input_bytes", |info| {
-        (info.totals().bytes_in + info.replication_bytes()[0]).to_string()
-    }),
+    ("total_commands_processed", |info| info.totals().commands.into()),
+    ("instantaneous_ops_per_sec", |info| format!("{:.0}", info.node.stats.per_second()[0]).into()),
+    ("total_net_input_bytes", |info| (info.totals().bytes_in + info.replication_bytes()[0]).into()),
     ("total_net_output_bytes", |info| {
-        (info.totals().bytes_out + info.replication_bytes()[1]).to_string()
+        (info.totals().bytes_out + info.replication_bytes()[1]).into()
     }),
-    ("total_net_repl_input_bytes", |info| info.replication_bytes()[0].to_string()),
-    ("total_net_repl_output_bytes", |info| info.replication_bytes()[1].to_string()),
-    ("instantaneous_input_kbps", |info| format!("{:.2}", info.node.stats.per_second()[1] / 1024.0)),
-    ("instantaneous_output_kbps", |info| {
-        format!("{:.2}", info.node.stats.per_second()[2] / 1024.0)
-    }),
-    ("instantaneous_input_repl_kbps", |info| {
-        format!("{:.2}", info.node.stats.per_second()[3] / 1024.0)
-    }),
-    ("instantaneous_output_repl_kbps", |info| {
-        format!("{:.2}", info.node.stats.per_second()[4] / 1024.0)
-    }),
+    ("total_net_repl_input_bytes", |info| info.replication_bytes()[0].into()),
+    ("total_net_repl_output_bytes", |info| info.replication_bytes()[1].into()),
+    ("instantaneous_input_kbps", |info| Decimal(info.node.stats.per_second()[1] / 1024.0)),
+    ("instantaneous_output_kbps", |info| Decimal(info.node.stats.per_second()[2] / 1024.0)),
+    ("instantaneous_input_repl_kbps", |info| Decimal(info.node.stats.per_second()[3] / 1024.0)),
+    ("instantaneous_output_repl_kbps", |info| Decimal(info.node.stats.per_second()[4] / 1024.0)),
     ("rejected_connections", |info| {
-        info.node.stats.connections_refused.load(Ordering::Relaxed).to_string()
+        info.node.stats.connections_refused.load(Ordering::Relaxed).into()
     }),
     ("sync_full", |info| count(&info.node.replication.counters().full)),
     ("sync_partial_ok", |info| count(&info.node.replication.counters().partial)),
@@ -578,98 +563,96 @@ const STATS: &[Field] = &[
     ("expired_fields", |info| count(&info.node.stats.shared.expired_fields)),
     ("expired_keys_active", |info| count(&info.node.stats.shared.expired_keys_active)),
     ("expired_keys", |info| count(&info.node.stats.shared.expired_keys)),
-    ("expired_stale_perc", |info| format!("{:.2}", TtlSample::expired_percent(info.ttl_samples()))),
+    ("expired_stale_perc", |info| Decimal(TtlSample::expired_percent(info.ttl_samples()))),
     ("expired_time_cap_reached_count", |info| {
         count(&info.node.stats.shared.expiry_time_cap_reached)
     }),
-    ("expire_cycle_cpu_milliseconds", |info| (info.totals().expiry_micros / 1000).to_string()),
-    ("evicted_keys", |info| info.totals().evicted.to_string()),
+    ("expire_cycle_cpu_milliseconds", |info| (info.totals().expiry_micros / 1000).into()),
+    ("evicted_keys", |info| info.totals().evicted.into()),
     ("evicted_clients", |info| count(&info.node.stats.clients_evicted)),
-    ("evicted_scripts", |info| info.node.scripts.counts().2.to_string()),
+    ("evicted_scripts", |info| info.node.scripts.counts().2.into()),
     ("total_eviction_exceeded_time", |info| {
         let before = info.node.stats.shared.memory_exceeded_ms.load(Ordering::Relaxed);
-        (before + info.node.stats.current_over_limit_ms()).to_string()
+        (before + info.node.stats.current_over_limit_ms()).into()
     }),
-    ("current_eviction_exceeded_time", |info| info.node.stats.current_over_limit_ms().to_string()),
+    ("current_eviction_exceeded_time", |info| info.node.stats.current_over_limit_ms().into()),
     ("slotward_throttled_writes", |info| count(&info.node.stats.shared.throttled_writes)),
-    ("keyspace_hits", |info| info.totals().hits.to_string()),
-    ("keyspace_misses", |info| info.totals().misses.to_string()),
-    ("pubsub_channels", |info| info.node.pubsub.count(Scope::Channel).to_string()),
-    ("pubsub_patterns", |info| info.node.pubsub.count(Scope::Pattern).to_string()),
-    ("pubsubshard_channels", |info| info.node.pubsub.count(Scope::Shard).to_string()),
-    ("pubsub_link_messages_dropped", |info| info.node.pubsub.links.dropped().to_string()),
-    ("latest_fork_usec", |_| "0".to_owned()),
-    ("total_forks", |_| "0".to_owned()),
-    ("migrate_cached_sockets", |info| info.node.cached_sockets.count(Purpose::Migrate).to_string()),
-    ("slave_expires_tracked_keys", |info| info.node.expiry.on_replica.count().to_string()),
+    ("keyspace_hits", |info| info.totals().hits.into()),
+    ("keyspace_misses", |info| info.totals().misses.into()),
+    ("pubsub_channels", |info| info.node.pubsub.count(Scope::Channel).into()),
+    ("pubsub_patterns", |info| info.node.pubsub.count(Scope::Pattern).into()),
+    ("pubsubshard_channels", |info| info.node.pubsub.count(Scope::Shard).into()),
+    ("pubsub_link_messages_dropped", |info| info.node.pubsub.links.dropped().into()),
+    ("latest_fork_usec", |_| 0.into()),
+    ("total_forks", |_| 0.into()),
+    ("migrate_cached_sockets", |info| info.node.cached_sockets.count(Purpose::Migrate).into()),
+    ("slave_expires_tracked_keys", |info| info.node.expiry.on_replica.count().into()),
     ("active_defrag_hits", |info| count(&info.node.stats.shared.defrag_hits)),
     ("active_defrag_misses", |info| count(&info.node.stats.shared.defrag_misses)),
     ("active_defrag_key_hits", |info| count(&info.node.stats.shared.defrag_key_hits)),
     ("active_defrag_key_misses", |info| count(&info.node.stats.shared.defrag_key_misses)),
     ("total_active_defrag_time", |info| {
         (info.node.stats.shared.defrag_ms.load(Ordering::Relaxed) + info.node.defrag.running_ms())
-            .to_string()
+            .into()
     }),
-    ("current_active_defrag_time", |info| info.node.defrag.running_ms().to_string()),
-    ("tracking_total_keys", |info| info.node.tracking.keys().to_string()),
-    ("tracking_total_items", |info| info.node.tracking.items().to_string()),
-    ("tracking_total_prefixes", |info| info.node.tracking.prefixes().to_string()),
+    ("current_active_defrag_time", |info| info.node.defrag.running_ms().into()),
+    ("tracking_total_keys", |info| info.node.tracking.keys().into()),
+    ("tracking_total_items", |info| info.node.tracking.items().into()),
+    ("tracking_total_prefixes", |info| info.node.tracking.prefixes().into()),
     ("unexpected_error_replies", |info| count(&info.node.stats.shared.master_command_errors)),
-    ("total_error_replies", |info| info.totals().errors.to_string()),
+    ("total_error_replies", |info| info.totals().errors.into()),
     ("proxy_forwarded_commands", |info| {
-        info.node.proxy.forwarded_commands.load(Ordering::Relaxed).to_string()
+        info.node.proxy.forwarded_commands.load(Ordering::Relaxed).into()
     }),
-    ("proxy_retries", |info| info.node.proxy.retries.load(Ordering::Relaxed).to_string()),
+    ("proxy_retries", |info| info.node.proxy.retries.load(Ordering::Relaxed).into()),
     ("proxy_failed_requests", |info| {
-        info.node.proxy.failed_requests.load(Ordering::Relaxed).to_string()
+        info.node.proxy.failed_requests.load(Ordering::Relaxed).into()
     }),
-    ("proxy_relayed_bytes", |info| {
-        info.node.proxy.relayed_bytes.load(Ordering::Relaxed).to_string()
-    }),
-    ("proxy_links", |info| info.node.proxy.links.load(Ordering::Relaxed).to_string()),
-    ("acl_access_denied_auth", |info| info.node.acl.denial_count("auth").to_string()),
-    ("acl_access_denied_cmd", |info| info.node.acl.denial_count("command").to_string()),
-    ("acl_access_denied_key", |info| info.node.acl.denial_count("key").to_string()),
-    ("acl_access_denied_channel", |info| info.node.acl.denial_count("channel").to_string()),
+    ("proxy_relayed_bytes", |info| info.node.proxy.relayed_bytes.load(Ordering::Relaxed).into()),
+    ("proxy_links", |info| info.node.proxy.links.load(Ordering::Relaxed).into()),
+    ("acl_access_denied_auth", |info| info.node.acl.denial_count("auth").into()),
+    ("acl_access_denied_cmd", |info| info.node.acl.denial_count("command").into()),
+    ("acl_access_denied_key", |info| info.node.acl.denial_count("key").into()),
+    ("acl_access_denied_channel", |info| info.node.acl.denial_count("channel").into()),
     ("acl_access_denied_tls_cert", |info| count(&info.node.stats.shared.unmatched_certificates)),
-    ("acl_access_denied_db", |info| info.node.acl.denial_count("database").to_string()),
-    ("dump_payload_sanitizations", |_| "0".to_owned()),
-    ("total_reads_processed", |info| info.totals().reads.to_string()),
-    ("total_writes_processed", |info| info.totals().writes.to_string()),
+    ("acl_access_denied_db", |info| info.node.acl.denial_count("database").into()),
+    ("dump_payload_sanitizations", |_| 0.into()),
+    ("total_reads_processed", |info| info.totals().reads.into()),
+    ("total_writes_processed", |info| info.totals().writes.into()),
     ("io_threaded_reads_processed", |info| {
-        if info.node.worker_count() > 1 { info.totals().reads } else { 0 }.to_string()
+        if info.node.worker_count() > 1 { info.totals().reads } else { 0 }.into()
     }),
     ("io_threaded_writes_processed", |info| {
-        if info.node.worker_count() > 1 { info.totals().writes } else { 0 }.to_string()
+        if info.node.worker_count() > 1 { info.totals().writes } else { 0 }.into()
     }),
-    ("io_threaded_total_prefetch_batches", |info| info.totals().prefetched_groups.to_string()),
-    ("io_threaded_total_prefetch_entries", |info| info.totals().prefetched.to_string()),
+    ("io_threaded_total_prefetch_batches", |info| info.totals().prefetched_groups.into()),
+    ("io_threaded_total_prefetch_entries", |info| info.totals().prefetched.into()),
     ("client_query_buffer_limit_disconnections", |info| {
         count(&info.node.stats.input_limit_disconnects)
     }),
     ("client_output_buffer_limit_disconnections", |info| {
         count(&info.node.stats.output_limit_disconnects)
     }),
-    ("reply_buffer_shrinks", |_| "0".to_owned()),
-    ("reply_buffer_expands", |_| "0".to_owned()),
-    ("eventloop_cycles", |info| info.node.stats.event_loop().count.to_string()),
+    ("reply_buffer_shrinks", |_| 0.into()),
+    ("reply_buffer_expands", |_| 0.into()),
+    ("eventloop_cycles", |info| info.node.stats.event_loop().count.into()),
     ("eventloop_duration_sum", |info| {
         let rounds = info.node.stats.event_loop();
-        (rounds.command_micros + rounds.timer_micros).to_string()
+        (rounds.command_micros + rounds.timer_micros).into()
     }),
-    ("eventloop_duration_cmd_sum", |info| info.node.stats.event_loop().command_micros.to_string()),
+    ("eventloop_duration_cmd_sum", |info| info.node.stats.event_loop().command_micros.into()),
     ("instantaneous_eventloop_cycles_per_sec", |info| {
-        format!("{:.0}", info.node.stats.per_second()[5])
+        format!("{:.0}", info.node.stats.per_second()[5]).into()
     }),
     ("instantaneous_eventloop_duration_usec", |info| {
         let [.., rounds, micros] = info.node.stats.per_second();
-        format!("{:.0}", (micros / rounds.max(1.0)).ceil())
+        format!("{:.0}", (micros / rounds.max(1.0)).ceil()).into()
     }),
     ("avg_pipeline_length", |info| ratio(info.totals().commands, info.totals().reads)),
-    ("slowlog_commands_count", |info| info.slow_totals().count.to_string()),
-    ("slowlog_commands_time_ms_max", |info| format!("{:.2}", info.slow_totals().max_ms)),
-    ("slowlog_commands_time_ms_sum", |info| format!("{:.2}", info.slow_totals().sum_ms)),
-    ("commands_set_aside", |info| info.totals().parked.to_string()),
+    ("slowlog_commands_count", |info| info.slow_totals().count.into()),
+    ("slowlog_commands_time_ms_max", |info| Decimal(info.slow_totals().max_ms)),
+    ("slowlog_commands_time_ms_sum", |info| Decimal(info.slow_totals().sum_ms)),
+    ("commands_set_aside", |info| info.totals().parked.into()),
 ];
 
 fn cpu(info: &InfoSnapshot<'_>, out: &mut String) {
@@ -685,9 +668,9 @@ fn cpu(info: &InfoSnapshot<'_>, out: &mut String) {
 }
 
 const CLUSTER: &[Field] = &[
-    ("cluster_enabled", |info| u8::from(info.is_cluster()).to_string()),
+    ("cluster_enabled", |info| Value::from(info.is_cluster())),
     ("slotward_open_slots", |info| {
-        info.node.open_slots.nodes_suffix().split_whitespace().count().to_string()
+        info.node.open_slots.nodes_suffix().split_whitespace().count().into()
     }),
 ];
 

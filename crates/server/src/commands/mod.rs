@@ -11,6 +11,7 @@ mod debug;
 mod debug_data;
 mod foreign_moves;
 pub(crate) mod info;
+mod info_value;
 mod keyspace;
 mod lolwut;
 mod membership;

@@ -1,5 +1,6 @@
 //! The process's memory usage, according to the allocator and the OS.
 
+use std::fmt::Write;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::sync::LazyLock;
@@ -108,14 +109,21 @@ pub(crate) fn purge() {
     *CACHE.lock() = None;
 }
 
-/// Formats a byte count in human-readable form, as in `INFO`.
 /// Like [`purge`], but also shrinks partly used pages, which takes longer.
 pub(crate) fn trim() {
     slotward_allocator::trim();
     *CACHE.lock() = None;
 }
 
+/// Formats a byte count in human-readable form, as in `INFO`.
 pub(crate) fn human_bytes(bytes: u64) -> String {
+    let mut text = String::new();
+    write_human_bytes(bytes, &mut text);
+    text
+}
+
+/// Appends [`human_bytes`] to `out`.
+pub(crate) fn write_human_bytes(bytes: u64, out: &mut String) {
     const UNITS: [&str; 5] = ["B", "K", "M", "G", "T"];
     let mut value = bytes as f64;
     let mut unit = 0;
@@ -123,7 +131,8 @@ pub(crate) fn human_bytes(bytes: u64) -> String {
         value /= 1024.0;
         unit += 1;
     }
-    if unit == 0 { format!("{bytes}B") } else { format!("{value:.2}{}", UNITS[unit]) }
+    let _infallible =
+        if unit == 0 { write!(out, "{bytes}B") } else { write!(out, "{value:.2}{}", UNITS[unit]) };
 }
 
 #[cfg(test)]
