@@ -197,6 +197,16 @@ def test_a_full_disk_refuses_writes_and_the_log_recovers(tmp_path):
         server.kill()
 
 
+def test_a_write_of_more_log_blocks_than_one_system_call_takes_is_whole(start_node):
+    """`writev` takes 1,024 buffers, and a block of the replication log has 64 KiB."""
+    server = start_node(*LOG, "--appendfsync", "always", "--auto-aof-rewrite-percentage", 0)
+    server.call("MSET", "large", os.urandom(70 << 20), "after", "x")
+    before = digest(server)
+    server.kill()
+    server.start()
+    assert digest(server) == before and server.call("STRLEN", "large") == 70 << 20
+
+
 def test_a_torn_end_is_cut_and_damage_stops_the_start(tmp_path):
     server = node(tmp_path, *LOG).start()
     for number in range(10):

@@ -4,6 +4,9 @@
 #![allow(unsafe_code)]
 
 use std::cell::UnsafeCell;
+use std::mem::MaybeUninit;
+use std::ops::{Deref, Range};
+use std::sync::Arc;
 
 /// The capacity of a block.
 pub(crate) const BLOCK_BYTES: usize = 64 << 10;
@@ -11,10 +14,10 @@ pub(crate) const BLOCK_BYTES: usize = 64 << 10;
 /// `BLOCK_BYTES` bytes from offset `start` of the stream.
 pub(crate) struct Block {
     pub(crate) start: u64,
-    bytes: Box<[UnsafeCell<u8>]>,
+    bytes: Box<[MaybeUninit<UnsafeCell<u8>>]>,
 }
 
-// SAFETY: the contracts of `store` and `copy_to` ensure that no byte is written while it is being
+// SAFETY: the contracts of `store` and `get` ensure that no byte is written while it is being
 // read.
 unsafe impl Sync for Block {}
 
@@ -24,7 +27,7 @@ impl Block {
         BLOCK_BYTES + size_of::<Block>() + 2 * size_of::<usize>() + size_of::<usize>();
 
     pub(crate) fn new(start: u64) -> Block {
-        Block { start, bytes: (0..BLOCK_BYTES).map(|_| UnsafeCell::new(0)).collect() }
+        Block { start, bytes: Box::new_uninit_slice(BLOCK_BYTES) }
     }
 
     /// Reuses the block at another stream offset. Requires exclusive ownership.
@@ -55,16 +58,38 @@ impl Block {
         }
     }
 
-    /// Appends the bytes from `from` to `to` to `out`.
+    /// Returns the bytes in `range`.
     ///
     /// # Safety
     /// The range must have been published.
-    pub(crate) unsafe fn copy_to(&self, from: usize, to: usize, out: &mut Vec<u8>) {
-        let cells = &self.bytes[from..to];
-        // SAFETY: the cells were initialized when the block was created, and the caller guarantees
-        // that they are not being written.
-        let bytes = unsafe { std::slice::from_raw_parts(cells.as_ptr().cast::<u8>(), cells.len()) };
-        out.extend_from_slice(bytes);
+    pub(crate) unsafe fn get(&self, range: Range<usize>) -> &[u8] {
+        let cells = &self.bytes[range];
+        // SAFETY: published bytes are initialized, and do not change until the block is reused,
+        // which requires exclusive ownership.
+        unsafe { std::slice::from_raw_parts(cells.as_ptr().cast::<u8>(), cells.len()) }
+    }
+}
+
+/// Bytes of the log, shared with it. They stay valid after the log has dropped them.
+pub struct LogSlice {
+    block: Arc<Block>,
+    range: Range<usize>,
+}
+
+impl LogSlice {
+    /// # Safety
+    /// The range must have been published.
+    pub(crate) unsafe fn new(block: Arc<Block>, range: Range<usize>) -> LogSlice {
+        LogSlice { block, range }
+    }
+}
+
+impl Deref for LogSlice {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        // SAFETY: guaranteed by the caller of `new`.
+        unsafe { self.block.get(self.range.clone()) }
     }
 }
 
@@ -93,11 +118,8 @@ mod tests {
             }
             let (a, b) = (from.index(whole.len() + 1), to.index(whole.len() + 1));
             let (from, to) = (a.min(b), a.max(b));
-            let mut out = b"before".to_vec();
-            // SAFETY: the block is not shared.
-            unsafe { block.copy_to(from, to, &mut out) };
-            prop_assert_eq!(&out[..6], b"before");
-            prop_assert_eq!(&out[6..], &whole[from..to]);
+            // SAFETY: the block is not shared, and the range was stored.
+            prop_assert_eq!(unsafe { block.get(from..to) }, &whole[from..to]);
         }
     }
 }

@@ -21,6 +21,7 @@ mod reader;
 mod stream;
 
 pub use batch::{Batch, Target};
+pub use block::LogSlice;
 pub use frames::FrameReader;
 pub use freshness::Freshness;
 pub use handshake::{Handshake, HandshakeError, HandshakeParams, Member, SyncGrant};

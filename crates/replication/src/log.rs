@@ -80,7 +80,7 @@ pub struct StreamPoint {
 /// nothing and its offset does not advance.
 pub struct Log {
     active: AtomicBool,
-    /// Offset after the last byte that readers may copy.
+    /// Offset after the last byte that readers may read.
     end: AtomicU64,
     state: Mutex<State>,
     waiters: WaitingReaders,
@@ -763,6 +763,22 @@ mod tests {
         assert_eq!(reader.read(1000, &mut out), Err(crate::reader::ReaderLost));
         let status = log.status();
         assert!(status.memory_bytes < 300_000, "and its bytes with it: {}", status.memory_bytes);
+    }
+
+    #[test]
+    fn slices_outlive_the_retention_of_their_blocks() {
+        let log = log(1, 1 << 30);
+        let (mut reader, _) = log.attach_at_end(true);
+        let mut slices = Vec::new();
+        for letter in 'a'..='z' {
+            log.append_verbatim(&[letter as u8; 40_000], 0, Target::Barrier);
+            assert_eq!(reader.read_slices(usize::MAX, |slice| slices.push(slice)), Ok(40_000));
+        }
+        assert!(log.status().memory_bytes < 200_000);
+        log.restart(id(7), ReplOffset(0), None);
+        log.append_verbatim(&[0; 200_000], 0, Target::Barrier);
+        let bytes = slices.iter().flat_map(|slice| slice.iter().copied());
+        assert!(bytes.eq((b'a'..=b'z').flat_map(|letter| [letter; 40_000])));
     }
 
     #[test]

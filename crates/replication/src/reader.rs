@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 
 use slotward_types::ReplOffset;
 
-use crate::block::Block;
+use crate::block::{Block, LogSlice};
 use crate::log::Log;
 
 /// Reader state shared with the log.
@@ -86,42 +86,50 @@ impl LogReader {
     /// If the log no longer retains the next byte.
     pub fn read(&mut self, max: usize, out: &mut Vec<u8>) -> Result<usize, ReaderLost> {
         let before = out.len();
+        let result = self.read_slices(max, |slice| out.extend_from_slice(&slice));
+        result.inspect_err(|_| out.truncate(before))
+    }
+
+    /// Like [`LogReader::read`], but passes the bytes to `consume` without copying them.
+    ///
+    /// # Errors
+    /// If the log no longer retains the next byte. The slices of this call must then be discarded.
+    pub fn read_slices(
+        &mut self,
+        max: usize,
+        mut consume: impl FnMut(LogSlice),
+    ) -> Result<usize, ReaderLost> {
+        let start = self.at;
         // Load the end before checking whether the reader is lost: see `drop_bytes`.
-        let end = self.log.end().0;
-        while self.at < end && out.len() - before < max {
+        let end = self.log.end().0.min(start.saturating_add(max as u64));
+        while self.at < end {
             // Fetch the block before checking `is_lost`: after a log reset, the block may not be
             // filled up to `end` yet.
-            if self.block().is_err() || self.is_lost() {
-                out.truncate(before);
+            let block = self.block()?;
+            if self.is_lost() {
                 return Err(ReaderLost);
             }
-            let at = self.at;
-            let block = self.block()?;
-            let remaining = (max - (out.len() - before)) as u64;
-            let to = end.min(block.end()).min(at.saturating_add(remaining));
-            let (from, until) = ((at - block.start) as usize, (to - block.start) as usize);
+            let to = end.min(block.end());
+            let range = (self.at - block.start) as usize..(to - block.start) as usize;
             // SAFETY: the reader was not lost after it loaded the end and the block, so the log was
             // not reset in between, and the end was published after the bytes were stored.
             #[allow(unsafe_code)]
-            unsafe {
-                block.copy_to(from, until, out);
-            }
+            consume(unsafe { LogSlice::new(block, range) });
             self.at = to;
         }
         if self.is_lost() {
-            out.truncate(before);
             return Err(ReaderLost);
         }
         self.shared.position.store(self.at, Relaxed);
-        Ok(out.len() - before)
+        Ok((self.at - start) as usize)
     }
 
     /// The block that contains the next byte.
-    fn block(&mut self) -> Result<&Block, ReaderLost> {
+    fn block(&mut self) -> Result<Arc<Block>, ReaderLost> {
         if self.block.as_ref().is_none_or(|block| block.end() <= self.at) {
-            self.block = Some(self.log.block_at(self.at).ok_or(ReaderLost)?);
+            self.block = self.log.block_at(self.at);
         }
-        Ok(self.block.as_ref().expect("the block is cached"))
+        self.block.clone().ok_or(ReaderLost)
     }
 
     /// Ready when there is something to read, or the reader is lost.

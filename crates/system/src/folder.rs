@@ -94,6 +94,13 @@ impl OpenFile {
         OpenFile { file, dirty_bytes: 0 }
     }
 
+    fn on_written(&mut self, bytes: usize) {
+        self.dirty_bytes += bytes;
+        if self.dirty_bytes >= WRITEBACK_BYTES {
+            self.start_writeback();
+        }
+    }
+
     /// Starts asynchronous writeback. This alone makes nothing durable.
     #[allow(unsafe_code)]
     fn start_writeback(&mut self) {
@@ -106,12 +113,11 @@ impl OpenFile {
 
 impl Write for OpenFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let written = self.file.write(bytes)?;
-        self.dirty_bytes += written;
-        if self.dirty_bytes >= WRITEBACK_BYTES {
-            self.start_writeback();
-        }
-        Ok(written)
+        self.file.write(bytes).inspect(|written| self.on_written(*written))
+    }
+
+    fn write_vectored(&mut self, parts: &[io::IoSlice<'_>]) -> io::Result<usize> {
+        self.file.write_vectored(parts).inspect(|written| self.on_written(*written))
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -5,7 +5,7 @@
 //! started: a new base, and a *provisional* increment, which has a temporary name until the base is
 //! complete.
 
-use std::io::{self, Write};
+use std::io::{self, IoSlice, Write};
 use std::sync::Arc;
 
 use crate::aof::manifest::{AofPart, BaseFormat, FileNames, Manifest, ManifestError};
@@ -41,6 +41,20 @@ struct Increment {
     bytes: u64,
     /// An fsync failed, or a partial write could not be rolled back. Later contents are unreliable.
     broken: bool,
+}
+
+fn write_all_vectored(sink: &mut dyn FileSink, mut parts: &mut [IoSlice<'_>]) -> io::Result<()> {
+    // Skips leading empty parts.
+    IoSlice::advance_slices(&mut parts, 0);
+    while !parts.is_empty() {
+        match sink.write_vectored(parts) {
+            Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+            Ok(written) => IoSlice::advance_slices(&mut parts, written),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
 }
 
 fn broken() -> io::Error {
@@ -119,15 +133,25 @@ impl Journal {
     /// If the write fails. A partial write is rolled back, and the same bytes can be retried unless
     /// the AOF [is broken](Journal::is_broken).
     pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.append_vectored(&mut [IoSlice::new(bytes)])
+    }
+
+    /// Like [`Journal::append`], for commands that are split into `parts`. Leaves `parts` in an
+    /// unspecified state.
+    ///
+    /// # Errors
+    /// As for [`Journal::append`]: all parts are rolled back.
+    pub fn append_vectored(&mut self, parts: &mut [IoSlice<'_>]) -> io::Result<()> {
         let open = self.open.as_mut().expect("append requires an open increment");
         if open.broken {
             return Err(broken());
         }
-        if let Err(error) = open.sink.write_all(bytes) {
+        let bytes: usize = parts.iter().map(|part| part.len()).sum();
+        if let Err(error) = write_all_vectored(&mut *open.sink, parts) {
             open.broken = open.sink.truncate(open.bytes).is_err();
             return Err(error);
         }
-        open.bytes += bytes.len() as u64;
+        open.bytes += bytes as u64;
         Ok(())
     }
 

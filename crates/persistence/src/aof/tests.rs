@@ -1,6 +1,6 @@
 //! Fault injection tests: acknowledged writes survive any disk error or crash.
 
-use std::io::{self, Write};
+use std::io::{self, IoSlice, Write};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -56,7 +56,10 @@ impl Server {
             let _later = self.restart_aof();
             return;
         }
-        if self.journal.append(&bytes(self.appended..self.written)).is_ok() {
+        // Parts may be empty, and may end within a write.
+        let bytes = bytes(self.appended..self.written);
+        let mut parts = [&[], &bytes[..3], &[], &bytes[3..], &[]].map(IoSlice::new);
+        if self.journal.append_vectored(&mut parts).is_ok() {
             self.appended = self.written;
         }
         self.acknowledge();

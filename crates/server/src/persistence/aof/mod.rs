@@ -13,6 +13,7 @@ mod commands_base;
 mod group_commit;
 mod info;
 mod load;
+mod pending;
 mod position;
 mod release;
 mod rewrite;

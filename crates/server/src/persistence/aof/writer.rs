@@ -9,12 +9,13 @@ use std::time::Duration;
 
 use slotward_config::Settings;
 use slotward_persistence::aof::{AofPart, Journal, SyncPolicy};
-use slotward_replication::{LogReader, StreamPoint};
+use slotward_replication::{LogReader, ReaderLost, StreamPoint};
 use slotward_resp::encode_command;
 use slotward_topology::ShardId;
 use slotward_types::{Epoch, Millis, ReplId, ReplOffset, UnixMillis};
 
 use super::group_commit::GroupCommit;
+use super::pending::{PendingWrite, skip};
 use super::position::{UNKNOWN_POS_LINE, at_line, epoch_line, pos_line};
 use super::{LAG_BYTES_MAX, Phase, RELEASE_ALL, managed_epoch, open_journal, os_error_text};
 use crate::node::Node;
@@ -30,8 +31,6 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 const SYNC_PERIOD_MS: u64 = 1000;
 /// Minimum interval between logged write errors.
 const ERROR_LOG_INTERVAL_MS: u64 = 30_000;
-/// Buffer capacity retained after a write.
-const RETAINED_CAPACITY: usize = 1 << 20;
 
 /// The writer thread's state.
 pub(super) struct Writer {
@@ -39,7 +38,7 @@ pub(super) struct Writer {
     journal: Option<Journal>,
     reader: Option<LogReader>,
     /// Bytes read from the log but not yet written.
-    pending: Vec<u8>,
+    pending: PendingWrite,
     /// The log offset at the end of `pending`.
     pending_end: ReplOffset,
     control_ranges: Vec<(ReplOffset, ReplOffset)>,
@@ -98,7 +97,7 @@ pub(super) fn start(node: &Arc<Node>) -> (Option<JoinHandle<()>>, Waker) {
             node,
             journal: None,
             reader: None,
-            pending: Vec::new(),
+            pending: PendingWrite::default(),
             pending_end: ReplOffset(0),
             control_ranges: Vec::new(),
             last_sync: Millis(0),
@@ -181,14 +180,12 @@ impl Writer {
         let journal =
             self.journal.as_mut().expect("the journal is open while a reader is attached");
         let started = clock::boot_now();
-        if let Err(error) = journal.append(&self.pending) {
+        if let Err(error) = self.pending.write(journal) {
             self.on_error(&error);
             return false;
         }
         let ms = clock::boot_now().since(started).0;
         self.node.observe.record_latency(settings, "aof-write", ms);
-        self.pending.clear();
-        self.pending.shrink_to(RETAINED_CAPACITY);
         let aof = &self.node.aof;
         aof.written_offset.store(self.pending_end.0, Ordering::Release);
         if !std::mem::replace(&mut self.has_unsynced, true) {
@@ -201,66 +198,75 @@ impl Writer {
         true
     }
 
+    /// Moves the log up to `end` into `pending`. Returns whether the log had new bytes.
     fn read_to(&mut self, end: ReplOffset, now: UnixMillis, settings: &Settings) -> bool {
-        let Some(reader) = &mut self.reader else { return false };
+        let Some(reader) = &self.reader else { return false };
         let from = reader.position();
-        let unread_bytes = usize::try_from(end.0.saturating_sub(from.0)).unwrap_or(usize::MAX);
-        if settings.aof_timestamp_enabled && unread_bytes > 0 {
-            self.pending.extend_from_slice(self.timestamps.line(now).as_bytes());
-        }
-        // Load the epoch and ID before reading the log: if the data set is replaced in between, the
-        // read fails.
+        // `end` may be an offset of a log that has been replaced since.
+        let to = ReplOffset(end.0.clamp(from.0, from.0 + reader.lag_bytes()));
+        self.control_ranges.clear();
+        // Load the epoch, the ID and the ranges before reading the log: if the data set is replaced
+        // in between, the read fails.
         let (epoch, (id, _)) = (managed_epoch(&self.node), self.node.replication.id_and_offset());
-        let is_new_epoch = unread_bytes > 0 && epoch != self.epoch;
-        if is_new_epoch {
-            (self.epoch, self.file_position) = (epoch, None);
-            self.pending.extend(epoch.map(epoch_line).unwrap_or_default().bytes());
+        let id = epoch.map(|_| id);
+        if to > from {
+            self.node.replication.control_ranges(from, to, &mut self.control_ranges);
+            if settings.aof_timestamp_enabled {
+                self.pending.annotate(self.timestamps.line(now));
+            }
+            self.annotate_position(epoch, id, from, to);
         }
-        if unread_bytes > 0 && epoch.is_none() && std::mem::take(&mut self.tracks_position) {
-            self.pending.extend(UNKNOWN_POS_LINE.bytes());
-        }
-        let start = self.pending.len();
-        if reader.read(unread_bytes, &mut self.pending).is_err() {
+        if self.read_commands(to, id).is_err() {
             tracing::info!("the data set was replaced: restarting the AOF");
             self.detach();
             self.node.aof.set_phase(Phase::Starting);
             return false;
         }
         self.timestamps.caught_up_at = settings.aof_timestamp_enabled.then_some(now);
-        self.pending_end = reader.position();
-        let id = Some(id).filter(|_| epoch.is_some() && unread_bytes > 0);
-        self.strip_control_commands(start, from, id);
-        if let Some(id) = id {
-            self.annotate_position(start, (id, from), is_new_epoch);
-        }
-        unread_bytes > 0
+        self.pending_end = to;
+        to > from
     }
 
-    /// Removes control commands. With an `id`, a position annotation follows each gap.
-    fn strip_control_commands(&mut self, start: usize, from: ReplOffset, id: Option<ReplId>) {
-        self.control_ranges.clear();
-        self.node.replication.control_ranges(from, self.pending_end, &mut self.control_ranges);
-        for (first, range_end) in self.control_ranges.iter().rev() {
-            let index = |offset: &ReplOffset| start + (offset.0 - from.0) as usize;
-            let annotation =
-                id.filter(|_| *range_end < self.pending_end).map(|id| pos_line(id, *range_end));
-            self.pending.splice(
-                index(first)..index(range_end),
-                annotation.unwrap_or_default().into_bytes(),
-            );
+    /// Reads up to `to`, without the control commands. With an `id`, a position annotation follows
+    /// each gap.
+    fn read_commands(&mut self, to: ReplOffset, id: Option<ReplId>) -> Result<(), ReaderLost> {
+        let Some(reader) = &mut self.reader else { return Ok(()) };
+        for (first, range_end) in &self.control_ranges {
+            self.pending.read(reader, *first)?;
+            skip(reader, *range_end)?;
+            if let Some(id) = id.filter(|_| *range_end < to) {
+                self.pending.annotate(pos_line(id, *range_end));
+            }
         }
+        self.pending.read(reader, to)
     }
 
-    /// Annotates the stream position of the bytes from `start`, unless it is already implied.
-    /// Control commands alone write nothing, so an idle node's file does not grow.
-    fn annotate_position(&mut self, start: usize, from: (ReplId, ReplOffset), is_new_epoch: bool) {
-        let begins_with_data = self.control_ranges.first().is_none_or(|(first, _)| *first > from.1);
-        if self.file_position != Some(from) && (begins_with_data || is_new_epoch) {
-            self.pending.splice(start..start, pos_line(from.0, from.1).into_bytes());
+    /// Annotates the epoch and stream position of the bytes between two offsets, unless they are
+    /// already implied. Control commands alone write nothing, so an idle node's file does not grow.
+    fn annotate_position(
+        &mut self,
+        epoch: Option<(ShardId, Epoch)>,
+        id: Option<ReplId>,
+        from: ReplOffset,
+        to: ReplOffset,
+    ) {
+        let is_new_epoch = epoch != self.epoch;
+        if is_new_epoch {
+            (self.epoch, self.file_position) = (epoch, None);
+            self.pending.annotate(epoch.map(epoch_line).unwrap_or_default());
         }
-        let ends_with_data =
-            self.control_ranges.last().is_none_or(|(_, range_end)| *range_end < self.pending_end);
-        self.file_position = ends_with_data.then_some((from.0, self.pending_end));
+        let Some(id) = id else {
+            if std::mem::take(&mut self.tracks_position) {
+                self.pending.annotate(UNKNOWN_POS_LINE.to_owned());
+            }
+            return;
+        };
+        let begins_with_data = self.control_ranges.first().is_none_or(|(first, _)| *first > from);
+        if self.file_position != Some((id, from)) && (begins_with_data || is_new_epoch) {
+            self.pending.annotate(pos_line(id, from));
+        }
+        let ends_with_data = self.control_ranges.last().is_none_or(|(_, end)| *end < to);
+        self.file_position = ends_with_data.then_some((id, to));
         self.tracks_position = true;
     }
 
@@ -385,7 +391,7 @@ impl Writer {
     /// Detaches from the log and schedules a restart, whose snapshot covers the missed writes.
     fn detach(&mut self) {
         self.reader = None;
-        self.pending = Vec::new();
+        self.pending.clear();
         self.has_unsynced = false;
         self.node.aof.unsynced_since.store(0, Ordering::Relaxed);
         self.node.aof.schedule_restart();
@@ -549,7 +555,7 @@ impl Writer {
     pub(super) fn disable(&mut self, at: ReplOffset) {
         self.flush(at);
         self.reader = None;
-        self.pending = Vec::new();
+        self.pending.clear();
         self.has_unsynced = false;
         self.close();
         let aof = &self.node.aof;
