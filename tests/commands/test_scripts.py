@@ -229,3 +229,20 @@ def test_a_search_without_end_is_killed(start_node):
         eventually(lambda: node.call("SCRIPT", "KILL"), "a script to kill")
         with pytest.raises(redis.ResponseError, match="killed"):
             search.result(harness.DEADLINE_S)
+
+
+def test_a_script_runs_although_another_worker_evicts_it(start_node):
+    node = start_node("--save", "", "--io-threads", 4)
+
+    def evaluate(number):
+        client = node.client()
+        for first in range(0, 8000, 100):
+            texts = [f"{number}:{n}" for n in range(first, first + 100)]
+            with client.pipeline(transaction=False) as pipeline:
+                for text in texts:
+                    pipeline.eval(f"return '{text}'", 0)
+                assert pipeline.execute() == texts
+
+    with futures.ThreadPoolExecutor() as pool:
+        list(pool.map(evaluate, range(4)))
+    assert node.info("stats")["evicted_scripts"] > 30_000

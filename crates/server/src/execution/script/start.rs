@@ -284,36 +284,40 @@ impl ExecutionContext<'_> {
             }
             ScriptSource::Digest => {
                 let sha = Sha::parse(&argv[1]).ok_or(NO_SCRIPT)?;
-                if interpreter.machine.compiled(&sha).is_none() {
-                    let script = self.node.scripts.get(&sha).ok_or(NO_SCRIPT)?;
-                    compile(interpreter, &script)?;
+                if let Some(script) = interpreter.machine.compiled(&sha) {
+                    return Ok(self.callee(script));
                 }
-                Ok(self.callee(interpreter, &sha))
+                let script = self.node.scripts.get(&sha).ok_or(NO_SCRIPT)?;
+                compile(interpreter, &script)?;
+                Ok(self.callee(&script))
             }
             ScriptSource::Text => {
                 let text = &argv[1];
                 let cached = self.worker.interpreters.get_cached(text, |script| *script.sha());
-                if let Some(sha) = cached
-                    && interpreter.machine.compiled(&sha).is_some()
-                {
-                    return Ok(self.callee(interpreter, &sha));
+                if let Some(script) = cached.and_then(|sha| interpreter.machine.compiled(&sha)) {
+                    return Ok(self.callee(script));
                 }
                 let script = add_script(self.node, interpreter, text, false, self.admission.now)?;
                 self.worker.interpreters.cache(&script);
-                Ok(self.callee(interpreter, script.sha()))
+                Ok(self.callee(&script))
             }
         }
     }
 
-    fn callee(&self, interpreter: &Interpreter, sha: &Sha) -> Callee {
-        let script = interpreter.machine.compiled(sha).expect("the script is compiled");
+    /// Another worker may evict or flush the script at any time. It still runs, because an
+    /// interpreter drops removed scripts only between calls.
+    fn callee(&self, script: &Script) -> Callee {
         // Read before writing, to avoid contention with other workers running the same script.
         let seconds = self.admission.now.0 as u64 / 1000;
         if script.last_use() != seconds {
             script.record_use(seconds);
         }
         let uses_declared_keys = script.uses_only_declared_keys();
-        Callee { target: CalleeId::Script(*sha), flags: script.flags(), uses_declared_keys }
+        Callee {
+            target: CalleeId::Script(*script.sha()),
+            flags: script.flags(),
+            uses_declared_keys,
+        }
     }
 }
 
