@@ -24,11 +24,12 @@ use crate::node::Node;
 use crate::node::live::LiveSettings;
 use crate::platform::clock;
 use crate::platform::working_memory::WorkingMemory;
-use crate::services::eviction::{Candidate, Policy, time_limit};
+use crate::services::eviction::{Candidate, POOL_SIZE, Policy, time_limit};
 use crate::services::observe::BackgroundBurst;
 
-/// Consecutive failed attempts after which eviction is retried later.
-const MISSES_MAX: u32 = 64;
+/// Consecutive failed attempts after which eviction is retried later. Other workers may have
+/// evicted every candidate in the pool, so this is well above its size.
+const MISSES_MAX: usize = 3 * POOL_SIZE;
 /// Keys evicted between checks of the clock and of background work.
 const KEYS_PER_CHECK: u32 = 16;
 /// Eviction frees this fraction of the limit in addition, so that few commands need to start it.
@@ -240,7 +241,9 @@ impl Evictor<'_> {
         let node = &self.worker.node;
         let mut values = node.keyspace.take_lazy_free();
         values.retain(|value| value.as_ref().content_bytes() >= LAZY_FREE_BYTES_MIN);
-        let is_pending = !values.is_empty();
+        // If the lazy-free thread has fallen behind, its queue would grow without a bound.
+        let is_behind = || node.lazy_free.pending() > 0 && is_far_above_target(node, self.live);
+        let is_pending = !values.is_empty() && !is_behind();
         if is_pending {
             node.lazy_free.drop_all_later(values);
         }

@@ -10,7 +10,7 @@ use slotward_keyspace::{AccessRule, DbIndex, KeyHandle, Keyspace, SampledKey, Sa
 use slotward_types::UnixMillis;
 
 /// Maximum number of candidates retained between samples.
-const POOL_SIZE: usize = 64;
+pub(crate) const POOL_SIZE: usize = 64;
 /// Minimum number of keys sampled at a time.
 const BATCH_KEYS: usize = 64;
 /// Samples per eviction for the random policies. With one, whole slots would be emptied in order.
