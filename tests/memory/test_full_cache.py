@@ -152,3 +152,16 @@ def test_flushed_scripts_release_their_memory(start_node):
     empty = used(node)
     run_all(node, [*(("EVAL", f"return #'{n}{'x' * 200_000}'", 0) for n in range(100)), ("SCRIPT", "FLUSH")])
     eventually(lambda: used(node) < empty + 3 * MIB, "the memory to return")
+
+
+@pytest.mark.parametrize("policy", ["allkeys-lru", "noeviction"])
+def test_writes_that_wait_for_the_aof_do_not_count_towards_the_limit(start_node, policy):
+    node = start_node("--save", "", "--appendonly", "yes", "--auto-aof-rewrite-percentage", 0, "--maxmemory", "24mb",
+                      "--maxmemory-policy", policy, "--enable-debug-command", "yes")
+    run_all(node, [("SET", n, "x" * 10_000) for n in range(1000)])
+    node.call("DEBUG", "AOF-FLUSH-SLEEP", 200_000)
+    value, buffered = "x" * MIB, 0
+    for _ in range(150):
+        node.call("SET", "large", value)
+        buffered = max(buffered, node.info("memory")["mem_aof_buffer"])
+    assert node.call("DBSIZE") == 1001 and buffered > MIB

@@ -207,6 +207,22 @@ def test_a_write_of_more_log_blocks_than_one_system_call_takes_is_whole(start_no
     assert digest(server) == before and server.call("STRLEN", "large") == 70 << 20
 
 
+def test_the_log_is_complete_once_it_is_turned_off(start_node):
+    server = start_node(*LOG)
+    server.call("DEBUG", "AOF-FLUSH-SLEEP", 100_000)
+    server.call("SET", "last", "x")
+    server.call("CONFIG", "SET", "appendonly", "no")
+    assert b"last" in b"".join(path.read_bytes() for path in folder_of(server).glob("*.incr.aof"))
+
+
+def test_reloading_the_log_waits_for_a_rewrite(start_node):
+    server = start_node(*LOG, "--rdb-key-save-delay", 20_000)
+    server.call("MSET", *range(40))
+    server.call("BGREWRITEAOF")
+    server.call("DEBUG", "LOADAOF")
+    assert not server.info("persistence")["aof_rewrite_in_progress"] and server.call("DBSIZE") == 20
+
+
 def test_a_torn_end_is_cut_and_damage_stops_the_start(tmp_path):
     server = node(tmp_path, *LOG).start()
     for number in range(10):

@@ -774,6 +774,9 @@ mod tests {
             log.append_verbatim(&[letter as u8; 40_000], 0, Target::Barrier);
             assert_eq!(reader.read_slices(usize::MAX, |slice| slices.push(slice)), Ok(40_000));
         }
+        assert!(log.status().memory_bytes > 1_000_000);
+        reader.release();
+        log.trim();
         assert!(log.status().memory_bytes < 200_000);
         log.restart(id(7), ReplOffset(0), None);
         log.append_verbatim(&[0; 200_000], 0, Target::Barrier);

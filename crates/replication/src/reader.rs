@@ -87,10 +87,11 @@ impl LogReader {
     pub fn read(&mut self, max: usize, out: &mut Vec<u8>) -> Result<usize, ReaderLost> {
         let before = out.len();
         let result = self.read_slices(max, |slice| out.extend_from_slice(&slice));
-        result.inspect_err(|_| out.truncate(before))
+        result.inspect(|_| self.release()).inspect_err(|_| out.truncate(before))
     }
 
-    /// Like [`LogReader::read`], but passes the bytes to `consume` without copying them.
+    /// Like [`LogReader::read`], but passes the bytes to `consume` without copying them. The log
+    /// retains them, and reports them as its memory, until [`LogReader::release`].
     ///
     /// # Errors
     /// If the log no longer retains the next byte. The slices of this call must then be discarded.
@@ -120,8 +121,12 @@ impl LogReader {
         if self.is_lost() {
             return Err(ReaderLost);
         }
-        self.shared.position.store(self.at, Relaxed);
         Ok((self.at - start) as usize)
+    }
+
+    /// Lets the log drop the bytes that were read.
+    pub fn release(&self) {
+        self.shared.position.store(self.at, Relaxed);
     }
 
     /// The block that contains the next byte.

@@ -97,16 +97,17 @@ fn migrate_legacy_file(settings: &Settings, journal: &mut Journal) -> anyhow::Re
 }
 
 /// Waits until the AOF matches the data set. After a full sync, the AOF holds the old data until
-/// the new base is complete.
+/// the new base is complete. Also waits for a rewrite, which replaces files when it ends.
 async fn wait_until_complete(node: &Arc<Node>) -> anyhow::Result<()> {
     let deadline = Instant::now() + BASE_WAIT_TIMEOUT;
     loop {
         let at = node.replication.offset();
         let phase = node.aof.phase();
         // The flush fails if the writer detects that the data set was replaced.
-        if phase == Phase::Off
-            || (phase == Phase::On
-                && node.aof.call_writer(node, move |writer| writer.flush(at)).await?)
+        if !node.aof.is_rewriting()
+            && (phase == Phase::Off
+                || (phase == Phase::On
+                    && node.aof.call_writer(node, move |writer| writer.flush(at)).await?))
         {
             return Ok(());
         }

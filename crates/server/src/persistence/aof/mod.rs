@@ -1,7 +1,7 @@
 //! The AOF: a reader of the replication log that runs on a dedicated thread.
 //!
-//! The [`writer`] thread appends new log bytes to a file and fsyncs according to `appendfsync`. No
-//! other thread blocks on the disk. Replies that require durability are held ([`release`]), and one
+//! The [`writer`] thread appends new log bytes to a file and fsyncs according to `appendfsync`. Other
+//! threads block on the disk only when the AOF is turned off. Replies that require durability are held ([`release`]), and one
 //! fsync releases them all. [`rewrite`] compacts the AOF into a snapshot plus later writes;
 //! [`load`] reads it at startup.
 //!
@@ -39,7 +39,7 @@ use crate::platform::clock;
 use crate::services::held_replies::HeldReplies;
 
 pub(crate) use commands::{bgrewriteaof, debug_flush_sleep, debug_load};
-pub(crate) use info::fields;
+pub(crate) use info::{fields, unwritten_bytes};
 pub(crate) use load::load_read_only;
 pub(crate) use load::start;
 pub(crate) use rewrite::tick;

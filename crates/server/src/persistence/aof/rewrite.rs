@@ -5,7 +5,7 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use slotward_config::Settings;
 use slotward_persistence::Disk;
@@ -21,6 +21,8 @@ use crate::platform::random::random_id;
 
 /// Initial and maximum retry delay after failing to start the AOF.
 const RETRY_DELAY_MS: (u64, u64) = (1000, 60_000);
+/// How long turning the AOF off waits for its last writes.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The effect of a rewrite on the AOF.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -169,7 +171,8 @@ pub(super) fn enable(node: &Arc<Node>) {
     }
 }
 
-/// Handles `appendonly` changing to `no`.
+/// Handles `appendonly` changing to `no`. Blocks until the file is complete, as Redis does, but for
+/// no longer than [`CLOSE_TIMEOUT`]: a stalled disk is one reason to turn the AOF off.
 pub(super) fn disable(node: &Arc<Node>) {
     let mut rewrites = node.aof.rewrites.lock();
     rewrites.needs_restart = false;
@@ -181,7 +184,15 @@ pub(super) fn disable(node: &Arc<Node>) {
     drop(rewrites);
     node.aof.set_phase(Phase::Off);
     let at = node.replication.offset();
-    node.aof.submit(node, move |writer| writer.disable(at));
+    let (done_tx, done_rx) = std::sync::mpsc::channel();
+    node.aof.submit(node, move |writer| {
+        writer.disable(at);
+        // The caller may have stopped waiting.
+        let _ignored = done_tx.send(());
+    });
+    if done_rx.recv_timeout(CLOSE_TIMEOUT).is_err() {
+        tracing::warn!("The AOF is off, but its last writes are still being flushed");
+    }
 }
 
 /// Starts a rewrite and returns a receiver for its result, or `None` if a rewrite is already

@@ -184,6 +184,8 @@ impl Writer {
             self.on_error(&error);
             return false;
         }
+        // Until now, the log's accounting kept these bytes from counting towards `maxmemory`.
+        self.reader.iter().for_each(LogReader::release);
         let ms = clock::boot_now().since(started).0;
         self.node.observe.record_latency(settings, "aof-write", ms);
         let aof = &self.node.aof;
