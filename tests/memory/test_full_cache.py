@@ -163,5 +163,5 @@ def test_writes_that_wait_for_the_aof_do_not_count_towards_the_limit(start_node,
     value, buffered = "x" * MIB, 0
     for _ in range(150):
         node.call("SET", "large", value)
-        buffered = max(buffered, node.info("memory")["mem_aof_buffer"])
+        buffered = max(buffered, node.info("persistence")["aof_buffer_length"])
     assert node.call("DBSIZE") == 1001 and buffered > MIB

@@ -49,7 +49,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
                 .audited()
             },
             // Not immediate, so that the rest of the pipeline sees the new settings.
-            Handler::Async(|call| Box::pin(async move { set(call) })),
+            Handler::Async(|call| Box::pin(set(call))),
         ),
         NodeCommand::new(
             row("resetstat", 2, ADMIN, Group::Server, "2.0.0", "Resets the statistics counters.")
@@ -96,7 +96,7 @@ fn get(call: &mut NodeCall<'_>) -> CommandResult {
 /// Settings that cannot change while the dataset is loading.
 const DENIED_WHILE_LOADING: &[&str] = &["dir", "appendonly", "repl-diskless-load"];
 
-fn set(call: &mut NodeCall<'_>) -> CommandResult {
+async fn set(call: &mut NodeCall<'_>) -> CommandResult {
     let args: Vec<String> = call.argv.from(2).iter().map(text_of).collect();
     if !args.len().is_multiple_of(2) {
         return Err(CmdError::WrongArgCount("config|set"));
@@ -110,7 +110,7 @@ fn set(call: &mut NodeCall<'_>) -> CommandResult {
         return Err(CmdError::text(LOADING));
     }
     let allow_protected = call.is_allowed(call.live.settings.enable_protected_configs);
-    let workers = call.node.worker_count();
+    let (workers, had_aof) = (call.node.worker_count(), !call.node.aof.is_off());
     settings::change(call.worker, |config| {
         let changed = config.set(&pairs, allow_protected).map_err(|error| error.to_string())?;
         if changed.iter().any(|row| row.name == "maxclients") {
@@ -132,6 +132,10 @@ fn set(call: &mut NodeCall<'_>) -> CommandResult {
     settings::shared::update_secrets(call.node, &call.conn.client, &pairs);
     // The new monitoring settings already apply to this command.
     call.log_thresholds.set(call.node.observe.thresholds(call.node.live.load().log_thresholds));
+    // A transaction would hold its slots meanwhile.
+    if had_aof && call.node.aof.is_off() && call.conn.pending_effects.is_none() {
+        crate::persistence::aof::wait_until_closed(call.node).await;
+    }
     call.reply.ok();
     Ok(())
 }

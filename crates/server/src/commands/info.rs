@@ -432,7 +432,8 @@ const MEMORY: &[Field] = &[
     }),
     ("mem_clients_normal", |info| info.clients().memory_bytes.into()),
     ("mem_cluster_links", |info| info.node.pubsub.links.buffer_bytes().into()),
-    ("mem_aof_buffer", |info| crate::persistence::aof::unwritten_bytes(info.node).into()),
+    // The AOF is written directly from the replication log.
+    ("mem_aof_buffer", |_| 0.into()),
     ("mem_allocator", |info| {
         // Another allocator (in tests) keeps no statistics.
         if info.memory().active > 0 { "jemalloc-5.3.0" } else { "system" }.into()

@@ -236,18 +236,20 @@ impl Evictor<'_> {
         }
     }
 
-    /// Frees an evicted collection. Returns whether that continues on another thread.
+    /// Frees an evicted collection. Returns whether it was large, and so may still be in memory or
+    /// have taken long to free.
     fn free_evicted_value(&self) -> bool {
         let node = &self.worker.node;
         let mut values = node.keyspace.take_lazy_free();
         values.retain(|value| value.as_ref().content_bytes() >= LAZY_FREE_BYTES_MIN);
+        if values.is_empty() {
+            return false;
+        }
         // If the lazy-free thread has fallen behind, its queue would grow without a bound.
-        let is_behind = || node.lazy_free.pending() > 0 && is_far_above_target(node, self.live);
-        let is_pending = !values.is_empty() && !is_behind();
-        if is_pending {
+        if node.lazy_free.pending() == 0 || !is_far_above_target(node, self.live) {
             node.lazy_free.drop_all_later(values);
         }
-        is_pending
+        true
     }
 
     /// Tries to evict the best candidate. Returns whether a key was removed.

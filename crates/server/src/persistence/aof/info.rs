@@ -44,16 +44,6 @@ fn is_starting_during_snapshot(node: &Node) -> bool {
     node.aof.phase() == Phase::Starting && node.saves.state().running.is_some()
 }
 
-/// The bytes of the replication log that wait to be written.
-pub(crate) fn unwritten_bytes(node: &Node) -> u64 {
-    if node.aof.is_off() {
-        return 0;
-    }
-    let written = node.aof.written_offset.load(Ordering::Relaxed);
-    // After a disk error the writer may have detached, and the log no longer retains them.
-    node.replication.offset().0.saturating_sub(written).min(node.replication.memory_bytes())
-}
-
 /// A field name and its getter.
 type Field = (&'static str, fn(&Node) -> String);
 
@@ -79,7 +69,10 @@ const ENABLED_FIELDS: &[Field] = &[
     ("aof_current_size", |node| node.aof.stats.sizes().0.to_string()),
     ("aof_base_size", |node| node.aof.stats.sizes().1.to_string()),
     ("aof_pending_rewrite", |node| flag(node.aof.rewrites.lock().is_scheduled())),
-    ("aof_buffer_length", |node| unwritten_bytes(node).to_string()),
+    ("aof_buffer_length", |node| {
+        let written = node.aof.written_offset.load(Ordering::Relaxed);
+        node.replication.offset().0.saturating_sub(written).to_string()
+    }),
     ("aof_pending_bio_fsync", |node| flag(node.aof.unsynced_since.load(Ordering::Relaxed) > 0)),
     ("aof_delayed_fsync", |node| node.aof.stats.delayed_syncs.load(Ordering::Relaxed).to_string()),
 ];

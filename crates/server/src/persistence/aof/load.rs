@@ -33,7 +33,7 @@ use crate::persistence::loading::{self, CurrentLoad};
 use crate::persistence::snapshot;
 use crate::platform::random::random_id;
 
-/// Timeout and poll interval for `DEBUG LOADAOF` while it waits for the initial base.
+/// Timeout and poll interval for `DEBUG LOADAOF` while it waits for a base.
 const BASE_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const BASE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -97,17 +97,16 @@ fn migrate_legacy_file(settings: &Settings, journal: &mut Journal) -> anyhow::Re
 }
 
 /// Waits until the AOF matches the data set. After a full sync, the AOF holds the old data until
-/// the new base is complete. Also waits for a rewrite, which replaces files when it ends.
+/// the new base is complete.
 async fn wait_until_complete(node: &Arc<Node>) -> anyhow::Result<()> {
     let deadline = Instant::now() + BASE_WAIT_TIMEOUT;
     loop {
         let at = node.replication.offset();
         let phase = node.aof.phase();
         // The flush fails if the writer detects that the data set was replaced.
-        if !node.aof.is_rewriting()
-            && (phase == Phase::Off
-                || (phase == Phase::On
-                    && node.aof.call_writer(node, move |writer| writer.flush(at)).await?))
+        if phase == Phase::Off
+            || (phase == Phase::On
+                && node.aof.call_writer(node, move |writer| writer.flush(at)).await?)
         {
             return Ok(());
         }
@@ -129,6 +128,12 @@ pub(crate) async fn reload_aof(node: &Arc<Node>) -> anyhow::Result<()> {
         })
         .await;
     let loaded = async {
+        // A rewrite replaces files when it ends. None starts while the node is loading.
+        let deadline = Instant::now() + BASE_WAIT_TIMEOUT;
+        while node.aof.is_rewriting() {
+            ensure!(Instant::now() < deadline, "a rewrite is in progress");
+            tokio::time::sleep(BASE_POLL_INTERVAL).await;
+        }
         if node.aof.phase() == Phase::On {
             let is_flushed = node.aof.call_writer(node, move |writer| writer.flush(at)).await?;
             ensure!(is_flushed, "the AOF cannot be written");

@@ -1,7 +1,7 @@
 //! The AOF: a reader of the replication log that runs on a dedicated thread.
 //!
-//! The [`writer`] thread appends new log bytes to a file and fsyncs according to `appendfsync`. Other
-//! threads block on the disk only when the AOF is turned off. Replies that require durability are held ([`release`]), and one
+//! The [`writer`] thread appends new log bytes to a file and fsyncs according to `appendfsync`. No
+//! other thread blocks on the disk. Replies that require durability are held ([`release`]), and one
 //! fsync releases them all. [`rewrite`] compacts the AOF into a snapshot plus later writes;
 //! [`load`] reads it at startup.
 //!
@@ -39,7 +39,7 @@ use crate::platform::clock;
 use crate::services::held_replies::HeldReplies;
 
 pub(crate) use commands::{bgrewriteaof, debug_flush_sleep, debug_load};
-pub(crate) use info::{fields, unwritten_bytes};
+pub(crate) use info::fields;
 pub(crate) use load::load_read_only;
 pub(crate) use load::start;
 pub(crate) use rewrite::tick;
@@ -246,6 +246,16 @@ pub(crate) async fn flush(node: &Arc<Node>) -> bool {
     let at = node.replication.offset();
     node.aof.phase() == Phase::On
         && node.aof.call_writer(node, move |writer| writer.flush(at)).await.unwrap_or(false)
+}
+
+/// Waits until an AOF that was just turned off is complete. The wait is bounded, because a stalled
+/// disk is one reason to turn it off.
+pub(crate) async fn wait_until_closed(node: &Arc<Node>) {
+    const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
+    // The writer runs its tasks in order.
+    if tokio::time::timeout(TIMEOUT, node.aof.call_writer(node, |_| ())).await.is_err() {
+        tracing::warn!("The AOF is off, but its last writes are still being flushed");
+    }
 }
 
 /// The data's shard and epoch, if sentinels manage the node. Only then does the AOF track its

@@ -5,7 +5,7 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use slotward_config::Settings;
 use slotward_persistence::Disk;
@@ -21,8 +21,6 @@ use crate::platform::random::random_id;
 
 /// Initial and maximum retry delay after failing to start the AOF.
 const RETRY_DELAY_MS: (u64, u64) = (1000, 60_000);
-/// How long turning the AOF off waits for its last writes.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The effect of a rewrite on the AOF.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -146,6 +144,10 @@ pub(crate) fn tick(node: &Arc<Node>) {
         return;
     }
     aof.apply_backpressure(node);
+    // The base would hold a partly loaded data set.
+    if node.loading.is_active() {
+        return;
+    }
     let settings = node.live.load().settings.clone();
     let due = aof.rewrites.lock().due(aof, &settings);
     if let Some(kind) = due {
@@ -171,8 +173,7 @@ pub(super) fn enable(node: &Arc<Node>) {
     }
 }
 
-/// Handles `appendonly` changing to `no`. Blocks until the file is complete, as Redis does, but for
-/// no longer than [`CLOSE_TIMEOUT`]: a stalled disk is one reason to turn the AOF off.
+/// Handles `appendonly` changing to `no`.
 pub(super) fn disable(node: &Arc<Node>) {
     let mut rewrites = node.aof.rewrites.lock();
     rewrites.needs_restart = false;
@@ -184,15 +185,7 @@ pub(super) fn disable(node: &Arc<Node>) {
     drop(rewrites);
     node.aof.set_phase(Phase::Off);
     let at = node.replication.offset();
-    let (done_tx, done_rx) = std::sync::mpsc::channel();
-    node.aof.submit(node, move |writer| {
-        writer.disable(at);
-        // The caller may have stopped waiting.
-        let _ignored = done_tx.send(());
-    });
-    if done_rx.recv_timeout(CLOSE_TIMEOUT).is_err() {
-        tracing::warn!("The AOF is off, but its last writes are still being flushed");
-    }
+    node.aof.submit(node, move |writer| writer.disable(at));
 }
 
 /// Starts a rewrite and returns a receiver for its result, or `None` if a rewrite is already
