@@ -79,7 +79,8 @@ def test_nothing_is_dropped_for_a_backup_that_cannot_be_read(folder: str, start_
     store = pathlib.Path(folder) / "store"
     slotward("backup", store, "--cluster", node.address, "--name", "b")
     file = store / "b/shard-1.rdb"
-    file.write_bytes(file.read_bytes()[:-1] + b"x")
+    intact = file.read_bytes()
+    file.write_bytes(intact[:-1] + bytes([intact[-1] ^ 1]))
     text = slotward("restore", store, "--cluster", node.address, "--replace", fails=True)
     assert "shard-1.rdb is damaged" in text, text
     assert node.call("GET", "kept") == "yes"
