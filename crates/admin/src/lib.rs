@@ -28,6 +28,7 @@ use std::process::ExitCode;
 use clap::Args;
 
 use access::Access;
+pub use check::ReplayAof;
 pub use cluster::apply::{DesiredState, Outcome, Sharding};
 pub use cluster::managed::{ManagedCluster, ShardSummary, Snapshot};
 use profile::Target;
@@ -106,8 +107,8 @@ pub struct CheckCommand {
 
 impl CheckCommand {
     /// Runs the command, and prints its result.
-    pub fn run(&self) -> ExitCode {
-        check::run(&self.command)
+    pub fn run(&self, replay_aof: ReplayAof) -> ExitCode {
+        check::run(&self.command, replay_aof)
     }
 }
 

@@ -123,7 +123,7 @@ fn main() -> ExitCode {
             Command::Migrate(command) => command.run(),
             Command::Backup(command) => command.run(),
             Command::Restore(command) => command.run(),
-            Command::Check(command) => command.run(),
+            Command::Check(command) => command.run(slotward_server::replay_aof),
             Command::Drill(command) => command.run(),
             Command::Console(command) => command.run(),
             Command::Top(command) => command.run(),

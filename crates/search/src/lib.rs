@@ -42,6 +42,7 @@ mod run;
 mod shape;
 mod spell;
 mod store;
+mod stored;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -69,5 +70,8 @@ pub use run::{Batch, Column, Run};
 pub use shape::Surface;
 pub use spell::{Dictionaries, Misspelled, SpellCheck};
 pub use store::{IdPool, SparseVec, Vacant, shrink_if_sparse};
+pub use stored::{
+    DICT_MODULE_TYPE, INDEX_MODULE_TYPE, StoredIndex, StoredSearch, index_commands, write_index,
+};
 pub use text::StopWords;
 pub use value::{Matches, Value};

@@ -28,7 +28,6 @@ pub use cluster::control::{
 };
 pub use node::Host;
 pub use run::{replay_aof, run};
-pub use search::stored::index_commands;
 pub use slotward_allocator::Allocator;
 use slotward_types::REDIS_VERSION;
 

@@ -31,8 +31,8 @@ pub(crate) const CRATES: &[Crate] = &[
     pure("suggest", &["types"]),
     pure("hnsw", &[]),
     pure("keyspace", &["types", "hnsw", "json", "timeseries", "sketch", "suggest"]),
-    pure("search", &["types", "hnsw"]),
     pure("rdb", &["types", "json", "timeseries", "sketch", "suggest", "keyspace"]),
+    pure("search", &["types", "hnsw", "rdb"]),
     pure(
         "commands",
         &["types", "resp", "config", "json", "timeseries", "sketch", "suggest", "keyspace", "rdb"],
@@ -133,7 +133,7 @@ pub(crate) const CRATES: &[Crate] = &[
             "regions",
             "replication",
             "resp",
-            "server",
+            "search",
             "sketch",
             "system",
             "timeseries",

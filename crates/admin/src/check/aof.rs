@@ -16,6 +16,10 @@ const DEFAULT_AOF_DIR: &str = "appendonlydir";
 /// The default of the setting `databases`.
 const DEFAULT_DATABASES: u64 = 16;
 
+/// The server's AOF loader, which takes settings, a directory and the names of the files in it. The
+/// caller supplies it, so that this crate builds without the server.
+pub type ReplayAof = fn(Config, &Path, &[String]) -> anyhow::Result<()>;
+
 #[derive(Debug, Args)]
 pub(crate) struct Options {
     /// The AOF directory, its manifest, or a single file
@@ -44,7 +48,7 @@ struct AofFiles {
 }
 
 /// Returns whether the AOF is intact, after any fix.
-pub(super) fn run(options: &Options) -> anyhow::Result<bool> {
+pub(super) fn run(options: &Options, replay_aof: ReplayAof) -> anyhow::Result<bool> {
     let log = find_files(&options.path)?;
     let mut out = io::stdout().lock();
     let (mut is_intact, mut databases) = (true, DEFAULT_DATABASES);
@@ -83,7 +87,7 @@ pub(super) fn run(options: &Options) -> anyhow::Result<bool> {
     if is_intact
         && log.is_complete
         && !options.syntax_only
-        && let Err(error) = replay(&log, options.databases.unwrap_or(databases))
+        && let Err(error) = replay(&log, options.databases.unwrap_or(databases), replay_aof)
     {
         writeln!(out, "A server would not start from this log: {error:#}")?;
         return Ok(false);
@@ -93,7 +97,7 @@ pub(super) fn run(options: &Options) -> anyhow::Result<bool> {
 }
 
 /// Replays the AOF with the server's own loader.
-fn replay(log: &AofFiles, databases: u64) -> anyhow::Result<()> {
+fn replay(log: &AofFiles, databases: u64, replay_aof: ReplayAof) -> anyhow::Result<()> {
     // With save points, a `FLUSHALL` in the AOF would empty the snapshot in the working directory.
     let directives = [
         vec!["databases".to_owned(), databases.to_string()],
@@ -106,11 +110,7 @@ fn replay(log: &AofFiles, databases: u64) -> anyhow::Result<()> {
         directives: &directives,
         read: &mut |_| Ok(Vec::new()),
     };
-    slotward_server::replay_aof(
-        slotward_config::load(Config::new(), sources)?,
-        &log.folder,
-        &log.names,
-    )
+    replay_aof(slotward_config::load(Config::new(), sources)?, &log.folder, &log.names)
 }
 
 fn is_empty(disk: &Folder, name: &str) -> bool {

@@ -15,6 +15,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use slotward_keyspace::EncodingLimits;
 use slotward_rdb::{Event, ReadLimits, Reader};
 
+pub use self::aof::ReplayAof;
 use crate::backup;
 use crate::cluster::print_line;
 
@@ -33,10 +34,10 @@ pub(crate) enum Command {
 }
 
 /// Runs a subcommand.
-pub(crate) fn run(command: &Command) -> ExitCode {
+pub(crate) fn run(command: &Command, replay_aof: ReplayAof) -> ExitCode {
     let checked = match command {
         Command::Rdb { file } => rdb(file),
-        Command::Aof(options) => aof::run(options),
+        Command::Aof(options) => aof::run(options, replay_aof),
         Command::Backup(options) => backup::check(options),
     };
     match checked {

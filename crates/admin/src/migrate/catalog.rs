@@ -114,7 +114,7 @@ impl Migration<'_> {
                     }
                 };
                 for data in modules {
-                    match slotward_server::index_commands(data) {
+                    match slotward_search::index_commands(data) {
                         Ok(commands) => indexes.extend(commands),
                         Err(error) => ensure!(count == 0, error),
                     }

@@ -12,13 +12,13 @@ use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Key, Keyspace, Locked};
 use slotward_rdb::{
     Entry, Event, ModuleData, RawEntries, RdbError, RdbItem, ReadLimits, Reader, ReplicationAux,
 };
+use slotward_search::StoredSearch;
 use slotward_types::{ReplId, ReplOffset, Slot, UnixMillis};
 use smallvec::SmallVec;
 
 use crate::node::live::LiveSettings;
 use crate::platform::clock;
 use crate::platform::threads::Yielder;
-use crate::search::stored::StoredSearch;
 
 /// Maximum chunks queued per helper thread.
 const HELPER_QUEUE_CAPACITY: usize = 2;

@@ -16,7 +16,7 @@ use super::pairing;
 use crate::cluster::control::update_shared_state;
 use crate::node::Node;
 use crate::persistence::rollback::{self, Cause, RollbackWriter};
-use crate::search::stored::StoredSearch;
+use crate::search::shared::{decode_payload, encode_payload};
 
 fn kinds(node: &Node, region: &Region) -> impl Iterator<Item = SharedStateKind> + use<> {
     let of_cluster =
@@ -30,7 +30,7 @@ pub(super) fn payload(node: &Node, kind: SharedStateKind) -> Vec<u8> {
     match kind {
         _ if shared.version > 0 => shared.payload,
         SharedStateKind::Functions => dump_functions(node.scripts.functions.load().sources(), true),
-        SharedStateKind::Indexes => node.search.stored().to_payload(),
+        SharedStateKind::Indexes => encode_payload(&node.search.stored()),
         _ => crate::services::acl::users_payload(node),
     }
 }
@@ -63,9 +63,7 @@ fn commands_of(kind: SharedStateKind, payload: &[u8]) -> Vec<Vec<Vec<u8>>> {
             .flatten()
             .map(|source| vec![b"FUNCTION".to_vec(), b"LOAD".to_vec(), source])
             .collect(),
-        SharedStateKind::Indexes => {
-            StoredSearch::from_payload(payload).unwrap_or_default().commands()
-        }
+        SharedStateKind::Indexes => decode_payload(payload).unwrap_or_default().commands(),
         _ => Vec::new(),
     }
 }

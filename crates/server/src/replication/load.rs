@@ -4,12 +4,12 @@ use std::io::{self, Read};
 use std::sync::Arc;
 
 use slotward_keyspace::Keyspace;
+use slotward_search::StoredSearch;
 use tokio::sync::oneshot;
 
 use crate::node::live::LiveSettings;
 use crate::persistence::load::{self, ExpiredKeyPolicy, LoadError, LoadProgress, RdbMetadata};
 use crate::platform::threads::lowest_priority;
-use crate::search::stored::StoredSearch;
 use crate::services::regions::POSITIONS_AUX;
 
 /// Number of loader threads. Few, because the old data is still being served.

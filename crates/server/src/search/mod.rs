@@ -24,7 +24,7 @@ mod memory;
 mod projection;
 mod query_threads;
 mod scan;
-mod shared;
+pub(crate) mod shared;
 pub(crate) mod stored;
 
 use std::sync::Arc;
@@ -77,7 +77,7 @@ pub(crate) struct Search {
     /// When that version was applied, on the monotonic clock.
     cluster_version_at: AtomicU64,
     /// The applied definitions of the cluster, unless the catalog has changed since.
-    cluster_definitions: Mutex<Option<stored::StoredSearch>>,
+    cluster_definitions: Mutex<Option<slotward_search::StoredSearch>>,
 }
 
 impl Observer for Search {

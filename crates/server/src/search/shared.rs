@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
-use slotward_search::SearchError;
+use slotward_search::{SearchError, StoredIndex, StoredSearch};
 
 use super::Search;
-use super::stored::{Change, StoredIndex, StoredSearch};
+use super::stored::Change;
 use crate::platform::clock;
 
 /// Format version of the cluster payload.
@@ -18,85 +18,84 @@ fn to_owned_args(words: &[&[u8]]) -> Vec<Vec<u8>> {
     words.iter().map(|word| word.to_vec()).collect()
 }
 
-impl StoredSearch {
-    fn change(&mut self, change: &Change<'_>) {
-        match *change {
-            Change::Create { name, words } => self.indexes.push(StoredIndex {
-                name: name.to_vec(),
-                args: to_owned_args(words),
-                aliases: Vec::new(),
-                synonyms: Vec::new(),
-            }),
-            // Appending works because the schema is the last part of the arguments.
-            Change::Alter { name, words, .. } => {
-                let index = self.indexes.iter_mut().filter(|index| index.name == name);
-                // With `AS`, the first new field cannot be mistaken for an option of the preceding
-                // field.
-                let words = match words {
-                    [source, next, ..] if !next.eq_ignore_ascii_case(b"AS") => {
-                        [&[*source, b"AS"], words].concat()
-                    }
-                    _ => words.to_vec(),
-                };
-                index.for_each(|index| index.args.extend(to_owned_args(&words)));
-            }
-            Change::Remove(name) => self.indexes.retain(|index| index.name != name),
-            Change::Alias { alias, name } => {
-                self.unalias(alias);
-                let index = self.indexes.iter_mut().filter(|index| index.name == name);
-                index.for_each(|index| index.aliases.push(alias.to_vec()));
-            }
-            Change::Unalias(alias) => self.unalias(alias),
-            Change::Synonyms { name, group, words, .. } => {
-                let entries = words.iter().map(|word| (word.to_vec(), vec![group.to_vec()]));
-                if let Some(index) = self.indexes.iter_mut().find(|index| index.name == name) {
-                    index.synonyms.extend(entries);
+/// Applies a change to the definitions in their stored form.
+fn apply_change(stored: &mut StoredSearch, change: &Change<'_>) {
+    match *change {
+        Change::Create { name, words } => stored.indexes.push(StoredIndex {
+            name: name.to_vec(),
+            args: to_owned_args(words),
+            aliases: Vec::new(),
+            synonyms: Vec::new(),
+        }),
+        // Appending works because the schema is the last part of the arguments.
+        Change::Alter { name, words, .. } => {
+            let index = stored.indexes.iter_mut().filter(|index| index.name == name);
+            // With `AS`, the first new field cannot be mistaken for an option of the preceding
+            // field.
+            let words = match words {
+                [source, next, ..] if !next.eq_ignore_ascii_case(b"AS") => {
+                    [&[*source, b"AS"], words].concat()
                 }
-            }
-            Change::Dictionary { name, words, adds } => {
-                let found = self.dictionaries.iter().position(|(known, _)| known == name);
-                let at = found.unwrap_or_else(|| {
-                    self.dictionaries.push((name.to_vec(), Vec::new()));
-                    self.dictionaries.len() - 1
-                });
-                let known = &mut self.dictionaries[at].1;
-                if adds {
-                    known.extend(to_owned_args(words));
-                } else {
-                    let removed: BTreeSet<&[u8]> = words.iter().copied().collect();
-                    known.retain(|word| !removed.contains(word.as_slice()));
-                }
-                self.dictionaries.retain(|(_, words)| !words.is_empty());
+                _ => words.to_vec(),
+            };
+            index.for_each(|index| index.args.extend(to_owned_args(&words)));
+        }
+        Change::Remove(name) => stored.indexes.retain(|index| index.name != name),
+        Change::Alias { alias, name } => {
+            unalias(stored, alias);
+            let index = stored.indexes.iter_mut().filter(|index| index.name == name);
+            index.for_each(|index| index.aliases.push(alias.to_vec()));
+        }
+        Change::Unalias(alias) => unalias(stored, alias),
+        Change::Synonyms { name, group, words, .. } => {
+            let entries = words.iter().map(|word| (word.to_vec(), vec![group.to_vec()]));
+            if let Some(index) = stored.indexes.iter_mut().find(|index| index.name == name) {
+                index.synonyms.extend(entries);
             }
         }
+        Change::Dictionary { name, words, adds } => {
+            let found = stored.dictionaries.iter().position(|(known, _)| known == name);
+            let at = found.unwrap_or_else(|| {
+                stored.dictionaries.push((name.to_vec(), Vec::new()));
+                stored.dictionaries.len() - 1
+            });
+            let known = &mut stored.dictionaries[at].1;
+            if adds {
+                known.extend(to_owned_args(words));
+            } else {
+                let removed: BTreeSet<&[u8]> = words.iter().copied().collect();
+                known.retain(|word| !removed.contains(word.as_slice()));
+            }
+            stored.dictionaries.retain(|(_, words)| !words.is_empty());
+        }
     }
+}
 
-    fn unalias(&mut self, alias: &[u8]) {
-        self.indexes.iter_mut().for_each(|index| index.aliases.retain(|name| name != alias));
-    }
+fn unalias(stored: &mut StoredSearch, alias: &[u8]) {
+    stored.indexes.iter_mut().for_each(|index| index.aliases.retain(|name| name != alias));
+}
 
-    pub(crate) fn to_payload(&self) -> Vec<u8> {
-        let indexes = Vec::from_iter(
-            self.indexes
-                .iter()
-                .map(|index| (&index.name, &index.args, &index.aliases, &index.synonyms)),
-        );
-        postcard::to_allocvec(&(PAYLOAD_VERSION, indexes, &self.dictionaries))
-            .expect("serializable")
-    }
+/// Encodes the definitions for the sentinels.
+pub(crate) fn encode_payload(stored: &StoredSearch) -> Vec<u8> {
+    let indexes = Vec::from_iter(
+        stored
+            .indexes
+            .iter()
+            .map(|index| (&index.name, &index.args, &index.aliases, &index.synonyms)),
+    );
+    postcard::to_allocvec(&(PAYLOAD_VERSION, indexes, &stored.dictionaries)).expect("serializable")
+}
 
-    /// Decodes the output of [`StoredSearch::to_payload`]. `None` if the format is unknown.
-    /// The inverse of [`StoredSearch::to_payload`].
-    pub(crate) fn from_payload(payload: &[u8]) -> Option<StoredSearch> {
-        type Words = Vec<Vec<u8>>;
-        type Lists = Vec<(Vec<u8>, Words)>;
-        type Payload = (Vec<(Vec<u8>, Words, Words, Lists)>, Lists);
-        let [PAYLOAD_VERSION, rest @ ..] = payload else { return None };
-        let (indexes, dictionaries): Payload = postcard::from_bytes(rest).ok()?;
-        let index =
-            |(name, words, aliases, synonyms)| StoredIndex { name, args: words, aliases, synonyms };
-        Some(StoredSearch { indexes: indexes.into_iter().map(index).collect(), dictionaries })
-    }
+/// Decodes the output of [`encode_payload`]. `None` if the format is unknown.
+pub(crate) fn decode_payload(payload: &[u8]) -> Option<StoredSearch> {
+    type Words = Vec<Vec<u8>>;
+    type Lists = Vec<(Vec<u8>, Words)>;
+    type Payload = (Vec<(Vec<u8>, Words, Words, Lists)>, Lists);
+    let [PAYLOAD_VERSION, rest @ ..] = payload else { return None };
+    let (indexes, dictionaries): Payload = postcard::from_bytes(rest).ok()?;
+    let index =
+        |(name, words, aliases, synonyms)| StoredIndex { name, args: words, aliases, synonyms };
+    Some(StoredSearch { indexes: indexes.into_iter().map(index).collect(), dictionaries })
 }
 
 impl Search {
@@ -105,14 +104,14 @@ impl Search {
         let version = self.cluster_version();
         let applied = self.cluster_definitions.lock().clone();
         let mut stored = applied.unwrap_or_else(|| self.stored());
-        stored.change(change);
-        (version, stored.to_payload())
+        apply_change(&mut stored, change);
+        (version, encode_payload(&stored))
     }
 
     /// Replaces the node's definitions with the cluster's. Indexes keep their documents if they
     /// only gain fields or synonyms. Call in a barrier action.
     pub(crate) fn apply_cluster_definitions(&self, version: u64, payload: &[u8]) {
-        if let Some(stored) = StoredSearch::from_payload(payload) {
+        if let Some(stored) = decode_payload(payload) {
             let mut applied = self.cluster_definitions.lock();
             self.apply_difference(applied.as_ref(), &stored);
             *applied = Some(stored);

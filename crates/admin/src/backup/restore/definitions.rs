@@ -96,7 +96,7 @@ impl Definitions {
         if self.are_indexes_in_snapshot {
             for data in dataset.module_data()? {
                 self.indexes.extend(
-                    slotward_server::index_commands(data)
+                    slotward_search::index_commands(data)
                         .context("cannot read the indexes (--skip-indexes)")?,
                 );
             }

@@ -8,10 +8,10 @@ use slotward_persistence::{Disk, Replacement};
 use slotward_rdb::{Event, ReadLimits, Reader};
 use slotward_regions::Record;
 use slotward_resp::encode_command;
+use slotward_search::index_commands;
 
 use crate::node::live::LiveSettings;
 use crate::platform::clock;
-use crate::search::stored::index_commands;
 use crate::services::regions::POSITIONS_AUX;
 
 /// Converts a snapshot file into the base and removes the snapshot. Returns the size of the base.
