@@ -1,12 +1,11 @@
 """`slotward cluster apply` and `ok-to-stop`."""
 
-import random
 import subprocess
 import time
 
 import pytest
 
-from support import harness
+from support import harness, seeds
 from support.harness import eventually
 from support.recovery import members, report, run, wipe
 
@@ -54,9 +53,10 @@ def test_interrupted_changes_converge(nodes):
     before = report(nodes[0])["shards"]
     assert "go from" in run(*command(nodes, "--masters", 3, "--dry-run"))
     assert [shard["slots"] for shard in report(nodes[0])["shards"]] == [shard["slots"] for shard in before]
+    draw = seeds.generator(1)
     for listed, masters in [(nodes, 3), (nodes[2:], 2), (nodes, 6), (nodes[:3], 1)]:
         with start_apply(listed, "--masters", masters) as process:
-            time.sleep(random.uniform(0.3, 1.5))
+            time.sleep(draw.uniform(0.3, 1.5))
             process.kill()
     converge(nodes[2:], 2)
     assert "Nothing to do" in run(*command(nodes[2:], "--masters", 2, "--dry-run"))

@@ -274,6 +274,7 @@ def test_everything_killed_keeps_the_topology(cluster):
     assert client.set("alive", "yes")
 
 
+@pytest.mark.real_timing
 def test_all_sentinels_killed_and_back(cluster):
     client = cluster.client()
     for sentinel in cluster.sentinels:

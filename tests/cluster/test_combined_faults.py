@@ -204,6 +204,7 @@ def test_what_a_forced_promotion_loses_is_kept_in_a_rollback_file(start, fault, 
     assert count(replica, "old") == count(replica, "new") == 100
 
 
+@pytest.mark.real_timing
 def test_a_cache_promotes_a_stale_replica_by_itself_and_writes_no_files(start):
     group = start("--stale-replica-failover", "yes", "--rollback-files", "no", plain=1)
     master, replica = lose_a_tail(group)
@@ -238,6 +239,7 @@ def test_after_a_restart_ok_means_that_commands_are_served(start):
     assert [redis_cli("-c", "-p", first.port, "SET", key, 1).strip() for key in "abc"] == ["OK"] * 3
 
 
+@pytest.mark.real_timing
 def test_a_replica_behind_a_master_without_a_lease_is_stale(start):
     group = start(plain=2)
     master, replica = pair(group)

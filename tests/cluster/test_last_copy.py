@@ -220,6 +220,7 @@ def test_a_replica_that_lost_its_folder_is_added_to_its_old_shard(start_node):
     assert replica.info("replication")["master_port"] == masters[1].port
 
 
+@pytest.mark.real_timing
 def test_a_replica_that_stops_in_order_is_not_taken_back_into_the_in_sync_set(start):
     group = start("--write-acks", "insync", plain=1)
     master, replica = pair(group)

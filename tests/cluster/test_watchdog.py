@@ -2,6 +2,8 @@
 
 import http.client
 
+import pytest
+
 from support import harness
 from support.harness import HOST, eventually
 from support.resp import Connection, Error
@@ -34,6 +36,7 @@ def test_a_stuck_node_is_unhealthy_and_sigterm_ends_it(start_node):
     assert node.start().call("GET", "key") == "value"
 
 
+@pytest.mark.real_timing
 def test_a_replica_takes_over_and_the_master_follows_when_it_recovers(folder):
     group = harness.PlainGroup(folder, nodes=2, options=OPTIONS)
     try:

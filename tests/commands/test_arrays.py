@@ -1,10 +1,10 @@
 """Arrays through a client of other people's making, and on their way to a replica."""
 
-import random
 
 from redis.commands.core import (ArrayAggregateOperations, ArrayPredicateCombinator,
                                  ArrayPredicateType)
 
+from support import seeds
 from support.harness import HOST, eventually
 from replication.test_replication import follow, pair, same_data  # noqa: F401 (a fixture)
 
@@ -74,7 +74,7 @@ def write(pipe, chance, number):
 
 def test_a_replica_gets_arrays_whole_and_follows_their_changes(pair):  # noqa: F811
     master, replica = pair
-    chance = random.Random(88)
+    chance = seeds.generator(88)
     pipe = master.client().pipeline(transaction=False)
     for number in range(3000):
         write(pipe, chance, number)

@@ -1,14 +1,13 @@
 """Commands that wait: order, wake-ups of every kind, ends of waits, many clients, many workers."""
 
 import pathlib
-import random
 import signal
 import threading
 import time
 
 import pytest
 
-from support import harness
+from support import harness, seeds
 from support.harness import eventually
 from support.resp import Connection, Error, Status, Tagged, encode
 
@@ -468,7 +467,7 @@ def test_the_same_as_redis(node, start_redis, seed):
     ours, theirs = Story(node), Story(real)
     version = [int(part) for part in real.info("server")["redis_version"].split(".")]
     steps = STEPS + WAITS + (WAITS_FOR_SEVERAL if version >= [7, 2] else [])
-    chance = random.Random(seed)
+    chance = seeds.generator(seed)
     done = []
     for number in range(60):
         kind, words = chance.choice(steps)
@@ -495,7 +494,7 @@ def test_nothing_is_lost_or_served_twice(start_node, across_slots):
     failures = []
 
     def pull(number):
-        chance = random.Random(number)
+        chance = seeds.generator(number)
         client = Connection(node.port)
         mine = []
         try:
@@ -525,7 +524,7 @@ def test_nothing_is_lost_or_served_twice(start_node, across_slots):
                 taken.extend(element for element in mine if element != b"stop")
 
     def push(number):
-        chance = random.Random(1000 + number)
+        chance = seeds.generator(1000 + number)
         client = Connection(node.port)
         for i in range(per_pusher):
             element = f"{number}-{i}"

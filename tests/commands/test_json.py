@@ -12,12 +12,13 @@ from cluster.test_slot_moves import has_ended, move
 from commands.test_vector import follow, same
 from conformance import diff_json
 from conformance.differences import Words
+from support import seeds
 from support.harness import eventually
 
 
 def change(process, seed, count=400):
     """Random commands on few documents, and one that is large."""
-    words = Words(seed)
+    words = Words(seeds.seed(seed))
     for _ in range(count):
         # Now and then there is a mistake in one.
         with contextlib.suppress(redis.ResponseError):

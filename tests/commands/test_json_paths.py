@@ -1,12 +1,12 @@
 """Large documents and RFC 9535 paths, on replicas and after a restart."""
 
 import json
-import random
 
 import pytest
 import redis
 
 from commands.test_vector import follow, same
+from support import seeds
 
 OPTIONS = ("--enable-debug-command", "yes", "--appendonly", "yes")
 WRITES = ["SET X 5", "MSET X 5", "MERGE X {}", "DEL X", "CLEAR X", "NUMINCRBY X.n 2", "NUMPOWBY X.n 2", "TOGGLE X.b",
@@ -36,7 +36,7 @@ def test_writes_replay_with_the_same_result(start_node, padding):
 
 
 def test_a_large_document_matches_a_model(start_node):
-    node, rng = start_node(*OPTIONS), random.Random(1)
+    node, rng = start_node(*OPTIONS), seeds.generator(1)
     call = node.client().execute_command
     members, items = {f"m{n}": n for n in range(3000)}, list(range(5000))
     model = {"o": members, "a": items}

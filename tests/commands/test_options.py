@@ -2,13 +2,13 @@
 
 import collections
 import itertools
-import random
 
 import pytest
 
 from conformance import diff_table
 from conformance.differences import Words
 from long import torture_words
+from support import seeds
 from support.command_table import DEBUG, Client, accepted_options, rows
 from support.harness import HOST, eventually
 
@@ -49,7 +49,7 @@ def test_random_options_have_the_same_effect_on_a_replica_and_after_a_dump(start
     master = start_node(*DEBUG)
     replica = start_node(*DEBUG, "--replicaof", f"{HOST} {master.port}", "--replica-read-only", "no")
     eventually(lambda: replica.info("replication")["master_link_status"] == "up", "the replica")
-    writer, reader, draws, found = Client(master), Client(replica), random.Random(1), []
+    writer, reader, draws, found = Client(master), Client(replica), seeds.generator(1), []
     for row in (row for row in diff_table.weighted_rows() * 2 if "write" in row.flags):
         story = diff_table.story(draws, row)
         cut = draws.randrange(len(story))

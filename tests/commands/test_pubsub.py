@@ -2,13 +2,13 @@
 replicas and in a cluster."""
 
 import itertools
-import random
 import threading
 import time
 
 import pytest
 import redis
 
+from support import seeds
 from support.harness import HOST, eventually
 from support.resp import Connection, Error, Status, Tagged
 
@@ -458,7 +458,7 @@ def test_a_cache_that_follows_invalidations_is_never_stale(start_node, mode):
     problems = []
 
     def write(seed):
-        rng, client = random.Random(seed), node.client()
+        rng, client = seeds.generator(seed), node.client()
         for number in range(1500):
             key = rng.choice(keys)
             client.set(key, f"{seed}-{number}", px=rng.choice([None, 1, 50]))
@@ -475,7 +475,7 @@ def test_a_cache_that_follows_invalidations_is_never_stale(start_node, mode):
             cache.clear()
 
     def read(seed):
-        rng, connection, cache = random.Random(seed), Listener(node.port), {}
+        rng, connection, cache = seeds.generator(seed), Listener(node.port), {}
         connection.call("HELLO", 3)
         assert connection.call(*f"CLIENT TRACKING ON {mode}".split()) == Status(b"OK")
         while not over.is_set():

@@ -4,13 +4,12 @@ And scripts that try to get out, or to leave something behind for the next one.
 """
 
 import os
-import random
 from concurrent import futures
 
 import pytest
 import redis
 
-from support import harness
+from support import harness, seeds
 from commands import lua_cases
 from support.harness import eventually
 
@@ -85,7 +84,7 @@ return {job.id, job.body, job.tries, first[2]}
 
 def uses(seed):
     """Calls of the scripts above, and commands that get in their way: (script or None, keys, arguments)."""
-    pick = random.Random(seed)
+    pick = seeds.generator(seed)
     queue = ["jobs:{q}:last", "jobs:{q}:data", "jobs:{q}:waiting"]
     # Numbers that are exact in binary: Redis 7.0 hands others to commands with 17 digits.
     now = 1_700_000_000
@@ -158,7 +157,7 @@ def test_well_known_scripts_do_the_same(servers, seed):
 
 def test_libraries_do_the_same(servers):
     for seed in range(ROUNDS):
-        cases = lua_cases.Cases(seed)
+        cases = lua_cases.Cases(seeds.seed(seed))
         expressions = [cases.expression() for _ in range(100)]
         ours, theirs = (client.eval(lua_cases.script(expressions), 0) for client in servers)
         for expression, our, their in zip(expressions, ours, theirs, strict=True):

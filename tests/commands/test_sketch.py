@@ -1,10 +1,9 @@
 """Filters, counts, top-k lists and digests between processes: a client of other people's making, replicas, files."""
 
-import random
-
 import pytest
 
 from commands.test_vector import follow, same
+from support import seeds
 
 KINDS = {"bloom": "MBbloom--", "cuckoo": "MBbloomCF", "counts": "CMSk-TYPE", "top": "TopK-TYPE", "digest": "TDIS-TYPE"}
 
@@ -19,7 +18,7 @@ def create(process):
 
 def fill(process, seed):
     """Few buckets and much to count, so that all of them grow, wear down and merge."""
-    numbers = random.Random(seed)
+    numbers = seeds.generator(seed)
     for _ in range(60):
         items = [f"i{int(numbers.expovariate(0.02))}" for _ in range(10)]
         process.call("BF.MADD", "bloom", *items)

@@ -1,15 +1,13 @@
 """The same random commands to us and to the oldest and the newest supported Redis: the same replies.
 
-The seed is in the test's name. `make conformance` sends many more, to other servers too.
+The seed follows from the test's name. `make conformance` sends many more, to other servers too.
 """
-
-import random
 
 import pytest
 
 from conformance import diff_table
 from conformance.runner import Pair, episodes, is_explained, start_pair
-from support import harness
+from support import harness, seeds
 
 EPISODES = 4
 PAIRS = [(peer, mode) for peer in ("redis-7.0", harness.newest_redis()) for mode in ("alone", "cluster")]
@@ -29,7 +27,7 @@ def servers(request, tmp_path_factory):
 @pytest.mark.parametrize("seed", range(4))
 def test_replies_are_the_same(servers, seed, protocol):
     pair = Pair(*servers, protocol)
-    drawn = episodes(seed, pair.known(), pair.peer)
+    drawn = episodes(seeds.seed(seed), pair.known(), pair.peer)
     for _ in range(EPISODES):
         commands = next(drawn)
         if pair.run(commands) is not None:
@@ -44,7 +42,7 @@ def test_replies_are_the_same(servers, seed, protocol):
 def test_options_from_the_table_get_the_same_replies(folder, protocol):
     processes = start_pair(folder, harness.peers()["redis-8.8"], cluster=False)
     pair = Pair("redis-8.8", *processes, protocol)
-    found = list(diff_table.differences(pair, random.Random(protocol), is_explained))
+    found = list(diff_table.differences(pair, seeds.generator(protocol), is_explained))
     for process in processes:
         process.kill()
     assert pair.compared > 4000 and not found, "\n".join(map(str, found))

@@ -8,6 +8,7 @@ import random
 import pytest
 import redis
 
+from support import seeds
 from support.console_client import Page
 from support.harness import HOST
 
@@ -117,7 +118,7 @@ def open_edit(tab, name, case):
 @pytest.mark.parametrize("has_conflict", [False, True])
 @pytest.mark.parametrize("name", make_cases(random.Random(0)))
 def test_edit_changes_only_its_target(api, tab, db, name, has_conflict, seed):
-    case = make_cases(random.Random(f"{name}{seed}"))[name]
+    case = make_cases(seeds.generator(f"{name}{seed}"))[name]
 
     def run(key, commands):
         return [db(command, key, *arguments) for command, *arguments in commands]

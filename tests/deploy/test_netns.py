@@ -4,7 +4,7 @@ import http.client
 
 import pytest
 
-from support import drills, netns
+from support import drills, netns, timing
 from support.drills import NODES, SENTINELS
 from support.harness import eventually
 
@@ -13,7 +13,8 @@ pytestmark = pytest.mark.skipif(netns.why_not() is not None, reason=str(netns.wh
 
 @pytest.fixture
 def network(folder):
-    with netns.Network(folder, SENTINELS + NODES + ["form"], drills.CLIENTS, drills.ENVIRONMENT) as network:
+    environment = drills.ENVIRONMENT | timing.environment()
+    with netns.Network(folder, SENTINELS + NODES + ["form"], drills.CLIENTS, environment) as network:
         drills.form_cluster(network)
         yield network
 
@@ -34,6 +35,7 @@ def move(network, container):
     eventually(lambda: readiness(container).startswith("DNS does not"), f"{container.name} to wait only for DNS")
 
 
+@pytest.mark.real_timing
 def test_a_partition_causes_no_split_brain(network):
     drills.partition(network)
 

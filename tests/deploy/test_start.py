@@ -20,7 +20,7 @@ from support.resp import Connection
     ("bad choice", ["--maxmemory-policy", "sometimes"], ["maxmemory-policy", "noeviction"]),
     ("no such file", ["/nonexistent/redis.conf"], ["/nonexistent/redis.conf"]),
     ("bad sentinel", ["--sentinels", "127.0.0.1"], ["sentinels", "port is missing"]),
-    ("unsafe lease", ["--lease-ms", "5000"], ["lease-ms", "down-after-ms"]),
+    ("unsafe lease", ["--lease-ms", "50000"], ["lease-ms", "down-after-ms"]),
     ("unwritable folder", ["--dir", "/proc/nowhere"], ["/proc/nowhere"]),
 ])
 def test_a_bad_start_ends_and_names_the_cause(why, arguments, words, folder):

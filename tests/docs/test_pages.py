@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 import pytest
 
-from support import netns, s3_server
+from support import netns, s3_server, timing
 from support.harness import BINARY, eventually
 from support.machines import Machines
 from support.pages import blocks, commands
@@ -54,6 +54,7 @@ class Reader:
         os.symlink(BINARY, folder / "slotward")
         machines.write_tools(folder)
         self.environment = {"PATH": f"{folder}:{os.environ['PATH']}", "HOME": "/root", "LC_ALL": "C.UTF-8"}
+        self.environment |= timing.environment()
         self.files = {}
         self.written = set()
         self.until_interrupted = []

@@ -5,6 +5,7 @@ import json
 import os
 import pathlib
 import re
+import subprocess
 import threading
 
 import pytest
@@ -36,12 +37,24 @@ class Writer(threading.Thread):
                 self.failures.append(error)
 
 
+@pytest.fixture(scope="module")
+def is_before_0_3():
+    """Whether the old binary lacks regions, and with them member authentication and version negotiation."""
+    return subprocess.run([os.environ["OLD"], "cluster", "follow", "--help"], capture_output=True).returncode != 0
+
+
+def upgrade(process):
+    process.stop()
+    process.command[0] = str(harness.BINARY)
+    process.start()
+
+
 def features(cluster):
     return [json.loads(sentinel.call("SENTINEL", "SLOTWARD-STATUS")).get("features") for sentinel in cluster.sentinels]
 
 
 @pytest.mark.parametrize("sentinels_first", [True, False])
-def test_no_acknowledged_write_is_lost_while_versions_mix(folder, sentinels_first):
+def test_no_acknowledged_write_is_lost_while_versions_mix(folder, is_before_0_3, sentinels_first):
     options = ["--appendonly", "yes", "--write-acks", "insync"]
     cluster = harness.Cluster(folder, options=options)
     order = cluster.sentinels + cluster.nodes if sentinels_first else cluster.nodes + cluster.sentinels
@@ -49,14 +62,15 @@ def test_no_acknowledged_write_is_lost_while_versions_mix(folder, sentinels_firs
         process.command[0] = os.environ["OLD"]
     try:
         cluster.start().create()
+        if not is_before_0_3:
+            eventually(lambda: all(features(cluster)), "the old version's features to be negotiated")
+        old_features = set(features(cluster)[0] or ())
         writer = Writer(cluster)
         writer.start()
         for step, process in enumerate(order):
-            assert all(names in (None, []) for names in features(cluster)) or all(
-                sentinel.command[0] == str(harness.BINARY) for sentinel in cluster.sentinels)
-            process.stop()
-            process.command[0] = str(harness.BINARY)
-            process.start()
+            if any(sentinel.command[0] == os.environ["OLD"] for sentinel in cluster.sentinels):
+                assert all(set(names or ()) <= old_features for names in features(cluster))
+            upgrade(process)
             cluster.wait_healthy()
             # Users long enough for a delta, and a slot move, with every mix of versions.
             cluster.nodes[0].call("ACL", "SETUSER", f"user{step}", *(f"~pattern{n}:*" for n in range(100)))
@@ -77,19 +91,20 @@ def test_no_acknowledged_write_is_lost_while_versions_mix(folder, sentinels_firs
 
 
 @pytest.mark.parametrize(("sentinels", "nodes_first"), [(None, True), (passwords("pw"), False), ((), True)])
-def test_a_cluster_with_passwords_is_protected_after_the_last_upgrade(folder, sentinels, nodes_first):
+def test_a_cluster_with_passwords_is_protected_after_the_last_upgrade(folder, is_before_0_3, sentinels, nodes_first):
     with Secured(folder, "pw", ("--appendonly", "yes"), sentinels) as cluster:
         for process in cluster.processes:
             process.command[0] = os.environ["OLD"]
         cluster.start().tool("password", "--new-pass", "pw")
         seeds = [redis.cluster.ClusterNode(harness.HOST, node.port) for node in cluster.nodes]
         cluster.client = lambda: redis.RedisCluster(startup_nodes=seeds, password="pw", decode_responses=True)
+        if not is_before_0_3:
+            cluster.wait_enforced()
         (writer := Writer(cluster)).start()
         for process in cluster.processes[::-1 if nodes_first else 1]:
-            assert all(map(grpc_answers, cluster.grpc_ports))
-            process.stop()
-            process.command[0] = str(harness.BINARY)
-            process.start()
+            # A cluster that was protected before stays so throughout.
+            assert {grpc_answers(port) for port in cluster.grpc_ports} == {is_before_0_3}
+            upgrade(process)
             cluster.wait_healthy()
         cluster.wait_enforced().reconnect_replicas()
         writer.done.set()
@@ -101,7 +116,31 @@ def test_a_cluster_with_passwords_is_protected_after_the_last_upgrade(folder, se
         print(f"{len(writer.acknowledged)} requests, none failed")
 
 
-def test_an_upgraded_cluster_is_followed_and_unfollowed(folder):
+@pytest.mark.parametrize("follower_first", [True, False])
+def test_regions_replicate_while_versions_mix(folder, is_before_0_3, follower_first):
+    if is_before_0_3:
+        pytest.skip("the old version has no regions")
+    authority = certificates.Authority(pathlib.Path(folder) / "ca")
+    east, west = (Region(folder, name, authority, 1, 1, ("--appendonly", "yes"), sentinels=3)
+                  for name in ("east", "west"))
+    order = east.sentinels + east.nodes + west.sentinels + west.nodes
+    for process in order:
+        process.command[0] = os.environ["OLD"]
+    with east, west:
+        west.run("follow", "--source", east.source)
+        for step, process in enumerate(reversed(order) if follower_first else order):
+            upgrade(process)
+            east.wait_healthy()
+            west.wait_healthy()
+            east.write("list", value=step)
+            wait_equal(east, west)
+        west.switch()
+        assert west.call("LRANGE", "list:0", 0, -1) == [b"%d" % step for step in range(len(order))]
+
+
+def test_an_upgraded_cluster_is_followed_and_unfollowed(folder, is_before_0_3):
+    if not is_before_0_3:
+        pytest.skip("the old version has regions already")
     authority = certificates.Authority(pathlib.Path(folder) / "ca")
     east = Region(folder, "east", authority, 3, 1, ("--appendonly", "yes"), sentinels=3)
     new = {process: process.command for process in east.nodes + east.sentinels}

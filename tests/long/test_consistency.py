@@ -10,12 +10,14 @@ from long.consistency.client import OK, REFUSED, UNKNOWN, Client
 from long.consistency.cluster import Cluster, Settings
 from long.consistency.runner import run
 from long.consistency.workload import KINDS, Workload
+from support import seeds
 from support.harness import eventually
 
 
 @pytest.mark.parametrize("proxy", [False, True])
+@pytest.mark.real_timing
 def test_faults_during_slot_moves_violate_nothing(tmp_path, proxy):
-    result = run(tmp_path, Settings("separate", "insync", "always", proxy), seed=1, duration_s=12)
+    result = run(tmp_path, Settings("separate", "insync", "always", proxy), seed=seeds.seed(1), duration_s=12)
     assert not result.violations, f"logs and history are in {tmp_path}"
     assert result.rounds > 0
     assert {operation.kind for operation in result.history if operation.outcome == OK} == set(KINDS)

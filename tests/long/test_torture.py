@@ -3,9 +3,10 @@
 import pytest
 
 from long.torture import VARIANTS, torture
+from support import seeds
 
 
 @pytest.mark.parametrize("variant", list(VARIANTS))
 def test_all_views_agree(variant):
-    done, checks, events = torture(0.1, "test", variant, connections=4, record=True)
+    done, checks, events = torture(0.1, seeds.seed("test"), variant, connections=4, record=True)
     assert done > 100 and checks >= 2

@@ -1,18 +1,18 @@
 """Large strings share their buffers with requests and replies, which no client may notice."""
 
-import random
 import threading
 
 import pytest
 
 from memory.usage import MIB, status_bytes, used
+from support import seeds
 from support.harness import eventually
 from support.resp import Connection, encode
 
 
 @pytest.mark.parametrize("io_uring", ["auto", "no"])
 def test_pipelines_survive_any_split_and_a_restart(start_node, io_uring):
-    node, draw = start_node("--io-uring", io_uring, "--appendonly", "yes"), random.Random(1)
+    node, draw = start_node("--io-uring", io_uring, "--appendonly", "yes"), seeds.generator(1)
     commands, wanted, stored = [], [], {}
     for size in [32_700, 32_768, 40_000, 65_500, 65_536, 100_000, 1_000_000, MIB, 3_000_000] * 3:
         value = draw.randbytes(size)
@@ -47,7 +47,7 @@ def test_a_snapshot_copies_few_large_values_at_a_time(start_node, command):
 
 
 def test_unread_replies_are_not_copies(start_node):
-    node, value = start_node(), random.Random(1).randbytes(1_000_000)
+    node, value = start_node(), seeds.generator(1).randbytes(1_000_000)
     client = Connection(node.port)
     client.call("SET", "key", value)
     before = used(node)

@@ -9,7 +9,7 @@ import pytest
 from redis.crc import key_slot
 
 from support import harness
-from support.harness import HOST, LONG_LEASE, eventually, redis_cli
+from support.harness import HOST, eventually, redis_cli
 from support.resp import Connection, Error
 from support.shards import hand_over, replica_of
 
@@ -113,11 +113,10 @@ def cut_over(migration, writers):
         writer.router.is_cut_over = True
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["redis-8.8", "valkey-9.1"])
 def test_a_cluster_moves_in_and_back_without_losing_a_write(name, start_peer, migration, folder, cleanup):
     old, reference = peer_cluster(start_peer, name), start_peer(name)
-    new = harness.Cluster(folder, masters=4, options=LONG_LEASE, sentinel_options=LONG_LEASE)
+    new = harness.Cluster(folder, masters=4)
     cleanup.callback(new.kill)
     new.start()
     assert harness.run_binary("cluster", "create", "--masters", 4, *(node.address for node in new.nodes))[0] == 0

@@ -9,7 +9,7 @@ import pytest
 from commands.test_contexts import CONTEXTS, FIXTURE, LIBRARY, VALUES, run
 from support import harness
 from support.command_table import DEBUG, Client, parse, rows, scripts, split
-from support.harness import LONG_LEASE, eventually
+from support.harness import eventually
 from support.proxy import address, fails, primary, reader, running
 from support.resp import Error, Status, Tagged
 from support.shards import replica_of
@@ -20,9 +20,9 @@ OK = Status(b"OK")
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     """The keys `b` and `a` are in the first and the second shard."""
-    options = (*DEBUG, *LONG_LEASE, "--cluster-databases", 16, "--io-threads", 2)
+    options = (*DEBUG, "--cluster-databases", 16, "--io-threads", 2)
     folder = tmp_path_factory.mktemp("proxy")
-    with running(harness.Cluster(folder, masters=2, options=options, sentinel_options=LONG_LEASE)) as cluster:
+    with running(harness.Cluster(folder, masters=2, options=options)) as cluster:
         cluster.entry, cluster.owner = cluster.master_of("b"), cluster.master_of("a")
         cluster.replica = replica_of(cluster, cluster.entry)
         yield cluster

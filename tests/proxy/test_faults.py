@@ -185,6 +185,7 @@ def test_scan_misses_no_key_across_a_handover(cluster):
     assert len(first) < 500 and {*first, *client.call("SCAN", cursor, "COUNT", 1000)[1]} == keys
 
 
+@pytest.mark.real_timing
 def test_a_write_to_a_frozen_master_is_not_repeated(cluster):
     writer, getter, watcher, waiter = (primary(cluster.other) for _ in range(4))
     waiter.check("SET", "{b}w", 1)

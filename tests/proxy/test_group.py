@@ -36,7 +36,8 @@ def test_the_read_port_leads_to_a_replica(group):
     eventually(lambda: [reader(node).call("ROLE")[0] for node in group.nodes] == [b"slave"] * 3, "the first sync")
 
 
-@pytest.mark.parametrize("fault", ["handover", signal.SIGKILL, signal.SIGSTOP])
+@pytest.mark.parametrize("fault", ["handover", signal.SIGKILL,
+                                   pytest.param(signal.SIGSTOP, marks=pytest.mark.real_timing)])
 def test_connections_end_when_the_master_changes(group, fault):
     master = group.wait_settled()
     entries = [node for node in group.nodes if fault == "handover" or node is not master]

@@ -6,7 +6,7 @@ import pytest
 
 from support import shards
 from support.command_table import Client, scripts
-from support.harness import HOST, LONG_LEASE, eventually
+from support.harness import HOST, eventually
 from support.regions import disconnected, two_regions, wait_equal
 from support.resp import Connection, Error
 from support.values import TAG, VOLATILE_FIELDS, answers, fill
@@ -139,7 +139,7 @@ def test_a_follower_hides_expired_keys_and_leaves_their_deletion_to_the_primary(
 
 
 def test_the_age_of_reads_is_never_understated(folder):
-    with two_regions(folder, replicas=1, lease=LONG_LEASE) as (east, west):
+    with two_regions(folder, replicas=1) as (east, west):
         east.call("SET", "key", "old")
         clients = [Client(node) for node in west.nodes]
         for client in clients:
@@ -160,7 +160,7 @@ def test_the_age_of_reads_is_never_understated(folder):
 
 
 def test_a_replica_without_a_region_role_gives_no_bound(folder, start_node):
-    with two_regions(folder, (0, 0), replicas=1, lease=LONG_LEASE) as (east, west):
+    with two_regions(folder, (0, 0), replicas=1) as (east, west):
         east.call("SET", "key", "old")
         replica = next(node for node in west.nodes if node.info("replication")["role"] == "slave")
         node = start_node("--replicaof", HOST, replica.port)

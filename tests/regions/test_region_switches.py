@@ -7,7 +7,7 @@ import time
 import pytest
 
 from support.command_table import Client
-from support.harness import HOST, LONG_LEASE, eventually
+from support.harness import HOST, eventually
 from support.regions import commands_in, disconnected, two_regions, wait_equal
 from support.resp import Error
 
@@ -24,7 +24,7 @@ def append_until_refused(region, key):
 @pytest.mark.parametrize("masters", [(2, 1), (0, 0)], ids=["cluster", "group"])
 def test_switches_lose_only_what_they_report(folder, masters):
     with (concurrent.futures.ThreadPoolExecutor() as pool,
-          two_regions(folder, masters, replicas=1, options=("--appendonly", "yes"), lease=LONG_LEASE) as (east, west)):
+          two_regions(folder, masters, replicas=1, options=("--appendonly", "yes")) as (east, west)):
         for old, new in [(east, west), (west, east)]:
             keys = [f"{{{tag}}}{old.name}" for tag in "ab"]
             writers = {key: pool.submit(append_until_refused, old, key) for key in keys}

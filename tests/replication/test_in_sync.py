@@ -10,6 +10,8 @@ from support import harness
 from support.harness import eventually
 from support.resp import Connection, Error, Status, encode
 
+pytestmark = pytest.mark.usefixtures("production_workers")
+
 UNCONFIRMED = "UNCONFIRMED"
 
 
@@ -106,6 +108,7 @@ def test_commands_about_many_keys_show_nothing_that_may_be_lost(patient_group):
         replicas[0].signal(signal.SIGCONT)
 
 
+@pytest.mark.real_timing
 def test_a_replica_that_hangs_leaves_the_set(master_and_replicas):
     master, replicas, group = master_and_replicas
     connection = in_sync(master)
@@ -141,6 +144,7 @@ def test_without_sentinels_nobody_could_keep_the_promise(start_node):
     assert node.call("GET", "key") is None
 
 
+@pytest.mark.real_timing
 def test_reads_of_a_bounded_age(master_and_replicas):
     master, replicas, _ = master_and_replicas
     master.call("SET", "key", "1")

@@ -2,11 +2,12 @@
 
 import json
 import math
-import random
 import struct
 
 import pytest
 import redis
+
+from support import seeds
 
 
 @pytest.fixture
@@ -34,7 +35,7 @@ def found(node, query, **options):
 
 
 def test_a_filter_matches_the_same_documents_inside_any_operator(node):
-    rng = random.Random(1)
+    rng = seeds.generator(1)
     words = ["shoe", "shoes", "boot", "running", "run", "Müller", "muller", "red", "sea"]
     create(node, "t", "TEXT", "p", "TEXT", "PHONETIC", "dm:en", "n", "NUMERIC", "g", "TAG")
     node.execute_command("FT.SYNUPDATE", "i", "g", "boot", "shoe")
@@ -114,7 +115,7 @@ def test_label_values_may_contain_operators(node):
 @pytest.mark.parametrize("metric", ["L2", "IP", "COSINE"])
 @pytest.mark.parametrize("algorithm", ["FLAT", "HNSW"])
 def test_a_vector_is_within_its_reported_distance_unless_it_has_none(node, algorithm, metric):
-    rng = random.Random(1)
+    rng = seeds.generator(1)
     create(node, algorithm=algorithm, metric=metric)
     for n, first in enumerate([math.nan, -math.nan, math.inf, *(rng.gauss(0, 2) for _ in range(30))]):
         node.hset(n, "v", vector(first, rng.random()))

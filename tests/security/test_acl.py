@@ -1,12 +1,11 @@
 """Users and what they may do: in files, while connections last, and as the real servers say it."""
 
 import os
-import random
 
 import pytest
 import redis
 
-from support import harness
+from support import harness, seeds
 from support import resp
 from support.harness import eventually
 
@@ -143,7 +142,7 @@ def random_call(rng, name, arity):
 
 def test_the_same_is_allowed_as_in_redis(start_node, start_redis):
     """Every command that both servers know, with random arguments, for users of several kinds."""
-    rng = random.Random(os.environ.get("ACL_SEED", 1))
+    rng = seeds.generator(os.environ.get("ACL_SEED", 1))
     both = [resp.Connection(server.port) for server in (start_node(), start_redis())]
     ours, theirs = map(table_of, both)
     common = sorted(name for name in ours if ours[name] == theirs.get(name))
@@ -169,7 +168,7 @@ def test_the_same_is_allowed_as_in_redis(start_node, start_redis):
 
 def test_nothing_is_done_for_who_may_not(start_node):
     """Every command there is, from a client that has not said who it is and from a user without rights."""
-    rng = random.Random(1)
+    rng = seeds.generator(1)
     server = start_node("--requirepass", "secret")
     admin = resp.Connection(server.port)
     admin.call("AUTH", "secret")

@@ -8,7 +8,7 @@ import subprocess
 import pytest
 import redis
 
-from support import harness
+from support import harness, seeds
 from support.certificates import Authority
 from support.harness import BINARY, HOST, eventually, free_port, node, real_redis, redis_cli, resident_bytes
 
@@ -177,7 +177,7 @@ def test_who_does_not_speak_tls_costs_little_and_is_closed(start, authority):
     client = server.client()
     before = resident_bytes(server.pid)
     hello = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03"
-    for words in (b"PING\r\n", b"*1\r\n$4\r\nPING\r\n", os.urandom(100_000), hello + b"\xff" * 600,
+    for words in (b"PING\r\n", b"*1\r\n$4\r\nPING\r\n", seeds.generator(1).randbytes(100_000), hello + b"\xff" * 600,
                   b"\x16\x03\x01\x40\x00\x01\xff\xff\xff" + b"\x00" * 200_000, b"\x15\x03\x01\x00\x02\x02\x28"):
         with socket.create_connection((HOST, server.port), timeout=30) as stranger:
             try:

@@ -3,7 +3,6 @@
 import json
 import os
 import pathlib
-import random
 import shutil
 import signal
 import time
@@ -11,7 +10,7 @@ import time
 import pytest
 import redis
 
-from support import harness
+from support import harness, seeds
 from support.harness import HOST, eventually
 
 ROUNDS = int(os.environ.get("DISCOVERY_ROUNDS", "6"))
@@ -145,7 +144,7 @@ def test_they_start_at_once_and_die_in_between(found, start_node):
     """The same again and again: random order and pauses, some killed and started anew, some frozen
     (to the others: cut off) in the middle. DISCOVERY_ROUNDS says how often."""
     master = start_node()
-    chance = random.Random(4711)
+    chance = seeds.generator(4711)
     for round_number in range(ROUNDS):
         # A master belongs to one group for life: each round has its own name and server.
         server = master if round_number == 0 else start_node()
@@ -354,6 +353,7 @@ def test_a_replica_is_watched(found, start_node):
     assert eventually(lambda: settled(three, [master, replica]), "both nodes") is master
 
 
+@pytest.mark.real_timing
 def test_all_sentinels_gone_and_back(found, start_node):
     master = start_node()
     replica = start_node("--replicaof", HOST, master.port)
@@ -385,11 +385,11 @@ def test_seeds_instead_of_a_server(found, start_node, folder):
     three = found(1)
     three.sentinels = []
     for at, port in enumerate(ports):
-        seeds = " ".join(f"{HOST}:{other}" for other in (ports[:2] if at == 2 else ports))
+        listed = " ".join(f"{HOST}:{other}" for other in (ports[:2] if at == 2 else ports))
         where = pathlib.Path(folder) / f"seeded-{port}"
         three.sentinels.append(harness.Process(
             [harness.BINARY, "sentinel", "--port", port, "--dir", where, "--bind", HOST,
-             "--seeds", seeds], port, where))
+             "--seeds", listed], port, where))
     three.start()
     name = three.wait_one_group()
     assert three.names() == {name}

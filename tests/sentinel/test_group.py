@@ -2,6 +2,7 @@
 
 import time
 
+import pytest
 import redis
 from redis.sentinel import Sentinel
 
@@ -94,6 +95,7 @@ def test_a_master_that_comes_back_empty_is_not_followed(plain_group):
     eventually(lambda: master.call("GET", "precious") == "data", "the restarted node to catch up")
 
 
+@pytest.mark.real_timing
 def test_an_isolated_master_stops_taking_writes(plain_group):
     """Frozen (SIGSTOP) beyond its lease, replaced, thawed: it must not say OK to anything."""
     master = plain_group.settled()
@@ -138,6 +140,7 @@ def test_a_lost_sentinel_does_not_stop_a_failover(plain_group):
     plain_group.wait_settled()
 
 
+@pytest.mark.real_timing
 def test_the_data_plane_survives_the_loss_of_all_sentinels(plain_group):
     master = plain_group.settled()
     for sentinel in plain_group.sentinels:

@@ -12,6 +12,7 @@ from support.resp import Connection
 from support.secured import Secured
 
 
+@pytest.mark.real_timing
 def test_a_change_is_acknowledged_after_its_leader_is_killed(plain_group):
     master = plain_group.settled()
     master.call("ACL", "SETUSER", "old")

@@ -2,18 +2,16 @@
 
 import json
 import pathlib
-import random
 import threading
 import time
 
 import pytest
 import redis
 
-from support import harness
+from support import harness, seeds, timing
 from support.harness import HOST, eventually
 
-LINES = ["sentinel down-after-milliseconds mymaster 1500",
-         "sentinel failover-timeout mymaster 20000"]
+DOWN_AFTER_MS = 1500
 
 
 class Sentinels:
@@ -27,7 +25,9 @@ class Sentinels:
             where = self.folder / str(own)
             where.mkdir(parents=True)
             text = [f"port {own}", f"bind {HOST}", f"dir {where}",
-                    f"sentinel monitor mymaster {HOST} {port} {quorum}", *LINES, ""]
+                    f"sentinel monitor mymaster {HOST} {port} {quorum}",
+                    f"sentinel down-after-milliseconds mymaster {timing.down_after_ms(DOWN_AFTER_MS)}",
+                    "sentinel failover-timeout mymaster 20000", ""]
             (where / "sentinel.conf").write_text("\n".join(text))
 
     def start(self, port, program=None, wait=True):
@@ -210,7 +210,7 @@ def test_from_redis_to_slotward_and_back(watch, start_redis, start_node):
         eventually(lambda: follows(back, nodes[1]), "the server of Redis")
         for sentinel in sentinels.all():
             assert sentinel.call("SENTINEL", "MONITOR", "mymaster", HOST, nodes[1].port, 2)
-            sentinel.call("SENTINEL", "SET", "mymaster", "down-after-milliseconds", 1500)
+            sentinel.call("SENTINEL", "SET", "mymaster", "down-after-milliseconds", timing.down_after_ms(DOWN_AFTER_MS))
         eventually(lambda: sentinels.knows(2, 2), "the sentinels to watch them")
         nodes[0].call("CONFIG", "SET", "replica-priority", 0)
         servers.append(back)
@@ -268,7 +268,7 @@ def test_adoption_waits_for_a_former_master(watch, start_node, returns):
 
 def test_a_master_that_stops_while_sentinels_arrive_has_a_successor(watch, start_node):
     """At whatever moment of the takeover."""
-    chance = random.Random(43)
+    chance = seeds.generator(43)
     sentinels = None
     for round_number in range(4):
         master = start_node()

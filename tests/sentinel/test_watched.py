@@ -7,7 +7,7 @@ import pytest
 import redis
 import redis.sentinel
 
-from support import harness
+from support import harness, timing
 from support.harness import HOST, eventually
 
 
@@ -17,7 +17,7 @@ class Watchers:
     def __init__(self, folder, port, count=3, quorum=2, lines=()):
         self.folder = pathlib.Path(folder)
         self.lines = [f"sentinel monitor mymaster {HOST} {port} {quorum}",
-                      "sentinel down-after-milliseconds mymaster 1000",
+                      f"sentinel down-after-milliseconds mymaster {timing.down_after_ms(1000)}",
                       "sentinel failover-timeout mymaster 20000", *lines]
         self.ports = harness.free_ports(count)
         for sentinel_port in self.ports:

@@ -5,6 +5,7 @@ deadline passes.
 """
 
 import atexit
+import contextlib
 import ctypes
 import importlib.util
 import json
@@ -20,17 +21,21 @@ import threading
 import time
 
 import redis
+from redis.crc import key_slot
+
+from support import resp
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 BINARY = pathlib.Path(os.environ.get("BINARY", ROOT / "target/release/slotward"))
 HOST = "127.0.0.1"
 # Generous: the machine may be busy with a build.
 DEADLINE_S = int(os.environ.get("DEADLINE_S", "60"))
-# For nodes and sentinels of tests in which a stall must not cause a failover.
-LONG_LEASE = ("--lease-ms", 3000, "--down-after-ms", 3400)
+# What a server with 16 cores starts.
+PRODUCTION_WORKERS = 12
 
 _libc = ctypes.CDLL(None, use_errno=True)
 _running = set()
+_setpriv = shutil.which("setpriv")
 # redis-py would read its version from disk for each client.
 _driver_info = redis.DriverInfo()
 
@@ -103,6 +108,14 @@ def _die_with_us():
     _libc.prctl(1, signal.SIGKILL)
 
 
+def _spawn(command, **options):
+    """Starts a process that dies with this one."""
+    # A `preexec_fn` makes Python copy its address space, which takes longer than starting a server.
+    if _setpriv:
+        return subprocess.Popen([_setpriv, "--pdeathsig", "KILL", *command], **options)
+    return subprocess.Popen(command, preexec_fn=_die_with_us, **options)
+
+
 class Process:
     """A server process with a folder of its own."""
 
@@ -132,9 +145,7 @@ class Process:
     def start(self, wait=True):
         assert not self.alive()
         with open(self.log_path, "ab") as log:
-            self.process = subprocess.Popen(
-                self.command, stdin=subprocess.DEVNULL, stdout=log, stderr=log,
-                cwd=self.folder, preexec_fn=_die_with_us)
+            self.process = _spawn(self.command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=self.folder)
         _running.add(self)
         if wait:
             self.wait_ready()
@@ -172,6 +183,13 @@ class Process:
             return client.execute_command(*arguments)
         finally:
             client.close()
+
+    def text(self, *arguments):
+        """A string reply as the server sent it, which redis-py would parse."""
+        with contextlib.closing(resp.Connection(self.port)) as connection:
+            reply = connection.call(*arguments)
+        assert not isinstance(reply, resp.Error), reply
+        return reply.decode()
 
     def info(self, section):
         return self.client().info(section)
@@ -419,7 +437,7 @@ class Cluster(Group):
         """CLUSTER NODES as {id: {port, flags, master, slots, epoch}}."""
         node = node or next(node for node in self.nodes if node.alive())
         found = {}
-        text = redis_cli("-p", node.port, "CLUSTER", "NODES")
+        text = node.text("CLUSTER", "NODES")
         for line in text.splitlines():
             if not line.strip():
                 continue
@@ -442,7 +460,7 @@ class Cluster(Group):
         views = []
         for node in self.nodes:
             assert node.alive()
-            info = redis_cli("-p", node.port, "CLUSTER", "INFO")
+            info = node.text("CLUSTER", "INFO")
             assert "cluster_state:ok" in info, info
             replication = node.info("replication")
             if replication["role"] == "slave":
@@ -464,8 +482,7 @@ class Cluster(Group):
         return redis.RedisCluster(startup_nodes=start, **options)
 
     def master_of(self, key):
-        slot = int(redis_cli("-p", next(n for n in self.nodes if n.alive()).port,
-                             "CLUSTER", "KEYSLOT", key))
+        slot = key_slot(key if isinstance(key, bytes) else str(key).encode())
         for slots, port in self.owners().items():
             for piece in slots:
                 first, _, last = piece.partition("-")

@@ -67,8 +67,8 @@ class Region(harness.Group):
     With a `site` it runs in that network namespace. Otherwise the other region reaches it through a gateway.
     """
 
-    def __init__(self, folder, name, authority, masters=1, replicas=0, options=(), sentinels=1, site=None, lease=()):
-        super().__init__(pathlib.Path(folder) / name, sentinels, lease)
+    def __init__(self, folder, name, authority, masters=1, replicas=0, options=(), sentinels=1, site=None):
+        super().__init__(pathlib.Path(folder) / name, sentinels)
         self.name, self.master_count = name, masters
         self.inside = site.inside if site else contextlib.nullcontext
         ports = [harness.free_port() for _ in range(max(masters, 1) * (1 + replicas))]
@@ -79,7 +79,7 @@ class Region(harness.Group):
                           "--proxy-port", harness.free_port(),
                           "--region-name", name, "--region-port", port, *certificate_options(authority),
                           "--region-announce", f"{site.address}:{port}" if site else self.source,
-                          *(["--bind", HOST, site.address] if site else []), *lease, *options)
+                          *(["--bind", HOST, site.address] if site else []), *options)
 
     def __enter__(self):
         with self.inside():

@@ -13,7 +13,7 @@ import h2.events
 import redis
 
 from support import harness
-from support.harness import HOST, LONG_LEASE, eventually, run_binary
+from support.harness import HOST, eventually, run_binary
 
 MAGIC = b"SWAUTH1\n"
 GET_TOPOLOGY = "/slotward.control.v1.Control/GetTopology"
@@ -59,8 +59,8 @@ class Secured(contextlib.AbstractContextManager):
 
     def __init__(self, folder, password, options=(), sentinels=None):
         self.folder, self.tool_options = folder, []
-        self.sentinels = [] if sentinels is None else harness.sentinels(folder, 3, *LONG_LEASE, *sentinels)
-        self.joining = ["--cluster-enabled", "yes", *LONG_LEASE]
+        self.sentinels = [] if sentinels is None else harness.sentinels(folder, 3, *sentinels)
+        self.joining = ["--cluster-enabled", "yes"]
         if self.sentinels:
             self.joining += ["--sentinels", harness.sentinel_list(self.sentinels)]
         self.nodes = [harness.node(folder, *self.joining, *passwords(password), *options) for _ in range(4)]

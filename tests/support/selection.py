@@ -6,10 +6,11 @@ import sys
 
 import pytest
 
+# They start first, so that no parallel worker is left with one at the end.
 SLOW_FILES = {
-    "backup", "backup_faults", "cluster", "cluster_changes", "combined_faults", "consistency", "console", "contexts",
-    "discovery", "drill", "eviction", "indirect_access", "last_copy", "member_auth", "migration", "pages", "rdb",
-    "recovery", "redis_cli", "reshard", "restore", "slot_moves", "tls", "torture", "vector",
+    "backup", "backup_faults", "cluster", "cluster_changes", "clusters", "combined_faults", "consistency", "console",
+    "contexts", "discovery", "drill", "eviction", "indirect_access", "last_copy", "member_auth", "migration", "pages",
+    "rdb", "recovery", "redis_cli", "reshard", "restore", "slot_moves", "tls", "torture", "vector",
 }
 # Prefixes of test ids. Other tests carry the marker themselves.
 PRIVILEGED = ("deploy/test_netns.py", "long/drill_netns.py",
@@ -17,6 +18,15 @@ PRIVILEGED = ("deploy/test_netns.py", "long/drill_netns.py",
 # Skips that depend on the host, and that no installation can avoid.
 HOST_LIMITS = ("io_uring", "has no query threads", "may raise its limits", "port 9121", "mount")
 FROM_CONDA = ("helm is not installed", "Redis 8.8", "redis-8.8")
+
+
+def is_long_suite(item):
+    """Their files are collected only when a `make` target names them."""
+    return not item.path.name.startswith("test_")
+
+
+def is_slow(item):
+    return item.path.stem.removeprefix("test_") in SLOW_FILES
 
 
 def pytest_addoption(parser):
@@ -29,8 +39,9 @@ def pytest_configure():
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items):
+    items.sort(key=is_slow, reverse=True)
     for item in items:
-        if item.path.stem.removeprefix("test_") in SLOW_FILES:
+        if is_slow(item):
             item.add_marker("slow")
         if item.nodeid.startswith(PRIVILEGED):
             item.add_marker("privileged")

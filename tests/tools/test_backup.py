@@ -3,7 +3,6 @@
 import json
 import os
 import pathlib
-import random
 import signal
 import subprocess
 import threading
@@ -12,7 +11,7 @@ import time
 import pytest
 import redis
 
-from support import harness
+from support import harness, seeds
 from support import s3_server
 from support.harness import BINARY, HOST, Cluster, Group, eventually, run_binary
 
@@ -199,7 +198,7 @@ def test_damage_is_found_and_nothing_damaged_is_restored(folder, start_node):
     client = node.client()
     with client.pipeline() as pipeline:
         for number in range(1000):
-            pipeline.set(f"key:{number}", random.randbytes(50))
+            pipeline.set(f"key:{number}", seeds.generator(number).randbytes(50))
         pipeline.execute()
     store = pathlib.Path(folder) / "store"
     slotward("backup", store, "--cluster", node.address, "--name", "b")
@@ -264,7 +263,7 @@ def test_a_bucket_is_a_store(folder, start_node):
     node = start_node("--enable-debug-command", "yes")
     # More than one part of an upload.
     for number in range(5):
-        node.client().set(f"large:{number}", random.randbytes(2 << 20))
+        node.client().set(f"large:{number}", seeds.generator(number).randbytes(2 << 20))
     node.client(db=3).set("three", "yes")
     new = pathlib.Path(folder) / "new"
     with s3_server.Store() as store:

@@ -7,7 +7,6 @@ import concurrent.futures
 import datetime
 import json
 import os
-import random
 import re
 import tempfile
 import threading
@@ -15,7 +14,7 @@ import time
 
 import pytest
 
-from support import harness, s3_server
+from support import harness, s3_server, seeds
 from support.following import Following
 from support.harness import eventually, run_binary
 from support.s3_dialects import Refusal
@@ -130,7 +129,7 @@ def test_each_request_fails_in_turn(prepared, operation):
         assert at is not None or bool(lost) == (operation in (keep, fix))
         return requests
 
-    draw, count = random.Random(os.environ.get("SEED", "1")), len(KINDS) if os.environ.get("EVERY_FAULT") else 1
+    draw, count = seeds.generator(os.environ.get("SEED", "1")), len(KINDS) if os.environ.get("EVERY_FAULT") else 1
     faults = [(at, kind) for at in range(attempt()) for kind in draw.sample(KINDS, count)]
     with concurrent.futures.ThreadPoolExecutor(3) as pool:
         assert len(list(pool.map(lambda fault: attempt(*fault), faults))) > 5

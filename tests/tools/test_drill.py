@@ -74,6 +74,7 @@ def test_a_master_that_is_asked_to_stop_hands_over(running):
         agrees(running, outcome)
 
 
+@pytest.mark.real_timing
 def test_a_killed_master_is_succeeded_and_what_is_known_is_on_record(running):
     report = drill(running, "kill")
     (outcome,) = report["rounds"]
@@ -84,6 +85,7 @@ def test_a_killed_master_is_succeeded_and_what_is_known_is_on_record(running):
 
 
 @pytest.mark.parametrize("fault", ["kill", "freeze"])
+@pytest.mark.real_timing
 def test_what_all_in_sync_replicas_had_is_never_lost(running, fault):
     report = drill(running, fault, "--insync")
     (outcome,) = report["rounds"]
@@ -91,6 +93,7 @@ def test_what_all_in_sync_replicas_had_is_never_lost(running, fault):
     assert outcome["lost_acknowledged"] == 0 and outcome["contradictions"] == 0
 
 
+@pytest.mark.real_timing
 def test_a_frozen_master_executes_nothing_when_it_goes_on(running):
     report = drill(running, "freeze")
     (outcome,) = report["rounds"]
@@ -112,11 +115,13 @@ def test_a_frozen_master_executes_nothing_when_it_goes_on(running):
         eventually(told, "the node to know of the loss report")
 
 
+@pytest.mark.real_timing
 def test_the_leader_and_a_master_die_at_once(running):
     report = drill(running, "leader-and-master")
     assert len(report["rounds"][0]["victims"]) == 2
 
 
+@pytest.mark.real_timing
 def test_clients_do_not_notice_that_all_sentinels_are_gone(running):
     before = history.told(running["sentinels"][0])
     drill(running, "sentinels", "--duration", "2")
@@ -172,6 +177,7 @@ def test_what_a_drill_cannot_do_is_said(running):
     assert status == 1 and "cannot read the cluster's state" in err
 
 
+@pytest.mark.real_timing
 def test_a_hook_is_used_in_place_of_signals(running, folder):
     """What a drill of containers does, with a script that knows the processes of this one."""
     script = os.path.join(folder, "hook")
@@ -211,6 +217,7 @@ def test_an_interrupted_drill_leaves_nobody_frozen(running):
         drilling.wait()
 
 
+@pytest.mark.real_timing
 def test_a_plain_group_is_drilled_too(plain_group):
     group = {"sentinels": [sentinel.address for sentinel in plain_group.sentinels]}
     (outcome,) = drill(group, "freeze")["rounds"]
@@ -305,7 +312,7 @@ def test_a_master_that_finds_no_successor_does_not_wait_for_ever(plain_group):
 
 def test_the_loss_report_accounts_for_acknowledged_writes_that_were_lost(folder):
     """A replica that stands still gets no further than its socket's buffers; then its master does."""
-    group = harness.Group(folder, sentinel_options=("--down-after-ms", "4000"))
+    group = harness.Group(folder, sentinel_options=("--down-after-ms", "8000"))
     for _ in range(2):
         group.add_node("--shard-name", "mymaster")
     megabyte, count = b"x" * 1_000_000, 30

@@ -3,7 +3,6 @@ are interrupted."""
 
 import json
 import os
-import random
 import shutil
 import signal
 import subprocess
@@ -12,7 +11,7 @@ import threading
 import pytest
 import redis
 
-from support import harness
+from support import harness, seeds
 from support.harness import BINARY, HOST, Cluster, eventually, run_binary
 from tools.test_up import layout, pids, up  # noqa: F401 (a fixture)
 
@@ -175,7 +174,7 @@ def test_an_interrupted_command_is_finished_by_the_next(small):
     guest = cluster.add_node("--cluster-enabled", "yes").start()
     for number in range(500):
         cluster.nodes[number % 2].client().set(("{b}", "{a}")[number % 2] + str(number), number)
-    chance = random.Random(33)
+    chance = seeds.generator(33)
     for number in range(10):
         words = (["add", "--master"], ["remove"])[number % 2]
         command = [BINARY, "cluster", *words, guest.address, "--cluster", through]

@@ -1,12 +1,11 @@
 """Backups in stores that speak S3's protocol, each in its own dialect, and what is said when one refuses."""
 
 import pathlib
-import random
 from collections.abc import Iterator
 
 import pytest
 
-from support import harness, s3_dialects, s3_server
+from support import harness, s3_dialects, s3_server, seeds
 from support.harness import run_binary
 
 
@@ -15,7 +14,7 @@ def source(tmp_path_factory: pytest.TempPathFactory) -> Iterator[harness.Process
     """A node whose data set takes several parts, and no number of them exactly."""
     node = harness.node(tmp_path_factory.mktemp("source"), "--enable-debug-command", "yes").start()
     for number in range(6):
-        node.client().set(f"large:{number}", random.randbytes(3 << 20))
+        node.client().set(f"large:{number}", seeds.generator(number).randbytes(3 << 20))
     yield node
     node.kill()
     harness.assert_no_panic([node])
