@@ -45,6 +45,12 @@ def folder():
 
 
 @pytest.fixture
+def production_workers(monkeypatch):
+    """The test's nodes start as many workers as on a production machine."""
+    monkeypatch.setenv("SLOTWARD_IO_THREADS", str(harness.PRODUCTION_WORKERS))
+
+
+@pytest.fixture
 def start_node(folder):
     """Starts data nodes with options; kills them at the end."""
     started = []

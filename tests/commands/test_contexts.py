@@ -9,8 +9,8 @@ from support.command_table import DEBUG, Client, parse, rows, scripts, split
 from support.harness import HOST, eventually, run_binary
 from support.resp import Connection, Error
 
-SETUPS = {"one worker": ("--io-threads", 1), "three workers": ("--io-threads", 3),
-          "cluster": ("--io-threads", 2, "--cluster-enabled", "yes")}
+SETUPS = {"one worker": ("--io-threads", 1), "many workers": ("--io-threads", harness.PRODUCTION_WORKERS),
+          "cluster": ("--io-threads", harness.PRODUCTION_WORKERS, "--cluster-enabled", "yes")}
 CONTEXTS = ["plain", "multi", "eval", "eval undeclared", "fcall", "fcall undeclared"]
 LIBRARY = """#!lua name=matrix
 redis.register_function('run', function(keys, words) return {redis.pcall(unpack(words))} end)"""

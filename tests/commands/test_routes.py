@@ -8,6 +8,8 @@ from support.command_table import DEBUG, Client
 from support.harness import HOST, eventually
 from support.values import SLOT, TAG, VOLATILE_FIELDS, answers, fill
 
+pytestmark = pytest.mark.usefixtures("production_workers")
+
 # Lower than the largest value.
 OPTIONS = (*DEBUG, "--proto-max-bulk-len", "1mb")
 # DUMP and COPY leave out compaction rules, as in Redis.

@@ -68,7 +68,7 @@ class Moves(World):
         # Of two masters there is no one stream to record.
         del settings, record
         self.random = random.Random(f"{seed} world")
-        options = ["--enable-debug-command", "yes"]
+        options = ["--enable-debug-command", "yes", "--io-threads", harness.PRODUCTION_WORKERS]
         # A master that has given everything away stays one.
         cluster = ["--cluster-enabled", "yes", "--cluster-allow-replica-migration", "no"]
         self.masters, self.replicas = ([harness.node(folder, *cluster, *options) for _ in range(2)] for _ in range(2))

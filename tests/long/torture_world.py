@@ -267,9 +267,9 @@ class World:
     def __init__(self, folder, seed, settings, connections, record=False):
         self.random = random.Random(f"{seed} world")
         options = ["--enable-debug-command", "yes"]
-        self.master = harness.node(folder, "--io-threads", "4", *options, *settings)
+        self.master = harness.node(folder, "--io-threads", harness.PRODUCTION_WORKERS, *options, *settings)
         # The first keeps a log, the other snapshots.
-        self.replicas = [harness.node(folder, "--io-threads", "3", *options, *keeps)
+        self.replicas = [harness.node(folder, "--io-threads", harness.PRODUCTION_WORKERS, *options, *keeps)
                          for keeps in (["--appendonly", "yes", "--appendfsync", "no"], [])]
         self.spare = harness.node(folder, *options)
         peers = harness.peers()

@@ -14,6 +14,8 @@ from support.harness import HOST, eventually, node, peers, real_redis, run_binar
 from support.resp import encode
 from replication.test_replication import content, digest, follow, linked
 
+pytestmark = pytest.mark.usefixtures("production_workers")
+
 # How often a writer is killed; `KILLS=200` for the long run.
 KILLS = int(os.environ.get("KILLS", "5"))
 LOG = ["--appendonly", "yes", "--save", "", "--enable-debug-command", "yes"]

@@ -6,6 +6,8 @@ from support import harness
 from support.command_table import DEBUG, Client, split
 from support.harness import HOST, eventually
 
+pytestmark = pytest.mark.usefixtures("production_workers")
+
 AOF = (*DEBUG, "--appendonly", "yes")
 OTHER_SETTINGS = ("--bf-expansion-factor", "0", "--cf-bucket-size", "8", "--stream-node-max-entries", "2",
                   "--zset-max-listpack-entries", "0")

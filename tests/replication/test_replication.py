@@ -14,6 +14,8 @@ from support.harness import HOST, eventually
 from support.resp import Connection, encode
 from long.torture_world import Recorder
 
+pytestmark = pytest.mark.usefixtures("production_workers")
+
 
 def digest(process):
     return process.call("DEBUG", "DIGEST")
@@ -201,7 +203,7 @@ def test_a_replica_that_was_away_resumes(pair):
 
 def test_a_replica_that_is_behind_catches_up_in_order(start_node):
     """What has piled up is applied by several threads."""
-    options = ["--enable-debug-command", "yes", "--io-threads", "3"]
+    options = ["--enable-debug-command", "yes"]
     master, replica = start_node(*options), start_node(*options)
     follow(replica, master)
     replica.signal(signal.SIGSTOP)
