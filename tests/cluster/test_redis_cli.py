@@ -76,22 +76,22 @@ def test_the_whole_way_of_a_cluster(bare, folder, binary, start_node):
                "all to know each other")
     cli("check", first.address, says=[agree, covered])
     client = RedisCluster(host=HOST, port=first.port, decode_responses=True)
-    for number in range(KEYS):
-        client.set(f"key:{number}", number)
+    client.mset_nonatomic({f"key:{number}": number for number in range(KEYS)})
     cli("info", first.address, says=[f"[OK] {KEYS} keys in 3 masters."])
     second = next(node for node in nodes[1:] if node.call("ROLE")[0] == "master")
     ids = [node.call("CLUSTER", "MYID") for node in (first, second)]
-    cli("reshard", first.address, "--cluster-from", ids[0], "--cluster-to", ids[1], "--cluster-slots", 100,
+    cli("reshard", first.address, "--cluster-from", ids[0], "--cluster-to", ids[1], "--cluster-slots", 30,
         "--cluster-yes", says=["Moving slot"])
-    cli("rebalance", first.address, "--cluster-threshold", 1, says=["Rebalancing across 3 nodes"])
+    cli("rebalance", first.address, "--cluster-threshold", 0.1, says=["Rebalancing across 3 nodes"])
     master, replica = bare(), bare()
     cli("add-node", master.address, first.address, says=["[OK] New node added correctly."])
     eventually(lambda: all(len(node.call("CLUSTER NODES")) == 7 for node in (master, *nodes)), "all to know each other")
     me = master.call("CLUSTER", "MYID")
     # A small share: every slot takes a turn of the tool.
-    cli("rebalance", first.address, "--cluster-use-empty-masters", "--cluster-weight", f"{me}=0.03",
+    cli("rebalance", first.address, "--cluster-use-empty-masters", "--cluster-weight", f"{me}=0.008",
         says=["Rebalancing across 4 nodes"])
-    eventually(lambda: 100 < slots_of(master) < 200, "its share")
+    eventually(lambda: 30 < slots_of(master) < 60, "its share")
+    assert master.call("DBSIZE") > 0
     cli("add-node", replica.address, first.address, "--cluster-slave", "--cluster-master-id", me,
         says=["[OK] New node added correctly."])
     eventually(lambda: replica.info("replication").get("master_link_status") == "up", "it to follow")
@@ -123,7 +123,7 @@ def test_the_whole_way_of_a_cluster(bare, folder, binary, start_node):
     cli("del-node", first.address, me, says=["CLUSTER FORGET"])
     eventually(lambda: len(first.call("CLUSTER NODES")) == 6, "the six of the beginning")
     cli("check", first.address, says=[agree, covered])
-    assert {client.get(f"key:{number}") for number in range(KEYS)} == {str(number) for number in range(KEYS)}
+    assert client.mget_nonatomic([f"key:{number}" for number in range(KEYS)]) == [str(n) for n in range(KEYS)]
     shutil.rmtree(kept)
 
 

@@ -21,7 +21,8 @@ class Writers:
     def write(self, cluster, mine, name):
         client, number = cluster.client(), 0
         try:
-            while not self.stopping.is_set():
+            # Full speed until there are enough keys. Then the pauses leave CPU time to the servers and tools.
+            while not self.stopping.wait(0.005 if number > 1000 else 0):
                 number += 1
                 key = f"{name}:{number % 2000}"
                 try:
@@ -133,8 +134,8 @@ def test_the_rest_of_redis_cli(cluster, tmp_path, start_redis):
     for number in range(200):
         client.set(f"key:{number}", number)
     heavy = cluster.master_of("{a}")
-    redis_cli("--cluster", "rebalance", node.address, "--cluster-weight", f"{heavy.call('CLUSTER', 'MYID')}=1.05",
-              "--cluster-threshold", 1)
+    redis_cli("--cluster", "rebalance", node.address, "--cluster-weight", f"{heavy.call('CLUSTER', 'MYID')}=1.01",
+              "--cluster-threshold", 0.1)
     eventually(lambda: "All nodes agree" in redis_cli("--cluster", "check", node.address), "one view")
     assert "201 keys" not in redis_cli("--cluster", "info", node.address)
     assert "200 keys in 3 masters" in redis_cli("--cluster", "info", node.address)

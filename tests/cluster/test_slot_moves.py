@@ -187,8 +187,7 @@ def test_nobody_sees_what_has_not_arrived(cluster):
     source = cluster.master_of("{a}")
     target = other_master(cluster, source)
     client = cluster.client()
-    for number in range(2000):
-        client.set(f"{{a}}{number}", number)
+    client.mset({f"{{a}}{number}": number for number in range(2000)})
     # The target's replica holds up the commit: it is to have everything first.
     replica = next(node for node in cluster.nodes
                    if node.info("replication").get("master_port") == target.port)
@@ -235,9 +234,9 @@ def test_a_flush_at_the_target_takes_nothing_of_the_source(cluster):
 def test_a_master_that_dies_on_the_way_loses_nothing(cluster, victim):
     source = cluster.master_of("{a}")
     target = other_master(cluster, source)
-    client = cluster.client()
-    for number in range(20_000):
-        client.set(f"{{a}}{number}", "x" * 100)
+    for start in range(0, 20_000, 1000):
+        source.client().mset({f"{{a}}{number}": "x" * 100 for number in range(start, start + 1000)})
+    source.wait_replicated(1)
     first, last = first_range(cluster, source)
     move(source, target, first, last)
     dying = source if victim == "source" else target
