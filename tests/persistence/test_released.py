@@ -1,34 +1,69 @@
-"""What each released version has stored opens whole: data folders, the sentinels' log, backups."""
+"""What each released version has stored opens whole: data folders, the sentinels' log, backups, exports, regions."""
 
 import json
 import pathlib
 import re
 import subprocess
 import tarfile
+from collections.abc import Callable, Iterator
 
 import pytest
 
-from persistence.released import FOLDER, NODE_PORTS, ask, processes, slotward
+from persistence import released_regions
+from persistence.released import FOLDER
+from persistence.released_cluster import NODE_PORTS, processes
+from persistence.released_regions import JOURNALS, append, start, status, tool, wait_following, wait_journals
+from persistence.released_values import ask, recorded_replies, slotward
 from support import harness
+from support.certificates import Authority
 from support.harness import ROOT, eventually
 
 VERSIONS = re.findall(r"^## (\d+\.\d+\.\d+)$", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
+# Chosen by version and not by content, so that an archive which lacks a part fails.
+since_0_3 = pytest.mark.parametrize("version", [version for version in VERSIONS if version not in ("0.1.0", "0.2.0")])
+every_release = pytest.mark.parametrize("version", VERSIONS)
+
+Regions = tuple[harness.Group, harness.Group]
 
 
-@pytest.fixture(params=VERSIONS)
-def stored(request: pytest.FixtureRequest, tmp_path: pathlib.Path) -> pathlib.Path:
-    with tarfile.open(FOLDER / f"{request.param}.tar.gz") as archive:
+@pytest.fixture
+def stored(version: str, tmp_path: pathlib.Path) -> pathlib.Path:
+    with tarfile.open(FOLDER / f"{version}.tar.gz") as archive:
         archive.extractall(tmp_path, filter="data")
     return tmp_path
 
 
+@pytest.fixture
+def regions(stored: pathlib.Path) -> Iterator[Regions]:
+    """The primary east and its follower west, not started."""
+    east, west = released_regions.processes(stored / "regions", Authority(stored / "authority"))
+    yield east, west
+    for region in (east, west):
+        region.kill()
+    harness.assert_no_panic(east.nodes + east.sentinels + west.nodes + west.sentinels)
+
+
+def rollback_files(stored: pathlib.Path) -> list[pathlib.Path]:
+    files = list(stored.glob("regions/west/node-*/rollback/*.aof"))
+    assert files
+    return files
+
+
 def assert_same(port: int, stored: pathlib.Path, part: str) -> None:
-    replies = json.loads((stored / "replies.json").read_text())[part]
-    assert len(replies) >= 3
+    replies = recorded_replies(stored, part)
+    assert replies
     for command, reply in replies:
         eventually(lambda: ask(port, command) == reply, f"{command} to give {reply!r}")
 
 
+def assert_same_state(region: harness.Group) -> None:
+    """The role, the term, the peer and the rest. Later versions may add fields."""
+    archived = json.loads((region.folder.parent / "states.json").read_text())[region.folder.name]
+    state = eventually(lambda: status(region)["region"], f"the role of {region.folder.name}")
+    assert {field: state[field] for field in archived} == archived
+
+
+@every_release
 def test_a_cluster_goes_on_in_its_folders(stored: pathlib.Path) -> None:
     group = processes(stored)
     try:
@@ -41,13 +76,79 @@ def test_a_cluster_goes_on_in_its_folders(stored: pathlib.Path) -> None:
     harness.assert_no_panic(group.nodes + group.sentinels)
 
 
+@every_release
 def test_a_backup_is_restored(stored: pathlib.Path, cluster: harness.Cluster) -> None:
     slotward("check", "backup", stored / "backup")
     slotward("restore", stored / "backup", "--cluster", cluster.nodes[0].address)
     assert_same(cluster.nodes[0].port, stored, "keys")
-    for command, reply in json.loads((stored / "replies.json").read_text())["shared"]:
+    for command, reply in recorded_replies(stored, "shared"):
         if command[0] in ("FUNCTION", "FT.SEARCH"):
             eventually(lambda: ask(cluster.nodes[0].port, command) == reply, f"{command} to give {reply!r}")
+
+
+@since_0_3
+@pytest.mark.parametrize("name", ["backup", "continuous-backup"])
+def test_a_backup_restores_users_and_settings_too(stored: pathlib.Path, start_node: Callable, name: str) -> None:
+    node = start_node()
+    slotward("restore", stored / name, "--cluster", node.address, "--users", "--settings")
+    assert_same(node.port, stored, "keys")
+    assert_same(node.port, stored, "shared")
+
+
+@since_0_3
+def test_an_export_is_imported(stored: pathlib.Path, start_node: Callable) -> None:
+    node = start_node()
+    slotward("import", stored / "export.jsonl", "--cluster", node.address)
+    assert_same(node.port, stored, "keys")
+
+
+@since_0_3
+def test_a_follower_keeps_its_role_and_files_without_its_primary(stored: pathlib.Path, regions: Regions) -> None:
+    _, west = regions
+    port = west.nodes[0].port
+    rollback_names = [file.name for file in rollback_files(stored)]
+    start(west)
+    assert_same_state(west)
+    assert_same(port, stored / "regions", "keys")
+    assert_same(port, stored / "regions", "shared")
+    wait_journals(west, "first", "crossed")
+    for key in JOURNALS:
+        refusal = ask(port, ["RPUSH", key, "refused"])
+        assert refusal.startswith("READONLY") and "east" in refusal, refusal
+    for node in west.nodes:
+        eventually(lambda: node.info("regions")["region_log_bytes"], f"the region log of {node.address}")
+    listing = tool(west, "rollback")
+    assert all(name in listing for name in rollback_names), listing
+
+
+@since_0_3
+def test_a_follower_resumes_without_a_copy_and_takes_over(stored: pathlib.Path, regions: Regions) -> None:
+    east, west = regions
+    start(east, west)
+    assert_same_state(east)
+    append(east, "new")
+    journal = ["first", "crossed", "indexed", "last", "new"]
+    wait_journals(west, *journal)
+    wait_following(west)
+
+    assert "No write was lost" in tool(west, "switch")
+    append(west, "switched")
+    wait_journals(east, *journal, "switched")
+    assert ask(east.nodes[0].port, ["RPUSH", JOURNALS[0], "refused"]).startswith("READONLY")
+    for region in (east, west):
+        assert_same(region.nodes[0].port, stored / "regions", "keys")
+        assert_same(region.nodes[0].port, stored / "regions", "shared")
+        for node in region.nodes:
+            assert node.info("regions")["region_slots_copied"] == 0, f"{node.address} needed a copy"
+
+
+@since_0_3
+def test_rollback_files_are_replayed(stored: pathlib.Path, start_node: Callable) -> None:
+    node, files = start_node(), rollback_files(stored)
+    # The marks in the files let a write run only once, however many files have it.
+    slotward("cluster", "rollback", "--cluster", node.address, "--replay", *files, *files)
+    for key in JOURNALS:
+        assert node.call("LRANGE", key, 0, -1) == ["lost"]
 
 
 def test_a_release_needs_a_tag_that_says_its_version_everywhere(tmp_path: pathlib.Path) -> None:
