@@ -872,6 +872,7 @@ impl NodeMachine {
             (None, Some(_)) => self.refuse_writes(effects),
             (Some((epoch, until)), None) => {
                 self.announced_lease = Some((epoch, until));
+                self.discharge_promises(epoch);
                 self.heartbeat_due = true;
                 let report_deadline = now + FIRST_WRITE_WAIT;
                 self.first_write = Some(FirstWrite {

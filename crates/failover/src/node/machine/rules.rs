@@ -30,6 +30,15 @@ impl NodeMachine {
         if self.may_have_promised() { expiry.max(startup_expiry) } else { expiry }
     }
 
+    /// Rule 6: forgets the promises to masters before `epoch`, in which this node begins to serve.
+    ///
+    /// They have expired, or were waived because their master has stopped for good. A waiver is
+    /// recorded for one epoch only, so they would apply again in the next, and a serving master
+    /// would stop for up to a lease after `CLUSTER BUMPEPOCH` or a reconfirmation.
+    pub(super) fn discharge_promises(&mut self, epoch: Epoch) {
+        self.promises.retain(|promised_in, _| *promised_in >= epoch);
+    }
+
     /// Rule 2: whether a previous incarnation may have followed a master.
     fn may_have_promised(&self) -> bool {
         self.config.state.shard.is_some()
