@@ -4,6 +4,8 @@
 SLOTWARD := target/release/slotward
 PYTHON := PYTHONPATH=$(CURDIR)/tests .venv/bin/python
 PYTEST := $(PYTHON) -m pytest --no-header
+# scripts/install.sh puts Node.js there if the system's is too old.
+export PATH := $(CURDIR)/.venv/node/bin:$(PATH)
 # Arm kernels have pages of 4, 16 or 64 KiB. An allocator built for the largest works with all.
 ifeq ($(shell uname -m),aarch64)
 export JEMALLOC_SYS_WITH_LG_PAGE := 16
@@ -22,7 +24,7 @@ help:
 	@echo "make check       format, lint and unit tests"
 	@echo "make tests-only  process tests; T=tests/cluster ARGS='-m \"not slow\"'"
 	@echo "make test        everything that CI runs"
-	@echo "make fix         format, apply clippy's fixes, regenerate pages"
+	@echo "make fix         format, apply clippy's fixes, regenerate code and pages"
 	@echo
 	@echo "make ship        the optimized binary, target/slotward-shipped"
 	@echo "make package     .deb, .rpm and archive, in target/package"
@@ -107,12 +109,13 @@ torture: build test-tools
 	$(PYTHON) -m long.torture --record --minutes $(or $(MINUTES),30) --seed $(or $(SEED),1) $(ARGS)
 
 soak: build test-tools
+	cargo xtask soak
 	cargo xtask sim --seeds $(or $(SEEDS),10000)
 	cargo xtask sim --moves $(or $(SEEDS),10000)
 	cargo xtask sim --regions $(or $(SEEDS),20000)
-	DISCOVERY_ROUNDS=20 $(PYTEST) -q tests/sentinel/test_discovery.py
+	DISCOVERY_ROUNDS=20 $(PYTEST) -q --real-timing tests/sentinel/test_discovery.py
 	$(PYTEST) -q -s tests/long/move_kills.py
-	MAX_PAUSE_MS=900 $(PYTEST) -q -s tests/migration/test_clusters.py
+	MAX_PAUSE_MS=900 $(PYTEST) -q -s --real-timing tests/migration/test_clusters.py
 	KEYS=1000000 $(PYTEST) -q -s tests/tools/test_transfer.py -k memory
 	$(PYTHON) -m long.consistency --seed $(or $(SEED),1) --runs $(or $(RUNS),16) --duration 60
 	$(PYTHON) -m long.consistency --seed $(or $(SEED),1) --runs $(or $(RUNS),4) --duration 60 --proxy

@@ -45,11 +45,11 @@ warning at startup lists those that were set.
 #[test]
 fn reference_page_is_up_to_date() {
     let page = page();
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/configuration.md");
+    let path = Path::new("../../docs/reference/configuration.md");
     if std::env::var_os("UPDATE").is_some() {
-        fs::write(&path, &page).unwrap();
+        fs::write(path, &page).unwrap();
     }
-    let written = fs::read_to_string(&path).unwrap_or_default();
+    let written = fs::read_to_string(path).unwrap_or_default();
     assert!(
         written == page,
         "docs/reference/configuration.md is not fresh: run `cargo xtask docs`"

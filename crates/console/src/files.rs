@@ -43,8 +43,8 @@ mod tests {
 
     #[test]
     fn only_embedded_assets_are_served() {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("page");
-        for folder in [None, Some(folder.as_path())] {
+        let folder = Path::new("page");
+        for folder in [None, Some(folder)] {
             let status = |name: &str| serve(name, folder).status.as_u16();
             for (name, want) in [
                 ("", 200),

@@ -25,10 +25,10 @@ fn metrics_page_is_up_to_date() {
         let (kind, labels) = (metric.kind.as_str(), labels.join(" "));
         writeln!(page, "| `{}` | {kind} | {labels} | {} |", metric.name, metric.help).unwrap();
     }
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/metrics.md");
+    let path = Path::new("../../docs/reference/metrics.md");
     if std::env::var_os("UPDATE").is_some() {
-        fs::write(&path, &page).unwrap();
+        fs::write(path, &page).unwrap();
     }
-    let written = fs::read_to_string(&path).unwrap_or_default();
+    let written = fs::read_to_string(path).unwrap_or_default();
     assert!(written == page, "docs/reference/metrics.md is not fresh: run `cargo xtask docs`");
 }

@@ -53,6 +53,7 @@ pub(crate) const CRATES: &[Crate] = &[
     impure("uring", &[]),
     impure("system", &["persistence"]),
     impure("net", &[]),
+    impure("tasks", &[]),
     impure("tls", &["config", "net"]),
     impure("auth", &["net", "system", "tls"]),
     impure("http", &["types", "system", "tls"]),
@@ -89,6 +90,7 @@ pub(crate) const CRATES: &[Crate] = &[
             "allocator",
             "uring",
             "net",
+            "tasks",
             "system",
             "tls",
             "auth",
@@ -112,6 +114,7 @@ pub(crate) const CRATES: &[Crate] = &[
             "metrics",
             "proto",
             "net",
+            "tasks",
             "system",
             "tls",
             "auth",
@@ -151,6 +154,7 @@ pub(crate) const CRATES: &[Crate] = &[
         ],
     ),
     impure("operator", &["config", "net", "tls", "admin"]),
+    impure("proto-gen", &[]),
     impure("xtask", &[]),
 ];
 

@@ -1,15 +1,21 @@
 //! `cargo xtask`: repository checks and code generation.
 //!
-//! `ci` runs every check and writes only build outputs. `tidy` lints the source text. `fix` and
-//! `docs` apply automatic fixes. Depends on no workspace crate, so it still works when they do not
+//! `ci` runs every check and writes only build outputs. `tidy` lints the source text. `fix`,
+//! `docs` and `proto` rewrite files. Depends on no workspace crate, so it still works when they do not
 //! build.
 
+mod ci;
+mod command;
 mod edges;
+mod fix;
 mod functions;
 mod layers;
 mod links;
+mod lints;
 mod machines;
-mod run;
+mod process_tests;
+mod rust_tests;
+mod stages;
 mod tidy;
 mod walk;
 
@@ -22,22 +28,28 @@ Usage: cargo xtask COMMAND
   check          format, linters and unit tests
   process-tests  build, then run pytest with the given arguments
   ci             every check, as `make test` runs it
+  soak           every test, with random seeds and real timing
   sim            simulate the control plane (`cargo xtask sim --help`)
   tidy           crate edges, module headers, function lengths, links
   docs           regenerate the generated pages
-  fix            format, apply clippy's fixes, regenerate pages
+  proto          regenerate the code of the gRPC protocols
+  fix            format, apply clippy's fixes, regenerate code and pages
 ";
 
 fn main() -> ExitCode {
     let command = std::env::args().nth(1).unwrap_or_default();
+    let arguments: Vec<String> = std::env::args().skip(2).collect();
+    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let result = match command.as_str() {
-        "check" => run::check(),
-        "process-tests" => run::process_tests(),
-        "ci" => run::ci(),
-        "sim" => run::sim(),
+        "check" => ci::check(),
+        "process-tests" => ci::process_tests(&arguments),
+        "ci" => ci::ci(),
+        "soak" => ci::soak(&arguments),
+        "sim" => simulate(&arguments),
         "tidy" => tidy::tidy(),
-        "docs" => run::docs(),
-        "fix" => run::fix(),
+        "docs" => fix::docs(),
+        "proto" => fix::proto(),
+        "fix" => fix::fix(),
         _ => Err(USAGE.to_owned()),
     };
     match result {
@@ -47,4 +59,11 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+/// Runs the simulator in release mode.
+fn simulate(arguments: &[&str]) -> Result<(), String> {
+    let mut run =
+        command::cargo(&["run", "--quiet", "--release", "--locked", "-p", "slotward-sim"]);
+    command::run(run.arg("--").args(arguments))
 }

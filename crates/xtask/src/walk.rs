@@ -1,11 +1,15 @@
 //! Repository file traversal.
 
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{env, fs};
 
 /// The root of the repository.
+///
+/// Cargo sets the variable for each run. The value at compile time would name another checkout if
+/// `target` was copied or restored from a cache, and that checkout would be tested instead.
 pub(crate) fn root() -> PathBuf {
-    let here = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let here = env::var_os("CARGO_MANIFEST_DIR").expect("xtask is run through `cargo xtask`");
+    let here = Path::new(&here);
     here.ancestors().nth(2).unwrap_or(here).to_owned()
 }
 
@@ -15,8 +19,8 @@ pub(crate) struct SourceFile {
     pub(crate) text: String,
 }
 
-/// Directories without project sources.
-const IGNORED_DIRS: &[&str] = &["target", "node_modules", "__pycache__"];
+/// Directories without handwritten sources.
+const IGNORED_DIRS: &[&str] = &["target", "generated", "node_modules", "__pycache__"];
 
 /// Returns all files under `folder` with one of these suffixes, sorted by path.
 pub(crate) fn files(folder: &str, suffixes: &[&str]) -> Result<Vec<SourceFile>, String> {

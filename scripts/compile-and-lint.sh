@@ -1,0 +1,29 @@
+#!/bin/bash
+# Cargo's RUSTC_WORKSPACE_WRAPPER in `cargo xtask`: compiles one of our crates with clippy, then checks its
+# documentation with rustdoc. Warnings of both are errors.
+#
+# `cargo clippy` and `cargo doc` cannot use the results of a build, so they would check every dependency again.
+set -eu
+
+CLIPPY_ARGS=-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__ clippy-driver "$@"
+
+# rustdoc takes the compiler's arguments, except for those that name the outputs.
+shift
+arguments=()
+source=""
+while [ $# -gt 0 ]; do
+    case "$1" in
+    --test) exit 0 ;;
+    --emit=*) ;;
+    --out-dir) out_dir=$2 && shift ;;
+    *src/lib.rs | *src/main.rs) source=$1 ;;
+    *) arguments+=("$1") ;;
+    esac
+    shift
+done
+# Build scripts, examples and Cargo's queries of the compiler have no documentation.
+[ -n "$source" ] || exit 0
+
+pages=$(mktemp -d "$out_dir/rustdoc.tmp.XXXXXX")
+trap 'rm -rf "$pages"' EXIT
+rustdoc "$source" "${arguments[@]}" --document-private-items --deny warnings --out-dir "$pages"
