@@ -3,6 +3,8 @@
 # Never starts or enables a service.
 set -eu
 cd "$(dirname "$0")/.."
+# As in the Makefile; see newer_node.
+PATH="$PWD/.venv/node/bin:$PATH"
 
 say() { echo "install: $*" >&2; }
 
@@ -82,6 +84,19 @@ venv() {
         .venv/bin/python -m pip install -q --disable-pip-version-check -r "$1"
         cp "$1" "$stamp"
     fi
+}
+
+# The console's linter needs Node.js 20.19 or newer, and Debian 12 has 18.
+newer_node() {
+    oldest=v20.19.0
+    [ "$(printf '%s\n' "$oldest" "$(node --version)" | sort -V | head -n 1)" != "$oldest" ] || return 0
+    if ! command -v micromamba >/dev/null 2>&1; then
+        say "Node.js $(node --version) is too old: install $oldest or newer (nodejs.org), or micromamba"
+        exit 1
+    fi
+    say "installing Node.js 22"
+    micromamba create -y -q -p "$PWD/.venv/node" -c conda-forge nodejs=22 >/dev/null
+    hash -r
 }
 
 node_modules() {
@@ -198,6 +213,7 @@ test_tools() {
     helm_tool
     unpack promtool prometheus
     unpack prometheus-redis-exporter prometheus-redis-exporter
+    newer_node
     node_modules
     page_modules
 }
@@ -211,7 +227,7 @@ for part in "$@"; do
     test-package) need_test_package && apt_install ;;
     testbed) need_testbed && apt_install ;;
     clients) client_suite ;;
-    page) need_page && apt_install && page_modules ;;
+    page) need_page && apt_install && newer_node && page_modules ;;
     test) test_tools ;;
     *) say "unknown part: $part" && exit 1 ;;
     esac
