@@ -114,7 +114,13 @@ impl Console {
     }
 
     /// Handles a request whose path starts with [`PATH`].
-    pub async fn handle(&self, request: &Request) -> Response {
+    // The code of an `async fn` is compiled in each crate that awaits it, which here is the whole API.
+    #[inline(never)]
+    pub fn handle<'a>(&'a self, request: &'a Request) -> ResponseFuture<'a> {
+        Box::pin(self.respond(request))
+    }
+
+    async fn respond(&self, request: &Request) -> Response {
         let name = request.path.strip_prefix(PATH).unwrap_or_default();
         let response = match name.strip_prefix("api/") {
             Some(name) => api::handle(&self.0, request, name)
@@ -245,7 +251,7 @@ impl Site for Standalone {
             Route {
                 path: "/console/*",
                 access: Access::Console,
-                handler: |site, request| Box::pin(site.console.handle(request)),
+                handler: |site, request| site.console.handle(request),
             },
             Route {
                 path: "/health",

@@ -17,20 +17,21 @@ use slotward_types::NodeId;
 
 pub use generated::{control::v1 as control, raft::v1 as raft};
 
-/// Nested like the packages, which refer to each other by relative paths.
+/// Written by `cargo xtask proto`. Nested like the packages, which refer to each other by relative
+/// paths.
 #[allow(missing_docs, clippy::all, unreachable_pub)]
 mod generated {
     pub mod control {
         /// Messages between data nodes and sentinels (`control.proto`).
         pub mod v1 {
-            tonic::include_proto!("slotward.control.v1");
+            include!("generated/control.rs");
         }
     }
 
     pub mod raft {
         /// Messages between members of the sentinels' Raft group (`raft.proto`).
         pub mod v1 {
-            tonic::include_proto!("slotward.raft.v1");
+            include!("generated/raft.rs");
         }
     }
 }
@@ -46,6 +47,7 @@ pub enum InvalidMessage {
     Invalid(&'static str),
 }
 
+#[cfg(feature = "grpc")]
 impl From<InvalidMessage> for tonic::Status {
     fn from(error: InvalidMessage) -> Self {
         tonic::Status::invalid_argument(error.to_string())

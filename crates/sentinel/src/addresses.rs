@@ -76,7 +76,7 @@ impl AddressBook {
         entries.retain(|_, entry| entry.last_seen.elapsed() < DNS_TTL_MAX);
         let entry = Entry { ip: source, first_seen: now, last_seen: now, is_dns_stale: true };
         entries.insert(host.clone(), entry);
-        tokio::spawn(Arc::clone(self).await_dns(host.clone(), source, port));
+        slotward_tasks::spawn(Arc::clone(self).await_dns(host.clone(), source, port));
         true
     }
 

@@ -22,6 +22,7 @@ mod control;
 mod discovery;
 mod disk;
 mod embedded;
+mod grpc;
 mod http;
 mod link;
 mod process;

@@ -14,6 +14,7 @@ use slotward_net::LocalHost;
 use slotward_proto::control::control_server::ControlServer;
 use slotward_proto::raft::raft_server::RaftServer;
 use slotward_system::{LogContext, raise_open_files, set_keepalive, set_log_context};
+use slotward_tasks::spawn_on;
 use slotward_tls::Tls;
 use slotward_types::NodeId;
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
@@ -29,6 +30,7 @@ use crate::control::{
 };
 use crate::discovery::Discovery;
 use crate::disk;
+use crate::grpc::Services;
 use crate::http;
 use crate::raft::{Group, GroupConfig, GroupError, Member};
 use crate::report::Failure;
@@ -184,14 +186,17 @@ impl Sentinel {
             revocations,
             timing: config.timing.clone(),
         };
-        control.handle.spawn(control::run(context, inbox, topology, applied_queue));
-        control.handle.spawn(peers.clone().watch(group.clone(), handle.clone()));
+        spawn_on(&control.handle, control::run(context, inbox, topology, applied_queue));
+        spawn_on(&control.handle, peers.clone().watch(group.clone(), handle.clone()));
         if config.embedded.is_some() {
-            control.handle.spawn(control::assign_voters(group.clone(), handle.clone()));
+            spawn_on(&control.handle, control::assign_voters(group.clone(), handle.clone()));
         } else {
-            control.handle.spawn(control::forget_retired_sentinels(group.clone(), peers.clone()));
+            spawn_on(
+                &control.handle,
+                control::forget_retired_sentinels(group.clone(), peers.clone()),
+            );
         }
-        control.handle.spawn(control::forget_departed_nodes(handle.clone()));
+        spawn_on(&control.handle, control::forget_departed_nodes(handle.clone()));
         let watched = start_watching(&config, id, address.port, &handle, &failure, &resp.handle)?;
         let discovery = Discovery {
             announce_hostnames: config.announce_hostnames,
@@ -199,15 +204,15 @@ impl Sentinel {
             control: handle.clone(),
             watched: watched.clone(),
         };
-        control.handle.spawn(discovery.run());
-        control.handle.spawn(Arc::clone(&auth).run(group.clone(), watched.clone()));
+        spawn_on(&control.handle, discovery.run());
+        spawn_on(&control.handle, Arc::clone(&auth).run(group.clone(), watched.clone()));
         let auth_listener = Arc::clone(&auth.listener);
         let service = ControlService::new(handle.clone(), group.clone(), peers.clone(), auth);
-        control.handle.spawn(serve_grpc(grpc_listener, auth_listener, group.clone(), service));
+        spawn_on(&control.handle, serve_grpc(grpc_listener, auth_listener, group.clone(), service));
         let server = Arc::new(Server::new(&config, me, handle, watched)?);
-        resp.handle.spawn(resp_listen(resp_listener, None, Arc::clone(&server)));
+        spawn_on(&resp.handle, resp_listen(resp_listener, None, Arc::clone(&server)));
         let tls = config.security.as_ref().map(|security| security.tls.clone());
-        resp.handle.spawn(resp_listen(tls_listener, tls, Arc::clone(&server)));
+        spawn_on(&resp.handle, resp_listen(tls_listener, tls, Arc::clone(&server)));
         let http = serve_http(http_listener, &server, config)?;
         Ok(Sentinel { server, group, peers, failure, raft, control, resp, http, _lock: lock })
     }
@@ -473,7 +478,7 @@ fn serve_http(
         return Ok(None);
     }
     let http = Executor::start("sentinel-http")?;
-    http.handle.spawn(http::serve(listeners, Arc::clone(server), config));
+    spawn_on(&http.handle, http::serve(listeners, Arc::clone(server), config));
     Ok(Some(http))
 }
 
@@ -514,10 +519,11 @@ async fn serve_grpc(
             .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
         let control =
             ControlServer::new(service.clone()).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-        let server = tonic::transport::Server::builder().add_service(raft).add_service(control);
+        let services = Services { raft, control };
         let incoming = Arc::clone(&auth_listener).incoming(listener);
         accept_loops.spawn(async move {
-            if let Err(error) = server.serve_with_incoming(incoming).await {
+            let server = tonic::transport::Server::builder();
+            if let Err(error) = server.serve_with_incoming(services, incoming).await {
                 tracing::error!("the gRPC server stopped: {error}");
             }
         });

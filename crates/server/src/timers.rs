@@ -49,7 +49,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         node.free_removed_values();
         if ticks.is_multiple_of(MACHINE_TICKS) {
             let node = node.clone();
-            drop(tokio::task::spawn_blocking(move || node.refresh_machine()));
+            drop(slotward_tasks::spawn_blocking(move || node.refresh_machine()));
         }
         node.observe.tick(clock::unix_now());
         node.observe.audit.tick(node.commands.registry(), clock::unix_now());

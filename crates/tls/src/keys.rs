@@ -5,9 +5,9 @@
 //! (`DEK-Info: DES-EDE3-CBC,…`).
 
 use aes::cipher::block_padding::Pkcs7;
-use aes::cipher::{BlockDecryptMut, KeyIvInit};
+use aes::cipher::{BlockModeDecrypt, KeyIvInit};
 use md5::{Digest, Md5};
-use pkcs8::EncryptedPrivateKeyInfo;
+use pkcs8::EncryptedPrivateKeyInfoRef;
 use pkcs8::der::pem::PemLabel;
 use rustls::pki_types::pem::{self, PemObject, SectionKind};
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
@@ -24,7 +24,7 @@ const HOW_TO_CONVERT: &str = "`openssl pkcs8 -topk8 -v2 aes-256-cbc` converts it
 /// If there is no key or it cannot be decrypted.
 pub(crate) fn read(text: &[u8], password: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
     let mut lines = text.split(|byte| *byte == b'\n');
-    let label = format!("-----BEGIN {}-----", EncryptedPrivateKeyInfo::PEM_LABEL);
+    let label = format!("-----BEGIN {}-----", EncryptedPrivateKeyInfoRef::PEM_LABEL);
     if lines.clone().any(|line| line == label.as_bytes()) {
         return decrypt_pkcs8(text, password);
     }
@@ -53,7 +53,7 @@ fn decrypt_pkcs8(text: &[u8], password: &[u8]) -> Result<PrivateKeyDer<'static>,
     let (_, document) = pkcs8::SecretDocument::from_pem(&text[from..to])
         .map_err(|error| format!("the key cannot be read: {error}"))?;
     let unknown = || format!("the key uses an unsupported encryption scheme: {HOW_TO_CONVERT}");
-    let info = EncryptedPrivateKeyInfo::try_from(document.as_bytes()).map_err(|_| unknown())?;
+    let info = EncryptedPrivateKeyInfoRef::try_from(document.as_bytes()).map_err(|_| unknown())?;
     let key = match info.decrypt(password) {
         Err(pkcs8::Error::EncryptedPrivateKey(
             pkcs8::pkcs5::Error::NoPbes1CryptSupport
@@ -103,7 +103,7 @@ fn decrypt_legacy(
         .ok_or_else(|| "no private key found".to_owned())
 }
 
-fn decrypt_cbc<C: KeyIvInit + BlockDecryptMut>(
+fn decrypt_cbc<C: KeyIvInit + BlockModeDecrypt>(
     ciphertext: &[u8],
     iv: &[u8],
     password: &[u8],
@@ -116,7 +116,7 @@ fn decrypt_cbc<C: KeyIvInit + BlockDecryptMut>(
         key.extend_from_slice(&digest);
     }
     key.truncate(C::key_size());
-    C::new_from_slices(&key, iv).ok()?.decrypt_padded_vec_mut::<Pkcs7>(ciphertext).ok()
+    C::new_from_slices(&key, iv).ok()?.decrypt_padded_vec::<Pkcs7>(ciphertext).ok()
 }
 
 fn decode_hex(text: &str) -> Option<Vec<u8>> {

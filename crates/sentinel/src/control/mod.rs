@@ -401,7 +401,7 @@ impl Task {
             Message::Timing(timing) => self.context.timing = Some(timing),
             Message::Propose(entry, reply) => {
                 let (group, peers) = (self.context.group.clone(), self.context.peers.clone());
-                tokio::spawn(async move {
+                slotward_tasks::spawn(async move {
                     let limit = PROPOSE_TIMEOUT;
                     let result = propose::submit(&group, &peers, (entry, ""), limit, false).await;
                     // The caller may be gone.
@@ -444,7 +444,7 @@ impl Task {
         if !status.is_leader || unreachable.is_empty() {
             return;
         }
-        tokio::spawn(async move {
+        slotward_tasks::spawn(async move {
             match timeout(PROPOSE_TIMEOUT, group.remove_members(unreachable)).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => tracing::warn!("cannot remove unreachable sentinels: {error}"),
@@ -494,7 +494,7 @@ impl Task {
         }
         self.propose_timing_at = now + TIMING_RETRY_INTERVAL;
         let group = self.context.group.clone();
-        tokio::spawn(async move {
+        slotward_tasks::spawn(async move {
             match group.propose(Entry::SetTiming(timing), PROPOSE_TIMEOUT).await {
                 Ok(Ok(_)) => tracing::info!("timing settings applied"),
                 Ok(Err(why)) => tracing::warn!("timing settings rejected: {why}"),
@@ -515,7 +515,7 @@ impl Task {
         else {
             return;
         };
-        tokio::spawn(async move {
+        slotward_tasks::spawn(async move {
             let outcome = group.propose(history_entry(&events), PROPOSE_TIMEOUT).await;
             // Fails only when the task has ended.
             let _ = control.inbox.send(Message::RecordResult(outcome.is_ok())).await;
@@ -542,7 +542,7 @@ impl Task {
             SentinelEffect::Propose(id, entry) => self.propose(id, entry),
             SentinelEffect::Probe { node, host, port } => {
                 let limit = Duration::from_millis(self.machine.reconnect_wait(node).0);
-                tokio::spawn(async move {
+                slotward_tasks::spawn(async move {
                     let reached = slotward_net::is_listening(&host, port, limit).await;
                     control.send_event(SentinelEvent::Probed(node, reached)).await;
                 });
@@ -571,7 +571,7 @@ impl Task {
 
     fn propose(&self, id: ProposalId, entry: Entry) {
         let (group, control) = (self.context.group.clone(), self.context.control.clone());
-        tokio::spawn(async move {
+        slotward_tasks::spawn(async move {
             let outcome = propose::outcome(group.propose(entry, PROPOSE_TIMEOUT).await);
             control.send_event(SentinelEvent::Proposed(id, outcome)).await;
         });

@@ -75,7 +75,7 @@ impl Peers {
         let envelope =
             PeerEnvelope { from: group.raft_id(), to: to.0, message: Some(message.into()) };
         let limit = SEND_TIMEOUT + group.rtt(to.0) * 2;
-        tokio::spawn(async move {
+        slotward_tasks::spawn(async move {
             let mut client = ControlClient::new(channel);
             if let Ok(Err(status)) = timeout(limit, client.tell(envelope)).await {
                 tracing::debug!("cannot send to peer: {}", status.message());
@@ -112,7 +112,7 @@ impl Peers {
             for (id, member) in members {
                 let down = self.is_down(id, down_after);
                 self.set_down(&control, &view.topology, id, &member, down);
-                tokio::spawn(self.clone().send_hello(group.clone(), id, member));
+                slotward_tasks::spawn(self.clone().send_hello(group.clone(), id, member));
             }
         }
     }

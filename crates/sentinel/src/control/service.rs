@@ -116,7 +116,7 @@ impl Service for ControlService {
             )));
         }
         self.auth.on_attached(stream, node.node, peer);
-        tokio::spawn(forward_node_messages(
+        slotward_tasks::spawn(forward_node_messages(
             self.control.clone(),
             Arc::clone(&self.auth),
             stream,

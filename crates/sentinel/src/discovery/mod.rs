@@ -75,12 +75,13 @@ impl Discovery {
                 if running.contains_key(&monitor.name) {
                     continue;
                 }
-                let discover =
-                    |rendezvous| tokio::spawn(self.clone().discover(monitor.clone(), rendezvous));
+                let discover = |rendezvous| {
+                    slotward_tasks::spawn(self.clone().discover(monitor.clone(), rendezvous))
+                };
                 let tasks = [
                     discover(Rendezvous::Configured),
                     discover(Rendezvous::Master),
-                    tokio::spawn(self.clone().manage(monitor.clone())),
+                    slotward_tasks::spawn(self.clone().manage(monitor.clone())),
                 ];
                 running.insert(monitor.name, tasks);
             }

@@ -145,7 +145,7 @@ impl Group {
         }
         let dir = self.inner.dir.clone();
         let write = move || disk::replace(&dir, FILE, format!("{}\n", features.0).as_bytes());
-        if let Ok(Ok(())) = tokio::task::spawn_blocking(write).await {
+        if let Ok(Ok(())) = slotward_tasks::spawn_blocking(write).await {
             self.announced().on_disk = features;
         }
     }

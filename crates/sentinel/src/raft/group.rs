@@ -237,8 +237,8 @@ impl Group {
             status,
         };
         let group = Group { inner: Arc::new(inner) };
-        tokio::spawn(group.clone().maintain_membership());
-        tokio::spawn(group.clone().run_maintenance());
+        slotward_tasks::spawn(group.clone().maintain_membership());
+        slotward_tasks::spawn(group.clone().run_maintenance());
         Ok((group, topology))
     }
 
@@ -374,7 +374,7 @@ fn raft_config(config: &GroupConfig) -> Result<Config, String> {
 fn watch_status(raft: &Raft, failure: Failure) -> watch::Receiver<Status> {
     let (raft, mut metrics) = (raft.clone(), raft.metrics());
     let (tx, rx) = watch::channel(Status::default());
-    tokio::spawn(async move {
+    slotward_tasks::spawn(async move {
         loop {
             let status = {
                 let metrics = metrics.borrow_and_update();

@@ -143,7 +143,7 @@ impl StateMachine {
             return Ok(current);
         }
         let (dir, bytes) = (self.dir.clone(), stored.encode()?);
-        tokio::task::spawn_blocking(move || disk::replace(&dir, FILE, &bytes))
+        slotward_tasks::spawn_blocking(move || disk::replace(&dir, FILE, &bytes))
             .await
             .map_err(io::Error::other)??;
         self.lock().snapshot = Some(stored.clone());

@@ -170,7 +170,8 @@ impl Group {
         let outcome = change(&mut next);
         if next.ledger() != formation.ledger() {
             let (dir, ledger) = (self.inner.dir.clone(), next.ledger().clone());
-            let written = tokio::task::spawn_blocking(move || ledger::write(&dir, &ledger)).await;
+            let written =
+                slotward_tasks::spawn_blocking(move || ledger::write(&dir, &ledger)).await;
             if let Err(error) = written.map_err(io::Error::other).flatten() {
                 self.inner
                     .failure

@@ -58,7 +58,7 @@ pub(super) fn record_backup_time(call: &mut NodeCall<'_>) -> CommandResult {
     if call.node.last_backup_s.fetch_max(at, Ordering::Relaxed) < at {
         call.node.spawn_on(0, |worker| async move {
             let node = Arc::clone(&worker.node);
-            drop(tokio::task::spawn_blocking(move || store_backup_time(&node)));
+            drop(slotward_tasks::spawn_blocking(move || store_backup_time(&node)));
         });
     }
     call.reply.ok();

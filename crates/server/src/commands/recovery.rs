@@ -76,6 +76,7 @@ pub(super) fn rollback<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
 ) -> Result<T, CmdError> {
-    let result = tokio::task::spawn_blocking(work).await.map_err(std::io::Error::other).flatten();
+    let result =
+        slotward_tasks::spawn_blocking(work).await.map_err(std::io::Error::other).flatten();
     result.map_err(|error| text_error(format!("ERR {error}")))
 }

@@ -27,7 +27,7 @@ impl ConnectionLimiter {
         let used = self.used_permits.get();
         // A refill costs an extra poll, so it is put off while permits are plentiful.
         if used >= per_round / 2 && !self.is_refilling.replace(true) {
-            tokio::task::spawn_local(refill(self.clone(), worker.clone()));
+            slotward_tasks::spawn_local(refill(self.clone(), worker.clone()));
         }
         if used < per_round {
             return self.used_permits.set(used + 1);

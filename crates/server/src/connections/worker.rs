@@ -101,7 +101,7 @@ async fn run(
     let limiter = Rc::new(ConnectionLimiter::default());
     tokio::task::spawn_local(pubsub::run(worker.clone()));
     let task_worker = worker.clone();
-    tokio::task::spawn_local(async move {
+    slotward_tasks::spawn_local(async move {
         task_worker.node.held_replies.forward_wakeups(&task_worker.reply_waiters).await
     });
     loop {

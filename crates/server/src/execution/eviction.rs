@@ -129,7 +129,7 @@ pub(crate) fn tick(worker: &Rc<Worker>) {
     if !is_enforced(node) {
         node.memory.reset_target();
     } else if used > maxmemory && !may_be_spike(node, maxmemory) {
-        tokio::task::spawn_local(evict_in_background(worker.clone()));
+        slotward_tasks::spawn_local(evict_in_background(worker.clone()));
     }
     node.memory_target(maxmemory);
 }

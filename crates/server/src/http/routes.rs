@@ -15,7 +15,7 @@ pub(super) const ROUTES: &[Route<Http>] = &[
     Route {
         path: "/console/*",
         access: Access::Console,
-        handler: |http, request| Box::pin(http.console.handle(request)),
+        handler: |http, request| http.console.handle(request),
     },
     Route {
         path: "/health",

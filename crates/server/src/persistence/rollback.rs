@@ -225,7 +225,7 @@ pub(crate) async fn save_commands(
         }
         anyhow::Ok(is_complete)
     };
-    tokio::task::spawn_blocking(write).await?.context(WRITE_FAILED)
+    slotward_tasks::spawn_blocking(write).await?.context(WRITE_FAILED)
 }
 
 const WRITE_FAILED: &str = "cannot write a rollback file, so the data are kept (free disk space, or set rollback-files no)";

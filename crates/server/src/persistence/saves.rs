@@ -283,7 +283,7 @@ pub(crate) fn tick(node: &Arc<Node>) {
 pub(crate) async fn watch_disk(node: Arc<Node>) {
     loop {
         let dir = node.live.load().settings.dir.clone();
-        let stat = tokio::task::spawn_blocking(move || rustix::fs::statvfs(dir).ok()).await;
+        let stat = slotward_tasks::spawn_blocking(move || rustix::fs::statvfs(dir).ok()).await;
         // Some file systems report no size at all.
         let disk = stat.ok().flatten().filter(|disk| disk.f_blocks > 0);
         node.saves.state.lock().disk_free_bytes =

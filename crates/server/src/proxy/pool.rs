@@ -52,7 +52,7 @@ impl LinkLease {
         let link = links.pop().unwrap_or_else(|| {
             let link = Rc::new(Link::new(owner, options.clone(), is_shared));
             let (worker, task_link, key) = (worker.clone(), link.clone(), key());
-            tokio::task::spawn_local(async move {
+            slotward_tasks::spawn_local(async move {
                 task_link.run(&worker).await;
                 worker.proxy_links.remove_closed(&key);
             });

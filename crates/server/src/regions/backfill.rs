@@ -63,7 +63,7 @@ pub(super) async fn search_own_log(
     let (recent, settings, mut remaining) =
         (node.regions.log.recent(), node.live.load().settings.clone(), wanted.clone());
     let (sender, mut blocks) = mpsc::channel(2);
-    let reading = tokio::task::spawn_blocking(move || {
+    let reading = slotward_tasks::spawn_blocking(move || {
         let send = |block: Block| {
             if block.is_empty() { !sender.is_closed() } else { sender.blocking_send(block).is_ok() }
         };

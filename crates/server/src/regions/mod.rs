@@ -28,7 +28,8 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use slotward_regions::Region;
-use tokio::task::{JoinHandle, spawn_local};
+use slotward_tasks::spawn_local;
+use tokio::task::JoinHandle;
 
 pub(crate) use dial::own_endpoint;
 use master::Master;

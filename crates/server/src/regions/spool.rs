@@ -9,7 +9,7 @@ use anyhow::Context;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use slotward_regions::frame::{self, Codec};
-use tokio::task::spawn_blocking;
+use slotward_tasks::spawn_blocking;
 
 use crate::node::Node;
 use crate::replication::spool_file;

@@ -165,12 +165,12 @@ pub(super) async fn run(params: AgentParams) {
     let data_plane = DataPlaneControl::new(Arc::clone(&node), me);
     let (orders, order_rx) = mpsc::unbounded_channel();
     let (persist_tx, state_rx) = mpsc::unbounded_channel();
-    tokio::task::spawn_local(orders::run(Rc::clone(&data_plane), order_rx, inbox_tx.clone()));
+    slotward_tasks::spawn_local(orders::run(Rc::clone(&data_plane), order_rx, inbox_tx.clone()));
     let file = Arc::new(file);
-    tokio::task::spawn_local(write_states(Arc::clone(&file), state_rx, inbox_tx.clone()));
+    slotward_tasks::spawn_local(write_states(Arc::clone(&file), state_rx, inbox_tx.clone()));
     let (accepted_topology, topology_rx) =
         watch::channel(config.last_topology.clone().unwrap_or_default());
-    tokio::task::spawn_local(topology_file::run_writer(topology_path.clone(), topology_rx));
+    slotward_tasks::spawn_local(topology_file::run_writer(topology_path.clone(), topology_rx));
     let mut agent = Agent {
         file,
         topology_path,
@@ -232,7 +232,7 @@ async fn write_states(
                 newest = newer;
             }
             let (writer, state) = (Arc::clone(&file), newest.1);
-            let result = tokio::task::spawn_blocking(move || writer.write(state)).await;
+            let result = slotward_tasks::spawn_blocking(move || writer.write(state)).await;
             let Err(error) = result.map_err(std::io::Error::other).flatten() else { break };
             if attempt == 0 {
                 tracing::error!(
@@ -336,7 +336,7 @@ impl Agent {
             Input::Change(change, by, to) => self.on_change(change, by, to),
             Input::Propose(entry) => {
                 let sentinels = self.sentinels_connected_first();
-                tokio::task::spawn_local(async move {
+                slotward_tasks::spawn_local(async move {
                     drop(
                         streams::propose(&sentinels, (&entry, ""), streams::REQUEST_TIMEOUT).await,
                     );
@@ -352,7 +352,7 @@ impl Agent {
             Input::Status(to) => self.describe_status(to),
             Input::History { since_ms, count, to } => {
                 let sentinels = self.sentinels_connected_first();
-                tokio::task::spawn_local(async move {
+                slotward_tasks::spawn_local(async move {
                     drop(to.send(streams::history(&sentinels, since_ms, count).await));
                 });
             }
@@ -449,7 +449,7 @@ impl Agent {
             let (sentinel, inbox) = (sentinel.clone(), self.inbox_tx.clone());
             let directory = Arc::clone(&self.node.directory);
             self.stream_tasks.entry(Arc::clone(sentinel.name())).or_insert_with(|| {
-                tokio::task::spawn_local(sentinel.maintain_stream(me, directory, inbox))
+                slotward_tasks::spawn_local(sentinel.maintain_stream(me, directory, inbox))
                     .abort_handle()
             });
         }
@@ -641,7 +641,7 @@ impl Agent {
 
     fn propose(&self, id: ProposalId, entry: Entry) {
         let (sentinels, inbox) = (self.sentinels_connected_first(), self.inbox_tx.clone());
-        tokio::task::spawn_local(async move {
+        slotward_tasks::spawn_local(async move {
             let outcome =
                 match streams::propose(&sentinels, (&entry, ""), streams::REQUEST_TIMEOUT).await {
                     Some((outcome, _)) => outcome,
@@ -680,7 +680,7 @@ impl Agent {
 
     fn probe(&self, epoch: Epoch, host: String, port: u16) {
         let inbox = self.inbox_tx.clone();
-        tokio::task::spawn_local(async move {
+        slotward_tasks::spawn_local(async move {
             let reached = slotward_net::is_listening(&host, port, PROBE_TIMEOUT).await;
             let event = NodeEvent::MasterProbed { epoch, reached };
             drop(inbox.send(Input::Event(event)));
@@ -715,7 +715,7 @@ impl Agent {
             Ok(changes::Plan::Propose { entry, reply, then_flush }) => {
                 let (sentinels, inbox) = (self.sentinels_connected_first(), self.inbox_tx.clone());
                 let (node, me) = (Arc::clone(&self.node), self.myself.member.node);
-                tokio::task::spawn_local(async move {
+                slotward_tasks::spawn_local(async move {
                     let result = propose_with_retry(&node, &sentinels, me, (&entry, &by)).await;
                     let version = *result.as_ref().unwrap_or(&0);
                     let reply = result.map(|_| reply);

@@ -353,7 +353,7 @@ async fn spawn_sentinel(
     seeds: Vec<SentinelAddress>,
 ) -> Result<(), String> {
     let node = Arc::clone(node);
-    let result = tokio::task::spawn_blocking(move || start_sentinel(&node, host, seeds)).await;
+    let result = slotward_tasks::spawn_blocking(move || start_sentinel(&node, host, seeds)).await;
     let result = result.map_err(anyhow::Error::from).flatten();
     result.map_err(|error| format!("ERR cannot start this node's sentinel: {error:#}"))
 }

@@ -356,7 +356,7 @@ pub(crate) async fn join_sentinels(
         node.replication.halt(node).await;
         let (task_node, task_group) = (Arc::clone(node), sentinel_group.clone());
         let begun =
-            tokio::task::spawn_blocking(move || start_authority(&task_node, Some(&task_group)))
+            slotward_tasks::spawn_blocking(move || start_authority(&task_node, Some(&task_group)))
                 .await;
         begun
             .map_err(anyhow::Error::from)

@@ -133,7 +133,7 @@ pub(super) async fn become_unmanaged(node: &Arc<Node>, me: NodeId, released: Rel
         ReleaseMarker { replicaof, sentinels: configured_sentinels(&settings) },
     );
     // Persist first: a restarted replica must not come up as a second master.
-    let result = tokio::task::spawn_blocking(move || marker.write(Path::new(DIR), port)).await;
+    let result = slotward_tasks::spawn_blocking(move || marker.write(Path::new(DIR), port)).await;
     if let Err(error) = result.map_err(std::io::Error::other).flatten() {
         tracing::error!("cannot save the release marker: {error}");
     }

@@ -146,7 +146,7 @@ impl SentinelGroup {
     /// Persists this as the group of `node`.
     pub(super) async fn persist(&self, node: &Node) -> std::io::Result<()> {
         let (group, port) = (self.clone(), node.live.load().settings.own_port());
-        let task = tokio::task::spawn_blocking(move || group.write(Path::new(DIR), port));
+        let task = slotward_tasks::spawn_blocking(move || group.write(Path::new(DIR), port));
         task.await.map_err(std::io::Error::other).flatten()
     }
 

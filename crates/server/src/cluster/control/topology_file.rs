@@ -47,7 +47,9 @@ fn write(path: &Path, topology: &Topology) -> io::Result<()> {
 pub(super) async fn run_writer(path: PathBuf, mut topologies: watch::Receiver<Arc<Topology>>) {
     while topologies.changed().await.is_ok() {
         let (path, topology) = (path.clone(), Arc::clone(&topologies.borrow_and_update()));
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || write(&path, &topology)).await {
+        if let Ok(Err(error)) =
+            slotward_tasks::spawn_blocking(move || write(&path, &topology)).await
+        {
             tracing::debug!("cannot write the topology: {error}");
             topologies.mark_changed();
         }

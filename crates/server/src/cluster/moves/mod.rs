@@ -257,7 +257,7 @@ async fn run(worker: Rc<Worker>, me: Member, mut events: mpsc::UnboundedReceiver
         commands: Vec::new(),
         was_busy: false,
     };
-    tokio::task::spawn_local(clear::run(driver.worker.clone()));
+    slotward_tasks::spawn_local(clear::run(driver.worker.clone()));
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -396,7 +396,7 @@ impl MoveDriver {
             MoveEffect::SendFinal { .. } => {}
             MoveEffect::Flush { id, needs_snapshot: whole } => {
                 let node = Arc::clone(&self.node);
-                tokio::task::spawn_local(async move {
+                slotward_tasks::spawn_local(async move {
                     let is_on_disk = flush::flush(&node, whole).await;
                     if !is_on_disk {
                         tracing::error!("slot move {id}: its copy cannot be written to disk");

@@ -58,7 +58,7 @@ impl OutgoingCopy {
         let (alive, stopped) = oneshot::channel();
         let worker = worker.clone();
         let (id, attempt) = (job.key.id, job.attempt);
-        tokio::task::spawn_local(async move {
+        slotward_tasks::spawn_local(async move {
             let result = tokio::select! {
                 biased;
                 _ = stopped => return,

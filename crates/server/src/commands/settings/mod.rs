@@ -141,7 +141,7 @@ pub(crate) fn change(
     if node.live.load().maxmemory > 0 {
         // Enforce a lower limit promptly, but only after this command has freed its own
         // allocations.
-        tokio::task::spawn_local(eviction::evict_in_background(worker.clone()));
+        slotward_tasks::spawn_local(eviction::evict_in_background(worker.clone()));
     }
     aof::on_settings(node);
     control::on_settings(node, rows.iter().any(|row| row.per_node));

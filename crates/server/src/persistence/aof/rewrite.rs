@@ -280,7 +280,7 @@ async fn write_and_install(
     if format == BaseFormat::Commands {
         let (base, live) = (base.name.clone(), node.live.load_full());
         let convert = move || commands_base::write(&disk, &name, &base, &live);
-        bytes = tokio::task::spawn_blocking(convert).await??;
+        bytes = slotward_tasks::spawn_blocking(convert).await??;
     }
     aof.call_writer(node, move |writer| writer.install(base, bytes, first_increment)).await?
 }
@@ -317,7 +317,7 @@ async fn remove_parts(node: &Arc<Node>, parts: Vec<AofPart>) -> anyhow::Result<(
     if parts.is_empty() || settings.aof_disable_auto_gc {
         return Ok(());
     }
-    let parts = tokio::task::spawn_blocking(move || -> io::Result<Vec<AofPart>> {
+    let parts = slotward_tasks::spawn_blocking(move || -> io::Result<Vec<AofPart>> {
         let disk = folder(&settings);
         for part in &parts {
             tracing::info!("Removing the history file {} in the background", part.name);

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use slotward_regions::{LinkId, Resync, ToFollower, ToSource};
-use tokio::task::spawn_local;
+use slotward_tasks::spawn_local;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use super::Follower;

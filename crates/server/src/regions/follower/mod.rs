@@ -16,9 +16,10 @@ use std::time::Instant;
 use anyhow::bail;
 use slotward_regions::status::Progress;
 use slotward_regions::{LinkId, Receiver, Region};
+use slotward_tasks::spawn_local;
 use slotward_topology::SlotRanges;
 use slotward_types::NodeId;
-use tokio::task::{JoinHandle, spawn_local};
+use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::connection::Connection;

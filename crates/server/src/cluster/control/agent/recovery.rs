@@ -33,7 +33,7 @@ impl Agent {
         let Some(topology) = self.last_topology() else { return drop(reply_tx.send(None)) };
         let (sentinels, is_ahead) =
             (self.sentinels_connected_first(), self.machine.is_ahead(clock::boot_now()));
-        tokio::task::spawn_local(async move {
+        slotward_tasks::spawn_local(async move {
             let status = streams::status(&sentinels).await;
             let quorum = status.is_some_and(|status| status.has_quorum);
             let nodes = topology.nodes.values().map(|node| {
@@ -51,7 +51,7 @@ impl Agent {
     pub(super) fn describe_status(&self, reply_tx: oneshot::Sender<Option<String>>) {
         let (sentinels, is_ahead) =
             (self.sentinels_connected_first(), self.machine.is_ahead(clock::boot_now()));
-        tokio::task::spawn_local(async move {
+        slotward_tasks::spawn_local(async move {
             let document = streams::status(&sentinels).await.map(|status| {
                 let mut document = status.document;
                 if is_ahead && document["shards"].as_array().is_some_and(Vec::is_empty) {
@@ -102,7 +102,7 @@ impl Agent {
             let is_known = sentinels.iter().any(|known| known.name() == embedded.name());
             sentinels.insert(if is_known { 0 } else { sentinels.len() }, embedded);
         }
-        tokio::task::spawn_local(async move {
+        slotward_tasks::spawn_local(async move {
             drop(reply_tx.send(streams::rebuild(&sentinels, &topology).await));
         });
     }
@@ -157,7 +157,7 @@ impl Agent {
         let node = Arc::clone(&self.node);
         if node.rollbacks.count() > 0 {
             let node = Arc::clone(&node);
-            tokio::task::spawn_blocking(move || {
+            slotward_tasks::spawn_blocking(move || {
                 node.rollbacks.prune(&node.live.load().settings, clock::unix_now())
             });
         }
@@ -179,7 +179,7 @@ impl Agent {
             .collect();
         let entry = Entry::history(serde_json::to_vec(&events).expect("events serialize"));
         let sentinels = self.sentinels_connected_first();
-        tokio::task::spawn_local(async move {
+        slotward_tasks::spawn_local(async move {
             if streams::propose(&sentinels, (&entry, ""), streams::REQUEST_TIMEOUT).await.is_none()
             {
                 node.rollbacks.report(reports);
