@@ -221,7 +221,9 @@ def test_a_master_dies_and_its_replacement_is_on_the_timeline(console, cluster, 
         page.get_by_text("Lost", exact=True).first.wait_for()
         page.set_viewport_size({"width": 360, "height": 800})
         assert page.locator("main").evaluate("it => it.scrollWidth <= it.clientWidth")
-        assert min(text.bounding_box()["width"] for text in page.locator(".single > span").all()) > 250
+        # In one call, because a refresh replaces the elements.
+        widths = page.locator(".single > span").evaluate_all("all => all.map(it => it.getBoundingClientRect().width)")
+        assert min(widths) > 250
 
 
 def test_pictures_for_the_manual(console, chromium, tmp_path):

@@ -60,6 +60,7 @@ def sentinel_status(running):
     return json.loads(redis_cli("-h", host, "-p", port, "SENTINEL", "SLOTWARD-STATUS"))
 
 
+@pytest.mark.real_timing
 def test_a_master_that_is_asked_to_stop_hands_over(running):
     report = drill(running, "stop", "--rounds", "2")
     assert report["stop_max_ms"] < 10_000

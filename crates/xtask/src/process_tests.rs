@@ -61,9 +61,10 @@ fn split_markers<'a>(arguments: &[&'a str]) -> (Option<&'a str>, Vec<&'a str>) {
 
 fn worker_count(arguments: &[&str]) -> usize {
     let cores = thread::available_parallelism().map_or(2, usize::from);
-    // A test waits for part of its time, which another can use if the leases are long enough.
-    let per_core = if arguments.contains(&"--real-timing") { 1 } else { 2 };
-    (cores * per_core).min(8)
+    // A test waits for part of its time, which another can use if the leases are long enough. With
+    // even more workers, the heartbeats of their clusters would take most of the CPU time.
+    let workers = if arguments.contains(&"--real-timing") { cores } else { cores * 3 / 2 };
+    workers.min(8)
 }
 
 #[cfg(test)]
