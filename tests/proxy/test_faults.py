@@ -143,6 +143,7 @@ def test_no_request_fails_while_keys_migrate_one_by_one(cluster):
             node.call("CLUSTER", "SETSLOT", SLOT, "NODE", target.call("CLUSTER", "MYID"))
 
 
+@pytest.mark.real_timing
 def test_handovers_under_wait_and_in_sync_queries(cluster):
     def repeat(node, *commands):
         client = primary(node)
