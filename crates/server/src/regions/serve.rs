@@ -8,12 +8,11 @@ use anyhow::{Context, ensure};
 use serde::de::DeserializeOwned;
 use slotward_regions::Block;
 use slotward_regions::frame::{self, Decoder, HEADER_BYTES};
-use slotward_tasks::spawn_local;
 use slotward_tls::Wire;
 use slotward_topology::SharedStateKind;
 use tokio::io::{AsyncReadExt, copy as copy_bytes, split};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::LocalSet;
+use tokio::task::{LocalSet, spawn_local};
 use tokio::time::timeout;
 
 use super::connection::{Connection, IDLE_TIMEOUT};

@@ -157,9 +157,9 @@ impl Agent {
         let node = Arc::clone(&self.node);
         if node.rollbacks.count() > 0 {
             let node = Arc::clone(&node);
-            slotward_tasks::spawn_blocking(move || {
+            drop(slotward_tasks::spawn_blocking(move || {
                 node.rollbacks.prune(&node.live.load().settings, clock::unix_now())
-            });
+            }));
         }
         let reports = node.rollbacks.take_reports();
         if reports.is_empty() {
