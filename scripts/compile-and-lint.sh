@@ -1,11 +1,11 @@
 #!/bin/bash
 # Cargo's RUSTC_WORKSPACE_WRAPPER in `cargo xtask`: compiles one of our crates with clippy, then checks its
-# documentation with rustdoc. Warnings of both are errors.
+# documentation with rustdoc. rustdoc's warnings are errors, and CLIPPY_ARGS makes clippy's errors too.
 #
 # `cargo clippy` and `cargo doc` cannot use the results of a build, so they would check every dependency again.
 set -eu
 
-CLIPPY_ARGS=-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__ clippy-driver "$@"
+clippy-driver "$@"
 
 # rustdoc takes the compiler's arguments, except for those that name the outputs.
 shift

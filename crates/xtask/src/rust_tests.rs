@@ -19,6 +19,11 @@ const TARGET_SETS: [&[&str]; 2] = [
     &["--bins", "--test", "*", "--examples"],
 ];
 
+/// Makes clippy deny warnings, as `cargo clippy -- -D warnings` would. Cargo must see this variable
+/// too: it compares the value with the one that clippy saw, and would otherwise always rebuild.
+const DENY_WARNINGS: (&str, &str) =
+    ("CLIPPY_ARGS", "-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__");
+
 /// The variable from which proptest takes its seed.
 const SEED_VARIABLE: &str = "PROPTEST_RNG_SEED";
 
@@ -77,6 +82,7 @@ pub(crate) fn check_lints_enabled() -> Result<(), String> {
             .and_then(|()| fs::write(&source, code))
             .map_err(|error| format!("{}: {error}", source.display()))?;
         let mut compile = Command::new(wrapper());
+        compile.envs([DENY_WARNINGS]);
         compile.args(["rustc", "--crate-type", "lib", "--emit=metadata", "--out-dir"]);
         match output(compile.arg(&folder).arg(&source)) {
             Err(error) if error.contains(message) => {}
@@ -98,7 +104,7 @@ fn test_runner() -> Command {
 /// A Cargo command that runs clippy and rustdoc on each of our crates that it compiles.
 fn linted(arguments: &[&str]) -> Command {
     let mut command = cargo(arguments);
-    command.arg("--locked").env("RUSTC_WORKSPACE_WRAPPER", wrapper());
+    command.arg("--locked").env("RUSTC_WORKSPACE_WRAPPER", wrapper()).envs([DENY_WARNINGS]);
     command
 }
 
