@@ -571,6 +571,9 @@ def test_many_waiting_clients_cost_a_push_nothing(start_node):
         client = Connection(node.port)
         client.send(encode(["BLPOP", "same" if i % 2 else f"other{i}", "0"]))
         crowd.append(client)
+        if i == 999:
+            # Only these are served below, so they must be ahead of the others in the queue.
+            eventually(lambda: blocked_count(node) == 1000, "the first half to wait")
     eventually(lambda: blocked_count(node) == 2000, "all to wait")
     pusher = Connection(node.port)
     begun = time.monotonic()

@@ -40,7 +40,7 @@ def test_memory_stays_below_the_limit(node, policy):
     assert info["evicted_keys"] > 10_000
     # Under the limit more keys may go between two questions.
     client.config_set("maxmemory", 0)
-    assert client.info("stats")["evicted_keys"] + client.dbsize() == 60_000
+    harness.eventually(lambda: client.info("stats")["evicted_keys"] + client.dbsize() == 60_000, "all to be counted")
     # What was allocated and not yet counted may lie above it, a little.
     assert info["used_memory"] < info["maxmemory"] + MIB
 

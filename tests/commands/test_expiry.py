@@ -45,7 +45,7 @@ def test_all_that_is_over_goes_by_itself(client, tag):
     for batch in range(20):
         write_short(client, 5000, f"{tag}short:{batch}", size=10)
     eventually(lambda: client.dbsize() == 1000, "everything that is over goes")
-    assert client.info("stats")["expired_keys"] >= 100_000
+    eventually(lambda: client.info("stats")["expired_keys"] >= 100_000, "all of it is counted")
     assert client.info("keyspace")["db0"]["expires"] == 0
 
 
@@ -69,7 +69,8 @@ def test_a_promoted_replica_removes_what_its_master_left(start_node, client):
     client.execute_command("DEBUG", "SET-ACTIVE-EXPIRE", "0")
     write_short(client, 20_000, size=10)
     client.set("lasting", "v")
-    eventually(lambda: replica.get("lasting") == b"v" or replica.get("lasting") == "v", "it has all of them")
+    # A replica that is behind applies writes in parallel: the last one may show before the others.
+    assert client.wait(1, 20_000) == 1
     assert replica.dbsize() == 20_001, "its master says when they go"
     replica.replicaof("NO", "ONE")
     eventually(lambda: replica.dbsize() == 1, "it removes them itself now")

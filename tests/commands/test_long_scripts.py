@@ -67,11 +67,16 @@ def test_all_are_refused_as_in_redis_where_the_time_was_set(start_node, start_re
 
 def test_a_script_that_has_written_goes_on(node):
     client = node.client(socket_timeout=10)
-    code = "redis.call('SET', KEYS[1], 1) for i = 1, 1e8 do end return redis.call('GET', KEYS[1])"
+    # It runs until somebody subscribes.
+    code = """redis.call('SET', KEYS[1], 1)
+        repeat for i = 1, 1e5 do end until redis.call('PUBSUB', 'NUMSUB', 'end')[2] > 0
+        return redis.call('GET', KEYS[1])"""
     script = begin(node, "EVAL", code, 1, "held")
     eventually(lambda: running(client), "the script holds its key")
     with pytest.raises(redis.ResponseError, match="^UNKILLABLE"):
         client.execute_command("SCRIPT KILL")
+    subscriber = Connection(node.port)
+    assert subscriber.call("SUBSCRIBE", "end") == [b"subscribe", b"end", 1]
     assert script.read() == b"1"
     assert client.get("held") == "1"
 

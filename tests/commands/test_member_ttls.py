@@ -33,8 +33,7 @@ def test_a_replica_hides_expired_members_from_every_read(start_node, extra):
             client.check("ZADDEX", key, "PX", 1, "MEMBERS", extra, *pairs)
         else:
             client.call("SADDEX", key, "PX", 1, "MEMBERS", extra, *names)
-    client.check("SET", "last", 1)
-    eventually(lambda: replica.call("GET", "last"), "the sync")
+    master.wait_replicated(1)
     time.sleep(0.01)
     assert replica.info("keyspace")["db0"]["subexpiry"] > 30
     samples = [[kind + name, key, count] for key in keys for kind in "SZ"

@@ -352,6 +352,7 @@ def test_events_of_time_and_of_eviction(start_node):
     next_event(b"evicted", b"gone")
 
 
+@pytest.mark.filterwarnings("error::pytest.PytestUnhandledThreadExceptionWarning")
 def test_all_subscribers_see_one_order_and_so_do_those_of_a_replica(start_node):
     master = start_node("--io-threads", "4")
     replica = start_node("--io-threads", "2")
@@ -450,6 +451,7 @@ def test_a_listing_shows_who_listens(start_node):
 
 
 @pytest.mark.parametrize("mode", ["", "BCAST"])
+@pytest.mark.filterwarnings("error::pytest.PytestUnhandledThreadExceptionWarning")
 def test_a_cache_that_follows_invalidations_is_never_stale(start_node, mode):
     """Readers cache what they read; when all is over, what they hold is what there is."""
     node = start_node("--io-threads", "3", "--tracking-table-max-keys", "40")
@@ -500,6 +502,7 @@ def test_a_cache_that_follows_invalidations_is_never_stale(start_node, mode):
             eventually(agrees, "the cache to agree with the data")
         except AssertionError as problem:
             problems.append(problem)
+        connection.close()
 
     writers = [threading.Thread(target=write, args=(seed,)) for seed in (1, 2)]
     readers = [threading.Thread(target=read, args=(seed,)) for seed in (3, 4, 5)]
@@ -511,8 +514,7 @@ def test_a_cache_that_follows_invalidations_is_never_stale(start_node, mode):
     for thread in readers:
         thread.join()
     assert not problems, problems
-    stats = node.info("stats")
-    assert stats["tracking_total_keys"] == 0, "nobody tracks any more"
+    eventually(lambda: node.info("stats")["tracking_total_keys"] == 0, "nobody to track any more")
 
 
 def test_clients_of_a_cluster_hear_each_other(shared_cluster):

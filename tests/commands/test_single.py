@@ -220,7 +220,7 @@ def test_keys_expire_lazily_and_actively(shared_node):
         client.set(f"active:{number}", "1", px=50)
     # Nobody touches them: the background has to find them.
     eventually(lambda: client.dbsize() == 0, "expired keys to be removed", 20)
-    assert client.info("stats")["expired_keys"] >= 500
+    eventually(lambda: client.info("stats")["expired_keys"] >= 500, "them to be counted")
 
 
 def test_scan_finds_everything_that_stays(shared_node):

@@ -178,6 +178,7 @@ def names(node, matcher="kind=raw"):
     return node.call("TS.QUERYINDEX", matcher)
 
 
+@pytest.mark.filterwarnings("error::pytest.PytestUnhandledThreadExceptionWarning")
 def test_every_node_answers_for_the_cluster(cluster):
     client = cluster.client()
     keys = sorted(f"s{number}" for number in range(200))

@@ -54,6 +54,7 @@ def is_refused(writer):
         writer.set("a", 1)
 
 
+@pytest.mark.filterwarnings("error::pytest.PytestUnhandledThreadExceptionWarning")
 def test_a_master_that_is_stopped_waits_for_a_lagging_replica(start_node):
     master, replica = start_node(), start_node()
     follow(replica, master)

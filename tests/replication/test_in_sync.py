@@ -41,6 +41,7 @@ def patient_group(folder):
         yield group
     finally:
         group.kill()
+        harness.assert_no_panic(group.sentinels + group.nodes)
 
 
 def test_what_is_answered_is_everywhere(master_and_replicas):
@@ -68,6 +69,7 @@ def test_who_asked_waits_and_nobody_else(patient_group):
     replicas[0].signal(signal.SIGSTOP)
     try:
         waiting.send(encode(["SET", "new", "2"]))
+        eventually(lambda: other.call("GET", "new") != b"1", "the write to be executed")
         assert other.call("GET", "new") == b"2" and other.call("SET", "new", "3") == Status(b"OK")
         assert reading.call("GET", "old") == b"value", "everybody has that"
         # What may be lost is not shown either.
@@ -145,8 +147,9 @@ def test_without_sentinels_nobody_could_keep_the_promise(start_node):
 
 
 @pytest.mark.real_timing
-def test_reads_of_a_bounded_age(master_and_replicas):
-    master, replicas, _ = master_and_replicas
+def test_reads_of_a_bounded_age(patient_group):
+    # A failover would make the replica fresh again.
+    master, replicas, _ = roles(patient_group)
     master.call("SET", "key", "1")
     master.wait_replicated(2)
     reader = Connection(replicas[0].port)

@@ -449,6 +449,7 @@ def test_failover_loses_no_write(pair):
     master, replica = pair
     fill(master)
     follow(replica, master)
+    master.wait_replicated(1)
     written = []
 
     def write():
