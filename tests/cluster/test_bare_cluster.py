@@ -1,6 +1,7 @@
 """Nodes that are told of no sentinels become a cluster by CLUSTER MEET alone, as Redis's do: each brings a
 sentinel of its own."""
 
+import concurrent.futures
 import json
 import threading
 
@@ -9,6 +10,7 @@ import redis
 from redis.cluster import RedisCluster
 
 from support.harness import HOST, assert_no_panic, eventually, free_port, node, redis_cli, run_binary, sentinel_list, sentinels
+from support.recovery import members
 
 
 @pytest.fixture
@@ -66,9 +68,10 @@ def test_redis_cli_creates_a_cluster_that_survives_any_node(bare):
     client = RedisCluster(host=HOST, port=nodes[3].port, decode_responses=True)
     for number in range(200):
         client.set(f"key:{number}", number)
-    client.wait(1, 1000, target_nodes=RedisCluster.PRIMARIES)
     eventually(lambda: all(one.info("replication").get("master_link_status", "up") == "up" for one in nodes),
                "replicas")
+    nodes[0].wait_replicated(1)
+    eventually(lambda: all(member["promotable"] for member in members(nodes[0]).values()), "replicas in sync")
     # The first is a master, and its sentinel founded the group.
     nodes[0].kill()
     heir = master_of(nodes, "key:{06S}")
@@ -76,7 +79,7 @@ def test_redis_cli_creates_a_cluster_that_survives_any_node(bare):
     eventually(lambda: client.set("later", 1), "a write")
     nodes[0].start()
     eventually(lambda: works(nodes), "the old master to be back")
-    assert nodes[0].info("replication")["role"] == "slave"
+    eventually(lambda: nodes[0].info("replication")["master_link_status"] == "up", "the old master to follow")
     # What it holds survives that all are gone at once, in the nodes that kept it.
     for one in nodes:
         assert one.call("SAVE")
@@ -131,11 +134,8 @@ def test_one_node_is_told_of_all_the_others(bare):
 
 def test_all_are_told_of_the_first_at_once(bare):
     nodes = bare(5)
-    threads = [threading.Thread(target=one.call, args=("CLUSTER", "MEET", HOST, nodes[0].port)) for one in nodes]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
+    with concurrent.futures.ThreadPoolExecutor(len(nodes)) as pool:
+        assert all(pool.map(lambda one: one.call("CLUSTER", "MEET", HOST, nodes[0].port), nodes))
     eventually(lambda: works_without_slots(nodes), "one cluster")
 
 

@@ -1,5 +1,6 @@
 """A cluster of 3 + 3 under sentinels: redis-cli's cluster tools, clients, failover, restarts."""
 
+import concurrent.futures
 import random
 import subprocess
 import threading
@@ -8,7 +9,7 @@ import time
 import pytest
 import redis
 
-from support.harness import HOST, ROOT, eventually, need, redis_cli
+from support.harness import DEADLINE_S, HOST, ROOT, eventually, need, redis_cli
 from support.resp import Connection, Error, encode
 
 
@@ -105,11 +106,12 @@ def test_replicas_serve_reads_when_asked(shared_cluster):
     with pytest.raises(redis.ResponseError):
         client.set("read:me", "no")
     # One that waits is served there, too.
-    later = threading.Timer(0.2, owner.call, args=("XADD", "{read:me}stream", "*", "came", "later"))
-    later.start()
-    [[_, [[_, fields]]]] = client.execute_command("XREAD", "BLOCK", 30_000, "STREAMS", "{read:me}stream", "$")
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        read = pool.submit(client.execute_command, "XREAD", "BLOCK", 30_000, "STREAMS", "{read:me}stream", "$")
+        eventually(lambda: read.done() or replica.info("clients")["blocked_clients"], "the read to wait")
+        owner.call("XADD", "{read:me}stream", "*", "came", "later")
+    [[_, [[_, fields]]]] = read.result()
     assert fields == ["came", "later"] or fields == {"came": "later"}
-    later.join()
     client.execute_command("READWRITE")
     with pytest.raises(redis.ResponseError):
         client.get("read:me")
@@ -247,15 +249,19 @@ def test_scripts_wait_while_the_master_changes(cluster):
         return node.info("replication").get("master_port") == master.port
     replica = next(node for node in cluster.nodes if follows(node))
     connections = [Connection(master.port) for _ in range(500)]
-    order = threading.Thread(target=replica.call, args=("CLUSTER", "FAILOVER"))
-    for number, connection in enumerate(connections):
-        if number == 100:
-            order.start()
-        connection.send(encode(["EVAL", "return redis.call('INCR', KEYS[1])", 1, "counted"]))
-        time.sleep(0.0002)
-    order.join()
-    answers = [connection.read() for connection in connections]
-    moved = [answer for answer in answers if isinstance(answer, Error)]
+    script = ["EVAL", "return redis.call('INCR', KEYS[1])", 1, "counted"]
+    answers, moved = [connections[0].call(*script)], []
+    end = time.monotonic() + DEADLINE_S
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        order = pool.submit(replica.call, "CLUSTER", "FAILOVER")
+        # Scripts keep arriving until the handover has ended, however late it starts.
+        while not moved and time.monotonic() < end:
+            for connection in connections:
+                connection.send(encode(script))
+                time.sleep(0.0002)
+            answers += [connection.read() for connection in connections]
+            moved = [answer for answer in answers if isinstance(answer, Error)]
+    order.result()
     assert all(answer.startswith(b"MOVED") for answer in moved), moved
     assert 0 < len(moved) < len(answers)
     count = int(cluster.client().get("counted"))

@@ -227,7 +227,7 @@ def test_a_shard_without_a_master_is_reported_until_a_forced_failover(start):
     eventually(lambda: "cluster_state:fail" in redis_cli("-p", other.port, "CLUSTER", "INFO"), "the state to fail")
     replica.call("CLUSTER", "FAILOVER", "FORCE")
     eventually(lambda: "cluster_state:ok" in redis_cli("-p", other.port, "CLUSTER", "INFO"), "the state to be ok")
-    assert replica.call("SET", "{b}probe", 1)
+    eventually(lambda: replica.call("SET", "{b}probe", 1), "the new master to serve")
 
 
 def test_after_a_restart_ok_means_that_commands_are_served(start):

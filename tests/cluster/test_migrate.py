@@ -1,12 +1,13 @@
 """MIGRATE: keys that move between servers, one of which may be a real Redis."""
 
+import concurrent.futures
 import socket
 import threading
 
 import pytest
 import redis
 
-from support.harness import HOST, free_port
+from support.harness import HOST, eventually, free_port
 from replication.test_replication import content, fill
 
 
@@ -32,9 +33,10 @@ def test_what_changes_meanwhile_is_moved_as_it_is_then(start_node):
             client.incr("counter")
             counted.append(1)
 
-    counter = threading.Thread(target=count)
-    counter.start()
+    pool = concurrent.futures.ThreadPoolExecutor()
+    counter = pool.submit(count)
     try:
+        eventually(lambda: counted, "the first increment")
         moved = 0
         for _ in range(50):
             # The target adds up what arrives.
@@ -42,7 +44,8 @@ def test_what_changes_meanwhile_is_moved_as_it_is_then(start_node):
                 moved += int(target.call("GETDEL", "counter"))
     finally:
         stopping.set()
-        counter.join()
+        pool.shutdown()
+        counter.result()
     assert moved > 0
     assert moved + int(source.call("GET", "counter") or 0) == len(counted)
 
@@ -76,18 +79,18 @@ def test_refusals(start_node):
     source.client().mset({"a": 1, "b": 2})
     target.client(password="secret").set("a", "there")
     for words, why in [
-        ([target.port, "a", 0, 1000], "NOAUTH"),
-        ([target.port, "a", 0, 1000, *login], "BUSYKEY"),
-        ([target.port, "a", 0, 1000, *login, "KEYS", "b"], "empty string"),
-        ([target.port, "a", 99, 1000, *login], "out of range"),
-        ([target.port, "a", 0, 1000, "WHAT"], "syntax"),
-        ([free_port(), "a", 0, 1000], "error or timeout"),
+        ([target.port, "a", 0, 9000], "NOAUTH"),
+        ([target.port, "a", 0, 9000, *login], "BUSYKEY"),
+        ([target.port, "a", 0, 9000, *login, "KEYS", "b"], "empty string"),
+        ([target.port, "a", 99, 9000, *login], "out of range"),
+        ([target.port, "a", 0, 9000, "WHAT"], "syntax"),
+        ([free_port(), "a", 0, 9000], "error or timeout"),
     ]:
         with pytest.raises(redis.RedisError, match=why):
             source.call("MIGRATE", HOST, *words)
     # Those that the target takes are gone here; those that it does not are not.
     with pytest.raises(redis.ResponseError, match="BUSYKEY"):
-        source.call("MIGRATE", HOST, target.port, "", 0, 1000, *login, "KEYS", "a", "b")
+        source.call("MIGRATE", HOST, target.port, "", 0, 9000, *login, "KEYS", "a", "b")
     assert source.client().keys() == ["a"]
-    assert source.call("MIGRATE", HOST, target.port, "a", 0, 1000, "COPY", "REPLACE", "AUTH2", "default", "secret") == "OK"
+    assert source.call("MIGRATE", HOST, target.port, "a", 0, 9000, "COPY", "REPLACE", "AUTH2", "default", "secret") == "OK"
     assert source.call("GET", "a") == target.client(password="secret").get("a") == "1"

@@ -72,9 +72,10 @@ def test_the_whole_way_of_a_cluster(bare, folder, binary, start_node):
     covered = "[OK] All 16384 slots covered."
     cli("create", *[node.address for node in nodes], "--cluster-replicas", 1, "--cluster-yes", says=[covered])
     agree = "[OK] All nodes agree about slots configuration."
-    eventually(lambda: subprocess.run([binary, "--cluster", "check", first.address], capture_output=True).returncode == 0,
-               "all to know each other")
-    cli("check", first.address, says=[agree, covered])
+
+    def wait_agreed():
+        eventually(lambda: cli("check", first.address, says=[agree, covered]), "all nodes to agree")
+    wait_agreed()
     client = RedisCluster(host=HOST, port=first.port, decode_responses=True)
     client.mset_nonatomic({f"key:{number}": number for number in range(KEYS)})
     cli("info", first.address, says=[f"[OK] {KEYS} keys in 3 masters."])
@@ -82,7 +83,9 @@ def test_the_whole_way_of_a_cluster(bare, folder, binary, start_node):
     ids = [node.call("CLUSTER", "MYID") for node in (first, second)]
     cli("reshard", first.address, "--cluster-from", ids[0], "--cluster-to", ids[1], "--cluster-slots", 30,
         "--cluster-yes", says=["Moving slot"])
+    wait_agreed()
     cli("rebalance", first.address, "--cluster-threshold", 0.1, says=["Rebalancing across 3 nodes"])
+    wait_agreed()
     master, replica = bare(), bare()
     cli("add-node", master.address, first.address, says=["[OK] New node added correctly."])
     eventually(lambda: all(len(node.call("CLUSTER NODES")) == 7 for node in (master, *nodes)), "all to know each other")
@@ -92,9 +95,12 @@ def test_the_whole_way_of_a_cluster(bare, folder, binary, start_node):
         says=["Rebalancing across 4 nodes"])
     eventually(lambda: 30 < slots_of(master) < 60, "its share")
     assert master.call("DBSIZE") > 0
+    wait_agreed()
     cli("add-node", replica.address, first.address, "--cluster-slave", "--cluster-master-id", me,
         says=["[OK] New node added correctly."])
     eventually(lambda: replica.info("replication").get("master_link_status") == "up", "it to follow")
+    eventually(lambda: all(len(node.call("CLUSTER NODES")) == 8 for node in (master, *nodes)), "all to know it")
+    wait_agreed()
     said = cli("call", first.address, "DBSIZE", says=[f"{master.address}: "])
     assert said.count(": ") >= 8
     cli("set-timeout", first.address, 7000, says=["New node timeout set. 8 OK, 0 ERR."])
@@ -111,7 +117,7 @@ def test_the_whole_way_of_a_cluster(bare, folder, binary, start_node):
     source.call("CLUSTER", "SETSLOT", slot, "MIGRATING", target.call("CLUSTER", "MYID"))
     cli("check", first.address, says=["are open"], status=1)
     cli("fix", first.address, "--cluster-yes", says=["Fixing open slot", covered])
-    cli("check", first.address, says=[agree, covered])
+    wait_agreed()
     alone = start_node()
     alone.client().mset({f"brought:{number}": number for number in range(100)})
     cli("import", first.address, "--cluster-from", alone.address, "--cluster-copy", says=["Migrating brought:"])
@@ -122,7 +128,7 @@ def test_the_whole_way_of_a_cluster(bare, folder, binary, start_node):
     eventually(lambda: slots_of(master) == 0, "it to be empty")
     cli("del-node", first.address, me, says=["CLUSTER FORGET"])
     eventually(lambda: len(first.call("CLUSTER NODES")) == 6, "the six of the beginning")
-    cli("check", first.address, says=[agree, covered])
+    wait_agreed()
     assert client.mget_nonatomic([f"key:{number}" for number in range(KEYS)]) == [str(n) for n in range(KEYS)]
     shutil.rmtree(kept)
 

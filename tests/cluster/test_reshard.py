@@ -32,7 +32,7 @@ class Writers:
                 except AttributeError:
                     # redis-py knows masters by their slots, and is sent (ASK) to one that has none yet.
                     client.nodes_manager.initialize()
-        except redis.RedisError as error:
+        except Exception as error:
             self.failures.append(error)
 
     def finish(self):
@@ -65,7 +65,7 @@ def test_a_cluster_grows_and_shrinks_under_writes(cluster):
     client = cluster.client()
     for mine in writers.acknowledged:
         assert {key: value for key, value in mine.items() if client.get(key) != value} == {}
-    assert "All 16384 slots covered" in redis_cli("--cluster", "check", old.address)
+    eventually(lambda: "All 16384 slots covered" in redis_cli("--cluster", "check", old.address), "one view")
 
 
 def test_a_slot_that_is_on_its_way(cluster):

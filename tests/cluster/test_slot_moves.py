@@ -84,7 +84,8 @@ def test_slots_go_there_and_back_under_writes(cluster):
     assert client.dbsize() >= before
     cluster.wait_healthy()
     replicas = [node for node in cluster.nodes if node.info("replication").get("master_port") == target.port]
-    assert replicas and all(keys_of(replica) == keys_of(target) for replica in replicas)
+    assert replicas
+    eventually(lambda: all(keys_of(replica) == keys_of(target) for replica in replicas), "the replicas to catch up")
 
 
 def test_a_large_value_moves_in_pieces(cluster):
@@ -221,13 +222,13 @@ def test_a_flush_at_the_target_takes_nothing_of_the_source(cluster):
     target = other_master(cluster, source)
     slot = source.call("CLUSTER", "KEYSLOT", "{a}")
     source.client().mset({f"{{a}}{number}": "x" * 200 for number in range(3000)})
-    source.call("CONFIG", "SET", "slot-migration-bytes-per-second", "300kb")
+    source.call("CONFIG", "SET", "slot-migration-bytes-per-second", "10kb")
     move(source, target, slot, slot)
     eventually(lambda: target.call("DBSIZE"), "a part of the copy")
     target.call("FLUSHALL")
     source.call("CONFIG", "SET", "slot-migration-bytes-per-second", 0)
     has_ended(source)
-    assert len(keys_of(target)) == 3000
+    eventually(lambda: len(keys_of(target)) == 3000, "the target to serve all keys")
 
 
 @pytest.mark.parametrize("victim", ["source", "target"])

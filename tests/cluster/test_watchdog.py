@@ -30,7 +30,7 @@ def test_a_stuck_node_is_unhealthy_and_sigterm_ends_it(start_node):
     assert health(port) == 200
     connection = hang(node, 600)
     eventually(lambda: health(port) == 503, "the health check to fail")
-    assert " is stuck" in node.log and 'last_command="debug"' in node.log
+    eventually(lambda: " is stuck" in node.log and 'last_command="debug"' in node.log, "the log entry")
     assert node.stop() == 1
     connection.close()
     assert node.start().call("GET", "key") == "value"

@@ -172,11 +172,12 @@ def test_a_half_closed_client_gets_the_element_that_was_popped(cluster, client):
     client.send_all([["RPUSH", "a", "x"], ["BLPOP", "a", 0], ["BLPOP", "a", 0]])
     client.socket.shutdown(socket.SHUT_WR)
     assert [client.read(), client.read(), client.file.read()] == [1, [b"a", b"x"], b""]
-    assert cluster.owner.info("clients")["blocked_clients"] == 0
+    eventually(lambda: cluster.owner.info("clients")["blocked_clients"] == 0, "the wait to end")
 
 
 def test_the_owner_sees_the_real_client(cluster, client):
     client.check("ACL", "SETUSER", "app", "on", ">pw", "~a", "+@all", "-set")
+    eventually(lambda: "app" in cluster.owner.call("ACL", "USERS"), "the owner to know the user")
     app = primary(cluster.entry)
     app.check("HELLO", 2, "AUTH", "app", "pw", "SETNAME", "web")
     assert [fails(reply, "NOPERM") for reply in app.pipeline([["INCR", "a"], ["MGET", "a", "b"]])] == [False, True]

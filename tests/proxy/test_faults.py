@@ -82,6 +82,7 @@ def test_no_request_fails_in_handovers_and_slot_moves(cluster):
     waiters = [primary(node) for node in cluster.nodes]
     for waiter in waiters:
         waiter.send_all([["XREAD", "BLOCK", 0, "STREAMS", "{b}s", "$"], ["BLPOP", "{b}q", 0]])
+    eventually(lambda: cluster.owner.info("clients")["blocked_clients"] >= len(waiters), "the clients to block")
     with load(cluster.nodes) as progress:
         source, target = cluster.owner, cluster.other
         for _ in range(2):

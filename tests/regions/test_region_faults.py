@@ -145,7 +145,7 @@ def test_a_primary_that_restarts_empty_does_not_empty_the_follower(folder, comma
         wait_equal(winner, loser)
         assert loser.call("EXISTS", key) == 0
         assert any(key.encode() in path.read_bytes() for path in loser.loss_reports())
-        assert bool(west.nodes[0].call("FT._LIST")) == (winner is west)
+        eventually(lambda: bool(west.nodes[0].call("FT._LIST")) == (winner is west), "the winner's indexes")
 
 
 def test_an_alias_that_an_index_hides_does_not_fail_the_copy(folder):

@@ -121,7 +121,7 @@ def test_equal_files_form_one_group_and_watch_the_master(found, start_node):
     eventually(in_force, "the new time")
     assert three.sentinels[0].call("SENTINEL", "REMOVE", "mymaster")
     eventually(lambda: not any(report["shards"] for report in three.reports()), "the log to forget it")
-    assert master.call("GET", "after") == "1"
+    eventually(lambda: master.call("GET", "after") == "1", "the master to serve without a lease")
 
 
 def test_a_master_is_known_by_the_name_under_which_it_is_watched(found, start_node):

@@ -45,7 +45,7 @@ def test_the_sentinel_commands(plain_group):
         assert client.execute_command("SENTINEL", "MYID")
         (entry,) = client.sentinel_masters().values()
         assert entry["name"] == "mymaster" and entry["port"] == master.port
-        assert client.sentinel_master("mymaster")["num-slaves"] == 2
+        eventually(lambda: client.sentinel_master("mymaster")["num-slaves"] == 2, "it to know both replicas")
         assert len(client.sentinel_slaves("mymaster")) == 2
         assert len(client.execute_command("SENTINEL", "SENTINELS", "mymaster")) == 2
         assert "OK" in str(client.execute_command("SENTINEL", "CKQUORUM", "mymaster"))

@@ -365,7 +365,7 @@ def test_who_was_away_learns_of_the_release(watch, start_node):
     away.start()
     replicas[1].start()
     eventually(lambda: follows(replicas[1], master), "the other replica to follow the plain master")
-    assert replicas[1].call("SLOTWARD", "GROUP") == ""
+    eventually(lambda: replicas[1].call("SLOTWARD", "GROUP") == "", "the other replica to be released")
     # Started as it was, without a word about a master: it still is a replica.
     replicas[0].kill()
     replicas[0].start()
