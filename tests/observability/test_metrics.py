@@ -1,6 +1,7 @@
 """The HTTP port of nodes and sentinels: metrics, health, who may ask."""
 
 import base64
+import contextlib
 import http.client
 import json
 import re
@@ -216,8 +217,8 @@ def test_health_of_a_master_and_its_replica(start):
     eventually(lambda: values(replica_port, "redis_master_link_up") == {labels: 0}, "the same in the metrics")
 
 
-@pytest.fixture
-def watched_group(folder):
+@contextlib.contextmanager
+def watched(folder):
     """A group whose sentinels have HTTP ports: the group, and the ports."""
     group = harness.PlainGroup(folder)
     ports = []
@@ -232,6 +233,19 @@ def watched_group(folder):
     finally:
         group.kill()
         harness.assert_no_panic(group.sentinels + group.nodes)
+
+
+@pytest.fixture
+def watched_group(folder):
+    with watched(folder) as started:
+        yield started
+
+
+@pytest.fixture(scope="module")
+def shared_group(tmp_path_factory):
+    """A watched group for tests that only read."""
+    with watched(tmp_path_factory.mktemp("watched")) as started:
+        yield started
 
 
 def test_sentinels_speak_for_nodes_that_are_gone(watched_group):
@@ -255,7 +269,7 @@ def test_sentinels_speak_for_nodes_that_are_gone(watched_group):
     assert value(port, "redis_up", path=f"/scrape?target={master.address}") == 0
     eventually(lambda: values(port, "slotward_shard_promotable_replicas") == {"mymaster": 1}, "one replica less")
     gone = (("node", master.address), ("shard", "mymaster"))
-    assert values(port, "slotward_node_online")[gone] == 0
+    eventually(lambda: values(port, "slotward_node_online")[gone] == 0, "the old master to be offline")
 
 
 def test_a_sentinel_without_the_others_is_not_ready(watched_group):
@@ -268,8 +282,8 @@ def test_a_sentinel_without_the_others_is_not_ready(watched_group):
     assert status(ports[0], "/health") == 200
 
 
-def test_sentinels_ask_nobody_but_their_nodes(watched_group):
-    group, ports = watched_group
+def test_sentinels_ask_nobody_but_their_nodes(shared_group):
+    group, ports = shared_group
     with socket.create_server((HOST, 0)) as stranger:
         stranger.settimeout(0.2)
         address = f"{HOST}:{stranger.getsockname()[1]}"
@@ -327,9 +341,9 @@ def test_dashboards_for_the_exporter_find_everything(start):
 
 
 @pytest.mark.skipif(not shutil.which("promtool"), reason="needs Debian's package prometheus, which has promtool")
-def test_prometheus_can_read_it(start, watched_group):
+def test_prometheus_can_read_it(start, shared_group):
     _, port = start()
-    for asked in (port, watched_group[1][0]):
+    for asked in (port, shared_group[1][0]):
         done = subprocess.run(["promtool", "check", "metrics"], input=ask(asked)[2], text=True, capture_output=True)
         # It dislikes some of the common names, such as counters without `_total` (3). What it cannot read is worse (1).
         assert done.returncode in (0, 3) and "no help text" not in done.stderr, done.stderr

@@ -77,8 +77,8 @@ def test_expanded_values_have_the_types_of_resp3(node: Process) -> None:
     check_expanded(node)
 
 
-def test_a_cluster_shows_values_as_one_node_does(cluster: Cluster) -> None:
-    first = cluster.nodes[0]
+def test_a_cluster_shows_values_as_one_node_does(shared_cluster: Cluster) -> None:
+    first = shared_cluster.nodes[0]
     client = redis.RedisCluster("127.0.0.1", first.port)
     client.execute_command("FT.CREATE", "items", *ITEMS, target_nodes=client.get_primaries()[0])
     fill_items(client)
@@ -265,9 +265,9 @@ def test_warnings_figures_spelling_and_profiles(node: Process) -> None:
     check_whole_answers(node, masters=1)
 
 
-def test_every_node_of_a_cluster_tells_them_of_all_masters(cluster: Cluster) -> None:
-    fill_words(cluster.nodes[0], cluster.client())
-    for process in cluster.nodes:
+def test_every_node_of_a_cluster_tells_them_of_all_masters(shared_cluster: Cluster) -> None:
+    fill_words(shared_cluster.nodes[0], shared_cluster.client())
+    for process in shared_cluster.nodes:
         check_whole_answers(process, masters=3)
 
 
