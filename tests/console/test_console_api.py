@@ -2,8 +2,8 @@
 
 import base64
 import json
-import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -103,8 +103,14 @@ def test_keys_of_all_masters_come_in_pages(page, shared_cluster):
     one = next(key for key in found if key["name"] == MARKUP)
     assert one["type"] == "string" and 0 < one["ttlMs"] <= 10_000_000 and one["bytes"] > 0
     assert one["slot"] == int(harness.redis_cli("-p", shared_cluster.nodes[0].port, "CLUSTER", "KEYSLOT", MARKUP))
-    told = page.post("keys", {"pattern": "many:1?", "type": "string"})
-    assert len(told["keys"]) == 10
+    # A page also ends when its time is up.
+    query = {"pattern": "many:1?", "type": "string"}
+    told = page.post("keys", query)
+    found = told["keys"]
+    while told["cursor"]:
+        told = page.post("keys", {**query, "cursor": told["cursor"]})
+        found += told["keys"]
+    assert len(found) == 10
     for node in shared_cluster.nodes:
         node.call("CONFIG", "RESETSTAT")
     names = [key["name"] for key in page.post("keys", {})["keys"]]
@@ -203,15 +209,18 @@ def test_figures_commands_and_messages_are_streamed(page, writer, shared_cluster
     assert len(sample["nodes"]) == 6
     assert all({"ops", "memory", "commands", "cpu"} <= set(node) for node in sample["nodes"].values())
     node = writer.post("command", {"arguments": ["SET", "seen", "x"]})["node"]
-    later = threading.Timer(0.5, lambda: writer.run("SET", "seen", MARKUP))
-    later.start()
-    (_, event), *_ = page.events("GET", f"monitor?node={node}&seconds=20&filter=seen", count=1)
-    later.join()
+    with ThreadPoolExecutor() as pool:
+        stream = pool.submit(page.events, "GET", f"monitor?node={node}&seconds=20&filter=seen", count=1)
+        master = shared_cluster.master_of("seen").client()
+        eventually(lambda: any("O" in client["flags"] for client in master.client_list()), "the monitor")
+        writer.run("SET", "seen", MARKUP)
+        (_, event), *_ = stream.result()
     assert event["arguments"] == ["SET", "seen", MARKUP]
-    later = threading.Timer(0.5, lambda: writer.run("PUBLISH", "news", MARKUP))
-    later.start()
-    (_, event), = page.events("GET", "subscribe?pattern=new*", count=1)
-    later.join()
+    with ThreadPoolExecutor() as pool:
+        stream = pool.submit(page.events, "GET", "subscribe?pattern=new*", count=1)
+        eventually(lambda: any(one.call("PUBSUB", "NUMPAT") for one in shared_cluster.nodes), "the subscription")
+        writer.run("PUBLISH", "news", MARKUP)
+        (_, event), = stream.result()
     assert (event["channel"], event["pattern"], event["message"]) == ("news", "new*", MARKUP)
     assert page.events("GET", "monitor?seconds=1&filter=nothing-has-this") == [("end", {})]
 

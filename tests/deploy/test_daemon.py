@@ -97,13 +97,14 @@ def test_a_sentinel_looks_after_clients_that_are_gone(start):
     sentinel = start("sentinel", "--timeout", 1, "--tcp-keepalive", 77)
     subscriber = sentinel.client().pubsub()
     subscriber.subscribe("+switch-master")
+    assert subscriber.get_message(timeout=30)["type"] == "subscribe"
+    # The subscriber's connection, because any other is closed after a second.
+    (peer,) = [client["addr"] for client in sentinel.client().client_list() if client["sub"] == "1"]
+    timers = ["ss", "-tnoH", "sport", "=", f":{sentinel.port}", "dst", peer]
+    eventually(lambda: "keepalive" in subprocess.check_output(timers, text=True), "the keepalive timer")
     with socket.create_connection((HOST, sentinel.port), 30) as silent:
-        timers = subprocess.check_output(["ss", "-tnoH", "sport", "=", f":{sentinel.port}"], text=True)
-        peer = f":{silent.getsockname()[1]} "
-        assert any(peer in line and "keepalive" in line for line in timers.splitlines()), timers
         assert silent.recv(100) == b"", "it has said nothing for a second"
     # Who listens need say nothing.
-    assert subscriber.get_message(timeout=5)["type"] == "subscribe"
     assert [client for client in sentinel.client().client_list() if client["sub"] == "1"]
 
 

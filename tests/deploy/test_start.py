@@ -109,11 +109,15 @@ def test_a_file_with_all_settings_of_another_server(name, folder):
 def test_threads_keep_to_their_processors(start_node):
     last = max(os.sched_getaffinity(0))
     process = start_node("--server-cpulist", f"{last}-{last + 1}:2", "--bio_cpulist", "0")
-    allowed = {}
-    for task in os.listdir(f"/proc/{process.pid}/task"):
-        with open(f"/proc/{process.pid}/task/{task}/comm") as file:
-            allowed[file.read().strip()] = os.sched_getaffinity(int(task))
-    assert allowed["worker-0"] == {last} and allowed["lazy-free"] == {0}, allowed
+
+    def are_pinned():
+        allowed = {}
+        for task in os.listdir(f"/proc/{process.pid}/task"):
+            with open(f"/proc/{process.pid}/task/{task}/comm") as file:
+                allowed[file.read().strip()] = os.sched_getaffinity(int(task))
+        assert allowed["worker-0"] == {last} and allowed["lazy-free"] == {0}, allowed
+        return True
+    eventually(are_pinned, "the threads to have started")
 
 
 def test_the_lines_that_redis_test_suite_waits_for(start_node):

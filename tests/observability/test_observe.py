@@ -257,7 +257,7 @@ def test_clients_are_found_by_what_they_are(shared_node):
         (["ID", other_id, "12345678"], 1), (["NOT-ID", other_id, "DB", "0"], 0), (["MAXAGE", "1000"], 0),
         (["TYPE", "normal", "USER", "default", "NOT-FLAGS", "x", "LIB-NAME", "nothing"], 0),
     ]:
-        assert len(found(*filters)) == count, filters
+        eventually(lambda: len(found(*filters)) == count, f"{count} clients with {filters}")
     assert client.execute_command("CLIENT", "KILL", "NOT-ID", client.client_id()) >= 1
     with pytest.raises(ConnectionError):
         other.call("PING")

@@ -1,7 +1,9 @@
 """A query sees every acknowledged document or fails: during index builds, failovers and key-by-key moves."""
 
 import concurrent.futures
+import contextlib
 import http.client
+import json
 import threading
 import time
 
@@ -11,6 +13,7 @@ import redis
 from commands.test_vector import follow
 from support import harness, shards
 from support.harness import HOST, eventually
+from support.resp import Connection
 
 DEBUG = ("--enable-debug-command", "yes")
 QUERIES = [("FT.SEARCH", "i", "*"), ("FT.AGGREGATE", "i", "*"), ("FT.AGGREGATE", "i", "*", "WITHCURSOR"),
@@ -119,11 +122,20 @@ def test_a_restarted_node_is_ready_when_its_indexes_are(start_node, appendonly):
     assert node.call(*slow, protocol=3)["warning"] == ["Timeout limit was reached"]
 
 
-def check_failover_waits(master, replica, request):
+def sees_indexing(sentinel, node):
+    report = json.loads(sentinel.call("SENTINEL", "SLOTWARD-STATUS"))
+    return any(member["indexing"] for shard in report["shards"] for member in shard["members"]
+               if member["address"] == node.address)
+
+
+def check_failover_waits(master, replica, request, sentinels=()):
     pause(replica)
     create(master)
-    # Longer than the intervals of heartbeats and acknowledgements.
-    time.sleep(2)
+    eventually(lambda: replica.call("FT._LIST") == ["i"], "the replica to have the index")
+    # The master learns of the build from the next acknowledgement, the sentinels from a heartbeat.
+    master.call("SET", "a", "acknowledged")
+    master.wait_replicated(1)
+    eventually(lambda: all(sees_indexing(sentinel, replica) for sentinel in sentinels), "the sentinels to know")
     request()
     time.sleep(1)
     assert not is_master(replica)
@@ -159,7 +171,7 @@ def test_a_groups_failover_waits_for_a_replicas_indexes(folder, way):
         fill(master.client())
         requests = {"sentinel": lambda: group.sentinels[0].call("SENTINEL", "FAILOVER", "mymaster"),
                     "stop": lambda: master.signal(15)}
-        check_failover_waits(master, replica, requests[way])
+        check_failover_waits(master, replica, requests[way], group.sentinels)
     finally:
         group.kill()
 
@@ -174,7 +186,7 @@ def test_a_clusters_failover_waits_for_a_replicas_indexes(cluster):
         assert "building search indexes" in errors
         replica.call("CLUSTER", "FAILOVER")
 
-    check_failover_waits(master, replica, request)
+    check_failover_waits(master, replica, request, cluster.sentinels)
     cluster.wait_healthy()
 
 
@@ -189,9 +201,9 @@ def test_a_clusters_cursor_skips_no_rows_after_a_timeout(cluster):
 def test_a_shard_refuses_a_coordinator_with_stale_definitions(cluster):
     node = cluster.master_of("a")
     create(node)
-    time.sleep(0.3)
-    with pytest.raises(redis.RedisError, match="latest index definitions"):
-        node.call("SLOTWARD", "ASK", "search", 0, "0-16383", 0, "i", "plain", "*")
+    question = ("SLOTWARD", "ASK", "search", 0, "0-16383", 0, "i", "plain", "*")
+    with contextlib.closing(Connection(node.port)) as connection:
+        eventually(lambda: "latest index definitions" in repr(connection.call(*question)), "the refusal")
 
 
 def test_each_key_is_found_once_while_its_slot_migrates(cluster):
@@ -204,7 +216,7 @@ def test_each_key_is_found_once_while_its_slot_migrates(cluster):
 
     def check(node):
         assert count(node) == 100
-        assert node.call("FT.AGGREGATE", "i", "*", "GROUPBY", 0, "REDUCE", "COUNT", 0)[1][1] == "100"
+        assert node.call("FT.AGGREGATE", "i", "*", "TIMEOUT", 0, "GROUPBY", 0, "REDUCE", "COUNT", 0)[1][1] == "100"
         assert len(node.call("TS.QUERYINDEX", "kind=x")) == 20
 
     def keep_checking(node):

@@ -6,6 +6,7 @@ import signal
 import struct
 import threading
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
@@ -247,20 +248,21 @@ def test_every_node_answers_for_the_cluster(cluster):
 
     def watch(node):
         while not is_over.is_set():
-            seen = found(node, "red", index="library")
+            seen = found(node, "red", "TIMEOUT", "0", index="library")
             if seen != keys:
                 wrong.append(sorted(set(seen) ^ set(keys)) or len(seen))
 
-    watchers = [threading.Thread(target=watch, args=[node]) for node in (source, target)]
+    with ThreadPoolExecutor() as pool:
+        watchers = [pool.submit(watch, node) for node in (source, target)]
+        try:
+            for giver, taker in [(source, target), (target, source)]:
+                move(giver, taker, 13_000, 16_000)
+                has_ended(giver)
+                eventually(lambda taker=taker: cluster.master_of("{a}") is taker, "everybody to know")
+        finally:
+            is_over.set()
     for watcher in watchers:
-        watcher.start()
-    for giver, taker in [(source, target), (target, source)]:
-        move(giver, taker, 13_000, 16_000)
-        has_ended(giver)
-        eventually(lambda taker=taker: cluster.master_of("{a}") is taker, "everybody to know")
-    is_over.set()
-    for watcher in watchers:
-        watcher.join()
+        watcher.result()
     assert wrong == []
     source.call("FLUSHALL")
     assert source.call("FT._LIST") == ["books"], "the definitions are the cluster's"

@@ -70,7 +70,7 @@ def test_users_live_in_their_file(folder, start_node):
     write("user bob on >pw ~* +get\n")
     admin.execute_command("ACL LOAD")
     assert "'set'" in refused(bob, "SET", "b1", "y")
-    assert all(client["user"] != "eve" for client in admin.client_list())
+    eventually(lambda: all(client["user"] != "eve" for client in admin.client_list()), "she is gone")
 
 
 def test_rights_are_those_of_the_moment(start_node):
@@ -84,7 +84,7 @@ def test_rights_are_those_of_the_moment(start_node):
     ask(listens, "PSUBSCRIBE", "news*")
     eventually(lambda: admin.info("clients")["blocked_clients"] == 1, "one waits")
     admin.execute_command("ACL SETUSER", "bob", "-set", "resetkeys", "~a", "resetchannels", "&news")
-    assert all(client["psub"] == "0" for client in admin.client_list()), "who may not listen is gone"
+    eventually(lambda: all(client["psub"] == "0" for client in admin.client_list()), "who may not listen is gone")
     denied, value = ask(queues, "EXEC")
     assert "no longer allowed" in str(denied) and value is None
     admin.rpush("l", "x")
@@ -204,6 +204,7 @@ def test_users_are_the_same_on_all_nodes(plain_group):
     others[0].start()
     assert others[0].client(username="bob", password="pw").ping(), "it knew him without the sentinels"
     eventually(lambda: "eve" in others[0].client().execute_command("ACL USERS"), "it hears of her")
+    eventually(lambda: "eve" in others[1].client().execute_command("ACL USERS"), "the other hears of her")
     connection = connect(others[1], "eve")
     assert first.call("ACL", "DELUSER", "eve") == 1
     eventually(lambda: others[1].client().execute_command("ACL USERS") == ["bob", "default"], "she is gone")

@@ -8,7 +8,7 @@ import pytest
 
 from support.console_client import Page
 from support.harness import eventually, free_port, run_binary
-from support.resp import Connection
+from support.resp import Connection, Status
 from support.secured import Secured
 
 WORDS = ["planted-first", "planted-second", "planted-user", "planted-secret"]
@@ -31,6 +31,7 @@ def test_a_planted_password_shows_nowhere(tmp_path, sentinels):
         cluster.start()
         monitor = Connection(node.port)
         monitor.send_all([["AUTH", WORDS[0]], ["MONITOR"]])
+        assert [monitor.read(), monitor.read()] == [Status(b"OK")] * 2
         node.call("ACL", "SETUSER", "app", "on", ">" + WORDS[2])
         shown = [cluster.tool("password", "--new-pass", WORDS[1])]
         for json in ([], ["--json"]):

@@ -7,6 +7,7 @@ import signal
 import subprocess
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import redis
@@ -22,8 +23,8 @@ class Journal:
     def __init__(self, cluster, writers=3):
         self.done = [[] for _ in range(writers)]
         self.stopping = threading.Event()
-        self.threads = [threading.Thread(target=self._write, args=(cluster.client(), index))
-                        for index in range(writers)]
+        self.clients = [cluster.client() for _ in range(writers)]
+        self.pool = ThreadPoolExecutor(writers)
 
     def _write(self, client, index):
         mine = self.done[index]
@@ -34,14 +35,14 @@ class Journal:
             mine.append((key, sent, time.time()))
 
     def __enter__(self):
-        for thread in self.threads:
-            thread.start()
+        self.writers = [self.pool.submit(self._write, client, index) for index, client in enumerate(self.clients)]
         return self
 
     def __exit__(self, *_):
         self.stopping.set()
-        for thread in self.threads:
-            thread.join()
+        self.pool.shutdown()
+        for writer in self.writers:
+            writer.result()
 
     def wait(self, more=100):
         """Until each has written so many more."""
@@ -141,10 +142,10 @@ def test_any_second_after_a_backup(source, folder, start_node):
     store = pathlib.Path(folder) / "store"
     with Journal(source) as journal:
         journal.wait(20)
+        since = time.time()
         command = [BINARY, "backup", store, "--cluster", source.nodes[0].address, "--follow", "--every", "1"]
         with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as following:
             assert "all writes acknowledged before" in following.stdout.readline()
-            since = time.time()
             # A new master goes on telling the time, and the backup goes on with its history.
             victim = source.master_of("0:0")
             replica = next(node for node in source.nodes if node is not victim and

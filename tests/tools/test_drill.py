@@ -200,10 +200,10 @@ def test_a_hook_is_used_in_place_of_signals(running, folder):
 def test_an_interrupted_drill_leaves_nobody_frozen(running):
     command = [harness.BINARY, "drill", "--seed", f"{HOST}:{running['port']}", "--fault", "freeze",
                "--duration", "60"]
-    drilling = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     report = sentinel_status(running)
     pids = {redis.Redis(*member["address"].split(":")).info("server")["process_id"]
             for shard in report["shards"] for member in shard["members"]}
+    drilling = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
     def frozen():
         states = [open(f"/proc/{pid}/stat").read().rsplit(") ", 1)[1][0] for pid in pids]
@@ -248,9 +248,8 @@ def test_a_plain_master_stops_without_losing_what_it_acknowledged(plain_group):
     new = plain_group.wait_settled()
     assert new is not old
     assert [int(item) for item in new.client().lrange("numbers", 0, -1)] == acknowledged
-    info = new.info("replication")
-    assert info["slotward_last_failover_lost_bytes"] == 0
-    assert info["slotward_last_failover_lost_exact"] == 1
+    eventually(lambda: new.info("replication")["slotward_last_failover_lost_exact"] == 1, "the loss report")
+    assert new.info("replication")["slotward_last_failover_lost_bytes"] == 0
 
 
 @pytest.mark.parametrize("disk", ["unused", "slow"])
@@ -291,6 +290,7 @@ def test_what_a_stopping_master_executed_it_answered(plain_group, disk):
     assert old.stop() == 0
     for thread in threads:
         thread.join()
+    assert len(results) == len(threads), "a client got an unexpected reply"
     new = plain_group.wait_settled()
     for name, (acknowledged, refused) in results.items():
         assert acknowledged == list(range(1, len(acknowledged) + 1))
@@ -343,11 +343,15 @@ def test_the_loss_report_accounts_for_acknowledged_writes_that_were_lost(folder)
         of_it = (count - kept) * len(megabyte)
         assert of_it <= lost_bytes < of_it + 100_000, (kept, info)
         eventually(lambda: old.info("replication")["master_link_status"] == "up", "it to follow")
-        assert f"{lost_bytes} bytes of unreplicated writes" in old.log
-        report = json.loads(group.sentinels[0].call("SENTINEL", "SLOTWARD-STATUS"))
-        (takeover,) = report["shards"][0]["takeovers"]
+        eventually(lambda: f"{lost_bytes} bytes of unreplicated writes" in old.log, "the loss to be logged")
+
+        def recorded():
+            report = json.loads(group.sentinels[0].call("SENTINEL", "SLOTWARD-STATUS"))
+            takeovers = report["shards"][0]["takeovers"]
+            return takeovers[-1]["exact"] and takeovers
+        (takeover,) = eventually(recorded, "the sentinel to have the loss report")
         assert takeover["lost_bytes"] == takeover["end"] - takeover["taken"] == lost_bytes
-        assert any("+left-behind" in sentinel.log for sentinel in group.sentinels)
+        eventually(lambda: any("+left-behind" in sentinel.log for sentinel in group.sentinels), "the event")
     finally:
         group.kill()
         harness.assert_no_panic(group.sentinels + group.nodes)
@@ -376,7 +380,7 @@ def test_shutdown_goes_the_same_way_and_can_be_taken_back(plain_group):
     # A consent that was given is final; whoever is master now, everybody lives.
     plain_group.wait_settled()
     assert all(node.alive() for node in plain_group.nodes)
-    master = plain_group.settled()
+    master = plain_group.wait_settled()
     redis_cli("-p", master.port, "SHUTDOWN", check=False)
     assert master.process.wait(harness.DEADLINE_S) == 0
     assert plain_group.wait_settled() is not master

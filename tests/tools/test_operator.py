@@ -13,7 +13,7 @@ import redis
 
 from support import harness, seeds
 from support.harness import BINARY, HOST, Cluster, eventually, run_binary
-from tools.test_up import layout, pids, up  # noqa: F401 (a fixture)
+from tools.test_up import layout, lives, pids, up  # noqa: F401 (a fixture)
 
 
 def operate(through, *words, password=None, status=0):
@@ -117,6 +117,7 @@ def loses_folders(data, *ports):
     before = pids(data)
     for port in ports:
         os.kill(before[f"node-{port}"], signal.SIGKILL)
+        eventually(lambda: not lives(before[f"node-{port}"]), "it to be dead")
         shutil.rmtree(os.path.join(data, f"node-{port}"))
 
 

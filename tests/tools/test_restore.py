@@ -39,11 +39,11 @@ class Masters(list):
         return redis.RedisCluster(HOST, self[0].port, decode_responses=True)
 
 
-def documented_user(node, name):
+def documented_user(nodes, name):
     """Creates the user of docs/operate/backup.md. Returns the options to log in as it."""
     page = (harness.ROOT / "docs/operate/backup.md").read_text()
-    Client(node).check(*re.search(rf"^ACL SETUSER {name} .*(\n  .*)*", page, re.M)[0].split())
-    time.sleep(0.5)
+    Client(nodes[0]).check(*re.search(rf"^ACL SETUSER {name} .*(\n  .*)*", page, re.M)[0].split())
+    eventually(lambda: all(name in node.call("ACL", "USERS") for node in nodes), "all nodes to have the user")
     return "--user", name, "--pass", "PASSWORD"
 
 
@@ -64,7 +64,7 @@ def test_everything_returns_in_another_layout(start_node, tmp_path, is_encrypted
     decrypt = ("--identity", tmp_path / "key") if is_encrypted else ()
     reads, client = fill(Client(source[0])), source.client()
     Client(source[0]).pipeline([read.words for read in reads if read.row.name == "pfcount"])
-    with Following(store, source[0], *encrypt, *documented_user(source[0], "backup")) as following:
+    with Following(store, source[0], *encrypt, *documented_user(source, "backup")) as following:
         following.catch_up()
         ask(source[0], DEFINITIONS)
         source[0].call("FUNCTION", "LOAD", LIBRARY)
@@ -82,7 +82,7 @@ def test_everything_returns_in_another_layout(start_node, tmp_path, is_encrypted
         ask(source[0], ["FT.DROPINDEX cars DD", "ACL DELUSER app", "FUNCTION FLUSH"])
         assert following.stop() == 0 and "Warning" not in following.output
     slotward("check", "backup", store, *decrypt)
-    restore = ("restore", store, *target.where, *decrypt, *documented_user(target[0], "restore"), "--replace")
+    restore = ("restore", store, *target.where, *decrypt, *documented_user(target, "restore"), "--replace")
     for second in (during, after):
         text = slotward(*restore, "--users", "--settings", "--to-time", utc(second))
         assert "Not restored: user default" in text and "Warning" not in text, text

@@ -71,6 +71,7 @@ def test_up_forms_finds_and_heals(layout):
     os.kill(before[f"node-{port}"], signal.SIGKILL)
     os.kill(before[f"sentinel-{layout['sentinel_port']}"], signal.SIGKILL)
     eventually(lambda: not lives(before[f"node-{port}"]), "it to be dead")
+    eventually(lambda: not lives(before[f"sentinel-{layout['sentinel_port']}"]), "the sentinel to be dead")
     out, err = up(layout)
     assert "2 missing processes" in err, err
     assert redis_cli("-c", "-p", port, "GET", "kept").strip().endswith("1")
