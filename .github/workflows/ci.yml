@@ -48,13 +48,6 @@ jobs:
         with:
           init-shell: none
 
-      # Debian 12's Python 3.11.2 lacks tarfile's extraction filters, and the builds of actions/setup-python
-      # are for Ubuntu. scripts/install.sh keeps an existing .venv.
-      - name: Create the Python environment
-        run: |
-          micromamba create -y -q -p "$RUNNER_TEMP/python" -c conda-forge python=3.11
-          "$RUNNER_TEMP/python/bin/python" -m venv .venv
-
       # Caches the registry and the compiled dependencies, keyed on the toolchain, the manifests and Cargo.lock.
       # Crates inside the repository are removed before saving, so they are always rebuilt.
       - uses: Swatinem/rust-cache@v2

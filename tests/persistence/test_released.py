@@ -29,7 +29,9 @@ Regions = tuple[harness.Group, harness.Group]
 @pytest.fixture
 def stored(version: str, tmp_path: pathlib.Path) -> pathlib.Path:
     with tarfile.open(FOLDER / f"{version}.tar.gz") as archive:
-        archive.extractall(tmp_path, filter="data")
+        # Debian 12's Python has no extraction filters, and ignores the attribute.
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)
+        archive.extractall(tmp_path)
     return tmp_path
 
 
