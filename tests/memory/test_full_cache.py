@@ -38,7 +38,7 @@ def test_an_index_shrinks_with_its_evicted_keys(start_node, field):
         run_all(node, documents(first, 1000))
         assert used(node) < limit + 2 * MIB
     node.call("CONFIG", "SET", "maxmemory", 0)
-    assert indexed(node) == node.call("DBSIZE")
+    eventually(lambda: indexed(node) == node.call("DBSIZE"), "the last eviction to end")
 
 
 def test_an_abandoned_cursor_does_not_empty_the_cache(start_node):

@@ -654,7 +654,8 @@ def test_info_sums_up_all_indexes(node):
     sizes = [float(node.client().ft(name).info()["total_index_memory_sz_mb"]) for name in ("books", "stock")]
     assert info["search_used_memory_indexes"] == pytest.approx(sum(sizes) * 2**20)
     assert [info[f"search_dialect_{number}"] for number in (1, 2, 3, 4)] == [0, 1, 0, 0]
-    assert (info["search_global_total"], info["search_query_timeout_ms"]) == (1, 500)
+    assert info["search_global_total"] == 1
+    assert info["search_query_timeout_ms"] == int(node.client().config_get("search-timeout")["search-timeout"])
 
 
 @pytest.mark.parametrize(("steps", "rows"), [

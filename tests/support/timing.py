@@ -16,6 +16,8 @@ RELAXED = {
     "SLOTWARD_DOWN_AFTER_MS": "7000",
     # A write must be able to wait until a silent replica has left the in-sync set.
     "SLOTWARD_INSYNC_TIMEOUT": "15000",
+    # A stall would otherwise cut a query short.
+    "SLOTWARD_SEARCH_TIMEOUT": "30000",
     "SLOTWARD_HEARTBEAT_MS": "250",
     "SLOTWARD_RECONNECT_WAIT_MS": "300",
     "SLOTWARD_RAFT_HEARTBEAT_MS": "200",

@@ -152,6 +152,7 @@ def test_everybody_tells_the_same_history(running):
         assert status == 2 and "expected a duration" in err, err
 
 
+@pytest.mark.real_timing
 def test_a_replica_and_a_sentinel_leave_in_order(running):
     report = sentinel_status(running)
     replica = report["shards"][0]["members"][1]
@@ -252,6 +253,8 @@ def test_a_plain_master_stops_without_losing_what_it_acknowledged(plain_group):
     assert new.info("replication")["slotward_last_failover_lost_bytes"] == 0
 
 
+# A handover holds clients for at most a second, and refuses them with MASTERDOWN after that.
+@pytest.mark.real_timing
 @pytest.mark.parametrize("disk", ["unused", "slow"])
 def test_what_a_stopping_master_executed_it_answered(plain_group, disk):
     """Clients that send many writes at once get the answer to each that took effect, also if it waits for the disk."""
