@@ -149,6 +149,31 @@ def test_following_outlasts_a_new_shard_and_its_first_node(start_node, tmp_path)
     assert "50 keys" in slotward("restore", tmp_path, "--cluster", target.address)
 
 
+def test_following_outlasts_two_failovers_between_its_polls(cluster, tmp_path):
+    def set_user(*rules):
+        cluster.master_of("a").call("ACL", "SETUSER", "backup", *rules)
+        wanted = cluster.master_of("a").call("ACL", "LIST")
+        eventually(lambda: all(node.call("ACL", "LIST") == wanted for node in cluster.nodes), "the user")
+
+    def links():
+        return {(node.port, client["id"]) for node in cluster.nodes
+                for client in node.client().client_list("replica") if client["user"] == "backup"}
+
+    set_user("on", ">secret", "~*", "+@all")
+    with Following(tmp_path, cluster.nodes[0], "--user", "backup", "--pass", "secret") as following:
+        following.catch_up()
+        # Without the topology, the backup cannot poll the masters. It still follows their logs.
+        set_user("-cluster|nodes")
+        for _ in range(2):
+            before = links()
+            slotward("cluster", "failover", cluster.master_of("a").address, "--cluster", cluster.nodes[0].address)
+            eventually(lambda: links() - before, "the backup to continue with the new replication id")
+            cluster.wait_healthy()
+        set_user("+cluster|nodes")
+        following.catch_up()
+        assert "starting a new backup" not in following.output
+
+
 def test_following_outlasts_a_new_password_and_a_restart(start_node, tmp_path):
     node, store, password = start_node("--requirepass", "old", "--save", ""), tmp_path / "store", tmp_path / "password"
     password.write_text("old\r\n")

@@ -7,7 +7,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use slotward_resp::info::field;
 use slotward_resp::{Value, encode_command};
 use slotward_topology::SlotRanges;
@@ -115,9 +115,8 @@ fn pause_and_sample(
     let infos = broadcast(clients, &["INFO", "replication"])?;
     let times = broadcast(clients, &["TIME"])?;
     let is_stable = claims(clients, is_cluster)? == before;
-    let points = infos.iter().zip(&times).map(|(info, time)| parse_point(info, time));
-    let points =
-        points.collect::<Option<Vec<_>>>().context("a master does not report its offset")?;
+    let points = infos.iter().zip(&times).map(|(info, time)| master_point(info, time));
+    let points = points.collect::<anyhow::Result<_>>()?;
     Ok((at, points, if is_stable { before } else { Vec::new() }))
 }
 
@@ -130,8 +129,17 @@ fn claims(clients: &mut [Client], is_cluster: bool) -> anyhow::Result<Vec<Claim>
     claims.collect::<Option<_>>().context("a master does not report its slots")
 }
 
-fn parse_point(info: &Value, time: &Value) -> Option<CutPoint> {
-    let info = info.as_str().filter(|info| field(info, "role") == Some("master"))?;
+/// A node that is no longer a master yields a [`LinkError`], which restarts the backup.
+fn master_point(info: &Value, time: &Value) -> anyhow::Result<CutPoint> {
+    let info = info.as_str().unwrap_or_default();
+    ensure!(
+        field(info, "role") != Some("slave"),
+        LinkError::Broken(std::io::Error::other("a master has become a replica"))
+    );
+    parse_point(info, time).context("a master does not report its offset")
+}
+
+fn parse_point(info: &str, time: &Value) -> Option<CutPoint> {
     let number = |value: &Value| value.as_str()?.parse::<i64>().ok();
     let [seconds, micros] = time.as_array()? else { return None };
     Some(CutPoint {
@@ -139,4 +147,23 @@ fn parse_point(info: &Value, time: &Value) -> Option<CutPoint> {
         offset: ReplOffset(field(info, "master_repl_offset")?.parse().ok()?),
         clock_ms: number(seconds)? * 1000 + number(micros)? / 1000,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn point_of(role: &str) -> anyhow::Result<CutPoint> {
+        let bulk = |text: &str| Value::Bulk(text.into());
+        let id = "a".repeat(40);
+        let info = format!("role:{role}\r\nmaster_replid:{id}\r\nmaster_repl_offset:7\r\n");
+        master_point(&bulk(&info), &Value::Array(vec![bulk("2"), bulk("5000")]))
+    }
+
+    #[test]
+    fn a_failover_during_the_cut_restarts_the_backup() {
+        let point = point_of("master").unwrap();
+        assert_eq!((point.offset, point.clock_ms), (ReplOffset(7), 2005));
+        assert!(point_of("slave").unwrap_err().is::<LinkError>());
+    }
 }

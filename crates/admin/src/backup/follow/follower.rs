@@ -118,6 +118,7 @@ impl<'a> Follower<'a> {
             match self.resume() {
                 Ok(Some((link, SyncGrant::Continue { id }))) => {
                     self.received.id = id.unwrap_or(self.received.id);
+                    queue.state.lock().repl_ids.insert(self.received.id.to_string());
                     return Ok(link);
                 }
                 Ok(Some(_)) => bail!(

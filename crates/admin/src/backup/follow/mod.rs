@@ -11,7 +11,7 @@ mod follower;
 mod monitor;
 mod uploader;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use slotward_resp::info::field;
 
@@ -60,6 +60,9 @@ struct State {
     /// Whether each shard's log reports its slots, if known. Version 0.2 logs do not.
     reports_slots: Vec<Option<bool>>,
     topology: Topology,
+    /// The replication ids of the followed shards. A node reports only its last two, so the monitor
+    /// also needs those that only a follower has seen.
+    repl_ids: BTreeSet<String>,
     /// Before this second, the followed shards held all data.
     verified_until: i64,
     /// The second at which the chain ends, and why.
@@ -76,6 +79,7 @@ impl Queue {
             bytes: 0,
             reports_slots: vec![None; cut.points.len()],
             topology: topology.clone(),
+            repl_ids: cut.points.iter().map(|point| point.repl_id.to_string()).collect(),
             verified_until: clock_ms / 1000,
             end_second: i64::MAX,
             failure: None,
@@ -108,6 +112,16 @@ impl Queue {
             state.end_second = second;
             state.failure = state.failure.take().or(failure);
         }
+    }
+
+    /// Whether the node with this `INFO` continues a followed history. If so, records its current id.
+    fn recognize_history(&self, info: &str) -> bool {
+        let known = &mut self.state.lock().repl_ids;
+        let is_followed = replication_ids(info).any(|id| known.contains(id));
+        if is_followed {
+            known.extend(replication_ids(info).take(1).map(str::to_owned));
+        }
+        is_followed
     }
 
     fn push(&self, shard: usize, segment: PendingSegment) {

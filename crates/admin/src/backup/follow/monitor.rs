@@ -1,14 +1,13 @@
 //! Once a second: requests time marks from the masters, checks that every shard with data is
 //! followed, and polls for changes to state that the logs do not carry.
 
-use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, ensure};
 
-use super::{Queue, replication_ids};
+use super::Queue;
 use crate::access::{Access, Topology};
 use crate::backup::cut::Cut;
 use crate::backup::pool::Pool;
@@ -35,16 +34,13 @@ struct CoverageLost(String);
 pub(in crate::backup) struct Monitor<'a> {
     pool: Pool<'a>,
     state: State,
-    /// The replication ids of the followed shards.
-    repl_ids: BTreeSet<String>,
     slots: Vec<Vec<(u16, u16)>>,
 }
 
 impl<'a> Monitor<'a> {
     pub(in crate::backup) fn new(access: &'a Access, cut: &Cut, state: State) -> Monitor<'a> {
-        let repl_ids = cut.points.iter().map(|point| point.repl_id.to_string()).collect();
         let slots = cut.claims.iter().map(|claim| claim.owned.ranges().to_vec()).collect();
-        Monitor { pool: Pool::new(access), state, repl_ids, slots }
+        Monitor { pool: Pool::new(access), state, slots }
     }
 
     pub(in crate::backup) fn run(mut self, queue: &Queue, cancelled: &AtomicBool) {
@@ -100,7 +96,7 @@ impl<'a> Monitor<'a> {
         queue.state.lock().topology = topology.clone();
         let (mut second, mut followed, mut failure) = (i64::MAX, 0, Ok(()));
         for shard in &topology.shards {
-            match self.verify_master(&shard.master, !shard.slots.is_empty()) {
+            match self.verify_master(queue, &shard.master, !shard.slots.is_empty()) {
                 Ok(Some(at)) => (second, followed) = (second.min(at), followed + 1),
                 Ok(None) => {}
                 Err(error) if error.is::<CoverageLost>() => return Err(error),
@@ -124,11 +120,15 @@ impl<'a> Monitor<'a> {
     }
 
     /// Returns the master's current second, or `None` if it is not followed.
-    fn verify_master(&mut self, master: &str, has_slots: bool) -> anyhow::Result<Option<i64>> {
+    fn verify_master(
+        &mut self,
+        queue: &Queue,
+        master: &str,
+        has_slots: bool,
+    ) -> anyhow::Result<Option<i64>> {
         let info =
             self.pool.with(master, |client| client.text(&["INFO", "replication", "keyspace"]))?;
-        if replication_ids(&info).any(|id| self.repl_ids.contains(id)) {
-            self.repl_ids.extend(replication_ids(&info).take(1).map(str::to_owned));
+        if queue.recognize_history(&info) {
             return Ok(Some(self.pool.with(master, request_marks)?));
         }
         ensure!(
