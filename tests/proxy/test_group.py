@@ -36,7 +36,8 @@ def test_the_read_port_leads_to_a_replica(group):
     eventually(lambda: [reader(node).call("ROLE")[0] for node in group.nodes] == [b"slave"] * 3, "the first sync")
 
 
-@pytest.mark.parametrize("fault", ["handover", signal.SIGKILL,
+# Soon after another failover, the successor may wait for a lease. A long one outlasts the proxy port's retries.
+@pytest.mark.parametrize("fault", ["handover", pytest.param(signal.SIGKILL, marks=pytest.mark.real_timing),
                                    pytest.param(signal.SIGSTOP, marks=pytest.mark.real_timing)])
 def test_connections_end_when_the_master_changes(group, fault):
     master = group.wait_settled()
