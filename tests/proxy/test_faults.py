@@ -183,7 +183,9 @@ def test_scan_misses_no_key_across_a_handover(cluster):
     client, keys = primary(cluster.other), {b"{b}%d" % number for number in range(500)}
     client.pipeline([["SET", key, 1] for key in keys])
     cursor, first = client.call("SCAN", 0, "COUNT", 250)
-    hand_over(cluster, replica_of(cluster, cluster.owner))
+    hand_over(cluster, successor := replica_of(cluster, cluster.owner))
+    # A node that has just restarted waits for a lease before it serves.
+    eventually(lambda: successor.call("EXISTS", "{b}0"), "the new master to serve")
     assert len(first) < 500 and {*first, *client.call("SCAN", cursor, "COUNT", 1000)[1]} == keys
 
 
