@@ -91,7 +91,7 @@ def _limit(w):
 def _string(w):
     return w.one([
         lambda: ["SET", w.key(), w.member(), *w.flags("NX", "XX", "GET", "KEEPTTL")],
-        lambda: ["SET", w.key(), w.member(), w.one(["EX", "PX"]), w.one(["1000", "0", "-1", "x"])],
+        lambda: ["SET", w.key(), w.member(), w.one(["EX", "PX"]), w.one(["300000", "0", "-1", "x"])],
         lambda: ["GET", w.key()],
         lambda: ["GETSET", w.key(), w.member()],
         lambda: ["GETDEL", w.key()],
@@ -120,7 +120,7 @@ def _generic(w):
     return w.one([
         lambda: [w.one(["DEL", "UNLINK", "EXISTS", "TOUCH"]), *w.keys()],
         lambda: ["TYPE", w.key()],
-        lambda: [w.one(["EXPIRE", "PEXPIRE"]), w.key(), w.one(["100000", "100", "-1", "0", "x"]),
+        lambda: [w.one(["EXPIRE", "PEXPIRE"]), w.key(), w.one(["100000", "400000", "-1", "0", "x"]),
                  *w.flags("NX", "XX", "GT", "LT")],
         lambda: [w.one(["EXPIREAT"]), w.key(), w.one(["4102444800", "1", "x"])],
         lambda: ["PEXPIREAT", w.key(), w.one(["4102444800000", "1", "-1"])],
