@@ -133,8 +133,8 @@ fn claims(clients: &mut [Client], is_cluster: bool) -> anyhow::Result<Vec<Claim>
 fn master_point(info: &Value, time: &Value) -> anyhow::Result<CutPoint> {
     let info = info.as_str().unwrap_or_default();
     ensure!(
-        field(info, "role") != Some("slave"),
-        LinkError::Broken(std::io::Error::other("a master has become a replica"))
+        field(info, "role") == Some("master"),
+        LinkError::Broken(std::io::Error::other("a node is no longer a master"))
     );
     parse_point(info, time).context("a master does not report its offset")
 }
@@ -165,5 +165,6 @@ mod tests {
         let point = point_of("master").unwrap();
         assert_eq!((point.offset, point.clock_ms), (ReplOffset(7), 2005));
         assert!(point_of("slave").unwrap_err().is::<LinkError>());
+        assert!(point_of("unknown").is_err());
     }
 }
