@@ -377,6 +377,8 @@ def test_who_was_away_learns_of_the_release(watch, start_node):
     # And it is taken up again if somebody wants that.
     for sentinel in sentinels.all():
         sentinel.call("SENTINEL", "MONITOR", "mymaster", HOST, master.port, 2)
+    # Only now: once one sentinel has adopted the group, the others refuse its name as a duplicate.
+    for sentinel in sentinels.all():
         sentinel.call("SENTINEL", "SET", "mymaster", "adopt", "yes")
     eventually(lambda: sentinels.in_log(master, *replicas), "the log to have them again")
     assert master.call("SET", "after", "all")
