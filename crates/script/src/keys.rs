@@ -6,6 +6,10 @@
 //! literal; keys are `KEYS[…]`, or locals and loop variables assigned once from `KEYS`; and nothing
 //! modifies `KEYS`, aliases `redis` or loads code dynamically.
 
+mod library;
+
+pub use library::library_uses_only_declared_keys;
+
 /// The positions of a command's key arguments. The command name is at index 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeyPositions {
@@ -40,7 +44,15 @@ use Token::{Punct, Text, Word};
 
 /// Whether the code provably accesses only declared keys.
 pub(crate) fn uses_only_declared_keys(code: &[u8], keys_of: KeyPositionsFn<'_>) -> bool {
-    Code::read(code).is_some_and(|code| code.uses_only_declared_keys(keys_of))
+    tokenize(code).is_some_and(|tokens| Code::new(tokens).uses_only_declared_keys(keys_of))
+}
+
+fn tokenize(code: &[u8]) -> Option<Vec<Token<'_>>> {
+    let (mut tokens, mut at) = (Vec::new(), 0);
+    while let Some(token) = next_token(code, &mut at)? {
+        tokens.push(token);
+    }
+    Some(tokens)
 }
 
 /// Identifiers that give a script indirect access to any global.
@@ -57,20 +69,19 @@ struct Code<'a> {
 }
 
 impl<'a> Code<'a> {
-    fn read(code: &'a [u8]) -> Option<Code<'a>> {
-        let mut tokens = Vec::new();
-        let mut at = 0;
-        while let Some(token) = next_token(code, &mut at)? {
-            tokens.push(token);
-        }
-        let mut read = Code {
+    fn new(tokens: Vec<Token<'a>>) -> Code<'a> {
+        let mut code = Code::unscanned(tokens);
+        code.find_key_locals();
+        code
+    }
+
+    fn unscanned(tokens: Vec<Token<'a>>) -> Code<'a> {
+        Code {
             is_bracketed: mark_bracketed(&tokens),
             tokens,
             key_locals: Vec::new(),
             initializers: Vec::new(),
-        };
-        read.find_key_locals();
-        Some(read)
+        }
     }
 
     fn at(&self, index: usize) -> Option<Token<'a>> {
@@ -463,7 +474,7 @@ fn skip_long_string(code: &[u8], at: &mut usize) -> Option<Option<()>> {
 mod tests {
     use super::*;
 
-    fn key_positions(name: &[u8]) -> Option<KeyPositions> {
+    pub(super) fn key_positions(name: &[u8]) -> Option<KeyPositions> {
         let range = |first, last, step| Some(KeyPositions::Range { first, last, step });
         match name.to_ascii_lowercase().as_slice() {
             b"get" | b"set" | b"hget" | b"expire" | b"incrby" | b"zadd" => range(1, 1, 1),

@@ -22,7 +22,7 @@ mod tests;
 mod text;
 
 pub use host::{CallOutcome, Host, PropagationTargets, Tick};
-pub use keys::{KeyPositions, KeyPositionsFn};
+pub use keys::{KeyPositions, KeyPositionsFn, library_uses_only_declared_keys};
 #[doc(hidden)]
 pub use libraries::{SharedSettings, tables as library_tables};
 pub use library::{LoadedFunction, library_name};
