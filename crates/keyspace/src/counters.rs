@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicI64, AtomicU16, AtomicUsize, Ordering};
 use crate::keyspace::DbIndex;
 
 /// Threads share a shard only if there are more threads than shards.
-const SHARDS: usize = 16;
+const SHARDS: usize = 64;
 /// Shards are padded to a multiple of two cache lines, because the CPU fetches lines in pairs.
 const STRIDE_ALIGN: usize = 16;
 
@@ -35,11 +35,13 @@ thread_local! {
     static SHARD: Cell<usize> = const { Cell::new(usize::MAX) };
 }
 
+/// The number of threads that have been assigned a shard.
+static THREADS: AtomicUsize = AtomicUsize::new(0);
+
 fn shard() -> usize {
-    static NEXT: AtomicUsize = AtomicUsize::new(0);
     SHARD.with(|shard| {
         if shard.get() == usize::MAX {
-            shard.set(NEXT.fetch_add(1, Ordering::Relaxed) % SHARDS);
+            shard.set(THREADS.fetch_add(1, Ordering::Relaxed) % SHARDS);
         }
         shard.get()
     })
@@ -73,7 +75,7 @@ impl Counters {
             return 0;
         }
         let index = Self::index(db, counter);
-        let shards = self.values.chunks_exact(self.stride);
+        let shards = self.values.chunks_exact(self.stride).take(THREADS.load(Ordering::Relaxed));
         shards.map(|shard| shard[index].load(Ordering::Relaxed)).sum()
     }
 

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use slotward_sketch::Sketch;
@@ -42,6 +43,8 @@ const LAZY_FREE_QUEUE_MAX: usize = 256;
 pub struct Keyspace {
     pub(crate) slots: Slots,
     queues: WaitQueues,
+    /// See [`Keyspace::try_lock_any_order`]. Boxed, away from the fields that every command reads.
+    pub(crate) any_order: Box<LockByte>,
     pub(crate) counters: Counters,
     pub(crate) snapshots: Snapshots,
     pub(crate) watches: Arc<Watches>,
@@ -49,6 +52,8 @@ pub struct Keyspace {
     pub(crate) field_expiry: FieldExpiry,
     pub(crate) series: SeriesIndex,
     lazy_free: Mutex<Vec<Value>>,
+    /// Whether `lazy_free` has values. Eviction checks this for each key, without locking.
+    has_lazy_free: AtomicBool,
 }
 
 impl Keyspace {
@@ -59,6 +64,7 @@ impl Keyspace {
         Keyspace {
             slots: Slots::new(databases, seed),
             queues: WaitQueues::new(),
+            any_order: Box::default(),
             counters: Counters::new(databases),
             snapshots: Snapshots::new(u32::from(databases)),
             watches: Arc::new(Watches::new()),
@@ -66,6 +72,7 @@ impl Keyspace {
             field_expiry: FieldExpiry::new(),
             series: SeriesIndex::default(),
             lazy_free: Mutex::default(),
+            has_lazy_free: AtomicBool::new(false),
         }
     }
 
@@ -256,7 +263,12 @@ impl Keyspace {
 
     /// Takes the lazy-free queue: removed large values, to be dropped off the hot path.
     pub fn take_lazy_free(&self) -> Vec<Value> {
-        std::mem::take(&mut *self.lazy_free.lock())
+        if !self.has_lazy_free.load(Ordering::Relaxed) {
+            return Vec::new();
+        }
+        let mut lazy_free = self.lazy_free.lock();
+        self.has_lazy_free.store(false, Ordering::Relaxed);
+        std::mem::take(&mut *lazy_free)
     }
 
     /// Length of the lazy-free queue.
@@ -268,6 +280,7 @@ impl Keyspace {
         let mut lazy_free = self.lazy_free.lock();
         if lazy_free.len() < LAZY_FREE_QUEUE_MAX {
             lazy_free.push(value);
+            self.has_lazy_free.store(true, Ordering::Relaxed);
         }
     }
 

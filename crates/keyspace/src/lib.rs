@@ -32,12 +32,12 @@ mod watch;
 pub use access::AccessRule;
 pub use bulk::Detached;
 pub use collections::*;
-pub use db::{Db, DefragCursor, ExpiredFields, ExpiryPolicy, SampledKey, SetExpiry};
+pub use db::{Db, DefragCursor, ExpiredFields, ExpiryPolicy, SampledKey, SavedKey, SetExpiry};
 pub use entry::SHARED_BYTES_MIN;
 pub use hash::Key;
 pub use keyspace::{DbIndex, DbSet, Keyspace};
 pub use listen::{BulkChange, DbEvent, DbEvents, Listener, Observer};
-pub use lock::{LockWait, Locked, SlotGuard};
+pub use lock::{AnyOrderGuard, LockWait, Locked, SlotGuard};
 pub use sampler::{KeyHandle, Sampler};
 pub use snapshot::{SnapshotId, SnapshotSink, WalkCursor, WalkStep};
 pub use value::{

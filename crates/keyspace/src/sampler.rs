@@ -28,6 +28,10 @@ const VISIT_KEYS_MAX: usize = 24;
 const VISIT_BUCKETS_MAX: usize = 128;
 /// The lap pauses while this many visits are interrupted.
 const INTERRUPTED_MAX: usize = 64;
+/// A plan is reused for one sample per this many eligible keys, up to [`PLAN_REUSES_MAX`]. Planning
+/// reads counters that all workers write.
+const KEYS_PER_PLAN_REUSE: u64 = 4096;
+const PLAN_REUSES_MAX: u64 = 16;
 
 /// Identifies a sampled key without copying it; see [`crate::Db::find_sampled`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,6 +63,9 @@ pub struct Sampler {
     /// The databases with eligible keys.
     dbs: Vec<DbIndex>,
     stride: u32,
+    /// The number of eligible keys at the last plan, and the samples left until the next one.
+    planned_keys: u64,
+    plan_reuses: u64,
 }
 
 impl Sampler {
@@ -76,14 +83,22 @@ impl Sampler {
         count: usize,
         mut visit: impl FnMut(KeyHandle, SampledKey<'_>),
     ) -> usize {
-        let (count, mut sampled) = (count.min(self.plan(keyspace) as usize), 0);
+        if self.plan_reuses == 0 {
+            self.planned_keys = self.plan(keyspace);
+            self.plan_reuses = (self.planned_keys / KEYS_PER_PLAN_REUSE).min(PLAN_REUSES_MAX);
+        } else {
+            self.plan_reuses -= 1;
+        }
+        let (count, mut sampled) = (count.min(self.planned_keys as usize), 0);
         let clock = AccessClock::new(keyspace.access_rule.get(), now);
         for _ in 0..count {
             sampled += self.sample_batch(keyspace, clock, &mut visit);
             if sampled >= count {
-                break;
+                return sampled;
             }
         }
+        // The planned databases may have been flushed.
+        self.plan_reuses = 0;
         sampled
     }
 

@@ -9,10 +9,12 @@ mod expiry;
 mod read;
 mod sample;
 mod slot;
+mod undo;
 mod write;
 
 pub use defrag::DefragCursor;
 pub use sample::SampledKey;
+pub use undo::SavedKey;
 
 use bytes::Bytes;
 use slotward_types::{Slot, UnixMillis};

@@ -20,7 +20,7 @@ use crate::value::{Kind, ObjectInfo, Str, Value, ValueRef, WrongType};
 impl Db<'_> {
     /// The key's stored entry, even if expired.
     #[inline]
-    fn stored_entry(&self, key: &Key<'_>) -> Option<EntryView<'_>> {
+    pub(super) fn stored_entry(&self, key: &Key<'_>) -> Option<EntryView<'_>> {
         self.table_at(self.index, key.slot)?.find(key.hash, key.bytes)
     }
 

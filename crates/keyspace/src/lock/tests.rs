@@ -1,6 +1,6 @@
 //! Tests for slot locks: fairness, cancellation and concurrency.
 
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::*;
 
@@ -13,7 +13,7 @@ impl Wake for WakeCounter {
     }
 }
 
-fn poll<'a>(wait: &mut LockWait<'a>, count: &Arc<WakeCounter>) -> Option<SlotGuard<'a>> {
+fn poll<G>(wait: &mut LockWait<'_, G>, count: &Arc<WakeCounter>) -> Option<G> {
     let waker = Waker::from(Arc::clone(count));
     match Pin::new(wait).poll(&mut Context::from_waker(&waker)) {
         Poll::Ready(guard) => Some(guard),
@@ -47,8 +47,21 @@ fn failed_try_lock_marks_the_slot_contended() {
     drop(guard);
 }
 
+/// Makes `wait` lose one race, after which the next unlock grants it the slot.
+fn lose_race<'a>(
+    keyspace: &'a Keyspace,
+    held: SlotGuard<'a>,
+    wait: &mut LockWait<'a, SlotGuard<'a>>,
+) -> SlotGuard<'a> {
+    let slot = held.slot();
+    drop(held);
+    let held = keyspace.try_lock(slot).expect("a running thread overtakes the waiter");
+    assert!(poll(wait, &Arc::default()).is_none());
+    held
+}
+
 #[test]
-fn waiters_are_served_in_fifo_order() {
+fn waiters_are_woken_in_fifo_order() {
     let keyspace = Keyspace::new(1, 0);
     let woken: Vec<Arc<WakeCounter>> = (0..3).map(|_| Arc::default()).collect();
     let held = keyspace.try_lock(slot(5)).unwrap();
@@ -59,40 +72,62 @@ fn waiters_are_served_in_fifo_order() {
     assert!(keyspace.try_lock(slot(6)).is_some(), "another slot is free");
     drop(held);
     for index in 0..3 {
-        assert!(keyspace.try_lock(slot(5)).is_none(), "try_lock does not jump the queue");
-        for later in index + 1..3 {
-            assert!(poll(&mut waits[later], &woken[later]).is_none());
+        for _ in 0..10 {
+            assert!(keyspace.try_lock(slot(5)).is_some(), "the slot is usable during a wakeup");
         }
-        assert_eq!(woken[index].0.load(Ordering::SeqCst), 1);
+        assert!(keyspace.try_lock_background(slot(5)).is_none());
+        let counts: Vec<usize> = woken.iter().map(|count| count.0.load(Ordering::SeqCst)).collect();
+        assert_eq!(counts, [0, 1, 2].map(|other| usize::from(other <= index)));
         drop(poll(&mut waits[index], &woken[index]).expect("it is this one's turn"));
     }
+    assert!(!keyspace.lock_byte(slot(5)).has_queue());
+}
+
+#[test]
+fn a_waiter_is_overtaken_only_while_it_is_patient() {
+    let keyspace = Keyspace::new(1, 0);
+    let mut held = keyspace.try_lock(slot(5)).unwrap();
+    let mut wait = keyspace.lock(slot(5));
+    wait.set_patient(true);
+    assert!(poll(&mut wait, &Arc::default()).is_none());
+    for _ in 0..3 {
+        held = lose_race(&keyspace, held, &mut wait);
+    }
+    wait.set_patient(false);
+    drop(lose_race(&keyspace, held, &mut wait));
+    assert!(keyspace.try_lock(slot(5)).is_none(), "it is granted");
+    drop(poll(&mut wait, &Arc::default()).expect("granted"));
     assert!(keyspace.try_lock(slot(5)).is_some());
 }
 
 #[test]
-fn cancelled_waiter_passes_on_its_grant() {
-    let keyspace = Keyspace::new(1, 0);
-    let count = Arc::new(WakeCounter::default());
-    let held = keyspace.try_lock(slot(5)).unwrap();
-    let mut first = keyspace.lock(slot(5));
-    let mut second = keyspace.lock(slot(5));
-    let mut third = keyspace.lock(slot(5));
-    let _unpolled = keyspace.lock(slot(5));
-    assert!(poll(&mut first, &count).is_none());
-    assert!(poll(&mut second, &count).is_none());
-    assert!(poll(&mut third, &count).is_none());
-    drop(first);
-    drop(held);
-    // The second waiter receives the grant but is dropped without polling.
-    drop(second);
-    drop(poll(&mut third, &count).expect("it is the third's turn"));
+fn cancelled_waiter_passes_on_its_wakeup_or_grant() {
+    for is_granted in [false, true] {
+        let keyspace = Keyspace::new(1, 0);
+        let count = Arc::new(WakeCounter::default());
+        let mut held = keyspace.try_lock(slot(5)).unwrap();
+        let [mut first, mut second, mut third] = [(); 3].map(|()| keyspace.lock(slot(5)));
+        let _unpolled = keyspace.lock(slot(5));
+        assert!(poll(&mut first, &Arc::default()).is_none());
+        assert!(poll(&mut second, &Arc::default()).is_none());
+        assert!(poll(&mut third, &count).is_none());
+        drop(first);
+        if is_granted {
+            held = lose_race(&keyspace, held, &mut second);
+        }
+        drop(held);
+        assert_eq!(count.0.load(Ordering::SeqCst), 0);
+        drop(second);
+        assert_eq!(count.0.load(Ordering::SeqCst), 1);
+        drop(poll(&mut third, &count).expect("it is the third's turn"));
 
-    let held = keyspace.try_lock(slot(5)).unwrap();
-    let mut only = keyspace.lock(slot(5));
-    assert!(poll(&mut only, &count).is_none());
-    drop(only);
-    drop(held);
-    assert!(keyspace.try_lock(slot(5)).is_some(), "an abandoned queue leaves the slot free");
+        let held = keyspace.try_lock(slot(5)).unwrap();
+        let mut only = keyspace.lock(slot(5));
+        assert!(poll(&mut only, &count).is_none());
+        drop(only);
+        drop(held);
+        assert!(keyspace.try_lock_background(slot(5)).is_some(), "the queue is gone");
+    }
 }
 
 #[test]
@@ -102,7 +137,7 @@ fn a_granted_slot_can_be_borrowed_under_the_barrier() {
     let held = keyspace.try_lock(slot(5)).unwrap();
     let mut wait = keyspace.lock(slot(5));
     assert!(poll(&mut wait, &count).is_none());
-    drop(held);
+    drop(lose_race(&keyspace, held, &mut wait));
     drop(keyspace.borrow_slot(slot(5)));
     let borrowed = keyspace.try_borrow_slot(slot(5)).expect("the grant is unclaimed");
     assert!(keyspace.try_borrow_slot(slot(5)).is_none(), "it is held");
@@ -111,6 +146,21 @@ fn a_granted_slot_can_be_borrowed_under_the_barrier() {
     drop(poll(&mut wait, &count).expect("granted"));
     drop(keyspace.borrow_slot(slot(5)));
     assert!(keyspace.try_lock(slot(5)).is_some());
+}
+
+#[test]
+fn one_operation_at_a_time_locks_in_any_order() {
+    let keyspace = Keyspace::new(1, 0);
+    let count = Arc::new(WakeCounter::default());
+    let turn = keyspace.try_lock_any_order().unwrap();
+    assert!(keyspace.try_lock_any_order().is_none());
+    assert!(keyspace.try_lock(Slot::ZERO).is_some(), "it is no slot's lock");
+    let mut wait = keyspace.lock_any_order();
+    assert!(poll(&mut wait, &count).is_none());
+    drop(turn);
+    assert_eq!(count.0.load(Ordering::SeqCst), 1);
+    drop(poll(&mut wait, &count).expect("the turn is free"));
+    assert!(keyspace.try_lock_any_order().is_some());
 }
 
 #[test]
@@ -156,10 +206,7 @@ fn all_lock_methods_are_mutually_exclusive() {
                     // Some threads cancel a wait first; all acquire the lock afterwards.
                     if (round + thread) % 3 == 0 {
                         let mut wait = keyspace.lock(slot(5));
-                        if let Some(_guard) = poll(&mut wait, &count) {
-                            visit();
-                        }
-                        if let Some(_guard) = poll_granted(&mut wait, &count) {
+                        if let Some(_guard) = (0..3).find_map(|_| poll(&mut wait, &count)) {
                             visit();
                         }
                     }
@@ -175,9 +222,4 @@ fn all_lock_methods_are_mutually_exclusive() {
     });
     assert!(total.load(Ordering::Relaxed) >= 4 * rounds);
     assert!(keyspace.try_lock(slot(5)).is_some());
-}
-
-/// Polls only if the future is still queued: a completed future must not be polled.
-fn poll_granted<'a>(wait: &mut LockWait<'a>, count: &Arc<WakeCounter>) -> Option<SlotGuard<'a>> {
-    wait.waiter.is_some().then(|| poll(wait, count)).flatten()
 }

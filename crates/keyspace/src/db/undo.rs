@@ -1,0 +1,53 @@
+//! Copies of keys, from which an abandoned operation restores them.
+
+use slotward_types::UnixMillis;
+
+use super::Db;
+use crate::hash::Key;
+use crate::value::{Value, ValueRef};
+
+/// A key's stored state, including any expired data.
+pub struct SavedKey {
+    /// `None` if the key did not exist.
+    value: Option<Value>,
+    expires_at: Option<UnixMillis>,
+    has_encoding_override: bool,
+}
+
+impl Db<'_> {
+    /// Whether even a read may change the key, because it or one of its members has expired.
+    pub fn has_expired_data(&self, key: &Key<'_>) -> bool {
+        self.stored_entry(key).is_some_and(|entry| {
+            entry.is_expired(self.now) || entry.field_expiry().is_some_and(|at| self.now > at)
+        })
+    }
+
+    /// Copies the key's state. Returns `None` if its value is larger than `bytes_max`, or is a time
+    /// series, which other keys may refer to.
+    pub fn save(&self, key: &Key<'_>, bytes_max: usize) -> Option<SavedKey> {
+        let Some(entry) = self.stored_entry(key) else {
+            return Some(SavedKey { value: None, expires_at: None, has_encoding_override: false });
+        };
+        let value = entry.value();
+        let is_copyable =
+            !matches!(value, ValueRef::Series(_)) && value.content_bytes() <= bytes_max;
+        is_copyable.then(|| SavedKey {
+            value: Some(value.to_value()),
+            expires_at: entry.expires_at(),
+            has_encoding_override: entry.has_encoding_override(),
+        })
+    }
+
+    /// Returns the key to a saved state. Use [`super::ExpiryPolicy::Ignore`], so that expired data
+    /// are restored as they were.
+    pub fn restore(&mut self, key: &Key<'_>, saved: SavedKey) {
+        let Some(value) = saved.value else {
+            self.remove(key);
+            return;
+        };
+        self.insert(key, value, saved.expires_at);
+        if saved.has_encoding_override {
+            self.set_encoding_override(key);
+        }
+    }
+}
