@@ -23,7 +23,7 @@ use crate::search;
 use crate::{
     VERSION, cluster::control, connections::worker, execution::defrag, execution::expiry, http,
     persistence::aof, persistence::loading, persistence::saves, platform::clock,
-    platform::descriptors, platform::memory, replication, services::acl, timers,
+    platform::descriptors, platform::memory, platform::threads, replication, services::acl, timers,
 };
 
 /// The time at startup during which connections wait in the backlog instead of getting `LOADING`.
@@ -200,11 +200,10 @@ fn log_startup(node: &Node) {
 /// wakeups) for the same throughput. The remaining cores go to kernel networking, snapshots and the
 /// control plane.
 fn worker_count(settings: &Settings) -> usize {
+    // Read in any case, before threads are pinned to fewer cores.
+    let cores = threads::cores();
     match settings.io_threads {
-        0 => {
-            let cores = std::thread::available_parallelism().map_or(1, usize::from);
-            (cores * 3 / 4).max(1)
-        }
+        0 => (cores * 3 / 4).max(1),
         count => count as usize,
     }
 }

@@ -23,6 +23,16 @@ impl TlsSocket {
         TlsSocket { socket, session: RefCell::new(session) }
     }
 
+    /// Returns the socket and the session, which stays open.
+    #[allow(unsafe_code)]
+    pub fn into_parts(self) -> (TcpStream, Session) {
+        let this = std::mem::ManuallyDrop::new(self);
+        let TlsSocket { socket, session } = &*this;
+        // SAFETY: each field is moved out once, and `this` is never dropped.
+        let (socket, session) = unsafe { (std::ptr::read(socket), std::ptr::read(session)) };
+        (socket, session.into_inner())
+    }
+
     /// The underlying socket.
     pub fn socket(&self) -> &TcpStream {
         &self.socket

@@ -1,6 +1,6 @@
 //! The TLS port.
 //!
-//! Handshakes run on a dedicated thread: each costs about a thousand commands, and a burst must not
+//! Handshakes run on dedicated threads: each costs about a thousand commands, and a burst must not
 //! stall established clients. A worker gets the connection after the handshake. If that fails or
 //! times out, the connection is closed.
 
@@ -13,6 +13,7 @@ use slotward_config::{Config, Settings};
 use slotward_system::{SpareDescriptor, set_keepalive};
 use slotward_tls::{Handshakes, Session, is_tls_setting};
 use socket2::SockRef;
+use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
@@ -20,11 +21,14 @@ use crate::connections::listen;
 use crate::node::Node;
 use crate::platform::clock;
 use crate::platform::stream::AcceptedSocket;
+use crate::platform::threads;
 use crate::services::proxy::Endpoint;
 use crate::services::tls::AcceptRuntime;
 
 /// Timeout for the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of handshake threads. Each takes a few of the reserved file descriptors.
+const THREADS_MAX: usize = 12;
 
 /// Applies changed TLS settings: reloads the files and rebinds the port.
 ///
@@ -85,7 +89,7 @@ pub(crate) fn abort_accept_loops(loops: &[AbortHandle]) {
 /// Starts accept loops for these listeners, in addition to the existing ones.
 ///
 /// # Errors
-/// When the thread cannot be started.
+/// When a thread cannot be started.
 pub(crate) fn serve(node: &Arc<Node>, listeners: Vec<TcpListener>) -> anyhow::Result<()> {
     listeners.into_iter().try_for_each(|listener| spawn_accept_loop(node, listener, None).map(drop))
 }
@@ -99,23 +103,32 @@ pub(super) fn spawn_accept_loop(
     let mut accept_runtime = node.security.accept_runtime.lock();
     let accept_runtime = match &mut *accept_runtime {
         Some(accept_runtime) => accept_runtime,
-        none => none.insert(AcceptRuntime {
-            handle: listen::start_thread(node, "handshakes")?,
-            accept_loops: Vec::new(),
-        }),
+        none => {
+            let count = node.worker_count().clamp(1, threads::cores().min(THREADS_MAX));
+            let start = |_| listen::start_thread(node, "handshakes");
+            let handles = (0..count).map(start).collect::<anyhow::Result<_>>()?;
+            none.insert(AcceptRuntime { handles, accept_loops: Vec::new() })
+        }
     };
-    let _guard = accept_runtime.handle.enter();
+    let handles = &accept_runtime.handles;
+    let _guard = handles[0].enter();
     let listener = tokio::net::TcpListener::from_std(listener)?;
-    let task = accept_runtime.handle.spawn(accept(node.clone(), listener, endpoint));
+    let task = handles[0].spawn(accept(node.clone(), listener, endpoint, handles.clone()));
     if endpoint.is_none() {
         accept_runtime.accept_loops.push(task.abort_handle());
     }
     Ok(task.abort_handle())
 }
 
-async fn accept(node: Arc<Node>, listener: tokio::net::TcpListener, endpoint: Option<Endpoint>) {
+/// Accepts connections, and assigns their handshakes to the threads in turn.
+async fn accept(
+    node: Arc<Node>,
+    listener: tokio::net::TcpListener,
+    endpoint: Option<Endpoint>,
+    threads: Vec<Handle>,
+) {
     let (mut handshakes, mut spare) = (Handshakes::default(), SpareDescriptor::default());
-    loop {
+    for thread in threads.iter().cycle() {
         handshakes.wait_for_capacity().await;
         let accepted = match listener.accept().await {
             Ok((stream, peer)) => stream.into_std().map(|stream| (stream, peer)),
@@ -146,7 +159,7 @@ async fn accept(node: Arc<Node>, listener: tokio::net::TcpListener, endpoint: Op
             continue;
         }
         let node = node.clone();
-        let handshake_task = tokio::spawn(async move {
+        let handshake_task = thread.spawn(async move {
             match handshake(&node, stream, peer).await {
                 Ok(accepted) => listen::dispatch(&node, accepted, endpoint),
                 Err(error) => node.security.failures.record(peer, &error),

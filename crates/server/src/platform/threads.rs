@@ -1,5 +1,6 @@
 //! Thread scheduling: CPU affinity, priority and yielding.
 
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
@@ -7,6 +8,12 @@ use rustix::thread::{CpuSet, sched_setaffinity};
 use slotward_config::CpuList;
 use slotward_keyspace::WalkStep;
 use slotward_system::may_schedule;
+
+/// The number of cores that the process could use at startup.
+pub(crate) fn cores() -> usize {
+    static CORES: OnceLock<usize> = OnceLock::new();
+    *CORES.get_or_init(|| std::thread::available_parallelism().map_or(1, usize::from))
+}
 
 /// Pins this thread, and threads it spawns, to the given CPUs. An empty list does nothing.
 pub(crate) fn pin_to_cpus(cpus: &CpuList) {

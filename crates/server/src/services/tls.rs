@@ -24,7 +24,7 @@ const LOG_INTERVAL_MS: u64 = 10_000;
 pub(crate) struct Security {
     /// The active TLS configuration.
     pub(crate) tls: Arc<Tls>,
-    /// The handshake thread, once started, and its accept loops.
+    /// The handshake threads, once started, and their accept loops.
     pub(crate) accept_runtime: Mutex<Option<AcceptRuntime>>,
     pub(crate) failures: HandshakeFailures,
     reloader: Mutex<Reloader>,
@@ -33,10 +33,10 @@ pub(crate) struct Security {
     pub(crate) keys_version: AtomicU64,
 }
 
-/// The runtime that performs TLS handshakes.
+/// The runtimes that perform TLS handshakes. The first also accepts the connections.
 #[derive(Debug)]
 pub(crate) struct AcceptRuntime {
-    pub(crate) handle: Handle,
+    pub(crate) handles: Vec<Handle>,
     pub(crate) accept_loops: Vec<AbortHandle>,
 }
 
