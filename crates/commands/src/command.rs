@@ -272,8 +272,7 @@ impl Flags {
     pub const MAY_REPLICATE: Flags = Flags(1 << 26);
     /// Touches keys that its arguments do not name. Has no name on the wire.
     pub const TOUCHES_ARBITRARY_KEYS: Flags = Flags(1 << 27);
-    /// O(1) with its minimum arguments, although Redis does not mark it `FAST`. Has no name on the
-    /// wire.
+    /// O(1) per argument, although Redis does not mark it `FAST`. Has no name on the wire.
     pub const USUALLY_FAST: Flags = Flags(1 << 28);
     /// Runs a transaction's queued commands (`EXEC`). Has no name on the wire.
     pub const RUNS_QUEUE: Flags = Flags(1 << 29);

@@ -22,7 +22,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "del",
         arity: Arity::AtLeast(2),
-        flags: Flags::WRITE,
+        flags: Flags::WRITE.union(Flags::USUALLY_FAST),
         keys: &[KeySpec::from(1, Access::REMOVE)],
         args: KEYS_ARG,
         since: "1.0.0",

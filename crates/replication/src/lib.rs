@@ -18,6 +18,7 @@ mod log;
 mod payload;
 mod peer;
 mod reader;
+mod sequence;
 mod stream;
 
 pub use batch::{Batch, Target};
@@ -26,11 +27,12 @@ pub use frames::FrameReader;
 pub use freshness::Freshness;
 pub use handshake::{Handshake, HandshakeError, HandshakeParams, Member, SyncGrant};
 pub use history::{History, Resume};
-pub use log::{Frame, Log, LogStatus, Retention, StreamPoint};
+pub use log::{Boundary, Frame, Log, LogStatus, Retention, StreamPoint};
 pub use payload::{
     BadFrame, Framing, LinkDecoder, LinkEvent, Payload, PayloadProgress, STREAM_FRAME_HEADER_BYTES,
     begin_stream_frame, end_stream_frame, push_ack_request_frame, push_stamp_frame,
 };
 pub use peer::{Peer, RdbFilter, Replconf, parse_psync};
 pub use reader::{LogReader, ReaderLost};
+pub use sequence::Sequence;
 pub use stream::{SLOT_MOVE_MARK, StreamError, StreamLimits, StreamParser, Unit, Units};

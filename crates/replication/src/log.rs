@@ -4,19 +4,22 @@
 //! only once per block: the end of the log is published atomically after the bytes are stored.
 
 use std::collections::VecDeque;
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::task::Waker;
 
 use parking_lot::Mutex;
-use slotward_types::{ReplId, ReplOffset, Slot};
+use slotward_types::{ReplId, ReplOffset};
 
 use crate::batch::{Batch, Target};
 use crate::block::{BLOCK_BYTES, Block};
 use crate::history::{History, Resume};
 use crate::reader::{LogReader, ReaderState};
+use crate::sequence::Sequence;
+
+/// Minimum distance between recorded [`Boundary`] points.
+const BOUNDARY_BYTES: u64 = 256 << 10;
 
 /// Retention limits of the log.
 #[derive(Debug, Clone, Copy)]
@@ -74,6 +77,23 @@ pub struct StreamPoint {
     pub db: Option<u16>,
 }
 
+/// An offset between two commands or transactions, from which the log can be parsed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Boundary {
+    /// The offset.
+    pub offset: ReplOffset,
+    /// The selected database; 0 if a `SELECT` comes next.
+    pub db: u16,
+}
+
+/// What the blocks hold. Written once per block, so it is cheap to read from any thread.
+#[derive(Default)]
+#[repr(align(128))]
+struct Extent {
+    first_offset: AtomicU64,
+    blocks: AtomicUsize,
+}
+
 /// The log of a node's effects.
 ///
 /// Inactive until the first replica attaches or the node is managed. An inactive log records
@@ -83,6 +103,7 @@ pub struct Log {
     /// Offset after the last byte that readers may read.
     end: AtomicU64,
     state: Mutex<State>,
+    extent: Arc<Extent>,
     waiters: WaitingReaders,
 }
 
@@ -104,11 +125,16 @@ pub(crate) struct State {
     control_ranges: VecDeque<(u64, u64)>,
     /// The latest range without data changes, including its `SELECT`.
     idle_range: (u64, u64),
+    boundaries: VecDeque<Boundary>,
+    /// The offset from which the next boundary is recorded.
+    next_boundary: u64,
+    extent: Arc<Extent>,
 }
 
 impl Log {
     /// Creates an inactive log with replication ID `id`.
     pub fn new(id: ReplId, retention: Retention) -> Log {
+        let extent = Arc::<Extent>::default();
         Log {
             active: AtomicBool::new(false),
             end: AtomicU64::new(0),
@@ -124,7 +150,11 @@ impl Log {
                 frame_readers: 0,
                 control_ranges: VecDeque::new(),
                 idle_range: (0, 0),
+                boundaries: VecDeque::new(),
+                next_boundary: 0,
+                extent: Arc::clone(&extent),
             }),
+            extent,
             waiters: WaitingReaders::default(),
         }
     }
@@ -166,7 +196,7 @@ impl Log {
         }
         let mut state = self.state.lock();
         state.store_transaction(batch);
-        self.publish(&state)
+        self.publish(&mut state)
     }
 
     /// [`Log::append`] for a single command that is already encoded.
@@ -179,34 +209,29 @@ impl Log {
         let start = state.end;
         state.store(bytes);
         state.record_frame(start, db, target);
-        self.publish(&state)
+        self.publish(&mut state)
     }
 
-    /// Appends encoded commands, each as its own batch. `commands` gives the slot of each and its
-    /// range in `input`.
-    pub fn append_each(
-        &self,
-        db: u16,
-        input: &[u8],
-        commands: &[(Slot, Range<usize>)],
-    ) -> ReplOffset {
+    /// Appends each command as its own batch. Call it under the locks of all their slots.
+    pub fn append_each(&self, commands: &Sequence) -> ReplOffset {
         if !self.is_active() {
             return self.end();
         }
         let mut state = self.state.lock();
-        state.select(db);
-        let mut start = state.end;
-        for contiguous in commands.chunk_by(|(_, prev), (_, next)| prev.end == next.start) {
-            state.store(&input[contiguous[0].1.start..contiguous[contiguous.len() - 1].1.end]);
-        }
-        if state.frame_readers > 0 {
-            for (slot, range) in commands {
-                let (target, bytes) = (Target::Slot(*slot), range.len() as u64);
+        for (entries, bytes) in commands.by_db() {
+            state.select(entries[0].db);
+            let mut start = state.end;
+            state.store(bytes);
+            if state.frame_readers == 0 {
+                continue;
+            }
+            for entry in entries {
+                let (db, target, bytes) = (entry.db, Target::Slot(entry.slot), entry.len as u64);
                 state.frames.push_back(Frame { start: ReplOffset(start), bytes, db, target });
                 start += bytes;
             }
         }
-        self.publish(&state)
+        self.publish(&mut state)
     }
 
     /// Appends the master's bytes verbatim; `db` is the database selected after them. Returns the
@@ -217,7 +242,7 @@ impl Log {
         state.store(bytes);
         state.db = Some(db);
         state.record_frame(start, db, target);
-        self.publish(&state)
+        self.publish(&mut state)
     }
 
     /// Appends a control command for replicas (`PING`, `REPLCONF GETACK`).
@@ -232,7 +257,7 @@ impl Log {
             state.store_control(bytes, db);
         }
         state.mark_idle_since(before);
-        self.publish(&state)
+        self.publish(&mut state)
     }
 
     /// Appends a control command from the master verbatim.
@@ -242,7 +267,7 @@ impl Log {
         state.store_control(bytes, db);
         state.db = Some(db);
         state.mark_idle_since(before);
-        self.publish(&state)
+        self.publish(&mut state)
     }
 
     /// Appends to `out` the ranges of control commands between two offsets. The AOF omits them.
@@ -263,7 +288,20 @@ impl Log {
         );
     }
 
-    fn publish(&self, state: &State) -> ReplOffset {
+    /// At most `max` boundaries after `from`, ascending. The end of the log is the last boundary.
+    pub fn boundaries(&self, from: ReplOffset, max: usize) -> Vec<Boundary> {
+        let state = self.state.lock();
+        let index = state.boundaries.partition_point(|boundary| boundary.offset <= from);
+        let end = state.boundary_at_end();
+        let inner = state.boundaries.range(index..).filter(|inner| inner.offset < end.offset);
+        inner.copied().chain([end]).take(max).collect()
+    }
+
+    fn publish(&self, state: &mut State) -> ReplOffset {
+        if state.end >= state.next_boundary {
+            state.boundaries.push_back(state.boundary_at_end());
+            state.next_boundary = state.end + BOUNDARY_BYTES;
+        }
         self.end.store(state.end, Release);
         ReplOffset(state.end)
     }
@@ -299,6 +337,13 @@ impl Log {
         }
     }
 
+    /// The memory held by the blocks, and the number of bytes retained. Takes no lock, so the two
+    /// may differ by a block.
+    pub fn memory_and_retained_bytes(&self) -> (u64, u64) {
+        let memory = self.extent.blocks.load(Relaxed) * Block::MEMORY_BYTES;
+        (memory as u64, self.end().0.saturating_sub(self.extent.first_offset.load(Relaxed)))
+    }
+
     /// Sets the retention limits, effective from the next block.
     pub fn set_retention(&self, retention: Retention) {
         self.state.lock().retention = retention;
@@ -332,8 +377,9 @@ impl Log {
         state.end = offset.0;
         state.first_offset = offset.0;
         state.idle_range = (offset.0, offset.0);
+        state.publish_extent();
         self.active.store(true, Release);
-        self.publish(&state);
+        self.publish(&mut state);
     }
 
     // --- readers
@@ -384,6 +430,11 @@ impl Log {
         ReplOffset(state.end)
     }
 
+    /// Whether a frame reader is registered.
+    pub fn has_frame_readers(&self) -> bool {
+        self.state.lock().frame_readers > 0
+    }
+
     /// The database selected at the end of the log, if any.
     pub fn db(&self) -> Option<u16> {
         self.state.lock().db
@@ -415,19 +466,32 @@ impl Log {
 
     /// Frees the blocks that are no longer needed, without waiting for the next append.
     pub fn trim(&self) {
-        let mut state = self.state.lock();
-        while state.pop_unneeded_block().is_some() {}
+        self.state.lock().trim();
     }
 
     pub(crate) fn detach(&self, shared: &Arc<ReaderState>) {
         let mut state = self.state.lock();
         state.readers.retain(|other| !Arc::ptr_eq(other, shared));
         // Free the blocks retained only for this reader.
-        while state.pop_unneeded_block().is_some() {}
+        state.trim();
     }
 }
 
 impl State {
+    fn boundary_at_end(&self) -> Boundary {
+        Boundary { offset: ReplOffset(self.end), db: self.db.unwrap_or(0) }
+    }
+
+    fn publish_extent(&self) {
+        self.extent.first_offset.store(self.first_offset, Relaxed);
+        self.extent.blocks.store(self.blocks.len(), Relaxed);
+    }
+
+    fn trim(&mut self) {
+        while self.pop_unneeded_block().is_some() {}
+        self.publish_extent();
+    }
+
     fn mark_end(&mut self, is_master: bool) -> StreamPoint {
         if is_master {
             self.db = None;
@@ -497,6 +561,7 @@ impl State {
             if self.blocks.back().is_none_or(|block| block.end() == self.end) {
                 let block = self.next_block();
                 self.blocks.push_back(block);
+                self.publish_extent();
             }
             let block = self.blocks.back().expect("the log has a block with free space");
             let at = (self.end - block.start) as usize;
@@ -555,6 +620,9 @@ impl State {
         while self.control_ranges.front().is_some_and(|(_, end)| *end <= oldest_end) {
             self.control_ranges.pop_front();
         }
+        while self.boundaries.front().is_some_and(|boundary| boundary.offset.0 < oldest_end) {
+            self.boundaries.pop_front();
+        }
         self.blocks.pop_front()
     }
 
@@ -565,7 +633,10 @@ impl State {
         self.blocks.clear();
         self.frames.clear();
         self.control_ranges.clear();
+        self.boundaries.clear();
+        self.next_boundary = 0;
         self.first_offset = self.end;
+        self.publish_extent();
     }
 }
 
@@ -608,313 +679,4 @@ impl WaitingReaders {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use slotward_types::Slot;
-
-    fn id(byte: u8) -> ReplId {
-        ReplId::from_bytes([byte; 20])
-    }
-
-    fn log(backlog_bytes: u64, reader_lag_bytes_max: u64) -> Arc<Log> {
-        let retention =
-            Retention { backlog_bytes, reader_lag_bytes_max: Some(reader_lag_bytes_max) };
-        let log = Arc::new(Log::new(id(1), retention));
-        log.activate(id(2));
-        log
-    }
-
-    fn batch(commands: &[(u16, &str)]) -> Batch {
-        let mut batch = Batch::new();
-        for (db, text) in commands {
-            let words: Vec<&[u8]> = text.split(' ').map(str::as_bytes).collect();
-            batch.command(*db, Target::Slot(Slot::ZERO), words);
-        }
-        batch
-    }
-
-    fn text(reader: &mut LogReader) -> String {
-        let mut out = Vec::new();
-        reader.read(usize::MAX, &mut out).unwrap();
-        let mut words = Vec::new();
-        for line in String::from_utf8(out).unwrap().split("\r\n") {
-            match line.bytes().next() {
-                Some(b'*') => words.push("|"),
-                Some(b'$') | None => {}
-                // Leaked by a test, once.
-                Some(_) => words.push(String::leak(line.to_owned())),
-            }
-        }
-        words.join(" ")
-    }
-
-    #[test]
-    fn pings_are_not_counted_as_written() {
-        let log = log(1 << 20, 1 << 20);
-        let written = log.append(&batch(&[(0, "SET a 1")]));
-        // A snapshot begins here: the next command selects its database again.
-        log.mark_end(true);
-        for _ in 0..2 {
-            log.append_control(&batch(&[(0, "PING")]));
-            assert_eq!(log.last_write_offset(), written);
-        }
-        assert!(log.end() > written);
-        let next = log.append(&batch(&[(0, "SET a 2")]));
-        assert_eq!(log.last_write_offset(), next);
-        log.restart(id(3), ReplOffset(500), None);
-        assert_eq!(log.last_write_offset(), ReplOffset(500));
-    }
-
-    #[test]
-    fn append_adds_select_multi_and_exec() {
-        let log = log(1 << 20, 1 << 20);
-        let (mut reader, point) = log.attach_at_end(true);
-        assert_eq!((point.id, point.offset), (id(2), ReplOffset(0)));
-        for (why, commands, want) in [
-            ("the first selects", vec![(0, "SET a 1")], "| SELECT 0 | SET a 1"),
-            ("the same database again", vec![(0, "SET a 2")], "| SET a 2"),
-            ("another database", vec![(3, "SET a 3")], "| SELECT 3 | SET a 3"),
-            (
-                "several are one",
-                vec![(3, "DEL a"), (3, "SET b 1")],
-                "| MULTI | DEL a | SET b 1 | EXEC",
-            ),
-            (
-                "and may be of several databases",
-                vec![(3, "DEL a"), (1, "SET a 1")],
-                "| MULTI | DEL a | SELECT 1 | SET a 1 | EXEC",
-            ),
-            ("which is where the stream stays", vec![(1, "DEL a")], "| DEL a"),
-            (
-                "the first is selected inside, as Redis does",
-                vec![(2, "DEL a"), (2, "SET b 1")],
-                "| MULTI | SELECT 2 | DEL a | SET b 1 | EXEC",
-            ),
-            ("empty input appends nothing", vec![], ""),
-        ] {
-            let end = log.append(&batch(&commands));
-            assert_eq!(text(&mut reader), want, "{why}");
-            assert_eq!(reader.position(), end, "{why}");
-        }
-    }
-
-    #[test]
-    fn full_sync_forces_a_select() {
-        let log = log(1 << 20, 1 << 20);
-        log.append(&batch(&[(5, "SET a 1")]));
-        let (mut reader, point) = log.attach_at_end(true);
-        assert_eq!(point.db, None);
-        log.append(&batch(&[(5, "SET a 2")]));
-        assert_eq!(text(&mut reader), "| SELECT 5 | SET a 2");
-        let (_, point) = log.attach_at_end(false);
-        assert_eq!(point.db, Some(5), "a replica adds no SELECT to its stream");
-    }
-
-    #[test]
-    fn inactive_log_records_nothing() {
-        let log = Arc::new(Log::new(id(1), Retention::default()));
-        assert!(!log.is_active());
-        assert_eq!(log.append(&batch(&[(0, "SET a 1")])), ReplOffset(0));
-        assert!(log.attach(log.resume_position()).is_none(), "what it missed has no name");
-        log.activate(id(2));
-        assert_eq!(log.status().history.id(), id(2));
-        assert!(log.append(&batch(&[(0, "SET a 1")])) > ReplOffset(0));
-        log.activate(id(3));
-        assert_eq!(log.status().history.id(), id(2), "an active log keeps its name");
-    }
-
-    #[test]
-    fn resume_needs_matching_history_and_backlog() {
-        let log = log(100_000, 1 << 20);
-        let value = "x".repeat(1000);
-        for _ in 0..500 {
-            log.append(&batch(&[(0, &format!("SET a {value}"))]));
-        }
-        let status = log.status();
-        assert!(status.first_offset.0 > 0, "the oldest went");
-        assert!(status.end.0 - status.first_offset.0 >= 100_000, "a whole backlog stayed");
-        for (why, id, next, want) in [
-            // Check this first: blocks beyond the backlog are freed when a reader detaches.
-            ("the oldest byte that is there", id(2), status.first_offset.0, true),
-            ("missed nothing", id(2), status.end.0, true),
-            ("a byte that is gone", id(2), status.first_offset.0 - 1, false),
-            ("ahead of the master", id(2), status.end.0 + 1, false),
-            ("another history", id(9), status.end.0, false),
-        ] {
-            let from = Resume { id, next: ReplOffset(next) };
-            assert_eq!(log.attach(from).is_some(), want, "{why}");
-        }
-    }
-
-    #[test]
-    fn unread_bytes_are_retained_up_to_the_lag_limit() {
-        let log = log(100_000, 1_000_000);
-        let (mut reader, _) = log.attach_at_end(true);
-        let command = format!("SET a {}", "x".repeat(9000));
-        for _ in 0..50 {
-            log.append(&batch(&[(0, &command)]));
-        }
-        let mut out = Vec::new();
-        assert_eq!(reader.read(1000, &mut out), Ok(1000), "far behind the backlog, still served");
-        for _ in 0..100 {
-            log.append(&batch(&[(0, &command)]));
-        }
-        assert!(reader.is_lost(), "beyond the limit the reader is dropped");
-        assert_eq!(reader.read(1000, &mut out), Err(crate::reader::ReaderLost));
-        let status = log.status();
-        assert!(status.memory_bytes < 300_000, "and its bytes with it: {}", status.memory_bytes);
-    }
-
-    #[test]
-    fn slices_outlive_the_retention_of_their_blocks() {
-        let log = log(1, 1 << 30);
-        let (mut reader, _) = log.attach_at_end(true);
-        let mut slices = Vec::new();
-        for letter in 'a'..='z' {
-            log.append_verbatim(&[letter as u8; 40_000], 0, Target::Barrier);
-            assert_eq!(reader.read_slices(usize::MAX, |slice| slices.push(slice)), Ok(40_000));
-        }
-        assert!(log.status().memory_bytes > 1_000_000);
-        reader.release();
-        log.trim();
-        assert!(log.status().memory_bytes < 200_000);
-        log.restart(id(7), ReplOffset(0), None);
-        log.append_verbatim(&[0; 200_000], 0, Target::Barrier);
-        let bytes = slices.iter().flat_map(|slice| slice.iter().copied());
-        assert!(bytes.eq((b'a'..=b'z').flat_map(|letter| [letter; 40_000])));
-    }
-
-    #[test]
-    fn restart_drops_readers() {
-        let log = log(1 << 20, 1 << 20);
-        log.append(&batch(&[(0, "SET a 1")]));
-        let (mut reader, _) = log.attach_at_end(true);
-        log.restart(id(7), ReplOffset(5000), Some(2));
-        log.append_verbatim(b"*1\r\n$4\r\nPING\r\n", 2, Target::Barrier);
-        assert!(reader.read(100, &mut Vec::new()).is_err());
-        let mut next = log.attach(Resume { id: id(7), next: ReplOffset(5000) }).unwrap();
-        assert_eq!(text(&mut next), "| PING");
-    }
-
-    #[test]
-    fn replicas_resume_with_the_old_id_after_promotion() {
-        let log = log(1 << 20, 1 << 20);
-        let end = log.append(&batch(&[(0, "SET a 1")]));
-        log.promote(id(3));
-        let mut other = log.attach(Resume { id: id(2), next: end }).unwrap();
-        log.append(&batch(&[(0, "SET a 2")]));
-        assert_eq!(text(&mut other), "| SELECT 0 | SET a 2", "a promotion emits SELECT again");
-        let beyond = Resume { id: id(2), next: ReplOffset(end.0 + 1) };
-        assert!(log.attach(beyond).is_none(), "the old master kept writing: the histories diverge");
-    }
-
-    #[test]
-    fn frames_record_offsets_and_targets() {
-        let log = log(1 << 20, 1 << 20);
-        log.append(&batch(&[(0, "SET a 1")]));
-        let from = log.record_frames(true);
-        log.append(&batch(&[(0, "SET a 1")]));
-        let mut wide = Batch::new();
-        wide.command(1, Target::Barrier, [&b"FLUSHDB"[..]]);
-        let end = log.append(&wide);
-        let mut frames = Vec::new();
-        log.frames(from, 10, &mut frames);
-        let targets: Vec<_> = frames.iter().map(|f| (f.db, f.target)).collect();
-        assert_eq!(targets, [(0, Target::Slot(Slot::ZERO)), (1, Target::Barrier)]);
-        assert_eq!(frames[0].start, from);
-        assert_eq!(frames[1].start.0 + frames[1].bytes, end.0);
-    }
-
-    #[test]
-    fn append_each_records_one_frame_per_command() {
-        let (contiguous, one_by_one) = (log(1 << 20, 1 << 20), log(1 << 20, 1 << 20));
-        let slots = [3, 9, 3].map(|number| Slot::new(number).unwrap());
-        let commands =
-            ["*2\r\n$4\r\nINCR\r\n$1\r\na\r\n", "*1\r\n$1\r\nb\r\n", "*1\r\n$2\r\ncd\r\n"];
-        let found = [&contiguous, &one_by_one].map(|log| {
-            let (mut reader, _) = log.attach_at_end(true);
-            let from = log.record_frames(true);
-            let pairs = slots.iter().zip(&commands);
-            if Arc::ptr_eq(log, &contiguous) {
-                // A command that changes nothing lies between the last two.
-                let input =
-                    [commands[0], commands[1], "*1\r\n$4\r\nPING\r\n", commands[2]].concat();
-                let range = |command: &str| {
-                    let start = input.find(command).expect("the input contains the command");
-                    start..start + command.len()
-                };
-                let places: Vec<_> = pairs.map(|(s, c)| (*s, range(c))).collect();
-                log.append_each(4, input.as_bytes(), &places);
-            } else {
-                pairs.for_each(|(slot, command)| {
-                    log.append_one(4, Target::Slot(*slot), command.as_bytes());
-                });
-            }
-            let mut frames = Vec::new();
-            log.frames(from, 10, &mut frames);
-            (text(&mut reader), frames)
-        });
-        assert_eq!(found[0].1.len(), 3);
-        assert_eq!(found[0], found[1]);
-    }
-
-    #[test]
-    fn readers_copy_while_writers_append() {
-        const WRITERS: usize = 3;
-        const COMMANDS: usize = 3000;
-        let log = log(1 << 20, 1 << 30);
-        let (mut reader, _) = log.attach_at_end(true);
-        std::thread::scope(|scope| {
-            for writer in 0..WRITERS {
-                let log = &log;
-                scope.spawn(move || {
-                    for count in 0..COMMANDS {
-                        log.append(&batch(&[(0, &format!("SET {writer} {count}"))]));
-                    }
-                });
-            }
-            let limits =
-                crate::StreamLimits { unit_bytes_max: 1 << 20, databases: 16, annotated: false };
-            let mut parser = crate::StreamParser::new(ReplOffset(0), 0, limits);
-            let mut next = [0; WRITERS];
-            while next.iter().sum::<usize>() < WRITERS * COMMANDS {
-                let mut out = Vec::new();
-                reader.read(10_000, &mut out).unwrap();
-                parser.feed(&out);
-                while let Some(unit) = parser.next_unit().unwrap() {
-                    for (_, args) in unit.commands() {
-                        let number = |index: usize| -> usize {
-                            std::str::from_utf8(&args[index]).unwrap().parse().unwrap()
-                        };
-                        assert_eq!(number(2), next[number(1)], "each writer's order is kept");
-                        next[number(1)] += 1;
-                    }
-                }
-                std::thread::yield_now();
-            }
-        });
-    }
-
-    #[test]
-    fn waiting_reader_is_woken_by_new_data() {
-        struct Flag(AtomicUsize);
-        impl std::task::Wake for Flag {
-            fn wake(self: Arc<Self>) {
-                self.0.fetch_add(1, SeqCst);
-            }
-        }
-        let log = log(1 << 20, 1 << 20);
-        let (reader, _) = log.attach_at_end(true);
-        let flag = Arc::new(Flag(AtomicUsize::new(0)));
-        let waker = Waker::from(flag.clone());
-        let mut context = std::task::Context::from_waker(&waker);
-        assert!(reader.poll_ready(&mut context).is_pending());
-        log.append(&batch(&[(0, "SET a 1")]));
-        log.append(&batch(&[(0, "SET a 1")]));
-        assert_eq!(flag.0.load(SeqCst), 0, "an append alone wakes no reader");
-        log.wake();
-        log.wake();
-        assert_eq!(flag.0.load(SeqCst), 1);
-        assert!(reader.poll_ready(&mut context).is_ready());
-    }
-}
+mod tests;

@@ -250,6 +250,11 @@ impl StreamParser {
         }
     }
 
+    /// The result of the last [`StreamParser::next_units`], until more bytes are fed.
+    pub fn last_units(&self) -> Units<'_> {
+        Units { parser: self }
+    }
+
     /// Finds one more whole unit; false if more bytes are needed.
     fn find_unit(&mut self) -> Result<bool, StreamError> {
         loop {

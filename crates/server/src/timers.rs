@@ -16,6 +16,7 @@ use crate::persistence::saves;
 use crate::platform::clock;
 use crate::proxy;
 use crate::search::commands as search;
+use crate::services::balance::Balancer;
 use crate::services::client_eviction;
 use crate::services::clients::{Client, mark};
 
@@ -34,7 +35,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
     let mut ticker = tokio::time::interval(TICK_INTERVAL);
     ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let (mut client_cursor, mut unauthenticated) = (0, Unauthenticated::default());
-    let (mut ticks, mut ticks_without_lease) = (0u64, 0);
+    let (mut ticks, mut ticks_without_lease, mut balancer) = (0u64, 0, Balancer::default());
     worker.node.stats.register_main_thread();
     loop {
         ticker.tick().await;
@@ -68,6 +69,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
             node.clients.kill_flagged(mark::MASTER_ONLY);
         }
         if ticks.is_multiple_of(10) {
+            balancer.give_orders(&node.worker_loads);
             check_mailboxes(node);
             node.observe.end_second(&node.live.load().settings);
             search::drop_idle_indexes(node).await;

@@ -8,7 +8,7 @@ use slotward_keyspace::{DbIndex, ExpiryPolicy};
 use slotward_resp::Protocol;
 use slotward_types::Slot;
 
-use super::{ADMIN, debug_data, row};
+use super::{ADMIN, debug_benchmark, debug_data, row};
 use crate::execution::call::{CommandResult, Handler, HandlerFuture, NodeCall, NodeCommand};
 use crate::node::Node;
 use crate::persistence::aof;
@@ -39,6 +39,7 @@ const HELP_LINES: &[&str] = &[
     "AOF-FLUSH-SLEEP <microseconds>",
     "RELOAD [NOSAVE|NOFLUSH|MERGE]",
     "POPULATE <count> [<prefix>] [<size>]",
+    "BENCHMARK <workers> <milliseconds> <keys> <command> [<arg> ...]",
     "ERROR <text>",
     "CONFIG-REWRITE-FORCE-ALL",
     "REPLICATE <command> [<arg> ...]",
@@ -99,6 +100,7 @@ fn debug<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             ("aof-flush-sleep", 3) => aof::debug_flush_sleep(call),
             ("reload", _) => debug_data::reload(call).await,
             ("populate", 3..=5) => debug_data::populate(call).await,
+            ("benchmark", 6..) => debug_benchmark::benchmark(call).await,
             ("help", 2) => {
                 super::help(call, "DEBUG", HELP_LINES);
                 Ok(())

@@ -654,6 +654,9 @@ const STATS: &[Field] = &[
     ("slowlog_commands_time_ms_max", |info| Decimal(info.slow_totals().max_ms)),
     ("slowlog_commands_time_ms_sum", |info| Decimal(info.slow_totals().sum_ms)),
     ("commands_set_aside", |info| info.totals().parked.into()),
+    ("exclusive_commands", |info| info.totals().exclusive_locks.into()),
+    ("script_restarts", |info| count(&info.node.stats.shared.script_restarts)),
+    ("connections_moved", |info| count(&info.node.stats.shared.connections_moved)),
 ];
 
 fn cpu(info: &InfoSnapshot<'_>, out: &mut String) {

@@ -8,6 +8,7 @@ mod cluster_keys;
 mod config;
 mod connection;
 mod debug;
+mod debug_benchmark;
 mod debug_data;
 mod foreign_moves;
 pub(crate) mod info;

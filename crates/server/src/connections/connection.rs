@@ -19,6 +19,7 @@ use tokio::io::AsyncReadExt;
 use tokio::time::timeout;
 
 use crate::connections::connection_limit::ConnectionLimiter;
+use crate::connections::relocation::{self, Destination};
 use crate::execution::admission::Admission;
 use crate::execution::backpressure;
 use crate::execution::batch::{Batch, BatchRemainder, LARGE_REQUEST_SLACK};
@@ -67,72 +68,147 @@ impl QueryBuffer {
     }
 }
 
-/// Serves a connection until it ends.
+/// A client connection and the worker that serves it.
+pub(super) struct Connection {
+    worker: Rc<Worker>,
+    stream: Stream,
+    conn: Conn,
+    input: QueryBuffer,
+    limiter: Rc<ConnectionLimiter>,
+}
+
+/// The reason that a worker stops serving a connection.
+enum Exit {
+    Closed(CloseReason),
+    Moved(Destination),
+}
+
+impl From<CloseReason> for Exit {
+    fn from(reason: CloseReason) -> Exit {
+        Exit::Closed(reason)
+    }
+}
+
+/// Serves a new connection until it ends or moves to another worker.
 pub(crate) async fn serve(
+    worker: Rc<Worker>,
+    accepted: (AcceptedSocket, Option<Endpoint>),
+    limiter: Rc<ConnectionLimiter>,
+    ring: Option<Ring>,
+) {
+    let run = match open(worker, accepted, limiter, ring).await {
+        Some(connection) => connection.run(),
+        None => return,
+    };
+    run.await;
+}
+
+/// Registers a client and waits for its first input. Returns `None` if it has already ended.
+async fn open(
     worker: Rc<Worker>,
     (accepted, endpoint): (AcceptedSocket, Option<Endpoint>),
     limiter: Rc<ConnectionLimiter>,
     ring: Option<Ring>,
-) {
+) -> Option<Connection> {
     limiter.acquire(&worker).await;
-    let node = worker.node.clone();
-    let peer = accepted.peer();
+    let (node, peer) = (&worker.node, accepted.peer());
     node.clients.pending_count.fetch_sub(1, Ordering::Relaxed);
-    let mut stream = match accepted.into_stream(ring.as_ref()) {
-        Ok(stream) => stream,
-        Err(error) => {
-            tracing::warn!(%error, ?peer, "cannot serve a connection");
-            return;
-        }
-    };
+    let stream = accepted.into_stream(ring.as_ref());
+    let stream = stream
+        .inspect_err(|error| tracing::warn!(%error, ?peer, "cannot serve a connection"))
+        .ok()?;
     let client = register(&worker, &stream, peer);
     if let Some(endpoint) = endpoint.filter(|_| !node.is_cluster()) {
-        let user = certificate_account(&node, &stream)
+        let user = certificate_account(node, &stream)
             .map(|account| account.name.clone())
             .unwrap_or_default();
-        if Box::pin(relay::route(&node, &stream, &client, endpoint, &user)).await
+        if Box::pin(relay::route(node, &stream, &client, endpoint, &user)).await
             == relay::Outcome::Closed
         {
-            return unregister(&node, &client);
+            unregister(node, &client);
+            return None;
         }
     }
     // The waker is stable for the task's lifetime.
     let waker = std::future::poll_fn(|context| Poll::Ready(context.waker().clone())).await;
-    let account = certificate_account(&node, &stream).or_else(|| node.acl.implicit_account());
-    let mut conn = Conn::new(client.clone(), account, waker);
-    conn.pending_reply_count = worker.pending_replies.clone();
+    let account = certificate_account(node, &stream).or_else(|| node.acl.implicit_account());
+    let mut conn = Conn::new(client, account, waker);
     worker.subscribers.borrow_mut().register(&conn.mailbox);
     if let Some(endpoint) = endpoint.filter(|_| node.is_cluster()) {
         conn.start_proxy_session(endpoint);
-        Box::pin(peers::wait_for_routes(&node)).await;
+        Box::pin(peers::wait_for_routes(node)).await;
     }
-    let mut input = QueryBuffer::default();
     if stream.readable().await.is_ok() {
         limiter.acquire(&worker).await;
     }
-    let end = request_loop(&worker, &mut stream, &mut conn, &mut input).await;
-    if conn.output_buffer.is_some() && end != CloseReason::Dropped {
-        // An error means that the client has disconnected.
-        let _ignored = Box::pin(output_buffer::drain(&worker, &stream, &mut conn)).await;
+    Some(Connection::new(worker, stream, conn, limiter))
+}
+
+impl Connection {
+    /// Assembles a connection whose client and mailbox are registered.
+    pub(super) fn new(
+        worker: Rc<Worker>,
+        stream: Stream,
+        mut conn: Conn,
+        limiter: Rc<ConnectionLimiter>,
+    ) -> Connection {
+        conn.pending_reply_count = worker.pending_replies.clone();
+        Connection { worker, stream, conn, input: QueryBuffer::default(), limiter }
     }
-    if end == CloseReason::Closed {
-        limiter.acquire(&worker).await;
+
+    /// Adds input that another worker has received.
+    pub(super) fn with_unread(mut self, unread: Vec<u8>) -> Connection {
+        self.input.buffer = unread;
+        self
     }
-    conn.end_transaction();
-    conn.unsubscribe_all(&worker);
-    conn.disable_tracking(&node);
-    conn.set_write_acks(&node, WriteAcks::Default);
-    node.observe.remove_monitor(&client);
-    worker.subscribers.borrow_mut().unregister(client.id);
-    let (takeover, handshake) = (conn.takeover.take(), conn.replconf.take());
-    drop(conn);
-    let detached = DetachedConnection { stream, unread: input.buffer, client, worker, handshake };
-    match (end, takeover) {
-        // Boxed to keep the connection's future small.
-        (CloseReason::TakenOver, Some(takeover)) => Box::pin(hand_over(detached, takeover)).await,
-        (end, _) => {
-            tracing::debug!(client = detached.client.id, ?end, "a connection ended");
-            unregister(&node, &detached.client);
+
+    /// Serves the connection until it ends or moves to another worker.
+    // An `async fn` would store `self` twice, in every idle connection.
+    #[allow(clippy::manual_async_fn)]
+    pub(super) fn run(mut self) -> impl Future<Output = ()> {
+        async move {
+            let Connection { worker, stream, conn, input, .. } = &mut self;
+            let exit = request_loop(worker, stream, conn, input).await;
+            // Boxed to keep the connection's future small.
+            Box::pin(self.finish(exit)).await;
+        }
+    }
+
+    async fn finish(self, exit: Exit) {
+        let Connection { worker, stream, mut conn, input, limiter } = self;
+        let end = match exit {
+            Exit::Closed(end) => end,
+            Exit::Moved(destination) => {
+                return relocation::depart(&worker, (stream, input.buffer), conn, destination)
+                    .await;
+            }
+        };
+        if conn.output_buffer.is_some() && end != CloseReason::Dropped {
+            // An error means that the client has disconnected.
+            let _ignored = Box::pin(output_buffer::drain(&worker, &stream, &mut conn)).await;
+        }
+        if end == CloseReason::Closed {
+            limiter.acquire(&worker).await;
+        }
+        let (node, client) = (&worker.node, conn.client.clone());
+        conn.end_transaction();
+        conn.unsubscribe_all(&worker);
+        conn.disable_tracking(node);
+        conn.set_write_acks(node, WriteAcks::Default);
+        node.observe.remove_monitor(&client);
+        worker.subscribers.borrow_mut().unregister(client.id);
+        let (takeover, handshake) = (conn.takeover.take(), conn.replconf.take());
+        drop(conn);
+        let detached =
+            DetachedConnection { stream, unread: input.buffer, client, worker, handshake };
+        match (end, takeover) {
+            (CloseReason::TakenOver, Some(takeover)) => {
+                Box::pin(hand_over(detached, takeover)).await
+            }
+            (end, _) => {
+                tracing::debug!(client = detached.client.id, ?end, "a connection ended");
+                unregister(&detached.worker.node, &detached.client);
+            }
         }
     }
 }
@@ -181,7 +257,7 @@ async fn hand_over(mut detached: DetachedConnection, takeover: TakeoverFn) {
 
 /// Unregisters the client. Call before closing the socket, since its descriptor may be reused
 /// immediately.
-fn unregister(node: &Node, client: &Client) {
+pub(super) fn unregister(node: &Node, client: &Client) {
     node.clients.unregister(client.id);
     client.detach_socket();
 }
@@ -191,64 +267,77 @@ async fn request_loop(
     stream: &mut Stream,
     conn: &mut Conn,
     input: &mut QueryBuffer,
-) -> CloseReason {
+) -> Exit {
+    let mut has_unread = !input.buffer.is_empty();
     loop {
         let mut unblocked = None;
         if conn.blocked.is_some() {
-            if conn.output_buffer.is_some()
-                && let Err(reason) = Box::pin(output_buffer::drain(worker, stream, conn)).await
-            {
-                return reason;
-            }
             // Boxed to keep the connection's future small.
-            let ended = match conn.must_forward() {
-                true => Box::pin(forwarding::block(worker, stream, conn, &mut input.buffer)).await,
-                false => Box::pin(blocking::sleep(worker, stream, conn, &mut input.buffer)).await,
-            };
-            match ended {
+            match Box::pin(wait_unblocked(worker, stream, conn, &mut input.buffer)).await {
                 Ok(reply) => unblocked = Some(reply),
-                Err(reason) => return reason,
+                Err(reason) => return reason.into(),
             }
         }
-        let received = match unblocked {
-            // Commands pipelined after the blocking one run immediately.
-            Some(_) => Ok(WakeEvent::Input(worker.take_scratch())),
-            None => receive(worker, stream, conn, input).await,
+        // Commands that are already buffered, such as those after a blocking one, run immediately.
+        let received = match std::mem::take(&mut has_unread) || unblocked.is_some() {
+            true => Ok(WakeEvent::Input(worker.take_scratch())),
+            false => receive(worker, stream, conn, input).await,
         };
         let scratch = match received {
             Ok(WakeEvent::Input(scratch)) => scratch,
             Ok(WakeEvent::Push) => match deliver_pushes(worker, stream, conn).await {
                 Ok(()) => continue,
-                Err(reason) => return reason,
+                Err(reason) => return reason.into(),
             },
-            Ok(WakeEvent::Eof) => return CloseReason::Closed,
+            Ok(WakeEvent::Eof) => return CloseReason::Closed.into(),
             Err(error) => {
                 tracing::debug!(client = conn.client.id, %error, "a connection broke");
-                return CloseReason::Closed;
+                return CloseReason::Closed.into();
             }
         };
         if let Err(reason) = serve_batch(worker, stream, conn, input, scratch, unblocked).await {
-            return reason;
+            return reason.into();
         }
         if conn.proxy.is_some()
             && conn.blocked.is_none()
             && let Err(reason) =
                 forwarding::finish_batch(worker, stream, conn, !input.buffer.is_empty()).await
         {
-            return reason;
+            return reason.into();
         }
         if !input.buffer.is_empty()
             && let Err(error) = check_request_size(&worker.node, input)
         {
             *input = QueryBuffer::default();
-            return Box::pin(refuse_request(worker, stream, conn, error.to_string())).await;
+            return Box::pin(refuse_request(worker, stream, conn, error.to_string())).await.into();
         }
         if conn.client.is_killed() {
-            return CloseReason::Closed;
+            return CloseReason::Closed.into();
         }
         if conn.throttle.is_due && conn.blocked.is_none() {
             Box::pin(backpressure::wait(worker, conn)).await;
         }
+        if worker.load().has_excess()
+            && let Some(destination) = Box::pin(relocation::try_reassign(worker, conn)).await
+        {
+            return Exit::Moved(destination);
+        }
+    }
+}
+
+/// Waits for the reply to a blocking command. Input received meanwhile goes to `input`.
+async fn wait_unblocked(
+    worker: &Rc<Worker>,
+    stream: &mut Stream,
+    conn: &mut Conn,
+    input: &mut Vec<u8>,
+) -> Result<UnblockReply, CloseReason> {
+    if conn.output_buffer.is_some() {
+        Box::pin(output_buffer::drain(worker, stream, conn)).await?;
+    }
+    match conn.must_forward() {
+        true => Box::pin(forwarding::block(worker, stream, conn, input)).await,
+        false => blocking::sleep(worker, stream, conn, input).await,
     }
 }
 
@@ -369,8 +458,9 @@ async fn serve_batch(
     if batch.conn.receives_pushes {
         batch.context().deliver_messages();
     }
+    let started_at = batch.last_tick;
     let result = batch.run(stream, &mut buffer, &mut input.decoder).await;
-    batch.publish_client_state();
+    batch.publish_client_state(started_at);
     let remainder = match result {
         Ok(remainder) if !remainder.ends_connection => remainder,
         outcome => {

@@ -4,6 +4,7 @@ pub(crate) mod connection;
 pub(crate) mod connection_limit;
 pub(crate) mod listen;
 pub(crate) mod proxy_ports;
+mod relocation;
 pub(crate) mod tls;
 pub(crate) mod unauthenticated;
 pub(crate) mod worker;

@@ -11,8 +11,8 @@ use slotward_uring::Ring;
 use tokio::runtime::LocalOptions;
 use tokio::sync::mpsc;
 
-use crate::connections::connection;
 use crate::connections::connection_limit::ConnectionLimiter;
+use crate::connections::{connection, relocation};
 use crate::execution::worker::{Job, Worker};
 use crate::node::Node;
 use crate::platform::threads::{pin_to_cpus, prefer_low_latency};
@@ -116,6 +116,15 @@ async fn run(
                     (accepted, endpoint),
                     limiter.clone(),
                     ring.clone().filter(|_| should_use_ring(&node)),
+                ));
+            }
+            Some(Job::Adopt(invitation)) => {
+                let ring = ring.clone().filter(|_| should_use_ring(&node));
+                tokio::task::spawn_local(relocation::adopt(
+                    worker.clone(),
+                    invitation,
+                    limiter.clone(),
+                    ring,
                 ));
             }
             Some(Job::Run(task)) => {

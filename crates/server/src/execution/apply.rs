@@ -1,7 +1,9 @@
 //! Applies the replication stream, using the normal command handlers without admission checks.
 
 mod parallel;
+mod schedule;
 mod slot_arguments;
+mod unit_batch;
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -14,11 +16,12 @@ use slotward_commands::{
 use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Key, Keyspace, Locked};
 use slotward_resp::Args;
 use slotward_types::{Slot, UnixMillis, slot_of};
+use smallvec::SmallVec;
 
 use crate::execution::blocking;
 use crate::execution::call::{CommandResult, Exec, Handler, NodeCall};
 use crate::execution::conn::Conn;
-use crate::execution::locking::{self, MultiSlotGuard};
+use crate::execution::locking::{self, ExclusiveGuard};
 use crate::execution::transaction::follows_cross_slot_rules;
 use crate::execution::worker::{PooledScratch, Worker};
 use crate::node::Node;
@@ -26,8 +29,9 @@ use crate::node::live::LiveSettings;
 use crate::platform::clock::{self, Ticks};
 use crate::services::clients::Client;
 
-pub(crate) use parallel::ParallelApplier;
+pub(crate) use parallel::BatchApplier;
 pub(crate) use slot_arguments::deleted_slots;
+pub(crate) use unit_batch::UnitBatch;
 
 /// A replicated command that this node cannot apply, which would make it diverge from its master.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -37,6 +41,14 @@ pub(crate) struct ApplyError {
     why: String,
     /// Whether other commands in the same unit or after it were already applied.
     pub(crate) is_partial: bool,
+}
+
+/// A command of a [`UnitBatch`] that failed.
+#[derive(Debug)]
+pub(crate) struct Failure {
+    /// The index of its unit.
+    pub(crate) unit: usize,
+    pub(crate) error: ApplyError,
 }
 
 /// Maximum length of a command's or key's name in an error message.
@@ -149,8 +161,8 @@ pub(crate) struct SingleKeyCommand<'a> {
 }
 
 impl<'a> SingleKeyCommand<'a> {
-    /// Whether the command may need slots besides its key's, which rules out parallel apply.
-    pub(crate) fn may_need_more_slots(&self, node: &Node) -> bool {
+    /// Whether the command may need slots besides its key's, through compaction rules.
+    fn may_need_more_slots(&self, node: &Node) -> bool {
         follows_cross_slot_rules(node, node.commands.info(self.id).flags)
     }
 
@@ -216,23 +228,57 @@ impl<'w> Applier<'w> {
         self.worker
     }
 
-    /// Runs commands until one finds its slot locked or needs more slots. Returns how many ran. The
-    /// caller holds a barrier guard and must check [`Applier::outcome`].
-    pub(crate) fn apply_single_key(&mut self, commands: &[SingleKeyCommand<'_>]) -> usize {
-        self.prefetch(commands);
-        self.last_tick = Ticks::now();
-        for (at, command) in commands.iter().enumerate() {
-            let Some(guard) = self.worker.node.keyspace.try_lock(command.key.slot) else {
-                return at;
+    /// Applies these units of a batch in order. The caller holds a long barrier guard.
+    async fn apply_units(
+        &mut self,
+        batch: &UnitBatch,
+        units: impl Iterator<Item = usize> + Clone,
+        failures: &mut Vec<Failure>,
+    ) {
+        let (worker, mut prefetched) = (self.worker, 0);
+        let mut upcoming = units.clone();
+        for unit in units {
+            if prefetched == 0 {
+                prefetched = self.prefetch_units(batch, &mut upcoming);
+                self.last_tick = Ticks::now();
+            }
+            prefetched -= 1;
+            let mut locked = match locking::try_lock(&worker.node, batch.slots(unit)) {
+                Some(locked) => locked,
+                None => {
+                    let (_barrier, locked) =
+                        Box::pin(locking::lock(worker, batch.slots(unit))).await;
+                    self.last_tick = Ticks::now();
+                    locked
+                }
             };
-            let mut locked = Locked::from(guard);
-            let key = Some(command.key);
-            if !self.run_by_id(command.id, command.db, command.argv, key, &mut locked) {
-                return at;
+            for command in batch.commands(unit) {
+                let (key, argv) = (Some(command.first_key), command.argv);
+                // Only a client of a writable replica can have added such a rule meanwhile.
+                if !self.run_by_id(command.id, command.db, argv, key, &mut locked) {
+                    let why = "a local compaction rule leads to another slot";
+                    self.failure
+                        .get_or_insert_with(|| ApplyError::partial(&worker.node, argv, why));
+                }
             }
             self.serve_blocked(&mut locked);
+            failures.extend(self.failure.take().map(|error| Failure { unit, error }));
         }
-        commands.len()
+    }
+
+    /// Prefetches the keys of the next few units, and returns the number of those units.
+    fn prefetch_units(&self, batch: &UnitBatch, units: &mut impl Iterator<Item = usize>) -> usize {
+        let (mut keys, mut count) = (SmallVec::<[_; 2 * PREFETCH_GROUP]>::new(), 0);
+        while keys.len() < PREFETCH_GROUP
+            && let Some(unit) = units.next()
+        {
+            keys.extend(batch.keys(unit).take(PREFETCH_GROUP));
+            count += 1;
+        }
+        for fetch in [Keyspace::prefetch_slot, Keyspace::prefetch_group, Keyspace::prefetch_entry] {
+            keys.iter().for_each(|(db, key)| fetch(self.worker.node.keyspace, *db, key));
+        }
+        count
     }
 
     /// Runs commands under one slot's lock, and calls `after` before releasing it.
@@ -319,7 +365,7 @@ impl<'w> Applier<'w> {
                 })
                 .await;
         }
-        let (_multi_slot, _barrier, mut locked) = locking::lock(self.worker, &required.slots).await;
+        let (_barrier, mut locked) = locking::lock(self.worker, &required.slots).await;
         if !admit() {
             return false;
         }
@@ -338,7 +384,7 @@ impl<'w> Applier<'w> {
         after: impl FnOnce(bool),
     ) -> bool {
         let worker = self.worker;
-        let multi_slot = MultiSlotGuard::exclusive(&worker.node.barrier).await;
+        let multi_slot = ExclusiveGuard::acquire(worker).await;
         let (barrier, mut locked) = locking::lock_under(&multi_slot, worker, slots).await;
         if !admit() {
             return false;

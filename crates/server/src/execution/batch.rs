@@ -103,7 +103,10 @@ impl<'b> Batch<'b> {
                 Box::pin(self.worker.node.pubsub.wait_for_capacity()).await;
             }
             let node = &self.worker.node;
-            if node.pressure.is_over_limit() || node.search.pressure().is_over_limit() {
+            if node.pressure.is_over_limit()
+                || node.search.pressure().is_over_limit()
+                || node.regions.is_far_ahead_of_counter(self.conn.last_write)
+            {
                 Box::pin(self.wait_for_background_work()).await;
             }
             self.conn.client.commands.add(self.scratch.group.len() as u64);
@@ -187,7 +190,7 @@ impl<'b> Batch<'b> {
         result
     }
 
-    /// Applies backpressure from snapshots and indexing.
+    /// Applies backpressure from snapshots, indexing and the counting of region positions.
     async fn wait_for_background_work(&self) {
         let node = &self.worker.node;
         if node.pressure.is_over_limit() {
@@ -195,6 +198,9 @@ impl<'b> Batch<'b> {
             node.observe.record_latency(&self.admission.live.settings, "snapshot-pressure", waited);
         }
         node.search.pressure().wait_for_capacity().await;
+        if node.regions.is_far_ahead_of_counter(self.conn.last_write) {
+            node.wait_for_counter().await;
+        }
     }
 
     /// Yields to the worker's other connections during a long batch.
@@ -297,7 +303,6 @@ impl<'b> Batch<'b> {
             reply,
             effects,
             last_tick: &mut self.last_tick,
-            input: buffer,
         };
         let output_max = self.admission.live.output_limit.hard_bytes;
         let mut flow = Flow::Next;
@@ -344,7 +349,6 @@ impl<'b> Batch<'b> {
             reply: &mut self.scratch.reply,
             effects: &mut self.scratch.effects,
             last_tick: &mut self.last_tick,
-            input: &[],
         }
     }
 
@@ -428,8 +432,10 @@ impl<'b> Batch<'b> {
         }
     }
 
-    /// Publishes the connection state that the batch changed.
-    pub(crate) fn publish_client_state(&mut self) {
+    /// Publishes the connection state that the batch changed, and its load.
+    pub(crate) fn publish_client_state(&mut self, started_at: Ticks) {
+        let micros = clock::ticks_to_micros(self.last_tick.since(started_at));
+        self.worker.load().record(&mut self.conn.load, self.admission.now.0 / 1000, micros);
         let client = &self.conn.client;
         client.last_active.store(self.admission.now.0, Ordering::Relaxed);
         client.last_command.store(self.conn.last_command, Ordering::Relaxed);

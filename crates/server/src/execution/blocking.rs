@@ -427,7 +427,6 @@ impl ExecutionContext<'_> {
             reply: &mut reply,
             effects: &mut *self.effects,
             last_tick: &mut *self.last_tick,
-            input: self.input,
         };
         let outcome = context.call_and_propagate(&data, locked);
         let wait_for = if outcome.is_ok() { context.effects.take_wait() } else { None };
@@ -558,7 +557,6 @@ pub(crate) fn serve(
         reply: &mut scratch.reply,
         effects: &mut scratch.effects,
         last_tick: &mut Ticks::now(),
-        input: &[],
     }
     .serve_blocked(locked);
     worker.node.tracking.flush();
@@ -570,7 +568,7 @@ pub(crate) async fn serve_blocked_in(worker: &Rc<Worker>, slots: Vec<Slot>) {
     for slot in slots {
         let mut needed = vec![slot];
         loop {
-            let (_multi_slot, _barrier, mut locked) = locking::lock(worker, &needed).await;
+            let (_barrier, mut locked) = locking::lock(worker, &needed).await;
             let Err(contended) = serve(worker, &mut locked) else { break };
             needed.push(contended.slot);
             needed.sort_unstable();

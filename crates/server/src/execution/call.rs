@@ -7,7 +7,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use slotward_commands::{
-    Arity, CmdError, Command, CommandId, CommandLookup, Effects, Flags, KeyShape, Registry, Run,
+    Arity, CmdError, Command, CommandId, CommandLookup, Databases, Effects, Flags, KeyShape,
+    Registry, Run,
 };
 use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Locked};
 use slotward_resp::{Args, OwnedArgs, Reply};
@@ -212,9 +213,41 @@ pub(crate) struct CommandInfo {
     pub(crate) shape: KeyShape,
     /// Argument index of the collection member to prefetch; 0 if none.
     pub(crate) member_index: u16,
-    /// The argument count at which the command touches one key in constant time, so that other
-    /// slots may stay locked. 0 if there is none.
-    pub(crate) fast_argc: usize,
+    /// Up to this many arguments, the command is so short that other slots may stay locked. 0 if it
+    /// never is.
+    pub(crate) fast_argc_max: usize,
+    /// Whether this is a data command that accesses only the keys that it names, in the selected
+    /// database. See also [`Flags::FOLLOWS_COMPACTION_RULES`].
+    pub(crate) is_self_contained: bool,
+}
+
+impl CommandInfo {
+    fn new(registry: &Registry, id: CommandId, exec: Exec) -> CommandInfo {
+        /// Fast commands whose options can make them remove any number of elements.
+        const COUNTED: [&str; 7] =
+            ["lpop", "rpop", "spop", "zpopmin", "zpopmax", "xadd", "xautoclaim"];
+        const FAST_ARGC_MAX: usize = 32;
+        let (row, flags, shape) =
+            (registry.command(id), registry.flags(id), registry.key_shape(id));
+        let has_keys = matches!(exec, Exec::Data(_)) && !matches!(shape, KeyShape::None);
+        let is_fast = flags.contains(Flags::FAST) || flags.contains(Flags::USUALLY_FAST);
+        CommandInfo {
+            exec,
+            flags,
+            arity: row.arity,
+            shape,
+            member_index: registry.member_index(id).unwrap_or(0),
+            fast_argc_max: match has_keys && is_fast {
+                true if COUNTED.contains(&row.name) => row.arity.min(),
+                true => FAST_ARGC_MAX,
+                false => 0,
+            },
+            is_self_contained: has_keys
+                && row.scope.databases == Databases::Selected
+                && !flags.contains(Flags::TOUCHES_ARBITRARY_KEYS)
+                && !registry.may_need_more_slots(id),
+        }
+    }
 }
 
 /// All commands of the node.
@@ -254,15 +287,7 @@ impl CommandTable {
                         Some(handler) => Exec::Node(handler),
                     },
                 };
-                let flags = registry.flags(id);
-                let member_index = registry.member_index(id).unwrap_or(0);
-                let shape = registry.key_shape(id);
-                let is_fast = flags.contains(Flags::FAST) || flags.contains(Flags::USUALLY_FAST);
-                let fast_argc = match (&exec, shape) {
-                    (Exec::Data(_), KeyShape::One(_)) if is_fast => row.arity.min(),
-                    _ => 0,
-                };
-                CommandInfo { exec, flags, arity: row.arity, shape, member_index, fast_argc }
+                CommandInfo::new(&registry, id, exec)
             })
             .collect();
         let renamed = CommandRenames::new(&registry, renamed)?;

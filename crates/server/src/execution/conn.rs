@@ -23,6 +23,7 @@ use crate::execution::output_buffer::OutputBuffer;
 use crate::execution::pending_effects::PendingEffects;
 use crate::execution::pending_replies::{PendingReplies, PendingReplyCount};
 use crate::execution::script::{self, RunningScript};
+use crate::execution::speculation::Speculation;
 use crate::execution::transaction::Transaction;
 use crate::execution::watched::{ENTRY_OVERHEAD_BYTES, WatchedKeys};
 use crate::execution::worker::Worker;
@@ -31,6 +32,7 @@ use crate::node::role::RoleWord;
 use crate::platform::stream::Stream;
 use crate::proxy::ProxyState;
 use crate::services::acl::{Account, CachedPermissions};
+use crate::services::balance::ConnectionLoad;
 use crate::services::clients::{Client, mark};
 use crate::services::fencing;
 use crate::services::pubsub::Mailbox;
@@ -124,6 +126,8 @@ pub(crate) struct Conn {
     pub(crate) last_write: ReplOffset,
     /// The effects to propagate, collected while `EXEC` or a script runs.
     pub(crate) pending_effects: Option<PendingEffects>,
+    /// Set while the running script or transaction can still be undone.
+    pub(super) speculation: Option<Box<Speculation>>,
     /// The suspended script, if any.
     pub(crate) script: Option<Box<RunningScript>>,
     /// The script debugging state.
@@ -156,6 +160,8 @@ pub(crate) struct Conn {
     pub(crate) no_touch: bool,
     /// Backpressure under `maxmemory`.
     pub(crate) throttle: Throttle,
+    /// The time that the connection's batches take.
+    pub(crate) load: ConnectionLoad,
     /// The buffer of the large request being executed, and its capacity.
     pub(crate) large_request: Option<Box<(Bytes, usize)>>,
     /// Replies that the socket has not accepted yet.
@@ -209,8 +215,13 @@ impl Conn {
 
     /// Creates a connection's initial state. `waker` is woken when a push message arrives.
     pub(crate) fn new(client: Arc<Client>, account: Option<Arc<Account>>, waker: Waker) -> Conn {
+        Conn::with_mailbox(Rc::new(Mailbox::new(client, waker)), account)
+    }
+
+    /// Like [`Conn::new`], for the client of an existing mailbox.
+    pub(crate) fn with_mailbox(mailbox: Rc<Mailbox>, account: Option<Arc<Account>>) -> Conn {
+        let client = mailbox.client().clone();
         client.account.store(account.clone());
-        let mailbox = Rc::new(Mailbox::new(client.clone(), waker));
         Conn {
             client,
             db: DbIndex::default(),
@@ -234,6 +245,7 @@ impl Conn {
             reply_offset: ReplOffset(0),
             last_write: ReplOffset(0),
             pending_effects: None,
+            speculation: None,
             script: None,
             debug: None,
             script_micros: None,
@@ -250,6 +262,7 @@ impl Conn {
             has_published: false,
             no_touch: false,
             throttle: Throttle::default(),
+            load: ConnectionLoad::default(),
             large_request: None,
             output_buffer: None,
             tracking: None,

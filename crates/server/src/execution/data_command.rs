@@ -54,7 +54,7 @@ impl ExecutionContext<'_> {
         let mut data = DataCall { id, flags: info.flags, run, argv, key, slot: None, actor };
         match prepared.slots {
             Slots::One(slot) => {
-                let staged_lock = self.worker.staged_writes.take_lock(slot, prepared.input_range);
+                let staged_lock = self.worker.staged_writes.take_lock(slot, prepared);
                 let Some(mut locked) =
                     staged_lock.or_else(|| self.node.keyspace.try_lock(slot).map(Locked::from))
                 else {
@@ -62,13 +62,14 @@ impl ExecutionContext<'_> {
                 };
                 data.slot = Some(slot);
                 let flow = self.run_in_slot(&data, slot, &mut locked);
-                self.worker.staged_writes.keep_lock(slot, locked);
+                self.release_slot(slot, locked, prepared.next_shares_slot);
                 flow
             }
             Slots::None => self.call(&data, &mut Locked::new()),
             Slots::Many(from, to) => {
                 let slots = &slots[from as usize..to as usize];
-                let Some((_multi_slot, mut locked)) = locking::try_lock(self.node, slots) else {
+                self.append_staged();
+                let Some(mut locked) = locking::try_lock(self.node, slots) else {
                     return Flow::Wait(Wait::Slots);
                 };
                 self.run_in_slots(&data, slots, &mut locked)
@@ -257,7 +258,7 @@ impl ExecutionContext<'_> {
             self.worker.stats.misses.add(misses.into());
         }
         if !event_classes.is_none() {
-            self.notify(event_classes, data, &expired, db_events);
+            self.notify(data, &expired, db_events);
         }
         if self.effects.changes() > 0 || self.effects.rewritten().is_some() || !expired.is_empty() {
             self.propagate(data.slot, data.argv, expired);

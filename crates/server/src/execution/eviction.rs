@@ -20,6 +20,7 @@ use smallvec::SmallVec;
 
 use crate::execution::expiry::{self, ReclaimOutcome};
 use crate::execution::worker::Worker;
+use crate::execution::write_batch::HeldWrites;
 use crate::node::Node;
 use crate::node::live::LiveSettings;
 use crate::platform::clock;
@@ -99,12 +100,18 @@ pub(crate) fn enforce_maxmemory(worker: &Worker, live: &LiveSettings) -> MemoryS
         ReclaimOutcome::Contended | ReclaimOutcome::Exhausted => {}
     }
     node.free_removed_values();
-    let Some(policy) = live.eviction_policy.filter(|policy| policy.has_candidates(node.keyspace))
-    else {
+    // Counting the keys reads every worker's counters, so trust recent samples.
+    let now = clock::unix_now();
+    let has_candidates = |policy: &Policy| {
+        worker.eviction_pool.borrow().has_candidates(*policy, now)
+            || policy.has_candidates(node.keyspace)
+    };
+    let Some(policy) = live.eviction_policy.filter(has_candidates) else {
         return status_without_candidates(node, live);
     };
-    let evictor = Evictor { worker, live, policy, now: clock::unix_now() };
+    let mut evictor = Evictor { worker, live, policy, now, deletions: HeldWrites::default() };
     let status = evictor.run(time_limit.map(|time_limit| started_at + time_limit));
+    evictor.deletions.append(node);
     node.observe.record_cycle(settings, BackgroundBurst::Eviction, started_at.elapsed());
     status
 }
@@ -167,10 +174,12 @@ struct Evictor<'a> {
     live: &'a LiveSettings,
     policy: Policy,
     now: UnixMillis,
+    /// Appended before each sample, which needs the slots, and before anything slow.
+    deletions: HeldWrites,
 }
 
 impl Evictor<'_> {
-    fn run(&self, deadline: Option<Instant>) -> MemoryStatus {
+    fn run(&mut self, deadline: Option<Instant>) -> MemoryStatus {
         let (node, limit) = (&self.worker.node, self.live.maxmemory);
         let goal = limit - (limit / HEADROOM_DIVISOR).min(HEADROOM_BYTES_MAX);
         loop {
@@ -202,6 +211,7 @@ impl Evictor<'_> {
                     return MemoryStatus::Available;
                 }
             }
+            self.deletions.append(node);
             if node.measure_memory() <= limit {
                 return MemoryStatus::Available;
             }
@@ -238,9 +248,13 @@ impl Evictor<'_> {
 
     /// Frees an evicted collection. Returns whether it was large, and so may still be in memory or
     /// have taken long to free.
-    fn free_evicted_value(&self) -> bool {
+    fn free_evicted_value(&mut self) -> bool {
         let node = &self.worker.node;
         let mut values = node.keyspace.take_lazy_free();
+        if values.is_empty() {
+            return false;
+        }
+        self.deletions.append(node);
         values.retain(|value| value.as_ref().content_bytes() >= LAZY_FREE_BYTES_MIN);
         if values.is_empty() {
             return false;
@@ -253,9 +267,12 @@ impl Evictor<'_> {
     }
 
     /// Tries to evict the best candidate. Returns whether a key was removed.
-    fn evict_next(&self) -> bool {
+    fn evict_next(&mut self) -> bool {
         let Worker { node, eviction_pool, random, .. } = self.worker;
         let choice = (self.policy, self.live.settings.maxmemory_samples as usize);
+        if eviction_pool.borrow().needs_sample(choice, self.now) {
+            self.deletions.append(node);
+        }
         let candidate = eviction_pool.borrow_mut().next(
             node.keyspace,
             choice,
@@ -266,22 +283,30 @@ impl Evictor<'_> {
     }
 
     /// Evicts a candidate. Returns `false` if it is locked or no longer qualifies.
-    fn evict(&self, Candidate { score, key: handle }: Candidate) -> bool {
-        let (node, data) = (&self.worker.node, &self.live.data);
-        let Some(guard) = node.keyspace.try_lock(handle.slot) else { return false };
-        // The source of a slot move still changes these keys, and may have sent only a part of one.
-        if !node.served_slots.contains(handle.slot) && node.moves.hides(handle.slot) {
+    fn evict(&mut self, candidate: Candidate) -> bool {
+        let (node, slot) = (&self.worker.node, candidate.key.slot);
+        let held = self.deletions.take_lock(slot);
+        let Some(mut locked) = held.or_else(|| node.keyspace.try_lock(slot).map(Locked::from))
+        else {
             return false;
+        };
+        // The source of a slot move still changes these keys, and may have sent only a part of one.
+        let is_hidden = !node.served_slots.contains(slot) && node.moves.hides(slot);
+        let is_evicted = !is_hidden && self.evict_locked(candidate, &mut locked);
+        if !self.deletions.commands.is_empty() {
+            self.deletions.keep_lock(slot, locked);
         }
-        let mut locked = Locked::from(guard);
-        let mut db = Db::new(
-            node.keyspace,
-            &mut locked,
-            handle.db,
-            self.now,
-            ExpiryPolicy::Delete,
-            &data.limits,
-        );
+        is_evicted
+    }
+
+    fn evict_locked(
+        &mut self,
+        Candidate { score, key: handle }: Candidate,
+        locked: &mut Locked<'static>,
+    ) -> bool {
+        let (node, data) = (&self.worker.node, &self.live.data);
+        let mut db =
+            Db::new(node.keyspace, locked, handle.db, self.now, ExpiryPolicy::Delete, &data.limits);
         let Some(sampled) = db.find_sampled(handle) else { return false };
         if self.policy.score(&sampled).is_some_and(|current| current < score)
             || self.policy.volatile && sampled.expires_at.is_none()
@@ -292,14 +317,14 @@ impl Evictor<'_> {
         let is_removed = db.remove(&node.keyspace.key(&key));
         // The lookup may have found the key, or some of its fields, expired.
         if db.has_expired() {
-            node.propagate_expired(&mut db);
+            node.encode_expired(node.take_expired(&mut db), &mut self.deletions.commands);
         }
         if is_removed {
             if node.replication.is_propagating() {
                 let mut command: OwnedArgs =
                     [delete_command(data.lazy_free.eviction), &key].into_iter().collect();
                 node.regions.mark_automatic(&mut command);
-                node.replication.append(Some(handle.slot), &[(handle.db, command.as_args())]);
+                self.deletions.commands.push(handle.db.0, handle.slot, command.as_args());
             }
             node.pubsub.notify(data.notify, (EventClass::EVICTED, "evicted"), handle.db, &key);
             node.tracking.flush();

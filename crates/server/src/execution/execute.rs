@@ -41,8 +41,6 @@ pub(crate) struct ExecutionContext<'t> {
     pub(crate) effects: &'t mut Effects,
     /// When the last command ended.
     pub(crate) last_tick: &'t mut Ticks,
-    /// The buffer that the group was decoded from.
-    pub(crate) input: &'t [u8],
 }
 
 /// The result of attempting a command.
@@ -117,7 +115,7 @@ impl ExecutionContext<'_> {
         }
         self.conn.last_command = id.0;
         self.worker.stats.last_command.store(id.0 + 1, Ordering::Relaxed);
-        if argv.len() != info.fast_argc {
+        if argv.len() > info.fast_argc_max {
             self.append_staged();
         }
         if self.conn.transaction.is_some() && !info.flags.contains(Flags::NOT_QUEUED) {

@@ -17,6 +17,7 @@ use smallvec::SmallVec;
 
 use crate::execution::replica_expiry::ReplicaExpiry;
 use crate::execution::worker::Worker;
+use crate::execution::write_batch::HeldWrites;
 use crate::node::Node;
 use crate::node::live::LiveSettings;
 use crate::platform::clock;
@@ -216,13 +217,16 @@ impl<'w> Cycle<'w> {
             }
         }
         keyspace.prefetch_due(&guards);
+        let (mut reaper, mut removed) = (Reaper::new(&self.worker.node, &self.live, now), 0);
         for guard in guards {
             let slot = guard.slot();
-            if let Some(removed) = expire(self.worker, &self.live, guard, KEYS_PER_LOCK, now) {
-                self.record_removed(removed);
+            if let Some(count) = reaper.expire(guard, KEYS_PER_LOCK) {
+                removed += count;
                 slots.extend(keyspace.is_due(slot, now).then_some(slot));
             }
         }
+        drop(reaper);
+        self.record_removed(removed);
         contended
     }
 
@@ -236,10 +240,10 @@ impl<'w> Cycle<'w> {
         self.end_slice();
         let held = tokio::time::timeout(LOCK_TIMEOUT, self.worker.lock(slot)).await;
         self.slice_start = Instant::now();
-        if let Ok((_barrier, guard)) = held
-            && let Some(removed) = expire(self.worker, &self.live, guard, KEYS_PER_WAIT, now)
-        {
-            self.record_removed(removed);
+        if let Ok((_barrier, guard)) = held {
+            let removed =
+                Reaper::new(&self.worker.node, &self.live, now).expire(guard, KEYS_PER_WAIT);
+            self.record_removed(removed.unwrap_or(0));
         }
     }
 
@@ -269,34 +273,65 @@ impl<'w> Cycle<'w> {
     }
 }
 
-/// Removes a slot's keys that had expired by `now`, examining about `budget` keys. Returns the
-/// count, or `None` if deletion is currently not allowed. The caller holds a barrier guard.
-fn expire(
-    worker: &Worker,
-    live: &LiveSettings,
-    guard: SlotGuard<'static>,
-    budget: usize,
+/// Removes expired keys from a few slots. Dropping it logs and counts them all at once, and unlocks
+/// the slots. The caller holds a barrier guard.
+struct Reaper<'a> {
+    node: &'a Node,
+    live: &'a LiveSettings,
     now: UnixMillis,
-) -> Option<usize> {
-    let (node, slot) = (&worker.node, guard.slot());
-    // Only the slot's owner expires keys: during a slot move, the owner may still extend the TTL.
-    if node.expiry_policy() != ExpiryPolicy::Delete || node.moves.hides(slot) {
-        return None;
+    deletions: HeldWrites,
+    keys: usize,
+    fields: usize,
+}
+
+impl<'a> Reaper<'a> {
+    fn new(node: &'a Node, live: &'a LiveSettings, now: UnixMillis) -> Reaper<'a> {
+        Reaper { node, live, now, deletions: HeldWrites::default(), keys: 0, fields: 0 }
     }
-    let (mut locked, must_propagate) = (Locked::from(guard), node.has_expiry_listeners());
-    let (policy, limits) = (ExpiryPolicy::Delete, &live.data.limits);
-    let mut db = Db::new(node.keyspace, &mut locked, DbIndex(0), now, policy, limits);
-    if !must_propagate {
-        db.stop_recording_expired();
+
+    /// Examines about `budget` keys of a slot. Returns the number of keys that it has removed or
+    /// shortened, or `None` if deletion is currently not allowed.
+    fn expire(&mut self, guard: SlotGuard<'static>, budget: usize) -> Option<usize> {
+        let (node, slot) = (self.node, guard.slot());
+        // Only the slot's owner expires keys: during a move, the owner may still extend the TTL.
+        if node.expiry_policy() != ExpiryPolicy::Delete
+            || (!node.served_slots.contains(slot) && node.moves.hides(slot))
+        {
+            return None;
+        }
+        let (mut locked, must_propagate) = (Locked::from(guard), node.has_expiry_listeners());
+        let (policy, limits) = (ExpiryPolicy::Delete, &self.live.data.limits);
+        let mut db = Db::new(node.keyspace, &mut locked, DbIndex(0), self.now, policy, limits);
+        if !must_propagate {
+            db.stop_recording_expired();
+        }
+        let (removed, fields) = (db.expire_due(slot, budget), db.expired_field_count());
+        self.keys += removed - fields;
+        self.fields += fields;
+        if !must_propagate {
+            return Some(removed - fields + db.take_expired_fields().len());
+        }
+        let expired = node.notify_expired(&mut db);
+        drop(db);
+        let count = expired.len();
+        node.encode_expired(expired, &mut self.deletions.commands);
+        if !self.deletions.commands.is_empty() {
+            self.deletions.keep_lock(slot, locked);
+        }
+        Some(count)
     }
-    let (removed, fields) = (db.expire_due(slot, budget), db.expired_field_count());
-    node.stats.shared.expired_keys_active.fetch_add((removed - fields) as u64, Ordering::Relaxed);
-    node.stats.shared.expired_fields_active.fetch_add(fields as u64, Ordering::Relaxed);
-    Some(if must_propagate {
-        node.propagate_expired(&mut db)
-    } else {
-        node.count_expired(removed - fields, &db.take_expired_fields())
-    })
+}
+
+impl Drop for Reaper<'_> {
+    fn drop(&mut self) {
+        let stats = &self.node.stats.shared;
+        if self.keys + self.fields > 0 {
+            stats.on_expired(self.keys, self.fields);
+            stats.expired_keys_active.fetch_add(self.keys as u64, Ordering::Relaxed);
+            stats.expired_fields_active.fetch_add(self.fields as u64, Ordering::Relaxed);
+        }
+        self.deletions.append(self.node);
+    }
 }
 
 /// The result of freeing memory by removing expired keys.
@@ -330,7 +365,8 @@ pub(crate) fn reclaim_expired(
         while let Some(slot) = node.keyspace.next_due_slot(now, slots.clone()) {
             let held = node.keyspace.try_lock(slot);
             is_contended |= held.is_none();
-            let removed = held.and_then(|guard| expire(worker, live, guard, KEYS_PER_LOCK, now));
+            let removed =
+                held.and_then(|guard| Reaper::new(node, live, now).expire(guard, KEYS_PER_LOCK));
             if removed.is_none() {
                 slots.start = slot.get() + 1;
             }

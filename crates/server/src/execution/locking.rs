@@ -1,75 +1,93 @@
-//! Locking several slots: first the multi-slot lock, then the slots in ascending order.
+//! Locking several slots: all at once if they are free, or else under the multi-slot lock.
 //!
 //! A task that waits for a slot while holding another must hold the multi-slot lock: shared, with
 //! slots taken in ascending order, or exclusive, in any order. This rules out deadlock. A barrier
 //! action holds the lock exclusively, so no task outside the barrier can hold a slot while the
 //! action runs.
+//!
+//! A task that has all its slots no longer waits, and is inside the barrier, so it does not need
+//! the lock. Without contention, multi-slot commands therefore share nothing but their slots.
 
-use slotward_keyspace::{Locked, SlotGuard};
+use slotward_keyspace::{AnyOrderGuard, Locked, SlotGuard};
 use slotward_types::Slot;
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard};
 
+use crate::execution::slot_waiters::LockId;
 use crate::execution::worker::Worker;
 use crate::node::Node;
-use crate::platform::barrier::{Barrier, BarrierGuard};
+use crate::platform::barrier::BarrierGuard;
 
-/// A guard of the multi-slot lock.
-pub(crate) enum MultiSlotGuard {
-    /// Not held: at most one slot is needed.
-    None,
-    /// Shared: slots must be locked in ascending order.
-    Shared { _guard: OwnedRwLockReadGuard<()> },
-    /// Exclusive: slots may be locked in any order.
-    Exclusive { _guard: OwnedRwLockWriteGuard<()> },
+/// The multi-slot lock in shared mode: slots must be locked in ascending order.
+pub(crate) type SharedGuard = OwnedRwLockReadGuard<()>;
+
+/// The multi-slot lock in exclusive mode: slots may be locked in any order.
+pub(crate) struct ExclusiveGuard {
+    _guard: OwnedRwLockWriteGuard<()>,
+    /// Contenders queue for this first. The multi-slot lock is strictly fair, so a queue on it
+    /// would cost each of them a handoff between threads.
+    _turn: AnyOrderGuard<'static>,
 }
 
-impl MultiSlotGuard {
-    /// Acquires the lock in shared mode.
-    async fn shared(barrier: &Barrier) -> MultiSlotGuard {
-        MultiSlotGuard::Shared { _guard: barrier.multi_slot_lock().clone().read_owned().await }
+impl ExclusiveGuard {
+    /// Acquires the lock. The caller holds no slot, and is outside the barrier.
+    pub(crate) async fn acquire(worker: &Worker) -> ExclusiveGuard {
+        let keyspace = worker.node.keyspace;
+        let try_turn = || keyspace.try_lock_any_order();
+        let turn = match try_turn() {
+            Some(turn) => turn,
+            None => {
+                worker.wait_for_lock(LockId::AnyOrder, try_turn, keyspace.lock_any_order()).await.1
+            }
+        };
+        let guard = worker.node.barrier.multi_slot_lock().clone().write_owned().await;
+        worker.stats.exclusive_locks.add(1);
+        ExclusiveGuard { _guard: guard, _turn: turn }
     }
 
-    /// Acquires the lock exclusively.
-    pub(crate) async fn exclusive(barrier: &Barrier) -> MultiSlotGuard {
-        MultiSlotGuard::Exclusive { _guard: barrier.multi_slot_lock().clone().write_owned().await }
+    /// Acquires the lock if that needs no waiting.
+    pub(crate) fn try_acquire(worker: &Worker) -> Option<ExclusiveGuard> {
+        let turn = worker.node.keyspace.try_lock_any_order()?;
+        let guard = worker.node.barrier.multi_slot_lock().clone().try_write_owned().ok()?;
+        worker.stats.exclusive_locks.add(1);
+        Some(ExclusiveGuard { _guard: guard, _turn: turn })
     }
+}
 
-    /// Tries to acquire the lock exclusively, without waiting.
-    pub(crate) fn try_exclusive(barrier: &Barrier) -> Option<MultiSlotGuard> {
-        let guard = barrier.multi_slot_lock().clone().try_write_owned().ok()?;
-        Some(MultiSlotGuard::Exclusive { _guard: guard })
-    }
-
-    /// Whether the lock is held exclusively.
-    pub(crate) fn is_exclusive(&self) -> bool {
-        matches!(self, MultiSlotGuard::Exclusive { .. })
-    }
+async fn lock_shared(node: &Node) -> SharedGuard {
+    node.barrier.multi_slot_lock().clone().read_owned().await
 }
 
 /// Locks slots, given in ascending order. Drop the returned guards in reverse order.
 pub(crate) async fn lock<'w>(
     worker: &'w Worker,
     slots: &[Slot],
-) -> (MultiSlotGuard, BarrierGuard<'w>, Locked<'static>) {
-    let multi_slot = match slots.len() {
-        0 | 1 => MultiSlotGuard::None,
-        _ => MultiSlotGuard::shared(&worker.node.barrier).await,
-    };
-    let (barrier_guard, locked) = lock_under(&multi_slot, worker, slots).await;
-    (multi_slot, barrier_guard, locked)
+) -> (BarrierGuard<'w>, Locked<'static>) {
+    if slots.len() < 2 {
+        return lock_in_order(worker, slots).await;
+    }
+    {
+        let barrier_guard = worker.participant.enter();
+        if let Some(locked) = try_lock(&worker.node, slots) {
+            return (barrier_guard, locked);
+        }
+    }
+    let _shared = lock_shared(&worker.node).await;
+    lock_in_order(worker, slots).await
 }
 
-/// Like [`lock`], for a caller that already has its multi-slot guard.
-///
-/// # Panics
-/// If several slots are requested without the multi-slot lock.
+/// Like [`lock`], for the exclusive holder of the multi-slot lock.
 pub(crate) async fn lock_under<'w>(
-    multi_slot: &MultiSlotGuard,
+    _exclusive: &ExclusiveGuard,
     worker: &'w Worker,
     slots: &[Slot],
 ) -> (BarrierGuard<'w>, Locked<'static>) {
-    let is_held = !matches!(multi_slot, MultiSlotGuard::None);
-    assert!(is_held || slots.len() < 2, "locking several slots requires the multi-slot lock");
+    lock_in_order(worker, slots).await
+}
+
+async fn lock_in_order<'w>(
+    worker: &'w Worker,
+    slots: &[Slot],
+) -> (BarrierGuard<'w>, Locked<'static>) {
     let mut locked = Locked::new();
     let Some((last, preceding)) = slots.split_last() else {
         return (worker.participant.enter(), locked);
@@ -100,14 +118,9 @@ pub(crate) async fn lock_one_more<'w>(
 }
 
 /// Locks slots, given in ascending order, if all are free. The caller is inside the barrier.
-pub(crate) fn try_lock(node: &Node, slots: &[Slot]) -> Option<(MultiSlotGuard, Locked<'static>)> {
-    let multi_slot = match slots.len() {
-        0 | 1 => MultiSlotGuard::None,
-        _ => MultiSlotGuard::Shared {
-            _guard: node.barrier.multi_slot_lock().clone().try_read_owned().ok()?,
-        },
-    };
-    Some((multi_slot, try_lock_all(slots, |slot| node.keyspace.try_lock(slot))?))
+#[inline]
+pub(crate) fn try_lock(node: &Node, slots: &[Slot]) -> Option<Locked<'static>> {
+    try_lock_all(slots, |slot| node.keyspace.try_lock(slot))
 }
 
 /// Tries to lock slots, given in ascending order, from a barrier action, which already holds the
@@ -117,7 +130,7 @@ pub(crate) fn try_lock(node: &Node, slots: &[Slot]) -> Option<(MultiSlotGuard, L
 /// If no barrier action is running.
 pub(crate) fn try_lock_in_action(node: &Node, slots: &[Slot]) -> Option<Locked<'static>> {
     assert!(node.barrier.is_raised(), "must be called from a barrier action");
-    // A contended slot always has a grant, so waiting until it is free would starve the action.
+    // A waiter cannot claim its grant while the action runs.
     try_lock_all(slots, |slot| {
         node.keyspace.try_borrow_slot(slot).or_else(|| node.keyspace.try_lock(slot))
     })
@@ -128,8 +141,8 @@ pub(crate) fn try_lock_in_action(node: &Node, slots: &[Slot]) -> Option<Locked<'
 pub(crate) async fn lock_outside_barrier(
     node: &Node,
     slots: impl Iterator<Item = Slot>,
-) -> (MultiSlotGuard, Locked<'static>) {
-    let multi_slot = MultiSlotGuard::shared(&node.barrier).await;
+) -> (SharedGuard, Locked<'static>) {
+    let multi_slot = lock_shared(node).await;
     let mut locked = Locked::new();
     for slot in slots {
         locked.push(node.keyspace.lock(slot).await);
@@ -137,6 +150,7 @@ pub(crate) async fn lock_outside_barrier(
     (multi_slot, locked)
 }
 
+#[inline]
 fn try_lock_all(
     slots: &[Slot],
     try_lock: impl Fn(Slot) -> Option<SlotGuard<'static>>,

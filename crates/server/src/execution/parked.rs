@@ -16,7 +16,7 @@ use crate::execution::batch::Batch;
 use crate::execution::call::{CommandResult, Exec, Handler, HandlerFuture, NodeCall};
 use crate::execution::conn::CloseReason;
 use crate::execution::execute::{Flow, Wait};
-use crate::execution::locking::{self, MultiSlotGuard};
+use crate::execution::locking::{self, ExclusiveGuard};
 use crate::execution::prepare::slots_of;
 use crate::execution::script;
 use crate::execution::transaction;
@@ -164,7 +164,7 @@ async fn run_multi_slot(
     let slots: Vec<Slot> = slots_of(&prepared, &batch.scratch.slots).to_vec();
     let acquire = locking::lock(worker, &slots);
     match or_busy(batch, index, Some(&slots), acquire).await {
-        Some((_multi_slot, barrier_guard, mut locked)) => {
+        Some((barrier_guard, mut locked)) => {
             resume(batch, buffer, index, barrier_guard, &mut locked).map(is_done)
         }
         None => Ok(true),
@@ -203,7 +203,7 @@ async fn run_with_dynamic_slots(
     index: usize,
 ) -> Result<bool, CloseReason> {
     let worker = batch.worker;
-    let multi_slot = MultiSlotGuard::exclusive(&worker.node.barrier);
+    let multi_slot = ExclusiveGuard::acquire(worker);
     let Some(multi_slot) = or_busy(batch, index, None, multi_slot).await else { return Ok(true) };
     let prepared = batch.scratch.group[index];
     let mut slots: Vec<Slot> = slots_of(&prepared, &batch.scratch.slots).to_vec();
@@ -243,7 +243,7 @@ fn resume(
 /// Runs an exclusive command if the worker barrier is available immediately. Otherwise, or for
 /// other commands, does nothing and returns `false`.
 async fn try_exclusive(batch: &mut Batch<'_>, buffer: &[u8], index: usize, id: CommandId) -> bool {
-    let node = batch.worker.node.clone();
+    let node = &batch.worker.node;
     let info = node.commands.info(id);
     let Exec::Node(Handler::Exclusive(run)) = info.exec else { return false };
     let writes = info.flags.contains(Flags::WRITE);
@@ -255,7 +255,7 @@ async fn try_exclusive(batch: &mut Batch<'_>, buffer: &[u8], index: usize, id: C
     let start = batch.scratch.reply.len();
     let mut context = batch.context();
     let is_done = node.barrier.try_run(|| {
-        if accesses_data && node.pause.blocks(writes) || context.admission.is_outdated(&node) {
+        if accesses_data && node.pause.blocks(writes) || context.admission.is_outdated(node) {
             return false;
         }
         let outcome = run(&mut context.node_call(argv, None));
@@ -278,7 +278,7 @@ async fn try_exclusive(batch: &mut Batch<'_>, buffer: &[u8], index: usize, id: C
 
 /// Runs a node command. Returns `false`, without executing it, if a pause has started.
 async fn node_command(batch: &mut Batch<'_>, buffer: &[u8], index: usize, id: CommandId) -> bool {
-    let node = batch.worker.node.clone();
+    let node = &batch.worker.node;
     let prepared = batch.scratch.group[index];
     let spans = std::mem::take(&mut batch.scratch.spans);
     let argv = prepared.argv(buffer, &spans);
@@ -290,7 +290,7 @@ async fn node_command(batch: &mut Batch<'_>, buffer: &[u8], index: usize, id: Co
     let mut is_done = true;
     match handler {
         Handler::Immediate(run) => batch.context().run_immediate(id, run, argv),
-        Handler::Exclusive(run) => is_done = run_exclusive(batch, &node, (id, run), argv).await,
+        Handler::Exclusive(run) => is_done = run_exclusive(batch, node, (id, run), argv).await,
         Handler::Script(_) => unreachable!("scripts use Wait::Script"),
         Handler::Async(run) | Handler::ImmediateOrAsync(_, run) => {
             let mut context = batch.context();

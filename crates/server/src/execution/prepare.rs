@@ -25,6 +25,8 @@ pub(crate) struct PreparedCommand {
     pub(super) input_range: (usize, usize),
     pub(super) key: Option<PreparedKey>,
     pub(super) slots: Slots,
+    /// Whether this command and the next of its group need the same single slot.
+    pub(super) next_shares_slot: bool,
     /// See [`CommandInfo::member_index`].
     member_index: u16,
 }
@@ -55,6 +57,7 @@ impl PreparedCommand {
             input_range,
             key: None,
             slots: Slots::None,
+            next_shares_slot: false,
             member_index: 0,
         }
     }
@@ -140,11 +143,20 @@ pub(crate) fn prepare(node: &Node, db: DbIndex, buffer: &[u8], scratch: &mut Scr
     if group.len() < 2 {
         return;
     }
+    for at in 1..group.len() {
+        if let (Slots::One(slot), Slots::One(next)) = (group[at - 1].slots, group[at].slots) {
+            group[at - 1].next_shares_slot = slot == next;
+        }
+    }
     let stages: [fn(&Keyspace, DbIndex, &Key<'_>); 2] =
         [Keyspace::prefetch_group, Keyspace::prefetch_entry];
     for prefetch in stages {
+        // Prefetching an entry locks its slot, which for a hot key is worth doing only once.
+        let mut last_hash = None;
         for prepared in group.iter() {
-            if let Some(key) = prepared.key {
+            if let Some(key) = prepared.key
+                && last_hash.replace(key.hash) != Some(key.hash)
+            {
                 prefetch(node.keyspace, db, &key.key(prepared.argv(buffer, spans)));
             }
         }

@@ -1,33 +1,43 @@
 //! Propagates a command's changes to subscribers and the replication log.
 
-use slotward_commands::{EventClass, Expiration, Flags};
+use slotward_commands::{Event, Expiration, Flags};
 use slotward_keyspace::{DbEvents, DbIndex};
 use slotward_resp::{Args, OwnedArgs};
 use slotward_types::{ReplOffset, Slot};
 
 use crate::execution::data_command::DataCall;
 use crate::execution::execute::ExecutionContext;
+use crate::execution::speculation::Notifications;
 
 impl ExecutionContext<'_> {
-    /// Publishes keyspace notifications: expirations first, then events recorded by the keyspace,
-    /// then the handler's.
+    /// Publishes the last command's keyspace notifications, or defers them if it may be undone.
     #[cold]
     pub(super) fn notify(
         &mut self,
-        event_classes: EventClass,
         data: &DataCall<'_>,
         expired: &[Expiration],
         db_events: DbEvents,
     ) {
-        let node = self.node;
-        expired
-            .iter()
-            .for_each(|expiration| node.pubsub.notify_expiration(event_classes, expiration));
-        node.pubsub.notify_command(
-            event_classes,
-            (db_events, self.effects.events()),
-            data.flags.contains(Flags::READ),
-        );
+        let (events, is_read) = (self.effects.events(), data.flags.contains(Flags::READ));
+        match &mut self.conn.speculation {
+            Some(speculation) => {
+                let (expired, events) = (expired.to_vec(), events.to_vec());
+                speculation.defer(Notifications { expired, db_events, events, is_read });
+            }
+            None => self.publish_notifications(expired, (db_events, events), is_read),
+        }
+    }
+
+    /// Publishes expirations first, then events recorded by the keyspace, then the handler's.
+    pub(super) fn publish_notifications(
+        &self,
+        expired: &[Expiration],
+        events: (DbEvents, &[Event]),
+        is_read: bool,
+    ) {
+        let (pubsub, event_classes) = (&self.node.pubsub, self.admission.live.data.notify);
+        expired.iter().for_each(|expiration| pubsub.notify_expiration(event_classes, expiration));
+        pubsub.notify_command(event_classes, events, is_read);
     }
 
     /// Appends the last command's effects: deletions of expired keys, then the rewritten or
@@ -49,11 +59,11 @@ impl ExecutionContext<'_> {
             }
             return;
         }
-        let is_verbatim = expired.is_empty() && changes > 0 && self.effects.rewritten().is_none();
-        let is_staged = is_verbatim
+        let is_staged = expired.is_empty()
             && self.conn.pending_effects.is_none()
             && !self.node.commands.has_renamed()
-            && self.stage(slot, argv);
+            && (changes > 0 || self.effects.rewritten().is_some())
+            && slot.is_some_and(|slot| self.stage(slot, argv));
         if !is_staged {
             self.propagate_now(slot, argv, expired);
         }

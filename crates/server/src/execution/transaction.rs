@@ -3,6 +3,8 @@
 //! **Invariant:** a running transaction holds the slots of all its commands and watched keys, and
 //! its effects are contiguous in the log.
 
+mod suspendable;
+
 use slotward_commands::{CmdError, CommandId, Flags, Group};
 use slotward_keyspace::{Db, DbIndex, Locked, Watch};
 use slotward_resp::{Args, OwnedArgs, Span};
@@ -23,7 +25,6 @@ use crate::execution::prepare::{PreparedCommand, slots_of};
 use crate::execution::script;
 use crate::execution::watched::WatchedKeys;
 use crate::node::Node;
-use crate::platform::barrier::BarrierGuard;
 use crate::platform::clock::{self, Ticks};
 use crate::services::clients::mark;
 use crate::services::pause::Paused;
@@ -87,6 +88,8 @@ struct LockRequirements {
     whole_keyspace: bool,
     /// Whether any command may suspend: a script, or a command that discovers keys as it runs.
     may_suspend: bool,
+    /// Whether a command other than a script may discover keys, now or after a script's changes.
+    may_discover_keys: bool,
     /// Whether only cluster commands are queued (`redis-cli --cluster fix`).
     only_cluster: bool,
     /// The union of the commands' flags, for admission.
@@ -101,8 +104,8 @@ pub(crate) async fn exec(batch: &mut Batch<'_>) -> Result<(), CloseReason> {
     let (started_at, start) = (Ticks::now(), batch.scratch.reply.len());
     exec_queued(batch).await?;
     if let Some(target) = batch.conn.deferred_replicaof.take() {
-        let node = batch.worker.node.clone();
-        node.replication.apply_replicaof(&node, target).await;
+        let node = &batch.worker.node;
+        node.replication.apply_replicaof(node, target).await;
         batch.refresh_admission()?;
     }
     let has_failed = batch.scratch.reply.as_bytes().get(start) == Some(&b'-');
@@ -122,9 +125,9 @@ async fn exec_queued(batch: &mut Batch<'_>) -> Result<(), CloseReason> {
         reply_error(batch, ABORTED);
         return Ok(());
     }
-    let node = batch.worker.node.clone();
+    let node = &batch.worker.node;
     loop {
-        let needs = lock_requirements(&node, &transaction, &watched);
+        let needs = lock_requirements(node, &transaction, &watched);
         let writes =
             needs.flags.contains(Flags::WRITE) || needs.flags.contains(Flags::MAY_REPLICATE);
         if node.pause.blocks(writes) {
@@ -157,12 +160,12 @@ async fn try_exec(
     needs: &LockRequirements,
     writes: bool,
 ) -> Result<bool, CloseReason> {
-    let node = batch.worker.node.clone();
+    let node = &batch.worker.node;
     if needs.only_cluster && transaction.len() > 0 {
         return exec_cluster_only(batch, transaction).await;
     }
     if needs.may_suspend {
-        return try_exec_suspendable(batch, transaction, watched, needs, writes).await;
+        return suspendable::try_exec(batch, transaction, watched, needs, writes).await;
     }
     if needs.whole_keyspace {
         let all_slots: Vec<Slot> = Slot::all().collect();
@@ -173,7 +176,7 @@ async fn try_exec(
                 if node.pause.blocks(writes) {
                     return Some(false);
                 }
-                let mut locked = locking::try_lock_in_action(&node, &all_slots)?;
+                let mut locked = locking::try_lock_in_action(node, &all_slots)?;
                 run(batch, transaction, watched, needs, &mut locked);
                 Some(true)
             })
@@ -183,8 +186,8 @@ async fn try_exec(
     }
     let worker = batch.worker;
     let locks = locking::lock(worker, &needs.slots);
-    let locks = script::or_busy(&node, Some(&needs.slots), Flags::NONE, locks).await;
-    let (_multi_slot, _barrier_guard, mut locked) = match locks {
+    let locks = script::or_busy(node, Some(&needs.slots), Flags::NONE, locks).await;
+    let (_barrier_guard, mut locked) = match locks {
         Ok(locks) => locks,
         Err(text) => {
             reply_error(batch, &execabort_error(text));
@@ -193,7 +196,7 @@ async fn try_exec(
     };
     batch.refresh_admission()?;
     // A pause starts in a barrier action, so none can start after this check.
-    if node.pause.blocks(writes) || follows_cross_slot_rules(&node, needs.flags) {
+    if node.pause.blocks(writes) || follows_cross_slot_rules(node, needs.flags) {
         return Ok(false);
     }
     run(batch, transaction, watched, needs, &mut locked);
@@ -206,7 +209,7 @@ async fn exec_cluster_only(
     batch: &mut Batch<'_>,
     transaction: &Transaction,
 ) -> Result<bool, CloseReason> {
-    let node = batch.worker.node.clone();
+    let node = &batch.worker.node;
     batch.refresh_admission()?;
     batch.scratch.reply.array(transaction.len());
     for (id, args) in &transaction.queue {
@@ -229,77 +232,6 @@ async fn exec_cluster_only(
     }
     batch.refresh_admission()?;
     Ok(true)
-}
-
-/// Like `try_exec`, for a transaction with scripts. Scripts may suspend, so the transaction cannot
-/// run as a barrier action. The exclusive multi-slot lock plus all slots gives the same isolation.
-async fn try_exec_suspendable(
-    batch: &mut Batch<'_>,
-    transaction: &Transaction,
-    watched: &WatchedKeys,
-    needs: &LockRequirements,
-    writes: bool,
-) -> Result<bool, CloseReason> {
-    let node = batch.worker.node.clone();
-    let all: Vec<Slot> = if needs.whole_keyspace { Slot::all().collect() } else { Vec::new() };
-    let slots = if needs.whole_keyspace { &all } else { &needs.slots };
-    let exclusive = needs.whole_keyspace || !batch.admission.live.settings.cluster_enabled;
-    let acquire = script::acquire_locks(batch.worker, slots, exclusive);
-    let (barrier_guard, locks) =
-        match script::or_busy(&node, Some(slots), Flags::NONE, acquire).await {
-            Ok(locks) => locks,
-            Err(text) => {
-                reply_error(batch, &execabort_error(text));
-                return Ok(true);
-            }
-        };
-    batch.refresh_admission()?;
-    if node.pause.blocks(writes) {
-        return Ok(false);
-    }
-    let (mut barrier_guard, mut locks) = (Some(barrier_guard), Some(locks));
-    let locked = script::locked(&mut locks);
-    if !begin(batch, transaction, watched, needs, locked) {
-        return Ok(true);
-    }
-    for (id, args) in &transaction.queue {
-        let argv = args.as_args();
-        if batch.context().reject_queued_if_denied(*id, argv) {
-            continue;
-        }
-        if let Exec::Script(invocation) = node.commands.info(*id).exec {
-            script::run_queued(batch, *id, invocation, argv, &mut locks, &mut barrier_guard).await;
-        } else {
-            run_queued(batch, *id, argv, script::locked(&mut locks), &mut barrier_guard).await;
-        }
-    }
-    end(batch, script::locked(&mut locks));
-    Ok(true)
-}
-
-/// Runs a queued command that may discover more slots. The multi-slot lock is held exclusively.
-async fn run_queued<'w>(
-    batch: &mut Batch<'w>,
-    id: CommandId,
-    argv: Args<'_>,
-    locked: &mut Locked<'static>,
-    barrier_guard: &mut Option<BarrierGuard<'w>>,
-) {
-    let worker = batch.worker;
-    loop {
-        let start = batch.scratch.reply.len();
-        batch.context().run_queued(id, argv, locked);
-        let needed_slots = batch.scratch.effects.take_needed_slots();
-        if needed_slots.is_empty() {
-            return;
-        }
-        batch.scratch.reply.truncate(start);
-        for slot in needed_slots {
-            if !locked.holds(slot) {
-                locking::lock_one_more(worker, slot, barrier_guard, locked).await;
-            }
-        }
-    }
 }
 
 fn reply_error(batch: &mut Batch<'_>, text: &str) {
@@ -331,6 +263,7 @@ fn lock_requirements(
         slots: Vec::new(),
         whole_keyspace: false,
         may_suspend: false,
+        may_discover_keys: false,
         only_cluster: watched.is_empty(),
         flags: Flags::NONE,
         common_flags: Flags::STALE,
@@ -353,6 +286,8 @@ fn lock_requirements(
         }
         needs.may_suspend |= registry.may_need_more_slots(*id) && !is_cluster;
         needs.may_suspend |= follows_cross_slot_rules(node, flags);
+        needs.may_discover_keys |=
+            registry.may_need_more_slots(*id) || flags.contains(Flags::FOLLOWS_COMPACTION_RULES);
         needs.flags = needs.flags.union(flags);
         if !flags.contains(Flags::STALE) {
             needs.common_flags = Flags::NONE;

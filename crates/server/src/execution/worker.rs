@@ -7,23 +7,26 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
+use std::time::{Duration, Instant};
 
 use slotward_commands::{Effects, EventClass, Random};
-use slotward_keyspace::SlotGuard;
+use slotward_keyspace::{LockWait, SlotGuard};
 use slotward_resp::{Protocol, Reply, Span};
 use slotward_types::{Slot, UnixMillis};
 use tokio::sync::mpsc;
 
 use crate::execution::pending_replies::PendingReplyCount;
 use crate::execution::prepare::PreparedCommand;
-use crate::execution::script::InterpreterPool;
+use crate::execution::relocation::Invitation;
+use crate::execution::script::{History, InterpreterPool};
+use crate::execution::slot_waiters::{LockId, SlotWaiters};
 use crate::execution::write_batch::StagedWrites;
 use crate::execution::writing::RoundEnd;
 use crate::node::Node;
-use crate::platform::barrier::{BarrierGuard, Participant};
-use crate::platform::clock;
+use crate::platform::barrier::{BarrierGuard, LongBarrierGuard, Participant};
 use crate::platform::stream::AcceptedSocket;
 use crate::proxy::LinkPool;
+use crate::services::balance::WorkerLoad;
 use crate::services::eviction;
 use crate::services::held_replies;
 use crate::services::proxy::Endpoint;
@@ -38,11 +41,15 @@ const REPLY_CAPACITY_MAX: usize = 256 << 10;
 const SCRATCH_POOL_MAX: usize = 4;
 /// Reply buffers pooled per worker: about the number of connections ready per round under load.
 const REPLY_POOL_MAX: usize = 64;
+/// Running commands may overtake a parked one for this long. Then the lock is handed to it.
+const PATIENCE: Duration = Duration::from_millis(1);
 
 /// Work that is sent to a worker from outside.
 pub(crate) enum Job {
     /// A connection to serve, and the proxy port that accepted it, if any.
     Serve(AcceptedSocket, Option<Endpoint>),
+    /// A connection that another worker wants to pass on.
+    Adopt(Invitation),
     /// A task to run on the worker's thread.
     Run(Task),
 }
@@ -79,12 +86,16 @@ pub(crate) struct Worker {
     pub(crate) pending_replies: PendingReplyCount,
     /// The pool of Lua interpreters.
     pub(crate) interpreters: InterpreterPool,
+    /// How scripts have recently behaved on this worker.
+    pub(crate) script_history: History,
     /// Connections whose replies are held back.
     pub(crate) reply_waiters: held_replies::ReplyWaiters,
     /// Writes of the current group that are not in the log yet.
     pub(crate) staged_writes: StagedWrites,
     /// Links that forward the commands of proxy clients.
     pub(crate) proxy_links: LinkPool,
+    /// The tasks that wait for a lock.
+    slot_waiters: SlotWaiters,
     /// Number of connections yielding in mid-batch.
     yielding_count: Cell<usize>,
     /// Number of time slices started after a yield.
@@ -172,6 +183,7 @@ impl Worker {
             scratch_pool: RefCell::default(),
             deferred_replies: Cell::default(),
             pending_replies: PendingReplyCount::default(),
+            slot_waiters: SlotWaiters::default(),
             yielding_count: Cell::default(),
             slice_count: Cell::default(),
             reply_waiters: held_replies::ReplyWaiters::new(number),
@@ -179,8 +191,15 @@ impl Worker {
             proxy_links: LinkPool::default(),
             reply_pool: RefCell::default(),
             interpreters: InterpreterPool::default(),
+            script_history: History::default(),
             node: node.clone(),
         })
+    }
+
+    /// The worker's load. Only for a worker that serves connections.
+    #[inline]
+    pub(crate) fn load(&self) -> &WorkerLoad {
+        &self.node.worker_loads[usize::from(self.index)]
     }
 
     /// Takes a set of empty buffers from the pool.
@@ -212,24 +231,48 @@ impl Worker {
     /// block a barrier action that needs the slot.
     pub(crate) async fn lock(&self, slot: Slot) -> (BarrierGuard<'_>, SlotGuard<'static>) {
         let keyspace = self.node.keyspace;
+        let try_lock = || keyspace.try_lock(slot);
         {
             let barrier_guard = self.participant.enter();
-            if let Some(guard) = keyspace.try_lock(slot) {
+            if let Some(guard) = try_lock() {
                 return (barrier_guard, guard);
             }
         }
+        self.wait_for_lock(LockId::Slot(slot), try_lock, keyspace.lock(slot)).await
+    }
+
+    /// Keeps barrier actions from running, also across waits. The caller is outside the barrier.
+    pub(crate) fn long_guard(&self) -> LongBarrierGuard {
+        let _barrier_guard = self.participant.enter();
+        self.node.barrier.long_guard()
+    }
+
+    /// Waits for a lock behind this worker's older waiters, and enters the barrier with it.
+    pub(super) async fn wait_for_lock<G>(
+        &self,
+        lock: LockId,
+        try_lock: impl Fn() -> Option<G>,
+        mut wait: LockWait<'static, G>,
+    ) -> (BarrierGuard<'_>, G) {
         self.stats.parked.add(1);
-        let started_at = clock::boot_now();
-        let mut wait = std::pin::pin!(keyspace.lock(slot));
+        let (started_at, place) = (Instant::now(), self.slot_waiters.join(lock));
+        let mut is_woken = false;
         let guards = std::future::poll_fn(|context| {
             let barrier_guard = self.participant.enter();
-            match wait.as_mut().poll(context) {
-                Poll::Ready(guard) => Poll::Ready((barrier_guard, guard)),
-                Poll::Pending => Poll::Pending,
-            }
+            let guard = if place.is_first() {
+                wait.set_patient(started_at.elapsed() < PATIENCE);
+                std::task::ready!(Pin::new(&mut wait).poll(context))
+            } else if is_woken && let Some(guard) = try_lock() {
+                guard
+            } else {
+                is_woken = true;
+                place.sleep(context.waker());
+                return Poll::Pending;
+            };
+            Poll::Ready((barrier_guard, guard))
         })
         .await;
-        let ms = clock::boot_now().since(started_at).0;
+        let ms = started_at.elapsed().as_millis() as u64;
         if ms > 0 {
             self.node.observe.record_latency(&self.node.live.load().settings, "slot-wait", ms);
         }

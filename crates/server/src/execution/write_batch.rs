@@ -1,6 +1,6 @@
-//! Batches the log appends of small pipelined writes.
+//! Batches the log appends of small writes: pipelined commands, evictions and expirations.
 //!
-//! An append costs more than copying a short command, so a worker stages the writes of a group.
+//! An append costs more than copying a short command, and all workers share the log's lock.
 //! **Invariant:** the worker holds the written slots and stays inside the barrier until the writes
 //! are appended. No client sees a change that the log lacks, and each client's writes are logged in
 //! order.
@@ -9,15 +9,47 @@ use std::cell::RefCell;
 use std::ops::Range;
 
 use slotward_keyspace::Locked;
+use slotward_replication::Sequence;
 use slotward_resp::Args;
-use slotward_types::Slot;
+use slotward_types::{ReplOffset, Slot};
 use smallvec::SmallVec;
 
 use crate::execution::execute::ExecutionContext;
-use crate::execution::prepare::PREFETCH_GROUP;
+use crate::execution::prepare::{PREFETCH_GROUP, PreparedCommand};
+use crate::node::Node;
 
 /// Larger commands are appended immediately, to keep the log's lock hold times short.
 const COMMAND_BYTES_MAX: usize = 1 << 10;
+
+/// Writes that are not in the log yet, and the locks of their slots.
+#[derive(Debug, Default)]
+pub(crate) struct HeldWrites {
+    pub(crate) commands: Sequence,
+    locks: SmallVec<[(Slot, Locked<'static>); PREFETCH_GROUP]>,
+}
+
+impl HeldWrites {
+    /// Returns the slot's lock if it is held here. Give it back with [`HeldWrites::keep_lock`].
+    #[inline]
+    pub(crate) fn take_lock(&mut self, slot: Slot) -> Option<Locked<'static>> {
+        let index = self.locks.iter().position(|(held, _)| *held == slot)?;
+        Some(self.locks.swap_remove(index).1)
+    }
+
+    /// Keeps a slot locked until the next [`HeldWrites::append`].
+    #[inline]
+    pub(crate) fn keep_lock(&mut self, slot: Slot, locked: Locked<'static>) {
+        self.locks.push((slot, locked));
+    }
+
+    /// Appends the writes and unlocks their slots. Returns the new offset, if there were any.
+    pub(crate) fn append(&mut self, node: &Node) -> Option<ReplOffset> {
+        let end = (!self.commands.is_empty()).then(|| node.replication.append_each(&self.commands));
+        self.commands.clear();
+        self.locks.clear();
+        end
+    }
+}
 
 /// A worker's staged writes for the current group.
 #[derive(Debug, Default)]
@@ -27,15 +59,15 @@ pub(crate) struct StagedWrites(RefCell<StagingState>);
 struct StagingState {
     /// More commands of the group may follow.
     is_open: bool,
-    /// The current command's input range. Empty once it is done, because commands of scripts and
-    /// blocked clients come from other buffers.
-    input_range: (usize, usize),
+    /// The current command's input range. `None` once it is done, because the commands of blocked
+    /// clients are not staged.
+    input_range: Option<Range<usize>>,
     /// The current command's slot has staged writes.
     slot_has_writes: bool,
-    /// The slot and input range of each staged command.
-    commands: SmallVec<[(Slot, Range<usize>); PREFETCH_GROUP]>,
-    /// The locked slots, except the current command's.
-    locks: SmallVec<[(Slot, Locked<'static>); PREFETCH_GROUP]>,
+    /// The staged writes, and the locked slots except the current command's.
+    held: HeldWrites,
+    /// A slot without staged writes that the last command has left locked for the next one.
+    passed_on: Option<(Slot, Locked<'static>)>,
 }
 
 impl StagedWrites {
@@ -44,19 +76,24 @@ impl StagedWrites {
         self.0.borrow_mut().is_open = commands > 1;
     }
 
-    /// Starts the command at `input_range`. Returns the slot's lock if it is held for staged
-    /// writes; return the lock with [`StagedWrites::keep_lock`].
+    /// Starts a command. Returns its slot's lock if an earlier command has kept it. End the command
+    /// with [`ExecutionContext::release_slot`].
     #[inline]
     pub(crate) fn take_lock(
         &self,
         slot: Slot,
-        input_range: (usize, usize),
+        prepared: &PreparedCommand,
     ) -> Option<Locked<'static>> {
-        let writes = &mut *self.0.borrow_mut();
-        writes.input_range = input_range;
-        let index = writes.locks.iter().position(|(held, _)| *held == slot)?;
-        writes.slot_has_writes = true;
-        Some(writes.locks.swap_remove(index).1)
+        let staged = &mut *self.0.borrow_mut();
+        staged.input_range = Some(prepared.input_range.0..prepared.input_range.1);
+        if let Some((passed_on, locked)) = staged.passed_on.take()
+            && passed_on == slot
+        {
+            return Some(locked);
+        }
+        let locked = staged.held.take_lock(slot)?;
+        staged.slot_has_writes = true;
+        Some(locked)
     }
 
     /// Whether the current command's slot has staged writes.
@@ -64,52 +101,64 @@ impl StagedWrites {
     pub(crate) fn slot_has_writes(&self) -> bool {
         self.0.borrow().slot_has_writes
     }
-
-    /// Keeps the last command's slot locked if it has staged writes.
-    #[inline]
-    pub(crate) fn keep_lock(&self, slot: Slot, locked: Locked<'static>) {
-        let writes = &mut *self.0.borrow_mut();
-        writes.input_range = (0, 0);
-        if std::mem::take(&mut writes.slot_has_writes) {
-            writes.locks.push((slot, locked));
-        }
-    }
-
-    /// Stages a write verbatim. Returns `false` if it is large or not in the log's encoding.
-    #[inline]
-    fn add(&self, slot: Slot, argv: Args<'_>) -> bool {
-        let writes = &mut *self.0.borrow_mut();
-        let (from, to) = writes.input_range;
-        if to - from > COMMAND_BYTES_MAX {
-            return false;
-        }
-        if argv.as_decoded(from..to).is_none() {
-            return false;
-        }
-        writes.commands.push((slot, from..to));
-        writes.slot_has_writes = true;
-        true
-    }
 }
 
 impl ExecutionContext<'_> {
-    /// Stages the last command's write. Returns `false` if it must be appended immediately.
+    /// Stages the last command's write, as received or as rewritten. Returns `false` if it must be
+    /// appended immediately.
     #[inline]
-    pub(crate) fn stage(&self, slot: Option<Slot>, argv: Args<'_>) -> bool {
-        let staged = &self.worker.staged_writes;
-        // Release a contended slot immediately.
-        slot.is_some_and(|slot| {
-            staged.0.borrow().is_open
-                && !self.node.keyspace.is_contended(slot)
-                && staged.add(slot, argv)
-        })
+    pub(crate) fn stage(&self, slot: Slot, argv: Args<'_>) -> bool {
+        let staged = &mut *self.worker.staged_writes.0.borrow_mut();
+        let Some(range) = staged.input_range.clone().filter(|_| staged.is_open) else {
+            return false;
+        };
+        let (commands, db) = (&mut staged.held.commands, self.conn.db.0);
+        match self.effects.rewritten() {
+            None if range.len() <= COMMAND_BYTES_MAX => {
+                let Some(bytes) = argv.as_decoded(range) else { return false };
+                commands.push_encoded(db, slot, bytes);
+            }
+            Some([rewritten]) if rewritten.as_args().bytes_total() <= COMMAND_BYTES_MAX => {
+                commands.push(db, slot, rewritten.as_args());
+            }
+            _ => return false,
+        }
+        staged.slot_has_writes = true;
+        true
     }
 
-    /// Appends the staged writes and unlocks their slots. Call before any other append, before a
+    /// Ends a single-slot command. The slot stays locked for its staged writes, or for the next
+    /// command: a hot slot then moves between cores once per pipeline, not once per command.
+    #[inline]
+    pub(crate) fn release_slot(
+        &mut self,
+        slot: Slot,
+        locked: Locked<'static>,
+        is_needed_next: bool,
+    ) {
+        let mut staged = self.worker.staged_writes.0.borrow_mut();
+        staged.input_range = None;
+        if !std::mem::take(&mut staged.slot_has_writes) {
+            if is_needed_next {
+                staged.passed_on = Some((slot, locked));
+            }
+            return;
+        }
+        staged.held.keep_lock(slot, locked);
+        drop(staged);
+        if !is_needed_next && self.node.keyspace.is_contended(slot) {
+            self.append_all_staged();
+        }
+    }
+
+    /// Appends the staged writes and unlocks all kept slots. Call before any other append, before a
     /// potentially slow command, and at the end of the group.
     #[inline]
     pub(crate) fn append_staged(&mut self) {
-        if !self.worker.staged_writes.0.borrow().commands.is_empty() {
+        let mut staged = self.worker.staged_writes.0.borrow_mut();
+        staged.passed_on = None;
+        if !staged.held.commands.is_empty() {
+            drop(staged);
             self.append_all_staged();
         }
     }
@@ -121,16 +170,13 @@ impl ExecutionContext<'_> {
     }
 
     fn append_all_staged(&mut self) {
-        let writes = &mut *self.worker.staged_writes.0.borrow_mut();
-        let replication = &self.node.replication;
-        replication.append_timestamp(self.admission.now);
-        let end = replication.append_each(self.conn.db, self.input, &writes.commands);
+        let staged = &mut *self.worker.staged_writes.0.borrow_mut();
+        self.node.replication.append_timestamp(self.admission.now);
+        let end = staged.held.append(self.node).expect("writes are staged");
         self.conn.last_write = end;
         if self.conn.awaits_in_sync {
             self.conn.depend_on_log(Some(end));
         }
-        writes.commands.clear();
-        writes.locks.clear();
-        writes.slot_has_writes = false;
+        staged.slot_has_writes = false;
     }
 }

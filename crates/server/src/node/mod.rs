@@ -22,6 +22,7 @@ use slotward_client::RespClient;
 use slotward_commands::Expiration;
 use slotward_config::{Config, Settings};
 use slotward_keyspace::{Db, ExpiredFields, ExpiryPolicy, Keyspace};
+use slotward_replication::Sequence;
 use slotward_topology::SlotMap;
 use slotward_types::Slot;
 use tokio::runtime::Handle;
@@ -50,6 +51,7 @@ use crate::platform::stream::Stream;
 use crate::replication::Replication;
 use crate::search::Search;
 use crate::services::acl::Acl;
+use crate::services::balance::WorkerLoad;
 use crate::services::cached_sockets::CachedSockets;
 use crate::services::client_eviction;
 use crate::services::clients::{Client, Clients};
@@ -114,6 +116,8 @@ pub(crate) struct Node {
     pub(crate) barrier: Arc<Barrier>,
     /// The connections.
     pub(crate) clients: Arc<Clients>,
+    /// The load of each worker that serves connections.
+    pub(crate) worker_loads: Box<[WorkerLoad]>,
     /// TLS.
     pub(crate) security: Security,
     /// Statistics.
@@ -258,6 +262,7 @@ impl Node {
             moves: Moves::default(),
             slot_map: ArcSwap::from_pointee(params.slot_map),
             barrier: Arc::default(),
+            worker_loads: (0..params.workers).map(|_| WorkerLoad::default()).collect(),
             security: Security::new(&settings)?,
             stats: Stats::new(threads, commands.registry().len()),
             settings_version: AtomicU64::new(0),
@@ -430,32 +435,48 @@ impl Node {
             let keys = db.take_expired().len();
             return self.count_expired(keys, &db.take_expired_fields());
         }
-        let mut removed = self.take_expired(db);
-        if self.replication.is_propagating() {
-            for removal in &mut removed {
-                self.regions.mark_automatic(&mut removal.command);
-                let slot = slotward_types::slot_of(removal.key());
-                self.replication.append(Some(slot), &[(removal.db, removal.command.as_args())]);
-            }
+        let (removed, mut commands) = (self.take_expired(db), Sequence::default());
+        let count = removed.len();
+        self.encode_expired(removed, &mut commands);
+        if !commands.is_empty() {
+            self.replication.append_each(&commands);
         }
-        removed.len()
+        count
+    }
+
+    /// Adds the commands that propagate these expirations, if the log needs them.
+    pub(crate) fn encode_expired(&self, removed: Vec<Expiration>, commands: &mut Sequence) {
+        if !self.replication.is_propagating() {
+            return;
+        }
+        for mut removal in removed {
+            self.regions.mark_automatic(&mut removal.command);
+            let slot = slotward_types::slot_of(removal.key());
+            commands.push(removal.db.0, slot, removal.command.as_args());
+        }
     }
 
     /// Like [`Node::propagate_expired`], but leaves replication to the caller.
     pub(crate) fn take_expired(&self, db: &mut Db<'_>) -> Vec<Expiration> {
-        let live = self.live.load();
-        let removed = slotward_commands::take_expirations(db, live.data.lazy_free.expire);
+        let removed = self.notify_expired(db);
         // Keys that expire during loading are counted separately.
         if !removed.is_empty() && !self.loading.is_active() {
             self.stats.shared.on_expirations(&removed);
         }
+        removed
+    }
+
+    /// Like [`Node::take_expired`], but also leaves the statistics to the caller.
+    pub(crate) fn notify_expired(&self, db: &mut Db<'_>) -> Vec<Expiration> {
+        let live = self.live.load();
+        let removed = slotward_commands::take_expirations(db, live.data.lazy_free.expire);
         removed.iter().for_each(|removal| self.pubsub.notify_expiration(live.data.notify, removal));
         self.tracking.flush();
         removed
     }
 
     /// Counts expired keys and hashes with expired fields.
-    pub(crate) fn count_expired(&self, keys: usize, hashes: &[ExpiredFields]) -> usize {
+    fn count_expired(&self, keys: usize, hashes: &[ExpiredFields]) -> usize {
         // Keys that expire during loading are counted separately.
         if keys + hashes.len() > 0 && !self.loading.is_active() {
             let fields = hashes.iter().map(|hash| hash.fields.len()).sum();

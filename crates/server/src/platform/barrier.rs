@@ -134,9 +134,8 @@ impl Barrier {
         self.raised.load(Ordering::SeqCst)
     }
 
-    /// The multi-slot lock, held by a multi-slot operation for as long as it holds its slots. A
-    /// single-slot operation holds its barrier guard throughout instead. Used only by
-    /// `execution::locking`.
+    /// The multi-slot lock, held by an operation that may wait for a slot while it holds another.
+    /// Used only by `execution::locking`.
     pub(crate) fn multi_slot_lock(&self) -> &Arc<tokio::sync::RwLock<()>> {
         &self.multi_slot_lock
     }

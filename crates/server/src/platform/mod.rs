@@ -8,6 +8,7 @@ pub(crate) mod lazy_free;
 pub(crate) mod machine;
 pub(crate) mod memory;
 pub(crate) mod random;
+pub(crate) mod serial_time;
 pub(crate) mod stream;
 pub(crate) mod threads;
 pub(crate) mod working_memory;

@@ -95,6 +95,32 @@ impl Stream {
         tokio::net::TcpStream::from_std(stream).map(Stream::Tcp)
     }
 
+    /// Detaches the socket from this thread, like [`Stream::leave_ring`]. The socket is closed on
+    /// failure.
+    pub(crate) async fn into_accepted(
+        self,
+        peer: &Peer,
+        unread: &mut Vec<u8>,
+    ) -> io::Result<AcceptedSocket> {
+        Ok(match (self, peer) {
+            (Stream::Tcp(stream), Peer::Tcp(peer)) => {
+                AcceptedSocket::Tcp(stream.into_std()?, *peer)
+            }
+            (Stream::Ring(socket), Peer::Tcp(peer)) => {
+                let (stream, received) = socket.detach().await;
+                unread.extend_from_slice(&received);
+                AcceptedSocket::Tcp(stream, *peer)
+            }
+            (Stream::Tls(stream), Peer::Tcp(peer)) => {
+                let (stream, session) = stream.into_parts();
+                AcceptedSocket::Tls(stream.into_std()?, *peer, Box::new(session))
+            }
+            // The path only names a new client.
+            (Stream::Unix(stream), _) => AcceptedSocket::Unix(stream.into_std()?, String::new()),
+            (_, Peer::Named(_)) => return Err(io::ErrorKind::Unsupported.into()),
+        })
+    }
+
     /// Reads what has arrived, or registers to be woken.
     #[inline]
     pub(crate) fn poll_read(

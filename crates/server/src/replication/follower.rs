@@ -20,7 +20,7 @@ use slotward_types::{ReplId, ReplOffset};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, interval, timeout};
 
-use crate::execution::apply::ApplyError;
+use crate::execution::apply::{ApplyError, BatchApplier};
 use crate::execution::script::{self, Functions};
 use crate::execution::worker::Worker;
 use crate::node::Node;
@@ -208,6 +208,7 @@ impl Follower {
             follower: self,
             wire,
             parser,
+            batches: BatchApplier::new(&self.worker),
             frames: framed.then(LinkDecoder::default),
             freshness: Freshness::default(),
             pending_fsync_ack: None,

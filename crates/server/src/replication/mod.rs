@@ -25,7 +25,6 @@ mod wire;
 
 use std::cell::RefCell;
 use std::fmt;
-use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -35,7 +34,7 @@ use slotward_failover::{LeaseAck, LeasePing, NodeEvent};
 use slotward_keyspace::DbIndex;
 use slotward_rdb::ReplicationAux;
 use slotward_replication::{
-    Batch, FrameReader, Log, LogReader, Member, Retention, StreamPoint, Target,
+    Batch, Boundary, FrameReader, Log, LogReader, Member, Retention, Sequence, StreamPoint, Target,
 };
 use slotward_resp::Args;
 use slotward_topology::ShardId;
@@ -45,6 +44,7 @@ use crate::execution::in_sync::SlotOffsets;
 use crate::node::Node;
 use crate::persistence::aof::Phase;
 use crate::platform::random::random_id;
+use crate::platform::serial_time::timed;
 
 pub(crate) use commands::COMMANDS;
 pub(crate) use drain::{cancel_drain, drain_for_shutdown, report_lag};
@@ -185,7 +185,7 @@ impl Replication {
             for (db, args) in commands {
                 batch.command(db.0, target, args.iter());
             }
-            let end = self.log.append(batch);
+            let end = timed(|| self.log.append(batch));
             // Free a large buffer now: the next use may never come.
             batch.clear();
             end
@@ -201,20 +201,17 @@ impl Replication {
         bytes: &[u8],
     ) -> ReplOffset {
         let target = slot.map_or(Target::Barrier, Target::Slot);
-        self.record_slot_offset(slot, self.log.append_one(db.0, target, bytes))
+        self.record_slot_offset(slot, timed(|| self.log.append_one(db.0, target, bytes)))
     }
 
-    /// Appends several encoded commands, each with its slot and its range in `input`. All the slots
-    /// must be locked.
-    pub(crate) fn append_each(
-        &self,
-        db: DbIndex,
-        input: &[u8],
-        commands: &[(Slot, Range<usize>)],
-    ) -> ReplOffset {
-        let end = self.log.append_each(db.0, input, commands);
+    /// Appends independent commands. All their slots must be locked.
+    pub(crate) fn append_each(&self, commands: &Sequence) -> ReplOffset {
+        if !self.is_propagating() {
+            return self.offset();
+        }
+        let end = timed(|| self.log.append_each(commands));
         if let Some(slot_offsets) = self.slot_offsets.get() {
-            commands.iter().for_each(|(slot, _)| slot_offsets.record(Some(*slot), end));
+            commands.slots().for_each(|slot| slot_offsets.record(Some(slot), end));
         }
         end
     }
@@ -329,6 +326,16 @@ impl Replication {
         FrameReader::attach(&self.log)
     }
 
+    /// Whether a slot move reads the log.
+    pub(crate) fn has_frame_readers(&self) -> bool {
+        self.log.has_frame_readers()
+    }
+
+    /// See [`Log::boundaries`].
+    pub(crate) fn boundaries(&self, from: ReplOffset, max: usize) -> Vec<Boundary> {
+        self.log.boundaries(from, max)
+    }
+
     /// Marks the log's end for a snapshot whose reader is already attached.
     pub(crate) fn mark_end(&self) -> StreamPoint {
         self.log.mark_end(!self.is_following())
@@ -362,10 +369,8 @@ impl Replication {
     /// Memory beyond the configured `backlog`: data not yet read by or sent to replicas, and spare
     /// capacity.
     pub(crate) fn bytes_beyond_backlog(&self, backlog: u64) -> u64 {
-        let log = self.log.status();
-        let unwritten =
-            self.replicas.all().iter().map(|replica| replica.output_bytes()).sum::<u64>();
-        log.memory_bytes + unwritten - backlog.min(log.end.0 - log.first_offset.0)
+        let (memory, retained) = self.log.memory_and_retained_bytes();
+        (memory + self.replicas.output_bytes()).saturating_sub(backlog.min(retained))
     }
 
     /// Whether a snapshot for replicas is being made.

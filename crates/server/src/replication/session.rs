@@ -11,7 +11,8 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
-use parking_lot::{Mutex, RwLock};
+use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use slotward_commands::{CommandLookup, Flags};
 use slotward_failover::{LeaseAck, LeasePing, NodeEvent};
 use slotward_replication::{
@@ -146,7 +147,8 @@ impl Replica {
 /// All replicas of this node.
 #[derive(Debug, Default)]
 pub(crate) struct Replicas {
-    connected: RwLock<Vec<Arc<Replica>>>,
+    /// Workers read this for each batch, which must not write a shared cache line.
+    connected: ArcSwap<Vec<Arc<Replica>>>,
     /// Notified of every acknowledgement.
     ack_notify: Notify,
 }
@@ -154,28 +156,33 @@ pub(crate) struct Replicas {
 impl Replicas {
     /// All replicas, in connection order.
     pub(crate) fn all(&self) -> Vec<Arc<Replica>> {
-        self.connected.read().clone()
+        Vec::clone(&self.connected.load())
     }
 
-    fn online(&self) -> Vec<Arc<Replica>> {
-        let mut replicas = self.all();
-        replicas.retain(|replica| replica.state() == ReplicaState::Online);
-        replicas
+    fn count_online(&self, counts: impl Fn(&Replica) -> bool) -> usize {
+        let connected = self.connected.load();
+        let online = connected.iter().filter(|replica| replica.state() == ReplicaState::Online);
+        online.filter(|replica| counts(replica)).count()
     }
 
     /// Number of online replicas that acknowledged within `lag_seconds_max`.
     pub(crate) fn count_good(&self, lag_seconds_max: u64) -> usize {
-        self.online().iter().filter(|replica| replica.lag_seconds() <= lag_seconds_max).count()
+        self.count_online(|replica| replica.lag_seconds() <= lag_seconds_max)
     }
 
     /// Number of replicas that have acknowledged the offset.
     pub(crate) fn count_acked(&self, offset: ReplOffset) -> usize {
-        self.online().iter().filter(|replica| replica.acked() >= offset).count()
+        self.count_online(|replica| replica.acked() >= offset)
     }
 
     /// Number of replicas that have fsynced the offset.
     pub(crate) fn count_durable(&self, offset: ReplOffset) -> usize {
-        self.online().iter().filter(|replica| replica.durable() >= Some(offset)).count()
+        self.count_online(|replica| replica.durable() >= Some(offset))
+    }
+
+    /// Memory used by the output buffers of all links.
+    pub(super) fn output_bytes(&self) -> u64 {
+        self.connected.load().iter().map(|replica| replica.output_bytes()).sum()
     }
 
     /// Notified of every acknowledgement.
@@ -185,7 +192,7 @@ impl Replicas {
 
     /// Disconnects all replicas, forcing a new handshake.
     pub(crate) fn disconnect_all(&self) {
-        for replica in self.connected.read().iter() {
+        for replica in self.connected.load().iter() {
             replica.must_disconnect.store(true, Ordering::Release);
             replica.notify.notify_one();
         }
@@ -193,7 +200,7 @@ impl Replicas {
 
     /// Sends the master's clock to every replica that is a member of the shard in this epoch.
     pub(crate) fn ping(&self, ping: &LeasePing) {
-        for replica in self.connected.read().iter() {
+        for replica in self.connected.load().iter() {
             if replica.peer.member.is_some_and(|member| member.epoch == ping.epoch) {
                 *replica.pending_ping.lock() = Some((ping.sent.0, ping.lease.0));
                 replica.notify.notify_one();
@@ -220,17 +227,18 @@ impl Replicas {
             must_disconnect: AtomicBool::new(false),
             notify: Notify::new(),
         });
-        self.connected.write().push(replica.clone());
+        self.connected.rcu(|connected| [&connected[..], std::slice::from_ref(&replica)].concat());
         replica
     }
 
     fn unregister(&self, replica: &Replica) {
-        self.connected.write().retain(|other| other.client_id != replica.client_id);
+        let is_other = |other: &&Arc<Replica>| other.client_id != replica.client_id;
+        self.connected.rcu(|connected| Vec::from_iter(connected.iter().filter(is_other).cloned()));
     }
 
     /// Whether any replica is waiting for a snapshot.
     fn is_any_waiting(&self) -> bool {
-        self.connected.read().iter().any(|replica| replica.state() == ReplicaState::Waiting)
+        self.connected.load().iter().any(|replica| replica.state() == ReplicaState::Waiting)
     }
 }
 
@@ -966,7 +974,8 @@ pub(crate) async fn keep_alive(worker: Rc<Worker>) {
             continue;
         }
         last_ping = Instant::now();
-        if node.replication.is_propagating() && !node.replication.replicas.online().is_empty() {
+        if node.replication.is_propagating() && node.replication.replicas.count_online(|_| true) > 0
+        {
             let _barrier_guard = worker.participant.enter();
             // Do not append without a lease: a new master may already be writing from this offset.
             if !node.role.holds_lease(node.role.load()) {

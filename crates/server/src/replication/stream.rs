@@ -1,24 +1,24 @@
 //! Parses, applies, logs and acknowledges the master's stream.
 //!
-//! **Invariant:** the bytes of a unit enter the log while the slots that it has changed are still held.
+//! **Invariant:** no barrier action runs between a unit's changes and the append of its bytes.
 
+use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use slotward_failover::{LeasePing, NodeEvent};
 use slotward_keyspace::DbIndex;
 use slotward_regions::Record;
-use slotward_replication::{Freshness, LinkDecoder, LinkEvent, StreamParser, Target, Unit, Units};
+use slotward_replication::{Freshness, LinkDecoder, LinkEvent, StreamParser, Target, Unit};
 use slotward_resp::{Args, encode_command};
 use slotward_topology::SlotMarker;
 use slotward_types::{Millis, ReplOffset};
 use smallvec::SmallVec;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use crate::execution::apply::{
-    Applier, ApplyError, PREFETCH_GROUP, ParallelApplier, SingleKeyCommand,
-};
+use crate::execution::apply::{Applier, ApplyError, BatchApplier, Failure, UnitBatch};
 use crate::execution::script;
+use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::platform::clock;
 use crate::replication::follower::{Follower, LinkError, TICK, TargetReceiver};
@@ -26,6 +26,10 @@ use crate::replication::wire::Wire;
 
 /// Size of the read buffer.
 pub(super) const READ_BYTES: usize = 256 << 10;
+/// Reading stops at this size, so that acknowledgements and lease pings are not delayed for long.
+const RECEIVED_BYTES_MAX: usize = 4 * READ_BYTES;
+/// Number of units that are parsed at a time.
+const UNITS_PER_PARSE: usize = 64;
 /// Time limit for draining received data before closing the link.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 
@@ -34,6 +38,7 @@ pub(super) struct Streaming<'f> {
     pub(super) follower: &'f Follower,
     pub(super) wire: Wire,
     pub(super) parser: StreamParser,
+    pub(super) batches: BatchApplier,
     /// In a managed shard, separates stamps from stream bytes.
     pub(super) frames: Option<LinkDecoder>,
     pub(super) freshness: Freshness,
@@ -85,10 +90,19 @@ impl Streaming<'_> {
                     if self.wire.try_read()? {
                         last_io = Instant::now();
                         link.record_io();
+                        self.read_more();
                         self.apply_received().await?;
                     }
                 }
             }
+        }
+    }
+
+    /// Reads what else has arrived, so that a replica that is behind gets large batches. The next
+    /// read reports any error, after these bytes are applied.
+    fn read_more(&mut self) {
+        while self.wire.received.len() < RECEIVED_BYTES_MAX && self.wire.try_read().unwrap_or(false)
+        {
         }
     }
 
@@ -144,12 +158,11 @@ impl Streaming<'_> {
                 }
             }
         }
-        // A full read means that more data is probably waiting.
-        let is_behind = received.len() >= READ_BYTES;
+        self.batches.is_behind = received.len() >= READ_BYTES;
         // Reuse the buffer.
         self.wire.received = received;
         self.wire.received.clear();
-        match self.apply_units(is_behind).await {
+        match self.apply_units().await {
             Ok(requested) => ack_wanted |= requested,
             Err(error) => {
                 if let LinkError::Apply(apply_error) = &error {
@@ -173,68 +186,39 @@ impl Streaming<'_> {
             self.pending_fsync_ack =
                 node.aof.durable_offset().filter(|durable| *durable < end).map(|_| end);
         }
+        self.follower.node.wait_for_counter().await;
         Ok(())
     }
 
     /// Applies all complete units. Returns whether the master requested an acknowledgement.
-    async fn apply_units(&mut self, is_behind: bool) -> Result<bool, LinkError> {
-        let (worker, node) = (&self.follower.worker, &self.follower.node);
-        let mut applier = Applier::new(worker);
-        // While the replica keeps up, one thread suffices and uses less CPU time.
-        let mut parallel = is_behind.then(|| ParallelApplier::new(worker));
-        let mut pending = PendingLogBytes::default();
-        let mut ack_wanted = false;
+    async fn apply_units(&mut self) -> Result<bool, LinkError> {
+        let node = &self.follower.node;
+        let mut append = |batch: &UnitBatch, _: &[Failure]| {
+            let end =
+                node.replication.log.append_verbatim(batch.bytes(), batch.db, Target::Barrier);
+            assert_eq!(end, batch.end, "a replica's log offset must match its master's");
+        };
+        let (batches, mut ack_wanted) = (&mut self.batches, false);
         loop {
-            let units = self.parser.next_units(PREFETCH_GROUP)?;
-            if units.is_empty() {
-                break;
-            }
-            let done = if parallel.is_none() {
-                apply_single_key_units(&mut applier, node, &units)
-            } else {
-                0
+            let units = match self.parser.next_units(UNITS_PER_PARSE) {
+                Ok(units) if !units.is_empty() => units,
+                end => {
+                    batches.finish(&mut append).await.map_err(|failure| failure.error)?;
+                    return Ok(end.map(|_| ack_wanted)?);
+                }
             };
-            applier.outcome()?;
-            for unit in units.iter().skip(done) {
+            for unit in units.iter() {
                 ack_wanted |= unit.ack_requested;
-                let commands: SmallVec<[(DbIndex, Args<'_>); 4]> =
-                    unit.commands().map(|(db, args)| (DbIndex(db), args)).collect();
-                if let Some(parallel) = &mut parallel {
-                    let is_queued = parallel.try_queue(&commands);
-                    if is_queued {
-                        pending.add(&unit);
-                    }
-                    if !is_queued || parallel.is_full() {
-                        parallel.finish(|| pending.append_to_log(node)).await?;
-                    }
-                    if is_queued {
-                        continue;
-                    }
-                }
-                if commands.is_empty() {
-                    let _inside = worker.participant.enter();
-                    let append = || append_unit(node, &unit, Target::Barrier);
-                    match Record::from_unit(unit.bytes()) {
-                        Some(record) => node.on_record(&record, append),
-                        None => append(),
-                    }
-                    continue;
-                }
-                ApplyError::check(node, &commands)?;
-                let append = || append_unit(node, &unit, Target::Barrier);
-                if commands.iter().any(|(_, argv)| script::is_script(node, *argv)) {
-                    // Masters before Redis 5 replicate scripts instead of their effects.
-                    run_scripts(&mut applier, &commands, append).await?;
-                } else {
-                    applier.apply(&commands, append).await;
-                    applier.outcome()?;
+                let is_data = !unit.is_empty()
+                    || (!unit.is_control && Record::from_unit(unit.bytes()).is_none());
+                if !(is_data && batches.try_queue(&unit)) {
+                    batches.finish(&mut append).await.map_err(|failure| failure.error)?;
+                    apply_alone(&self.follower.worker, &unit).await?;
+                } else if batches.is_full() {
+                    batches.submit(&mut append).await.map_err(|failure| failure.error)?;
                 }
             }
         }
-        if let Some(mut parallel) = parallel {
-            parallel.finish(|| pending.append_to_log(node)).await?;
-        }
-        Ok(ack_wanted)
     }
 
     /// Acknowledges our offset, echoing the master's stamp if given.
@@ -259,6 +243,30 @@ impl Streaming<'_> {
     }
 }
 
+/// Applies and logs a unit that is not suitable for a batch.
+async fn apply_alone(worker: &Rc<Worker>, unit: &Unit<'_>) -> Result<(), ApplyError> {
+    let node = &worker.node;
+    let append = || append_unit(node, unit, Target::Barrier);
+    if unit.is_empty() {
+        let _inside = worker.participant.enter();
+        match Record::from_unit(unit.bytes()) {
+            Some(record) => node.on_record(&record, append),
+            None => append(),
+        }
+        return Ok(());
+    }
+    let commands: SmallVec<[(DbIndex, Args<'_>); 4]> =
+        unit.commands().map(|(db, args)| (DbIndex(db), args)).collect();
+    ApplyError::check(node, &commands)?;
+    let mut applier = Applier::new(worker);
+    if commands.iter().any(|(_, argv)| script::is_script(node, *argv)) {
+        // Masters before Redis 5 replicate scripts instead of their effects.
+        return run_scripts(&mut applier, &commands, append).await;
+    }
+    applier.apply(&commands, append).await;
+    applier.outcome()
+}
+
 /// Applies commands that include scripts, one by one. `after` is called before the last one's locks
 /// are released.
 async fn run_scripts(
@@ -279,53 +287,6 @@ async fn run_scripts(
         }
     }
     Ok(())
-}
-
-/// Applies the leading units that are single-key commands. Returns their count.
-fn apply_single_key_units(applier: &mut Applier<'_>, node: &Node, units: &Units<'_>) -> usize {
-    let mut batch = SmallVec::<[SingleKeyCommand<'_>; PREFETCH_GROUP]>::new();
-    for unit in units.iter() {
-        let mut commands = unit.commands();
-        let (Some((db, argv)), None) = (commands.next(), commands.next()) else { break };
-        let Some(command) = SingleKeyCommand::of(node, DbIndex(db), argv) else { break };
-        batch.push(command);
-    }
-    if batch.is_empty() {
-        return 0;
-    }
-    let _inside = applier.worker().participant.enter();
-    let count = applier.apply_single_key(&batch);
-    if let Some(last) = count.checked_sub(1).and_then(|last| units.iter().nth(last)) {
-        let log = &node.replication.log;
-        let end = log.append_verbatim(units.bytes(0..count), last.db, Target::Barrier);
-        assert_eq!(end, last.end, "a replica's log offset must match its master's");
-    }
-    count
-}
-
-/// Stream bytes that are appended to the log once their parallel apply finishes.
-#[derive(Default)]
-struct PendingLogBytes {
-    bytes: Vec<u8>,
-    db: u16,
-    end: ReplOffset,
-}
-
-impl PendingLogBytes {
-    fn add(&mut self, unit: &Unit<'_>) {
-        self.bytes.extend_from_slice(unit.bytes());
-        self.db = unit.db;
-        self.end = unit.end;
-    }
-
-    /// Appends the bytes to our log verbatim.
-    fn append_to_log(&mut self, node: &Node) {
-        const RETAINED_CAPACITY: usize = 2 << 20;
-        let end = node.replication.log.append_verbatim(&self.bytes, self.db, Target::Barrier);
-        assert_eq!(end, self.end, "a replica's log offset must match its master's");
-        self.bytes.clear();
-        self.bytes.shrink_to(RETAINED_CAPACITY);
-    }
 }
 
 /// Appends a unit's bytes to our log verbatim.

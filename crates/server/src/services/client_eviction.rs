@@ -29,7 +29,11 @@ fn update_and_enforce(clients: &Clients, stats: &Stats, limit: u64, client: &Cli
     let bytes = client.memory_bytes();
     let before = client.accounted_bytes.swap(bytes, Ordering::Relaxed);
     let delta = bytes.wrapping_sub(before);
-    let sum = clients.memory.fetch_add(delta, Ordering::Relaxed).wrapping_add(delta);
+    // Most batches change nothing, and must not write a cache line that all workers share.
+    let sum = match delta {
+        0 => clients.memory.load(Ordering::Relaxed),
+        _ => clients.memory.fetch_add(delta, Ordering::Relaxed).wrapping_add(delta),
+    };
     if sum > limit {
         evict(clients, stats, limit);
     }

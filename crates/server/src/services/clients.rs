@@ -109,12 +109,16 @@ pub(crate) const FLAG_LETTERS: &[(u32, char)] = &[
     (mark::RELAYED, 'f'),
 ];
 
+/// Set beside a client's worker index if the client must stay on that worker.
+const PINNED: u32 = 1 << 16;
+
 /// The state of a connection that is visible to the rest of the node.
 #[derive(Debug)]
 pub(crate) struct Client {
     /// The client ID, unique within the process.
     pub(crate) id: u64,
-    peer: Peer,
+    /// The remote end of the socket.
+    pub(crate) peer: Peer,
     /// The formatted addresses, computed lazily.
     address: OnceLock<Box<str>>,
     local: OnceLock<Box<str>>,
@@ -164,8 +168,8 @@ pub(crate) struct Client {
     pub(crate) subscriptions: [AtomicU32; 3],
     /// ID of the client that invalidations are redirected to; 0 if there is no redirect.
     pub(crate) redirect_id: AtomicU64,
-    /// Index of the worker that serves the client.
-    pub(crate) worker: u16,
+    /// Index of the worker that serves the client, and the flag [`PINNED`].
+    worker: AtomicU32,
     /// The host reported to this client for every node, overriding their announced addresses.
     pub(crate) announced_host: OnceLock<Arc<str>>,
     /// The authenticated user; `None` before authentication.
@@ -188,6 +192,27 @@ pub(crate) struct Names {
 }
 
 impl Client {
+    /// The index of the worker that serves the client.
+    pub(crate) fn worker(&self) -> u16 {
+        self.worker.load(Ordering::Acquire) as u16
+    }
+
+    /// Keeps the client on its worker, so that other threads can address messages to it there.
+    pub(crate) fn pin(&self) {
+        self.worker.fetch_or(PINNED, Ordering::AcqRel);
+    }
+
+    /// Whether the client must stay on its worker.
+    pub(crate) fn is_pinned(&self) -> bool {
+        self.worker.load(Ordering::Relaxed) & PINNED != 0
+    }
+
+    /// Assigns the client to another worker, unless it is pinned.
+    pub(crate) fn try_set_worker(&self, worker: u16) -> bool {
+        let unless_pinned = |word: u32| (word & PINNED == 0).then_some(worker.into());
+        self.worker.fetch_update(Ordering::AcqRel, Ordering::Relaxed, unless_pinned).is_ok()
+    }
+
     /// The client's memory usage.
     pub(crate) fn memory_bytes(&self) -> u64 {
         /// Overhead of the task and the registry entry.
@@ -269,7 +294,7 @@ impl Client {
             mailbox_bytes: AtomicU64::new(0),
             subscriptions: Default::default(),
             redirect_id: AtomicU64::new(0),
-            worker,
+            worker: AtomicU32::new(worker.into()),
             announced_host: OnceLock::new(),
 
             account: ArcSwapOption::empty(),
@@ -280,9 +305,14 @@ impl Client {
 
     /// An unlisted pseudo-client that represents the master while its stream is applied.
     pub(crate) fn for_master() -> Arc<Client> {
-        let client = Client::new(0, None, Peer::Named("".into()), UnixMillis(0), 0);
+        let client = Client::unlisted();
         client.set_flag(mark::MASTER, true);
-        Arc::new(client)
+        client
+    }
+
+    /// An unlisted client without a socket.
+    pub(crate) fn unlisted() -> Arc<Client> {
+        Arc::new(Client::new(0, None, Peer::Named("".into()), UnixMillis(0), 0))
     }
 
     /// The user and address, for messages.
@@ -522,7 +552,7 @@ impl Client {
             names.lib_name,
             names.lib_version,
             self.watched_keys.load(Ordering::Relaxed),
-            self.worker,
+            self.worker(),
             if self.has_flag(mark::REDIRECT) { "r" } else { "" }
         )
     }
@@ -665,7 +695,7 @@ impl ClientTotals {
         let bytes = client.memory_bytes();
         self.memory_bytes += bytes;
         self.largest = self.largest.max((bytes, client.id));
-        let worker = usize::from(client.worker);
+        let worker = usize::from(client.worker());
         if self.by_worker.len() <= worker {
             self.by_worker.resize(worker + 1, 0);
         }

@@ -110,7 +110,26 @@ pub(crate) struct Pool {
     sampled_at_ms: i64,
 }
 
+/// The number of sampled keys that an eviction uses up.
+fn samples_per_eviction((policy, samples): (Policy, usize)) -> usize {
+    if policy.order == Order::Random { RANDOM_SAMPLES } else { samples }
+}
+
 impl Pool {
+    fn is_current(&self, policy: Policy, now: UnixMillis) -> bool {
+        self.policy == Some(policy) && now.0.abs_diff(self.sampled_at_ms) <= CANDIDATE_TTL_MS
+    }
+
+    /// Whether a recent sample has left candidates for this policy. Their keys may be gone.
+    pub(crate) fn has_candidates(&self, policy: Policy, now: UnixMillis) -> bool {
+        self.is_current(policy, now) && !self.candidates.is_empty()
+    }
+
+    /// Whether [`Pool::next`] will lock slots to sample them.
+    pub(crate) fn needs_sample(&self, choice: (Policy, usize), now: UnixMillis) -> bool {
+        !self.has_candidates(choice.0, now) || self.unused_samples < samples_per_eviction(choice)
+    }
+
     /// Takes the best candidate. Returns `None` if the sampled slots were locked or had none.
     pub(crate) fn next(
         &mut self,
@@ -119,12 +138,11 @@ impl Pool {
         now: UnixMillis,
         random: &mut Random,
     ) -> Option<Candidate> {
-        if self.policy != Some(policy) || now.0.abs_diff(self.sampled_at_ms) > CANDIDATE_TTL_MS {
+        if !self.is_current(policy, now) {
             let sampler = Sampler::new(random.next_u64(), policy.volatile);
             *self = Pool { sampler, policy: Some(policy), ..Pool::default() };
         }
-        let samples = if policy.order == Order::Random { RANDOM_SAMPLES } else { samples };
-        if self.unused_samples < samples || self.candidates.is_empty() {
+        if self.needs_sample((policy, samples), now) {
             let Pool { candidates, sampler, .. } = self;
             self.unused_samples += sampler.sample(keyspace, now, BATCH_KEYS, |key, sampled| {
                 let score = policy.score(&sampled).unwrap_or_else(|| random.next_u64());
@@ -135,7 +153,8 @@ impl Pool {
             candidates.drain(..candidates.len().saturating_sub(POOL_SIZE));
             self.sampled_at_ms = now.0;
         }
-        self.unused_samples = self.unused_samples.saturating_sub(samples);
+        self.unused_samples =
+            self.unused_samples.saturating_sub(samples_per_eviction((policy, samples)));
         self.candidates.pop()
     }
 }

@@ -83,6 +83,8 @@ pub(crate) struct WorkerStats {
     pub(crate) changes: Counter,
     /// Commands that had to wait for a slot.
     pub(crate) parked: Counter,
+    /// Times that the multi-slot lock was taken exclusively.
+    pub(crate) exclusive_locks: Counter,
     by_command: Box<[CommandCounters]>,
     by_error: Mutex<BTreeMap<String, u64>>,
 }
@@ -107,6 +109,7 @@ impl WorkerStats {
             evicted: Counter::default(),
             changes: Counter::default(),
             parked: Counter::default(),
+            exclusive_locks: Counter::default(),
             by_command: (0..commands).map(|_| CommandCounters::default()).collect(),
             by_error: Mutex::default(),
         }
@@ -163,6 +166,7 @@ pub(crate) struct Totals {
     pub(crate) evicted: u64,
     pub(crate) changes: u64,
     pub(crate) parked: u64,
+    pub(crate) exclusive_locks: u64,
     /// Calls, ticks, rejected, failed, by command number.
     by_command: Vec<[u64; 4]>,
     /// Error replies by kind.
@@ -186,6 +190,7 @@ impl Totals {
             (&mut self.evicted, &stats.evicted),
             (&mut self.changes, &stats.changes),
             (&mut self.parked, &stats.parked),
+            (&mut self.exclusive_locks, &stats.exclusive_locks),
         ] {
             *total += counter.get();
         }
@@ -215,6 +220,7 @@ impl Totals {
             (&mut self.prefetched, base.prefetched),
             (&mut self.evicted, base.evicted),
             (&mut self.parked, base.parked),
+            (&mut self.exclusive_locks, base.exclusive_locks),
         ] {
             *total -= base;
         }
@@ -264,10 +270,14 @@ pub(crate) struct SharedCounters {
     pub(crate) defrag_key_misses: AtomicU64,
     /// Duration of the completed defragmentation passes.
     pub(crate) defrag_ms: AtomicU64,
+    /// Scripts and transactions that were undone and run again under the multi-slot lock.
+    pub(crate) script_restarts: AtomicU64,
+    /// Connections that moved to another worker.
+    pub(crate) connections_moved: AtomicU64,
 }
 
 impl SharedCounters {
-    fn all(&self) -> [&AtomicU64; 16] {
+    fn all(&self) -> [&AtomicU64; 18] {
         [
             &self.expired_keys,
             &self.expired_fields,
@@ -285,6 +295,8 @@ impl SharedCounters {
             &self.defrag_key_hits,
             &self.defrag_key_misses,
             &self.defrag_ms,
+            &self.script_restarts,
+            &self.connections_moved,
         ]
     }
 
@@ -299,7 +311,9 @@ impl SharedCounters {
     /// Counts expired keys and fields.
     pub(crate) fn on_expired(&self, keys: usize, fields: usize) {
         self.expired_keys.fetch_add(keys as u64, Ordering::Relaxed);
-        self.expired_fields.fetch_add(fields as u64, Ordering::Relaxed);
+        if fields > 0 {
+            self.expired_fields.fetch_add(fields as u64, Ordering::Relaxed);
+        }
     }
 }
 

@@ -40,7 +40,7 @@ use crate::cluster::control;
 use crate::execution::apply::{
     Applier, ApplyError, PREFETCH_GROUP, SingleKeyCommand, slot_of_unit,
 };
-use crate::execution::locking::{self, MultiSlotGuard};
+use crate::execution::locking::{self, SharedGuard};
 use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::persistence::rollback;
@@ -208,7 +208,7 @@ impl Moves {
 /// no barrier action finds them locked.
 struct PausedSlots {
     _slots: Locked<'static>,
-    _multi_slot: MultiSlotGuard,
+    _multi_slot: SharedGuard,
 }
 
 struct MoveDriver {

@@ -1,162 +1,255 @@
-//! Parallel apply: each slot's commands run in order on one thread.
+//! Applies a stream in batches, on several threads if it is far enough behind to need them.
 //!
-//! Commands are collected into a batch and partitioned by slot; later commands wait until the batch
-//! is done. No barrier action runs in the meantime, so whole-keyspace operations see data
-//! consistent with the log.
+//! The stream's own thread parses the next batch while workers apply the last one. Threads claim
+//! [lanes](super::schedule) as they become free, so a busy worker delays nothing. Each unit is
+//! atomic, but clients may see units of different slots out of order.
+//!
+//! **Invariant:** no barrier action runs between a batch's first command and its `on_applied`
+//! callback, so whole-keyspace operations see data consistent with the log.
 
 use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
-use slotward_commands::{Flags, Group};
-use slotward_keyspace::DbIndex;
-use slotward_resp::{Args, Span};
-use smallvec::SmallVec;
-use tokio::sync::oneshot;
+use parking_lot::Mutex;
+use slotward_replication::Unit;
+use tokio::sync::Notify;
 
-use super::{Applier, ApplyError, PREFETCH_GROUP, SingleKeyCommand};
+use super::schedule::{Lane, Schedule, Scheduler};
+use super::unit_batch::{MayAddRules, UnitBatch};
+use super::{Applier, Failure};
 use crate::execution::worker::Worker;
+use crate::node::Node;
+use crate::platform::barrier::LongBarrierGuard;
+use crate::platform::threads;
 
-/// Buffer capacity kept after a large command.
-const RETAINED_CAPACITY: usize = 2 << 20;
+/// A batch is full at this many units or arguments: about a millisecond of work.
+const UNITS_MAX: usize = 2048;
+const WEIGHT_MAX: usize = 16 << 10;
+/// Arguments per thread at which waking it pays off.
+const WEIGHT_PER_THREAD: usize = 512;
+/// Parsing cannot feed more threads.
+const THREADS_MAX: usize = 16;
+/// More lanes than threads even out their load.
+const LANES_PER_THREAD: usize = 2;
+/// A unit with more bytes per argument, or in total, would cost more to copy than a batch saves.
+const BYTES_PER_ARGUMENT_MAX: usize = 4 << 10;
+const UNIT_BYTES_MAX: usize = 1 << 20;
 
-/// Number of commands per thread in a batch: a fraction of a millisecond of work.
-const LANE_COMMANDS: usize = 1024;
+/// Receives each applied batch in order, with its failed commands. Their units and all others ran.
+pub(crate) trait OnApplied: FnMut(&UnitBatch, &[Failure]) {}
 
-/// The commands assigned to one thread.
-#[derive(Default)]
-struct Lane {
-    bytes: Vec<u8>,
-    spans: Vec<Span>,
-    /// The database of each command, and the index after its last span.
-    commands: Vec<(DbIndex, usize)>,
+impl<F: FnMut(&UnitBatch, &[Failure])> OnApplied for F {}
+
+/// Collects units into batches and applies them. Call [`BatchApplier::finish`] before applying a
+/// unit in any other way, and before dropping it.
+pub(crate) struct BatchApplier {
+    worker: Rc<Worker>,
+    /// Whether other threads may help. That costs CPU time, and the order between slots.
+    pub(crate) is_behind: bool,
+    filling: UnitBatch,
+    /// The buffers of the last batch that ran on several threads.
+    spare: UnitBatch,
+    running: Option<(Arc<SharedBatch>, LongBarrierGuard)>,
+    may_add_rules: MayAddRules,
+    scheduler: Scheduler,
 }
 
-impl Lane {
-    fn push(&mut self, db: DbIndex, argv: Args<'_>) {
-        for arg in argv.iter() {
-            self.spans.push(Span { start: self.bytes.len() as u32, len: arg.len() as u32 });
-            self.bytes.extend_from_slice(arg);
+impl BatchApplier {
+    /// Creates an empty applier that uses one thread.
+    pub(crate) fn new(worker: &Rc<Worker>) -> BatchApplier {
+        BatchApplier {
+            worker: worker.clone(),
+            is_behind: false,
+            filling: UnitBatch::default(),
+            spare: UnitBatch::default(),
+            running: None,
+            may_add_rules: MayAddRules::default(),
+            scheduler: Scheduler::default(),
         }
-        self.commands.push((db, self.spans.len()));
     }
 
-    fn command(&self, at: usize) -> (DbIndex, Args<'_>) {
-        let from = if at == 0 { 0 } else { self.commands[at - 1].1 };
-        let (db, to) = self.commands[at];
-        (db, Args::new(&self.bytes, &self.spans[from..to]))
-    }
-
-    /// Applies all commands. Returns the buffers and the first failure.
-    async fn apply(mut self, worker: &Rc<Worker>) -> (Lane, Result<(), ApplyError>) {
-        let mut applier = Applier::new(worker);
-        let mut at = 0;
-        while at < self.commands.len() {
-            let group: SmallVec<[SingleKeyCommand<'_>; PREFETCH_GROUP]> =
-                (at..self.commands.len().min(at + PREFETCH_GROUP))
-                    .map(|at| {
-                        let (db, argv) = self.command(at);
-                        SingleKeyCommand::of(&worker.node, db, argv)
-                            .expect("only single-key commands are queued")
-                    })
-                    .collect();
-            let applied_count = {
-                let _barrier = worker.participant.enter();
-                applier.apply_single_key(&group)
-            };
-            at += applied_count;
-            if applied_count < group.len() {
-                // The next command's slot is locked: wait for it.
-                applier.apply(&[self.command(at)], || ()).await;
-                at += 1;
+    /// Adds a unit to the current batch, if it is suitable. Starts no batch while a barrier action
+    /// is pending, which would otherwise never find a gap.
+    #[inline]
+    pub(crate) fn try_queue(&mut self, unit: &Unit<'_>) -> bool {
+        let (node, bytes) = (&self.worker.node, unit.bytes().len());
+        if bytes > BYTES_PER_ARGUMENT_MAX {
+            let arguments: usize = unit.commands().map(|(_, argv)| argv.len()).sum();
+            if bytes > UNIT_BYTES_MAX.min(arguments * BYTES_PER_ARGUMENT_MAX) {
+                return false;
             }
         }
-        self.bytes.clear();
-        self.bytes.shrink_to(RETAINED_CAPACITY);
-        self.spans.clear();
-        self.commands.clear();
-        (self, applier.outcome())
-    }
-}
-
-/// Fans commands out across all workers and the coordinating thread.
-pub(crate) struct ParallelApplier<'w> {
-    worker: &'w Rc<Worker>,
-    /// The first lane is the coordinator's.
-    lanes: Vec<Lane>,
-    queued: usize,
-    /// Whether a queued command stores a whole value (`RESTORE`), which may introduce the first
-    /// cross-slot compaction rule.
-    has_restore: bool,
-}
-
-impl<'w> ParallelApplier<'w> {
-    /// Creates an empty applier.
-    pub(crate) fn new(worker: &'w Rc<Worker>) -> ParallelApplier<'w> {
-        let lanes = (0..=worker.node.worker_count()).map(|_| Lane::default()).collect();
-        ParallelApplier { worker, lanes, queued: 0, has_restore: false }
+        if self.filling.bytes().is_empty() && node.barrier.has_pending_action() {
+            return false;
+        }
+        self.filling.try_push(node, unit, &mut self.may_add_rules)
     }
 
-    /// Whether the batch is full.
+    /// Whether the current batch should be submitted.
+    #[inline]
     pub(crate) fn is_full(&self) -> bool {
-        self.queued >= self.lanes.len() * LANE_COMMANDS
+        self.filling.len() >= UNITS_MAX || self.filling.weight() >= WEIGHT_MAX
     }
 
-    /// Queues the unit if it is one single-key command. Starts no new batch while a barrier action
-    /// is pending.
-    pub(crate) fn try_queue(&mut self, commands: &[(DbIndex, Args<'_>)]) -> bool {
-        let node = &self.worker.node;
-        let [(db, argv)] = commands else { return false };
-        let Some(command) = SingleKeyCommand::of(node, *db, *argv) else { return false };
-        let row = node.commands.registry().command(command.id);
-        if command.may_need_more_slots(node)
-            || (self.has_restore && row.flags.contains(Flags::FOLLOWS_COMPACTION_RULES))
-        {
-            return false;
+    /// Completes the previous batch, and starts the current one.
+    ///
+    /// # Errors
+    /// The first command that failed. Nothing is left to apply: any later batch is discarded.
+    pub(crate) async fn submit(&mut self, on_applied: &mut impl OnApplied) -> Result<(), Failure> {
+        self.join(on_applied).await.inspect_err(|_| self.filling.clear())?;
+        if self.filling.bytes().is_empty() {
+            return Ok(());
         }
-        if self.queued == 0 && node.barrier.has_pending_action() {
-            return false;
+        let (worker, batch) = (&self.worker, &mut self.filling);
+        let long_guard = worker.long_guard();
+        let threads = if self.is_behind { threads_for(&worker.node, batch.weight()) } else { 1 };
+        if threads == 1 {
+            let mut failures = Vec::new();
+            Applier::new(worker).apply_units(batch, 0..batch.len(), &mut failures).await;
+            on_applied(batch, &failures);
+            batch.clear();
+            return failures.into_iter().next().map_or(Ok(()), Err);
         }
-        let lane = command.slot_and_db().0.index() % self.lanes.len();
-        self.lanes[lane].push(*db, *argv);
-        self.queued += 1;
-        self.has_restore |= row.group == Group::Generic && row.flags.contains(Flags::DENYOOM);
+        let slots = (0..batch.len()).map(|unit| batch.slots(unit));
+        let schedule = self.scheduler.schedule(slots, (threads * LANES_PER_THREAD) as u16);
+        let batch = std::mem::replace(batch, std::mem::take(&mut self.spare));
+        let shared = Arc::new(SharedBatch {
+            batch,
+            schedule,
+            progress: Mutex::default(),
+            on_wave_end: Notify::new(),
+        });
+        shared.recruit(&worker.node, 0);
+        self.running = Some((shared, long_guard));
+        Ok(())
+    }
+
+    /// Applies all queued units.
+    ///
+    /// # Errors
+    /// See [`BatchApplier::submit`].
+    pub(crate) async fn finish(&mut self, on_applied: &mut impl OnApplied) -> Result<(), Failure> {
+        self.may_add_rules = MayAddRules::default();
+        self.submit(on_applied).await?;
+        self.join(on_applied).await
+    }
+
+    /// Helps to apply the running batch until it is complete.
+    async fn join(&mut self, on_applied: &mut impl OnApplied) -> Result<(), Failure> {
+        let Some((shared, _long_guard)) = self.running.take() else { return Ok(()) };
+        let mut failures = loop {
+            while shared.apply_next_lane(&self.worker).await {}
+            if let Some(failures) = shared.take_outcome() {
+                break failures;
+            }
+            // At shutdown a worker may drop its lane. The batch then never completes, and its
+            // guard keeps snapshots from seeing a part of it.
+            shared.on_wave_end.notified().await;
+        };
+        failures.sort_by_key(|failure| failure.unit);
+        on_applied(&shared.batch, &failures);
+        // A worker that was too busy to help may still have a reference.
+        if let Some(SharedBatch { mut batch, .. }) = Arc::into_inner(shared) {
+            batch.clear();
+            self.spare = batch;
+        }
+        failures.into_iter().next().map_or(Ok(()), Err)
+    }
+}
+
+/// The number of threads for this much work, including the caller's.
+fn threads_for(node: &Node, weight: usize) -> usize {
+    let available = (node.worker_count() + 1).min(threads::cores());
+    (weight / WEIGHT_PER_THREAD).clamp(1, available.min(THREADS_MAX))
+}
+
+/// A batch that several threads apply.
+struct SharedBatch {
+    batch: UnitBatch,
+    schedule: Schedule,
+    progress: Mutex<Progress>,
+    on_wave_end: Notify,
+}
+
+#[derive(Default)]
+struct Progress {
+    /// The numbers of lanes that were claimed, and that are complete.
+    claimed: usize,
+    completed: usize,
+    failures: Vec<Failure>,
+}
+
+impl SharedBatch {
+    fn units(&self, lane: &Lane) -> impl Iterator<Item = usize> + Clone {
+        self.schedule.units[lane.units.clone()].iter().map(|unit| usize::from(*unit))
+    }
+
+    /// Asks workers to help with the wave that starts at this lane.
+    fn recruit(self: &Arc<Self>, node: &Node, first_lane: usize) {
+        static NEXT_WORKER: AtomicUsize = AtomicUsize::new(0);
+        let lanes = &self.schedule.lanes[first_lane..];
+        let Some(wave) = lanes.chunk_by(|lane, next| lane.wave == next.wave).next() else { return };
+        let weight = match wave.len() == self.schedule.lanes.len() {
+            true => self.batch.weight(),
+            false => wave
+                .iter()
+                .flat_map(|lane| self.units(lane))
+                .map(|unit| self.batch.weight_of(unit))
+                .sum(),
+        };
+        // The first wave always gets a worker, so that it starts while the next batch is parsed.
+        let helpers =
+            (threads_for(node, weight).min(wave.len()) - 1).max(usize::from(first_lane == 0));
+        let first_worker = NEXT_WORKER.fetch_add(helpers, Ordering::Relaxed);
+        for index in 0..helpers {
+            // A weak reference, so that a stuck worker's inbox keeps no batch in memory.
+            let shared = Arc::downgrade(self);
+            node.spawn_on(first_worker.wrapping_add(index), move |worker| async move {
+                while let Some(shared) = shared.upgrade()
+                    && shared.apply_next_lane(&worker).await
+                {
+                    drop(shared);
+                    tokio::task::yield_now().await;
+                }
+            });
+        }
+    }
+
+    /// Claims a lane and applies it. Returns `false` if the current wave has none left.
+    async fn apply_next_lane(self: &Arc<Self>, worker: &Rc<Worker>) -> bool {
+        let Some(lane) = self.claim() else { return false };
+        let mut failures = Vec::new();
+        Applier::new(worker).apply_units(&self.batch, self.units(lane), &mut failures).await;
+        let mut progress = self.progress.lock();
+        progress.failures.append(&mut failures);
+        progress.completed += 1;
+        let next_lane = progress.completed;
+        let is_wave_end = next_lane == progress.claimed
+            && self.schedule.lanes.get(next_lane).is_none_or(|next| next.wave != lane.wave);
+        drop(progress);
+        if is_wave_end {
+            self.recruit(&worker.node, next_lane);
+            self.on_wave_end.notify_one();
+        }
         true
     }
 
-    /// Applies the queued commands. `after` is called before any barrier action can run.
-    ///
-    /// # Errors
-    /// A command that failed. All others were applied.
-    pub(crate) async fn finish(&mut self, after: impl FnOnce()) -> Result<(), ApplyError> {
-        self.has_restore = false;
-        if std::mem::take(&mut self.queued) == 0 {
-            return Ok(());
+    fn claim(&self) -> Option<&Lane> {
+        let (mut progress, lanes) = (self.progress.lock(), &self.schedule.lanes);
+        let lane = lanes.get(progress.claimed)?;
+        let is_idle = progress.completed == progress.claimed;
+        if !is_idle && lanes[progress.claimed - 1].wave != lane.wave {
+            return None;
         }
-        let node = &self.worker.node;
-        let _long_guard = {
-            let _barrier = self.worker.participant.enter();
-            node.barrier.long_guard()
-        };
-        let mut receivers = Vec::new();
-        for (at, lane) in self.lanes.iter_mut().enumerate().skip(1) {
-            let (lane, (sender, receiver)) = (std::mem::take(lane), oneshot::channel());
-            node.spawn_on(at - 1, move |worker| async move {
-                // The receiver is dropped only during shutdown.
-                let _ignored = sender.send(lane.apply(&worker).await);
-            });
-            receivers.push((at, receiver));
-        }
-        let (lane, mut outcome) = std::mem::take(&mut self.lanes[0]).apply(self.worker).await;
-        self.lanes[0] = lane;
-        for (at, receiver) in receivers {
-            let (lane, lane_outcome) = match receiver.await {
-                Ok(applied) => applied,
-                // Shutting down: never expose a partially applied batch.
-                Err(_) => std::future::pending().await,
-            };
-            self.lanes[at] = lane;
-            outcome = outcome.and(lane_outcome);
-        }
-        after();
-        outcome
+        progress.claimed += 1;
+        Some(lane)
+    }
+
+    /// The failures, once all lanes are complete.
+    fn take_outcome(&self) -> Option<Vec<Failure>> {
+        let mut progress = self.progress.lock();
+        (progress.completed == self.schedule.lanes.len())
+            .then(|| std::mem::take(&mut progress.failures))
     }
 }

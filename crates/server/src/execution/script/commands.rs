@@ -447,7 +447,7 @@ fn function_load(call: &mut NodeCall<'_>) -> CommandResult {
         if current.libraries.get(name.as_str()).is_some() && !replace {
             return Err(format!("ERR Library '{name}' already exists"));
         }
-        let library = interpreter.new_library(text, has_timeout)?;
+        let library = interpreter.new_library(call.node, text, has_timeout)?;
         Ok((name, current.with(library, replace)?))
     })?;
     install_functions(call, functions)?;
@@ -579,8 +579,9 @@ fn function_restore(call: &mut NodeCall<'_>) -> CommandResult {
         }
     }
     let options = (replace, call.role.is_master());
-    let functions =
-        with_interpreter(call, |interpreter, _| current.with_all(interpreter, &sources, options))?;
+    let functions = with_interpreter(call, |interpreter, call| {
+        current.with_all((call.node, interpreter), &sources, options)
+    })?;
     install_functions(call, functions)?;
     call.reply.ok();
     Ok(())

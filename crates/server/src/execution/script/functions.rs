@@ -13,13 +13,14 @@ use slotward_rdb::{ReadLimits, dump_functions, restore_functions};
 use slotward_resp::{Args, Reply};
 use slotward_script::{
     CallOutcome, Host, LoadedFunction, Machine, PropagationTargets, ScriptFlags, ScriptOutcome,
-    Step, Tick, library_name,
+    Step, Tick, library_name, library_uses_only_declared_keys,
 };
 use slotward_topology::SharedState;
 
 use tokio::sync::oneshot;
 
 use super::machines::Interpreter;
+use super::registry::key_positions;
 use crate::execution::execute::ExecutionContext;
 use crate::execution::worker::Worker;
 use crate::node::Node;
@@ -54,6 +55,8 @@ pub(crate) struct Library {
     pub(super) text: Vec<u8>,
     code_offset: usize,
     pub(super) functions: Vec<Function>,
+    /// Whether its functions provably access only their declared keys.
+    is_proven: bool,
 }
 
 /// A function of a library.
@@ -68,6 +71,8 @@ pub(super) struct FunctionRef {
     pub(super) library: u64,
     pub(super) name: Vec<u8>,
     pub(super) flags: ScriptFlags,
+    /// See [`Library::is_proven`].
+    pub(super) is_proven: bool,
 }
 
 /// Returns a unique library ID.
@@ -114,8 +119,17 @@ impl Functions {
 
     /// A function's declared flags.
     pub(super) fn flags(&self, name: &[u8]) -> Option<ScriptFlags> {
-        let (library, index) = self.by_name.get(name.to_ascii_lowercase().as_slice())?;
+        let (library, index) = self.find(name)?;
         Some(library.functions[*index].flags)
+    }
+
+    /// Whether the function provably accesses only its declared keys.
+    pub(super) fn is_proven(&self, name: &[u8]) -> bool {
+        self.find(name).is_some_and(|(library, _)| library.is_proven)
+    }
+
+    fn find(&self, name: &[u8]) -> Option<&(Arc<Library>, usize)> {
+        self.by_name.get(name).or_else(|| self.by_name.get(name.to_ascii_lowercase().as_slice()))
     }
 
     /// The source of all libraries.
@@ -147,12 +161,12 @@ impl Functions {
     /// Adds the libraries of an RDB or dump payload.
     pub(super) fn with_all(
         mut self,
-        interpreter: &mut Interpreter,
+        (node, interpreter): (&Node, &mut Interpreter),
         sources: &[Vec<u8>],
         (replace, has_timeout): (bool, bool),
     ) -> Result<Functions, String> {
         for text in sources {
-            let library = interpreter.new_library(text, has_timeout)?;
+            let library = interpreter.new_library(node, text, has_timeout)?;
             if !replace && self.libraries.get(&library.name).is_some() {
                 // Without the quotes of `FUNCTION LOAD`, as in Redis.
                 return Err(format!("ERR Library {} already exists", library.name));
@@ -249,6 +263,7 @@ impl Interpreter {
     /// Builds a library from source. `has_timeout` applies the load timeout.
     pub(super) fn new_library(
         &mut self,
+        node: &Node,
         text: &[u8],
         has_timeout: bool,
     ) -> Result<Library, String> {
@@ -263,12 +278,14 @@ impl Interpreter {
             flags: function.flags,
         });
         let id = next_library_id();
+        let keys_of = |command: &[u8]| key_positions(node.commands.registry(), command);
         let library = Library {
             id,
             name: name.into(),
             text: text.to_vec(),
             code_offset,
             functions: functions.collect(),
+            is_proven: library_uses_only_declared_keys(&text[code_offset..], &keys_of),
         };
         self.machine.insert_library(id, loaded);
         Ok(library)
@@ -295,11 +312,7 @@ impl ExecutionContext<'_> {
         name: &[u8],
     ) -> Result<FunctionRef, String> {
         let functions = self.node.scripts.functions.load();
-        let found = functions
-            .by_name
-            .get(name)
-            .or_else(|| functions.by_name.get(name.to_ascii_lowercase().as_slice()));
-        let (library, index) = found.ok_or("ERR Function not found")?;
+        let (library, index) = functions.find(name).ok_or("ERR Function not found")?;
         interpreter.prune_libraries(&functions);
         if !interpreter.machine.has_library(library.id) {
             // Loading succeeded before, but may be nondeterministic.
@@ -311,7 +324,12 @@ impl ExecutionContext<'_> {
         if !interpreter.machine.has_function(library.id, &function.name) {
             return Err("ERR Function not found".into());
         }
-        Ok(FunctionRef { library: library.id, name: function.name.clone(), flags: function.flags })
+        Ok(FunctionRef {
+            library: library.id,
+            name: function.name.clone(),
+            flags: function.flags,
+            is_proven: library.is_proven,
+        })
     }
 }
 
@@ -326,7 +344,7 @@ pub(crate) fn reload_functions(
     let base = if flush { Functions::empty() } else { Functions::clone(&scripts.functions.load()) };
     let mut interpreter =
         worker.interpreters.take(worker, true).expect("the pool limit is bypassed");
-    let functions = base.with_all(&mut interpreter, sources, (merge, false));
+    let functions = base.with_all((&worker.node, &mut interpreter), sources, (merge, false));
     worker.interpreters.release(&worker.node, interpreter);
     scripts.install_loaded(Arc::new(functions?));
     Ok(())
@@ -366,7 +384,8 @@ impl Functions {
     pub(crate) fn from_rdb(worker: &Worker, sources: &[Vec<u8>]) -> Result<Functions, String> {
         let mut interpreter =
             worker.interpreters.take(worker, true).expect("the pool limit is bypassed");
-        let functions = Functions::empty().with_all(&mut interpreter, sources, (false, false));
+        let functions =
+            Functions::empty().with_all((&worker.node, &mut interpreter), sources, (false, false));
         worker.interpreters.release(&worker.node, interpreter);
         functions
     }
@@ -378,7 +397,7 @@ impl Functions {
         let mut interpreter =
             worker.interpreters.take(worker, true).expect("the pool limit is bypassed");
         for text in sources {
-            let library = interpreter.new_library(text, false);
+            let library = interpreter.new_library(&worker.node, text, false);
             match library.and_then(|library| functions.with(library, false)) {
                 Ok(updated) => functions = updated,
                 Err(error) => tracing::error!(%error, "a library of the cluster cannot be loaded"),

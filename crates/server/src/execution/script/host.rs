@@ -16,7 +16,7 @@ use crate::execution::admission::OUT_OF_MEMORY;
 use crate::execution::call::{CommandInfo, Exec};
 use crate::execution::data_command::DataCall;
 use crate::execution::execute::ExecutionContext;
-use crate::execution::locking::MultiSlotGuard;
+use crate::execution::locking::ExclusiveGuard;
 use crate::execution::pending_effects::PendingEffects;
 use crate::node::Node;
 use crate::platform::barrier::LongBarrierGuard;
@@ -31,6 +31,8 @@ pub(super) const SLICE_MICROS: f64 = 100.0;
 const BARRIER_GRACE_SLICES: u64 = 100;
 
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
+/// Ends an abandoned attempt, whose reply is discarded.
+const ABANDONED: &str = "ERR The script will run again";
 const NOT_LOCAL: &str = "ERR Script attempted to access a non local key in a cluster node";
 const CROSS_SLOT: &str = "ERR Script attempted to access keys that do not hash to the same slot";
 
@@ -49,15 +51,19 @@ pub(super) enum ScriptWait {
 
 /// A script's locks. Drop order matters: slots first, the barrier last.
 pub(crate) struct ScriptLocks {
-    pub(super) locked: Locked<'static>,
-    pub(super) multi_slot: MultiSlotGuard,
+    pub(crate) locked: Locked<'static>,
+    pub(crate) exclusive: Option<ExclusiveGuard>,
     pub(super) long_guard: Option<LongBarrierGuard>,
 }
 
 impl ScriptLocks {
     /// No locks.
     pub(super) fn none() -> ScriptLocks {
-        ScriptLocks { locked: Locked::new(), multi_slot: MultiSlotGuard::None, long_guard: None }
+        ScriptLocks::new(Locked::new(), None)
+    }
+
+    pub(super) fn new(locked: Locked<'static>, exclusive: Option<ExclusiveGuard>) -> ScriptLocks {
+        ScriptLocks { locked, exclusive, long_guard: None }
     }
 }
 
@@ -67,6 +73,8 @@ pub(super) struct Session {
     pub(super) waiting_for: Option<ScriptWait>,
     /// Acquiring the multi-slot lock timed out.
     pub(super) multi_slot_timed_out: bool,
+    /// The script has started speculatively.
+    pub(super) has_speculated: bool,
     pub(super) flags: Option<ScriptFlags>,
     pub(super) read_only: bool,
     /// `maxmemory` was exceeded when the script started.
@@ -94,6 +102,7 @@ impl Session {
             locks,
             waiting_for: None,
             multi_slot_timed_out: false,
+            has_speculated: false,
             flags: None,
             read_only: false,
             is_out_of_memory: false,
@@ -124,21 +133,21 @@ impl Session {
     /// Whether the script must abort.
     pub(super) fn must_abort(&self, context: &ExecutionContext<'_>) -> bool {
         self.is_killed()
+            || context.is_abandoned()
             || context.node.role.load() != context.admission.role
             || context.node.shutdown.is_stopping()
     }
 
-    fn is_killed(&self) -> bool {
+    pub(super) fn is_killed(&self) -> bool {
         self.handle.as_ref().is_some_and(|handle| handle.is_killed())
     }
 
     /// Publishes the locks that the script holds.
     pub(super) fn publish_locks(&self) {
         if let Some(handle) = &self.handle {
-            let has_multi_slot = !matches!(self.locks.multi_slot, MultiSlotGuard::None);
             *handle.locks.lock() = HeldLocks {
                 slots: self.locks.locked.slots().collect(),
-                multi_slot: has_multi_slot,
+                multi_slot: self.locks.exclusive.is_some(),
             };
         }
     }
@@ -150,6 +159,8 @@ pub(super) enum CallError {
     Refused(Cow<'static, str>),
     /// The script must wait first.
     WouldBlock,
+    /// The script's speculation was abandoned.
+    Abandoned,
 }
 
 impl From<&'static str> for CallError {
@@ -173,6 +184,10 @@ impl Host for ScriptHost<'_, '_> {
                 Ok(()) => return CallOutcome::Replied,
                 Err(CallError::WouldBlock) => return CallOutcome::WouldBlock,
                 Err(CallError::Refused(text)) => (Some(id), text),
+                Err(CallError::Abandoned) => {
+                    reply.error(ABANDONED);
+                    return CallOutcome::Replied;
+                }
             },
             _ => (None, "ERR Unknown Redis command called from script".into()),
         };
@@ -198,7 +213,9 @@ impl Host for ScriptHost<'_, '_> {
     }
 
     fn log(&mut self, level: u8, text: &[u8]) {
-        log(level, text);
+        if !self.context.is_abandoned() {
+            log(level, text);
+        }
     }
 
     fn allows(&mut self, argv: Args<'_>) -> Option<bool> {
@@ -222,6 +239,9 @@ impl Host for ScriptHost<'_, '_> {
 impl ScriptHost<'_, '_> {
     #[inline]
     fn run(&mut self, id: CommandId, argv: Args<'_>, reply: &mut Reply) -> Result<(), CallError> {
+        if self.context.is_abandoned() {
+            return Err(CallError::Abandoned);
+        }
         let info = *self.context.node.commands.info(id);
         self.admit(&info, argv)?;
         if let Some(text) = self.context.denial_in_script(id, argv) {
@@ -231,6 +251,11 @@ impl ScriptHost<'_, '_> {
             return Ok(());
         }
         let key = self.lock_keys(id, &info, argv)?;
+        if self.context.conn.speculation.is_some()
+            && !self.context.prepare_undo((id, &info), argv, &mut self.session.locks.locked)
+        {
+            self.lock_exclusively()?;
+        }
         let ScriptHost { context, session } = self;
         let propagated_len = context.conn.pending_effects.as_ref().map_or(0, PendingEffects::len);
         let start = reply.len();
@@ -242,7 +267,6 @@ impl ScriptHost<'_, '_> {
             reply,
             effects: &mut *context.effects,
             last_tick: &mut *context.last_tick,
-            input: context.input,
         };
         if let Exec::Data(run) = info.exec {
             let actor = inner.conn.client.id;
@@ -411,54 +435,59 @@ impl ScriptHost<'_, '_> {
         {
             return Err(NOT_LOCAL.into());
         }
-        // In a cluster, a script holds one slot without the multi-slot lock. In standalone mode, a
-        // script that may use undeclared keys already holds that lock; this is the fallback in case
-        // the static key analysis was wrong.
-        let holds_other_slot = session.locks.locked.slots().next().is_some();
-        if (holds_other_slot || !is_cluster) && !session.locks.multi_slot.is_exclusive() {
+        // Taking a free slot cannot deadlock. In a cluster, the lock also excludes slot moves.
+        if !is_cluster && self.try_lock_slot(slot) {
+            return Ok(());
+        }
+        let Session { locks, flags: declared, .. } = &*self.session;
+        if locks.locked.slots().next().is_some() || !is_cluster {
             let may_cross = !is_cluster
-                || session.flags.is_none_or(|flags| flags.contains(ScriptFlags::CROSS_SLOT));
-            if !may_cross || session.multi_slot_timed_out {
+                || locks.exclusive.is_some()
+                || declared.is_none_or(|flags| flags.contains(ScriptFlags::CROSS_SLOT));
+            if !may_cross {
                 return Err(CROSS_SLOT.into());
             }
-            match MultiSlotGuard::try_exclusive(&context.node.barrier) {
-                Some(multi_slot) => session.locks.multi_slot = multi_slot,
-                None => {
-                    session.waiting_for = Some(ScriptWait::MultiSlotLock);
-                    return Err(CallError::WouldBlock);
-                }
-            }
+            self.lock_exclusively()?;
         }
-        match context.node.keyspace.try_lock(slot) {
-            Some(guard) => {
-                session.locks.locked.insert_unordered(guard);
-                Ok(())
-            }
-            None => {
-                session.waiting_for = Some(ScriptWait::Slot(slot));
-                Err(CallError::WouldBlock)
-            }
+        if is_cluster && self.try_lock_slot(slot) {
+            return Ok(());
         }
+        self.session.waiting_for = Some(ScriptWait::Slot(slot));
+        Err(CallError::WouldBlock)
+    }
+
+    fn try_lock_slot(&mut self, slot: Slot) -> bool {
+        let guard = self.context.node.keyspace.try_lock(slot);
+        guard.map(|guard| self.session.locks.locked.insert_unordered(guard)).is_some()
     }
 
     fn lock_all_slots(&mut self) -> Result<(), CallError> {
-        let ScriptHost { context, session } = self;
-        if session.locks.locked.slots().count() == usize::from(Slot::COUNT) {
+        if self.session.locks.locked.slots().count() == usize::from(Slot::COUNT) {
             return Ok(());
         }
-        if !session.locks.multi_slot.is_exclusive() {
-            if session.multi_slot_timed_out {
-                return Err(CROSS_SLOT.into());
-            }
-            match MultiSlotGuard::try_exclusive(&context.node.barrier) {
-                Some(multi_slot) => session.locks.multi_slot = multi_slot,
-                None => {
-                    session.waiting_for = Some(ScriptWait::MultiSlotLock);
-                    return Err(CallError::WouldBlock);
-                }
-            }
+        self.lock_exclusively()?;
+        self.session.waiting_for = Some(ScriptWait::All);
+        Err(CallError::WouldBlock)
+    }
+
+    /// Takes the multi-slot lock, so that the script may wait for slots.
+    #[cold]
+    fn lock_exclusively(&mut self) -> Result<(), CallError> {
+        let ScriptHost { context, session } = self;
+        if session.locks.exclusive.is_some() {
+            return Ok(());
         }
-        session.waiting_for = Some(ScriptWait::All);
+        if session.multi_slot_timed_out {
+            return Err(CROSS_SLOT.into());
+        }
+        session.locks.exclusive = context.try_exclusive();
+        if session.locks.exclusive.is_some() {
+            return Ok(());
+        }
+        if context.is_abandoned() {
+            return Err(CallError::Abandoned);
+        }
+        session.waiting_for = Some(ScriptWait::MultiSlotLock);
         Err(CallError::WouldBlock)
     }
 }

@@ -9,11 +9,10 @@
 //! clock. A CPU-bound script moves to a dedicated [`thread`]. After `busy-reply-threshold`,
 //! commands that it blocks get `BUSY`.
 //!
-//! Locking: a script that provably touches only its declared keys locks exactly their slots.
-//! Otherwise, in standalone mode, it takes [`Barrier::multi_slot_lock`] exclusively and locks slots
-//! on demand. That cannot deadlock, since holders of a single slot never wait. In a cluster, a
-//! script's keys share one slot. To access another slot, the script may only try-lock the
-//! multi-slot lock, because it already holds a slot.
+//! Locking: a script starts with the slots of its declared keys. In standalone mode, one that may
+//! need others [speculates](super::speculation), or takes [`Barrier::multi_slot_lock`] exclusively
+//! and locks slots on demand. In a cluster, a script's keys share one slot. To access another slot,
+//! the script may only try-lock the multi-slot lock, because it already holds a slot.
 //!
 //! **Invariants:** a script's effects are appended to the log atomically, under all its locks; a
 //! started script runs to completion even if its connection closes.
@@ -25,6 +24,7 @@ mod copies;
 mod debug;
 mod forwarded;
 mod functions;
+mod history;
 mod host;
 mod machines;
 mod registry;
@@ -39,12 +39,15 @@ pub(crate) use forwarded::{cache_text, is_missing, prepare_forwarding};
 pub(crate) use functions::{
     Functions, install_cluster_functions, reload_functions, stored_functions,
 };
+pub(crate) use history::History;
+pub(crate) use host::ScriptLocks;
 pub(crate) use machines::InterpreterPool;
 pub(crate) use registry::Scripts;
 pub(crate) use replay::{cache_scripts, is_script, replay};
 pub(crate) use running::RunningScript;
 pub(crate) use start::{
-    ParkReason, acquire_locks, flags_of, locked, or_busy, run_parked, run_queued,
+    ParkReason, acquire_locks, flags_of, is_proven, or_busy, run_parked, run_queued,
+    wait_for_barrier,
 };
 
 /// The kind of script invocation.

@@ -18,7 +18,7 @@ use crate::execution::batch::Batch;
 use crate::execution::call::CommandResult;
 use crate::execution::conn::ReplyMode;
 use crate::execution::execute::ExecutionContext;
-use crate::execution::locking::MultiSlotGuard;
+use crate::execution::locking::ExclusiveGuard;
 use crate::platform::clock::Ticks;
 use crate::services::tracking;
 
@@ -44,7 +44,7 @@ pub(super) struct SavedConnState {
     db: DbIndex,
     reply_mode: ReplyMode,
     /// The script runs in a transaction, which propagates the script's effects.
-    in_transaction: bool,
+    pub(super) in_transaction: bool,
 }
 
 impl SavedConnState {
@@ -102,43 +102,25 @@ impl RunningScript {
 }
 
 impl ExecutionContext<'_> {
-    /// Finishes a script: appends its effects, replies, and serves clients blocked on its keys.
-    /// Returns its locks.
+    /// Finishes a script, and returns its locks. If it was abandoned, the caller must roll it back.
     pub(super) fn end_script(&mut self, running: RunningScript, argv: Args<'_>) -> ScriptLocks {
         let RunningScript {
-            mut interpreter,
-            mut session,
-            id,
-            saved,
-            started_at: started,
-            reply_start: start,
-            ..
+            mut interpreter, mut session, id, saved, started_at, reply_start, ..
         } = running;
-        let script_outcome = interpreter.machine.take_outcome();
+        let outcome = interpreter.machine.take_outcome();
         self.conn.db = saved.db;
         self.effects.set_scripted(false);
         self.conn.script_micros = None;
-        if !saved.in_transaction {
-            self.append_script_effects(&session);
+        // A killed script has written nothing, and must not run again.
+        if let Some(speculation) = self.conn.speculation.as_mut().filter(|_| session.is_killed()) {
+            speculation.is_abandoned = false;
         }
-        let outcome = match script_outcome {
-            ScriptOutcome::Replied => Ok(()),
-            ScriptOutcome::Failed { text, is_counted: counted } => {
-                self.fail_script(id, start, text, counted)
-            }
-        };
-        *self.last_tick = started;
-        if saved.in_transaction {
-            self.finish_command(id, start, outcome, argv);
+        self.record_run(&session, argv);
+        if self.is_abandoned() {
             self.conn.reply_mode = saved.reply_mode;
         } else {
-            self.conn.reply_mode = saved.reply_mode;
-            self.finish_command(id, start, outcome, argv);
-            if self.node.keyspace.has_ready()
-                && let Err(contended) = self.serve_blocked(&mut session.locks.locked)
-            {
-                self.conn.unserved_slots.extend(contended.ready);
-            }
+            *self.last_tick = started_at;
+            self.complete_script((id, argv), (outcome, reply_start), &saved, &mut session);
         }
         self.node.tracking.flush();
         if let Some(handle) = session.handle.take() {
@@ -149,6 +131,46 @@ impl ExecutionContext<'_> {
         self.save_final_log(&mut interpreter);
         self.worker.interpreters.release(self.node, interpreter);
         session.locks
+    }
+
+    fn record_run(&self, session: &Session, argv: Args<'_>) {
+        let recent = self.worker.script_history.of(argv);
+        if session.locks.exclusive.is_some() || self.is_abandoned() {
+            recent.on_exclusive_run(session.has_speculated);
+        }
+        recent.was_slow.set(session.handle.is_some());
+    }
+
+    /// Appends a script's effects, replies, and serves clients blocked on its keys.
+    fn complete_script(
+        &mut self,
+        (id, argv): (CommandId, Args<'_>),
+        (outcome, start): (ScriptOutcome, usize),
+        saved: &SavedConnState,
+        session: &mut Session,
+    ) {
+        if !saved.in_transaction {
+            self.end_speculation();
+            self.append_script_effects(session);
+        }
+        let outcome = match outcome {
+            ScriptOutcome::Replied => Ok(()),
+            ScriptOutcome::Failed { text, is_counted } => {
+                self.fail_script(id, start, text, is_counted)
+            }
+        };
+        if saved.in_transaction {
+            self.finish_command(id, start, outcome, argv);
+            self.conn.reply_mode = saved.reply_mode;
+            return;
+        }
+        self.conn.reply_mode = saved.reply_mode;
+        self.finish_command(id, start, outcome, argv);
+        if self.node.keyspace.has_ready()
+            && let Err(contended) = self.serve_blocked(&mut session.locks.locked)
+        {
+            self.conn.unserved_slots.extend(contended.ready);
+        }
     }
 
     fn append_script_effects(&mut self, session: &Session) {
@@ -228,7 +250,6 @@ pub(super) fn check_busy(batch: &Batch<'_>, handle: &Arc<ScriptHandle>) {
 /// Waits for the resource that the script needs, or yields.
 async fn wait(batch: &mut Batch<'_>, session: &mut Session) {
     let worker = batch.worker;
-    let node = &worker.node;
     let handle = session.handle.clone().expect("a suspended script is registered");
     check_busy(batch, &handle);
     match session.waiting_for.take() {
@@ -252,8 +273,8 @@ async fn wait(batch: &mut Batch<'_>, session: &mut Session) {
         }
         Some(ScriptWait::MultiSlotLock) => {
             for _ in 0..MULTI_SLOT_ATTEMPTS {
-                if let Some(multi_slot) = MultiSlotGuard::try_exclusive(&node.barrier) {
-                    session.locks.multi_slot = multi_slot;
+                session.locks.exclusive = ExclusiveGuard::try_acquire(worker);
+                if session.locks.exclusive.is_some() {
                     return;
                 }
                 tokio::time::sleep(Duration::from_millis(1)).await;

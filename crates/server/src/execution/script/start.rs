@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::sync::Arc;
+use std::time::Duration;
 
 use slotward_commands::{CmdError, CommandId, Flags, parse_integer};
 use slotward_keyspace::Locked;
@@ -20,7 +21,7 @@ use crate::execution::batch::Batch;
 use crate::execution::call::CommandInfo;
 use crate::execution::conn::CloseReason;
 use crate::execution::execute::{ExecutionContext, Flow, Wait};
-use crate::execution::locking::{self, MultiSlotGuard};
+use crate::execution::locking::{self, ExclusiveGuard};
 use crate::execution::prepare::{PreparedCommand, slots_of};
 use crate::execution::worker::Worker;
 use crate::node::Node;
@@ -50,6 +51,8 @@ pub(crate) enum ParkReason {
     Keys,
     /// Waiting for the exclusive multi-slot lock.
     MultiSlotLock,
+    /// Waiting for a barrier action: see [`wait_for_barrier`].
+    Barrier,
     /// The script has started and is suspended.
     Suspended,
 }
@@ -87,7 +90,7 @@ impl ExecutionContext<'_> {
         let admitted =
             self.admit_script(id, flags, &callee, invocation, slots).and_then(|is_oom| {
                 if locks.is_none() {
-                    *locks = Some(self.try_lock_script(slots, &callee)?);
+                    *locks = Some(self.try_lock_script(slots, &callee, argv)?);
                 }
                 // A transaction has already done these checks.
                 if !in_transaction {
@@ -112,6 +115,10 @@ impl ExecutionContext<'_> {
             }
         };
         let mut session = Session::new(locks.take().expect("locked above"), *self.last_tick);
+        if !in_transaction && self.must_speculate(&callee, &session.locks) {
+            self.begin_speculation();
+        }
+        session.has_speculated = self.conn.speculation.is_some();
         session.sandbox = sandbox;
         session.flags = callee.flags;
         session.is_out_of_memory = is_oom;
@@ -119,12 +126,39 @@ impl ExecutionContext<'_> {
             || callee.flags.is_some_and(|flags| flags.contains(ScriptFlags::NO_WRITES));
         let (running, step) =
             self.start(id, interpreter, &callee.target, (key_args, args), session);
-        if step == Step::Done {
-            *locks = Some(self.end_script(running, argv));
-            return Flow::Next;
+        self.after_first_step(running, step, argv, locks)
+    }
+
+    /// Finishes or suspends a script that has just started.
+    #[inline]
+    fn after_first_step(
+        &mut self,
+        running: RunningScript,
+        step: Step,
+        argv: Args<'_>,
+        locks: &mut Option<ScriptLocks>,
+    ) -> Flow {
+        if step != Step::Done {
+            self.conn.script = Some(Box::new(running.register(self, argv)));
+            return Flow::Wait(Wait::Script(ParkReason::Suspended));
         }
-        self.conn.script = Some(Box::new(running.register(self, argv)));
-        Flow::Wait(Wait::Script(ParkReason::Suspended))
+        let in_transaction = running.saved.in_transaction;
+        let locks = locks.insert(self.end_script(running, argv));
+        if self.is_abandoned() && !in_transaction {
+            self.roll_back(&mut locks.locked);
+            return Flow::Wait(Wait::Script(ParkReason::MultiSlotLock));
+        }
+        Flow::Next
+    }
+
+    /// Whether a script outside a cluster may need slots that it could not wait for.
+    fn must_speculate(&self, callee: &Callee, locks: &ScriptLocks) -> bool {
+        // A compaction rule leads from a declared key to another.
+        let is_proven = callee.uses_declared_keys && !self.node.keyspace.has_cross_slot_rules();
+        !is_proven
+            && locks.exclusive.is_none()
+            && !self.admission.live.settings.cluster_enabled
+            && self.conn.debug.is_none()
     }
 
     /// Sends the script to `MONITOR` clients, ahead of the commands it runs.
@@ -246,23 +280,33 @@ impl ExecutionContext<'_> {
     }
 
     /// Tries to take the script's locks without waiting.
-    fn try_lock_script(&self, slots: &[Slot], callee: &Callee) -> Result<ScriptLocks, Flow> {
+    fn try_lock_script(
+        &self,
+        slots: &[Slot],
+        callee: &Callee,
+        argv: Args<'_>,
+    ) -> Result<ScriptLocks, Flow> {
         let wait = |reason| Flow::Wait(Wait::Script(reason));
-        // A follower's applier may lock several slots, so taking the lock later could deadlock.
-        let crosses_slots = || {
-            callee.flags.is_some_and(|flags| flags.contains(ScriptFlags::CROSS_SLOT))
-                && !self.node.regions.gate().is_writable()
-        };
-        if !callee.uses_declared_keys
-            && (!self.admission.live.settings.cluster_enabled || crosses_slots())
-        {
-            let multi_slot = MultiSlotGuard::try_exclusive(&self.node.barrier)
-                .ok_or(wait(ParkReason::MultiSlotLock))?;
-            return Ok(ScriptLocks { locked: Locked::new(), multi_slot, long_guard: None });
+        if delays_barrier(self.worker, argv) {
+            return Err(wait(ParkReason::Barrier));
         }
-        let (multi_slot, locked) =
-            locking::try_lock(self.node, slots).ok_or(wait(ParkReason::Keys))?;
-        Ok(ScriptLocks { locked, multi_slot, long_guard: None })
+        let needs_exclusive = || match self.admission.live.settings.cluster_enabled {
+            // A follower's applier may lock several slots, so taking the lock later could deadlock.
+            true => {
+                callee.flags.is_some_and(|flags| flags.contains(ScriptFlags::CROSS_SLOT))
+                    && !self.node.regions.gate().is_writable()
+            }
+            false => {
+                !self.may_speculate() || !self.worker.script_history.of(argv).should_speculate()
+            }
+        };
+        if !callee.uses_declared_keys && needs_exclusive() {
+            let exclusive =
+                ExclusiveGuard::try_acquire(self.worker).ok_or(wait(ParkReason::MultiSlotLock))?;
+            return Ok(ScriptLocks::new(Locked::new(), Some(exclusive)));
+        }
+        let locked = locking::try_lock(self.node, slots).ok_or(wait(ParkReason::Keys))?;
+        Ok(ScriptLocks::new(locked, None))
     }
 
     /// Finds the command's script and compiles it in the interpreter.
@@ -275,12 +319,8 @@ impl ExecutionContext<'_> {
         match invocation.source {
             ScriptSource::Function => {
                 let function = self.find_function(interpreter, &argv[1])?;
-                let flags = Some(function.flags);
-                Ok(Callee {
-                    target: CalleeId::Function(function),
-                    flags,
-                    uses_declared_keys: false,
-                })
+                let (flags, uses_declared_keys) = (Some(function.flags), function.is_proven);
+                Ok(Callee { target: CalleeId::Function(function), flags, uses_declared_keys })
             }
             ScriptSource::Digest => {
                 let sha = Sha::parse(&argv[1]).ok_or(NO_SCRIPT)?;
@@ -413,20 +453,49 @@ pub(super) fn is_missing(node: &Node, invocation: ScriptInvocation, argv: Args<'
     invocation.source == ScriptSource::Digest && cached().is_none()
 }
 
-/// Locks slots. Also takes the multi-slot lock if there are several, or exclusively if `exclusive`
-/// is set.
+/// Whether the command's script is known to access only its declared keys.
+pub(crate) fn is_proven(worker: &Worker, invocation: ScriptInvocation, argv: Args<'_>) -> bool {
+    let (scripts, name) = (&worker.node.scripts, &argv[1]);
+    let of_script = |script: &Arc<Script>| script.uses_only_declared_keys();
+    match invocation.source {
+        ScriptSource::Function => scripts.functions.load().is_proven(name),
+        ScriptSource::Digest => {
+            Sha::parse(name).and_then(|sha| scripts.get(&sha)).as_ref().is_some_and(of_script)
+        }
+        ScriptSource::Text => worker.interpreters.get_cached(name, of_script).unwrap_or(false),
+    }
+}
+
+/// Whether this script would probably keep a pending barrier action waiting.
+#[inline]
+fn delays_barrier(worker: &Worker, argv: Args<'_>) -> bool {
+    let node = &worker.node;
+    node.barrier.has_pending_action()
+        && worker.script_history.of(argv).was_slow.get()
+        && node.scripts.busy().is_none()
+}
+
+/// Holds back a slow script while a barrier action is pending. Otherwise, overlapping scripts could
+/// delay a snapshot or a failover forever.
+pub(crate) async fn wait_for_barrier(worker: &Worker, argv: Args<'_>) {
+    while delays_barrier(worker, argv) {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+}
+
+/// Locks slots, after the multi-slot lock if `exclusive` is set.
 pub(crate) async fn acquire_locks<'w>(
     worker: &'w Worker,
     slots: &[Slot],
     exclusive: bool,
 ) -> (BarrierGuard<'w>, ScriptLocks) {
     if !exclusive {
-        let (multi_slot, barrier_guard, locked) = locking::lock(worker, slots).await;
-        return (barrier_guard, ScriptLocks { locked, multi_slot, long_guard: None });
+        let (barrier_guard, locked) = locking::lock(worker, slots).await;
+        return (barrier_guard, ScriptLocks::new(locked, None));
     }
-    let multi_slot = MultiSlotGuard::exclusive(&worker.node.barrier).await;
-    let (barrier_guard, locked) = locking::lock_under(&multi_slot, worker, slots).await;
-    (barrier_guard, ScriptLocks { locked, multi_slot, long_guard: None })
+    let exclusive = ExclusiveGuard::acquire(worker).await;
+    let (barrier_guard, locked) = locking::lock_under(&exclusive, worker, slots).await;
+    (barrier_guard, ScriptLocks::new(locked, Some(exclusive)))
 }
 
 /// Awaits `wait`, or returns the `BUSY` error if a script past the threshold blocks it.
@@ -441,11 +510,6 @@ pub(crate) async fn or_busy<T>(
         value = wait => Ok(value),
         text = node.scripts.wait_for_busy(slots, flags) => Err(text),
     }
-}
-
-/// Returns the locked slots.
-pub(crate) fn locked(locks: &mut Option<ScriptLocks>) -> &mut Locked<'static> {
-    &mut locks.as_mut().expect("a script returns its locks").locked
 }
 
 /// Runs a script inside a transaction, using the transaction's locks.
@@ -478,45 +542,49 @@ pub(crate) async fn run_parked(
     prepared: &PreparedCommand,
     argv: Args<'_>,
     slots: &[Slot],
-    reason: ParkReason,
+    mut reason: ParkReason,
 ) -> Result<bool, CloseReason> {
     let worker = batch.worker;
-    let node = worker.node.clone();
-    let Some((id, info, invocation)) = prepared.as_script(&node) else { return Ok(true) };
-    if reason == ParkReason::Interpreter {
-        worker.interpreters.wait().await;
-        batch.refresh_admission()?;
-        return Ok(false);
-    }
-    if reason != ParkReason::Suspended {
-        let key_slots = slots_of(prepared, slots);
-        // With the exclusive multi-slot lock, slots are locked on demand.
-        let exclusive = reason == ParkReason::MultiSlotLock;
-        let waits_for = if exclusive { None } else { Some(key_slots) };
-        let locks = acquire_locks(worker, if exclusive { &[] } else { key_slots }, exclusive);
-        let (barrier_guard, locks) = match or_busy(&node, waits_for, info.flags, locks).await {
-            Ok(locks) => locks,
-            Err(text) => {
-                batch.context().reject(id, text);
-                return Ok(true);
+    let Some((id, info, invocation)) = prepared.as_script(&worker.node) else { return Ok(true) };
+    let key_slots = slots_of(prepared, slots);
+    loop {
+        match reason {
+            ParkReason::Interpreter => worker.interpreters.wait().await,
+            ParkReason::Barrier => wait_for_barrier(worker, argv).await,
+            ParkReason::Suspended => {
+                let running = batch.conn.script.take().expect("the script is suspended");
+                let mut locks = run_to_completion(batch, running, argv).await;
+                if batch.context().is_abandoned() {
+                    batch.context().roll_back(&mut locks.locked);
+                    reason = ParkReason::MultiSlotLock;
+                    continue;
+                }
+                drop(locks);
+                return batch.refresh_admission().map(|()| true);
             }
-        };
-        batch.refresh_admission()?;
-        let flow = batch.context().begin_script(
-            (id, &info, invocation),
-            key_slots,
-            argv,
-            &mut Some(locks),
-        );
-        drop(barrier_guard);
-        match flow {
-            Flow::Next => return Ok(true),
-            Flow::Wait(Wait::Script(ParkReason::Suspended)) => {}
-            _ => return Ok(false),
+            ParkReason::Keys | ParkReason::MultiSlotLock => {
+                // With the exclusive multi-slot lock, slots are locked on demand.
+                let exclusive = reason == ParkReason::MultiSlotLock;
+                let waits_for = (!exclusive).then_some(key_slots);
+                let locks = acquire_locks(worker, waits_for.unwrap_or_default(), exclusive);
+                let (_barrier_guard, locks) =
+                    match or_busy(&worker.node, waits_for, info.flags, locks).await {
+                        Ok(locks) => locks,
+                        Err(text) => {
+                            batch.context().reject(id, text);
+                            return Ok(true);
+                        }
+                    };
+                batch.refresh_admission()?;
+                let script = (id, &info, invocation);
+                match batch.context().begin_script(script, key_slots, argv, &mut Some(locks)) {
+                    Flow::Next => return Ok(true),
+                    Flow::Wait(Wait::Script(next)) => reason = next,
+                    _ => return Ok(false),
+                }
+                continue;
+            }
         }
+        return batch.refresh_admission().map(|()| false);
     }
-    let running = batch.conn.script.take().expect("the script is suspended");
-    drop(run_to_completion(batch, running, argv).await);
-    batch.refresh_admission()?;
-    Ok(true)
 }

@@ -24,7 +24,7 @@ use tokio::sync::oneshot;
 
 use super::position::{PositionTracker, parse_epoch};
 use super::{Phase, folder, names, open_journal, os_error_text, rewrite};
-use crate::execution::apply::{Applier, ApplyError, ParallelApplier};
+use crate::execution::apply::{Applier, ApplyError, BatchApplier, Failure, UnitBatch};
 use crate::execution::script::{self, Functions};
 use crate::execution::worker::Worker;
 use crate::node::Node;
@@ -373,6 +373,28 @@ fn check_commands_known(
     bail!("Unknown command '{command}' reading the append only file {name}")
 }
 
+/// Applies a unit that is not suitable for a batch.
+async fn replay_alone(
+    worker: &Rc<Worker>,
+    commands: &[(DbIndex, Args<'_>)],
+) -> Result<(), ApplyError> {
+    ApplyError::check(&worker.node, commands)?;
+    let mut applier = Applier::new(worker);
+    if !commands.iter().any(|(_, args)| script::is_script(&worker.node, *args)) {
+        applier.apply(commands, || ()).await;
+        return applier.outcome();
+    }
+    // No client can observe a partial transaction during loading.
+    for &(db, args) in commands {
+        match script::is_script(&worker.node, args) {
+            true => script::replay(worker, db, args, || ()).await?,
+            false => applier.apply(&[(db, args)], || ()).await,
+        }
+        applier.outcome()?;
+    }
+    Ok(())
+}
+
 /// Applies the commands of a file.
 async fn replay(
     worker: Rc<Worker>,
@@ -383,60 +405,49 @@ async fn replay(
     bytes_before: u64,
 ) -> anyhow::Result<ReplayOutcome> {
     let (mut position, mut shard_epoch) = (PositionTracker::default(), None);
-    let mut parallel = ParallelApplier::new(&worker);
-    let context = || format!("Error reading the append only file {name}");
+    let (mut batches, ignore) =
+        (BatchApplier::new(&worker), &mut |_: &UnitBatch, _: &[Failure]| ());
+    batches.is_behind = true;
+    let apply_error = |at, error: ApplyError| {
+        anyhow!("Error reading the append only file {name}, near offset {at}: {error}")
+    };
     while file.read_chunk()? {
-        let mut applier = Applier::new(&worker);
         loop {
             let at = file.parser().offset();
-            let unit = match file.parser().next_unit() {
-                Ok(unit) => unit,
+            let batch_error = |failure: Failure| apply_error(at, failure.error);
+            let next = file.parser().next_unit();
+            if !matches!(next, Ok(Some(_))) {
+                batches.finish(ignore).await.map_err(batch_error)?;
+            }
+            let unit = match next {
+                Ok(Some(unit)) => unit,
+                Ok(None) => break,
                 // This is a configuration error, not corruption, so do not truncate.
                 Err(StreamError::BadDatabase(db)) if db.parse::<u16>().is_ok() => {
                     bail!("The append only file {name} uses database {db}: raise `databases`")
                 }
                 Err(_) if tail_limit.may_discard_from(at.0) => {
-                    parallel.finish(|| ()).await.with_context(context)?;
                     let corrupt_at = Some(at.0);
                     return Ok(ReplayOutcome { corrupt_at, torn_at: None, position, shard_epoch });
                 }
                 Err(error) => bail!("{}", tail_limit.error_message(name, &error, at.0)),
             };
-            let Some(unit) = unit else { break };
             position.on_unit(&unit);
             worker.node.count_loaded(&unit);
             shard_epoch = parse_epoch(unit.bytes()).or(shard_epoch);
-            let commands: SmallVec<[(DbIndex, Args<'_>); 4]> =
-                unit.commands().map(|(db, args)| (DbIndex(db), args)).collect();
-            check_commands_known(&worker.node, &commands, name)?;
-            let apply_error = |error: ApplyError| {
-                anyhow!("Error reading the append only file {name}, near offset {at}: {error}")
-            };
-            let is_queued = parallel.try_queue(&commands);
-            if !is_queued || parallel.is_full() {
-                parallel.finish(|| ()).await.map_err(apply_error)?;
-            }
-            if is_queued || commands.is_empty() {
+            if unit.is_empty() {
                 continue;
             }
-            ApplyError::check(&worker.node, &commands).map_err(apply_error)?;
-            if !commands.iter().any(|(_, args)| script::is_script(&worker.node, *args)) {
-                applier.apply(&commands, || ()).await;
-                applier.outcome().map_err(apply_error)?;
-                continue;
-            }
-            // No client can observe a partial transaction during loading.
-            for (db, args) in commands {
-                match script::is_script(&worker.node, args) {
-                    true => {
-                        script::replay(&worker, db, args, || ()).await.map_err(apply_error)?;
-                    }
-                    false => applier.apply(&[(db, args)], || ()).await,
-                }
-                applier.outcome().map_err(apply_error)?;
+            if !batches.try_queue(&unit) {
+                batches.finish(ignore).await.map_err(batch_error)?;
+                let commands: SmallVec<[(DbIndex, Args<'_>); 4]> =
+                    unit.commands().map(|(db, args)| (DbIndex(db), args)).collect();
+                check_commands_known(&worker.node, &commands, name)?;
+                replay_alone(&worker, &commands).await.map_err(|error| apply_error(at, error))?;
+            } else if batches.is_full() {
+                batches.submit(ignore).await.map_err(batch_error)?;
             }
         }
-        parallel.finish(|| ()).await.with_context(context)?;
         let bytes_read = bytes_before + file.parser().offset().0;
         current_load.progress.bytes.store(bytes_read, Ordering::Relaxed);
         tokio::task::yield_now().await;

@@ -8,13 +8,13 @@ use anyhow::ensure;
 use slotward_commands::{CommandLookup, Flags};
 use slotward_keyspace::DbIndex;
 use slotward_regions::{Block, Entry, LinkId, Record, Scope};
-use slotward_replication::StreamParser;
+use slotward_replication::{StreamParser, Unit};
 use slotward_resp::{Args, encode_command};
 use slotward_types::ReplOffset;
 use smallvec::SmallVec;
 
 use super::Follower;
-use crate::execution::apply::{Applier, ApplyError, slot_of_unit};
+use crate::execution::apply::{Applier, ApplyError, BatchApplier, slot_of_unit};
 use crate::node::Node;
 use crate::platform::clock;
 
@@ -22,6 +22,8 @@ pub(super) const OUT_OF_MEMORY: &str =
     "the primary's data does not fit: raise maxmemory, because a follower cannot evict";
 /// The number of units between yields to the thread's other tasks.
 pub(super) const UNITS_PER_YIELD: usize = 256;
+/// A block of this size means that the primary writes fast, or that this node is catching up.
+const BEHIND_BYTES: usize = 128 << 10;
 const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 pub(super) type Commands<'c> = SmallVec<[(DbIndex, Args<'c>); 4]>;
@@ -108,35 +110,62 @@ impl Follower {
         if let Some(error) = self.node.aof.write_error() {
             self.stop(&entries.iter().map(|entry| entry.slot).collect(), error);
         }
-        for (index, unit) in entries.chunk_by(|_, next| next.is_joined).enumerate() {
-            loop {
-                let mut accepted = SmallVec::<[Entry<'_>; 1]>::new();
-                for entry in unit {
-                    if self.receiver.borrow().accepts(link, entry, self.node.tenure(entry.slot))? {
-                        accepted.push(*entry);
-                    }
-                }
-                if accepted.is_empty() {
-                    break;
-                }
-                match self.apply_unit((&mut applier, &mut parser), link, &accepted).await {
-                    Ok(true) => break,
-                    Ok(false) => self.wait_writable().await?,
-                    Err(error) => {
-                        parser = EntryParser::new(&self.node);
-                        self.stop(
-                            &accepted.iter().map(|entry| entry.slot).collect(),
-                            &error.to_string(),
-                        );
-                    }
-                }
+        let mut batches = BatchApplier::new(&self.worker);
+        batches.is_behind = block.len() >= BEHIND_BYTES;
+        let (mut rest, mut since_yield) = (&entries[..], 0);
+        while let Some(unit) = rest.chunk_by(|_, next| next.is_joined).next() {
+            let mut count = self.apply_batch((&mut batches, &mut parser), link, rest).await;
+            if count == 0 {
+                self.apply_alone((&mut applier, &mut parser), link, unit).await?;
+                count = unit.len();
             }
-            if (index + 1) % UNITS_PER_YIELD == 0 {
+            (rest, since_yield) = (&rest[count..], since_yield + count);
+            if since_yield >= UNITS_PER_YIELD {
+                since_yield = 0;
                 self.yield_now().await;
             }
         }
         self.yield_now().await;
+        self.node.wait_for_counter().await;
         Ok(())
+    }
+
+    /// Applies the accepted entries of one unit, once the log may grow.
+    async fn apply_alone(
+        &self,
+        (applier, parser): (&mut Applier<'_>, &mut EntryParser),
+        link: LinkId,
+        unit: &[Entry<'_>],
+    ) -> anyhow::Result<()> {
+        loop {
+            let mut accepted = SmallVec::<[Entry<'_>; 1]>::new();
+            for entry in unit {
+                if self.receiver.borrow().accepts(link, entry, self.node.tenure(entry.slot))? {
+                    accepted.push(*entry);
+                }
+            }
+            if accepted.is_empty() {
+                return Ok(());
+            }
+            match self.apply_unit((applier, parser), link, &accepted).await {
+                Ok(true) => return Ok(()),
+                Ok(false) => self.wait_writable().await?,
+                Err(error) => {
+                    *parser = EntryParser::new(&self.node);
+                    self.stop(
+                        &accepted.iter().map(|entry| entry.slot).collect(),
+                        &error.to_string(),
+                    );
+                }
+            }
+        }
+    }
+
+    /// Whether this node would count the unit exactly as the primary did.
+    pub(super) fn writes_only_its_slot(&self, unit: &Unit<'_>, entry: &Entry<'_>) -> bool {
+        let is_cluster = self.node.is_cluster();
+        unit.commands()
+            .all(|(db, argv)| self.node.scope_of(is_cluster, db, argv) == Scope::Slot(entry.slot))
     }
 
     /// Returns `false`, with nothing applied, if a condition changed while waiting for the locks.
@@ -153,13 +182,9 @@ impl Follower {
             .map(|(db, argv)| (DbIndex(db), argv))
             .collect();
         ApplyError::check(node, &commands)?;
-        let is_cluster = node.is_cluster();
         for (unit, entry) in units.iter().filter(|unit| !unit.is_empty()).zip(entries) {
-            // This node must count the unit exactly as the primary did.
             ensure!(
-                unit.commands().all(
-                    |(db, argv)| node.scope_of(is_cluster, db, argv) == Scope::Slot(entry.slot)
-                ),
+                self.writes_only_its_slot(&unit, entry),
                 "the primary sent a command that is not a write to its slot"
             );
         }

@@ -3,6 +3,7 @@
 //! **Invariant:** tasks end by themselves and are never aborted, so no unit is applied in part.
 
 mod apply;
+mod batch;
 mod copy;
 mod link;
 mod surplus;
@@ -43,6 +44,8 @@ pub(super) struct Follower {
     receiver: RefCell<Receiver>,
     sources: RefCell<Vec<SourceMaster>>,
     ownership: RefCell<OwnershipWatch>,
+    /// The number of batches that are applied but not logged yet.
+    running_batches: Cell<usize>,
     /// The slots that the receiver knows.
     owned: RefCell<SlotRanges>,
     /// The size of the last copy that did not fit, and when it was refused.
@@ -63,6 +66,7 @@ impl Follower {
             receiver: RefCell::default(),
             sources: RefCell::default(),
             ownership: RefCell::default(),
+            running_batches: Cell::default(),
             owned: RefCell::default(),
             refused_copy: Cell::default(),
             installing: tokio::sync::Mutex::default(),
@@ -141,7 +145,7 @@ impl Follower {
     }
 
     fn update_ownership(&self) {
-        if self.ownership.borrow_mut().has_changed(&self.node) {
+        if self.running_batches.get() == 0 && self.ownership.borrow_mut().has_changed(&self.node) {
             let (all, mut owned) = (self.node.region_slots(), SlotRanges::new());
             self.receiver
                 .borrow_mut()

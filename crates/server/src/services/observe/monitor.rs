@@ -21,7 +21,7 @@ impl Monitors {
         if monitors.iter().any(|(id, _)| *id == client.id) {
             return false;
         }
-        monitors.push((client.id, client.worker));
+        monitors.push((client.id, client.worker()));
         client.set_flag(mark::MONITOR, true);
         true
     }

@@ -162,6 +162,14 @@ impl LocalSubscribers {
         self.mailboxes.remove(&client);
     }
 
+    /// Unregisters a mailbox that was never used, unless another has replaced it.
+    pub(crate) fn unregister_mailbox(&mut self, mailbox: &Rc<Mailbox>) {
+        let client = mailbox.client().id;
+        if self.mailboxes.get(&client).is_some_and(|current| Rc::ptr_eq(current, mailbox)) {
+            self.unregister(client);
+        }
+    }
+
     pub(super) fn add(&mut self, scope: Scope, name: Arc<[u8]>, mailbox: &Rc<Mailbox>) {
         let subscribers = self.subscribers[scope.index()].entry(name).or_default();
         subscribers.insert(mailbox.client().id, Rc::clone(mailbox));

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use slotward_commands::CmdError;
 use slotward_regions::status::Progress;
 use slotward_regions::{Block, Ledger, Region, Tenure};
-use slotward_replication::{LogReader, StreamParser};
+use slotward_replication::LogReader;
 use slotward_resp::OwnedArgs;
 use slotward_tls::Tls;
 use slotward_topology::{Member, SlotRanges};
@@ -25,6 +25,8 @@ use tokio::sync::watch;
 pub(crate) const POSITIONS_AUX: &str = "slotward-positions";
 /// Number of bits for the mode in a [`Gate`].
 const MODE_BITS: u32 = 3;
+/// Writers wait while more of the replication log is not counted.
+const UNCOUNTED_BYTES_MAX: u64 = 64 << 20;
 
 /// The effect of the region's role on clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,8 +97,8 @@ struct Counter {
     block: Block,
     /// The offset after the last unit or record.
     end: ReplOffset,
-    /// Absent while data is loaded at startup.
-    source: Option<(LogReader, StreamParser)>,
+    /// The reader, and the database selected at its position. Absent while data is loaded at startup.
+    source: Option<(LogReader, u16)>,
 }
 
 /// Statistics for `INFO regions`.
@@ -134,6 +136,8 @@ pub(crate) struct RegionState {
     /// Set once the data is loaded.
     started: OnceLock<()>,
     counter: Mutex<Option<Counter>>,
+    /// The replication offset beyond which writers wait for the counter; 0 without one.
+    write_limit: AtomicU64,
     /// The slots that have a position.
     positioned: ArcSwap<SlotRanges>,
     /// The number of times that each slot has left this node.
@@ -190,6 +194,18 @@ impl RegionState {
     /// Whether the node keeps positions.
     pub(crate) fn is_counting(&self) -> bool {
         self.counter.lock().is_some()
+    }
+
+    /// Publishes how far the replication log is counted, or that it no longer is.
+    fn set_counted(&self, offset: Option<ReplOffset>) {
+        let limit = offset.map_or(0, |offset| offset.0 + UNCOUNTED_BYTES_MAX);
+        self.write_limit.store(limit, Ordering::Relaxed);
+    }
+
+    /// Whether a client that has written up to this offset should wait for the counter.
+    #[inline]
+    pub(crate) fn is_far_ahead_of_counter(&self, offset: ReplOffset) -> bool {
+        (1..offset.0).contains(&self.write_limit.load(Ordering::Relaxed))
     }
 
     fn set_positioned(&self, slots: &SlotRanges) {

@@ -50,9 +50,11 @@ impl Options {
                 }
                 let id = call.int(at)?;
                 let client = u64::try_from(id).ok().and_then(|id| call.node.clients.get(id));
-                options.redirect = client.map(|client| client.id).ok_or(CmdError::text(
+                let client = client.ok_or(CmdError::text(
                     "ERR The client ID you want redirect to does not exist",
                 ))?;
+                client.pin();
+                options.redirect = client.id;
             } else if call.is_word(at, "PREFIX") && has_more {
                 at += 1;
                 options.prefixes.push(call.arg(at).into());

@@ -285,12 +285,13 @@ impl Tracking {
         let recipient =
             if redirected { self.connections.get(redirect) } else { Some(Arc::clone(client)) };
         let (worker, delivery) = match recipient {
-            Some(recipient) => {
-                (recipient.worker, Delivery::Invalidated { client: recipient.id, redirected, keys })
-            }
+            Some(recipient) => (
+                recipient.worker(),
+                Delivery::Invalidated { client: recipient.id, redirected, keys },
+            ),
             None => {
                 client.set_flag(mark::REDIRECT_BROKEN, true);
-                (client.worker, Delivery::RedirectBroken { client: client.id, redirect })
+                (client.worker(), Delivery::RedirectBroken { client: client.id, redirect })
             }
         };
         self.pubsub.push_queue(usize::from(worker)).put(delivery);

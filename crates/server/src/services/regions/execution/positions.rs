@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use slotward_commands::{CommandLookup, Flags, KeyShape};
 use slotward_regions::{Era, Ledger, Record, Scope, Tenure};
@@ -12,14 +13,16 @@ use slotward_resp::Args;
 use slotward_topology::SlotRanges;
 use slotward_types::{ReplOffset, Slot, slot_of};
 
+use super::chunks;
 use crate::node::Node;
 use crate::platform::random::random_bytes;
 use crate::services::regions::{Counter, Freshness};
 
 /// The size at which a block is completed.
 const BLOCK_BYTES: usize = 240 << 10;
-const READ_BYTES: usize = 64 << 10;
-const UNITS_PER_PARSE: usize = 64;
+/// Maximum delay per batch of writes while counting is behind.
+const COUNTER_WAIT_MAX: Duration = Duration::from_millis(100);
+const COUNTER_WAIT_STEP: Duration = Duration::from_millis(1);
 
 /// The point in the logs that a ledger describes.
 #[derive(Debug, Clone, Copy)]
@@ -35,16 +38,15 @@ pub(super) fn new_era() -> Era {
 }
 
 impl Counter {
-    /// Returns `false` at a record that ends counting.
+    /// Returns `false` at a record that ends counting. `slot` is the unit's only slot, if known.
     #[inline]
-    fn count(&mut self, node: &Node, is_cluster: bool, unit: &Unit<'_>) -> bool {
+    fn count(&mut self, node: &Node, unit: &Unit<'_>, slot: Option<Slot>) -> bool {
         if !unit.is_empty() {
-            self.ledger.count(
-                unit.bytes(),
-                || unit.commands(),
-                |db, argv| node.scope_of(is_cluster, db, argv),
-                &mut self.block,
-            );
+            let scope = |db, argv: Args<'_>| match slot {
+                Some(slot) => Scope::Slot(slot),
+                None => node.scope_of(node.is_cluster(), db, argv),
+            };
+            self.ledger.count(unit.bytes(), || unit.commands(), scope, &mut self.block);
             self.end = unit.end;
             if self.block.len() >= BLOCK_BYTES {
                 self.end_block(node);
@@ -67,32 +69,27 @@ impl Counter {
     fn attach(&mut self, node: &Node) {
         self.end_block(node);
         let (reader, point) = node.replication.read_from_end();
-        // A gap would invalidate every position. Counting is faster than executing.
+        // A gap would invalidate every position. Writers wait instead: see `Node::wait_for_counter`.
         reader.exempt_from_lag_limit();
         self.end = point.offset;
-        self.source = Some((reader, node.log_parser(point.offset, point.db.unwrap_or(0))));
+        self.source = Some((reader, point.db.unwrap_or(0)));
+        node.regions.set_counted(Some(point.offset));
     }
 
     /// Counts up to the end of the replication log. Returns `None` if counting has ended, or the
     /// log was reset.
     fn catch_up(&mut self, node: &Node) -> Option<()> {
-        let Some((mut reader, mut parser)) = self.source.take() else { return Some(()) };
-        let (end, is_cluster, mut bytes) =
-            (node.replication.offset(), node.is_cluster(), Vec::new());
+        let Some((mut reader, mut db)) = self.source.take() else { return Some(()) };
+        let end = node.replication.offset();
         while reader.position() < end || reader.is_lost() {
-            bytes.clear();
-            reader.read(READ_BYTES, &mut bytes).ok()?;
-            parser.feed(&bytes);
-            while let units = parser.next_units(UNITS_PER_PARSE).ok()?
-                && !units.is_empty()
-            {
-                units.iter().all(|unit| self.count(node, is_cluster, &unit)).then_some(())?;
+            for chunk in chunks::parse_next(node, &mut reader, &mut db)? {
+                chunk.units().all(|(unit, slot)| self.count(node, &unit, slot)).then_some(())?;
             }
+            reader.release();
+            node.regions.set_counted(Some(reader.position()));
         }
-        // Frees the buffer of a large unit.
-        parser.feed(&[]);
         self.end_block(node);
-        self.source = Some((reader, parser));
+        self.source = Some((reader, db));
         Some(())
     }
 }
@@ -153,9 +150,22 @@ impl Node {
         if counter.take_if(|counter| counter.catch_up(self).is_none()).is_some() {
             state.log.discard();
         }
+        if counter.is_none() {
+            state.set_counted(None);
+        }
         let counter = counter.as_ref().unwrap_or(&empty);
         state.set_positioned(counter.ledger.slots());
         read(&counter.ledger, LogEnd { block: state.log.end(), offset: counter.end })
+    }
+
+    /// Delays a writer while counting is far behind, because the log retains what is not counted.
+    pub(crate) async fn wait_for_counter(&self) {
+        let (end, mut deadline) = (self.replication.offset(), None);
+        while self.regions.is_far_ahead_of_counter(end)
+            && Instant::now() < *deadline.get_or_insert_with(|| Instant::now() + COUNTER_WAIT_MAX)
+        {
+            tokio::time::sleep(COUNTER_WAIT_STEP).await;
+        }
     }
 
     /// Counts the rest of the replication log.
@@ -211,7 +221,7 @@ impl Node {
         if counter.is_none() && unit.is_empty() && Record::from_unit(unit.bytes()).is_some() {
             *counter = Some(Counter::default());
         }
-        counter.take_if(|counter| !counter.count(self, self.is_cluster(), unit));
+        counter.take_if(|counter| !counter.count(self, unit, None));
     }
 
     /// Continues from the loaded positions.

@@ -1,0 +1,107 @@
+//! Moves a connection to another worker, between two batches. The client notices nothing.
+//!
+//! The new worker first registers a mailbox for the client. Only then does the client change its
+//! worker, so a push message always finds one.
+
+use std::rc::Rc;
+use std::sync::atomic::Ordering;
+use std::task::Poll;
+use std::time::Duration;
+
+use slotward_uring::Ring;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use super::connection::{Connection, unregister};
+use super::connection_limit::ConnectionLimiter;
+use crate::execution::conn::Conn;
+use crate::execution::in_sync::WriteAcks;
+use crate::execution::relocation::{ConnOptions, Invitation, MovedConnection};
+use crate::execution::worker::{Job, Worker};
+use crate::node::Node;
+use crate::platform::stream::Stream;
+use crate::services::clients::Client;
+use crate::services::pubsub::Mailbox;
+
+/// A worker that takes longer to respond is not idle after all.
+const READY_TIMEOUT: Duration = Duration::from_millis(20);
+
+/// Where to send a connection that its new worker expects.
+pub(super) type Destination = oneshot::Sender<MovedConnection>;
+
+/// Assigns the connection to an idler worker, if it is chosen. It must then [`depart`].
+pub(super) async fn try_reassign(worker: &Worker, conn: &Conn) -> Option<Destination> {
+    if !conn.is_movable() {
+        return None;
+    }
+    let target = worker.load().claim_move(conn.load)?;
+    let ((ready, is_ready), (destination, arrival)) = (oneshot::channel(), oneshot::channel());
+    worker
+        .node
+        .send(target, Job::Adopt(Invitation { client: conn.client.clone(), ready, arrival }));
+    timeout(READY_TIMEOUT, is_ready).await.ok()?.ok()?;
+    conn.client.try_set_worker(target as u16).then_some(destination)
+}
+
+/// Sends a reassigned connection to its new worker.
+pub(super) async fn depart(
+    worker: &Worker,
+    (stream, mut unread): (Stream, Vec<u8>),
+    conn: Conn,
+    destination: Destination,
+) {
+    let (client, options) = (conn.client.clone(), conn.into_options());
+    worker.subscribers.borrow_mut().unregister(client.id);
+    // Any failure closes the socket, whose descriptor may be reused at once.
+    client.detach_socket();
+    match stream.into_accepted(&client.peer, &mut unread).await {
+        // The receiver is dropped only at shutdown.
+        Ok(socket) => drop(destination.send(MovedConnection { socket, unread, options })),
+        Err(error) => abandon(&worker.node, &client, options, &error),
+    }
+}
+
+/// Serves a connection that arrives from another worker.
+pub(super) async fn adopt(
+    worker: Rc<Worker>,
+    Invitation { client, ready, arrival }: Invitation,
+    limiter: Rc<ConnectionLimiter>,
+    ring: Option<Ring>,
+) {
+    // An invitation that was given up may be for a client that is served here by now.
+    if ready.is_closed() {
+        return;
+    }
+    let waker = std::future::poll_fn(|context| Poll::Ready(context.waker().clone())).await;
+    let mailbox = Rc::new(Mailbox::new(client.clone(), waker));
+    worker.subscribers.borrow_mut().register(&mailbox);
+    // If the other worker has just given up, `arrival` reports it.
+    let _closed = ready.send(());
+    let Ok(MovedConnection { socket, unread, options }) = arrival.await else {
+        return worker.subscribers.borrow_mut().unregister_mailbox(&mailbox);
+    };
+    let stream = match socket.into_stream(ring.as_ref()) {
+        Ok(stream) => stream,
+        Err(error) => {
+            worker.subscribers.borrow_mut().unregister_mailbox(&mailbox);
+            return abandon(&worker.node, &client, options, &error);
+        }
+    };
+    client.set_socket(std::os::fd::AsRawFd::as_raw_fd(&stream));
+    worker.node.stats.shared.connections_moved.fetch_add(1, Ordering::Relaxed);
+    let connection = Connection::new(worker, stream, options.into_conn(mailbox), limiter);
+    connection.with_unread(unread).run().await;
+}
+
+/// Releases what a connection has registered, after its socket was closed on the way.
+fn abandon(
+    node: &Node,
+    client: &std::sync::Arc<Client>,
+    options: ConnOptions,
+    error: &std::io::Error,
+) {
+    tracing::warn!(client = client.id, %error, "cannot move a connection to another worker");
+    let mailbox = Mailbox::new(client.clone(), std::task::Waker::noop().clone());
+    options.into_conn(Rc::new(mailbox)).set_write_acks(node, WriteAcks::Default);
+    unregister(node, client);
+}

@@ -1,0 +1,144 @@
+//! Transactions that may wait while they run: those with scripts, or with commands that discover
+//! their keys.
+
+use slotward_commands::{CommandId, Flags};
+use slotward_keyspace::Locked;
+use slotward_resp::Args;
+use slotward_types::Slot;
+
+use super::{LockRequirements, Transaction, begin, end, execabort_error, reply_error};
+use crate::execution::batch::Batch;
+use crate::execution::call::Exec;
+use crate::execution::conn::CloseReason;
+use crate::execution::locking;
+use crate::execution::script::{self, ScriptLocks};
+use crate::execution::watched::WatchedKeys;
+use crate::execution::worker::Worker;
+use crate::platform::barrier::BarrierGuard;
+
+/// Like `try_exec` in the parent module. Scripts may suspend, so the transaction cannot run as a
+/// barrier action. The exclusive multi-slot lock plus all slots gives the same isolation.
+pub(super) async fn try_exec(
+    batch: &mut Batch<'_>,
+    transaction: &Transaction,
+    watched: &WatchedKeys,
+    needs: &LockRequirements,
+    writes: bool,
+) -> Result<bool, CloseReason> {
+    let (worker, node) = (batch.worker, &batch.worker.node);
+    let all: Vec<Slot> = if needs.whole_keyspace { Slot::all().collect() } else { Vec::new() };
+    let slots = if needs.whole_keyspace { &all } else { &needs.slots };
+    let is_cluster = batch.admission.live.settings.cluster_enabled;
+    let mut exclusive = needs.whole_keyspace || (needs.may_discover_keys && !is_cluster);
+    for (id, argv) in transaction.commands() {
+        if matches!(node.commands.info(id).exec, Exec::Script(_)) {
+            script::wait_for_barrier(worker, argv).await;
+        }
+    }
+    loop {
+        let acquire = script::acquire_locks(worker, slots, exclusive);
+        let (barrier_guard, mut locks) =
+            match script::or_busy(node, Some(slots), Flags::NONE, acquire).await {
+                Ok(locks) => locks,
+                Err(text) => {
+                    reply_error(batch, &execabort_error(text));
+                    return Ok(true);
+                }
+            };
+        batch.refresh_admission()?;
+        if node.pause.blocks(writes) {
+            return Ok(false);
+        }
+        // Checked under the locks, because a function may have been replaced meanwhile.
+        let is_speculative = !exclusive && !is_cluster && !keeps_to_its_keys(worker, transaction);
+        // Undoing a write to a watched key would leave its watch dirty.
+        if is_speculative && !(watched.is_empty() && batch.context().may_speculate()) {
+            exclusive = true;
+            continue;
+        }
+        if is_speculative {
+            batch.context().begin_speculation();
+        }
+        if !begin(batch, transaction, watched, needs, &mut locks.locked) {
+            batch.context().end_speculation();
+            return Ok(true);
+        }
+        if run(batch, transaction, locks, barrier_guard).await {
+            return Ok(true);
+        }
+        exclusive = true;
+    }
+}
+
+/// Whether the transaction's scripts provably need only the slots that it has locked.
+fn keeps_to_its_keys(worker: &Worker, transaction: &Transaction) -> bool {
+    !worker.node.keyspace.has_cross_slot_rules()
+        && transaction.commands().all(|(id, argv)| match worker.node.commands.info(id).exec {
+            Exec::Script(invocation) => script::is_proven(worker, invocation, argv),
+            _ => true,
+        })
+}
+
+/// Runs the queued commands. Returns `false` if they were abandoned and rolled back.
+async fn run<'w>(
+    batch: &mut Batch<'w>,
+    transaction: &Transaction,
+    mut locks: ScriptLocks,
+    barrier_guard: BarrierGuard<'w>,
+) -> bool {
+    let mut barrier_guard = Some(barrier_guard);
+    for (id, argv) in transaction.commands() {
+        let mut context = batch.context();
+        if context.reject_queued_if_denied(id, argv) {
+            continue;
+        }
+        let info = *context.node.commands.info(id);
+        if let Exec::Script(invocation) = info.exec {
+            let mut lent = Some(locks);
+            script::run_queued(batch, id, invocation, argv, &mut lent, &mut barrier_guard).await;
+            locks = lent.expect("a script returns its locks");
+        } else {
+            if !context.prepare_undo((id, &info), argv, &mut locks.locked) {
+                locks.exclusive = context.try_exclusive();
+            }
+            if !context.is_abandoned() {
+                run_command(batch, id, argv, &mut locks.locked, &mut barrier_guard).await;
+            }
+        }
+        if batch.context().is_abandoned() {
+            batch.context().roll_back(&mut locks.locked);
+            drop(locks);
+            return false;
+        }
+    }
+    batch.context().end_speculation();
+    end(batch, &mut locks.locked);
+    // The slots must be released before the barrier.
+    drop(locks);
+    true
+}
+
+/// Runs a queued command. If it may discover more slots, the multi-slot lock is held exclusively.
+async fn run_command<'w>(
+    batch: &mut Batch<'w>,
+    id: CommandId,
+    argv: Args<'_>,
+    locked: &mut Locked<'static>,
+    barrier_guard: &mut Option<BarrierGuard<'w>>,
+) {
+    let worker = batch.worker;
+    loop {
+        let start = batch.scratch.reply.len();
+        batch.context().run_queued(id, argv, locked);
+        let needed_slots = batch.scratch.effects.take_needed_slots();
+        if needed_slots.is_empty() {
+            return;
+        }
+        batch.scratch.reply.truncate(start);
+        for slot in needed_slots {
+            if !locked.holds(slot) {
+                locking::lock_one_more(worker, slot, barrier_guard, locked).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! Applies the primary's units in batches, as a replica does.
+//!
+//! A position counts a slot's units, so the log must receive them in order, whatever order the
+//! threads applied them in. They are therefore logged after the batch, when their slots are no
+//! longer locked. That is safe because no barrier action and no slot move runs in between.
+
+use slotward_regions::{Entry, LinkId, Record};
+use slotward_topology::SlotRanges;
+use slotward_types::Slot;
+
+use super::Follower;
+use super::apply::{Commands, EntryParser};
+use crate::execution::apply::{BatchApplier, Failure, UnitBatch};
+use crate::platform::clock;
+
+/// Fewer entries are applied one by one.
+const ENTRIES_MIN: usize = 64;
+
+/// A queued unit: its slot, and the record that must precede it in the log.
+type Queued = (Slot, Option<Record>);
+
+impl Follower {
+    /// Applies or skips some leading entries, and returns their number.
+    pub(super) async fn apply_batch(
+        &self,
+        (batches, parser): (&mut BatchApplier, &mut EntryParser),
+        link: LinkId,
+        entries: &[Entry<'_>],
+    ) -> usize {
+        if entries.len() < ENTRIES_MIN {
+            return 0;
+        }
+        let _long_guard = self.worker.long_guard();
+        if !self.may_apply_batch() {
+            return 0;
+        }
+        self.update_ownership();
+        let (mut queued, mut count) = (Vec::new(), 0);
+        while let [entry, rest @ ..] = &entries[count..]
+            && rest.first().is_none_or(|next| !next.is_joined)
+            && !batches.is_full()
+            && self.try_queue((batches, parser), link, entry, &mut queued)
+        {
+            count += 1;
+        }
+        // The receiver is now ahead of the log, so no slot may subscribe afresh.
+        self.running_batches.update(|running| running + 1);
+        let mut log = |batch: &UnitBatch, failures: &[Failure]| self.log(batch, &queued, failures);
+        // `log` has handled any failure.
+        let _handled = batches.finish(&mut log).await;
+        self.running_batches.update(|running| running - 1);
+        count
+    }
+
+    /// Whether units may be logged after their slots are unlocked. A move starts in a barrier
+    /// action, so this holds for as long as the caller's guard.
+    fn may_apply_batch(&self) -> bool {
+        let (node, memory_max) = (&self.node, self.memory_max());
+        self.is_writable()
+            && !node.replication.has_frame_readers()
+            && !node.moves.is_handing_off()
+            && node.open_slots.is_empty()
+            && (memory_max == 0 || node.memory_counted() <= memory_max)
+    }
+
+    /// Queues or skips an entry. Returns `false` if it must be applied alone, which also reports
+    /// whatever is wrong with it.
+    fn try_queue(
+        &self,
+        (batches, parser): (&mut BatchApplier, &mut EntryParser),
+        link: LinkId,
+        entry: &Entry<'_>,
+        queued: &mut Vec<Queued>,
+    ) -> bool {
+        match self.receiver.borrow().accepts(link, entry, self.node.tenure(entry.slot)) {
+            Ok(true) => {}
+            outcome => return outcome.is_ok(),
+        }
+        let Ok(units) = parser.parse(std::slice::from_ref(entry)) else {
+            *parser = EntryParser::new(&self.node);
+            return false;
+        };
+        // A `SELECT` may precede the entry's own unit.
+        let unit = units.get(units.len() - 1);
+        let is_queued =
+            !unit.is_empty() && self.writes_only_its_slot(&unit, entry) && batches.try_queue(&unit);
+        if is_queued {
+            queued.push((entry.slot, self.receiver.borrow_mut().on_applied(entry)));
+        }
+        is_queued
+    }
+
+    /// Appends a batch to the log. A slot with a failed unit stops.
+    fn log(&self, batch: &UnitBatch, queued: &[Queued], failures: &[Failure]) {
+        let node = &self.node;
+        let failed_slots: SlotRanges =
+            failures.iter().map(|failure| queued[failure.unit].0).collect();
+        if let Some(Failure { error, .. }) = failures.first() {
+            // Later units have run too. The data match no position, so the slots must be copied.
+            node.append_record(&Record::Clear(failed_slots.clone()));
+            self.stop(&failed_slots, &error.to_string());
+        }
+        node.replication.append_timestamp(clock::unix_now());
+        for (unit, (_, record)) in queued.iter().enumerate() {
+            // It would fail on this node's replicas too.
+            if failures.binary_search_by_key(&unit, |failure| failure.unit).is_ok() {
+                continue;
+            }
+            record.iter().for_each(|record| node.append_record(record));
+            let commands: Commands<'_> =
+                batch.commands(unit).map(|command| (command.db, command.argv)).collect();
+            let slot = if let [slot] = batch.slots(unit) { Some(*slot) } else { None };
+            node.replication.append(slot, &commands);
+        }
+    }
+}
