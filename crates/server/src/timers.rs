@@ -32,13 +32,13 @@ const LEASE_LOST_TICKS: u64 = 10;
 
 /// Runs the node's timers, on one of its workers.
 pub(crate) async fn run(worker: Rc<Worker>) {
-    let mut ticker = tokio::time::interval(TICK_INTERVAL);
-    ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let (mut client_cursor, mut unauthenticated) = (0, Unauthenticated::default());
     let (mut ticks, mut ticks_without_lease, mut balancer) = (0u64, 0, Balancer::default());
     worker.node.stats.register_main_thread();
     loop {
-        ticker.tick().await;
+        if ticks > 0 {
+            clock::next_tick(TICK_INTERVAL).await;
+        }
         ticks += 1;
         let started = Instant::now();
         let node = &worker.node;
@@ -69,7 +69,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
             node.clients.kill_flagged(mark::MASTER_ONLY);
         }
         if ticks.is_multiple_of(10) {
-            balancer.give_orders(&node.worker_loads);
+            balancer.give_orders(&node.worker_loads, clock::boot_now());
             check_mailboxes(node);
             node.observe.end_second(&node.live.load().settings);
             search::drop_idle_indexes(node).await;

@@ -112,7 +112,12 @@ pub(crate) fn serve(node: &Arc<Node>, listeners: Vec<Listener>) -> anyhow::Resul
         match listener {
             Listener::Tcp(socket) => {
                 node.listen_sockets.register_tcp(&socket);
-                thread.spawn(accept_tcp(node.clone(), socket, None));
+                if node.worker_count() == 1 {
+                    // There is no worker to choose, and a second thread would double the wakeups.
+                    node.spawn_on(0, |worker| accept_tcp(worker.node.clone(), socket, None));
+                } else {
+                    thread.spawn(accept_tcp(node.clone(), socket, None));
+                }
             }
             Listener::Unix(socket, path) => {
                 node.listen_sockets.register_unix(&path);
@@ -313,7 +318,7 @@ async fn accept_from<L: AsFd + AsRawFd>(
 ) -> io::Result<()> {
     // SAFETY: the `AsyncFd` owns the listener, and unregisters its descriptor before dropping it.
     let listener = unsafe { AsyncFd::register(listener)? };
-    let mut spare = SpareDescriptor::default();
+    let (mut spare, mut in_a_row) = (SpareDescriptor::default(), 0);
     loop {
         let mut ready = listener.readable().await?;
         let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
@@ -343,8 +348,14 @@ async fn accept_from<L: AsFd + AsRawFd>(
         {
             dispatch(node, accepted, endpoint);
         }
+        in_a_row += 1;
         if is_drained(listener.get_ref()) {
             ready.clear_ready();
+            in_a_row = 0;
+        } else if in_a_row >= node.live.load().settings.max_new_connections_per_cycle {
+            // On a worker's thread, established clients get their turn.
+            in_a_row = 0;
+            tokio::task::yield_now().await;
         }
     }
 }

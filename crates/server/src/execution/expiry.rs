@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Keyspace, Locked, SlotGuard};
 use slotward_types::{Slot, UnixMillis};
 use smallvec::SmallVec;
+use tokio::sync::Notify;
 
 use crate::execution::replica_expiry::ReplicaExpiry;
 use crate::execution::worker::Worker;
@@ -28,6 +29,8 @@ use crate::services::ttl_sample::TtlSampleCache;
 const PERIOD: Duration = Duration::from_millis(100);
 /// Interval while many keys expire: the timer's resolution.
 const PERIOD_MIN: Duration = Duration::from_millis(1);
+/// While no key is due, only this many workers wake up to check. One of them may be busy.
+const LOOKOUTS: u16 = 2;
 /// Target: at most one expired key per this many volatile keys.
 const KEYS_PER_STALE: u64 = 100;
 /// This many expired keys are always tolerated.
@@ -66,6 +69,8 @@ pub(crate) struct ExpiryState {
     /// The latest TTL statistics.
     pub(crate) samples: TtlSampleCache,
     cursor: ExpiryCursor,
+    /// Wakes the workers that are no lookouts.
+    keys_due: Notify,
 }
 
 impl Default for ExpiryState {
@@ -75,6 +80,7 @@ impl Default for ExpiryState {
             on_replica: ReplicaExpiry::default(),
             samples: TtlSampleCache::default(),
             cursor: ExpiryCursor::default(),
+            keys_due: Notify::new(),
         }
     }
 }
@@ -96,11 +102,27 @@ impl ExpiryCursor {
 /// Runs active expiry on this worker until shutdown.
 pub(crate) async fn run(worker: Rc<Worker>) {
     let (mut delay, mut last_cycle, mut debt) = (PERIOD, Instant::now(), ExpiryDebt::default());
+    let (node, is_lookout) = (&worker.node, worker.index < LOOKOUTS);
+    let mut last_call = Instant::now();
     loop {
-        tokio::time::sleep(delay).await;
-        if !may_expire(&worker.node) {
+        match delay {
+            PERIOD if is_lookout => clock::next_tick(PERIOD).await,
+            PERIOD => node.expiry.keys_due.notified().await,
+            _ => tokio::time::sleep(delay).await,
+        }
+        let is_due = || delay < PERIOD || node.keyspace.may_have_due_slots(clock::unix_now());
+        if !may_expire(node) || !is_due() {
             delay = PERIOD;
             continue;
+        }
+        if is_lookout && last_call.elapsed() > PERIOD / 2 {
+            node.expiry.keys_due.notify_waiters();
+            last_call = Instant::now();
+        }
+        if last_cycle.elapsed() > 2 * PERIOD {
+            // Keys that were written during a quiet time are no reason to hurry now.
+            debt.grow(node);
+            (debt.keys, last_cycle) = (0, Instant::now() - PERIOD);
         }
         debt.grow(&worker.node);
         let removed = Cycle::new(&worker, &mut debt).run().await;

@@ -245,8 +245,7 @@ impl Node {
         let (commands, keyspace) = (params.commands, new_keyspace(&settings, seed[3])?);
         let (clients, threads) = (Arc::<Clients>::default(), params.workers + 1);
         let lazy_free = LazyFree::start(settings.bio_cpulist.clone())?;
-        let (held_replies, pubsub) =
-            (Arc::new(HeldReplies::new(threads)), Arc::new(PubSub::new(threads)));
+        let (held, pubsub) = (Arc::new(HeldReplies::new(threads)), Arc::new(PubSub::new(threads)));
         Ok(Node::into_shared(Node {
             started_at: Instant::now(),
             run_id: format!("{:016x}{:016x}{:08x}", seed[0], seed[1], seed[2] as u32),
@@ -290,9 +289,9 @@ impl Node {
             saves: Saves::default(),
             pressure: Arc::default(),
             rollbacks: Rollbacks::default(),
-            aof: Aof::new(held_replies.clone()),
-            in_sync: InSync::new(held_replies.clone()),
-            held_replies,
+            aof: Aof::new(held.clone()),
+            in_sync: InSync::new(held.clone()),
+            held_replies: held,
             loading: Loading::default(),
             memory: MemoryState::new(),
             defrag: DefragState::default(),

@@ -6,6 +6,8 @@
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
+use slotward_types::Millis;
+
 use crate::services::stats::Counter;
 
 /// A worker with less load keeps its connections: they hardly wait for each other.
@@ -75,16 +77,18 @@ impl WorkerLoad {
 pub(crate) struct Balancer {
     /// Each worker's total at the last call.
     totals: Vec<u64>,
+    last_call: Millis,
 }
 
 impl Balancer {
-    /// Pairs the busiest workers with the idlest. Call once a second.
-    pub(crate) fn give_orders(&mut self, workers: &[WorkerLoad]) {
+    /// Pairs the busiest workers with the idlest. Call about once a second.
+    pub(crate) fn give_orders(&mut self, workers: &[WorkerLoad], now: Millis) {
+        let elapsed_ms = now.since(std::mem::replace(&mut self.last_call, now)).0.max(1);
         self.totals.resize(workers.len(), 0);
         let mut loads = Vec::new();
         for (index, (worker, before)) in workers.iter().zip(&mut self.totals).enumerate() {
             let total = worker.total.get();
-            loads.push((total - std::mem::replace(before, total), index));
+            loads.push(((total - std::mem::replace(before, total)) * 1000 / elapsed_ms, index));
         }
         loads.sort_unstable();
         for (&(load, index), &(other_load, other)) in loads.iter().zip(loads.iter().rev()) {
@@ -117,7 +121,7 @@ mod tests {
                     }
                 }
             }
-            balancer.give_orders(&workers);
+            balancer.give_orders(&workers, Millis(1000 * second as u64));
         }
         [0, 1, 2]
             .map(|index| placed.iter().filter(|(at, _)| *at == index).map(|(_, ms)| *ms).collect())
