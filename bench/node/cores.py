@@ -1,8 +1,8 @@
 """What more workers bring, beside Valkey's I/O threads: `make bench-cores`.
 
 For 1, 2, 4, … workers, up to half of the cores, it prints thousands of commands a second, CPU time per command, and the
-speedup over one worker. The servers are pinned to one half of the cores and the load generators to the other. With fewer
-than two cores per worker they share them, and only the CPU time is meaningful: see `make bench-scaling` then.
+speedup over one worker. The servers are pinned to one half of the cores and the load generators to the other. With
+fewer than two cores per worker they share them, and only the CPU time is meaningful: see `make bench-scaling` then.
 
 Options: --workers 1,2 · --rounds N · --requests N (for each worker) · --depth N (commands sent at once) · --keys N
 """
@@ -72,7 +72,8 @@ def measure(
     """Commands a second, and microseconds of processor time for each."""
     # One generator per worker: the threads of a single one share counters, and it saturates first.
     load = [*pinned(1, workers), "redis-benchmark", "-h", harness.HOST, "-p", str(server.port), "-q",
-            "-n", str(chosen.requests), "-c", str(CLIENTS_EACH), "-P", str(chosen.depth), "-r", str(chosen.keys), *command]
+            "-n", str(chosen.requests), "-r", str(chosen.keys), "-c", str(CLIENTS_EACH), "-P", str(chosen.depth),
+            *command]
     before, started = cpu_us(server.pid), time.monotonic()
     generators = [subprocess.Popen(load, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
                   for _ in range(workers)]

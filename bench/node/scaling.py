@@ -37,6 +37,7 @@ class Case:
     has_replica: bool = False
 
 
+OPTIONS = ("--enable-debug-command", "yes", "--save", "", "--io-threads", "2", "--repl-diskless-sync-delay", "0")
 AOF = ("--appendonly", "yes", "--auto-aof-rewrite-percentage", "0")
 CACHE = ("--maxmemory", "40mb", "--maxmemory-policy", "allkeys-lru")
 CASES = [
@@ -106,8 +107,7 @@ def measure(node: harness.Process, case: Case, workers: int, chosen: argparse.Na
 def rounds(case: Case, chosen: argparse.Namespace) -> list[tuple[Sample, Sample]]:
     """Samples of one worker and of two, in turns."""
     with tempfile.TemporaryDirectory(prefix="slotward-bench-") as folder, contextlib.ExitStack() as stack:
-        options = ["--enable-debug-command", "yes", "--save", "", "--io-threads", "2", "--repl-diskless-sync-delay", "0"]
-        node = harness.node(folder, *options, *case.options).start()
+        node = harness.node(folder, *OPTIONS, *case.options).start()
         stack.callback(node.kill)
         node.call("FUNCTION", "LOAD", LIBRARY)
         if case.has_replica:
