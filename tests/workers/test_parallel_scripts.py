@@ -155,15 +155,30 @@ def test_transfers_between_undeclared_keys_are_atomic(start):
     assert replica.call("DEBUG", "DIGEST") == master.call("DEBUG", "DIGEST")
 
 
-@pytest.mark.parametrize("in_transaction", [False, True])
-def test_overlapping_slow_scripts_do_not_starve_a_snapshot(start, in_transaction):
-    node, is_saved = start(), False
-    slow = "for i = 1, 3e6 do end return redis.call('INCR', KEYS[1])"
+def test_a_killed_script_stays_killed_when_its_transaction_restarts(start):
+    node = start("--busy-reply-threshold", 0)
+    client, caller = Client(node), Client(node)
+    client.check("FUNCTION", "LOAD", "#!lua name=l\nredis.register_function('spin', function() while true do end end)")
+    with multi_slot_lock_held(node):
+        caller.pipeline([("MULTI",), ("FCALL", "spin", 0), ("EVAL", THEN_PUBLISH % 0, 0, "INCR", "a")])
+        caller.send_all([("EXEC",)])
+        eventually(lambda: not isinstance(client.call("FUNCTION", "KILL"), Error), "the function to run")
+        eventually(lambda: stat(client, "script_restarts") == 1, "the restart")
+    killed, count = caller.read()
+    assert b"killed" in killed and count == 1
+
+
+@pytest.mark.parametrize("form", ["alone", "with new text", "in a transaction"])
+def test_overlapping_slow_scripts_do_not_starve_a_snapshot(start, form):
+    node, is_saved, numbers = start(), False, itertools.count()
+    loop = "for i = 1, ARGV[1] do end return redis.call('INCR', KEYS[1])"
 
     def repeat(key):
-        client, call = Client(node), ("EVAL", slow, 1, key)
+        client = Client(node)
         while not is_saved:
-            client.pipeline([("MULTI",), call, ("EXEC",)] * 3 if in_transaction else [call] * 3)
+            text = f"{loop} -- {next(numbers)}" if form == "with new text" else loop
+            slow, fast = (("EVAL", text, 1, key, steps) for steps in (3_000_000, 1))
+            client.pipeline([("MULTI",), slow, fast, ("EXEC",)] if form == "in a transaction" else [slow, fast])
 
     with concurrent.futures.ThreadPoolExecutor(6) as pool:
         running = [pool.submit(repeat, key) for key in range(6)]

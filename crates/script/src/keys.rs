@@ -223,6 +223,10 @@ impl<'a> Code<'a> {
         for name in names {
             initializers.push(index);
             let is_key = self.is_word(index, b"KEYS");
+            // Commas inside a table or parentheses do not separate initializers.
+            if matches!(self.at(index), Some(Punct(b"{" | b"("))) {
+                return;
+            }
             // A single token, optionally followed by one pair of brackets.
             let end = match self.at(index + 1) {
                 Some(Punct(b"[" | b"(")) => match self.skip_brackets(index + 1) {
@@ -575,6 +579,11 @@ mod tests {
                 false,
                 "a function of that name",
                 "local function unpack(t) t[1] = 'x' end unpack(KEYS) redis.call('get', KEYS[1])",
+            ),
+            (
+                false,
+                "commas of a table",
+                "local a, k = {(1), KEYS[1], 2}, ARGV[1] redis.call('get', k)",
             ),
             (false, "no code", "return 'x"),
         ] {

@@ -3,15 +3,19 @@
 use slotward_types::UnixMillis;
 
 use super::Db;
+use crate::entry::Entry;
 use crate::hash::Key;
 use crate::value::{Value, ValueRef};
 
-/// A key's stored state, including any expired data.
-pub struct SavedKey {
-    /// `None` if the key did not exist.
-    value: Option<Value>,
+/// A key's stored state, including any expired data. `None` if the key did not exist.
+pub struct SavedKey(Option<SavedEntry>);
+
+struct SavedEntry {
+    value: Value,
     expires_at: Option<UnixMillis>,
     has_encoding_override: bool,
+    /// The LRU or LFU bits.
+    access: u32,
 }
 
 impl Db<'_> {
@@ -25,29 +29,32 @@ impl Db<'_> {
     /// Copies the key's state. Returns `None` if its value is larger than `bytes_max`, or is a time
     /// series, which other keys may refer to.
     pub fn save(&self, key: &Key<'_>, bytes_max: usize) -> Option<SavedKey> {
-        let Some(entry) = self.stored_entry(key) else {
-            return Some(SavedKey { value: None, expires_at: None, has_encoding_override: false });
-        };
+        let Some(entry) = self.stored_entry(key) else { return Some(SavedKey(None)) };
         let value = entry.value();
-        let is_copyable =
-            !matches!(value, ValueRef::Series(_)) && value.content_bytes() <= bytes_max;
-        is_copyable.then(|| SavedKey {
-            value: Some(value.to_value()),
+        if matches!(value, ValueRef::Series(_)) || value.content_bytes() > bytes_max {
+            return None;
+        }
+        Some(SavedKey(Some(SavedEntry {
+            value: value.to_value(),
             expires_at: entry.expires_at(),
             has_encoding_override: entry.has_encoding_override(),
-        })
+            access: entry.access(),
+        })))
     }
 
     /// Returns the key to a saved state. Use [`super::ExpiryPolicy::Ignore`], so that expired data
     /// are restored as they were.
     pub fn restore(&mut self, key: &Key<'_>, saved: SavedKey) {
-        let Some(value) = saved.value else {
+        let SavedKey(Some(saved)) = saved else {
             self.remove(key);
             return;
         };
-        self.insert(key, value, saved.expires_at);
+        self.insert(key, saved.value, saved.expires_at);
         if saved.has_encoding_override {
             self.set_encoding_override(key);
+        }
+        if let Some(entry) = self.stored_entry(key) {
+            Entry::touch(entry, saved.access);
         }
     }
 }

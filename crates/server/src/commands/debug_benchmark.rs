@@ -39,6 +39,7 @@ struct Workload {
     duration: Duration,
     db: DbIndex,
     account: Option<Arc<Account>>,
+    caller: Arc<Client>,
 }
 
 /// One worker's result.
@@ -77,6 +78,7 @@ pub(super) async fn benchmark(call: &mut NodeCall<'_>) -> CommandResult {
         duration: Duration::from_millis(milliseconds as u64),
         db: call.conn.db,
         account: call.conn.account.clone(),
+        caller: call.conn.client.clone(),
     });
     let start = |index| {
         let (workload, (sender, receiver)) = (workload.clone(), oneshot::channel());
@@ -137,8 +139,15 @@ async fn measure(worker: &Rc<Worker>, workload: &Workload) -> Option<Measurement
     let (mut measured, errors_before) = (Measurement::default(), worker.stats.errors.get());
     let (deadline, cpu_before) = (Instant::now() + workload.duration, clock::thread_cpu_time());
     serial_time::start();
-    while Instant::now() < deadline {
-        for _ in 0..PIPELINES_PER_ROUND {
+    // Errors would distort the result, and may mean that a script was killed.
+    let goes_on = || {
+        Instant::now() < deadline
+            && worker.stats.errors.get() == errors_before
+            && !workload.caller.is_killed()
+            && !node.shutdown.is_requested()
+    };
+    while goes_on() {
+        for _ in (0..PIPELINES_PER_ROUND).take_while(|_| goes_on()) {
             randomize(worker, workload, &mut pipeline);
             let mut scratch = worker.take_scratch();
             let mut batch = Batch::new(worker, &mut conn, &mut scratch, Admission::new(node));

@@ -6,6 +6,7 @@
 
 use std::io;
 use std::os::fd::AsRawFd;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -458,9 +459,9 @@ async fn serve_batch(
     if batch.conn.receives_pushes {
         batch.context().deliver_messages();
     }
-    let started_at = batch.last_tick;
-    let result = batch.run(stream, &mut buffer, &mut input.decoder).await;
-    batch.publish_client_state(started_at);
+    let (result, busy_ticks) =
+        clock::time_polls(pin!(batch.run(stream, &mut buffer, &mut input.decoder))).await;
+    batch.publish_client_state(busy_ticks);
     let remainder = match result {
         Ok(remainder) if !remainder.ends_connection => remainder,
         outcome => {

@@ -49,6 +49,13 @@ impl ExecutionContext<'_> {
         node.memory_counted() <= maxmemory || self.evict(allocates)
     }
 
+    /// Whether memory is above the limit, but there are keys to evict.
+    pub(crate) fn could_evict(&self) -> bool {
+        let (node, live) = (self.node, &self.admission.live);
+        node.memory_counted() > live.maxmemory
+            && live.eviction_policy.is_some_and(|policy| policy.has_candidates(node.keyspace))
+    }
+
     #[cold]
     fn evict(&mut self, allocates: bool) -> bool {
         let (node, live) = (self.node, &self.admission.live);

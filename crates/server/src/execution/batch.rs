@@ -433,8 +433,8 @@ impl<'b> Batch<'b> {
     }
 
     /// Publishes the connection state that the batch changed, and its load.
-    pub(crate) fn publish_client_state(&mut self, started_at: Ticks) {
-        let micros = clock::ticks_to_micros(self.last_tick.since(started_at));
+    pub(crate) fn publish_client_state(&mut self, busy_ticks: u64) {
+        let micros = clock::ticks_to_micros(busy_ticks);
         self.worker.load().record(&mut self.conn.load, self.admission.now.0 / 1000, micros);
         let client = &self.conn.client;
         client.last_active.store(self.admission.now.0, Ordering::Relaxed);

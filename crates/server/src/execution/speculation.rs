@@ -34,6 +34,8 @@ pub(crate) struct Speculation {
     reply_start: usize,
     /// It needed the multi-slot lock in vain. No further command may run.
     pub(crate) is_abandoned: bool,
+    /// The transaction's last script was killed, and must not run again after a rollback.
+    pub(super) is_script_killed: bool,
 }
 
 /// The keyspace notifications of one command.
@@ -84,6 +86,7 @@ impl ExecutionContext<'_> {
             db: self.conn.db,
             reply_start: self.reply.len(),
             is_abandoned: false,
+            is_script_killed: false,
         }));
     }
 

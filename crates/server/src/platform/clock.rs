@@ -99,6 +99,20 @@ pub(crate) fn ticks_per_micro() -> f64 {
     rate.max(1e-6)
 }
 
+/// Runs a future, and also returns the ticks for which it has run, without its waits.
+#[inline]
+pub(crate) fn time_polls<F: Future + Unpin>(
+    mut future: F,
+) -> impl Future<Output = (F::Output, u64)> {
+    let mut ticks = 0;
+    std::future::poll_fn(move |context| {
+        let started_at = Ticks::now();
+        let poll = std::pin::Pin::new(&mut future).poll(context);
+        ticks += Ticks::now().since(started_at);
+        poll.map(|output| (output, ticks))
+    })
+}
+
 /// A number of ticks as microseconds.
 pub(crate) fn ticks_to_micros(ticks: u64) -> u64 {
     (ticks as f64 / ticks_per_micro()) as u64

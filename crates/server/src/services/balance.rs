@@ -16,8 +16,6 @@ const BUSY_LOAD_MIN: u64 = 500_000;
 const DIFFERENCE_MIN: u64 = 250_000;
 /// The system calls of a batch, which are not measured.
 const BATCH_OVERHEAD_MICROS: u64 = 10;
-/// A longer batch has probably waited, which is no load.
-const BATCH_MICROS_MAX: u64 = 10_000;
 
 /// One worker's load, and its order.
 #[derive(Debug, Default)]
@@ -41,17 +39,17 @@ pub(crate) struct ConnectionLoad {
 }
 
 impl WorkerLoad {
-    /// Records a batch that took `micros`, at this Unix time in seconds.
+    /// Records a batch that has used the worker for `micros`, at this Unix time in seconds.
     #[inline]
     pub(crate) fn record(&self, connection: &mut ConnectionLoad, second: i64, micros: u64) {
-        let (second, micros) =
-            (second as u16, micros.min(BATCH_MICROS_MAX) + BATCH_OVERHEAD_MICROS);
+        let (second, micros) = (second as u16, micros + BATCH_OVERHEAD_MICROS);
         if connection.second != second {
             let is_next = connection.second.wrapping_add(1) == second;
             let last = if is_next { connection.current } else { 0 };
             *connection = ConnectionLoad { second, current: 0, last };
         }
-        connection.current = connection.current.saturating_add(micros as u32);
+        connection.current =
+            connection.current.saturating_add(u32::try_from(micros).unwrap_or(u32::MAX));
         self.total.add(micros);
     }
 

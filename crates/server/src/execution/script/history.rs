@@ -1,7 +1,8 @@
-//! What a worker remembers of each script's recent runs. It affects only scheduling, so scripts may
-//! share an entry.
+//! What a worker remembers of each script's recent runs. It affects only scheduling, so an entry may
+//! be forgotten at any time.
 
 use std::cell::Cell;
+use std::time::Duration;
 
 use slotward_resp::Args;
 use xxhash_rust::xxh3::xxh3_64;
@@ -9,41 +10,67 @@ use xxhash_rust::xxh3::xxh3_64;
 const ENTRIES: usize = 256;
 /// After a speculation has needed the multi-slot lock, this many runs take that lock at once.
 const EXCLUSIVE_RUNS: u8 = 16;
+/// A script counts as short after this many runs in a row within [`SHORT_RUN`].
+const SHORT_RUNS: u8 = 4;
+/// While a barrier action is pending, a script runs for this long without being suspended.
+pub(super) const SHORT_RUN: Duration = Duration::from_millis(10);
 
 /// The recent runs of all scripts on one worker.
-pub(crate) struct History([RecentRuns; ENTRIES]);
+pub(crate) struct History([Cell<RecentRuns>; ENTRIES]);
 
 /// The recent runs of one script.
-#[derive(Default)]
-pub(crate) struct RecentRuns {
-    exclusive_runs_left: Cell<u8>,
-    /// Whether the last run was suspended.
-    pub(super) was_slow: Cell<bool>,
+#[derive(Default, Clone, Copy)]
+pub(super) struct RecentRuns {
+    /// The hash of the script's source, digest or function name.
+    hash: u64,
+    exclusive_runs_left: u8,
+    short_runs: u8,
+}
+
+/// How a script has run.
+pub(super) struct Run {
+    pub(super) has_speculated: bool,
+    /// It has needed the multi-slot lock, or has started with it.
+    pub(super) is_exclusive: bool,
+    pub(super) is_short: bool,
 }
 
 impl Default for History {
     fn default() -> History {
-        History(std::array::from_fn(|_| RecentRuns::default()))
+        History(std::array::from_fn(|_| Cell::default()))
     }
 }
 
 impl History {
-    /// The entry for the script, digest or function that this command names.
+    /// The runs of the script that this command names.
     #[inline]
-    pub(super) fn of(&self, argv: Args<'_>) -> &RecentRuns {
-        &self.0[xxh3_64(&argv[1]) as usize % ENTRIES]
+    pub(super) fn of(&self, argv: Args<'_>) -> RecentRuns {
+        let hash = xxh3_64(&argv[1]);
+        let entry = self.0[hash as usize % ENTRIES].get();
+        if entry.hash == hash { entry } else { RecentRuns { hash, ..RecentRuns::default() } }
+    }
+
+    /// Records a run of the script that this command names.
+    #[inline]
+    pub(super) fn record(&self, argv: Args<'_>, run: &Run) {
+        let mut recent = self.of(argv);
+        recent.short_runs = if run.is_short { recent.short_runs.saturating_add(1) } else { 0 };
+        recent.exclusive_runs_left = match run.is_exclusive && run.has_speculated {
+            true => EXCLUSIVE_RUNS,
+            false => recent.exclusive_runs_left.saturating_sub(1),
+        };
+        self.0[recent.hash as usize % ENTRIES].set(recent);
     }
 }
 
 impl RecentRuns {
     /// Whether the next run is likely to complete without the multi-slot lock.
-    pub(super) fn should_speculate(&self) -> bool {
-        self.exclusive_runs_left.get() == 0
+    pub(super) fn should_speculate(self) -> bool {
+        self.exclusive_runs_left == 0
     }
 
-    /// Records a run that has needed the multi-slot lock, or has started with it.
-    pub(super) fn on_exclusive_run(&self, has_speculated: bool) {
-        let left = self.exclusive_runs_left.get().saturating_sub(1);
-        self.exclusive_runs_left.set(if has_speculated { EXCLUSIVE_RUNS } else { left });
+    /// Whether the next run is likely to be short.
+    pub(super) fn are_short(self) -> bool {
+        self.short_runs >= SHORT_RUNS
     }
 }

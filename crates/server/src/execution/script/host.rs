@@ -11,6 +11,7 @@ use slotward_script::{CallOutcome, Host, PropagationTargets, ScriptFlags, Tick};
 use slotward_types::Slot;
 
 use super::copies::DebugSandbox;
+use super::history::SHORT_RUN;
 use super::registry::{HeldLocks, ScriptHandle};
 use crate::execution::admission::OUT_OF_MEMORY;
 use crate::execution::call::{CommandInfo, Exec};
@@ -25,10 +26,10 @@ use crate::services::regions::Mode;
 use crate::services::tracking::PendingInvalidations;
 
 /// A script's time slice. Yielding costs a microsecond or two.
-pub(super) const SLICE_MICROS: f64 = 100.0;
+const SLICE_MICROS: f64 = 100.0;
 
 /// Number of slices a script may run without yielding while a barrier action is pending.
-const BARRIER_GRACE_SLICES: u64 = 100;
+const BARRIER_GRACE_SLICES: u64 = SHORT_RUN.as_micros() as u64 / SLICE_MICROS as u64;
 
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
 /// Ends an abandoned attempt, whose reply is discarded.

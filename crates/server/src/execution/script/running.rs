@@ -10,7 +10,8 @@ use slotward_script::{ScriptOutcome, Step};
 use slotward_types::Slot;
 
 use super::debug;
-use super::host::{SLICE_MICROS, ScriptHost, ScriptLocks, ScriptWait, Session};
+use super::history::{Run, SHORT_RUN};
+use super::host::{ScriptHost, ScriptLocks, ScriptWait, Session};
 use super::machines::Interpreter;
 use super::registry::ScriptHandle;
 use super::thread::{OFFLOAD_AFTER, ScriptThread};
@@ -19,7 +20,7 @@ use crate::execution::call::CommandResult;
 use crate::execution::conn::ReplyMode;
 use crate::execution::execute::ExecutionContext;
 use crate::execution::locking::ExclusiveGuard;
-use crate::platform::clock::Ticks;
+use crate::platform::clock::{self, Ticks};
 use crate::services::tracking;
 
 /// Attempts to take the multi-slot lock while holding a slot. Bounded, because its holder may be
@@ -86,7 +87,8 @@ impl RunningScript {
             self.session.locks.long_guard.get_or_insert_with(|| context.node.barrier.long_guard());
         }
         let name = String::from_utf8_lossy(self.interpreter.machine.name()).into_owned();
-        let started_at = Instant::now() - Duration::from_micros(SLICE_MICROS as u64);
+        let micros = clock::ticks_to_micros(Ticks::now().since(self.started_at));
+        let started_at = Instant::now() - Duration::from_micros(micros);
         let handle =
             Arc::new(ScriptHandle::new(name, OwnedArgs::from(argv), self.is_function, started_at));
         if self.session.has_written {
@@ -113,7 +115,7 @@ impl ExecutionContext<'_> {
         self.conn.script_micros = None;
         // A killed script has written nothing, and must not run again.
         if let Some(speculation) = self.conn.speculation.as_mut().filter(|_| session.is_killed()) {
-            speculation.is_abandoned = false;
+            (speculation.is_abandoned, speculation.is_script_killed) = (false, true);
         }
         self.record_run(&session, argv);
         if self.is_abandoned() {
@@ -134,11 +136,12 @@ impl ExecutionContext<'_> {
     }
 
     fn record_run(&self, session: &Session, argv: Args<'_>) {
-        let recent = self.worker.script_history.of(argv);
-        if session.locks.exclusive.is_some() || self.is_abandoned() {
-            recent.on_exclusive_run(session.has_speculated);
-        }
-        recent.was_slow.set(session.handle.is_some());
+        let run = Run {
+            has_speculated: session.has_speculated,
+            is_exclusive: session.locks.exclusive.is_some() || self.is_abandoned(),
+            is_short: session.handle.as_ref().is_none_or(|handle| handle.running_for() < SHORT_RUN),
+        };
+        self.worker.script_history.record(argv, &run);
     }
 
     /// Appends a script's effects, replies, and serves clients blocked on its keys.

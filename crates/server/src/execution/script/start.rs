@@ -87,8 +87,10 @@ impl ExecutionContext<'_> {
             }
         };
         let flags = effective_flags(info.flags, callee.flags);
-        let admitted =
-            self.admit_script(id, flags, &callee, invocation, slots).and_then(|is_oom| {
+        let was_parked = locks.is_some() && !in_transaction;
+        let admitted = self
+            .admit_script((id, flags, invocation), &callee, slots, was_parked)
+            .and_then(|is_oom| {
                 if locks.is_none() {
                     *locks = Some(self.try_lock_script(slots, &callee, argv)?);
                 }
@@ -151,11 +153,14 @@ impl ExecutionContext<'_> {
         Flow::Next
     }
 
+    fn keeps_to_its_keys(&self, callee: &Callee) -> bool {
+        // A compaction rule leads from a declared key to another.
+        callee.uses_declared_keys && !self.node.keyspace.has_cross_slot_rules()
+    }
+
     /// Whether a script outside a cluster may need slots that it could not wait for.
     fn must_speculate(&self, callee: &Callee, locks: &ScriptLocks) -> bool {
-        // A compaction rule leads from a declared key to another.
-        let is_proven = callee.uses_declared_keys && !self.node.keyspace.has_cross_slot_rules();
-        !is_proven
+        !self.keeps_to_its_keys(callee)
             && locks.exclusive.is_none()
             && !self.admission.live.settings.cluster_enabled
             && self.conn.debug.is_none()
@@ -227,11 +232,10 @@ impl ExecutionContext<'_> {
     /// Checks that the script may run now. Returns whether `maxmemory` is exceeded.
     fn admit_script(
         &mut self,
-        id: CommandId,
-        flags: Flags,
+        (id, flags, invocation): (CommandId, Flags, ScriptInvocation),
         callee: &Callee,
-        invocation: ScriptInvocation,
         slots: &[Slot],
+        was_parked: bool,
     ) -> Result<bool, Flow> {
         if let Some(declared) = callee.flags {
             if declared.contains(ScriptFlags::NO_CLUSTER)
@@ -246,7 +250,10 @@ impl ExecutionContext<'_> {
             }
         }
         let may_be_stale = self.admission.is_stale() && flags.contains(Flags::STALE);
-        let is_oom = self.admission.limits_memory && !self.make_room(!invocation.read_only);
+        // A parked script has made room before, and may now hold the only slot with keys to evict.
+        let is_oom = self.admission.limits_memory
+            && !(was_parked && self.could_evict())
+            && !self.make_room(!invocation.read_only);
         let refusal = match self.admission.refusal(flags) {
             Some(refusal) if !may_be_stale => Some(refusal),
             _ if is_oom && flags.contains(Flags::DENYOOM) => Some(OUT_OF_MEMORY),
@@ -300,7 +307,7 @@ impl ExecutionContext<'_> {
                 !self.may_speculate() || !self.worker.script_history.of(argv).should_speculate()
             }
         };
-        if !callee.uses_declared_keys && needs_exclusive() {
+        if !self.keeps_to_its_keys(callee) && needs_exclusive() {
             let exclusive =
                 ExclusiveGuard::try_acquire(self.worker).ok_or(wait(ParkReason::MultiSlotLock))?;
             return Ok(ScriptLocks::new(Locked::new(), Some(exclusive)));
@@ -466,17 +473,17 @@ pub(crate) fn is_proven(worker: &Worker, invocation: ScriptInvocation, argv: Arg
     }
 }
 
-/// Whether this script would probably keep a pending barrier action waiting.
+/// Whether this script might keep a pending barrier action waiting.
 #[inline]
 fn delays_barrier(worker: &Worker, argv: Args<'_>) -> bool {
     let node = &worker.node;
     node.barrier.has_pending_action()
-        && worker.script_history.of(argv).was_slow.get()
+        && !worker.script_history.of(argv).are_short()
         && node.scripts.busy().is_none()
 }
 
-/// Holds back a slow script while a barrier action is pending. Otherwise, overlapping scripts could
-/// delay a snapshot or a failover forever.
+/// Holds back a script that is not known to be short while a barrier action is pending. Otherwise,
+/// overlapping scripts could delay a snapshot or a failover forever.
 pub(crate) async fn wait_for_barrier(worker: &Worker, argv: Args<'_>) {
     while delays_barrier(worker, argv) {
         tokio::time::sleep(Duration::from_millis(1)).await;

@@ -1,6 +1,8 @@
 //! Transactions that may wait while they run: those with scripts, or with commands that discover
 //! their keys.
 
+use std::collections::BTreeMap;
+
 use slotward_commands::{CommandId, Flags};
 use slotward_keyspace::Locked;
 use slotward_resp::Args;
@@ -15,6 +17,9 @@ use crate::execution::script::{self, ScriptLocks};
 use crate::execution::watched::WatchedKeys;
 use crate::execution::worker::Worker;
 use crate::platform::barrier::BarrierGuard;
+
+/// The replies of the scripts that were killed in an abandoned attempt, by position in the queue.
+type KilledScripts = BTreeMap<usize, Vec<u8>>;
 
 /// Like `try_exec` in the parent module. Scripts may suspend, so the transaction cannot run as a
 /// barrier action. The exclusive multi-slot lock plus all slots gives the same isolation.
@@ -35,6 +40,7 @@ pub(super) async fn try_exec(
             script::wait_for_barrier(worker, argv).await;
         }
     }
+    let mut killed = KilledScripts::new();
     loop {
         let acquire = script::acquire_locks(worker, slots, exclusive);
         let (barrier_guard, mut locks) =
@@ -63,7 +69,7 @@ pub(super) async fn try_exec(
             batch.context().end_speculation();
             return Ok(true);
         }
-        if run(batch, transaction, locks, barrier_guard).await {
+        if run(batch, transaction, (locks, barrier_guard), &mut killed).await {
             return Ok(true);
         }
         exclusive = true;
@@ -83,20 +89,29 @@ fn keeps_to_its_keys(worker: &Worker, transaction: &Transaction) -> bool {
 async fn run<'w>(
     batch: &mut Batch<'w>,
     transaction: &Transaction,
-    mut locks: ScriptLocks,
-    barrier_guard: BarrierGuard<'w>,
+    (mut locks, barrier_guard): (ScriptLocks, BarrierGuard<'w>),
+    killed: &mut KilledScripts,
 ) -> bool {
     let mut barrier_guard = Some(barrier_guard);
-    for (id, argv) in transaction.commands() {
+    for (index, (id, argv)) in transaction.commands().enumerate() {
         let mut context = batch.context();
+        if let Some(reply) = killed.get(&index) {
+            context.reply.raw(reply);
+            continue;
+        }
         if context.reject_queued_if_denied(id, argv) {
             continue;
         }
         let info = *context.node.commands.info(id);
         if let Exec::Script(invocation) = info.exec {
-            let mut lent = Some(locks);
+            let (mut lent, start) = (Some(locks), context.reply.len());
             script::run_queued(batch, id, invocation, argv, &mut lent, &mut barrier_guard).await;
             locks = lent.expect("a script returns its locks");
+            if let Some(speculation) = &mut batch.conn.speculation
+                && std::mem::take(&mut speculation.is_script_killed)
+            {
+                killed.insert(index, batch.scratch.reply.as_bytes()[start..].to_vec());
+            }
         } else {
             if !context.prepare_undo((id, &info), argv, &mut locks.locked) {
                 locks.exclusive = context.try_exclusive();

@@ -4,7 +4,9 @@
 //! threads applied them in. They are therefore logged after the batch, when their slots are no
 //! longer locked. That is safe because no barrier action and no slot move runs in between.
 
+use slotward_commands::{CommandLookup, Flags, Group};
 use slotward_regions::{Entry, LinkId, Record};
+use slotward_resp::Args;
 use slotward_topology::SlotRanges;
 use slotward_types::Slot;
 
@@ -82,12 +84,33 @@ impl Follower {
         };
         // A `SELECT` may precede the entry's own unit.
         let unit = units.get(units.len() - 1);
-        let is_queued =
-            !unit.is_empty() && self.writes_only_its_slot(&unit, entry) && batches.try_queue(&unit);
+        let is_queued = !unit.is_empty()
+            && self.writes_only_its_slot(&unit, entry)
+            && !(unit.commands().any(|(_, argv)| self.may_allocate_much(argv))
+                && self.memory_max() > 0)
+            && batches.try_queue(&unit);
         if is_queued {
             queued.push((entry.slot, self.receiver.borrow_mut().on_applied(entry)));
         }
         is_queued
+    }
+
+    /// Whether a command may allocate far more than its own size, as `SETRANGE` and `BF.RESERVE` do.
+    /// Memory is checked only between batches.
+    fn may_allocate_much(&self, argv: Args<'_>) -> bool {
+        let CommandLookup::Command(id) = self.node.commands.find_logged(argv) else { return true };
+        let commands = &self.node.commands;
+        let (info, group) = (commands.info(id), commands.registry().command(id).group);
+        let is_basic = matches!(
+            group,
+            Group::String
+                | Group::List
+                | Group::Set
+                | Group::SortedSet
+                | Group::Hash
+                | Group::Stream
+        );
+        info.flags.contains(Flags::DENYOOM) && !(is_basic && info.fast_argc_max > 0)
     }
 
     /// Appends a batch to the log. A slot with a failed unit stops.
