@@ -1,9 +1,10 @@
 //! Looks up a group of commands and prefetches their keys.
 
 use slotward_commands::{CommandId, CommandLookup, KeyShape};
-use slotward_keyspace::{DbIndex, Key, Keyspace};
+use slotward_keyspace::{DbIndex, Key};
 use slotward_resp::{Args, Span};
 use slotward_types::Slot;
+use smallvec::SmallVec;
 
 use crate::execution::call::{CommandInfo, Exec};
 use crate::execution::script;
@@ -12,7 +13,7 @@ use crate::node::Node;
 
 /// Number of pipelined commands that are prefetched together.
 pub(crate) const PREFETCH_GROUP: usize = 16;
-/// Maximum number of keys prefetched for one command.
+/// Maximum number of keys prefetched for one command, and in one pass.
 const PREFETCH_KEYS_MAX: usize = 128;
 
 /// A parsed and looked-up command. Its arguments remain in the input buffer.
@@ -117,9 +118,13 @@ impl PreparedKey {
     }
 }
 
+/// Keys whose slots are being fetched, and whose hash table groups and entries come next.
+type PendingKeys<'b> = SmallVec<[Key<'b>; PREFETCH_KEYS_MAX]>;
+
 /// Looks up a group's commands and prefetches their data in stages, so that cache misses overlap.
 pub(crate) fn prepare(node: &Node, db: DbIndex, buffer: &[u8], scratch: &mut Scratch) {
-    let Scratch { group, spans, slots, keys, .. } = scratch;
+    let Scratch { group, spans, slots, keys: indexes, .. } = scratch;
+    let mut pending = PendingKeys::new();
     for prepared in group.iter_mut() {
         let argv = prepared.argv(buffer, spans);
         prepared.lookup = node.commands.find(argv);
@@ -131,34 +136,27 @@ pub(crate) fn prepare(node: &Node, db: DbIndex, buffer: &[u8], scratch: &mut Scr
             KeyShape::One(index) => {
                 if let Some(bytes) = argv.get(index as usize) {
                     let key = node.keyspace.key(bytes);
-                    node.keyspace.prefetch_slot(db, &key);
+                    begin_prefetch(node, db, key, &mut pending);
                     prepared.key = Some(PreparedKey::of(&key, index as usize));
                     prepared.slots = Slots::One(key.slot);
                 }
             }
-            _ => prepare_many(node, db, id, argv, prepared, slots, keys),
+            _ => {
+                indexes.clear();
+                // Invalid key arguments: the handler reports the error.
+                if node.commands.registry().key_indexes(id, argv, indexes).is_ok() {
+                    prepare_many(node, db, (argv, indexes), prepared, slots, &mut pending);
+                }
+            }
         }
     }
-    // Prefetching for a single command would only move the stall.
-    if group.len() < 2 {
-        return;
+    // Prefetching a single key would only move the stall.
+    if pending.len() > 1 {
+        finish_prefetch(node, db, &mut pending);
     }
     for at in 1..group.len() {
         if let (Slots::One(slot), Slots::One(next)) = (group[at - 1].slots, group[at].slots) {
             group[at - 1].next_shares_slot = slot == next;
-        }
-    }
-    let stages: [fn(&Keyspace, DbIndex, &Key<'_>); 2] =
-        [Keyspace::prefetch_group, Keyspace::prefetch_entry];
-    for prefetch in stages {
-        // Prefetching an entry locks its slot, which for a hot key is worth doing only once.
-        let mut last_hash = None;
-        for prepared in group.iter() {
-            if let Some(key) = prepared.key
-                && last_hash.replace(key.hash) != Some(key.hash)
-            {
-                prefetch(node.keyspace, db, &key.key(prepared.argv(buffer, spans)));
-            }
         }
     }
     let mut rest = group.as_slice();
@@ -173,6 +171,25 @@ pub(crate) fn prepare(node: &Node, db: DbIndex, buffer: &[u8], scratch: &mut Scr
     }
 }
 
+#[inline]
+fn begin_prefetch<'b>(node: &Node, db: DbIndex, key: Key<'b>, pending: &mut PendingKeys<'b>) {
+    // Prefetching an entry locks its slot, which for a hot key is worth doing only once.
+    if pending.last().is_some_and(|last| last.hash == key.hash) {
+        return;
+    }
+    if pending.len() == PREFETCH_KEYS_MAX {
+        finish_prefetch(node, db, pending);
+    }
+    node.keyspace.prefetch_slot(db, &key);
+    pending.push(key);
+}
+
+fn finish_prefetch(node: &Node, db: DbIndex, pending: &mut PendingKeys<'_>) {
+    pending.iter().for_each(|key| node.keyspace.prefetch_group(db, key));
+    pending.iter().for_each(|key| node.keyspace.prefetch_entry(db, key));
+    pending.clear();
+}
+
 /// Prefetches the members that these commands look up in one collection.
 fn prefetch_members(
     node: &Node,
@@ -181,7 +198,7 @@ fn prefetch_members(
     spans: &[Span],
     commands: &[PreparedCommand],
 ) {
-    let mut members = smallvec::SmallVec::<[&[u8]; PREFETCH_GROUP]>::new();
+    let mut members = SmallVec::<[&[u8]; PREFETCH_GROUP]>::new();
     for prepared in commands {
         members.extend(prepared.argv(buffer, spans).get(prepared.member_index.into()));
     }
@@ -191,35 +208,26 @@ fn prefetch_members(
     }
 }
 
-fn prepare_many(
+fn prepare_many<'b>(
     node: &Node,
     db: DbIndex,
-    id: CommandId,
-    argv: Args<'_>,
+    (argv, indexes): (Args<'b>, &[usize]),
     prepared: &mut PreparedCommand,
     slots: &mut Vec<Slot>,
-    indexes: &mut Vec<usize>,
+    pending: &mut PendingKeys<'b>,
 ) {
-    indexes.clear();
-    // Invalid key arguments: the handler reports the error.
-    if node.commands.registry().key_indexes(id, argv, indexes).is_err() {
-        return;
-    }
     let start = slots.len();
-    let mut prefetch_keys = smallvec::SmallVec::<[Key<'_>; PREFETCH_KEYS_MAX]>::new();
     for (at, index) in indexes.iter().enumerate() {
-        let key = node.keyspace.key(&argv[*index]);
-        node.keyspace.prefetch_slot(db, &key);
+        let key = node.keyspace.key(argv.get(*index).expect("key index is in range"));
         if at == 0 {
             prepared.key = Some(PreparedKey::of(&key, *index));
         }
-        if prefetch_keys.len() < PREFETCH_KEYS_MAX {
-            prefetch_keys.push(key);
+        match at < PREFETCH_KEYS_MAX {
+            true => begin_prefetch(node, db, key, pending),
+            false => node.keyspace.prefetch_slot(db, &key),
         }
         slots.push(key.slot);
     }
-    prefetch_keys.iter().for_each(|key| node.keyspace.prefetch_group(db, key));
-    prefetch_keys.iter().for_each(|key| node.keyspace.prefetch_entry(db, key));
     let first = match slots.get(start) {
         Some(first) => *first,
         None => return,

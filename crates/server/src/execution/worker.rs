@@ -41,6 +41,9 @@ const REPLY_CAPACITY_MAX: usize = 256 << 10;
 const SCRATCH_POOL_MAX: usize = 4;
 /// Reply buffers pooled per worker: about the number of connections ready per round under load.
 const REPLY_POOL_MAX: usize = 64;
+/// Each attempt spins briefly, unless a waiter already sleeps. Together they outlast another
+/// worker's pipeline on the slot, and cost about as much as sleeping and waking up.
+const LOCK_ATTEMPTS: usize = 5;
 /// Running commands may overtake a parked one for this long. Then the lock is handed to it.
 const PATIENCE: Duration = Duration::from_millis(1);
 
@@ -234,7 +237,7 @@ impl Worker {
         let try_lock = || keyspace.try_lock(slot);
         {
             let barrier_guard = self.participant.enter();
-            if let Some(guard) = try_lock() {
+            if let Some(guard) = (0..LOCK_ATTEMPTS).find_map(|_| try_lock()) {
                 return (barrier_guard, guard);
             }
         }
