@@ -49,6 +49,10 @@ pub(super) async fn submit(
     limit: Duration,
     forwarded: bool,
 ) -> Result<wire::ProposeReply, Status> {
+    if group.is_disk_stalled() && group.status().voters.len() > 1 {
+        // Raft may be blocked, and this sentinel's idea of the leader outdated.
+        return Err(Status::unavailable("this sentinel's disk does not respond"));
+    }
     let deadline = Instant::now() + limit;
     let mut status = group.watch();
     loop {

@@ -101,6 +101,7 @@ mod tests {
                 term: 1,
                 members: (1..=members).map(member).collect(),
                 voters: voters.iter().copied().collect(),
+                is_disk_stalled: false,
             };
             let silence = |id: &u64| (*id, (VOTER_TIMEOUT, true));
             let view = SentinelView {

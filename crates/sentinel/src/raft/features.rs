@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::MutexGuard;
+use std::sync::atomic::Ordering;
 
 use slotward_failover::{Entry, Rejected};
 use slotward_proto::raft::{HelloReply, Sentinel};
@@ -82,6 +83,11 @@ impl Group {
             self.record_term(reply.term);
             if reply.leader_id == sentinel.id {
                 self.announced().common = Features(reply.group_features);
+                if reply.term >= self.status().term {
+                    let own_id = Sentinel::from(self.me()).id;
+                    let is_listed = reply.members.iter().any(|member| member.id == own_id);
+                    self.inner.is_excluded.store(!is_listed, Ordering::Relaxed);
+                }
             }
         }
     }

@@ -29,6 +29,9 @@ use crate::addresses::AddressBook;
 use crate::config::EmbeddedMode;
 use crate::report::{Failure, RateLimitedLog};
 
+/// The status is refreshed this often while Raft publishes nothing.
+const STATUS_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The local Raft member's configuration.
 #[derive(Debug, Clone)]
 pub(crate) struct GroupConfig {
@@ -113,6 +116,8 @@ pub(crate) struct Status {
     pub(crate) members: BTreeMap<RaftId, Member>,
     /// The voting members.
     pub(crate) voters: BTreeSet<RaftId>,
+    /// Whether this member waits for its disk, so that its view may be outdated.
+    pub(crate) is_disk_stalled: bool,
 }
 
 impl Status {
@@ -135,6 +140,9 @@ pub(super) struct Inner {
     addresses: Arc<AddressBook>,
     /// Whether an operator has asked this sentinel to give up its vote.
     pub(super) is_retired: AtomicBool,
+    /// Whether the leader has said that this sentinel is not a member. Its own log may disagree, if
+    /// that was restored from an old copy.
+    pub(super) is_excluded: AtomicBool,
     /// The members that have reached this process.
     pub(super) greeted_by: Mutex<BTreeSet<RaftId>>,
     pub(super) peers: BTreeSet<String>,
@@ -188,6 +196,8 @@ impl Group {
             name.get_or_init(|| group);
         }
         let log = LogStore::open(&config.dir)?;
+        let election_timeout = Duration::from_millis(config.election_ms.0);
+        log.pace_elections(raft_id, election_timeout);
         let log_end = log.last_index();
         let machine = StateMachine::open(&config.dir, on_applied)
             .map_err(|source| GroupError::Snapshot { path: config.dir.clone(), source })?;
@@ -205,11 +215,12 @@ impl Group {
         if name.get().is_none() && raft.is_initialized().await.unwrap_or(true) {
             return Err(GroupError::NoRecord(config.dir));
         }
-        let status = watch_status(&raft, failure.clone());
+        let status = watch_status(&raft, log.clone(), failure.clone());
         let inner = Inner {
             me: config.me,
             addresses: config.addresses,
             is_retired: AtomicBool::new(false),
+            is_excluded: AtomicBool::new(false),
             greeted_by: Mutex::default(),
             raft_id,
             peers: config.peers,
@@ -222,7 +233,7 @@ impl Group {
             rollback_log: Mutex::new(RateLimitedLog::new(Duration::from_secs(30))),
             quorum: config.quorum,
             dir: config.dir,
-            election_timeout: Duration::from_millis(config.election_ms.0),
+            election_timeout,
             peer_hints: Mutex::default(),
             machine: applied,
             formation: tokio::sync::Mutex::new(formation),
@@ -237,9 +248,14 @@ impl Group {
             status,
         };
         let group = Group { inner: Arc::new(inner) };
-        slotward_tasks::spawn(group.clone().maintain_membership());
-        slotward_tasks::spawn(group.clone().run_maintenance());
+        group.spawn_tasks();
         Ok((group, topology))
+    }
+
+    fn spawn_tasks(&self) {
+        slotward_tasks::spawn(self.clone().maintain_membership());
+        slotward_tasks::spawn(self.clone().run_maintenance());
+        slotward_tasks::spawn(self.clone().watch_disk());
     }
 
     /// This sentinel.
@@ -364,6 +380,9 @@ fn raft_config(config: &GroupConfig) -> Result<Config, String> {
         enable_pre_vote: Some(true),
         // A data directory may have been restored from a backup. Its sentinel then lacks entries
         // that it acknowledged, and if it resumed its term as leader it would reuse their ids.
+        // openraft warns against reversion because such a member can help to elect a leader that
+        // lacks committed entries. It can do so with either setting, which only decides whether the
+        // leader resends the entries or panics. `check_not_rolled_back` and the nodes detect the loss.
         allow_log_reversion: Some(true),
         enable_leader_restore: Some(false),
         ..Config::default()
@@ -371,7 +390,7 @@ fn raft_config(config: &GroupConfig) -> Result<Config, String> {
     raft.validate().map_err(|error| error.to_string())
 }
 
-fn watch_status(raft: &Raft, failure: Failure) -> watch::Receiver<Status> {
+fn watch_status(raft: &Raft, log: LogStore, failure: Failure) -> watch::Receiver<Status> {
     let (raft, mut metrics) = (raft.clone(), raft.metrics());
     let (tx, rx) = watch::channel(Status::default());
     slotward_tasks::spawn(async move {
@@ -384,11 +403,15 @@ fn watch_status(raft: &Raft, failure: Failure) -> watch::Receiver<Status> {
                     failure.report(format!("fatal Raft error: {fatal}"));
                 }
                 let membership = metrics.membership_config.membership();
+                // Raft publishes nothing while it saves a vote, although that ends the term.
+                let is_disk_stalled = log.is_stalled();
+                let has_term_ended = is_disk_stalled && log.voted_term() > metrics.current_term;
+                let leader = metrics.current_leader.filter(|_| !has_term_ended);
                 Status {
-                    leader: metrics.current_leader,
+                    leader,
+                    is_disk_stalled,
                     // A candidate whose vote has just been granted may not propose yet.
-                    is_leader: metrics.state == ServerState::Leader
-                        && metrics.current_leader == Some(metrics.id),
+                    is_leader: metrics.state == ServerState::Leader && leader == Some(metrics.id),
                     term: metrics.current_term,
                     members: membership.nodes().map(|(id, node)| (*id, node.clone())).collect(),
                     voters: membership.voter_ids().collect(),
@@ -399,7 +422,7 @@ fn watch_status(raft: &Raft, failure: Failure) -> watch::Receiver<Status> {
                 *old = status;
                 changed
             });
-            if metrics.changed().await.is_err() {
+            if let Ok(Err(_)) = timeout(STATUS_INTERVAL, metrics.changed()).await {
                 // A panic publishes no final metrics.
                 if let Err(fatal) = raft.is_initialized().await
                     && !matches!(fatal, Fatal::Stopped)

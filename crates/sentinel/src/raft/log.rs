@@ -12,20 +12,28 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::RangeBounds;
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
 
 use openraft::alias::{EntryOf, LogIdOf, VoteOf};
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
+use openraft::vote::RaftLeaderId;
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 
+use super::backoff::{ElectionBackoff, Standing};
+use super::scaled_clock;
 use super::wal::{Kind, Record, Wal, WalError};
 use super::{Member, RaftId, TypeConfig};
+
+/// The disk counts as stalled once a write of the log has taken this long.
+pub(super) const STALL_TIME: Duration = Duration::from_secs(3);
 
 /// Maximum size of the entries in one message, unless a single entry is larger.
 const BATCH_BYTES: usize = 1 << 20;
@@ -39,6 +47,24 @@ pub(crate) struct LogStore {
 struct Shared {
     inner: Mutex<Inner>,
     writer: Mutex<Option<JoinHandle<()>>>,
+    progress: Arc<WriterProgress>,
+    pacing: OnceLock<Pacing>,
+}
+
+/// How far the writer thread has come.
+#[derive(Default)]
+struct WriterProgress {
+    /// The start of the batch that is being written.
+    busy_since: Mutex<Option<Instant>>,
+    /// The index of the last entry that was fsynced.
+    durable_index: AtomicU64,
+}
+
+/// What is needed to adapt Raft's clock to this member's elections.
+struct Pacing {
+    me: RaftId,
+    election_timeout: Duration,
+    backoff: Mutex<ElectionBackoff>,
 }
 
 struct Inner {
@@ -64,6 +90,8 @@ struct Job {
 enum Completion {
     Flushed(IOFlushed<TypeConfig>),
     Durable(oneshot::Sender<io::Result<()>>),
+    /// No waiter.
+    Background,
     /// No waiter, and no fsync needed.
     NoSync,
 }
@@ -86,12 +114,66 @@ impl LogStore {
                 .map_err(|source| WalError::Io { path: dir.to_owned(), source })?;
         }
         inner.check_contiguous(dir)?;
+        let progress = Arc::<WriterProgress>::default();
+        let writer_progress = Arc::clone(&progress);
         let thread = std::thread::Builder::new()
             .name("sentinel-log".into())
-            .spawn(move || run_writer(wal, &queue))
+            .spawn(move || run_writer(wal, &queue, &writer_progress))
             .map_err(|source| WalError::Io { path: dir.to_owned(), source })?;
-        let shared = Shared { inner: Mutex::new(inner), writer: Mutex::new(Some(thread)) };
-        Ok(LogStore { shared: Arc::new(shared) })
+        let (inner, writer) = (Mutex::new(inner), Mutex::new(Some(thread)));
+        Ok(LogStore {
+            shared: Arc::new(Shared { inner, writer, progress, pacing: OnceLock::new() }),
+        })
+    }
+
+    /// Makes the votes of member `me` adjust Raft's clock.
+    pub(super) fn pace_elections(&self, me: RaftId, election_timeout: Duration) {
+        let backoff = Mutex::new(ElectionBackoff::new(Instant::now()));
+        self.shared.pacing.get_or_init(|| Pacing { me, election_timeout, backoff });
+    }
+
+    /// Applies the current election backoff to Raft's clock.
+    pub(super) fn update_backoff(&self) {
+        let Some(pacing) = self.shared.pacing.get() else { return };
+        let backoff = pacing.backoff.lock().expect("the lock is not poisoned");
+        let factor = backoff.factor(Instant::now(), pacing.election_timeout);
+        if scaled_clock::set_backoff(factor) < factor {
+            tracing::info!("the election is slow: its timeouts are multiplied by {factor}");
+        }
+    }
+
+    fn on_vote_saved(&self, vote: &VoteOf<TypeConfig>, latency: Duration) {
+        let Some(pacing) = self.shared.pacing.get() else { return };
+        let standing = match vote.is_committed() {
+            false => Standing::Electing,
+            true if *vote.leader_id().node_id() == pacing.me => Standing::Leading,
+            true => Standing::Following,
+        };
+        let mut backoff = pacing.backoff.lock().expect("the lock is not poisoned");
+        backoff.on_vote(Instant::now(), standing, latency);
+        drop(backoff);
+        self.update_backoff();
+    }
+
+    /// The time that the current write has taken so far; zero if there is none.
+    pub(super) fn busy_for(&self) -> Duration {
+        let busy_since = self.shared.progress.busy_since.lock().expect("the lock is not poisoned");
+        busy_since.map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
+    /// Whether the current write has taken [`STALL_TIME`].
+    pub(super) fn is_stalled(&self) -> bool {
+        self.busy_for() >= STALL_TIME
+    }
+
+    /// The term of the last vote, which may not be on disk yet.
+    pub(super) fn voted_term(&self) -> u64 {
+        self.lock().vote.map_or(0, |vote| vote.leader_id().term())
+    }
+
+    /// The index of the last entry that this process has fsynced.
+    pub(super) fn durable_index(&self) -> u64 {
+        self.shared.progress.durable_index.load(Ordering::Relaxed)
     }
 
     /// The id of the last purged entry, which a snapshot covers.
@@ -145,6 +227,7 @@ impl LogStore {
         change: impl FnOnce(&mut Inner),
         record: Record,
     ) -> Result<(), io::Error> {
+        let _pause = scaled_clock::Pause::begin();
         let (done, wait) = oneshot::channel();
         {
             let mut inner = self.lock();
@@ -239,7 +322,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &VoteOf<TypeConfig>) -> Result<(), io::Error> {
         let record = Record { kind: Kind::Vote, index: 0, payload: encode(vote)? };
-        self.write_durably(|inner| inner.vote = Some(*vote), record).await
+        let started = Instant::now();
+        self.write_durably(|inner| inner.vote = Some(*vote), record).await?;
+        self.on_vote_saved(vote, started.elapsed());
+        Ok(())
     }
 
     async fn save_committed(
@@ -288,15 +374,26 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn purge(&mut self, log_id: LogIdOf<TypeConfig>) -> Result<(), io::Error> {
         let record = Record { kind: Kind::Purge, index: log_id.index(), payload: encode(&log_id)? };
-        self.write_durably(|inner| inner.purge(log_id), record).await
+        // Waiting for a slow disk would stop a leader's heartbeats. If the record is lost in a
+        // crash, the entries are still there.
+        let mut inner = self.lock();
+        inner.purge(log_id);
+        inner.send(Job { records: vec![record], done: Completion::Background })
     }
 }
 
 /// The writer thread: drains the queue, writes the batch, and fsyncs once if any job needs it.
-fn run_writer(mut wal: Wal, queue: &Receiver<Job>) {
+fn run_writer(mut wal: Wal, queue: &Receiver<Job>, progress: &WriterProgress) {
+    let set_busy = |since| *progress.busy_since.lock().expect("the lock is not poisoned") = since;
     while let Ok(first) = queue.recv() {
         let jobs: Vec<Job> = std::iter::once(first).chain(queue.try_iter()).collect();
+        set_busy(Some(Instant::now()));
         let result = write_jobs(&mut wal, &jobs);
+        set_busy(None);
+        let mut records = jobs.iter().flat_map(|job| &job.records);
+        if let Some(last) = records.rfind(|record| record.kind == Kind::Entry) {
+            progress.durable_index.store(last.index, Ordering::Relaxed);
+        }
         if let Err(error) = &result {
             tracing::error!("the Raft log cannot be written: {error}");
         }
@@ -306,7 +403,7 @@ fn run_writer(mut wal: Wal, queue: &Receiver<Job>) {
                 Completion::Flushed(callback) => callback.io_completed(outcome()),
                 // The receiver may have stopped waiting.
                 Completion::Durable(done) => drop(done.send(outcome())),
-                Completion::NoSync => {}
+                Completion::Background | Completion::NoSync => {}
             }
         }
     }

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::MutexGuard;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use openraft::ChangeMembers;
@@ -23,7 +24,9 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
 const HELLO_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval between membership checks in the steady state.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-const FORM_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout of a formation request in the first attempt. It doubles with each further attempt.
+const FORM_TIMEOUT: Duration = Duration::from_secs(2);
+const FORM_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The group is formed once no new peer has appeared for this long. Later peers join it.
 const SETTLE_TIME: Duration = Duration::from_millis(700);
@@ -85,6 +88,8 @@ struct MembershipState {
     stable_since: Instant,
     /// Earliest time of the next attempt.
     next_attempt_at: Instant,
+    /// The request timeout of the next attempt.
+    form_timeout: Duration,
     wait_log: RateLimitedLog,
     conflict_log: RateLimitedLog,
 }
@@ -150,6 +155,7 @@ impl Group {
             return !self.status().voters.contains(&self.raft_id());
         }
         self.is_full_member(self.raft_id(), self.me())
+            && !self.inner.is_excluded.load(Ordering::Relaxed)
     }
 
     /// Whether the sentinel is a member at this address and, unless embedded, a voter.
@@ -311,6 +317,7 @@ impl Group {
             present: BTreeSet::new(),
             stable_since: now,
             next_attempt_at: now,
+            form_timeout: FORM_TIMEOUT,
             wait_log: RateLimitedLog::new(Duration::from_secs(10)),
             conflict_log: RateLimitedLog::new(Duration::from_secs(10)),
         };
@@ -539,13 +546,34 @@ impl Group {
                 .info(|| "waiting for the monitored server to list the other sentinels".to_owned());
             return;
         }
-        round.next_attempt_at = now + RANK_DELAY / 2 + RANK_DELAY * members.len() as u32;
-        if let Err(error) = self.run_paxos(quorum, members).await {
-            tracing::error!("cannot form the group: {error}");
-        }
+        self.try_to_form(round, quorum, members, rank).await;
     }
 
-    async fn run_paxos(&self, quorum: usize, members: BTreeMap<RaftId, Member>) -> io::Result<()> {
+    /// Makes one attempt, and schedules the next. `rank` is the number of sentinels that go first.
+    async fn try_to_form(
+        &self,
+        round: &mut MembershipState,
+        quorum: usize,
+        members: BTreeMap<RaftId, Member>,
+        rank: u32,
+    ) {
+        let (started, count) = (Instant::now(), members.len() as u32);
+        let limit = round.form_timeout;
+        round.form_timeout = (limit * 2).min(FORM_TIMEOUT_MAX);
+        if let Err(error) = self.run_paxos(quorum, members, limit).await {
+            tracing::error!("cannot form the group: {error}");
+        }
+        // On slow disks, competing attempts abort each other unless they are further apart.
+        let pause = RANK_DELAY / 2 + RANK_DELAY * count + started.elapsed() * rank * 3;
+        round.next_attempt_at = Instant::now() + pause;
+    }
+
+    async fn run_paxos(
+        &self,
+        quorum: usize,
+        members: BTreeMap<RaftId, Member>,
+        limit: Duration,
+    ) -> io::Result<()> {
         let name = u128::from_le_bytes(slotward_system::random_bytes()?);
         let plan = Plan { group: GroupId(name), members: members.clone() };
         let mut request = self.update_formation(|formation| formation.begin(quorum, plan)).await?;
@@ -554,7 +582,7 @@ impl Group {
                 let names: Vec<&str> = plan.members.values().map(|m| m.resp.as_str()).collect();
                 tracing::info!(group = %plan.group, "formed the group of {}", names.join(", "));
             }
-            for (id, response) in self.broadcast_paxos(&members, &current).await {
+            for (id, response) in self.broadcast_paxos(&members, &current, limit).await {
                 let next =
                     self.update_formation(|formation| formation.on_reply(id, response)).await?;
                 request = next.or(request);
@@ -567,6 +595,7 @@ impl Group {
         &self,
         members: &BTreeMap<RaftId, Member>,
         request: &PaxosRequest,
+        limit: Duration,
     ) -> Vec<(RaftId, PaxosReply)> {
         let Ok(payload) = encode(request) else { return Vec::new() };
         let mut calls = tokio::task::JoinSet::new();
@@ -574,7 +603,7 @@ impl Group {
             let Ok(channel) = self.inner.network.channel(&member.grpc) else { continue };
             let payload = payload.clone().into();
             let message = RaftMessage { to, payload, group: String::new() };
-            let limit = FORM_TIMEOUT + self.rtt(to) * 2;
+            let limit = limit + self.rtt(to) * 2;
             calls.spawn(async move {
                 let mut client = RaftClient::new(channel);
                 let reply = timeout(limit, client.form(message)).await.ok()?.ok()?;

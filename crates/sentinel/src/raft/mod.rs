@@ -4,6 +4,7 @@
 //! comes from its disk, not its address: after disk loss it returns with a new id, since it may
 //! have forgotten its vote.
 
+mod backoff;
 mod features;
 mod formation;
 mod group;

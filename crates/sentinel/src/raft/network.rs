@@ -2,13 +2,14 @@
 //! messages, so that heartbeats and votes avoid head-of-line blocking.
 //!
 //! Only an unreachable peer makes openraft back off; it may retry other errors immediately.
-//! Timeouts are enforced here, based on message size and RTT.
+//! Timeouts are enforced here, based on message size and RTT. They grow while a peer is late, as
+//! with a slow disk.
 
 use std::collections::BTreeMap;
 use std::error::Error as _;
 use std::future::Future;
 use std::sync::{Arc, Mutex, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use openraft::OptionalSend;
 use openraft::alias::{SnapshotOf, VoteOf};
@@ -30,6 +31,7 @@ use tonic::{Request, Response, Status};
 
 use super::formation::GroupId;
 use super::rtt::{RttTracker, rpc_timeout};
+use super::scaled_clock;
 use super::{Member, RaftId, TypeConfig};
 
 /// Size of a snapshot chunk.
@@ -38,6 +40,8 @@ const CHUNK_BYTES: usize = 1 << 20;
 const SMALL_BYTES: usize = 16 << 10;
 /// Timeout for installing a snapshot, excluding transfer time.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum time added to the timeouts for a peer that has been late.
+const PATIENCE_MAX: Duration = Duration::from_secs(10);
 const BACKOFF: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
@@ -131,7 +135,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Peer;
 
     async fn new_client(&mut self, target: RaftId, node: &Member) -> Peer {
-        Peer { network: self.clone(), target, node: node.clone() }
+        Peer { network: self.clone(), target, node: node.clone(), patience: Duration::ZERO }
     }
 }
 
@@ -140,6 +144,8 @@ pub(crate) struct Peer {
     network: Network,
     target: RaftId,
     node: Member,
+    /// Added to the timeouts. It grows with each timeout, and shrinks with each prompt reply.
+    patience: Duration,
 }
 
 type RpcError = RPCError<TypeConfig>;
@@ -162,7 +168,7 @@ impl Peer {
 
     /// Makes a unary call.
     async fn unary<R: DeserializeOwned>(
-        &self,
+        &mut self,
         action: RPCTypes,
         value: &impl Serialize,
         call: impl AsyncFnOnce(&mut RaftClient<Channel>, RaftMessage) -> RpcResult,
@@ -181,13 +187,22 @@ impl Peer {
 
     /// Awaits a reply, with the timeout for a request of `bytes` plus `extra`.
     async fn await_reply<R: DeserializeOwned>(
-        &self,
+        &mut self,
         action: RPCTypes,
         (bytes, extra): (usize, Duration),
         call: impl Future<Output = RpcResult>,
     ) -> Result<R, RpcError> {
-        let limit = rpc_timeout(bytes, self.network.rtts.get(self.target)) + extra;
-        match tokio::time::timeout(limit, call).await {
+        let usual = rpc_timeout(bytes, self.network.rtts.get(self.target));
+        // openraft creates a client per vote request, so patience does not help those.
+        let factor = if action == RPCTypes::Vote { scaled_clock::backoff() } else { 1 };
+        let (limit, started) = (usual * factor + extra + self.patience, Instant::now());
+        let reply = tokio::time::timeout(limit, call).await;
+        self.patience = match reply {
+            Ok(_) => started.elapsed().max(self.patience * 3 / 4),
+            Err(_) => limit,
+        }
+        .min(PATIENCE_MAX);
+        match reply {
             Ok(Ok(response)) => decode(&response.get_ref().payload).map_err(network_error),
             Ok(Err(status)) if is_connect_error(&status) => {
                 Err(RPCError::Unreachable(Unreachable::from_string(status.message())))

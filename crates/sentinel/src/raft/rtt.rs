@@ -9,7 +9,7 @@ use super::RaftId;
 use super::group::Group;
 use super::scaled_clock::TimeScale;
 
-/// Number of samples kept. The minimum is the RTT; any excess is queueing delay.
+/// Number of samples kept. The minimum is the RTT; any excess is queueing delay, as on a busy CPU.
 const SAMPLES_MAX: usize = 8;
 /// The first sample includes connection setup.
 const SAMPLES_MIN: usize = 2;
@@ -34,6 +34,13 @@ struct Samples {
 impl Samples {
     fn rtt(&self) -> Option<Duration> {
         self.rtts.iter().min().copied().filter(|_| self.rtts.len() >= SAMPLES_MIN)
+    }
+
+    /// The median, which includes the delay that a request usually meets.
+    fn typical(&self) -> Option<Duration> {
+        let mut rtts = Vec::from_iter(self.rtts.iter().copied());
+        rtts.sort_unstable();
+        (rtts.len() >= SAMPLES_MIN).then(|| rtts[(rtts.len() - 1) / 2])
     }
 }
 
@@ -60,8 +67,8 @@ impl RttTracker {
         self.lock().get(&id).and_then(Samples::rtt).unwrap_or_default()
     }
 
-    /// Returns the RTT to a majority of the voters (counting `me`), and to all responsive voters.
-    /// `None` if too few respond.
+    /// Returns the typical RTT to a majority of the voters (counting `me`), and to all responsive
+    /// voters. `None` if too few respond.
     pub(super) fn voter_rtts(
         &self,
         me: RaftId,
@@ -71,7 +78,7 @@ impl RttTracker {
         all.retain(|_, samples| samples.updated_at.elapsed() < SAMPLE_TTL);
         let others = voters.iter().filter(|id| **id != me);
         let mut rtts: Vec<Duration> =
-            others.filter_map(|id| all.get(id).and_then(Samples::rtt)).collect();
+            others.filter_map(|id| all.get(id).and_then(Samples::typical)).collect();
         rtts.sort_unstable();
         let needed = voters.len() / 2;
         Some((*rtts.get(needed.checked_sub(1)?)?, *rtts.last()?))
@@ -89,8 +96,9 @@ impl Group {
         self.inner.network.rtts.get(id)
     }
 
-    /// Scales Raft's timeouts to the RTT between the voters.
+    /// Scales Raft's timeouts to the RTT between the voters, and lets the election backoff decay.
     pub(crate) fn scale_timeouts_to_rtt(&self) {
+        self.inner.log.update_backoff();
         let voters = self.status().voters;
         let rtts = self.inner.network.rtts.voter_rtts(self.raft_id(), &voters);
         let Some((majority, all)) = rtts else { return };

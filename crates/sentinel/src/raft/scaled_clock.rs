@@ -2,7 +2,8 @@
 //!
 //! openraft's timeouts are fixed at startup and suit low latency. With high RTTs its clock is
 //! slowed, so heartbeats, leases and elections scale proportionally without configuration. RPC
-//! timeouts are also extended by the RTT.
+//! timeouts are also extended by the RTT. The clock is slowed further after
+//! [failed elections](super::backoff), and stands still while Raft waits for its disk.
 //!
 //! Raft's safety does not depend on clocks, and there are no lease-based reads here. The nodes'
 //! leases use a separate clock (`control`).
@@ -22,10 +23,41 @@ use tokio::time::Instant;
 /// The clock's initial value, large enough that subtraction does not underflow.
 const ORIGIN: Duration = Duration::from_secs(1 << 32);
 
-static CLOCK: LazyLock<RwLock<Clock>> = LazyLock::new(|| {
-    let scale = TimeScale { percent: 100, rtt_margin: Duration::ZERO };
-    RwLock::new(Clock { set_at: Instant::now(), scaled_at_set: ORIGIN, scale })
-});
+static CLOCK: LazyLock<RwLock<Clock>> = LazyLock::new(|| RwLock::new(Clock::new(Instant::now())));
+
+/// Changes the clock's pace from now on.
+fn adjust<T>(change: impl FnOnce(&mut Clock) -> T) -> T {
+    let mut clock = CLOCK.write().unwrap_or_else(PoisonError::into_inner);
+    clock.adjust(Instant::now(), change)
+}
+
+/// Slows the clock by this factor, if that exceeds the scale for the RTT. Returns the previous
+/// factor.
+pub(super) fn set_backoff(factor: u32) -> u32 {
+    adjust(|clock| std::mem::replace(&mut clock.backoff, factor))
+}
+
+/// The factor of [`set_backoff`].
+pub(super) fn backoff() -> u32 {
+    CLOCK.read().unwrap_or_else(PoisonError::into_inner).backoff
+}
+
+/// Stops the clock until it is dropped. Raft handles no message while it waits for its disk, so that
+/// time must not count against its peers.
+pub(super) struct Pause(());
+
+impl Pause {
+    pub(super) fn begin() -> Pause {
+        adjust(|clock| clock.pauses += 1);
+        Pause(())
+    }
+}
+
+impl Drop for Pause {
+    fn drop(&mut self) {
+        adjust(|clock| clock.pauses -= 1);
+    }
+}
 
 /// The scaling of openraft's clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,14 +80,11 @@ impl TimeScale {
 
     /// Applies this scale and returns the previous one.
     pub(super) fn set(self) -> TimeScale {
-        let mut clock = CLOCK.write().unwrap_or_else(PoisonError::into_inner);
-        let before = clock.scale;
-        *clock = clock.with_scale(self, Instant::now());
-        before
+        adjust(|clock| std::mem::replace(&mut clock.scale, self))
     }
 
     fn now() -> TimeScale {
-        CLOCK.read().unwrap_or_else(PoisonError::into_inner).scale
+        CLOCK.read().unwrap_or_else(PoisonError::into_inner).effective_scale()
     }
 
     /// Converts an openraft duration to real time.
@@ -70,15 +99,34 @@ struct Clock {
     set_at: Instant,
     scaled_at_set: Duration,
     scale: TimeScale,
+    backoff: u32,
+    /// The number of live [`Pause`]s.
+    pauses: u32,
 }
 
 impl Clock {
-    fn with_scale(self, scale: TimeScale, now: Instant) -> Clock {
-        Clock { set_at: now, scaled_at_set: self.at(now), scale }
+    fn new(now: Instant) -> Clock {
+        let scale = TimeScale { percent: 100, rtt_margin: Duration::ZERO };
+        Clock { set_at: now, scaled_at_set: ORIGIN, scale, backoff: 1, pauses: 0 }
+    }
+
+    fn adjust<T>(&mut self, now: Instant, change: impl FnOnce(&mut Clock) -> T) -> T {
+        self.scaled_at_set = self.at(now);
+        self.set_at = now;
+        change(self)
+    }
+
+    fn effective_scale(&self) -> TimeScale {
+        let percent = self.scale.percent.max(self.backoff.saturating_mul(100));
+        TimeScale { percent, ..self.scale }
     }
 
     fn at(&self, now: Instant) -> Duration {
-        self.scaled_at_set + now.saturating_duration_since(self.set_at) * 100 / self.scale.percent
+        if self.pauses > 0 {
+            return self.scaled_at_set;
+        }
+        let elapsed = now.saturating_duration_since(self.set_at);
+        self.scaled_at_set + elapsed * 100 / self.effective_scale().percent
     }
 }
 
@@ -154,7 +202,10 @@ impl AsyncRuntime for ScaledRuntime {
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
-        tokio::time::sleep(TimeScale::now().to_real(duration))
+        // The backoff is left out, so that ticks return to their pace as soon as it ends. A tick
+        // that comes early finds no timer due.
+        let scale = CLOCK.read().unwrap_or_else(PoisonError::into_inner).scale;
+        tokio::time::sleep(scale.to_real(duration))
     }
 
     fn sleep_until(deadline: ScaledInstant) -> Self::Sleep {
@@ -227,15 +278,23 @@ mod tests {
     fn the_clock_is_monotonic() {
         let scale = |percent| TimeScale { percent, rtt_margin: Duration::ZERO };
         let began = Instant::now();
-        let clock = Clock { set_at: began, scaled_at_set: ORIGIN, scale: scale(100) };
-        let slow = clock.with_scale(scale(300), began + ms(100));
-        let fast = slow.with_scale(scale(100), began + ms(400));
+        let adjusted = |mut clock: Clock, after, change: &dyn Fn(&mut Clock)| {
+            clock.adjust(began + ms(after), change);
+            clock
+        };
+        let clock = Clock::new(began);
+        let slow = adjusted(clock, 100, &|clock| clock.scale = scale(300));
+        let fast = adjusted(slow, 400, &|clock| clock.scale = scale(100));
+        let paused = adjusted(fast, 500, &|clock| clock.pauses = 1);
+        let patient = adjusted(paused, 900, &|clock| (clock.pauses, clock.backoff) = (0, 4));
         for (why, clock, after, shows) in [
             ("as it was", clock, 100, 100),
             ("it goes on from there", slow, 100, 100),
             ("and more slowly", slow, 400, 200),
             ("and from there", fast, 400, 200),
             ("as before", fast, 500, 300),
+            ("it stands still", paused, 900, 300),
+            ("and backs off", patient, 1300, 400),
         ] {
             assert_eq!(clock.at(began + ms(after)), ORIGIN + ms(shows), "{why}");
         }

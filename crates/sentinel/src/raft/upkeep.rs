@@ -1,7 +1,8 @@
-//! Periodic work on the Raft group: unfinished membership changes, and log compaction by size.
+//! Periodic work on the Raft group: unfinished membership changes, log compaction by size, and
+//! giving up leadership on a hung disk.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
@@ -9,6 +10,7 @@ use tokio::time::timeout;
 
 use super::RaftId;
 use super::group::Group;
+use super::log::STALL_TIME;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -28,6 +30,40 @@ impl Group {
                 let _result = timeout(CHANGE_TIMEOUT, self.finish_membership_change()).await;
             }
         }
+    }
+
+    /// Whether a write of the log is taking so long that another sentinel should be used.
+    pub(crate) fn is_disk_stalled(&self) -> bool {
+        self.inner.log.is_stalled()
+    }
+
+    /// As leader, hands over once another voter has long stored entries that this disk has not. If
+    /// all disks are equally slow, no voter is ahead for long. Runs as long as the sentinel does.
+    pub(super) async fn watch_disk(self) {
+        let mut ahead_since: Option<Instant> = None;
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            let ahead = self.voters_ahead_of_disk();
+            if ahead.is_empty() || !self.status().is_leader {
+                ahead_since = None;
+            } else if ahead_since.get_or_insert_with(Instant::now).elapsed() >= STALL_TIME {
+                tracing::warn!("this sentinel's disk does not respond: transferring leadership");
+                self.transfer_leadership(|id| ahead.contains(&id)).await;
+                ahead_since = None;
+            }
+        }
+    }
+
+    /// The members that have acknowledged entries for which this one's disk is still busy.
+    fn voters_ahead_of_disk(&self) -> BTreeSet<RaftId> {
+        if self.inner.log.busy_for() < INTERVAL {
+            return BTreeSet::new();
+        }
+        let durable_index = self.inner.log.durable_index();
+        let replication = self.raft().metrics().borrow_watched().replication.clone();
+        let matched = replication.into_iter().flatten();
+        let ahead = matched.filter(|(_, last)| last.is_some_and(|id| id.index() > durable_index));
+        ahead.map(|(id, _)| id).filter(|id| *id != self.raft_id()).collect()
     }
 
     /// Leaves joint consensus. openraft relies on the original caller for this step, and that
