@@ -119,7 +119,7 @@ groups:
       - alert: SlotwardDiskFails
         expr: >-
           redis_rdb_last_bgsave_status == 0 or redis_aof_last_write_status == 0
-          or redis_aof_last_bgrewrite_status == 0
+          or redis_aof_last_bgrewrite_status == 0 or slotward_disk_healthy == 0
         for: 1m
         labels: {severity: critical}
         annotations:

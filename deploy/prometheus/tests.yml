@@ -200,12 +200,14 @@ tests:
       - {series: 'redis_rdb_last_bgsave_status{instance="node1"}', values: '1x4 0x30'}
       - {series: 'redis_aof_last_write_status{instance="node2"}', values: '1x4 0x30'}
       - {series: 'redis_aof_last_bgrewrite_status{instance="node2"}', values: '1x34'}
+      - {series: 'slotward_disk_healthy{instance="node3"}', values: '1x4 0x30'}
     promql_expr_test:
       - expr: 'count by (alertname, instance) (ALERTS{alertstate="firing"})'
         eval_time: 4m
         exp_samples:
           - {labels: '{alertname="SlotwardDiskFails",instance="node1"}', value: 1}
           - {labels: '{alertname="SlotwardDiskFails",instance="node2"}', value: 1}
+          - {labels: '{alertname="SlotwardDiskFails",instance="node3"}', value: 1}
 
   - name: backups have stopped
     interval: 1h

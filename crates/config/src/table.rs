@@ -514,6 +514,8 @@ settings! {
     tracking_table_max_keys: u64 = "tracking-table-max-keys", "1000000" => row(Int(0, MAX));
     /// Milliseconds after which a blocked worker makes the node unhealthy; 0 disables this.
     worker_timeout_ms: u64 = "worker-timeout-ms", "10000" => row(Int(0, MAX));
+    /// Milliseconds after which a pending write or fsync marks the disk as hung; 0 disables this.
+    disk_timeout_ms: u64 = "disk-timeout-ms", "8000" => row(Int(0, MAX));
     /// Milliseconds after which clients blocked by a script get `BUSY`; 0 disables this.
     busy_reply_threshold: u64 = "busy-reply-threshold", "5000" =>
         row(Int(0, MAX)).alias(&["lua-time-limit"]);

@@ -82,8 +82,8 @@ mod state;
 pub use entry::{Change, Entry, PromotionBasis, Registration, Rejected};
 pub use history::{ClusterEvent, EventKind, SlotTransfer};
 pub use message::{
-    Ack, FailoverMode, FailoverRequest, Heartbeat, LeaseAck, LeasePing, LinkState, NodeRole,
-    PeerMessage, Prepare, Prepared, ReplPosition, SentinelId, ToNode, ToSentinel, Vote,
+    Ack, DiskStatus, FailoverMode, FailoverRequest, Heartbeat, LeaseAck, LeasePing, LinkState,
+    NodeRole, PeerMessage, Prepare, Prepared, ReplPosition, SentinelId, ToNode, ToSentinel, Vote,
 };
 pub use moves::{
     Admission, MoveConfig, MoveEffect, MoveEvent, MoveMachine, MoveOffsets, MoveRecord, Piece,

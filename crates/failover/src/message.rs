@@ -40,6 +40,40 @@ pub enum LinkState {
     Gone,
 }
 
+/// Whether a node can persist its data and its state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub enum DiskStatus {
+    /// The disk works, however slowly. Also assumed for nodes that do not report a status.
+    #[default]
+    Healthy,
+    /// A write or fsync has not returned within `disk-timeout-ms`.
+    Hung,
+    /// The disk returns errors.
+    Failing,
+    /// The file system is read-only.
+    ReadOnly,
+    /// The disk or the quota is full.
+    Full,
+}
+
+impl DiskStatus {
+    /// Whether the disk works.
+    pub fn is_healthy(self) -> bool {
+        self == DiskStatus::Healthy
+    }
+
+    /// The name in `INFO` and in the cluster's status.
+    pub fn name(self) -> &'static str {
+        match self {
+            DiskStatus::Healthy => "ok",
+            DiskStatus::Hung => "hung",
+            DiskStatus::Failing => "failing",
+            DiskStatus::ReadOnly => "read-only",
+            DiskStatus::Full => "full",
+        }
+    }
+}
+
 /// A node's replication position, ordered by the epoch of its last entry, then by offset (rule 5 in
 /// docs/internals/failover.md).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
@@ -89,6 +123,8 @@ pub struct Heartbeat {
     pub indexing: bool,
     /// Whether the sender has a newer topology than the sentinels, and therefore ignores theirs.
     pub ahead: bool,
+    /// The status of the sender's disk.
+    pub disk: DiskStatus,
 }
 
 /// A message from a node to a sentinel, on the node's stream.
@@ -147,7 +183,7 @@ pub struct Prepare {
     pub catch_up: Option<ReplOffset>,
 }
 
-/// The reply to a prepare, sent once the promise is durable.
+/// The reply to a prepare, sent once the node may act on its promise (rule 1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Prepared {
     /// The sender.

@@ -126,6 +126,7 @@ pub(crate) static FIELDS: &[Field] = &[
     gauge("aof_delayed_fsync", "redis_aof_delayed_fsync", "Number of times writes were delayed by an fsync."),
     gauge("aof_last_bgrewrite_status", "redis_aof_last_bgrewrite_status", "Whether the last AOF rewrite succeeded."),
     gauge("aof_last_write_status", "redis_aof_last_write_status", "Whether the last AOF write succeeded."),
+    gauge("slotward_disk_healthy", "slotward_disk_healthy", "Whether the node's disk works: it is not hung, failing, read-only or full."),
     gauge("module_fork_in_progress", "redis_module_fork_in_progress", "Whether a module has forked the process."),
     gauge("module_fork_last_cow_size", "redis_module_fork_last_cow_size", "Memory overhead of the last module fork."),
 

@@ -164,6 +164,7 @@ impl From<&ours::Heartbeat> for wire::Heartbeat {
             rollback_files: beat.rollback_files,
             indexing: beat.indexing,
             ahead: beat.ahead,
+            disk: disk_to_wire(beat.disk).into(),
         }
     }
 }
@@ -177,6 +178,7 @@ impl TryFrom<wire::Heartbeat> for ours::Heartbeat {
         Ok(ours::Heartbeat {
             role: role_from_wire(beat.role())?,
             link: link_from_wire(beat.link())?,
+            disk: disk_from_wire(beat.disk),
             from: member(beat.from, "the heartbeat's sender")?,
             seq: beat.seq,
             shard: beat.shard.map(ShardId),
@@ -237,6 +239,27 @@ fn link_from_wire(link: wire::LinkState) -> Result<ours::LinkState, InvalidMessa
         wire::LinkState::Up => ours::LinkState::Up,
         wire::LinkState::Gone => ours::LinkState::Gone,
     })
+}
+
+fn disk_to_wire(disk: ours::DiskStatus) -> wire::DiskStatus {
+    match disk {
+        ours::DiskStatus::Healthy => wire::DiskStatus::Healthy,
+        ours::DiskStatus::Hung => wire::DiskStatus::Hung,
+        ours::DiskStatus::Failing => wire::DiskStatus::Failing,
+        ours::DiskStatus::ReadOnly => wire::DiskStatus::ReadOnly,
+        ours::DiskStatus::Full => wire::DiskStatus::Full,
+    }
+}
+
+/// A status from a newer version counts as a fault.
+fn disk_from_wire(disk: i32) -> ours::DiskStatus {
+    match wire::DiskStatus::try_from(disk) {
+        Ok(wire::DiskStatus::Healthy) => ours::DiskStatus::Healthy,
+        Ok(wire::DiskStatus::Hung) => ours::DiskStatus::Hung,
+        Ok(wire::DiskStatus::Failing) | Err(_) => ours::DiskStatus::Failing,
+        Ok(wire::DiskStatus::ReadOnly) => ours::DiskStatus::ReadOnly,
+        Ok(wire::DiskStatus::Full) => ours::DiskStatus::Full,
+    }
 }
 
 impl From<ours::Prepared> for wire::Prepared {

@@ -287,6 +287,7 @@ fn node_messages_round_trip() {
             stale_failover: true,
             rollback_files: 2,
             indexing: true,
+            disk: slotward_failover::DiskStatus::ReadOnly,
             ahead: false,
         })
     };

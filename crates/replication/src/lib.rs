@@ -33,6 +33,6 @@ pub use payload::{
     begin_stream_frame, end_stream_frame, push_ack_request_frame, push_stamp_frame,
 };
 pub use peer::{Peer, RdbFilter, Replconf, parse_psync};
-pub use reader::{LogReader, ReaderLost};
+pub use reader::{LogReader, ReaderHandle, ReaderLost};
 pub use sequence::Sequence;
 pub use stream::{SLOT_MOVE_MARK, StreamError, StreamLimits, StreamParser, Unit, Units};

@@ -45,6 +45,20 @@ impl ReaderState {
 #[error("the reader's offset is no longer in the replication log")]
 pub struct ReaderLost;
 
+/// Lets another thread cut off a reader whose own thread is blocked.
+pub struct ReaderHandle {
+    log: Arc<Log>,
+    shared: Arc<ReaderState>,
+}
+
+impl ReaderHandle {
+    /// Frees the bytes that the log retains for the reader, which is lost from then on.
+    pub fn abandon(&self) {
+        self.shared.mark_lost();
+        self.log.detach(&self.shared);
+    }
+}
+
 /// A cursor into the log. Unread bytes are retained for it, up to the lag limit.
 pub struct LogReader {
     log: Arc<Log>,
@@ -73,6 +87,11 @@ impl LogReader {
     /// the lag grows too large.
     pub fn exempt_from_lag_limit(&self) {
         self.shared.is_lag_exempt.store(true, Relaxed);
+    }
+
+    /// A handle for other threads.
+    pub fn handle(&self) -> ReaderHandle {
+        ReaderHandle { log: Arc::clone(&self.log), shared: Arc::clone(&self.shared) }
     }
 
     /// Whether [`LogReader::read`] can only fail.

@@ -17,15 +17,13 @@ pub enum StreamError {
     BadDatabase(String),
     #[error("the command stream is damaged: unexpected {0}")]
     Misplaced(&'static str),
-    #[error("the master's stream has a transaction larger than {0} bytes")]
+    #[error("the master's stream has a command larger than {0} bytes")]
     TooLong(usize),
 }
 
-/// Parser limits. Sizes are limited per unit, since the master already checked each argument.
+/// Parser options. A transaction may have any size, since the master has already acknowledged it.
 #[derive(Debug, Clone, Copy)]
 pub struct StreamLimits {
-    /// Maximum size of one command or transaction.
-    pub unit_bytes_max: usize,
     /// The number of databases.
     pub databases: u16,
     /// Whether to skip `#` annotation lines between units, as in an AOF.
@@ -35,6 +33,8 @@ pub struct StreamLimits {
 /// In a rollback file, the annotation before a command or transaction that was part of a slot move.
 pub const SLOT_MOVE_MARK: &[u8] = b"#SLOT-MOVE\r\n";
 
+/// Maximum size of one command, whose arguments are addressed with 32 bits here as on the master.
+const COMMAND_BYTES_MAX: usize = u32::MAX as usize;
 /// Maximum annotation length. A longer one is treated as corruption.
 const ANNOTATION_BYTES_MAX: usize = 1024;
 
@@ -48,9 +48,9 @@ pub struct StreamParser {
     /// The stream's offset at `start`.
     offset: u64,
     decoder: CommandDecoder,
+    /// The arguments, each relative to the start of its command.
     spans: Vec<Span>,
-    /// The commands of the units: database and index after their last span.
-    commands: Vec<(u16, usize)>,
+    commands: Vec<ParsedCommand>,
     in_transaction: bool,
     /// Units returned to the caller; their spans and commands come first.
     parsed: Vec<ParsedUnit>,
@@ -62,6 +62,16 @@ pub struct StreamParser {
     is_control: bool,
     timestamp_s: Option<i64>,
     limits: StreamLimits,
+}
+
+/// The location of a parsed command.
+#[derive(Debug, Clone, Copy)]
+struct ParsedCommand {
+    db: u16,
+    /// The buffer index of its first byte.
+    start: usize,
+    /// The index after its last span.
+    spans_end: usize,
 }
 
 /// The location of a parsed unit.
@@ -83,7 +93,7 @@ pub struct Unit<'p> {
     buffer: &'p [u8],
     bytes: &'p [u8],
     spans: &'p [Span],
-    commands: &'p [(u16, usize)],
+    commands: &'p [ParsedCommand],
     /// Index of the unit's first span in `spans`.
     first_span: usize,
     /// The stream offset after the unit.
@@ -120,9 +130,9 @@ impl<'p> Unit<'p> {
         let (buffer, spans, commands) = (self.buffer, self.spans, self.commands);
         let first_span = self.first_span;
         (0..commands.len()).map(move |index| {
-            let begin = if index == 0 { first_span } else { commands[index - 1].1 };
-            let (db, end) = commands[index];
-            (db, Args::new(buffer, &spans[begin..end]))
+            let begin = if index == 0 { first_span } else { commands[index - 1].spans_end };
+            let ParsedCommand { db, start, spans_end } = commands[index];
+            (db, Args::new(&buffer[start..], &spans[begin..spans_end]))
         })
     }
 }
@@ -199,7 +209,7 @@ impl StreamParser {
         // Compact only once most of the buffer is consumed.
         if self.start == self.buffer.len() || self.start > self.buffer.len() / 2 {
             self.buffer.drain(..self.start);
-            self.spans.iter_mut().for_each(|span| span.start -= self.start as u32);
+            self.commands.iter_mut().for_each(|command| command.start -= self.start);
             self.at -= self.start;
             self.start = 0;
             self.buffer.shrink_to(RETAINED_CAPACITY.max(2 * self.buffer.len()));
@@ -210,11 +220,11 @@ impl StreamParser {
     fn release_units(&mut self) {
         let Some(last) = self.parsed.last() else { return };
         let commands = last.commands.end;
-        let spans = self.commands[..commands].last().map_or(0, |(_, end)| *end);
+        let spans = self.commands[..commands].last().map_or(0, |command| command.spans_end);
         self.parsed.clear();
         self.spans.drain(..spans);
         self.commands.drain(..commands);
-        self.commands.iter_mut().for_each(|(_, end)| *end -= spans);
+        self.commands.iter_mut().for_each(|command| command.spans_end -= spans);
     }
 
     /// The stream offset after the last returned unit.
@@ -259,8 +269,8 @@ impl StreamParser {
     fn find_unit(&mut self) -> Result<bool, StreamError> {
         loop {
             let Some(end) = self.next_command()? else { return Ok(false) };
-            self.at = end;
-            self.on_command()?;
+            let start = std::mem::replace(&mut self.at, end);
+            self.on_command(start)?;
             if !self.in_transaction {
                 let first = self.parsed.last().map_or(0, |parsed| parsed.commands.end);
                 self.offset += (self.at - self.start) as u64;
@@ -281,7 +291,6 @@ impl StreamParser {
 
     /// Decodes one command, appends its spans to `spans`, and returns its end index.
     fn next_command(&mut self) -> Result<Option<usize>, StreamError> {
-        let unit_bytes = self.buffer.len() - self.start;
         match self.buffer.get(self.at) {
             None => return Ok(None),
             Some(b'*') => {}
@@ -290,11 +299,14 @@ impl StreamParser {
             Some(b'#') if self.limits.annotated => return self.annotation(),
             Some(other) => return Err(StreamError::NoCommand(*other)),
         }
-        let max = self.limits.unit_bytes_max;
-        let limits = Limits { bulk_bytes_max: max, ..Limits::default() };
-        match self.decoder.decode(&mut self.buffer, self.at, &mut self.spans, &limits)? {
-            Decoded::Command { end } => Ok(Some(end)),
-            Decoded::Incomplete { .. } if unit_bytes > max => Err(StreamError::TooLong(max)),
+        let limits = Limits { bulk_bytes_max: COMMAND_BYTES_MAX, ..Limits::default() };
+        let end = self.buffer.len().min(self.at + COMMAND_BYTES_MAX);
+        let input = &mut self.buffer[self.at..end];
+        match self.decoder.decode(input, 0, &mut self.spans, &limits)? {
+            Decoded::Command { end } => Ok(Some(self.at + end)),
+            Decoded::Incomplete { .. } if input.len() == COMMAND_BYTES_MAX => {
+                Err(StreamError::TooLong(COMMAND_BYTES_MAX))
+            }
             Decoded::Incomplete { .. } => Ok(None),
         }
     }
@@ -310,10 +322,10 @@ impl StreamParser {
         }
     }
 
-    /// Handles the decoded command: control commands take effect here, others are queued.
-    fn on_command(&mut self) -> Result<(), StreamError> {
-        let begin = self.commands.last().map_or(0, |(_, end)| *end);
-        let args = Args::new(&self.buffer, &self.spans[begin..]);
+    /// Handles the command decoded at `start`: control commands take effect here, others are queued.
+    fn on_command(&mut self, start: usize) -> Result<(), StreamError> {
+        let begin = self.commands.last().map_or(0, |command| command.spans_end);
+        let args = Args::new(&self.buffer[start..], &self.spans[begin..]);
         let is_command =
             |name: &str| args.get(0).is_some_and(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
         if args.is_empty() || is_command("ping") {
@@ -336,7 +348,7 @@ impl StreamParser {
             self.ack_requested |=
                 args.get(1).is_some_and(|arg| arg.eq_ignore_ascii_case(b"getack"));
         } else {
-            self.commands.push((self.db, self.spans.len()));
+            self.commands.push(ParsedCommand { db: self.db, start, spans_end: self.spans.len() });
             return Ok(());
         }
         self.spans.truncate(begin);
@@ -356,7 +368,7 @@ impl StreamParser {
             bytes: &self.buffer[parsed.bytes.clone()],
             spans: &self.spans,
             commands: &self.commands[parsed.commands.clone()],
-            first_span: before.map_or(0, |(_, end)| *end),
+            first_span: before.map_or(0, |command| command.spans_end),
             end: parsed.end,
             db: parsed.db,
             ack_requested: parsed.ack_requested,
@@ -372,8 +384,7 @@ mod tests {
     use proptest::prelude::*;
     use slotward_resp::encode_command;
 
-    const LIMITS: StreamLimits =
-        StreamLimits { unit_bytes_max: 1 << 20, databases: 16, annotated: false };
+    const LIMITS: StreamLimits = StreamLimits { databases: 16, annotated: false };
 
     fn encode(commands: &[&str]) -> Vec<u8> {
         let mut bytes = Vec::new();
@@ -463,8 +474,21 @@ mod tests {
         ] {
             assert_eq!(units(&bytes, 64), Err(want));
         }
-        let endless = encode(&["MULTI"]).into_iter().chain(encode(&["SET a 1"]).repeat(50_000));
-        assert_eq!(units(&endless.collect::<Vec<_>>(), 4096), Err(StreamError::TooLong(1 << 20)));
+    }
+
+    #[test]
+    fn a_transaction_may_exceed_a_gibibyte() {
+        let mut command = Vec::new();
+        slotward_resp::encode_command(&mut command, [&b"SET"[..], b"k", &vec![7; 64 << 20]]);
+        let mut parser = StreamParser::new(ReplOffset(0), 0, LIMITS);
+        parser.feed(&encode(&["MULTI"]));
+        for _ in 0..17 {
+            parser.feed(&command);
+            assert!(parser.next_unit().unwrap().is_none());
+        }
+        parser.feed(&encode(&["DEL k", "EXEC"]));
+        let unit = parser.next_unit().unwrap().unwrap();
+        assert_eq!((unit.len(), &unit.commands().last().unwrap().1[0]), (18, &b"DEL"[..]));
     }
 
     #[test]

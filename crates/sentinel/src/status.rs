@@ -8,6 +8,7 @@
 //!   "epoch": 3,                 highest epoch in use
 //!   "slots_assigned": 16384,
 //!   "quorum": bool,             a leader and a majority of the voters are reachable
+//!   "disk_stalled": bool,       this sentinel waits for its disk, and may be out of date
 //!   "features": ["open-slots"], supported by all sentinels
 //!   "authentication": "enforced" | "pending" | "protected-mode" | "open",   of its gRPC port
 //!   "term": 5,                  Raft term
@@ -50,6 +51,7 @@
 //!   "features",                 supported by its version
 //!   "rollback_files"            number of retained files
 //!   "indexing"                  whether search indexes are being built
+//!   "disk": "ok" | "hung" | "failing" | "read-only" | "full" or null if never seen
 //! }
 //! ```
 
@@ -73,6 +75,7 @@ pub(crate) fn json(me: &Member, view: &SentinelView) -> String {
         "epoch": topology.current_epoch().0,
         "slots_assigned": topology.slots_assigned(),
         "quorum": view.has_quorum(),
+        "disk_stalled": view.group.is_disk_stalled,
         "features": view.features.names(),
         "authentication": view.authentication,
         "term": view.group.term,
@@ -234,5 +237,6 @@ fn node(view: &SentinelView, node: &Node, master: Option<NodeId>) -> Value {
         "features": beat.map(|beat| beat.features.names()),
         "rollback_files": beat.map_or(0, |beat| beat.rollback_files),
         "indexing": beat.is_some_and(|beat| beat.indexing),
+        "disk": beat.map(|beat| beat.disk.name()),
     })
 }

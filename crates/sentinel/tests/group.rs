@@ -383,6 +383,7 @@ impl Node {
             stale_failover: true,
             rollback_files: 2,
             indexing: false,
+            disk: slotward_failover::DiskStatus::Healthy,
             ahead: false,
         };
         (&FromNode::Protocol(ToSentinel::Heartbeat(heartbeat))).into()

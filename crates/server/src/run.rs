@@ -89,6 +89,7 @@ pub fn run(
     tracing::info!("Ready to accept connections tcp (port {port}, {workers} workers)");
     ready();
     runtime.block_on(wait_for_shutdown(&node, &mut signals))?;
+    crate::persistence::disk_monitor::guard_exit(&node);
     node.sentinel_host.stop();
     node.shutdown.begin();
     node.listen_sockets.close();

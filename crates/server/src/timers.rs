@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use slotward_types::Millis;
+
 use crate::connections::unauthenticated::Unauthenticated;
 use crate::execution::blocking;
 use crate::execution::eviction;
@@ -12,6 +14,7 @@ use crate::execution::replica_expiry;
 use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::persistence::aof;
+use crate::persistence::disk_monitor;
 use crate::persistence::saves;
 use crate::platform::clock;
 use crate::proxy;
@@ -59,6 +62,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         }
         check_clients(node, &mut client_cursor, &mut unauthenticated);
         maintain_security(node);
+        disk_monitor::tick(node, Millis(TICK_INTERVAL.as_millis() as u64));
         saves::tick(node);
         aof::tick(node);
         node.in_sync.tick();

@@ -1,6 +1,8 @@
 //! Tests of user-visible failover behaviour: that it happens, how fast, and without side effects.
 
-use slotward_failover::{FailoverMode, FailoverRequest, NodeEvent, PromotionBasis, SentinelEvent};
+use slotward_failover::{
+    DiskStatus, FailoverMode, FailoverRequest, NodeEvent, PromotionBasis, SentinelEvent,
+};
 use slotward_topology::Timing;
 
 use crate::world::{Plan, Proc, World};
@@ -272,4 +274,60 @@ fn a_clone_is_refused_only_while_the_original_runs() {
     world.power_off(master);
     world.run_for(500);
     assert!(!world.refuses_clone_of(master), "a restart after power loss must be accepted");
+}
+
+/// Longer than any test here.
+const LASTING_MS: u64 = 100_000;
+
+#[test]
+fn a_master_with_an_unhealthy_disk_hands_over_and_follows() {
+    for status in [DiskStatus::Hung, DiskStatus::Failing, DiskStatus::ReadOnly, DiskStatus::Full] {
+        let (mut world, master) = start_shard(1, 2);
+        world.break_disk(master, status, LASTING_MS);
+        let took = time_to_failover(&mut world, master);
+        assert!((2_000..4_500).contains(&took), "{status:?}: {took} ms");
+        assert!(promoted_by(&world, PromotionBasis::Consent), "{:?}", world.promotions());
+        let epoch = world.epoch(0);
+        world.run_for(20_000);
+        assert!(world.is_linked(master) && world.is_in_sync(master), "{}", world.dump_state());
+        assert_eq!((world.epoch(0), world.violation()), (epoch, None));
+    }
+}
+
+#[test]
+fn a_brief_or_shared_disk_fault_causes_no_failover() {
+    let (mut world, master) = start_shard(2, 3);
+    let epoch = world.epoch(0);
+    world.break_disk(master, DiskStatus::Failing, 1_500);
+    world.run_for(5_000);
+    world.nodes().for_each(|node| world.break_disk(node, DiskStatus::Hung, LASTING_MS));
+    world.run_for(30_000);
+    assert_eq!((world.master(0), world.epoch(0)), (Some(master), epoch));
+}
+
+#[test]
+fn a_master_is_confirmed_without_its_disk() {
+    let (mut world, master) = start_shard(3, 2);
+    world.nodes().for_each(|node| world.break_disk(node, DiskStatus::Failing, LASTING_MS));
+    let (epoch, sentinel) = (world.epoch(0), (world.leader() + 1) % 3);
+    world.cut_link(master, sentinel);
+    world.run_for(3_000);
+    world.restore_link(master, sentinel);
+    world.run_for(3_000);
+    assert!(world.epoch(0) > epoch, "the sentinel has revoked the epoch");
+    assert_eq!((world.master(0), world.violation()), (Some(master), None));
+}
+
+#[test]
+fn the_replica_with_the_healthy_disk_ends_up_as_master() {
+    for seed in 0..10 {
+        let (mut world, master) = start_shard(seed, 3);
+        let mut replicas = Vec::from_iter(world.nodes().filter(|&node| node != master));
+        replicas.rotate_left(seed as usize % 2);
+        world.break_disk(replicas[0], DiskStatus::Failing, LASTING_MS);
+        world.run_for(3_000);
+        world.kill(master);
+        world.run_for(2_000);
+        assert_eq!((world.master(0), world.violation()), (Some(replicas[1]), None), "seed {seed}");
+    }
 }

@@ -39,7 +39,7 @@ impl Faults {
             duplicate: random.one_of(&[0, 20]),
             delay_max_us: random.one_of(&[MS, 20 * MS, 120 * MS]),
             long_delay: random.one_of(&[0, 0, 3, 10]),
-            disk_max_us: random.one_of(&[2 * MS, 60 * MS]),
+            disk_max_us: random.one_of(&[2 * MS, 2 * MS, 60 * MS, 60 * MS, 1_000 * MS]),
             leader_change: random.one_of(&[0, 0, 3]),
             reset: random.one_of(&[0, 0, 1]),
             datagrams: random.chance(150),

@@ -1,7 +1,7 @@
 //! One randomized run: a period of faults, then a fault-free period in which the cluster must
 //! converge.
 
-use slotward_failover::{FailoverMode, NodeEvent, PromotionBasis};
+use slotward_failover::{DiskStatus, FailoverMode, NodeEvent, PromotionBasis};
 use slotward_topology::Timing;
 use slotward_types::Millis;
 
@@ -132,10 +132,14 @@ fn inject_fault(world: &mut World, random: &mut Random) {
     let proc = random.below(procs) as Proc;
     let other = random.below(procs) as Proc;
     let is_node = world.nodes().contains(&proc);
-    match random.below(25) {
+    match random.below(28) {
         22 if is_node => world.back_up_dir(proc),
         23 if is_node => world.restore_dir(proc, random.one_of(&[300, 900])),
-        24 => world.fill_disk(proc, 500 + random.below(5_000)),
+        24..=26 => {
+            let status = random.one_of(&[DiskStatus::Hung, DiskStatus::Failing, DiskStatus::Full]);
+            world.break_disk(proc, status, 500 + random.below(9_000));
+        }
+        27 => starve(world, proc, random),
         0 | 1 => world.kill(proc),
         2 => world.power_off(proc),
         3..=6 if !world.is_alive(proc) => {
@@ -174,6 +178,16 @@ fn inject_fault(world: &mut World, random: &mut Random) {
                 );
             }
         }
+    }
+}
+
+/// Lets a process run only in short bursts for a while, as on an overloaded machine.
+fn starve(world: &mut World, proc: Proc, random: &mut Random) {
+    for _ in 0..5 {
+        world.freeze(proc);
+        world.run_for(50 + random.below(400));
+        world.thaw(proc);
+        world.run_for(random.below(20));
     }
 }
 

@@ -20,6 +20,8 @@ pub enum EventKind {
     Silent,
     /// A node or sentinel is reachable again.
     Heard,
+    /// A node's disk became unhealthy, or works again.
+    Disk,
     /// A master is unreachable from a majority of sentinels.
     Down,
     /// Sentinels stopped renewing an epoch's lease.

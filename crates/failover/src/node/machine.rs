@@ -5,6 +5,7 @@
 
 mod heartbeat;
 mod link;
+mod persist;
 mod release;
 mod rules;
 mod stop;
@@ -18,9 +19,7 @@ use slotward_topology::{
 use slotward_types::{Epoch, Millis, NodeId, ReplOffset};
 
 use super::master::{FOREVER, Mastership};
-use super::{
-    DataPlane, HaltId, NodeConfig, NodeEffect, NodeEvent, NodeState, Outcome, PersistId, ProposalId,
-};
+use super::{DataPlane, HaltId, NodeConfig, NodeEffect, NodeEvent, NodeState, Outcome, ProposalId};
 use crate::entry::Entry;
 use crate::message::{
     Ack, FailoverMode, FailoverRequest, LeaseAck, LeasePing, LinkState, NodeRole, Prepare,
@@ -28,6 +27,7 @@ use crate::message::{
 };
 use crate::plant::enforced;
 use crate::promise_for;
+use persist::PendingPersist;
 use stop::GracefulStop;
 
 /// Grace period for receiving only stale topologies, as happens while a starting sentinel replays
@@ -94,7 +94,9 @@ pub struct NodeMachine {
     /// The state on disk. `desired` is the state to persist.
     durable: NodeState,
     desired: NodeState,
-    pending_persist: Option<(PersistId, NodeState)>,
+    pending_persist: Option<PendingPersist>,
+    /// A state that the node acts on although its disk has not stored it yet.
+    unsaved: Option<NodeState>,
     role_state: RoleState,
     /// The lease announced to the data plane; `None` while writes are refused.
     announced_lease: Option<(Epoch, Millis)>,
@@ -165,6 +167,7 @@ impl NodeMachine {
             durable: config.state,
             desired: config.state,
             pending_persist: None,
+            unsaved: None,
             role_state: RoleState::Halted { pending_halt: None },
             announced_lease: None,
             required_replicas: None,
@@ -205,7 +208,7 @@ impl NodeMachine {
         let before = self.desired;
         self.on_event(now, data, event, effects);
         self.on_caught_up(data, effects);
-        self.reconcile_role(now, effects);
+        self.reconcile_role(now, data, effects);
         self.reply_to_prepare(data, effects);
         self.probe_lost_link(now, effects);
         self.maintain_in_sync_set(now, data, effects);
@@ -234,7 +237,7 @@ impl NodeMachine {
             && !self.heartbeat_due
             && self.first_write.is_none()
             && !self.update_in_sync_now
-            && self.pending_persist.is_none()
+            && self.may_act()
             && self.lost_link.is_none()
             && self.pending_prepares.is_empty()
             && self.deferred_prepare.is_none()
@@ -323,7 +326,7 @@ impl NodeMachine {
             &self.role_state
         {
             assert!(
-                self.durable.epoch >= *epoch,
+                self.effective_state().epoch >= *epoch,
                 "rule 1: acting in epoch {epoch} with only {:?} on disk",
                 self.durable
             );
@@ -488,15 +491,6 @@ impl NodeMachine {
         effects.push(NodeEffect::Publish(topology));
     }
 
-    fn on_persisted(&mut self, id: PersistId) {
-        if let Some((pending, state)) = self.pending_persist
-            && pending == id
-        {
-            self.durable = state;
-            self.pending_persist = None;
-        }
-    }
-
     fn on_proposed(&mut self, id: ProposalId, outcome: &Outcome) {
         if self.register_proposal == Some(id) {
             self.register_proposal = None;
@@ -575,8 +569,7 @@ impl NodeMachine {
         prepare: Prepare,
         effects: &mut Vec<NodeEffect>,
     ) {
-        if matches!(self.role_state, RoleState::Halted { pending_halt: None }) && self.is_durable()
-        {
+        if matches!(self.role_state, RoleState::Halted { pending_halt: None }) && self.may_act() {
             let history = ReplPosition { epoch: self.history_epoch, offset: data.offset };
             let Prepare { shard, epoch, .. } = prepare;
             let prepared = Prepared {
@@ -681,7 +674,7 @@ impl NodeMachine {
     }
 
     /// Transitions to the desired role: persists the epoch first, then acts.
-    fn reconcile_role(&mut self, now: Millis, effects: &mut Vec<NodeEffect>) {
+    fn reconcile_role(&mut self, now: Millis, data: DataPlane, effects: &mut Vec<NodeEffect>) {
         let desired_role = self.desired_role();
         let still_master = matches!(
             (&self.role_state, &desired_role),
@@ -699,20 +692,12 @@ impl NodeMachine {
                 self.deferred_prepare = None;
             }
         }
-        self.persist(effects);
+        self.persist(now, effects);
+        self.stop_waiting_for_disk(now, data.disk);
         let has_epoch =
             matches!(desired_role, DesiredRole::Replica { .. } | DesiredRole::Master { .. });
-        if self.is_durable() || !has_epoch {
+        if self.may_act() || !has_epoch {
             self.enter_role(now, desired_role, effects);
-        }
-    }
-
-    fn persist(&mut self, effects: &mut Vec<NodeEffect>) {
-        let submitted = self.pending_persist.map_or(self.durable, |(_, state)| state);
-        if self.desired != submitted {
-            let id = PersistId(self.next_id());
-            self.pending_persist = Some((id, self.desired));
-            effects.push(NodeEffect::Persist(id, self.desired));
         }
     }
 
@@ -772,13 +757,14 @@ impl NodeMachine {
         effects.push(NodeEffect::BecomeMaster { epoch });
     }
 
-    /// Replies to pending prepares, once the promise is durable and the data plane has halted.
+    /// Replies to pending prepares, once the node may act on its promise and the data plane has
+    /// halted.
     fn reply_to_prepare(&mut self, data: DataPlane, effects: &mut Vec<NodeEffect>) {
         if self.pending_prepares.is_empty() && (self.reported_exit || self.lost_link.is_none()) {
             return;
         }
         let RoleState::Halted { pending_halt: None } = self.role_state else { return };
-        let (Some(shard), true) = (self.desired.shard, self.is_durable()) else { return };
+        let (Some(shard), true) = (self.desired.shard, self.may_act()) else { return };
         let epoch = self.desired.epoch;
         if self.shard().is_none_or(|known| known.id != shard || known.epoch >= epoch) {
             return;
@@ -912,6 +898,8 @@ impl NodeMachine {
         self.is_current(state)
             && shard.phase == Phase::Served
             && now >= master.serve_from
+            // The timing may have been raised since then.
+            && now >= self.promise_expiry(master.epoch)
             && !self.stopped
     }
 

@@ -288,7 +288,7 @@ impl Mastership {
             from.get_or_insert(data.offset);
         }
         self.choose_joining(now, topology, shard, data.in_sync, lag_bytes_max);
-        let desired = self.desired_in_sync(now, topology, shard, data.in_sync);
+        let desired = self.desired_in_sync(now, topology, shard, data);
         if desired == shard.in_sync.members {
             return None;
         }
@@ -351,12 +351,15 @@ impl Mastership {
     /// The desired in-sync set. Adds caught-up joiners, and removes old incarnations, departed
     /// members and those silent for `down_after`. In in-sync mode, also removes members that lag
     /// for that long, and a failed predecessor.
+    ///
+    /// A master that cannot persist keeps silent members. They miss no write, and their disks may
+    /// hold writes that its own lacks, so a restart of this node must wait for them (rule 4).
     fn desired_in_sync(
         &self,
         now: Millis,
         topology: &Topology,
         shard: &Shard,
-        in_sync: bool,
+        DataPlane { in_sync, cannot_persist, .. }: DataPlane,
     ) -> BTreeSet<Member> {
         // A predecessor whose final offset is exact handed over and will reconnect shortly.
         // Otherwise the predecessor has failed.
@@ -374,7 +377,7 @@ impl Mastership {
                     (self.started_at, deposed.map_or(topology.timing.down_after, grace))
                 }
             };
-            *member == self.me || (is_registered && now.since(last) < timeout)
+            *member == self.me || (is_registered && (cannot_persist || now.since(last) < timeout))
         };
         let mut set: BTreeSet<Member> =
             shard.in_sync.members.iter().filter(|member| should_keep(member)).copied().collect();

@@ -14,7 +14,9 @@ use slotward_topology::{Member, ReleasedGroup, ShardId, Topology};
 use slotward_types::{Epoch, Millis, ReplId, ReplOffset};
 
 use crate::entry::{Entry, Registration, Rejected};
-use crate::message::{FailoverMode, LeaseAck, LeasePing, SentinelId, ToNode, ToSentinel};
+use crate::message::{
+    DiskStatus, FailoverMode, LeaseAck, LeasePing, SentinelId, ToNode, ToSentinel,
+};
 
 /// Identifies a disk write, to match its completion event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -241,4 +243,8 @@ pub struct DataPlane {
     pub rollback_files: u32,
     /// Whether search indexes are being built.
     pub indexing: bool,
+    /// The status of the node's disk.
+    pub disk: DiskStatus,
+    /// Whether the node, as master, refuses writes because it cannot persist them.
+    pub cannot_persist: bool,
 }

@@ -9,6 +9,7 @@ use slotward_topology::{DivergencePoint, Features, Member, Phase, Shard, ShardId
 use slotward_types::{Epoch, Millis, NodeId, ReplOffset};
 
 use super::announce::{instance, publish, publish_master};
+use super::disks::DiskHandovers;
 use super::watch::WatchedNode;
 use super::{MasterOffsets, SentinelEffect};
 use crate::entry::{Entry, PromotionBasis};
@@ -66,11 +67,15 @@ impl LeaderView<'_> {
     }
 
     /// Whether this incarnation of the node is reachable from this sentinel.
-    fn is_reachable(&self, now: Millis, member: Member) -> bool {
+    pub(super) fn is_reachable(&self, now: Millis, member: Member) -> bool {
         let timing = &self.topology.timing;
         self.nodes
             .get(&member.node)
             .is_some_and(|node| node.is_member_reachable(now, member, timing))
+    }
+
+    pub(super) fn has_healthy_disk(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_none_or(|watched| watched.disk().is_healthy())
     }
 
     /// The node's registered incarnation.
@@ -103,7 +108,7 @@ impl LeaderView<'_> {
 enum Reason {
     /// The master is objectively down.
     Down,
-    /// A manual failover with the master's consent.
+    /// A failover with the master's consent: on request, or because its disk is unhealthy.
     HandOver { to: NodeId },
     /// A manual failover without the master's consent.
     Forced { to: Option<NodeId> },
@@ -162,6 +167,7 @@ pub(super) struct LeaderState {
     last_requests: BTreeMap<ShardId, FailoverRequest>,
     /// When slot moves of shards without a master were last cancelled.
     moves_cancelled_at: Millis,
+    disk_handovers: DiskHandovers,
 }
 
 /// A failover's next action.
@@ -178,6 +184,7 @@ impl LeaderState {
             requests: Vec::new(),
             last_requests: BTreeMap::new(),
             moves_cancelled_at: Millis(0),
+            disk_handovers: DiskHandovers::default(),
         }
     }
 
@@ -290,8 +297,9 @@ impl LeaderState {
         }
     }
 
-    /// Starts an automatic failover if the master is down. If it is alive but its epoch was revoked
-    /// or a newer one promised, starts confirming it in the next epoch (rule 7).
+    /// Starts an automatic failover if the master is down or its disk is unhealthy. If it is alive
+    /// but its epoch was revoked or a newer one promised, starts confirming it in the next epoch
+    /// (rule 7).
     fn begin_if_needed(
         &mut self,
         now: Millis,
@@ -307,6 +315,10 @@ impl LeaderState {
             self.failovers.insert(shard.id, Failover::new(now, shard.epoch, Reason::Down));
         } else if must_end_epoch(now, view, shard) && view.is_reachable(now, shard.master) {
             self.failovers.insert(shard.id, Failover::new(now, shard.epoch, Reason::Confirm));
+        } else if let Some(to) = self.disk_handovers.begin(now, view, shard) {
+            publish_master(effects, "+try-failover", view.topology, shard, "");
+            let reason = Reason::HandOver { to };
+            self.failovers.insert(shard.id, Failover::new(now, shard.epoch, reason));
         }
     }
 
@@ -387,8 +399,8 @@ fn must_end_epoch(now: Millis, view: &LeaderView<'_>, shard: &Shard) -> bool {
 }
 
 /// The best reachable in-sync replica, by its last heartbeat. While the master is alive, only
-/// replicas whose link is up qualify.
-fn best_replica(now: Millis, view: &LeaderView<'_>, shard: &Shard) -> Option<NodeId> {
+/// replicas whose link is up qualify. Those with a healthy disk come first.
+pub(super) fn best_replica(now: Millis, view: &LeaderView<'_>, shard: &Shard) -> Option<NodeId> {
     let master_reachable = view.is_reachable(now, shard.master);
     let position_of = |member: &&Member| {
         let beat = view.nodes.get(&member.node).and_then(|watched| watched.heartbeat.as_ref());
@@ -405,7 +417,10 @@ fn best_replica(now: Millis, view: &LeaderView<'_>, shard: &Shard) -> Option<Nod
         .members
         .iter()
         .filter(eligible)
-        .max_by_key(|member| (position_of(member), std::cmp::Reverse(view.priority(member.node))))
+        .max_by_key(|member| {
+            let priority = std::cmp::Reverse(view.priority(member.node));
+            (view.has_healthy_disk(member.node), position_of(member), priority)
+        })
         .map(|member| member.node)
 }
 
@@ -521,6 +536,11 @@ impl Failover {
         }
         if now.since(self.started_at) > HANDOVER_TIMEOUT {
             if !view.is_reachable(now, shard.master) {
+                return Decision::Wait;
+            }
+            if consent.is_none() && !view.has_healthy_disk(shard.master.node) {
+                // The master may be stuck on its disk, and would not serve in a new epoch either.
+                *self = Failover::new(now, self.epoch, Reason::Forced { to: Some(to) });
                 return Decision::Wait;
             }
             let channel = "-failover-abort-slave-timeout";
@@ -719,8 +739,9 @@ impl Failover {
         (replies.into_iter().filter(may_win).collect(), true)
     }
 
-    /// Ranks candidates by last epoch and offset (rule 5). Ties go to the old master, then by
-    /// priority, then to the old master's zone.
+    /// Ranks candidates by last epoch and offset (rule 5). Ties go to a healthy disk, then to the
+    /// old master, then by priority, then to the old master's zone. A node with more data and an
+    /// unhealthy disk wins, and then hands over without losing those writes.
     fn best_candidate(
         &self,
         view: &LeaderView<'_>,
@@ -740,6 +761,7 @@ impl Failover {
             let same_zone = zone(node) == zone(shard.master.node);
             (
                 comparison_key(reply.history),
+                view.has_healthy_disk(node),
                 old_master,
                 priority,
                 same_zone,

@@ -9,6 +9,7 @@ use slotward_topology::{
 use slotward_types::{Epoch, Millis, NodeId, ReplOffset};
 
 use super::announce::{instance, publish, publish_data_loss, publish_master, publish_new_epoch};
+use super::disks::disk_event;
 use super::leader::{LeaderState, LeaderView};
 use super::watch::WatchedNode;
 use super::{
@@ -379,6 +380,12 @@ impl SentinelMachine {
             let serving_epoch = |beat: &Heartbeat| beat.serving.then_some(beat.epoch);
             if watched.heartbeat.as_ref().and_then(serving_epoch) != serving_epoch(&beat) {
                 self.next_health_at = self.next_health_at.min(now + delay);
+            }
+            if let Some(node) = self.topology.nodes.get(&node)
+                && watched.disk() != beat.disk
+            {
+                let event = disk_event(node, self.topology.shard_of(node.id), beat.disk);
+                effects.push(SentinelEffect::RecordEvent(event));
             }
             watched.on_heartbeat(now, beat);
         }

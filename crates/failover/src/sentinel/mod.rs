@@ -1,6 +1,7 @@
 //! The sentinel's side: failure detection, revocations and, on the leader, failovers.
 
 mod announce;
+mod disks;
 mod leader;
 mod machine;
 #[cfg(test)]

@@ -4,7 +4,7 @@ use slotward_topology::{Member, Timing};
 use slotward_types::{Incarnation, Millis};
 
 use super::StreamId;
-use crate::message::Heartbeat;
+use crate::message::{DiskStatus, Heartbeat};
 
 /// One node, as this sentinel sees it.
 #[derive(Debug)]
@@ -20,6 +20,8 @@ pub(super) struct WatchedNode {
     pub(super) round_trip: Millis,
     /// Whether `+sdown` has been published.
     pub(super) sdown: bool,
+    /// The time since which every heartbeat has reported an unhealthy disk.
+    pub(super) disk_unhealthy_since: Option<Millis>,
 }
 
 /// A stream that ended and was not opened again.
@@ -41,6 +43,7 @@ impl WatchedNode {
             closed: None,
             round_trip: Millis(0),
             sdown: false,
+            disk_unhealthy_since: None,
         }
     }
 
@@ -76,7 +79,16 @@ impl WatchedNode {
 
     pub(super) fn on_heartbeat(&mut self, now: Millis, heartbeat: Heartbeat) {
         self.last_seen = now;
+        self.disk_unhealthy_since = match heartbeat.disk {
+            DiskStatus::Healthy => None,
+            _ => self.disk_unhealthy_since.or(Some(now)),
+        };
         self.heartbeat = Some(heartbeat);
+    }
+
+    /// The status of the node's disk, as last reported.
+    pub(super) fn disk(&self) -> DiskStatus {
+        self.heartbeat.as_ref().map(|beat| beat.disk).unwrap_or_default()
     }
 
     pub(super) fn on_probed(&mut self, reached: bool) {

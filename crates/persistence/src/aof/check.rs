@@ -5,11 +5,15 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use slotward_keyspace::EncodingLimits;
 use slotward_rdb::{Event, ReadLimits, Reader};
 
-use crate::aof::content::{CommandFile, has_rdb_magic};
+use crate::aof::checksum::Verifier;
+use crate::aof::content::{CommandFile, has_rdb_magic, is_emptied_base};
 use crate::disk::{Disk, FileSource};
 
 /// Accept any database index.
 const DATABASES: u16 = u16::MAX;
+
+/// The cause of the damage that [`CommandFile::has_overlong_command`] finds.
+pub const OVERLONG_COMMAND: &str = "a length there reaches beyond the end of the file";
 
 /// The result of checking one file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,6 +28,24 @@ pub struct AofCheckReport {
     pub databases: u64,
     /// Whether the file is valid.
     pub verdict: Verdict,
+    /// Whether checksums cover all commands of an intact file.
+    pub is_verified: bool,
+    /// The offset from which the checksums show an edit.
+    pub edited_at: Option<u64>,
+}
+
+impl AofCheckReport {
+    fn new(bytes: u64) -> AofCheckReport {
+        AofCheckReport {
+            bytes,
+            keys: 0,
+            commands: 0,
+            databases: 1,
+            verdict: Verdict::Intact,
+            is_verified: false,
+            edited_at: None,
+        }
+    }
 }
 
 /// The validity of an AOF file.
@@ -36,11 +58,11 @@ pub enum Verdict {
         /// Offset of the incomplete command.
         at: u64,
     },
-    /// The file contains data that is not a valid command.
+    /// The file contains data that is not a valid command, or does not match its checksum.
     Damaged {
         /// Offset of the corruption. Everything before it is valid.
         at: u64,
-        /// The parse error.
+        /// What is wrong there.
         why: String,
     },
     /// The rest of the file is newer than the requested timestamp.
@@ -74,8 +96,11 @@ impl Verdict {
 pub fn check(disk: &dyn Disk, name: &str, until: Option<i64>) -> io::Result<AofCheckReport> {
     let mut source = disk.open(name)?;
     let bytes = source.len()?;
-    let mut report =
-        AofCheckReport { bytes, keys: 0, commands: 0, databases: 1, verdict: Verdict::Intact };
+    let mut report = AofCheckReport::new(bytes);
+    if is_emptied_base(name, bytes) {
+        report.verdict = Verdict::BadPreamble { why: "the file is empty".to_owned() };
+        return Ok(report);
+    }
     let mut from = 0;
     if has_rdb_magic(&mut *source)? {
         match count_keys(source, &mut report) {
@@ -87,6 +112,7 @@ pub fn check(disk: &dyn Disk, name: &str, until: Option<i64>) -> io::Result<AofC
         }
     }
     let mut file = CommandFile::new(source, from, DATABASES)?;
+    let mut verifier = Verifier::default();
     while file.read_chunk()? {
         loop {
             let at = file.parser().offset().0;
@@ -97,6 +123,10 @@ pub fn check(disk: &dyn Disk, name: &str, until: Option<i64>) -> io::Result<AofC
                     return Ok(report);
                 }
                 Ok(Some(unit)) => {
+                    if let Err(error) = verifier.on_unit(&unit) {
+                        report.verdict = Verdict::Damaged { at: error.at, why: error.to_string() };
+                        return Ok(report);
+                    }
                     report.commands += unit.len() as u64;
                     let highest = unit.commands().map(|(db, _)| db).fold(unit.db, u16::max);
                     report.databases = report.databases.max(u64::from(highest) + 1);
@@ -108,8 +138,13 @@ pub fn check(disk: &dyn Disk, name: &str, until: Option<i64>) -> io::Result<AofC
             }
         }
     }
-    if let Some(at) = file.torn_at() {
-        report.verdict = Verdict::Torn { at };
+    report.edited_at = verifier.edited_at();
+    match file.torn_at() {
+        Some(at) if file.has_overlong_command()? => {
+            report.verdict = Verdict::Damaged { at, why: OVERLONG_COMMAND.to_owned() };
+        }
+        Some(at) => report.verdict = Verdict::Torn { at },
+        None => report.is_verified = verifier.is_verified(),
     }
     Ok(report)
 }

@@ -5,12 +5,11 @@ use std::io::{self, Read, Seek, SeekFrom};
 use slotward_replication::{StreamLimits, StreamParser};
 use slotward_types::ReplOffset;
 
+use crate::aof::checksum::{LINE_BYTES_MAX, contains_seal};
 use crate::disk::FileSource;
 
 /// Read buffer size.
 const CHUNK_BYTES: usize = 1 << 20;
-/// Maximum size of one command or transaction. Larger than a server accepts.
-const UNIT_BYTES_MAX: usize = 1 << 30;
 /// Magic prefixes of RDB files. The last marks whole-file compression, which the RDB reader
 /// reports.
 const RDB_MAGICS: [&[u8]; 3] = [b"REDIS", b"VALKE", b"VCS"];
@@ -38,6 +37,8 @@ pub struct CommandFile {
     source: Box<dyn FileSource>,
     parser: StreamParser,
     chunk: Vec<u8>,
+    /// The offset of the first command.
+    from: u64,
     /// The current read offset.
     offset: u64,
     /// Start of the trailing zeros that a crash may leave.
@@ -58,9 +59,10 @@ impl CommandFile {
         let len = source.len()?;
         let data_end = end_of_data(&mut *source, from, len)?;
         source.seek(SeekFrom::Start(from))?;
-        let limits = StreamLimits { unit_bytes_max: UNIT_BYTES_MAX, databases, annotated: true };
+        let limits = StreamLimits { databases, annotated: true };
         let parser = StreamParser::new(ReplOffset(from), 0, limits);
-        Ok(CommandFile { source, parser, chunk: vec![0; CHUNK_BYTES], offset: from, data_end, len })
+        let chunk = vec![0; CHUNK_BYTES];
+        Ok(CommandFile { source, parser, chunk, from, offset: from, data_end, len })
     }
 
     /// Feeds the next chunk to the parser. Returns `false` at EOF. Consume the parsed units before
@@ -86,6 +88,31 @@ impl CommandFile {
         let valid_len = self.parser.offset().0;
         (valid_len < self.len).then_some(valid_len)
     }
+
+    /// Whether the tail only looks torn: it contains a checksum line, so a damaged length has
+    /// made one command swallow the rest. Valid only after EOF.
+    ///
+    /// # Errors
+    /// When the file cannot be read.
+    pub fn has_overlong_command(&mut self) -> io::Result<bool> {
+        // The chunks overlap, so that each line is whole in one of them.
+        let step = CHUNK_BYTES - LINE_BYTES_MAX;
+        for start in (self.parser.offset().0..self.data_end).step_by(step) {
+            let chunk = &mut self.chunk[..(self.data_end - start).min(CHUNK_BYTES as u64) as usize];
+            self.source.seek(SeekFrom::Start(start))?;
+            self.source.read_exact(chunk)?;
+            if contains_seal(chunk, start - self.from) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+/// Whether this is a base that should hold an RDB, and has been cut to nothing. It would otherwise
+/// pass as an empty list of commands.
+pub fn is_emptied_base(name: &str, bytes: u64) -> bool {
+    bytes == 0 && name.ends_with(".base.rdb")
 }
 
 /// Returns the offset of the file's trailing zeros. Commands end with a line feed, so the zeros are

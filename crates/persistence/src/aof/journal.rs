@@ -8,9 +8,13 @@
 use std::io::{self, IoSlice, Write};
 use std::sync::Arc;
 
+use crate::aof::checksum::Segment;
 use crate::aof::manifest::{AofPart, BaseFormat, FileNames, Manifest, ManifestError};
 use crate::disk::{Disk, FileSink};
 use crate::replace::{Replacement, remove_leftover};
+
+/// A segment is sealed once it has this size, so that damage costs little of the file.
+const SEGMENT_BYTES: u64 = 1 << 20;
 
 /// The manifest could not be read.
 #[derive(Debug, thiserror::Error)]
@@ -41,6 +45,42 @@ struct Increment {
     bytes: u64,
     /// An fsync failed, or a partial write could not be rolled back. Later contents are unreliable.
     broken: bool,
+    /// The bytes that no checksum line covers yet.
+    unsealed: Segment,
+}
+
+impl Increment {
+    /// Writes the sealed `head` to a new file.
+    fn create(
+        sink: Box<dyn FileSink>,
+        sequence: Option<u64>,
+        head: &[u8],
+    ) -> io::Result<Increment> {
+        let mut increment =
+            Increment { sink, sequence, bytes: 0, broken: false, unsealed: Segment::default() };
+        increment.append(vec![IoSlice::new(head)], true)?;
+        Ok(increment)
+    }
+
+    fn append(&mut self, parts: Vec<IoSlice<'_>>, must_seal: bool) -> io::Result<()> {
+        if self.broken {
+            return Err(broken());
+        }
+        let mut unsealed = self.unsealed;
+        parts.iter().for_each(|part| unsealed.update(part));
+        let is_due = must_seal || unsealed.bytes() >= SEGMENT_BYTES;
+        let seal = if is_due { unsealed.seal() } else { String::new() };
+        let mut parts = parts;
+        parts.push(IoSlice::new(seal.as_bytes()));
+        let bytes: usize = parts.iter().map(|part| part.len()).sum();
+        if let Err(error) = write_all_vectored(&mut *self.sink, &mut parts) {
+            self.broken = self.sink.truncate(self.bytes).is_err();
+            return Err(error);
+        }
+        self.bytes += bytes as u64;
+        self.unsealed = unsealed;
+        Ok(())
+    }
 }
 
 fn write_all_vectored(sink: &mut dyn FileSink, mut parts: &mut [IoSlice<'_>]) -> io::Result<()> {
@@ -89,21 +129,23 @@ impl Journal {
         self.write_manifest(Manifest::for_legacy_file(&self.names))
     }
 
-    /// Reopens the last increment, or starts the first one after a base.
+    /// Reopens the last increment, or starts the first one after a base. `unsealed` is the end of
+    /// that increment, as it was loaded.
     ///
     /// # Errors
     /// When the disk fails.
     ///
     /// # Panics
     /// If the AOF has no files. An empty AOF needs a rewrite instead.
-    pub fn resume(&mut self) -> io::Result<()> {
+    pub fn resume(&mut self, unsealed: Segment) -> io::Result<()> {
         assert!(!self.manifest.is_empty(), "cannot resume an AOF without files");
         let Some(last) = self.manifest.increments.last().cloned() else {
             return self.begin_increment(&[]).map(|_first| ());
         };
         let bytes = self.disk.open(&last.name)?.len()?;
         let sink = self.disk.append(&last.name)?;
-        self.open = Some(Increment { sink, sequence: Some(last.sequence), bytes, broken: false });
+        let sequence = Some(last.sequence);
+        self.open = Some(Increment { sink, sequence, bytes, broken: false, unsealed });
         Ok(())
     }
 
@@ -133,26 +175,24 @@ impl Journal {
     /// If the write fails. A partial write is rolled back, and the same bytes can be retried unless
     /// the AOF [is broken](Journal::is_broken).
     pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.append_vectored(&mut [IoSlice::new(bytes)])
+        self.append_vectored(vec![IoSlice::new(bytes)], false)
     }
 
-    /// Like [`Journal::append`], for commands that are split into `parts`. Leaves `parts` in an
-    /// unspecified state.
+    /// Like [`Journal::append`], for commands that are split into `parts`. With `must_seal`, the
+    /// same write adds their checksum.
     ///
     /// # Errors
     /// As for [`Journal::append`]: all parts are rolled back.
-    pub fn append_vectored(&mut self, parts: &mut [IoSlice<'_>]) -> io::Result<()> {
-        let open = self.open.as_mut().expect("append requires an open increment");
-        if open.broken {
-            return Err(broken());
-        }
-        let bytes: usize = parts.iter().map(|part| part.len()).sum();
-        if let Err(error) = write_all_vectored(&mut *open.sink, parts) {
-            open.broken = open.sink.truncate(open.bytes).is_err();
-            return Err(error);
-        }
-        open.bytes += bytes as u64;
-        Ok(())
+    pub fn append_vectored(&mut self, parts: Vec<IoSlice<'_>>, must_seal: bool) -> io::Result<()> {
+        self.open.as_mut().expect("append requires an open increment").append(parts, must_seal)
+    }
+
+    /// Appends the checksum of the bytes that have none yet.
+    ///
+    /// # Errors
+    /// As for [`Journal::append`].
+    pub fn seal(&mut self) -> io::Result<()> {
+        self.open.as_mut().map_or(Ok(()), |open| open.append(Vec::new(), true))
     }
 
     /// Makes everything appended so far durable.
@@ -175,21 +215,20 @@ impl Journal {
     /// # Errors
     /// On an I/O error. The current increment stays in use unless it is broken.
     pub fn begin_increment(&mut self, head: &[u8]) -> io::Result<u64> {
+        self.seal()?;
         // Fsync first, so that a crash leaves no gap between increments.
         self.sync()?;
         let part = self.manifest.next_increment(&self.names);
         remove_leftover(&*self.disk, &part.name)?;
-        let mut sink = self.disk.create(&part.name)?;
-        sink.write_all(head)?;
-        sink.sync()?;
+        let mut next = Increment::create(self.disk.create(&part.name)?, Some(part.sequence), head)?;
+        next.sink.sync()?;
         self.disk.sync_dir()?;
         let mut manifest = self.manifest.clone();
         manifest.increments.push(part.clone());
         // If the last step fails, a crash may leave either manifest. The current increment stays in
         // use, and a trailing empty increment is harmless.
         self.write_manifest(manifest)?;
-        let sequence = Some(part.sequence);
-        self.open = Some(Increment { sink, sequence, bytes: head.len() as u64, broken: false });
+        self.open = Some(next);
         Ok(part.sequence)
     }
 
@@ -201,10 +240,7 @@ impl Journal {
         self.close();
         let name = self.names.increment_temporary();
         remove_leftover(&*self.disk, &name)?;
-        let mut sink = self.disk.create(&name)?;
-        sink.write_all(head)?;
-        self.open =
-            Some(Increment { sink, sequence: None, bytes: head.len() as u64, broken: false });
+        self.open = Some(Increment::create(self.disk.create(&name)?, None, head)?);
         Ok(())
     }
 

@@ -1,6 +1,7 @@
 //! The AOF: a base, the increments that follow it, and the manifest that lists them.
 
 mod check;
+mod checksum;
 mod content;
 mod entry;
 mod journal;
@@ -9,8 +10,9 @@ mod schedule;
 #[cfg(test)]
 mod tests;
 
-pub use check::{AofCheckReport, Verdict, check, truncate_with_backup};
-pub use content::{CommandFile, has_rdb_magic};
+pub use check::{AofCheckReport, OVERLONG_COMMAND, Verdict, check, truncate_with_backup};
+pub use checksum::{BadChecksum, Segment, Verifier, is_seal};
+pub use content::{CommandFile, has_rdb_magic, is_emptied_base};
 pub use entry::write_entry;
 pub use journal::{Journal, OpenError};
 pub use manifest::{AofPart, BaseFormat, FileNames, Manifest, ManifestError};

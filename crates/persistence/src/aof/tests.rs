@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 
-use crate::aof::{BaseFormat, FileNames, Journal};
+use crate::aof::{BaseFormat, FileNames, Journal, Segment};
 use crate::disk::{Disk, FileSource};
 use crate::memory::{Fault, MemoryDisk};
 use crate::replace::Replacement;
@@ -43,7 +43,7 @@ impl Server {
         let written = found.len() / WRITE_BYTES;
         assert_eq!(found, bytes(0..written), "writes are missing in the middle");
         if !journal.manifest().is_empty() {
-            journal.resume().expect("the disk works again");
+            journal.resume(Segment::default()).expect("the disk works again");
         }
         let disk = disk.clone();
         Server { disk, journal, written, appended: written, acknowledged: 0 }
@@ -58,8 +58,8 @@ impl Server {
         }
         // Parts may be empty, and may end within a write.
         let bytes = bytes(self.appended..self.written);
-        let mut parts = [&[], &bytes[..3], &[], &bytes[3..], &[]].map(IoSlice::new);
-        if self.journal.append_vectored(&mut parts).is_ok() {
+        let parts = [&[], &bytes[..3], &[], &bytes[3..], &[]].map(IoSlice::new);
+        if self.journal.append_vectored(parts.into(), count > 1).is_ok() {
             self.appended = self.written;
         }
         self.acknowledge();
@@ -124,13 +124,23 @@ fn load(disk: &MemoryDisk, journal: &Journal) -> Vec<u8> {
     for part in journal.manifest().parts() {
         let mut source: Box<dyn FileSource> =
             disk.open(&part.name).expect("what is named is there");
-        let before = all.len();
-        io::Read::read_to_end(&mut source, &mut all).expect("it can be read");
-        let text = all.len() - all.iter().rev().take_while(|byte| **byte == 0).count();
-        let whole = before + (text.max(before) - before) / WRITE_BYTES * WRITE_BYTES;
-        if whole < all.len() {
-            all.truncate(whole);
-            disk.append(&part.name).unwrap().truncate((whole - before) as u64).unwrap();
+        let mut file = Vec::new();
+        io::Read::read_to_end(&mut source, &mut file).expect("it can be read");
+        let mut whole = 0;
+        loop {
+            let rest = &file[whole..];
+            if rest.starts_with(b"#") {
+                let Some(end) = rest.iter().position(|byte| *byte == b'\n') else { break };
+                whole += end + 1;
+            } else {
+                let write = rest.get(..WRITE_BYTES).filter(|write| !write.contains(&0));
+                let Some(write) = write else { break };
+                all.extend_from_slice(write);
+                whole += WRITE_BYTES;
+            }
+        }
+        if whole < file.len() {
+            disk.append(&part.name).unwrap().truncate(whole as u64).unwrap();
         }
     }
     all

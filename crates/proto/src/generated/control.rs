@@ -118,6 +118,8 @@ pub struct Heartbeat {
     pub ahead: bool,
     #[prost(bool, tag = "18")]
     pub indexing: bool,
+    #[prost(enumeration = "DiskStatus", tag = "19")]
+    pub disk: i32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Prepared {
@@ -990,6 +992,42 @@ impl LinkState {
             "LINK_STATE_SYNCING" => Some(Self::Syncing),
             "LINK_STATE_UP" => Some(Self::Up),
             "LINK_STATE_GONE" => Some(Self::Gone),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum DiskStatus {
+    /// Also what older versions send.
+    Healthy = 0,
+    Hung = 1,
+    Failing = 2,
+    ReadOnly = 3,
+    Full = 4,
+}
+impl DiskStatus {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Healthy => "DISK_STATUS_HEALTHY",
+            Self::Hung => "DISK_STATUS_HUNG",
+            Self::Failing => "DISK_STATUS_FAILING",
+            Self::ReadOnly => "DISK_STATUS_READ_ONLY",
+            Self::Full => "DISK_STATUS_FULL",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "DISK_STATUS_HEALTHY" => Some(Self::Healthy),
+            "DISK_STATUS_HUNG" => Some(Self::Hung),
+            "DISK_STATUS_FAILING" => Some(Self::Failing),
+            "DISK_STATUS_READ_ONLY" => Some(Self::ReadOnly),
+            "DISK_STATUS_FULL" => Some(Self::Full),
             _ => None,
         }
     }

@@ -254,7 +254,7 @@ fn the_log_can_be_parsed_from_each_boundary() {
     let boundaries = log.boundaries(point.offset, usize::MAX);
     assert!(boundaries.len() > 5, "{boundaries:?}");
     assert_eq!(log.boundaries(boundaries[1].offset, 2), boundaries[2..4]);
-    let limits = crate::StreamLimits { unit_bytes_max: 1 << 20, databases: 16, annotated: false };
+    let limits = crate::StreamLimits { databases: 16, annotated: false };
     let (mut start, mut units) = (Boundary { offset: point.offset, db: 0 }, 0);
     for end in boundaries {
         let (mut parser, mut bytes) =
@@ -288,8 +288,7 @@ fn readers_copy_while_writers_append() {
                 }
             });
         }
-        let limits =
-            crate::StreamLimits { unit_bytes_max: 1 << 20, databases: 16, annotated: false };
+        let limits = crate::StreamLimits { databases: 16, annotated: false };
         let mut parser = crate::StreamParser::new(ReplOffset(0), 0, limits);
         let mut next = [0; WRITERS];
         while next.iter().sum::<usize>() < WRITERS * COMMANDS {

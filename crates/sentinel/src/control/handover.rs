@@ -81,11 +81,13 @@ fn awaits_indexes(view: &SentinelView, request: &FailoverRequest) -> bool {
 /// Names a usable successor, if the leader might otherwise select one that is not.
 pub(super) fn select_successor(view: &SentinelView, request: &mut FailoverRequest) {
     let Some(shard) = view.topology.shards.get(&request.shard) else { return };
-    let drawbacks =
-        |node: &Node| (view.stale_hosts.contains(&node.host), is_indexing(view, node.id));
+    let drawbacks = |node: &Node| {
+        let has_bad_disk = heartbeat(view, node.id).is_some_and(|beat| !beat.disk.is_healthy());
+        [has_bad_disk, view.stale_hosts.contains(&node.host), is_indexing(view, node.id)]
+    };
     if request.to.is_some()
         || request.mode != FailoverMode::HandOver
-        || successors(view, shard, request).all(|node| drawbacks(node) == (false, false))
+        || successors(view, shard, request).all(|node| !drawbacks(node).contains(&true))
     {
         return;
     }

@@ -70,6 +70,7 @@ fn status(byte: u8, role: NodeRole, offset: u64) -> NodeStatus {
             stale_failover: true,
             rollback_files: 2,
             indexing: false,
+            disk: slotward_failover::DiskStatus::Healthy,
             ahead: false,
         }),
         since_heartbeat: Millis(40),
@@ -124,6 +125,7 @@ fn view() -> SentinelView {
             term: 5,
             members: (1..=3).map(|n| (n.into(), member(n))).collect(),
             voters: BTreeSet::from([1, 2, 3]),
+            is_disk_stalled: false,
         },
         name: Some(crate::raft::GroupId(7)),
         liveness: BTreeMap::from([
@@ -444,6 +446,7 @@ fn status_json() {
           "me": "10.0.0.9:26371",
           "moves": [],
           "quorum": true,
+          "disk_stalled": false,
           "sentinels": [
             {
               "address": "10.0.0.9:26371",
@@ -500,6 +503,7 @@ fn status_json() {
                   "history_epoch": 3,
                   "id": "0101010101010101010101010101010101010101",
                   "incarnation": 1,
+                  "disk": "ok",
                   "indexing": false,
                   "lag": 0,
                   "lease_ms_left": 960,
@@ -534,6 +538,7 @@ fn status_json() {
                   "history_epoch": 3,
                   "id": "0202020202020202020202020202020202020202",
                   "incarnation": 1,
+                  "disk": "ok",
                   "indexing": false,
                   "lag": 20,
                   "lease_ms_left": 0,

@@ -70,6 +70,9 @@ pub(super) fn is_master_down(call: &mut Call<'_>) -> HandlerResult {
         .server
         .watched
         .with(|state| state.monitor.is_master_down_by_addr(now(), &master, epoch, candidate));
+    if call.server.watched.has_failed() {
+        return Err("ERR this sentinel cannot save its vote, and is stopping".into());
+    }
     call.reply.array(3);
     call.reply.integer(is_down.into());
     match vote {

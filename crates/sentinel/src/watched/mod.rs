@@ -132,11 +132,21 @@ impl MonitoredGroups {
         Ok(watched)
     }
 
-    /// Runs `call` under the lock, and executes the monitor's effects before returning.
+    /// Whether the state could not be saved. The sentinel is then stopping, and must not reveal a
+    /// vote or an epoch that it will have forgotten after a restart.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.0.failure.is_reported()
+    }
+
+    /// Runs `call` under the lock, and executes the monitor's effects before returning. Once the
+    /// sentinel [has failed](Self::has_failed), they are dropped.
     pub(crate) fn with<T>(&self, call: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.lock();
         let result = call(&mut state);
         for effect in state.monitor.take_effects() {
+            if self.has_failed() {
+                break;
+            }
             self.perform(&mut state, effect);
         }
         result

@@ -67,7 +67,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             )
             .with_tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
             .audited(),
-            Handler::Immediate(rewrite),
+            Handler::Async(|call| Box::pin(rewrite(call))),
         ),
         NodeCommand::new(
             row("help", 2, ANYTIME, Group::Server, "5.0.0", "Lists the subcommands."),
@@ -150,26 +150,40 @@ fn resetstat(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-fn rewrite(call: &mut NodeCall<'_>) -> CommandResult {
-    rewrite_with(call, slotward_config::rewrite)
+async fn rewrite(call: &mut NodeCall<'_>) -> CommandResult {
+    check_rewritable(call.node)?;
+    let result = call.write_file(|node| write_file(node, slotward_config::rewrite)).await;
+    finish_rewrite(call, result)
 }
 
 /// Regenerates the text of a configuration file.
 type Rewrite = fn(&str, &slotward_config::Config) -> String;
 
-/// Rewrites the configuration file. `DEBUG CONFIG-REWRITE-FORCE-ALL` also writes default values.
-pub(super) fn rewrite_with(call: &mut NodeCall<'_>, render: Rewrite) -> CommandResult {
-    let path = &call.node.config_file;
+/// `DEBUG CONFIG-REWRITE-FORCE-ALL`: also writes default values.
+pub(super) fn rewrite_all(call: &mut NodeCall<'_>) -> CommandResult {
+    check_rewritable(call.node)?;
+    let result = write_file(call.node, slotward_config::rewrite_all);
+    finish_rewrite(call, result)
+}
+
+fn check_rewritable(node: &Node) -> CommandResult {
+    let path = &node.config_file;
     if path.is_empty() {
         return Err(CmdError::text("ERR The server is running without a config file"));
     }
     if slotward_config::is_yaml(path) {
         return Err(CmdError::text("ERR Rewriting config file: YAML files are not rewritten"));
     }
+    Ok(())
+}
+
+/// Replies with the result of [`write_file`].
+fn finish_rewrite(call: &mut NodeCall<'_>, result: io::Result<Vec<String>>) -> CommandResult {
+    let path = &call.node.config_file;
     let rewrite_error = |error: &dyn std::fmt::Display| {
         CmdError::Other(format!("ERR Rewriting config file: {error}").into())
     };
-    let skipped_users = write_file(call.node, Path::new(path), render).map_err(|error| {
+    let skipped_users = result.map_err(|error| {
         tracing::warn!("the configuration file {path} cannot be rewritten: {error}");
         rewrite_error(&error)
     })?;
@@ -188,7 +202,8 @@ pub(super) fn rewrite_with(call: &mut NodeCall<'_>, render: Rewrite) -> CommandR
 }
 
 /// Writes the file. Returns the users that were skipped because included files define them.
-fn write_file(node: &Node, path: &Path, render: Rewrite) -> io::Result<Vec<String>> {
+fn write_file(node: &Node, render: Rewrite) -> io::Result<Vec<String>> {
+    let path = Path::new(&node.config_file);
     let text = match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
         read => text_of(&read?),

@@ -79,9 +79,7 @@ fn debug<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             }
             ("protocol", 3) => protocol(call),
             ("error", 3) => Err(CmdError::Other(call.text(2).into())),
-            ("config-rewrite-force-all", 2) => {
-                super::config::rewrite_with(call, slotward_config::rewrite_all)
-            }
+            ("config-rewrite-force-all", 2) => super::config::rewrite_all(call),
             ("segfault" | "panic" | "assert", 2) => {
                 tracing::error!("DEBUG {}: aborting to simulate a crash", call.text(1));
                 std::process::abort()

@@ -513,6 +513,9 @@ const PERSISTENCE: &[Field] = &[
     ("slotward_disk_free_bytes", |info| {
         info.node.saves.state().disk_free_bytes.map_or((-1).into(), Value::from)
     }),
+    ("slotward_disk_status", |info| info.node.disk.status().name().into()),
+    ("slotward_disk_healthy", |info| info.node.disk.status().is_healthy().into()),
+    ("slotward_disk_error", |info| info.node.disk.cause().into()),
     ("rdb_last_bgsave_status", |info| {
         if info.node.saves.has_failed() { "err" } else { "ok" }.into()
     }),

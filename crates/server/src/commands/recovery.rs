@@ -46,14 +46,14 @@ pub(super) fn takeover<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     })
 }
 
-/// `SLOTWARD ROLLBACK LIST | READ name offset | DELETE name`
+/// `SLOTWARD ROLLBACK LIST | READ name offset | MARK name | DELETE name`
 pub(super) fn rollback<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
         let (node, settings) = (call.node.clone(), call.live.settings.clone());
         match (call.text(2).to_ascii_uppercase().as_str(), call.argv.len()) {
             ("LIST", 3) => {
                 let files = run_blocking(move || rollback::list(&settings)).await?;
-                let shown = files.iter().map(|file| json!({"name": file.name, "bytes": file.bytes, "created_ms": file.created.0, "reason": file.reason}));
+                let shown = files.iter().map(|file| json!({"name": file.name, "bytes": file.bytes, "created_ms": file.created.0, "reason": file.reason, "replayed_ms": file.replayed.map(|at| at.0)}));
                 call.reply.bulk(serde_json::Value::from_iter(shown).to_string().as_bytes());
             }
             ("READ", 5) => {
@@ -61,6 +61,11 @@ pub(super) fn rollback<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
                 let name = call.text(3);
                 let bytes = run_blocking(move || rollback::read(&settings, &name, offset)).await?;
                 call.reply.bulk(&bytes);
+            }
+            ("MARK", 4) => {
+                let name = call.text(3);
+                run_blocking(move || rollback::mark_replayed(&settings, &name)).await?;
+                call.reply.ok();
             }
             ("DELETE", 4) => {
                 let name = call.text(3);

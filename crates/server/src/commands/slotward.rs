@@ -330,9 +330,9 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             subcommand(
                 "rollback",
                 -3,
-                "Lists, reads or deletes the node's rollback files.",
+                "Lists, reads or deletes the node's rollback files, or marks one as replayed.",
                 &[
-                    Arg::string("list|read|delete"),
+                    Arg::string("list|read|mark|delete"),
                     Arg::string("name").optional(),
                     Arg::integer("offset").optional(),
                 ],

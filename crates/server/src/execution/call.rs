@@ -47,6 +47,26 @@ pub(crate) enum Handler {
     Script(ScriptInvocation),
 }
 
+impl NodeCall<'_> {
+    /// Writes a file without blocking the worker's other clients, unless the call is part of a
+    /// transaction, which cannot wait. Such writes take turns, so that the newest contents win.
+    pub(crate) async fn write_file<T: Send + 'static>(
+        &self,
+        write: impl FnOnce(&Node) -> std::io::Result<T> + Send + 'static,
+    ) -> std::io::Result<T> {
+        static TURN: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+        let node = Arc::clone(self.node);
+        let write = move || {
+            let _turn = TURN.lock();
+            write(&node)
+        };
+        if self.locked.is_some() {
+            return write();
+        }
+        slotward_tasks::spawn_blocking(write).await.map_err(std::io::Error::other)?
+    }
+}
+
 /// A node command's table row and handler.
 pub(crate) struct NodeCommand {
     /// The command's metadata. The rows of `subcommands` are added to it.

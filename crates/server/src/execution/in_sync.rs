@@ -214,8 +214,15 @@ impl Conn {
     /// reply may outlast the role.
     pub(crate) fn depend_on_whole_log(&mut self, role: RoleWord) {
         if self.awaits_in_sync {
-            self.pin_role(role);
+            self.pin_role_in_slot(role);
         }
+        self.depend_on_log(None);
+    }
+
+    /// Whether the pending replies expose data, unlike those of `PING` or `INFO`.
+    #[inline]
+    pub(crate) fn exposes_data(&self) -> bool {
+        self.pending_replies.is_some() || self.reply_offset > ReplOffset(0)
     }
 
     /// The offset that the in-sync set must reach before pending replies are sent; `None` if there

@@ -56,6 +56,7 @@ use crate::services::cached_sockets::CachedSockets;
 use crate::services::client_eviction;
 use crate::services::clients::{Client, Clients};
 use crate::services::defrag::DefragState;
+use crate::services::disk_health::DiskHealth;
 use crate::services::eviction;
 use crate::services::held_replies::HeldReplies;
 use crate::services::http_port::HttpPort;
@@ -156,6 +157,8 @@ pub(crate) struct Node {
     pub(crate) timers_paused: AtomicBool,
     /// Whether the watchdog has found a worker blocked.
     pub(crate) stalls: Stalls,
+    /// The health of the disk.
+    pub(crate) disk: DiskHealth,
     /// The snapshot file.
     pub(crate) saves: Saves,
     /// Memory held by snapshots.
@@ -228,6 +231,11 @@ pub(crate) struct NodeParams {
     pub(crate) commands: CommandTable,
 }
 
+/// A node released from sentinel control keeps the ACL users that the sentinels distributed.
+fn new_acl(commands: &CommandTable, settings: &Settings, is_managed: bool) -> anyhow::Result<Acl> {
+    Acl::new(commands.registry(), settings, is_managed || control::has_release_marker(settings))
+}
+
 /// Leaks the keyspace: there is one node per process, and its data lives until exit.
 fn new_keyspace(settings: &Settings, seed: u64) -> anyhow::Result<&'static Keyspace> {
     let keyspace = Keyspace::new(u16::try_from(database_count(settings))?, seed);
@@ -240,8 +248,6 @@ impl Node {
     pub(crate) fn new(params: NodeParams) -> anyhow::Result<Arc<Node>> {
         let settings = params.config.settings().clone();
         let (managed, seed) = (params.sentinel_group.is_some(), params.seed);
-        // A node released from sentinel control keeps the ACL users that the sentinels distributed.
-        let is_released = control::has_release_marker(&settings);
         let (commands, keyspace) = (params.commands, new_keyspace(&settings, seed[3])?);
         let (clients, threads) = (Arc::<Clients>::default(), params.workers + 1);
         let lazy_free = LazyFree::start(settings.bio_cpulist.clone())?;
@@ -266,7 +272,7 @@ impl Node {
             stats: Stats::new(threads, commands.registry().len()),
             settings_version: AtomicU64::new(0),
             last_backup_s: AtomicU64::new(0),
-            acl: Acl::new(commands.registry(), &settings, managed || is_released)?,
+            acl: new_acl(&commands, &settings, managed)?,
             commands,
             cached_sockets: CachedSockets::default(),
             observe: Observe::default(),
@@ -286,6 +292,7 @@ impl Node {
             directory: Arc::default(),
             timers_paused: AtomicBool::new(false),
             stalls: Stalls::default(),
+            disk: DiskHealth::default(),
             saves: Saves::default(),
             pressure: Arc::default(),
             rollbacks: Rollbacks::default(),

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::future::Future;
-use std::io;
+use std::io::{self, Seek, SeekFrom};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -172,7 +172,9 @@ pub(crate) async fn load_persisted(node: &Arc<Node>) -> anyhow::Result<()> {
     if node.live.load().settings.appendonly {
         return aof::start(node).await;
     }
-    load_snapshot(node).await
+    load_snapshot(node).await?;
+    aof::note_unused(node);
+    Ok(())
 }
 
 /// Removes temporary files left by crashes. Each can be as large as the data set.
@@ -217,7 +219,7 @@ pub(crate) async fn load_snapshot(node: &Arc<Node>) -> anyhow::Result<()> {
     } else {
         ExpiredKeyPolicy::Drop
     };
-    let loaded = load_rdb(node, file, expired_policy, &current).await.map_err(|error| {
+    let mut loaded = load_rdb(node, file, expired_policy, &current).await.map_err(|error| {
         let advice = error.advice();
         anyhow::anyhow!("{}{advice}", fatal(&error))
     })?;
@@ -226,7 +228,9 @@ pub(crate) async fn load_snapshot(node: &Arc<Node>) -> anyhow::Result<()> {
     }
     if let Some(position) = loaded.metadata.repl_position {
         let is_master = expired_policy == ExpiredKeyPolicy::Drop;
-        node.replication.restore_position(position, is_master);
+        let end = loaded.file.stream_position()? - loaded.trailing_bytes.len() as u64;
+        let is_verified = has_checksum(&mut *loaded.file, end)?;
+        node.replication.restore_position(position, is_master, is_verified);
         node.replication.set_shard_epoch(snapshot::parse_epoch_aux(&loaded.metadata.aux));
         if is_master {
             // Replicas that partially resync still hold these keys, so propagate their expiry.
@@ -242,6 +246,14 @@ pub(crate) async fn load_snapshot(node: &Arc<Node>) -> anyhow::Result<()> {
     tracing::info!("DB loaded from disk: {seconds:.3} seconds");
     node.saves.mark_saved(node.stats.changes());
     Ok(())
+}
+
+/// Whether the RDB that ends at offset `end` has a checksum. `rdbchecksum no` leaves it zero.
+pub(crate) fn has_checksum(file: &mut dyn FileSource, end: u64) -> io::Result<bool> {
+    let mut checksum = [0; 8];
+    file.seek(SeekFrom::Start(end.saturating_sub(checksum.len() as u64)))?;
+    file.read_exact(&mut checksum)?;
+    Ok(checksum != [0; 8])
 }
 
 /// Keeps a backup of a file whose module data was skipped, since the next save would lose that

@@ -1,6 +1,7 @@
 //! Persistence: writing and loading snapshots and the AOF.
 
 pub(crate) mod aof;
+pub(crate) mod disk_monitor;
 pub(crate) mod load;
 pub(crate) mod loading;
 pub(crate) mod rollback;

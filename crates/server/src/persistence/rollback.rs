@@ -9,6 +9,7 @@ use std::sync::Arc;
 use anyhow::Context;
 use slotward_config::Settings;
 use slotward_keyspace::DbIndex;
+use slotward_persistence::aof::Segment;
 use slotward_persistence::{Disk, Replacement};
 use slotward_replication::{SLOT_MOVE_MARK, Unit};
 use slotward_resp::encode_command;
@@ -34,6 +35,7 @@ pub(crate) enum Cause {
 /// Writes commands to a rollback file.
 pub(crate) struct RollbackWriter {
     file: BufWriter<Replacement>,
+    checksum: Segment,
     db: Option<u16>,
     command_count: u64,
     move_filter: Option<MoveFilter>,
@@ -105,13 +107,24 @@ impl RollbackWriter {
         }
     }
 
+    fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.checksum.update(bytes);
+        self.file.write_all(bytes)
+    }
+
+    /// Adds the checksum, and makes the file durable under `name`.
+    fn commit(mut self, name: &str) -> io::Result<()> {
+        self.file.write_all(self.checksum.seal().as_bytes())?;
+        self.file.into_inner().map_err(io::IntoInnerError::into_error)?.commit(name)
+    }
+
     /// Adds a single command.
     pub(crate) fn add_command(&mut self, db: u16, argv: &[impl AsRef<[u8]>]) -> io::Result<()> {
         let mut bytes = Vec::new();
         self.select(db, &mut bytes);
         encode_command(&mut bytes, argv.iter().map(AsRef::as_ref));
         self.command_count += 1;
-        self.file.write_all(&bytes)
+        self.write(&bytes)
     }
 
     /// Adds a command or a transaction of a replication stream.
@@ -145,7 +158,7 @@ impl RollbackWriter {
         if is_transaction {
             encode_command(&mut bytes, [b"EXEC".as_slice()]);
         }
-        self.file.write_all(&bytes)
+        self.write(&bytes)
     }
 }
 
@@ -161,13 +174,16 @@ fn prepare(node: &Node, reason: &str, label: &str) -> io::Result<Option<(Arc<dyn
         return Ok(None);
     }
     let suffix = format!("-{reason}-{}-{label}", settings.own_port());
-    if rollback::list(&settings)?.iter().any(|file| file.name.ends_with(&suffix)) {
+    let files = rollback::list(&settings)?;
+    if files.iter().any(|file| file.name.ends_with(&suffix)) {
         return Ok(None);
     }
     let path = rollback::folder(&settings);
     std::fs::create_dir_all(&path)?;
     Folder::new(&settings.dir).sync_dir()?;
-    Ok(Some((Arc::new(Folder::new(path)), format!("{}{suffix}", clock::unix_now().0))))
+    // Retention relies on the order of the names, even if the clock was set back.
+    let created = clock::unix_now().0.max(files.last().map_or(0, |last| last.created.0 + 1));
+    Ok(Some((Arc::new(Folder::new(path)), format!("{created}{suffix}"))))
 }
 
 /// Removes temporary files left by a crash. Call this only at the start: saves run concurrently.
@@ -210,18 +226,16 @@ pub(crate) async fn save_commands(
         let file = BufWriter::new(Replacement::begin(disk, &temp_name)?);
         let mut commands = RollbackWriter {
             file,
+            checksum: Segment::default(),
             db: None,
             command_count: 0,
             move_filter: (cause == Cause::Failover).then(|| MoveFilter::new(Arc::clone(&node))),
         };
         let is_complete = source(&node, &mut commands)?;
-        if is_complete && commands.command_count > 0 {
-            commands.file.into_inner().map_err(io::IntoInnerError::into_error)?.commit(&name)?;
-            report(
-                &node,
-                &name,
-                &format!("{} writes that the {successor} lacks", commands.command_count),
-            );
+        let count = commands.command_count;
+        if is_complete && count > 0 {
+            commands.commit(&name)?;
+            report(&node, &name, &format!("{count} writes that the {successor} lacks"));
         }
         anyhow::Ok(is_complete)
     };

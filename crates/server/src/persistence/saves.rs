@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 
 use crate::node::Node;
 use crate::node::shutdown::ShutdownOptions;
+use crate::persistence::disk_monitor;
 use crate::persistence::snapshot::{self, Progress, SaveError, SaveTarget, StartedSave};
 use crate::platform::clock;
 use crate::services::pause::Paused;
@@ -209,7 +210,7 @@ pub(crate) async fn begin(
     let result = snapshot::begin_save(node, target, || node.stats.changes()).await;
     let saving = result.inspect_err(|error| {
         tracing::error!("cannot begin to save the data set: {error}");
-        node.saves.on_ended(Err(error));
+        on_failed(node, error);
     })?;
     let (result_tx, result_rx) = oneshot::channel();
     let task_node = node.clone();
@@ -230,6 +231,13 @@ pub(crate) async fn begin_for_client(
     begin(node).await
 }
 
+fn on_failed(node: &Node, error: &SaveError) {
+    if let SaveError::Io(error) = error {
+        node.disk.snapshots.set_error(Some(error));
+    }
+    node.saves.on_ended(Err(error));
+}
+
 async fn finish(node: &Node, saving: StartedSave<u64>) -> Result<(), String> {
     match saving.handle.finish().await {
         Ok(bytes) => {
@@ -243,7 +251,7 @@ async fn finish(node: &Node, saving: StartedSave<u64>) -> Result<(), String> {
             Err("ERR The snapshot was cancelled by another command".to_owned())
         }
         Err(error) => {
-            node.saves.on_ended(Err(&error));
+            on_failed(node, &error);
             tracing::error!(
                 event = "disk-failed",
                 advice = "free space in the data directory (setting dir), then send BGSAVE",
@@ -335,7 +343,12 @@ pub(crate) async fn save_on_shutdown(node: &Arc<Node>, request: ShutdownOptions)
     node.flush_replies().await;
     tracing::info!("Saving the final RDB snapshot before exiting.");
     let failures = node.saves.failures.load(Ordering::Relaxed);
-    match save_when_idle(node).await {
+    let result = tokio::select! {
+        biased;
+        () = disk_monitor::hang(node) => Err(node.disk.cause()),
+        result = save_when_idle(node) => result,
+    };
+    match result {
         Ok(()) => true,
         // The error has been logged.
         Err(_) if request.force => {

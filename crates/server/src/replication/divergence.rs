@@ -105,7 +105,7 @@ fn copy_backlog(node: &Node, from: ReplOffset, out: &mut RollbackWriter) -> anyh
         None => log.db(),
     };
     let Some(db) = db else { return Ok(false) };
-    let limits = StreamLimits { unit_bytes_max: usize::MAX, databases, annotated: false };
+    let limits = StreamLimits { databases, annotated: false };
     let mut parser = StreamParser::new(from, db, limits);
     parser.feed(&bytes);
     while let Ok(Some(unit)) = parser.next_unit() {

@@ -38,8 +38,6 @@ use crate::replication::wire::{Wire, repl_timeout};
 const LOAD_QUEUE_CAPACITY: usize = 16;
 /// An empty line, which masters ignore.
 const KEEPALIVE: &[u8] = b"\n";
-/// Maximum size of one transaction.
-const UNIT_BYTES_MAX: usize = 1 << 30;
 /// Interval for keepalives to the master and for timeout checks.
 pub(super) const TICK: Duration = Duration::from_secs(1);
 
@@ -262,8 +260,9 @@ impl Follower {
             identities: self.target.members,
             resume: {
                 let log = &self.node.replication.log;
-                let can_resume =
-                    log.is_active() && !self.link().needs_full_sync.load(Ordering::Relaxed);
+                let can_resume = log.is_active()
+                    && !self.link().needs_full_sync.load(Ordering::Relaxed)
+                    && !self.node.replication.is_unverified.load(Ordering::Relaxed);
                 can_resume.then(|| log.resume_position())
             },
             requests_failover: handover.is_promoting(),
@@ -298,13 +297,14 @@ impl Follower {
             // Sub-replicas must reconnect to learn the new ID before receiving data under it.
             replication.replicas.disconnect_all();
         }
+        self.node.aof.note_synced_with_master();
         tracing::info!(offset = before.next.0, "Successful partial resynchronization with master.");
         self.parser(before.next, replication.log.db().unwrap_or(0))
     }
 
     fn parser(&self, offset: ReplOffset, db: u16) -> StreamParser {
         let databases = self.node.keyspace.databases();
-        let limits = StreamLimits { unit_bytes_max: UNIT_BYTES_MAX, databases, annotated: false };
+        let limits = StreamLimits { databases, annotated: false };
         StreamParser::new(offset, db, limits)
     }
 
@@ -384,6 +384,8 @@ impl Follower {
         // indexes missing.
         self.link().needs_full_sync.store(old.is_err(), Ordering::Relaxed);
         let old = old.map_err(|error| LoadError::Search(error.to_string()))?;
+        replication.is_unverified.store(false, Ordering::Relaxed);
+        node.aof.note_synced_with_master();
         node.lazy_free.drop_later((old, loaded));
         replication.replicas.disconnect_all();
         tracing::info!(keys, "MASTER <-> REPLICA sync: Finished with success");

@@ -80,6 +80,8 @@ pub(crate) struct Replication {
     /// Whether local effects are appended: the log is active and the node is not a replica.
     is_propagating: AtomicBool,
     following: AtomicBool,
+    /// Whether this replica's data came from files without checksums, and needs a full sync.
+    is_unverified: AtomicBool,
     pub(crate) replicas: Replicas,
     full_syncs: FullSyncs,
     link: MasterLink,
@@ -143,6 +145,7 @@ impl Replication {
         Replication {
             is_propagating: AtomicBool::new(log.is_active()),
             following: AtomicBool::new(false),
+            is_unverified: AtomicBool::new(false),
             log,
             replicas: Replicas::default(),
             full_syncs: FullSyncs::default(),
@@ -257,8 +260,18 @@ impl Replication {
     /// A replica resumes from this position. A master accepts partial resyncs only up to this
     /// position, since replicas may hold later writes from the master's previous run under the old
     /// ID.
-    pub(crate) fn restore_position(&self, stream: ReplicationAux, is_master: bool) {
-        self.log.restart(stream.id, stream.offset, stream.db);
+    ///
+    /// Data that no checksum has verified is not trusted for a partial resync in either direction.
+    /// Its position still tells the sentinels how new it is.
+    pub(crate) fn restore_position(
+        &self,
+        stream: ReplicationAux,
+        is_master: bool,
+        is_verified: bool,
+    ) {
+        let id = if is_master && !is_verified { random_id() } else { stream.id };
+        self.log.restart(id, stream.offset, stream.db);
+        self.is_unverified.store(!is_master && !is_verified, Ordering::Relaxed);
         if is_master {
             self.log.promote(random_id());
         }
@@ -600,6 +613,8 @@ impl Replication {
                 let was_following = self.following.swap(false, Ordering::AcqRel);
                 if was_following {
                     self.log.promote(new_id);
+                    // There is no better copy now.
+                    self.is_unverified.store(false, Ordering::Relaxed);
                     // Replicas reconnect with the old ID and learn the new one before anything is
                     // written.
                     self.replicas.disconnect_all();

@@ -409,6 +409,11 @@ impl Client {
         self.flags.load(Ordering::Relaxed) & bits == bits
     }
 
+    /// Whether any of `bits` is set.
+    pub(crate) fn has_any_flag(&self, bits: u32) -> bool {
+        self.flags.load(Ordering::Relaxed) & bits != 0
+    }
+
     /// Sets or clears bits.
     pub(crate) fn set_flag(&self, bits: u32, on: bool) {
         if on {

@@ -14,7 +14,7 @@ use crate::services::clients::{Client, mark};
 use crate::services::pubsub::PubSub;
 
 /// The duration announced for a handover, and how long writers are redirected after it.
-const GRACE_SECONDS: i64 = 15;
+pub(crate) const GRACE_SECONDS: i64 = 15;
 /// Some clients expect a JSON list of shard IDs.
 const SHARD_IDS: &[u8] = b"[\"1\"]";
 

@@ -6,6 +6,7 @@ pub(crate) mod cached_sockets;
 pub(crate) mod client_eviction;
 pub(crate) mod clients;
 pub(crate) mod defrag;
+pub(crate) mod disk_health;
 pub(crate) mod eviction;
 pub(crate) mod fencing;
 pub(crate) mod held_replies;

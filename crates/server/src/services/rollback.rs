@@ -3,10 +3,12 @@
 //!
 //! ```text
 //! rollback/<created, ms since 1970>-<reason>-<port>-<contents>.<aof or rdb>
+//! rollback/<that name>.replayed     empty; exists once a replay of the file has begun
 //! ```
 //!
 //! `persistence/rollback.rs` writes them. **Invariant:** the size limit never removes the newest file.
 
+use std::collections::BTreeMap;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -15,12 +17,19 @@ use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
 use slotward_config::Settings;
 use slotward_topology::Topology;
-use slotward_types::UnixMillis;
+use slotward_types::{Millis, UnixMillis};
+
+use crate::platform::clock;
 
 /// Maximum size of a `SLOTWARD ROLLBACK READ` reply.
 const READ_BYTES_MAX: u64 = 1 << 20;
 /// Maximum number of reports queued for the sentinels.
 const PENDING_REPORTS_MAX: usize = 64;
+
+/// A file expires only after this process has known it for this long, or for the whole retention
+/// time if that is shorter. This leaves time to correct a clock that was wrong at startup.
+const KNOWN_SECONDS_MIN: u64 = 24 * 3600;
+const REPLAYED_SUFFIX: &str = ".replayed";
 
 /// One rollback file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,12 +39,16 @@ pub(crate) struct RollbackFile {
     pub(crate) created: UnixMillis,
     /// `tail`, `diverged`, `slots` or `region`.
     pub(crate) reason: String,
+    /// When the last replay began.
+    pub(crate) replayed: Option<UnixMillis>,
 }
 
 /// The node's rollback file state.
 #[derive(Debug, Default)]
 pub(crate) struct Rollbacks {
     count: AtomicU32,
+    /// When this process first saw each file: by the wall clock, and by the monotonic one.
+    first_seen: Mutex<BTreeMap<String, (UnixMillis, Millis)>>,
     /// Pending cluster history events: time and message.
     pending_reports: Mutex<Vec<(UnixMillis, String)>>,
     /// The last known topology of the epoch that the node's data belongs to. Used to identify
@@ -60,11 +73,36 @@ pub(crate) fn list(settings: &Settings) -> io::Result<Vec<RollbackFile>> {
             name.strip_suffix(".aof").or(name.strip_suffix(".rdb"))?.split_once('-')?;
         let (created, reason) =
             (UnixMillis(created.parse().ok()?), rest.split_once('-')?.0.to_owned());
-        Some(RollbackFile { bytes: entry.metadata().ok()?.len(), created, reason, name })
+        let replayed = replay_time(&marker_path(settings, &name));
+        Some(RollbackFile { bytes: entry.metadata().ok()?.len(), created, reason, name, replayed })
     };
     let mut files: Vec<RollbackFile> = entries.filter_map(|entry| file(entry.ok()?)).collect();
     files.sort_by(|a, b| (a.created, &a.name).cmp(&(b.created, &b.name)));
     Ok(files)
+}
+
+fn marker_path(settings: &Settings, name: &str) -> PathBuf {
+    folder(settings).join(format!("{name}{REPLAYED_SUFFIX}"))
+}
+
+fn replay_time(marker: &Path) -> Option<UnixMillis> {
+    let modified = std::fs::metadata(marker).ok()?.modified().ok()?;
+    let since_epoch = modified.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+    Some(UnixMillis(since_epoch.as_millis() as i64))
+}
+
+/// Records that a replay of the file begins.
+pub(crate) fn mark_replayed(settings: &Settings, name: &str) -> io::Result<()> {
+    path_of(settings, name)?;
+    slotward_system::replace(&marker_path(settings, name), b"")
+}
+
+/// Removes a listed file and its marker.
+fn remove(settings: &Settings, name: &str) -> io::Result<()> {
+    std::fs::remove_file(path_of(settings, name)?)?;
+    // Most files have none.
+    let _absent = std::fs::remove_file(marker_path(settings, name));
+    Ok(())
 }
 
 /// The path of a listed file. Client input is never used as a path.
@@ -82,17 +120,24 @@ pub(crate) fn read(settings: &Settings, name: &str, offset: u64) -> io::Result<V
     Ok(bytes)
 }
 
-/// The number of oldest files that exceed the retention limits.
-fn excess_count(
-    files: &[RollbackFile],
+/// Whether a file has exceeded `seconds_max`, by the wall clock and by the time that has passed
+/// since the process saw it at `seen_at`. A jump of the clock alone therefore removes nothing.
+fn is_expired(
+    file: &RollbackFile,
     now: UnixMillis,
+    (seen_at, known_for): (UnixMillis, Millis),
     seconds_max: u64,
-    bytes_max: u64,
-) -> usize {
-    let is_old = |file: &&RollbackFile| {
-        u64::try_from(now.0 - file.created.0).is_ok_and(|age| age / 1000 >= seconds_max)
-    };
-    let mut excess = files.iter().take_while(is_old).count();
+) -> bool {
+    let seconds_until = |time: UnixMillis| (time.0 - file.created.0).max(0).unsigned_abs() / 1000;
+    let known_seconds = known_for.0 / 1000;
+    seconds_until(now) >= seconds_max
+        && seconds_until(seen_at) + known_seconds >= seconds_max
+        && known_seconds >= seconds_max.min(KNOWN_SECONDS_MIN)
+}
+
+/// The number of oldest files to remove: the `expired` ones, and those beyond the size limit.
+fn excess_count(files: &[RollbackFile], expired: usize, bytes_max: u64) -> usize {
+    let mut excess = expired;
     while excess + 1 < files.len()
         && files[excess..].iter().map(|file| file.bytes).sum::<u64>() > bytes_max
     {
@@ -109,7 +154,7 @@ impl Rollbacks {
 
     /// Removes a file.
     pub(crate) fn delete(&self, settings: &Settings, name: &str) -> io::Result<()> {
-        std::fs::remove_file(path_of(settings, name)?)?;
+        remove(settings, name)?;
         self.count.store(list(settings)?.len() as u32, Ordering::Relaxed);
         Ok(())
     }
@@ -117,17 +162,29 @@ impl Rollbacks {
     /// Removes files beyond the retention limits and updates the file count.
     pub(crate) fn prune(&self, settings: &Settings, now: UnixMillis) -> io::Result<()> {
         let files = list(settings)?;
-        let excess =
-            excess_count(&files, now, settings.rollback_max_age, settings.rollback_max_size);
+        let expired = self.count_expired(&files, now, settings.rollback_max_age);
+        let excess = excess_count(&files, expired, settings.rollback_max_size);
         self.count.store((files.len() - excess) as u32, Ordering::Relaxed);
         for file in &files[..excess] {
             tracing::warn!(
                 "removing the rollback file {}: rollback-max-age or rollback-max-size is exceeded",
                 file.name
             );
-            std::fs::remove_file(folder(settings).join(&file.name))?;
+            remove(settings, &file.name)?;
         }
         Ok(())
+    }
+
+    fn count_expired(&self, files: &[RollbackFile], now: UnixMillis, seconds_max: u64) -> usize {
+        let (mut first_seen, uptime) = (self.first_seen.lock(), clock::boot_now());
+        let seen =
+            |file: &RollbackFile| first_seen.get(&file.name).copied().unwrap_or((now, uptime));
+        *first_seen = files.iter().map(|file| (file.name.clone(), seen(file))).collect();
+        let expired = files.iter().take_while(|file| {
+            let (seen_at, seen_uptime) = first_seen[&file.name];
+            is_expired(file, now, (seen_at, uptime.since(seen_uptime)), seconds_max)
+        });
+        expired.count()
     }
 
     /// Queues reports for the cluster's history.
@@ -147,27 +204,40 @@ impl Rollbacks {
 mod tests {
     use super::*;
 
+    const DAY_MS: u64 = 86_400_000;
+
+    fn file() -> RollbackFile {
+        let (name, reason) = Default::default();
+        RollbackFile { name, bytes: 100, created: UnixMillis(0), reason, replayed: None }
+    }
+
     #[test]
-    fn pruning_is_oldest_first_and_size_limit_keeps_the_newest() {
-        let file = |seconds: i64| RollbackFile {
-            name: String::new(),
-            bytes: 100,
-            created: UnixMillis(seconds * 1000),
-            reason: String::new(),
-        };
-        let files = [file(10), file(20), file(30)];
-        for (why, seconds_max, bytes_max, excess) in [
-            ("within both limits", 100, 300, 0),
-            ("one is too old", 25, 300, 1),
-            ("all are too old", 5, 300, 3),
-            ("two fit", 100, 250, 1),
-            ("not even one fits", 100, 1, 2),
+    fn size_limit_removes_the_oldest_and_keeps_the_newest() {
+        let files = [file(), file(), file()];
+        for (why, expired, bytes_max, excess) in [
+            ("within both limits", 0, 300, 0),
+            ("one is too old", 1, 300, 1),
+            ("all are too old", 3, 300, 3),
+            ("two fit", 0, 250, 1),
+            ("not even one fits", 0, 1, 2),
         ] {
-            assert_eq!(
-                excess_count(&files, UnixMillis(40_000), seconds_max, bytes_max),
-                excess,
-                "{why}"
-            );
+            assert_eq!(excess_count(&files, expired, bytes_max), excess, "{why}");
+        }
+    }
+
+    #[test]
+    fn a_clock_jump_expires_nothing() {
+        let day = |number: u64| UnixMillis((number * DAY_MS) as i64);
+        for (why, now, seen_at, known_days, want) in [
+            ("a week has passed", 7, 0, 7, true),
+            ("less has passed", 6, 0, 6, false),
+            ("the clock jumps", 400, 0, 2, false),
+            ("the clock is wrong at startup", 400, 400, 0, false),
+            ("and is then corrected", 2, 400, 1, false),
+            ("the node was down for long", 31, 30, 1, true),
+        ] {
+            let seen = (day(seen_at), Millis(known_days * DAY_MS));
+            assert_eq!(is_expired(&file(), day(now), seen, 7 * 86_400), want, "{why}");
         }
     }
 }

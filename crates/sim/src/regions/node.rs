@@ -40,11 +40,8 @@ pub(super) fn transaction(units: &[u8]) -> Vec<u8> {
 }
 
 fn parse(bytes: &[u8], visit: impl FnMut(Unit<'_>)) {
-    let mut parser = StreamParser::new(
-        ReplOffset(0),
-        0,
-        StreamLimits { unit_bytes_max: usize::MAX, databases: 1, annotated: false },
-    );
+    let mut parser =
+        StreamParser::new(ReplOffset(0), 0, StreamLimits { databases: 1, annotated: false });
     parser.feed(bytes);
     parser.next_units(usize::MAX).expect("the units are valid").iter().for_each(visit);
 }

@@ -1,6 +1,12 @@
-//! Data directory faults: backup, restore, cloning and a full disk.
+//! Data directory faults: backup, restore, cloning, and disks that hang, fail or fill up.
+
+use slotward_failover::DiskStatus;
 
 use super::{MS, Proc, World};
+
+/// The time after which a node reports a hung disk. Shorter than in production, so that more runs
+/// reach it.
+const DISK_TIMEOUT: u64 = 1_500 * MS;
 
 impl World {
     /// Backs up the node's persisted state.
@@ -18,11 +24,23 @@ impl World {
         self.start_with_data_permille(proc, kept_per_mille);
     }
 
-    /// Fills the disk for `ms` milliseconds. Writes are retried until they succeed.
-    pub(crate) fn fill_disk(&mut self, proc: Proc, ms: u64) {
-        self.trace_line(|world| format!("the disk of {} is full for {ms} ms", world.name(proc)));
+    /// Breaks the disk for `ms` milliseconds. Writes are retried until they succeed.
+    pub(crate) fn break_disk(&mut self, proc: Proc, status: DiskStatus, ms: u64) {
+        self.trace_line(|world| {
+            format!("the disk of {} is {} for {ms} ms", world.name(proc), status.name())
+        });
+        let noticed_at = self.now + if status == DiskStatus::Hung { DISK_TIMEOUT } else { 0 };
         let disk = &mut self.procs[proc].disk;
         disk.busy_until = disk.busy_until.max(self.now + ms * MS);
+        disk.fault = Some((status, noticed_at..disk.busy_until));
+    }
+
+    /// The status that a node reports.
+    pub(super) fn disk_status(&self, proc: Proc) -> DiskStatus {
+        match &self.procs[proc].disk.fault {
+            Some((status, period)) if period.contains(&self.now) => *status,
+            _ => DiskStatus::Healthy,
+        }
     }
 
     /// Whether every sentinel would reject a process started from a copy of this node's directory.

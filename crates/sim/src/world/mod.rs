@@ -18,8 +18,8 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use std::sync::Arc;
 
 use slotward_failover::{
-    NodeEvent, NodeMachine, NodeState, PersistId, PromotionBasis, Revocations, SentinelEvent,
-    SentinelId, SentinelMachine, ToNode, ToSentinel,
+    DiskStatus, NodeEvent, NodeMachine, NodeState, PersistId, PromotionBasis, Revocations,
+    SentinelEvent, SentinelId, SentinelMachine, ToNode, ToSentinel,
 };
 use slotward_topology::{ShardId, Timing, Topology};
 use slotward_types::{Epoch, Incarnation, Millis, NodeId};
@@ -95,6 +95,8 @@ struct Disk {
     /// In-flight writes, in order.
     pending_writes: VecDeque<DiskWrite>,
     busy_until: u64,
+    /// The status that a node reports in this period.
+    fault: Option<(DiskStatus, std::ops::Range<u64>)>,
 }
 
 #[derive(Debug, Clone)]

@@ -59,6 +59,8 @@ impl World {
             stale_failover: false,
             rollback_files: 0,
             indexing: false,
+            disk: self.disk_status(proc),
+            cannot_persist: false,
         };
         if let NodeEvent::LeaseAck(ack) = &event {
             self.procs[proc].plane.high_water.on_ack(ack.epoch, ack.from, ack.offset);

@@ -61,12 +61,13 @@ impl NodeMachine {
             _ => LinkState::None,
         };
         let shard = self.shard().map(|shard| shard.id);
+        let promise = self.effective_state();
         Heartbeat {
             from: self.member(),
             seq: self.seq,
             shard,
             epoch: self.epoch(),
-            promised: if self.durable.shard == shard { self.durable.epoch } else { Epoch(0) },
+            promised: if promise.shard == shard { promise.epoch } else { Epoch(0) },
             role: self.role(),
             repl_id: data.repl_id,
             history: ReplPosition { epoch: self.history_epoch, offset: data.offset },
@@ -78,6 +79,7 @@ impl NodeMachine {
             stale_failover: data.stale_failover,
             rollback_files: data.rollback_files,
             indexing: data.indexing,
+            disk: data.disk,
             ahead: self.is_ahead(now),
             topology: self.topology.as_ref().map_or(0, |topology| topology.version),
         }

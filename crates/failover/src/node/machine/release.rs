@@ -56,7 +56,7 @@ mod tests {
 
     use super::*;
     use crate::entry::{Entry, Registration};
-    use crate::message::{LeasePing, SentinelId, ToNode};
+    use crate::message::{DiskStatus, LeasePing, SentinelId, ToNode};
     use crate::node::{DataPlane, NodeConfig, NodeEvent, NodeState};
 
     const NAME: &str = "mymaster";
@@ -68,6 +68,8 @@ mod tests {
         stale_failover: false,
         rollback_files: 0,
         indexing: false,
+        disk: DiskStatus::Healthy,
+        cannot_persist: false,
     };
 
     fn test_member(number: u8) -> Member {

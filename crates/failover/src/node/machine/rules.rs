@@ -9,9 +9,9 @@ use crate::node::NodeEffect;
 use crate::plant::{Plant, planted};
 
 impl NodeMachine {
-    /// Rule 1: whether the current state is durable.
-    pub(super) fn is_durable(&self) -> bool {
-        self.durable == self.desired || planted(Plant::EpochNotDurable)
+    /// Rule 1: whether the node may act on its newest epoch.
+    pub(super) fn may_act(&self) -> bool {
+        self.effective_state() == self.desired || planted(Plant::EpochNotDurable)
     }
 
     /// Rule 4: a restarted master is not the master, even if the topology still names its node id.

@@ -17,7 +17,9 @@ use slotward_failover::{
 };
 use slotward_proto::control::NodeMessage;
 use slotward_system::LogContext;
-use slotward_topology::{Health, PromotionRecord, ReleasedGroup, SharedStateKind, Topology};
+use slotward_topology::{
+    Health, PromotionRecord, ReleasedGroup, ShardId, SharedStateKind, Topology,
+};
 use slotward_types::{Epoch, Incarnation, Millis, ReplOffset};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
@@ -32,7 +34,9 @@ use super::state_file::StateFile;
 use super::streams::{self, Sentinel, Stream};
 use super::{ClusterChange, ClusterChangeError, SentinelGroup, release, topology_file};
 use crate::node::Node;
+use crate::persistence::disk_monitor;
 use crate::platform::clock;
+use crate::services::disk_health::DiskUser;
 
 /// The tick interval while the state machine is not idle. Well below the heartbeat interval and the
 /// reconnect wait.
@@ -145,6 +149,8 @@ struct Agent {
     /// The last logged state, to avoid duplicate messages.
     was_ahead: bool,
     is_superseded: bool,
+    /// The removed shard whose keys have been handed to [`Order::SaveAbandonedKeys`].
+    saved_shard: Option<ShardId>,
     /// Whether [`Order::Release`], the last data plane operation, has been queued.
     is_released: bool,
 }
@@ -159,7 +165,7 @@ pub(super) async fn run(params: AgentParams) {
         myself,
         sentinels,
         health,
-        inbox: (inbox_tx, mut inbox),
+        inbox: (inbox_tx, inbox),
     } = params;
     let me = file.member();
     let data_plane = DataPlaneControl::new(Arc::clone(&node), me);
@@ -167,7 +173,9 @@ pub(super) async fn run(params: AgentParams) {
     let (persist_tx, state_rx) = mpsc::unbounded_channel();
     slotward_tasks::spawn_local(orders::run(Rc::clone(&data_plane), order_rx, inbox_tx.clone()));
     let file = Arc::new(file);
-    slotward_tasks::spawn_local(write_states(Arc::clone(&file), state_rx, inbox_tx.clone()));
+    let writer = (Arc::clone(&file), Arc::clone(&node.disk.state));
+    slotward_tasks::spawn_local(write_states(writer, state_rx, inbox_tx.clone()));
+    disk_monitor::start_probe(&node, file.lock_path());
     let (accepted_topology, topology_rx) =
         watch::channel(config.last_topology.clone().unwrap_or_default());
     slotward_tasks::spawn_local(topology_file::run_writer(topology_path.clone(), topology_rx));
@@ -178,6 +186,7 @@ pub(super) async fn run(params: AgentParams) {
         was_registered: false,
         was_ahead: false,
         is_superseded: false,
+        saved_shard: None,
         machine: NodeMachine::new(clock::boot_now(), config),
         node,
         myself,
@@ -198,6 +207,11 @@ pub(super) async fn run(params: AgentParams) {
         is_released: false,
     };
     agent.connect_to(sentinels);
+    handle_inputs(agent, inbox).await;
+}
+
+/// Drives the agent until the node stops or is released.
+async fn handle_inputs(mut agent: Agent, mut inbox: mpsc::UnboundedReceiver<Input>) {
     let mut last_tick = Instant::now();
     loop {
         // Pause while a worker is stuck, so that sentinels and replicas see the node as hung.
@@ -219,27 +233,22 @@ pub(super) async fn run(params: AgentParams) {
 }
 
 /// Persists promises in order, skipping superseded states. Each write replaces the whole file, so a
-/// failed write can be retried. Until the write succeeds, the node honours the promise but does not
-/// act in the new epoch.
+/// failed write can be retried.
 async fn write_states(
-    file: Arc<StateFile>,
+    (file, disk): (Arc<StateFile>, Arc<DiskUser>),
     mut states: mpsc::UnboundedReceiver<(PersistId, slotward_failover::NodeState)>,
     inbox: mpsc::UnboundedSender<Input>,
 ) {
     while let Some(mut newest) = states.recv().await {
-        for attempt in 0u64.. {
+        loop {
             while let Ok(newer) = states.try_recv() {
                 newest = newer;
             }
-            let (writer, state) = (Arc::clone(&file), newest.1);
-            let result = slotward_tasks::spawn_blocking(move || writer.write(state)).await;
-            let Err(error) = result.map_err(std::io::Error::other).flatten() else { break };
-            if attempt == 0 {
-                tracing::error!(
-                    event = "disk-failed",
-                    advice = "free disk space in the data directory (dir); the node then resumes automatically",
-                    "cannot write the node's state: {error}"
-                );
+            let (file, disk, state) = (Arc::clone(&file), Arc::clone(&disk), newest.1);
+            // The disk monitor reports an error.
+            let write = move || disk.write(|| file.write(state));
+            if let Ok(Ok(())) = slotward_tasks::spawn_blocking(write).await {
+                break;
             }
             tokio::time::sleep(STATE_RETRY_INTERVAL).await;
         }
@@ -267,6 +276,7 @@ impl Agent {
             self.orphans_checked_at = now;
             self.reassign_if_needed(now);
             self.log_stale_sentinels();
+            self.save_abandoned_keys();
             self.maintain_rollbacks();
             self.discover_sentinels();
         }
@@ -473,6 +483,9 @@ impl Agent {
             stale_failover,
             rollback_files,
             indexing: self.node.is_indexing(),
+            disk: self.node.disk.status(),
+            cannot_persist: self.node.aof.write_error().is_some()
+                || self.node.saves.refuses_writes(&self.node.live.load().settings),
         };
         let mut effects = std::mem::take(&mut self.effects);
         self.machine.step(clock::boot_now(), data, event, &mut effects);

@@ -239,6 +239,10 @@ fn failover(ctx: &ChangeContext<'_>, force: bool) -> Result<Plan, String> {
     if !force && !ctx.node.replication.is_link_up() {
         return Err("ERR Master is down or failed, please use CLUSTER FAILOVER FORCE".to_owned());
     }
+    let disk = ctx.node.disk.status();
+    if !force && !disk.is_healthy() {
+        return Err(format!("ERR this node's disk is {}: {}", disk.name(), ctx.node.disk.cause()));
+    }
     let myself = ctx.topology.and_then(|topology| topology.nodes.get(&ctx.me.node));
     if !force && myself.is_some_and(|myself| ctx.node.directory.is_dns_stale(&myself.host)) {
         return Err("TRYAGAIN DNS does not return this node's address yet".to_owned());

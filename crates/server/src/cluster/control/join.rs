@@ -153,13 +153,12 @@ pub(crate) async fn meet(
     cport: Option<u16>,
 ) -> Result<String, String> {
     let control = node.control.get().ok_or(NODE_STOPPING)?;
-    let is_known = {
-        let map = node.slot_map.load();
-        !control.is_local() && super::changes::known_host(map.topology(), &host, port).is_some()
-    };
     let change = ClusterChange::Meet { host: host.clone(), port, cport };
     // This fails if the sentinels cannot reach each other. Fall back to the full handshake.
-    if is_known && let Ok(reply) = control.change(change).await {
+    if !control.is_local()
+        && is_registered(node, &host, port).await
+        && let Ok(reply) = control.change(change).await
+    {
         return Ok(reply);
     }
     let deadline = Instant::now() + BUSY_TIMEOUT;
@@ -182,6 +181,27 @@ pub(crate) async fn meet(
     }
     let result = control.change(ClusterChange::Meet { host, port, cport }).await;
     result.map_err(|error| error.text)
+}
+
+/// Whether the topology has the node that runs at this address. A node that has left the cluster
+/// stays registered for a while, and another with an empty directory may have taken its address.
+async fn is_registered(node: &Node, host: &str, port: u16) -> bool {
+    let topology = Arc::clone(node.slot_map.load().topology());
+    let known_host = super::changes::known_host(&topology, host, port);
+    let Some(known) = known_host.and_then(|host| topology.node_at(&host, port)) else {
+        return false;
+    };
+    if known.met {
+        return true;
+    }
+    let query_id = async {
+        let stream = node.connect(node.live.load().settings.tls_cluster, host, port).await.ok()?;
+        let mut peer = node.log_in(stream).await.ok()?;
+        let reply = peer.request_text(&["SLOTWARD", "BUS"]).await.ok()?;
+        reply.split_once(' ')?.0.parse::<NodeId>().ok()
+    };
+    // A node that cannot be asked is presumed to be the registered one.
+    timeout(CONNECT_TIMEOUT, query_id).await.ok().flatten().is_none_or(|id| id == known.id)
 }
 
 /// The outcome of the handshake.

@@ -11,6 +11,7 @@ mod agent;
 mod changes;
 mod common;
 mod consent;
+mod demotion;
 mod emptied;
 mod folder;
 mod join;

@@ -12,7 +12,7 @@ use slotward_types::{Epoch, Millis};
 use tokio::sync::{mpsc, oneshot};
 
 use super::agent::Input;
-use super::{ClusterChangeError, changes, release};
+use super::{ClusterChangeError, changes, demotion, release};
 use crate::cluster::control;
 use crate::cluster::open_slots;
 use crate::execution::{self, blocking};
@@ -50,6 +50,8 @@ pub(super) enum Order {
     Stop(Vec<oneshot::Sender<()>>),
     /// Applies new cluster-wide state.
     ApplySharedState(SharedStateKind, SharedState),
+    /// Writes the keys of a shard that no longer exists to a rollback file.
+    SaveAbandonedKeys,
     /// Flushes the data after the node has left its shard, then replies to the client.
     FlushData {
         reply: Result<String, ClusterChangeError>,
@@ -151,17 +153,8 @@ impl DataPlaneControl {
         let (node, replication) = (&self.node, &self.node.replication);
         match order {
             Order::Follow { epoch, master, host, port } => {
-                let before = node.role.load();
-                node.maintenance.set_successor((host.clone(), port));
-                self.set_role(false, epoch);
-                node.moves.step_down().await;
-                let successor = (host.clone(), port);
                 let order = FollowOrder { epoch, master, identity: self.me, host, port };
-                let end = replication.follow(node, order).await;
-                node.end_handover(Some(successor));
-                if before.is_master() && before.epoch() > Epoch(0) {
-                    return Some(NodeEvent::HistoryEnded { epoch: before.epoch(), end });
-                }
+                return self.follow(order).await;
             }
             Order::BecomeMaster { epoch } => {
                 replication.become_master(node, self.me, epoch).await;
@@ -184,6 +177,13 @@ impl DataPlaneControl {
                 node.end_handover(None);
             }
             Order::ApplySharedState(kind, common) => self.apply_shared_state(kind, common).await,
+            Order::SaveAbandonedKeys => {
+                // The keys stay in memory either way.
+                let slots = slotward_types::Slot::all().collect();
+                if let Err(error) = rollback::save_slots(node, &slots).await {
+                    tracing::error!("this node has keys of a shard that was given up: {error:#}");
+                }
+            }
             Order::FlushData { reply, to } => {
                 let reply = self.flush_data().await.and(reply);
                 // The client may have disconnected.
@@ -210,6 +210,25 @@ impl DataPlaneControl {
             }
         }
         None
+    }
+
+    /// Makes this node a replica. If it was a master, returns where its history ended.
+    async fn follow(&self, order: FollowOrder) -> Option<NodeEvent> {
+        let node = &self.node;
+        let before = node.role.load();
+        let successor = (order.host.clone(), order.port);
+        node.maintenance.set_successor(successor.clone());
+        self.set_role(false, order.epoch);
+        node.moves.step_down().await;
+        let end = node.replication.follow(node, order).await;
+        node.end_handover(Some(successor));
+        if !before.is_master() || before.epoch() == Epoch(0) {
+            return None;
+        }
+        if !node.is_cluster() {
+            slotward_tasks::spawn_local(demotion::disconnect_clients(Arc::clone(node)));
+        }
+        Some(NodeEvent::HistoryEnded { epoch: before.epoch(), end })
     }
 
     /// Applies state that all nodes share.

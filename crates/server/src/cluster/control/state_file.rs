@@ -66,6 +66,11 @@ impl StateFile {
         self.member
     }
 
+    /// The lock file, whose contents mean nothing.
+    pub(super) fn lock_path(&self) -> PathBuf {
+        self.path.with_extension("lock")
+    }
+
     /// The promise loaded at startup.
     pub(super) fn state(&self) -> NodeState {
         self.state
@@ -86,10 +91,11 @@ impl StateFile {
         change(&mut contents);
         let (state, incarnation) = *contents;
         let shard = state.shard.map_or_else(|| "-".to_owned(), |shard| shard.to_string());
-        let text = format!(
+        let fields = format!(
             "id {}\nincarnation {}\nshard {shard}\nepoch {}\n",
             self.member.node, incarnation.0, state.epoch
         );
+        let text = format!("{fields}checksum {}\n", checksum(&fields));
         match slotward_system::replace(&self.path, text.as_bytes()) {
             Err(error) if is_disk_full(&error) && self.path.exists() => self.overwrite(text),
             result => result,
@@ -122,7 +128,17 @@ fn lock(path: &Path) -> anyhow::Result<File> {
     Ok(lock)
 }
 
+fn checksum(fields: &str) -> String {
+    format!("{:016x}", slotward_rdb::crc64(0, fields.as_bytes()))
+}
+
 fn parse(text: &str) -> anyhow::Result<(NodeId, Incarnation, NodeState)> {
+    let is_intact = match text.split_once("checksum ") {
+        Some((fields, stored)) => stored.trim_end() == checksum(fields),
+        // Files of version 0.3 and older have four fields, and no checksum.
+        None => text.trim_end().lines().count() <= 4,
+    };
+    anyhow::ensure!(is_intact, "the checksum does not match");
     let field = |name: &str| {
         text.lines()
             .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))
@@ -191,5 +207,15 @@ mod tests {
         fs::write(folder.0.join("slotward-node-7000.state"), "id 12\n").unwrap();
         let error = StateFile::open(&folder.0, 7000, id(1)).unwrap_err();
         assert!(error.to_string().contains("is damaged"), "{error}");
+    }
+
+    #[test]
+    fn changed_epoch_is_detected() {
+        let folder = Folder::new("flipped");
+        let path = StateFile::open(&folder.0, 7000, id(1)).unwrap().path;
+        let text = fs::read_to_string(&path).unwrap();
+        assert!(parse(&text).is_ok());
+        assert!(parse(&text.replace("epoch 0", "epoch 8")).is_err());
+        assert!(parse(&text.replace("checksum", "checksun")).is_err());
     }
 }

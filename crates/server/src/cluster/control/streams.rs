@@ -310,8 +310,8 @@ pub(super) struct Status {
     pub(super) has_quorum: bool,
 }
 
-/// Returns the status of the first sentinel with a quorum, or else the one with the newest
-/// topology.
+/// Returns the status of the first sentinel with a quorum and a working disk, or else the one with
+/// the newest topology.
 pub(super) async fn status(sentinels: &[Sentinel]) -> Option<Status> {
     let mut newest: Option<Status> = None;
     for sentinel in sentinels {
@@ -320,7 +320,7 @@ pub(super) async fn status(sentinels: &[Sentinel]) -> Option<Status> {
         let has_quorum = document["quorum"].as_bool().unwrap_or(!document["leader"].is_null());
         let status =
             Status { version: document["version"].as_u64().unwrap_or(0), document, has_quorum };
-        if has_quorum {
+        if has_quorum && status.document["disk_stalled"] != true {
             return Some(status);
         }
         newest = newest.filter(|newest| newest.version >= status.version).or(Some(status));

@@ -81,9 +81,7 @@ pub(crate) async fn apply_from_cluster(node: &Arc<Node>, shared_state: SharedSta
     let (sender, receiver) = oneshot::channel();
     node.spawn_on_applier(move |worker| async move {
         let path = path(&worker.node.live.load().settings);
-        if let Err(error) = slotward_system::replace_private(&path, &shared_state.payload) {
-            tracing::error!(%error, "the cluster's settings cannot be saved for the next start");
-        }
+        worker.node.disk.write_cache(path, shared_state.payload.clone()).await;
         apply_shared(
             &worker,
             &SharedSettings::parse(&String::from_utf8_lossy(&shared_state.payload)),

@@ -110,7 +110,7 @@ impl ExecutionContext<'_> {
             self.feed_script_to_monitors(id, argv);
         }
         let is_oom = match admitted {
-            Ok(admitted) => admitted,
+            Ok(is_oom) => is_oom,
             Err(flow) => {
                 worker.interpreters.release(self.node, interpreter);
                 return flow;
@@ -124,8 +124,7 @@ impl ExecutionContext<'_> {
         session.sandbox = sandbox;
         session.flags = callee.flags;
         session.is_out_of_memory = is_oom;
-        session.read_only = invocation.read_only
-            || callee.flags.is_some_and(|flags| flags.contains(ScriptFlags::NO_WRITES));
+        session.read_only = invocation.read_only || declares_no_writes(&callee);
         let (running, step) =
             self.start(id, interpreter, &callee.target, (key_args, args), session);
         self.after_first_step(running, step, argv, locks)
@@ -594,4 +593,8 @@ pub(crate) async fn run_parked(
         }
         return batch.refresh_admission().map(|()| false);
     }
+}
+
+fn declares_no_writes(callee: &Callee) -> bool {
+    callee.flags.is_some_and(|flags| flags.contains(ScriptFlags::NO_WRITES))
 }

@@ -3,7 +3,7 @@
 use std::io::{BufWriter, Write};
 use std::sync::Arc;
 
-use slotward_persistence::aof::write_entry;
+use slotward_persistence::aof::{Segment, write_entry};
 use slotward_persistence::{Disk, Replacement};
 use slotward_rdb::{Event, ReadLimits, Reader};
 use slotward_regions::Record;
@@ -38,7 +38,7 @@ fn rdb_to_commands(
         1 << 20,
         Replacement::begin(disk.clone(), &format!("temp-{base}"))?,
     );
-    let mut bytes = 0;
+    let mut segment = Segment::default();
     let (mut commands, mut positions) = (Vec::new(), None);
     if live.settings.aof_timestamp_enabled {
         commands.extend_from_slice(format!("#TS:{}\r\n", clock::unix_now().0 / 1000).as_bytes());
@@ -65,14 +65,16 @@ fn rdb_to_commands(
             Event::End => break,
             _ => {}
         }
-        bytes += commands.len() as u64;
+        segment.update(&commands);
         file.write_all(&commands)?;
         commands.clear();
     }
     // Last, so that the commands above are not counted.
     commands.extend(positions.iter().flat_map(Record::to_unit));
-    let tail_bytes = commands.len() as u64;
+    segment.update(&commands);
+    let (bytes, seal) = (segment.bytes(), segment.seal());
     file.write_all(&commands)?;
+    file.write_all(seal.as_bytes())?;
     file.into_inner().map_err(std::io::IntoInnerError::into_error)?.commit(base)?;
-    Ok(bytes + tail_bytes)
+    Ok(bytes + seal.len() as u64)
 }

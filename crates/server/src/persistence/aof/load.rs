@@ -1,5 +1,6 @@
 //! Loads the AOF, at startup and for `DEBUG LOADAOF`.
 
+use std::fmt::Display;
 use std::fs;
 use std::io::Seek;
 use std::path::Path;
@@ -12,7 +13,10 @@ use anyhow::{Context, anyhow, bail, ensure};
 use slotward_config::Settings;
 use slotward_keyspace::DbIndex;
 use slotward_persistence::Disk;
-use slotward_persistence::aof::{CommandFile, Journal, has_rdb_magic};
+use slotward_persistence::aof::{
+    CommandFile, Journal, OVERLONG_COMMAND, Segment, Verdict, Verifier, check, has_rdb_magic,
+    is_emptied_base,
+};
 use slotward_topology::ShardId;
 
 use slotward_replication::StreamError;
@@ -23,7 +27,7 @@ use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use super::position::{PositionTracker, parse_epoch};
-use super::{Phase, folder, names, open_journal, os_error_text, rewrite};
+use super::{Phase, folder, names, open_journal, os_error_text, outdated, rewrite};
 use crate::execution::apply::{Applier, ApplyError, BatchApplier, Failure, UnitBatch};
 use crate::execution::script::{self, Functions};
 use crate::execution::worker::Worker;
@@ -45,9 +49,9 @@ pub(crate) async fn start(node: &Arc<Node>) -> anyhow::Result<()> {
     let settings = node.live.load().settings.clone();
     // Reject writes until the AOF is open, even if there is nothing to load.
     node.loading.begin(0);
-    let mut journal = open_journal(&settings)?;
+    let mut journal = open_journal(node, &settings)?;
     migrate_legacy_file(&settings, &mut journal)?;
-    if journal.manifest().is_empty() {
+    if journal.manifest().is_empty() || outdated::is_superseded_by_snapshot(node, &settings)? {
         // The AOF was just enabled: load the existing snapshot so that its data is not lost.
         loading::load_snapshot(node).await?;
         tracing::info!("Creating AOF base file on server start");
@@ -57,17 +61,15 @@ pub(crate) async fn start(node: &Arc<Node>) -> anyhow::Result<()> {
         ensure!(succeeded, "Fatal error: cannot create the AOF, see above");
         return Ok(());
     }
-    let tracker = load(node, &journal, &settings).await?;
-    if let Some(stream) = tracker.position() {
+    let end = load(node, &journal, &settings).await?;
+    if let Some(stream) = end.position.position() {
         let is_replica = node.role.load().is_managed() || settings.replicaof.is_some();
-        node.replication.restore_position(stream, !is_replica);
+        node.replication.restore_position(stream, !is_replica, end.is_verified);
     }
     let new_id = random_id();
     let reader = node.barrier.run(|| node.replication.attach_reader(new_id).0).await;
-    let result = node
-        .aof
-        .call_writer(node, move |writer| writer.resume(journal, reader, tracker.is_tracking()))
-        .await?;
+    let result =
+        node.aof.call_writer(node, move |writer| writer.resume(journal, reader, end)).await?;
     result.map_err(|error| anyhow!("Can't open the append-only file: {}", os_error_text(&error)))
 }
 
@@ -138,7 +140,7 @@ pub(crate) async fn reload_aof(node: &Arc<Node>) -> anyhow::Result<()> {
             let is_flushed = node.aof.call_writer(node, move |writer| writer.flush(at)).await?;
             ensure!(is_flushed, "the AOF cannot be written");
         }
-        let journal = open_journal(&settings)?;
+        let journal = open_journal(node, &settings)?;
         let empty = node.keyspace.new_staging();
         let replace = || {
             let old = node.keyspace.replace(&empty);
@@ -156,13 +158,22 @@ pub(crate) async fn reload_aof(node: &Arc<Node>) -> anyhow::Result<()> {
     outcome
 }
 
-/// Loads the AOF's files in order. Returns their end position in the replication stream, if
-/// recorded.
+/// The state at the end of the files that were loaded.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct LoadedEnd {
+    pub(super) position: PositionTracker,
+    /// The bytes of the last file that no checksum covers.
+    pub(super) unsealed: Segment,
+    /// Whether checksums have confirmed all of the data.
+    is_verified: bool,
+}
+
+/// Loads the AOF's files in order.
 async fn load(
     node: &Arc<Node>,
     journal: &Journal,
     settings: &Settings,
-) -> anyhow::Result<PositionTracker> {
+) -> anyhow::Result<LoadedEnd> {
     let started = Instant::now();
     let disk = folder(settings);
     let mut files = Vec::new();
@@ -171,6 +182,7 @@ async fn load(
             let (name, text) = (&part.name, os_error_text(&error));
             anyhow!("Unable to obtain the AOF file {name} length. stat: {text}")
         })?;
+        ensure!(!is_emptied_base(&part.name, len), "The AOF base file {} is empty", part.name);
         files.push((part.clone(), len));
     }
     let total: u64 = files.iter().map(|(_, len)| len).sum();
@@ -182,14 +194,19 @@ async fn load(
         bytes_before: 0,
         has_base: journal.manifest().base.is_some(),
     };
-    let mut position = PositionTracker::default();
+    let (position, unsealed) = Default::default();
+    let base = files.first().filter(|_| loader.has_base).map_or(0, |(_, len)| *len);
+    // Without a base, nothing shows that the increments begin with the first write.
+    let mut end = LoadedEnd { position, unsealed, is_verified: base > 0 };
     for (index, (part, len)) in files.iter().enumerate() {
         // Trailing empty files do not count.
         let is_last = files[index + 1..].iter().all(|(_, len)| *len == 0);
-        position = position.followed_by(loader.load(&part.name, index == 0, is_last).await?);
+        let file = loader.load(&part.name, index == 0, is_last).await?;
+        end.position = end.position.followed_by(file.position);
+        end.unsealed = file.unsealed;
+        end.is_verified &= file.is_verified;
         loader.bytes_before += len;
     }
-    let base = files.first().filter(|_| loader.has_base).map_or(0, |(_, len)| *len);
     let last = if files.len() > usize::from(loader.has_base) { files.last() } else { None };
     let stats = &node.aof.stats;
     stats.base_bytes.store(base, Ordering::Relaxed);
@@ -199,7 +216,7 @@ async fn load(
         "DB loaded from append only file: {:.3} seconds",
         started.elapsed().as_secs_f64()
     );
-    Ok(position)
+    Ok(end)
 }
 
 /// Loads the named files without truncating corrupt or torn tails.
@@ -232,15 +249,13 @@ struct Loader<'n> {
 }
 
 impl Loader<'_> {
-    async fn load(
-        &self,
-        name: &str,
-        is_first: bool,
-        is_last: bool,
-    ) -> anyhow::Result<PositionTracker> {
+    async fn load(&self, name: &str, is_first: bool, is_last: bool) -> anyhow::Result<LoadedEnd> {
         let started = Instant::now();
+        if is_last {
+            self.discard_corrupt_tail(name)?;
+        }
         let mut source = self.disk.open(name)?;
-        let mut from = 0;
+        let (mut from, mut is_rdb_verified) = (0, true);
         if has_rdb_magic(&mut *source)? {
             tracing::info!("Reading RDB base file on AOF loading...");
             // Keep expired keys: later commands may refer to them.
@@ -260,11 +275,9 @@ impl Loader<'_> {
             self.node.replication.set_shard_epoch(snapshot::parse_epoch_aux(&loaded.metadata.aux));
             source = loaded.file;
             from = source.stream_position()? - loaded.trailing_bytes.len() as u64;
+            is_rdb_verified = loading::has_checksum(&mut *source, from)?;
         }
-        let tail_limit = CorruptTailLimit {
-            file_bytes: source.len()?,
-            tail_bytes_max: if is_last { self.settings.aof_load_corrupt_tail_max_size } else { 0 },
-        };
+        let file_bytes = source.len()?;
         let file = CommandFile::new(source, from, self.node.keyspace.databases())?;
         let (sender, receiver) = oneshot::channel();
         let (current_load, bytes_before, file_name) =
@@ -272,10 +285,10 @@ impl Loader<'_> {
         self.node.spawn_on_applier(move |worker| async move {
             // The receiver is gone if the process is shutting down.
             let _ignored = sender.send(
-                replay(worker, file, &file_name, tail_limit, &current_load, bytes_before).await,
+                replay(worker, file, (&file_name, file_bytes), &current_load, bytes_before).await,
             );
         });
-        let end = self
+        let mut end = self
             .current_load
             .with_progress_log(receiver)
             .await
@@ -283,17 +296,35 @@ impl Loader<'_> {
         if end.shard_epoch.is_some() {
             self.node.replication.set_shard_epoch(end.shard_epoch);
         }
-        if let Some(at) = end.corrupt_at {
-            tracing::warn!("!!! Warning: the end of the AOF file {name} is damaged!!!");
-            self.truncate(name, at)?;
-            tracing::warn!("AOF {name} loaded anyway because of aof-load-corrupt-tail-max-size");
-        } else if let Some(at) = end.torn_at {
+        if let Some(at) = end.verifier.edited_at() {
+            tracing::warn!("the AOF file {name} has been edited after offset {at}");
+        }
+        if let Some(at) = end.torn_at {
             self.truncate_torn(name, at, is_last)?;
         }
         let kind = if is_first && self.has_base { "base" } else { "incr" };
         let seconds = started.elapsed().as_secs_f64();
         tracing::info!("DB loaded from {kind} file {name}: {seconds:.3} seconds");
-        Ok(end.position)
+        let is_verified = is_rdb_verified && end.verifier.is_verified();
+        Ok(LoadedEnd { position: end.position, unsealed: end.verifier.unsealed(), is_verified })
+    }
+
+    /// Applies `aof-load-corrupt-tail-max-size`. This needs a pass of its own, because a checksum
+    /// follows the commands that it covers.
+    fn discard_corrupt_tail(&self, name: &str) -> anyhow::Result<()> {
+        let bytes_max = self.settings.aof_load_corrupt_tail_max_size;
+        if bytes_max == 0 {
+            return Ok(());
+        }
+        let report = check(&self.disk, name, None)?;
+        if let Verdict::Damaged { at, .. } = report.verdict
+            && report.bytes - at <= bytes_max
+        {
+            tracing::warn!("!!! Warning: the end of the AOF file {name} is damaged!!!");
+            self.truncate(name, at)?;
+            tracing::warn!("AOF {name} loaded anyway because of aof-load-corrupt-tail-max-size");
+        }
+        Ok(())
     }
 
     /// Handles a torn tail, caused by a crash or a full disk.
@@ -322,37 +353,19 @@ impl Loader<'_> {
     }
 }
 
-/// The limit on discarding a corrupt tail.
-#[derive(Debug, Clone, Copy)]
-struct CorruptTailLimit {
-    file_bytes: u64,
-    tail_bytes_max: u64,
-}
-
-impl CorruptTailLimit {
-    fn bytes_from(self, offset: u64) -> u64 {
-        self.file_bytes.saturating_sub(offset)
-    }
-
-    fn may_discard_from(self, offset: u64) -> bool {
-        self.bytes_from(offset) <= self.tail_bytes_max
-    }
-
-    /// The error message for a corrupt file, with recovery advice.
-    fn error_message(self, name: &str, error: &StreamError, at: u64) -> String {
-        format!(
-            "Bad file format reading the append only file {name}: {error}, at offset {at}: make a backup of \
-             your AOF file, then use slotward check aof --fix <folder>, or set aof-load-corrupt-tail-max-size \
-             to {} to discard the rest of the file",
-            self.bytes_from(at)
-        )
-    }
+/// The error for a file of `file_bytes` that is corrupt from offset `at`, with recovery advice.
+fn corruption((name, file_bytes): (&str, u64), at: u64, cause: &dyn Display) -> anyhow::Error {
+    anyhow!(
+        "Bad file format reading the append only file {name}: {cause}, at offset {at}: make a backup of \
+         your AOF file, then use slotward check aof --fix <folder>, or set aof-load-corrupt-tail-max-size \
+         to {} to discard the rest of the file",
+        file_bytes.saturating_sub(at)
+    )
 }
 
 /// The result of replaying a file.
 struct ReplayOutcome {
-    /// The offset of a corrupt tail that may be discarded.
-    corrupt_at: Option<u64>,
+    verifier: Verifier,
     /// The offset of a torn tail.
     torn_at: Option<u64>,
     /// The replication position after the last complete command.
@@ -399,12 +412,12 @@ async fn replay_alone(
 async fn replay(
     worker: Rc<Worker>,
     mut file: CommandFile,
-    name: &str,
-    tail_limit: CorruptTailLimit,
+    source @ (name, _): (&str, u64),
     current_load: &CurrentLoad,
     bytes_before: u64,
 ) -> anyhow::Result<ReplayOutcome> {
     let (mut position, mut shard_epoch) = (PositionTracker::default(), None);
+    let mut verifier = Verifier::default();
     let (mut batches, ignore) =
         (BatchApplier::new(&worker), &mut |_: &UnitBatch, _: &[Failure]| ());
     batches.is_behind = true;
@@ -426,12 +439,12 @@ async fn replay(
                 Err(StreamError::BadDatabase(db)) if db.parse::<u16>().is_ok() => {
                     bail!("The append only file {name} uses database {db}: raise `databases`")
                 }
-                Err(_) if tail_limit.may_discard_from(at.0) => {
-                    let corrupt_at = Some(at.0);
-                    return Ok(ReplayOutcome { corrupt_at, torn_at: None, position, shard_epoch });
-                }
-                Err(error) => bail!("{}", tail_limit.error_message(name, &error, at.0)),
+                Err(error) => return Err(corruption(source, at.0, &error)),
             };
+            if let Err(error) = verifier.on_unit(&unit) {
+                batches.finish(ignore).await.map_err(batch_error)?;
+                return Err(corruption(source, error.at, &error));
+            }
             position.on_unit(&unit);
             worker.node.count_loaded(&unit);
             shard_epoch = parse_epoch(unit.bytes()).or(shard_epoch);
@@ -452,5 +465,8 @@ async fn replay(
         current_load.progress.bytes.store(bytes_read, Ordering::Relaxed);
         tokio::task::yield_now().await;
     }
-    Ok(ReplayOutcome { corrupt_at: None, torn_at: file.torn_at(), position, shard_epoch })
+    match file.torn_at() {
+        Some(at) if file.has_overlong_command()? => Err(corruption(source, at, &OVERLONG_COMMAND)),
+        torn_at => Ok(ReplayOutcome { verifier, torn_at, position, shard_epoch }),
+    }
 }

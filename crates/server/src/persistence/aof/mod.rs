@@ -13,6 +13,7 @@ mod commands_base;
 mod group_commit;
 mod info;
 mod load;
+mod outdated;
 mod pending;
 mod position;
 mod release;
@@ -28,6 +29,7 @@ use parking_lot::Mutex;
 use slotward_config::Settings;
 use slotward_persistence::Disk;
 use slotward_persistence::aof::{FileNames, Journal, SyncPolicy};
+use slotward_replication::ReaderHandle;
 use slotward_system::Folder;
 use slotward_types::{Millis, ReplOffset};
 use tokio::sync::{Notify, oneshot};
@@ -36,12 +38,14 @@ use crate::node::Node;
 use crate::node::shutdown::ShutdownOptions;
 use crate::persistence::snapshot;
 use crate::platform::clock;
+use crate::services::disk_health::Watched;
 use crate::services::held_replies::HeldReplies;
 
 pub(crate) use commands::{bgrewriteaof, debug_flush_sleep, debug_load};
 pub(crate) use info::fields;
 pub(crate) use load::load_read_only;
 pub(crate) use load::start;
+pub(crate) use outdated::note_unused;
 pub(crate) use rewrite::tick;
 pub(crate) use tail::read_tail;
 use writer::Writer;
@@ -50,6 +54,11 @@ use writer::Writer;
 const LAG_BYTES_MAX: u64 = 64 << 20;
 /// Under `everysec`, replies are held once an fsync takes this long, which bounds data loss.
 const SYNC_MS_MAX: u64 = 2000;
+/// Where no reply waits for the AOF, it is given up once it has lagged by [`LAG_BYTES_MAX`] for this
+/// long, or with a write that has been pending for half of it.
+const LAG_TIME_MAX: Millis = Millis(2000);
+/// The error reply for writes while the disk hangs.
+const HUNG: &str = "MISCONF Errors writing to the AOF file: the disk does not respond";
 /// Release offset that holds no replies.
 const RELEASE_ALL: u64 = u64::MAX;
 
@@ -87,6 +96,11 @@ pub(crate) struct Aof {
     unsynced_since: AtomicU64,
     has_failed: AtomicBool,
     write_error: Mutex<&'static str>,
+    /// Whether the writer is blocked on a hung disk. Unlike `has_failed`, a timer sets and clears it.
+    is_hung: AtomicBool,
+    /// The writer's reader of the log, and the time since which it has lagged too far.
+    reader: Mutex<Option<(ReaderHandle, Option<Millis>)>>,
+    outdated: Mutex<Option<outdated::OutdatedAof>>,
     held_replies: Arc<HeldReplies>,
     /// The total number of fsync waiters so far, and the total at which to wake the writer.
     arrivals: AtomicU64,
@@ -111,6 +125,9 @@ impl Aof {
             unsynced_since: AtomicU64::new(0),
             has_failed: AtomicBool::new(false),
             write_error: Mutex::new(""),
+            is_hung: AtomicBool::new(false),
+            reader: Mutex::default(),
+            outdated: Mutex::default(),
             held_replies,
             arrivals: AtomicU64::new(0),
             wake_at_arrivals: AtomicU64::new(0),
@@ -157,21 +174,61 @@ impl Aof {
     /// The error reply for writes, if the disk has failed.
     #[inline]
     pub(crate) fn write_error(&self) -> Option<&'static str> {
+        if self.is_hung.load(Ordering::Relaxed) {
+            return Some(HUNG);
+        }
         self.has_failed.load(Ordering::Relaxed).then(|| *self.write_error.lock())
+    }
+
+    /// Treats a hung disk like a failed one for as long as it hangs.
+    pub(crate) fn set_hung(&self, is_hung: bool) {
+        // `appendonly no` is how an operator goes on without the disk.
+        let is_hung = is_hung && !self.is_off();
+        if self.is_hung.load(Ordering::Relaxed) != is_hung {
+            self.is_hung.store(is_hung, Ordering::SeqCst);
+            self.held_replies.wake_all();
+        }
     }
 
     /// Records a disk failure. Until [`Aof::recover`], writes are refused and no reply waits for
     /// the disk.
-    fn fail(&self, error: &std::io::Error) {
+    fn fail(&self, node: &Node, error: &std::io::Error) {
+        node.disk.aof.set_error(Some(error));
         *self.write_error.lock() = write_error_text(error);
         self.has_failed.store(true, Ordering::SeqCst);
         self.held_replies.wake_all();
     }
 
-    fn recover(&self) {
+    fn recover(&self, node: &Node) {
         if self.has_failed.swap(false, Ordering::SeqCst) {
+            node.disk.aof.set_error(None);
             tracing::warn!("AOF write error looks solved. The AOF is being written again.");
         }
+    }
+
+    /// Bounds the log that is retained for a writer that cannot keep up, where holding replies does
+    /// not: on a replica, and until the first base is complete. The AOF is rewritten later.
+    fn limit_lag(&self, node: &Node) {
+        let mut reader = self.reader.lock();
+        let Some((handle, lagging_since)) = &mut *reader else { return };
+        let written = self.written_offset.load(Ordering::Relaxed);
+        let lag_bytes = node.replication.offset().0.saturating_sub(written);
+        let has_backpressure = self.phase() == Phase::On && !node.replication.is_following();
+        if has_backpressure || lag_bytes <= LAG_BYTES_MAX {
+            *lagging_since = None;
+            return;
+        }
+        let now = clock::boot_now();
+        if now.since(*lagging_since.get_or_insert(now)) < LAG_TIME_MAX
+            && node.disk.aof.blocked_for().0 < LAG_TIME_MAX.0 / 2
+        {
+            return;
+        }
+        handle.abandon();
+        *reader = None;
+        drop(reader);
+        self.fail(node, &std::io::Error::other("the disk cannot keep up"));
+        tracing::error!("the AOF is {lag_bytes} bytes behind: it is given up, and rewritten later");
     }
 
     /// Queues a task for the writer thread, starting the thread if needed.
@@ -290,12 +347,13 @@ pub(crate) fn remove_temp_files(settings: &Settings) -> std::io::Result<()> {
 }
 
 /// Opens the AOF's manifest, creating the directory if needed.
-fn open_journal(settings: &Settings) -> anyhow::Result<Journal> {
+fn open_journal(node: &Node, settings: &Settings) -> anyhow::Result<Journal> {
     let path = Path::new(&settings.dir).join(&settings.appenddirname);
     std::fs::create_dir_all(&path).map_err(|error| {
         anyhow::anyhow!("Can't open or create append-only dir {}: {error}", settings.appenddirname)
     })?;
-    Ok(Journal::open(Arc::new(folder(settings)), names(settings))?)
+    let disk = Watched { inner: folder(settings), user: Arc::clone(&node.disk.aof) };
+    Ok(Journal::open(Arc::new(disk), names(settings))?)
 }
 
 /// Whether shutdown is allowed. It is refused while the data may exist only in memory.

@@ -50,12 +50,12 @@ impl PendingWrite {
 
     /// Appends everything to the file. After an error the call can be repeated, unless the journal
     /// is broken.
-    pub(super) fn write(&mut self, journal: &mut Journal) -> io::Result<()> {
+    pub(super) fn write(&mut self, journal: &mut Journal, must_seal: bool) -> io::Result<()> {
         let slices = self.parts.iter().map(|part| match part {
             Part::Commands(slice) => IoSlice::new(slice),
             Part::Annotation(line) => IoSlice::new(line.as_bytes()),
         });
-        journal.append_vectored(&mut slices.collect::<Vec<_>>())?;
+        journal.append_vectored(slices.collect(), must_seal)?;
         self.clear();
         Ok(())
     }

@@ -1,7 +1,8 @@
 //! AOF annotations that record the replication position. Redis ignores them.
 //!
 //! ```text
-//! #AT:<repl ID>:<offset>:<database, or nothing>     the file's final replication position; written last,
+//! #AT:<repl ID>:<offset>:<database, or nothing>:<CRC-64 of the line so far>
+//!                                                   the file's final replication position; written last,
 //!                                                   if the node shut down cleanly
 //! #EPOCH:<shard>:<epoch>                            in a managed shard: the epoch of the following commands
 //! #POS:<repl ID>:<offset>                           in a managed shard: the commands that follow are the stream's
@@ -12,10 +13,13 @@
 //! recover its position after a crash, wherever the file ends. Version 0.2 ignores these lines; it
 //! writes `#EPOCH` before its own first command.
 
-use slotward_rdb::ReplicationAux;
+use slotward_persistence::aof::is_seal;
+use slotward_rdb::{ReplicationAux, crc64};
 use slotward_replication::{StreamPoint, Unit};
 use slotward_topology::ShardId;
 use slotward_types::{Epoch, ReplId, ReplOffset};
+
+use super::outdated::SAVED_PREFIX;
 
 const AT_PREFIX: &str = "#AT:";
 const EPOCH_PREFIX: &str = "#EPOCH:";
@@ -50,6 +54,9 @@ impl PositionTracker {
     /// Processes the next unit of the file.
     pub(super) fn on_unit(&mut self, unit: &Unit<'_>) {
         let bytes = unit.bytes();
+        if is_seal(bytes) || bytes.starts_with(SAVED_PREFIX.as_bytes()) {
+            return;
+        }
         if let Some(annotation) = bytes.strip_prefix(POS_PREFIX.as_bytes()) {
             self.position = parse_pos(annotation, unit.db);
             self.is_tracking = self.position.is_some();
@@ -88,15 +95,26 @@ impl PositionTracker {
 /// Formats the `#AT` annotation for `point`.
 pub(super) fn at_line(point: &StreamPoint) -> String {
     let db = point.db.map(|db| db.to_string()).unwrap_or_default();
-    format!("{AT_PREFIX}{}:{}:{db}\r\n", point.id, point.offset)
+    let text = format!("{AT_PREFIX}{}:{}:{db}", point.id, point.offset);
+    format!("{text}:{:016x}\r\n", crc64(0, text.as_bytes()))
 }
 
 /// Parses an `#AT` annotation.
 fn parse_at(line: &[u8]) -> Option<ReplicationAux> {
-    let mut fields = std::str::from_utf8(line).ok()?.strip_prefix(AT_PREFIX)?.trim_end().split(':');
+    if !line.starts_with(AT_PREFIX.as_bytes()) {
+        return None;
+    }
+    let line = std::str::from_utf8(line).ok()?.trim_end();
+    let mut fields = line.split(':').skip(1);
     let id = fields.next()?.parse().ok()?;
     let offset = ReplOffset(fields.next()?.parse().ok()?);
-    Some(ReplicationAux { id, offset, db: fields.next()?.parse().ok() })
+    let db = fields.next()?.parse().ok();
+    // Version 0.3 and older write no checksum.
+    let is_intact = fields.next().is_none_or(|stored| {
+        let text = line.rsplit_once(':').map_or("", |(text, _)| text);
+        u64::from_str_radix(stored, 16) == Ok(crc64(0, text.as_bytes()))
+    });
+    is_intact.then_some(ReplicationAux { id, offset, db })
 }
 
 /// The `#EPOCH` annotation for the following data.
@@ -122,6 +140,7 @@ mod tests {
             let point = StreamPoint { id: ReplId::from_bytes([7; 20]), offset: ReplOffset(99), db };
             let read = parse_at(at_line(&point).as_bytes()).expect("a valid annotation");
             assert_eq!((read.id, read.offset, read.db), (point.id, point.offset, point.db));
+            assert!(parse_at(at_line(&point).replace(":99:", ":98:").as_bytes()).is_none());
         }
         assert!(parse_at(b"#TS:1\r\n").is_none() && parse_at(b"*1\r\n$4\r\nPING\r\n").is_none());
     }

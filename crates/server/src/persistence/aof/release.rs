@@ -79,7 +79,11 @@ impl Aof {
         if node.replication.is_following() {
             return Some(Ok(()));
         }
-        if !self.has_failed.load(Ordering::SeqCst) {
+        // The writer releases the replies when it closes the AOF, which a hung disk prevents.
+        if self.is_off() && !node.disk.status().is_healthy() {
+            return Some(Ok(()));
+        }
+        if !self.has_failed.load(Ordering::SeqCst) && !self.is_hung.load(Ordering::SeqCst) {
             return None;
         }
         // No reply is correct for a write of unknown durability.

@@ -144,6 +144,7 @@ pub(crate) fn tick(node: &Arc<Node>) {
         return;
     }
     aof.apply_backpressure(node);
+    aof.limit_lag(node);
     // The base would hold a partly loaded data set.
     if node.loading.is_active() {
         return;

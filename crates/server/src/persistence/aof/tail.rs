@@ -21,7 +21,7 @@ pub(crate) fn read_tail(
 ) -> anyhow::Result<bool> {
     let settings = node.live.load().settings.clone();
     let (disk, mut found_start) = (folder(&settings), false);
-    for part in &open_journal(&settings)?.manifest().increments {
+    for part in &open_journal(node, &settings)?.manifest().increments {
         // A rewrite may have removed the file.
         let Ok(source) = disk.open(&part.name) else { return Ok(false) };
         let mut file = CommandFile::new(source, 0, node.keyspace.databases())?;

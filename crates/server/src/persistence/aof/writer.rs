@@ -15,9 +15,12 @@ use slotward_topology::ShardId;
 use slotward_types::{Epoch, Millis, ReplId, ReplOffset, UnixMillis};
 
 use super::group_commit::GroupCommit;
+use super::load::LoadedEnd;
 use super::pending::{PendingWrite, skip};
 use super::position::{UNKNOWN_POS_LINE, at_line, epoch_line, pos_line};
-use super::{LAG_BYTES_MAX, Phase, RELEASE_ALL, managed_epoch, open_journal, os_error_text};
+use super::{
+    LAG_BYTES_MAX, Phase, RELEASE_ALL, managed_epoch, open_journal, os_error_text, outdated,
+};
 use crate::node::Node;
 use crate::platform::clock;
 use crate::platform::threads::pin_to_cpus;
@@ -180,7 +183,8 @@ impl Writer {
         let journal =
             self.journal.as_mut().expect("the journal is open while a reader is attached");
         let started = clock::boot_now();
-        if let Err(error) = self.pending.write(journal) {
+        // A position is trusted after a crash only if a checksum covers it.
+        if let Err(error) = self.pending.write(journal, self.tracks_position) {
             self.on_error(&error);
             return false;
         }
@@ -193,8 +197,11 @@ impl Writer {
         if !std::mem::replace(&mut self.has_unsynced, true) {
             aof.unsynced_since.store(clock::boot_now().0.max(1), Ordering::Relaxed);
         }
-        if Self::policy(settings) != SyncPolicy::Always && !self.is_provisional() {
-            aof.recover();
+        if Self::policy(settings) != SyncPolicy::Always
+            && !self.is_provisional()
+            && self.is_attached()
+        {
+            aof.recover(&self.node);
         }
         self.update_size_stats();
         true
@@ -219,7 +226,7 @@ impl Writer {
             self.annotate_position(epoch, id, from, to);
         }
         if self.read_commands(to, id).is_err() {
-            tracing::info!("the data set was replaced: restarting the AOF");
+            tracing::info!("the data set was replaced, or the AOF fell behind: restarting it");
             self.detach();
             self.node.aof.set_phase(Phase::Starting);
             return false;
@@ -276,6 +283,11 @@ impl Writer {
     fn on_header(&mut self, point: &StreamPoint, epoch: Option<(ShardId, Epoch)>) {
         (self.epoch, self.tracks_position) = (epoch, epoch.is_some());
         self.file_position = epoch.map(|_| (point.id, point.offset));
+    }
+
+    /// Whether the file can still get all later writes.
+    fn is_attached(&self) -> bool {
+        self.reader.as_ref().is_some_and(|reader| !reader.is_lost())
     }
 
     fn is_provisional(&self) -> bool {
@@ -340,8 +352,8 @@ impl Writer {
         }
         let written = aof.written_offset.load(Ordering::Relaxed);
         aof.durable_offset.store(written, Ordering::SeqCst);
-        if self.pending.is_empty() && self.reader.is_some() {
-            aof.recover();
+        if self.pending.is_empty() && self.is_attached() {
+            aof.recover(&self.node);
         }
         aof.synced.notify_waiters();
     }
@@ -376,7 +388,7 @@ impl Writer {
                 os_error_text(error)
             );
         }
-        self.node.aof.fail(error);
+        self.node.aof.fail(&self.node, error);
         let is_broken = self.journal.as_ref().is_some_and(Journal::is_broken);
         if is_broken {
             tracing::error!(
@@ -392,11 +404,17 @@ impl Writer {
 
     /// Detaches from the log and schedules a restart, whose snapshot covers the missed writes.
     fn detach(&mut self) {
-        self.reader = None;
+        self.drop_reader();
+        outdated::note_closed(&self.node);
         self.pending.clear();
         self.has_unsynced = false;
         self.node.aof.unsynced_since.store(0, Ordering::Relaxed);
         self.node.aof.schedule_restart();
+    }
+
+    fn drop_reader(&mut self) {
+        self.reader = None;
+        *self.node.aof.reader.lock() = None;
     }
 
     // --- idling
@@ -439,7 +457,7 @@ impl Writer {
     pub(super) fn journal(&mut self) -> anyhow::Result<&mut Journal> {
         if self.journal.is_none() {
             let settings = self.node.live.load().settings.clone();
-            self.journal = Some(open_journal(&settings)?);
+            self.journal = Some(open_journal(&self.node, &settings)?);
         }
         Ok(self.journal.as_mut().expect("the journal was just opened"))
     }
@@ -449,10 +467,10 @@ impl Writer {
         &mut self,
         mut journal: Journal,
         reader: LogReader,
-        tracks_position: bool,
+        end: LoadedEnd,
     ) -> io::Result<()> {
-        self.tracks_position = tracks_position;
-        journal.resume()?;
+        self.tracks_position = end.position.is_tracking();
+        journal.resume(end.unsealed)?;
         self.journal = Some(journal);
         self.attach(reader);
         self.on_complete();
@@ -464,6 +482,7 @@ impl Writer {
         reader.exempt_from_lag_limit();
         let aof = &self.node.aof;
         aof.written_offset.store(reader.position().0, Ordering::Release);
+        *aof.reader.lock() = Some((reader.handle(), None));
         self.pending_end = reader.position();
         self.pending.clear();
         self.has_unsynced = false;
@@ -476,7 +495,10 @@ impl Writer {
         self.on_synced();
         self.node.aof.set_phase(Phase::On);
         self.error_logged_at = None;
-        self.node.aof.recover();
+        *self.node.aof.outdated.lock() = None;
+        if self.is_attached() {
+            self.node.aof.recover(&self.node);
+        }
     }
 
     /// Starts a new AOF whose base is the snapshot that has just begun.
@@ -530,6 +552,7 @@ impl Writer {
         bytes: u64,
         first_increment: Option<u64>,
     ) -> anyhow::Result<Vec<AofPart>> {
+        outdated::back_up_if_diverged(&self.node);
         let journal = self.journal()?;
         let was_provisional = journal.is_provisional();
         journal.install_base(base, first_increment)?;
@@ -540,6 +563,8 @@ impl Writer {
         stats.base_bytes.store(total, Ordering::Relaxed);
         if was_provisional {
             self.on_complete();
+        } else if self.reader.is_none() {
+            outdated::note_closed(&self.node);
         }
         Ok(removable)
     }
@@ -555,15 +580,23 @@ impl Writer {
 
     /// Flushes up to this offset and closes the AOF, for `appendonly no`.
     pub(super) fn disable(&mut self, at: ReplOffset) {
-        self.flush(at);
-        self.reader = None;
+        if self.flush(at) {
+            self.seal();
+        }
+        self.drop_reader();
         self.pending.clear();
         self.has_unsynced = false;
         self.close();
+        outdated::note_closed(&self.node);
         let aof = &self.node.aof;
-        aof.recover();
+        aof.recover(&self.node);
         aof.release_to(RELEASE_ALL);
         aof.synced.notify_waiters();
+    }
+
+    /// Adds the checksum of the last writes. Returns whether that succeeded.
+    fn seal(&mut self) -> bool {
+        self.journal.as_mut().is_none_or(|journal| journal.seal().is_ok())
     }
 
     fn close(&mut self) {
@@ -593,12 +626,26 @@ impl Writer {
         let point =
             self.node.replication.stream_point().filter(|_| self.node.replication.is_log_shared());
         let (Some(point), Some(journal)) = (point, &mut self.journal) else { return true };
-        journal.append(at_line(&point).as_bytes()).and_then(|()| journal.sync()).is_ok()
+        // The checksum of this line reveals if the last commands are removed together with theirs.
+        let guard = pos_line(point.id, point.offset);
+        journal.append(guard.as_bytes()).is_ok()
+            && journal.seal().is_ok()
+            && journal.append(at_line(&point).as_bytes()).is_ok()
+    }
+
+    /// Writes the annotations that end the file.
+    fn write_trailer(&mut self) -> bool {
+        if let Some(line) = outdated::saved_line(&self.node)
+            && self.journal.as_mut().is_some_and(|file| file.append(line.as_bytes()).is_err())
+        {
+            return false;
+        }
+        self.seal() && self.write_position() && self.sync()
     }
 
     /// Flushes the AOF and stops the thread.
     pub(super) fn shut_down(&mut self, at: ReplOffset) {
-        if self.reader.is_some() && !(self.flush(at) && self.write_position()) {
+        if self.reader.is_some() && !(self.flush(at) && self.write_trailer()) {
             tracing::error!("the end of the AOF could not be written");
         }
         self.close();

@@ -147,6 +147,9 @@ impl PreparedSnapshot {
             self.node.replication.shard_epoch().map(epoch_aux).into_iter().collect();
         let positions = self.slots.is_none().then(|| self.node.positions_aux()).flatten();
         self.preamble.extra_aux.extend(positions.map(|text| (POSITIONS_AUX, text)));
+        if self.slots.is_none() && !self.preamble.is_aof_base {
+            self.preamble.extra_aux.extend(self.node.aof.snapshot_aux(self.node.stats.changes()));
+        }
         self.options.field_ttls = keyspace.has_expiring_fields();
         let keys = (0..keyspace.databases()).map(|db| keyspace.dbsize(DbIndex(db))).sum();
         let progress = self.progress;

@@ -145,12 +145,8 @@ pub(crate) async fn apply_cluster_users(node: &Arc<Node>, shared: SharedState) {
     node.spawn_on_applier(move |worker| async move {
         let node = &worker.node;
         let settings = node.live.load().settings.clone();
+        node.disk.write_cache(cache_path(&settings), shared.payload.clone()).await;
         let mut users = parse_cluster_users(node.commands.registry(), &settings, &shared.payload);
-        if let Err(error) =
-            slotward_system::replace_private(&cache_path(&settings), &shared.payload)
-        {
-            tracing::error!(%error, "cannot save the cluster's users to disk");
-        }
         {
             let _guard = node.acl.change_lock.lock();
             node.acl.merge_pending(node.commands.registry(), &settings, &mut users);

@@ -114,7 +114,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
         NodeCommand::new(
             subcommand("save", 2, ADMIN, "6.0.0", "Writes the users to the ACL file.", &[])
                 .with_tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
-            Handler::Immediate(save),
+            Handler::Async(|call| Box::pin(save(call))),
         ),
         NodeCommand::new(
             Command {
@@ -259,11 +259,12 @@ fn load<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     })
 }
 
-fn save(call: &mut NodeCall<'_>) -> CommandResult {
+async fn save(call: &mut NodeCall<'_>) -> CommandResult {
     if call.live.settings.aclfile.is_empty() {
         return Err(NO_ACL_FILE);
     }
-    files::save(&call.node.acl, &call.live.settings).map_err(|error| {
+    let result = call.write_file(|node| files::save(&node.acl, &node.live.load().settings)).await;
+    result.map_err(|error| {
         tracing::warn!(%error, "cannot write the ACL file");
         CmdError::text(
             "ERR There was an error trying to save the ACLs. Please check the server logs for more \

@@ -4,11 +4,13 @@ use std::sync::Arc;
 
 use serde_json::json;
 use slotward_config::SentinelAddress;
-use slotward_failover::{ClusterEvent, Entry, EventKind};
+use slotward_failover::{ClusterEvent, Entry, EventKind, NodeRole};
 use slotward_topology::{Health, Liveness, Topology};
 use slotward_types::Incarnation;
 use tokio::sync::oneshot;
 
+use super::super::changes;
+use super::super::orders::Order;
 use super::super::streams::{self, Sentinel};
 use super::Agent;
 use crate::platform::clock;
@@ -149,6 +151,20 @@ impl Agent {
         );
         if !self.was_registered {
             std::process::exit(1);
+        }
+    }
+
+    /// Saves the keys of a node that returns after its shard was given up. They exist nowhere else.
+    pub(super) fn save_abandoned_keys(&mut self) {
+        let Some((shard, _)) = self.node.replication.shard_epoch() else { return };
+        let is_removed = |topology: &Arc<Topology>| !topology.shards.contains_key(&shard);
+        if self.machine.role() == NodeRole::Unassigned
+            && self.machine.topology().is_some_and(is_removed)
+            && self.saved_shard != Some(shard)
+            && changes::has_keys(&self.node)
+        {
+            self.saved_shard = Some(shard);
+            self.order(Order::SaveAbandonedKeys);
         }
     }
 

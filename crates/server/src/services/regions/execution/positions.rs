@@ -100,11 +100,7 @@ impl Node {
         StreamParser::new(
             offset,
             db,
-            StreamLimits {
-                unit_bytes_max: usize::MAX,
-                databases: self.keyspace.databases(),
-                annotated: false,
-            },
+            StreamLimits { databases: self.keyspace.databases(), annotated: false },
         )
     }
 

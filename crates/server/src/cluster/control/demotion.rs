@@ -1,0 +1,35 @@
+//! Disconnects the clients of a non-clustered master that has become a replica, as Redis Sentinel
+//! does. Many clients ask the sentinels for the master only when their connection ends.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::node::Node;
+use crate::platform::clock;
+use crate::services::clients::mark;
+use crate::services::maintenance::GRACE_SECONDS;
+
+/// Time for the commands that the handover paused to be refused. Their clients then know that they
+/// were not executed.
+const REFUSAL_TIME: Duration = Duration::from_millis(100);
+/// Connections that do not depend on this node being the master.
+const UNAFFECTED: u32 = mark::MASTER | mark::REPLICA | mark::MONITOR | mark::READER | mark::RELAYED;
+/// Clients that are told about the new master, and get time to move there.
+const REDIRECTED: u32 = mark::MAINTENANCE | mark::REDIRECT;
+
+/// Closes the connections that exist now, unless the node is promoted again first.
+pub(super) async fn disconnect_clients(node: Arc<Node>) {
+    let demoted_at = clock::unix_now();
+    let grace = Duration::from_secs(GRACE_SECONDS.unsigned_abs());
+    for (delay, spared) in [(REFUSAL_TIME, UNAFFECTED | REDIRECTED), (grace, UNAFFECTED)] {
+        tokio::time::sleep(delay).await;
+        if node.role.load().is_master() {
+            return;
+        }
+        for client in node.clients.all() {
+            if client.connected_at <= demoted_at && !client.has_any_flag(spared) {
+                client.kill();
+            }
+        }
+    }
+}

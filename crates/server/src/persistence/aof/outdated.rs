@@ -1,0 +1,229 @@
+//! Keeps an AOF that is no longer written from replacing a newer snapshot at startup.
+//!
+//! While the AOF on disk is not kept up to date, each snapshot names it by a fingerprint. A node
+//! that starts with `appendonly yes` and finds that AOF unchanged loads the snapshot instead.
+//!
+//! Conversely, an AOF that is closed at shutdown names the snapshot that has all of its writes. A
+//! node that starts with `appendonly no` from any other snapshot may lack some of them. File times
+//! decide nothing, because copying changes them.
+
+use std::fs::{self, File};
+use std::io::{self, Read, Seek, SeekFrom};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::bail;
+use slotward_config::Settings;
+use slotward_keyspace::EncodingLimits;
+use slotward_persistence::aof::{Journal, is_seal};
+use slotward_rdb::{Event, ReadLimits, Reader, crc64};
+
+use super::{Aof, folder, names};
+use crate::node::Node;
+
+/// The snapshot's auxiliary field. Its value is the fingerprint, and then [`DIVERGED`] if it applies.
+const AUX: &str = "slotward-outdated-aof";
+/// Marks a snapshot that may lack some of the AOF's writes.
+const DIVERGED: &str = " diverged";
+/// The annotation that names a snapshot, by its fingerprint.
+pub(super) const SAVED_PREFIX: &str = "#SAVED:";
+/// The bytes at the end of each file that go into the fingerprint.
+const TAIL_BYTES: u64 = 4096;
+
+/// An AOF that the data set has left behind.
+#[derive(Debug)]
+pub(super) struct OutdatedAof {
+    /// The value of the auxiliary field.
+    label: String,
+    /// The number of changes before which a snapshot is not newer than the AOF.
+    changes_min: u64,
+}
+
+impl Aof {
+    /// The auxiliary field for a snapshot of the data set after this many changes.
+    pub(crate) fn snapshot_aux(&self, changes: u64) -> Option<(&'static str, String)> {
+        let outdated = self.outdated.lock();
+        let outdated = outdated.as_ref().filter(|outdated| changes >= outdated.changes_min)?;
+        Some((AUX, outdated.label.clone()))
+    }
+
+    /// Records that the data set is now the master's, which supersedes all that the AOF holds.
+    pub(crate) fn note_synced_with_master(&self) {
+        if let Some(outdated) = self.outdated.lock().as_mut() {
+            outdated.label = outdated.label.replace(DIVERGED, "");
+            outdated.changes_min = 0;
+        }
+    }
+}
+
+/// Identifies the contents of an AOF.
+struct Fingerprint {
+    hash: String,
+    paths: Vec<PathBuf>,
+    /// The end of the last file.
+    tail: Vec<u8>,
+}
+
+impl Fingerprint {
+    /// The annotations after the last command.
+    fn trailer(&self) -> impl Iterator<Item = &[u8]> {
+        let lines = self.tail.split_inclusive(|byte| *byte == b'\n').rev();
+        lines.take_while(|line| line.starts_with(b"#"))
+    }
+}
+
+/// Returns the length and the last bytes of a file.
+fn read_tail(path: &Path) -> io::Result<(u64, Vec<u8>)> {
+    let (mut file, mut tail) = (File::open(path)?, Vec::new());
+    let len = file.metadata()?.len();
+    file.seek(SeekFrom::Start(len.saturating_sub(TAIL_BYTES)))?;
+    file.read_to_end(&mut tail)?;
+    Ok((len, tail))
+}
+
+fn aof_path(settings: &Settings) -> PathBuf {
+    Path::new(&settings.dir).join(&settings.appenddirname)
+}
+
+/// Returns `None` if there is no AOF.
+fn fingerprint(settings: &Settings) -> anyhow::Result<Option<Fingerprint>> {
+    let journal = Journal::open(Arc::new(folder(settings)), names(settings))?;
+    let (mut crc, mut paths, mut tail) = (0, Vec::new(), Vec::new());
+    for part in journal.manifest().parts() {
+        let path = aof_path(settings).join(&part.name);
+        let (len, bytes) = read_tail(&path)?;
+        crc = crc64(crc64(crc, format!("{} {len} ", part.name).as_bytes()), &bytes);
+        paths.push(path);
+        tail = bytes;
+    }
+    Ok((!paths.is_empty()).then(|| Fingerprint { hash: format!("{crc:016x}"), paths, tail }))
+}
+
+fn snapshot_path(settings: &Settings) -> PathBuf {
+    Path::new(&settings.dir).join(&settings.dbfilename)
+}
+
+/// The annotation that names the snapshot on disk.
+fn snapshot_line(settings: &Settings) -> Option<String> {
+    let (len, tail) = read_tail(&snapshot_path(settings)).ok()?;
+    Some(format!("{SAVED_PREFIX}{len}:{:016x}\r\n", crc64(0, &tail)))
+}
+
+/// The annotation for the end of the AOF, if the snapshot has all writes. Commands have stopped.
+pub(super) fn saved_line(node: &Node) -> Option<String> {
+    let has_saved = node.saves.state().count > 0;
+    let is_current = has_saved && node.saves.unsaved_changes(node.stats.changes()) == 0;
+    is_current.then(|| snapshot_line(&node.live.load().settings))?
+}
+
+/// The snapshot's label, if it names this AOF. Reads only the header.
+fn label_for(settings: &Settings, aof: &Fingerprint) -> Option<String> {
+    let limits = EncodingLimits::default();
+    let mut reader =
+        Reader::new(File::open(snapshot_path(settings)).ok()?, &limits, ReadLimits::NONE);
+    while let Ok(Event::Aux { name, value }) = reader.next_event() {
+        if name == AUX.as_bytes() {
+            return String::from_utf8(value).ok().filter(|label| label.starts_with(&aof.hash));
+        }
+    }
+    None
+}
+
+/// Records that the writer has stopped appending, so that every later snapshot is newer.
+pub(super) fn note_closed(node: &Node) {
+    let settings = node.live.load().settings.clone();
+    // An AOF that cannot be read here cannot be loaded either.
+    let Ok(Some(aof)) = node.disk.aof.watch(|| fingerprint(&settings)) else { return };
+    let mut outdated = node.aof.outdated.lock();
+    // What was known of this AOF before an attempt to restart it still holds.
+    if !outdated.as_ref().is_some_and(|known| known.label.starts_with(&aof.hash)) {
+        *outdated = Some(OutdatedAof { label: aof.hash, changes_min: 0 });
+    }
+}
+
+/// Records an AOF in the directory of a node that has started with `appendonly no`, and warns if it
+/// may have writes that the loaded snapshot lacks.
+pub(crate) fn note_unused(node: &Node) {
+    let settings = node.live.load().settings.clone();
+    let Ok(Some(aof)) = fingerprint(&settings) else { return };
+    if let Some(label) = label_for(&settings, &aof) {
+        *node.aof.outdated.lock() = Some(OutdatedAof { label, changes_min: 0 });
+        return;
+    }
+    let is_saved = snapshot_line(&settings)
+        .is_some_and(|saved| aof.trailer().any(|line| line == saved.as_bytes()));
+    let mut label = aof.hash;
+    if !is_saved {
+        tracing::warn!(
+            "the AOF in {} may be newer than the snapshot, and is not loaded because appendonly is no",
+            settings.appenddirname
+        );
+        label.push_str(DIVERGED);
+    }
+    // Without a write, a start with the wrong setting can still be undone.
+    let changes_min = node.stats.changes() + 1;
+    *node.aof.outdated.lock() = Some(OutdatedAof { label, changes_min });
+}
+
+/// Whether the snapshot is newer than the AOF, and must be loaded in its place.
+///
+/// # Errors
+/// If each of them has writes that the other lacks.
+pub(super) fn is_superseded_by_snapshot(node: &Node, settings: &Settings) -> anyhow::Result<bool> {
+    // Loading reports an unreadable AOF.
+    let Ok(Some(aof)) = fingerprint(settings) else { return Ok(false) };
+    let Some(label) = label_for(settings, &aof) else {
+        warn_about_later_snapshot(settings, &aof);
+        return Ok(false);
+    };
+    let Settings { dbfilename, appenddirname, .. } = settings;
+    if label.ends_with(DIVERGED) {
+        bail!(
+            "{dbfilename} has writes that were made while appendonly was no, and the AOF in \
+             {appenddirname} may have earlier ones that {dbfilename} lacks. Move the one that you do not \
+             want out of {}",
+            settings.dir
+        );
+    }
+    tracing::warn!("{dbfilename} is newer than the AOF in {appenddirname}, and replaces it");
+    *node.aof.outdated.lock() = Some(OutdatedAof { label, changes_min: 0 });
+    Ok(true)
+}
+
+/// Redis and older versions leave no sign of an outdated AOF other than the files' times.
+fn warn_about_later_snapshot(settings: &Settings, aof: &Fingerprint) {
+    let modified = |path: &PathBuf| fs::metadata(path).and_then(|file| file.modified()).ok();
+    let Some(written_at) = aof.paths.iter().filter_map(modified).max() else { return };
+    let is_later = modified(&snapshot_path(settings)).is_some_and(|saved_at| saved_at > written_at);
+    if is_later && !aof.tail.split(|byte| *byte == b'\n').any(is_seal) {
+        let Settings { dbfilename, appenddirname, .. } = settings;
+        tracing::warn!(
+            "{dbfilename} was saved after the last write to the AOF, and is not loaded. If it was \
+             saved with appendonly no, it is newer: copy it before the next snapshot replaces it, \
+             and start from it without {appenddirname}"
+        );
+    }
+}
+
+/// Keeps the AOF's files under another name if they may hold writes that the data set lacks. A new
+/// base is about to replace them.
+pub(super) fn back_up_if_diverged(node: &Node) {
+    let settings = node.live.load().settings.clone();
+    let label = node.aof.outdated.lock().as_ref().map(|outdated| outdated.label.clone());
+    let Some(hash) = label.as_ref().and_then(|label| label.strip_suffix(DIVERGED)) else { return };
+    let name = format!("{}.replaced-{hash}", settings.appenddirname);
+    let backup = Path::new(&settings.dir).join(&name);
+    let link_files = || -> anyhow::Result<()> {
+        let mut paths = fingerprint(&settings)?.map(|aof| aof.paths).unwrap_or_default();
+        paths.push(aof_path(&settings).join(names(&settings).manifest()));
+        fs::create_dir(&backup)?;
+        for path in paths {
+            fs::hard_link(&path, backup.join(path.file_name().unwrap_or_default()))?;
+        }
+        Ok(())
+    };
+    match link_files() {
+        Ok(()) => tracing::warn!("the old AOF was never loaded, and is kept as {name}"),
+        Err(error) => tracing::warn!("cannot keep the old AOF as {name}: {error:#}"),
+    }
+}
