@@ -27,7 +27,9 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 pub(crate) fn run(role: Role, arguments: &[OsString]) -> ExitCode {
     // A password may be any bytes.
     let arguments: Vec<String> = arguments.iter().map(|word| text_of(word.as_bytes())).collect();
-    match try_run(role, &arguments) {
+    let result = try_run(role, &arguments);
+    log::flush();
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             // The log may go to a file, but the caller watches stderr.

@@ -2,11 +2,13 @@
 //! without a signal.
 
 mod lines;
+mod queue;
 
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use anyhow::Context;
 use slotward_config::Settings;
@@ -20,12 +22,24 @@ use tracing_subscriber::reload;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use lines::LineFormatter;
+use queue::LogQueue;
 
 /// Dependencies whose routine messages are of no use to operators.
 const NOISY_TARGETS: &[&str] = &["openraft", "h2", "hyper", "hyper_util", "tonic", "tower"];
 
 /// Replaces the active log filter.
 static RELOAD_FILTER: OnceLock<Box<dyn Fn(Targets) + Send + Sync>> = OnceLock::new();
+
+static QUEUE: OnceLock<Arc<LogQueue>> = OnceLock::new();
+/// Maximum wait for the last lines at exit.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Waits for the lines that are still queued.
+pub(crate) fn flush() {
+    if let Some(queue) = QUEUE.get() {
+        queue.wait_until_written(FLUSH_TIMEOUT);
+    }
+}
 
 /// Sets the minimum log level.
 pub(crate) fn set_log_level(level: &str) {
@@ -57,15 +71,18 @@ pub(crate) fn init(settings: &Settings) -> anyhow::Result<()> {
     slotward_system::set_log_context(context);
     let legacy = tracing_subscriber::fmt::format().with_target(false);
     let lines = tracing_subscriber::fmt::layer().event_format(LineFormatter { legacy });
-    let lines = if settings.logfile.is_empty() {
-        lines.with_ansi(io::stdout().is_terminal()).boxed()
+    let queue = if settings.logfile.is_empty() {
+        LogQueue::start(io::stdout())?
     } else {
         let path = Path::new(&settings.dir).join(&settings.logfile);
         let file = LogFile::open(path.clone());
         let file =
             file.with_context(|| format!("the log file {} cannot be opened", path.display()))?;
-        lines.with_ansi(false).with_writer(Mutex::new(file)).boxed()
+        LogQueue::start(file)?
     };
+    QUEUE.get_or_init(|| Arc::clone(&queue));
+    let has_colors = settings.logfile.is_empty() && io::stdout().is_terminal();
+    let lines = lines.with_ansi(has_colors).with_writer(queue);
     tracing_subscriber::registry().with(lines.with_filter(filter)).init();
     Ok(())
 }
