@@ -198,6 +198,7 @@ impl Node {
                 ensure!(outcome == "ok", "writing ended with '{outcome}'; its log says why");
                 return Ok(());
             }
+            ensure!(field(&info, "slotward_disk_status") != Some("hung"), "its disk is hung");
             check_deadline(deadline)?;
             thread::sleep(POLL_INTERVAL);
         }

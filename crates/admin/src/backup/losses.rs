@@ -123,8 +123,7 @@ mod tests {
     use super::*;
 
     fn detect(lines: &[&str]) -> Vec<Loss> {
-        let limits =
-            StreamLimits { unit_bytes_max: 1 << 20, databases: u16::MAX, annotated: false };
+        let limits = StreamLimits { databases: u16::MAX, annotated: false };
         let mut parser = StreamParser::new(ReplOffset(0), 0, limits);
         let mut bytes = Vec::new();
         for line in lines {

@@ -42,7 +42,7 @@ use crate::access::Access;
 
 /// Matches the node's own limits on the stream it sends.
 pub(crate) const STREAM_LIMITS: StreamLimits =
-    StreamLimits { unit_bytes_max: 1 << 30, databases: u16::MAX, annotated: false };
+    StreamLimits { databases: u16::MAX, annotated: false };
 
 /// Runs `backup`.
 pub(crate) fn backup(access: &Access, options: &Options) -> ExitCode {

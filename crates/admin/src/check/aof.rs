@@ -125,7 +125,10 @@ fn describe(report: &AofCheckReport) -> String {
         (keys, commands) => format!("{bytes} bytes, {keys} keys and {commands} commands"),
     };
     let verdict = match verdict {
-        Verdict::Intact => "intact".to_owned(),
+        Verdict::Intact => match report.edited_at {
+            Some(at) => format!("well-formed, but edited after offset {at}"),
+            None => "intact".to_owned(),
+        },
         Verdict::Torn { at } => format!("the command at offset {at} is not complete"),
         Verdict::Damaged { at, why } => format!("damaged at offset {at}: {why}"),
         Verdict::PastTimestamp { at } => format!("the commands from offset {at} on happened later"),

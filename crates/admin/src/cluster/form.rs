@@ -25,6 +25,10 @@ use super::status::Source;
 use crate::access::Access;
 use crate::client::{Client, ClientError};
 
+/// Timeout for a change of the topology. The first `CLUSTER MEET` starts embedded sentinels, which
+/// takes a dozen fsyncs in a row.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// A node's address, as reachable by this tool and by the sentinels.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NodeAddress {
@@ -342,7 +346,7 @@ impl FormationSpec<'_> {
         wait_until(self.deadline, || {
             reply = self
                 .access
-                .connect(&node.address())
+                .connect_with_timeout(&node.address(), CHANGE_TIMEOUT)
                 .and_then(|mut client| client.call(&words))
                 .map(drop);
             !matches!(&reply, Err(ClientError::ErrorReply(_, text)) if is_temporary(text))
@@ -358,7 +362,12 @@ impl FormationSpec<'_> {
 
     fn id(&self, node: &NodeAddress) -> anyhow::Result<String> {
         let mut client = self.access.connect(&node.address())?;
-        Ok(client.text(&["CLUSTER", "MYID"])?)
+        let mut reply = Ok(String::new());
+        wait_until(self.deadline, || {
+            reply = client.text(&["CLUSTER", "MYID"]);
+            !matches!(&reply, Err(ClientError::ErrorReply(_, text)) if is_temporary(text))
+        });
+        Ok(reply?)
     }
 
     /// A canonical form of slot ownership, equal on nodes that agree.
@@ -401,6 +410,8 @@ pub(super) fn is_temporary(text: &str) -> bool {
     matches!(code, "TRYAGAIN" | "CLUSTERDOWN" | "LOADING" | "NOQUORUM" | "BUSY")
         // A node that has just started replies before its sentinels know it.
         || text.starts_with("ERR Unknown node ")
+        // Slow disks delay a node's start and the first election.
+        || matches!(text, "ERR this node has no id yet" | "ERR timed out forming the sentinel group")
 }
 
 /// Whether the node reports `cluster_state:ok` and, if it is a replica, its link is up.

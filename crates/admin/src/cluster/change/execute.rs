@@ -281,6 +281,11 @@ impl Executor<'_> {
     }
 
     fn take_over(&self, node: &str, from: &str) -> anyhow::Result<()> {
+        // The node would refuse every retry. Other errors are left to the retries.
+        let info = self.access.connect(node).and_then(|mut it| it.text(&["INFO", "persistence"]));
+        if let Some(status) = field(&info.unwrap_or_default(), "slotward_disk_status") {
+            ensure!(status == "ok", "{node} cannot take over: its disk is {status}");
+        }
         let is_done = |lines: &[NodeLine]| {
             let (node, from) = (self.find(lines, node)?, self.find(lines, from)?);
             Ok(node.has_flag("master") && from.master.as_ref() == Some(&node.id))

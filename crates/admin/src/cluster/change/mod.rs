@@ -3,6 +3,7 @@
 //! Every command first builds a [plan], prints it, and then [executes it](execute).
 
 mod execute;
+mod group;
 mod plan;
 mod settings;
 mod stall;
@@ -263,16 +264,19 @@ impl BalanceOptions {
 }
 
 impl ChangeOptions {
+    fn print(&self, plan: &Plan) -> anyhow::Result<()> {
+        if self.json {
+            return print_line(&serde_json::to_string(plan)?);
+        }
+        for Share { node, before, after } in &plan.shares {
+            print_line(&format!("{node}: {before:.0} {} -> {after:.0}", plan.unit))?;
+        }
+        plan.steps.iter().try_for_each(|step| print_line(&step.to_string()))
+    }
+
     /// Prints the plan and executes it.
     fn run(&self, access: &Access, plan: &Plan) -> anyhow::Result<()> {
-        if self.json {
-            print_line(&serde_json::to_string(plan)?)?;
-        } else {
-            for Share { node, before, after } in &plan.shares {
-                print_line(&format!("{node}: {before:.0} {} -> {after:.0}", plan.unit))?;
-            }
-            plan.steps.iter().try_for_each(|step| print_line(&step.to_string()))?;
-        }
+        self.print(plan)?;
         if self.dry_run {
             return Ok(());
         }
@@ -466,6 +470,9 @@ pub(crate) fn remove(access: &Access, options: &Remove) -> anyhow::Result<()> {
 pub(crate) fn failover(access: &Access, options: &Failover) -> anyhow::Result<()> {
     stop::listen()?;
     let Failover { common, node } = options;
+    if !access.partial_topology()?.is_cluster {
+        return group::failover(access, common, node);
+    }
     let lines = access.nodes()?;
     let node = find_node(&lines, node)?;
     let (node, from) = match &node.master {

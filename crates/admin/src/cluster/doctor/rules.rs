@@ -6,6 +6,7 @@
 //! Advice must never lose data. If every remedy might, it points to `slotward cluster recover`,
 //! which shows a plan first.
 
+mod disks;
 mod regions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -60,8 +61,9 @@ const RULES: &[(&str, Rule)] = &[
     ("region-link", regions::link),
     ("region-log", regions::short_log),
     ("region-port", regions::missing_port),
-    ("disk-full", disk_full),
-    ("save-failed", save_failed),
+    ("disk-unhealthy", disks::unhealthy),
+    ("disk-full", disks::disk_full),
+    ("save-failed", disks::save_failed),
     ("memory-full", memory_full),
     ("memory-promised", memory_overcommitted),
     ("container-memory", container_memory),
@@ -286,42 +288,6 @@ fn sentinels(facts: &Facts) -> Vec<RuleHit> {
         all.push((level, what, Vec::new(), advice.to_owned()));
     }
     all
-}
-
-const FREE_DISK_ADVICE: &str = "Enlarge the disk that holds the data directory (CONFIG GET dir), or move \
-    unrelated files off it, and see the node's log. Keep the node running and its own files in \
-    place.";
-
-fn disk_full(facts: &Facts) -> Vec<RuleHit> {
-    let is_full = |it: &Diagnostics| {
-        it.text("slotward_disk_free_bytes").parse().is_ok_and(|free: u64| free < 1 << 20)
-    };
-    hit_if_any(Level::Serious, "the disk is full", nodes_matching(facts, is_full), FREE_DISK_ADVICE)
-        .into_iter()
-        .collect()
-}
-
-fn save_failed(facts: &Facts) -> Vec<RuleHit> {
-    let check_status = |field: &'static str, what: &str, advice: &str| {
-        hit_if_any(
-            Level::Serious,
-            what,
-            nodes_matching(facts, |it| it.text(field) == "err"),
-            advice,
-        )
-    };
-    let log = FREE_DISK_ADVICE;
-    let snapshot_advice = &format!("{log} Then BGSAVE.");
-    let failures = [
-        check_status("rdb_last_bgsave_status", "the last snapshot failed", snapshot_advice),
-        check_status("aof_last_write_status", "the AOF cannot be written", log),
-        check_status(
-            "aof_last_bgrewrite_status",
-            "the last AOF rewrite failed, so the AOF keeps growing",
-            log,
-        ),
-    ];
-    failures.into_iter().flatten().collect()
 }
 
 fn memory_full(facts: &Facts) -> Vec<RuleHit> {
@@ -657,7 +623,7 @@ const UNIFORM_SETTINGS: &[&str] = &[
     "cluster-require-full-coverage",
 ];
 /// Other settings that the doctor reads.
-pub(super) const SETTINGS: &[&str] = &["sentinels"];
+pub(super) const SETTINGS: &[&str] = &["sentinels", "dir"];
 
 /// All settings to query.
 pub(super) fn settings() -> impl Iterator<Item = &'static str> {

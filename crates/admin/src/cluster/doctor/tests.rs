@@ -126,6 +126,7 @@ const FAULTS: &[(&str, Level, Plant)] = &[
     ("sentinels", Level::Warning, |it| it.sentinels[1].reply = Err("no answer".to_owned())),
     ("sentinels", Level::Hint, |it| it.sentinels[1].reply = Err("WRONGPASS".to_owned())),
     ("masterauth", Level::Serious, |it| it.ports.refused_replicas.push("c:1".to_owned())),
+    ("disk-unhealthy", Level::Serious, |it| set(it, 1, "slotward_disk_status", "hung")),
     ("disk-full", Level::Serious, |it| set(it, 1, "slotward_disk_free_bytes", 0)),
     ("save-failed", Level::Serious, |it| set(it, 1, "rdb_last_bgsave_status", "err")),
     ("memory-full", Level::Serious, |it| set(it, 1, "used_memory", 3_900_000_000u64)),

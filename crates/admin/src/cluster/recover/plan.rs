@@ -131,13 +131,7 @@ pub(super) fn plan(survey: &Survey) -> Plan {
     let is_newer = survey.is_newer(newest);
     let is_blank = survey.status.as_ref().is_some_and(|status| status.shards.is_empty());
     if !survey.has_quorum() || survey.is_ahead() || (is_newer && is_blank) {
-        let mut loses = "No keys are lost.".to_owned();
-        if !survey.unreachable.is_empty() {
-            loses.push_str(
-                " Changes of the topology that only unreachable nodes know are lost. Make sure that these \
-                 nodes and the missing sentinels are down, and not just cut off.",
-            );
-        }
+        let loses = rebuild_risk(&survey.unreachable);
         let action = Action::Rebuild { node: node.clone(), version: newest.version };
         plan.steps.push(Step { action, loses });
         plan.unreachable.clone_from(&survey.unreachable);
@@ -153,7 +147,41 @@ pub(super) fn plan(survey: &Survey) -> Plan {
     plan
 }
 
+/// What a rebuild may lose, if these nodes could not be asked for their topology.
+fn rebuild_risk(unreachable: &[Unreachable]) -> String {
+    if unreachable.is_empty() {
+        return "Every node has replied, and none has a newer topology. No keys are lost."
+            .to_owned();
+    }
+    let addresses: Vec<&str> = unreachable.iter().map(|node| node.address.as_str()).collect();
+    format!(
+        "Unreachable nodes may know of later failovers or slot moves ({}). The rebuild would undo \
+         those: clients would no longer find the keys that were moved or written since, and the \
+         nodes would put them into rollback files when they return. Start these nodes first if you \
+         can. Otherwise make sure that they and the missing sentinels are down, and not just cut off.",
+        addresses.join(", ")
+    )
+}
+
+/// Reports serving masters that cannot persist their data. They hand over by themselves if they can.
+fn report_disk_faults(plan: &mut Plan, status: &Status) {
+    for shard in status.shards.iter().filter(|shard| shard.serves()) {
+        let Some((master, replicas)) = shard.members.split_first() else { continue };
+        let Some(fault) = master.disk_fault() else { continue };
+        let is_successor = |node: &Node| node.is_live() && node.disk_fault().is_none();
+        let advice = if replicas.iter().any(is_successor) {
+            plan.in_flux = true;
+            "a replica takes over once it is in sync"
+        } else {
+            "repair it, or add a replica with a healthy disk, which then takes over"
+        };
+        let (name, address) = (&shard.name, &master.address);
+        plan.blocked.push(format!("{name}: the disk of its master {address} is {fault}: {advice}"));
+    }
+}
+
 fn plan_shards(plan: &mut Plan, status: &Status, probes: &Probes) {
+    report_disk_faults(plan, status);
     let mut lost = Vec::new();
     for shard in status.shards.iter().filter(|shard| !shard.serves()) {
         let name = &shard.name;
@@ -222,10 +250,12 @@ pub(super) fn is_replaced(node: &Node, status: &Status, probes: &Probes) -> bool
         .any(|id| *id != node.id)
 }
 
-/// The connected member with the newest data.
+/// The connected member with the newest data. A tie goes to a healthy disk.
 fn best_copy(shard: &Shard) -> Option<&Node> {
     let connected = shard.members.iter().rev().filter(|node| node.is_live());
-    connected.max_by_key(|node| (node.history_epoch, node.offset, node.promotable))
+    connected.max_by_key(|node| {
+        (node.history_epoch, node.offset, node.disk_fault().is_none(), node.promotable)
+    })
 }
 
 fn promotion(shard: &Shard, best: &Node, detached: Option<&Node>) -> Step {
@@ -244,6 +274,10 @@ fn promotion(shard: &Shard, best: &Node, detached: Option<&Node>) -> Step {
     if let Some(node) = detached {
         let address = &node.address;
         loses += &format!(" {address} runs without its sentinels and may have newer data.");
+    }
+    if let Some(fault) = best.disk_fault() {
+        loses +=
+            &format!(" Its disk is {fault}, so it hands over once a healthy replica is in sync.");
     }
     Step { action: Action::Promote { shard: shard.name.clone(), node: best.into() }, loses }
 }

@@ -84,9 +84,15 @@ pub(super) struct Node {
     pub(super) promotable: bool,
     pub(super) history_epoch: Option<u64>,
     pub(super) offset: Option<u64>,
+    pub(super) disk: Option<String>,
 }
 
 impl Node {
+    /// What is wrong with its disk, such as `hung`.
+    pub(super) fn disk_fault(&self) -> Option<&str> {
+        self.disk.as_deref().filter(|disk| *disk != "ok")
+    }
+
     /// Whether the sentinels receive its heartbeats. The connection alone is not enough: it stays
     /// open if a node hangs or loses power.
     pub(super) fn is_live(&self) -> bool {

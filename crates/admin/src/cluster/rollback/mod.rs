@@ -1,13 +1,15 @@
-//! `slotward cluster rollback`: lists, replays and deletes rollback files, which hold data that
+//! `slotward cluster rollback`: lists, shows, replays and deletes rollback files, which hold data that
 //! nodes had to discard.
 
+mod filter;
 mod replay;
 mod router;
+mod streams;
 
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Cursor, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;
@@ -22,20 +24,30 @@ use super::recover::note;
 use super::recover::survey::{self, Unreachable, call};
 use crate::access::Access;
 use crate::client::Client;
-use replay::{Format, Summary};
+use filter::Filter;
+use replay::{Format, Input, Summary};
 use router::Router;
 
 /// The options of `rollback`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Rollback {
     /// Replay files on the current masters: each a name, HOST:PORT/NAME, or a local path
-    #[arg(long, value_name = "FILE", group = "action", num_args = 1..)]
+    #[arg(long, value_name = "FILE", groups = ["action", "files"], num_args = 1..)]
     replay: Vec<String>,
+    /// Verify files, and print the commands or keys that a replay would send
+    #[arg(long, value_name = "FILE", groups = ["action", "files"], num_args = 1..)]
+    #[arg(conflicts_with = "json")]
+    show: Vec<String>,
+    #[command(flatten)]
+    filter: Filter,
+    /// Replay an .aof file that has been replayed before, which repeats commands such as INCR
+    #[arg(long, requires = "replay", conflicts_with_all = ["delete", "show"])]
+    again: bool,
     /// Delete a file from its node: its name, or HOST:PORT/NAME
     #[arg(long, value_name = "NAME", group = "action")]
     delete: Option<String>,
     /// Overwrite existing keys with those of an .rdb file
-    #[arg(long, requires = "replay", conflicts_with = "delete")]
+    #[arg(long, requires = "replay", conflicts_with_all = ["delete", "show"])]
     replace: bool,
     /// Check the file and show what would be done, and change nothing
     #[arg(long, requires = "action")]
@@ -54,6 +66,8 @@ struct RollbackFile {
     bytes: u64,
     created_ms: i64,
     reason: String,
+    /// When its last replay began.
+    replayed_ms: Option<i64>,
 }
 
 /// The files of all nodes, oldest first.
@@ -65,6 +79,9 @@ struct Listing {
 
 /// Lists, replays or deletes.
 pub(crate) fn rollback(access: &Access, options: &Rollback) -> anyhow::Result<()> {
+    if !options.show.is_empty() {
+        return show_files(access, options);
+    }
     ensure!(
         access.has_seeds(),
         "no cluster specified: pass one of its nodes with --cluster HOST:PORT"
@@ -142,13 +159,18 @@ impl Listing {
         let mut table = Table::new();
         table
             .load_style(presets::NOTHING)
-            .set_header(["NODE", "NAME", "BYTES", "CREATED", "REASON"]);
-        for RollbackFile { node, name, bytes, created_ms, reason } in &self.files {
-            let created = Timestamp::from_millisecond(*created_ms).unwrap_or_default();
-            table.add_row([node, name, &bytes.to_string(), &format!("{created:.0}"), reason]);
+            .set_header(["NODE", "NAME", "BYTES", "CREATED", "REASON", "REPLAYED"]);
+        for RollbackFile { node, name, bytes, created_ms, reason, replayed_ms } in &self.files {
+            let (created, replayed) =
+                (time(*created_ms), replayed_ms.map(time).unwrap_or_default());
+            table.add_row([node, name, &bytes.to_string(), &created, reason, &replayed]);
         }
         table.trim_fmt()
     }
+}
+
+fn time(unix_ms: i64) -> String {
+    format!("{:.0}", Timestamp::from_millisecond(unix_ms).unwrap_or_default())
 }
 
 /// A node's run id and files.
@@ -178,34 +200,117 @@ impl<'a> Source<'a> {
         Ok(Source { name, remote: Some(listing.find(name)?.clone()) })
     }
 
-    fn open(&self, access: &Access) -> anyhow::Result<Box<dyn Read>> {
+    fn open<'f>(&self, access: &Access, filter: &'f Filter) -> anyhow::Result<Input<'f>> {
         let name = self.name;
-        Ok(match &self.remote {
+        let source: Box<dyn Read> = match &self.remote {
             None => Box::new(File::open(name).with_context(|| format!("cannot open {name}"))?),
             Some(RollbackFile { node, name, .. }) => {
                 let (client, name) = (access.connect(node)?, name.clone());
                 Box::new(Download { client, name, offset: 0, chunk: Cursor::default() })
             }
-        })
+        };
+        Ok(Input { format: Format::from_name(name)?, source, filter })
+    }
+
+    /// The same for all names of one file.
+    fn location(&self) -> PathBuf {
+        match &self.remote {
+            Some(RollbackFile { node, name, .. }) => Path::new(node).join(name),
+            None => std::fs::canonicalize(self.name).unwrap_or_else(|_| self.name.into()),
+        }
+    }
+
+    /// The file that records a replay of a local file. Nodes use the same name.
+    fn marker(&self) -> String {
+        format!("{}.replayed", self.name)
+    }
+
+    /// When the last replay of the file began, in Unix milliseconds.
+    fn replayed_ms(&self) -> Option<i64> {
+        if let Some(remote) = &self.remote {
+            return remote.replayed_ms;
+        }
+        let modified = std::fs::metadata(self.marker()).ok()?.modified().ok()?;
+        Some(Timestamp::try_from(modified).ok()?.as_millisecond())
+    }
+
+    fn mark_replayed(&self, access: &Access) -> anyhow::Result<()> {
+        match &self.remote {
+            None => Ok(std::fs::write(self.marker(), "")?),
+            Some(RollbackFile { node, name, .. }) => {
+                call(&mut access.connect(node)?, &["SLOTWARD", "ROLLBACK", "MARK", name]).map(drop)
+            }
+        }
     }
 }
 
-fn replay_files(access: &Access, options: &Rollback) -> anyhow::Result<()> {
-    let sources = options.replay.iter().map(|name| Source::find(access, name));
-    let sources = sources.collect::<anyhow::Result<Vec<_>>>()?;
+/// Finds the files and verifies all of them, so that a damaged file is never partly used.
+fn verified_sources<'a>(
+    access: &Access,
+    names: &'a [String],
+    filter: &Filter,
+) -> anyhow::Result<(Vec<Source<'a>>, Format, Summary)> {
+    let sources = names.iter().map(|name| Source::find(access, name));
+    let mut sources = sources.collect::<anyhow::Result<Vec<_>>>()?;
+    // A file that is named twice is used once.
+    let mut locations = BTreeSet::new();
+    sources.retain(|source| locations.insert(source.location()));
     let (format, mut summary) = (Format::from_name(sources[0].name)?, Summary::default());
-    // Check first, so that a damaged file is never partly applied.
+    ensure!(format == Format::Aof || !filter.has_commands(), "an .rdb file has no commands");
     for source @ Source { name, .. } in &sources {
         ensure!(Format::from_name(name)? == format, "replay .aof and .rdb files separately");
-        replay::check(format, source.open(access)?, &mut summary)
+        replay::check(source.open(access, filter)?, &mut summary)
             .with_context(|| format!("{name} cannot be replayed, and nothing was sent"))?;
     }
+    Ok((sources, format, summary))
+}
+
+fn show_files(access: &Access, options: &Rollback) -> anyhow::Result<()> {
+    let (sources, format, _) = verified_sources(access, &options.show, &options.filter)?;
+    let mut summary = Summary::default();
+    for source in &sources {
+        replay::show(source.open(access, &options.filter)?, &mut summary)?;
+    }
+    note(&summary.describe(format, true));
+    Ok(())
+}
+
+/// Warns about files of commands that were replayed before, and fails unless that is intended.
+fn check_first_replay(sources: &[Source<'_>], options: &Rollback) -> anyhow::Result<()> {
+    for source in sources {
+        let Some(at) = source.replayed_ms() else { continue };
+        let warning = format!(
+            "{} was already replayed at {}, in whole or in part. Another replay repeats commands \
+             such as INCR and RPUSH",
+            source.name,
+            time(at)
+        );
+        ensure!(
+            options.again || options.dry_run,
+            "{warning}. Nothing was sent: add --again to do so"
+        );
+        note(&format!("Warning: {warning}."));
+    }
+    Ok(())
+}
+
+fn replay_files(access: &Access, options: &Rollback) -> anyhow::Result<()> {
+    let (sources, format, mut summary) =
+        verified_sources(access, &options.replay, &options.filter)?;
+    if format == Format::Aof {
+        check_first_replay(&sources, options)?;
+    }
     if !options.dry_run {
-        summary = Summary::default();
+        let has_effect = format == Format::Rdb || summary.selected > 0;
+        summary = summary.for_replay();
         for source in &sources {
             let mut router = Router::new(destination(access, source.remote.as_ref())?)?;
-            let file = source.open(access)?;
-            replay::replay(format, file, &mut router, options.replace, &mut summary)?;
+            let input = source.open(access, &options.filter)?;
+            // Before the first command, so that an interrupted replay counts.
+            if has_effect && let Err(error) = source.mark_replayed(access) {
+                note(&format!("Warning: the replay of {} is not recorded: {error:#}", source.name));
+            }
+            replay::replay(input, &mut router, options.replace, &mut summary)?;
         }
     }
     print_line(&match options.json {

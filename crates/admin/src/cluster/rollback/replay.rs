@@ -6,15 +6,18 @@ use anyhow::{Context, bail, ensure};
 use jiff::Timestamp;
 use serde::Serialize;
 use slotward_keyspace::EncodingLimits;
+use slotward_persistence::aof::Verifier;
 use slotward_rdb::{Entry, Event, ReadLimits, Reader, dump};
 use slotward_regions::{SeenWrites, WriteId};
-use slotward_replication::{SLOT_MOVE_MARK, StreamLimits, StreamParser};
+use slotward_replication::{SLOT_MOVE_MARK, StreamLimits, StreamParser, Unit};
 use slotward_types::ReplOffset;
 
-use super::router::{ErrorReply, Request, Router};
+use super::filter::Filter;
+use super::router::{Command, ErrorReply, Request, Router};
+use super::streams::{DeletedEntries, StreamReplay, remove_bookkeeping};
+use crate::cluster::print_line;
 
-const LIMITS: StreamLimits =
-    StreamLimits { unit_bytes_max: 1 << 30, databases: u16::MAX, annotated: true };
+const LIMITS: StreamLimits = StreamLimits { databases: u16::MAX, annotated: true };
 const CHUNK_BYTES: usize = 1 << 20;
 /// Maximum key count and size of one `RESTORE` pipeline.
 const BATCH_KEYS: usize = 512;
@@ -54,14 +57,32 @@ pub(super) struct Summary {
     slot_moves: u64,
     /// Lost writes of a region that an earlier file contains too.
     duplicates: u64,
+    /// Commands or keys that the filter excludes.
+    filtered: u64,
+    /// Commands that only record deliveries or trims of a stream, or that have nothing left to do.
+    stream_state: u64,
+    /// Stream entries that were added under a new ID.
+    renumbered: u64,
+    /// Whether a file was edited, or has no checksum as those of version 0.3 and older.
+    unverified: bool,
     pub(super) failed: u64,
     /// Messages for the first failed and skipped entries.
     messages: Vec<String>,
     #[serde(skip)]
     seen: SeenWrites,
+    /// The commands that the check found to send, and the stream entries that they delete.
+    #[serde(skip)]
+    pub(super) selected: u64,
+    #[serde(skip)]
+    deleted: DeletedEntries,
 }
 
 impl Summary {
+    /// An empty summary for the replay that follows this check.
+    pub(super) fn for_replay(self) -> Summary {
+        Summary { deleted: self.deleted, ..Summary::default() }
+    }
+
     fn add_message(&mut self, text: String) {
         if self.messages.len() < MESSAGES_MAX {
             self.messages.push(text);
@@ -84,6 +105,12 @@ impl Summary {
     pub(super) fn describe(&self, format: Format, dry_run: bool) -> String {
         let unit = if format == Format::Aof { "commands" } else { "keys" };
         let mut line = match dry_run {
+            true if self.unverified => {
+                format!(
+                    "The file is well-formed, but was edited or has no checksum. It has {} {unit}",
+                    self.total
+                )
+            }
             true => format!("The file is intact and has {} {unit}", self.total),
             false => format!("{} of {} {unit} were replayed", self.applied, self.total),
         };
@@ -93,6 +120,9 @@ impl Summary {
             (self.skipped, "skipped"),
             (self.slot_moves, "skipped as part of a slot move"),
             (self.duplicates, "skipped as duplicates from an earlier file"),
+            (self.filtered, "excluded by the filter"),
+            (self.stream_state, "skipped because the stream has moved on"),
+            (self.renumbered, "added to a stream under a new ID"),
             (self.failed, "failed"),
         ] {
             if count > 0 {
@@ -103,33 +133,58 @@ impl Summary {
     }
 }
 
+/// A file, and the part of it to use.
+pub(super) struct Input<'a> {
+    pub(super) format: Format,
+    pub(super) source: Box<dyn Read + 'a>,
+    pub(super) filter: &'a Filter,
+}
+
 /// Validates the whole file without sending any request.
-pub(super) fn check(
-    format: Format,
-    source: impl Read,
-    summary: &mut Summary,
-) -> anyhow::Result<()> {
-    match format {
-        Format::Aof => read_commands(source, summary, |_, _| Ok(())),
-        Format::Rdb => read_keys(source, summary, |_, _, _| Ok(())),
+pub(super) fn check(input: Input<'_>, summary: &mut Summary) -> anyhow::Result<()> {
+    match input.format {
+        Format::Aof => read_commands(input, summary, |summary, commands| {
+            summary.selected += 1;
+            commands.iter().for_each(|command| summary.deleted.on_command(command));
+            Ok(())
+        }),
+        Format::Rdb => read_keys(input, summary, |_, _, _| Ok(())),
     }
+}
+
+/// Prints what a replay would send: one line per key or command, starting with its database.
+pub(super) fn show(input: Input<'_>, summary: &mut Summary) -> anyhow::Result<()> {
+    match input.format {
+        Format::Aof => read_commands(input, summary, |_, commands| {
+            let mut lines = Vec::from_iter(commands.iter().map(|(db, words)| line(*db, words)));
+            if let [(db, _), _, ..] = commands[..] {
+                lines.insert(0, line(db, &[b"MULTI"]));
+                lines.push(line(db, &[b"EXEC"]));
+            }
+            print_line(&lines.join("\n"))
+        }),
+        Format::Rdb => {
+            read_keys(input, summary, |_, db, entry| print_line(&line(db, &[&entry.key])))
+        }
+    }
+}
+
+/// Quotes and escapes the words, as `MONITOR` does.
+fn line(db: u16, words: &[&[u8]]) -> String {
+    let quoted = words.iter().map(|word| format!("\"{}\"", word.escape_ascii()));
+    format!("[{db}] {}", Vec::from_iter(quoted).join(" "))
 }
 
 /// Sends the file to the masters.
 pub(super) fn replay(
-    format: Format,
-    source: impl Read,
+    input: Input<'_>,
     router: &mut Router,
     replace: bool,
     summary: &mut Summary,
 ) -> anyhow::Result<()> {
-    let outcome = match format {
-        // One at a time: a redirect in a pipeline would change the order.
-        Format::Aof => read_commands(source, summary, |summary, request| {
-            summary.record(format, request, router.send(request)?);
-            Ok(())
-        }),
-        Format::Rdb => restore_keys(source, summary, router, replace),
+    let outcome = match input.format {
+        Format::Aof => send_commands(input, summary, router),
+        Format::Rdb => restore_keys(input, summary, router, replace),
     };
     outcome.with_context(|| {
         let Summary { applied, failed, .. } = summary;
@@ -137,14 +192,45 @@ pub(super) fn replay(
     })
 }
 
-fn read_commands(
-    mut source: impl Read,
+/// Sends one request at a time: a redirect in a pipeline would change the order.
+fn send_commands(
+    input: Input<'_>,
     summary: &mut Summary,
-    mut send: impl FnMut(&mut Summary, &Request) -> anyhow::Result<()>,
+    router: &mut Router,
+) -> anyhow::Result<()> {
+    let mut streams = StreamReplay::new(summary.deleted.clone());
+    let outcome = read_commands(input, summary, |summary, logged| {
+        let mut commands = Vec::new();
+        for command in logged {
+            commands.extend(streams.adapt(router, command)?);
+        }
+        if commands.is_empty() {
+            summary.stream_state += 1;
+        } else {
+            let request = Request::new(&commands);
+            summary.record(Format::Aof, &request, router.send(&request)?);
+        }
+        Ok(())
+    });
+    summary.renumbered += streams.renumbered_count;
+    outcome
+}
+
+/// What the annotations say about the next command or transaction.
+#[derive(Default)]
+struct Marks {
+    is_slot_move: bool,
+    is_duplicate: bool,
+}
+
+fn read_commands(
+    Input { mut source, filter, .. }: Input<'_>,
+    summary: &mut Summary,
+    mut send: impl FnMut(&mut Summary, Vec<Command<'_>>) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let mut parser = StreamParser::new(ReplOffset(0), 0, LIMITS);
     let (mut chunk, mut bytes, mut valid_bytes) = (vec![0; CHUNK_BYTES], 0, 0);
-    let (mut is_slot_move, mut is_duplicate) = (false, false);
+    let (mut marks, mut verifier) = (Marks::default(), Verifier::default());
     loop {
         let read = source.read(&mut chunk)?;
         if read == 0 {
@@ -152,6 +238,7 @@ fn read_commands(
                 valid_bytes == bytes,
                 "it ends inside the command or transaction at offset {valid_bytes}"
             );
+            summary.unverified |= !verifier.is_verified();
             return Ok(());
         }
         bytes += read as u64;
@@ -161,42 +248,55 @@ fn read_commands(
             .with_context(|| format!("it is damaged after offset {valid_bytes}"))?
         {
             valid_bytes = unit.end.0;
-            let commands: Vec<(u16, Vec<&[u8]>)> =
-                unit.commands().map(|(db, args)| (db, args.iter().collect())).collect();
-            if commands.is_empty() {
-                is_slot_move |= unit.bytes() == SLOT_MOVE_MARK;
-                is_duplicate |= WriteId::from_annotation(unit.bytes())
+            verifier.on_unit(&unit).context("it is damaged")?;
+            if unit.is_empty() {
+                marks.is_slot_move |= unit.bytes() == SLOT_MOVE_MARK;
+                marks.is_duplicate |= WriteId::from_annotation(unit.bytes())
                     .is_some_and(|id| !summary.seen.insert(id));
-                continue;
-            }
-            summary.total += 1;
-            if std::mem::take(&mut is_duplicate) {
-                (summary.duplicates, is_slot_move) = (summary.duplicates + 1, false);
-                continue;
-            }
-            if std::mem::take(&mut is_slot_move) {
-                summary.slot_moves += 1;
-                continue;
-            }
-            let has_command = |name: &&str| {
-                commands.iter().any(|(_, words)| words[0].eq_ignore_ascii_case(name.as_bytes()))
-            };
-            let flush = unit
-                .commands()
-                .any(|(_, argv)| slotward_regions::is_empty_command(argv))
-                .then_some("a flush");
-            if let Some(name) = NOT_REPLAYED.into_iter().find(has_command).or(flush) {
-                summary.skipped += 1;
-                summary.add_message(format!("Skipped: {name}, which would also affect newer data"));
-            } else if commands.iter().all(|(_, words)| sets_past_expiry(words)) {
-                // It would delete a newer value.
-                summary.expired += 1;
-                summary.add_message(format!("Expired: {}", Request::new(&commands).label));
-            } else {
-                send(summary, &Request::new(&commands))?;
+            } else if let Some(commands) =
+                select(&unit, std::mem::take(&mut marks), filter, summary)
+            {
+                send(summary, commands)?;
             }
         }
     }
+}
+
+/// Returns the unit's commands to replay, or counts why there are none.
+fn select<'u>(
+    unit: &Unit<'u>,
+    marks: Marks,
+    filter: &Filter,
+    summary: &mut Summary,
+) -> Option<Vec<Command<'u>>> {
+    let mut commands: Vec<Command<'u>> =
+        unit.commands().map(|(db, args)| (db, args.iter().collect())).collect();
+    let has_command = |name: &&str| {
+        commands.iter().any(|(_, words)| words[0].eq_ignore_ascii_case(name.as_bytes()))
+    };
+    let is_flush = unit.commands().any(|(_, argv)| slotward_regions::is_empty_command(argv));
+    let excluded = NOT_REPLAYED.into_iter().find(has_command).or(is_flush.then_some("a flush"));
+    remove_bookkeeping(&mut commands);
+    summary.total += 1;
+    if marks.is_duplicate {
+        summary.duplicates += 1;
+    } else if marks.is_slot_move {
+        summary.slot_moves += 1;
+    } else if !unit.commands().any(|(_, argv)| filter.selects_command(argv)) {
+        summary.filtered += 1;
+    } else if let Some(name) = excluded {
+        summary.skipped += 1;
+        summary.add_message(format!("Skipped: {name}, which would also affect newer data"));
+    } else if commands.is_empty() {
+        summary.stream_state += 1;
+    } else if commands.iter().all(|(_, words)| sets_past_expiry(words)) {
+        // It would delete a newer value.
+        summary.expired += 1;
+        summary.add_message(format!("Expired: {}", Request::new(&commands).label));
+    } else {
+        return Some(commands);
+    }
+    None
 }
 
 /// Whether a logged `SET` has an expiry time that has passed.
@@ -212,7 +312,7 @@ fn sets_past_expiry(words: &[&[u8]]) -> bool {
 }
 
 fn read_keys(
-    source: impl Read,
+    Input { source, filter, .. }: Input<'_>,
     summary: &mut Summary,
     mut send: impl FnMut(&mut Summary, u16, &Entry) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
@@ -225,8 +325,11 @@ fn read_keys(
             Event::Select(number) => db = u16::try_from(number).context("no such database")?,
             Event::Entry(entry) => {
                 summary.total += 1;
-                // With REPLACE, restoring an expired key would delete the existing key.
-                if entry.expires_at.is_some_and(|at| at.0 <= Timestamp::now().as_millisecond()) {
+                let now = Timestamp::now().as_millisecond();
+                if !filter.selects_key(&entry.key) {
+                    summary.filtered += 1;
+                } else if entry.expires_at.is_some_and(|at| at.0 <= now) {
+                    // With REPLACE, restoring an expired key would delete the existing key.
                     summary.expired += 1;
                 } else {
                     send(summary, db, &entry)?;
@@ -239,7 +342,7 @@ fn read_keys(
 }
 
 fn restore_keys(
-    source: impl Read,
+    input: Input<'_>,
     summary: &mut Summary,
     router: &mut Router,
     replace: bool,
@@ -252,7 +355,7 @@ fn restore_keys(
         anyhow::Ok(())
     };
     let (mut batch, mut batch_db, mut bytes) = (Vec::new(), 0, 0);
-    read_keys(source, summary, |summary, db, entry| {
+    read_keys(input, summary, |summary, db, entry| {
         if db != batch_db || batch.len() >= BATCH_KEYS || bytes >= BATCH_BYTES {
             flush(summary, &mut batch)?;
             (batch_db, bytes) = (db, 0);
@@ -283,18 +386,22 @@ mod tests {
         bytes
     }
 
+    fn check_all(format: Format, bytes: &[u8], summary: &mut Summary) -> anyhow::Result<()> {
+        check(Input { format, source: Box::new(bytes), filter: &Filter::default() }, summary)
+    }
+
     #[test]
     fn transactions_count_once_and_flushes_are_skipped() {
         let bytes = log(&["SELECT 0", "SET a 1", "MULTI", "INCR b", "INCR b", "EXEC", "flushall"]);
         let mut summary = Summary::default();
-        check(Format::Aof, &bytes[..], &mut summary).unwrap();
+        check_all(Format::Aof, &bytes, &mut summary).unwrap();
         assert_eq!((summary.total, summary.skipped), (3, 1));
     }
 
     #[test]
     fn damage_is_an_error() {
         let error = |format, bytes: &[u8]| {
-            check(format, bytes, &mut Summary::default()).unwrap_err().to_string()
+            check_all(format, bytes, &mut Summary::default()).unwrap_err().to_string()
         };
         assert!(error(Format::Aof, &log(&["SET a 1", "MULTI", "INCR b"])).ends_with("offset 27"));
         assert!(error(Format::Aof, b"text").contains("damaged"));

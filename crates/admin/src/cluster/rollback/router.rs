@@ -17,6 +17,9 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
+/// A command's database and arguments.
+pub(super) type Command<'a> = (u16, Vec<&'a [u8]>);
+
 /// A command or a transaction.
 pub(super) struct Request {
     /// The database of the first command.
@@ -33,8 +36,8 @@ pub(super) struct Request {
 }
 
 impl Request {
-    /// Builds a request from `(database, argv)` pairs. Multiple commands become a transaction.
-    pub(super) fn new(commands: &[(u16, Vec<&[u8]>)]) -> Request {
+    /// Multiple commands become a transaction.
+    pub(super) fn new(commands: &[Command<'_>]) -> Request {
         let (db, first) = &commands[0];
         let key = first.get(1).copied().unwrap_or_default();
         let (name, key_prefix) = (first[0].escape_ascii(), key[..key.len().min(80)].escape_ascii());
@@ -72,6 +75,9 @@ impl Request {
 /// The first error reply to a request, if there is one.
 pub(super) type ErrorReply = Option<String>;
 
+/// The last reply to a request, or its first error.
+type Outcome = Result<Value, String>;
+
 struct Connection {
     client: Client,
     /// The selected database, if known.
@@ -87,7 +93,7 @@ impl Connection {
         Ok(())
     }
 
-    fn send(&mut self, request: &Request, asking: bool) -> Result<ErrorReply, ClientError> {
+    fn send(&mut self, request: &Request, asking: bool) -> Result<Outcome, ClientError> {
         self.select(request.db)?;
         if asking {
             self.client.call(&["ASKING"])?;
@@ -101,22 +107,25 @@ impl Connection {
             self.db = None;
         }
         self.client.send(&request.encoded)?;
-        let mut first = None;
+        let mut outcome = Ok(Value::Array(Vec::new()));
         for _ in 0..request.command_count {
-            first = first.or(self.receive()?);
+            outcome = outcome.and(self.receive()?);
         }
-        Ok(first)
+        Ok(outcome)
     }
 
-    fn receive(&mut self) -> Result<ErrorReply, ClientError> {
+    fn receive(&mut self) -> Result<Outcome, ClientError> {
         match self.client.receive() {
-            Ok(Value::Array(replies)) => Ok(replies.into_iter().find_map(|reply| match reply {
-                // The prefix prevents a retry, since the rest of the transaction has run.
-                Value::Error(text) => Some(format!("applied in part: {text}")),
-                _ => None,
-            })),
-            Ok(_) => Ok(None),
-            Err(ClientError::ErrorReply(_, text)) => Ok(Some(text)),
+            Ok(reply) => {
+                let mut inner = reply.as_array().unwrap_or_default().iter();
+                let error = inner.find_map(|reply| match reply {
+                    // The prefix prevents a retry, since the rest of the transaction has run.
+                    Value::Error(text) => Some(format!("applied in part: {text}")),
+                    _ => None,
+                });
+                Ok(error.map_or(Ok(reply), Err))
+            }
+            Err(ClientError::ErrorReply(_, text)) => Ok(Err(text)),
             Err(error) => Err(error),
         }
     }
@@ -155,21 +164,26 @@ impl Router {
         Ok(self.connections.get_mut(address).expect("inserted above"))
     }
 
-    /// Sends one request and waits for its outcome. Retries only if it definitely did not run.
+    /// Like [`Router::call`], where only an error matters.
     pub(super) fn send(&mut self, request: &Request) -> anyhow::Result<ErrorReply> {
+        self.call(request).map(Result::err)
+    }
+
+    /// Sends one request and waits for its outcome. Retries only if it definitely did not run.
+    pub(super) fn call(&mut self, request: &Request) -> anyhow::Result<Outcome> {
         let deadline = Instant::now() + RETRY_TIMEOUT;
         let (mut address, mut asking) = (self.owners[request.slot].clone(), false);
         let mut redirects = 0;
         loop {
             let result = self.connection(&address).and_then(|it| it.send(request, asking));
             let text = match result {
-                Ok(None) => return Ok(None),
-                Ok(Some(text)) | Err(ClientError::ErrorReply(_, text)) => text,
+                Ok(Ok(reply)) => return Ok(Ok(reply)),
+                Ok(Err(text)) | Err(ClientError::ErrorReply(_, text)) => text,
                 Err(error @ ClientError::Unreachable(..)) => format!("TRYAGAIN {error}"),
                 Err(error) => bail!("{} may or may not have run: {error}", request.label),
             };
             if !is_retryable(&text) {
-                return Ok(Some(text));
+                return Ok(Err(text));
             }
             ensure!(Instant::now() < deadline, "timed out sending {}: {text}", request.label);
             match text.split(' ').collect::<Vec<_>>()[..] {
@@ -205,7 +219,7 @@ impl Router {
             let encoded: Vec<&[u8]> = indexes.iter().map(|at| &requests[*at].encoded[..]).collect();
             connection.client.send(&encoded.concat())?;
             for index in indexes {
-                errors[index] = connection.receive()?;
+                errors[index] = connection.receive()?.err();
             }
         }
         for (request, error_reply) in requests.iter().zip(&mut errors) {

@@ -98,7 +98,7 @@ pub(super) fn add_shards(document: &mut Value, mut node_view: Value) {
             continue;
         };
         let registered = unassigned.remove(at);
-        for name in ["ahead", "rollback_files", "indexing"] {
+        for name in ["ahead", "rollback_files", "indexing", "disk"] {
             if let Some(value) = registered.get(name) {
                 member[name] = value.clone();
             }

@@ -141,6 +141,8 @@ pub(crate) struct NodeReport {
     pub(crate) rollback_files: Option<u64>,
     /// Whether search indexes are being built.
     pub(crate) indexing: Option<bool>,
+    /// The status of the node's disk. Older versions do not report it.
+    pub(crate) disk: Option<String>,
     /// Whether the node has a newer topology than the sentinels. Not reported by older versions.
     pub(crate) ahead: Option<bool>,
     /// Whether the node's host name does not lead to it yet.
@@ -187,7 +189,13 @@ impl NodeReport {
 
     /// Whether the node is a replica to which its master can hand over.
     pub(crate) fn can_take_over(&self) -> bool {
-        self.role != "master" && self.is_in_sync() && !self.dns_stale && self.priority != Some(0)
+        let is_usable = !self.dns_stale && self.disk_fault().is_none();
+        self.role != "master" && self.is_in_sync() && is_usable && self.priority != Some(0)
+    }
+
+    /// What is wrong with the disk of a running node, such as `hung`.
+    pub(crate) fn disk_fault(&self) -> Option<&str> {
+        self.disk.as_deref().filter(|disk| *disk != "ok" && self.is_online())
     }
 
     /// The address to connect to, with or without TLS.
@@ -277,6 +285,9 @@ impl Report {
             lines.push(format!("{} slots have no owner", 16384 - self.slots_assigned));
         }
         lines.extend(self.dead_nodes().map(|node| format!("{} is down", node.address)));
+        lines.extend(self.nodes().filter_map(|node| {
+            Some(format!("the disk of {} is {}", node.address, node.disk_fault()?))
+        }));
         if needs_recovery {
             lines.push("if this lasts, `slotward cluster recover` shows a plan".to_owned());
         }

@@ -104,7 +104,7 @@ fn notes(report: &Report, now: u64) -> Vec<String> {
             lines.push(format!("{}: no statistics: {why}", node.address));
         }
         if node.figures.last_save_ok == Some(false) {
-            lines.push(format!("{}: the last snapshot failed", node.address));
+            lines.push(format!("{}: the last write of its snapshot or AOF failed", node.address));
         }
         if let Some(count @ 1..) = open_slots {
             lines.push(format!("{}: slots moved key by key: {count}", node.address));

@@ -172,3 +172,25 @@ fn slots_without_an_owner_are_reported() {
     survey.status.as_mut().unwrap().shards[0].slots = vec![(2, 99)];
     assert!(plan(&survey).blocked[0].starts_with("2 slots have no owner"));
 }
+
+#[test]
+fn a_rebuild_promises_nothing_about_nodes_that_did_not_reply() {
+    let mut survey = lost();
+    survey.topologies = vec![stored("x:1", 9, false, false)];
+    assert!(plan(&survey).steps[0].loses.contains("No keys are lost."));
+    survey.unreachable.push(Unreachable { address: "a:1".to_owned(), error: String::new() });
+    let loses = &plan(&survey).steps[0].loses;
+    assert!(loses.contains("(a:1)") && !loses.contains("No keys are lost"), "{loses}");
+}
+
+#[test]
+fn a_master_with_an_unhealthy_disk_is_reported_and_loses_a_tie() {
+    let hung = || Node { disk: Some("hung".to_owned()), ..node("a", Some(5)) };
+    let serving = plan(&survey(vec![hung(), node("b", None)]));
+    assert!(serving.blocked[0].contains("is hung: repair it"), "{:?}", serving.blocked);
+    let mut survey = survey(vec![hung(), node("b", Some(5))]);
+    survey.status.as_mut().unwrap().shards[0].state = "waiting".to_owned();
+    assert!(
+        matches!(&plan(&survey).steps[0].action, Action::Promote { node, .. } if node.id == "b")
+    );
+}

@@ -1,0 +1,53 @@
+//! The rules for the nodes' disks.
+
+use super::{Diagnostics, Facts, Level, RuleHit, hit_if_any, nodes_matching};
+
+const FREE_DISK_ADVICE: &str = "Enlarge the disk that holds the data directory (CONFIG GET dir), or move \
+    unrelated files off it, and see the node's log. Keep the node running and its own files in \
+    place.";
+
+pub(super) fn disk_full(facts: &Facts) -> Vec<RuleHit> {
+    let is_full = |it: &Diagnostics| {
+        it.text("slotward_disk_free_bytes").parse().is_ok_and(|free: u64| free < 1 << 20)
+            || it.text("slotward_disk_status") == "full"
+    };
+    hit_if_any(Level::Serious, "the disk is full", nodes_matching(facts, is_full), FREE_DISK_ADVICE)
+        .into_iter()
+        .collect()
+}
+
+pub(super) fn save_failed(facts: &Facts) -> Vec<RuleHit> {
+    let check_status = |field: &'static str, what: &str, advice: &str| {
+        // A hung disk has a rule of its own, and more space would not help it.
+        let has_failed =
+            |it: &Diagnostics| it.text(field) == "err" && it.text("slotward_disk_status") != "hung";
+        hit_if_any(Level::Serious, what, nodes_matching(facts, has_failed), advice)
+    };
+    let log = FREE_DISK_ADVICE;
+    let snapshot_advice = &format!("{log} Then BGSAVE.");
+    let failures = [
+        check_status("rdb_last_bgsave_status", "the last snapshot failed", snapshot_advice),
+        check_status("aof_last_write_status", "the AOF cannot be written", log),
+        check_status(
+            "aof_last_bgrewrite_status",
+            "the last AOF rewrite failed, so the AOF keeps growing",
+            log,
+        ),
+    ];
+    failures.into_iter().flatten().collect()
+}
+
+/// A full disk has a rule of its own.
+pub(super) fn unhealthy(facts: &Facts) -> Vec<RuleHit> {
+    let advice = "Repair or replace the disk. The node recovers by itself once it works; until then, \
+                  its memory may hold the only copy of recent writes, so keep it running.";
+    let hit = |(node, reply): (&super::Node, &Diagnostics)| {
+        let status = reply.text("slotward_disk_status");
+        let directory = reply.setting("dir").unwrap_or("the data directory");
+        let what =
+            format!("the disk of {directory} is {status}: {}", reply.text("slotward_disk_error"));
+        (!matches!(status, "" | "ok" | "full"))
+            .then(|| (Level::Serious, what, vec![node.address.clone()], advice.to_owned()))
+    };
+    facts.reachable().filter_map(hit).collect()
+}
