@@ -297,3 +297,52 @@ def test_local_files_are_replayed(small, snapshot):
     assert "Failed: INCR key1" in output and "4 of 6 commands were replayed, 1 skipped, 1 failed" in output, output
     assert cli(node, ["GET {a}copy", "GET {b}copy"]) == ["3", "8"]
     expect(node, KEYS)
+
+
+def test_a_node_that_was_given_up_saves_its_keys_when_it_returns(small):
+    survivor = small.nodes[0]
+    master, replica = shard_of(small, small.nodes[1])
+    replica.kill()
+    master.kill()
+    follow("A lost shard", survivor)
+    master.start()
+
+    def files():
+        return json.loads(run("cluster", "rollback", "--cluster", survivor.address, "--json"))["files"]
+
+    (file,) = eventually(files, "its keys to be in a rollback file")
+    notice = f"{master.address} keeps discarded data"
+    eventually(lambda: notice in run("cluster", "status", "--cluster", survivor.address), "status to report them")
+    run("cluster", "rollback", "--cluster", survivor.address, "--replay", file["name"])
+    expect(survivor, KEYS)
+
+
+def test_a_replaced_sentinel_rejoins_with_its_old_directory(small, folder):
+    sentinel = next(one for one in small.sentinels if one.address != report(small.nodes[0])["leader"])
+
+    def voter_ids():
+        return {one["id"] for one in report(small.nodes[0])["sentinels"] if one["voter"] and not one["down"]}
+
+    before = voter_ids()
+    sentinel.kill()
+    shutil.copytree(sentinel.folder, f"{folder}/old")
+    wipe(sentinel)
+    sentinel.start()
+    eventually(lambda: len(voter_ids()) == 3 and voter_ids() != before, "the empty sentinel to take its place")
+    wipe(sentinel)
+    shutil.copytree(f"{folder}/old", sentinel.folder, dirs_exist_ok=True)
+    sentinel.start()
+    eventually(lambda: voter_ids() == before, "the old sentinel to rejoin")
+
+
+def test_a_removed_node_is_added_again_with_an_empty_directory(start_node):
+    nodes = [start_node("--cluster-enabled", "yes") for _ in range(4)]
+    first, spare = nodes[0].address, nodes[3]
+    run("cluster", "create", "--masters", 1, *(node.address for node in nodes[:3]))
+    run("cluster", "add", spare.address, "--cluster", first)
+    run("cluster", "remove", spare.address, "--cluster", first)
+    eventually(lambda: report(nodes[0])["unassigned"], "the removed node to register again")
+    wipe(spare)
+    spare.start()
+    run("cluster", "add", spare.address, "--cluster", first, "--stall-timeout-s", 20)
+    assert members(nodes[0])[spare.address]["id"] == spare.call("CLUSTER", "MYID")

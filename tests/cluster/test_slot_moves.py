@@ -145,7 +145,7 @@ def is_paused(node, key):
     return True
 
 
-def test_an_import_that_waits_for_a_paused_export_is_cancelled(folder):
+def test_an_import_does_not_deadlock_with_a_paused_export_and_a_snapshot(folder):
     lease = ("--lease-ms", 60_000, "--down-after-ms", 70_000)
     cluster = harness.Cluster(folder, replicas=0, sentinel_options=lease)
     try:
@@ -163,7 +163,7 @@ def test_an_import_that_waits_for_a_paused_export_is_cancelled(folder):
         move(node, target, 3300, 3300)
         for giver in (node, source):
             eventually(lambda: any(one["keys_done"] for one in migrations(giver)), "the copy to start")
-        # Applying this needs the multi-slot lock, which the pause holds and the snapshot waits for.
+        # Applying this must not queue for the multi-slot lock, which the pause holds and the snapshot waits for.
         script = "#!lua flags=allow-cross-slot-keys\nredis.call('SET', 'a', 1) redis.call('SET', 'e', 1)"
         source.call("EVAL", script, 0)
         for sentinel in cluster.sentinels:
@@ -174,11 +174,11 @@ def test_an_import_that_waits_for_a_paused_export_is_cancelled(folder):
         saver.send(encode(["SAVE"]))
         assert not select.select([saver.socket], [], [], 1)[0], "the snapshot waits for the pause"
         source.call("CONFIG", "SET", "slot-migration-bytes-per-second", 0)
-        eventually(lambda: "timed out while an outgoing move is paused" in node.log, "the import to fail")
+        eventually(lambda: node.call("CLUSTER", "COUNTKEYSINSLOT", 15363) == 1, "the import to catch up")
         for sentinel in cluster.sentinels:
             sentinel.signal(signal.SIGCONT)
         assert saver.read() == Status(b"OK")
-        has_ended(source, "cancelled")
+        has_ended(source)
         assert cluster.client().mget_nonatomic("a", "e", "b") == ["1", "1", "x" * 1000]
     finally:
         cluster.kill()

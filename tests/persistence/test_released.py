@@ -3,6 +3,7 @@
 import json
 import pathlib
 import re
+import shutil
 import subprocess
 import tarfile
 from collections.abc import Callable, Iterator
@@ -145,10 +146,11 @@ def test_a_follower_resumes_without_a_copy_and_takes_over(stored: pathlib.Path, 
 
 
 @since_0_3
-def test_rollback_files_are_replayed(stored: pathlib.Path, start_node: Callable) -> None:
+def test_rollback_files_are_replayed(stored: pathlib.Path, start_node: Callable, tmp_path: pathlib.Path) -> None:
     node, files = start_node(), rollback_files(stored)
     # The marks in the files let a write run only once, however many files have it.
-    slotward("cluster", "rollback", "--cluster", node.address, "--replay", *files, *files)
+    copies = [shutil.copy(file, tmp_path) for file in files]
+    slotward("cluster", "rollback", "--cluster", node.address, "--replay", *files, *copies)
     for key in JOURNALS:
         assert node.call("LRANGE", key, 0, -1) == ["lost"]
 

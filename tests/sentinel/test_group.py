@@ -1,11 +1,13 @@
 """A plain master with replicas under sentinels: failover, rejoin, redis-py's Sentinel."""
 
+import contextlib
 import time
 
 import pytest
 import redis
 from redis.sentinel import Sentinel
 
+from support import resp
 from support.harness import HOST, eventually
 
 
@@ -152,3 +154,15 @@ def test_the_data_plane_survives_the_loss_of_all_sentinels(plain_group):
     for sentinel in plain_group.sentinels:
         sentinel.start()
     assert plain_group.wait_settled() is master
+
+
+def test_a_demoted_master_disconnects_its_clients(plain_group):
+    master = plain_group.wait_settled()
+    writer, subscriber = resp.Connection(master.port), resp.Connection(master.port)
+    assert writer.call("INCR", "n") == 1
+    subscriber.call("SUBSCRIBE", "news")
+    plain_group.sentinels[0].call("SENTINEL", "FAILOVER", "mymaster")
+    for connection in writer, subscriber:
+        with contextlib.closing(connection), pytest.raises(ConnectionError):
+            connection.read()
+    assert master.info("replication")["role"] == "slave"

@@ -129,6 +129,8 @@ class Process:
         self.check = check
         # What clients need beyond host and port, such as TLS.
         self.client_options = {}
+        # Variables in addition to the inherited ones.
+        self.environment = {}
 
     @property
     def address(self):
@@ -145,7 +147,8 @@ class Process:
     def start(self, wait=True):
         assert not self.alive()
         with open(self.log_path, "ab") as log:
-            self.process = _spawn(self.command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=self.folder)
+            self.process = _spawn(self.command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=self.folder,
+                                  env={**os.environ, **self.environment})
         _running.add(self)
         if wait:
             self.wait_ready()

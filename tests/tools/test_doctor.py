@@ -109,6 +109,7 @@ def test_the_doctor_finds_what_is_wrong_and_nothing_else(spread, folder):
         "unreachable": [address(replicas[first.port])],
         "no-replica": [address(first)],
         "save-failed": [address(second)],
+        "disk-unhealthy": [address(second)],
         "memory-full": [address(third)],
         "memory-promised": [address(first)],
         "certificate": sorted([address(second), address(second).replace(f":{second.port}", f":{tls_port}")]),

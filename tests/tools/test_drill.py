@@ -138,14 +138,16 @@ def test_everybody_tells_the_same_history(running):
         status, out, err = run_binary("cluster", "history", "--cluster", node, "--json", "--since", "1h")
         assert status == 0, err
         events = json.loads(out)
-        assert events[-1]["kind"] == "users" and "bob" in events[-1]["text"] and "secret" not in out
-        assert events[-1]["by"].startswith("default from ")
+        # The members' authentication keys may change at any time, so other events may follow.
+        change = [event for event in events if event["kind"] == "users"][-1:]
+        assert change and "bob" in change[0]["text"] and "secret" not in out
+        assert change[0]["by"].startswith("default from ")
         ids = [event["id"] for event in events]
         assert ids == sorted(set(ids)) and ids[0] > 0
         assert [history.told(sentinel, "COUNT", "200") for sentinel in running["sentinels"]] == [events] * 3
         return events
     eventually(told, "the change of a user to be written down everywhere")
-    status, out, err = run_binary("cluster", "history", "--cluster", node, "--count", "1")
+    status, out, err = run_binary("cluster", "history", "--cluster", node, "--count", "3")
     assert status == 0 and "bob, default (by default from " in out, out + err
     for since in ("yesterday", "5", "1y"):
         status, out, err = run_binary("cluster", "history", "--cluster", node, "--since", since)

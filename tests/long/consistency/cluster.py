@@ -5,6 +5,7 @@ import subprocess
 from typing import NamedTuple
 
 from support import harness
+from support.disks import Disk
 from support.harness import eventually
 
 FORMS = ("separate", "inside")
@@ -17,6 +18,8 @@ DISKS = {
 }
 # Stretches a move to about a second, so that faults hit it while keys are being copied.
 MOVE_RATE = "400kb"
+# Shorter than the default, for more faults per run.
+DISK_TIMEOUT_MS = 2500
 
 
 class Settings(NamedTuple):
@@ -44,6 +47,7 @@ class Cluster:
         self.client_ports = []
         self.nodes = [self._node() for _ in range(2 * shard_count)]
         self.processes = self.sentinels + self.nodes
+        self.disks = {process: Disk(process) for process in self.processes}
         self._by_address = {process.address: process for process in self.processes}
         self._crashes = []
         self._log_read = dict.fromkeys(self.processes, 0)
@@ -53,7 +57,7 @@ class Cluster:
                 else ("--cluster-port", harness.free_port()))
         proxy_port = harness.free_port() if self.settings.proxy else 0
         node = harness.node(self.folder, "--cluster-enabled", "yes", "--enable-debug-command", "yes",
-                            "--slot-migration-bytes-per-second", MOVE_RATE,
+                            "--slot-migration-bytes-per-second", MOVE_RATE, "--disk-timeout-ms", DISK_TIMEOUT_MS,
                             "--write-acks", self.settings.acks, *DISKS[self.settings.disk], *form)
         node.command += ["--proxy-port", str(proxy_port)] * self.settings.proxy
         self.client_ports.append(proxy_port or node.port)
@@ -109,6 +113,7 @@ class Cluster:
         for member in shard["members"]:
             assert member["state"] == "online", f"{member['address']} is {member['state']}"
             assert member["promotable"], f"{member['address']} is not in sync"
+            assert member["disk"] == "ok", f"the disk of {member['address']} is {member['disk']}"
             roles[member["role"]] = self._by_address[member["address"]]
         master, replica = roles["master"], roles["replica"]
         assert _replication(master)["role"] == "master", f"{master.address} is not master yet"

@@ -4,6 +4,7 @@ A round begins with a healthy cluster and never destroys both copies of a shard,
 """
 
 import contextlib
+import json
 import math
 import random
 import shutil
@@ -13,13 +14,15 @@ import time
 
 import redis
 
-from support import harness
+from support import disks, harness
 from support.harness import eventually
 
-KINDS = ("kill", "pause", "terminate", "failover", "kill-sentinel", "kill-shard", "restore")
+KINDS = ("kill", "pause", "terminate", "failover", "kill-sentinel", "kill-shard", "restore",
+         "break-disk", "slow-disk", "sentinel-disks", "power-cut", "starve")
 # These may lose asynchronous writes that the replica did not have when the round began.
-LOSSY = ("kill", "pause", "kill-sentinel", "restore")
+LOSSY = ("kill", "pause", "kill-sentinel", "restore", "sentinel-disks", "power-cut", "starve")
 MOVE_TIMEOUT_S = 20
+SERVE_TIMEOUT_S = 40
 
 
 class Faults:
@@ -110,6 +113,91 @@ class Faults:
         with _paused(victim):
             time.sleep(seconds)
 
+    def _break_disk(self, shard, victim):
+        """The shard must serve from its healthy copy while the disk is still broken."""
+        status = self.rng.choice(("hung", "hung", *disks.ERRORS))
+        # A full disk harms only a node that appends to a file.
+        if status == "full" and self.cluster.settings.disk not in ("always", "everysec"):
+            status = "failing"
+        self.log(f"  the disk of {victim.address} is {status}")
+        healthy = shard.replica if victim is shard.master else shard.master
+        with self._disks([victim], lambda disk: disk.break_down(status)):
+            eventually(lambda: victim.info("persistence")["slotward_disk_status"] == status, "the fault to show")
+            self._wait_serving(healthy)
+
+    def _slow_disk(self, shard, victim):
+        victims = self.rng.choice(([victim], [shard.master, shard.replica], self.cluster.processes))
+        delay_ms = self.rng.choice((200, 1000))
+        self.log(f"  fsync takes {delay_ms} ms on " + " ".join(process.address for process in victims))
+        with self._disks(victims, lambda disk: disk.slow_down(delay_ms)):
+            time.sleep(3)
+
+    def _sentinel_disks(self, shard, _victim):
+        """A master is killed while the leader's disk hangs, or while all sentinels' disks are slow."""
+        leader = self.cluster.leader()
+        if self.cluster.sentinels and self.rng.random() < 0.5:
+            self.log(f"  fsync takes 1 s on all sentinels; kill {leader.address} and {shard.master.address}")
+            fault = self._disks(self.cluster.sentinels, lambda disk: disk.slow_down(1000))
+            killed = [leader, shard.master]
+        else:
+            # An embedded leader is a node too. Its loss together with another voter's would end the majority.
+            killed = [shard.master] * bool(self.cluster.sentinels)
+            self.log(f"  the disk of the leader {leader.address} hangs")
+            fault = self._disks([leader], lambda disk: disk.break_down("hung"))
+        with fault:
+            for process in killed:
+                self._kill_now(process)
+            if killed:
+                self._wait_serving(shard.replica)
+            else:
+                eventually(lambda: self.cluster.leader() is not leader, "another leader")
+        self._restart(killed)
+
+    def _power_cut(self, shard, victim):
+        """Kills processes, and drops what they had not fsynced."""
+        choices = [[victim], [victim, self.cluster.leader()] if self.cluster.sentinels else [victim]]
+        if (self.cluster.settings.disk, self.cluster.settings.acks) == ("always", "insync"):
+            choices += [[shard.replica, shard.master], self.cluster.processes]
+        victims = self.rng.choice(choices)
+        # Stopped first, so that none of them sees the others fail.
+        for process in victims:
+            process.signal(signal.SIGSTOP)
+        for process in victims:
+            self._kill_now(process)
+        lost_bytes = sum(self.cluster.disks[process].lose_unsynced(self.rng) for process in victims)
+        addresses = " ".join(process.address for process in victims)
+        self.log(f"  power cut on {addresses}: {lost_bytes} bytes were not synced")
+        self._restart(victims)
+
+    def _starve(self, _shard, victim):
+        """Lets processes run for only a tenth of the time, as under a CPU quota."""
+        victims = self.rng.choice(([victim], [self.cluster.leader()], self.cluster.sentinels or self.cluster.nodes))
+        self.log("  starve " + " ".join(process.address for process in victims))
+        end = time.monotonic() + 4
+        while time.monotonic() < end:
+            with contextlib.ExitStack() as stopped:
+                for process in victims:
+                    stopped.enter_context(_paused(process))
+                time.sleep(self.rng.uniform(0.2, 0.7))
+            time.sleep(0.05)
+
+    @contextlib.contextmanager
+    def _disks(self, processes, fault):
+        for process in processes:
+            fault(self.cluster.disks[process])
+        try:
+            yield
+        finally:
+            for process in processes:
+                self.cluster.disks[process].repair()
+
+    def _wait_serving(self, node):
+        def serves():
+            shards = json.loads(node.call("SLOTWARD", "STATUS", socket_timeout=5))["shards"]
+            return any(shard["state"] == "ok" and shard["members"][0]["address"] == node.address for shard in shards)
+        eventually(serves, f"{node.address} to serve during the fault", SERVE_TIMEOUT_S)
+        self.log(f"  {node.address} serves")
+
     def _terminate(self, _shard, victim):
         self.log(f"  SIGTERM {victim.address}")
         victim.process.terminate()
@@ -131,6 +219,7 @@ class Faults:
         self.log(f"  kill {victim.address} and restore its folder from the start of the run")
         self._kill_now(victim)
         _clear_folder(victim)
+        self.cluster.disks[victim].forget_syncs()
         shutil.copytree(self._copy_path(victim), victim.folder, dirs_exist_ok=True)
         self._restart([victim])
         eventually(lambda: not victim.alive() or self.cluster.healthy(), f"{victim.address} to rejoin or exit")
