@@ -433,6 +433,7 @@ fn status_json() {
     expect![[r#"
         {
           "authentication": "open",
+          "disk_stalled": false,
           "epoch": 3,
           "features": [
             "forced-promotion",
@@ -446,7 +447,6 @@ fn status_json() {
           "me": "10.0.0.9:26371",
           "moves": [],
           "quorum": true,
-          "disk_stalled": false,
           "sentinels": [
             {
               "address": "10.0.0.9:26371",
@@ -490,6 +490,7 @@ fn status_json() {
                   "address": "10.0.0.1:6379",
                   "ahead": false,
                   "connected": true,
+                  "disk": "ok",
                   "dns_stale": false,
                   "doing": "master",
                   "epoch": 3,
@@ -503,7 +504,6 @@ fn status_json() {
                   "history_epoch": 3,
                   "id": "0101010101010101010101010101010101010101",
                   "incarnation": 1,
-                  "disk": "ok",
                   "indexing": false,
                   "lag": 0,
                   "lease_ms_left": 960,
@@ -525,6 +525,7 @@ fn status_json() {
                   "address": "10.0.0.1:6380",
                   "ahead": false,
                   "connected": true,
+                  "disk": "ok",
                   "dns_stale": false,
                   "doing": "replica",
                   "epoch": 3,
@@ -538,7 +539,6 @@ fn status_json() {
                   "history_epoch": 3,
                   "id": "0202020202020202020202020202020202020202",
                   "incarnation": 1,
-                  "disk": "ok",
                   "indexing": false,
                   "lag": 20,
                   "lease_ms_left": 0,
