@@ -1,9 +1,10 @@
 //! Tests of user-visible failover behaviour: that it happens, how fast, and without side effects.
 
 use slotward_failover::{
-    DiskStatus, FailoverMode, FailoverRequest, NodeEvent, PromotionBasis, SentinelEvent,
+    DiskStatus, Entry, FailoverMode, FailoverRequest, NodeEvent, PromotionBasis, SentinelEvent,
 };
 use slotward_topology::Timing;
+use slotward_types::Millis;
 
 use crate::world::{Plan, Proc, World};
 
@@ -150,6 +151,18 @@ fn a_sentinel_accepts_a_manual_failover() {
     let channels: Vec<&str> = world.published.iter().map(|(_, channel, _)| *channel).collect();
     for channel in ["+switch-master", "+slave", "+new-epoch", "+failover-end"] {
         assert!(channels.contains(&channel), "{channel} is not among {channels:?}");
+    }
+}
+
+#[test]
+fn a_manual_failover_survives_an_election() {
+    for seed in 0..10 {
+        let (mut world, master) = start_shard(seed, 3);
+        let to = world.nodes().find(|&node| node != master).expect("a replica");
+        world.kill(world.leader());
+        world.send_to_node(to, NodeEvent::FailoverRequested(FailoverMode::HandOver));
+        time_to_failover(&mut world, master);
+        assert_eq!(world.master(0), Some(to), "seed {seed}");
     }
 }
 
@@ -330,4 +343,16 @@ fn the_replica_with_the_healthy_disk_ends_up_as_master() {
         world.run_for(2_000);
         assert_eq!((world.master(0), world.violation()), (Some(replicas[1]), None), "seed {seed}");
     }
+}
+
+#[test]
+fn a_restarted_master_waits_again_when_the_lease_is_raised() {
+    let (mut world, _) = start_shard(3, 2);
+    world.nodes().for_each(|node| world.kill(node));
+    world.nodes().for_each(|node| world.start(node));
+    assert!(world.run_until(10_000, |world| world.master(0).is_some()), "{}", world.dump_state());
+    let timing = Timing { lease: Millis(8_000), down_after: Millis(10_000), ..Timing::default() };
+    world.append(&Entry::SetTiming(timing));
+    world.run_for(2_000);
+    assert_converges(&mut world);
 }

@@ -11,6 +11,7 @@ use slotward_types::{Epoch, Millis, NodeId, ReplOffset};
 use super::announce::{instance, publish, publish_data_loss, publish_master, publish_new_epoch};
 use super::disks::disk_event;
 use super::leader::{LeaderState, LeaderView};
+use super::requests::RecentRequests;
 use super::watch::WatchedNode;
 use super::{
     MasterOffsets, NodeStatus, Revocations, SentinelConfig, SentinelEffect, SentinelEvent, StreamId,
@@ -74,6 +75,7 @@ pub struct SentinelMachine {
     /// history.
     log_end: u64,
     leader_state: Option<LeaderState>,
+    recent_requests: RecentRequests,
     /// The last reported epoch and offset of each shard's master: a lower bound on the master's
     /// final offset if it fails.
     master_offsets: MasterOffsets,
@@ -114,6 +116,7 @@ impl SentinelMachine {
             awaiting_first_write: BTreeMap::new(),
             log_end: config.log_end,
             leader_state: None,
+            recent_requests: RecentRequests::default(),
             saved_offsets: config.master_offsets.clone(),
             master_offsets: config.master_offsets,
             save_offsets_at: now,
@@ -259,7 +262,15 @@ impl SentinelMachine {
                 self.on_node(now, stream, message, effects);
             }
             SentinelEvent::FromPeer(from, message) => self.on_peer(from, message, effects),
-            SentinelEvent::Leader { leader, voters } => self.on_leader(now, leader, voters),
+            SentinelEvent::Leader { leader, voters } => {
+                let has_changed = leader != self.leader;
+                self.on_leader(now, leader, voters);
+                if has_changed {
+                    for request in self.recent_requests.valid(now) {
+                        self.route_request(request, effects);
+                    }
+                }
+            }
             SentinelEvent::Features(features) => self.features = features,
             SentinelEvent::Applied(topology) => self.on_applied(now, topology, effects),
             SentinelEvent::Proposed(id, outcome) => {
@@ -280,7 +291,7 @@ impl SentinelMachine {
                     self.vote_now = true;
                 }
             }
-            SentinelEvent::FailoverRequested(request) => self.on_request(request, effects),
+            SentinelEvent::FailoverRequested(request) => self.on_request(now, request, effects),
         }
     }
 
@@ -351,7 +362,7 @@ impl SentinelMachine {
                     leader_state.on_prepared(prepared);
                 }
             }
-            ToSentinel::Failover(request) => self.on_request(request, effects),
+            ToSentinel::Failover(request) => self.on_request(now, request, effects),
         }
     }
 
@@ -477,7 +488,7 @@ impl SentinelMachine {
     ) {
         match message {
             PeerMessage::Vote(vote) => self.count_vote(from, vote, effects),
-            PeerMessage::Failover(request) => self.on_request(request, effects),
+            PeerMessage::Failover(request) => self.route_request(request, effects),
             PeerMessage::Revoke { shard, epoch } => {
                 if self.topology.shards.get(&shard).is_some_and(|known| known.epoch == epoch) {
                     self.revoke(shard, epoch);
@@ -486,8 +497,18 @@ impl SentinelMachine {
         }
     }
 
+    fn on_request(
+        &mut self,
+        now: Millis,
+        request: FailoverRequest,
+        effects: &mut Vec<SentinelEffect>,
+    ) {
+        self.recent_requests.record(now, request);
+        self.route_request(request, effects);
+    }
+
     /// Handles a failover request, or forwards it to the leader.
-    fn on_request(&mut self, request: FailoverRequest, effects: &mut Vec<SentinelEffect>) {
+    fn route_request(&mut self, request: FailoverRequest, effects: &mut Vec<SentinelEffect>) {
         match (&mut self.leader_state, self.leader) {
             (Some(leader_state), _) => {
                 let shard = self.topology.shards.get(&request.shard);

@@ -4,6 +4,7 @@ mod announce;
 mod disks;
 mod leader;
 mod machine;
+mod requests;
 #[cfg(test)]
 mod tests;
 mod watch;
