@@ -6,7 +6,7 @@
 //! **Invariant:** a reply is sent only if the role and epoch have not changed since the command
 //! ran, and a master's lease is still valid (rule 10 in docs/internals/failover.md).
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use slotward_topology::SlotRanges;
 use slotward_types::{Epoch, Millis, Slot};
@@ -43,6 +43,8 @@ impl RoleWord {
 pub(crate) struct RoleView {
     word: AtomicU64,
     lease_until: AtomicU64,
+    /// Set while a handover sends the last replies, before it drops the lease.
+    is_draining: AtomicBool,
 }
 
 impl RoleView {
@@ -52,6 +54,7 @@ impl RoleView {
         RoleView {
             word: AtomicU64::new(if managed { MANAGED_BIT } else { MASTER_BIT }),
             lease_until: AtomicU64::new(if managed { 0 } else { u64::MAX }),
+            is_draining: AtomicBool::new(false),
         }
     }
 
@@ -100,6 +103,16 @@ impl RoleView {
     /// Drops the lease immediately.
     pub(crate) fn drop_lease(&self) {
         self.lease_until.store(0, Ordering::SeqCst);
+    }
+
+    /// Marks the time in which a handover sends the last replies and drops the lease.
+    pub(crate) fn set_draining(&self, is_draining: bool) {
+        self.is_draining.store(is_draining, Ordering::SeqCst);
+    }
+
+    /// Whether a reply that becomes pending now may be too late for the lease.
+    pub(crate) fn is_draining(&self) -> bool {
+        self.is_draining.load(Ordering::SeqCst)
     }
 
     /// Whether a node with this role may execute commands on data now. Reads the clock only for a

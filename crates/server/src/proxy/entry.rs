@@ -200,7 +200,9 @@ impl ExecutionContext<'_> {
     /// proxy client's reply then stays valid.
     pub(crate) fn has_entry_handed_over(&self) -> bool {
         let (node, role) = (self.node, self.admission.role);
-        if !self.conn.is_proxy_client() || node.role.may_reply(role) {
+        // The flag is read before the lease. If it is clear and the lease holds, the drain has yet
+        // to begin, and will wait for this reply.
+        if !self.conn.is_proxy_client() || (!node.role.is_draining() && node.role.may_reply(role)) {
             return false;
         }
         let map = node.slot_map.load();

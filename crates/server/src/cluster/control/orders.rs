@@ -280,6 +280,7 @@ impl DataPlaneControl {
         node.moves.step_down().await;
         node.barrier.run(|| node.pause.hold(Paused::Everything, until)).await;
         // Replies still pending after this are dropped with the lease.
+        node.role.set_draining(true);
         node.flush_replies().await;
         let role_word = node.role.load();
         if role_word.is_master() {
@@ -289,6 +290,7 @@ impl DataPlaneControl {
                 self.lease.set(None);
             }
         }
+        node.role.set_draining(false);
     }
 }
 
