@@ -2,6 +2,7 @@
 
 import concurrent.futures
 import itertools
+import shutil
 import time
 
 import pytest
@@ -46,7 +47,9 @@ def test_switches_lose_only_what_they_report(folder, masters):
         assert sorted(commands_in(east.loss_reports())) == [["RPUSH", f"list:{n}", "lost"] for n in range(7)]
         assert sum(east.infos("slots_copied")) == (7 if east.master_count else 1)
         # As after a failover during the copy, each write is in two files.
-        assert "7 skipped as duplicates" in west.run("rollback", "--replay", *[*east.loss_reports()] * 2)
+        reports = list(east.loss_reports())
+        copies = [shutil.copy(report, f"{folder}/copy-{report.name}") for report in reports]
+        assert "7 skipped as duplicates" in west.run("rollback", "--replay", *reports, *copies)
         assert west.call("LRANGE", "list:0", -2, -1) == [b"kept", b"lost"]
 
         wait_equal(west, east)
