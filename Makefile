@@ -12,7 +12,7 @@ export JEMALLOC_SYS_WITH_LG_PAGE := 16
 endif
 
 .PHONY: help up down status failover check test tests-only fix fmt docs tidy clean build test-tools bench bench-guards \
-	growth ship package test-rules monitoring test-packages test-upgrade test-clients conformance torture \
+	growth ship package test-rules monitoring test-packages test-upgrade test-clients test-s3 conformance torture \
 	fuzz asan asan-build soak drill drill-history far test-regions test-compose test-kubernetes test-image
 
 help:
@@ -31,7 +31,7 @@ help:
 	@echo "make bench       CPU time per command; bench-NAME runs others (bench/README.md)"
 	@echo
 	@echo "Long suites (tests/README.md): torture conformance soak fuzz asan drill far"
-	@echo "  drill-history monitoring test-upgrade test-clients test-packages"
+	@echo "  drill-history monitoring test-upgrade test-clients test-s3 test-packages"
 	@echo "  test-regions test-compose test-kubernetes test-image"
 
 # A local cluster
@@ -146,6 +146,10 @@ test-upgrade: build test-tools
 test-clients: build test-tools
 	@scripts/install.sh clients
 	unshare -rn sh -c 'ip link set lo up && $(PYTEST) -s tests/long/client_suite.py tests/long/proxy_clients.py'
+
+test-s3: build test-tools
+	@scripts/install.sh s3
+	unshare -rn sh -c 'ip link set lo up && $(PYTEST) tests/long/real_s3.py'
 
 TESTBED := scripts/testbed/run.sh
 test-compose test-kubernetes: export BINARY ?= $(CURDIR)/$(SLOTWARD)

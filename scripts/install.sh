@@ -180,6 +180,16 @@ client_suite() {
     touch $suite/installed
 }
 
+s3_servers() {
+    [ ! -x .venv/s3/bin/minio ] || return 0
+    if ! command -v micromamba >/dev/null 2>&1; then
+        say "MinIO and SeaweedFS come from conda-forge: install micromamba"
+        exit 1
+    fi
+    say "installing MinIO and SeaweedFS"
+    micromamba create -y -q -p "$PWD/.venv/s3" -c conda-forge minio-server seaweedfs >/dev/null
+}
+
 # Debian has no Helm; conda-forge does.
 helm_tool() {
     if command -v helm >/dev/null 2>&1 || [ -x .venv/helm/bin/helm ]; then return; fi
@@ -227,6 +237,7 @@ for part in "$@"; do
     test-package) need_test_package && apt_install ;;
     testbed) need_testbed && apt_install ;;
     clients) client_suite ;;
+    s3) s3_servers ;;
     page) need_page && apt_install && newer_node && page_modules ;;
     test) test_tools ;;
     *) say "unknown part: $part" && exit 1 ;;

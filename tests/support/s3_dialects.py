@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from xml.sax.saxutils import escape
 
 MIB = 1 << 20
+OBJECT_HEADERS = ("x-amz-server-side-encryption", "x-amz-storage-class")
 
 
 @dataclasses.dataclass
@@ -44,7 +45,7 @@ class Request:
     @property
     def region(self) -> str:
         """The region that it was signed for."""
-        return self.query.get("X-Amz-Credential", "////").split("/")[2]
+        return self.headers.get("authorization", "////").split("/")[2]
 
 
 class Dialect:
@@ -88,6 +89,8 @@ class Amazon(Dialect):
             what = "Part" if "uploadId" in request.query else "Object"
             raise Refusal(400, "InvalidRequest", "Content-MD5 OR x-amz-checksum- HTTP header is required for "
                           f"Put {what} requests with Object Lock parameters")
+        if "uploadId" in request.query and any(name.startswith(OBJECT_HEADERS) for name in request.headers):
+            raise Refusal(400, "InvalidArgument", "This header is not supported for this operation.")
         super().check(request)
 
     def joined(self, body: str) -> str:
@@ -115,7 +118,7 @@ class CloudflareR2(Dialect):
 
 
 class GoogleCloud(Dialect):
-    """The XML API: a namespace of its own, lists that go on behind a name, and none of Amazon's later headers."""
+    """The XML API: a namespace of its own, lists that go on behind a name, and none of Amazon's later features."""
 
     namespace = "http://doc.s3.amazonaws.com/2006-03-01"
     region = "auto"
@@ -127,7 +130,11 @@ class GoogleCloud(Dialect):
     def check(self, request: Request) -> None:
         if request.method == "POST" and "content-length" not in request.headers:
             raise Refusal(411, "MissingContentLength", "You must provide the Content-Length HTTP header.")
-        strange = [name for name in request.headers if name.startswith("x-amz-")]
+        if "delete" in request.query:
+            raise Refusal(400, "InvalidArgument", "Invalid argument.")
+        if "if-none-match" in request.headers and request.method == "PUT":
+            raise Refusal(501, "NotImplemented", "A header you provided implies functionality that is not implemented.")
+        strange = [name for name in request.headers if name.startswith(("x-amz-checksum-", "x-amz-sdk-"))]
         if strange:
             raise Refusal(400, "InvalidArgument", f"Invalid argument: {strange[0]}")
         super().check(request)
@@ -141,7 +148,7 @@ class Minio(Dialect):
 
     def check(self, request: Request) -> None:
         if request.region not in ("", self.region):
-            raise Refusal(400, "AuthorizationQueryParametersError", "Error parsing the X-Amz-Credential parameter; the "
+            raise Refusal(400, "AuthorizationHeaderMalformed", "The authorization header is malformed; the "
                           f"region is wrong; expecting '{self.region}'")
         super().check(request)
 

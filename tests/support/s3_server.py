@@ -3,9 +3,9 @@
 It checks signatures, now and then it is busy, and the first answer that parts have become an object is lost.
 """
 
+import dataclasses
 import datetime
 import hashlib
-import hmac
 import http.server
 import re
 import threading
@@ -14,32 +14,19 @@ import types
 import urllib.parse
 import uuid
 from typing import Self
+from xml.etree import ElementTree
 from xml.sax.saxutils import escape
 
+from support import s3_signatures
 from support.s3_dialects import Dialect, Refusal, Request
 
 KEY, SECRET, REGION = "test-key", "test-secret", Dialect.region
 XML = '<?xml version="1.0" encoding="UTF-8"?>\n'
-# Signatures of another time are refused.
-SKEW_S = 900
+PRECONDITION_FAILED = Refusal(412, "PreconditionFailed", "At least one of the pre-conditions did not hold")
 
 
-def _signature(method: str, path: str, query: list[tuple[str, str]], host: str) -> str:
-    """Of an address that is signed by itself (version 4, `UNSIGNED-PAYLOAD`)."""
-    told = dict(query)
-    at, scope = told.get("X-Amz-Date", ""), told.get("X-Amz-Credential", "").partition("/")[2]
-
-    def quote(text: str) -> str:
-        return urllib.parse.quote(text, safe="-_.~")
-
-    pairs = sorted((quote(name), quote(value)) for name, value in query if name != "X-Amz-Signature")
-    canonical = "\n".join([method, path, "&".join(f"{name}={value}" for name, value in pairs),
-                           f"host:{host}", "", "host", "UNSIGNED-PAYLOAD"])
-    text = "\n".join(["AWS4-HMAC-SHA256", at, scope, hashlib.sha256(canonical.encode()).hexdigest()])
-    key = ("AWS4" + SECRET).encode()
-    for part in scope.split("/"):
-        key = hmac.new(key, part.encode(), hashlib.sha256).digest()
-    return hmac.new(key, text.encode(), hashlib.sha256).hexdigest()
+def etag(content: bytes) -> str:
+    return f'"{hashlib.md5(content).hexdigest()}"'
 
 
 class _Handler(http.server.BaseHTTPRequestHandler):
@@ -47,6 +34,7 @@ class _Handler(http.server.BaseHTTPRequestHandler):
     disable_nagle_algorithm = True
     server: "_Server"
     is_muted = False
+    sent_bytes_max: int | None = None
 
     def log_message(self, format: str, *args: object) -> None:
         pass
@@ -64,7 +52,8 @@ class _Handler(http.server.BaseHTTPRequestHandler):
         for name, value in headers.items():
             self.send_header(name.replace("_", "-"), value)
         self.end_headers()
-        self.wfile.write(body)
+        self.wfile.write(body[:self.sent_bytes_max])
+        self.close_connection |= self.sent_bytes_max is not None
 
     def handle_request(self) -> None:
         body = self.rfile.read(int(self.headers.get("Content-Length") or 0))
@@ -77,18 +66,20 @@ class _Handler(http.server.BaseHTTPRequestHandler):
 
     def serve(self, store: "Store", body: bytes) -> None:
         url = urllib.parse.urlsplit(self.path)
-        pairs = urllib.parse.parse_qsl(url.query, keep_blank_values=True)
-        query = dict(pairs)
+        query = dict(urllib.parse.parse_qsl(url.query, keep_blank_values=True))
         bucket, _, key = urllib.parse.unquote(url.path)[1:].partition("/")
+        request = Request(self.command, key, query, {name.lower(): value for name, value in self.headers.items()}, body)
         store.requests += 1
-        self.is_muted = store.fault(self.command, key, query)
-        store.check_time(query.get("X-Amz-Date", ""))
-        if query.get("X-Amz-Signature") != _signature(self.command, url.path, pairs, self.headers["Host"]):
+        store.log.append(dataclasses.replace(request, body=body[:1000]))
+        self.is_muted = store.fault(request)
+        try:
+            now = time.time() + store.clock_ahead_s
+            s3_signatures.verify(self.command, self.path, request.headers, body, SECRET, now)
+        except Refusal:
             store.refused += 1
-            raise Refusal(403, "SignatureDoesNotMatch", "The signature does not match.")
+            raise
         if bucket != store.bucket:
             raise Refusal(404, "NoSuchBucket", "The specified bucket does not exist")
-        request = Request(self.command, key, query, {name.lower(): value for name, value in self.headers.items()}, body)
         store.dialect.check(request)
         with store.lock:
             getattr(self, f"on_{self.command.lower()}")(store, request)
@@ -99,19 +90,28 @@ class _Handler(http.server.BaseHTTPRequestHandler):
         if request.key not in store.objects:
             raise Refusal(404, "NoSuchKey", "The specified key does not exist.")
         content = store.objects[request.key]
+        if request.headers.get("if-match", etag(content)) != etag(content):
+            raise PRECONDITION_FAILED
         begin = re.fullmatch(r"bytes=(\d+)-", self.headers.get("Range") or "")
-        return self.answer(206, content[int(begin[1]):]) if begin else self.answer(200, content)
+        if begin:
+            return self.answer(206, content[int(begin[1]):], ETag=etag(content))
+        self.sent_bytes_max = store.cut(request)
+        return self.answer(200, content, ETag=etag(content))
 
     def on_put(self, store: "Store", request: Request) -> None:
         if "uploadId" in request.query:
             store.parts_of(request)[int(request.query["partNumber"])] = request.body
+        elif request.headers.get("if-none-match") == "*" and request.key in store.objects:
+            raise PRECONDITION_FAILED
         else:
             store.objects[request.key] = request.body
-        self.answer(200, ETag=f'"{hashlib.md5(request.body).hexdigest()}"')
+        self.answer(200, ETag=etag(request.body))
 
     def on_post(self, store: "Store", request: Request) -> None:
         if "uploads" in request.query:
             return self.answer(200, store.begin(request.key))
+        if "delete" in request.query:
+            return self.answer(200, store.delete(request))
         answer = store.join(request)
         if store.lost == 0:
             store.lost += 1
@@ -123,6 +123,8 @@ class _Handler(http.server.BaseHTTPRequestHandler):
     def on_delete(self, store: "Store", request: Request) -> None:
         if "uploadId" in request.query:
             store.parts.pop(request.query["uploadId"], None)
+        elif request.key in store.locked:
+            raise Refusal(403, "AccessDenied", "Access Denied")
         else:
             store.objects.pop(request.key, None)
         self.answer(204)
@@ -143,6 +145,9 @@ class Store:
         self.objects: dict[str, bytes] = {}
         self.parts: dict[str, dict[int, bytes]] = {}
         self.requests = self.refused = self.joined = self.lost = 0
+        self.log: list[Request] = []
+        # Keys that a batch delete refuses.
+        self.locked: set[str] = set()
         self.clock_ahead_s = 0
         self.age = datetime.timedelta()
 
@@ -164,18 +169,15 @@ class Store:
         return {"AWS_ENDPOINT_URL": self.endpoint, "AWS_REGION": self.dialect.region,
                 "AWS_ACCESS_KEY_ID": KEY, "AWS_SECRET_ACCESS_KEY": SECRET}
 
-    def fault(self, method: str, key: str, query: dict[str, str]) -> bool:
+    def fault(self, request: Request) -> bool:
         """Refuses a request, or returns whether its answer is lost."""
         if self.requests % 7 == 0:
             raise self.dialect.busy
         return False
 
-    def check_time(self, at: str) -> None:
-        """A signature counts near its time only."""
-        if at:
-            told = datetime.datetime.strptime(at, "%Y%m%dT%H%M%SZ").replace(tzinfo=datetime.timezone.utc)
-            if abs(time.time() + self.clock_ahead_s - told.timestamp()) > SKEW_S:
-                raise Refusal(403, "AccessDenied", "Request has expired")
+    def cut(self, request: Request) -> int | None:
+        """The number of bytes after which a download breaks off."""
+        return None
 
     def _answer(self, name: str, inner: str) -> str:
         return f'{XML}<{name} xmlns="{self.dialect.namespace}">{inner}</{name}>'
@@ -193,6 +195,16 @@ class Store:
         return self._answer("ListBucketResult", f"<Name>{self.bucket}</Name><MaxKeys>3</MaxKeys>"
                             f"<IsTruncated>{str(more).lower()}</IsTruncated>"
                             f"{token if self.dialect.has_tokens else ''}{items}")
+
+    def delete(self, request: Request) -> str:
+        """Deletes a batch of objects."""
+        if not any(name == "content-md5" or name.startswith("x-amz-checksum-") for name in request.headers):
+            raise Refusal(400, "InvalidRequest", "Missing required header for this request: Content-MD5")
+        keys = {key.text or "" for key in ElementTree.fromstring(request.body).findall(".//{*}Key")}
+        for key in keys - self.locked:
+            self.objects.pop(key, None)
+        errors = (f"<Error><Key>{escape(key)}</Key><Code>AccessDenied</Code></Error>" for key in keys & self.locked)
+        return self._answer("DeleteResult", "".join(errors))
 
     def begin(self, key: str) -> str:
         """Begins an upload in parts."""

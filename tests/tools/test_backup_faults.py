@@ -32,7 +32,7 @@ class FaultyStore(s3_server.Store):
         self.objects, self.at, self.kind, self.count = dict(objects), at, kind, 0
         self.age, self.counting = datetime.timedelta(days=2), threading.Lock()
 
-    def fault(self, method, key, query):
+    def fault(self, request):
         with self.counting:
             since, self.count = -1 if self.at is None else self.count - self.at, self.count + 1
         if (self.kind, since) in [("denied", 0), ("lost answer, then denied", 1)]:

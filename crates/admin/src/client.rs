@@ -5,8 +5,10 @@ use std::os::unix::ffi::OsStrExt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use clap::builder::{OsStringValueParser, TypedValueParser};
-pub(crate) use slotward_client::blocking::{Client, ClientError, Stream, connect_tcp};
+use clap::builder::{BoolishValueParser, OsStringValueParser, TypedValueParser};
+pub(crate) use slotward_client::blocking::{
+    Client, ClientError, PROXY_PORT_ERROR, Stream, connect_tcp,
+};
 use slotward_config::text_of;
 use slotward_tls::TlsClient;
 use slotward_types::host_port;
@@ -27,7 +29,7 @@ pub(crate) struct TlsOptions {
     /// Connect to nodes and sentinels over TLS
     #[arg(long, global = true, help_heading = TLS_HEADING)]
     tls: bool,
-    /// File with trusted CA certificates
+    /// File with trusted CA certificates; defaults to those of the system
     #[arg(long, global = true, value_name = "FILE", help_heading = TLS_HEADING)]
     cacert: Option<String>,
     /// Directory with trusted CA certificates
@@ -42,6 +44,19 @@ pub(crate) struct TlsOptions {
     /// Do not verify server certificates
     #[arg(long, global = true, help_heading = TLS_HEADING)]
     insecure: bool,
+    /// Server name to send and to verify, instead of each node's host
+    #[arg(long, global = true, value_name = "NAME", help_heading = TLS_HEADING)]
+    sni: Option<String>,
+    /// Whether certificates must match the host name; by default yes, except with a private CA
+    #[arg(
+        long,
+        global = true,
+        value_name = "yes|no",
+        value_parser = BoolishValueParser::new(),
+        hide_possible_values = true,
+        help_heading = TLS_HEADING
+    )]
+    verify_hostname: Option<bool>,
     /// Set by [`TlsOptions::apply`], if TLS is enabled.
     #[arg(skip)]
     client: Arc<OnceLock<TlsClient>>,
@@ -55,16 +70,39 @@ impl TlsOptions {
 
     /// Takes the TLS settings of a profile.
     pub(crate) fn from_profile(profile: &Profile) -> TlsOptions {
-        let Profile { tls, cacert, cacertdir, cert, key, insecure, .. } = profile.clone();
+        let Profile { tls, cacert, cacertdir, cert, key, insecure, sni, verify_hostname, .. } =
+            profile.clone();
         let [tls, insecure] = [tls, insecure].map(Option::unwrap_or_default);
-        TlsOptions { tls, cacert, cacertdir, cert, key, insecure, client: Arc::default() }
+        TlsOptions {
+            tls,
+            cacert,
+            cacertdir,
+            cert,
+            key,
+            insecure,
+            sni,
+            verify_hostname,
+            client: Arc::default(),
+        }
     }
 
     /// The settings given on the command line.
     pub(crate) fn options(&self) -> Profile {
-        let TlsOptions { tls, cacert, cacertdir, cert, key, insecure, .. } = self.clone();
+        let TlsOptions {
+            tls, cacert, cacertdir, cert, key, insecure, sni, verify_hostname, ..
+        } = self.clone();
         let [tls, insecure] = [tls, insecure].map(|is_set| is_set.then_some(true));
-        Profile { tls, cacert, cacertdir, cert, key, insecure, ..Profile::default() }
+        Profile {
+            tls,
+            cacert,
+            cacertdir,
+            cert,
+            key,
+            insecure,
+            sni,
+            verify_hostname,
+            ..Profile::default()
+        }
     }
 
     /// Finds out why these options do not work for a server. Sends no password.
@@ -80,6 +118,8 @@ impl TlsOptions {
         if !self.tls {
             self.certificate_expiry(address, HANDSHAKE_TIMEOUT)
                 .map(|_| "requires TLS: add --tls and --cacert")
+        } else if error.contains("certificate not valid for name") {
+            Some("has a certificate for another name: connect by that name, or pass it as --sni")
         } else if error.contains("invalid peer certificate") {
             Some("has a certificate that cannot be verified: check --cacert")
         } else if error.contains("received fatal alert") {
@@ -95,6 +135,11 @@ impl TlsOptions {
         self.tls
     }
 
+    /// Whether connections present a client certificate.
+    pub(crate) fn has_certificate(&self) -> bool {
+        self.tls && self.cert.is_some()
+    }
+
     /// Reads the certificates.
     pub(crate) fn apply(&self) -> anyhow::Result<()> {
         let text = |option: &Option<String>| option.clone().unwrap_or_default();
@@ -105,6 +150,8 @@ impl TlsOptions {
                 certificate: &text(&self.cert),
                 key: &text(&self.key),
                 insecure: self.insecure,
+                server_name: &text(&self.sni),
+                verify_hostname: self.verify_hostname,
             })?;
             assert!(self.client.set(tool).is_ok(), "TLS options are applied only once");
         }

@@ -5,6 +5,7 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
 use slotward_config::bytes_of;
+use slotward_resp::info::field;
 use slotward_resp::{ReplyDecoder, Value, encode_command};
 
 /// Why a call failed.
@@ -32,6 +33,9 @@ pub fn login_advice(error: &str) -> &'static str {
         _ => "",
     }
 }
+
+/// The start of the error for a `CLUSTER` command on a cluster's proxy port.
+pub const PROXY_PORT_ERROR: &str = "ERR This is a proxy port";
 
 /// Maximum size of a reply.
 const REPLY_BYTES_MAX: usize = 64 << 20;
@@ -94,7 +98,27 @@ impl Client {
         let mut request = Vec::new();
         encode_command(&mut request, arguments.iter().map(AsRef::as_ref));
         self.send(&request)?;
-        self.receive()
+        match self.receive() {
+            Err(ClientError::ErrorReply(address, text))
+                if text.contains("cluster support disabled") =>
+            {
+                Err(ClientError::ErrorReply(address, self.describe_proxy_port().unwrap_or(text)))
+            }
+            reply => reply,
+        }
+    }
+
+    /// A cluster's proxy port claims to be a standalone server, and a tool that believed it would act
+    /// on one node alone. It is told from one by the missing replication ID.
+    fn describe_proxy_port(&mut self) -> Option<String> {
+        let replication = self.text(&["INFO", "replication"]).ok()?;
+        if field(&replication, "master_replid").is_some() {
+            return None;
+        }
+        let server = self.text(&["INFO", "server"]).ok()?;
+        field(&server, "slotward_version")?;
+        let port = field(&server, "tcp_port")?;
+        Some(format!("{PROXY_PORT_ERROR}: use the node's client port, {port}"))
     }
 
     /// Sends encoded commands. The caller must [receive](Client::receive) each reply.

@@ -161,8 +161,14 @@ pub(crate) async fn tls_client(
     };
     let load = || {
         let (ca_file, certificate, key) = (&file("ca.crt")?, &file("tls.crt")?, &file("tls.key")?);
-        let client =
-            TlsClient::new(&TlsClientOptions { ca_file, certificate, key, ..Default::default() });
+        let client = TlsClient::new(&TlsClientOptions {
+            ca_file,
+            certificate,
+            key,
+            // The operator trusts the same certificates as the nodes, which it reaches by pod.
+            verify_hostname: Some(false),
+            ..Default::default()
+        });
         let prefix = format!("{}/", dir.display());
         Ok(Some(client.map_err(|error| {
             Invalid(format!("the Secret {name}: {error}").replace(&prefix, ""))

@@ -20,8 +20,10 @@ const COMMON_NAME: &[u8] = &[0x55, 0x04, 0x03];
 const EXTENSIONS: u8 = 0xa3;
 /// `2.5.29.17`.
 const SUBJECT_ALT_NAME: &[u8] = &[0x55, 0x1d, 0x11];
-/// The tag of a URI among the alternative names.
+/// The tags of the kinds of alternative names.
+const DNS_NAME: u8 = 0x82;
 const URI: u8 = 0x86;
+const IP_ADDRESS: u8 = 0x87;
 
 /// The parts of a certificate. Everything is borrowed from its bytes.
 #[derive(Debug, Clone, Copy)]
@@ -87,14 +89,25 @@ impl<'a> Certificate<'a> {
 
     /// The URIs among the subject's alternative names.
     pub(crate) fn uris(&self) -> Option<Vec<String>> {
+        let mut names = Reader(self.alternative_names()?);
+        std::iter::from_fn(|| names.find(URI))
+            .map(|uri| String::from_utf8(uri.to_vec()).ok())
+            .collect()
+    }
+
+    /// Whether a host name or an IP address is among the subject's alternative names.
+    pub(crate) fn has_alternative_host(&self) -> bool {
+        let names = self.alternative_names().unwrap_or_default();
+        [DNS_NAME, IP_ADDRESS].into_iter().any(|tag| Reader(names).find(tag).is_some())
+    }
+
+    /// The subject's alternative names as DER elements, if it has the extension.
+    fn alternative_names(&self) -> Option<&'a [u8]> {
         let mut extensions = Reader(Reader(self.extensions).find(SEQUENCE)?);
         loop {
             let mut extension = Reader(extensions.find(SEQUENCE)?);
             if extension.find(OBJECT_ID)? == SUBJECT_ALT_NAME {
-                let mut names = Reader(Reader(extension.find(OCTET_STRING)?).find(SEQUENCE)?);
-                return std::iter::from_fn(|| names.find(URI))
-                    .map(|uri| String::from_utf8(uri.to_vec()).ok())
-                    .collect();
+                return Reader(extension.find(OCTET_STRING)?).find(SEQUENCE);
             }
         }
     }

@@ -14,7 +14,7 @@ use slotward_config::Settings;
 
 use crate::certificate::Certificate;
 use crate::resumption::SessionCache;
-use crate::trust::{Anchors, ClientVerifier, InsecureVerifier, ServerVerifier};
+use crate::trust::{Anchors, ClientVerifier, HostCheck, InsecureVerifier, ServerVerifier};
 use crate::{files, suites};
 
 /// A TLS configuration error.
@@ -43,7 +43,7 @@ pub struct TlsConfigs {
     pub(crate) member_server: Option<Arc<ServerConfig>>,
     /// For outgoing connections.
     pub client: Arc<ClientConfig>,
-    /// The earliest expiry time of our certificates, in Unix seconds.
+    /// The earliest expiry time of our certificates and their CAs, in Unix seconds.
     pub expires_at: u64,
 }
 
@@ -112,12 +112,8 @@ impl TlsConfigs {
                     .to_owned(),
             ));
         }
-        let expiries = [Some(&server_cert), client_identity.as_ref()]
-            .into_iter()
-            .flatten()
-            .flat_map(|it| &it.cert);
-        let expiries =
-            expiries.filter_map(|cert| Certificate::parse(cert).map(|cert| cert.not_after));
+        let identities = [Some(&server_cert), client_identity.as_ref()].into_iter().flatten();
+        let expires_at = identities.filter_map(|it| expiry(&it.cert, anchors.as_deref())).min();
         let verifier = match anchors.clone() {
             Some(anchors) if settings.tls_auth_clients != "no" => {
                 ClientVerifier::new(anchors, provider.clone(), settings.tls_auth_clients == "yes")?
@@ -135,16 +131,23 @@ impl TlsConfigs {
         });
         Ok(TlsConfigs {
             member_server: member_server.transpose()?,
-            expires_at: expiries.min().unwrap_or(u64::MAX),
+            expires_at: expires_at.unwrap_or(u64::MAX),
             server: server(settings, &provider, &versions, server_cert.clone(), verifier)?,
             client: client(
                 &provider,
                 &versions,
                 Some(client_identity.unwrap_or(server_cert)),
                 anchors,
+                HostCheck::Off,
             )?,
         })
     }
+}
+
+/// The time until which a chain and its CA are valid.
+fn expiry(chain: &[CertificateDer<'_>], anchors: Option<&Anchors>) -> Option<u64> {
+    let links = chain.iter().filter_map(|link| Some(Certificate::parse(link)?.not_after));
+    links.chain(anchors.and_then(|anchors| anchors.issuer_expiry(chain))).min()
 }
 
 type Versions = [&'static rustls::SupportedProtocolVersion];
@@ -257,13 +260,17 @@ pub(crate) fn client(
     versions: &Versions,
     certificate: Option<Arc<CertifiedKey>>,
     anchors: Option<Arc<Anchors>>,
+    host_check: HostCheck,
 ) -> Result<Arc<ClientConfig>, TlsError> {
     let builder = ClientConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(versions)?
         .dangerous();
     let builder = match anchors {
-        Some(anchors) => builder
-            .with_custom_certificate_verifier(ServerVerifier::new(anchors, provider.clone())?),
+        Some(anchors) => builder.with_custom_certificate_verifier(ServerVerifier::new(
+            anchors,
+            provider.clone(),
+            host_check,
+        )?),
         None => builder.with_custom_certificate_verifier(Arc::new(InsecureVerifier(
             provider.signature_verification_algorithms,
         ))),

@@ -4,13 +4,15 @@ use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::sync::Arc;
 
+use rustls::crypto::CryptoProvider;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
 use crate::certificate::Certificate;
 use crate::config::{TlsError, anchors, client, load_identity};
+use crate::roots::{is_public, system_roots};
 use crate::session::server_name;
 use crate::suites;
-use crate::trust::InsecureVerifier;
+use crate::trust::{Anchors, HostCheck, InsecureVerifier};
 use crate::wire::{Wire, connect_with};
 
 /// The options of `redis-cli --tls`. An empty string means unset.
@@ -26,30 +28,62 @@ pub struct TlsClientOptions<'a> {
     pub key: &'a str,
     /// Whether to skip server certificate verification.
     pub insecure: bool,
+    /// The name to send and to verify, instead of each server's host.
+    pub server_name: &'a str,
+    /// Whether to verify host names. By default they are verified unless the CAs are private.
+    pub verify_hostname: Option<bool>,
 }
 
 /// A tool's TLS client configuration.
 #[derive(Debug, Clone)]
-pub struct TlsClient(Arc<ClientConfig>);
+pub struct TlsClient {
+    config: Arc<ClientConfig>,
+    server_name: Option<String>,
+}
+
+/// Loads the configured CAs, or else the system's.
+fn trust(
+    provider: &CryptoProvider,
+    options: &TlsClientOptions<'_>,
+) -> Result<(Arc<Anchors>, HostCheck), TlsError> {
+    // Certificates from a private CA often name no host, because Redis does not need that.
+    let (anchors, is_public) = match anchors(provider, options.ca_file, options.ca_dir)? {
+        Some(anchors) => (anchors.clone(), is_public(anchors.certificates())),
+        None => {
+            let roots = system_roots();
+            if roots.is_empty() {
+                let why = "the system has no CA certificates: TLS needs --cacert or --cacertdir \
+                           to verify the server, or --insecure";
+                return Err(TlsError(why.to_owned()));
+            }
+            (Arc::new(Anchors::new(roots, provider)?), true)
+        }
+    };
+    let verifies_host = options.verify_hostname.unwrap_or(is_public);
+    Ok((anchors, if verifies_host { HostCheck::On } else { HostCheck::Off }))
+}
 
 impl TlsClient {
     /// Reads the files.
     ///
     /// # Errors
-    /// If a file is missing or invalid, or no CA is configured.
+    /// If a file is missing or invalid, or there is no CA to trust.
     pub fn new(options: &TlsClientOptions<'_>) -> Result<TlsClient, TlsError> {
         let provider = Arc::new(suites::provider());
         let client_cert =
             load_identity(&provider, (options.certificate, "--cert"), (options.key, "--key"), b"")?;
-        let anchors = match options.insecure {
-            true => None,
-            false => anchors(&provider, options.ca_file, options.ca_dir)?,
+        let (anchors, host_check) = match options.insecure {
+            true => (None, HostCheck::Off),
+            false => trust(&provider, options).map(|(anchors, check)| (Some(anchors), check))?,
         };
-        if anchors.is_none() && !options.insecure {
-            let why = "TLS needs --cacert or --cacertdir to verify the server, or --insecure";
-            return Err(TlsError(why.to_owned()));
-        }
-        Ok(TlsClient(client(&provider, rustls::DEFAULT_VERSIONS, client_cert, anchors)?))
+        Ok(TlsClient {
+            config: client(&provider, rustls::DEFAULT_VERSIONS, client_cert, anchors, host_check)?,
+            server_name: Some(options.server_name.to_owned()).filter(|name| !name.is_empty()),
+        })
+    }
+
+    fn name_of<'a>(&'a self, host: &'a str) -> &'a str {
+        self.server_name.as_deref().unwrap_or(host)
     }
 
     /// Connects asynchronously.
@@ -57,17 +91,18 @@ impl TlsClient {
     /// # Errors
     /// If the connection or the handshake fails.
     pub async fn connect(&self, host: &str, port: u16) -> io::Result<Wire> {
-        connect_with(Some(self.0.clone()), host, port).await
+        connect_with(Some((self.config.clone(), self.name_of(host))), host, port).await
     }
 
     /// Returns the earliest expiry time of the server's certificate chain, in Unix seconds. The
     /// chain need not be trusted.
     pub fn server_cert_expiry(&self, host: &str, mut stream: TcpStream) -> Option<u64> {
-        let mut config = ClientConfig::clone(&self.0);
+        let mut config = ClientConfig::clone(&self.config);
         let algorithms = config.crypto_provider().signature_verification_algorithms;
         config.dangerous().set_certificate_verifier(Arc::new(InsecureVerifier(algorithms)));
         config.resumption = rustls::client::Resumption::disabled();
-        let mut session = ClientConnection::new(Arc::new(config), server_name(host)).ok()?;
+        let mut session =
+            ClientConnection::new(Arc::new(config), server_name(self.name_of(host))).ok()?;
         while session.is_handshaking() && session.complete_io(&mut stream).is_ok() {}
         session
             .peer_certificates()?
@@ -86,7 +121,8 @@ impl TlsClient {
         mut stream: TcpStream,
     ) -> io::Result<impl Read + Write + Send + 'static> {
         let mut session =
-            ClientConnection::new(self.0.clone(), server_name(host)).map_err(io::Error::other)?;
+            ClientConnection::new(self.config.clone(), server_name(self.name_of(host)))
+                .map_err(io::Error::other)?;
         while session.is_handshaking() {
             session.complete_io(&mut stream)?;
         }

@@ -3,17 +3,17 @@
 //! Uses webpki, with two exceptions for common certificates that Redis accepts. webpki rejects
 //! version 1 certificates, which `openssl x509 -req` creates without extensions (up to OpenSSL 3.1,
 //! as in Redis's test certificate script), and self-signed ones. Here the former are accepted if
-//! signed by a trusted certificate, and the latter if trusted directly. As in Redis, there is no
-//! hostname verification: any certificate from a trusted CA is accepted.
+//! signed by a trusted certificate, and the latter if trusted directly. As in Redis, servers do
+//! not verify host names: they accept any certificate from a trusted CA. Tools can verify them.
 
 use std::sync::Arc;
 
-use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, PeerMisbehaved,
     RootCertStore, SignatureScheme,
@@ -44,6 +44,28 @@ impl Anchors {
         }
         let algorithms = provider.signature_verification_algorithms;
         Ok(Anchors { certificates, roots: Arc::new(roots), algorithms })
+    }
+
+    /// The trusted certificates.
+    pub(crate) fn certificates(&self) -> &[CertificateDer<'static>] {
+        &self.certificates
+    }
+
+    /// The earliest expiry time of the trusted CAs above this chain. A CA may be present twice while
+    /// it is being renewed, so the later of its times counts.
+    pub(crate) fn issuer_expiry(&self, chain: &[CertificateDer<'_>]) -> Option<u64> {
+        let mut known: Vec<_> =
+            self.certificates.iter().filter_map(|it| Certificate::parse(it)).collect();
+        let mut links: Vec<_> = chain.iter().filter_map(|link| Certificate::parse(link)).collect();
+        let mut expiries = Vec::new();
+        while let Some(link) = links.pop() {
+            let issuers = known.extract_if(.., |known| link.has_issuer_name(known));
+            if let Some(issuer) = issuers.max_by_key(|issuer| issuer.not_after) {
+                expiries.push(issuer.not_after);
+                links.push(issuer);
+            }
+        }
+        expiries.into_iter().min()
     }
 
     /// Verifies a version 1 or directly trusted certificate. Returns `None` to defer to webpki.
@@ -159,7 +181,8 @@ impl ClientVerifier {
         anchors: Arc<Anchors>,
         provider: Arc<CryptoProvider>,
     ) -> Result<Arc<ClientVerifier>, Error> {
-        let server_fallback = Some(ServerVerifier::new(anchors.clone(), provider.clone())?);
+        let server_fallback =
+            Some(ServerVerifier::new(anchors.clone(), provider.clone(), HostCheck::Off)?);
         Ok(Arc::new(ClientVerifier {
             server_fallback,
             ..Arc::unwrap_or_clone(ClientVerifier::new(anchors, provider, true)?)
@@ -203,9 +226,44 @@ impl ClientCertVerifier for ClientVerifier {
     impl_signature_checks!();
 }
 
+/// Whether a server's certificate must be valid for the name that was connected to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum HostCheck {
+    Off,
+    On,
+}
+
+/// As in curl, the common name counts only if no alternative name is a host name or an IP address.
+fn check_host(presented: &CertificateDer<'_>, host: &ServerName<'_>) -> Result<(), Error> {
+    let certificate = Certificate::parse(presented).ok_or(CertificateError::BadEncoding)?;
+    if certificate.has_alternative_host() {
+        return verify_server_name(&ParsedCertificate::try_from(presented)?, host);
+    }
+    let wildcard = match host {
+        ServerName::DnsName(host) => {
+            host.as_ref().split_once('.').filter(|(_, domain)| domain.contains('.'))
+        }
+        _ => None,
+    };
+    let wildcard = wildcard.map(|(_, domain)| format!("*.{domain}"));
+    let is_match = |name: &str| {
+        name.eq_ignore_ascii_case(&host.to_str())
+            || wildcard.as_ref().is_some_and(|wildcard| name.eq_ignore_ascii_case(wildcard))
+    };
+    match certificate.common_name() {
+        Some(name) if is_match(&name) => Ok(()),
+        name => Err(CertificateError::NotValidForNameContext {
+            expected: host.to_owned(),
+            presented: name.into_iter().collect(),
+        }
+        .into()),
+    }
+}
+
 /// Verifies server certificates.
 #[derive(Debug)]
 pub(crate) struct ServerVerifier {
+    host_check: HostCheck,
     anchors: Arc<Anchors>,
     webpki: Arc<WebPkiServerVerifier>,
 }
@@ -214,11 +272,12 @@ impl ServerVerifier {
     pub(crate) fn new(
         anchors: Arc<Anchors>,
         provider: Arc<CryptoProvider>,
+        host_check: HostCheck,
     ) -> Result<Arc<ServerVerifier>, Error> {
         let webpki =
             WebPkiServerVerifier::builder_with_provider(anchors.roots.clone(), provider).build();
         let webpki = webpki.map_err(|error| Error::General(error.to_string()))?;
-        Ok(Arc::new(ServerVerifier { anchors, webpki }))
+        Ok(Arc::new(ServerVerifier { host_check, anchors, webpki }))
     }
 }
 
@@ -231,23 +290,23 @@ impl ServerCertVerifier for ServerVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if let Some(verdict) = self.anchors.verify_special_case(end_entity, now) {
-            return verdict.map(|()| ServerCertVerified::assertion());
-        }
-        let verdict = self.webpki.verify_server_cert(
-            end_entity,
-            intermediates,
-            server_name,
-            ocsp_response,
-            now,
-        );
+        let verdict = self.anchors.verify_special_case(end_entity, now).unwrap_or_else(|| {
+            self.webpki
+                .verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
+                .map(drop)
+        });
         match verdict {
-            // The name is checked last, so all other checks have passed.
-            Err(Error::InvalidCertificate(
+            // webpki checks the name last, so all other checks have passed.
+            Ok(())
+            | Err(Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-            )) => Ok(ServerCertVerified::assertion()),
-            verdict => verdict,
+            )) => {}
+            Err(error) => return Err(error),
         }
+        if self.host_check == HostCheck::On {
+            check_host(end_entity, server_name)?;
+        }
+        Ok(ServerCertVerified::assertion())
     }
 
     impl_signature_checks!();

@@ -155,19 +155,20 @@ pub async fn connect(tls: Option<&Tls>, host: &str, port: u16) -> io::Result<Wir
         Some(tls) => Some(tls.configs().ok_or_else(|| io::Error::other("no TLS is configured"))?),
         None => None,
     };
-    connect_with(config.map(|configs| configs.client.clone()), host, port).await
+    connect_with(config.map(|configs| (configs.client.clone(), host)), host, port).await
 }
 
+/// Connects. `tls` is the configuration and the server's name in the handshake.
 pub(crate) async fn connect_with(
-    config: Option<Arc<ClientConfig>>,
+    tls: Option<(Arc<ClientConfig>, &str)>,
     host: &str,
     port: u16,
 ) -> io::Result<Wire> {
     let plain_host = host.trim_start_matches('[').trim_end_matches(']');
     let stream = connect_tcp(plain_host, port).await?;
     stream.set_nodelay(true)?;
-    let Some(config) = config else { return Ok(Wire::Plain(stream)) };
-    let connecting = TlsConnector::from(config).connect(server_name(host), stream);
+    let Some((config, name)) = tls else { return Ok(Wire::Plain(stream)) };
+    let connecting = TlsConnector::from(config).connect(server_name(name), stream);
     let stream = timeout(HANDSHAKE_TIMEOUT, connecting).await??;
     Ok(Wire::Secured(Box::new(stream.into())))
 }

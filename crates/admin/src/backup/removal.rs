@@ -15,7 +15,8 @@ use super::manifest::{MANIFEST, Manifest};
 use super::store::StoredObject;
 
 pub(super) const MARKER: &str = "incomplete.json";
-/// Time allowed for a concurrent run that chose the same name to write its marker.
+/// Time for a concurrent run with the same name to write its marker, in a store without conditional
+/// writes.
 const RACE_WINDOW: Duration = Duration::from_millis(50);
 
 /// Marks a directory as a backup that is being written or removed.
@@ -26,27 +27,49 @@ struct Marker {
     pid: u32,
 }
 
-fn mark(archive: Archive<'_>) -> anyhow::Result<Marker> {
-    let marker = Marker {
-        slotward: env!("CARGO_PKG_VERSION").to_owned(),
-        at: Timestamp::now(),
-        pid: std::process::id(),
-    };
-    archive.write_json(MARKER, &marker)?;
-    Ok(marker)
+impl Marker {
+    fn new() -> Marker {
+        Marker {
+            slotward: env!("CARGO_PKG_VERSION").to_owned(),
+            at: Timestamp::now(),
+            pid: std::process::id(),
+        }
+    }
 }
 
 /// Reserves an unused directory for a new backup.
 pub(super) fn reserve(archive: Archive<'_>, location: &str) -> anyhow::Result<()> {
     let taken = format!("{} already exists in {location}", archive.name);
     ensure!(Listing::of(archive)?.0.is_empty(), taken);
-    let own = mark(archive)?;
+    let own = Marker::new();
+    let text = serde_json::to_string_pretty(&own)? + "\n";
+    let is_created = archive.store.create_new(&archive.path(MARKER), text.as_bytes())?;
     std::thread::sleep(RACE_WINDOW);
-    // The credentials may not allow reading.
+    let is_own = match archive.read_json::<Marker>(MARKER) {
+        Ok(found) => found.is_some_and(|(marker, _)| marker == own),
+        // The credentials may not allow reading.
+        Err(_) => is_created,
+    };
+    ensure!(is_own, taken);
+    // Another run may have come and finished since the first listing.
+    let listing = Listing::of(archive).inspect_err(|_| unmark(archive))?;
+    // Some stores drop such parts from a key, but not from the prefix of a listing.
+    let has_odd_part = location
+        .trim_end_matches('/')
+        .split('/')
+        .skip(2)
+        .any(|part| ["", ".", ".."].contains(&part));
+    let is_hidden = has_odd_part && !listing.has(MARKER);
+    // A run that is still writing needs the marker, which ours has replaced in a store without
+    // conditional writes.
+    if is_hidden || listing.has(MANIFEST) {
+        unmark(archive);
+    }
     ensure!(
-        !matches!(archive.read_json::<Marker>(MARKER), Ok(Some((other, _))) if other != own),
-        taken
+        !is_hidden,
+        "the store does not list the files in {location}: remove `//` or `.` from the prefix"
     );
+    ensure!(listing.0.keys().all(|name| name == MARKER), taken);
     Ok(())
 }
 
@@ -92,7 +115,6 @@ impl Leftovers {
         )
     }
 
-    /// The marker comes last, so that an interrupted removal can be finished.
     fn all(listing: &Listing) -> Leftovers {
         let files = listing.0.iter().filter(|(name, _)| is_backup_file(name)).map(|(_, file)| file);
         Leftovers(files.chain(listing.0.get(MARKER)).cloned().collect())
@@ -102,8 +124,13 @@ impl Leftovers {
         &self.0
     }
 
+    /// The marker goes last, so that an interrupted removal can be finished.
     pub(super) fn remove(&self, archive: Archive<'_>) -> anyhow::Result<()> {
-        self.0.iter().try_for_each(|file| archive.store.remove(&file.name))
+        let marker = archive.path(MARKER);
+        let (last, first): (Vec<&str>, Vec<&str>) =
+            self.0.iter().map(|file| file.name.as_str()).partition(|name| *name == marker);
+        archive.store.remove_all(&first)?;
+        archive.store.remove_all(&last)
     }
 }
 
@@ -114,7 +141,7 @@ pub(super) fn remove_failed(archive: Archive<'_>) -> anyhow::Result<()> {
 
 /// Removes a backup whose manifest was read.
 pub(super) fn remove_complete(archive: Archive<'_>) -> anyhow::Result<()> {
-    mark(archive)?;
+    archive.write_json(MARKER, &Marker::new())?;
     archive.store.remove(&archive.path(MANIFEST))?;
     Leftovers::all(&Listing::of(archive)?).remove(archive)
 }

@@ -23,7 +23,7 @@ use super::pool::Pool;
 use super::retention::Retention;
 use super::shard::{Copier, CutNotice, Report};
 use super::state::{self, State};
-use super::store::{self, StoreOptions};
+use super::store::{self, StoreOptions, UploadOptions};
 use super::{removal, report, warn};
 use crate::access::{Access, Topology};
 use crate::client::ClientError;
@@ -62,6 +62,8 @@ pub(crate) struct Options {
     recipient: Vec<String>,
     #[command(flatten)]
     store_options: StoreOptions,
+    #[command(flatten)]
+    uploads: UploadOptions,
 }
 
 /// The progress of an attempt.
@@ -78,7 +80,9 @@ enum Phase {
 pub(crate) fn run(access: &Access, options: &Options) -> anyhow::Result<()> {
     stop::listen_with_timeout(std::time::Duration::from_secs(75))?;
     let keys = &Keys::for_writing(&options.recipient)?;
-    let store = &*store::open(&options.store, &options.store_options)?;
+    let mut store_options = options.store_options.clone();
+    store_options.uploads = options.uploads.clone();
+    let store = &*store::open(&options.store, &store_options)?;
     let now = || Timestamp::now().strftime("%Y-%m-%dT%H-%M-%SZ").to_string();
     let mut name = options.name.clone().unwrap_or_else(now);
     let is_plain = !name.is_empty() && !name.starts_with('.') && !name.contains(['/', '\\']);

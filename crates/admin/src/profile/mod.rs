@@ -47,6 +47,14 @@ pub(crate) struct Profile {
     pub(crate) key: Option<String>,
     #[serde(deserialize_with = "flag", skip_serializing_if = "Option::is_none")]
     pub(crate) insecure: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) sni: Option<String>,
+    #[serde(
+        alias = "verify_hostname",
+        deserialize_with = "flag",
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub(crate) verify_hostname: Option<bool>,
 }
 
 /// Which sources may choose the cluster of a command.

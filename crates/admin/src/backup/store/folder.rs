@@ -82,6 +82,24 @@ impl Store for FolderStore {
         }))
     }
 
+    fn create_new(&self, name: &str, content: &[u8]) -> anyhow::Result<bool> {
+        let path = self.0.join(name);
+        let folder = path.parent().expect("the path is inside the store");
+        let create = || {
+            make_folder(folder)?;
+            let mut file = File::create_new(&path)?;
+            let written = file.write_all(content).and_then(|()| file.sync_all());
+            written.inspect_err(|_| drop(fs::remove_file(&path)))?;
+            sync_folder(folder)
+        };
+        match create() {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
+            created => {
+                created.map(|()| true).with_context(|| format!("cannot write {}", path.display()))
+            }
+        }
+    }
+
     fn open(&self, name: &str, from: u64) -> anyhow::Result<Option<Box<dyn Read + Send>>> {
         let path = self.0.join(name);
         let mut file = match File::open(&path) {

@@ -27,15 +27,36 @@ pub(crate) struct StoreOptions {
     /// The region of the bucket [env: AWS_REGION, AWS_DEFAULT_REGION, or the profile]
     #[arg(long, value_name = "NAME", help_heading = "S3")]
     s3_region: Option<String>,
-    /// Get credentials from a metadata service; none is queried without this option
+    /// Use only this source of credentials, instead of searching as the AWS SDKs do
     #[arg(long, value_name = "SOURCE", help_heading = "S3")]
-    s3_credentials: Option<s3::MetadataService>,
+    s3_credentials: Option<s3::CredentialSource>,
+    /// Set by commands that write.
+    #[arg(skip)]
+    pub(super) uploads: UploadOptions,
+}
+
+/// How S3 stores new objects.
+#[derive(Debug, Clone, Default, Args)]
+pub(crate) struct UploadOptions {
+    /// Server-side encryption; defaults to that of the bucket
+    #[arg(long, value_name = "TYPE", value_parser = ["AES256", "aws:kms", "aws:kms:dsse"], help_heading = "S3")]
+    s3_sse: Option<String>,
+    /// KMS key for server-side encryption; implies --s3-sse aws:kms
+    #[arg(long, value_name = "KEY", help_heading = "S3")]
+    s3_sse_kms_key_id: Option<String>,
+    /// Storage class of the data files, such as STANDARD_IA
+    #[arg(long, value_name = "CLASS", help_heading = "S3")]
+    s3_storage_class: Option<String>,
 }
 
 /// A file store. Names are `/`-separated paths.
 pub(super) trait Store: Send + Sync {
     /// Starts an upload. `bytes_expected` is an upper size estimate, or 0 if unknown.
     fn create(&self, name: &str, bytes_expected: u64) -> anyhow::Result<Box<dyn Upload>>;
+
+    /// Writes a small file unless it exists. Returns whether it was written. Not every S3 store
+    /// can check that, and a retry can meet its own file, so the caller should read it back.
+    fn create_new(&self, name: &str, content: &[u8]) -> anyhow::Result<bool>;
 
     /// Opens a file at byte offset `from`. Returns `None` if it does not exist.
     fn open(&self, name: &str, from: u64) -> anyhow::Result<Option<Box<dyn Read + Send>>>;
@@ -45,6 +66,11 @@ pub(super) trait Store: Send + Sync {
 
     /// Removes a file if it exists.
     fn remove(&self, name: &str) -> anyhow::Result<()>;
+
+    /// Removes those of the files that exist, in any order.
+    fn remove_all(&self, names: &[&str]) -> anyhow::Result<()> {
+        names.iter().try_for_each(|name| self.remove(name))
+    }
 }
 
 /// A file being written. Dropping it before [`Upload::finish`] discards it.
@@ -78,6 +104,13 @@ pub(super) fn open(location: &str, options: &StoreOptions) -> anyhow::Result<Box
         None if location.contains("://") || location.starts_with("s3:") => {
             anyhow::bail!("{location} is neither a directory nor s3://BUCKET/PREFIX")
         }
-        None => Ok(Box::new(FolderStore::new(location))),
+        None => {
+            let UploadOptions { s3_sse, s3_sse_kms_key_id, .. } = &options.uploads;
+            anyhow::ensure!(
+                s3_sse.is_none() && s3_sse_kms_key_id.is_none(),
+                "{location} is a directory, which has no server-side encryption: use --recipient"
+            );
+            Ok(Box::new(FolderStore::new(location)))
+        }
     }
 }

@@ -2,33 +2,43 @@
 //! and others.
 
 mod access;
+mod chain;
 mod credentials;
+mod delete;
 mod download;
+mod location;
+mod profile;
+mod proxy;
 mod response;
 mod session;
+mod signing;
 mod upload;
 
 use std::io::Read;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use jiff::Timestamp;
-use rusty_s3::Method;
+use ureq::http::Method;
 
 use super::{Store, StoreOptions, StoredObject, Upload};
 use access::S3Config;
+pub(super) use chain::CredentialSource;
 use credentials::CredentialCache;
-pub(super) use credentials::MetadataService;
 use download::Download;
 use response::{ListCursor, ListedObject, Listing};
 use session::{Request, Session};
-use upload::S3Upload;
+use upload::{ObjectHeaders, S3Upload};
 
 /// A bucket and a key prefix.
 pub(super) struct S3Store {
     session: Arc<Session>,
     prefix: String,
+    headers: ObjectHeaders,
+    /// Cleared once the store has refused a batch delete.
+    deletes_in_batches: AtomicBool,
 }
 
 impl S3Store {
@@ -39,6 +49,7 @@ impl S3Store {
         options: &StoreOptions,
     ) -> anyhow::Result<S3Store> {
         ensure!(!bucket.is_empty(), "the name of the bucket is missing");
+        let headers = ObjectHeaders::new(&options.uploads)?;
         let session = Arc::new(Session::new(
             S3Config::resolve(options)?,
             CredentialCache::new(options),
@@ -48,7 +59,7 @@ impl S3Store {
             "" => String::new(),
             prefix => format!("{prefix}/"),
         };
-        Ok(S3Store { session, prefix })
+        Ok(S3Store { session, prefix, headers, deletes_in_batches: AtomicBool::new(true) })
     }
 
     fn key(&self, name: &str) -> String {
@@ -68,8 +79,7 @@ fn list(session: &Session, prefix: &str) -> anyhow::Result<Vec<ListedObject>> {
             Some(ListCursor::Marker(marker)) => query.push(("marker", marker)),
             None => {}
         }
-        query.sort_unstable();
-        let request = Request { query: &query, ..Request::new(what, Method::Get, None) };
+        let request = Request { query: &query, ..Request::new(what, Method::GET, None) };
         let (_, text) = session.call(&request)?;
         let list = Listing::parse(&text).context(what)?;
         let after = list.next_cursor();
@@ -84,8 +94,27 @@ fn list(session: &Session, prefix: &str) -> anyhow::Result<Vec<ListedObject>> {
 
 impl Store for S3Store {
     fn create(&self, name: &str, bytes_expected: u64) -> anyhow::Result<Box<dyn Upload>> {
-        let upload = S3Upload::new(self.session.clone(), self.key(name), bytes_expected);
-        Ok(Box::new(upload))
+        let (session, headers) = (self.session.clone(), self.headers.for_file(name));
+        Ok(Box::new(S3Upload::new(session, self.key(name), headers, bytes_expected)))
+    }
+
+    fn create_new(&self, name: &str, content: &[u8]) -> anyhow::Result<bool> {
+        let (key, what) = (self.key(name), format!("cannot write {name}"));
+        let put = |headers: &[_]| {
+            let request = Request::new(&what, Method::PUT, Some(&key));
+            self.session.call(&Request { headers, body: content, ..request })
+        };
+        let headers = self.headers.for_file(name);
+        match put(&[&headers[..], &[("if-none-match", "*".to_owned())]].concat()) {
+            Ok(_) => Ok(true),
+            Err(error) if error.refusal.status == 412 => Ok(false),
+            // The store has no conditional writes.
+            Err(error) if matches!(error.refusal.status, 400 | 501) => {
+                put(&headers)?;
+                Ok(true)
+            }
+            Err(error) => Err(error.into()),
+        }
     }
 
     fn open(&self, name: &str, from: u64) -> anyhow::Result<Option<Box<dyn Read + Send>>> {
@@ -109,10 +138,11 @@ impl Store for S3Store {
     }
 
     fn remove(&self, name: &str) -> anyhow::Result<()> {
-        let (key, what) = (self.key(name), format!("cannot remove {name}"));
-        match self.session.call(&Request::new(&what, Method::Delete, Some(&key))) {
-            Err(refused) if !refused.refusal.is_not_found() => Err(refused.into()),
-            _ => Ok(()),
-        }
+        delete::one(&self.session, &self.key(name))
+    }
+
+    fn remove_all(&self, names: &[&str]) -> anyhow::Result<()> {
+        let keys: Vec<String> = names.iter().map(|name| self.key(name)).collect();
+        delete::all(&self.session, &keys, &self.deletes_in_batches)
     }
 }

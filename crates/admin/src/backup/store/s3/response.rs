@@ -10,8 +10,9 @@ use serde::Deserialize;
 use ureq::http::HeaderMap;
 
 /// Error codes that are retryable regardless of the HTTP status.
-const TRANSIENT_CODES: [&str; 8] = [
+const TRANSIENT_CODES: [&str; 10] = [
     "BadDigest",
+    "ConditionalRequestConflict",
     "IncompleteBody",
     "InternalError",
     "OperationAborted",
@@ -19,6 +20,7 @@ const TRANSIENT_CODES: [&str; 8] = [
     "ServiceUnavailable",
     "SlowDown",
     "TooManyRequests",
+    "XAmzContentSHA256Mismatch",
 ];
 /// Minimum clock skew to report. Stores reject signatures that are off by more than 15 minutes.
 const SKEW_MIN_S: i64 = 600;
@@ -159,7 +161,11 @@ impl S3Error {
         S3Error {
             status,
             region: header("x-amz-bucket-region").map(str::to_owned).or(region),
-            location: header("location").map(str::to_owned).or(endpoint),
+            // The query is not needed, and may hold credentials.
+            location: header("location")
+                .and_then(|url| url.split('?').next())
+                .map(str::to_owned)
+                .or(endpoint),
             retry_after: retry_after
                 .map(|seconds| Duration::from_secs(seconds).min(RETRY_AFTER_MAX)),
             code,
@@ -190,9 +196,9 @@ impl S3Error {
         }
     }
 
-    /// Whether the object or upload does not exist.
+    /// Whether the object or upload does not exist. A gateway's own 404 does not prove that.
     pub(super) fn is_not_found(&self) -> bool {
-        self.status == 404 && self.code != "NoSuchBucket"
+        self.status == 404 && ["NoSuchKey", "NoSuchUpload"].contains(&self.code.as_str())
     }
 }
 

@@ -4,13 +4,13 @@ use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context;
-use rusty_s3::Method;
+use anyhow::{Context, ensure};
+use ureq::http::{HeaderValue, Method};
 
 use super::list;
 use super::response::{CreatedUpload, ListedObject};
-use super::session::{Request, Session, sleep_with_jitter};
-use crate::backup::store::Upload;
+use super::session::{Header, Request, Session, sleep_with_jitter};
+use crate::backup::store::{Upload, UploadOptions};
 
 /// Minimum part size. Large files use larger parts.
 const PART_BYTES_MIN: u64 = 8 << 20;
@@ -36,10 +36,47 @@ fn part_bytes(bytes_expected: u64, number: u64) -> u64 {
 // Stores accept parts of up to 5 GiB.
 const _: () = assert!(PART_BYTES_MAX * OVERFLOW_PART_FACTOR <= 5 << 30);
 
+/// The headers that a new object is created with. S3 refuses them on a part.
+pub(super) struct ObjectHeaders {
+    encryption: Vec<Header>,
+    storage_class: Option<Header>,
+}
+
+impl ObjectHeaders {
+    pub(super) fn new(options: &UploadOptions) -> anyhow::Result<ObjectHeaders> {
+        let UploadOptions { s3_sse, s3_sse_kms_key_id: key_id, s3_storage_class } = options.clone();
+        ensure!(
+            key_id.is_none() || s3_sse.as_deref() != Some("AES256"),
+            "--s3-sse-kms-key-id needs --s3-sse aws:kms or aws:kms:dsse"
+        );
+        for value in key_id.iter().chain(&s3_storage_class) {
+            let is_valid = value.is_ascii() && HeaderValue::from_str(value).is_ok();
+            ensure!(is_valid && !value.is_empty(), "{value:?} is not a KMS key or a storage class");
+        }
+        let kind = s3_sse.or_else(|| key_id.as_ref().map(|_| "aws:kms".to_owned()));
+        let encryption = [
+            kind.map(|kind| ("x-amz-server-side-encryption", kind)),
+            key_id.map(|id| ("x-amz-server-side-encryption-aws-kms-key-id", id)),
+        ];
+        Ok(ObjectHeaders {
+            encryption: encryption.into_iter().flatten().collect(),
+            storage_class: s3_storage_class.map(|class| ("x-amz-storage-class", class)),
+        })
+    }
+
+    /// The JSON documents keep the default class: they are small, often rewritten, and read by
+    /// retention.
+    pub(super) fn for_file(&self, name: &str) -> Vec<Header> {
+        let class = self.storage_class.clone().filter(|_| !name.ends_with(".json"));
+        self.encryption.iter().cloned().chain(class).collect()
+    }
+}
+
 /// An upload in progress.
 pub(super) struct S3Upload {
     session: Arc<Session>,
     key: String,
+    headers: Vec<Header>,
     context: String,
     bytes_expected: u64,
     bytes: u64,
@@ -51,10 +88,15 @@ pub(super) struct S3Upload {
 
 impl S3Upload {
     /// Starts an upload with an upper size estimate.
-    pub(super) fn new(session: Arc<Session>, key: String, bytes_expected: u64) -> S3Upload {
+    pub(super) fn new(
+        session: Arc<Session>,
+        key: String,
+        headers: Vec<Header>,
+        bytes_expected: u64,
+    ) -> S3Upload {
         let context = format!("cannot write {key}");
         let (part, etags) = (Vec::new(), Vec::new());
-        S3Upload { session, key, context, bytes_expected, bytes: 0, part, id: None, etags }
+        S3Upload { session, key, headers, context, bytes_expected, bytes: 0, part, id: None, etags }
     }
 
     fn request(&self, method: Method) -> Request<'_> {
@@ -62,7 +104,11 @@ impl S3Upload {
     }
 
     fn begin(&self) -> anyhow::Result<String> {
-        let begin = Request { query: &[("uploads", "")], ..self.request(Method::Post) };
+        let begin = Request {
+            query: &[("uploads", "")],
+            headers: &self.headers,
+            ..self.request(Method::POST)
+        };
         let (_, text) = self.session.call(&begin)?;
         let created = quick_xml::de::from_str::<CreatedUpload>(&text);
         Ok(created
@@ -83,7 +129,7 @@ impl S3Upload {
         self.id = Some(id.clone());
         let number = (self.etags.len() + 1).to_string();
         let query = [("partNumber", number.as_str()), ("uploadId", id.as_str())];
-        let put = Request { query: &query, body: &self.part, ..self.request(Method::Put) };
+        let put = Request { query: &query, body: &self.part, ..self.request(Method::PUT) };
         let (head, _) = self.session.call(&put)?;
         let etag = head.headers().get("etag").and_then(|etag| etag.to_str().ok());
         let etag = etag.with_context(|| format!("{}: the store returned no ETag", self.context))?;
@@ -97,8 +143,14 @@ impl S3Upload {
     fn complete(&self, id: &str) -> anyhow::Result<()> {
         let body = completion_body(&self.etags);
         let query = [("uploadId", id)];
-        let complete =
-            Request { query: &query, body: body.as_bytes(), ..self.request(Method::Post) };
+        // S3 sends the status before it knows the outcome.
+        let expected = "</CompleteMultipartUploadResult>";
+        let complete = Request {
+            expected,
+            query: &query,
+            body: body.as_bytes(),
+            ..self.request(Method::POST)
+        };
         let Err(error) = self.session.call(&complete) else { return Ok(()) };
         if !error.refusal.is_not_found() {
             return Err(error.into());
@@ -143,7 +195,8 @@ impl Write for S3Upload {
 impl Upload for S3Upload {
     fn finish(mut self: Box<Self>) -> anyhow::Result<()> {
         if self.id.is_none() {
-            let put = Request { body: &self.part, ..self.request(Method::Put) };
+            let put =
+                Request { headers: &self.headers, body: &self.part, ..self.request(Method::PUT) };
             self.session.call(&put)?;
             return Ok(());
         }
@@ -163,7 +216,7 @@ impl Drop for S3Upload {
             // If the abort fails, cleanup is left to the bucket's lifecycle rules.
             let query = [("uploadId", id.as_str())];
             self.session
-                .send_best_effort(&Request { query: &query, ..self.request(Method::Delete) });
+                .send_best_effort(&Request { query: &query, ..self.request(Method::DELETE) });
         }
     }
 }
