@@ -9,9 +9,14 @@ from support.harness import HOST
 class Page:
     """What our page does in a browser: it keeps its cookie, and says where it comes from."""
 
-    def __init__(self, port):
-        self.port = port
+    def __init__(self, port, tls=None):
+        self.port, self.tls = port, tls
         self.cookie = None
+
+    def connect(self):
+        if self.tls:
+            return http.client.HTTPSConnection(HOST, self.port, timeout=30, context=self.tls)
+        return http.client.HTTPConnection(HOST, self.port, timeout=30)
 
     def ask(self, method, path, body=None, headers=None, raw=None):
         """(status, headers, body) of a request."""
@@ -19,7 +24,7 @@ class Page:
         if self.cookie:
             told["Cookie"] = self.cookie
         told = {name: value for name, value in {**told, **(headers or {})}.items() if value is not None}
-        connection = http.client.HTTPConnection(HOST, self.port, timeout=30)
+        connection = self.connect()
         try:
             text = raw if raw is not None else None if body is None else json.dumps(body)
             connection.request(method, f"/console/{path}", text, told)
@@ -52,7 +57,7 @@ class Page:
         headers = {"Sec-Fetch-Site": "same-origin", "Content-Type": "application/json"}
         if self.cookie:
             headers["Cookie"] = self.cookie
-        connection = http.client.HTTPConnection(HOST, self.port, timeout=30)
+        connection = self.connect()
         events, name = [], "message"
         try:
             connection.request(method, f"/console/api/{path}", body and json.dumps(body), headers)

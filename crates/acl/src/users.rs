@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use slotward_commands::Registry;
 
-use crate::{Defaults, RuleError, User, UsersError, is_space};
+use crate::{Defaults, PasswordHash, RuleError, User, UsersError, is_space};
 
 /// The user of a connection before it authenticates.
 pub const DEFAULT_USER: &[u8] = b"default";
@@ -111,6 +111,19 @@ impl Users {
         }
         found.entry(DEFAULT_USER.into()).or_insert(default);
         Ok(Users(found))
+    }
+
+    /// Makes this the only password of the default user, unless it is one of its passwords already.
+    /// In that case the others remain, because a rotation may be in progress.
+    pub fn require_default_password(&mut self, registry: &Registry, password: &[u8]) {
+        let hash = PasswordHash::of(password);
+        let Some(user) = self.0.get_mut(DEFAULT_USER) else { return };
+        if user.passwords().contains(&hash) {
+            return;
+        }
+        for rule in ["resetpass".to_owned(), format!("#{hash}")] {
+            user.apply(registry, Defaults::default(), rule.as_bytes()).expect("the rule is valid");
+        }
     }
 
     /// Returns the users that a config file must declare, given the `included` users of its include

@@ -5,7 +5,7 @@ use std::ffi::OsStr;
 use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
@@ -17,7 +17,7 @@ use slotward_topology::cluster_nodes::{self, NodeLine};
 use slotward_types::Slot;
 use slotward_types::host_port;
 
-use crate::client::{Client, ClientError, TlsOptions, any_bytes, connect_tcp};
+use crate::client::{Client, ClientError, PROXY_PORT_ERROR, TlsOptions, any_bytes, connect_tcp};
 use crate::profile::{self, Profile, Target};
 
 /// Default timeout for one reply.
@@ -187,6 +187,17 @@ impl Access {
         let Some(address) = self.cluster.iter().take(3).find(is_reachable) else { return };
         if let Some(advice) = self.tls.diagnose(address, PROBE_TIMEOUT) {
             let _ = writeln!(std::io::stderr(), "{address} {advice}.");
+        }
+    }
+
+    /// Fails if this is a cluster's proxy port. Any other problem is left to the caller's retries.
+    pub(crate) fn refuse_proxy_port(&self, address: &str) -> Result<(), ClientError> {
+        let client = self.connect_with_timeout(address, PROBE_TIMEOUT);
+        match client.and_then(|mut client| client.call(&["CLUSTER", "MYID"])) {
+            Err(ClientError::ErrorReply(address, text)) if text.starts_with(PROXY_PORT_ERROR) => {
+                Err(ClientError::ErrorReply(address, text))
+            }
+            _ => Ok(()),
         }
     }
 
@@ -397,6 +408,9 @@ impl Access {
             }
             Err(ClientError::ErrorReply(_, text)) if text.contains("cluster support disabled") => {
                 let info = client.text(&["INFO", "replication"])?;
+                if field(&info, "slotward_proxied").is_some() {
+                    report_relay(&address);
+                }
                 let mut group = group_topology(&address, &info)?;
                 // A node that starts while its group has no master either has no upstream or no
                 // epoch yet.
@@ -436,6 +450,17 @@ impl Access {
         }
         best.map_or_else(|| shard.master.clone(), |(_, address)| address.clone())
     }
+}
+
+/// A group's proxy port relays every command, so tools work through it.
+fn report_relay(address: &str) {
+    static REPORTED: Once = Once::new();
+    REPORTED.call_once(|| {
+        let _ = writeln!(
+            std::io::stderr(),
+            "{address} is a proxy port, and stands for the node that it leads to."
+        );
+    });
 }
 
 /// Parses `CLUSTER NODES` from the node at `address`. A node without peers does not know its own

@@ -1,11 +1,12 @@
 //! `slotward console`: a web UI for monitoring and managing a cluster.
 
+use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::Args;
-use slotward_console::{Console, Credentials};
+use slotward_console::{Console, Credentials, Login};
 use slotward_types::host_port;
 
 use crate::access::{Access, HEADING};
@@ -47,11 +48,15 @@ pub(crate) fn run(access: &Access, options: &Options) -> ExitCode {
     crate::exit_code(serve(access, options))
 }
 
-/// Returns the credentials from the options, if a password is set.
-fn login(access: &Access) -> Option<Credentials> {
-    let (user, password) = access.credentials();
-    let password = slotward_config::bytes_of(password?);
-    Some(Credentials { user: slotward_config::bytes_of(user.unwrap_or("default")), password })
+/// Returns the login from the options, if they have a password or a client certificate.
+fn login(access: &Access) -> Option<Login> {
+    match access.credentials() {
+        (user, Some(password)) => Some(Login::Password(Credentials {
+            user: slotward_config::bytes_of(user.unwrap_or("default")),
+            password: slotward_config::bytes_of(password),
+        })),
+        (_, None) => access.tls().has_certificate().then_some(Login::Certificate),
+    }
 }
 
 fn serve(access: &Access, options: &Options) -> anyhow::Result<()> {
@@ -70,6 +75,9 @@ fn serve(access: &Access, options: &Options) -> anyhow::Result<()> {
         is_embedded: false,
     });
     access.report_tls_mismatch();
+    if let Some(Err(error)) = access.seeds().first().map(|seed| access.refuse_proxy_port(seed)) {
+        let _ = writeln!(std::io::stderr(), "Warning: only keys can be shown. {error}");
+    }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let bind_result = tokio::net::TcpListener::bind(&options.listen).await;
@@ -79,7 +87,10 @@ fn serve(access: &Access, options: &Options) -> anyhow::Result<()> {
         let url = format!("http://{address}{}", slotward_console::PATH);
         print_line(&format!("The console is at {url}"))?;
         if let Some(login_link) = console.login_link() {
-            let user = access.credentials().0.unwrap_or("default");
+            let user = match access.credentials() {
+                (user, Some(_)) => user.unwrap_or("default"),
+                (_, None) => "the user of --cert",
+            };
             print_line(&format!(
                 "Anyone with this URL is logged in as {user}:\n{url}{login_link}"
             ))?;

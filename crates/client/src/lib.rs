@@ -86,6 +86,28 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespClient<S> {
         Ok(if let Value::Error(text) = reply { Some(text) } else { None })
     }
 
+    /// Gives up the user that a client certificate has logged in. Call before acting for a client.
+    ///
+    /// # Errors
+    /// If the connection fails, or may still be logged in.
+    pub async fn log_out(&mut self) -> io::Result<()> {
+        if self.request(&["RESET"]).await?.as_str() == Some("RESET") {
+            return Ok(());
+        }
+        // `RESET` has been renamed, or the server is too old for it and for certificate logins.
+        let setting = ["CONFIG", "GET", "tls-auth-clients-user"];
+        let is_anonymous = match self.request(&setting).await? {
+            Value::Error(text) => text.starts_with("NOAUTH"),
+            Value::Array(pair) => pair.get(1).is_none_or(|mode| mode.as_str() == Some("off")),
+            _ => false,
+        };
+        if is_anonymous || self.request(&["AUTH", "default", ""]).await?.as_str() == Some("OK") {
+            return Ok(());
+        }
+        let why = "the server refuses RESET, so the client certificate may still be logged in";
+        Err(io::Error::new(io::ErrorKind::PermissionDenied, why))
+    }
+
     /// Sends a request. Read the reply with [`RespClient::read`].
     ///
     /// # Errors

@@ -201,6 +201,9 @@ impl Loader<'_> {
             };
             self.apply_directive(&words, &location, &quote_line(&words), 0)?;
             self.warn_if_no_password(&words, &format!("the environment variable {key}"));
+            if let Some(row) = find(&words[0]).filter(|row| row.secret && !value.is_empty()) {
+                self.config.set_external(row, Some(&words[1..]));
+            }
         }
         Ok(())
     }
@@ -259,6 +262,11 @@ impl Loader<'_> {
         for words in directives {
             self.apply_directive(words, "Reading the command line", &quote_line(words), 0)?;
             self.warn_if_no_password(words, "the command line");
+            // The command line replaces a value from the environment, but adds to a list of lines.
+            let row = words.first().and_then(|name| find(name));
+            if let Some(row) = row.filter(|row| row.kind != Kind::Lines) {
+                self.config.set_external(row, None);
+            }
         }
         Ok(())
     }

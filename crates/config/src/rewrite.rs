@@ -21,7 +21,8 @@ pub fn was_rewritten_with_secrets(text: &str, config: &Config) -> bool {
 
 /// Rewrites `redis.conf` text with the values in effect. Comments and order are preserved, each
 /// setting stays on its first line, and missing non-default settings are appended. Included files
-/// are left unchanged; overrides of their values are appended. `text` must come from
+/// are left unchanged; overrides of their values are appended. Secrets from the environment are
+/// not written. `text` must come from
 /// [`text_of`](crate::text_of), so that comments in any encoding survive.
 pub fn rewrite(text: &str, config: &Config) -> String {
     let defaults = Config::new();
@@ -57,9 +58,11 @@ pub fn strip_for_redis(text: &str) -> String {
     text.lines().filter(|line| !is_slotward_only(line)).flat_map(|line| [line, "\n"]).collect()
 }
 
-/// Returns the `user` directives of the included files.
+/// Returns the `user` directives of the included files and the environment.
 pub fn included_users(text: &str, config: &Config) -> Lines {
-    reparse(text, config, true).settings().user.clone()
+    let mut users = reparse(text, config, true).settings().user.clone();
+    users.0.extend(config.external_directive("user").cloned());
+    users
 }
 
 /// Returns the masters from included files that were removed or whose quorum changed, which this
@@ -137,7 +140,8 @@ fn rewrite_filtered(
 enum Placement {
     /// On the setting's existing line, or appended if there is none.
     InPlace,
-    /// Left unchanged: this file and its includes already yield the value in effect.
+    /// Left unchanged: this file and its includes already yield the value in effect, or it is a
+    /// secret from the environment.
     Unchanged,
     /// At the end, to override an included file.
     Last,
@@ -159,16 +163,21 @@ impl IncludedSettings {
             let is_unchanged = value(row, &on_disk) == value(row, current);
             (row.name, if is_unchanged { Placement::Unchanged } else { Placement::Last })
         });
-        IncludedSettings { placements: placements.collect(), config }
+        let external = SETTINGS
+            .iter()
+            .filter(|row| row.kind != Kind::Lines && current.external_directive(row.name).is_some())
+            .map(|row| (row.name, Placement::Unchanged));
+        IncludedSettings { placements: placements.chain(external).collect(), config }
     }
 
     fn placement(&self, row: &Setting) -> Placement {
         self.placements.get(row.name).copied().unwrap_or(Placement::InPlace)
     }
 
-    /// Returns the lines in effect that are not in an included file.
+    /// Returns the lines in effect that are neither in an included file nor in the environment.
     fn lines_not_included(&self, row: &Setting, config: &Config) -> Vec<Vec<String>> {
         let mut included_lines = directive_lines(row, &self.config);
+        included_lines.extend(config.external_directive(row.name).cloned());
         let mut lines = directive_lines(row, config);
         lines.retain(|line| match included_lines.iter().position(|known| known == line) {
             Some(at) => {

@@ -32,6 +32,11 @@ impl SharedSettings {
         self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()))
     }
 
+    /// The cluster-wide value of the setting with this canonical name.
+    pub fn get(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(String::as_str)
+    }
+
     /// Sets a cluster-wide setting. Each node validates the value itself.
     ///
     /// # Errors

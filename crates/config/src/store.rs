@@ -10,6 +10,7 @@ use crate::row::{Effect, Kind, Mutability, Setting};
 use crate::sentinel::SentinelLines;
 use crate::shared::{self, SharedSettings};
 use crate::table::{SETTINGS, Settings};
+use crate::text::bytes_of;
 
 /// A `CONFIG SET` error. The messages are sent as error replies.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -38,6 +39,11 @@ pub struct Config {
     explicit: BTreeSet<&'static str>,
     /// Local values of the settings that are overridden cluster-wide.
     overridden: BTreeMap<&'static str, String>,
+    /// The secrets from environment variables or the files that they name, as a directive's
+    /// arguments.
+    external: BTreeMap<&'static str, Vec<String>>,
+    /// Cluster-wide values that this node ignores, because its external secret is newer.
+    superseded: BTreeMap<&'static str, String>,
     /// Warnings to log at startup.
     warnings: Vec<String>,
     /// Cached contents of each included path or pattern.
@@ -66,6 +72,8 @@ impl Config {
             settings: Arc::new(settings),
             explicit: BTreeSet::new(),
             overridden: BTreeMap::new(),
+            external: BTreeMap::new(),
+            superseded: BTreeMap::new(),
             warnings: Vec::new(),
             includes: Arc::default(),
         }
@@ -88,6 +96,32 @@ impl Config {
         find(name).is_some_and(|row| self.explicit.contains(row.name))
     }
 
+    /// The secret that an environment variable, or the file that it names, gave this setting at
+    /// startup. Such a secret is never written to the config file.
+    pub fn external_secret(&self, name: &str) -> Option<Vec<u8>> {
+        self.external.get(name).map(|words| bytes_of(&words.join(" ")))
+    }
+
+    /// The arguments of the directive that [`Config::external_secret`] stands for.
+    pub(crate) fn external_directive(&self, name: &str) -> Option<&Vec<String>> {
+        self.external.get(name)
+    }
+
+    pub(crate) fn set_external(&mut self, row: &Setting, words: Option<&[String]>) {
+        match words {
+            Some(words) => self.external.insert(row.name, words.to_vec()),
+            None => self.external.remove(row.name),
+        };
+    }
+
+    /// Makes [`Config::apply_shared`] ignore this value of the setting, or with `None` no value.
+    pub fn set_superseded(&mut self, name: &'static str, value: Option<&str>) {
+        match value {
+            Some(value) => self.superseded.insert(name, value.to_owned()),
+            None => self.superseded.remove(name),
+        };
+    }
+
     /// Returns the explicitly configured settings that have no effect, for a startup warning.
     pub fn ignored_settings(&self) -> impl Iterator<Item = &'static str> {
         SETTINGS
@@ -107,8 +141,6 @@ impl Config {
 
     /// Returns each name or alias that matches a pattern, once, with its value, as `CONFIG GET`
     /// does. Hidden settings need an exact name. Convert values with [`bytes_of`] before replying.
-    ///
-    /// [`bytes_of`]: crate::bytes_of
     pub fn get<P: AsRef<[u8]>>(&self, patterns: &[P]) -> Vec<(&'static str, String)> {
         SETTINGS
             .iter()
@@ -185,6 +217,9 @@ impl Config {
         let mut settings = Settings::clone(&self.local().settings);
         let (mut overridden, mut problems) = (BTreeMap::new(), Vec::new());
         for (name, value) in shared.iter() {
+            if self.superseded.get(name).is_some_and(|old| old == value) {
+                continue;
+            }
             match shared::find_sharable(name)
                 .and_then(|row| Ok((row, with_value(&settings, row, name, value)?)))
             {

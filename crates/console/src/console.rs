@@ -19,7 +19,7 @@ use crate::commands::Commands;
 use crate::link::Address;
 use crate::live::LiveSampler;
 use crate::login_throttle::LoginThrottle;
-use crate::session::{Session, Sessions, token};
+use crate::session::{Login, Session, Sessions, token};
 use crate::{api, files, guard};
 
 /// The base path of the page, its assets and its API.
@@ -41,8 +41,8 @@ pub struct Options {
     pub sentinel_password: Vec<u8>,
     /// Whether remote browsers may access a cluster without a password. If not, only loopback may.
     pub allow_remote: bool,
-    /// The credentials used for the [login link](Console::login_link).
-    pub login: Option<Credentials>,
+    /// The login that the [login link](Console::login_link) grants.
+    pub login: Option<Login>,
     /// A directory to serve the assets from, instead of the embedded ones.
     pub assets_dir: Option<PathBuf>,
     /// Whether the console shares the memory of a node or sentinel.
@@ -59,7 +59,7 @@ pub(crate) struct Shared {
     pub(crate) security: Security,
     sentinel_password: Vec<u8>,
     allow_remote: bool,
-    login_link: Option<(String, Credentials)>,
+    login_link: Option<(String, Login)>,
     assets_dir: Option<PathBuf>,
     /// The largest value that an export, import or copy may buffer.
     pub(crate) value_bytes_max: usize,
@@ -93,7 +93,7 @@ impl Console {
             known_nodes: Mutex::default(),
             commands: tokio::sync::Mutex::default(),
             sessions: Sessions::default(),
-            anonymous: Arc::new(Session::new(None)),
+            anonymous: Arc::new(Session::new(Login::Anonymous)),
             login_throttle: Mutex::default(),
             streams: Streams::new(STREAMS_MAX),
             sampler: LiveSampler::default(),
@@ -153,8 +153,8 @@ impl Shared {
         self.allow_remote || request.peer.is_loopback()
     }
 
-    /// Returns the login link's credentials if the token matches.
-    pub(crate) fn redeem_token(&self, token: &str) -> Option<Credentials> {
+    /// Returns the login link's login if the token matches.
+    pub(crate) fn redeem_token(&self, token: &str) -> Option<Login> {
         let (expected, login) = self.login_link.as_ref()?;
         // Constant-time comparison.
         let differs =

@@ -25,5 +25,6 @@ mod session;
 mod user_client;
 
 pub use console::{Console, Options, PATH};
+pub use session::Login;
 pub use slotward_client::Security;
 pub use slotward_http::Credentials;

@@ -13,6 +13,7 @@ use tokio::time::timeout;
 
 use crate::console::Shared;
 use crate::fault::{ApiError, checked};
+use crate::session::Login;
 
 /// A connection to a node.
 pub(crate) type NodeClient = RespClient<Wire>;
@@ -92,12 +93,20 @@ impl Shared {
     pub(crate) async fn log_in(
         &self,
         address: &Address,
-        user: Option<&Credentials>,
+        login: &Login,
     ) -> Result<NodeClient, ApiError> {
         let node_error = |error: io::Error| {
             ApiError::Node(format!("{address} cannot be reached: {}", ApiError::from(error).text()))
         };
         let mut link = self.connect(address).await.map_err(node_error)?;
+        let user = if let Login::Password(credentials) = login { Some(credentials) } else { None };
+        // A password replaces the user of our certificate, or else the connection is not used.
+        if matches!(login, Login::Anonymous) && self.security.uses_tls() {
+            link.log_out().await.map_err(|error| match error.kind() {
+                io::ErrorKind::PermissionDenied => ApiError::Unauthorized(error.to_string()),
+                _ => node_error(error),
+            })?;
+        }
         let mut words = vec![&b"HELLO"[..], b"3"];
         if let Some(Credentials { user, password }) = user {
             words.extend([b"AUTH", user_or_default(user), password]);

@@ -20,10 +20,20 @@ const SESSIONS_MAX: usize = 1000;
 const LINKS_MAX: usize = 128;
 const LINK_IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// How a session's connections log in to the nodes.
+#[derive(Clone)]
+pub enum Login {
+    /// As the `default` user, if it has no password.
+    Anonymous,
+    /// With a user's password.
+    Password(Credentials),
+    /// As the user of the console's own client certificate. Only the login link grants this.
+    Certificate,
+}
+
 /// A browser session.
 pub(crate) struct Session {
-    /// The session's credentials; `None` for the `default` user without a password.
-    pub(crate) credentials: Option<Credentials>,
+    pub(crate) login: Login,
     writable: AtomicBool,
     last_used: Mutex<Instant>,
     links: Mutex<Vec<(Address, u32, NodeClient, Instant)>>,
@@ -35,9 +45,9 @@ pub(crate) struct Session {
 
 impl Session {
     /// Creates a read-only session.
-    pub(crate) fn new(credentials: Option<Credentials>) -> Session {
+    pub(crate) fn new(login: Login) -> Session {
         Session {
-            credentials,
+            login,
             writable: AtomicBool::new(false),
             last_used: Mutex::new(Instant::now()),
             links: Mutex::default(),
@@ -48,7 +58,11 @@ impl Session {
 
     /// The name of the user.
     pub(crate) fn user(&self) -> &[u8] {
-        self.credentials.as_ref().map_or(b"default", |credentials| &credentials.user)
+        match &self.login {
+            Login::Anonymous => b"default",
+            Login::Password(credentials) => &credentials.user,
+            Login::Certificate => b"(certificate)",
+        }
     }
 
     /// Whether the session is read-only.
@@ -139,7 +153,7 @@ mod tests {
     #[test]
     fn session_expires_after_30_idle_minutes() {
         let (sessions, begun) = (Sessions::default(), Instant::now());
-        let session = Arc::new(Session::new(None));
+        let session = Arc::new(Session::new(Login::Anonymous));
         let token = sessions.begin(Arc::clone(&session)).expect("randomness");
         assert!(session.is_read_only(), "it begins so");
         assert_eq!(token.len(), 64);
@@ -154,7 +168,8 @@ mod tests {
     #[test]
     fn oldest_session_is_evicted() {
         let sessions = Sessions::default();
-        let begin = || sessions.begin(Arc::new(Session::new(None))).expect("randomness");
+        let begin =
+            || sessions.begin(Arc::new(Session::new(Login::Anonymous))).expect("randomness");
         let (first, second) = (begin(), begin());
         (0..SESSIONS_MAX - 1).for_each(|_| drop(begin()));
         assert!(sessions.get(&first, Instant::now()).is_none());

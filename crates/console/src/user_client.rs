@@ -181,7 +181,7 @@ impl UserClient {
     }
 
     async fn open_link(&self, address: &Address) -> Result<NodeClient, ApiError> {
-        let mut link = self.console.log_in(address, self.session.credentials.as_ref()).await?;
+        let mut link = self.console.log_in(address, &self.session.login).await?;
         if self.db != 0 {
             checked(link.request(&["SELECT", &self.db.to_string()]).await?)?;
         }

@@ -128,7 +128,7 @@ impl Authenticator {
     pub(crate) async fn run(self: Arc<Self>, group: Group, watched: MonitoredGroups) {
         let config = &self.config;
         // Otherwise any client could make itself a member with `SENTINEL SET … auth-pass`.
-        let trusts_clients = crate::resp::requires_login(config.settings.settings());
+        let trusts_clients = crate::resp::requires_login(&config.settings);
         let mut reloader = Reloader::new(config.settings.settings());
         loop {
             if trusts_clients {

@@ -14,6 +14,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
 use crate::cluster::control::SentinelGroup;
+use crate::commands::settings::external::ExternalSecrets;
 use crate::commands::{self, settings};
 use crate::connections::listen::{self, Listener};
 use crate::execution::call::CommandTable;
@@ -49,7 +50,7 @@ pub fn run(
         "daemonize yes is not supported: start the process under a supervisor, or in the background \
          of a shell"
     );
-    let sentinel_group = enter_data_dir(&mut config)?;
+    let (sentinel_group, mut secrets) = enter_data_dir(&mut config)?;
     let workers = worker_count(config.settings());
     descriptors::limit_clients(&mut config, workers).map_err(anyhow::Error::msg)?;
     let settings = config.settings().clone();
@@ -64,6 +65,7 @@ pub fn run(
         host,
         ..standalone_params(config, workers)?
     })?;
+    secrets.apply(&node);
     prepare(&node, &settings)?;
     let pid_file = PidFile::write(&settings.pidfile)
         .with_context(|| format!("cannot write the pidfile {}", settings.pidfile))?;
@@ -81,7 +83,7 @@ pub fn run(
     replication::start(&node);
     control::start(&node)?;
     node.loading.end();
-    start_tasks(&node, &settings);
+    start_tasks(&node, &settings, secrets);
     crate::watchdog::start(&node)?;
     defrag::start(&node)?;
     let port = settings.port;
@@ -148,9 +150,10 @@ fn standalone_params(config: Config, workers: usize) -> anyhow::Result<NodeParam
 }
 
 /// Starts the background tasks of the workers.
-fn start_tasks(node: &Node, settings: &Settings) {
+fn start_tasks(node: &Node, settings: &Settings, secrets: ExternalSecrets) {
     node.spawn_on(0, timers::run);
     node.spawn_on(0, |worker| acl::propagate_password(worker.node.clone()));
+    node.spawn_on(0, |worker| secrets.propagate(worker.node.clone()));
     node.spawn_on(0, |worker| saves::watch_disk(worker.node.clone()));
     (0..node.worker_count()).for_each(|worker| node.spawn_on(worker, expiry::run));
     if !settings.recovery_password.is_empty() {
@@ -159,7 +162,7 @@ fn start_tasks(node: &Node, settings: &Settings) {
 }
 
 /// Changes to the data directory, and loads the saved sentinel group and shared settings.
-fn enter_data_dir(config: &mut Config) -> anyhow::Result<Option<SentinelGroup>> {
+fn enter_data_dir(config: &mut Config) -> anyhow::Result<(Option<SentinelGroup>, ExternalSecrets)> {
     let dir = &config.settings().dir;
     fs::create_dir_all(dir)
         .and_then(|()| std::env::set_current_dir(dir))
@@ -169,6 +172,7 @@ fn enter_data_dir(config: &mut Config) -> anyhow::Result<Option<SentinelGroup>> 
     config.force_set("dir", &dir.to_string_lossy()).map_err(anyhow::Error::msg)?;
     let sentinel_group = control::sentinel_group(config.settings())?;
     let is_released = control::is_released(config.settings());
+    let secrets = ExternalSecrets::compare(config);
     if sentinel_group.is_some() || is_released {
         settings::shared::load_cached(config);
     }
@@ -176,7 +180,7 @@ fn enter_data_dir(config: &mut Config) -> anyhow::Result<Option<SentinelGroup>> 
         config.adopt_shared();
         control::restore_released(config).map_err(anyhow::Error::msg)?;
     }
-    Ok(sentinel_group)
+    Ok((sentinel_group, secrets))
 }
 
 /// Takes a shared lock on the data directory, so that `restore --folders` refuses it. Best effort:

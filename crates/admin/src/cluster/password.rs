@@ -341,17 +341,33 @@ impl Rotation<'_> {
     /// ones.
     fn save_files(&self, node: &str, client: &mut Client) {
         let info = client.text(&["INFO", "server"]).unwrap_or_default();
-        let has_file = field(&info, "config_file").is_some_and(|file| !file.is_empty());
-        let has_users = setting(client, "aclfile").is_ok_and(|file| !file.is_empty());
-        for (wanted, command) in
-            [(has_file, &["CONFIG", "REWRITE"][..]), (has_users, &["ACL", "SAVE"][..])]
-        {
-            if wanted
-                && !self.skips_files
-                && let Err(error) = client.call(command)
-            {
+        if self.skips_files {
+            return;
+        }
+        let config_file = field(&info, "config_file").unwrap_or_default().to_owned();
+        let acl_file = setting(client, "aclfile").unwrap_or_default();
+        for (file, command) in [(config_file, ["CONFIG", "REWRITE"]), (acl_file, ["ACL", "SAVE"])] {
+            if file.is_empty() {
+                continue;
+            }
+            self.progress.note(&match client.call(&command) {
+                Ok(_) => format!("{node} has rewritten {file}"),
+                Err(error) => {
+                    format!("Warning: the files of {node} still have the old password: {error}")
+                }
+            });
+        }
+        let external = field(&info, "slotward_external_secrets").unwrap_or_default();
+        for name in external.split(',') {
+            let is_affected = match name {
+                "requirepass" => self.name == DEFAULT_USER,
+                "masterauth" => master_user(client).is_ok_and(|user| user == self.name),
+                _ => false,
+            };
+            if is_affected {
                 self.progress.note(&format!(
-                    "Warning: the files of {node} still have the old password: {error}"
+                    "{node} reads {name} from an environment variable or its file: put the new \
+                     password there before the node restarts"
                 ));
             }
         }

@@ -12,7 +12,7 @@ use crate::fault::{ApiError, json_response};
 use crate::guard;
 use crate::info::Info;
 use crate::json::{bytes, to_bytes};
-use crate::session::Session;
+use crate::session::{Login, Session};
 use crate::user_client::UserClient;
 
 /// Maximum size of a login body.
@@ -41,7 +41,7 @@ pub(super) async fn log_in(console: &Arc<Shared>, request: &Request) -> Result<R
             return Err(ApiError::Forbidden(why.to_owned()));
         }
     }
-    let session = Arc::new(Session::new(Some(login)));
+    let session = Arc::new(Session::new(Login::Password(login)));
     let client = UserClient { console: Arc::clone(console), session: Arc::clone(&session), db: 0 };
     if let Err(error) = client.connect_any().await {
         if let ApiError::Unauthorized(why) = &error {
@@ -62,7 +62,7 @@ pub(super) async fn log_in_with_token(
     let login = console.redeem_token(request.query_param("token").unwrap_or_default());
     let login =
         login.ok_or_else(|| ApiError::Unauthorized("this link is no longer valid".to_owned()))?;
-    let session = Arc::new(Session::new(Some(login)));
+    let session = Arc::new(Session::new(login));
     let token = console.sessions.begin(session)?;
     Ok(Response::redirect("../").with_header("set-cookie", &cookie(request, &token)))
 }
@@ -131,7 +131,7 @@ pub(super) async fn set_read_only(ctx: &RequestContext<'_>) -> Result<Response, 
     }
     // Start a separate session, so that the shared anonymous one stays read-only.
     ctx.client.connect_any().await?;
-    let session = Arc::new(Session::new(None));
+    let session = Arc::new(Session::new(Login::Anonymous));
     session.set_read_only(read_only);
     start_session(&UserClient { console: Arc::clone(console), session, db: 0 }, ctx.request).await
 }

@@ -7,6 +7,7 @@ use slotward_transfer::{Endpoint, Error, Exporter, Importer, Line, Router, Selec
 use super::RequestContext;
 use super::keys::KeyFilter;
 use crate::fault::{ApiError, json_response};
+use crate::session::Login;
 use crate::user_client::UserClient;
 
 /// Streams the lines of an export as events. Only a complete export ends with `done`.
@@ -80,10 +81,18 @@ async fn write(importer: &mut Importer, lines: Vec<Line>) -> Result<(), Error> {
 
 async fn connect(client: &UserClient) -> Result<Router, ApiError> {
     let cluster = client.cluster().await?;
+    let login = match client.session.login.clone() {
+        Login::Password(credentials) => Some((credentials.user, credentials.password)),
+        // This replaces the user of the console's certificate. A user without a password accepts any.
+        Login::Anonymous if client.console.security.uses_tls() => {
+            Some((b"default".to_vec(), Vec::new()))
+        }
+        Login::Anonymous | Login::Certificate => None,
+    };
     let endpoint = Endpoint {
         seeds: cluster.masters().map(|node| node.address.to_string()).collect(),
         security: client.console.security.clone(),
-        login: client.session.credentials.clone().map(|login| (login.user, login.password)),
+        login,
         db: client.db,
         value_bytes_max: client.console.value_bytes_max,
     };

@@ -170,6 +170,9 @@ impl ScrapeConfig {
 /// Fetches the server's `INFO`, using the configured credentials or else those of the request.
 async fn query(target: &Target, request_login: Option<&Credentials>) -> io::Result<String> {
     let mut client = link::connect(&target.host, target.port, target.tls.as_deref()).await?;
+    if target.tls.is_some() {
+        client.log_out().await?;
+    }
     let login = Some(&target.login).filter(|login| !login.password.is_empty()).or(request_login);
     if let Some(Credentials { user, password }) = login {
         // A server without a password rejects `AUTH`, but still serves `INFO`.

@@ -91,7 +91,7 @@ impl Server {
         watched: MonitoredGroups,
     ) -> Result<Server, SentinelError> {
         let settings = config.settings.settings();
-        let users = users::from_settings(settings).map_err(SentinelError::Users)?;
+        let users = users::from_config(&config.settings).map_err(SentinelError::Users)?;
         let idle_timeout = Duration::from_secs(settings.timeout);
         Ok(Server {
             control,

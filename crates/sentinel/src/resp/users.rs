@@ -2,7 +2,7 @@
 
 use slotward_acl::{AclRequest, DEFAULT_USER, Defaults, Denied, User, Users, is_valid_name};
 use slotward_commands::{ACL_CATEGORIES, CommandId, Secrets, category};
-use slotward_config::Settings;
+use slotward_config::Config;
 
 use super::commands::{Call, HandlerResult, printable};
 use super::server::Server;
@@ -34,8 +34,8 @@ pub(super) static ACL: &[Row] = &[
 ];
 
 /// Builds the users from the settings. `requirepass` is the default user's password.
-pub(super) fn from_settings(settings: &Settings) -> Result<Users, String> {
-    let registry = &TABLE.registry;
+pub(super) fn from_config(config: &Config) -> Result<Users, String> {
+    let (registry, settings) = (&TABLE.registry, config.settings());
     let mut default = User::unlimited(registry);
     if !settings.requirepass.is_empty() {
         let rule = [b">", settings.requirepass.as_slice()].concat();
@@ -47,14 +47,18 @@ pub(super) fn from_settings(settings: &Settings) -> Result<Users, String> {
         .iter()
         .filter_map(|line| line.split_first())
         .map(|(name, rules)| (name.as_slice(), rules.iter().map(Vec::as_slice)));
-    Users::from_rules(registry, Defaults::default(), default, users)
-        .map_err(|error| error.to_string())
+    let mut users = Users::from_rules(registry, Defaults::default(), default, users)
+        .map_err(|error| error.to_string())?;
+    if let Some(password) = config.external_secret("requirepass") {
+        users.require_default_password(registry, &password);
+    }
+    Ok(users)
 }
 
 /// Whether these settings require clients to authenticate.
-pub(crate) fn requires_login(settings: &Settings) -> bool {
+pub(crate) fn requires_login(config: &Config) -> bool {
     let is_open = |user: &User| user.is_enabled() && user.is_nopass();
-    from_settings(settings).is_ok_and(|users| !users.get(DEFAULT_USER).is_some_and(is_open))
+    from_config(config).is_ok_and(|users| !users.get(DEFAULT_USER).is_some_and(is_open))
 }
 
 /// Returns the user of a new connection: the default user, if it needs no password.

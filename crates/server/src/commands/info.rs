@@ -29,17 +29,26 @@ use crate::{REDIS_VERSION, VERSION, platform::clock};
 struct InfoSnapshot<'n> {
     node: &'n Arc<Node>,
     live: Arc<LiveSettings>,
-    /// Whether the reply is for a cluster's proxy port, which looks like a single master.
-    is_proxied: bool,
+    port: PortKind,
     totals: OnceCell<Totals>,
     memory: OnceCell<memory::Usage>,
     clients: OnceCell<ClientTotals>,
     ttl_samples: OnceCell<Vec<TtlSample>>,
 }
 
+/// The kind of port through which a client is connected.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PortKind {
+    Direct,
+    /// A cluster's proxy port, which looks like a single master.
+    ClusterProxy,
+    /// The proxy port of this node, or of another in its group.
+    GroupProxy,
+}
+
 impl InfoSnapshot<'_> {
     fn is_cluster(&self) -> bool {
-        self.node.is_cluster() && !self.is_proxied
+        self.node.is_cluster() && self.port != PortKind::ClusterProxy
     }
 
     fn totals(&self) -> &Totals {
@@ -126,9 +135,13 @@ const SECTIONS: &[Section] = &[
         name: "replication",
         title: "Replication",
         by_default: true,
-        body: Body::Lines(|info, out| match info.is_proxied {
-            true => out.push_str("role:master\r\nconnected_slaves:0\r\n"),
-            false => crate::replication::info(info.node, out),
+        body: Body::Lines(|info, out| match info.port {
+            PortKind::Direct => crate::replication::info(info.node, out),
+            PortKind::ClusterProxy => out.push_str("role:master\r\nconnected_slaves:0\r\n"),
+            PortKind::GroupProxy => {
+                crate::replication::info(info.node, out);
+                out.push_str("slotward_proxied:1\r\n");
+            }
         }),
     },
     Section {
@@ -191,14 +204,14 @@ const DEBUG: &str = "debug";
 const HISTORY: &str = "history";
 
 /// Renders the requested sections, or the default ones if none are requested.
-pub(crate) fn render(node: &Arc<Node>, requested: &[String], is_proxied: bool) -> String {
+pub(crate) fn render(node: &Arc<Node>, requested: &[String], port: PortKind) -> String {
     let has = |name: &str| requested.iter().any(|requested| requested == name);
     let all_sections = has("all") || has("everything");
     let by_default = requested.is_empty() || has("default");
     let info = InfoSnapshot {
         node,
         live: node.live.load_full(),
-        is_proxied,
+        port,
         totals: OnceCell::new(),
         memory: OnceCell::new(),
         clients: OnceCell::new(),
@@ -245,11 +258,15 @@ fn write_fields(fields: &[Field], info: &InfoSnapshot<'_>, out: &mut String) {
     }
 }
 
-/// Optional fields: the certificate's expiry time, and the time left while a shutdown waits for
-/// replicas.
+/// Optional fields: the certificates' expiry time, the secrets from the environment, and the time
+/// left while a shutdown waits for replicas.
 fn optional_server_fields(info: &InfoSnapshot<'_>, out: &mut String) {
     if let Some(expires) = info.node.security.cert_expires_at() {
         let _infallible = write!(out, "slotward_tls_certificate_expires:{expires}\r\n");
+    }
+    let external = &info.node.secret_record.external;
+    if !external.is_empty() {
+        let _infallible = write!(out, "slotward_external_secrets:{}\r\n", external.join(","));
     }
     if let Some(left_ms) = info.node.shutdown.remaining_ms() {
         let _infallible = write!(out, "shutdown_in_milliseconds:{left_ms}\r\n");
@@ -589,7 +606,10 @@ const STATS: &[Field] = &[
     ("pubsub_link_messages_dropped", |info| info.node.pubsub.links.dropped().into()),
     ("latest_fork_usec", |_| 0.into()),
     ("total_forks", |_| 0.into()),
-    ("migrate_cached_sockets", |info| info.node.cached_sockets.count(Purpose::Migrate).into()),
+    ("migrate_cached_sockets", |info| {
+        let count = |purpose| info.node.cached_sockets.count(purpose);
+        (count(Purpose::Migrate) + count(Purpose::RestrictedMigrate)).into()
+    }),
     ("slave_expires_tracked_keys", |info| info.node.expiry.on_replica.count().into()),
     ("active_defrag_hits", |info| count(&info.node.stats.shared.defrag_hits)),
     ("active_defrag_misses", |info| count(&info.node.stats.shared.defrag_misses)),

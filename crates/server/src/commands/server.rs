@@ -9,6 +9,7 @@ use slotward_types::Slot;
 use super::{ADMIN, ANYTIME, row};
 use crate::execution::call::{CommandResult, Handler, HandlerFuture, NodeCall, NodeCommand};
 use crate::node::shutdown::ShutdownOptions;
+use crate::services::clients::mark;
 use crate::{commands::info, execution::audit, persistence::aof, platform::clock};
 
 const fn server(
@@ -148,7 +149,14 @@ fn info_command(call: &mut NodeCall<'_>) -> CommandResult {
     call.reply.buffer_mut().reserve(REPLY_BYTES);
     let sections: Vec<String> =
         (1..call.argv.len()).map(|index| call.text(index).to_ascii_lowercase()).collect();
-    let text = info::render(call.node, &sections, call.conn.is_proxy_client());
+    let port = if call.conn.is_proxy_client() {
+        info::PortKind::ClusterProxy
+    } else if call.conn.client.has_any_flag(mark::MASTER_ONLY | mark::READER) {
+        info::PortKind::GroupProxy
+    } else {
+        info::PortKind::Direct
+    };
+    let text = info::render(call.node, &sections, port);
     call.reply.verbatim("txt", text.as_bytes());
     Ok(())
 }

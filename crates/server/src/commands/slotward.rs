@@ -527,13 +527,13 @@ fn settings<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         if call.argv.len() > 2 && call.locked.is_some() {
             return Err(CmdError::text("ERR Shared settings cannot be changed in transactions"));
         } else if call.is_word(2, "set") && args.len() >= 2 && args.len().is_multiple_of(2) {
-            shared::change(call.node, &call.conn.client, |settings| {
+            shared::change(call.node, call.conn.client.user_and_address(), |settings| {
                 let mut pairs = args.chunks_exact(2);
                 pairs.try_for_each(|pair| settings.set(&pair[0], &pair[1])).map_err(to_error)
             })
             .await?;
         } else if call.is_word(2, "unset") && !args.is_empty() {
-            shared::change(call.node, &call.conn.client, |settings| {
+            shared::change(call.node, call.conn.client.user_and_address(), |settings| {
                 args.iter().try_for_each(|name| settings.unset(name)).map_err(to_error)
             })
             .await?;

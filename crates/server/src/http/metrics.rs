@@ -42,7 +42,10 @@ impl Metrics {
             let started = Instant::now();
             let sections = ["everything", slotward_metrics::SECTION].map(str::to_owned);
             // The request may have been cancelled.
-            let _ = sender.send((info::render(&task_node, &sections, false), started.elapsed()));
+            let _ = sender.send((
+                info::render(&task_node, &sections, info::PortKind::Direct),
+                started.elapsed(),
+            ));
         });
         let Ok(Ok((info, collect_time))) = tokio::time::timeout(COLLECT_TIMEOUT, receiver).await
         else {

@@ -10,8 +10,19 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{Node, REPLY_TIMEOUT};
 use crate::platform::stream::Stream;
+use crate::services::secret_record;
 
 impl Node {
+    /// Records the secrets in effect. Call when the cluster's users or settings have changed.
+    pub(crate) async fn record_secrets(&self) {
+        let settings = self.live.load().settings.clone();
+        let text = self.secret_record.add(&settings, &self.acl.default_passwords());
+        // Only a node with sentinels has copies to compare with the environment.
+        if let Some(text) = text.filter(|_| self.role.load().is_managed()) {
+            self.disk.write_cache(secret_record::path(&settings), text.into_bytes()).await;
+        }
+    }
+
     /// Loads the member authentication keys persisted by an earlier run.
     pub(crate) fn load_keys(&self) -> io::Result<()> {
         self.update_credentials();

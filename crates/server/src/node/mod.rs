@@ -69,6 +69,7 @@ use crate::services::proxy::Proxy;
 use crate::services::pubsub::PubSub;
 use crate::services::regions::RegionState;
 use crate::services::rollback::Rollbacks;
+use crate::services::secret_record::SecretRecord;
 use crate::services::stalls::Stalls;
 use crate::services::stats::Stats;
 use crate::services::tls::Security;
@@ -99,6 +100,8 @@ pub(crate) struct Node {
     pub(crate) last_backup_s: AtomicU64,
     /// The users.
     pub(crate) acl: Acl,
+    /// The secrets that this node has had.
+    pub(crate) secret_record: SecretRecord,
     /// The data.
     pub(crate) keyspace: &'static Keyspace,
     /// Frees large values in the background.
@@ -232,8 +235,9 @@ pub(crate) struct NodeParams {
 }
 
 /// A node released from sentinel control keeps the ACL users that the sentinels distributed.
-fn new_acl(commands: &CommandTable, settings: &Settings, is_managed: bool) -> anyhow::Result<Acl> {
-    Acl::new(commands.registry(), settings, is_managed || control::has_release_marker(settings))
+fn new_acl(commands: &CommandTable, config: &Config, is_managed: bool) -> anyhow::Result<Acl> {
+    let is_released = control::has_release_marker(config.settings());
+    Acl::new(commands.registry(), config, is_managed || is_released)
 }
 
 /// Leaks the keyspace: there is one node per process, and its data lives until exit.
@@ -256,6 +260,8 @@ impl Node {
             started_at: Instant::now(),
             run_id: format!("{:016x}{:016x}{:08x}", seed[0], seed[1], seed[2] as u32),
             live: ArcSwap::from_pointee(LiveSettings::new(settings.clone(), Machine::read())),
+            acl: new_acl(&commands, &params.config, managed)?,
+            secret_record: SecretRecord::new(&params.config),
             config: Mutex::new(params.config),
             config_file: params.config_file,
             keyspace,
@@ -272,7 +278,6 @@ impl Node {
             stats: Stats::new(threads, commands.registry().len()),
             settings_version: AtomicU64::new(0),
             last_backup_s: AtomicU64::new(0),
-            acl: new_acl(&commands, &settings, managed)?,
             commands,
             cached_sockets: CachedSockets::default(),
             observe: Observe::default(),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail, ensure};
@@ -41,6 +42,8 @@ pub(super) fn tls(node: &Node) -> anyhow::Result<Arc<Tls>> {
         None => load_tls(&node.live.load().settings)?,
     };
     *cached = Some((Instant::now(), tls.clone()));
+    let expires_at = tls.configs().map_or(0, |configs| configs.expires_at);
+    node.security.region_cert_expires_at.store(expires_at, Ordering::Relaxed);
     Ok(tls)
 }
 

@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use serde::de::DeserializeOwned;
@@ -27,6 +28,7 @@ use crate::platform::congestion;
 
 /// Maximum number of connections that have not completed the TLS handshake.
 const HANDSHAKES_MAX: usize = 256;
+const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) fn start(node: &Arc<Node>, listeners: Vec<std::net::TcpListener>) -> anyhow::Result<()> {
     dial::tls(node)?;
@@ -41,9 +43,19 @@ pub(super) fn start(node: &Arc<Node>, listeners: Vec<std::net::TcpListener>) -> 
         for listener in listeners {
             tasks.spawn_local(accept(node.clone(), listener));
         }
+        tasks.spawn_local(reload_certificates(node.clone()));
         tasks.block_on(&runtime, node.shutdown.stopping());
     })?;
     Ok(())
+}
+
+/// Keeps the reported expiry time current while there are no new connections.
+async fn reload_certificates(node: Arc<Node>) {
+    loop {
+        tokio::time::sleep(RELOAD_INTERVAL).await;
+        // Only the first load can fail, and `start` has made it.
+        let _loaded = dial::tls(&node);
+    }
 }
 
 async fn accept(node: Arc<Node>, listener: TcpListener) {

@@ -17,8 +17,10 @@ const CACHED_MAX: usize = 64;
 /// not leak between them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    /// `MIGRATE`.
+    /// `MIGRATE` by a user with access to all keys.
     Migrate,
+    /// `MIGRATE` by any other user. Each use begins by logging out.
+    RestrictedMigrate,
     /// Fan-out queries to other masters.
     FanOut,
 }

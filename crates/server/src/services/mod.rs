@@ -21,6 +21,7 @@ pub(crate) mod pubsub;
 pub(crate) mod regions;
 pub(crate) mod replica_slots;
 pub(crate) mod rollback;
+pub(crate) mod secret_record;
 pub(crate) mod stalls;
 pub(crate) mod stats;
 pub(crate) mod tls;

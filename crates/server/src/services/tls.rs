@@ -28,6 +28,8 @@ pub(crate) struct Security {
     pub(crate) accept_runtime: Mutex<Option<AcceptRuntime>>,
     pub(crate) failures: HandshakeFailures,
     reloader: Mutex<Reloader>,
+    /// The expiry time of the certificates of `region-port`, or 0.
+    pub(crate) region_cert_expires_at: AtomicU64,
     /// The keys for member authentication, and their version in the sentinels' Raft log.
     pub(crate) keyring: Arc<Keyring>,
     pub(crate) keys_version: AtomicU64,
@@ -48,9 +50,10 @@ pub(crate) struct HandshakeFailures {
 }
 
 impl Security {
-    /// The earliest certificate expiry time, in Unix seconds; `None` if TLS is off.
+    /// The earliest certificate expiry time, in Unix seconds; `None` if no port uses TLS.
     pub(crate) fn cert_expires_at(&self) -> Option<u64> {
-        Some(self.tls.configs()?.expires_at)
+        let region = Some(self.region_cert_expires_at.load(Ordering::Relaxed)).filter(|at| *at > 0);
+        self.tls.configs().map(|configs| configs.expires_at).into_iter().chain(region).min()
     }
 
     /// Loads the TLS configuration from the settings.
@@ -64,6 +67,7 @@ impl Security {
             accept_runtime: Mutex::default(),
             failures: HandshakeFailures::default(),
             reloader,
+            region_cert_expires_at: AtomicU64::new(0),
             keyring: Arc::default(),
             keys_version: AtomicU64::new(0),
         })

@@ -33,8 +33,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Waits shorter than this are not printed, and are polled more often.
 const REPORT_DELAY: Duration = Duration::from_secs(2);
 /// Errors that a retry cannot resolve.
-const FATAL_ERRORS: [&str; 5] =
-    ["ERR unknown", "WRONGPASS", "NOAUTH", "NOPERM", "cluster support disabled"];
+const FATAL_ERRORS: [&str; 6] = [
+    "ERR unknown",
+    "WRONGPASS",
+    "NOAUTH",
+    "NOPERM",
+    "cluster support disabled",
+    crate::client::PROXY_PORT_ERROR,
+];
 
 /// How the keys are distributed.
 #[derive(Debug, Clone, PartialEq, Eq)]

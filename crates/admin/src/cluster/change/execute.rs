@@ -187,6 +187,7 @@ impl Executor<'_> {
 
     fn meet(&self, node: &str) -> anyhow::Result<()> {
         let NodeAddress { host, port } = node.parse().map_err(anyhow::Error::msg)?;
+        self.access.refuse_proxy_port(node)?;
         // The others know it, and it knows them.
         let is_done = |lines: &[NodeLine]| {
             let Ok(line) = self.find(lines, node) else { return Ok(false) };

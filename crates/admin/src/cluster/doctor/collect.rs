@@ -81,7 +81,7 @@ pub(super) fn facts(access: &Access, options: &SentinelOptions) -> anyhow::Resul
     }
     let facts =
         Facts { is_cluster, nodes, sentinels, status, now_s: now_ms() / 1000, ..Facts::default() };
-    Ok(Facts { ports: ports::probe(&facts, access.tls()), ..facts })
+    Ok(Facts { ports: ports::probe(&facts, access, options), ..facts })
 }
 
 fn query_nodes(access: &Access, nodes: &mut [Node], is_cluster: bool) {

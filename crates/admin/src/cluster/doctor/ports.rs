@@ -3,17 +3,30 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use slotward_resp::info::field;
 use slotward_types::host_port;
 
 use super::collect::parallel_map;
 use super::facts::{Facts, Node};
+use crate::access::Access;
 use crate::client::{ClientError, TlsOptions};
+use crate::cluster::status::SentinelOptions;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The settings that determine the TLS ports and node-to-node authentication.
-pub(super) const SETTINGS: [&str; 5] =
-    ["masteruser", "masterauth", "tls-port", "tls-cluster", "http-port"];
+pub(super) const SETTINGS: [&str; 8] = [
+    "masteruser",
+    "masterauth",
+    "tls-port",
+    "tls-cluster",
+    "http-port",
+    "proxy-port",
+    "proxy-read-port",
+    "region-port",
+];
+/// The ports that use TLS if `tls-port` is set.
+const CLIENT_PORTS: [&str; 4] = ["tls-port", "http-port", "proxy-port", "proxy-read-port"];
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Ports {
@@ -25,7 +38,8 @@ pub(super) struct Ports {
     pub(super) refused_replicas: Vec<String>,
 }
 
-pub(super) fn probe(facts: &Facts, tls: &TlsOptions) -> Ports {
+pub(super) fn probe(facts: &Facts, access: &Access, options: &SentinelOptions) -> Ports {
+    let tls = access.tls();
     let addresses: Vec<String> = tls_addresses(facts, tls.is_enabled()).into_iter().collect();
     let expiry = |address: &String| {
         Some((address.clone(), tls.certificate_expiry(address, TIMEOUT)?.cast_signed()))
@@ -36,7 +50,13 @@ pub(super) fn probe(facts: &Facts, tls: &TlsOptions) -> Ports {
             facts.status.iter().flat_map(|status| &status.sentinels).map(|one| &one.address),
         );
     }
-    let open = parallel_map(&Vec::from_iter(sentinels), |address| {
+    let sentinels = Vec::from_iter(sentinels);
+    // This covers a sentinel's client certificate, and ports that the nodes do not know.
+    let reported = parallel_map(&sentinels, |address| {
+        let info = options.connect(access, address).ok()?.text(&["INFO", "server"]).ok()?;
+        Some(((*address).clone(), field(&info, "slotward_tls_certificate_expires")?.parse().ok()?))
+    });
+    let open = parallel_map(&sentinels, |address| {
         let mut client = tls.connect(address, TIMEOUT).ok()?;
         client.call(&["ACL", "USERS"]).is_ok().then(|| (*address).clone())
     });
@@ -45,7 +65,11 @@ pub(super) fn probe(facts: &Facts, tls: &TlsOptions) -> Ports {
             .into_iter()
             .flatten()
             .collect(),
-        certificates: parallel_map(&addresses, expiry).into_iter().flatten().collect(),
+        certificates: parallel_map(&addresses, expiry)
+            .into_iter()
+            .chain(reported)
+            .flatten()
+            .collect(),
         open_sentinels: open.into_iter().flatten().collect(),
     }
 }
@@ -69,10 +93,10 @@ fn tls_addresses(facts: &Facts, uses_tls: bool) -> BTreeSet<String> {
     }
     for (node, diagnostics) in facts.reachable() {
         let port = |name| diagnostics.setting(name).filter(|port| *port != "0");
-        if let (Some(tls), Some((host, _))) = (port("tls-port"), host_port::split(&node.address)) {
-            addresses.extend(
-                port("http-port").into_iter().chain([tls]).map(|port| format!("{host}:{port}")),
-            );
+        let client_ports = CLIENT_PORTS.into_iter().filter(|_| port("tls-port").is_some());
+        let ports = client_ports.chain(["region-port"]).filter_map(port);
+        if let Some((host, _)) = host_port::split(&node.address) {
+            addresses.extend(ports.map(|port| format!("{host}:{port}")));
         }
         if diagnostics.setting("tls-cluster") == Some("yes") {
             let sentinels = facts.status.iter().flat_map(|status| &status.sentinels);

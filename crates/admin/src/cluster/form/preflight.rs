@@ -26,6 +26,7 @@ impl FormationSpec<'_> {
     /// Fails if keys would be stranded, or if the cluster needs `slotward cluster recover`.
     pub(crate) fn preflight(&self, dry_run: bool) -> anyhow::Result<()> {
         self.check()?;
+        self.nodes.iter().try_for_each(|node| self.access.refuse_proxy_port(&node.address()))?;
         let access = self.access.with_seeds(self.nodes.iter().map(NodeAddress::address).collect());
         let started = Instant::now();
         if !dry_run {

@@ -46,7 +46,16 @@ impl Target {
         let preamble_len = usize::from(options.credentials.is_some()) + 1;
         // Ignore the reply to the fencing token: older nodes do not support it.
         let first_key = preamble_len + usize::from(fencing_token.is_some());
-        let exchange = || self.exchange(node, &request, first_key + keys.len());
+        let purpose = match call.check_member_permissions() {
+            Ok(()) => Purpose::Migrate,
+            Err(_) => Purpose::RestrictedMigrate,
+        };
+        // A restricted user gets neither the user of this node's certificate, nor the login of an
+        // earlier `MIGRATE`. Nor do keys that follow a failed `AUTH`.
+        let logs_out = purpose == Purpose::RestrictedMigrate
+            || (options.credentials.is_some() && call.live.settings.tls_cluster);
+        let exchange =
+            || self.exchange(node, (purpose, logs_out), &request, first_key + keys.len());
         let mut replies = if self.blocking { block_on(exchange) } else { exchange().await }?;
         for reply in &replies[..preamble_len] {
             if let Value::Error(text) = reply {
@@ -59,23 +68,29 @@ impl Target {
     async fn exchange(
         &self,
         node: &Node,
+        (purpose, logs_out): (Purpose, bool),
         request: &[u8],
         replies: usize,
     ) -> Result<Vec<Value>, CmdError> {
         // Cached sockets belong to the runtimes of the workers.
         let cache = Some(&node.cached_sockets).filter(|_| !self.blocking);
-        let mut cached =
-            cache.and_then(|cache| cache.take(Purpose::Migrate, &self.host, self.port));
+        let mut cached = cache.and_then(|cache| cache.take(purpose, &self.host, self.port));
         loop {
             let was_cached = cached.is_some();
             let mut client = match cached.take() {
                 Some(stream) => RespClient::new(stream, self.timeout),
                 None => self.connect(node).await?,
             };
-            match timeout(self.timeout, client.pipeline(request, replies)).await {
+            let exchange = async {
+                if logs_out {
+                    client.log_out().await?;
+                }
+                client.pipeline(request, replies).await
+            };
+            match timeout(self.timeout, exchange).await {
                 Ok(Ok(replies)) => {
                     if let Some(cache) = cache {
-                        cache.put(Purpose::Migrate, &self.host, self.port, client.into_parts().0);
+                        cache.put(purpose, &self.host, self.port, client.into_parts().0);
                     }
                     return Ok(replies);
                 }

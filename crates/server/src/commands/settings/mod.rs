@@ -4,6 +4,7 @@
 //! Changes are atomic: on failure, the error names the setting and earlier side effects are rolled
 //! back.
 
+pub(crate) mod external;
 pub(crate) mod shared;
 
 use std::fs;

@@ -26,14 +26,14 @@ pub(crate) fn current(node: &Node) -> (u64, SharedSettings) {
     (shared_state.version, SharedSettings::parse(&String::from_utf8_lossy(&shared_state.payload)))
 }
 
-/// Changes the shared settings on behalf of a client. Returns once this node has applied them.
+/// Changes the shared settings on behalf of `author`. Returns once this node has applied them.
 ///
 /// # Errors
 /// If there are no sentinels, a setting cannot be shared or is invalid on this node, or the
 /// sentinels reject the change.
 pub(crate) async fn change(
     node: &Node,
-    client: &Client,
+    author: String,
     edit: impl Fn(&mut SharedSettings) -> Result<(), CmdError>,
 ) -> Result<(), CmdError> {
     if !control::has_sentinels(node) {
@@ -41,7 +41,7 @@ pub(crate) async fn change(
             "ERR This node has no sentinels: CONFIG SET changes its settings",
         ));
     }
-    update_shared_state(node, client.user_and_address(), SharedStateKind::Settings, || {
+    update_shared_state(node, author, SharedStateKind::Settings, || {
         let (version, mut shared) = current(node);
         edit(&mut shared)?;
         // Validate locally: a value that is invalid here is probably invalid everywhere.
@@ -69,7 +69,7 @@ pub(crate) fn update_secrets(node: &Node, client: &Arc<Client>, pairs: &[(&str, 
                     .set(row.name, &value)
                     .map_err(|error| CmdError::Other(error.to_string().into()))
             };
-            if let Err(error) = change(&worker.node, &client, edit).await {
+            if let Err(error) = change(&worker.node, client.user_and_address(), edit).await {
                 tracing::warn!(%error, "the other nodes keep their {}", row.name);
             }
         });
@@ -89,6 +89,7 @@ pub(crate) async fn apply_from_cluster(node: &Arc<Node>, shared_state: SharedSta
         worker.node.settings_version.store(shared_state.version, Ordering::Release);
         // The receiver is dropped at shutdown.
         let _ignored = sender.send(());
+        worker.node.record_secrets().await;
     });
     let _ended = receiver.await;
 }
@@ -117,9 +118,13 @@ pub(crate) fn remove_cached(node: &Node) {
     }
 }
 
+/// Reads the cached shared settings.
+pub(super) fn cached(settings: &Settings) -> SharedSettings {
+    SharedSettings::parse(&fs::read_to_string(path(settings)).unwrap_or_default())
+}
+
 /// Loads the cached shared settings at startup.
 pub(crate) fn load_cached(config: &mut Config) {
-    let Ok(text) = fs::read_to_string(path(config.settings())) else { return };
-    let (_, problems) = config.apply_shared(&SharedSettings::parse(&text));
+    let (_, problems) = config.apply_shared(&cached(config.settings()));
     problems.iter().for_each(|problem| tracing::error!("invalid shared setting: {problem}"));
 }

@@ -160,6 +160,7 @@ pub(crate) async fn apply_cluster_users(node: &Arc<Node>, shared: SharedState) {
         disconnect_denied_subscribers(node, true).await;
         // The receiver is dropped at shutdown.
         let _closed = sender.send(());
+        node.record_secrets().await;
     });
     let _ignored = receiver.await;
 }

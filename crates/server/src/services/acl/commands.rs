@@ -245,9 +245,13 @@ fn load<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             return Err(NO_ACL_FILE);
         }
         let users = files::read(call.node.commands.registry(), &call.live.settings);
-        let users = users.map_err(|errors| {
+        let mut users = users.map_err(|errors| {
             error_reply(format!("ERR {errors}WARNING: the users remain as they were before"))
         })?;
+        let password = &call.live.settings.requirepass;
+        if call.node.acl.has_external_password() && !password.is_empty() {
+            users.require_default_password(call.node.commands.registry(), password);
+        }
         change(call, |draft| {
             draft.replace_all(users.clone());
             Ok(())

@@ -95,10 +95,11 @@ pub(crate) fn lines(
     let (users, changed) =
         acl.users().without_included(registry, defaults, split_user_lines(&included));
     let base_default = base_default_user(registry, settings);
-    if users.iter().len() == 1 && users.get(DEFAULT_USER) == Some(&base_default) {
-        return (Vec::new(), changed);
-    }
-    let lines = users.iter().map(|(name, user)| {
+    // The hash of a password from the environment is not copied without need.
+    let is_implied = users.iter().len() == 1 || acl.has_external_password();
+    let omits_default = is_implied && users.get(DEFAULT_USER) == Some(&base_default);
+    let declared = users.iter().filter(|(name, _)| !(omits_default && *name == DEFAULT_USER));
+    let lines = declared.map(|(name, user)| {
         let line = text_of(&[name, b" ", &user.describe()].concat());
         line.split(' ').map(str::to_owned).collect()
     });

@@ -73,7 +73,7 @@ mod tests {
         let registry = Registry::new(std::iter::empty());
         let mut config = Config::new();
         config.set(&[("requirepass", "secret")], true).unwrap();
-        let acl = Acl::new(&registry, config.settings(), false).unwrap();
+        let acl = Acl::new(&registry, &config, false).unwrap();
         let try_with = |password: &[u8]| {
             let login = HttpLogin { peer_ip: [10, 0, 0, 1].into(), user: b"default", password };
             acl.log_in(&login, config.settings())

@@ -21,9 +21,9 @@ use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, RwLock};
-use slotward_acl::{AclFastPath, DEFAULT_USER, Defaults, Log, User, Users};
+use slotward_acl::{AclFastPath, DEFAULT_USER, Defaults, Log, PasswordHash, User, Users};
 use slotward_commands::Registry;
-use slotward_config::Settings;
+use slotward_config::{Config, Settings};
 
 use crate::services::clients::{Client, Clients};
 
@@ -130,15 +130,19 @@ pub(crate) struct Acl {
     /// ID of the client that requested the pending cluster-wide change.
     requester: AtomicU64,
     pending_password: Mutex<Option<requirepass::PendingPassword>>,
+    /// Whether `requirepass` came from the environment. It then overrides the users' files.
+    has_external_password: bool,
 }
 
 impl Acl {
     /// Loads the users from the configuration or, with sentinels, from the cached cluster users.
     pub(crate) fn new(
         registry: &Registry,
-        settings: &Settings,
+        config: &Config,
         has_sentinels: bool,
     ) -> anyhow::Result<Acl> {
+        let (settings, external_password) =
+            (config.settings(), config.external_secret("requirepass"));
         let cached = has_sentinels.then(|| files::load_cached(registry, settings)).flatten();
         let pending_password =
             cached.as_ref().and_then(|_| requirepass::PendingPassword::read(settings));
@@ -149,7 +153,13 @@ impl Acl {
                     .for_each(|pending_password| pending_password.apply(registry, &mut users));
                 users
             }
-            None => files::load_initial(registry, settings)?,
+            None => {
+                let mut users = files::load_initial(registry, settings)?;
+                if let Some(password) = &external_password {
+                    users.require_default_password(registry, password);
+                }
+                users
+            }
         };
         let accounts: BTreeMap<Box<[u8]>, Arc<Account>> = users
             .into_iter()
@@ -165,7 +175,23 @@ impl Acl {
             version: AtomicU64::new(0),
             requester: AtomicU64::new(0),
             pending_password: Mutex::new(pending_password),
+            has_external_password: external_password.is_some(),
         })
+    }
+
+    /// Whether `requirepass` came from the environment.
+    pub(crate) fn has_external_password(&self) -> bool {
+        self.has_external_password
+    }
+
+    /// The hashes of the default user's passwords.
+    pub(crate) fn default_passwords(&self) -> Vec<PasswordHash> {
+        self.default.user.load().passwords().to_vec()
+    }
+
+    /// Whether this user could log in with this password.
+    pub(crate) fn accepts(&self, name: &[u8], password: &[u8]) -> bool {
+        self.account(name).is_some_and(|account| account.user.load().accepts_password(password))
     }
 
     /// The account of a connection that has not authenticated: the default user, if it needs no
@@ -307,7 +333,7 @@ mod tests {
     fn deleting_a_user_disconnects_its_clients_except_the_caller() {
         let registry = Registry::new(std::iter::empty());
         let config = Config::new();
-        let acl = Acl::new(&registry, config.settings(), false).unwrap();
+        let acl = Acl::new(&registry, &config, false).unwrap();
         let clients = Clients::default();
         let new = Changes::from([(b"ann".as_slice().into(), Some(User::unlimited(&registry)))]);
         acl.apply_changes(&registry, &clients, 0, new);

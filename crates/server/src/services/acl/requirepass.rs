@@ -25,7 +25,7 @@ const PROPAGATION_DELAY: Duration = Duration::from_secs(30);
 pub(super) struct PendingPassword {
     old_rules: Vec<String>,
     rules: String,
-    set_at: Instant,
+    due_at: Instant,
 }
 
 fn path(settings: &Settings) -> PathBuf {
@@ -44,7 +44,8 @@ impl PendingPassword {
     pub(super) fn read(settings: &Settings) -> Option<PendingPassword> {
         let text = fs::read_to_string(path(settings)).ok()?;
         let mut old_rules: Vec<String> = text.lines().map(str::to_owned).collect();
-        Some(PendingPassword { rules: old_rules.pop()?, old_rules, set_at: Instant::now() })
+        let due_at = Instant::now() + PROPAGATION_DELAY;
+        Some(PendingPassword { rules: old_rules.pop()?, old_rules, due_at })
     }
 
     pub(super) fn apply(&self, registry: &Registry, users: &mut Users) {
@@ -81,7 +82,8 @@ impl Acl {
             if let Err(error) = slotward_system::replace_private(&path(settings), text.as_bytes()) {
                 tracing::error!(%error, "cannot save the new password to disk");
             }
-            *pending = Some(PendingPassword { old_rules, rules, set_at: Instant::now() });
+            let due_at = Instant::now() + PROPAGATION_DELAY;
+            *pending = Some(PendingPassword { old_rules, rules, due_at });
         }
         self.default.set_user(new);
     }
@@ -112,10 +114,16 @@ impl Acl {
         }
     }
 
+    /// Makes the pending password due now. Returns whether there is one.
+    pub(crate) fn expedite_password(&self) -> bool {
+        let mut pending = self.pending_password.lock();
+        pending.as_mut().map(|pending| pending.due_at = Instant::now()).is_some()
+    }
+
     pub(super) fn is_password_due(&self) -> bool {
         self.pending_password
             .lock()
             .as_ref()
-            .is_some_and(|pending| pending.set_at.elapsed() > PROPAGATION_DELAY)
+            .is_some_and(|pending| Instant::now() >= pending.due_at)
     }
 }
