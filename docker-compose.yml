@@ -14,7 +14,8 @@
 # Each process announces its container's DNS name, which is stable when IP addresses change. Clients that use a
 # published port arrive from the network's gateway and cannot resolve these names, so they are given 127.0.0.1
 # (announce-to). A node's internal and published ports must therefore match. Ports are published only on the host's
-# loopback interface, because no password is set.
+# loopback interface, because there is no password unless SLOTWARD_REQUIREPASS and SLOTWARD_MASTERAUTH are set
+# (docs/deploy/docker.md).
 #
 # Prometheus, Grafana, dashboards and alerts (docs/operate/monitoring.md):
 #
@@ -43,6 +44,15 @@ x-service: &service
       max-size: 10m
       max-file: "3"
 
+# Variables without a value are passed on from the shell or from `.env`.
+x-access: &access
+  SLOTWARD_REQUIREPASS:
+  SLOTWARD_MASTERAUTH:
+  SLOTWARD_ANNOUNCE_TO: ${SLOTWARD_ANNOUNCE_TO:-gateway 127.0.0.1}
+
+x-tool-login: &tool-login
+  SLOTWARD_CLI_PASS: ${SLOTWARD_REQUIREPASS:-}
+
 # `always` keeps every acknowledged write through a power cut. `everysec` is faster, and may lose the last second.
 x-durability: &durability
   SLOTWARD_APPENDONLY: "yes"
@@ -55,31 +65,27 @@ x-node: &node
     - sentinel2
     - sentinel3
   environment:
-    <<: *durability
+    <<: [*access, *durability]
     SLOTWARD_CLUSTER_ENABLED: "yes"
     SLOTWARD_SENTINELS: sentinel1:26379 sentinel2:26380 sentinel3:26381
-    SLOTWARD_ANNOUNCE_TO: gateway 127.0.0.1
 
 x-sentinel: &sentinel
   <<: *service
   environment:
+    <<: *access
     SLOTWARD_PEERS: sentinel1:26379 sentinel2:26380 sentinel3:26381
-    SLOTWARD_ANNOUNCE_TO: gateway 127.0.0.1
 
 x-plain-node: &plain-node
   <<: *service
   profiles: [sentinel]
   environment:
-    <<: *durability
+    <<: [*access, *durability]
     SLOTWARD_PROXY_PORT: "6779"
-    SLOTWARD_ANNOUNCE_TO: gateway 127.0.0.1
 
 x-plain-sentinel: &plain-sentinel
   <<: *service
   profiles: [sentinel]
-  command: [redis-sentinel, /etc/slotward/sentinel.conf]
-  environment: &plain-sentinel-environment
-    SLOTWARD_ANNOUNCE_TO: gateway 127.0.0.1
+  command: [redis-sentinel, /etc/slotward/sentinel.conf, --sentinel, auth-pass, mymaster, "${SLOTWARD_REQUIREPASS:-}"]
 
 x-region-node: &region-node
   <<: *service
@@ -87,9 +93,8 @@ x-region-node: &region-node
   depends_on:
     region-certificates: {condition: service_completed_successfully}
   environment:
-    <<: *durability
+    <<: [*access, *durability]
     SLOTWARD_CLUSTER_ENABLED: "yes"
-    SLOTWARD_ANNOUNCE_TO: gateway 127.0.0.1
     SLOTWARD_REGION_PORT: "7443"
     SLOTWARD_REGION_CERT_FILE: /certificates/node.crt
     SLOTWARD_REGION_KEY_FILE: /certificates/node.key
@@ -166,6 +171,7 @@ services:
     restart: on-failure:2
     logging: *logging
     depends_on: [node1, node2, node3, node4, node5, node6]
+    environment: *tool-login
     command:
       - slotward
       - cluster
@@ -215,21 +221,21 @@ services:
   sentinel-1:
     <<: *plain-sentinel
     hostname: sentinel-1
-    environment: {<<: *plain-sentinel-environment, SLOTWARD_SENTINEL_ANNOUNCE_IP: sentinel-1}
+    environment: {<<: *access, SLOTWARD_SENTINEL_ANNOUNCE_IP: sentinel-1}
     ports: ["127.0.0.1:26479:26379"]
     volumes: ["sentinel-1:/data", "./deploy/docker/sentinel.conf:/etc/slotward/sentinel.conf:ro"]
 
   sentinel-2:
     <<: *plain-sentinel
     hostname: sentinel-2
-    environment: {<<: *plain-sentinel-environment, SLOTWARD_SENTINEL_ANNOUNCE_IP: sentinel-2}
+    environment: {<<: *access, SLOTWARD_SENTINEL_ANNOUNCE_IP: sentinel-2}
     ports: ["127.0.0.1:26480:26379"]
     volumes: ["sentinel-2:/data", "./deploy/docker/sentinel.conf:/etc/slotward/sentinel.conf:ro"]
 
   sentinel-3:
     <<: *plain-sentinel
     hostname: sentinel-3
-    environment: {<<: *plain-sentinel-environment, SLOTWARD_SENTINEL_ANNOUNCE_IP: sentinel-3}
+    environment: {<<: *access, SLOTWARD_SENTINEL_ANNOUNCE_IP: sentinel-3}
     ports: ["127.0.0.1:26481:26379"]
     volumes: ["sentinel-3:/data", "./deploy/docker/sentinel.conf:/etc/slotward/sentinel.conf:ro"]
 
@@ -276,12 +282,14 @@ services:
     profiles: [regions]
     restart: "no"
     depends_on: [east1, east2, west1, west2]
+    environment: *tool-login
     command:
       - sh
       - -ec
       - |
         slotward cluster form --masters 2 east1:7100 east2:7101
         slotward cluster form --masters 1 west1:7200 west2:7201
+        [ -z "$$SLOTWARD_CLI_PASS" ] || export REDISCLI_AUTH="$$SLOTWARD_CLI_PASS"
         if redis-cli -h west1 -p 7200 INFO regions | grep -q region_role:none; then
             slotward cluster follow --cluster west1:7200 --source east1:7443
         fi
@@ -297,6 +305,7 @@ services:
     logging: *logging
     depends_on:
       form: {condition: service_completed_successfully}
+    environment: *tool-login
     # Exits once a day. The restart begins the next full backup.
     command: [timeout, 1d, slotward, backup, /backups, "--cluster=node1:7000,node2:7001,node3:7002", --follow, --keep=7d]
     volumes: ["backup:/backups"]

@@ -47,6 +47,21 @@ def test_compose_accepts_its_file(profile):
     assert wanted <= set(shown["services"])
 
 
+def test_a_password_in_the_shell_reaches_every_server_and_tool(monkeypatch):
+    harness.need("docker-compose")
+    for name in ("REQUIREPASS", "MASTERAUTH"):
+        monkeypatch.setenv(f"SLOTWARD_{name}", "open sesame")
+    profiles = [f"--profile={name}" for name in ("sentinel", "backup", "regions")]
+    services = yaml.safe_load(linted("docker-compose", *profiles, "config"))["services"]
+    for name, service in services.items():
+        command, environment = service.get("command", [""]), service.get("environment", {})
+        if command[0].startswith("redis-"):
+            assert environment["SLOTWARD_REQUIREPASS"] == environment["SLOTWARD_MASTERAUTH"] == "open sesame", name
+        elif "slotward " in " ".join(command):
+            assert environment["SLOTWARD_CLI_PASS"] == "open sesame", name
+    assert services["sentinel-1"]["command"][-1] == "open sesame"
+
+
 def test_the_files_that_the_image_copies_reach_the_builder():
     kept = {line[1:] for line in (ROOT / ".dockerignore").read_text().splitlines()
             if line.startswith("!")}
@@ -68,7 +83,7 @@ def test_every_setting_in_the_compose_file_exists_and_ports_agree():
         environment = service.get("environment", {})
         for variable in environment:
             setting = variable.removeprefix("SLOTWARD_").lower().replace("_", "-")
-            assert setting in SETTINGS, f"{name}: {variable}"
+            assert setting in SETTINGS or setting == "cli-pass", f"{name}: {variable}"
         if command[0] in ("slotward", "sh", "timeout"):
             continue
         options = {word: value for word, value in zip(command, [*command[1:], ""])

@@ -1,12 +1,14 @@
 """A partition and stale DNS records, in network namespaces. `make drill` runs more faults."""
 
 import http.client
+from contextlib import closing
 
 import pytest
 
 from support import drills, netns, timing
 from support.drills import NODES, SENTINELS
 from support.harness import eventually
+from support.resp import Connection
 
 pytestmark = pytest.mark.skipif(netns.why_not() is not None, reason=str(netns.why_not()))
 
@@ -58,3 +60,23 @@ def test_members_do_not_depend_on_stale_dns(network):
     network.stale.clear()
     network.write_hosts()
     eventually(lambda: {readiness(one, "?redundant") for one in (*moved, bystander)} == {"ready"}, "readiness")
+
+
+def test_the_compose_file_forms_its_groups_with_a_password(folder):
+    secrets = dict.fromkeys(["SLOTWARD_REQUIREPASS", "SLOTWARD_MASTERAUTH"], "open sesame")
+    plain = ["redis-master", "redis-replica-1", "sentinel-1", "sentinel-2", "sentinel-3"]
+    services = SENTINELS + NODES + plain
+    environment = drills.ENVIRONMENT | timing.environment() | secrets
+    with netns.Network(folder, [*services, "form"], (), environment) as network:
+        for name in services:
+            network[name].start()
+        assert network["form"].start().process.wait(120) == 0, network["form"].log
+
+        def call(name, *words):
+            with netns.inside(network[name].namespace), closing(Connection(network[name].client_port)) as connection:
+                assert connection.call("PING").startswith(b"NOAUTH"), name
+                connection.call("AUTH", "open sesame")
+                return connection.call(*words)
+
+        assert all(call(name, "PING").startswith(b"PONG") for name in services)
+        eventually(lambda: len(call("sentinel-1", "SENTINEL", "REPLICAS", "mymaster")) == 1, "the sentinel to log in")

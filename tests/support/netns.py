@@ -141,7 +141,7 @@ class Container(Place):
         self.folder.mkdir()
         self.log_path = network.folder / f"{name}.log"
         self.process = None
-        self.command = [str(word) for word in service.get("command", ["redis-server"])]
+        self.command = [self.interpolate(word) for word in service.get("command", ["redis-server"])]
         for volume in service.get("volumes", []):
             source, _, target = volume.removesuffix(":ro").partition(":")
             if source.startswith("./"):
@@ -157,11 +157,15 @@ class Container(Place):
         """Where it serves, as far as its published port tells."""
         return self.published[0][1]
 
+    def interpolate(self, value):
+        """Replaces `${NAME:-default}`. The network's variables stand for those of the shell."""
+        return re.sub(r"\$\{(\w+):-(.*)\}", lambda found: self.network.environment.get(found[1], found[2]), str(value))
+
     def environment(self):
         bins = f"{self.network.bin}:{harness.ROOT / 'deploy/docker'}"
         return {"PATH": f"{bins}:/usr/bin:/bin:/usr/sbin:/sbin", "HOME": "/", "RUST_BACKTRACE": "1",
-                **{name: re.sub(r"\$\{\w+:-(.*)\}", r"\1", str(value))
-                   for name, value in self.service.get("environment", {}).items()},
+                **{name: self.interpolate(value) for name, value in self.service.get("environment", {}).items()
+                   if value is not None},
                 **self.network.environment}
 
     def start(self):
