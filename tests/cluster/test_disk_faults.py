@@ -126,8 +126,9 @@ def test_a_replica_with_a_hung_disk_keeps_a_bounded_log_and_rewrites_its_aof(fol
     replica = harness.node(folder, "--appendonly", "yes", "--replicaof", harness.HOST, master.port)
     disk = Disk(replica)
     replica.start()
-    master.call("SET", "first", 1)
-    eventually(lambda: master.client().execute_command("WAITAOF", 0, 1, 100) == [0, 1], "the replica's AOF")
+    # `WAITAOF` covers only the writes of its own connection.
+    eventually(lambda: master.client().pipeline(transaction=False).set("first", 1).waitaof(0, 1, 500).execute()[1][1],
+               "the replica's AOF")
     eventually(lambda: replica.info("persistence")["aof_rewrite_scheduled"] == 0, "its rewrite")
     disk.break_down("hung")
     for number in range(12):

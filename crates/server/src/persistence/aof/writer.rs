@@ -508,7 +508,13 @@ impl Writer {
         point: &StreamPoint,
         epoch: Option<(ShardId, Epoch)>,
     ) -> anyhow::Result<()> {
-        self.journal()?.begin_provisional(&increment_header(point, epoch))?;
+        if let Err(error) = self.journal()?.begin_provisional(&increment_header(point, epoch)) {
+            // The previous file has been closed, so its remaining writes have nowhere to go.
+            if self.reader.is_some() {
+                self.detach();
+            }
+            return Err(error.into());
+        }
         self.on_header(point, epoch);
         self.attach(reader);
         self.node.aof.set_phase(Phase::Starting);
