@@ -121,6 +121,15 @@ def test_in_a_cluster_the_more_recent_change_wins(tmp_path, secret):
         settle_on(passwords[1])
         assert "requirepass is not valid" in cluster.nodes[3].log
 
+        # A wrong `masterauth` stays on its node, which records it once it has had the chance to propagate it.
+        node, environment = cluster.nodes[3], cluster.nodes[3].environment
+        node.environment = {"SLOTWARD_REQUIREPASS_FILE": str(secret), "SLOTWARD_MASTERAUTH": "typo"}
+        restart(node)
+        record = node.folder / f"slotward-secrets-{node.port}"
+        eventually(lambda: hashlib.sha256(b"typo").hexdigest() in record.read_text(), "the record")
+        assert b"typo" not in (node.folder / f"slotward-settings-{node.port}.conf").read_bytes()
+        node.environment = environment
+
         secret.write_text(passwords[2])
         restart(cluster.nodes[3])
         assert accepted(cluster.nodes[3], *passwords) == [passwords[2]]

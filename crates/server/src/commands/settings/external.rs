@@ -72,15 +72,17 @@ impl ExternalSecrets {
         if node.acl.has_external_password() && !is_valid {
             // A first password must take effect, or the cluster would stay open.
             self.has_new_password |= self.is_first && node.acl.is_default_nopass();
-            if !self.has_new_password {
+            if self.has_new_password {
+                tracing::warn!(
+                    "requirepass has changed, and replaces the default user's passwords"
+                );
+                node.acl.on_requirepass(node.commands.registry(), &settings, true);
+            } else {
                 tracing::warn!(
                     "requirepass is not valid, because the cluster's users have changed since: \
                      update the environment variable or its file"
                 );
-                return;
             }
-            tracing::warn!("requirepass has changed, and replaces the default user's passwords");
-            node.acl.on_requirepass(node.commands.registry(), &settings, true);
         }
         let (user, login_password) = settings.peer_credentials();
         if !node.acl.accepts(user, login_password) {
