@@ -13,8 +13,8 @@ pub fn system_roots() -> Vec<CertificateDer<'static>> {
     roots
 }
 
-/// Whether strangers can obtain a certificate from these CAs: one is in Mozilla's list, or they
-/// include the system's whole bundle.
+/// Whether the trust store includes a public CA: a root from Mozilla's list, or the whole system
+/// bundle.
 pub(crate) fn is_public(trusted: &[CertificateDer<'static>]) -> bool {
     let is_listed = |root: &CertificateDer<'_>| {
         let Some(root) = Certificate::parse(root) else { return false };
