@@ -126,6 +126,7 @@ class Process:
         self.folder.mkdir(parents=True, exist_ok=True)
         self.log_path = self.folder / "output.log"
         self.process = None
+        self.started_at = None
         self.check = check
         # What clients need beyond host and port, such as TLS.
         self.client_options = {}
@@ -149,6 +150,7 @@ class Process:
         with open(self.log_path, "ab") as log:
             self.process = _spawn(self.command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=self.folder,
                                   env={**os.environ, **self.environment})
+        self.started_at = time.monotonic()
         _running.add(self)
         if wait:
             self.wait_ready()
@@ -339,6 +341,14 @@ def join(masters):
     eventually(lambda: all("cluster_state:ok" in node.call("CLUSTER", "INFO") for node in masters), "all slots")
 
 
+def _assert_has_resumed(master):
+    """Right after a quick restart, the sentinels still describe the process before it."""
+    if time.monotonic() - master.started_at < 3:
+        # A node that refuses our plain client can only be taken at the sentinels' word.
+        with contextlib.suppress(redis.AuthenticationError, redis.exceptions.NoPermissionError):
+            assert master.info("replication")["role"] == "master", f"{master.address} has not resumed its role"
+
+
 class Group:
     """Sentinels and nodes of one test, started together, killed at its end."""
 
@@ -367,7 +377,7 @@ class Group:
         """Every shard serves, and every replica could take over: only then is a master killed."""
         sentinel = next(sentinel for sentinel in self.sentinels if sentinel.alive())
         report = json.loads(sentinel.call("SENTINEL", "SLOTWARD-STATUS"))
-        alive = {node.address for node in self.nodes if node.alive()}
+        alive = {node.address: node for node in self.nodes if node.alive()}
         seen = set()
         for shard in report["shards"]:
             assert shard["state"] == "ok", shard
@@ -375,7 +385,9 @@ class Group:
                 if member["address"] in alive:
                     assert member["promotable"] and member["state"] == "online", member
                     seen.add(member["address"])
-        assert seen == alive, f"in no shard: {alive - seen}"
+                    if member["role"] == "master":
+                        _assert_has_resumed(alive[member["address"]])
+        assert seen == set(alive), f"in no shard: {set(alive) - seen}"
         return True
 
     def node_at(self, port):
