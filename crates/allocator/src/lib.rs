@@ -15,4 +15,4 @@ mod usage;
 
 pub use defrag::{disable_thread_caches, flush_thread_caches, prepare_move, trim};
 pub use global::Allocator;
-pub use usage::{allocated_bytes, thread_allocated_bytes};
+pub use usage::{TransientScope, allocated_bytes, thread_allocated_bytes, transient_bytes};

@@ -81,6 +81,15 @@ impl<'a> Call<'a> {
         }
     }
 
+    /// The first key of a write that accesses only the fields or members among its arguments. Other
+    /// expired ones can then be left to active expiry.
+    #[inline]
+    pub(crate) fn key_for_members(&mut self) -> Key<'a> {
+        let key = self.key(1);
+        self.db.limit_to_members(&key, self.argv.from(2).iter());
+        key
+    }
+
     /// The time of the call.
     #[inline]
     pub fn now(&self) -> UnixMillis {

@@ -258,6 +258,8 @@ flags! {
 impl Flags {
     /// The empty set.
     pub const NONE: Flags = Flags(0);
+    /// Allocates memory for TTLs of fields or members, although Redis does not flag it `denyoom`.
+    pub const SETS_MEMBER_TTLS: Flags = Flags(1 << 14);
     /// Allowed in any state of the data set: `LOADING` and `STALE`.
     pub const ANYTIME: Flags = Flags::LOADING.union(Flags::STALE);
     /// Sent by replicas over the replication link (`REPLCONF`). Has no name on the wire.

@@ -112,7 +112,7 @@ pub fn digest_value(value: ValueRef<'_>, expires_at: Option<UnixMillis>) -> Dige
     for (member, at) in
         value.as_expiring().into_iter().flat_map(|members| members.member_expiries())
     {
-        digest.mix(Digest::of(&[b"ends", member, &at.0.to_le_bytes()]));
+        digest.mix(Digest::of(&[b"ends", &member, &at.0.to_le_bytes()]));
     }
     if let Some(at) = expires_at {
         digest.mix(Digest::of(&[b"expires", &at.0.to_le_bytes()]));

@@ -236,9 +236,12 @@ fn take_expirations_slow(db: &mut Db<'_>, lazy: bool) -> Vec<Expiration> {
         let family = Family::of(expired.kind);
         let head = [family.remove_command, &expired.key];
         let fields = expired.fields.iter().map(|field| &**field);
-        let command = head.into_iter().chain(fields).collect();
+        let command = match expired.fields.is_empty() {
+            true => [delete_command(lazy), &expired.key].into_iter().collect(),
+            false => head.into_iter().chain(fields).collect(),
+        };
         let events = &family.expired_events[..=usize::from(expired.key_deleted)];
-        Expiration { db: expired.db, command, events, field_count: expired.fields.len() }
+        Expiration { db: expired.db, command, events, field_count: expired.count }
     };
     keys.into_iter().map(key_expiration).chain(fields.into_iter().map(field_expiration)).collect()
 }

@@ -302,6 +302,7 @@ fn rename_to(call: &mut Call<'_>, replace: bool) -> Result<bool, CmdError> {
         return Ok(false);
     }
     let has_override = call.db.has_encoding_override(&from);
+    call.db.announce_rename(&from, &to);
     let (value, expires_at) =
         call.db.take(&from).expect("the source key was checked under this lock");
     put(call, &to, value, expires_at, has_override);

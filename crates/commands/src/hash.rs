@@ -231,7 +231,7 @@ fn set_fields(call: &mut Call<'_>, name: &'static str) -> Result<i64, CmdError> 
     if call.argv.len() % 2 == 1 {
         return Err(CmdError::WrongArgCount(name));
     }
-    let key = call.key(1);
+    let key = call.key_for_members();
     let hash = call.db.hash_or_new(&key)?;
     let limits = &call.settings.limits;
     let mut added = 0;
@@ -245,7 +245,7 @@ fn set_fields(call: &mut Call<'_>, name: &'static str) -> Result<i64, CmdError> 
 }
 
 fn hsetnx(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, field, value) = (call.key(1), call.arg(2), call.arg(3));
+    let (key, field, value) = (call.key_for_members(), call.arg(2), call.arg(3));
     if call.db.hash(&key)?.is_some_and(|hash| hash.contains(field)) {
         call.reply.integer(0);
         return Ok(());
@@ -345,7 +345,7 @@ fn hstrlen(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn hdel(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let key = call.key(1);
+    let key = call.key_for_members();
     let Some(hash) = call.db.hash_mut(&key)? else {
         call.reply.integer(0);
         return Ok(());
@@ -371,7 +371,7 @@ fn hdel(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn hincrby(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, field, increment) = (call.key(1), call.arg(2), call.int(3)?);
+    let (key, field, increment) = (call.key_for_members(), call.arg(2), call.int(3)?);
     let old = match call.db.hash(&key)?.and_then(|hash| hash.get(field)) {
         Some(value) => value.as_int().ok_or(CmdError::HashNotAnInteger)?,
         None => 0,
@@ -387,7 +387,7 @@ fn hincrby(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn hincrbyfloat(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, field) = (call.key(1), call.arg(2));
+    let (key, field) = (call.key_for_members(), call.arg(2));
     let increment = Decimal::parse(call.arg(3)).ok_or(CmdError::NotAFloat)?;
     if !increment.is_finite() {
         return Err(CmdError::ValueNanOrInfinity);

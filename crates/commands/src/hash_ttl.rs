@@ -16,6 +16,7 @@ use crate::member_ttl::{
 };
 use crate::number::parse_integer;
 
+const SETS_TTLS: Flags = Flags::WRITE.union(Flags::FAST).union(Flags::SETS_MEMBER_TTLS);
 const FIELDS: Arg =
     Arg::block("fields", &[Arg::integer("numfields"), Arg::string("field").multiple()])
         .token("FIELDS");
@@ -39,12 +40,7 @@ const fn row(name: &'static str, since: &'static str, arity: u16, flags: Flags) 
 }
 
 const fn setter(name: &'static str, summary: &'static str, args: &'static [Arg]) -> Command {
-    Command {
-        keys: CHANGED_KEY,
-        args,
-        summary,
-        ..row(name, "7.4.0", 6, Flags::WRITE.union(Flags::FAST))
-    }
+    Command { keys: CHANGED_KEY, args, summary, ..row(name, "7.4.0", 6, SETS_TTLS) }
 }
 
 const fn getter(name: &'static str, summary: &'static str) -> Command {
@@ -167,7 +163,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         script: "> HSET h a 1 b 2\n2\n> HGETEX h EX 10 FIELDS 2 a x\n1) 1\n2) (nil)\n\
             > HTTL h FIELDS 1 a\n1) 10\n> HGETEX h PERSIST FIELDS 1 a\n1) 1\n\
             > HTTL h FIELDS 1 a\n1) -1\n> HGETEX h PXAT 1 FIELDS 1 a\n1) 1\n> HKEYS h\n1) b\n",
-        ..row("hgetex", "8.0.0", 5, Flags::WRITE.union(Flags::FAST))
+        ..row("hgetex", "8.0.0", 5, SETS_TTLS)
     },
     Command {
         keys: &[KeySpec::at(1, Access::CHANGE)],
@@ -224,7 +220,7 @@ fn reply_values(call: &mut Call<'_>, key: &Key<'_>, fields: &[&[u8]]) -> Result<
 }
 
 fn hgetex(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let key = call.key(1);
+    let key = call.key_for_members();
     call.db.hash(&key)?;
     let (leading, option_at) =
         HASH.leading_members(call, 2).map_or((None, 2), |(fields, end)| (Some(fields), end));
@@ -276,7 +272,7 @@ fn hgetex(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn hgetdel(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let key = call.key(1);
+    let key = call.key_for_members();
     call.db.hash(&key)?;
     let fields = HASH.members(call, 2)?;
     call.reply.array(fields.len());
@@ -388,7 +384,7 @@ impl SetOptions {
 
 fn hsetex(call: &mut Call<'_>) -> Result<(), CmdError> {
     let options = SetOptions::parse(call)?;
-    let key = call.key(1);
+    let key = call.key_for_members();
     let args: Vec<&[u8]> =
         call.argv.to(options.pairs.end).iter().skip(options.pairs.start).collect();
     let (pairs, _) = args.as_chunks::<2>();

@@ -156,7 +156,7 @@ impl Family {
         is_absolute: bool,
         name: &'static str,
     ) -> Result<(), CmdError> {
-        let key = call.key(1);
+        let key = call.key_for_members();
         call.db.expiring(&key, self.kind)?;
         let at = option_expiry_time(call, 2, (unit, is_absolute), name)?;
         let keywords = || call.argv.from(3).iter().map_while(Conditions::from_keyword);
@@ -211,7 +211,7 @@ impl Family {
 
     /// `HPERSIST` and its relatives.
     pub(crate) fn persist(&self, call: &mut Call<'_>) -> Result<(), CmdError> {
-        let key = call.key(1);
+        let key = call.key_for_members();
         call.db.expiring(&key, self.kind)?;
         let members = self.members(call, 2)?;
         let (mut stored, mut changes) = (call.db.expiring_mut(&key), Changes::default());

@@ -212,7 +212,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 ];
 
 fn sadd(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let key = call.key(1);
+    let key = call.key_for_members();
     let set = call.db.set_or_new(&key)?;
     let limits = &call.settings.limits;
     let added = set.insert_all(call.argv.from(2).iter(), limits);
@@ -227,7 +227,7 @@ fn sadd(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn srem(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let key = call.key(1);
+    let key = call.key_for_members();
     let Some(set) = call.db.set_mut(&key)? else {
         call.reply.integer(0);
         return Ok(());
@@ -255,6 +255,9 @@ fn delete_if_emptied(call: &mut Call<'_>, key: &Key<'_>, emptied: bool) {
 
 fn smove(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (source, target, member) = (call.key(1), call.key(2), call.arg(3));
+    for key in [&source, &target] {
+        call.db.limit_to_members(key, [member].into_iter());
+    }
     let Some(set) = call.db.set(&source)? else {
         call.reply.integer(0);
         return Ok(());

@@ -116,7 +116,7 @@ settings! {
     client_output_buffer_limit: BufferLimits = "client-output-buffer-limit",
         "normal 0 0 0 replica 256mb 64mb 60 pubsub 32mb 8mb 60" => row(Words);
     /// Memory limit for all client buffers combined; 0 is unlimited.
-    maxmemory_clients: BytesOrPercent = "maxmemory-clients", "0" => row(MemoryOrPercent);
+    maxmemory_clients: BytesOrPercent = "maxmemory-clients", "25%" => row(MemoryOrPercent);
 
     // TLS (docs/operate/tls.md). Any change reloads the files.
     /// TLS port for clients; 0 disables it.

@@ -14,7 +14,7 @@ use slotward_types::{InvalidParts, ReadParts, WriteParts};
 
 use crate::cbor;
 use crate::document::Document;
-use crate::write::write_quoted;
+use crate::write::{PIECE_BYTES, write_in_pieces, write_quoted};
 use crate::{BYTES_MAX, DEPTH_MAX};
 
 /// The type name in Redis's module, also returned by `TYPE`.
@@ -28,7 +28,10 @@ const INVALID: InvalidParts = InvalidParts("a JSON document");
 impl Document {
     /// Serializes the document in encoding [`VERSION`].
     pub fn save(&self, out: &mut impl WriteParts) {
-        out.string(&self.to_text());
+        if self.heap_bytes() < PIECE_BYTES {
+            return out.string(&self.to_text());
+        }
+        out.string_in_pieces(self.heap_bytes(), &|visit| write_in_pieces(self.root(), visit));
     }
 
     /// Whether this encoding version is supported.

@@ -53,6 +53,51 @@ fn write_value(value: Value<'_>, format: Option<&Format<'_>>, level: usize, out:
     }
 }
 
+/// [`write_in_pieces`] serializes values up to this size at once.
+pub(crate) const PIECE_BYTES: usize = 16 << 10;
+
+/// Serializes a value compactly, without buffering all of it.
+pub(crate) fn write_in_pieces(value: Value<'_>, visit: &mut dyn FnMut(&[u8])) {
+    write_piece(value, &mut Vec::new(), visit);
+}
+
+fn write_piece(value: Value<'_>, scratch: &mut Vec<u8>, visit: &mut dyn FnMut(&[u8])) {
+    let is_large = value.size() > PIECE_BYTES;
+    let (members, [open, close]) = match value.get() {
+        ValueRef::Array(members) if is_large => (members, [b"[", b"]"]),
+        ValueRef::Object(members) if is_large => (members, [b"{", b"}"]),
+        ValueRef::String(text) if is_large => return write_quoted_pieces(text, scratch, visit),
+        _ => {
+            scratch.clear();
+            write_value(value, None, 0, scratch);
+            return visit(scratch);
+        }
+    };
+    visit(open);
+    for (index, member) in members.enumerate() {
+        if index > 0 {
+            visit(b",");
+        }
+        if let Some(name) = member.name {
+            write_quoted_pieces(name, scratch, visit);
+            visit(b":");
+        }
+        write_piece(member.value, scratch, visit);
+    }
+    visit(close);
+}
+
+fn write_quoted_pieces(text: &[u8], scratch: &mut Vec<u8>, visit: &mut dyn FnMut(&[u8])) {
+    visit(b"\"");
+    // Each byte is escaped by itself, so the text can be cut anywhere.
+    for piece in text.chunks(PIECE_BYTES) {
+        scratch.clear();
+        write_quoted(piece, scratch);
+        visit(&scratch[1..scratch.len() - 1]);
+    }
+    visit(b"\"");
+}
+
 /// Upper bound on the serialized size. In the worst case, one packed byte becomes `false` and a
 /// comma.
 pub(crate) fn text_len_max(packed_len: usize) -> usize {

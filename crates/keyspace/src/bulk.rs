@@ -1,6 +1,8 @@
 //! Atomic operations on whole databases: flush, swap and replace.
 #![allow(unsafe_code)]
 
+use std::collections::BTreeSet;
+
 use slotward_timeseries::LabelIndex;
 use slotward_types::{Slot, UnixMillis};
 
@@ -49,6 +51,7 @@ impl Keyspace {
         self.watches.listeners.all_changed(BulkChange::Flushed(dbs));
         let mut detached = Detached::default();
         let mut state = self.snapshots.state.write();
+        self.field_expiry.clear(dbs);
         for db in self.db_indexes(dbs) {
             let mut tables = Vec::new();
             for slot in self.used_slots(db).collect::<Vec<_>>() {
@@ -57,7 +60,6 @@ impl Keyspace {
                 tables.extend((!table.is_empty()).then_some((slot, table)));
                 detached.push_expiry(expiry);
             }
-            self.field_expiry.clear_db(db);
             detached.labels.extend(self.series.take_db(db));
             self.counters.reset(db);
             let content = self.slots.content_id(db);
@@ -95,14 +97,13 @@ impl Keyspace {
             });
         }
         let old = std::mem::replace(table, new);
-        self.slots.update_prefetch_hint(db, slot, table);
+        self.slots.record_size(db, slot, table);
         self.slots.set_used(db, slot, !table.is_empty());
         self.slots.set_volatile(db, slot, has_keys(&new_expiry));
         // SAFETY: as above.
-        let old_expiry = std::mem::replace(
-            unsafe { &mut *self.slots.expiry_index_or_new(db, slot) },
-            new_expiry,
-        );
+        let old_expiry = std::mem::replace(unsafe { &mut *self.expiry_cell(db, slot) }, new_expiry);
+        // SAFETY: as above, and `table` is not used again.
+        unsafe { self.slots.remove_if_empty(db, slot) };
         (old, old_expiry)
     }
 
@@ -130,16 +131,12 @@ impl Keyspace {
         let mut state = self.snapshots.state.write();
         for db in self.db_indexes(DbSet::All) {
             let mut tables = Vec::new();
-            for slot in Slot::all() {
-                let used =
-                    |keyspace: &Keyspace| keyspace.slots.next_used(db, slot.index()) == Some(slot);
-                if used(self) || used(loaded) {
-                    let empty = (Table::new(loaded.slots.seed()), None);
-                    let new = loaded.replace_table(db, slot, empty, &no_locks);
-                    let (old, expiry) = self.replace_table(db, slot, new, &no_locks);
-                    tables.extend((!old.is_empty()).then_some((slot, old)));
-                    detached.push_expiry(expiry);
-                }
+            for slot in union(self.used_slots(db), loaded.used_slots(db)) {
+                let empty = (Table::new(loaded.slots.seed()), None);
+                let new = loaded.replace_table(db, slot, empty, &no_locks);
+                let (old, expiry) = self.replace_table(db, slot, new, &no_locks);
+                tables.extend((!old.is_empty()).then_some((slot, old)));
+                detached.push_expiry(expiry);
             }
             self.counters.move_from(&loaded.counters, db);
             let content = self.slots.content_id(db);
@@ -166,11 +163,8 @@ impl Keyspace {
         }
         self.watches.listeners.all_changed(BulkChange::Swapped(a, b));
         let state = self.snapshots.state.write();
-        for slot in Slot::all() {
-            let used = |db| self.slots.next_used(db, slot.index()) == Some(slot);
-            if used(a) || used(b) {
-                self.swap_slot((a, b), slot, now, held);
-            }
+        for slot in union(self.used_slots(a), self.used_slots(b)) {
+            self.swap_slot((a, b), slot, now, held);
         }
         self.field_expiry.swap(a, b);
         self.series.swap(a, b);
@@ -214,19 +208,27 @@ impl Keyspace {
         }
         std::mem::swap(table_a, table_b);
         // SAFETY: as above.
-        let (expiry_a, expiry_b) = unsafe {
-            (
-                &mut *self.slots.expiry_index_or_new(a, slot),
-                &mut *self.slots.expiry_index_or_new(b, slot),
-            )
-        };
+        let (expiry_a, expiry_b) =
+            unsafe { (&mut *self.expiry_cell(a, slot), &mut *self.expiry_cell(b, slot)) };
         std::mem::swap(expiry_a, expiry_b);
         for (db, table, expiry) in [(a, table_a, expiry_a), (b, table_b, expiry_b)] {
-            self.slots.update_prefetch_hint(db, slot, table);
+            self.slots.record_size(db, slot, table);
             self.slots.set_used(db, slot, !table.is_empty());
             self.slots.set_volatile(db, slot, has_keys(expiry));
         }
+        for db in [a, b] {
+            // SAFETY: as above, and the references have ended.
+            unsafe { self.slots.remove_if_empty(db, slot) };
+        }
     }
+
+    fn expiry_cell(&self, db: DbIndex, slot: Slot) -> *mut TableExpiry {
+        self.slots.expiry_index(db, slot).expect("the table exists")
+    }
+}
+
+fn union(first: impl Iterator<Item = Slot>, second: impl Iterator<Item = Slot>) -> BTreeSet<Slot> {
+    first.chain(second).collect()
 }
 
 fn has_keys(expiry: &TableExpiry) -> bool {

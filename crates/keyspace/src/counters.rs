@@ -3,10 +3,12 @@
 use std::cell::Cell;
 use std::sync::atomic::{AtomicI64, AtomicU16, AtomicUsize, Ordering};
 
-use crate::keyspace::DbIndex;
+use crate::keyspace::{DEFAULT_DATABASES, DbIndex};
 
 /// Threads share a shard only if there are more threads than shards.
 const SHARDS: usize = 64;
+/// Each database beyond the default number has only this many shards, since there may be thousands.
+const EXTRA_SHARDS: usize = 4;
 /// Shards are padded to a multiple of two cache lines, because the CPU fetches lines in pairs.
 const STRIDE_ALIGN: usize = 16;
 
@@ -23,12 +25,19 @@ pub(crate) enum DbCounter {
 
 const ALL_COUNTERS: [DbCounter; 3] = [DbCounter::Keys, DbCounter::Volatile, DbCounter::Bytes];
 
+/// The sums over all extra databases are stored like the counts of one more database.
+const ALL_EXTRA: DbIndex = DbIndex(DEFAULT_DATABASES);
+const STRIDE: usize =
+    ((ALL_EXTRA.0 as usize + 1) * ALL_COUNTERS.len()).next_multiple_of(STRIDE_ALIGN);
+
 /// All counters of a keyspace.
 pub(crate) struct Counters {
+    /// The shards of the default databases.
     values: Box<[AtomicI64]>,
-    /// One past the highest database ever counted, so that unused databases cost nothing to read.
+    /// One past the highest of them ever counted, so that unused databases cost nothing to read.
     databases: AtomicU16,
-    stride: usize,
+    /// The shards of the databases beyond those.
+    extra: [Box<[AtomicI64]>; EXTRA_SHARDS],
 }
 
 thread_local! {
@@ -49,34 +58,51 @@ fn shard() -> usize {
 
 impl Counters {
     pub(crate) fn new(databases: u16) -> Self {
-        let stride = (usize::from(databases) * ALL_COUNTERS.len()).next_multiple_of(STRIDE_ALIGN);
-        let values = (0..SHARDS * stride).map(|_| AtomicI64::new(0)).collect();
-        Self { values, databases: AtomicU16::new(0), stride }
+        let zeros = |len: usize| (0..len).map(|_| AtomicI64::new(0)).collect();
+        let extra_len = usize::from(databases.saturating_sub(ALL_EXTRA.0)) * ALL_COUNTERS.len();
+        let extra = std::array::from_fn(|_| zeros(extra_len));
+        Self { values: zeros(SHARDS * STRIDE), databases: AtomicU16::new(0), extra }
     }
 
-    fn index(db: DbIndex, counter: DbCounter) -> usize {
-        usize::from(db.0) * ALL_COUNTERS.len() + counter as usize
+    fn index(db: u16, counter: DbCounter) -> usize {
+        usize::from(db) * ALL_COUNTERS.len() + counter as usize
     }
 
     /// Adds to a count.
     #[inline]
     pub(crate) fn add(&self, db: DbIndex, counter: DbCounter, delta: i64) {
-        if delta != 0 {
-            if db.0 >= self.databases.load(Ordering::Relaxed) {
-                self.databases.fetch_max(db.0 + 1, Ordering::Relaxed);
-            }
-            let index = shard() * self.stride + Self::index(db, counter);
-            self.values[index].fetch_add(delta, Ordering::Relaxed);
+        if delta == 0 {
+            return;
+        }
+        let (row, shard) = (db.min(ALL_EXTRA).0, shard());
+        if row >= self.databases.load(Ordering::Relaxed) {
+            self.databases.fetch_max(row + 1, Ordering::Relaxed);
+        }
+        self.values[shard * STRIDE + Self::index(row, counter)].fetch_add(delta, Ordering::Relaxed);
+        if let Some(extra) = db.0.checked_sub(ALL_EXTRA.0) {
+            let values = &self.extra[shard % EXTRA_SHARDS];
+            values[Self::index(extra, counter)].fetch_add(delta, Ordering::Relaxed);
         }
     }
 
-    fn sum(&self, db: DbIndex, counter: DbCounter) -> i64 {
-        if db.0 >= self.databases.load(Ordering::Relaxed) {
+    fn sum_row(&self, row: u16, counter: DbCounter) -> i64 {
+        if row >= self.databases.load(Ordering::Relaxed) {
             return 0;
         }
-        let index = Self::index(db, counter);
-        let shards = self.values.chunks_exact(self.stride).take(THREADS.load(Ordering::Relaxed));
-        shards.map(|shard| shard[index].load(Ordering::Relaxed)).sum()
+        let shards = self.values.chunks_exact(STRIDE).take(THREADS.load(Ordering::Relaxed));
+        shards.map(|shard| shard[Self::index(row, counter)].load(Ordering::Relaxed)).sum()
+    }
+
+    fn sum(&self, db: DbIndex, counter: DbCounter) -> i64 {
+        let Some(extra) = db.0.checked_sub(ALL_EXTRA.0) else { return self.sum_row(db.0, counter) };
+        let index = Self::index(extra, counter);
+        self.extra.iter().map(|shard| shard[index].load(Ordering::Relaxed)).sum()
+    }
+
+    /// The sum of a count over all databases.
+    pub(crate) fn total(&self, counter: DbCounter) -> u64 {
+        let rows = 0..self.databases.load(Ordering::Relaxed);
+        rows.map(|row| self.sum_row(row, counter).max(0) as u64).sum()
     }
 
     /// Returns the count, which may miss concurrent updates.

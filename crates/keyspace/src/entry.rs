@@ -24,11 +24,13 @@
 
 mod collection;
 mod defrag;
+mod lent;
 mod shape;
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::marker::PhantomData;
 use std::ptr::NonNull;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use slotward_json::Document;
@@ -42,7 +44,9 @@ use crate::collections::{Array, Hash, List, Set, SortedSet, Stream, VectorSet};
 use crate::table::Thin;
 use crate::value::{Encoding, EntryRef, Str, StrBuf, Value, ValueRef, parse_int};
 
-pub(crate) use collection::{Collection, Foreign, collection_at};
+pub(crate) use collection::{Collection, Foreign, collection_at, collection_ref};
+use lent::Lent;
+pub use lent::{LentValue, Loan};
 pub(crate) use shape::round_up;
 use shape::{
     ALIGN, HEADER, SHAPE_COMPACT, SHAPE_ENCODING_OVERRIDE, SHAPE_EXPIRY, SHAPE_KIND,
@@ -70,6 +74,7 @@ const SKETCH: u8 = 11;
 const JSON: u8 = 12;
 const SERIES: u8 = 13;
 const SUGGESTIONS: u8 = 14;
+const LENT: u8 = 15;
 
 /// Pointer tag for entries with a TTL. The bit is free because entries are at least 2-byte aligned.
 pub(crate) const VOLATILE: u64 = 1;
@@ -126,6 +131,8 @@ pub(crate) enum Payload<'a> {
     Series(Box<Series>),
     /// An autocomplete dictionary.
     Suggestions(Box<Suggestions>),
+    /// Another entry: see [`lent`].
+    Lent(Arc<Lent>),
 }
 
 impl<'a> Payload<'a> {
@@ -153,6 +160,7 @@ impl<'a> Payload<'a> {
             Payload::Json(_) => JSON,
             Payload::Series(_) => SERIES,
             Payload::Suggestions(_) => SUGGESTIONS,
+            Payload::Lent(_) => LENT,
         }
     }
 
@@ -338,7 +346,7 @@ impl<'a> EntryView<'a> {
     /// Returns the value if it is a time series.
     #[inline]
     pub(crate) fn series(self) -> Option<&'a Series> {
-        if self.kind_code() != SERIES {
+        if !matches!(self.kind_code(), SERIES | LENT) {
             return None;
         }
         match self.value() {
@@ -392,9 +400,14 @@ impl<'a> EntryView<'a> {
                 JSON => ValueRef::Json(&*self.at::<Document>(offset)),
                 SERIES => ValueRef::Series(&*self.at::<Box<Series>>(offset)),
                 SUGGESTIONS => ValueRef::Suggestions(&*self.at::<Box<Suggestions>>(offset)),
-                code => unreachable!("invalid entry kind {code}"),
+                _ => self.lent_holder_value(),
             }
         }
+    }
+
+    #[cold]
+    fn lent_holder_value(self) -> ValueRef<'a> {
+        self.holder().value()
     }
 
     /// The string's buffer, if it is reference-counted.
@@ -407,6 +420,7 @@ impl<'a> EntryView<'a> {
     pub(crate) fn encoding(self) -> Encoding {
         match self.kind_code() {
             BUFFER | SHARED => Encoding::Raw,
+            LENT => self.holder().encoding(),
             INLINE if self.has_encoding_override() => Encoding::Raw,
             INT if self.has_encoding_override() => Encoding::EmbStr,
             _ => self.value().encoding(),
@@ -433,10 +447,14 @@ impl<'a> EntryView<'a> {
         shape::layout(self.shape(), self.key_len(), self.inline_len())
     }
 
-    /// Total memory usage, including the value's heap allocations.
+    /// Total memory usage, including the value's heap allocations. Lending does not change it.
     #[inline]
     pub(crate) fn memory(self) -> usize {
-        self.layout().size() + if self.kind_code() <= INLINE { 0 } else { self.heap_bytes() }
+        if self.kind_code() <= INLINE {
+            return self.layout().size();
+        }
+        let holder = self.holder();
+        holder.layout().size() + holder.heap_bytes()
     }
 
     /// Heap bytes outside the entry's own allocation.
@@ -573,6 +591,7 @@ impl Entry {
                 Payload::Suggestions(suggestions) => {
                     view.at::<Box<Suggestions>>(offset).write(suggestions)
                 }
+                Payload::Lent(lent) => view.at::<Arc<Lent>>(offset).write(lent),
             }
         }
     }
@@ -601,6 +620,7 @@ impl Entry {
                 JSON => Payload::Json(view.at::<Document>(offset).read()),
                 SERIES => Payload::Series(view.at::<Box<Series>>(offset).read()),
                 SUGGESTIONS => Payload::Suggestions(view.at::<Box<Suggestions>>(offset).read()),
+                LENT => Payload::Lent(view.at::<Arc<Lent>>(offset).read()),
                 _ => match view.value() {
                     ValueRef::String(Str::Int(value)) => Payload::Int(value),
                     ValueRef::String(Str::Bytes(bytes)) => Payload::Bytes(bytes),
@@ -761,6 +781,7 @@ impl Entry {
                 Payload::Json(document) => Value::Json(document),
                 Payload::Series(series) => Value::Series(series),
                 Payload::Suggestions(suggestions) => Value::Suggestions(suggestions),
+                Payload::Lent(lent) => lent.into_entry().into_value().0,
             };
             self.free();
             (value, expires_at)

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use slotward_types::{Slot, UnixMillis};
 
 use crate::entry::{Entry, EntryView};
-use crate::keyspace::DbIndex;
+use crate::keyspace::{DbIndex, DbSet};
 use crate::table::Table;
 
 /// Number of lock shards; enough that threads on different slots rarely contend.
@@ -134,33 +134,33 @@ impl FieldExpiry {
         });
     }
 
-    /// Takes up to `count` of the slot's hashes with expired fields out of the index. The caller
-    /// must re-index any that still have field TTLs.
-    pub(crate) fn take_due(&self, slot: Slot, now: UnixMillis, count: usize) -> Vec<HashDeadline> {
+    /// Takes one of the slot's hashes with expired fields out of the index. The caller must
+    /// re-index it if it still has field TTLs.
+    pub(crate) fn take_due(&self, slot: Slot, now: UnixMillis) -> Option<HashDeadline> {
         if self.is_empty() {
-            return Vec::new();
+            return None;
         }
         self.with_shard(slot, |hashes| {
-            let mut due = Vec::new();
-            while due.len() < count
-                && let Some(first) = hashes.first(slot).filter(|first| now > first.at())
-            {
-                hashes.remove(&first);
-                self.count.fetch_sub(1, Ordering::Relaxed);
-                due.push(first);
-            }
-            due
+            let first = hashes.first(slot).filter(|first| now > first.at())?;
+            hashes.remove(&first);
+            self.count.fetch_sub(1, Ordering::Relaxed);
+            Some(first)
         })
     }
 
-    /// Removes all entries of a flushed database.
-    pub(crate) fn clear_db(&self, db: DbIndex) {
+    /// Removes all entries of flushed databases.
+    pub(crate) fn clear(&self, dbs: DbSet) {
         for shard in &self.shards {
             let mut hashes = shard.lock().expect("lock is not poisoned");
-            if let Some(count) = hashes.counts.remove(&db.0) {
-                hashes.deadlines.retain(|hash| hash.db() != db);
-                self.count.fetch_sub(count, Ordering::Relaxed);
+            let before = hashes.deadlines.len();
+            match dbs {
+                DbSet::All => *hashes = IndexShard::default(),
+                DbSet::One(db) if hashes.counts.remove(&db.0).is_some() => {
+                    hashes.deadlines.retain(|hash| hash.db() != db);
+                }
+                DbSet::One(_) => {}
             }
+            self.count.fetch_sub(before - hashes.deadlines.len(), Ordering::Relaxed);
         }
     }
 

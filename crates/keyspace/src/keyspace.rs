@@ -16,6 +16,7 @@ use crate::field_expiry::FieldExpiry;
 use crate::hash::{Key, hash_bytes, set_collection_seed};
 use crate::lock::{LockByte, SlotGuard, WaitQueues};
 use crate::series_index::SeriesIndex;
+use crate::skew::SkewCache;
 use crate::slots::Slots;
 use crate::snapshot::Snapshots;
 use crate::table::Table;
@@ -35,6 +36,10 @@ pub enum DbSet {
     One(DbIndex),
 }
 
+/// The default number of databases. Each of these has a few kilobytes of state that is fast to use.
+/// Further ones start with much less.
+pub(crate) const DEFAULT_DATABASES: u16 = 16;
+
 /// Maximum number of large values queued for [`Keyspace::take_lazy_free`]. Further values are freed
 /// synchronously, so the queue stays bounded if it is not drained.
 const LAZY_FREE_QUEUE_MAX: usize = 256;
@@ -51,6 +56,7 @@ pub struct Keyspace {
     pub(crate) access_rule: RuleCell,
     pub(crate) field_expiry: FieldExpiry,
     pub(crate) series: SeriesIndex,
+    pub(crate) skew: SkewCache,
     lazy_free: Mutex<Vec<Value>>,
     /// Whether `lazy_free` has values. Eviction checks this for each key, without locking.
     has_lazy_free: AtomicBool,
@@ -71,6 +77,7 @@ impl Keyspace {
             access_rule: RuleCell::default(),
             field_expiry: FieldExpiry::new(),
             series: SeriesIndex::default(),
+            skew: SkewCache::default(),
             lazy_free: Mutex::default(),
             has_lazy_free: AtomicBool::new(false),
         }
@@ -168,6 +175,16 @@ impl Keyspace {
         self.counters.get(db, DbCounter::Volatile)
     }
 
+    /// Number of keys in all databases.
+    pub fn total_keys(&self) -> u64 {
+        self.counters.total(DbCounter::Keys)
+    }
+
+    /// Number of keys with a TTL in all databases.
+    pub fn total_volatile_keys(&self) -> u64 {
+        self.counters.total(DbCounter::Volatile)
+    }
+
     /// The slots that have keys with a TTL in `db`, starting at `from` and wrapping around.
     pub fn volatile_slots(&self, db: DbIndex, from: Slot) -> impl Iterator<Item = Slot> + '_ {
         let next = move |slot: &Slot| self.slots.next_volatile(db, slot.index() + 1);
@@ -209,7 +226,7 @@ impl Keyspace {
 
     /// Memory used by keys and values, estimated from allocation sizes.
     pub fn memory_used(&self) -> u64 {
-        (0..self.databases()).map(|db| self.counters.get(DbIndex(db), DbCounter::Bytes)).sum()
+        self.counters.total(DbCounter::Bytes)
     }
 
     /// Whether any slot may have expired keys or fields. Usually constant time; rarely up to 100 ms

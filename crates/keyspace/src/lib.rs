@@ -22,6 +22,7 @@ mod listen;
 mod lock;
 mod sampler;
 mod series_index;
+mod skew;
 mod slots;
 mod snapshot;
 mod table;
@@ -33,13 +34,13 @@ pub use access::AccessRule;
 pub use bulk::Detached;
 pub use collections::*;
 pub use db::{Db, DefragCursor, ExpiredFields, ExpiryPolicy, SampledKey, SavedKey, SetExpiry};
-pub use entry::SHARED_BYTES_MIN;
+pub use entry::{LentValue, Loan, SHARED_BYTES_MIN};
 pub use hash::Key;
 pub use keyspace::{DbIndex, DbSet, Keyspace};
 pub use listen::{BulkChange, DbEvent, DbEvents, Listener, Observer};
 pub use lock::{AnyOrderGuard, LockWait, Locked, SlotGuard};
-pub use sampler::{KeyHandle, Sampler};
-pub use snapshot::{SnapshotId, SnapshotSink, WalkCursor, WalkStep};
+pub use sampler::{KeyHandle, Sample, Sampler};
+pub use snapshot::{LargeEntry, SnapshotId, SnapshotSink, WalkCursor, WalkStep};
 pub use value::{
     Encoding, EncodingLimits, EntryRef, Kind, ObjectInfo, Str, StrBuf, Value, ValueRef, WrongType,
 };

@@ -28,6 +28,10 @@ pub trait Observer: Send + Sync {
     /// A key was changed or removed. Its slot is held.
     fn changed(&self, db: DbIndex, key: &[u8]);
 
+    /// A key is about to be renamed, after which both keys are reported as changed. Their slots are
+    /// held.
+    fn renamed(&self, _db: DbIndex, _from: &[u8], _to: &[u8]) {}
+
     /// Whole databases are about to change. The worker barrier is held.
     fn all_changed(&self, change: BulkChange);
 }
@@ -77,6 +81,14 @@ impl Listeners {
             && let Some(observer) = self.observer.get()
         {
             observer.changed(db, key);
+        }
+    }
+
+    pub(crate) fn renamed(&self, db: DbIndex, from: &[u8], to: &[u8]) {
+        if self.observer_enabled.load(Ordering::Relaxed)
+            && let Some(observer) = self.observer.get()
+        {
+            observer.renamed(db, from, to);
         }
     }
 

@@ -11,16 +11,18 @@
 //! snapshot retains the old tables for the walk. So a snapshot always finds the data it started
 //! with.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 
 use parking_lot::{Mutex, RwLock};
-use slotward_types::Slot;
+use slotward_types::{Slot, UnixMillis};
 
-use crate::entry::Entry;
+use crate::collections::Frozen;
+use crate::entry::{Entry, EntryView};
 use crate::keyspace::{DbIndex, Keyspace};
 use crate::table::{Bucket, Table};
-use crate::value::EntryRef;
+use crate::value::{Encoding, EntryRef};
 
 /// Stamps have 16 bits. When the numbers run out, running snapshots and all stamps are renumbered.
 const NUMBER_MAX: u16 = if cfg!(test) { 20 } else { u16::MAX };
@@ -31,6 +33,8 @@ const BUCKETS_PER_LOCK: usize = 16;
 /// A value counts against the walk's budget once more per this many bytes, because sinks hold the
 /// values of one step in memory.
 const BYTES_PER_COST: usize = 16 << 10;
+/// Entries of this size are encoded outside the slot's lock.
+const LARGE_BYTES_MIN: usize = 64 << 10;
 /// Maximum number of consecutive yields. After that, the walk queues for the lock and does not
 /// yield, so that it makes progress on a permanently busy slot.
 const YIELDS_MAX: u8 = 4;
@@ -53,6 +57,50 @@ pub trait SnapshotSink: Send + Sync {
     fn group_ahead(&self, db: DbIndex, entries: &mut dyn Iterator<Item = EntryRef<'_>>) {
         self.group(db, entries);
     }
+
+    /// Like `group` and `group_ahead`, for an entry that would take too long to encode under the
+    /// lock. Writers may wait until it is dropped.
+    fn large(&self, entry: LargeEntry);
+}
+
+/// A key with a frozen value.
+#[derive(Debug)]
+pub struct LargeEntry {
+    /// The database.
+    pub db: DbIndex,
+    /// The key.
+    pub key: Vec<u8>,
+    /// The frozen value.
+    pub value: Frozen,
+    /// The expiry time, if any.
+    pub expires_at: Option<UnixMillis>,
+    /// The entry's size in memory.
+    pub bytes: usize,
+}
+
+/// Whether an entry is delivered as a [`LargeEntry`].
+#[inline]
+pub(crate) fn is_large(entry: EntryView<'_>) -> bool {
+    // The settings limit the size of the packed encodings of hashes, sets and sorted sets.
+    entry.memory() >= LARGE_BYTES_MIN
+        && (entry.value().as_expiring().is_none()
+            || matches!(entry.encoding(), Encoding::HashTable | Encoding::SkipList))
+}
+
+/// Freezes the large entry with this key.
+fn freeze(db: DbIndex, table: &mut Table<Entry>, key: &[u8]) -> LargeEntry {
+    let mut occupied = table.find_mut(table.hash(key), key).expect("the key is in the table");
+    let value = match occupied.view().value().freeze_table() {
+        Some(table) => Frozen::Table(table),
+        None => {
+            if !occupied.view().is_lent() {
+                occupied.update(Entry::into_lent);
+            }
+            Frozen::Lent(occupied.view().lent_value().expect("lent above"))
+        }
+    };
+    let (expires_at, bytes) = (occupied.view().expires_at(), occupied.view().memory());
+    LargeEntry { db, key: key.to_vec(), value, expires_at, bytes }
 }
 
 /// The result of one step of a snapshot walk.
@@ -122,6 +170,8 @@ struct Snapshot {
     sink: Arc<dyn SnapshotSink>,
     /// The content IDs covered, with their database numbers at the snapshot's start.
     contents: Vec<(u32, DbIndex)>,
+    /// The same, for lookups.
+    db_by_content: BTreeMap<u32, DbIndex>,
 }
 
 /// Flushed tables that running snapshots still need.
@@ -213,7 +263,7 @@ impl Snapshots {
 
 impl State {
     /// Delivers a bucket to the snapshots that lack it and returns its cost for the walk's budget.
-    /// `walker` is the snapshot being walked, if any.
+    /// `walker` is the snapshot being walked, if any. May replace the bucket's large entries.
     fn deliver(
         &self,
         walker: Option<SnapshotId>,
@@ -227,14 +277,23 @@ impl State {
             return 0;
         }
         for snapshot in self.running.iter().filter(|snapshot| snapshot.number > stamp) {
-            let mapping = snapshot.contents.iter().find(|(content_id, _)| *content_id == content);
-            let Some((_, db)) = mapping else { continue };
-            let entries = &mut table.entries(bucket).map(|entry| entry.entry_ref());
+            let Some(db) = snapshot.db_by_content.get(&content) else { continue };
+            let mut large_keys = Vec::new();
+            let mut entries = table.entries(bucket).filter_map(|entry| {
+                if is_large(entry) {
+                    large_keys.push(entry.key().to_vec());
+                    return None;
+                }
+                Some(entry.entry_ref())
+            });
             if walker == Some(snapshot.id) {
-                snapshot.sink.group(*db, entries);
+                snapshot.sink.group(*db, &mut entries);
             } else {
-                snapshot.sink.group_ahead(*db, entries);
+                snapshot.sink.group_ahead(*db, &mut entries);
             }
+            // The sink may have skipped the rest.
+            entries.for_each(drop);
+            large_keys.iter().for_each(|key| snapshot.sink.large(freeze(*db, table, key)));
         }
         let sizes = table.entries(bucket).map(|entry| entry.entry_ref().value.content_bytes());
         let cost = walker.map_or(0, |_| sizes.map(|bytes| 1 + bytes / BYTES_PER_COST).sum());
@@ -261,9 +320,7 @@ impl State {
     }
 
     fn is_needed(&self, content: u32) -> bool {
-        self.running
-            .iter()
-            .any(|snapshot| snapshot.contents.iter().any(|(content_id, _)| *content_id == content))
+        self.running.iter().any(|snapshot| snapshot.db_by_content.contains_key(&content))
     }
 
     fn snapshot(&self, id: SnapshotId) -> Option<&Snapshot> {
@@ -294,8 +351,9 @@ impl Keyspace {
         state.last_id += 1;
         let (id, number) = (SnapshotId(state.last_id), state.last_number);
         let databases = (0..self.databases()).map(DbIndex).filter(|db| self.dbsize(*db) > 0);
-        let contents = databases.map(|db| (self.slots.content_id(db), db)).collect();
-        state.running.push(Snapshot { id, number, sink, contents });
+        let contents: Vec<_> = databases.map(|db| (self.slots.content_id(db), db)).collect();
+        let db_by_content = contents.iter().copied().collect();
+        state.running.push(Snapshot { id, number, sink, contents, db_by_content });
         self.snapshots.newest.store(number, Ordering::Release);
         id
     }
@@ -333,10 +391,10 @@ impl Keyspace {
         while budget > 0 {
             let state = self.snapshots.state.read();
             let Some(snapshot) = state.snapshot(id) else { return WalkStep::Done };
-            let Some(&(content, _)) = snapshot.contents.get(cursor.content_index) else {
+            let Some(&(content, first_db)) = snapshot.contents.get(cursor.content_index) else {
                 return WalkStep::Done;
             };
-            let cost = if let Some(db) = self.slots.db_of(content) {
+            let cost = if let Some(db) = self.slots.db_of(content, first_db) {
                 drop(state);
                 self.walk_live(id, (content, db), cursor, budget)
             } else if let Some(flushed) = state.flushed.iter().find(|h| h.content == content) {
@@ -389,6 +447,7 @@ impl Keyspace {
         if self.slots.content_id(db) != content {
             return Some(0);
         }
+        // The slot may have been emptied since `next_used`, which then no longer returns it.
         let Some(table) = self.slots.table(db, slot) else { return Some(0) };
         // SAFETY: the slot is held by the guard above.
         let table = unsafe { &mut *table };

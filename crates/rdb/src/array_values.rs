@@ -29,7 +29,7 @@ const SHORT_MAX: usize = 7;
 const INT_BITS: u32 = 62;
 
 /// Writes an array's body, which follows the type byte and key.
-pub(crate) fn write(out: &mut Output, array: &Array) {
+pub(crate) fn write(out: &mut Output<'_>, array: &Array) {
     out.number(array.count());
     match array.cursor() {
         None => out.number(0),

@@ -1,100 +1,39 @@
-//! Streams large values in chunks, to avoid a full serialized copy in memory.
+//! Encoding of hashes, sets and sorted sets member by member.
 
-use slotward_keyspace::{DbIndex, Frozen, Item, Value};
+use slotward_keyspace::{FrozenTable, Item, Kind};
 use slotward_types::UnixMillis;
 
 use crate::member_ttls::{SET_ID, ZSET_ID, write_header, write_member};
 use crate::modules::END;
 use crate::output::Output;
-use crate::values::{write_list_node, write_type_and_key, write_value};
+use crate::values::write_type_and_key;
 use crate::wire::kind;
-use crate::writer::{Dialect, Writer};
+use crate::writer::Dialect;
 
-/// A key with a frozen value.
-#[derive(Debug)]
-pub struct LargeEntry {
-    /// The database.
-    pub db: DbIndex,
-    /// The key.
-    pub key: Vec<u8>,
-    /// The frozen value.
-    pub value: Frozen,
-    /// The expiry time, if any.
-    pub expires_at: Option<UnixMillis>,
-}
-
-/// Number of bytes buffered before each flush.
-const FLUSH_BYTES: usize = 256 << 10;
-
-impl Writer {
-    /// Writes a large entry, passing the output to `sink` in chunks.
-    ///
-    /// # Errors
-    /// Propagates errors from `sink`.
-    pub fn large_entry<E>(
-        &mut self,
-        entry: &LargeEntry,
-        mut sink: impl FnMut(Vec<u8>) -> Result<(), E>,
-    ) -> Result<(), E> {
-        self.begin_entry(entry.db, entry.expires_at);
-        let mut flush = |writer: &mut Writer| {
-            if writer.pending_bytes() < FLUSH_BYTES { Ok(()) } else { sink(writer.take()) }
-        };
-        let key = &entry.key;
-        match &entry.value {
-            Frozen::Set(set) if !set.expiry_times().is_empty() => {
-                write_header(self.out(), key, SET_ID, set.len());
-                for member in set.iter() {
-                    write_member(self.out(), member, None, set.expiry_times().get(member));
-                    flush(self)?;
-                }
-                self.out().number(END);
-            }
-            Frozen::ZSet(zset) if !zset.expiry_times().is_empty() => {
-                write_header(self.out(), key, ZSET_ID, zset.len());
-                for (member, score) in zset.iter() {
-                    write_member(self.out(), member, Some(score), zset.expiry_times().get(member));
-                    flush(self)?;
-                }
-                self.out().number(END);
-            }
-            Frozen::Set(set) => {
-                write_type_and_key(self.out(), kind::SET, key);
-                self.out().length(set.len());
-                for member in set.iter() {
-                    self.out().string(member);
-                    flush(self)?;
-                }
-            }
-            Frozen::ZSet(zset) => {
-                write_type_and_key(self.out(), kind::ZSET, key);
-                self.out().length(zset.len());
-                for (member, score) in zset.iter() {
-                    self.out().string(member);
-                    self.out().double(score);
-                    flush(self)?;
-                }
-            }
-            Frozen::Hash(hash) => {
-                let format = HashFormat::begin(self.out(), key, hash.len(), hash.next_expiry());
-                for (field, value, expires_at) in hash.iter() {
-                    format.field(self.out(), Item::of(field), Item::of(value), expires_at);
-                    flush(self)?;
-                }
-            }
-            Frozen::Copy(Value::List(list)) => {
-                write_type_and_key(self.out(), kind::LIST_QUICKLIST_2, key);
-                let nodes = list.nodes();
-                self.out().length(nodes.len());
-                let mut index = 0;
-                for node in nodes {
-                    index += write_list_node(self.out(), list, index, &node);
-                    flush(self)?;
-                }
-            }
-            Frozen::Copy(value) => write_value(self.out(), key, &value.as_ref()),
-        }
-        flush(self)
+/// Writes the type byte, the key and the members.
+pub(crate) fn write_table(out: &mut Output<'_>, key: &[u8], table: FrozenTable) {
+    let is_set = table.kind() == Kind::Set;
+    if table.kind() == Kind::Hash {
+        let format = HashFormat::begin(out, key, table.len(), table.next_expiry());
+        table.read(&mut |field| {
+            format.field(out, Item::of(field.name), Item::of(field.value), field.expires_at);
+            out.is_open
+        });
+    } else if table.next_expiry().is_some() {
+        write_header(out, key, if is_set { SET_ID } else { ZSET_ID }, table.len());
+        table.read(&mut |member| {
+            write_member(out, member.name, member.score, member.expires_at);
+            out.is_open
+        });
+        out.number(END);
+    } else {
+        write_type_and_key(out, if is_set { kind::SET } else { kind::ZSET }, key);
+        out.length(table.len());
+        table.read(&mut |member| {
+            out.string(member.name);
+            member.score.into_iter().for_each(|score| out.double(score));
+            out.is_open
+        });
     }
 }
 
@@ -111,7 +50,7 @@ pub(crate) enum HashFormat {
 impl HashFormat {
     /// Writes the hash's header.
     pub(crate) fn begin(
-        out: &mut Output,
+        out: &mut Output<'_>,
         key: &[u8],
         len: usize,
         earliest: Option<UnixMillis>,
@@ -137,7 +76,7 @@ impl HashFormat {
     /// Writes a field.
     pub(crate) fn field(
         &self,
-        out: &mut Output,
+        out: &mut Output<'_>,
         field: Item<'_>,
         value: Item<'_>,
         expires_at: Option<UnixMillis>,

@@ -36,7 +36,6 @@ pub use dump::{dump, dump_detached, dump_for, has_valid_checksum, restore};
 pub use error::RdbError;
 pub use functions::{dump_functions, restore_functions};
 pub use input::ReadLimits;
-pub use large::LargeEntry;
 pub use module_data::ModuleData;
 pub use parallel::{RawEntries, RdbItem};
 pub use plain::{PlainField, PlainValue, is_dump_expired};

@@ -22,16 +22,16 @@ pub(crate) const ZSET_ID: u64 = module_type_id(b"sw-zstttl", 0);
 const CORRUPT: RdbError = RdbError::Corrupt("invalid set with member TTLs");
 const EXPIRY_TIME_MAX: u64 = (1 << 48) - 1;
 
-pub(crate) fn write_set(out: &mut Output, key: &[u8], set: &Set) {
+pub(crate) fn write_set(out: &mut Output<'_>, key: &[u8], set: &Set) {
     write(out, key, SET_ID, set, set.iter().map(|member| (member, None)));
 }
 
-pub(crate) fn write_zset(out: &mut Output, key: &[u8], zset: &SortedSet) {
+pub(crate) fn write_zset(out: &mut Output<'_>, key: &[u8], zset: &SortedSet) {
     write(out, key, ZSET_ID, zset, zset.iter().map(|(member, score)| (member, Some(score))));
 }
 
 fn write<'a>(
-    out: &mut Output,
+    out: &mut Output<'_>,
     key: &[u8],
     type_id: u64,
     collection: &dyn Expiring,
@@ -47,14 +47,14 @@ fn write<'a>(
 }
 
 /// Begins a value. Its `len` members and [`END`] must follow.
-pub(crate) fn write_header(out: &mut Output, key: &[u8], type_id: u64, len: usize) {
+pub(crate) fn write_header(out: &mut Output<'_>, key: &[u8], type_id: u64, len: usize) {
     write_type_and_key(out, kind::MODULE_2, key);
     out.number(type_id);
     PartWriter(out).number(len as u64);
 }
 
 pub(crate) fn write_member(
-    out: &mut Output,
+    out: &mut Output<'_>,
     member: &[u8],
     score: Option<f64>,
     expires_at: Option<UnixMillis>,

@@ -101,7 +101,7 @@ impl ReadParts for ModuleData {
 /// Writes module auxiliary data. `after_keys` selects whether it is loaded after or before the
 /// keys.
 pub(crate) fn write(
-    out: &mut Output,
+    out: &mut Output<'_>,
     (name, version): (&str, u64),
     after_keys: bool,
     write: impl FnOnce(&mut dyn WriteParts),

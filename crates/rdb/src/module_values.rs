@@ -21,7 +21,7 @@ use crate::vector_values;
 use crate::wire::kind;
 
 /// Writes a vector set with its type byte and key.
-pub(crate) fn write_vector_set(out: &mut Output, key: &[u8], set: &VectorSet) {
+pub(crate) fn write_vector_set(out: &mut Output<'_>, key: &[u8], set: &VectorSet) {
     write_type_and_key(out, kind::MODULE_2, key);
     out.number(vector_values::TYPE_ID);
     vector_values::write(&mut PartWriter(out), set);
@@ -29,7 +29,7 @@ pub(crate) fn write_vector_set(out: &mut Output, key: &[u8], set: &VectorSet) {
 }
 
 /// Writes a sketch with its type byte and key.
-pub(crate) fn write_sketch(out: &mut Output, key: &[u8], sketch: &Sketch) {
+pub(crate) fn write_sketch(out: &mut Output<'_>, key: &[u8], sketch: &Sketch) {
     write_type_and_key(out, kind::MODULE_2, key);
     let kind = sketch.kind();
     out.number(modules::module_type_id(kind.name().as_bytes(), kind.version()));
@@ -38,7 +38,7 @@ pub(crate) fn write_sketch(out: &mut Output, key: &[u8], sketch: &Sketch) {
 }
 
 /// Writes a JSON document with its type byte and key.
-pub(crate) fn write_json(out: &mut Output, key: &[u8], document: &Document) {
+pub(crate) fn write_json(out: &mut Output<'_>, key: &[u8], document: &Document) {
     write_type_and_key(out, kind::MODULE_2, key);
     out.number(modules::module_type_id(
         slotward_json::TYPE_NAME.as_bytes(),
@@ -49,7 +49,7 @@ pub(crate) fn write_json(out: &mut Output, key: &[u8], document: &Document) {
 }
 
 /// Writes a time series with its type byte and key. The key is repeated inside the value.
-pub(crate) fn write_series(out: &mut Output, key: &[u8], series: &Series) {
+pub(crate) fn write_series(out: &mut Output<'_>, key: &[u8], series: &Series) {
     write_type_and_key(out, kind::MODULE_2, key);
     out.number(modules::module_type_id(Series::TYPE.as_bytes(), Series::VERSION));
     series.save(key, &mut PartWriter(out));
@@ -57,7 +57,7 @@ pub(crate) fn write_series(out: &mut Output, key: &[u8], series: &Series) {
 }
 
 /// Writes an autocomplete dictionary with its type byte and key.
-pub(crate) fn write_suggestions(out: &mut Output, key: &[u8], suggestions: &Suggestions) {
+pub(crate) fn write_suggestions(out: &mut Output<'_>, key: &[u8], suggestions: &Suggestions) {
     write_type_and_key(out, kind::MODULE_2, key);
     out.number(modules::module_type_id(Suggestions::TYPE.as_bytes(), Suggestions::VERSION));
     suggestions.save(&mut PartWriter(out));

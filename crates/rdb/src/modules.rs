@@ -4,7 +4,7 @@
 
 use std::io::Read;
 
-use slotward_types::{InvalidParts, ReadParts, WriteParts};
+use slotward_types::{InvalidParts, Pieces, ReadParts, WriteParts};
 
 use crate::error::RdbError;
 use crate::input::{Input, Length};
@@ -64,9 +64,9 @@ impl From<InvalidParts> for RdbError {
 }
 
 /// Writes a value's parts, each prefixed by its opcode.
-pub(crate) struct PartWriter<'o>(pub(crate) &'o mut Output);
+pub(crate) struct PartWriter<'o, 'd>(pub(crate) &'o mut Output<'d>);
 
-impl WriteParts for PartWriter<'_> {
+impl WriteParts for PartWriter<'_, '_> {
     fn number(&mut self, number: u64) {
         self.0.number(UNSIGNED);
         self.0.number(number);
@@ -80,6 +80,11 @@ impl WriteParts for PartWriter<'_> {
     fn string(&mut self, bytes: &[u8]) {
         self.0.number(STRING);
         self.0.string(bytes);
+    }
+
+    fn string_in_pieces(&mut self, size_hint: usize, pieces: Pieces<'_>) {
+        self.0.number(STRING);
+        self.0.string_in_pieces(size_hint, pieces);
     }
 }
 

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use slotward_keyspace::Item;
+use slotward_types::{Pieces, join_pieces};
 
 use crate::lzf::Compressor;
 use crate::writer::Dialect;
@@ -10,9 +11,19 @@ use crate::writer::Dialect;
 /// Strings of at most this many bytes are not worth compressing.
 const COMPRESS_ABOVE_BYTES: usize = 20;
 
+/// A streaming output passes its bytes on in chunks of about this size, and writes longer strings in
+/// pieces.
+const CHUNK_BYTES: usize = 256 << 10;
+
+/// Receives the chunks of a streaming output. Returns `false` if it wants no more.
+pub(crate) type Drain<'d> = &'d mut (dyn FnMut(Vec<u8>) -> bool + Send);
+
 /// An output buffer for RDB primitives.
-pub(crate) struct Output {
+pub(crate) struct Output<'d> {
     pub(crate) bytes: Vec<u8>,
+    drain: Option<Drain<'d>>,
+    /// Cleared once the drain wants no more.
+    pub(crate) is_open: bool,
     /// Created on first use.
     compressor: Option<Compressor>,
     compress: Compress,
@@ -23,10 +34,12 @@ pub(crate) struct Output {
     pub(crate) has_keys: bool,
 }
 
-impl Default for Output {
+impl Default for Output<'_> {
     fn default() -> Self {
         Output {
             bytes: Vec::new(),
+            drain: None,
+            is_open: true,
             compressor: None,
             compress: Compress::default(),
             deferred_strings: Vec::new(),
@@ -48,7 +61,7 @@ pub(crate) enum Compress {
     Deferred,
 }
 
-impl Output {
+impl Output<'_> {
     pub(crate) fn new(compress: bool) -> Self {
         let compress = if compress { Compress::Immediately } else { Compress::Never };
         Output { compress, ..Output::default() }
@@ -66,6 +79,12 @@ impl Output {
         Output { compress: self.compress, dialect: self.dialect, ..Output::default() }
     }
 
+    /// Moves the contents to a streaming output with the same options.
+    pub(crate) fn stream_to<'d>(&mut self, drain: Drain<'d>) -> Output<'d> {
+        let (bytes, compress) = (std::mem::take(&mut self.bytes), self.compress);
+        Output { bytes, drain: Some(drain), compress, dialect: self.dialect, ..Output::default() }
+    }
+
     pub(crate) fn without_keys(self) -> Self {
         Output { has_keys: false, ..self }
     }
@@ -80,6 +99,15 @@ impl Output {
 
     pub(crate) fn raw(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
+        if self.bytes.len() >= CHUNK_BYTES && self.drain.is_some() {
+            self.pass_on();
+        }
+    }
+
+    #[cold]
+    fn pass_on(&mut self) {
+        let chunk = std::mem::replace(&mut self.bytes, Vec::with_capacity(CHUNK_BYTES * 9 / 8));
+        self.is_open = self.is_open && self.drain.as_mut().is_some_and(|drain| drain(chunk));
     }
 
     pub(crate) fn length(&mut self, length: usize) {
@@ -113,6 +141,9 @@ impl Output {
         {
             return self.short_int(number);
         }
+        if bytes.len() > CHUNK_BYTES && self.drain.is_some() {
+            return self.stream_string(&|write| write(bytes));
+        }
         let is_long = bytes.len() > COMPRESS_ABOVE_BYTES;
         if is_long && self.compress == Compress::Immediately && self.try_write_compressed(bytes) {
             return;
@@ -126,8 +157,35 @@ impl Output {
         }
     }
 
+    /// Writes a string of about `size_hint` bytes. A streaming output never holds all of it.
+    pub(crate) fn string_in_pieces(&mut self, size_hint: usize, pieces: Pieces<'_>) {
+        if size_hint > CHUNK_BYTES && self.drain.is_some() {
+            return self.stream_string(pieces);
+        }
+        self.string(&join_pieces(size_hint, pieces));
+    }
+
+    /// The lengths precede the data, so a first pass only measures. Chunks that are compressed
+    /// separately form one valid LZF string.
+    #[cold]
+    fn stream_string(&mut self, pieces: Pieces<'_>) {
+        let (mut len, mut compressed_len) = (0, 0);
+        for_each_chunk(pieces, self.compress == Compress::Immediately, &mut |chunk, encoded| {
+            len += chunk.len();
+            compressed_len += encoded.len();
+        });
+        // Readers keep both lengths in 32 bits.
+        let is_compressed = compressed_len + 4 < len && u32::try_from(len).is_ok();
+        if is_compressed {
+            self.byte(0xc3);
+            self.length(compressed_len);
+        }
+        self.length(len);
+        for_each_chunk(pieces, is_compressed, &mut |_, encoded| self.raw(encoded));
+    }
+
     /// Drains `other` into this output, applying deferred compression.
-    pub(crate) fn append(&mut self, other: &mut Output) {
+    pub(crate) fn append(&mut self, other: &mut Output<'_>) {
         let mut copied = 0;
         for (at, data_range) in other.deferred_strings.drain(..) {
             self.raw(&other.bytes[copied..at]);
@@ -188,6 +246,36 @@ impl Output {
 
     pub(crate) fn double(&mut self, number: f64) {
         self.raw(&number.to_le_bytes());
+    }
+}
+
+/// Cuts a string into chunks, and visits each with its encoding. The results depend only on the
+/// string's bytes.
+fn for_each_chunk(pieces: Pieces<'_>, compress: bool, visit: &mut dyn FnMut(&[u8], &[u8])) {
+    let (mut compressor, mut chunk) = (Compressor::default(), Vec::with_capacity(CHUNK_BYTES));
+    let mut finish = |chunk: &[u8]| {
+        if !compress {
+            return visit(chunk, chunk);
+        }
+        let compressed = compressor.try_compress(chunk, usize::MAX).expect("there is no limit");
+        visit(chunk, &compressed);
+        compressor.recycle(compressed);
+    };
+    pieces(&mut |mut piece| {
+        while let Some((head, rest)) = piece.split_at_checked(CHUNK_BYTES - chunk.len()) {
+            if chunk.is_empty() {
+                finish(head);
+            } else {
+                chunk.extend_from_slice(head);
+                finish(&chunk);
+                chunk.clear();
+            }
+            piece = rest;
+        }
+        chunk.extend_from_slice(piece);
+    });
+    if !chunk.is_empty() {
+        finish(&chunk);
     }
 }
 

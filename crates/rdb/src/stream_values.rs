@@ -21,7 +21,7 @@ const CORRUPT: RdbError = RdbError::Corrupt("invalid stream value");
 const ENTRIES_READ_UNKNOWN: u64 = u64::MAX;
 
 /// Writes a stream with its type byte and key.
-pub(crate) fn write(out: &mut Output, key: &[u8], stream: &Stream) {
+pub(crate) fn write(out: &mut Output<'_>, key: &[u8], stream: &Stream) {
     let is_extended = out.dialect == Dialect::Redis
         && (stream.idempotency().is_some()
             || stream.groups().any(|(_, group)| group.released_count() > 0));
@@ -48,7 +48,7 @@ pub(crate) fn write(out: &mut Output, key: &[u8], stream: &Stream) {
     }
 }
 
-fn write_idempotency(out: &mut Output, state: &Idempotency) {
+fn write_idempotency(out: &mut Output<'_>, state: &Idempotency) {
     out.number(state.duration_s().into());
     out.length(state.iids_max());
     out.length(state.producers().len());
@@ -64,12 +64,12 @@ fn write_idempotency(out: &mut Output, state: &Idempotency) {
     out.number(state.duplicates());
 }
 
-fn write_id(out: &mut Output, id: StreamId) {
+fn write_id(out: &mut Output<'_>, id: StreamId) {
     out.number(id.ms);
     out.number(id.seq);
 }
 
-fn write_group(out: &mut Output, name: &[u8], group: &StreamGroup, is_extended: bool) {
+fn write_group(out: &mut Output<'_>, name: &[u8], group: &StreamGroup, is_extended: bool) {
     out.string(name);
     write_id(out, group.last_id);
     out.number(group.entries_read.unwrap_or(ENTRIES_READ_UNKNOWN));

@@ -29,7 +29,7 @@ use crate::wire::kind;
 const PLAIN_ABOVE_BYTES: usize = 8 << 10;
 
 /// Writes the type byte, the key and the value.
-pub(crate) fn write_value(out: &mut Output, key: &[u8], value: &ValueRef<'_>) {
+pub(crate) fn write_value(out: &mut Output<'_>, key: &[u8], value: &ValueRef<'_>) {
     match value {
         ValueRef::String(value) => {
             write_type_and_key(out, kind::STRING, key);
@@ -64,14 +64,14 @@ pub(crate) fn write_value(out: &mut Output, key: &[u8], value: &ValueRef<'_>) {
     }
 }
 
-pub(crate) fn write_type_and_key(out: &mut Output, value_kind: u8, key: &[u8]) {
+pub(crate) fn write_type_and_key(out: &mut Output<'_>, value_kind: u8, key: &[u8]) {
     out.byte(value_kind);
     if out.has_keys {
         out.string(key);
     }
 }
 
-fn write_list(out: &mut Output, list: &List) {
+fn write_list(out: &mut Output<'_>, list: &List) {
     let nodes = list.nodes();
     out.length(nodes.len());
     let mut index = 0;
@@ -81,12 +81,7 @@ fn write_list(out: &mut Output, list: &List) {
 }
 
 /// Writes the list node that starts at element `index` and returns its element count.
-pub(crate) fn write_list_node(
-    out: &mut Output,
-    list: &List,
-    index: usize,
-    node: &ListNode<'_>,
-) -> usize {
+fn write_list_node(out: &mut Output<'_>, list: &List, index: usize, node: &ListNode<'_>) -> usize {
     if node.count() == 1 && node.listpack_len() > PLAIN_ABOVE_BYTES {
         out.length(kind::NODE_PLAIN as usize);
         let element = list.get(index).expect("node index is in range");
@@ -101,13 +96,18 @@ pub(crate) fn write_list_node(
 }
 
 /// Writes the sequence as a listpack.
-pub(crate) fn write_pack(out: &mut Output, pack: &Pack) {
+pub(crate) fn write_pack(out: &mut Output<'_>, pack: &Pack) {
+    // A stream's block is as large as its largest entry.
+    const COPY_BYTES_MAX: usize = 1 << 20;
+    if pack.used_bytes() > COPY_BYTES_MAX {
+        return out.string_in_pieces(pack.used_bytes(), &|write| pack.write_listpack_pieces(write));
+    }
     let mut listpack = Vec::new();
     pack.write_listpack(&mut listpack);
     out.string(&listpack);
 }
 
-fn write_hash(out: &mut Output, key: &[u8], hash: &Hash) {
+fn write_hash(out: &mut Output<'_>, key: &[u8], hash: &Hash) {
     if let Some(pack) = hash.as_pack() {
         write_type_and_key(out, kind::HASH_LISTPACK, key);
         return write_pack(out, pack);
@@ -122,7 +122,7 @@ fn write_hash(out: &mut Output, key: &[u8], hash: &Hash) {
     }
 }
 
-fn write_set(out: &mut Output, key: &[u8], set: &Set) {
+fn write_set(out: &mut Output<'_>, key: &[u8], set: &Set) {
     if let Some(ints) = set.as_ints() {
         write_type_and_key(out, kind::SET_INTSET, key);
         let mut intset = Vec::new();
@@ -134,7 +134,7 @@ fn write_set(out: &mut Output, key: &[u8], set: &Set) {
     set.iter().for_each(|member| out.item(member));
 }
 
-fn write_zset(out: &mut Output, key: &[u8], zset: &SortedSet) {
+fn write_zset(out: &mut Output<'_>, key: &[u8], zset: &SortedSet) {
     if let Some(pack) = zset.as_pack() {
         write_type_and_key(out, kind::ZSET_LISTPACK, key);
         return write_pack(out, pack);

@@ -1,9 +1,10 @@
 //! Writing an RDB stream.
 
-use slotward_keyspace::{DbIndex, EntryRef};
+use slotward_keyspace::{DbIndex, EntryRef, Frozen, LargeEntry};
 use slotward_types::{UnixMillis, WriteParts};
 
 use crate::crc64::crc64;
+use crate::large::write_table;
 use crate::module_data;
 use crate::output::Output;
 use crate::values::write_value;
@@ -86,7 +87,7 @@ impl RdbOptions {
 /// Entries serialized separately and added to a stream with [`Writer::append`], which also does the
 /// compression.
 pub struct Section {
-    out: Output,
+    out: Output<'static>,
     /// The database selected at the end of the section.
     db: Option<DbIndex>,
     entries: u64,
@@ -98,7 +99,7 @@ impl Section {
         Section::with_output(Output::deferred(options.compress), options)
     }
 
-    fn with_output(out: Output, options: RdbOptions) -> Section {
+    fn with_output(out: Output<'static>, options: RdbOptions) -> Section {
         Section { out: out.with_dialect(options.dialect), db: None, entries: 0 }
     }
 
@@ -212,12 +213,29 @@ impl Writer {
         self.section.entry(db, entry);
     }
 
-    pub(crate) fn begin_entry(&mut self, db: DbIndex, expires_at: Option<UnixMillis>) {
-        self.section.begin_entry(db, expires_at);
-    }
-
-    pub(crate) fn out(&mut self) -> &mut Output {
-        &mut self.section.out
+    /// Writes a large entry, and passes the output to `sink` in chunks.
+    ///
+    /// # Errors
+    /// Propagates errors from `sink`.
+    pub fn large_entry<E: Send>(
+        &mut self,
+        entry: LargeEntry,
+        mut sink: impl FnMut(Vec<u8>) -> Result<(), E> + Send,
+    ) -> Result<(), E> {
+        self.section.begin_entry(entry.db, entry.expires_at);
+        let (crc, mut result) = (&mut self.crc, Ok(()));
+        let mut drain = |chunk: Vec<u8>| {
+            *crc = crc.map(|crc| crc64(crc, &chunk));
+            result = sink(chunk);
+            result.is_ok()
+        };
+        let mut out = self.section.out.stream_to(&mut drain);
+        match entry.value {
+            Frozen::Table(table) => write_table(&mut out, &entry.key, table),
+            Frozen::Lent(value) => write_value(&mut out, &entry.key, &value.get()),
+        }
+        self.section.out.bytes = out.bytes;
+        result
     }
 
     /// Moves the entries of a section to the end of the stream.

@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 use slotward_json::Document;
 use slotward_keyspace::{
-    Array, DbIndex, EncodingLimits, EntryRef, Expiring, Hash, List, Projection, Quantization, Set,
-    SortedSet, StrBuf, Stream, StreamGroup, StreamId, Value, ValueRef, VectorSet, VectorShape,
+    Array, DbIndex, EncodingLimits, EntryRef, Expiring, Frozen, Hash, LargeEntry, List, Projection,
+    Quantization, Set, SortedSet, StrBuf, Stream, StreamGroup, StreamId, Value, ValueRef,
+    VectorSet, VectorShape,
 };
 use slotward_rdb::{
-    Dialect, Entry, Event, LargeEntry, Preamble, RdbError, RdbItem, RdbOptions, ReadLimits, Reader,
+    Dialect, Entry, Event, Preamble, RdbError, RdbItem, RdbOptions, ReadLimits, Reader,
     ReplicationAux, Section, Writer,
 };
 use slotward_sketch::{Bloom, TopK};
@@ -438,7 +439,9 @@ fn frozen_values_ignore_later_writes() {
     }
     let mut ending = hash.clone();
     ending.set_member_expiry(b"name 7", Some(UnixMillis(1 << 41)));
-    let text = vec![b'x'; 100_000];
+    let text = names.concat().repeat(20).into_bytes();
+    let noise =
+        (0..120_000u64).flat_map(|number| number.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes());
     let mut values = [
         Value::Hash(hash),
         Value::Hash(ending),
@@ -446,9 +449,14 @@ fn frozen_values_ignore_later_writes() {
         Value::ZSet(zset),
         Value::List(list),
         Value::String(StrBuf::Bytes(text)),
+        Value::String(StrBuf::Bytes(noise.collect())),
     ];
     let before: Vec<Content> = values.iter().map(|value| content(value.as_ref())).collect();
-    let frozen: Vec<_> = values.iter().map(|value| value.as_ref().freeze_if_large()).collect();
+    let freeze = |value: &Value| match value.as_ref().freeze_table() {
+        Some(table) => Frozen::Table(table),
+        None => Frozen::Lent(value.as_ref().to_value().into()),
+    };
+    let frozen: Vec<_> = values.iter().map(freeze).collect();
     // Later changes must not affect the output.
     for name in &names {
         for value in &mut values {
@@ -465,11 +473,11 @@ fn frozen_values_ignore_later_writes() {
         Writer::new(&preamble(), RdbOptions { field_ttls: true, ..RdbOptions::default() });
     let mut bytes = Vec::new();
     for (number, value) in frozen.into_iter().enumerate() {
-        let value = value.expect("they are large");
         let (db, key, expires_at) = (DbIndex(0), vec![number as u8], None);
-        let entry = LargeEntry { db, key, value, expires_at };
-        let taken: Result<(), ()> = writer.large_entry(&entry, |chunk_len| {
-            bytes.extend(chunk_len);
+        let entry = LargeEntry { db, key, value, expires_at, bytes: 0 };
+        let taken: Result<(), ()> = writer.large_entry(entry, |chunk| {
+            assert!(chunk.len() < 600_000, "a chunk of {} bytes", chunk.len());
+            bytes.extend(chunk);
             Ok(())
         });
         taken.unwrap();

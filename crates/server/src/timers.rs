@@ -57,9 +57,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         }
         node.observe.tick(clock::unix_now());
         node.observe.audit.tick(node.commands.registry(), clock::unix_now());
-        if ticks.is_multiple_of(10) || node.live.load().client_memory_max.is_some() {
-            node.evict_clients();
-        }
+        node.evict_clients();
         check_clients(node, &mut client_cursor, &mut unauthenticated);
         maintain_security(node);
         disk_monitor::tick(node, Millis(TICK_INTERVAL.as_millis() as u64));

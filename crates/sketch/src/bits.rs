@@ -6,7 +6,7 @@
 
 use std::sync::{Arc, LazyLock};
 
-use slotward_types::{Defrag, Relocate};
+use slotward_types::{Defrag, Relocate, WriteParts, note_retained};
 
 const PAGE_SHIFT: u32 = 16;
 const PAGE_BYTES: usize = 1 << PAGE_SHIFT;
@@ -71,8 +71,17 @@ impl Bits {
     #[inline]
     fn page_mut(&mut self, index: usize) -> &mut [u8] {
         let page = &mut self.pages[index];
-        self.written_pages += usize::from(Arc::ptr_eq(page, &ZERO_PAGE));
+        if Arc::ptr_eq(page, &ZERO_PAGE) {
+            self.written_pages += 1;
+        } else if Arc::strong_count(page) > 1 {
+            note_retained();
+        }
         Arc::make_mut(page)
+    }
+
+    /// Writes all bytes as one string.
+    pub(crate) fn save(&self, out: &mut impl WriteParts) {
+        out.string_in_pieces(self.len, &|visit| self.pages.iter().for_each(|page| visit(page)));
     }
 
     /// At most `len` bytes from `start` on.

@@ -345,7 +345,7 @@ impl Bloom {
             out.double(layer.bits_per_item);
             out.number(layer.bits);
             out.number(layer.bits_log2.into());
-            out.string(&layer.data.read(0, usize::MAX));
+            layer.data.save(out);
             out.number(layer.items);
         }
     }

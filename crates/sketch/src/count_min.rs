@@ -123,9 +123,9 @@ impl CountMin {
         out.number(self.width());
         out.number(self.depth());
         out.number(self.total);
-        let bytes: Vec<u8> =
-            self.counters.iter().flat_map(|counter| counter.to_le_bytes()).collect();
-        out.string(&bytes);
+        out.string_in_pieces(size_of_val(&self.counters[..]), &|visit| {
+            self.counters.iter().for_each(|counter| visit(&counter.to_le_bytes()));
+        });
     }
 
     pub(crate) fn load<R: ReadParts>(input: &mut R) -> Result<CountMin, R::Error> {

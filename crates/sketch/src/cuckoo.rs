@@ -354,7 +354,7 @@ impl Cuckoo {
         out.number(self.growth.into());
         for layer in &self.layers {
             out.number(layer.buckets);
-            out.string(&layer.data.read(0, usize::MAX));
+            layer.data.save(out);
         }
     }
 

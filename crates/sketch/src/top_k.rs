@@ -280,8 +280,10 @@ impl TopK {
         out.number(self.width());
         out.number(self.depth());
         out.double(self.decay);
-        let buckets = self.buckets.iter().flat_map(|bucket| [bucket.fingerprint, bucket.count]);
-        out.string(&buckets.flat_map(u32::to_le_bytes).collect::<Vec<u8>>());
+        out.string_in_pieces(size_of_val(&self.buckets[..]), &|visit| {
+            let numbers = self.buckets.iter().flat_map(|bucket| [bucket.fingerprint, bucket.count]);
+            numbers.for_each(|number| visit(&number.to_le_bytes()));
+        });
         let mut records = Vec::with_capacity(self.heap.len() * RECORD_BYTES);
         for (index, entry) in self.heap.iter().enumerate() {
             let len = entry.item_len() as u32;

@@ -13,6 +13,7 @@ mod id;
 mod levenshtein;
 mod module_io;
 mod prefetch;
+mod retained;
 mod simd;
 mod slot;
 mod time;
@@ -21,8 +22,9 @@ pub use defrag::{Defrag, Relocate};
 pub use glob::{glob_match, glob_match_nocase};
 pub use id::{Epoch, Incarnation, InvalidHexId, NodeId, ReplId, ReplOffset};
 pub use levenshtein::Levenshtein;
-pub use module_io::{InvalidParts, ReadParts, WriteParts};
+pub use module_io::{InvalidParts, Pieces, ReadParts, WriteParts, join_pieces};
 pub use prefetch::prefetch;
+pub use retained::{has_retained, note_retained, take_retained};
 #[cfg(target_arch = "x86_64")]
 pub use simd::has_simd_features;
 pub use slot::{InvalidSlot, Slot, hash_tag, slot_of, tag_of};

@@ -17,6 +17,20 @@ pub trait WriteParts {
     fn double(&mut self, number: f64);
     /// Writes a byte string.
     fn string(&mut self, bytes: &[u8]);
+    /// Writes a byte string of about `size_hint` bytes that may be too large to copy.
+    fn string_in_pieces(&mut self, size_hint: usize, pieces: Pieces<'_>) {
+        self.string(&join_pieces(size_hint, pieces));
+    }
+}
+
+/// Passes a string to its argument, piece by piece. May be called more than once.
+pub type Pieces<'a> = &'a dyn Fn(&mut dyn FnMut(&[u8]));
+
+/// Returns the whole string.
+pub fn join_pieces(size_hint: usize, pieces: Pieces<'_>) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(size_hint);
+    pieces(&mut |piece| bytes.extend_from_slice(piece));
+    bytes
 }
 
 /// Reads a value's parts in order.

@@ -256,21 +256,31 @@ fn write_checked(
 fn mget(call: &mut Call<'_>) -> Result<(), CmdError> {
     let last = call.argv.len() - 1;
     let path = Path::parse(path_text(call.argv, last)?)?;
+    let limit = call.settings.memory_limit;
+    // A reply that may be too large is measured first, one document at a time.
+    let stored_bytes: usize = (1..last).map(|index| call.db.stored_bytes(&call.key(index))).sum();
+    if stored_bytes > limit.bytes {
+        let mut bytes = 0;
+        for index in 1..last {
+            bytes += mget_text(call, index, &path)?.map_or(0, |text| text.len());
+            limit.check(bytes)?;
+        }
+    }
     let start = call.reply.len();
     call.reply.array(last - 1);
     for index in 1..last {
-        let key = call.key(index);
-        let text = match call.db.json(&key) {
-            Ok(Some(document)) => {
-                let found = path.find(document)?;
-                serialize_path(document, &path, &found, &Format::default(), call.settings)?
-            }
-            _ => None,
-        };
+        let text = mget_text(call, index, &path)?;
         call.reply.bulk_or_null(text.as_deref());
-        call.settings.memory_limit.check(call.reply.len() - start)?;
+        limit.check(call.reply.len() - start)?;
     }
     Ok(())
+}
+
+/// The part of `JSON.MGET`'s reply for the key at `index`.
+fn mget_text(call: &mut Call<'_>, index: usize, path: &Path) -> Result<Option<Vec<u8>>, CmdError> {
+    let key = call.key(index);
+    let Ok(Some(document)) = call.db.json(&key) else { return Ok(None) };
+    serialize_path(document, path, &path.find(document)?, &Format::default(), call.settings)
 }
 
 fn resp(call: &mut Call<'_>) -> Result<(), CmdError> {

@@ -122,7 +122,8 @@ impl Family {
         name: &'static str,
         event: &'static str,
     ) -> Result<(), CmdError> {
-        let (key, request) = (call.key(1), Request::parse(call, self.kind == Kind::ZSet, name)?);
+        let (key, request) =
+            (call.key_for_members(), Request::parse(call, self.kind == Kind::ZSet, name)?);
         let view = call.db.expiring(&key, self.kind)?;
         let exists = |member: &[u8]| view.is_some_and(|view| view.contains(member));
         let is_allowed = request

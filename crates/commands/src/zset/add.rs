@@ -111,7 +111,7 @@ fn add(call: &mut Call<'_>, options: Options) -> Result<(), CmdError> {
     for index in (options.score_index + 2..argv.len()).step_by(2) {
         call.double(index)?;
     }
-    let key = call.key(1);
+    let key = call.key_for_members();
     let found = if options.xx { call.db.zset_mut(&key)? } else { Some(call.db.zset_or_new(&key)?) };
     let Some(set) = found else {
         reply(call, options, &AddOutcome::default());
@@ -168,7 +168,7 @@ fn reply(call: &mut Call<'_>, options: Options, outcome: &AddOutcome) {
 }
 
 pub(super) fn zrem(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (argv, key) = (call.argv, call.key(1));
+    let (argv, key) = (call.argv, call.key_for_members());
     let Some(set) = call.db.zset_mut(&key)? else {
         call.reply.integer(0);
         return Ok(());

@@ -12,14 +12,14 @@ use crate::zset::bounds::{members_header, reply_member};
 
 pub(super) fn zcard(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
-    let len = call.db.zset(&key)?.map_or(0, ZSetView::len);
+    let len = call.db.zset_members(&key)?.map_or(0, ZSetView::len);
     call.reply.integer(len as i64);
     Ok(())
 }
 
 pub(super) fn zscore(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (key, name) = (call.key(1), call.arg(2));
-    match call.db.zset(&key)?.and_then(|set| set.score(name)) {
+    match call.db.zset_members(&key)?.and_then(|set| set.score(name)) {
         Some(score) => call.reply.double(score),
         None => call.reply.null(),
     }
@@ -28,7 +28,7 @@ pub(super) fn zscore(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 pub(super) fn zmscore(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (argv, key) = (call.argv, call.key(1));
-    let set = call.db.zset(&key)?;
+    let set = call.db.zset_members(&key)?;
     call.reply.array(argv.len() - 2);
     for name in argv.from(2).iter() {
         match set.and_then(|set| set.score(name)) {
@@ -122,13 +122,13 @@ pub(super) fn zrandmember(call: &mut Call<'_>) -> Result<(), CmdError> {
 pub(super) fn zscan(call: &mut Call<'_>) -> Result<(), CmdError> {
     let mut at = cursor(call)?;
     let key = call.key(1);
-    if call.db.zset(&key)?.is_none() {
+    if call.db.zset_members(&key)?.is_none() {
         reply_empty_scan(call);
         return Ok(());
     }
     let options = ScanOptions::parse(call, ScanKind::ZSet)?;
     let (mut found, mut scanned) = (Vec::new(), 0);
-    if let Some(set) = call.db.zset(&key)? {
+    if let Some(set) = call.db.zset_members(&key)? {
         let mut visit = |item: Item<'_>, score: f64| {
             scanned += 1;
             if item.with_bytes(|name| options.matches(name)) {

@@ -10,6 +10,7 @@ use super::codec;
 use super::item::{Item, Needle};
 use super::list::End;
 use super::pack::{self, InvalidPack, Pack};
+use super::shareable::Shareable;
 use crate::entry::round_up;
 
 /// Listpack overhead in bytes: header and terminator.
@@ -47,7 +48,7 @@ impl ChunkLimit {
 /// Elements at `start..end` of a buffer; the rest is spare capacity.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Chunk {
-    buffer: Box<[u8]>,
+    buffer: Shareable<Box<[u8]>>,
     start: u32,
     end: u32,
     count: u32,
@@ -81,7 +82,13 @@ impl Chunk {
                 wild_copy(&mut buffer, index * width, elements, index * stride + head, width);
             }
         }
+        let buffer = buffer.into();
         Ok(Chunk { buffer, start: 0, end: to_u32(len), count: to_u32(count), width: to_u32(width) })
+    }
+
+    /// Returns a copy that shares the buffer until either is changed.
+    pub(crate) fn share(&self) -> Chunk {
+        Chunk { buffer: self.buffer.share(), ..*self }
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -196,7 +203,13 @@ impl Chunk {
         let len = self.packed_len();
         let mut buffer = alloc_buffer(len + additional);
         pack_into(self.iter(), &mut buffer);
-        *self = Chunk { buffer, start: 0, end: to_u32(len), count: self.count, width: 0 };
+        *self = Chunk {
+            buffer: buffer.into(),
+            start: 0,
+            end: to_u32(len),
+            count: self.count,
+            width: 0,
+        };
     }
 
     /// Writes an element over the `size` bytes at `at`, in the current encoding.
@@ -262,7 +275,7 @@ impl Chunk {
         let to = if to_end { buffer.len() - used_bytes } else { 0 };
         buffer[to..to + used_bytes]
             .copy_from_slice(&self.buffer[self.start as usize..self.end as usize]);
-        (self.buffer, self.start, self.end) = (buffer, to_u32(to), to_u32(to + used_bytes));
+        (self.buffer, self.start, self.end) = (buffer.into(), to_u32(to), to_u32(to + used_bytes));
     }
 
     /// Shrinks the buffer if that saves at least an eighth of it.
@@ -278,7 +291,13 @@ impl Chunk {
         let will_fill = limit.count == usize::MAX && codec::encoded_len(item) <= limit.bytes / 4;
         let capacity = if will_fill { limit.bytes } else { 0 };
         let start = if at_front { to_u32(capacity) } else { 0 };
-        Chunk { buffer: vec![0; capacity].into(), start, end: start, count: 0, width: 0 }
+        Chunk {
+            buffer: vec![0; capacity].into_boxed_slice().into(),
+            start,
+            end: start,
+            count: 0,
+            width: 0,
+        }
     }
 
     #[inline]
@@ -364,14 +383,14 @@ impl Chunk {
     pub(crate) fn split_off(&mut self, index: usize) -> Chunk {
         let at = self.offset_of(index);
         let mut rest = Chunk {
-            buffer: Box::default(),
+            buffer: Shareable::default(),
             start: 0,
             end: 0,
             count: to_u32(self.count() - index),
             width: self.width,
         };
         let moved = &self.buffer[at..self.end as usize];
-        rest.buffer = alloc_buffer(moved.len());
+        rest.buffer = alloc_buffer(moved.len()).into();
         rest.buffer[..moved.len()].copy_from_slice(moved);
         rest.end = to_u32(moved.len());
         self.end = to_u32(at);
@@ -411,7 +430,9 @@ impl Chunk {
             to += next - from;
             from = next;
         }
-        self.buffer.copy_within(from..end, to);
+        if from != to {
+            self.buffer.copy_within(from..end, to);
+        }
         self.end = to_u32(to + end - from);
         self.count -= to_u32(removed);
         removed

@@ -3,15 +3,14 @@
 //! A small hash is one packed sequence of alternating fields and values; a large one is a hash
 //! table of field/value records.
 
-use slotward_types::{Defrag, Relocate};
+use slotward_types::{Defrag, Relocate, UnixMillis};
 
-use super::frozen::{ExpiryTimes, FrozenHash};
 use super::has_duplicates;
 use super::index::Index;
 use super::item::Item;
 use super::one_of::{Form, Never, OneOf};
 use super::pack::{InvalidPack, PACK_BYTES_MAX, Pack, PackIter};
-use super::record::{FieldRecord, FieldView};
+use super::record::{FieldRecord, FieldView, Record};
 use super::{DefragStep, Expiring};
 use crate::value::{Encoding, EncodingLimits};
 
@@ -26,13 +25,7 @@ impl Clone for Hash {
     fn clone(&self) -> Self {
         let body = match self.body.get() {
             Form::Packed(pack) => Body::packed(pack.clone()),
-            Form::Large(table) => {
-                let mut copy = Box::new(Index::new());
-                for FieldView { field, value } in table.iter() {
-                    copy.insert(copy.hash(field), FieldRecord::new(field, value));
-                }
-                Body::large(copy)
-            }
+            Form::Large(table) => Body::large(Box::new(table.clone())),
         };
         Hash { body: body.with_expiries_of(&self.body) }
     }
@@ -68,7 +61,7 @@ impl Hash {
         let large = pack.len() / 2 > limits.hash_max_listpack_entries || pack.iter().any(too_long);
         let mut hash = Hash { body: Body::packed(pack) };
         if large {
-            hash.convert_to_table();
+            hash.make_large();
         }
         Ok(hash)
     }
@@ -81,10 +74,26 @@ impl Hash {
         }
     }
 
-    /// Returns a point-in-time view if the hash is stored as a table.
-    pub(super) fn freeze(&self) -> Option<FrozenHash> {
-        let Form::Large(table) = self.body.get() else { return None };
-        Some(FrozenHash { fields: table.freeze(), expiry_times: ExpiryTimes::of(self) })
+    /// The table, if the hash is stored as one.
+    #[inline]
+    pub(super) fn index(&self) -> Option<&Index<FieldRecord>> {
+        if let Form::Large(table) = self.body.get() { Some(table) } else { None }
+    }
+
+    pub(super) fn set_large_expiry(&mut self, field: &[u8], at: Option<UnixMillis>) {
+        if let Form::Large(table) = self.body.get_mut() {
+            table.set_expiry(field, at);
+        }
+    }
+
+    /// The position of a field in a packed hash.
+    pub(super) fn position(&self, field: &[u8]) -> Option<usize> {
+        let Form::Packed(pack) = self.body.get() else { return None };
+        Some(pack.index_of(pack.find(field, 2)?) / 2)
+    }
+
+    pub(super) fn names(&self) -> impl Iterator<Item = Item<'_>> {
+        self.iter().map(|(field, _)| field)
     }
 
     /// Number of fields.
@@ -106,7 +115,7 @@ impl Hash {
     /// `listpack`, `listpackex` or `hashtable`.
     pub fn encoding(&self) -> Encoding {
         match self.body.get() {
-            Form::Packed(_) if self.expiries().is_some() => Encoding::ListPackEx,
+            Form::Packed(_) if self.body.expiries().is_some() => Encoding::ListPackEx,
             Form::Packed(_) => Encoding::ListPack,
             Form::Large(_) => Encoding::HashTable,
         }
@@ -154,13 +163,28 @@ impl Hash {
     /// Sets a field's value and clears its TTL. Returns `true` if the field is new.
     #[inline]
     pub fn insert(&mut self, field: &[u8], value: &[u8], limits: &EncodingLimits) -> bool {
-        self.body.clear_expiry(field);
-        self.set_value(field, value, limits)
+        if self.body.expiries().is_some() {
+            self.set_member_expiry(field, None);
+        }
+        self.set(field, value, false, limits)
     }
 
     /// Sets a field's value and keeps its TTL. Returns `true` if the field is new.
     #[inline]
     pub fn set_value(&mut self, field: &[u8], value: &[u8], limits: &EncodingLimits) -> bool {
+        self.set(field, value, true, limits)
+    }
+
+    /// Sets a field's value. In a packed hash, it always keeps its TTL.
+    #[inline]
+    fn set(
+        &mut self,
+        field: &[u8],
+        value: &[u8],
+        keeps_ttl: bool,
+        limits: &EncodingLimits,
+    ) -> bool {
+        self.make_room_for_expiry();
         if let Form::Packed(pack) = self.body.get_mut() {
             let longest = field.len().max(value.len());
             if longest <= limits.hash_max_listpack_value {
@@ -177,24 +201,27 @@ impl Hash {
                     return true;
                 }
             }
-            self.convert_to_table();
+            self.make_large();
         }
         match self.body.get_mut() {
-            Form::Large(table) => set_in_table(table, field, value),
+            Form::Large(table) => set_in_table(table, field, value, keeps_ttl),
             Form::Packed(_) => unreachable!("converted to a table above"),
         }
     }
 
     /// Removes a field. Returns whether it existed.
     pub fn remove(&mut self, field: &[u8]) -> bool {
-        self.body.clear_expiry(field);
-        match self.body.get_mut() {
-            Form::Packed(pack) => {
+        match self.body.split_mut() {
+            (Form::Packed(pack), expiries) => {
                 let Some(at) = pack.find(field, 2) else { return false };
+                if let Some(expiries) = expiries {
+                    let position = pack.index_of(at) / 2;
+                    expiries.on_remove(position..position + 1);
+                }
                 pack.remove(at, 2);
                 true
             }
-            Form::Large(table) => table.remove(table.hash(field), field).is_some(),
+            (Form::Large(table), _) => table.remove(table.hash(field), field),
         }
     }
 
@@ -234,7 +261,7 @@ impl Hash {
         }
     }
 
-    fn convert_to_table(&mut self) {
+    pub(super) fn make_large(&mut self) {
         let Form::Packed(pack) = self.body.get() else { return };
         let mut table = Box::new(Index::new());
         for (field, value) in Pairs(pack.iter()) {
@@ -244,29 +271,33 @@ impl Hash {
                 })
             });
         }
-        self.body.convert(Body::large(table));
+        let expiries = self.first_to_expire(usize::MAX);
+        self.body = Body::large(table);
+        self.restore_expiries(expiries);
     }
 
     /// Runs one step of defragmentation. Returns the next position if more steps are needed.
     pub(crate) fn defragment(&mut self, step: DefragStep, defrag: &mut Defrag) -> Option<u128> {
         self.body.relocate(defrag);
-        match self.body.split_mut() {
-            (Form::Large(table), None) => table.defragment(step, defrag),
-            (Form::Large(table), Some(expiries)) => {
-                table.defragment_with(step.with_ttls(), defrag, |record, defrag| {
-                    record.relocate(defrag);
-                    expiries.defragment_field(record.view().field, defrag);
-                })
-            }
-            _ => None,
-        }
+        let Form::Large(table) = self.body.get_mut() else { return None };
+        table.defragment(step, defrag)
     }
 }
 
-fn set_in_table(table: &mut Index<FieldRecord>, field: &[u8], value: &[u8]) -> bool {
+fn set_in_table(
+    table: &mut Index<FieldRecord>,
+    field: &[u8],
+    value: &[u8],
+    keeps_ttl: bool,
+) -> bool {
     let hash = table.hash(field);
-    let existed = table.update(hash, field, |mut record| {
-        if record.overwrite(value) { record } else { FieldRecord::new(field, value) }
+    let existed = table.update(hash, field, |record, may_edit| {
+        let expires_at = record.expires_at().filter(|_| keeps_ttl);
+        if may_edit && expires_at == record.expires_at() && record.overwrite(value) {
+            return None;
+        }
+        let new = FieldRecord::new(field, value);
+        Some(if expires_at.is_some() { new.with_expiry(expires_at) } else { new })
     });
     if !existed {
         table.insert(hash, FieldRecord::new(field, value));

@@ -157,7 +157,7 @@ impl IntSet {
     }
 
     /// Returns the number's index, or `Err` with its insertion point.
-    fn search(&self, number: i64) -> Result<usize, usize> {
+    pub(super) fn search(&self, number: i64) -> Result<usize, usize> {
         let (mut low, mut high) = (0, self.len());
         while low < high {
             let middle = (low + high) / 2;

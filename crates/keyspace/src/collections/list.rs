@@ -76,6 +76,19 @@ impl List {
         List { body: Body::packed(Pack::new()) }
     }
 
+    /// Returns a copy that shares the chunks until either list changes them.
+    pub(crate) fn share(&self) -> List {
+        let body = match self.body.get() {
+            Form::Packed(pack) => Body::packed(pack.clone()),
+            Form::Special(chunk) => Body::special(Box::new(chunk.share())),
+            Form::Large(list) => {
+                let chunks = list.chunks.iter().map(Chunk::share).collect();
+                Body::large(Box::new(QuickList { chunks, ..*list }))
+            }
+        };
+        List { body }
+    }
+
     /// Number of elements.
     #[inline]
     pub fn len(&self) -> usize {

@@ -9,11 +9,13 @@
 
 mod array;
 mod blob;
+mod by_time;
 mod chunk;
 mod codec;
 mod expiries;
 mod expiring;
 mod frozen;
+mod frozen_table;
 mod hash;
 mod index;
 mod intset;
@@ -23,6 +25,7 @@ mod one_of;
 mod pack;
 mod record;
 mod set;
+mod shareable;
 mod stream;
 mod tree;
 mod vector;
@@ -31,7 +34,7 @@ mod zset;
 
 pub use array::{Array, ArrayElement, ArrayLayout, Decimal};
 pub use expiring::Expiring;
-pub use frozen::{ExpiryTimes, Frozen, FrozenHash, FrozenSet, FrozenZSet};
+pub use frozen::{Frozen, FrozenMember, FrozenTable};
 pub use hash::Hash;
 pub use intset::IntSet;
 pub use item::Item;
@@ -60,7 +63,7 @@ pub(crate) struct DefragStep {
 }
 
 impl DefragStep {
-    /// Updating the expiry times costs far more than moving a record.
+    /// Updating the order of expiry costs far more than moving a record.
     fn with_ttls(self) -> DefragStep {
         DefragStep { budget: self.budget.div_ceil(16), ..self }
     }

@@ -1,8 +1,8 @@
 //! A tagged pointer to one of up to three encodings of a collection.
 //!
 //! Every small collection pays for the bytes stored inline in its entry, so only one pointer is
-//! stored. Its low bits, which alignment leaves free, identify the encoding. A collection
-//! whose members have TTLs is boxed together with them, so that other collections do not grow.
+//! stored. Its low bits, which alignment leaves free, identify the encoding. A packed
+//! collection whose members have TTLs is boxed together with them, so that other collections do not grow.
 //!
 //! **Invariant:** the tag identifies the type that the word was created from.
 #![allow(unsafe_code)]
@@ -199,7 +199,7 @@ impl<P: Taggable, L: Taggable, S: Taggable> OneOf<P, L, S> {
         }
     }
 
-    /// The members' expiry times, if any member has ever had a TTL.
+    /// A packed collection's expiry times, if any member has ever had a TTL.
     #[inline]
     pub(crate) fn expiries(&self) -> Option<&Expiries> {
         Some(&self.with_ttls()?.expiries)
@@ -220,13 +220,6 @@ impl<P: Taggable, L: Taggable, S: Taggable> OneOf<P, L, S> {
         self.expiries_mut().expect("added above")
     }
 
-    #[inline]
-    pub(crate) fn clear_expiry(&mut self, member: &[u8]) {
-        if let Some(expiries) = self.expiries_mut() {
-            expiries.remove(member);
-        }
-    }
-
     /// Adds a copy of another collection's expiry times.
     pub(crate) fn with_expiries_of(mut self, other: &Self) -> Self {
         if let Some(expiries) = other.expiries() {
@@ -241,13 +234,14 @@ impl<P: Taggable, L: Taggable, S: Taggable> OneOf<P, L, S> {
         self.expiries().map_or(0, |expiries| size_of::<WithTtls<Self>>() + expiries.heap_bytes())
     }
 
-    /// Changes the encoding, and keeps the expiry times.
+    /// Changes to another packed encoding with the same order, and keeps the expiry times.
     pub(crate) fn convert(&mut self, plain: Self) {
         assert!(plain.tag() != WITH_TTLS, "expiry times do not nest");
         *self.plain_mut() = plain;
     }
 
     /// Mutably borrows the active variant and the expiry times.
+    #[inline]
     pub(crate) fn split_mut(&mut self) -> (FormMut<'_, P, L, S>, Option<&mut Expiries>) {
         if self.tag() != WITH_TTLS {
             return (self.get_mut(), None);

@@ -147,13 +147,35 @@ impl Pack {
         out[begin + 4..begin + 6].copy_from_slice(&self.header_count().to_le_bytes());
     }
 
+    /// Passes the output of [`Pack::write_listpack`] to `write` in pieces, without copying it.
+    pub fn write_listpack_pieces(&self, write: &mut dyn FnMut(&[u8])) {
+        let elements = || {
+            let starts = std::iter::successors(Some(self.start()), |at| {
+                (*at < self.end()).then(|| self.skip(*at))
+            });
+            starts.take_while(|at| *at < self.end()).map(|at| &self.bytes[at..self.skip(at)])
+        };
+        let bytes: usize =
+            elements().map(|element| element.len() + codec::back_len(element.len())).sum();
+        let total = u32::try_from(LISTPACK_HEADER + bytes + 1).expect("a listpack is below 4 GiB");
+        write(&total.to_le_bytes());
+        write(&self.header_count().to_le_bytes());
+        for element in elements() {
+            let mut back = [0; 5];
+            codec::write_back_len(&mut back, element.len());
+            write(element);
+            write(&back[..codec::back_len(element.len())]);
+        }
+        write(&[END]);
+    }
+
     /// The raw bytes that offsets refer to.
     pub(crate) fn raw_bytes(&self) -> &[u8] {
         &self.bytes
     }
 
     /// Bytes in use.
-    pub(crate) fn used_bytes(&self) -> usize {
+    pub fn used_bytes(&self) -> usize {
         self.bytes.len()
     }
 
@@ -212,6 +234,14 @@ impl Pack {
         let bytes = self.raw_bytes();
         let seek = || (0..index).fold(HEADER, |at, _| codec::skip_bare(bytes, at));
         (index < self.len()).then(seek)
+    }
+
+    /// Index of the element at offset `at`.
+    pub(crate) fn index_of(&self, at: usize) -> usize {
+        let offsets = std::iter::successors(Some(HEADER), |offset| {
+            (*offset < at).then(|| self.skip(*offset))
+        });
+        offsets.count() - 1
     }
 
     /// The element with this index.

@@ -8,19 +8,25 @@
 //! ```
 //!
 //! A length is one byte below 254, else 254 and four bytes. The size of the allocation follows from
-//! the lengths, so nothing else is stored.
+//! the lengths, so nothing else is stored. In a record with a TTL, 255 and six bytes of expiry time
+//! precede the first length.
 #![allow(unsafe_code)]
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
+use std::mem::ManuallyDrop;
 use std::ptr::NonNull;
 
-use slotward_types::{Defrag, Relocate};
+use slotward_types::{Defrag, UnixMillis};
 
+use super::expiries::clamp_time;
 use super::tree::MemberPtr;
 use crate::entry::round_up;
 use crate::table::Thin;
 
 const LONG_LEN_MARKER: u8 = 254;
+const TTL_MARKER: u8 = 255;
+/// The size of the marker and the expiry time.
+const TTL_BYTES: usize = 7;
 
 /// Encoded size of a length.
 const fn len_width(len: usize) -> usize {
@@ -45,7 +51,7 @@ unsafe fn write_len(at: *mut u8, len: usize) -> usize {
     }
 }
 
-/// Returns a length and its encoded size.
+/// Returns a length and its encoded size, including any expiry time before it.
 ///
 /// # Safety
 /// `at` must point to a length written by [`write_len`].
@@ -57,8 +63,43 @@ unsafe fn read_len(at: *const u8) -> (usize, usize) {
         if first < LONG_LEN_MARKER {
             return (first as usize, 1);
         }
-        (u32::from_le_bytes(at.add(1).cast::<[u8; 4]>().read()) as usize, 5)
+        let skipped = if first == TTL_MARKER { TTL_BYTES } else { 0 };
+        match at.add(skipped).read() {
+            LONG_LEN_MARKER => {
+                let len = u32::from_le_bytes(at.add(skipped + 1).cast::<[u8; 4]>().read());
+                (len as usize, skipped + 5)
+            }
+            len => (len as usize, skipped + 1),
+        }
     }
+}
+
+/// # Safety
+/// `at` must point to a record's first length, or to the expiry time before it.
+#[inline]
+unsafe fn read_expiry(at: *const u8) -> Option<UnixMillis> {
+    // SAFETY: six bytes follow the marker.
+    unsafe {
+        (at.read() == TTL_MARKER).then(|| {
+            let [a, b, c, d, e, f] = at.add(1).cast::<[u8; 6]>().read();
+            UnixMillis(i64::from_le_bytes([a, b, c, d, e, f, 0, 0]))
+        })
+    }
+}
+
+/// Allocates a copy of a record's bytes, with another expiry time at `offset`.
+fn copy_with_expiry(record: &[u8], offset: usize, at: Option<UnixMillis>) -> NonNull<u8> {
+    let (head, rest) = record.split_at(offset);
+    let rest = if rest[0] == TTL_MARKER { &rest[TTL_BYTES..] } else { rest };
+    let ttl = at.map(|at| (clamp_time(at) << 8 | u64::from(TTL_MARKER)).to_le_bytes());
+    let parts = [head, ttl.as_ref().map_or(&[], |ttl| &ttl[..TTL_BYTES]), rest];
+    let (copy, mut written) = (allocate(parts.iter().map(|part| part.len()).sum()), 0);
+    for part in parts {
+        // SAFETY: the new allocation has room for all parts.
+        unsafe { copy.as_ptr().add(written).copy_from_nonoverlapping(part.as_ptr(), part.len()) };
+        written += part.len();
+    }
+    copy
 }
 
 fn layout(size: usize) -> Layout {
@@ -80,12 +121,36 @@ unsafe fn free(at: NonNull<u8>, size: usize) {
 }
 
 /// A record in a collection's hash table.
-pub(crate) trait Record: Thin + Relocate {
+pub(crate) trait Record: Thin + Send + Sync {
     /// Allocation size, rounded up to the size class.
     fn size(&self) -> usize;
 
-    /// Returns a deep copy.
-    fn duplicate(&self) -> Self;
+    /// The pointer that a table stores for this record.
+    fn raw(&self) -> u64;
+
+    /// The expiry time, if any.
+    fn expires_at(&self) -> Option<UnixMillis>;
+
+    /// Returns a copy with this expiry time.
+    fn with_expiry(&self, at: Option<UnixMillis>) -> Self;
+
+    /// Returns a copy if replacing the record with it reduces fragmentation.
+    fn relocated(&self, defrag: &mut Defrag) -> Option<Self>;
+}
+
+/// Borrows the record behind a table's pointer.
+///
+/// # Safety
+/// `raw` must be a record that stays alive while the result is used.
+#[inline]
+pub(crate) unsafe fn borrow_raw<R: Record>(raw: u64) -> ManuallyDrop<R> {
+    // SAFETY: guaranteed by the caller. The record is not dropped.
+    ManuallyDrop::new(unsafe { R::from_raw(raw) })
+}
+
+/// The size of a record whose last part is `last`.
+fn size_through(record: NonNull<u8>, last: &[u8]) -> usize {
+    last.as_ptr_range().end.addr() - record.addr().get()
 }
 
 fn raw_of(at: NonNull<u8>) -> u64 {
@@ -101,7 +166,7 @@ unsafe fn pointer_of(raw: u64) -> NonNull<u8> {
 }
 
 macro_rules! record {
-    ($(#[$doc:meta])* $name:ident, $view:ty, $lend:expr) => {
+    ($(#[$doc:meta])* $name:ident, $view:ty, $lend:expr, $ttl_offset:expr) => {
         $(#[$doc])*
         #[repr(transparent)]
         pub(crate) struct $name(NonNull<u8>);
@@ -124,7 +189,7 @@ macro_rules! record {
             type View<'a> = $view;
 
             fn into_raw(self) -> u64 {
-                raw_of(std::mem::ManuallyDrop::new(self).0)
+                raw_of(ManuallyDrop::new(self).0)
             }
 
             unsafe fn from_raw(raw: u64) -> Self {
@@ -148,26 +213,32 @@ macro_rules! record {
             }
         }
 
-        impl Relocate for $name {
-            fn relocate(&mut self, defrag: &mut Defrag) {
-                // SAFETY: the record owns an allocation with this layout.
-                if unsafe { defrag.should_move(self.0, layout($name::size(self))) } {
-                    *self = self.duplicate();
-                }
-            }
-        }
-
         impl Record for $name {
             fn size(&self) -> usize {
                 round_up(self.size())
             }
 
-            fn duplicate(&self) -> Self {
-                let size = self.size();
-                let at = allocate(size);
-                // SAFETY: both allocations are `size` bytes long and do not overlap.
-                unsafe { at.as_ptr().copy_from_nonoverlapping(self.0.as_ptr(), size) };
-                Self(at)
+            #[inline]
+            fn raw(&self) -> u64 {
+                raw_of(self.0)
+            }
+
+            #[inline]
+            fn expires_at(&self) -> Option<UnixMillis> {
+                // SAFETY: the record has a length or an expiry time at this offset.
+                unsafe { read_expiry(self.0.as_ptr().add($ttl_offset)) }
+            }
+
+            fn with_expiry(&self, at: Option<UnixMillis>) -> Self {
+                // SAFETY: the record owns an allocation of this size, all of it initialised.
+                let bytes = unsafe { std::slice::from_raw_parts(self.0.as_ptr(), self.size()) };
+                Self(copy_with_expiry(bytes, $ttl_offset, at))
+            }
+
+            fn relocated(&self, defrag: &mut Defrag) -> Option<Self> {
+                // SAFETY: the record owns an allocation with this layout.
+                let should_move = unsafe { defrag.should_move(self.0, layout($name::size(self))) };
+                should_move.then(|| self.with_expiry(self.expires_at()))
             }
         }
     };
@@ -175,15 +246,15 @@ macro_rules! record {
 
 record! {
     /// A member of a set.
-    MemberRecord, &'a [u8], MemberRecord::key_at
+    MemberRecord, &'a [u8], MemberRecord::key_at, 0
 }
 record! {
     /// A field of a hash with its value.
-    FieldRecord, FieldView<'a>, FieldRecord::view_at
+    FieldRecord, FieldView<'a>, FieldRecord::view_at, 0
 }
 record! {
     /// A member of a sorted set with its score.
-    ScoreRecord, ScoreView<'a>, ScoreRecord::view_at
+    ScoreRecord, ScoreView<'a>, ScoreRecord::view_at, SCORE_BYTES
 }
 
 /// A borrowed field and value.
@@ -218,8 +289,7 @@ impl MemberRecord {
     }
 
     fn size(&self) -> usize {
-        let len = self.member().len();
-        len_width(len) + len
+        size_through(self.0, self.member())
     }
 
     /// # Safety
@@ -269,8 +339,7 @@ impl FieldRecord {
     }
 
     fn size(&self) -> usize {
-        let FieldView { field, value } = self.view();
-        len_width(field.len()) + len_width(value.len()) + field.len() + value.len()
+        size_through(self.0, self.view().value)
     }
 
     /// # Safety
@@ -327,8 +396,7 @@ impl ScoreRecord {
     }
 
     fn size(&self) -> usize {
-        let len = self.view().member.len();
-        SCORE_BYTES + len_width(len) + len
+        size_through(self.0, self.view().member)
     }
 
     /// # Safety

@@ -3,10 +3,8 @@
 //! A small set is an [`IntSet`] if all members are integers, otherwise a pack. A large set is a
 //! hash table.
 
-use slotward_types::{Defrag, Relocate};
+use slotward_types::{Defrag, Relocate, UnixMillis};
 
-use super::DefragStep;
-use super::frozen::{ExpiryTimes, FrozenSet};
 use super::has_duplicates;
 use super::index::Index;
 use super::intset::IntSet;
@@ -14,6 +12,7 @@ use super::item::Item;
 use super::one_of::{Form, OneOf};
 use super::pack::{InvalidPack, PACK_BYTES_MAX, Pack};
 use super::record::MemberRecord;
+use super::{DefragStep, Expiring};
 use crate::value::{Encoding, EncodingLimits, parse_int};
 
 /// An unordered set of strings.
@@ -32,13 +31,7 @@ impl Clone for Set {
         let body = match self.body.get() {
             Form::Special(ints) => Body::special(ints.clone()),
             Form::Packed(pack) => Body::packed(pack.clone()),
-            Form::Large(table) => {
-                let mut copy = Box::new(Index::new());
-                for member in table.iter() {
-                    copy.insert(copy.hash(member), MemberRecord::new(member));
-                }
-                Body::large(copy)
-            }
+            Form::Large(table) => Body::large(Box::new(table.clone())),
         };
         Set { body: body.with_expiries_of(&self.body) }
     }
@@ -67,7 +60,7 @@ impl Set {
         let large = ints.len() > limits.set_max_intset_entries;
         let mut set = Set { body: Body::special(ints) };
         if large {
-            set.convert_to_table();
+            set.make_large();
         }
         set
     }
@@ -84,7 +77,7 @@ impl Set {
             || pack.iter().any(|item| item.len() > limits.set_max_listpack_value);
         let mut set = Set { body: Body::packed(pack) };
         if large {
-            set.convert_to_table();
+            set.make_large();
         }
         Ok(set)
     }
@@ -99,14 +92,29 @@ impl Set {
         if let Form::Special(ints) = self.body.get() { Some(ints) } else { None }
     }
 
-    /// Returns a point-in-time view if the set is stored as a table.
-    pub(super) fn freeze(&self) -> Option<FrozenSet> {
-        match self.body.get() {
-            Form::Special(_) | Form::Packed(_) => None,
-            Form::Large(table) => {
-                Some(FrozenSet { members: table.freeze(), expiry_times: ExpiryTimes::of(self) })
-            }
+    /// The table, if the set is stored as one.
+    #[inline]
+    pub(super) fn index(&self) -> Option<&Index<MemberRecord>> {
+        if let Form::Large(table) = self.body.get() { Some(table) } else { None }
+    }
+
+    pub(super) fn set_large_expiry(&mut self, member: &[u8], at: Option<UnixMillis>) {
+        if let Form::Large(table) = self.body.get_mut() {
+            table.set_expiry(member, at);
         }
+    }
+
+    /// The position of a member in a small set.
+    pub(super) fn position(&self, member: &[u8]) -> Option<usize> {
+        match self.body.get() {
+            Form::Special(ints) => ints.search(parse_int(member)?).ok(),
+            Form::Packed(pack) => Some(pack.index_of(pack.find(member, 1)?)),
+            Form::Large(_) => None,
+        }
+    }
+
+    pub(super) fn names(&self) -> impl Iterator<Item = Item<'_>> {
+        self.iter()
     }
 
     /// Number of members.
@@ -186,19 +194,24 @@ impl Set {
     }
 
     fn insert_small(&mut self, member: &[u8], limits: &EncodingLimits) -> bool {
-        match self.body.get_mut() {
+        self.make_room_for_expiry();
+        let (form, expiries) = self.body.split_mut();
+        match form {
             Form::Special(ints) => {
                 if let Some(number) = parse_int(member) {
                     let added = ints.insert(number);
+                    if let Some(expiries) = expiries.filter(|_| added) {
+                        expiries.on_insert(ints.search(number).expect("inserted above"));
+                    }
                     if ints.len() > limits.set_max_intset_entries.min(INTSET_ENTRIES_MAX) {
-                        self.convert_to_table();
+                        self.make_large();
                     }
                     return added;
                 }
                 if ints_fit_in_pack(ints, limits) && fits_in_pack(ints.len(), member, limits) {
                     self.convert_to_pack();
                 } else {
-                    self.convert_to_table();
+                    self.make_large();
                 }
             }
             Form::Packed(pack) => {
@@ -211,7 +224,7 @@ impl Set {
                     pack.push_back(Item::of(member));
                     return true;
                 }
-                self.convert_to_table();
+                self.make_large();
             }
             Form::Large(table) => return add_to_table(table, member),
         }
@@ -228,7 +241,11 @@ impl Set {
 
     /// Removes a member. Returns whether it was present.
     pub fn remove(&mut self, member: &[u8]) -> bool {
-        self.body.clear_expiry(member);
+        if self.body.expiries().is_some()
+            && let Some(position) = self.position(member)
+        {
+            self.body.expiries_or_new().on_remove(position..position + 1);
+        }
         match self.body.get_mut() {
             Form::Special(ints) => parse_int(member).is_some_and(|number| ints.remove(number)),
             Form::Packed(pack) => {
@@ -236,7 +253,7 @@ impl Set {
                 pack.remove(at, 1);
                 true
             }
-            Form::Large(table) => table.remove(table.hash(member), member).is_some(),
+            Form::Large(table) => table.remove(table.hash(member), member),
         }
     }
 
@@ -286,29 +303,23 @@ impl Set {
         self.body.convert(Body::packed(pack));
     }
 
-    fn convert_to_table(&mut self) {
+    pub(super) fn make_large(&mut self) {
         let mut table = Box::new(Index::new());
         for item in self.iter() {
             item.with_bytes(|member| {
                 table.insert(table.hash(member), MemberRecord::new(member));
             });
         }
-        self.body.convert(Body::large(table));
+        let expiries = self.first_to_expire(usize::MAX);
+        self.body = Body::large(table);
+        self.restore_expiries(expiries);
     }
 
     /// Runs one step of defragmentation. Returns the next position if more steps are needed.
     pub(crate) fn defragment(&mut self, step: DefragStep, defrag: &mut Defrag) -> Option<u128> {
         self.body.relocate(defrag);
-        match self.body.split_mut() {
-            (Form::Large(table), None) => table.defragment(step, defrag),
-            (Form::Large(table), Some(expiries)) => {
-                table.defragment_with(step.with_ttls(), defrag, |record, defrag| {
-                    record.relocate(defrag);
-                    expiries.defragment_field(record.member(), defrag);
-                })
-            }
-            _ => None,
-        }
+        let Form::Large(table) = self.body.get_mut() else { return None };
+        table.defragment(step, defrag)
     }
 }
 

@@ -1,7 +1,6 @@
 //! Read-only views that hide expired members without removing them.
 
 use std::cell::OnceCell;
-use std::collections::BTreeSet;
 use std::ops::Range;
 
 use slotward_types::UnixMillis;
@@ -9,8 +8,7 @@ use slotward_types::UnixMillis;
 use super::{Expiring, Hash, Item, LexBound, ScoreBound, Set, SortedSet};
 use crate::table::mix;
 
-/// A reader's view of a collection. On a replica it hides expired members, which remain stored until
-/// the master removes them.
+/// A reader's view of a collection. It hides expired members that have not been removed yet.
 #[derive(Debug)]
 pub struct View<'a, C: ?Sized> {
     stored: &'a C,
@@ -43,9 +41,8 @@ impl<'a, C: Expiring + ?Sized> View<'a, C> {
     /// Number of visible members.
     #[inline]
     pub fn len(self) -> usize {
-        let hidden =
-            self.hidden_before.and_then(|now| Some(self.stored.expiries()?.expired_len(now)));
-        self.stored.member_count() - hidden.unwrap_or(0)
+        let hidden = self.hidden_before.map_or(0, |now| self.stored.expired_count(now));
+        self.stored.member_count() - hidden
     }
 
     /// Whether no member is visible.
@@ -66,10 +63,7 @@ impl<'a, C: Expiring + ?Sized> View<'a, C> {
 
     /// Whether any visible member has a TTL.
     pub fn has_ttls(self) -> bool {
-        self.stored
-            .expiries()
-            .and_then(|expiries| expiries.latest())
-            .is_some_and(|at| Some(at) >= self.hidden_before)
+        self.stored.last_expiry().is_some_and(|at| Some(at) >= self.hidden_before)
     }
 
     #[inline]
@@ -84,9 +78,7 @@ impl<'a, C: Expiring + ?Sized> View<'a, C> {
     }
 
     fn hidden(self) -> Vec<Box<[u8]>> {
-        self.hidden_before
-            .and_then(|now| Some(self.stored.expiries()?.expired(now, usize::MAX)))
-            .unwrap_or_default()
+        self.hidden_before.map_or_else(Vec::new, |now| self.stored.expired_members(now, usize::MAX))
     }
 }
 
@@ -116,11 +108,7 @@ impl<'a> HashView<'a> {
 
     /// All fields with their values.
     pub fn iter(self) -> impl Iterator<Item = (Item<'a>, Item<'a>)> {
-        // Collecting the expired fields once is faster than an expiry lookup per field.
-        let hidden = BTreeSet::from_iter(self.hidden());
-        self.stored.iter().filter(move |(field, _)| {
-            hidden.is_empty() || !field.with_bytes(|field| hidden.contains(field))
-        })
+        self.stored.iter().filter(move |(field, _)| self.shows(*field))
     }
 
     /// Runs one scan step, like [`Hash::scan`].

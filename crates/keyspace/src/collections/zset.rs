@@ -9,12 +9,10 @@
 use std::cmp::Ordering;
 use std::ops::Range;
 
-use slotward_types::{Defrag, Relocate};
+use slotward_types::{Defrag, Relocate, UnixMillis};
+use smallvec::SmallVec;
 
-use super::DefragStep;
 use super::codec;
-use super::expiries::Expiries;
-use super::frozen::{ExpiryTimes, FrozenZSet};
 use super::has_duplicates;
 use super::hash::Pairs;
 use super::index::Index;
@@ -22,8 +20,9 @@ use super::item::Item;
 use super::list::End;
 use super::one_of::{Form, Never, OneOf};
 use super::pack::{InvalidPack, PACK_BYTES_MAX, Pack, PackIter};
-use super::record::{ScorePtr, ScoreRecord, ScoreView};
+use super::record::{Record, ScorePtr, ScoreRecord};
 use super::tree::{MemberPtr, Tree, TreeEntry, TreeIter, TreeIterBack};
+use super::{DefragStep, Expiring};
 use crate::value::{Encoding, EncodingLimits};
 
 /// Members with scores, which are never NaN.
@@ -95,11 +94,12 @@ impl LexBound<'_> {
 
 impl Clone for SortedSet {
     fn clone(&self) -> Self {
-        let body = match self.body.get() {
-            Form::Packed(pack) => Body::packed(pack.clone()),
-            Form::Large(_) => Body::large(self.to_large()),
-        };
-        SortedSet { body: body.with_expiries_of(&self.body) }
+        match self.body.get() {
+            Form::Packed(pack) => {
+                SortedSet { body: Body::packed(pack.clone()).with_expiries_of(&self.body) }
+            }
+            Form::Large(_) => self.to_large(),
+        }
     }
 }
 
@@ -142,7 +142,7 @@ impl SortedSet {
             || pack.iter().step_by(2).any(too_long);
         let mut set = SortedSet { body: Body::packed(pack) };
         if large {
-            let _ = set.make_large();
+            set.make_large();
         }
         Ok(set)
     }
@@ -176,15 +176,29 @@ impl SortedSet {
         }
     }
 
-    /// Returns a point-in-time view if the set has the large encoding.
-    pub(super) fn freeze(&self) -> Option<FrozenZSet> {
-        match self.body.get() {
-            Form::Packed(_) => None,
-            Form::Large(large) => Some(FrozenZSet {
-                members: large.index.freeze(),
-                expiry_times: ExpiryTimes::of(self),
-            }),
+    /// The table, if the set has the large encoding.
+    #[inline]
+    pub(super) fn index(&self) -> Option<&Index<ScoreRecord>> {
+        if let Form::Large(large) = self.body.get() { Some(&large.index) } else { None }
+    }
+
+    pub(super) fn set_large_expiry(&mut self, member: &[u8], at: Option<UnixMillis>) {
+        if let Form::Large(large) = self.body.get_mut()
+            && large.index.expiry(member) != at
+            && let Some(found) = large.index.get(large.index.hash(member), member)
+        {
+            large.replace(member, found.score, |record| record.with_expiry(at));
         }
+    }
+
+    /// The position of a member in a packed set.
+    pub(super) fn position(&self, member: &[u8]) -> Option<usize> {
+        let pack = self.as_pack()?;
+        Some(pack.index_of(pack.find(member, 2)?) / 2)
+    }
+
+    pub(super) fn names(&self) -> impl Iterator<Item = Item<'_>> {
+        self.iter().map(|(member, _)| member)
     }
 
     /// Heap usage in bytes. The tree's share is estimated.
@@ -244,37 +258,54 @@ impl SortedSet {
         limits: &EncodingLimits,
         decide: impl FnOnce(Option<f64>) -> Option<f64>,
     ) {
-        match self.body.get_mut() {
-            Form::Large(large) => large.update(member, decide),
-            Form::Packed(pack) => {
-                let at = pack.find(member, 2);
-                let old = at.map(|at| score_of(pack.read(pack.skip(at)).0));
-                let Some(score) = decide(old).map(normalize_score) else { return };
-                match at {
-                    Some(_) if old == Some(score) => return,
-                    Some(at) => pack.remove(at, 2),
-                    None if fits_in_pack(pack, member, limits) => {}
-                    None => {
-                        let large = self.make_large();
-                        return large.add(large.index.hash(member), member, score);
-                    }
+        self.make_room_for_expiry();
+        let (pack, mut expiries) = match self.body.split_mut() {
+            (Form::Large(large), _) => return large.update(member, decide),
+            (Form::Packed(pack), expiries) => (pack, expiries),
+        };
+        let at = pack.find(member, 2);
+        let old = at.map(|at| score_of(pack.read(pack.skip(at)).0));
+        let Some(score) = decide(old).map(normalize_score) else { return };
+        let mut expires_at = None;
+        match at {
+            Some(_) if old == Some(score) => return,
+            Some(at) => {
+                if let Some(expiries) = &mut expiries {
+                    let rank = pack.index_of(at) / 2;
+                    expires_at = expiries.get(rank);
+                    expiries.on_remove(rank..rank + 1);
                 }
-                insert_in_pack(pack, member, score);
+                pack.remove(at, 2);
             }
+            None if fits_in_pack(pack, member, limits) => {}
+            None => {
+                self.make_large();
+                let Form::Large(large) = self.body.get_mut() else { unreachable!("converted") };
+                return large.add(large.index.hash(member), member, score);
+            }
+        }
+        let at = insert_in_pack(pack, member, score);
+        if let Some(expiries) = expiries {
+            let rank = pack.index_of(at) / 2;
+            expiries.on_insert(rank);
+            expiries.set(rank, expires_at);
         }
     }
 
     /// Removes a member and returns its score.
     pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
-        self.body.clear_expiry(member);
-        match self.body.get_mut() {
-            Form::Packed(pack) => {
+        match self.body.split_mut() {
+            (Form::Packed(pack), expiries) => {
                 let at = pack.find(member, 2)?;
                 let score = score_of(pack.read(pack.skip(at)).0);
+                if let Some(expiries) = expiries {
+                    let rank = pack.index_of(at) / 2;
+                    expiries.on_remove(rank..rank + 1);
+                }
                 pack.remove(at, 2);
                 Some(score)
             }
-            Form::Large(large) => {
+            (Form::Large(large), _) => {
                 let hash = large.index.hash(member);
                 let score = large.index.get(hash, member)?.score;
                 assert!(large.tree.remove(score, member), "every record is in the tree");
@@ -420,37 +451,36 @@ impl SortedSet {
         self.iter_from(rank).next()
     }
 
-    /// Clears the TTLs of `count` members, starting at `rank`.
+    /// Call before removing `count` members of a packed set, starting at `rank`.
     #[inline]
     fn clear_expiries(&mut self, rank: usize, count: usize) {
-        let Some(mut expiries) = self.body.expiries_mut().map(std::mem::take) else { return };
-        for (member, _) in self.iter_from(rank).take(count) {
-            member.with_bytes(|member| expiries.remove(member));
+        if let Some(expiries) = self.body.expiries_mut() {
+            expiries.on_remove(rank..rank + count);
         }
-        *self.body.expiries_or_new() = expiries;
     }
 
-    fn to_large(&self) -> Box<LargeZSet> {
+    /// A copy in the large encoding.
+    fn to_large(&self) -> SortedSet {
         let mut large = Box::new(LargeZSet { tree: Tree::new(), index: Index::new() });
         for (member, score) in self.iter() {
             member.with_bytes(|member| large.add(large.index.hash(member), member, score));
         }
-        large
+        let mut copy = SortedSet { body: Body::large(large) };
+        copy.restore_expiries(self.first_to_expire(usize::MAX));
+        copy
     }
 
-    fn make_large(&mut self) -> &mut LargeZSet {
-        self.body.convert(Body::large(self.to_large()));
-        match self.body.get_mut() {
-            Form::Large(large) => large,
-            Form::Packed(_) => unreachable!("converted above"),
-        }
+    pub(super) fn make_large(&mut self) {
+        *self = self.to_large();
     }
 
     /// Runs one step of defragmentation. Returns the next position if more steps are needed.
     pub(crate) fn defragment(&mut self, step: DefragStep, defrag: &mut Defrag) -> Option<u128> {
         self.body.relocate(defrag);
-        let (Form::Large(large), expiries) = self.body.split_mut() else { return None };
-        large.defragment(if expiries.is_some() { step.with_ttls() } else { step }, expiries, defrag)
+        let Form::Large(LargeZSet { tree, index }) = self.body.get_mut() else { return None };
+        index.defragment_with(step, defrag, |index, step, defrag| {
+            defragment_large(tree, index, step, defrag)
+        })
     }
 }
 
@@ -463,20 +493,34 @@ impl LargeZSet {
         match old {
             None => self.add(hash, member, score),
             Some(old) if old == score => {}
-            Some(old) if self.index.retired_list().is_some() => {
-                // A frozen view may share the record, so replace it instead of updating in place.
-                assert!(self.tree.remove(old, member), "every record is in the tree");
-                self.index.remove(hash, member);
-                self.add(hash, member, score);
-            }
+            Some(old) if self.index.is_frozen() => self.replace(member, old, |record| {
+                let mut copy = record.with_expiry(record.expires_at());
+                copy.set_score(score);
+                copy
+            }),
             Some(old) => {
                 assert!(self.tree.rescore(old, member, score), "every record is in the tree");
-                self.index.update(hash, member, |mut record| {
+                self.index.update(hash, member, |record, _| {
                     record.set_score(score);
-                    record
+                    None
                 });
             }
         }
+    }
+
+    /// Replaces the record of a member that has this score.
+    fn replace(
+        &mut self,
+        member: &[u8],
+        score: f64,
+        new: impl FnOnce(&ScoreRecord) -> ScoreRecord,
+    ) {
+        assert!(self.tree.remove(score, member), "every record is in the tree");
+        self.index.update(self.index.hash(member), member, |record, _| {
+            let record = new(record);
+            self.tree.insert(TreeEntry { score: record.view().score, ptr: record.view().ptr });
+            Some(record)
+        });
     }
 
     fn add(&mut self, hash: u64, member: &[u8], score: f64) {
@@ -488,46 +532,36 @@ impl LargeZSet {
 
     fn remove_at<R>(&mut self, rank: usize, visit: impl FnOnce(&[u8], f64) -> R) -> R {
         let entry = self.tree.remove_at(rank);
-        let member = entry.ptr.member();
-        let record = self.index.remove(self.index.hash(member), member);
-        let record = record.expect("every member in the tree has its record");
-        let ScoreView { member, score, .. } = record.view();
-        visit(member, score)
+        // Copied, because removing the record frees the original.
+        let member = SmallVec::<[u8; 64]>::from_slice(entry.ptr.member());
+        let existed = self.index.remove(self.index.hash(&member), &member);
+        assert!(existed, "every member in the tree has its record");
+        visit(&member, entry.score)
     }
+}
 
-    /// Positions count the buckets first, then the ranks.
-    fn defragment(
-        &mut self,
-        step: DefragStep,
-        mut expiries: Option<&mut Expiries>,
-        defrag: &mut Defrag,
-    ) -> Option<u128> {
-        let LargeZSet { tree, index } = self;
-        let buckets = index.buckets() as u128;
-        let Some(position) = step.position.checked_sub(buckets) else {
-            return index.defragment_buckets(step, defrag).or(Some(buckets));
-        };
-        // A frozen view points to the records.
-        if index.retired_list().is_some() {
-            return None;
-        }
-        let (ranks, _) = DefragStep { position, ..step }.range(tree.len(), 2);
-        let (mut rank, mut member) = (ranks.start, Vec::new());
-        while rank < ranks.end {
-            rank += tree.defragment_leaf(rank, defrag, &mut |ptr, defrag| {
-                ptr.member().clone_into(&mut member);
-                if let Some(expiries) = &mut expiries {
-                    expiries.defragment_field(&member, defrag);
-                }
-                index.update(index.hash(&member), &member, |mut record| {
-                    record.relocate(defrag);
-                    *ptr = record.view().ptr;
-                    record
-                });
+/// Positions count the buckets first, then the ranks.
+fn defragment_large(
+    tree: &mut Tree<ScorePtr>,
+    index: &mut Index<ScoreRecord>,
+    step: DefragStep,
+    defrag: &mut Defrag,
+) -> Option<u128> {
+    let buckets = index.buckets() as u128;
+    let Some(position) = step.position.checked_sub(buckets) else {
+        return index.defragment_buckets(step, defrag).or(Some(buckets));
+    };
+    let (ranks, _) = DefragStep { position, ..step }.range(tree.len(), 2);
+    let (mut rank, mut member) = (ranks.start, Vec::new());
+    while rank < ranks.end {
+        rank += tree.defragment_leaf(rank, defrag, &mut |ptr, defrag| {
+            ptr.member().clone_into(&mut member);
+            index.update(index.hash(&member), &member, |record, _| {
+                record.relocated(defrag).inspect(|moved| *ptr = moved.view().ptr)
             });
-        }
-        (rank < tree.len()).then_some(buckets + rank as u128)
+        });
     }
+    (rank < tree.len()).then_some(buckets + rank as u128)
 }
 
 /// Asserts that the score is not NaN and maps -0 to +0, as Redis's listpack encoding does.
@@ -546,7 +580,8 @@ fn fits_in_pack(pack: &Pack, member: &[u8], limits: &EncodingLimits) -> bool {
         && pack.used_bytes() + member.len() + 40 <= PACK_BYTES_MAX
 }
 
-fn insert_in_pack(pack: &mut Pack, member: &[u8], score: f64) {
+/// Returns the member's offset.
+fn insert_in_pack(pack: &mut Pack, member: &[u8], score: f64) -> usize {
     let mut at = pack.start();
     while at < pack.end() {
         let (item, next) = pack.read(at);
@@ -557,6 +592,7 @@ fn insert_in_pack(pack: &mut Pack, member: &[u8], score: f64) {
         at = after;
     }
     with_score_item(score, |score| pack.insert(at, &[Item::of(member), score]));
+    at
 }
 
 /// Compares an entry with `(score, member)`.
@@ -678,7 +714,7 @@ mod tests {
         for (number, name) in names.iter().enumerate() {
             set.insert(name.as_bytes(), number as f64, &limits);
         }
-        let frozen = set.freeze().expect("it is large");
+        let frozen = crate::ValueRef::ZSet(&set).freeze_table().expect("it is large");
         for (number, name) in names.iter().enumerate() {
             match number % 3 {
                 0 => _ = set.insert(name.as_bytes(), -1.0, &limits),
@@ -686,8 +722,12 @@ mod tests {
                 _ => {}
             }
         }
-        let sum: f64 = frozen.iter().map(|(_, score)| score).sum();
-        assert_eq!((frozen.len(), sum), (1000, 499_500.0));
+        let (len, mut sum) = (frozen.len(), 0.0);
+        frozen.read(&mut |member| {
+            sum += member.score.unwrap();
+            true
+        });
+        assert_eq!((len, sum), (1000, 499_500.0));
         assert_eq!(set.len(), 667);
         assert!(set.iter().take(334).all(|(_, score)| score == -1.0), "its order is right");
         assert_eq!(set.rank(b"m2").map(|(rank, _)| rank), Some(334));

@@ -43,12 +43,14 @@ impl Db<'_> {
             }
             None => self.defragment_buckets(slot, cursor, defrag),
         }
-        !cursor.unfinished.is_empty() || cursor.bucket < self.table_mut(self.index, slot).buckets()
+        let buckets = self.table_at(self.index, slot).map_or(0, |table| table.buckets());
+        !cursor.unfinished.is_empty() || cursor.bucket < buckets
     }
 
     fn defragment_buckets(&mut self, slot: Slot, cursor: &mut DefragCursor, defrag: &mut Defrag) {
         const FIRST_STEP: DefragStep = DefragStep { position: 0, budget: 16 };
-        let (table, slots) = (self.table_mut(self.index, slot), &self.keyspace.slots);
+        let Some(table) = self.table_mut(self.index, slot) else { return };
+        let slots = &self.keyspace.slots;
         if cursor.bucket == 0
             && let Some(cell) = slots.expiry_index(self.index, slot)
             // SAFETY: the slot is held, and the reference ends with this statement.
@@ -73,7 +75,7 @@ impl Db<'_> {
             });
         }
         cursor.bucket = end;
-        slots.update_prefetch_hint(self.index, slot, table);
+        slots.record_size(self.index, slot, table);
     }
 
     fn defragment_value(
@@ -83,7 +85,7 @@ impl Db<'_> {
         defrag: &mut Defrag,
     ) -> Option<u128> {
         let key = self.key(key);
-        let mut occupied = self.table_mut(self.index, key.slot).find_mut(key.hash, key.bytes)?;
+        let mut occupied = self.find_mut(&key)?;
         let (bytes, mut next) = (occupied.view().memory(), None);
         occupied.update(|mut entry| {
             next = entry.defragment(step, defrag);

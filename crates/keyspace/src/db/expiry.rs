@@ -4,6 +4,7 @@ use slotward_types::{Slot, UnixMillis};
 
 use super::{Db, ExpiredFields, ExpiryPolicy};
 
+use crate::collections::Expiring;
 use crate::counters::DbCounter;
 use crate::entry::{Entry, EntryView, VOLATILE};
 use crate::expiry::{ExpiryIndex, KeyDeadline};
@@ -14,13 +15,16 @@ use crate::table::{Thin, bucket_of};
 /// Maximum number of fields that active expiry removes from one hash per call.
 const FIELD_EXPIRY_BATCH: usize = 256;
 
+/// A lookup that may hide expired members removes at most this many.
+const ACCESS_EXPIRY_BATCH: usize = 128;
+
 /// Number of expired keys prefetched per batch.
 const PREFETCH_BATCH: usize = 16;
 
 impl<'a> Db<'a> {
     /// The slot's expiry index in this database, if any key has a TTL.
     #[inline]
-    fn expiry_index(&mut self, db: DbIndex, slot: Slot) -> Option<&'a mut ExpiryIndex> {
+    pub(super) fn expiry_index(&mut self, db: DbIndex, slot: Slot) -> Option<&'a mut ExpiryIndex> {
         self.assert_held(slot);
         let expiry_index = self.keyspace.slots.expiry_index(db, slot)?;
         // SAFETY: the slot is locked for 'a, and no method keeps the reference across a call that
@@ -41,8 +45,9 @@ impl<'a> Db<'a> {
         }
         self.assert_held(key.slot);
         let slots = &self.keyspace.slots;
+        let cell = slots.expiry_index(db, key.slot).expect("the key's table exists");
         // SAFETY: the slot is held, and the reference ends with this function.
-        let cell = unsafe { &mut *slots.expiry_index_or_new(db, key.slot) };
+        let cell = unsafe { &mut *cell };
         let expiry_index = cell.get_or_insert_default();
         let had_keys = expiry_index.has_keys();
         expiry_index.update(key.hash, old, new, self.now);
@@ -75,24 +80,33 @@ impl<'a> Db<'a> {
         }
         let mut removed = 0;
         // A hash that still has fields with a TTL is re-indexed by `expire_fields`.
-        for due in self.keyspace.field_expiry.take_due(slot, self.now, budget.max(1)) {
-            let db = due.db();
+        for _ in 0..budget.max(1) {
+            let Some(due) = self.keyspace.field_expiry.take_due(slot, self.now) else { break };
+            let (db, now) = (due.db(), self.now);
             let key = self.table_at(db, slot).and_then(|table| due.key(table));
             let Some(key) = key.map(<[u8]>::to_vec) else { continue };
-            removed += self.expire_fields(db, &self.keyspace.key(&key), FIELD_EXPIRY_BATCH);
+            removed += self.expire_fields(db, &self.keyspace.key(&key), |members| {
+                members.take_expired(now, FIELD_EXPIRY_BATCH)
+            });
+            if removed >= FIELD_EXPIRY_BATCH.max(budget) {
+                break;
+            }
         }
-        let mut next = self.keyspace.field_expiry.first(slot);
-        for db in self.keyspace.slots.volatile_databases() {
+        let (mut next, mut removed_keys) = (self.keyspace.field_expiry.first(slot), 0);
+        for db in self.keyspace.slots.databases_in(slot) {
             if self.expiry_index(db, slot).is_some() {
-                removed += self.expire_indexed(db, slot, budget.max(1));
-                removed += self.expire_by_sweep(db, slot, budget.max(1));
+                // The budget covers all databases. The hint keeps the rest due.
+                if removed_keys < budget.max(1) {
+                    removed_keys += self.expire_indexed(db, slot, budget.max(1));
+                    removed_keys += self.expire_by_sweep(db, slot, budget.max(1));
+                }
                 let first =
                     self.expiry_index(db, slot).and_then(|expiry_index| expiry_index.next());
                 next = next.into_iter().chain(first).min();
             }
         }
         self.keyspace.slots.set_expiry_hint(slot, next);
-        removed
+        removed + removed_keys
     }
 
     /// Removes up to `budget` expired keys found in the index.
@@ -228,16 +242,63 @@ impl<'a> Db<'a> {
         self.discard(entry);
     }
 
-    /// Removes and records up to `max` expired fields or members, earliest first, and returns their
-    /// count.
-    pub(super) fn expire_fields(&mut self, db: DbIndex, key: &Key<'_>, max: usize) -> usize {
+    /// Removes expired members for a lookup: all, or a few if the rest may be hidden.
+    pub(super) fn expire_on_access(&mut self, key: &Key<'_>, may_hide: bool) {
+        let (db, now) = (self.index, self.now);
+        let members = self.stored_entry(key).and_then(|entry| entry.value().as_expiring());
+        let Some(members) = members else { return };
+        let count = members.member_count();
+        if count <= FIELD_EXPIRY_BATCH || !members.is_fully_expired(now) {
+            // No fully expired collection may remain, and one this small is quick to empty.
+            let is_bounded = may_hide && count > FIELD_EXPIRY_BATCH;
+            let max = if is_bounded { ACCESS_EXPIRY_BATCH } else { usize::MAX };
+            self.expire_fields(db, key, |members| members.take_expired(now, max));
+        } else if let Some(entry) = self.without_actor(|view| view.take_entry(db, key)) {
+            let (kind, key, fields) = (entry.view().value().kind(), key.bytes.into(), Vec::new());
+            let expired = ExpiredFields { db, kind, key, fields, count, key_deleted: true };
+            self.cold().expired_fields.push(expired);
+            self.discard(entry);
+        }
+    }
+
+    /// Prepares for a write that depends on no other members of the key than these. It removes
+    /// those of them that have expired, so that the operation can [hide](Db::allow_hidden_members)
+    /// all others.
+    #[inline]
+    pub fn limit_to_members<'m>(&mut self, key: &Key<'_>, names: impl Iterator<Item = &'m [u8]>) {
+        if self.keyspace.field_expiry.is_empty() || self.policy != ExpiryPolicy::Delete {
+            return;
+        }
+        self.allow_hidden_members();
+        if self.has_expired_data(key) && self.live_key(key).is_some() {
+            let now = self.now;
+            self.expire_fields(self.index, key, |members| {
+                let mut expired = Vec::new();
+                for name in names {
+                    if members.member_expiry(name).is_some_and(|at| now > at) {
+                        members.remove_member(name);
+                        expired.push(name.into());
+                    }
+                }
+                expired
+            });
+        }
+    }
+
+    /// Records the expired fields or members that `take` removes, and returns their count.
+    fn expire_fields(
+        &mut self,
+        db: DbIndex,
+        key: &Key<'_>,
+        take: impl FnOnce(&mut dyn Expiring) -> Vec<Box<[u8]>>,
+    ) -> usize {
         self.end_borrow();
         let selected_db = std::mem::replace(&mut self.index, db);
         let actor = std::mem::take(&mut self.actor);
-        let (now, mut removed) = (self.now, 0);
-        let raw = self.table_mut(db, key.slot).find_mut(key.hash, key.bytes).map(|cell| cell.raw());
+        let mut removed = 0;
+        let raw = self.find_mut(key).map(|cell| cell.raw());
         if let Some((kind, members)) = raw.and_then(|raw| self.expiring_mut_raw(key, raw)) {
-            let (fields, emptied) = (members.take_expired(now, max), members.member_count() == 0);
+            let (fields, emptied) = (take(members), members.member_count() == 0);
             if fields.is_empty() {
                 self.mark_unchanged();
             }
@@ -258,6 +319,7 @@ impl<'a> Db<'a> {
                     db,
                     key,
                     fields,
+                    count: removed,
                     key_deleted: emptied,
                 });
             }

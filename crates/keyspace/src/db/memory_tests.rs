@@ -7,7 +7,7 @@ use slotward_types::Defrag;
 use super::tests::Fixture;
 use super::*;
 use crate::Expiring;
-use crate::{End, Frozen, Sampler, Str};
+use crate::{End, FrozenTable, Sampler, Str};
 
 const DB: DbIndex = DbIndex(0);
 const KEYS: [&str; 4] = ["{a}hash", "{a}set", "{a}zset", "{a}list"];
@@ -83,19 +83,19 @@ fn defragmentation_is_invisible_to_writers() {
 fn frozen_records_stay_in_place() {
     let world = Fixture::new();
     (0..3000).for_each(|number| add(&world, number));
-    let members = |frozen: &Frozen| -> Vec<_> {
-        match frozen {
-            Frozen::Hash(hash) => hash.iter().map(|(field, ..)| field.as_ptr()).collect(),
-            Frozen::Set(set) => set.iter().map(<[u8]>::as_ptr).collect(),
-            Frozen::ZSet(zset) => zset.iter().map(|(member, _)| member.as_ptr()).collect(),
-            Frozen::Copy(_) => unreachable!(),
-        }
+    let addresses = |frozen: FrozenTable| {
+        let mut addresses = Vec::new();
+        frozen.read(&mut |member| {
+            addresses.push(member.name.as_ptr());
+            true
+        });
+        addresses
     };
     for key in &KEYS[..3] {
-        let freeze = || world.with_in(DB, key, |db, key| db.peek(key)?.freeze_if_large()).unwrap();
-        let frozen = freeze();
+        let freeze = || world.with_in(DB, key, |db, key| db.peek(key)?.freeze_table()).unwrap();
+        let (before, frozen) = (addresses(freeze()), freeze());
         move_all(&world, || {});
-        assert!(members(&frozen) == members(&freeze()), "{key}");
+        assert!(addresses(frozen) == before, "{key}");
     }
 }
 
@@ -120,13 +120,51 @@ fn sampling_is_fair_to_slots_and_databases_of_any_size() {
         let (mut sampler, mut counts, mut total) =
             (Sampler::new(7, volatile_only), BTreeMap::new(), 0);
         while total < keys * 10 {
-            total += sampler.sample(&world.keyspace, world.now, 64, |_, key| {
+            let sample = sampler.sample(&world.keyspace, world.now, (64, false), |_, key| {
                 *counts.entry(key.key.to_vec()).or_insert(0) += 1;
             });
+            total += sample.keys;
         }
         assert_eq!(counts.len(), keys);
         assert!(counts.values().all(|count| (6..=14).contains(count)), "{volatile_only}");
     }
+}
+
+/// 19 of 20 keys have one hash tag.
+fn skewed(db: DbIndex) -> Fixture {
+    let world = Fixture::new();
+    for number in 0..20_000 {
+        let name = if number % 20 == 0 { format!("a{number}") } else { format!("{{tag}}{number}") };
+        world.with_in(db, &name, |db, key| db.set_string(key, b"v", SetExpiry::Clear));
+    }
+    world
+}
+
+#[test]
+fn small_samples_are_uniform_over_keys() {
+    for db in [DbIndex(0), DbIndex(2)] {
+        let (world, tag) = (skewed(db), slotward_types::slot_of(b"tag"));
+        let (mut untagged, mut total) = (0, 0);
+        for seed in 0..400 {
+            let count = |key: crate::KeyHandle, _: crate::SampledKey<'_>| {
+                untagged += usize::from(key.slot != tag);
+            };
+            let mut sampler = Sampler::new(crate::table::mix(seed), false);
+            total += sampler.sample(&world.keyspace, world.now, (64, false), count).keys;
+        }
+        assert!((total / 30..total / 14).contains(&untagged), "{untagged} of {total}");
+        let picks = (0..4000).map(|seed| world.keyspace.random_slot(db, world.now, seed << 20));
+        let untagged = picks.filter(|slot| *slot != Some(tag)).count();
+        assert!((140..260).contains(&untagged), "{untagged} of 4000");
+    }
+}
+
+#[test]
+fn a_locked_hash_tag_blocks_sampling_unless_it_is_urgent() {
+    let (world, mut sampler) = (skewed(DbIndex(0)), Sampler::new(7, false));
+    let _guard = world.keyspace.try_lock(slotward_types::slot_of(b"tag")).unwrap();
+    assert!(sampler.sample(&world.keyspace, world.now, (64, false), |_, _| {}).is_blocked);
+    assert!(sampler.sample(&world.keyspace, world.now, (64, true), |_, _| {}).keys >= 64);
 }
 
 #[test]

@@ -26,7 +26,7 @@ use crate::hash::Key;
 use crate::keyspace::{DbIndex, Keyspace};
 use crate::listen::{DbEvent, DbEvents};
 use crate::lock::Locked;
-use crate::table::{Table, Thin};
+use crate::table::{OccupiedEntry, Table, Thin};
 use crate::value::{EncodingLimits, Kind, Value};
 use crate::watch::Watch;
 
@@ -61,8 +61,10 @@ pub struct ExpiredFields {
     pub kind: Kind,
     /// The collection's key.
     pub key: Box<[u8]>,
-    /// The fields, earliest first.
+    /// The fields, earliest first. Empty if they were too many, and were deleted with their key.
     pub fields: Vec<Box<[u8]>>,
+    /// The number of fields.
+    pub count: usize,
     /// Whether the collection became empty and its key was deleted.
     pub key_deleted: bool,
 }
@@ -109,6 +111,8 @@ pub struct Db<'a> {
     misses: u32,
     /// Whether expired keys are collected for [`Db::take_expired`].
     records_expired: bool,
+    /// See [`Db::allow_hidden_members`].
+    may_hide_members: bool,
     /// The client that changes are attributed to; 0 for none.
     actor: u64,
     /// Recorded key events, if enabled.
@@ -145,6 +149,7 @@ impl<'a> Db<'a> {
             hits: 0,
             misses: 0,
             records_expired: true,
+            may_hide_members: false,
             actor: 0,
             events: None,
         }
@@ -174,6 +179,13 @@ impl<'a> Db<'a> {
     #[inline]
     pub fn set_actor(&mut self, actor: u64) {
         self.actor = actor;
+    }
+
+    /// Lets a lookup remove only a few of a collection's expired members, and hide the rest. For
+    /// reads only: replicas apply a write to all stored members.
+    #[inline]
+    pub fn allow_hidden_members(&mut self) {
+        self.may_hide_members = true;
     }
 
     /// Starts recording each [`DbEvent`] for [`Db::take_events`].
@@ -263,11 +275,7 @@ impl<'a> Db<'a> {
 
     /// The number of fields and members that [`Db::take_expired_fields`] would return.
     pub fn expired_field_count(&self) -> usize {
-        self.cold
-            .iter()
-            .flat_map(|cold| &cold.expired_fields)
-            .map(|expired| expired.fields.len())
-            .sum()
+        self.cold.iter().flat_map(|cold| &cold.expired_fields).map(|expired| expired.count).sum()
     }
 
     /// Keyspace hits and misses of the read accessors.
@@ -297,13 +305,20 @@ impl<'a> Db<'a> {
         self.keyspace.slots.table(db, slot).map(|table| unsafe { &*table })
     }
 
-    /// The slot's table in this database, created if necessary.
+    /// Like `table_at`, for changes. Removing the table's last key may free the table.
     #[inline]
-    fn table_mut(&mut self, db: DbIndex, slot: Slot) -> &'a mut Table<Entry> {
+    fn table_mut(&mut self, db: DbIndex, slot: Slot) -> Option<&'a mut Table<Entry>> {
         self.assert_held(slot);
         // SAFETY: the slot is held for 'a. The reference is exclusive because each method obtains
-        // it once, and returned borrows do not outlive `&mut self`.
-        unsafe { &mut *self.keyspace.slots.table_or_new(db, slot) }
+        // it once, and returned borrows do not outlive `&mut self`. No method keeps it across a
+        // removal.
+        self.keyspace.slots.table(db, slot).map(|table| unsafe { &mut *table })
+    }
+
+    /// The key's entry in the selected database, even if it has expired.
+    #[inline]
+    fn find_mut(&mut self, key: &Key<'_>) -> Option<OccupiedEntry<'a, Entry>> {
+        self.table_mut(self.index, key.slot)?.find_mut(key.hash, key.bytes)
     }
 
     /// Ends the outstanding mutable borrow, if any, and updates counters and watches.

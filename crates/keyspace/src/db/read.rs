@@ -11,7 +11,7 @@ use super::{Db, ExpiryPolicy};
 use crate::collections::{
     Array, Expiring, HashView, List, SetView, Stream, VectorSet, View, ZSetView,
 };
-use crate::entry::{Collection, Entry, EntryView, Foreign, collection_at};
+use crate::entry::{Collection, Entry, EntryView, Foreign, collection_ref};
 use crate::hash::Key;
 use crate::listen::DbEvent;
 use crate::table::Thin;
@@ -27,15 +27,25 @@ impl Db<'_> {
     /// Returns the key's raw entry pointer, after applying the expiry policy.
     #[inline]
     pub(super) fn live_entry(&mut self, key: &Key<'_>) -> Option<u64> {
+        self.live_entry_with(key, self.may_hide_members)
+    }
+
+    /// Like `live_entry`, for an operation that does not look at members.
+    #[inline]
+    pub(super) fn live_key(&mut self, key: &Key<'_>) -> Option<u64> {
+        self.live_entry_with(key, true)
+    }
+
+    #[inline]
+    fn live_entry_with(&mut self, key: &Key<'_>, may_hide_members: bool) -> Option<u64> {
         self.end_borrow();
-        let occupied = self.table_mut(self.index, key.slot).find_mut(key.hash, key.bytes)?;
-        let view = occupied.view();
+        let occupied = self.find_mut(key)?;
+        let (view, raw) = (occupied.view(), occupied.raw());
         if view.is_expired(self.now) && !self.handle_expired(key) {
             return None;
         }
-        let raw = occupied.raw();
         match view.field_expiry() {
-            Some(at) if self.now > at => self.handle_expired_fields(key, raw),
+            Some(at) if self.now > at => self.handle_expired_fields(key, raw, may_hide_members),
             _ => Some(raw),
         }
     }
@@ -43,11 +53,11 @@ impl Db<'_> {
     /// Applies the expiry policy to a collection with expired members. Returns its entry if any member
     /// remains visible.
     #[cold]
-    fn handle_expired_fields(&mut self, key: &Key<'_>, raw: u64) -> Option<u64> {
+    fn handle_expired_fields(&mut self, key: &Key<'_>, raw: u64, may_hide: bool) -> Option<u64> {
         match self.policy {
             ExpiryPolicy::Delete => {
-                self.expire_fields(self.index, key, usize::MAX);
-                self.table_mut(self.index, key.slot).find_mut(key.hash, key.bytes).map(|p| p.raw())
+                self.expire_on_access(key, may_hide);
+                self.find_mut(key).map(|occupied| occupied.raw())
             }
             ExpiryPolicy::Hide => {
                 // SAFETY: the entry is live; the view is not kept.
@@ -56,6 +66,15 @@ impl Db<'_> {
             }
             ExpiryPolicy::Ignore => Some(raw),
         }
+    }
+
+    /// Runs a lookup that leaves no expired member on a master.
+    #[inline]
+    fn without_hiding<R>(&mut self, lookup: impl FnOnce(&mut Self) -> R) -> R {
+        let may_hide_members = std::mem::take(&mut self.may_hide_members);
+        let result = lookup(self);
+        self.may_hide_members = may_hide_members;
+        result
     }
 
     /// Under `Hide`, prepares a copy of the key's value without its expired members. Returns `true`
@@ -95,6 +114,18 @@ impl Db<'_> {
     #[inline]
     pub(super) fn lookup(&mut self, key: &Key<'_>) -> Option<u64> {
         let found = self.live_entry(key);
+        self.count_lookup(key, found)
+    }
+
+    /// Like `live_key`, but counts a hit or a miss.
+    #[inline]
+    fn lookup_key(&mut self, key: &Key<'_>) -> Option<u64> {
+        let found = self.live_key(key);
+        self.count_lookup(key, found)
+    }
+
+    #[inline]
+    fn count_lookup(&mut self, key: &Key<'_>, found: Option<u64>) -> Option<u64> {
         if found.is_some() {
             self.hits += 1;
         } else {
@@ -108,10 +139,16 @@ impl Db<'_> {
     #[inline]
     fn lookup_and_touch(&mut self, key: &Key<'_>) -> Option<EntryView<'_>> {
         let raw = self.lookup(key)?;
+        Some(self.touch_entry(raw))
+    }
+
+    /// Records a read of an entry that was just looked up.
+    #[inline]
+    fn touch_entry(&mut self, raw: u64) -> EntryView<'_> {
         // SAFETY: the entry is live, and the borrow does not outlive `&mut self`.
         let view = unsafe { <Entry as Thin>::view(raw) };
         Entry::touch(view, self.clock.after_read(view.access()));
-        Some(view)
+        view
     }
 
     /// Whether the key exists. Updates its LRU/LFU metadata.
@@ -121,12 +158,12 @@ impl Db<'_> {
 
     /// Whether the key exists. Does not update its LRU/LFU metadata.
     pub fn exists(&mut self, key: &Key<'_>) -> bool {
-        self.lookup(key).is_some()
+        self.lookup_key(key).is_some()
     }
 
     /// The key's type, if it exists. Does not touch it or count a hit or miss.
     pub fn kind(&mut self, key: &Key<'_>) -> Option<Kind> {
-        self.live_entry(key)?;
+        self.live_key(key)?;
         self.stored_entry(key).map(|view| view.value().kind())
     }
 
@@ -136,13 +173,14 @@ impl Db<'_> {
             self.lookup_and_touch(key)?;
             return self.filtered_value();
         }
-        self.lookup_and_touch(key).map(EntryView::value)
+        let raw = self.without_hiding(|db| db.lookup(key))?;
+        Some(self.touch_entry(raw).value())
     }
 
     /// The key's value, of any type. Does not touch the key.
     pub fn peek(&mut self, key: &Key<'_>) -> Option<ValueRef<'_>> {
         let is_filtered = self.prepare_filtered_value(key);
-        self.lookup(key)?;
+        self.without_hiding(|db| db.lookup(key))?;
         if is_filtered {
             return self.filtered_value();
         }
@@ -180,7 +218,12 @@ impl Db<'_> {
 
     /// The buffer of a string that this operation has already looked up, if it can be shared.
     pub fn shared_string(&self, key: &Key<'_>) -> Option<&Bytes> {
-        self.stored_entry(key)?.shared()
+        self.stored_entry(key)?.holder().shared()
+    }
+
+    /// The memory that the key uses, even if it has expired. Records no access.
+    pub fn stored_bytes(&self, key: &Key<'_>) -> usize {
+        self.stored_entry(key).map_or(0, EntryView::memory)
     }
 
     /// The key's string, even if it has expired. Records no access.
@@ -192,20 +235,13 @@ impl Db<'_> {
     }
 
     fn collection<C: Collection>(&mut self, key: &Key<'_>) -> Result<Option<&C>, WrongType> {
-        let Some(raw) = self.lookup(key) else { return Ok(None) };
-        // SAFETY: the entry is live, and the borrow does not outlive `&mut self`.
-        unsafe {
-            let view = <Entry as Thin>::view(raw);
-            Entry::touch(view, self.clock.after_read(view.access()));
-            let collection = collection_at::<C>(raw).ok_or(WrongType)?;
-            Ok(Some(collection.as_ref()))
-        }
+        self.lookup_and_touch(key).map(|view| collection_ref(view).ok_or(WrongType)).transpose()
     }
 
     /// The argument for [`View::new`].
     #[inline]
     pub fn hidden_before(&self) -> Option<UnixMillis> {
-        (self.policy == ExpiryPolicy::Hide).then_some(self.now)
+        (self.policy != ExpiryPolicy::Ignore).then_some(self.now)
     }
 
     #[inline]
@@ -261,6 +297,18 @@ impl Db<'_> {
     /// # Errors
     /// When the key holds another type.
     pub fn zset(&mut self, key: &Key<'_>) -> Result<Option<ZSetView<'_>>, WrongType> {
+        // Leaving members out of each rank costs as much as removing them once.
+        let Some(raw) = self.without_hiding(|db| db.lookup(key)) else { return Ok(None) };
+        let hidden_before = self.hidden_before();
+        let stored = collection_ref(self.touch_entry(raw)).ok_or(WrongType)?;
+        Ok(Some(View::new(stored, hidden_before)))
+    }
+
+    /// Like [`Db::zset`], for an operation that needs no ranks.
+    ///
+    /// # Errors
+    /// When the key holds another type.
+    pub fn zset_members(&mut self, key: &Key<'_>) -> Result<Option<ZSetView<'_>>, WrongType> {
         self.view(key)
     }
 
@@ -334,7 +382,7 @@ impl Db<'_> {
 
     /// The key's expiry time: `None` if the key does not exist, `Some(None)` if it has no TTL.
     pub fn expires_at(&mut self, key: &Key<'_>) -> Option<Option<UnixMillis>> {
-        self.lookup(key)?;
+        self.lookup_key(key)?;
         self.stored_entry(key).map(EntryView::expires_at)
     }
 

@@ -14,6 +14,11 @@ impl Db<'_> {
         self.table_at(self.index, slot).map_or(0, |table| table.len())
     }
 
+    /// Number of this database's keys with a TTL in the slot.
+    pub fn slot_volatile_len(&mut self, slot: Slot) -> usize {
+        self.expiry_index(self.index, slot).map_or(0, |expiry_index| expiry_index.key_count())
+    }
+
     /// Memory used by the slot's hash table in this database, excluding entries.
     pub fn table_bytes(&self, slot: Slot) -> usize {
         self.table_at(self.index, slot).map_or(0, |table| table.heap_bytes())

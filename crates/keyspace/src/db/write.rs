@@ -9,17 +9,19 @@ use slotward_json::Document;
 use slotward_sketch::SketchType;
 use slotward_suggest::Suggestions;
 use slotward_timeseries::{Label, Series};
-use slotward_types::{Slot, UnixMillis};
+use slotward_types::{Slot, UnixMillis, note_retained};
 
 use super::{Db, ExpiryPolicy, MutBorrow, SetExpiry};
 use crate::collections::{Array, Expiring, Hash, List, Set, SortedSet, Stream, VectorSet};
 use crate::counters::DbCounter;
 use crate::entry::{
-    Collection, Entry, EntryView, Foreign, Payload, SHARED_BYTES_MIN, can_share, collection_at,
+    Collection, Entry, EntryView, Foreign, Loan, Payload, SHARED_BYTES_MIN, can_share,
+    collection_at, collection_ref,
 };
 use crate::hash::Key;
 use crate::keyspace::DbIndex;
 use crate::listen::DbEvent;
+use crate::snapshot;
 use crate::table::{Bucket, OccupiedEntry, Table, Thin};
 use crate::value::{Kind, Str, Value, ValueRef, WrongType, parse_int};
 
@@ -83,9 +85,9 @@ impl<'a> Db<'a> {
     /// Whether the string's reported encoding was overridden by [`Db::set_raw_string`],
     /// [`Db::set_text`] or an edit. The flag is lost when the value is taken or copied.
     pub fn has_encoding_override(&mut self, key: &Key<'_>) -> bool {
-        self.live_entry(key).is_some_and(|raw| {
+        self.live_key(key).is_some_and(|raw| {
             // SAFETY: the entry is live; the view is not kept.
-            unsafe { <Entry as Thin>::view(raw) }.has_encoding_override()
+            unsafe { <Entry as Thin>::view(raw) }.holder().has_encoding_override()
         })
     }
 
@@ -145,11 +147,14 @@ impl<'a> Db<'a> {
             return Ok(result);
         };
         // SAFETY: the entry is live; the view is not used past the change.
-        if !unsafe { <Entry as Thin>::view(raw) }.is_string() {
+        if !unsafe { <Entry as Thin>::view(raw) }.holder().is_string() {
             return Err(WrongType);
         }
         let mut occupied = self.entry_for_write(key).expect("the key is live");
         let before = occupied.view().memory();
+        if occupied.view().is_lent() {
+            occupied.update(Entry::into_owned);
+        }
         if occupied.view().shared().is_some() {
             occupied.update(Entry::into_editable);
         }
@@ -177,7 +182,7 @@ impl<'a> Db<'a> {
 
     /// Removes the key. Returns whether it existed.
     pub fn remove(&mut self, key: &Key<'_>) -> bool {
-        if self.live_entry(key).is_none() {
+        if self.live_key(key).is_none() {
             return false;
         }
         let entry = self.take_entry(self.index, key).expect("the key is live");
@@ -187,7 +192,7 @@ impl<'a> Db<'a> {
 
     /// Removes the key and returns its value and expiry time.
     pub fn take(&mut self, key: &Key<'_>) -> Option<(Value, Option<UnixMillis>)> {
-        self.live_entry(key)?;
+        self.live_key(key)?;
         self.take_entry(self.index, key).map(Entry::into_value)
     }
 
@@ -203,7 +208,7 @@ impl<'a> Db<'a> {
     /// Sets or clears the key's expiry time. Returns `false` if the key does not exist. For a time
     /// in the past, the caller should use [`Db::remove`] instead.
     pub fn set_expires_at(&mut self, key: &Key<'_>, at: Option<UnixMillis>) -> bool {
-        if self.live_entry(key).is_none() {
+        if self.live_key(key).is_none() {
             return false;
         }
         let mut occupied = self.entry_for_write(key).expect("the key is live");
@@ -408,8 +413,7 @@ impl<'a> Db<'a> {
     /// Removes the key if it holds an empty collection. Returns whether the key was removed.
     pub fn remove_if_empty(&mut self, key: &Key<'_>) -> bool {
         self.end_borrow();
-        let Some(occupied) = self.table_mut(self.index, key.slot).find_mut(key.hash, key.bytes)
-        else {
+        let Some(occupied) = self.find_mut(key) else {
             return false;
         };
         let empty = match occupied.view().value() {
@@ -451,10 +455,13 @@ impl<'a> Db<'a> {
         key: &Key<'_>,
         raw: u64,
     ) -> Result<&mut C, WrongType> {
+        // SAFETY: the entry is live; the view is not kept.
+        let is_lent = unsafe { <Entry as Thin>::view(raw) }.is_lent();
+        let is_shared = is_lent || self.keyspace.snapshots.newest() != 0;
+        let raw = if is_shared { self.make_exclusive::<C>(key, raw)? } else { raw };
         // SAFETY: the entry is live, and the borrow does not outlive `&mut self`, so access is
         // exclusive.
         let mut collection: NonNull<C> = unsafe { collection_at(raw) }.ok_or(WrongType)?;
-        self.capture_key(key);
         // SAFETY: the entry is live; the view is not kept.
         let view: EntryView<'_> = unsafe { <Entry as Thin>::view(raw) };
         Entry::touch(view, self.clock.after_write(view.access()));
@@ -468,6 +475,34 @@ impl<'a> Db<'a> {
         });
         // SAFETY: as above; all other references to the entry have ended.
         Ok(unsafe { collection.as_mut() })
+    }
+
+    /// Captures a collection for running snapshots, and takes it back if it is lent. Returns its
+    /// entry.
+    #[cold]
+    fn make_exclusive<C: Collection>(&mut self, key: &Key<'_>, raw: u64) -> Result<u64, WrongType> {
+        // SAFETY: the entry is live; the view is not kept.
+        collection_ref::<C>(unsafe { <Entry as Thin>::view(raw) }).ok_or(WrongType)?;
+        let mut occupied = self.entry_for_write(key).expect("the key is live");
+        if occupied.view().is_lent() {
+            let before = occupied.view().memory();
+            occupied.update(Entry::into_owned);
+            self.count_bytes(self.index, before, occupied.view().memory());
+        }
+        Ok(occupied.raw())
+    }
+
+    /// Prepares for changing the key's value in place. Returns the loan to wait for, if the change
+    /// would otherwise copy the value for a snapshot.
+    pub fn loan_of(&mut self, key: &Key<'_>) -> Option<Loan> {
+        self.end_borrow();
+        self.stored_entry(key).filter(|entry| snapshot::is_large(*entry))?;
+        self.entry_for_write(key)?.view().loan()
+    }
+
+    /// Tells the [`Observer`](crate::Observer) that a value is about to move to another key.
+    pub fn announce_rename(&self, from: &Key<'_>, to: &Key<'_>) {
+        self.keyspace.watches.listeners.renamed(self.index, from.bytes, to.bytes);
     }
 
     fn collection_or_new<C: Collection>(&mut self, key: &Key<'_>) -> Result<&mut C, WrongType> {
@@ -488,10 +523,11 @@ impl<'a> Db<'a> {
     #[inline]
     fn entry_for_write(&mut self, key: &Key<'_>) -> Option<OccupiedEntry<'a, Entry>> {
         self.capture_key(key);
-        self.table_mut(self.index, key.slot).find_mut(key.hash, key.bytes)
+        self.find_mut(key)
     }
 
-    /// Captures the key's bucket for running snapshots, if there are any.
+    /// Captures the key's bucket for running snapshots, if there are any. This may replace its
+    /// large entries.
     #[inline]
     fn capture_key(&mut self, key: &Key<'_>) {
         if self.keyspace.snapshots.newest() != 0 {
@@ -502,8 +538,9 @@ impl<'a> Db<'a> {
     #[cold]
     fn capture_bucket_of(&mut self, key: &Key<'_>) {
         let index = self.index;
-        let table = self.table_mut(index, key.slot);
-        if let Some(bucket) = table.bucket(key.hash) {
+        if let Some(table) = self.table_mut(index, key.slot)
+            && let Some(bucket) = table.bucket(key.hash)
+        {
             self.capture(index, table, bucket);
         }
     }
@@ -620,7 +657,9 @@ impl<'a> Db<'a> {
     /// Inserts a key that does not exist.
     fn add(&mut self, key: &Key<'_>, payload: Payload<'_>, at: Option<UnixMillis>) {
         let index = self.index;
-        let table = self.table_mut(index, key.slot);
+        self.assert_held(key.slot);
+        // SAFETY: the slot is held, and the reference ends with this function.
+        let table = unsafe { &mut *self.keyspace.slots.table_or_new(index, key.slot) };
         let groups_before = table.heap_bytes();
         match table.bucket(key.hash) {
             Some(bucket) => self.capture(index, table, bucket),
@@ -637,7 +676,7 @@ impl<'a> Db<'a> {
             table.set_stamp(0, self.keyspace.snapshots.newest());
         }
         table.grow_if_full();
-        self.keyspace.slots.update_prefetch_hint(index, key.slot, table);
+        self.keyspace.slots.record_size(index, key.slot, table);
         self.keyspace.counters.add(index, DbCounter::Keys, 1);
         self.count_bytes(index, groups_before, table.heap_bytes() + bytes);
         if at.is_some() {
@@ -662,7 +701,7 @@ impl<'a> Db<'a> {
         hash: u64,
         find: impl FnOnce(&mut Table<Entry>) -> Option<OccupiedEntry<'_, Entry>>,
     ) -> Option<Entry> {
-        let table = self.table_mut(db, slot);
+        let table = self.table_mut(db, slot)?;
         let bucket = table.bucket(hash)?;
         self.capture(db, table, bucket);
         let groups_before = table.heap_bytes();
@@ -679,6 +718,8 @@ impl<'a> Db<'a> {
         }
         self.count_bytes(db, groups_before + entry.view().memory(), table.heap_bytes());
         self.keyspace.watches.changed(slot, db, key.bytes, self.actor);
+        // SAFETY: the slot is held, and no caller keeps a reference to the table: see `table_mut`.
+        unsafe { self.keyspace.slots.remove_if_empty(db, slot) };
         Some(entry)
     }
 
@@ -698,11 +739,14 @@ impl<'a> Db<'a> {
         if table.is_empty() {
             self.keyspace.slots.set_used(db, slot, false);
         }
-        self.keyspace.slots.update_prefetch_hint(db, slot, table);
+        self.keyspace.slots.record_size(db, slot, table);
     }
 
     /// Drops an entry, or queues it for lazy freeing if that would be slow.
     pub(super) fn discard(&self, entry: Entry) {
+        if entry.view().is_borrowed() {
+            return note_retained();
+        }
         let free_effort = match entry.view().value() {
             ValueRef::String(Str::Int(_) | Str::Bytes(_)) => return,
             // Chunks are large and cheap to free, and replacing a long list reuses the memory

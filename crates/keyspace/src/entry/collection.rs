@@ -28,6 +28,15 @@ pub(crate) trait Collection: Sized {
     /// `payload` points to the payload of a live entry with this code.
     unsafe fn downcast(payload: NonNull<u8>) -> Option<NonNull<Self>>;
 
+    /// Like `downcast`, for reading only.
+    ///
+    /// # Safety
+    /// As for `downcast`, but other threads may be reading too.
+    unsafe fn downcast_ref(payload: NonNull<u8>) -> Option<NonNull<Self>> {
+        // SAFETY: guaranteed by the caller.
+        unsafe { Self::downcast(payload) }
+    }
+
     /// Creates an empty collection.
     fn empty() -> Self;
 }
@@ -162,12 +171,28 @@ impl<S: SketchType> Collection for S {
         S::of_mut(sketch).map(NonNull::from)
     }
 
+    unsafe fn downcast_ref(payload: NonNull<u8>) -> Option<NonNull<Self>> {
+        // SAFETY: the payload is a boxed sketch.
+        S::of(unsafe { payload.cast::<NonNull<Sketch>>().read().as_ref() }).map(NonNull::from)
+    }
+
     fn empty() -> Self {
         unreachable!("a sketch cannot be created without parameters")
     }
 }
 
-/// Returns a pointer to a live entry's collection, or `None` if it has another type.
+/// Borrows an entry's collection. Returns `None` if it has another type.
+#[inline]
+pub(crate) fn collection_ref<C: Collection>(view: EntryView<'_>) -> Option<&C> {
+    let view = view.holder();
+    if view.kind_code() != C::CODE {
+        return None;
+    }
+    // SAFETY: the offset points to this kind's payload, which lives as long as the view.
+    unsafe { Some(C::downcast_ref(view.at.add(payload_offset(view.shape())))?.as_ref()) }
+}
+
+/// Returns a pointer to a live entry's collection, or `None` if it has another type or is lent.
 ///
 /// # Safety
 /// `raw` must be a live entry. Mutating through the result requires exclusive access to the entry.

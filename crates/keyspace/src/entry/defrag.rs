@@ -28,6 +28,10 @@ impl Relocate for Entry {
 impl Entry {
     /// Runs one step of defragmentation. Returns the next position if the value needs more steps.
     pub(crate) fn defragment(&mut self, step: DefragStep, defrag: &mut Defrag) -> Option<u128> {
+        if self.view().is_lent() && !self.view().is_borrowed() {
+            // SAFETY: the entry is replaced at once, and taking it back does not panic.
+            unsafe { std::ptr::write(self, std::ptr::read(self).into_owned()) };
+        }
         let hits = defrag.hits;
         self.relocate(defrag);
         let view = self.view();

@@ -89,6 +89,11 @@ impl ExpiryIndex {
         }
     }
 
+    /// Number of keys with a TTL.
+    pub(crate) fn key_count(&self) -> usize {
+        self.key_count as usize
+    }
+
     /// Whether any key has a TTL.
     pub(crate) fn has_keys(&self) -> bool {
         self.key_count > 0

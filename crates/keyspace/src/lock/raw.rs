@@ -63,6 +63,11 @@ impl LockByte {
         false
     }
 
+    /// Whether the lock is held.
+    pub(crate) fn is_locked(&self) -> bool {
+        self.0.load(Ordering::Relaxed) & LOCKED != 0
+    }
+
     /// Whether a waiter is queued (as opposed to spinning).
     pub(crate) fn has_queue(&self) -> bool {
         self.0.load(Ordering::Relaxed) & QUEUED != 0

@@ -32,6 +32,10 @@ impl SnapshotSink for CollectingSink {
             assert!(twice.is_none(), "{db:?} {:?} came twice", entry.key);
         }
     }
+
+    fn large(&self, entry: LargeEntry) {
+        panic!("unexpected entry {entry:?}");
+    }
 }
 
 struct RunningWalk {
@@ -359,6 +363,10 @@ impl SnapshotSink for ContendingSink {
         self.entries.fetch_add(entries.count(), Ordering::Relaxed);
         let keyspace = self.keyspace.upgrade().unwrap();
         keyspace.snapshots.request_yield(keyspace.key(b"{tag}").slot);
+    }
+
+    fn large(&self, entry: LargeEntry) {
+        panic!("unexpected entry {entry:?}");
     }
 }
 

@@ -130,11 +130,15 @@ impl<E: Thin> Table<E> {
     #[inline]
     pub(crate) fn find(&self, hash: u64, key: &[u8]) -> Option<E::View<'_>> {
         // SAFETY: entries in the table are live; the view borrows the table.
-        unsafe {
-            let is_match = |raw| keys_equal(E::key(raw), key);
-            let (_, raw) = self.group(self.bucket(hash)?).find(tag_of(hash), is_match)?;
-            Some(E::view(raw))
-        }
+        self.find_raw(hash, key).map(|raw| unsafe { E::view(raw) })
+    }
+
+    /// The raw pointer of the entry with this key.
+    #[inline]
+    pub(crate) fn find_raw(&self, hash: u64, key: &[u8]) -> Option<u64> {
+        // SAFETY: entries in the table are live.
+        let is_match = |raw| keys_equal(unsafe { E::key(raw) }, key);
+        Some(self.group(self.bucket(hash)?).find(tag_of(hash), is_match)?.1)
     }
 
     /// Returns a handle for changing or removing the entry with this key.
@@ -264,22 +268,6 @@ impl<E: Thin> Table<E> {
             relocate(&mut entry, defrag);
             ManuallyDrop::into_inner(entry).into_raw()
         });
-    }
-
-    /// Copies all groups, as a cheap snapshot of the entry pointers.
-    pub(crate) fn copy_groups(&self) -> Groups {
-        /// Prefetch distance for overflows, in buckets.
-        const PREFETCH_DISTANCE: u32 = 16;
-        let mut lines = Vec::with_capacity(self.buckets as usize);
-        let mut overflow_len = Vec::with_capacity(self.overflow_len as usize);
-        for bucket in 0..self.buckets {
-            prefetch(
-                self.group((bucket + PREFETCH_DISTANCE).min(self.buckets - 1)).overflow().cast(),
-            );
-            lines.push(self.group(bucket).copy_line());
-            overflow_len.extend(self.group(bucket).overflow_raws());
-        }
-        Groups { lines, overflows: overflow_len, len: self.len }
     }
 
     /// The bucket's snapshot stamp.
@@ -485,25 +473,6 @@ pub(crate) fn mix(mut value: u64) -> u64 {
     value = (value ^ value >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     value = (value ^ value >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
     value ^ value >> 31
-}
-
-/// A snapshot of a table's entry pointers.
-pub(crate) struct Groups {
-    lines: Vec<Group>,
-    overflows: Vec<u64>,
-    len: usize,
-}
-
-impl Groups {
-    /// Number of entries.
-    pub(crate) fn len(&self) -> usize {
-        self.len
-    }
-
-    /// The raw entry pointers, in arbitrary order.
-    pub(crate) fn raws(&self) -> impl Iterator<Item = u64> {
-        self.lines.iter().flat_map(Group::line_raws).chain(self.overflows.iter().copied())
-    }
 }
 
 /// An exclusive handle to an entry in a table.

@@ -37,7 +37,7 @@ pub fn write_entry(out: &mut Vec<u8>, key: &[u8], value: &Value, expires_at: Opt
             elements.flush();
             for (field, at) in hash.member_expiries() {
                 let at = at.0.to_string();
-                let args = [b"HPEXPIREAT", key, at.as_bytes(), b"FIELDS", b"1", field];
+                let args = [b"HPEXPIREAT", key, at.as_bytes(), b"FIELDS", b"1", &field];
                 encode_command(elements.out, args);
             }
         }

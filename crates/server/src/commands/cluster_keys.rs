@@ -7,7 +7,7 @@ use slotward_resp::{Args, OwnedArgs, Reply, decode_value};
 use slotward_topology::SlotRanges;
 use slotward_types::{Slot, slot_of};
 
-use super::keyspace::SLOTS_PER_TURN;
+use super::keyspace::{SLOTS_PER_TURN, random_slot_async};
 use super::scan::{self, SLOT_BITS, ScanOptions, ScanResults};
 use crate::cluster::fan_out::{self, ShardQuery, ShardReply, is_served, served_subset};
 use crate::execution::call::{CommandResult, NodeCall};
@@ -70,9 +70,17 @@ impl NodeCall<'_> {
                 self.reply.integer(parts.iter().map(|part| part.found.keys_visited as i64).sum());
             }
             "randomkey" => {
-                let keys = keys_of(query(self, [&b"RANDOM"[..]], all).await?);
-                let index = self.worker.random.borrow_mut().below(keys.len().max(1) as u64);
-                self.reply.bulk_or_null(keys.get(index as usize).map(Vec::as_slice));
+                let mut parts = query(self, [&b"RANDOM"[..]], all).await?;
+                parts.retain(|part| !part.found.keys.is_empty());
+                // Each shard counts as much as it has keys.
+                let total: usize = parts.iter().map(|part| part.found.keys_visited).sum();
+                let (rank, mut end) =
+                    (self.worker.random.borrow_mut().below(total.max(1) as u64), 0);
+                let chosen = parts.iter().find(|part| {
+                    end += part.found.keys_visited as u64;
+                    rank < end
+                });
+                self.reply.bulk_or_null(chosen.map(|part| part.found.keys[0].as_slice()));
             }
             "keys" => {
                 let count = i64::MAX.to_string();
@@ -158,6 +166,7 @@ impl KeysQuery {
             let visit = call.in_slot(slot, db, |view, _| {
                 found.keys_visited += view.slot_len(slot);
                 if matches!(self.0, Operation::Random) {
+                    found.keys_visited = node.keyspace.dbsize(db) as usize;
                     found
                         .keys
                         .extend(view.random_in_slot(slot, random).map(|entry| entry.key.to_vec()));
@@ -212,9 +221,9 @@ impl ShardQuery for KeysQuery {
         let (node, db, mut part) = (call.node, call.conn.db, KeysPart::default());
         let (slots, role) = (served_subset(node, slots), node.role.load());
         let start = match self.0 {
-            Operation::Random => {
-                call.worker.random.borrow_mut().below(slots.count().max(1) as u64) as usize
-            }
+            Operation::Random => random_slot_async(call)
+                .and_then(|(random, _)| slots.slots().position(|slot| slot == random))
+                .unwrap_or(0),
             _ => 0,
         };
         let (mut next_used, wraps_at) = (Some(Slot::ZERO), slots.count() - start);

@@ -166,15 +166,20 @@ fn keys<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     })
 }
 
-/// Returns a random non-empty slot, if any, and a random number for choosing a key in it.
+/// Returns the slot of a random key, if any, and a random number for choosing a key in it. The
+/// caller is inside the barrier.
 fn random_slot(call: &NodeCall<'_>) -> Option<(Slot, u64)> {
-    let (start, random) = {
-        let mut rng = call.worker.random.borrow_mut();
-        (rng.below(u64::from(Slot::COUNT)), rng.next_u64())
-    };
-    let start = Slot::new(start).expect("the number is a valid slot");
+    let [first, random] = [(); 2].map(|()| call.worker.random.borrow_mut().next_u64());
+    let start = call.node.keyspace.random_slot(call.conn.db, call.now, first)?;
     let next = |from| next_visible_slot(call.node, call.conn.db, from);
     Some((next(start).or_else(|| next(Slot::ZERO))?, random))
+}
+
+/// Like [`random_slot`], for an async handler.
+pub(super) fn random_slot_async(call: &NodeCall<'_>) -> Option<(Slot, u64)> {
+    // A transaction is already inside the barrier.
+    let _barrier_guard = call.locked.is_none().then(|| call.worker.participant.enter());
+    random_slot(call)
 }
 
 /// The fast path of `RANDOMKEY`, for when the first slot tried is unlocked and has no expired keys.
@@ -199,7 +204,7 @@ fn randomkey<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         let db = call.conn.db;
         // Retry if the slot holds only expired keys.
         for _ in 0..100 {
-            let Some((slot, random)) = random_slot(call) else { break };
+            let Some((slot, random)) = random_slot_async(call) else { break };
             let key = call
                 .in_slot(slot, db, |view, _| {
                     view.expire_due(slot, EXPIRED_PER_SLOT);
@@ -211,9 +216,41 @@ fn randomkey<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
                 return Ok(());
             }
         }
-        call.reply.null();
+        let key = first_live_key(call).await;
+        call.reply.bulk_or_null(key.as_deref());
         Ok(())
     })
+}
+
+/// Searches for a key that has not expired, from a random slot on.
+async fn first_live_key(call: &mut NodeCall<'_>) -> Option<Vec<u8>> {
+    const BUCKETS_PER_LOCK: usize = 128;
+    let (keyspace, db, (first, _)) = (call.node.keyspace, call.conn.db, random_slot_async(call)?);
+    for slot in Slot::all().skip(first.index()).chain(Slot::all().take(first.index())) {
+        let (mut cursor, mut found) = (0, None);
+        while keyspace.is_slot_used(db, slot) {
+            call.in_slot(slot, db, |view, _| {
+                for _ in 0..BUCKETS_PER_LOCK {
+                    cursor =
+                        view.scan_slot(slot, cursor, &mut |entry| found = Some(entry.key.to_vec()));
+                    if cursor == 0 || found.is_some() {
+                        break;
+                    }
+                }
+            })
+            .await;
+            if found.is_some() {
+                return found;
+            }
+            if call.locked.is_none() {
+                call.worker.yield_slice().await;
+            }
+            if cursor == 0 {
+                break;
+            }
+        }
+    }
+    None
 }
 
 /// Accepts `ASYNC` and `SYNC`, but memory is always freed in the background.

@@ -90,7 +90,12 @@ fn usage<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         let bytes = call.arg(2).to_vec();
         let key = call.node.keyspace.key(&bytes);
         let db = call.conn.db;
-        let info = call.in_slot(key.slot, db, |view, _| view.object_info(&key)).await;
+        let info = call
+            .in_slot(key.slot, db, |view, _| {
+                view.allow_hidden_members();
+                view.object_info(&key)
+            })
+            .await;
         match info {
             Some(info) => call.reply.integer(info.memory_bytes as i64),
             None => call.reply.null(),

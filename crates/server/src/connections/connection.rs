@@ -36,6 +36,7 @@ use crate::platform::clock;
 use crate::platform::stream::{AcceptedSocket, Peer, Stream, poll_read_vec};
 use crate::proxy::{forwarding, peers, relay};
 use crate::services::acl::Account;
+use crate::services::client_buffers::Buffer;
 use crate::services::clients::{Client, mark};
 use crate::services::proxy::Endpoint;
 
@@ -66,6 +67,7 @@ impl QueryBuffer {
         // For a large argument, only its received payload counts as pending, as in Redis.
         let header_len = self.decoder.large_arg_offset(&self.buffer);
         client.record_input(len - header_len, self.buffer.capacity() - len + header_len);
+        client.buffers.set(Buffer::Input, self.buffer.capacity() as u64);
     }
 }
 
@@ -200,6 +202,7 @@ impl Connection {
         worker.subscribers.borrow_mut().unregister(client.id);
         let (takeover, handshake) = (conn.takeover.take(), conn.replconf.take());
         drop(conn);
+        client.buffers.clear();
         let detached =
             DetachedConnection { stream, unread: input.buffer, client, worker, handshake };
         match (end, takeover) {
@@ -333,9 +336,6 @@ async fn wait_unblocked(
     conn: &mut Conn,
     input: &mut Vec<u8>,
 ) -> Result<UnblockReply, CloseReason> {
-    if conn.output_buffer.is_some() {
-        Box::pin(output_buffer::drain(worker, stream, conn)).await?;
-    }
     match conn.must_forward() {
         true => Box::pin(forwarding::block(worker, stream, conn, input)).await,
         false => blocking::sleep(worker, stream, conn, input).await,

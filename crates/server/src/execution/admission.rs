@@ -19,7 +19,7 @@ use crate::services::observe::LogThresholds;
 use crate::services::pause::Paused;
 use crate::services::regions::{Gate, Mode};
 
-/// The node state that a batch runs under. Read once, and refreshed after every wait.
+/// The node state that a batch runs under. Refreshed after every wait and every slow command.
 pub(crate) struct Admission {
     /// Role and epoch.
     pub(crate) role: RoleWord,

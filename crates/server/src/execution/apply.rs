@@ -21,6 +21,7 @@ use smallvec::SmallVec;
 use crate::execution::blocking;
 use crate::execution::call::{CommandResult, Exec, Handler, NodeCall};
 use crate::execution::conn::Conn;
+use crate::execution::loans;
 use crate::execution::locking::{self, ExclusiveGuard};
 use crate::execution::transaction::follows_cross_slot_rules;
 use crate::execution::worker::{PooledScratch, Worker};
@@ -243,6 +244,9 @@ impl<'w> Applier<'w> {
                 self.last_tick = Ticks::now();
             }
             prefetched -= 1;
+            if worker.node.keyspace.has_snapshots() {
+                self.wait_for_loans(batch, unit).await;
+            }
             let mut locked = match locking::try_lock(&worker.node, batch.slots(unit)) {
                 Some(locked) => locked,
                 None => {
@@ -263,6 +267,21 @@ impl<'w> Applier<'w> {
             }
             self.serve_blocked(&mut locked);
             failures.extend(self.failure.take().map(|error| Failure { unit, error }));
+        }
+    }
+
+    /// Waits until a unit need not copy large values for a snapshot.
+    async fn wait_for_loans(&self, batch: &UnitBatch, unit: usize) {
+        let node = &self.worker.node;
+        for command in batch.commands(unit) {
+            let loan = node.keyspace.try_lock(command.first_key.slot).and_then(|guard| {
+                let call = (command.id, command.db, command.argv);
+                loans::find(node, &mut Locked::from(guard), call, Some(command.first_key))
+            });
+            if let Some(loan) = loan {
+                // The caller's barrier guard would delay a pending action.
+                Box::pin(loans::wait(node, loan, || node.barrier.has_pending_action())).await;
+            }
         }
     }
 

@@ -4,13 +4,16 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use slotward_commands::{CommandId, Flags};
 use slotward_keyspace::SHARED_BYTES_MIN;
 use slotward_resp::{CommandDecoder, Decoded, Limits, Reply};
+use slotward_types::{has_retained, take_retained};
 
 use crate::execution::admission::Admission;
 use crate::execution::blocking;
 use crate::execution::conn::{CloseReason, Conn};
-use crate::execution::execute::{ExecutionContext, Flow};
+use crate::execution::execute::{ExecutionContext, Flow, Wait};
+use crate::execution::loans;
 use crate::execution::output_buffer;
 use crate::execution::parked;
 use crate::execution::prepare::{self, PREFETCH_GROUP, PreparedCommand};
@@ -19,10 +22,14 @@ use crate::execution::worker::{Scratch, Worker, YieldPermit};
 use crate::execution::writing::{self, REPLY_FLUSH_BYTES, WriteTiming};
 use crate::platform::clock::{self, Ticks};
 use crate::platform::stream::Stream;
+use crate::services::client_buffers::Buffer;
 use crate::services::clients::mark;
 
 /// Time slice after which a connection yields to the worker's other connections.
 const TIME_SLICE_MICROS: f64 = 250.0;
+
+/// The admission state is read again after this time, which is well below the precision of a TTL.
+const ADMISSION_TTL_MICROS: u64 = 250;
 
 /// Maximum time for which replies to pipelined queries are coalesced.
 const QUERY_COALESCE_MICROS: f64 = 1000.0;
@@ -40,6 +47,8 @@ pub(crate) struct Batch<'b> {
     pub(crate) scratch: &'b mut Scratch,
     /// The admission state.
     pub(crate) admission: Admission,
+    /// When the admission state must be read again.
+    admission_expires_at: Ticks,
     /// When the last command ended.
     pub(crate) last_tick: Ticks,
     /// Whether the input buffer belongs to the connection rather than to the worker's pool.
@@ -64,12 +73,14 @@ impl<'b> Batch<'b> {
         scratch: &'b mut Scratch,
         admission: Admission,
     ) -> Self {
+        let now = Ticks::now();
         Batch {
             worker,
             conn,
             scratch,
             admission,
-            last_tick: Ticks::now(),
+            admission_expires_at: now.after(clock::micros_to_ticks(ADMISSION_TTL_MICROS)),
+            last_tick: now,
             owns_input: false,
             query_replies: None,
         }
@@ -184,6 +195,11 @@ impl<'b> Batch<'b> {
     ) -> Result<Option<usize>, CloseReason> {
         let (capacity, rest) = (buffer.capacity(), buffer[end..].to_vec());
         let request = Bytes::from(std::mem::replace(buffer, rest));
+        if self.admission.limits_memory {
+            // The request is about to become data, so it counts towards `maxmemory` from here on.
+            self.conn.client.buffers.set(Buffer::Input, 0);
+            self.worker.node.measure_memory();
+        }
         self.conn.large_request = Some(Box::new((request.clone(), capacity)));
         let result = self.execute_group(stream, &request).await;
         self.conn.large_request = None;
@@ -266,7 +282,7 @@ impl<'b> Batch<'b> {
                 Flow::Outdated => self.refresh_admission()?,
                 Flow::Wait(wait) => {
                     // Boxed to keep the connection's future small.
-                    if Box::pin(parked::wait(self, stream, buffer, index, wait)).await? {
+                    if Box::pin(self.park(stream, buffer, index, wait)).await? {
                         index += 1;
                         if self.conn.receives_pushes {
                             self.context().after_push_client_command();
@@ -279,6 +295,9 @@ impl<'b> Batch<'b> {
                 Box::pin(blocking::serve_blocked_in(self.worker, slots)).await;
                 self.refresh_admission()?;
             }
+            if take_retained() && self.must_throttle() {
+                Box::pin(self.throttle(stream)).await?;
+            }
             if self.conn.ends_batch() {
                 return Ok(Some(index - 1));
             }
@@ -289,10 +308,54 @@ impl<'b> Batch<'b> {
         Ok(None)
     }
 
+    /// Whether to delay this client after a snapshot has had to retain data. Expiry and eviction can
+    /// cause that too, so readers are exempt. So is a link, which other clients share.
+    #[cold]
+    fn must_throttle(&self) -> bool {
+        let (node, id) = (&self.worker.node, self.conn.last_command);
+        let may_write = |flags: Flags| {
+            [Flags::WRITE, Flags::MAY_REPLICATE, Flags::RUNS_QUEUE]
+                .into_iter()
+                .any(|flag| flags.contains(flag))
+        };
+        id != u16::MAX
+            && may_write(node.commands.info(CommandId(id)).flags)
+            && !self.conn.client.has_flag(mark::PROXY_LINK)
+            && loans::must_throttle(node)
+    }
+
+    async fn throttle(&mut self, stream: &Stream) -> Result<(), CloseReason> {
+        self.flush(stream).await?;
+        loans::throttle(&self.worker.node).await;
+        self.refresh_admission()
+    }
+
+    /// See [`parked::wait`]. Meanwhile, the request counts as the client's input and not as data.
+    async fn park(
+        &mut self,
+        stream: &Stream,
+        buffer: &[u8],
+        index: usize,
+        wait: Wait,
+    ) -> Result<bool, CloseReason> {
+        let buffers = &self.conn.client.buffers;
+        let bytes_before = buffers.get(Buffer::Input);
+        if self.admission.limits_memory {
+            let capacity = self.conn.large_request.as_deref().map_or(buffer.len(), |large| large.1);
+            buffers.set(Buffer::Input, bytes_before.max(capacity as u64));
+        }
+        let result = parked::wait(self, stream, buffer, index, wait).await;
+        self.conn.client.buffers.set(Buffer::Input, bytes_before);
+        result
+    }
+
     /// Executes commands from `index` until one must wait or ends the connection, or all are done.
     fn execute_some(&mut self, buffer: &[u8], index: &mut usize) -> Flow {
         let worker = self.worker;
         let mut barrier = worker.participant.enter();
+        if barrier.has_waited() {
+            self.last_tick = Ticks::now();
+        }
         let Scratch { group, spans, slots, reply, effects, .. } = &mut *self.scratch;
         worker.staged_writes.open(group.len() - *index);
         let mut context = ExecutionContext {
@@ -306,7 +369,13 @@ impl<'b> Batch<'b> {
         };
         let output_max = self.admission.live.output_limit.hard_bytes;
         let mut flow = Flow::Next;
+        // Forget what other tasks of this thread have retained.
+        take_retained();
         while let Some(prepared) = group.get(*index) {
+            if *context.last_tick > self.admission_expires_at {
+                flow = Flow::Outdated;
+                break;
+            }
             flow = context.run(prepared, prepared.argv(buffer, spans), slots);
             if !matches!(flow, Flow::Next) {
                 break;
@@ -315,7 +384,10 @@ impl<'b> Batch<'b> {
             if context.conn.receives_pushes {
                 context.after_push_client_command();
             }
-            if context.conn.ends_batch() || !context.conn.unserved_slots.is_empty() {
+            if context.conn.ends_batch()
+                || !context.conn.unserved_slots.is_empty()
+                || has_retained()
+            {
                 break;
             }
             if output_max > 0
@@ -333,6 +405,7 @@ impl<'b> Batch<'b> {
             if barrier.should_yield() {
                 context.append_staged();
                 barrier.yield_to_action();
+                *context.last_tick = Ticks::now();
             }
         }
         context.end_staging();
@@ -360,6 +433,8 @@ impl<'b> Batch<'b> {
         self.apply_conn_options();
         self.scratch.effects.set_event_mask(self.admission.live.data.notify);
         self.last_tick = Ticks::now();
+        self.admission_expires_at =
+            self.last_tick.after(clock::micros_to_ticks(ADMISSION_TTL_MICROS));
         let managed = role.is_managed() || self.admission.role.is_managed();
         if self.admission.role != role && self.conn.pending_replies.is_some() {
             if managed && !self.scratch.reply.is_empty() {
@@ -437,10 +512,13 @@ impl<'b> Batch<'b> {
         let micros = clock::ticks_to_micros(busy_ticks);
         self.worker.load().record(&mut self.conn.load, self.admission.now.0 / 1000, micros);
         let client = &self.conn.client;
-        client.last_active.store(self.admission.now.0, Ordering::Relaxed);
+        // A client is not idle while its command runs.
+        let is_slow = self.last_tick > self.admission_expires_at;
+        let now = if is_slow { clock::unix_now() } else { self.admission.now };
+        client.last_active.store(now.0, Ordering::Relaxed);
         client.last_command.store(self.conn.last_command, Ordering::Relaxed);
         client.db.store(self.conn.db.0, Ordering::Relaxed);
-        if self.conn.has_retained_state() || client.state_bytes.load(Ordering::Relaxed) > 0 {
+        if self.conn.has_retained_state() || client.buffers.get(Buffer::State) > 0 {
             self.conn.publish_retained_bytes();
         }
         self.worker.node.update_client_memory(&self.admission.live, client);

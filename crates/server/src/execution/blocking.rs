@@ -18,7 +18,7 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
-use std::task::{Poll, Waker};
+use std::task::{Poll, Waker, ready};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -37,6 +37,7 @@ use crate::execution::conn::{CloseReason, Conn, ReplyMode};
 use crate::execution::data_command::DataCall;
 use crate::execution::execute::ExecutionContext;
 use crate::execution::locking;
+use crate::execution::output_buffer;
 use crate::execution::wait_acks::AckTarget;
 use crate::execution::worker::{PooledScratch, Worker};
 use crate::execution::writing::deliver_pushes;
@@ -44,11 +45,9 @@ use crate::node::Node;
 use crate::node::role::RoleWord;
 use crate::platform::clock::{self, Ticks};
 use crate::platform::stream::{Stream, poll_read_vec};
+use crate::services::client_buffers::Buffer;
 use crate::services::clients::{Client, mark};
 use crate::services::regions::Mode;
-
-/// Maximum input buffered for a blocked client before reading stops.
-const READ_AHEAD_MAX: usize = 1 << 20;
 
 const ROLE_CHANGED: &str = "UNBLOCKED force unblock from blocking operation, instance state changed \
                             (master -> replica?)";
@@ -101,6 +100,12 @@ pub(crate) struct UnblockReply {
 pub(crate) struct Blocked {
     wait: Arc<BlockedCommand>,
     _registration: Option<WaitRegistration>,
+}
+
+impl Drop for Blocked {
+    fn drop(&mut self) {
+        self.wait.client.buffers.set(Buffer::Blocked, 0);
+    }
 }
 
 /// A blocked client cannot be served because a slot it needs is locked.
@@ -261,6 +266,7 @@ impl ExecutionContext<'_> {
         start: usize,
         locked: &Locked<'static>,
     ) {
+        let allocated_before = slotward_allocator::thread_allocated_bytes();
         let partial_reply =
             wait_for.accepts_partial.then(|| self.reply.as_bytes()[start..].to_vec());
         self.reply.truncate(start);
@@ -300,6 +306,9 @@ impl ExecutionContext<'_> {
             wait_for.keys.map(|index| keyspace.key(&data.argv[index])).collect();
         let waiter: Waiter = wait.clone();
         let registration = keyspace.wait_for(locked, wait.db, &keys, wait_for.wake_mask, &waiter);
+        drop((keys, indexes));
+        let bytes = slotward_allocator::thread_allocated_bytes() - allocated_before;
+        wait.client.buffers.set(Buffer::Blocked, bytes.max(0) as u64);
         wait.mark_blocked();
         // Pairs with the fence in `on_role_changed`: either it sees this wait, or we see the role change.
         fence(Ordering::SeqCst);
@@ -600,12 +609,12 @@ pub(crate) async fn sleep(
         }
     };
     let mut acked = std::pin::pin!(acked);
-    let mut is_disconnected = false;
+    let (mailbox, mut is_disconnected) = (conn.mailbox.clone(), false);
     loop {
         tokio::select! {
             biased;
             () = wait.ended() => break,
-            () = conn.mailbox.wait_for_message() => {
+            () = mailbox.wait_for_message(), if conn.output_buffer.is_none() => {
                 // Blocked clients still receive push messages. These precede a reply that arrives
                 // concurrently.
                 if let Err(end) = deliver_pushes(worker, stream, conn).await {
@@ -626,7 +635,7 @@ pub(crate) async fn sleep(
                 break;
             }
             key = wait.retry_due() => Box::pin(retry(worker, wait.db, key)).await,
-            is_open = read_ahead(worker, stream, input), if input.len() < READ_AHEAD_MAX => {
+            is_open = serve_socket(worker, stream, conn, input) => {
                 if !is_open {
                     is_disconnected = true;
                     break;
@@ -664,20 +673,42 @@ async fn retry(worker: &Rc<Worker>, db: DbIndex, key: &[u8]) {
     }
 }
 
-/// Buffers the client's input. Returns `false` on disconnect.
-async fn read_ahead(worker: &Rc<Worker>, stream: &mut Stream, into: &mut Vec<u8>) -> bool {
-    let read = poll_fn(|context| {
+/// Writes a blocked client's earlier replies, and buffers its input. Only reading all of it reveals
+/// a disconnect. Returns after some progress, with `false` if the connection must be closed.
+async fn serve_socket(
+    worker: &Rc<Worker>,
+    stream: &mut Stream,
+    conn: &mut Conn,
+    input: &mut Vec<u8>,
+) -> bool {
+    poll_fn(|context| {
+        if conn.output_buffer.is_some()
+            && let Poll::Ready(result) = output_buffer::poll(worker, stream, conn, context)
+        {
+            return Poll::Ready(result.is_ok());
+        }
         let mut scratch: PooledScratch = worker.take_scratch();
-        let Poll::Ready(result) = poll_read_vec(stream, context, &mut scratch.read_buffer) else {
-            return Poll::Pending;
-        };
-        into.extend_from_slice(&scratch.read_buffer);
-        Poll::Ready(result)
+        let read = ready!(poll_read_vec(stream, context, &mut scratch.read_buffer)).unwrap_or(0);
+        input.extend_from_slice(&scratch.read_buffer);
+        worker.stats.bytes_in.add(read as u64);
+        Poll::Ready(read > 0 && may_buffer(&worker.node, &conn.client, input))
     })
-    .await;
-    let read = read.unwrap_or(0);
-    worker.stats.bytes_in.add(read as u64);
-    read > 0
+    .await
+}
+
+/// Publishes the size of a blocked client's input, and checks it against the limits.
+fn may_buffer(node: &Node, client: &Client, input: &Vec<u8>) -> bool {
+    let live = node.live.load();
+    client.record_input(input.len(), input.capacity() - input.len());
+    client.buffers.set(Buffer::Input, input.capacity() as u64);
+    node.update_client_memory(&live, client);
+    let limit = live.settings.client_query_buffer_limit.min(live.atomic_memory_limit.bytes as u64);
+    if input.len() as u64 > limit {
+        node.stats.input_limit_disconnects.fetch_add(1, Ordering::Relaxed);
+        tracing::warn!(client = client.id, limit, "closing a blocked client: too much input");
+        return false;
+    }
+    true
 }
 
 /// The mode of `CLIENT UNBLOCK`.

@@ -239,6 +239,9 @@ pub(crate) struct CommandInfo {
     /// Whether this is a data command that accesses only the keys that it names, in the selected
     /// database. See also [`Flags::FOLLOWS_COMPACTION_RULES`].
     pub(crate) is_self_contained: bool,
+    /// Whether the command may edit or move a value, rather than only replace it, delete it or
+    /// change its TTL.
+    pub(crate) edits_values: bool,
 }
 
 impl CommandInfo {
@@ -246,6 +249,27 @@ impl CommandInfo {
         /// Fast commands whose options can make them remove any number of elements.
         const COUNTED: [&str; 7] =
             ["lpop", "rpop", "spop", "zpopmin", "zpopmax", "xadd", "xautoclaim"];
+        /// Writes that leave the old value as it is.
+        const NOT_EDITING: [&str; 18] = [
+            "del",
+            "unlink",
+            "expire",
+            "pexpire",
+            "expireat",
+            "pexpireat",
+            "persist",
+            "set",
+            "setex",
+            "psetex",
+            "setnx",
+            "mset",
+            "msetnx",
+            "msetex",
+            "getset",
+            "getex",
+            "restore",
+            "copy",
+        ];
         const FAST_ARGC_MAX: usize = 32;
         let (row, flags, shape) =
             (registry.command(id), registry.flags(id), registry.key_shape(id));
@@ -266,6 +290,9 @@ impl CommandInfo {
                 && row.scope.databases == Databases::Selected
                 && !flags.contains(Flags::TOUCHES_ARBITRARY_KEYS)
                 && !registry.may_need_more_slots(id),
+            edits_values: has_keys
+                && flags.contains(Flags::WRITE)
+                && !NOT_EDITING.contains(&row.name),
         }
     }
 }

@@ -18,6 +18,7 @@ use slotward_types::{Millis, ReplOffset, Slot};
 
 use crate::execution::backpressure::Throttle;
 use crate::execution::blocking::Blocked;
+use crate::execution::holds::SlowCommand;
 use crate::execution::in_sync::WriteAcks;
 use crate::execution::output_buffer::OutputBuffer;
 use crate::execution::pending_effects::PendingEffects;
@@ -25,14 +26,16 @@ use crate::execution::pending_replies::{PendingReplies, PendingReplyCount};
 use crate::execution::script::{self, RunningScript};
 use crate::execution::speculation::Speculation;
 use crate::execution::transaction::Transaction;
-use crate::execution::watched::{ENTRY_OVERHEAD_BYTES, WatchedKeys};
+use crate::execution::watched::WatchedKeys;
 use crate::execution::worker::Worker;
 use crate::node::cluster_change::ClusterChange;
 use crate::node::role::RoleWord;
 use crate::platform::stream::Stream;
+use crate::platform::working_memory::WorkingMemory;
 use crate::proxy::ProxyState;
 use crate::services::acl::{Account, CachedPermissions};
 use crate::services::balance::ConnectionLoad;
+use crate::services::client_buffers::Buffer;
 use crate::services::clients::{Client, mark};
 use crate::services::fencing;
 use crate::services::pubsub::Mailbox;
@@ -142,6 +145,10 @@ pub(crate) struct Conn {
     pub(crate) cluster_change: Option<Box<ClusterChange>>,
     /// The ID of the last command.
     pub(crate) last_command: u16,
+    /// The last command that was slow.
+    pub(super) slow_command: Option<SlowCommand>,
+    /// The buffer of large replies that have not been written yet.
+    pub(super) reply_memory: WorkingMemory,
     /// Set while the last command is blocked.
     pub(crate) blocked: Option<Box<Blocked>>,
     /// Slots with ready keys whose clients could not be served with the command.
@@ -253,6 +260,8 @@ impl Conn {
             deferred_replicaof: None,
             cluster_change: None,
             last_command: u16::MAX,
+            slow_command: None,
+            reply_memory: WorkingMemory::default(),
             blocked: None,
             unserved_slots: Vec::new(),
             fieldsets: Fieldsets::default(),
@@ -281,15 +290,11 @@ impl Conn {
     pub(super) fn publish_retained_bytes(&self) {
         let queued = self.transaction.as_ref().map_or(0, |transaction| transaction.bytes());
         let watched = self.watched.bytes();
-        let subscriptions: u64 = self
-            .client
-            .subscriptions
-            .iter()
-            .map(|count| u64::from(count.load(Ordering::Relaxed)) * ENTRY_OVERHEAD_BYTES)
-            .sum();
+        let subscriptions = self.mailbox.subscription_bytes();
         let tracking = self.tracking.as_ref().map_or(0, |tracking| tracking.bytes());
         self.client.queued_bytes.store(queued, Ordering::Relaxed);
         self.client.state_bytes.store(watched + subscriptions + tracking, Ordering::Relaxed);
+        self.client.buffers.set(Buffer::State, queued + watched + subscriptions + tracking);
     }
 
     /// Whether no further command of the batch is to be executed.
@@ -312,6 +317,7 @@ impl Conn {
         self.end_remote_watch();
         self.client.set_flag(mark::MULTI | mark::DIRTY, false);
         self.client.queued_bytes.store(0, Ordering::Relaxed);
+        self.client.buffers.set(Buffer::State, self.client.state_bytes.load(Ordering::Relaxed));
         self.client.queued_commands.store(-1, Ordering::Relaxed);
         self.client.watched_keys.store(0, Ordering::Relaxed);
     }

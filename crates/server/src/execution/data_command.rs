@@ -1,14 +1,19 @@
 //! Executes data commands: locks slots, calls the handler, propagates effects.
 
-use slotward_commands::{Call, CommandId, CommandLookup, EventClass, Flags, take_expirations};
+use slotward_allocator::TransientScope;
+use slotward_commands::{
+    Call, CommandId, CommandLookup, EventClass, Flags, KeyShape, take_expirations,
+};
 use slotward_keyspace::{Db, Key, Locked};
 use slotward_resp::Args;
 use slotward_types::Slot;
 
 use crate::execution::call::{CommandInfo, CommandResult, Exec};
 use crate::execution::execute::{ExecutionContext, Flow, Wait};
+use crate::execution::loans;
 use crate::execution::locking;
 use crate::execution::prepare::{PreparedCommand, Slots};
+use crate::platform::barrier::Hold;
 use crate::services::fencing;
 use crate::services::pause::Paused;
 
@@ -106,7 +111,7 @@ impl ExecutionContext<'_> {
         slot: Slot,
         locked: &mut Locked<'static>,
     ) -> Flow {
-        if self.admission.is_outdated(self.node) {
+        if self.is_outdated() {
             return Flow::Outdated;
         }
         if data.flags.contains(Flags::ASKING) && self.is_fenced() {
@@ -126,7 +131,7 @@ impl ExecutionContext<'_> {
         slots: &[Slot],
         locked: &mut Locked<'static>,
     ) -> Flow {
-        if self.admission.is_outdated(self.node) {
+        if self.is_outdated() {
             return Flow::Outdated;
         }
         if let Err(error) = self.route_all(slots, data.flags) {
@@ -174,6 +179,17 @@ impl ExecutionContext<'_> {
     /// Calls the handler, propagates its effects and updates the statistics.
     #[inline]
     fn call(&mut self, data: &DataCall<'_>, locked: &mut Locked<'static>) -> Flow {
+        if self.node.barrier.holds(Hold::RecentlySlow) && self.is_held_with_keys(data, locked) {
+            return Flow::Wait(Wait::Barrier);
+        }
+        if data.flags.contains(Flags::WRITE) && self.node.keyspace.has_snapshots() {
+            let is_only_key = matches!(self.node.commands.info(data.id).shape, KeyShape::One(_));
+            let (command, key) =
+                ((data.id, self.conn.db, data.argv), data.key.filter(|_| is_only_key));
+            if let Some(loan) = loans::find(self.node, locked, command, key) {
+                return Flow::Wait(Wait::Snapshot(loan));
+            }
+        }
         let start = self.reply.len();
         let outcome = self.call_and_propagate(data, locked);
         if outcome.is_ok()
@@ -236,16 +252,16 @@ impl ExecutionContext<'_> {
                 first_key: data.key,
                 acl_check: Some(&allows),
             };
-            call.db.set_actor(data.actor);
+            configure_view(&mut call.db, data, event_classes);
             if let Some((request, capacity)) = self.conn.large_request.as_deref() {
                 call.db.share_request(request.clone(), *capacity);
             }
             if self.conn.no_touch {
                 call.db.set_access_tracking(false);
             }
-            if event_classes.intersects(EventClass::IMPLICIT) {
-                call.db.enable_events();
-            }
+            // A read stores nothing, so no keys are evicted for its reply or intermediate results.
+            let is_transient = admission.limits_memory && !data.flags.contains(Flags::WRITE);
+            let _transient = is_transient.then(TransientScope::enter);
             let outcome = (data.run)(&mut call);
             let expired = take_expirations(&mut call.db, admission.live.data.lazy_free.expire);
             (outcome, expired, call.db.take_events(), call.db.hits_and_misses())
@@ -276,5 +292,17 @@ impl ExecutionContext<'_> {
             let slot = data.slot.filter(|_| self.conn.pending_effects.is_none());
             self.conn.depend_on_log(slot.map(|slot| self.node.replication.slot_offset(slot)));
         }
+    }
+}
+
+/// Sets up the database view that a command runs on.
+#[inline]
+fn configure_view(db: &mut Db<'_>, data: &DataCall<'_>, event_classes: EventClass) {
+    db.set_actor(data.actor);
+    if !data.flags.contains(Flags::WRITE) {
+        db.allow_hidden_members();
+    }
+    if event_classes.intersects(EventClass::IMPLICIT) {
+        db.enable_events();
     }
 }

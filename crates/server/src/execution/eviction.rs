@@ -82,6 +82,7 @@ pub(super) fn may_be_spike(node: &Node, maxmemory: u64) -> bool {
 /// Evicts keys for at most one time slice. The caller holds a barrier guard.
 pub(crate) fn enforce_maxmemory(worker: &Worker, live: &LiveSettings) -> MemoryStatus {
     let (node, settings) = (&worker.node, &live.settings);
+    node.limit_client_buffers(live);
     if live.maxmemory == 0 || node.measure_memory() <= live.maxmemory {
         return MemoryStatus::Available;
     }
@@ -109,7 +110,8 @@ pub(crate) fn enforce_maxmemory(worker: &Worker, live: &LiveSettings) -> MemoryS
     let Some(policy) = live.eviction_policy.filter(has_candidates) else {
         return status_without_candidates(node, live);
     };
-    let mut evictor = Evictor { worker, live, policy, now, deletions: HeldWrites::default() };
+    let (is_urgent, deletions) = (is_far_above_target(node, live), HeldWrites::default());
+    let mut evictor = Evictor { worker, live, policy, now, is_urgent, deletions };
     let status = evictor.run(time_limit.map(|time_limit| started_at + time_limit));
     evictor.deletions.append(node);
     node.observe.record_cycle(settings, BackgroundBurst::Eviction, started_at.elapsed());
@@ -174,6 +176,8 @@ struct Evictor<'a> {
     live: &'a LiveSettings,
     policy: Policy,
     now: UnixMillis,
+    /// Whether eviction cannot wait for a locked slot, even if that has most of the keys.
+    is_urgent: bool,
     /// Appended before each sample, which needs the slots, and before anything slow.
     deletions: HeldWrites,
 }
@@ -276,7 +280,7 @@ impl Evictor<'_> {
         let candidate = eviction_pool.borrow_mut().next(
             node.keyspace,
             choice,
-            self.now,
+            (self.now, self.is_urgent),
             &mut random.borrow_mut(),
         );
         candidate.is_some_and(|candidate| self.evict(candidate))
@@ -288,6 +292,10 @@ impl Evictor<'_> {
         let held = self.deletions.take_lock(slot);
         let Some(mut locked) = held.or_else(|| node.keyspace.try_lock(slot).map(Locked::from))
         else {
+            if !self.is_urgent {
+                self.deletions.append(node);
+                self.worker.eviction_pool.borrow_mut().on_locked(node.keyspace);
+            }
             return false;
         };
         // The source of a slot move still changes these keys, and may have sent only a part of one.

@@ -11,17 +11,20 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use slotward_commands::{CommandId, CommandLookup, Effects, Flags};
+use slotward_keyspace::Loan;
 use slotward_resp::{Args, Reply};
 use slotward_types::Slot;
 
 use crate::execution::admission::{Admission, OUT_OF_MEMORY};
 use crate::execution::call::Exec;
 use crate::execution::conn::Conn;
+use crate::execution::eviction;
 use crate::execution::prepare::{PreparedCommand, slots_of};
 use crate::execution::script;
 use crate::execution::transaction;
 use crate::execution::worker::Worker;
 use crate::node::Node;
+use crate::platform::barrier::Hold;
 use crate::platform::clock::Ticks;
 use crate::services::pause::Paused;
 
@@ -50,7 +53,7 @@ pub(crate) enum Flow {
     Next,
     /// The command must wait first.
     Wait(Wait),
-    /// The role, epoch or pause state changed since admission. Nothing was executed.
+    /// The admission state must be read again, or the client was killed. Nothing was executed.
     /// Also returned for a command that must be forwarded after all.
     Outdated,
 }
@@ -68,6 +71,10 @@ pub(crate) enum Wait {
     Exec,
     /// A pause is in effect. The flag is set if the command may write.
     Pause(bool),
+    /// The command might delay a pending barrier action.
+    Barrier,
+    /// The command would have to copy a large value that a snapshot still needs.
+    Snapshot(Loan),
     /// The command's handler needs additional slots.
     MoreSlots,
     /// A precondition of a script.
@@ -113,6 +120,9 @@ impl ExecutionContext<'_> {
         {
             return self.reject_busy(id, info.flags, text);
         }
+        if self.node.barrier.holds(Hold::RecentlySlow) && self.is_held(id, &info, argv) {
+            return Flow::Wait(Wait::Barrier);
+        }
         self.conn.last_command = id.0;
         self.worker.stats.last_command.store(id.0 + 1, Ordering::Relaxed);
         if argv.len() > info.fast_argc_max {
@@ -139,6 +149,13 @@ impl ExecutionContext<'_> {
         }
     }
 
+    /// Whether the command must not run as admitted. Call with its slots locked: once a role change
+    /// or a kill has been acknowledged, no client can then see a key change afterwards.
+    #[inline]
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.admission.is_outdated(self.node) || self.conn.client.is_killed()
+    }
+
     #[cold]
     fn reject_busy(&mut self, id: CommandId, flags: Flags, text: &str) -> Flow {
         if !flags.contains(Flags::RUNS_QUEUE) || self.conn.transaction.is_none() {
@@ -163,15 +180,17 @@ impl ExecutionContext<'_> {
     #[inline]
     pub(crate) fn admission(&mut self, flags: Flags) -> Option<&'static str> {
         let refusal = self.admission.refusal(flags);
-        let allocates = flags.contains(Flags::DENYOOM);
-        if refusal.is_none()
-            && self.admission.limits_memory
-            && !self.make_room(allocates)
-            && allocates
-        {
-            return Some(OUT_OF_MEMORY);
+        if refusal.is_some() || !self.admission.limits_memory {
+            return refusal;
         }
-        refusal
+        let allocates = flags.contains(Flags::DENYOOM);
+        // Redis accepts member TTLs at any usage. Refusing them only well above the limit lets a
+        // client set the TTL of what it has just written.
+        let sets_ttls = flags.contains(Flags::SETS_MEMBER_TTLS);
+        let is_refused = !self.make_room(allocates || sets_ttls)
+            && (allocates
+                || sets_ttls && eviction::is_far_above_target(self.node, &self.admission.live));
+        is_refused.then_some(OUT_OF_MEMORY)
     }
 
     /// The wait that this pause imposes on a command with these flags, if any.

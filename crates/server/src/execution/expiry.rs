@@ -145,8 +145,7 @@ fn may_expire(node: &Node) -> bool {
 
 fn volatile_count(node: &Node) -> u64 {
     let keyspace: &Keyspace = node.keyspace;
-    let keys: u64 = (0..keyspace.databases()).map(|db| keyspace.volatile_keys(DbIndex(db))).sum();
-    keys + keyspace.hashes_with_expiring_fields() as u64
+    keyspace.total_volatile_keys() + keyspace.hashes_with_expiring_fields() as u64
 }
 
 /// The delay before the next cycle, given that `removed` keys expired within `elapsed` and

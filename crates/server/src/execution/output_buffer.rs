@@ -14,6 +14,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use slotward_allocator::TransientScope;
 use slotward_config::BufferLimit;
 
 use crate::execution::conn::{CloseReason, Conn};
@@ -24,7 +25,7 @@ use crate::node::role::RoleWord;
 use crate::platform::memory;
 use crate::platform::stream::Stream;
 use crate::platform::working_memory::WorkingMemory;
-use crate::services::clients::mark;
+use crate::services::clients::{Client, mark};
 
 /// Reading resumes after the client has accepted no output for this long.
 const STALL_TIMEOUT: Duration = Duration::from_millis(100);
@@ -46,6 +47,8 @@ pub(crate) struct OutputBuffer {
     pending_bytes: usize,
     /// Total capacity of the chunks.
     allocated_bytes: usize,
+    /// The part of it that is not shared with stored values.
+    copied_bytes: usize,
     /// Size of the largest chunk copied so far.
     largest_chunk: usize,
     /// The role the replies were produced in, if they expose data.
@@ -54,8 +57,8 @@ pub(crate) struct OutputBuffer {
     is_stalled: bool,
     /// The time buffering started.
     started_at: Option<Instant>,
-    /// A proxy link is always read, so no keys are evicted for its output.
-    link_memory: WorkingMemory,
+    /// Output that is being read, and so will be freed soon.
+    working: WorkingMemory,
 }
 
 #[derive(Debug)]
@@ -86,6 +89,7 @@ impl OutputBuffer {
     fn put_shared(&mut self, bytes: Bytes) {
         if let Some(Chunk::Copied(last)) = self.chunks.back_mut() {
             self.allocated_bytes -= last.capacity() - last.len();
+            self.copied_bytes -= last.capacity() - last.len();
             last.shrink_to_fit();
         }
         self.pending_bytes += bytes.len();
@@ -104,9 +108,20 @@ impl OutputBuffer {
             let mut chunk = Vec::with_capacity(replies.len().max(CHUNK_BYTES));
             chunk.extend_from_slice(replies);
             self.allocated_bytes += chunk.capacity();
+            self.copied_bytes += chunk.capacity();
             self.largest_chunk = self.largest_chunk.max(chunk.capacity());
             self.chunks.push_back(Chunk::Copied(chunk));
         }
+    }
+
+    /// Publishes the memory usage. Output counts against the client only once it stops reading,
+    /// which a proxy link never does.
+    fn publish_usage(&mut self, client: &Client) {
+        let is_unread = self.is_stalled && client.has_output_limit();
+        let unread = if is_unread { self.copied_bytes } else { 0 };
+        self.working.set(self.copied_bytes - unread);
+        client.buffers.set_output(unread as u64, self.largest_chunk as u64);
+        client.output_bytes.store(self.allocated_bytes as u64, Ordering::Relaxed);
     }
 
     /// Writes as much as the socket accepts. Returns the number of bytes.
@@ -134,6 +149,9 @@ impl OutputBuffer {
             self.chunks.front().filter(|first| first.bytes().len() <= self.front_offset)
         {
             self.allocated_bytes -= first.capacity();
+            if let Chunk::Copied(bytes) = first {
+                self.copied_bytes -= bytes.capacity();
+            }
             self.front_offset -= first.bytes().len();
             self.chunks.pop_front();
         }
@@ -161,11 +179,8 @@ impl Conn {
             self.client.bytes_out.add(written as u64);
             output.is_stalled = false;
         }
-        if !self.client.has_output_limit() {
-            output.link_memory.set(output.allocated_bytes);
-        }
+        output.publish_usage(&self.client);
         let (remaining, since) = (output.pending_bytes, output.started_at);
-        self.client.output_bytes.store(output.allocated_bytes as u64, Ordering::Relaxed);
         if remaining == 0 {
             self.output_buffer = None;
             record_output_latency(worker, since);
@@ -249,12 +264,16 @@ pub(crate) fn enqueue<'r>(
         );
         return Err(CloseReason::Closed);
     }
+    // For a moment, the replies exist twice.
+    let copying = TransientScope::enter();
     for (part, owner) in parts {
         match owner {
             Some(value) => output.put_shared(value.slice_ref(part)),
             None => output.put(part),
         }
     }
+    output.publish_usage(&conn.client);
+    drop(copying);
     match conn.write_buffered(worker, stream)? {
         true => Ok(()),
         false => conn.check_output_limit(worker),
@@ -280,17 +299,15 @@ async fn drain_until_stalled(
     stream: &Stream,
     conn: &mut Conn,
 ) -> Result<(), CloseReason> {
-    // A large reply that is being read will be freed soon.
-    let mut working = WorkingMemory::default();
-    let chunks = conn.output_buffer.iter().flat_map(|output| output.chunks.back());
-    working
-        .set(chunks.filter(|chunk| matches!(chunk, Chunk::Copied(_))).map(Chunk::capacity).sum());
     loop {
         match conn.wait_buffered(worker, stream, STALL_TIMEOUT).await? {
             Some(true) => return Ok(()),
             Some(false) => conn.check_output_limit(worker)?,
             None => {
-                conn.output_buffer.iter_mut().for_each(|output| output.is_stalled = true);
+                if let Some(output) = &mut conn.output_buffer {
+                    output.is_stalled = true;
+                    output.publish_usage(&conn.client);
+                }
                 // Record the latency now: the client may never read.
                 record_output_latency(
                     worker,
@@ -302,7 +319,7 @@ async fn drain_until_stalled(
     }
 }
 
-/// Writes all buffered output. Call before a connection blocks, closes or is handed over.
+/// Writes all buffered output. Call before a connection closes or is handed over.
 pub(crate) async fn drain(
     worker: &Worker,
     stream: &Stream,

@@ -16,6 +16,7 @@ use crate::execution::batch::Batch;
 use crate::execution::call::{CommandResult, Exec, Handler, HandlerFuture, NodeCall};
 use crate::execution::conn::CloseReason;
 use crate::execution::execute::{Flow, Wait};
+use crate::execution::loans;
 use crate::execution::locking::{self, ExclusiveGuard};
 use crate::execution::prepare::slots_of;
 use crate::execution::script;
@@ -64,8 +65,21 @@ pub(crate) async fn wait(
             batch.conn.client.set_flag(mark::BLOCKED, true);
             batch.worker.node.pause.wait(writes).await;
             batch.conn.client.set_flag(mark::BLOCKED, false);
+            if would_pop_for_nobody(batch, index) {
+                return Err(CloseReason::Closed);
+            }
             batch.refresh_admission()?;
             Ok(false)
+        }
+        Wait::Barrier => {
+            batch.flush(stream).await?;
+            batch.worker.node.barrier.wait_for_release().await;
+            batch.refresh_admission().map(|()| false)
+        }
+        Wait::Snapshot(loan) => {
+            batch.flush(stream).await?;
+            loans::wait(&batch.worker.node, loan, || false).await;
+            batch.refresh_admission().map(|()| false)
         }
         Wait::Exec => {
             if batch.worker.node.pause.data_mode() != Paused::Nothing {
@@ -77,6 +91,16 @@ pub(crate) async fn wait(
         }
         Wait::Node(id) => run_node_command(batch, stream, buffer, index, id).await,
     }
+}
+
+/// Whether the command is a blocking one, and its client has left while it was paused.
+fn would_pop_for_nobody(batch: &Batch<'_>, index: usize) -> bool {
+    let CommandLookup::Command(id) = batch.scratch.group[index].lookup() else { return false };
+    let flags = batch.worker.node.commands.info(id).flags;
+    flags.contains(Flags::BLOCKING.union(Flags::WRITE))
+        && batch.conn.transaction.is_none()
+        && !batch.conn.client.has_flag(mark::PROXY_LINK)
+        && batch.conn.client.has_hung_up()
 }
 
 /// Returns whether the command is done.
@@ -319,6 +343,9 @@ async fn run_exclusive(
         let mut context = batch.context();
         let mut is_paused = false;
         let action = node.barrier.run(|| {
+            if context.conn.client.is_killed() {
+                return;
+            }
             // Recheck: a pause also starts inside the barrier, and no blocked command may run after
             // that.
             is_paused = accesses_data && node.pause.blocks(writes);

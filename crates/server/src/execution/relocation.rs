@@ -101,6 +101,8 @@ impl Conn {
             has_published: _,
             throttle: _,
             large_request: _,
+            slow_command: _,
+            reply_memory: _,
         } = self;
         // Other threads address push messages to a worker.
         let has_pushes = *receives_pushes

@@ -137,6 +137,12 @@ impl ExecutionContext<'_> {
         if self.admission.live.tracks_latency {
             counters.durations.record(ticks);
         }
+        if ticks >= self.worker.slow_command_ticks {
+            self.conn.slow_command = Some((id, now));
+        }
+        if self.reply.len() > REPLY_FLUSH_BYTES {
+            self.conn.reply_memory.set(self.reply.buffer_mut().capacity());
+        }
         let reply_bytes = self.reply.bytes_after(start);
         let thresholds = self.admission.log_thresholds.get();
         if ticks >= thresholds.ticks || reply_bytes >= thresholds.reply_bytes {

@@ -18,6 +18,7 @@ use crate::execution::conn::{CloseReason, ReplyMode};
 use crate::execution::data_command::DataCall;
 use crate::execution::execute::Wait;
 use crate::execution::execute::{ExecutionContext, Flow};
+use crate::execution::loans;
 use crate::execution::locking;
 use crate::execution::parked;
 use crate::execution::pending_effects::PendingEffects;
@@ -126,6 +127,9 @@ async fn exec_queued(batch: &mut Batch<'_>) -> Result<(), CloseReason> {
         return Ok(());
     }
     let node = &batch.worker.node;
+    if node.keyspace.has_snapshots() {
+        loans::wait_for_all(batch.worker, batch.conn.db, transaction.commands()).await;
+    }
     loop {
         let needs = lock_requirements(node, &transaction, &watched);
         let writes =
@@ -177,6 +181,8 @@ async fn try_exec(
                     return Some(false);
                 }
                 let mut locked = locking::try_lock_in_action(node, &all_slots)?;
+                // Slow commands may have delayed the action.
+                batch.admission.now = clock::unix_now();
                 run(batch, transaction, watched, needs, &mut locked);
                 Some(true)
             })
@@ -331,6 +337,9 @@ fn begin(
     needs: &LockRequirements,
     locked: &mut Locked<'static>,
 ) -> bool {
+    if batch.conn.client.is_killed() {
+        return false;
+    }
     if batch.admission.is_outdated(&batch.worker.node) {
         // The role changed or a pause ended while waiting for the slots. Replies from the old role
         // must not be sent in the new one.

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use slotward_keyspace::{DbIndex, Watch};
 
-/// Estimated table overhead per key or channel name.
-pub(crate) const ENTRY_OVERHEAD_BYTES: u64 = 128;
+/// Estimated memory per watch, besides two copies of its key.
+const WATCH_BYTES: u64 = 288;
 
 /// A connection's set of watched keys.
 #[derive(Default)]
@@ -31,7 +31,7 @@ impl WatchedKeys {
     /// Watches a key. If it is already watched, the first watch stays in effect.
     pub(crate) fn watch(&mut self, db: DbIndex, key: &[u8], create: impl FnOnce() -> Watch) {
         self.watches.entry((db, key.into())).or_insert_with(|| {
-            self.bytes += key.len() as u64 + ENTRY_OVERHEAD_BYTES;
+            self.bytes += 2 * key.len() as u64 + WATCH_BYTES;
             create()
         });
     }

@@ -15,6 +15,7 @@ use slotward_resp::{Protocol, Reply, Span};
 use slotward_types::{Slot, UnixMillis};
 use tokio::sync::mpsc;
 
+use crate::execution::holds::SLOW_COMMAND_MICROS;
 use crate::execution::pending_replies::PendingReplyCount;
 use crate::execution::prepare::PreparedCommand;
 use crate::execution::relocation::Invitation;
@@ -24,6 +25,7 @@ use crate::execution::write_batch::StagedWrites;
 use crate::execution::writing::RoundEnd;
 use crate::node::Node;
 use crate::platform::barrier::{BarrierGuard, LongBarrierGuard, Participant};
+use crate::platform::clock;
 use crate::platform::stream::AcceptedSocket;
 use crate::proxy::LinkPool;
 use crate::services::balance::WorkerLoad;
@@ -75,6 +77,8 @@ pub(crate) struct Worker {
     pub(crate) random: RefCell<Random>,
     /// The worker's index.
     pub(crate) index: u16,
+    /// The duration of a slow command.
+    pub(super) slow_command_ticks: u64,
     /// The queue of push messages for this worker's connections.
     pub(crate) push_queue: Arc<PushQueue>,
     /// Subscriptions of the worker's connections.
@@ -179,6 +183,7 @@ impl Worker {
             stats: node.stats.worker(index),
             random: RefCell::new(Random::new(node.seed_for(index))),
             index: number,
+            slow_command_ticks: clock::micros_to_ticks(SLOW_COMMAND_MICROS),
             push_queue: Arc::clone(node.pubsub.push_queue(index)),
             subscribers: RefCell::default(),
             nothing_due_at: Cell::new(UnixMillis(i64::MIN)),

@@ -49,8 +49,14 @@ pub(crate) async fn finish_batch(
     if scratch.reply.is_empty() || scratch.reply.bytes_after(0) > DEFERRED_BYTES_MAX {
         write(worker, stream, conn, Replies::of(&scratch.reply), WriteTiming::Immediately).await?;
         drop(scratch);
+        conn.reply_memory.set(0);
         return output_buffer::apply_backpressure(worker, stream, conn).await;
     }
+    if scratch.reply.buffer_mut().capacity() > REPLY_FLUSH_BYTES {
+        // An earlier reply of the batch was large. Its buffer must not stay in the pool.
+        scratch.reply.buffer_mut().shrink_to(DEFERRED_BYTES_MAX);
+    }
+    conn.reply_memory.set(0);
     let replies = scratch.take_replies();
     drop(scratch);
     worker.deferred_replies.update(|count| count + 1);

@@ -6,7 +6,7 @@ use slotward_commands::{
     CuckooParams, DataSettings, LazyFree, SeriesEncoding, SeriesIgnore, SeriesPolicy,
     SeriesSettings, SizeLimit, SketchDefaults,
 };
-use slotward_config::{BufferLimit, Settings};
+use slotward_config::{BufferLimit, BytesOrPercent, Settings};
 use slotward_keyspace::EncodingLimits;
 use slotward_resp::Limits;
 
@@ -17,6 +17,10 @@ use crate::services::pubsub;
 
 /// A script or transaction may always allocate this much.
 const ATOMIC_BYTES_MIN: usize = 64 << 20;
+/// The default `maxmemory-clients`.
+const DEFAULT_CLIENT_LIMIT: BytesOrPercent = BytesOrPercent::Percent(25);
+/// By default, clients may use this much under any `maxmemory`, if the machine has room for it.
+const CLIENT_BYTES_MIN: u64 = 64 << 20;
 
 /// The current settings and values derived from them.
 #[derive(Debug)]
@@ -44,8 +48,10 @@ pub(crate) struct LiveSettings {
     pub(crate) log_thresholds: LogThresholds,
     /// Whether per-command latency histograms are recorded.
     pub(crate) tracks_latency: bool,
-    /// Limit on the total memory of all clients.
+    /// Limit on the total memory of all clients, unless `maxmemory-clients` has its default.
     pub(crate) client_memory_max: Option<u64>,
+    /// Limit on the memory that clients own, if `maxmemory-clients` has its default.
+    pub(crate) default_client_memory_max: Option<u64>,
     /// Whether replies wait for the in-sync set, unless the connection overrides this.
     pub(crate) waits_in_sync: bool,
     /// The output buffer limit of normal clients.
@@ -60,6 +66,9 @@ impl LiveSettings {
             data_settings(&settings, SizeLimit::for_memory(maxmemory, machine.container_memory));
         let atomic_memory_limit = data.memory_limit.at_least(ATOMIC_BYTES_MIN);
         let script_limits = [to_usize(settings.script_memory_limit), atomic_memory_limit.bytes];
+        let client_limit = settings.maxmemory_clients.to_bytes(maxmemory);
+        let has_default_client_limit = settings.maxmemory_clients == DEFAULT_CLIENT_LIMIT;
+        let client_limit_min = CLIENT_BYTES_MIN.min(spare_memory(&machine, maxmemory));
         LiveSettings {
             atomic_memory_limit,
             script_memory_max: script_limits
@@ -79,7 +88,10 @@ impl LiveSettings {
             },
             log_thresholds: LogThresholds::of(&settings),
             tracks_latency: settings.latency_tracking,
-            client_memory_max: settings.maxmemory_clients.to_bytes(maxmemory),
+            client_memory_max: client_limit.filter(|_| !has_default_client_limit),
+            default_client_memory_max: client_limit
+                .filter(|_| has_default_client_limit)
+                .map(|limit| limit.max(client_limit_min)),
             waits_in_sync: settings.write_acks == "insync",
             output_limit: settings.client_output_buffer_limit.normal,
             machine,
@@ -88,6 +100,11 @@ impl LiveSettings {
             settings,
         }
     }
+}
+
+/// The memory beyond `maxmemory` that temporary buffers may use: half of what is left.
+pub(super) fn spare_memory(machine: &Machine, maxmemory: u64) -> u64 {
+    machine.container_memory.unwrap_or(machine.system_memory).saturating_sub(maxmemory) / 2
 }
 
 /// Returns the number of databases: `databases`, or `cluster-databases` in cluster mode.

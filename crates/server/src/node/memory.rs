@@ -4,14 +4,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use crate::node::Node;
-use crate::node::live::LiveSettings;
+use crate::node::live::{LiveSettings, spare_memory};
 use crate::platform::clock;
 use crate::platform::machine::Machine;
 use crate::platform::memory::{self, human_bytes};
 use crate::platform::working_memory::WorkingMemory;
+use crate::services::client_buffers::ClientBuffers;
+use crate::services::client_eviction;
+use crate::services::clients::Client;
 
 /// Time for the last buffers of a snapshot to drain.
 const SNAPSHOT_DRAIN_MS: u64 = 500;
+/// Snapshots may hold this fraction of the data's size, and at least this many bytes.
+const SNAPSHOT_SHARE_DIVISOR: u64 = 8;
+const SNAPSHOT_BYTES_MIN: u64 = 64 << 20;
+/// Less client memory than this counts like any other, which saves measuring it.
+const CLIENT_BYTES_MIN: u64 = 64 << 10;
 
 /// Memory accounting that all threads share.
 #[derive(Debug, Default)]
@@ -51,8 +59,7 @@ impl MemoryState {
 
 /// Working memory beyond this causes evictions, which are better than the OOM killer.
 fn working_memory_max(live: &LiveSettings) -> u64 {
-    let available = live.machine.container_memory.unwrap_or(live.machine.system_memory);
-    available.saturating_sub(live.maxmemory) / 2
+    spare_memory(&live.machine, live.maxmemory)
 }
 
 impl Node {
@@ -72,11 +79,61 @@ impl Node {
         self.memory_counted()
     }
 
-    /// Buffers of replicas and snapshots, which eviction would enlarge, and [`WorkingMemory`].
+    /// Buffers of replicas, snapshots and clients, which eviction would enlarge, and
+    /// [`WorkingMemory`].
     pub(crate) fn memory_not_counted(&self) -> u64 {
-        let working = WorkingMemory::total().min(working_memory_max(&self.live.load()));
+        let live = self.live.load();
+        let working = WorkingMemory::total().min(working_memory_max(&live));
         let buffers = self.replica_lag_bytes() + self.pressure.bytes() + working;
-        buffers.max(self.snapshot_bytes())
+        (buffers + self.client_bytes_not_counted(&live)).max(self.snapshot_bytes())
+    }
+
+    /// The memory of clients that is within `maxmemory-clients`, and messages on their way to them.
+    fn client_bytes_not_counted(&self, live: &LiveSettings) -> u64 {
+        let tolerated = self.clients.tolerated_bytes.load(Ordering::Relaxed);
+        let limit = match live.default_client_memory_max {
+            Some(limit) => limit + tolerated.min(working_memory_max(live)),
+            None => live.client_memory_max.unwrap_or(0),
+        };
+        let bytes = ClientBuffers::total().min(limit) + self.pubsub.queued_bytes();
+        if bytes < CLIENT_BYTES_MIN {
+            return 0;
+        }
+        // A message counts once for each recipient, but exists only once.
+        let data = self.memory.at_start + self.keyspace.memory_used();
+        bytes.min(memory::allocated().saturating_sub(data))
+    }
+
+    /// Updates the accounting after a connection's memory usage may have changed.
+    #[inline]
+    pub(crate) fn update_client_memory(&self, live: &LiveSettings, client: &Client) {
+        client_eviction::update_usage(&self.clients, &self.stats, live.client_memory_max, client);
+        self.limit_client_buffers(live);
+    }
+
+    /// Enforces the default of `maxmemory-clients`, which applies only above `maxmemory`.
+    #[inline]
+    pub(crate) fn limit_client_buffers(&self, live: &LiveSettings) {
+        if let Some(limit) = live.default_client_memory_max
+            && ClientBuffers::total() > limit
+            && memory::allocated() > live.maxmemory
+        {
+            client_eviction::enforce_default_limit(&self.clients, &self.stats, limit);
+        }
+    }
+
+    /// Evicts clients if their total memory exceeds the limit. Call periodically to catch growth
+    /// that no connection reports itself.
+    pub(crate) fn evict_clients(&self) {
+        let live = self.live.load();
+        if let Some(limit) = live.client_memory_max {
+            client_eviction::evict(&self.clients, &self.stats, limit);
+        }
+        self.clients.recheck_bytes.store(0, Ordering::Relaxed);
+        if live.default_client_memory_max.is_none_or(|limit| ClientBuffers::total() <= limit) {
+            self.clients.tolerated_bytes.store(0, Ordering::Relaxed);
+        }
+        self.limit_client_buffers(&live);
     }
 
     /// Memory that snapshots hold. They share frozen and flushed values with the keyspace, so it
@@ -90,6 +147,12 @@ impl Node {
         let overhead = self.memory.overhead.load(Ordering::Relaxed);
         memory::allocated()
             .saturating_sub(self.keyspace.memory_used().saturating_add_signed(overhead))
+    }
+
+    /// Whether snapshots hold so much old data that writers must not add to it freely.
+    pub(crate) fn snapshots_hold_too_much(&self) -> bool {
+        let limit = SNAPSHOT_BYTES_MIN.max(self.keyspace.memory_used() / SNAPSHOT_SHARE_DIVISOR);
+        self.snapshot_bytes() > limit
     }
 
     /// Updates the baseline of [`Node::snapshot_bytes`]. Call periodically.

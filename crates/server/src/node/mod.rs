@@ -53,8 +53,7 @@ use crate::search::Search;
 use crate::services::acl::Acl;
 use crate::services::balance::WorkerLoad;
 use crate::services::cached_sockets::CachedSockets;
-use crate::services::client_eviction;
-use crate::services::clients::{Client, Clients};
+use crate::services::clients::Clients;
 use crate::services::defrag::DefragState;
 use crate::services::disk_health::DiskHealth;
 use crate::services::eviction;
@@ -536,20 +535,6 @@ impl Node {
         match client.log_in(user, password).await? {
             Some(refusal) => Err(io::Error::other(refusal)),
             None => Ok(client),
-        }
-    }
-
-    /// Updates the accounting after a connection's memory usage may have changed.
-    #[inline]
-    pub(crate) fn update_client_memory(&self, live: &LiveSettings, client: &Client) {
-        client_eviction::update_usage(&self.clients, &self.stats, live.client_memory_max, client);
-    }
-
-    /// Evicts clients if their total memory exceeds the limit. Call periodically to catch growth
-    /// that no connection reports itself.
-    pub(crate) fn evict_clients(&self) {
-        if let Some(limit) = self.live.load().client_memory_max {
-            client_eviction::evict(&self.clients, &self.stats, limit);
         }
     }
 

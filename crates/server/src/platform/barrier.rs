@@ -4,8 +4,9 @@
 //! [`Participant`] and holds a [`BarrierGuard`] while executing. An action that needs the whole
 //! keyspace raises the barrier. Participants check for this between commands and release their
 //! guards until it is lowered; the action runs once all guards are released. If a guard is held for
-//! over a millisecond (a slow command), the barrier is lowered and raised again later, so the
-//! action waits instead of the clients.
+//! over a millisecond (a slow command), the barrier is lowered until that guard is released, so the
+//! action waits instead of the clients. Meanwhile, a [`Hold`] keeps other slow commands from
+//! starting, so that the action does not wait for one after another.
 //!
 //! **Invariants:** while an action runs, no [`BarrierGuard`] is held; the action's effects are
 //! visible to every participant that enters afterwards. A slot is locked only under a guard or
@@ -15,25 +16,66 @@
 //! attempted until that guard is dropped.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, RwLock};
 
-/// Maximum time an attempt waits for participants before it backs off.
+/// Time for which a first attempt waits for participants before it backs off.
 const ATTEMPT_WINDOW: Duration = Duration::from_millis(1);
+/// The window doubles with each failure, up to this. All commands wait during it.
+const ATTEMPT_WINDOW_MAX: Duration = Duration::from_millis(128);
 
 /// A participant's flag, padded to avoid false sharing: it is written for every batch.
 #[repr(align(128))]
 #[derive(Debug, Default)]
 struct BarrierFlag {
-    active: AtomicBool,
+    /// Incremented when a guard is taken and when it is released, so it is odd while one is held.
+    generation: AtomicU64,
+}
+
+/// The commands that must not start, because an action is waiting. Each includes the ones before
+/// it. An action moves on to the next whenever a new slow command has got in its way.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Hold {
+    /// A command that was recently slow on the same connection.
+    RecentlySlow = 1,
+    /// A command that is not known to be fast, with a large key or request.
+    Large,
+    /// Any command that is not known to be fast.
+    NotFast,
+}
+
+impl Hold {
+    const ALL: [Hold; 3] = [Hold::RecentlySlow, Hold::Large, Hold::NotFast];
+}
+
+/// The result of raising the barrier once.
+#[derive(Debug)]
+enum Attempt<R> {
+    /// The action ran, with this result.
+    Ran(Option<R>),
+    /// These guards were not released in time: their flags and generations.
+    Blocked(Vec<(Arc<BarrierFlag>, u64)>),
+}
+
+impl<R> Attempt<R> {
+    fn result(self) -> Option<R> {
+        match self {
+            Attempt::Ran(result) => result,
+            Attempt::Blocked(_) => None,
+        }
+    }
 }
 
 /// The barrier of a node.
 #[derive(Debug, Default)]
 pub(crate) struct Barrier {
     raised: AtomicBool,
+    /// The widest of `holds`, or 0.
+    widest_hold: AtomicU8,
+    /// The holds of the pending actions.
+    holds: Mutex<Vec<Hold>>,
     flags: RwLock<Vec<Arc<BarrierFlag>>>,
     /// Held shared by operations that hold one slot while waiting for another, and exclusively by
     /// an action, so that no slot is locked while the action runs.
@@ -62,6 +104,25 @@ impl Drop for PendingAction<'_> {
     }
 }
 
+/// Keeps a hold in effect until it is dropped.
+struct HoldGuard<'b>(&'b Barrier, Hold);
+
+impl<'b> HoldGuard<'b> {
+    fn new(barrier: &'b Barrier, hold: Hold) -> Self {
+        barrier.update_holds(|holds| holds.push(hold));
+        HoldGuard(barrier, hold)
+    }
+}
+
+impl Drop for HoldGuard<'_> {
+    fn drop(&mut self) {
+        self.0.update_holds(|holds| {
+            let index = holds.iter().position(|hold| *hold == self.1).expect("added in `new`");
+            holds.swap_remove(index);
+        });
+    }
+}
+
 /// A thread's registration with the barrier.
 #[derive(Debug)]
 pub(crate) struct Participant {
@@ -73,6 +134,7 @@ pub(crate) struct Participant {
 #[derive(Debug)]
 pub(crate) struct BarrierGuard<'p> {
     participant: &'p Participant,
+    has_waited: bool,
 }
 
 impl Barrier {
@@ -97,23 +159,56 @@ impl Barrier {
             return None;
         }
         let mut action = Some(action);
-        self.attempt(&mut || action.take().map(|action| action()))
+        self.attempt(ATTEMPT_WINDOW, &mut || action.take().map(|action| action())).result()
     }
 
     /// Like [`Barrier::run`], but the action may return `None` to be retried later.
     pub(crate) async fn run_when<R>(&self, mut action: impl FnMut() -> Option<R>) -> R {
         let _pending = PendingAction::new(&self.pending_actions);
+        let (mut window, mut next_holds) = (ATTEMPT_WINDOW, Hold::ALL.into_iter());
+        let mut holds = Vec::new();
         loop {
-            let exclusive = self.multi_slot_lock.write().await;
-            while self.long_guards.load(Ordering::Relaxed) == 0 {
-                if let Some(result) = self.attempt(&mut action) {
-                    return result;
+            let attempt = {
+                // Released while waiting, so that multi-slot operations can proceed.
+                let _exclusive = self.multi_slot_lock.write().await;
+                match self.has_long_guards() {
+                    true => Attempt::Ran(None),
+                    false => self.attempt(window, &mut action),
                 }
-                // Participants get at least as much time as the attempt took from them.
-                tokio::time::sleep(ATTEMPT_WINDOW).await;
+            };
+            match attempt {
+                Attempt::Ran(Some(result)) => return result,
+                Attempt::Ran(None) => tokio::time::sleep(ATTEMPT_WINDOW).await,
+                Attempt::Blocked(guards) => {
+                    holds.extend(next_holds.next().map(|hold| HoldGuard::new(self, hold)));
+                    // Participants get at least as much time as the attempt took from them.
+                    tokio::time::sleep(window).await;
+                    while guards.iter().any(|(flag, generation)| flag.is_at(*generation)) {
+                        tokio::time::sleep(ATTEMPT_WINDOW).await;
+                    }
+                    window = (2 * window).min(ATTEMPT_WINDOW_MAX);
+                }
             }
-            // A suspended script may take long. Let multi-slot operations proceed meanwhile.
-            drop(exclusive);
+        }
+    }
+
+    fn update_holds(&self, change: impl FnOnce(&mut Vec<Hold>)) {
+        let mut holds = self.holds.lock();
+        change(&mut holds);
+        let widest = holds.iter().max().map_or(0, |hold| *hold as u8);
+        self.widest_hold.store(widest, Ordering::Relaxed);
+    }
+
+    /// Whether these commands must not start. None is held while a script is suspended, which may
+    /// take any time and keeps the action from running anyway.
+    #[inline]
+    pub(crate) fn holds(&self, hold: Hold) -> bool {
+        self.widest_hold.load(Ordering::Relaxed) >= hold as u8 && !self.has_long_guards()
+    }
+
+    /// Waits until no command is held.
+    pub(crate) async fn wait_for_release(&self) {
+        while self.holds(Hold::RecentlySlow) {
             tokio::time::sleep(ATTEMPT_WINDOW).await;
         }
     }
@@ -140,17 +235,22 @@ impl Barrier {
         &self.multi_slot_lock
     }
 
-    fn attempt<R>(&self, action: &mut impl FnMut() -> Option<R>) -> Option<R> {
+    fn attempt<R>(&self, window: Duration, action: &mut impl FnMut() -> Option<R>) -> Attempt<R> {
         // Held throughout, so that no participant can register and enter unnoticed.
         let flags = self.flags.read();
         // SeqCst here and in `Participant::enter`: each side stores its flag and then loads the
         // other's, so at least one sees the other.
         self.raised.store(true, Ordering::SeqCst);
-        let deadline = Instant::now() + ATTEMPT_WINDOW;
+        let deadline = Instant::now() + window;
         let are_clear = || flags.iter().all(|flag| flag.clears_before(deadline));
         // Check twice: a thread may have set a second flag before clearing its first. After the
         // first pass it cannot set another.
-        let result = if are_clear() && are_clear() { action() } else { None };
+        let result = if are_clear() && are_clear() {
+            Attempt::Ran(action())
+        } else {
+            let held = |flag: &Arc<BarrierFlag>| Some((flag.clone(), flag.held_generation()?));
+            Attempt::Blocked(flags.iter().filter_map(held).collect())
+        };
         self.raised.store(false, Ordering::SeqCst);
         drop(self.wait_lock.lock());
         self.lowered.notify_all();
@@ -173,9 +273,25 @@ impl Barrier {
 }
 
 impl BarrierFlag {
+    /// Sets or clears the flag. Only its owner calls this, so no atomic increment is needed.
+    #[inline]
+    fn toggle(&self, ordering: Ordering) {
+        self.generation.store(self.generation.load(Ordering::Relaxed) + 1, ordering);
+    }
+
+    /// The generation of the guard that is held, if any.
+    #[inline]
+    fn held_generation(&self) -> Option<u64> {
+        Some(self.generation.load(Ordering::SeqCst)).filter(|generation| generation % 2 == 1)
+    }
+
+    fn is_at(&self, generation: u64) -> bool {
+        self.generation.load(Ordering::Relaxed) == generation
+    }
+
     fn clears_before(&self, deadline: Instant) -> bool {
         let mut spins = 0u32;
-        while self.active.load(Ordering::SeqCst) {
+        while self.held_generation().is_some() {
             spins += 1;
             if spins < 64 {
                 std::hint::spin_loop();
@@ -198,14 +314,16 @@ impl Participant {
     /// If this participant already holds a guard.
     #[inline]
     pub(crate) fn enter(&self) -> BarrierGuard<'_> {
-        assert!(!self.flag.active.load(Ordering::Relaxed), "a participant entered twice");
+        assert!(self.flag.held_generation().is_none(), "a participant entered twice");
+        let mut has_waited = false;
         loop {
-            self.flag.active.store(true, Ordering::SeqCst);
+            self.flag.toggle(Ordering::SeqCst);
             if !self.barrier.raised.load(Ordering::SeqCst) {
-                return BarrierGuard { participant: self };
+                return BarrierGuard { participant: self, has_waited };
             }
-            self.flag.active.store(false, Ordering::SeqCst);
+            self.flag.toggle(Ordering::SeqCst);
             self.barrier.wait_until_lowered();
+            has_waited = true;
         }
     }
 }
@@ -220,14 +338,14 @@ impl Barrier {
     pub(crate) fn long_guard(self: &Arc<Self>) -> LongBarrierGuard {
         let participant = self.participant();
         self.long_guards.fetch_add(1, Ordering::Relaxed);
-        participant.flag.active.store(true, Ordering::SeqCst);
+        participant.flag.toggle(Ordering::SeqCst);
         LongBarrierGuard(participant)
     }
 }
 
 impl Drop for LongBarrierGuard {
     fn drop(&mut self) {
-        self.0.flag.active.store(false, Ordering::SeqCst);
+        self.0.flag.toggle(Ordering::SeqCst);
         self.0.barrier.long_guards.fetch_sub(1, Ordering::Relaxed);
     }
 }
@@ -239,6 +357,12 @@ impl Drop for Participant {
 }
 
 impl BarrierGuard<'_> {
+    /// Whether entering had to wait for an action.
+    #[inline]
+    pub(crate) fn has_waited(&self) -> bool {
+        self.has_waited
+    }
+
     /// Whether an action is waiting for guards to be released. Check between commands.
     #[inline]
     pub(crate) fn should_yield(&self) -> bool {
@@ -248,7 +372,7 @@ impl BarrierGuard<'_> {
     /// Lets the waiting action run. The caller holds no slot.
     #[cold]
     pub(crate) fn yield_to_action(&mut self) {
-        self.participant.flag.active.store(false, Ordering::SeqCst);
+        self.participant.flag.toggle(Ordering::SeqCst);
         self.participant.barrier.wait_until_lowered();
         std::mem::forget(self.participant.enter());
     }
@@ -257,14 +381,13 @@ impl BarrierGuard<'_> {
 impl Drop for BarrierGuard<'_> {
     #[inline]
     fn drop(&mut self) {
-        self.participant.flag.active.store(false, Ordering::Release);
+        self.participant.flag.toggle(Ordering::Release);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::sync::atomic::AtomicU64;
 
     /// Two counters that every participant increments together, without a lock.
     #[derive(Default)]
@@ -333,11 +456,41 @@ mod tests {
         let barrier = Arc::new(Barrier::default());
         let participant = barrier.participant();
         let inside = participant.enter();
-        assert_eq!(barrier.attempt(&mut || Some(1)), None, "a worker is inside");
+        assert_eq!(
+            barrier.attempt(ATTEMPT_WINDOW, &mut || Some(1)).result(),
+            None,
+            "a worker is inside"
+        );
         assert!(!barrier.raised.load(Ordering::SeqCst), "other workers are not blocked meanwhile");
         drop(inside);
-        assert_eq!(barrier.attempt(&mut || Some(1)), Some(1));
-        assert_eq!(barrier.attempt(&mut || None::<u8>), None, "the action's own refusal");
+        assert_eq!(barrier.attempt(ATTEMPT_WINDOW, &mut || Some(1)).result(), Some(1));
+        assert_eq!(
+            barrier.attempt(ATTEMPT_WINDOW, &mut || None::<u8>).result(),
+            None,
+            "the action's own refusal"
+        );
+    }
+
+    #[test]
+    fn the_hold_widens_only_for_a_new_slow_command() {
+        let barrier = Arc::new(Barrier::default());
+        let (first, second) = (barrier.participant(), barrier.participant());
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
+        let commands = async {
+            let running = first.enter();
+            tokio::time::sleep(20 * ATTEMPT_WINDOW).await;
+            assert!(barrier.holds(Hold::RecentlySlow) && !barrier.holds(Hold::Large));
+            let next = second.enter();
+            drop(running);
+            while !barrier.holds(Hold::Large) {
+                tokio::time::sleep(ATTEMPT_WINDOW).await;
+            }
+            assert!(!barrier.holds(Hold::NotFast));
+            drop(next);
+            barrier.wait_for_release().await;
+        };
+        runtime.block_on(async { tokio::join!(commands, barrier.run(|| ())) });
     }
 
     #[test]
@@ -347,10 +500,14 @@ mod tests {
         let inside = worker.enter();
         let script = barrier.long_guard();
         drop(inside);
-        assert_eq!(barrier.attempt(&mut || Some(1)), None, "the script is inside");
+        assert_eq!(
+            barrier.attempt(ATTEMPT_WINDOW, &mut || Some(1)).result(),
+            None,
+            "the script is inside"
+        );
         drop(worker.enter());
         drop(script);
-        assert_eq!(barrier.attempt(&mut || Some(1)), Some(1));
+        assert_eq!(barrier.attempt(ATTEMPT_WINDOW, &mut || Some(1)).result(), Some(1));
     }
 
     #[test]
@@ -359,6 +516,6 @@ mod tests {
         let participant = barrier.participant();
         std::mem::forget(participant.enter());
         drop(participant);
-        assert_eq!(barrier.attempt(&mut || Some(())), Some(()));
+        assert_eq!(barrier.attempt(ATTEMPT_WINDOW, &mut || Some(())).result(), Some(()));
     }
 }

@@ -44,7 +44,7 @@ pub(crate) fn thread_cpu_time() -> Duration {
 }
 
 /// A reading of the CPU's tick counter; only differences are meaningful.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Ticks(u64);
 
 impl Ticks {
@@ -57,6 +57,12 @@ impl Ticks {
         #[cfg(not(target_arch = "x86_64"))]
         let ticks = origin().1.elapsed().as_nanos() as u64;
         Ticks(ticks)
+    }
+
+    /// The reading this many ticks later.
+    #[inline]
+    pub(crate) fn after(self, ticks: u64) -> Ticks {
+        Ticks(self.0 + ticks)
     }
 
     /// Ticks elapsed since `earlier`; zero if the counter went backwards.
@@ -111,6 +117,11 @@ pub(crate) fn time_polls<F: Future + Unpin>(
         ticks += Ticks::now().since(started_at);
         poll.map(|output| (output, ticks))
     })
+}
+
+/// A number of microseconds as ticks.
+pub(crate) fn micros_to_ticks(micros: u64) -> u64 {
+    (micros as f64 * ticks_per_micro()) as u64
 }
 
 /// A number of ticks as microseconds.

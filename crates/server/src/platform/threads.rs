@@ -45,6 +45,22 @@ pub(crate) fn lower_priority() {
     increase_nice(10);
 }
 
+/// Runs `work` on a thread with a [lower priority](lower_priority), and waits for it. A thread cannot
+/// raise its priority again, so this is how work can start slowly and finish fast.
+///
+/// # Errors
+/// If the thread cannot be spawned.
+pub(crate) fn at_low_priority<T: Send>(work: impl FnOnce() -> T + Send) -> std::io::Result<T> {
+    let name = std::thread::current().name().unwrap_or_default().to_owned();
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().name(name).spawn_scoped(scope, || {
+            lower_priority();
+            work()
+        })?;
+        Ok(thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+    })
+}
+
 /// Lowers the priority further, for a thread that holds no lock that clients need. Threads that may
 /// hold such a lock run first.
 pub(crate) fn lowest_priority() {

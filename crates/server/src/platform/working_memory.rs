@@ -3,6 +3,8 @@
 use std::cell::Cell;
 use std::sync::atomic::{AtomicI64, Ordering};
 
+use slotward_allocator::TransientScope;
+
 /// Sizes are rounded down to this, so that small commands write to no shared counter.
 const GRANULE_BYTES: i64 = 64 << 10;
 
@@ -11,6 +13,12 @@ static TOTAL: AtomicI64 = AtomicI64::new(0);
 thread_local! {
     /// Bytes that other threads allocated for this thread's commands.
     static ADOPTED: Cell<i64> = const { Cell::new(0) };
+    /// While [`track`] polls a command, the value of [`allocated`] without that command's memory.
+    static BASELINE: Cell<Option<i64>> = const { Cell::new(None) };
+}
+
+fn allocated() -> i64 {
+    slotward_allocator::thread_allocated_bytes() + ADOPTED.get()
 }
 
 /// One command's share of the total.
@@ -20,9 +28,17 @@ pub(crate) struct WorkingMemory(i64);
 impl WorkingMemory {
     /// The sum over all commands.
     pub(crate) fn total() -> u64 {
-        TOTAL.load(Ordering::Relaxed).max(0) as u64
+        TOTAL.load(Ordering::Relaxed).max(0) as u64 + slotward_allocator::transient_bytes()
     }
 
+    /// A share as large as that of the running command, for state that outlives it.
+    pub(crate) fn of_this_command() -> WorkingMemory {
+        let mut share = WorkingMemory::default();
+        share.add(BASELINE.get().map_or(0, |baseline| allocated() - baseline).max(0));
+        share
+    }
+
+    #[inline]
     pub(crate) fn set(&mut self, bytes: usize) {
         self.publish(bytes as i64);
     }
@@ -33,7 +49,6 @@ impl WorkingMemory {
 
     /// Adds what `work` allocates on this thread, minus what it frees.
     pub(crate) fn measure<T>(&mut self, work: impl FnOnce() -> T) -> T {
-        let allocated = || slotward_allocator::thread_allocated_bytes() + ADOPTED.get();
         let (before, result) = (allocated(), work());
         self.add(allocated() - before);
         result
@@ -64,6 +79,11 @@ impl Drop for WorkingMemory {
 pub(crate) fn track<F: Future + Unpin>(mut command: F) -> impl Future<Output = F::Output> {
     let mut working = WorkingMemory::default();
     std::future::poll_fn(move |context| {
-        working.measure(|| std::pin::Pin::new(&mut command).poll(context))
+        // One poll can build a whole reply, and other threads must not evict for it meanwhile.
+        let _transient = TransientScope::enter();
+        BASELINE.set(Some(allocated() - working.0));
+        let poll = working.measure(|| std::pin::Pin::new(&mut command).poll(context));
+        BASELINE.set(None);
+        poll
     })
 }

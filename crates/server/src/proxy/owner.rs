@@ -109,9 +109,14 @@ impl ExecutionContext<'_> {
     pub(crate) fn reject_if_link_would_stall(&mut self, wait: &Wait) -> bool {
         let is_shared = matches!(self.conn.proxy.as_deref(), Some(ProxyState::Owner(segment)) if segment.flags & flag::SHARED != 0);
         let would_stall = is_shared
-            && matches!(wait, Wait::Pause(_) | Wait::Slot(_) | Wait::Exec)
-            && (self.node.pause.client_mode() == Paused::Writes
-                || self.node.scripts.longest_running().is_some());
+            && match wait {
+                Wait::Barrier | Wait::Snapshot(_) => self.conn.transaction.is_none(),
+                Wait::Pause(_) | Wait::Slot(_) | Wait::Exec => {
+                    self.node.pause.client_mode() == Paused::Writes
+                        || self.node.scripts.longest_running().is_some()
+                }
+                _ => false,
+            };
         if would_stall {
             self.reject_segment(&Rejection::WouldBlock);
         }

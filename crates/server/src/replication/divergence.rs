@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use slotward_keyspace::DbIndex;
 use slotward_regions::{Regions, Resync};
 use slotward_replication::{Resume, StreamLimits, StreamParser};
 use slotward_types::{Epoch, ReplOffset};
@@ -50,7 +49,7 @@ pub(super) async fn save(node: &Arc<Node>, master: Resume) -> anyhow::Result<()>
         }
         Divergence::Whole => {}
     }
-    let has_keys = (0..node.keyspace.databases()).any(|db| node.keyspace.dbsize(DbIndex(db)) > 0);
+    let has_keys = node.keyspace.total_keys() > 0;
     if has_keys { rollback::save_data_set(node, &label).await } else { Ok(()) }
 }
 

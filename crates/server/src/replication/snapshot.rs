@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use slotward_keyspace::DbIndex;
 use slotward_rdb::Dialect;
 use slotward_replication::{LogReader, Peer, StreamPoint};
 use tokio::sync::{mpsc, oneshot};
@@ -19,7 +18,6 @@ use crate::node::Node;
 use crate::persistence::snapshot::{PreparedSnapshot, Pressure, Progress, Snapshot};
 use crate::platform::clock;
 use crate::platform::random::{random_bytes, random_id};
-use crate::platform::threads::lower_priority;
 
 /// Chunks queued per replica before the snapshot thread blocks.
 const QUEUED_CHUNKS_MAX: usize = 8;
@@ -152,8 +150,7 @@ fn should_delay(node: &Node, keys: u64, waited: Duration) -> bool {
 
 /// Waits for more replicas to join, then starts one snapshot per dialect.
 async fn start_shared_snapshot(node: Arc<Node>) {
-    let keys: u64 =
-        (0..node.keyspace.databases()).map(|db| node.keyspace.dbsize(DbIndex(db))).sum();
+    let keys = node.keyspace.total_keys();
     let started_at = Instant::now();
     while should_delay(&node, keys, started_at.elapsed()) {
         tokio::time::sleep(DELAY_POLL_INTERVAL).await;
@@ -259,7 +256,6 @@ pub(super) fn new_eof_mark() -> [u8; 40] {
 
 /// Generates the snapshot on this thread, for all waiting replicas.
 fn run(running: &RunningSnapshot, snapshot: Snapshot, mut sinks: ReplicaSinks) {
-    lower_priority();
     let started_at = clock::boot_now();
     let outcome = sinks.serve(&running.node, snapshot);
     let took = clock::boot_now().since(started_at).0;
@@ -308,7 +304,7 @@ impl ReplicaSinks {
     fn stream(&mut self, chunk: Vec<u8>, pressure: &Pressure, dir: &str) -> io::Result<()> {
         while self.spill.is_none() && self.streams.iter().any(|stream| stream.capacity() == 0) {
             self.streams.retain(|stream| !stream.is_closed());
-            if pressure.is_half_full() {
+            if pressure.is_urgent() {
                 tracing::info!("replicas are slow: the rest of their data set goes through a file");
                 self.spill = Some(spool_file(dir)?);
             } else {

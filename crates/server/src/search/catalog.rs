@@ -6,21 +6,24 @@ use std::sync::Arc;
 
 use slotward_search::Dictionaries;
 
+use super::aliases::Aliases;
 use super::index::SearchIndex;
+
+type ByName = BTreeMap<Box<[u8]>, Arc<SearchIndex>>;
 
 /// A node's indexes. Modified only in the worker barrier.
 pub(super) struct Catalog {
-    pub(super) indexes: BTreeMap<Box<[u8]>, Arc<SearchIndex>>,
-    pub(super) aliases: BTreeMap<Box<[u8]>, Box<[u8]>>,
+    pub(super) indexes: ByName,
+    pub(super) aliases: Aliases,
     pub(super) dictionaries: Dictionaries,
-    prefixes: BTreeMap<Box<[u8]>, Vec<Arc<SearchIndex>>>,
+    prefixes: BTreeMap<Box<[u8]>, ByName>,
 }
 
 impl Catalog {
     pub(super) fn new(seed: u64) -> Catalog {
         Catalog {
             indexes: BTreeMap::new(),
-            aliases: BTreeMap::new(),
+            aliases: Aliases::default(),
             dictionaries: Dictionaries::new(seed),
             prefixes: BTreeMap::new(),
         }
@@ -28,7 +31,7 @@ impl Catalog {
 
     /// Looks up an index by name or alias.
     pub(super) fn find(&self, name: &[u8]) -> Option<&Arc<SearchIndex>> {
-        self.indexes.get(name).or_else(|| self.indexes.get(self.aliases.get(name)?))
+        self.indexes.get(name).or_else(|| self.indexes.get(self.aliases.resolve(name)?))
     }
 
     /// Adds an index, replacing any with the same name.
@@ -36,7 +39,7 @@ impl Catalog {
         let replaced = self.take(&index.name);
         let prefixes: BTreeSet<Box<[u8]>> = index.definition().prefixes.iter().cloned().collect();
         for prefix in prefixes {
-            self.prefixes.entry(prefix).or_default().push(index.clone());
+            self.prefixes.entry(prefix).or_default().insert(index.name.clone(), index.clone());
         }
         self.indexes.insert(index.name.clone(), index);
         replaced
@@ -44,7 +47,7 @@ impl Catalog {
 
     /// Removes an index with its aliases.
     pub(super) fn remove(&mut self, name: &[u8]) -> Option<Arc<SearchIndex>> {
-        self.aliases.retain(|_, index| **index != *name);
+        self.aliases.remove_index(name);
         self.take(name)
     }
 
@@ -52,7 +55,7 @@ impl Catalog {
         let index = self.indexes.remove(name)?;
         for prefix in &index.definition().prefixes {
             if let Some(indexes) = self.prefixes.get_mut(prefix) {
-                indexes.retain(|other| !Arc::ptr_eq(other, &index));
+                indexes.remove(name);
                 if indexes.is_empty() {
                     self.prefixes.remove(prefix);
                 }
@@ -62,7 +65,7 @@ impl Catalog {
     }
 
     /// Returns the indexes registered for each prefix of `key`, longest prefix first.
-    fn prefixes_of<'c>(&'c self, key: &'c [u8]) -> impl Iterator<Item = &'c [Arc<SearchIndex>]> {
+    fn prefixes_of<'c>(&'c self, key: &'c [u8]) -> impl Iterator<Item = &'c ByName> {
         let mut bound = Some((key, true));
         std::iter::from_fn(move || {
             loop {
@@ -74,7 +77,7 @@ impl Catalog {
                     // Shorter prefixes sort before this entry, interleaved with non-matching
                     // entries.
                     bound = Some((&key[..prefix.len()], false));
-                    return Some(&**indexes);
+                    return Some(indexes);
                 }
                 // Any remaining prefix of the key is also a prefix of this entry.
                 let common_len =
@@ -91,12 +94,9 @@ impl Catalog {
 
     /// The indexes that cover this key, without duplicates.
     pub(super) fn indexes_for_key(&self, key: &[u8]) -> Vec<Arc<SearchIndex>> {
-        let mut found: Vec<Arc<SearchIndex>> = Vec::new();
-        for index in self.prefixes_of(key).flatten() {
-            if !found.iter().any(|other| Arc::ptr_eq(other, index)) {
-                found.push(index.clone());
-            }
-        }
+        let mut found: Vec<_> = self.prefixes_of(key).flat_map(ByName::values).cloned().collect();
+        found.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+        found.dedup_by(|one, other| Arc::ptr_eq(one, other));
         found
     }
 }

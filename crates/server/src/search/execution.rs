@@ -5,13 +5,14 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use slotward_commands::CmdError;
-use slotward_keyspace::{Db, DbIndex};
-use slotward_search::{Batch, Dialect, Run, SearchError};
+use slotward_keyspace::{Db, DbIndex, ValueRef};
+use slotward_search::{Batch, Dialect, Locator, Run, SearchError};
 use slotward_topology::SlotRanges;
 use slotward_types::{Slot, slot_of};
 
 use super::commands::warnings::Warnings;
 use super::loader::{LOADS_PER_SLICE, Loader, prefetch};
+use super::renames::{Location, RenamePosition};
 use super::{Search, SearchIndex};
 use crate::execution::call::NodeCall;
 use crate::platform::barrier::Participant;
@@ -119,7 +120,7 @@ impl RunningQuery {
         if !self.is_loading() {
             self.was_incomplete |= call.live.settings.search_partial_results
                 && call.node.search.is_scanning(&self.index);
-            self.search_slice(batch);
+            self.search_slice(&call.node.search, batch);
         }
         if self.is_loading() {
             let started = Instant::now();
@@ -140,23 +141,24 @@ impl RunningQuery {
         batch: &mut Batch,
     ) -> bool {
         if !self.is_loading() {
-            self.search_slice(batch);
+            self.search_slice(search, batch);
             return true;
         }
         let started = Instant::now();
-        let got_lock = self.loader.try_load_slice(search, &participant.enter(), batch);
+        let got_lock =
+            self.loader.try_load_slice((search, &self.index), &participant.enter(), batch);
         self.timings.loads += started.elapsed();
         got_lock
     }
 
     /// Searches the index for one time slice, filling an empty batch.
-    fn search_slice(&mut self, batch: &mut Batch) {
-        let started = Instant::now();
+    fn search_slice(&mut self, search: &Search, batch: &mut Batch) {
+        let (started, as_of) = (Instant::now(), search.renames.applied());
         self.index.read(|content| {
             self.has_more = self.run.step(&content.index, STEPS_PER_SLICE, batch);
             if self.loader.is_needed() {
                 let keys = batch.rows.iter().map(|row| content.key(row.0).map(Box::from));
-                self.loader.begin(keys.collect());
+                self.loader.begin(keys.collect(), as_of);
             }
         });
         let now = Instant::now();
@@ -168,12 +170,15 @@ impl RunningQuery {
 
     /// Loads the values of all pending rows.
     async fn load(&mut self, call: &mut NodeCall<'_>, batch: &mut Batch) {
-        for number in 0..self.loader.pending().len() {
+        for number in 0.. {
+            if !self.is_loading() {
+                break;
+            }
             prepare_loads(call, self.loader.pending(), number).await;
             match self.loader.next_slot() {
                 Some(slot) => {
-                    call.in_slot(slot, DbIndex(0), |view, _| {
-                        self.loader.load_next(Some(view), batch)
+                    call.in_slot(slot, DbIndex(0), |view, call| {
+                        self.loader.load_or_follow((&call.node.search, &self.index), view, batch);
                     })
                     .await;
                 }
@@ -202,4 +207,39 @@ pub(super) async fn read<R>(
     read: impl FnOnce(&mut Db<'_>) -> Option<R>,
 ) -> Option<R> {
     call.in_slot(slot_of(key), DbIndex(0), |view, _| read(view)).await
+}
+
+/// A document that a query has matched.
+pub(super) struct Match<'i> {
+    pub(super) index: &'i SearchIndex,
+    pub(super) locator: Locator,
+    /// Its key, and the renames that the key reflects.
+    pub(super) key: Box<[u8]>,
+    pub(super) as_of: RenamePosition,
+}
+
+impl Match<'_> {
+    /// Runs `read` on the document, under its current key. `None` if it was deleted.
+    pub(super) async fn read<R>(
+        &mut self,
+        call: &mut NodeCall<'_>,
+        mut read: impl FnMut(&[u8], &ValueRef<'_>) -> R,
+    ) -> Option<R> {
+        loop {
+            let key = &self.key;
+            let result = call.in_slot(slot_of(key), DbIndex(0), |view, call| {
+                match call.node.search.locate(self.index, (self.locator, key), self.as_of) {
+                    Location::Unchanged => {
+                        Ok(view.peek(&view.key(key)).map(|document| read(key, &document)))
+                    }
+                    Location::Renamed(new_key) => Err(new_key),
+                    Location::Outside => Ok(None),
+                }
+            });
+            match result.await {
+                Ok(found) => return found,
+                Err(new_key) => self.key = new_key,
+            }
+        }
+    }
 }

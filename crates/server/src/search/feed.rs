@@ -19,6 +19,7 @@ use super::copied::DocumentCopy;
 use super::helpers::IndexingPool;
 use super::index::SearchIndex;
 use super::linking::link_vector_backlog;
+use super::renames::Rename;
 use crate::platform::barrier::Participant;
 use crate::platform::threads::{Yielder, lower_priority};
 use crate::platform::{clock, memory};
@@ -67,19 +68,21 @@ impl Search {
         let _guards = (self.indexing.lock(), self.in_flight.write());
         let started = Instant::now();
         while self.inbox.has_pending_before(until) {
-            let Some(key) = self.inbox.take() else { break };
+            let Some(key) = self.inbox.first() else { break };
             let slot = self.keyspace.key(&key).slot;
-            let copies = match &mut held {
-                Some(locked) if locked.holds(slot) => self.copy_document(&key, locked),
+            let taken = match &mut held {
+                Some(locked) if locked.holds(slot) => self.take_document(&key, locked),
                 _ => match self.keyspace.try_lock(slot) {
-                    Some(guard) => self.copy_document(&key, &mut Locked::from(guard)),
-                    None => {
-                        self.inbox.put_back(key);
-                        return IndexProgress::Blocked(slot);
-                    }
+                    Some(guard) => self.take_document(&key, &mut Locked::from(guard)),
+                    None => return IndexProgress::Blocked(slot),
                 },
             };
-            self.memory.measure(|| self.update_indexes(&key, &copies));
+            if let Some((renames, copies)) = taken {
+                self.memory.measure(|| {
+                    self.apply_renames(&renames);
+                    self.update_indexes(&key, &copies);
+                });
+            }
             if started.elapsed() > TIME_SLICE {
                 return IndexProgress::More;
             }
@@ -87,8 +90,20 @@ impl Search {
         IndexProgress::Done
     }
 
+    /// Dequeues a key whose slot is locked. Returns its document, and the renames that precede it.
+    fn take_document(
+        &self,
+        key: &[u8],
+        locked: &mut Locked<'static>,
+    ) -> Option<(Vec<Rename>, DocumentCopies)> {
+        self.inbox.take(key).then(|| (self.renames.pending(), self.copy_document(key, locked)))
+    }
+
     /// Updates each index with its copy of a written key.
     fn update_indexes(&self, key: &[u8], copies: &DocumentCopies) {
+        for index in self.renames.take_strays(key) {
+            index.change(|content| _ = content.put(key, None));
+        }
         for (index, document) in copies {
             index.change(|content| {
                 if content.put(key, document.as_ref()) {

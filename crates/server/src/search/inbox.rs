@@ -1,6 +1,6 @@
 //! Keys that have changed and are not indexed yet, in the order of their first change.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -25,16 +25,20 @@ pub(super) struct Inbox {
 #[derive(Default)]
 struct Queue {
     keys: VecDeque<Arc<[u8]>>,
-    queued: HashSet<Arc<[u8]>>,
+    /// The sequence number of each key's first place in `keys`.
+    queued: HashMap<Arc<[u8]>, u64>,
+    /// The sequence number of the oldest key.
+    start: u64,
 }
 
 impl Inbox {
     /// Queues a changed key and returns the queue length. The key's slot must be locked.
     pub(super) fn add(&self, key: &[u8]) -> usize {
         let mut queue = self.queue.lock();
-        if !queue.queued.contains(key) {
+        if !queue.queued.contains_key(key) {
             let key: Arc<[u8]> = key.into();
-            queue.queued.insert(key.clone());
+            let number = queue.start + queue.keys.len() as u64;
+            queue.queued.insert(key.clone(), number);
             self.pressure.add(weight(&key));
             queue.keys.push_back(key);
             self.total_added.fetch_add(1, Ordering::Release);
@@ -56,29 +60,44 @@ impl Inbox {
 
     /// Whether a key is queued.
     pub(super) fn has(&self, key: &[u8]) -> bool {
-        self.queue.lock().queued.contains(key)
+        self.queue.lock().queued.contains_key(key)
     }
 
-    /// Dequeues the oldest key.
-    pub(super) fn take(&self) -> Option<Arc<[u8]>> {
-        let mut queue = self.queue.lock();
-        let key = queue.keys.pop_front()?;
-        queue.queued.remove(&key);
-        self.pressure.sub(weight(&key));
-        Some(key)
+    /// The oldest key.
+    pub(super) fn first(&self) -> Option<Arc<[u8]>> {
+        self.queue.lock().keys.front().cloned()
     }
 
-    /// Returns a key that could not be indexed to the front, even if it has been queued again.
-    pub(super) fn put_back(&self, key: Arc<[u8]>) {
+    /// Dequeues a key, unless it is no longer the oldest because it has been renamed.
+    pub(super) fn take(&self, key: &[u8]) -> bool {
         let mut queue = self.queue.lock();
-        self.pressure.add(weight(&key));
-        queue.queued.insert(key.clone());
-        queue.keys.push_front(key);
+        if queue.keys.pop_front_if(|first| **first == *key).is_none() {
+            return false;
+        }
+        queue.start += 1;
+        queue.queued.remove(key);
+        self.pressure.sub(weight(key));
+        true
+    }
+
+    /// Gives the place of a queued key to its new name, so that a query that waits for the change
+    /// finds the document. The slots of both keys must be locked.
+    pub(super) fn rename(&self, from: &[u8], to: &[u8]) {
+        let mut queue = self.queue.lock();
+        let Some(number) = queue.queued.remove(from) else { return };
+        let (index, key) = ((number - queue.start) as usize, Arc::<[u8]>::from(to));
+        queue.keys[index] = key.clone();
+        let first = queue.queued.entry(key).or_insert(number);
+        *first = number.min(*first);
+        self.pressure.add(weight(to));
+        self.pressure.sub(weight(from));
     }
 
     /// Removes all keys.
     pub(super) fn clear(&self) {
-        while self.take().is_some() {}
+        while let Some(key) = self.first() {
+            self.take(&key);
+        }
     }
 
     /// The number of queued keys.
@@ -114,14 +133,16 @@ mod tests {
         let end = inbox.end();
         inbox.add(b"c");
         assert_eq!((inbox.len(), inbox.has_pending_before(end)), (3, true));
-        let first = inbox.take().unwrap();
+        inbox.rename(b"a", b"d");
+        assert!(!inbox.take(b"a"));
         inbox.add(b"a");
-        inbox.put_back(first);
         let mut taken = Vec::new();
         while inbox.has_pending_before(end) {
-            taken.push(inbox.take().unwrap());
+            let key = inbox.first().unwrap();
+            assert!(inbox.take(&key));
+            taken.push(key);
         }
-        assert_eq!(taken, [Arc::from(&b"a"[..]), Arc::from(&b"b"[..])]);
+        assert_eq!(taken, [Arc::from(&b"d"[..]), Arc::from(&b"b"[..])]);
         assert_eq!(inbox.len(), 2, "what came later is not waited for");
         inbox.clear();
         assert!(!inbox.has_pending_before(inbox.end()));

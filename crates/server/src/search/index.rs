@@ -11,6 +11,7 @@ use slotward_types::Slot;
 
 use super::copied::{DocumentCopy, Sources};
 use super::keys::Keys;
+use super::renames::RenamePosition;
 use crate::platform::clock;
 
 /// A named index. Running queries and cursors keep it alive after it is dropped.
@@ -21,6 +22,8 @@ pub(crate) struct SearchIndex {
     pub(super) content: RwLock<Content>,
     /// The index definition.
     definition: RwLock<Arc<Definition>>,
+    /// The definition's key prefixes, which never change.
+    prefixes: Vec<Box<[u8]>>,
     /// The document fields to read.
     pub(super) sources: RwLock<Sources>,
     /// The scan position at which all pre-existing keys are indexed.
@@ -51,18 +54,22 @@ pub(crate) struct Content {
     /// Keys written during the scan that failed to index. Prevents the scan from counting them
     /// again.
     pub(super) failed_keys: HashSet<Box<[u8]>>,
+    /// The position after the last rename that `keys` reflects.
+    pub(super) renames_applied: RenamePosition,
 }
 
 impl SearchIndex {
     pub(super) fn new(name: &[u8], definition: Definition, seed: u64) -> SearchIndex {
         SearchIndex {
             name: name.into(),
+            prefixes: definition.prefixes.clone(),
             sources: RwLock::new(Sources::of(&definition)),
             definition: RwLock::new(Arc::new(definition.clone())),
             content: RwLock::new(Content {
                 index: Index::new(definition, seed),
                 keys: Keys::new(seed),
                 failed_keys: HashSet::new(),
+                renames_applied: 0,
             }),
             complete_at: AtomicU64::new(0),
             complete_fields: AtomicUsize::new(0),
@@ -91,6 +98,11 @@ impl SearchIndex {
     /// The index definition.
     pub(crate) fn definition(&self) -> Arc<Definition> {
         self.definition.read().clone()
+    }
+
+    /// Like [`Definition::covers`], without a lock.
+    pub(super) fn covers(&self, key: &[u8]) -> bool {
+        self.prefixes.iter().any(|prefix| key.starts_with(prefix))
     }
 
     /// Records a query in this dialect.
@@ -169,6 +181,13 @@ impl Content {
         };
         self.keys.set_doc_id(locator, doc_id);
         true
+    }
+
+    /// Moves a document to another key, whose own document is removed.
+    pub(super) fn rename(&mut self, from: &[u8], to: &[u8], applied: RenamePosition) {
+        self.put(to, None);
+        self.keys.rename(from, to);
+        self.renames_applied = applied;
     }
 
     /// Indexes documents found by the scan.

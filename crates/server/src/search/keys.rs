@@ -154,6 +154,24 @@ impl Keys {
         entry.doc_id()
     }
 
+    /// Changes a key, if present, and keeps its locators valid. `to` must be absent.
+    pub(super) fn rename(&mut self, from: &[u8], to: &[u8]) {
+        let Keys { by_key, entries, hasher, .. } = self;
+        let is_match = |index: &u32| entries[*index].key() == from;
+        let Ok(found) = by_key.find_entry(hasher.hash_one(from), is_match) else { return };
+        let (index, _) = found.remove();
+        let new = Entry::new(to, entries[index].generation());
+        self.long_key_bytes += new.heap_bytes();
+        let old = std::mem::replace(&mut entries[index], new);
+        self.long_key_bytes -= old.heap_bytes();
+        by_key.insert_unique(hasher.hash_one(to), index, |other| {
+            hasher.hash_one(entries[*other].key())
+        });
+        if let Some(doc_id) = old.doc_id() {
+            self.set_doc_id(Locator(index.into()), doc_id);
+        }
+    }
+
     /// The key of a document. `None` if it was deleted.
     pub(super) fn key(&self, Locator(locator): Locator) -> Option<&[u8]> {
         let entry = &self.entries[locator as u32];

@@ -4,8 +4,9 @@ use slotward_keyspace::{Db, DbIndex, Keyspace, Locked};
 use slotward_search::{Batch, Column, Definition, Dialect};
 use slotward_types::{Slot, slot_of};
 
-use super::Search;
 use super::projection::{source_of, value_at};
+use super::renames::{Location, RenamePosition};
+use super::{Search, SearchIndex};
 use crate::platform::barrier::BarrierGuard;
 
 /// Documents loaded per time slice.
@@ -23,6 +24,8 @@ pub(super) struct Loader {
     bytes: usize,
     pub(super) bytes_max: usize,
     pending: std::vec::IntoIter<Option<Box<[u8]>>>,
+    /// The renames that the pending keys reflect.
+    keys_as_of: RenamePosition,
 }
 
 impl Loader {
@@ -45,6 +48,7 @@ impl Loader {
             bytes: 0,
             bytes_max: usize::MAX,
             pending: Default::default(),
+            keys_as_of: 0,
         }
     }
 
@@ -54,8 +58,8 @@ impl Loader {
     }
 
     /// Starts a batch whose rows have these keys. `None` marks a deleted document.
-    pub(super) fn begin(&mut self, keys: Vec<Option<Box<[u8]>>>) {
-        self.pending = keys.into_iter();
+    pub(super) fn begin(&mut self, keys: Vec<Option<Box<[u8]>>>, as_of: RenamePosition) {
+        (self.pending, self.keys_as_of) = (keys.into_iter(), as_of);
         self.row_exists.clear();
         self.bytes = 0;
     }
@@ -63,6 +67,22 @@ impl Loader {
     /// The keys of the rows that have not been loaded yet.
     pub(super) fn pending(&self) -> &[Option<Box<[u8]>>] {
         self.pending.as_slice()
+    }
+
+    /// Loads the next row, whose slot is locked, or else updates its key if it has been renamed.
+    pub(super) fn load_or_follow(
+        &mut self,
+        (search, index): (&Search, &SearchIndex),
+        view: &mut Db<'_>,
+        batch: &mut Batch,
+    ) {
+        let (locator, _) = batch.rows[self.row_exists.len()];
+        let key = self.pending.as_mut_slice()[0].as_mut().expect("its slot is locked");
+        match search.locate(index, (locator, key), self.keys_as_of) {
+            Location::Unchanged => self.load_next(Some(view), batch),
+            Location::Renamed(new_key) => *key = new_key,
+            Location::Outside => self.load_next(None, batch),
+        }
     }
 
     /// Loads the next row from its document. After the last row, removes the rows whose document is
@@ -100,7 +120,7 @@ impl Loader {
     /// Loads some rows without blocking. Returns false at a locked slot.
     pub(super) fn try_load_slice(
         &mut self,
-        search: &Search,
+        (search, index): (&Search, &SearchIndex),
         barrier_guard: &BarrierGuard<'_>,
         batch: &mut Batch,
     ) -> bool {
@@ -108,7 +128,8 @@ impl Loader {
         for _ in 0..self.pending().len().min(LOADS_PER_SLICE) {
             match self.next_slot().map(|slot| search.keyspace.try_lock(slot)) {
                 Some(Some(guard)) => {
-                    self.load_next(Some(&mut search.view(&mut Locked::from(guard))), batch)
+                    let mut locked = Locked::from(guard);
+                    self.load_or_follow((search, index), &mut search.view(&mut locked), batch);
                 }
                 Some(None) => return false,
                 None => self.load_next(None, batch),

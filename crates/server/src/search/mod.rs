@@ -9,6 +9,7 @@
 //! **Invariants:** definitions change in the worker barrier. No thread waits for a slot while
 //! holding an index lock. A key leaves the inbox when it is indexed.
 
+mod aliases;
 mod catalog;
 pub(crate) mod commands;
 mod copied;
@@ -23,6 +24,7 @@ mod loader;
 mod memory;
 mod projection;
 mod query_threads;
+mod renames;
 mod scan;
 pub(crate) mod shared;
 pub(crate) mod stored;
@@ -44,6 +46,7 @@ pub(crate) use feed::start;
 use inbox::Inbox;
 pub(crate) use index::SearchIndex;
 use query_threads::QueryThreads;
+use renames::Renames;
 use scan::Scan;
 
 /// The indexes of a node.
@@ -52,6 +55,7 @@ pub(crate) struct Search {
     lazy_free: LazyFree,
     catalog: RwLock<Catalog>,
     inbox: Inbox,
+    renames: Renames,
     memory: memory::IndexMemory,
     /// Held by the thread that is indexing.
     indexing: Mutex<Scan>,
@@ -87,6 +91,12 @@ impl Observer for Search {
         }
     }
 
+    fn renamed(&self, db: DbIndex, from: &[u8], to: &[u8]) {
+        if db == DbIndex(0) {
+            self.log_rename(from, to);
+        }
+    }
+
     fn all_changed(&self, change: BulkChange) {
         match change {
             BulkChange::Flushed(DbSet::One(DbIndex(1..))) => {}
@@ -107,6 +117,7 @@ impl Search {
             lazy_free,
             catalog: RwLock::new(Catalog::new(seed)),
             inbox: Inbox::default(),
+            renames: Renames::default(),
             memory: memory::IndexMemory::default(),
             indexing: Mutex::default(),
             in_flight: RwLock::default(),
@@ -165,9 +176,7 @@ impl Search {
 
     /// The aliases of an index.
     pub(crate) fn aliases(&self, name: &[u8]) -> Vec<Box<[u8]>> {
-        let catalog = self.catalog.read();
-        let aliases = catalog.aliases.iter().filter(|(_, index)| ***index == *name);
-        aliases.map(|(alias, _)| alias.clone()).collect()
+        self.catalog.read().aliases.of(name).map(Box::from).collect()
     }
 
     /// All indexes, by name.
@@ -259,6 +268,7 @@ impl Search {
         if catalog.indexes.is_empty() {
             self.keyspace.observe(false);
             self.inbox.clear();
+            self.renames.clear();
         }
         drop(catalog);
         let is_removed = removed.is_some();
@@ -288,6 +298,7 @@ impl Search {
     /// Empties all indexes and rescans the keyspace.
     fn rebuild_all(&self) {
         self.inbox.clear();
+        self.renames.clear();
         for index in self.all() {
             self.put_index(&index.name, Definition::clone(&index.definition()), true);
         }

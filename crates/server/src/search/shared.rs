@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use slotward_search::{SearchError, StoredIndex, StoredSearch};
 
 use super::Search;
+use super::aliases::Aliases;
 use super::stored::Change;
 use crate::platform::clock;
 
@@ -136,15 +137,13 @@ impl Search {
         }
         let previous: BTreeMap<_, _> =
             old.iter().flat_map(|old| &old.indexes).map(|index| (&index.name, index)).collect();
-        let mut aliases = BTreeMap::new();
+        let mut aliases = Aliases::default();
         for index in &new.indexes {
             if let Err(error) = self.apply_index(previous.get(&index.name).copied(), index) {
                 let name = String::from_utf8_lossy(&index.name);
                 tracing::error!(%name, %error, "cannot apply a cluster index definition");
             }
-            aliases.extend(
-                index.aliases.iter().map(|alias| (alias[..].into(), index.name[..].into())),
-            );
+            index.aliases.iter().for_each(|alias| aliases.insert(alias, &index.name));
         }
         self.catalog.write().aliases = aliases;
         let Some(additions) = old.and_then(|old| added_words(old, new)) else {

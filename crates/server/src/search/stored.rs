@@ -93,7 +93,7 @@ impl Search {
                 self.remove(name);
             }
             Change::Alias { alias, name } => {
-                self.catalog.write().aliases.insert(alias.into(), name.into());
+                self.catalog.write().aliases.insert(alias, name);
             }
             Change::Unalias(alias) => {
                 self.catalog.write().aliases.remove(alias);
@@ -156,8 +156,7 @@ impl Search {
 fn write_indexes(out: &mut dyn WriteParts, catalog: &Catalog) {
     out.number(catalog.indexes.len() as u64);
     for index in catalog.indexes.values() {
-        let aliases = catalog.aliases.iter().filter(|(_, name)| **name == index.name);
-        let aliases: Vec<&[u8]> = aliases.map(|(alias, _)| &**alias).collect();
+        let aliases: Vec<&[u8]> = catalog.aliases.of(&index.name).collect();
         write_index(out, &index.name, &index.definition(), &aliases);
     }
 }

@@ -17,6 +17,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use arc_swap::ArcSwapOption;
 use parking_lot::{Mutex, RwLock};
+use rustix::event::{PollFd, PollFlags, Timespec};
 use slotward_config::{BufferLimit, Settings};
 use slotward_topology::{EndpointType, Viewpoint};
 use slotward_types::{Millis, UnixMillis};
@@ -24,6 +25,7 @@ use slotward_types::{Millis, UnixMillis};
 use crate::platform::clock;
 use crate::platform::stream::Peer;
 use crate::services::acl::Account;
+use crate::services::client_buffers::ClientBuffers;
 use crate::services::stats::{Counter, Stats};
 
 /// Connection flags visible to other threads; bits of [`Client::flags`].
@@ -152,6 +154,8 @@ pub(crate) struct Client {
     pub(crate) queued_bytes: AtomicU64,
     /// Bytes used by subscriptions, watched keys and tracking state.
     pub(crate) state_bytes: AtomicU64,
+    /// The memory that the client owns.
+    pub(crate) buffers: ClientBuffers,
     /// Memory usage as last added to the total.
     pub(crate) accounted_bytes: AtomicU64,
     /// Monotonic time at which pending output first exceeded the soft limit; 0 if it is within the
@@ -285,6 +289,7 @@ impl Client {
             input_spare: AtomicU32::new(0),
             queued_bytes: AtomicU64::new(0),
             state_bytes: AtomicU64::new(0),
+            buffers: ClientBuffers::default(),
             accounted_bytes: AtomicU64::new(0),
             soft_limit_since: AtomicU64::new(0),
             bytes_in: Counter::default(),
@@ -360,6 +365,15 @@ impl Client {
     /// Duplicates the socket. The connection stays open until the duplicate is closed too.
     pub(crate) fn dup_socket(&self) -> Option<OwnedFd> {
         self.with_socket(|socket| socket.try_clone_to_owned().ok())
+    }
+
+    /// Whether the peer has closed its end, even if input is still unread.
+    pub(crate) fn has_hung_up(&self) -> bool {
+        let events = self.with_socket(|socket| {
+            let mut polled = [PollFd::new(&socket, PollFlags::RDHUP)];
+            rustix::event::poll(&mut polled, Some(&Timespec::default())).ok()
+        });
+        events.is_some_and(|count| count > 0)
     }
 
     fn with_socket<T>(&self, action: impl FnOnce(BorrowedFd<'_>) -> Option<T>) -> Option<T> {
@@ -569,6 +583,11 @@ pub(crate) struct Clients {
     next_id: AtomicU64,
     /// Running total of client memory.
     pub(crate) memory: AtomicU64,
+    /// Buffers that the default limit allows in addition: the largest request or reply, and those
+    /// of clients that are being closed.
+    pub(crate) tolerated_bytes: AtomicU64,
+    /// The total of all buffers at which to look for clients to evict again.
+    pub(crate) recheck_bytes: AtomicU64,
     /// Held during client eviction.
     pub(crate) eviction_lock: Mutex<()>,
     registered: RwLock<BTreeMap<u64, Arc<Client>>>,

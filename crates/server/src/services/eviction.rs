@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use slotward_commands::Random;
 use slotward_config::Settings;
-use slotward_keyspace::{AccessRule, DbIndex, KeyHandle, Keyspace, SampledKey, Sampler};
+use slotward_keyspace::{AccessRule, KeyHandle, Keyspace, SampledKey, Sampler};
 use slotward_types::UnixMillis;
 
 /// Maximum number of candidates retained between samples.
@@ -67,8 +67,7 @@ impl Policy {
 
     /// Whether the keyspace has keys that this policy may evict.
     pub(crate) fn has_candidates(self, keyspace: &Keyspace) -> bool {
-        let count = if self.volatile { Keyspace::volatile_keys } else { Keyspace::dbsize };
-        (0..keyspace.databases()).any(|db| count(keyspace, DbIndex(db)) > 0)
+        (if self.volatile { keyspace.total_volatile_keys() } else { keyspace.total_keys() }) > 0
     }
 }
 
@@ -130,12 +129,21 @@ impl Pool {
         !self.has_candidates(choice.0, now) || self.unused_samples < samples_per_eviction(choice)
     }
 
-    /// Takes the best candidate. Returns `None` if the sampled slots were locked or had none.
+    /// Call if a candidate's slot is locked. If most keys are, the remaining candidates are only
+    /// the best of the rest, and are discarded.
+    pub(crate) fn on_locked(&mut self, keyspace: &Keyspace) {
+        if self.sampler.is_blocked(keyspace) {
+            self.candidates.clear();
+        }
+    }
+
+    /// Takes the best candidate. Returns `None` if the sampled slots were locked or had none. With
+    /// `is_urgent`, any key that is not locked will do.
     pub(crate) fn next(
         &mut self,
         keyspace: &Keyspace,
         (policy, samples): (Policy, usize),
-        now: UnixMillis,
+        (now, is_urgent): (UnixMillis, bool),
         random: &mut Random,
     ) -> Option<Candidate> {
         if !self.is_current(policy, now) {
@@ -144,7 +152,7 @@ impl Pool {
         }
         if self.needs_sample((policy, samples), now) {
             let Pool { candidates, sampler, .. } = self;
-            self.unused_samples += sampler.sample(keyspace, now, BATCH_KEYS, |key, sampled| {
+            let sample = sampler.sample(keyspace, now, (BATCH_KEYS, is_urgent), |key, sampled| {
                 let score = policy.score(&sampled).unwrap_or_else(|| random.next_u64());
                 candidates.push(Candidate { score, key });
             });
@@ -152,6 +160,10 @@ impl Pool {
             candidates.sort_by_key(|candidate| candidate.score);
             candidates.drain(..candidates.len().saturating_sub(POOL_SIZE));
             self.sampled_at_ms = now.0;
+            if sample.is_blocked {
+                return None;
+            }
+            self.unused_samples += sample.keys;
         }
         self.unused_samples =
             self.unused_samples.saturating_sub(samples_per_eviction((policy, samples)));

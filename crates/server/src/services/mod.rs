@@ -3,6 +3,7 @@
 pub(crate) mod acl;
 pub(crate) mod balance;
 pub(crate) mod cached_sockets;
+pub(crate) mod client_buffers;
 pub(crate) mod client_eviction;
 pub(crate) mod clients;
 pub(crate) mod defrag;

@@ -1,43 +1,110 @@
 //! Backpressure on writers while snapshots buffer too much in memory.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+
+use slotward_keyspace::LargeEntry;
+
+use crate::platform::clock;
 
 /// Above this, writers are delayed so that snapshots can catch up.
 const BYTES_MAX: u64 = 64 << 20;
 /// Maximum delay per batch: a hung disk must not stall all clients.
 const WAIT_MAX: Duration = Duration::from_millis(100);
 const WAIT_STEP: Duration = Duration::from_millis(1);
+/// A snapshot leaves its low priority at a value of this size, whose writers may have to wait.
+const URGENT_ENTRY_BYTES: usize = 1 << 20;
 
 /// Bytes that writers have encoded for running snapshots, ahead of the keyspace scan, and that are
 /// not yet consumed.
 #[derive(Debug, Default)]
-pub(crate) struct Pressure(AtomicU64);
+pub(crate) struct Pressure {
+    bytes: AtomicU64,
+    /// Number of writers that wait for a snapshot to encode a large value.
+    waiters: AtomicU64,
+    /// Number of large values that snapshots have yet to encode.
+    large_entries: AtomicU64,
+    /// When a snapshot last made progress, on the monotonic clock.
+    progress_at: AtomicU64,
+}
+
+/// Counts as a waiting writer until it is dropped.
+pub(crate) struct Waiter<'p>(&'p Pressure);
+
+impl Drop for Waiter<'_> {
+    fn drop(&mut self) {
+        self.0.waiters.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Counts as a large value that a snapshot has yet to encode, until it is dropped.
+pub(crate) struct PendingEntry(Arc<Pressure>);
+
+impl Drop for PendingEntry {
+    fn drop(&mut self) {
+        self.0.large_entries.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Whether a snapshot that has received this entry must not run at low priority any longer.
+pub(crate) fn needs_priority(entry: &LargeEntry) -> bool {
+    entry.bytes >= URGENT_ENTRY_BYTES
+}
 
 impl Pressure {
+    pub(crate) fn add_large_entry(self: &Arc<Self>) -> PendingEntry {
+        self.large_entries.fetch_add(1, Ordering::Relaxed);
+        PendingEntry(self.clone())
+    }
+
+    pub(crate) fn has_large_entries(&self) -> bool {
+        self.large_entries.load(Ordering::Relaxed) > 0
+    }
+
     pub(crate) fn add(&self, bytes: u64) {
-        self.0.fetch_add(bytes, Ordering::Relaxed);
+        self.bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
     pub(crate) fn sub(&self, bytes: u64) {
-        self.0.fetch_sub(bytes, Ordering::Relaxed);
+        self.bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 
     /// The size of the backlog.
     #[inline]
     pub(crate) fn bytes(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
+        self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether the backlog exceeds half the limit.
-    pub(crate) fn is_half_full(&self) -> bool {
-        self.0.load(Ordering::Relaxed) > BYTES_MAX / 2
+    /// Whether writers are delayed by snapshots, or soon will be.
+    pub(crate) fn is_urgent(&self) -> bool {
+        self.bytes() > BYTES_MAX / 2 || self.waiters.load(Ordering::Relaxed) > 0
+    }
+
+    pub(crate) fn add_waiter(&self) -> Waiter<'_> {
+        self.waiters.fetch_add(1, Ordering::Relaxed);
+        Waiter(self)
+    }
+
+    /// Records that a snapshot has made progress.
+    pub(crate) fn record_progress(&self) {
+        // Avoid needless stores: all workers read `bytes`, which is in the same cache line.
+        let now = clock::boot_now().0;
+        if self.progress_at.load(Ordering::Relaxed) != now {
+            self.progress_at.store(now, Ordering::Relaxed);
+        }
+    }
+
+    /// The time since a snapshot last made progress.
+    pub(crate) fn idle_time(&self) -> Duration {
+        let progress_at = self.progress_at.load(Ordering::Relaxed);
+        Duration::from_millis(clock::boot_now().0.saturating_sub(progress_at))
     }
 
     /// Whether the backlog exceeds the limit.
     #[inline]
     pub(crate) fn is_over_limit(&self) -> bool {
-        self.0.load(Ordering::Relaxed) > BYTES_MAX
+        self.bytes.load(Ordering::Relaxed) > BYTES_MAX
     }
 
     /// Waits up to [`WAIT_MAX`] for the backlog to fall to the limit. Returns the time waited.

@@ -13,15 +13,15 @@ const SAMPLE_KEYS: u64 = 1000;
 const SLOTS_MIN: usize = 64;
 const TIME_LIMIT: Duration = Duration::from_micros(500);
 
-/// A sample of one database's TTLs.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+/// An estimate of one database's TTLs.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub(crate) struct TtlSample {
     /// Keys that have not expired.
-    unexpired: u64,
+    unexpired: f64,
     /// The sum of their remaining TTLs, in milliseconds.
-    total_ttl_ms: i128,
+    total_ttl_ms: f64,
     /// Keys that have expired but are not yet removed.
-    expired: u64,
+    expired: f64,
 }
 
 impl TtlSample {
@@ -32,51 +32,75 @@ impl TtlSample {
         (now, limits): (UnixMillis, &EncodingLimits),
         random: &mut Random,
     ) -> TtlSample {
-        let mut sampled = TtlSample::default();
-        if keyspace.volatile_keys(db) == 0 {
-            return sampled;
+        let (started_at, keys) = (Instant::now(), keyspace.volatile_keys(db));
+        if keys == 0 {
+            return TtlSample::default();
         }
-        let (started_at, keys) = (Instant::now(), keyspace.dbsize(db).max(1));
         let start_slot = Slot::new(random.below(Slot::COUNT.into())).expect("the slot is in range");
-        for (slots_seen, slot) in keyspace.volatile_slots(db, start_slot).enumerate() {
-            if sampled.unexpired + sampled.expired >= SAMPLE_KEYS
-                || slots_seen >= SLOTS_MIN && started_at.elapsed() > TIME_LIMIT
-            {
+        // Returns the size of the sample, and adds it with the weight of the slot's keys.
+        let mut sample_slot = |slot: Slot, sum: &mut TtlSample| {
+            let Some(guard) = keyspace.try_lock(slot) else { return 0 };
+            let (mut locked, mut sample) = (Locked::from(guard), TtlSample::default());
+            let mut view = Db::new(keyspace, &mut locked, db, now, ExpiryPolicy::Ignore, limits);
+            let slot_keys = view.slot_volatile_len(slot) as u64;
+            let limit = (SAMPLE_KEYS * slot_keys).div_ceil(keys) as usize;
+            let count = view.sample(slot, random.next_u64(), limit, true, &mut |key| {
+                sample.add(key.expires_at, now);
+            });
+            sum.add_scaled(sample, slot_keys as f64);
+            count as u64
+        };
+        // No heavy slot may be left out, whereas some of the others can stand for the rest.
+        let (mut sum, mut rest) = (TtlSample::default(), TtlSample::default());
+        let mut heavy = keyspace.heavy_slots(now);
+        heavy.retain(|slot| keyspace.is_slot_used(db, *slot));
+        let mut sampled: u64 = heavy.iter().map(|slot| sample_slot(*slot, &mut sum)).sum();
+        let light = keyspace.volatile_slots(db, start_slot);
+        for (seen, slot) in light.filter(|slot| heavy.binary_search(slot).is_err()).enumerate() {
+            if seen >= SLOTS_MIN && (sampled >= SAMPLE_KEYS || started_at.elapsed() > TIME_LIMIT) {
                 break;
             }
-            let Some(guard) = keyspace.try_lock(slot) else { continue };
-            let mut locked = Locked::from(guard);
-            let mut view = Db::new(keyspace, &mut locked, db, now, ExpiryPolicy::Ignore, limits);
-            // Sample each slot in proportion to its key count.
-            let sample_size = (SAMPLE_KEYS * view.slot_len(slot) as u64).div_ceil(keys);
-            view.sample(slot, random.next_u64(), sample_size as usize, true, &mut |key| {
-                sampled.add(key.expires_at, now);
-            });
+            sampled += sample_slot(slot, &mut rest);
         }
-        sampled
+        sum.add_scaled(rest, (keys as f64 - sum.keys()).max(0.0));
+        sum
+    }
+
+    fn keys(&self) -> f64 {
+        self.unexpired + self.expired
     }
 
     fn add(&mut self, expires_at: Option<UnixMillis>, now: UnixMillis) {
-        match expires_at.map(|at| i128::from(at.0) - i128::from(now.0)) {
+        match expires_at.map(|at| at.0.saturating_sub(now.0)) {
             None => {}
             Some(ttl_ms @ 1..) => {
-                (self.unexpired, self.total_ttl_ms) =
-                    (self.unexpired + 1, self.total_ttl_ms + ttl_ms)
+                self.unexpired += 1.0;
+                self.total_ttl_ms += ttl_ms as f64;
             }
-            Some(_) => self.expired += 1,
+            Some(_) => self.expired += 1.0,
+        }
+    }
+
+    /// Adds a sample that stands for this many keys.
+    fn add_scaled(&mut self, sample: TtlSample, keys: f64) {
+        if sample.keys() > 0.0 {
+            let scale = keys / sample.keys();
+            self.unexpired += sample.unexpired * scale;
+            self.total_ttl_ms += sample.total_ttl_ms * scale;
+            self.expired += sample.expired * scale;
         }
     }
 
     /// The mean remaining TTL, in milliseconds.
-    pub(crate) fn mean_ms(&self) -> i128 {
-        self.total_ttl_ms / i128::from(self.unexpired.max(1))
+    pub(crate) fn mean_ms(&self) -> i64 {
+        // Without keys, the quotient is NaN, which converts to 0.
+        (self.total_ttl_ms / self.unexpired).round() as i64
     }
 
     /// The percentage of keys with a TTL that have already expired.
     pub(crate) fn expired_percent(samples: &[TtlSample]) -> f64 {
-        let expired: u64 = samples.iter().map(|sampled| sampled.expired).sum();
-        let unexpired: u64 = samples.iter().map(|sampled| sampled.unexpired).sum();
-        expired as f64 * 100.0 / (expired + unexpired).max(1) as f64
+        let expired: f64 = samples.iter().map(|sample| sample.expired).sum();
+        expired * 100.0 / samples.iter().map(TtlSample::keys).sum::<f64>().max(1.0)
     }
 }
 
@@ -107,9 +131,11 @@ impl TtlSampleCache {
             databases: vec![Default::default(); keyspace.databases().into()],
         });
         let mut random = Random::new(now.0 as u64);
+        // Thousands of small databases add up to a large sample.
+        let is_small = keyspace.total_volatile_keys() <= 16 * SAMPLE_KEYS;
         let sample = |((keys, sample), db): (&mut (u64, TtlSample), u16)| {
             let current = keyspace.volatile_keys(DbIndex(db));
-            if current <= SAMPLE_KEYS || current.abs_diff(*keys) > current / 100 {
+            if (current <= SAMPLE_KEYS && is_small) || current.abs_diff(*keys) > current / 100 {
                 (*keys, *sample) =
                     (current, TtlSample::sample(keyspace, DbIndex(db), (now, limits), &mut random));
             }
@@ -156,7 +182,17 @@ mod tests {
         assert_eq!(sample(&keyspace, 1).mean_ms(), 2000, "expired keys do not count");
         assert!((TtlSample::expired_percent(&[sample(&keyspace, 1)]) - 100.0 / 3.0).abs() < 1e-9);
         set(&keyspace, 2, "for ever, nearly", Some(i64::MAX - NOW.0));
-        assert_eq!(sample(&keyspace, 2).mean_ms(), i128::from(i64::MAX - NOW.0));
+        assert!(sample(&keyspace, 2).mean_ms().abs_diff(i64::MAX - NOW.0) <= 1024);
+    }
+
+    #[test]
+    fn a_hash_tag_counts_as_much_as_its_keys() {
+        let keyspace = Keyspace::new(1, 1);
+        for number in 0..10_000 {
+            set(&keyspace, 0, &format!("key:{number}"), Some(1000));
+            set(&keyspace, 0, &format!("{{tag}}:{number}"), Some(3000));
+        }
+        assert!(sample(&keyspace, 0).mean_ms().abs_diff(2000) < 10);
     }
 
     #[test]

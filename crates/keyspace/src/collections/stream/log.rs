@@ -9,6 +9,7 @@ use super::block::{self, Cursor, CursorBack, StreamEntry};
 use super::id::StreamId;
 use crate::collections::DefragStep;
 use crate::collections::pack::{InvalidPack, PACK_BYTES_MAX, Pack};
+use crate::collections::shareable::Shareable;
 use crate::value::EncodingLimits;
 
 /// Maximum encoding overhead per packed element.
@@ -44,7 +45,7 @@ pub struct Trim {
 /// A stream's entries, plus counters that also cover deleted ones.
 #[derive(Debug, Default)]
 pub struct StreamLog {
-    blocks: BTreeMap<StreamId, Pack>,
+    blocks: BTreeMap<StreamId, Shareable<Pack>>,
     length: u64,
     /// Reported length minus actual length. A Redis 5.0 release candidate miscounted when trimming,
     /// and later versions preserve the stored length.
@@ -72,12 +73,18 @@ impl Clone for StreamLog {
     fn clone(&self) -> StreamLog {
         let blocks = self.blocks.clone();
         // A clone does not inherit the original's spare capacity.
-        let block_bytes = blocks.values().map(Pack::allocated_bytes).sum();
+        let block_bytes = blocks.values().map(|pack| pack.allocated_bytes()).sum();
         StreamLog { blocks, block_bytes, ..*self }
     }
 }
 
 impl StreamLog {
+    /// Returns a copy that shares the blocks until either log changes them.
+    pub(super) fn share(&self) -> StreamLog {
+        let blocks = self.blocks.iter().map(|(first, pack)| (*first, pack.share())).collect();
+        StreamLog { blocks, ..*self }
+    }
+
     /// Number of entries.
     pub fn len(&self) -> u64 {
         self.length
@@ -175,7 +182,7 @@ impl StreamLog {
         let pack = block::new(fields);
         self.tail = None;
         self.block_bytes += pack.allocated_bytes();
-        self.blocks.insert(id, pack);
+        self.blocks.insert(id, pack.into());
         self.record_append(id);
         Ok(())
     }
@@ -191,7 +198,7 @@ impl StreamLog {
 
     /// Returns the block whose range covers `id`.
     fn block_of(&self, id: StreamId) -> Option<(StreamId, &Pack)> {
-        self.blocks.range(..=id).next_back().map(|(first, pack)| (*first, pack))
+        self.blocks.range(..=id).next_back().map(|(first, pack)| (*first, &**pack))
     }
 
     /// The entry with this id.
@@ -393,7 +400,7 @@ impl StreamLog {
 
     /// The blocks with their first IDs, for RDB serialization.
     pub fn blocks(&self) -> impl ExactSizeIterator<Item = (StreamId, &Pack)> {
-        self.blocks.iter().map(|(first, pack)| (*first, pack))
+        self.blocks.iter().map(|(first, pack)| (*first, &**pack))
     }
 
     /// Validates and appends an untrusted block.
@@ -410,7 +417,7 @@ impl StreamLog {
         self.last_id = last;
         self.length += live;
         self.block_bytes += pack.allocated_bytes();
-        self.blocks.insert(first, pack);
+        self.blocks.insert(first, pack.into());
         self.tail = None;
         if live > 0 && self.length == live {
             self.refresh_first_id();
@@ -435,7 +442,7 @@ impl StreamLog {
 /// Entries of a stream, ascending.
 #[derive(Clone)]
 pub struct Entries<'a> {
-    blocks: btree_map::Range<'a, StreamId, Pack>,
+    blocks: btree_map::Range<'a, StreamId, Shareable<Pack>>,
     current: Option<Cursor<'a>>,
     start: StreamId,
     end: StreamId,
@@ -462,7 +469,7 @@ impl<'a> Iterator for Entries<'a> {
 
 /// Entries of a stream, descending.
 pub struct EntriesBack<'a> {
-    blocks: btree_map::Range<'a, StreamId, Pack>,
+    blocks: btree_map::Range<'a, StreamId, Shareable<Pack>>,
     current: Option<CursorBack<'a>>,
     /// Offset of the last entry in the first block visited, if known.
     last_offset: Option<usize>,

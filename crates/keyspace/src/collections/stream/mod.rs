@@ -194,6 +194,17 @@ impl Stream {
         self.log.heap_bytes() + self.group_bytes + idempotency
     }
 
+    /// Returns a copy that shares the entries until either stream changes them.
+    pub(crate) fn share(&self) -> Stream {
+        let (groups, idempotency) = (self.groups.clone(), self.idempotency.clone());
+        Stream { log: self.log.share(), groups, idempotency, group_bytes: self.group_bytes }
+    }
+
+    /// The bytes that [`Stream::share`] copies.
+    pub(crate) fn unshared_bytes(&self) -> usize {
+        self.heap_bytes() - self.log.heap_bytes()
+    }
+
     /// Runs one step of defragmentation. Returns the next position if more steps are needed.
     pub(crate) fn defragment(&mut self, step: DefragStep, defrag: &mut Defrag) -> Option<u128> {
         self.log.defragment(step, defrag)

@@ -84,7 +84,7 @@ fn to_ranges(slots: Vec<Slot>) -> SlotRanges {
 }
 
 pub(super) fn has_keys(node: &Node) -> bool {
-    (0..node.keyspace.databases()).any(|db| node.keyspace.dbsize(DbIndex(db)) > 0)
+    node.keyspace.total_keys() > 0
 }
 
 /// Returns the registered host of the node at this address, if any: `host` itself, or an IP address

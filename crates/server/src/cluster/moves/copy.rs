@@ -3,13 +3,14 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use slotward_keyspace::{
-    DbIndex, EntryRef, ExpiryTimes, Frozen, SnapshotSink, Value, ValueRef, WalkCursor, WalkStep,
+    DbIndex, EntryRef, Frozen, FrozenTable, Kind, LargeEntry, SnapshotSink, ValueRef, WalkCursor,
+    WalkStep,
 };
-use slotward_rdb::{LargeEntry, dump};
+use slotward_rdb::dump;
 use slotward_replication::FrameReader;
 use slotward_resp::{encode_command, format_double};
 use slotward_types::{Slot, UnixMillis, slot_of};
@@ -17,7 +18,8 @@ use tokio::sync::mpsc;
 
 use super::reports::Progress;
 use crate::node::Node;
-use crate::platform::threads::{Yielder, lower_priority};
+use crate::platform::threads::{Yielder, at_low_priority};
+use crate::services::pressure::{PendingEntry, Pressure, needs_priority};
 
 /// Target size of one snapshot part.
 const PART_BYTES: usize = 256 << 10;
@@ -51,6 +53,8 @@ pub(crate) async fn begin<T>(
         out: Mutex::default(),
         large_entries: Mutex::default(),
         progress,
+        pressure: node.pressure.clone(),
+        needs_priority: AtomicBool::new(false),
     });
     let participant = node.barrier.participant();
     let begin =
@@ -59,21 +63,33 @@ pub(crate) async fn begin<T>(
     let (parts, receiver) = mpsc::channel(QUEUED_PARTS_MAX);
     let scan_node = node.clone();
     let scan = move || {
-        lower_priority();
         let (keyspace, mut cursor) = (scan_node.keyspace, WalkCursor::within(slots));
         let (mut step, mut yielder) = (WalkStep::More, Yielder::new());
         // The receiver may have been dropped.
-        let mut send_part = |part: Vec<u8>| parts.blocking_send(part).is_ok();
+        let mut send_part = |part: Vec<u8>| {
+            scan_node.pressure.record_progress();
+            parts.blocking_send(part).is_ok()
+        };
         let mut is_open = true;
-        while is_open && step != WalkStep::Done {
-            step = {
-                let _barrier_guard = participant.enter();
-                keyspace.walk_snapshot(id, &mut cursor, SCAN_ENTRIES)
-            };
-            is_open =
-                sink.send_part(if step == WalkStep::Done { 1 } else { PART_BYTES }, &mut send_part);
-            yielder.after_walk(step);
-        }
+        let mut scan = |is_low_priority: bool| {
+            while is_open && step != WalkStep::Done {
+                let walked = {
+                    let _barrier_guard = participant.enter();
+                    keyspace.walk_snapshot(id, &mut cursor, SCAN_ENTRIES)
+                };
+                sink.pressure.record_progress();
+                if is_low_priority && sink.needs_priority.load(Ordering::Relaxed) {
+                    return;
+                }
+                step = walked;
+                let bytes_min = if step == WalkStep::Done { 1 } else { PART_BYTES };
+                is_open = sink.send_part(bytes_min, &mut send_part);
+                yielder.after_walk(step);
+            }
+        };
+        // Without a second thread, this one does all the work.
+        let _spawned = at_low_priority(|| scan(true));
+        scan(false);
         keyspace.end_snapshot(id);
         if is_open {
             send_part(Vec::new());
@@ -88,8 +104,11 @@ pub(crate) async fn begin<T>(
 struct Sink {
     slots: Arc<[Slot]>,
     out: Mutex<Commands>,
-    large_entries: Mutex<Vec<LargeEntry>>,
+    large_entries: Mutex<Vec<(LargeEntry, PendingEntry)>>,
     progress: Arc<Progress>,
+    pressure: Arc<Pressure>,
+    /// Whether writers may be waiting, so that the scan must not run at low priority.
+    needs_priority: AtomicBool,
 }
 
 impl SnapshotSink for Sink {
@@ -103,13 +122,15 @@ impl SnapshotSink for Sink {
         let mut out = self.out.lock();
         for entry in entries {
             self.progress.keys_copied.fetch_add(1, Ordering::Relaxed);
-            match entry.value.freeze_if_large() {
-                None => out.entry(db, &entry),
-                Some(value) => {
-                    let (key, expires_at) = (entry.key.to_vec(), entry.expires_at);
-                    self.large_entries.lock().push(LargeEntry { db, key, value, expires_at });
-                }
-            }
+            out.entry(db, &entry);
+        }
+    }
+
+    fn large(&self, entry: LargeEntry) {
+        if self.slots.binary_search(&slot_of(&entry.key)).is_ok() {
+            self.progress.keys_copied.fetch_add(1, Ordering::Relaxed);
+            self.needs_priority.fetch_or(needs_priority(&entry), Ordering::Relaxed);
+            self.large_entries.lock().push((entry, self.pressure.add_large_entry()));
         }
     }
 }
@@ -123,7 +144,7 @@ impl Sink {
     fn send_part(&self, bytes_min: usize, send_part: &mut impl FnMut(Vec<u8>) -> bool) -> bool {
         let large_entries = std::mem::take(&mut *self.large_entries.lock());
         let mut rest = Commands::default();
-        if !large_entries.into_iter().all(|entry| rest.append_large(&entry, send_part)) {
+        if !large_entries.into_iter().all(|(entry, _pending)| rest.append_large(entry, send_part)) {
             return false;
         }
         let mut out = self.out.lock();
@@ -204,42 +225,14 @@ impl Commands {
     /// Splits a large value into multiple commands. Returns false if the receiver is gone.
     fn append_large(
         &mut self,
-        entry: &LargeEntry,
+        entry: LargeEntry,
         send_part: &mut impl FnMut(Vec<u8>) -> bool,
     ) -> bool {
         let (db, key) = (entry.db, entry.key.as_slice());
         let mut writer = LargeValueWriter { commands: self, send_part, db, key, is_open: true };
-        match &entry.value {
-            Frozen::Set(set) => {
-                writer.write_elements(b"SADD", set.iter().map(|member| [member.to_vec()]));
-                writer.write_expiries(b"SPEXPIREAT", b"MEMBERS", set.expiry_times());
-            }
-            Frozen::ZSet(zset) => {
-                let pairs = zset.iter();
-                let pairs = pairs
-                    .map(|(member, score)| [format_double(score).into_bytes(), member.to_vec()]);
-                writer.write_elements(b"ZADD", pairs);
-                writer.write_expiries(b"ZPEXPIREAT", b"MEMBERS", zset.expiry_times());
-            }
-            Frozen::Hash(hash) => {
-                let pairs = hash.iter().map(|(field, value, _)| [field.to_vec(), value.to_vec()]);
-                writer.write_elements(b"HSET", pairs);
-                writer.write_expiries(b"HPEXPIREAT", b"FIELDS", hash.expiry_times());
-            }
-            Frozen::Copy(Value::List(list)) => {
-                writer.write_elements(b"RPUSH", list.iter().map(|item| [item.to_vec()]));
-            }
-            Frozen::Copy(value) => match value.as_ref() {
-                ValueRef::String(text) => text.with_bytes(|text| {
-                    for piece in text.chunks(ELEMENT_BYTES_MAX) {
-                        writer.write_command(&[b"APPEND", key, piece]);
-                    }
-                }),
-                value => {
-                    writer.commands.select(db);
-                    writer.commands.value(key, &value);
-                }
-            },
+        match entry.value {
+            Frozen::Table(table) => writer.write_table(table),
+            Frozen::Lent(value) => writer.write_value(&value.get()),
         }
         let is_open = writer.is_open;
         self.select(db);
@@ -269,32 +262,90 @@ impl<H: FnMut(Vec<u8>) -> bool> LargeValueWriter<'_, H> {
         }
     }
 
-    /// Writes one command per member that has a TTL.
-    fn write_expiries(&mut self, name: &[u8], keyword: &[u8], times: &ExpiryTimes) {
-        for (member, at) in times.iter() {
-            let at = at.0.to_string();
-            self.write_command(&[name, self.key, at.as_bytes(), keyword, b"1", member]);
+    fn write_value(&mut self, value: &ValueRef<'_>) {
+        let key = self.key;
+        match value {
+            ValueRef::List(list) => {
+                let mut batch = Elements::default();
+                for item in list.iter() {
+                    batch.push(item.to_vec());
+                    if batch.is_full() {
+                        self.write_batch(b"RPUSH", &mut batch);
+                    }
+                }
+                self.write_batch(b"RPUSH", &mut batch);
+            }
+            ValueRef::String(text) => text.with_bytes(|text| {
+                for piece in text.chunks(ELEMENT_BYTES_MAX) {
+                    self.write_command(&[b"APPEND", key, piece]);
+                }
+            }),
+            value => {
+                self.commands.select(self.db);
+                self.commands.value(key, value);
+            }
         }
     }
 
-    /// Writes the elements in batches, one command per batch.
-    fn write_elements<const N: usize>(
-        &mut self,
-        name: &[u8],
-        elements: impl Iterator<Item = [Vec<u8>; N]>,
-    ) {
-        let (mut args, mut bytes) = (Vec::new(), 0);
-        let mut elements = elements.peekable();
-        while let Some(element) = elements.next() {
-            bytes += element.iter().map(Vec::len).sum::<usize>();
-            args.extend(element);
-            let is_full = args.len() >= ELEMENTS_MAX || bytes >= ELEMENT_BYTES_MAX;
-            if is_full || elements.peek().is_none() {
-                let key = self.key;
-                let all = [name, key].into_iter().chain(args.iter().map(Vec::as_slice));
-                self.write_command(&all.collect::<Vec<_>>());
-                (args, bytes) = (Vec::new(), 0);
+    fn write_table(&mut self, table: FrozenTable) {
+        let kind = table.kind();
+        let (add, expire, keyword): (&[u8], &[u8], &[u8]) = match kind {
+            Kind::Hash => (b"HSET", b"HPEXPIREAT", b"FIELDS"),
+            Kind::ZSet => (b"ZADD", b"ZPEXPIREAT", b"MEMBERS"),
+            _ => (b"SADD", b"SPEXPIREAT", b"MEMBERS"),
+        };
+        // A TTL can be set only after its member has been added.
+        let write = |writer: &mut Self, batch: &mut Elements| {
+            writer.write_batch(add, batch);
+            for (member, at) in batch.expiries.drain(..) {
+                let at = at.0.to_string();
+                writer.write_command(&[expire, writer.key, at.as_bytes(), keyword, b"1", &member]);
             }
+        };
+        let mut batch = Elements::default();
+        table.read(&mut |member| {
+            if let Some(score) = member.score {
+                batch.push(format_double(score).into_bytes());
+            }
+            batch.push(member.name.to_vec());
+            if kind == Kind::Hash {
+                batch.push(member.value.to_vec());
+            }
+            batch.expiries.extend(member.expires_at.map(|at| (member.name.to_vec(), at)));
+            if batch.is_full() {
+                write(self, &mut batch);
+            }
+            self.is_open
+        });
+        write(self, &mut batch);
+    }
+
+    /// Writes the batch's arguments as one command, and removes them.
+    fn write_batch(&mut self, name: &[u8], batch: &mut Elements) {
+        if !batch.args.is_empty() {
+            let all = [name, self.key].into_iter().chain(batch.args.iter().map(Vec::as_slice));
+            self.write_command(&all.collect::<Vec<_>>());
+            batch.args.clear();
+            batch.bytes = 0;
         }
+    }
+}
+
+/// The elements of a large value that go into one command.
+#[derive(Default)]
+struct Elements {
+    args: Vec<Vec<u8>>,
+    bytes: usize,
+    expiries: Vec<(Vec<u8>, UnixMillis)>,
+}
+
+impl Elements {
+    fn push(&mut self, arg: Vec<u8>) {
+        self.bytes += arg.len();
+        self.args.push(arg);
+    }
+
+    fn is_full(&self) -> bool {
+        self.args.len() >= ELEMENTS_MAX || self.bytes >= ELEMENT_BYTES_MAX
     }
 }

@@ -55,7 +55,7 @@ pub(crate) use start::{
 pub(crate) struct ScriptInvocation {
     source: ScriptSource,
     /// Writes are not allowed.
-    read_only: bool,
+    pub(crate) read_only: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -21,6 +21,7 @@ use crate::execution::batch::Batch;
 use crate::execution::call::CommandInfo;
 use crate::execution::conn::CloseReason;
 use crate::execution::execute::{ExecutionContext, Flow, Wait};
+use crate::execution::loans;
 use crate::execution::locking::{self, ExclusiveGuard};
 use crate::execution::prepare::{PreparedCommand, slots_of};
 use crate::execution::worker::Worker;
@@ -96,11 +97,7 @@ impl ExecutionContext<'_> {
                 }
                 // A transaction has already done these checks.
                 if !in_transaction {
-                    if self.admission.is_outdated(self.node) {
-                        return Err(Flow::Outdated);
-                    }
-                    self.route_script((id, argv, info.flags), slots, locks)
-                        .map_err(|error| self.reject(id, &error.to_string()))?;
+                    self.check_locked((id, argv, info.flags), slots, &callee, locks)?;
                 }
                 Ok(is_oom)
             });
@@ -128,6 +125,31 @@ impl ExecutionContext<'_> {
         let (running, step) =
             self.start(id, interpreter, &callee.target, (key_args, args), session);
         self.after_first_step(running, step, argv, locks)
+    }
+
+    /// The checks that need the script's slots: role, ownership and values lent to snapshots.
+    #[inline]
+    fn check_locked(
+        &mut self,
+        (id, argv, flags): (CommandId, Args<'_>, Flags),
+        slots: &[Slot],
+        callee: &Callee,
+        locks: &mut Option<ScriptLocks>,
+    ) -> Result<(), Flow> {
+        if self.is_outdated() {
+            return Err(Flow::Outdated);
+        }
+        self.route_script((id, argv, flags), slots, locks)
+            .map_err(|error| self.reject(id, &error.to_string()))?;
+        if self.node.keyspace.has_snapshots()
+            && !declares_no_writes(callee)
+            && let Some(locks) = locks
+            && let Some(loan) =
+                loans::find(self.node, &mut locks.locked, (id, self.conn.db, argv), None)
+        {
+            return Err(Flow::Wait(Wait::Snapshot(loan)));
+        }
+        Ok(())
     }
 
     /// Finishes or suspends a script that has just started.

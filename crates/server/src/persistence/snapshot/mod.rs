@@ -15,8 +15,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use slotward_config::Settings;
-use slotward_keyspace::{DbIndex, EntryRef, SnapshotId, SnapshotSink, WalkCursor, WalkStep};
-use slotward_rdb::{Dialect, LargeEntry, Preamble, RdbOptions, ReplicationAux, Section, Writer};
+use slotward_keyspace::{
+    DbIndex, EntryRef, LargeEntry, SnapshotId, SnapshotSink, WalkCursor, WalkStep,
+};
+use slotward_rdb::{Dialect, Preamble, RdbOptions, ReplicationAux, Section, Writer};
 use slotward_replication::StreamPoint;
 use slotward_topology::ShardId;
 use slotward_types::{Epoch, Slot, slot_of};
@@ -24,8 +26,9 @@ use slotward_types::{Epoch, Slot, slot_of};
 use crate::node::Node;
 use crate::platform::barrier::Participant;
 use crate::platform::clock;
-use crate::platform::threads::Yielder;
+use crate::platform::threads::{Yielder, at_low_priority};
 pub(crate) use crate::services::pressure::Pressure;
+use crate::services::pressure::{PendingEntry, needs_priority};
 use crate::services::regions::POSITIONS_AUX;
 pub(crate) use save::{
     SaveError, SaveTarget, StartedSave, begin_save, begin_save_slots, remove_temp_files,
@@ -56,6 +59,8 @@ pub(crate) struct Progress {
     /// Bytes encoded by copy-on-write, before the scan reached them.
     pub(crate) cow_bytes: AtomicU64,
     stopped: AtomicBool,
+    /// Whether writers may be waiting, so that the snapshot must not run at low priority.
+    needs_priority: AtomicBool,
 }
 
 impl Progress {
@@ -68,6 +73,10 @@ impl Progress {
     pub(crate) fn fraction_done(&self) -> f64 {
         let total = self.keys_total.load(Ordering::Relaxed).max(1);
         (self.keys.load(Ordering::Relaxed) as f64 / total as f64).min(1.0)
+    }
+
+    fn needs_priority(&self) -> bool {
+        self.needs_priority.load(Ordering::Relaxed)
     }
 
     /// Whether the snapshot was cancelled.
@@ -151,7 +160,7 @@ impl PreparedSnapshot {
             self.preamble.extra_aux.extend(self.node.aof.snapshot_aux(self.node.stats.changes()));
         }
         self.options.field_ttls = keyspace.has_expiring_fields();
-        let keys = (0..keyspace.databases()).map(|db| keyspace.dbsize(DbIndex(db))).sum();
+        let keys = keyspace.total_keys();
         let progress = self.progress;
         progress.keys_total.store(keys, Ordering::Relaxed);
         let section = || Section::new(RdbOptions { compress: false, ..self.options });
@@ -169,6 +178,7 @@ impl PreparedSnapshot {
             progress: progress.clone(),
         });
         self.node.measure_overhead();
+        self.node.pressure.record_progress();
         let id = keyspace.begin_snapshot(sink.clone());
         Snapshot { node: self.node, participant: self.participant, sink, id, progress }
     }
@@ -188,6 +198,10 @@ pub(crate) fn parse_epoch_aux(aux: &BTreeMap<String, String>) -> Option<(ShardId
     Some((ShardId(shard.parse().ok()?), Epoch(epoch.parse().ok()?)))
 }
 
+fn cancelled() -> io::Error {
+    io::Error::other("the snapshot was cancelled")
+}
+
 fn dialect(settings: &Settings) -> Dialect {
     if settings.rdb_dialect == "valkey" { Dialect::Valkey } else { Dialect::Redis }
 }
@@ -204,7 +218,7 @@ struct Sink {
     full_buffers: Mutex<Vec<Section>>,
     /// Large values, frozen on delivery so that the snapshot thread can encode them without a slot
     /// lock.
-    large_entries: Mutex<Vec<LargeEntry>>,
+    large_entries: Mutex<Vec<(LargeEntry, PendingEntry)>>,
     progress: Arc<Progress>,
     /// Tracks the bytes in side buffers, for backpressure.
     pressure: Arc<Pressure>,
@@ -215,10 +229,8 @@ struct Sink {
 impl SnapshotSink for Sink {
     fn group(&self, db: DbIndex, entries: &mut dyn Iterator<Item = EntryRef<'_>>) {
         let mut scanned = self.scanned.lock();
-        for entry in entries {
-            if !self.skip_or_defer(db, &entry) {
-                scanned.entry(db, &entry);
-            }
+        for entry in entries.filter(|entry| self.includes(entry.key)) {
+            scanned.entry(db, &entry);
         }
     }
 
@@ -226,10 +238,8 @@ impl SnapshotSink for Sink {
         let free = self.side_buffers.iter().find_map(Mutex::try_lock);
         let mut buffer = free.unwrap_or_else(|| self.side_buffers[0].lock());
         let len_before = buffer.len();
-        for entry in entries {
-            if !self.skip_or_defer(db, &entry) {
-                buffer.entry(db, &entry);
-            }
+        for entry in entries.filter(|entry| self.includes(entry.key)) {
+            buffer.entry(db, &entry);
         }
         let added = (buffer.len() - len_before) as u64;
         if buffer.len() >= SIDE_BUFFER_BYTES {
@@ -237,6 +247,13 @@ impl SnapshotSink for Sink {
         }
         self.progress.cow_bytes.fetch_add(added, Ordering::Relaxed);
         self.pressure.add(added);
+    }
+
+    fn large(&self, entry: LargeEntry) {
+        if self.includes(&entry.key) {
+            self.progress.needs_priority.fetch_or(needs_priority(&entry), Ordering::Relaxed);
+            self.large_entries.lock().push((entry, self.pressure.add_large_entry()));
+        }
     }
 }
 
@@ -249,19 +266,12 @@ impl Drop for Sink {
 }
 
 impl Sink {
-    /// Returns `true` if the entry is filtered out, or is large and was frozen for later.
-    fn skip_or_defer(&self, db: DbIndex, entry: &EntryRef<'_>) -> bool {
-        if self
-            .slots
-            .as_ref()
-            .is_some_and(|slots| slots.binary_search(&slot_of(entry.key)).is_err())
-        {
-            return true;
-        }
-        let Some(value) = entry.value.freeze_if_large() else { return false };
-        let (key, expires_at) = (entry.key.to_vec(), entry.expires_at);
-        self.large_entries.lock().push(LargeEntry { db, key, value, expires_at });
-        true
+    fn includes(&self, key: &[u8]) -> bool {
+        self.slots.as_ref().is_none_or(|slots| slots.binary_search(&slot_of(key)).is_ok())
+    }
+
+    fn next_large(&self) -> Option<(LargeEntry, PendingEntry)> {
+        self.large_entries.lock().pop()
     }
 
     /// Returns the encoded bytes once they fill a chunk.
@@ -294,44 +304,31 @@ pub(crate) struct Snapshot {
 
 impl Snapshot {
     /// Scans the keyspace, passing each chunk to `emit`. Returns the total size in bytes. Call on a
-    /// dedicated thread.
+    /// dedicated thread with normal priority.
     ///
     /// # Errors
     /// If `emit` fails or the snapshot is cancelled.
-    pub(crate) fn encode(self, mut emit: impl FnMut(Vec<u8>) -> io::Result<()>) -> io::Result<u64> {
+    pub(crate) fn encode(
+        self,
+        mut emit: impl FnMut(Vec<u8>) -> io::Result<()> + Send,
+    ) -> io::Result<u64> {
         let mut cursor =
             self.sink.slots.clone().map_or_else(WalkCursor::default, WalkCursor::within);
         let mut yielder = Yielder::new();
         let mut bytes = 0;
+        let (pressure, progress) = (&self.node.pressure, &self.progress);
         let mut emit = |chunk: Vec<u8>| {
+            if progress.is_stopped() {
+                return Err(cancelled());
+            }
             bytes += chunk.len() as u64;
+            pressure.record_progress();
             emit(chunk)
         };
-        loop {
-            let delay_us = self.node.live.load().settings.rdb_key_save_delay;
-            let entries = if delay_us > 0 { DELAYED_SCAN_BATCH } else { SCAN_BATCH };
-            let scanned = {
-                let _barrier_guard = self.participant.enter();
-                self.node.keyspace.walk_snapshot(self.id, &mut cursor, entries)
-            };
-            let large = std::mem::take(&mut *self.sink.large_entries.lock());
-            for entry in large {
-                self.sink.writer.lock().large_entry(&entry, &mut emit)?;
-            }
-            self.emit_chunks(&mut yielder, &mut emit)?;
-            yielder.after_walk(scanned);
-            let keys = self.sink.writer.lock().entries();
-            let added = keys - self.progress.keys.swap(keys, Ordering::Relaxed);
-            if delay_us > 0 {
-                self.sleep_save_delay(Duration::from_micros(delay_us as u64 * added));
-            }
-            if self.progress.is_stopped() {
-                return Err(io::Error::other("the snapshot was cancelled"));
-            }
-            if scanned == WalkStep::Done {
-                break;
-            }
-        }
+        let should_stop = || progress.needs_priority() || pressure.is_urgent();
+        at_low_priority(|| self.scan(&mut cursor, &mut emit, should_stop))??;
+        progress.needs_priority.fetch_or(pressure.is_urgent(), Ordering::Relaxed);
+        self.scan(&mut cursor, &mut emit, || false)?;
         // The sink receives no more entries after this call.
         self.node.keyspace.end_snapshot(self.id);
         self.sink.flush_side_buffers();
@@ -340,6 +337,45 @@ impl Snapshot {
         let last_chunk = self.sink.writer.lock().finish();
         emit(last_chunk)?;
         Ok(bytes)
+    }
+
+    /// Scans until the end, or until `should_stop` holds.
+    fn scan(
+        &self,
+        cursor: &mut WalkCursor,
+        emit: &mut (dyn FnMut(Vec<u8>) -> io::Result<()> + Send),
+        should_stop: impl Fn() -> bool,
+    ) -> io::Result<()> {
+        let mut yielder = Yielder::new();
+        loop {
+            let delay_us = self.node.live.load().settings.rdb_key_save_delay;
+            let entries = if delay_us > 0 { DELAYED_SCAN_BATCH } else { SCAN_BATCH };
+            let scanned = {
+                let _barrier_guard = self.participant.enter();
+                self.node.keyspace.walk_snapshot(self.id, cursor, entries)
+            };
+            self.node.pressure.record_progress();
+            if should_stop() {
+                return Ok(());
+            }
+            // The newest comes first, since a writer may be waiting for it.
+            while let Some((entry, _pending)) = self.sink.next_large() {
+                self.sink.writer.lock().large_entry(entry, &mut *emit)?;
+            }
+            self.emit_chunks(&mut yielder, emit)?;
+            yielder.after_walk(scanned);
+            let keys = self.sink.writer.lock().entries();
+            let added = keys - self.progress.keys.swap(keys, Ordering::Relaxed);
+            if delay_us > 0 {
+                self.sleep_save_delay(Duration::from_micros(delay_us as u64 * added));
+            }
+            if self.progress.is_stopped() {
+                return Err(cancelled());
+            }
+            if scanned == WalkStep::Done {
+                return Ok(());
+            }
+        }
     }
 
     fn emit_chunks(

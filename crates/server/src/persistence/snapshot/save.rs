@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 
 use super::{PreparedSnapshot, Progress, Snapshot};
 use crate::node::Node;
-use crate::platform::threads::{Yielder, lower_priority, pin_to_cpus};
+use crate::platform::threads::{Yielder, at_low_priority, pin_to_cpus};
 
 /// Chunks queued for the disk before the snapshot thread blocks.
 const QUEUED_CHUNKS_MAX: usize = 8;
@@ -112,8 +112,7 @@ pub(crate) async fn begin_save_slots<T>(
         if target.is_aof_base { &settings.aof_rewrite_cpulist } else { &settings.bgsave_cpulist }
             .clone();
     std::thread::Builder::new().name("snapshot".into()).spawn(move || {
-        // The disk thread inherits this priority and affinity.
-        lower_priority();
+        // The threads that this one spawns inherit its affinity.
         pin_to_cpus(&cpus);
         let result = write(snapshot, &target, &temp_name).map_err(|error| {
             match thread_progress.is_stopped() {
@@ -151,9 +150,10 @@ pub(crate) fn remove_temp_files(disk: &dyn Disk, port: u16) -> io::Result<()> {
 fn write(snapshot: Snapshot, target: &SaveTarget, temp_name: &str) -> io::Result<u64> {
     let file = Replacement::begin(target.disk.clone(), temp_name)?;
     let (chunks, receiver) = mpsc::sync_channel(QUEUED_CHUNKS_MAX);
+    let progress = target.progress.clone();
     let writer = std::thread::Builder::new()
         .name("snapshot-disk".into())
-        .spawn(move || write_chunks(file, &receiver))?;
+        .spawn(move || write_chunks(file, receiver, &progress))?;
     let encode_result = snapshot.encode(|chunk| {
         chunks.send(chunk).map_err(|_| io::Error::other("the file can no longer be written"))
     });
@@ -169,19 +169,30 @@ fn write(snapshot: Snapshot, target: &SaveTarget, temp_name: &str) -> io::Result
 
 fn write_chunks(
     mut file: Replacement,
-    chunks: &mpsc::Receiver<Vec<u8>>,
+    chunks: mpsc::Receiver<Vec<u8>>,
+    progress: &Progress,
 ) -> io::Result<Replacement> {
-    let (mut unsynced_bytes, mut yielder) = (0, Yielder::new());
-    for chunk in chunks {
-        for piece in chunk.chunks(WRITE_BYTES) {
-            file.write_all(piece)?;
-            yielder.maybe_yield();
+    let (mut chunks, mut unsynced_bytes, mut yielder) = (chunks.into_iter(), 0, Yielder::new());
+    let mut write = |is_low_priority: bool| -> io::Result<()> {
+        for chunk in &mut chunks {
+            for piece in chunk.chunks(WRITE_BYTES) {
+                file.write_all(piece)?;
+                if is_low_priority {
+                    yielder.maybe_yield();
+                }
+            }
+            unsynced_bytes += chunk.len();
+            if unsynced_bytes >= SYNC_BYTES {
+                file.sync()?;
+                unsynced_bytes = 0;
+            }
+            if is_low_priority && progress.needs_priority() {
+                break;
+            }
         }
-        unsynced_bytes += chunk.len();
-        if unsynced_bytes >= SYNC_BYTES {
-            file.sync()?;
-            unsynced_bytes = 0;
-        }
-    }
+        Ok(())
+    };
+    at_low_priority(|| write(true))??;
+    write(false)?;
     Ok(file)
 }

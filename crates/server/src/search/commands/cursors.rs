@@ -13,6 +13,7 @@ use super::aggregate::Pipeline;
 use super::find_index;
 use super::settings::check_timeout;
 use crate::execution::call::{CommandResult, NodeCall};
+use crate::platform::working_memory::WorkingMemory;
 
 /// Default number of rows per read.
 const DEFAULT_PAGE_ROWS: usize = 1000;
@@ -39,6 +40,8 @@ struct Cursor {
     page_rows: usize,
     idle_timeout: Duration,
     read_at: Instant,
+    /// No keys are evicted for the rows that the cursor holds.
+    _memory: WorkingMemory,
 }
 
 impl Cursors {
@@ -82,6 +85,7 @@ impl Cursors {
             page_rows: options.count.unwrap_or(DEFAULT_PAGE_ROWS),
             idle_timeout: options.max_idle_ms.map_or(IDLE_MAX, Duration::from_millis).min(IDLE_MAX),
             read_at: Instant::now(),
+            _memory: WorkingMemory::of_this_command(),
         };
         let mut table = self.0.lock();
         table.last_id += 1;

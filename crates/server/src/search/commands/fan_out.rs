@@ -214,6 +214,7 @@ mod tests {
     #[test]
     fn partial_results_round_trip() {
         let hit = Hit {
+            locator: None,
             key: b"k"[..].into(),
             score: 0.5,
             sort: Some(Value::text("s")),

@@ -12,7 +12,7 @@ use slotward_search::{
 use slotward_topology::SlotRanges;
 
 use super::super::SearchIndex;
-use super::super::execution::{command_error, read};
+use super::super::execution::{Match, command_error};
 use super::super::projection::{source_of, value_at, visible_fields};
 use super::aggregate::Pipeline;
 use super::fan_out::{self, IndexRequest, PartialResult};
@@ -126,7 +126,9 @@ async fn hybrid_search_local(
         results.warnings[at] = found.warnings;
         for hit in found.hits {
             // The document may have been deleted meanwhile.
-            let Some(candidate) = load(call, &definition, request, hit).await else { continue };
+            let Some(candidate) = load(call, (index, &definition), request, hit).await else {
+                continue;
+            };
             let values = candidate.values.iter().map(|value| value.bytes().len() + 16);
             let fields = candidate.fields.iter().map(|(name, text)| name.len() + text.len() + 48);
             let bytes = values.chain(fields).sum();
@@ -142,33 +144,35 @@ async fn hybrid_search_local(
 /// Loads the document fields that the pipeline needs.
 async fn load(
     call: &mut NodeCall<'_>,
-    definition: &Definition,
+    (index, definition): (&SearchIndex, &Definition),
     request: &HybridRequest,
-    Hit { key, score, sort, .. }: Hit,
+    Hit { key, locator, score, sort, .. }: Hit,
 ) -> Option<Candidate> {
     let dialect = request.steps.options.dialect;
-    let (values, fields) = read(call, &key, |view| {
-        let found = view.key(&key);
-        let document = view.peek(&found)?;
-        let value = |name: &[u8]| {
-            let value = value_at(&key, &document, source_of(definition, name), dialect, usize::MAX);
-            // Hash values are strings; parse numeric fields so that they sort numerically.
-            let is_number = |at: usize| definition.fields[at].kind == FieldKind::Numeric;
-            let number = value.number().filter(|_| definition.field(name).is_some_and(is_number));
-            number.map_or(value, Value::Number)
-        };
-        let sources = request.steps.aggregation.sources();
-        let values = sources.iter().map(|source| value(&source.field)).collect();
-        let fields = lines::loads_all(&request.steps)
-            .then(|| visible_fields(&document, definition, dialect));
-        let fields = fields.into_iter().flatten().map(|(name, text)| (name.into_vec(), text));
-        Some((values, fields.collect()))
-    })
-    .await?;
+    let mut found = Match { index, locator: locator?, key, as_of: 0 };
+    let (values, fields) = found
+        .read(call, |key, document| {
+            let value = |name: &[u8]| {
+                let value =
+                    value_at(key, document, source_of(definition, name), dialect, usize::MAX);
+                // Hash values are strings; parse numeric fields so that they sort numerically.
+                let is_number = |at: usize| definition.fields[at].kind == FieldKind::Numeric;
+                let number =
+                    value.number().filter(|_| definition.field(name).is_some_and(is_number));
+                number.map_or(value, Value::Number)
+            };
+            let sources = request.steps.aggregation.sources();
+            let values = sources.iter().map(|source| value(&source.field)).collect();
+            let fields = lines::loads_all(&request.steps)
+                .then(|| visible_fields(document, definition, dialect));
+            let fields = fields.into_iter().flatten().map(|(name, text)| (name.into_vec(), text));
+            (values, fields.collect())
+        })
+        .await?;
     // Only the vector search has a sort value: the distance.
     let score =
         sort.and_then(|distance| distance.number()).map_or(score, |far| request.similarity(far));
-    Some(Candidate { key, score, values, fields })
+    Some(Candidate { key: found.key, score, values, fields })
 }
 
 /// `WITHCURSOR`: each search has a cursor with its keys and scores, as in Redis.

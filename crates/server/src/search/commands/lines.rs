@@ -10,7 +10,7 @@ use slotward_search::{
 };
 
 use super::super::SearchIndex;
-use super::super::execution::read;
+use super::super::execution::Match;
 use super::super::projection::{reply_expanded, visible_fields};
 use super::search::format_name;
 use super::warnings::Warnings;
@@ -52,14 +52,13 @@ pub(super) async fn load_fields(
     locator: Locator,
     dialect: Dialect,
 ) -> Option<Fields> {
-    let key: Box<[u8]> = index.read(|content| content.key(locator).map(Box::from))?;
-    read(call, &key, |view| {
-        let hashed_key = view.key(&key);
-        let fields =
-            visible_fields(&view.peek(&hashed_key)?, &index.definition(), dialect).into_iter();
-        Some(fields.map(|(name, text)| (name.into_vec(), text)).collect())
-    })
-    .await
+    let as_of = call.node.search.renames.applied();
+    let key = index.read(|content| content.key(locator).map(Box::from))?;
+    let mut found = Match { index, locator, key, as_of };
+    let fields = found
+        .read(call, |_, document| visible_fields(document, &index.definition(), dialect))
+        .await?;
+    Some(fields.into_iter().map(|(name, text)| (name.into_vec(), text)).collect())
 }
 
 /// The reply rows produced so far.

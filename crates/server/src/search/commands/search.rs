@@ -14,7 +14,7 @@ use slotward_search::{
 use slotward_topology::SlotRanges;
 
 use super::super::SearchIndex;
-use super::super::execution::{QueryTimings, RunningQuery, command_error, prepare_loads, read};
+use super::super::execution::{Match, QueryTimings, RunningQuery, command_error, prepare_loads};
 use super::super::projection::{ReplyField, field_at, reply_expanded, visible_fields};
 use super::collect::collect;
 use super::fan_out::{self, IndexRequest, PartialResult};
@@ -39,6 +39,9 @@ pub(super) struct SearchHits {
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Hit {
     pub(super) key: Box<[u8]>,
+    /// The document's place in this node's index.
+    #[serde(skip)]
+    pub(super) locator: Option<Locator>,
     pub(super) score: f64,
     /// The sort value, unless sorting by score.
     #[serde(with = "wire::sort")]
@@ -212,11 +215,13 @@ async fn load(
     total: &mut u64,
 ) -> Result<Vec<Hit>, CmdError> {
     let (mut hits, mut bytes) = (Vec::new(), 0);
+    let as_of = call.node.search.renames.applied();
     let mut keys = keys_of(index, &rows);
     for (number, row) in rows.into_iter().enumerate() {
         prepare_loads(call, &keys[number..], number).await;
-        let Some(mut hit) = load_hit(call, definition, request, row, keys[number].take()).await
-        else {
+        let found = row.locator.zip(keys[number].take());
+        let found = found.map(|(locator, key)| Match { index, locator, key, as_of });
+        let Some(mut hit) = load_hit(call, definition, request, row, found).await else {
             *total -= 1;
             continue;
         };
@@ -283,25 +288,25 @@ async fn load_hit(
     definition: &Definition,
     request: &SearchRequest,
     row: Row,
-    key: Option<Box<[u8]>>,
+    found: Option<Match<'_>>,
 ) -> Option<Hit> {
-    let key = key?;
+    let mut found = found?;
     let is_sorted = request.sort_by.is_some();
     let sort = is_sorted.then(|| row.values[0].plain().clone());
     let bytes_max = call.live.data.reply_limit().bytes;
-    let (fields, payload) = read(call, &key, |view| {
-        let hashed_key = view.key(&key);
-        let document = view.peek(&hashed_key)?;
-        let dialect = request.options.dialect;
-        let payload = definition.payload_source().filter(|_| request.options.with_payloads);
-        let payload =
-            payload.and_then(|source| field_at(&key, &document, source, dialect, usize::MAX));
-        Some((fields(&key, &document, (definition, request), &row, bytes_max), payload))
-    })
-    .await?;
+    let (fields, payload) = found
+        .read(call, |key, document| {
+            let dialect = request.options.dialect;
+            let payload = definition.payload_source().filter(|_| request.options.with_payloads);
+            let payload =
+                payload.and_then(|source| field_at(key, document, source, dialect, usize::MAX));
+            (fields(key, document, (definition, request), &row, bytes_max), payload)
+        })
+        .await?;
     let is_knn = request.query.nearest_count().is_some();
     let distance = row.values.last().filter(|_| is_knn).and_then(Value::number);
-    Some(Hit { key, score: row.score, sort, payload, distance, explanation: None, fields })
+    let (key, locator) = (found.key, row.locator);
+    Some(Hit { key, locator, score: row.score, sort, payload, distance, explanation: None, fields })
 }
 
 /// The fields to return for a document.

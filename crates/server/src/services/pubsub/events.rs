@@ -100,7 +100,7 @@ impl PubSub {
     pub(crate) fn notify_expiration(&self, enabled: EventClass, expiration: &Expiration) {
         for event in expiration.events() {
             self.notify(enabled, *event, expiration.db, expiration.key());
-            if event.0 == EventClass::HASH {
+            if event.0 == EventClass::HASH && expiration.command.as_args().len() > 2 {
                 self.notify_fields(
                     enabled,
                     event.1,

@@ -36,8 +36,10 @@ fn deliver_some(worker: &Worker, deliveries_max: usize) -> bool {
     }
     let delivered = worker.receiver().deliver_some(deliveries_max);
     let node = &worker.node;
-    let limit = node.live.load().client_memory_max;
+    let live = node.live.load();
+    let limit = live.client_memory_max;
     client_eviction::add_mailbox_bytes(&node.clients, &node.stats, limit, delivered.mailbox_bytes);
+    node.limit_client_buffers(&live);
     if delivered.slots_changed {
         unsubscribe_moved_slots(worker);
     }

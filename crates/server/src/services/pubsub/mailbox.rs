@@ -18,11 +18,14 @@ use slotward_types::Millis;
 
 use super::message::{Body, Scope, head};
 use crate::platform::clock;
+use crate::services::client_buffers::Buffer;
 use crate::services::clients::{Client, mark};
 use crate::services::maintenance::Notification;
 
 /// Memory overhead of a queued message, excluding its shared body.
 const OVERHEAD_BYTES: usize = size_of::<QueuedMessage>();
+/// A body's reference counts, and the rounding of its allocation.
+const BODY_OVERHEAD_BYTES: usize = 32;
 
 struct QueuedMessage {
     head: u8,
@@ -43,6 +46,16 @@ struct Queue {
     bytes: usize,
 }
 
+impl Queue {
+    /// Publishes the queue's size.
+    fn publish(&self, client: &Client) {
+        let unused = (self.messages.capacity() - self.messages.len()) * OVERHEAD_BYTES;
+        let allocated = self.bytes + unused + self.messages.len() * BODY_OVERHEAD_BYTES;
+        client.mailbox_bytes.store(self.bytes as u64, Ordering::Relaxed);
+        client.buffers.set(Buffer::Pushes, allocated as u64);
+    }
+}
+
 /// The names of one connection's subscriptions, by [`Scope::index`].
 type Subscriptions = [BTreeSet<Arc<[u8]>>; 3];
 
@@ -57,6 +70,12 @@ pub(crate) struct Mailbox {
     soft_limit_since: Cell<Option<Millis>>,
     /// The connection's subscriptions. Boxed, since most connections have none.
     subscriptions: RefCell<Option<Box<Subscriptions>>>,
+    subscription_bytes: Cell<u64>,
+}
+
+fn subscription_size(name: &[u8]) -> u64 {
+    const OVERHEAD_BYTES: u64 = 416;
+    name.len() as u64 + OVERHEAD_BYTES
 }
 
 impl Mailbox {
@@ -70,6 +89,7 @@ impl Mailbox {
             closed: Cell::new(false),
             soft_limit_since: Cell::new(None),
             subscriptions: RefCell::default(),
+            subscription_bytes: Cell::new(0),
         }
     }
 
@@ -102,16 +122,26 @@ impl Mailbox {
         subscriptions.iter().flat_map(|all| all[scope.index()].iter().cloned()).collect()
     }
 
+    /// Estimated memory of the subscriptions, including their entries in the node's tables.
+    pub(crate) fn subscription_bytes(&self) -> u64 {
+        self.subscription_bytes.get()
+    }
+
     /// Records a subscription.
     pub(super) fn add_subscription(&self, scope: Scope, name: Arc<[u8]>) {
-        self.subscriptions.borrow_mut().get_or_insert_default()[scope.index()].insert(name);
+        let bytes = subscription_size(&name);
+        if self.subscriptions.borrow_mut().get_or_insert_default()[scope.index()].insert(name) {
+            self.subscription_bytes.update(|total| total + bytes);
+        }
         self.publish_count(scope);
     }
 
     /// Removes a subscription.
     pub(super) fn remove_subscription(&self, scope: Scope, name: &[u8]) {
-        if let Some(all) = self.subscriptions.borrow_mut().as_deref_mut() {
-            all[scope.index()].remove(name);
+        if let Some(all) = self.subscriptions.borrow_mut().as_deref_mut()
+            && all[scope.index()].remove(name)
+        {
+            self.subscription_bytes.update(|total| total - subscription_size(name));
         }
         self.publish_count(scope);
         if Scope::ALL.iter().all(|scope| self.subscription_count(*scope) == 0) {
@@ -170,7 +200,7 @@ impl Mailbox {
         let message = QueuedMessage { head, body: Arc::clone(body) };
         queue.bytes += message.len() + OVERHEAD_BYTES;
         queue.messages.push_back(message);
-        self.client.mailbox_bytes.store(queue.bytes as u64, Ordering::Relaxed);
+        queue.publish(&self.client);
         if self.exceeds_limit(queue.bytes as u64, limit) {
             *queue = Queue::default();
             drop(queue);
@@ -208,7 +238,7 @@ impl Mailbox {
     fn disconnect(&self) {
         tracing::warn!(client = self.client.id, "closing a subscriber: output limit");
         self.closed.set(true);
-        self.client.mailbox_bytes.store(0, Ordering::Relaxed);
+        self.queue.borrow().publish(&self.client);
         // The task must see the disconnect, not pending messages.
         self.has_messages.set(false);
         self.client.kill();
@@ -252,7 +282,7 @@ impl Mailbox {
         if self.soft_limit_since.get().is_some() && queue.bytes == 0 {
             self.soft_limit_since.set(None);
         }
-        self.client.mailbox_bytes.store(queue.bytes as u64, Ordering::Relaxed);
+        queue.publish(&self.client);
     }
 
     /// Drains the queue into `out`, after any replies.

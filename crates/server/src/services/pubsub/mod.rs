@@ -126,6 +126,11 @@ impl PubSub {
         &self.push_queues[worker]
     }
 
+    /// The memory of messages that have not reached their clients' mailboxes yet.
+    pub(crate) fn queued_bytes(&self) -> u64 {
+        self.push_queues.iter().map(|push_queue| push_queue.memory_bytes()).sum()
+    }
+
     fn shard(&self, name: &[u8]) -> &Mutex<LockShard> {
         &self.shards[slot_of(name).index() % LOCK_SHARDS]
     }

@@ -21,6 +21,8 @@ use crate::services::maintenance::Notification;
 
 /// Queued bytes per worker above which publishers get backpressure.
 const CONGESTED_BYTES: u64 = 32 << 20;
+/// Queue capacity kept after a burst.
+const RETAINED_DELIVERIES: usize = 4096;
 
 /// Invalidated keys, shared by all recipients; `None` means all keys.
 pub(crate) type Keys = Option<Arc<[Box<[u8]>]>>;
@@ -104,6 +106,11 @@ impl PushQueue {
         }
     }
 
+    /// The approximate memory usage, including the queue's spare capacity.
+    pub(super) fn memory_bytes(&self) -> u64 {
+        2 * self.bytes.load(Ordering::Relaxed)
+    }
+
     /// Whether the backlog is large enough that publishers should wait.
     pub(super) fn is_congested(&self) -> bool {
         self.bytes.load(Ordering::Relaxed) > CONGESTED_BYTES
@@ -129,6 +136,7 @@ impl PushQueue {
         let mut deliveries = self.deliveries.lock();
         self.has_queued.store(false, Ordering::Relaxed);
         out.extend(deliveries.drain(..));
+        deliveries.shrink_to(RETAINED_DELIVERIES);
     }
 
     fn on_delivered(&self, bytes: u64) {
@@ -306,6 +314,9 @@ impl Receiver<'_> {
         }
         self.push_queue.on_delivered(bytes);
         delivered.is_drained = pending.is_empty();
+        if delivered.is_drained {
+            pending.shrink_to(RETAINED_DELIVERIES);
+        }
         local.pending = pending;
         delivered
     }

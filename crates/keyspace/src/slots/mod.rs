@@ -1,21 +1,24 @@
-//! Table storage: one cache line per slot, containing database 0's table, and lazily allocated
-//! arrays for the other databases.
+//! Table storage: one cache line per slot, which contains database 0's table and leads to those of
+//! the other databases.
 #![allow(unsafe_code)]
+
+mod other_tables;
+mod slot_set;
 
 use std::cell::UnsafeCell;
 use std::ops::Range;
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicPtr, AtomicU8, AtomicU16, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicPtr, AtomicU8, AtomicU32, AtomicU64, Ordering};
 
 use slotward_types::{Slot, UnixMillis, prefetch};
+use smallvec::SmallVec;
 
+use self::other_tables::{DbTable, Directory, OtherTables};
+pub(crate) use self::slot_set::SlotSet;
 use crate::entry::Entry;
 use crate::expiry::ExpiryIndex;
-use crate::keyspace::DbIndex;
+use crate::keyspace::{DEFAULT_DATABASES, DbIndex};
 use crate::lock::LockByte;
-use crate::table::{self, Table};
-
-const BITMAP_WORDS: usize = Slot::COUNT as usize / 64;
+use crate::table::{self, Bucket, Table};
 
 const EARLIEST_HINT_TTL_MS: u64 = 100;
 /// See [`Slots::is_contended`].
@@ -34,25 +37,18 @@ struct Header {
     /// inconsistent pair only wastes a prefetch.
     buckets: AtomicU32,
     groups: AtomicPtr<u8>,
-    table: UnsafeCell<Table<Entry>>,
-    expiry_index: UnsafeCell<TableExpiry>,
+    first: DbTable,
+    others: UnsafeCell<Option<Box<OtherTables>>>,
 }
 
 const _: () = assert!(size_of::<Header>() == 64);
 
-type Tables = Box<[UnsafeCell<Table<Entry>>]>;
-type ExpiryIndexes = Box<[UnsafeCell<TableExpiry>]>;
-
 /// Per-database state.
 struct Database {
-    /// Slots with keys, one bit each.
-    used_slots: SlotBitmap,
+    /// Slots with keys.
+    used_slots: SlotSet,
     /// Slots that have keys with a TTL.
-    volatile_slots: SlotBitmap,
-    /// The tables. Database 0 stores them in the headers instead.
-    tables: OnceLock<Tables>,
-    /// The expiry indexes. Database 0 stores them in the headers instead.
-    expiry_index: OnceLock<ExpiryIndexes>,
+    volatile_slots: SlotSet,
     /// Content ID: identifies the data independently of the database number. Changes on flush and
     /// swap.
     content_id: AtomicU32,
@@ -66,8 +62,11 @@ pub(crate) struct Slots {
     expiry_hints: Box<[AtomicU64]>,
     /// Cached minimum of `expiry_hints`.
     earliest_hint: AtomicU64,
-    /// One past the highest database that may have keys with a TTL.
-    volatile_databases: AtomicU16,
+    /// The number of buckets of each slot, in all databases.
+    bucket_counts: Box<[AtomicU32]>,
+    /// Slots that have keys, and keys with a TTL, in any database but 0.
+    used_by_others: SlotSet,
+    volatile_in_others: SlotSet,
     seed: u64,
 }
 
@@ -83,14 +82,14 @@ impl Slots {
             contention: AtomicU8::new(0),
             buckets: AtomicU32::new(0),
             groups: AtomicPtr::default(),
-            table: UnsafeCell::new(Table::new(seed)),
-            expiry_index: UnsafeCell::default(),
+            first: DbTable::new(seed),
+            others: UnsafeCell::default(),
         };
+        let slot_set =
+            |index| if index < DEFAULT_DATABASES { SlotSet::bitmap() } else { SlotSet::default() };
         let database = |index| Database {
-            used_slots: [const { AtomicU64::new(0) }; BITMAP_WORDS],
-            volatile_slots: [const { AtomicU64::new(0) }; BITMAP_WORDS],
-            tables: OnceLock::new(),
-            expiry_index: OnceLock::new(),
+            used_slots: slot_set(index),
+            volatile_slots: slot_set(index),
             content_id: AtomicU32::new(u32::from(index)),
         };
         Self {
@@ -98,7 +97,9 @@ impl Slots {
             databases: (0..databases).map(database).collect(),
             expiry_hints: Slot::all().map(|_| AtomicU64::new(0)).collect(),
             earliest_hint: AtomicU64::new(0),
-            volatile_databases: AtomicU16::new(1),
+            bucket_counts: Slot::all().map(|_| AtomicU32::new(0)).collect(),
+            used_by_others: SlotSet::bitmap(),
+            volatile_in_others: SlotSet::bitmap(),
             seed,
         }
     }
@@ -136,63 +137,121 @@ impl Slots {
         &self.databases[usize::from(db.0)]
     }
 
-    /// The table, if allocated. May be used only while the slot is held.
+    // --- tables. The caller holds the slot, for as long as it uses a result.
+
+    #[inline]
+    fn others(&self, slot: Slot) -> Option<&OtherTables> {
+        // SAFETY: the slot is held. The box is freed only once it has no tables.
+        unsafe { &*self.headers[slot.index()].others.get() }.as_deref()
+    }
+
+    fn with_directory<R>(&self, slot: Slot, act: impl FnOnce(&mut Directory) -> R) -> Option<R> {
+        // SAFETY: the slot is held, and no reference to a directory outlives a method.
+        Some(act(unsafe { &mut *self.others(slot)?.directory() }))
+    }
+
+    #[inline]
+    fn db_table(&self, db: DbIndex, slot: Slot) -> Option<&DbTable> {
+        if db.0 == 0 {
+            return Some(&self.headers[slot.index()].first);
+        }
+        // SAFETY: the slot is held.
+        unsafe { self.others(slot)?.get(db) }
+    }
+
+    /// The table, if it exists.
     #[inline]
     pub(crate) fn table(&self, db: DbIndex, slot: Slot) -> Option<*mut Table<Entry>> {
-        if db.0 == 0 {
-            return Some(self.headers[slot.index()].table.get());
-        }
-        self.database(db).tables.get().map(|tables| tables[slot.index()].get())
+        Some(self.db_table(db, slot)?.table.get())
     }
 
-    /// The table, allocated if necessary. May be used only while the slot is held.
-    #[inline]
-    pub(crate) fn table_or_new(&self, db: DbIndex, slot: Slot) -> *mut Table<Entry> {
-        if db.0 == 0 {
-            return self.headers[slot.index()].table.get();
-        }
-        let make = || Slot::all().map(|_| UnsafeCell::new(Table::new(self.seed))).collect();
-        self.database(db).tables.get_or_init(make)[slot.index()].get()
-    }
-
-    /// The databases that may have keys with a TTL.
-    pub(crate) fn volatile_databases(&self) -> impl Iterator<Item = DbIndex> + use<> {
-        (0..self.volatile_databases.load(Ordering::Relaxed)).map(DbIndex)
-    }
-
-    /// The table's expiry index cell, if allocated. May be used only while the slot is held.
+    /// The expiry index cell of the table, if that exists.
     #[inline]
     pub(crate) fn expiry_index(&self, db: DbIndex, slot: Slot) -> Option<*mut TableExpiry> {
-        if db.0 == 0 {
-            return Some(self.headers[slot.index()].expiry_index.get());
-        }
-        self.database(db).expiry_index.get().map(|expiry_index| expiry_index[slot.index()].get())
+        Some(self.db_table(db, slot)?.expiry_index.get())
     }
 
-    /// The table's expiry index cell, allocated if necessary. May be used only while the slot is
-    /// held.
+    /// The table, created if necessary. If it stays empty, call [`Slots::remove_if_empty`].
     #[inline]
-    pub(crate) fn expiry_index_or_new(&self, db: DbIndex, slot: Slot) -> *mut TableExpiry {
-        if db.0 == 0 {
-            return self.headers[slot.index()].expiry_index.get();
-        }
-        let make = || {
-            self.volatile_databases.fetch_max(db.0 + 1, Ordering::Relaxed);
-            Slot::all().map(|_| UnsafeCell::default()).collect()
-        };
-        self.database(db).expiry_index.get_or_init(make)[slot.index()].get()
+    pub(crate) fn table_or_new(&self, db: DbIndex, slot: Slot) -> *mut Table<Entry> {
+        self.table(db, slot).unwrap_or_else(|| self.add_table(db, slot))
     }
 
-    /// Updates the prefetch hint after the table was resized or replaced. The caller holds the
-    /// slot.
+    #[cold]
+    fn add_table(&self, db: DbIndex, slot: Slot) -> *mut Table<Entry> {
+        if self.others(slot).is_none() {
+            let others = Some(Box::new(OtherTables::new(self.seed)));
+            // SAFETY: the slot is held, and nothing refers to the empty cell.
+            unsafe { *self.headers[slot.index()].others.get() = others };
+            self.used_by_others.set(slot, true);
+        }
+        self.with_directory(slot, |directory| directory.add(db, self.seed));
+        self.table(db, slot).expect("added above")
+    }
+
+    /// Frees an empty table.
+    ///
+    /// # Safety
+    /// The slot must be held, and no reference to the table or its expiry index may be used again.
     #[inline]
-    pub(crate) fn update_prefetch_hint(&self, db: DbIndex, slot: Slot, table: &Table<Entry>) {
-        if db.0 == 0 {
+    pub(crate) unsafe fn remove_if_empty(&self, db: DbIndex, slot: Slot) {
+        // SAFETY: guaranteed by the caller.
+        if db.0 == 0 || self.table(db, slot).is_none_or(|table| unsafe { !(*table).is_empty() }) {
+            return;
+        }
+        let is_last = self.with_directory(slot, |directory| {
+            directory.remove(db);
+            directory.is_empty()
+        });
+        if is_last == Some(true) {
+            // SAFETY: the slot is held, and the box has no tables that anything could refer to.
+            unsafe { *self.headers[slot.index()].others.get() = None };
+            self.used_by_others.set(slot, false);
+        }
+    }
+
+    /// The databases that may have keys in the slot.
+    pub(crate) fn databases_in(&self, slot: Slot) -> SmallVec<[DbIndex; 8]> {
+        let mut databases = SmallVec::from_slice(&[DbIndex(0)]);
+        self.with_directory(slot, |directory| databases.extend(directory.databases()));
+        databases
+    }
+
+    /// Finds the bucket at this position among all of the slot's buckets.
+    #[inline]
+    pub(crate) fn locate(&self, slot: Slot, position: u32) -> Option<(DbIndex, Bucket)> {
+        match position.checked_sub(self.headers[slot.index()].buckets.load(Ordering::Relaxed)) {
+            None => Some((DbIndex(0), position)),
+            Some(position) => self.with_directory(slot, |directory| directory.locate(position))?,
+        }
+    }
+
+    /// Call after a table may have been resized, moved or replaced.
+    #[inline]
+    pub(crate) fn record_size(&self, db: DbIndex, slot: Slot, table: &Table<Entry>) {
+        let (groups, buckets) = table.prefetch_hint();
+        let before = if db.0 == 0 {
             let header = &self.headers[slot.index()];
-            let (groups, buckets) = table.prefetch_hint();
+            let before = header.buckets.load(Ordering::Relaxed);
             header.groups.store(groups.cast_mut(), Ordering::Relaxed);
             header.buckets.store(buckets, Ordering::Relaxed);
+            before
+        } else {
+            self.with_directory(slot, |directory| directory.record_buckets(db, buckets))
+                .expect("the table exists")
+        };
+        if buckets != before {
+            let count = self.bucket_count(slot) - before + buckets;
+            self.bucket_counts[slot.index()].store(count, Ordering::Relaxed);
         }
+    }
+
+    // --- no lock is needed to read the following
+
+    /// The slot's number of buckets in all databases.
+    #[inline]
+    pub(crate) fn bucket_count(&self, slot: Slot) -> u32 {
+        self.bucket_counts[slot.index()].load(Ordering::Relaxed)
     }
 
     #[inline]
@@ -212,36 +271,54 @@ impl Slots {
 
     // --- which slots hold keys
 
+    /// The slots that have keys.
+    pub(crate) fn used_slots(&self, db: DbIndex) -> &SlotSet {
+        &self.database(db).used_slots
+    }
+
     /// Records whether the slot has keys. The caller holds the slot.
     pub(crate) fn set_used(&self, db: DbIndex, slot: Slot, used: bool) {
-        set_bit(&self.database(db).used_slots, slot, used);
+        self.used_slots(db).set(slot, used);
     }
 
     pub(crate) fn is_used(&self, db: DbIndex, slot: Slot) -> bool {
-        let word = self.database(db).used_slots[slot.index() / 64].load(Ordering::Relaxed);
-        word & (1 << (slot.index() % 64)) != 0
+        self.used_slots(db).contains(slot)
     }
 
     /// The first non-empty slot at or after `from`.
     pub(crate) fn next_used(&self, db: DbIndex, from: usize) -> Option<Slot> {
-        next_set_bit(&self.database(db).used_slots, from)
+        self.used_slots(db).next(from)
     }
 
-    /// Records whether the slot has keys with a TTL. The caller holds the slot.
+    /// Records whether an existing table has keys with a TTL. The caller holds the slot.
     pub(crate) fn set_volatile(&self, db: DbIndex, slot: Slot, volatile: bool) {
-        set_bit(&self.database(db).volatile_slots, slot, volatile);
+        if self.database(db).volatile_slots.set(slot, volatile) && db.0 != 0 {
+            self.with_directory(slot, |directory| {
+                let count = &mut directory.volatile_tables;
+                *count = if volatile { *count + 1 } else { *count - 1 };
+                self.volatile_in_others.set(slot, *count > 0);
+            });
+        }
     }
 
     /// The first slot at or after `from` that has keys with a TTL.
     pub(crate) fn next_volatile(&self, db: DbIndex, from: usize) -> Option<Slot> {
-        next_set_bit(&self.database(db).volatile_slots, from)
+        self.database(db).volatile_slots.next(from)
     }
 
-    /// Number of slots that have keys, or keys with a TTL.
-    pub(crate) fn count_used(&self, db: DbIndex, volatile_only: bool) -> u64 {
-        let Database { used_slots, volatile_slots, .. } = self.database(db);
-        let bitmap = if volatile_only { volatile_slots } else { used_slots };
-        bitmap.iter().map(|word| u64::from(word.load(Ordering::Relaxed).count_ones())).sum()
+    /// Whether the slot has keys with a TTL in any database.
+    pub(crate) fn has_volatile_keys(&self, slot: Slot) -> bool {
+        self.database(DbIndex(0)).volatile_slots.contains(slot)
+            || self.volatile_in_others.contains(slot)
+    }
+
+    /// The first slot at or after `from` that has keys, or keys with a TTL, in any database.
+    pub(crate) fn next_in_any_db(&self, volatile_only: bool, from: usize) -> Option<Slot> {
+        let first = self.database(DbIndex(0));
+        match volatile_only {
+            true => first.volatile_slots.next_in_either(&self.volatile_in_others, from),
+            false => first.used_slots.next_in_either(&self.used_by_others, from),
+        }
     }
 
     // --- expiry hints
@@ -327,34 +404,9 @@ impl Slots {
         self.database(db).content_id.store(content_id, Ordering::Relaxed);
     }
 
-    /// The database that currently has this content ID.
-    pub(crate) fn db_of(&self, content_id: u32) -> Option<DbIndex> {
-        (0..self.databases()).map(DbIndex).find(|db| self.content_id(*db) == content_id)
+    /// The database that currently has this content ID. That is usually still `likely`.
+    pub(crate) fn db_of(&self, content_id: u32, likely: DbIndex) -> Option<DbIndex> {
+        let mut databases = [likely].into_iter().chain((0..self.databases()).map(DbIndex));
+        databases.find(|db| self.content_id(*db) == content_id)
     }
-}
-
-/// A bit for each slot.
-type SlotBitmap = [AtomicU64; BITMAP_WORDS];
-
-fn set_bit(bitmap: &SlotBitmap, slot: Slot, is_marked: bool) {
-    let (word, bit) = (&bitmap[slot.index() / 64], 1u64 << (slot.index() % 64));
-    if is_marked {
-        word.fetch_or(bit, Ordering::Relaxed);
-    } else {
-        word.fetch_and(!bit, Ordering::Relaxed);
-    }
-}
-
-/// The first slot at or after `from` whose bit is set.
-fn next_set_bit(bitmap: &SlotBitmap, from: usize) -> Option<Slot> {
-    let mut mask = u64::MAX << (from % 64);
-    for (index, word) in bitmap.iter().enumerate().skip(from / 64) {
-        let found = word.load(Ordering::Relaxed) & mask;
-        if found != 0 {
-            let number = index as u64 * 64 + u64::from(found.trailing_zeros());
-            return Some(Slot::new(number).expect("slot number is in range"));
-        }
-        mask = u64::MAX;
-    }
-    None
 }

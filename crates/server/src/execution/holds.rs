@@ -1,0 +1,88 @@
+//! Decides which commands wait for a pending barrier action: see [`Hold`].
+
+use slotward_commands::{CommandId, Flags};
+use slotward_keyspace::{Db, ExpiryPolicy, Key, Locked};
+use slotward_resp::Args;
+
+use crate::execution::call::{CommandInfo, Exec, Handler};
+use crate::execution::data_command::DataCall;
+use crate::execution::execute::ExecutionContext;
+use crate::platform::barrier::Hold;
+use crate::platform::clock::{self, Ticks};
+
+/// A command that takes this long is slow. The barrier can wait out shorter ones.
+pub(super) const SLOW_COMMAND_MICROS: u64 = 10_000;
+/// A slow command is expected to be slow again for this long.
+const SLOW_COMMAND_TTL_MICROS: u64 = 10_000_000;
+/// Keys and arguments of this total size can make a command slow.
+const LARGE_BYTES_MIN: usize = 64 << 10;
+
+/// A connection's last slow command, and when it ended.
+pub(crate) type SlowCommand = (CommandId, Ticks);
+
+impl ExecutionContext<'_> {
+    /// Whether a command must wait before it locks its slots.
+    #[cold]
+    pub(super) fn is_held(&self, id: CommandId, info: &CommandInfo, argv: Args<'_>) -> bool {
+        let runs_here = match info.exec {
+            _ if self.conn.transaction.is_some() => info.flags.contains(Flags::RUNS_QUEUE),
+            Exec::Data(_) => true,
+            // Such a command locks one slot at a time, so its duration predicts nothing.
+            Exec::Node(Handler::Async(_) | Handler::ImmediateOrAsync(..)) => {
+                return info.flags.accesses_data() && self.node.barrier.holds(Hold::NotFast);
+            }
+            // Scripts have their own history.
+            Exec::Node(_) | Exec::Script(_) | Exec::Container => false,
+        };
+        let was_slow = self.conn.slow_command.is_some_and(|(slow_id, ended_at)| {
+            slow_id == id
+                && clock::ticks_to_micros(Ticks::now().since(ended_at)) < SLOW_COMMAND_TTL_MICROS
+        });
+        let is_fast = argv.len() <= info.fast_argc_max;
+        runs_here && (was_slow || !is_fast && self.node.barrier.holds(Hold::NotFast))
+    }
+
+    /// Whether a data command must wait, now that its slots are locked.
+    #[cold]
+    pub(super) fn is_held_with_keys(
+        &mut self,
+        data: &DataCall<'_>,
+        locked: &mut Locked<'static>,
+    ) -> bool {
+        let info = self.node.commands.info(data.id);
+        if self.is_held(data.id, info, data.argv) {
+            return true;
+        }
+        if data.argv.len() <= info.fast_argc_max || !self.node.barrier.holds(Hold::Large) {
+            return false;
+        }
+        let mut bytes = data.argv.bytes_total();
+        self.inspect_keys(data, locked, |db, key| bytes += db.stored_bytes(key));
+        if bytes >= LARGE_BYTES_MIN {
+            // The next attempt can then wait without queueing for the slots.
+            self.conn.slow_command = Some((data.id, Ticks::now()));
+        }
+        bytes >= LARGE_BYTES_MIN
+    }
+
+    /// Visits the keys of a command that has not run yet.
+    pub(super) fn inspect_keys(
+        &self,
+        data: &DataCall<'_>,
+        locked: &mut Locked<'static>,
+        mut visit: impl FnMut(&mut Db<'_>, &Key<'_>),
+    ) {
+        let (node, admission, mut indexes) = (self.node, self.admission, Vec::new());
+        // The handler reports invalid key arguments.
+        if node.commands.registry().key_indexes(data.id, data.argv, &mut indexes).is_err() {
+            return;
+        }
+        let (policy, limits) = (ExpiryPolicy::Ignore, &admission.live.data.limits);
+        let mut db = Db::new(node.keyspace, locked, self.conn.db, admission.now, policy, limits);
+        for key in indexes.into_iter().map(|index| node.keyspace.key(&data.argv[index])) {
+            if db.holds(key.slot) {
+                visit(&mut db, &key);
+            }
+        }
+    }
+}
