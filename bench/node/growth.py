@@ -29,6 +29,7 @@ PEER_MAX = 1.5
 JUDGED_MS = 4.0
 ROUNDS = 3
 BATCH = 2000
+DATABASES = 5000
 
 Command = tuple[str | bytes | int, ...]
 
@@ -85,6 +86,24 @@ def library(i: int) -> Command:
     return ("FUNCTION", "LOAD", f"#!lua name=l{i}\nredis.register_function('f{i}', function() return 1 end)")
 
 
+def tagged(n: int) -> Iterator[Command]:
+    return (("SET", f"{{tag}}:{i}", "value") for i in range(n))
+
+
+def databases(n: int) -> Iterator[Command]:
+    for db in reversed(range(n)):
+        yield from [("SELECT", db), ("SET", "key", "value", "EX", 1000)]
+
+
+def field_ttls(n: int) -> Iterator[Command]:
+    return (("HEXPIRE", "hash", 1000 + i * 7919 % 1000, "FIELDS", 1, f"f{i}") for i in range(n))
+
+
+def saving(before: Callable[[int], Iterable[Command]]) -> Case:
+    return Case(3000, lambda n: [("SAVE",)], before)
+
+
+fields = members("HSET", "hash", lambda i: (f"f{i}", i))
 numbers = members("RPUSH", "list", lambda i: (i * 7919 % 1_000_003,))
 flush = [("FLUSHALL",)]
 
@@ -109,7 +128,7 @@ CASES = {
     "ZUNIONSTORE": Case(5, lambda n: [("ZUNIONSTORE", "out", n, *(f"z{i}" for i in range(n)))],
                         lambda n: (("ZADD", f"z{i}", *(part for j in range(500) for part in (j, f"m{j}")))
                                    for i in range(n))),
-    "HSET": Case(5000, members("HSET", "hash", lambda i: (f"f{i}", i)), after=lambda n: flush),
+    "HSET": Case(5000, fields, after=lambda n: flush),
     "XADD": Case(2000, lambda n: (("XADD", "stream", "*", "f", i) for i in range(n)), after=lambda n: flush),
     "BITCOUNT": Case(500_000, lambda n: [("BITCOUNT", "bits")], lambda n: [("SETRANGE", "bits", n, "x")]),
     "BITPOS": Case(500_000, lambda n: [("BITPOS", "bits", 1)], lambda n: [("SETRANGE", "bits", n, "x")]),
@@ -126,6 +145,20 @@ CASES = {
     "libraries": Case(50, lambda n: map(library, range(n)), after=lambda n: [("FUNCTION", "FLUSH")]),
     "new scripts beside": Case(300, lambda n: (("EVAL", f"return {time.time_ns() + i}", 0) for i in range(500)),
                                lambda n: (("SCRIPT", "LOAD", f"return -{i}") for i in range(n))),
+    # Skewed data.
+    "SET one tag": Case(2000, tagged, after=lambda n: flush),
+    "SCAN one tag": Case(2000, lambda n: [("SCAN", 0, "COUNT", n)], tagged),
+    "RANDOMKEY one tag": Case(2000, lambda n: [("RANDOMKEY",)] * 2000, lambda n: [*tagged(n), *keys(100)]),
+    "databases": Case(DATABASES // 100, lambda n: [*databases(n), *flush]),
+    "HEXPIRE one key": Case(1000, field_ttls, fields),
+    "SAVE one tag": saving(tagged),
+    "SAVE databases": dataclasses.replace(saving(databases), size=DATABASES // 100),
+    "SAVE string": saving(lambda n: [("SETRANGE", "string", 100 * n, "x")]),
+    "SAVE list": saving(numbers),
+    "SAVE hash": saving(lambda n: [*fields(n), *field_ttls(n)]),
+    "SAVE set": saving(members("SADD", "set", lambda i: (f"m{i}",))),
+    "SAVE zset": saving(members("ZADD", "zset", lambda i: (i, f"m{i}"))),
+    "SAVE stream": saving(lambda n: (("XADD", "stream", "*", "f", i) for i in range(n))),
 }
 
 
@@ -143,6 +176,11 @@ def index(n: int) -> Iterator[Command]:
     yield ("FT.SEARCH", "i", "x")
 
 
+def indexes(n: int) -> Iterator[Command]:
+    for i in range(n):
+        yield from [("FT.CREATE", f"i{i}", "SCHEMA", "t", "TEXT"), ("FT.ALIASADD", f"a{i}", f"i{i}")]
+
+
 def pattern(form: str) -> Case:
     return Case(2000, lambda n: (("FT.SEARCH", "i", form.format(word(i)), "NOCONTENT", "TIMEOUT", 0, "DIALECT", 2)
                                  for i in range(20)), index)
@@ -158,6 +196,8 @@ MODULE_CASES = {
     "FT.DICTADD": Case(200, lambda n: (("FT.DICTADD", "d", word(i)) for i in range(n)), after=lambda n: flush),
     "FT.ALIASADD": Case(100, lambda n: (("FT.ALIASADD", word(i), "i") for i in range(n)),
                         lambda n: index(0), lambda n: index(0)),
+    "FLUSHALL indexes": Case(100, lambda n: flush, indexes, indexes),
+    "SAVE JSON": saving(document),
     "fuzzy": pattern("%%{}%%"),
     "wildcard": pattern("w'{0[0]}?{0[2]}*{0[6]}'"),
     "infix": pattern("*{:.4}*"),
@@ -168,8 +208,8 @@ MODULE_CASES = {
 
 def start_peer(command: list[str], folder: str) -> harness.Process:
     port = harness.free_port()
-    process = harness.Process([*command, "--port", port, "--bind", harness.HOST, "--save", "", "--dir", folder],
-                              port, folder)
+    process = harness.Process([*command, "--port", port, "--bind", harness.HOST, "--save", "", "--dir", folder,
+                               "--databases", DATABASES, "--dbfilename", f"{port}.rdb"], port, folder)
     process.start()
     return process
 
@@ -226,7 +266,7 @@ def main() -> None:
     only = [name for name in options.only.split(",") if name]
     faults = []
     with tempfile.TemporaryDirectory() as folder:
-        ours = harness.node(folder, "--save", "").start()
+        ours = harness.node(folder, "--save", "", "--databases", DATABASES).start()
         theirs = start_peer(peer.command(options.peer), folder)
         stack = start_peer([os.environ["REDIS_STACK"]], folder) if "REDIS_STACK" in os.environ else None
         print(f"{'ms':20}{'n':>9} {'n':>9}{'10 n':>9}{'100 n':>10}   {options.peer}: the same")

@@ -22,6 +22,7 @@ from conformance.runner import own_all_slots  # noqa: E402
 from support.resp import Connection, encode  # noqa: E402
 
 PROBES = 4
+DATABASES = 5000
 
 
 def pipeline(process, commands, depth=10_000):
@@ -104,6 +105,62 @@ def save(process, until):
     return f"{count} times"
 
 
+def beside_save(work):
+    """Runs `work` while snapshots follow each other."""
+    def both(process, until):
+        saver = threading.Thread(target=save, args=(process, until))
+        saver.start()
+        said = work(process, until)
+        saver.join()
+        return said
+    return both
+
+
+def write_giants(process, until):
+    """Changes one huge value of each type in turn."""
+    connection, count = Connection(process.port, timeout=120), 0
+    while time.monotonic() < until:
+        for command in [("SETRANGE", "giant:string", count, "x"), ("LSET", "giant:list", 0, count),
+                        ("SADD", "giant:set", count), ("HINCRBY", "giant:hash", count, 1),
+                        ("ZINCRBY", "giant:zset", 1, count), ("XADD", "giant:stream", "*", "f", count)]:
+            connection.call(*command)
+        count += 1
+    return f"{count} times"
+
+
+def expire_fields(process, until):
+    """300,000 fields of one hash expire at once, while it is read."""
+    at = int(time.time() * 1000) + 3000
+    for start in range(0, 300_000, 1000):
+        fields = range(start, start + 1000)
+        pipeline(process, [("HSET", "expiring", "stays", 1, *(word for n in fields for word in (n, n))),
+                           ("HPEXPIREAT", "expiring", at, "FIELDS", 1000, *fields)])
+    return repeat("HGET", "expiring", "stays")(process, until)
+
+
+def fill_and_flush(commands):
+    """Stores skewed data in other databases, and removes it."""
+    def work(process, until):
+        count = 0
+        while time.monotonic() < until:
+            pipeline(process, commands(), depth=100)
+            count += 1
+        return f"{count} times"
+    return work
+
+
+def one_tag():
+    yield ("SELECT", 1)
+    yield from (("SET", f"{{tag}}:{n}", n, "EX", 1000) for n in range(300_000))
+    yield ("FLUSHDB", "ASYNC")
+
+
+def many_databases():
+    for last in [("SET", "key", "value", "EX", 1000), ("DEL", "key")]:
+        for db in range(1, DATABASES):
+            yield from [("SELECT", db), last]
+
+
 CASES = {
     "nothing": lambda process, until: time.sleep(until - time.monotonic()),
     "KEYS": repeat("KEYS", "no*match"),
@@ -112,7 +169,13 @@ CASES = {
     "expire": expire,
     "script": script,
     "BGSAVE": save,
+    "giants": beside_save(write_giants),
+    "fields": expire_fields,
+    "tag": beside_save(fill_and_flush(one_tag)),
+    "databases": fill_and_flush(many_databases),
 }
+# A cluster has one database.
+UNCLUSTERED = ("tag", "databases")
 
 
 def probe(port, seed, seconds, rate, connected, waits):
@@ -161,7 +224,11 @@ def prepare(process, keys):
     for start in range(0, 1_000_000, 1000):
         numbers = range(start, start + 1000)
         pipeline(process, [("SADD", "giant:set", *(f"member:{n}" for n in numbers)),
-                           ("RPUSH", "giant:list", *((n * 7919) % 1_000_003 for n in numbers))])
+                           ("RPUSH", "giant:list", *((n * 7919) % 1_000_003 for n in numbers)),
+                           ("HSET", "giant:hash", *(word for n in numbers for word in (n, n))),
+                           ("ZADD", "giant:zset", *(word for n in numbers for word in (n, n))),
+                           ("XADD", "giant:stream", "*", "f", "x" * 100_000),
+                           ("APPEND", "giant:string", "x" * 100_000)])
 
 
 def main():
@@ -175,12 +242,15 @@ def main():
     chosen = options.parse_args()
     cases = ["nothing", *(name for name in chosen.only.split(",") if name)]
     print(f"{'ms':10}{'':10}{'median':>9}{'p99':>9}{'p99.9':>9}{'longest':>9}{'of quiet: p99':>15}{'p99.9':>7}")
-    for name, process in cpu.in_turn(chosen.servers, *(["--cluster-enabled", "yes"] if chosen.cluster else [])):
+    mode = ["--cluster-enabled", "yes"] if chosen.cluster else ["--databases", str(DATABASES)]
+    for name, process in cpu.in_turn(chosen.servers, *mode):
         if chosen.cluster:
             own_all_slots(process)
         prepare(process, chosen.keys)
         quiet = None
         for case in cases if len(cases) > 1 else CASES:
+            if chosen.cluster and case in UNCLUSTERED:
+                continue
             waits, said = measure(process, CASES[case], chosen)
             quiet = quiet or waits
             print(f"{name:10}{case:10}" + "".join(f"{wait:9.2f}" for wait in waits) +

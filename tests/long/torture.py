@@ -22,6 +22,7 @@ import redis
 
 from support.command_table import rows
 from long.torture_moves import Moves
+from long.torture_skew import Skewed
 from long.torture_world import World
 
 VARIANTS = {
@@ -30,6 +31,7 @@ VARIANTS = {
     "narrow": (World, ["--io-threads", "1", "--repl-backlog-size", "16kb"]),
     "eviction": (World, ["--maxmemory", "12mb", "--maxmemory-policy", "allkeys-random"]),
     "moves": (Moves, []),
+    "skewed": (Skewed, []),
 }
 
 # A run continues until it has made this many checks, for at most this long: well below a test's timeout.

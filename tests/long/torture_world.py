@@ -51,9 +51,15 @@ def info(connection, section):
     return dict(line.split(":", 1) for line in lines if ":" in line)
 
 
-def load(port, seed, stopping, sent, failures, protocol):
+def databases(*connections):
+    """The first databases, and all others that have keys on one of these servers."""
+    used = {int(name[2:]) for connection in connections for name in info(connection, "keyspace")}
+    return sorted({*range(DATABASES), *used})
+
+
+def load(port, seed, stopping, sent, failures, protocol, words=endless):
     """One connection: batch after batch until it is told to stop. `sent` counts its commands."""
-    commands, connection = endless(seed), None
+    commands, connection = words(seed), None
     while not stopping.is_set():
         batch = list(itertools.islice(commands, BATCH))
         sent.value += len(batch)
@@ -160,7 +166,7 @@ def carry(source, target, wanted=lambda dump: True, empties=True):
     """Everything that is wanted from one server to another, by DUMP and RESTORE."""
     if empties:
         command(target, "FLUSHALL")
-    for database in range(DATABASES):
+    for database in databases(source):
         for side in (source, target):
             command(side, "SELECT", database)
         names = keys(source)
@@ -263,17 +269,20 @@ class World:
 
     EVENTS = ["thresholds", "thresholds", "cut_client", "cut_client", "unblock", "cut_links", "policy", "reload_live",
               "stray", "restart", "rewrite", "save"]
+    # The options of all servers, and what each client runs.
+    OPTIONS = ()
+    LOAD = staticmethod(load)
 
     def __init__(self, folder, seed, settings, connections, record=False):
         self.random = random.Random(f"{seed} world")
-        options = ["--enable-debug-command", "yes"]
+        options = ["--enable-debug-command", "yes", *self.OPTIONS]
         self.master = harness.node(folder, "--io-threads", harness.PRODUCTION_WORKERS, *options, *settings)
         # The first keeps a log, the other snapshots.
         self.replicas = [harness.node(folder, "--io-threads", harness.PRODUCTION_WORKERS, *options, *keeps)
                          for keeps in (["--appendonly", "yes", "--appendfsync", "no"], [])]
         self.spare = harness.node(folder, *options)
         peers = harness.peers()
-        self.peer = harness.real_redis(folder) if "redis-8.2" in peers else None
+        self.peer = harness.real_redis(folder, *self.OPTIONS) if "redis-8.2" in peers else None
         if self.peer:
             self.peer.command[0] = str(peers["redis-8.2"])
         self.servers = [self.master, *self.replicas, self.spare, *([self.peer] if self.peer else [])]
@@ -282,7 +291,7 @@ class World:
         self.memory_before = int(info(self.operator(), "memory")["used_memory"])
         for replica in self.replicas:
             replica.call("REPLICAOF", harness.HOST, self.master.port)
-        self.crowd = Crowd(self.master.port, seed, connections)
+        self.crowd = Crowd(self.master.port, seed, connections, self.LOAD)
         self.recorder = Recorder(self.master.port) if record else None
         self.checks, self.happened = 0, []
 
@@ -411,7 +420,7 @@ class World:
 
     def count(self, operator):
         """What is counted is there: keys whose time has come are counted until they are removed."""
-        for database in range(DATABASES):
+        for database in databases(operator):
             command(operator, "SELECT", database)
             counted, there = command(operator, "DBSIZE"), len(keys(operator))
             assert counted >= there, f"database {database}: counted {counted}, found {there}"
@@ -421,7 +430,7 @@ class World:
     def explain(self, operator, other):
         """The first keys that differ."""
         lines = [f"events: {self.happened[-10:]}"]
-        for database in range(DATABASES):
+        for database in databases(operator, other):
             for side in (operator, other):
                 command(side, "SELECT", database)
             for name in sorted({*keys(operator), *keys(other)}):
