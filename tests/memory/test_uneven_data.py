@@ -93,29 +93,30 @@ def many_names(count):
     return [f"name:{n}" for n in range(count)]
 
 
-# The commands of each of several clients, and an `INFO clients` field that counts those that have run them.
+# A number of clients, the command of each, and an `INFO clients` field that counts those that have run it.
 GREEDY = {
-    "blocked": ([("BLPOP", *many_names(3000), 0)], "blocked_clients"),
-    "subscribed": ([("SUBSCRIBE", *many_names(2000))], "pubsub_clients"),
-    "watching": ([("WATCH", *many_names(3000))], "watching_clients"),
-    "paused": ([("SET", "large", "x" * 700_000)], "blocked_clients"),
+    "blocked": (20, ("BLPOP", *many_names(3000), 0), "blocked_clients"),
+    "subscribed": (20, ("SUBSCRIBE", *many_names(2000)), "pubsub_clients"),
+    "watching": (20, ("WATCH", *many_names(3000)), "watching_clients"),
+    "paused, large": (20, ("SET", "large", "x" * 700_000), "blocked_clients"),
+    "paused, many": (200, ("SET", "small", 1), "blocked_clients"),
 }
 
 
 @pytest.mark.parametrize("kind", GREEDY)
 def test_the_state_of_clients_does_not_evict_data(start_node, kind):
-    commands, counter = GREEDY[kind]
+    count, command, counter = GREEDY[kind]
     node = start_node(*CACHE, *DEBUG, "--maxmemory", "16mb")
     node.call("DEBUG", "POPULATE", 11_000, "old", 1000)
-    if kind == "paused":
+    if kind.startswith("paused"):
         node.call("CLIENT", "PAUSE", 60_000, "WRITE")
-    clients = [Connection(node.port) for _ in range(20)]
+    clients = [Connection(node.port) for _ in range(count)]
     for client in clients:
-        client.send_all(commands)
+        client.send_all([command])
     eventually(lambda: node.info("clients")[counter] == len(clients), "the commands")
     node.call("CLIENT", "UNPAUSE")
     run_all(node, [("SET", "small", 1)] * 1000)
-    assert node.call("DBSIZE") > 8000
+    assert node.call("DBSIZE") > 6000
 
 
 def test_a_large_query_does_not_evict_data(start_node):

@@ -53,10 +53,12 @@ def test_queries_follow_renamed_documents(start_node, workers):
 def test_a_cursor_does_not_follow_a_document_out_of_its_index(start_node):
     client = Connection(start_node().port)
     client.call("FT.CREATE", "all", "PREFIX", 1, "doc:", "SCHEMA", "n", "NUMERIC", "SORTABLE")
-    for n in range(3):
-        client.call("HSET", f"doc:{n}", "n", n)
-    _, cursor = client.call("FT.AGGREGATE", "all", "*", "LOAD", "*", "SORTBY", 2, "@n", "ASC", "WITHCURSOR", "COUNT", 1)
-    client.send_all([("RENAME", "doc:1", "private"), ("RENAME", "doc:2", "doc:new"),
-                     ("FT.CURSOR", "READ", "all", cursor, "COUNT", 10), ("FT.SEARCH", "all", "*", "LIMIT", 0, 0)])
+    client.call("EVAL", "for n = 1, ARGV[1] do redis.call('HSET', 'doc:' .. n, 'n', n) end", 0, DOCUMENTS)
+    _, cursor = client.call("FT.AGGREGATE", "all", "*", "LOAD", "*", "SORTBY", 2, "@n", "ASC", "MAX", DOCUMENTS,
+                            "WITHCURSOR", "COUNT", 1)
+    client.send_all([("RENAME", f"doc:{DOCUMENTS - 1}", "private"), ("RENAME", f"doc:{DOCUMENTS}", "doc:new"),
+                     ("FT.CURSOR", "READ", "all", cursor, "COUNT", DOCUMENTS),
+                     ("FT.SEARCH", "all", "*", "LIMIT", 0, 0)])
     _, _, (rows, _), count = [client.read() for _ in range(4)]
-    assert (rows[1:], count) == ([[b"n", b"2"]], [2])
+    assert [int(n) for _, n in rows[-2:]] == [DOCUMENTS - 2, DOCUMENTS]
+    assert count == [DOCUMENTS - 1]

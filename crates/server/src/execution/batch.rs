@@ -18,10 +18,11 @@ use crate::execution::output_buffer;
 use crate::execution::parked;
 use crate::execution::prepare::{self, PREFETCH_GROUP, PreparedCommand};
 use crate::execution::replies::Replies;
-use crate::execution::worker::{Scratch, Worker, YieldPermit};
+use crate::execution::worker::{READ_BYTES, Scratch, Worker, YieldPermit};
 use crate::execution::writing::{self, REPLY_FLUSH_BYTES, WriteTiming};
 use crate::platform::clock::{self, Ticks};
 use crate::platform::stream::Stream;
+use crate::platform::working_memory::WorkingMemory;
 use crate::services::client_buffers::Buffer;
 use crate::services::clients::mark;
 
@@ -330,7 +331,7 @@ impl<'b> Batch<'b> {
         self.refresh_admission()
     }
 
-    /// See [`parked::wait`]. Meanwhile, the request counts as the client's input and not as data.
+    /// See [`parked::wait`]. Meanwhile, no keys are evicted for the request and its buffers.
     async fn park(
         &mut self,
         stream: &Stream,
@@ -340,9 +341,11 @@ impl<'b> Batch<'b> {
     ) -> Result<bool, CloseReason> {
         let buffers = &self.conn.client.buffers;
         let bytes_before = buffers.get(Buffer::Input);
+        let mut pooled_buffers = WorkingMemory::default();
         if self.admission.limits_memory {
-            let capacity = self.conn.large_request.as_deref().map_or(buffer.len(), |large| large.1);
-            buffers.set(Buffer::Input, bytes_before.max(capacity as u64));
+            let large_bytes = self.conn.large_request.as_deref().map_or(0, |large| large.1);
+            buffers.set(Buffer::Input, bytes_before.max(large_bytes as u64));
+            pooled_buffers.set(READ_BYTES);
         }
         let result = parked::wait(self, stream, buffer, index, wait).await;
         self.conn.client.buffers.set(Buffer::Input, bytes_before);

@@ -36,7 +36,7 @@ use crate::services::pubsub::{LocalSubscribers, PushQueue};
 use crate::services::stats::WorkerStats;
 
 /// Size of the socket read buffer. Pooled, so it costs nothing per connection.
-const READ_BYTES: usize = 64 << 10;
+pub(super) const READ_BYTES: usize = 64 << 10;
 /// A reply buffer with a larger capacity is freed instead of reused.
 const REPLY_CAPACITY_MAX: usize = 256 << 10;
 /// Buffer sets pooled per worker. More are in use only while connections wait in mid-batch.
