@@ -155,7 +155,8 @@ def test_a_sentinel_restored_from_a_copy_rejoins(start, folder):
         sentinel.stop()
         copy = shutil.copytree(sentinel.folder, f"{folder}/copy{number}")
         sentinel.start()
-        group.wait_settled().call("ACL", "SETUSER", f"user{number}")
+        # A restarted leader may accept the change and then lose its term, so the outcome can be unknown.
+        eventually(lambda name=f"user{number}": group.wait_settled().call("ACL", "SETUSER", name), "the user")
         restore(sentinel, copy)
         sentinel.start()
     master = group.wait_settled()
