@@ -11,13 +11,8 @@ const POSITION_BITS: u32 = 16;
 const POSITION_MASK: u64 = (1 << POSITION_BITS) - 1;
 /// A packed collection with TTLs must be converted before it has more members.
 pub(crate) const MEMBERS_MAX: usize = POSITION_MASK as usize;
-/// The latest time that commands accept, in the year 10889.
-const TIME_MAX: i64 = (1 << 48) - 1;
-
-/// An expiry time as it is stored, in 48 bits.
-pub(crate) fn clamp_time(at: UnixMillis) -> u64 {
-    at.0.clamp(0, TIME_MAX) as u64
-}
+/// The latest time in a packed collection, in the year 10889. Only Valkey produces later ones.
+pub(crate) const TIME_MAX: UnixMillis = UnixMillis((1 << 48) - 1);
 
 /// A word for each member that has a TTL, in ascending order: its expiry time, then its position.
 /// The collection reports each change of positions.
@@ -61,7 +56,7 @@ impl Expiries {
         words.retain(|word| position_of(*word) != position);
         if let Some(at) = at {
             assert!(position <= MEMBERS_MAX, "position {position} is out of range");
-            let word = clamp_time(at) << POSITION_BITS | position as u64;
+            let word = (at.0.clamp(0, TIME_MAX.0) as u64) << POSITION_BITS | position as u64;
             words.reserve_exact(1);
             words.insert(words.partition_point(|other| *other < word), word);
         }

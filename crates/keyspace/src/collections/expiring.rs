@@ -2,7 +2,7 @@
 
 use slotward_types::UnixMillis;
 
-use super::expiries::MEMBERS_MAX;
+use super::expiries::{MEMBERS_MAX, TIME_MAX};
 use super::{Hash, Set, SortedSet};
 use crate::value::{Value, ValueRef};
 
@@ -116,7 +116,7 @@ macro_rules! impl_expiring {
                 }
                 match self.position(member) {
                     None => {}
-                    Some(_) if self.len() > MEMBERS_MAX => {
+                    Some(_) if self.len() > MEMBERS_MAX || at > Some(TIME_MAX) => {
                         self.make_large();
                         self.set_large_expiry(member, at);
                     }

@@ -337,6 +337,20 @@ mod tests {
     }
 
     #[test]
+    fn a_time_beyond_48_bits_is_kept() {
+        let (mut hash, limits) = (Hash::new(), EncodingLimits::default());
+        let times = [(b"a", UnixMillis(1 << 41)), (b"b", UnixMillis((1 << 50) + 1))];
+        for (field, at) in times {
+            hash.insert(field, b"value", &limits);
+            hash.set_member_expiry(field, Some(at));
+        }
+        for (field, at) in times {
+            assert_eq!(hash.member_expiry(field), Some(at));
+        }
+        assert_eq!(hash.last_expiry(), Some(times[1].1));
+    }
+
+    #[test]
     fn untrusted_packs_are_validated() {
         let limits = EncodingLimits::default();
         assert!(Hash::from_pack(pack_of(&["a", "1", "b", "a"]), &limits).is_ok());

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! A length is one byte below 254, else 254 and four bytes. The size of the allocation follows from
-//! the lengths, so nothing else is stored. In a record with a TTL, 255 and six bytes of expiry time
+//! the lengths, so nothing else is stored. In a record with a TTL, 255 and seven bytes of expiry time
 //! precede the first length.
 #![allow(unsafe_code)]
 
@@ -18,7 +18,6 @@ use std::ptr::NonNull;
 
 use slotward_types::{Defrag, UnixMillis};
 
-use super::expiries::clamp_time;
 use super::tree::MemberPtr;
 use crate::entry::round_up;
 use crate::table::Thin;
@@ -26,7 +25,9 @@ use crate::table::Thin;
 const LONG_LEN_MARKER: u8 = 254;
 const TTL_MARKER: u8 = 255;
 /// The size of the marker and the expiry time.
-const TTL_BYTES: usize = 7;
+const TTL_BYTES: usize = 8;
+/// Later times are stored as this one, in the year 287396. Up to it, a time is exact as a score.
+const TIME_MAX: i64 = 1 << 53;
 
 /// Encoded size of a length.
 const fn len_width(len: usize) -> usize {
@@ -78,11 +79,11 @@ unsafe fn read_len(at: *const u8) -> (usize, usize) {
 /// `at` must point to a record's first length, or to the expiry time before it.
 #[inline]
 unsafe fn read_expiry(at: *const u8) -> Option<UnixMillis> {
-    // SAFETY: six bytes follow the marker.
+    // SAFETY: seven bytes follow the marker.
     unsafe {
         (at.read() == TTL_MARKER).then(|| {
-            let [a, b, c, d, e, f] = at.add(1).cast::<[u8; 6]>().read();
-            UnixMillis(i64::from_le_bytes([a, b, c, d, e, f, 0, 0]))
+            let [a, b, c, d, e, f, g] = at.add(1).cast::<[u8; 7]>().read();
+            UnixMillis(i64::from_le_bytes([a, b, c, d, e, f, g, 0]))
         })
     }
 }
@@ -91,7 +92,7 @@ unsafe fn read_expiry(at: *const u8) -> Option<UnixMillis> {
 fn copy_with_expiry(record: &[u8], offset: usize, at: Option<UnixMillis>) -> NonNull<u8> {
     let (head, rest) = record.split_at(offset);
     let rest = if rest[0] == TTL_MARKER { &rest[TTL_BYTES..] } else { rest };
-    let ttl = at.map(|at| (clamp_time(at) << 8 | u64::from(TTL_MARKER)).to_le_bytes());
+    let ttl = at.map(|at| (at.0.clamp(0, TIME_MAX) << 8 | i64::from(TTL_MARKER)).to_le_bytes());
     let parts = [head, ttl.as_ref().map_or(&[], |ttl| &ttl[..TTL_BYTES]), rest];
     let (copy, mut written) = (allocate(parts.iter().map(|part| part.len()).sum()), 0);
     for part in parts {
