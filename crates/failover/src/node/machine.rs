@@ -84,6 +84,9 @@ pub struct NodeMachine {
     topology: Option<Arc<Topology>>,
     /// The time since which only stale topologies have arrived.
     stale_since: Option<Millis>,
+    /// Whether a stale topology had at least this node's version. Sentinels that are merely replaying
+    /// their log have a lower one, so this needs no grace period.
+    has_diverged: bool,
     /// The time since which the sentinel leader has had an older topology than this node.
     leader_behind_since: Option<Millis>,
     /// The features supported by all sentinels.
@@ -159,6 +162,7 @@ impl NodeMachine {
             started_at: now,
             topology: None,
             stale_since: None,
+            has_diverged: false,
             leader_behind_since: None,
             features: Features::NONE,
             timing: Timing::default(),
@@ -299,7 +303,7 @@ impl NodeMachine {
     /// lost or restored from old backups.
     pub fn is_ahead(&self, now: Millis) -> bool {
         let mut since = self.stale_since.into_iter().chain(self.leader_behind_since);
-        since.any(|since| now.since(since) >= STALE_TOPOLOGY_GRACE)
+        self.has_diverged || since.any(|since| now.since(since) >= STALE_TOPOLOGY_GRACE)
     }
 
     fn me(&self) -> NodeId {
@@ -468,8 +472,11 @@ impl NodeMachine {
         // have arrived.
         let known = self.topology.as_ref().or(self.config.last_topology.as_ref());
         let is_in_shard = |known: &&Arc<Topology>| known.shard_of(self.me()).is_some();
-        if known.filter(is_in_shard).is_some_and(|known| topology.is_behind(known)) {
+        if let Some(known) = known.filter(is_in_shard)
+            && topology.is_behind(known)
+        {
             self.stale_since.get_or_insert(now);
+            self.has_diverged |= topology.version >= known.version;
             return;
         }
         // Must follow the check above: a restored log may reach the same version through different
@@ -478,6 +485,7 @@ impl NodeMachine {
             return;
         }
         self.stale_since = None;
+        self.has_diverged = false;
         self.config.last_topology = None;
         self.timing = topology.timing.clone();
         let old_in_sync =

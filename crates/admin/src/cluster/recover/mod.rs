@@ -144,6 +144,7 @@ impl Recovery<'_> {
 /// The plan once the cluster has had time to recover by itself, and a node that returns the status.
 fn settled_plan(access: &Access) -> anyhow::Result<(Plan, String)> {
     let started = Instant::now();
+    let mut was_healthy = false;
     loop {
         let survey = Survey::collect(access);
         let best =
@@ -159,9 +160,13 @@ fn settled_plan(access: &Access) -> anyhow::Result<(Plan, String)> {
         let mut shards = survey.status.iter().flat_map(|status| &status.shards);
         let is_settled =
             shards.all(|shard| shard.members.first().is_none_or(|master| master.is_live()));
-        if (plan.is_empty() && is_settled) || survey.is_ahead() || started.elapsed() > grace {
+        // A survey reads the nodes before the sentinels. Restored sentinels may reach the nodes'
+        // version in between, and only the next survey shows that the nodes reject their topology.
+        let is_healthy = plan.is_empty() && is_settled;
+        if (is_healthy && was_healthy) || survey.is_ahead() || started.elapsed() > grace {
             return Ok((plan, contact.clone()));
         }
+        was_healthy = is_healthy;
         thread::sleep(POLL_INTERVAL);
     }
 }

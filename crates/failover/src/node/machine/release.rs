@@ -156,6 +156,20 @@ mod tests {
     }
 
     #[test]
+    fn restored_log_that_reaches_the_same_version_is_reported_at_once() {
+        let mut case = Fixture::new(2);
+        case.1.version += 2;
+        let restored = case.1.clone();
+        case.1.moves.ever += 1;
+        case.deliver_topology();
+        assert!(!case.0.is_ahead(Millis(case.2)));
+
+        case.1 = restored;
+        case.deliver_topology();
+        assert!(case.0.is_ahead(Millis(case.2)));
+    }
+
+    #[test]
     fn serving_master_continues_without_a_pause() {
         let mut case = Fixture::new(2);
         assert!(case.0.write_lease().is_some());
