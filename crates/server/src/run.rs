@@ -14,18 +14,20 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
 use crate::cluster::control::SentinelGroup;
+use crate::cluster::{control, users};
 use crate::commands::settings::external::ExternalSecrets;
 use crate::commands::{self, settings};
 use crate::connections::listen::{self, Listener};
+use crate::connections::worker;
 use crate::execution::call::CommandTable;
+use crate::execution::{defrag, expiry};
 use crate::node::shutdown::ShutdownOptions;
 use crate::node::{Host, Node, NodeParams};
+use crate::persistence::{aof, loading, saves};
+use crate::platform::{clock, descriptors, memory, threads};
 use crate::search;
-use crate::{
-    VERSION, cluster::control, connections::worker, execution::defrag, execution::expiry, http,
-    persistence::aof, persistence::loading, persistence::saves, platform::clock,
-    platform::descriptors, platform::memory, platform::threads, replication, services::acl, timers,
-};
+use crate::services::release_marker;
+use crate::{VERSION, http, replication, timers};
 
 /// The time at startup during which connections wait in the backlog instead of getting `LOADING`.
 const LOADING_GRACE: Duration = Duration::from_millis(50);
@@ -82,7 +84,7 @@ pub fn run(
     crate::regions::start(&node, region_port)?;
     replication::start(&node);
     control::start(&node)?;
-    node.loading.end();
+    node.persistence.loading.end();
     start_tasks(&node, &settings, secrets);
     crate::watchdog::start(&node)?;
     defrag::start(&node)?;
@@ -92,18 +94,18 @@ pub fn run(
     ready();
     runtime.block_on(wait_for_shutdown(&node, &mut signals))?;
     crate::persistence::disk_monitor::guard_exit(&node);
-    node.sentinel_host.stop();
-    node.shutdown.begin();
-    node.listen_sockets.close();
+    node.cluster.sentinel_host.stop();
+    node.process.shutdown.begin();
+    node.network.listen_sockets.close();
     for thread in threads {
         anyhow::ensure!(thread.join().is_ok(), "a worker panicked");
     }
     aof::finish(&node);
     crate::regions::finish(&node);
-    node.listen_sockets.remove_unix();
+    node.network.listen_sockets.remove_unix();
     drop(pid_file);
     tracing::warn!("Slotward is now ready to exit, bye bye...");
-    node.shutdown.leak_connections();
+    node.process.shutdown.leak_connections();
     Ok(())
 }
 
@@ -131,7 +133,7 @@ pub fn replay_aof(config: Config, folder: &Path, names: &[String]) -> anyhow::Re
     start_workers(&node, workers)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let outcome = runtime.block_on(aof::load_read_only(&node, folder, names));
-    node.shutdown.begin();
+    node.process.shutdown.begin();
     outcome
 }
 
@@ -152,12 +154,12 @@ fn standalone_params(config: Config, workers: usize) -> anyhow::Result<NodeParam
 /// Starts the background tasks of the workers.
 fn start_tasks(node: &Node, settings: &Settings, secrets: ExternalSecrets) {
     node.spawn_on(0, timers::run);
-    node.spawn_on(0, |worker| acl::propagate_password(worker.node.clone()));
+    node.spawn_on(0, |worker| users::propagate_password(worker.node.clone()));
     node.spawn_on(0, |worker| secrets.propagate(worker.node.clone()));
     node.spawn_on(0, |worker| saves::watch_disk(worker.node.clone()));
     (0..node.worker_count()).for_each(|worker| node.spawn_on(worker, expiry::run));
     if !settings.recovery_password.is_empty() {
-        node.spawn_on(0, |worker| acl::apply_recovery_password(worker.node.clone()));
+        node.spawn_on(0, |worker| users::apply_recovery_password(worker.node.clone()));
     }
 }
 
@@ -171,14 +173,14 @@ fn enter_data_dir(config: &mut Config) -> anyhow::Result<(Option<SentinelGroup>,
     let dir = std::env::current_dir().context("cannot determine the working directory")?;
     config.force_set("dir", &dir.to_string_lossy()).map_err(anyhow::Error::msg)?;
     let sentinel_group = control::sentinel_group(config.settings())?;
-    let is_released = control::is_released(config.settings());
+    let is_released = release_marker::is_released(config.settings());
     let secrets = ExternalSecrets::compare(config);
     if sentinel_group.is_some() || is_released {
         settings::shared::load_cached(config);
     }
     if is_released {
         config.adopt_shared();
-        control::restore_released(config).map_err(anyhow::Error::msg)?;
+        release_marker::restore_released(config).map_err(anyhow::Error::msg)?;
     }
     Ok((sentinel_group, secrets))
 }
@@ -278,39 +280,39 @@ async fn wait_for_shutdown(node: &Arc<Node>, signals: &mut Signals) -> anyhow::R
         tokio::select! {
             name = signals.next() => {
                 tracing::warn!("Received {name} scheduling shutdown...");
-                node.shutdown.request(shutdown_options(&node.live.load().settings, name));
+                node.process.shutdown.request(shutdown_options(&node.live.load().settings, name));
             }
-            () = node.shutdown.requested() => {}
+            () = node.process.shutdown.requested() => {}
         }
         let drain = async {
-            while node.timers_paused.load(Ordering::Relaxed) {
+            while node.process.timers_paused.load(Ordering::Relaxed) {
                 tokio::time::sleep(PAUSE_POLL_INTERVAL).await;
             }
             replication::drain_for_shutdown(node, control::stop(node)).await;
         };
         let cancelled = tokio::select! {
             () = drain => false,
-            () = node.shutdown.immediate_requested() => false,
+            () = node.process.shutdown.immediate_requested() => false,
             name = signals.next_interrupt() => {
                 tracing::warn!("Received {name} while shutting down: no longer waiting for replicas");
                 false
             }
-            () = node.shutdown.cancelled() => true,
+            () = node.process.shutdown.cancelled() => true,
         };
         if !cancelled {
             replication::report_lag(node);
         }
         if cancelled {
             tracing::warn!("Shutdown manually aborted.");
-        } else if aof::may_shut_down(node, node.shutdown.options())
-            && saves::save_on_shutdown(node, node.shutdown.options()).await
+        } else if aof::may_shut_down(node, node.process.shutdown.options())
+            && saves::save_on_shutdown(node, node.process.shutdown.options()).await
         {
             return Ok(());
         } else {
             tracing::warn!(
                 "Errors trying to shut down the server. Check the logs for more information."
             );
-            node.shutdown.fail();
+            node.process.shutdown.fail();
         }
         replication::cancel_drain(node);
         control::cancel_stop(node);

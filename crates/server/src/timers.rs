@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use slotward_types::Millis;
 
+use crate::commands::search;
 use crate::connections::unauthenticated::Unauthenticated;
 use crate::execution::blocking;
 use crate::execution::eviction;
@@ -18,7 +19,6 @@ use crate::persistence::disk_monitor;
 use crate::persistence::saves;
 use crate::platform::clock;
 use crate::proxy;
-use crate::search::commands as search;
 use crate::services::balance::Balancer;
 use crate::services::client_eviction;
 use crate::services::clients::{Client, mark};
@@ -45,7 +45,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         ticks += 1;
         let started = Instant::now();
         let node = &worker.node;
-        if node.timers_paused.load(Ordering::Relaxed) {
+        if node.process.timers_paused.load(Ordering::Relaxed) {
             continue;
         }
         node.stats.sample(clock::unix_now().0);
@@ -71,7 +71,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
             node.clients.kill_flagged(mark::MASTER_ONLY);
         }
         if ticks.is_multiple_of(10) {
-            balancer.give_orders(&node.worker_loads, clock::boot_now());
+            balancer.give_orders(&node.workers.loads, clock::boot_now());
             check_mailboxes(node);
             node.observe.end_second(&node.live.load().settings);
             search::drop_idle_indexes(node).await;
@@ -85,7 +85,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         if node.keyspace.has_ready() {
             blocking::serve_blocked_in(&worker, node.keyspace.ready_slots()).await;
         }
-        if node.expiry.is_active.load(Ordering::Relaxed) {
+        if node.housekeeping.expiry.is_active.load(Ordering::Relaxed) {
             replica_expiry::tick(&worker).await;
         }
         eviction::tick(&worker);
@@ -93,9 +93,9 @@ pub(crate) async fn run(worker: Rc<Worker>) {
 }
 
 fn maintain_security(node: &Node) {
-    node.security.tick(&node.live.load().settings);
+    node.network.security.tick(&node.live.load().settings);
     node.update_credentials();
-    node.security.keyring.maintain();
+    node.network.security.keyring.maintain();
 }
 
 /// Logs warnings about client errors and lagging replicas.

@@ -40,12 +40,12 @@ pub(crate) fn start(node: &Arc<Node>) -> io::Result<()> {
 
 fn run(node: &Arc<Node>) {
     let mut probes: Vec<Probe> = (0..=node.worker_count()).map(|_| Probe::default()).collect();
-    while !node.shutdown.is_stopping() || probes.iter().any(Probe::is_pending) {
+    while !node.process.shutdown.is_stopping() || probes.iter().any(Probe::is_pending) {
         thread::sleep(Duration::from_millis(INTERVAL_MS));
         probes.iter_mut().enumerate().for_each(|(index, probe)| probe.check(node, index));
         let is_stuck = probes.iter().any(|probe| probe.is_stuck);
-        node.stalls.set(probes.iter().any(|probe| probe.waited_ms > 0), is_stuck);
-        if is_stuck && node.shutdown.is_requested() {
+        node.process.stalls.set(probes.iter().any(|probe| probe.waited_ms > 0), is_stuck);
+        if is_stuck && node.process.shutdown.is_requested() {
             exit(node);
         }
     }

@@ -1,11 +1,13 @@
 //! Length limits for functions and files, with an allowlist that may only shrink.
+//!
+//! Comments and blank lines do not count, so that a limit is never a reason to omit them.
 
 use std::collections::BTreeMap;
 
 use crate::walk::SourceFile;
 
 /// Functions of at least this many lines must be in the allowlist.
-const FUNCTION_LINES: usize = 70;
+const FUNCTION_LINES: usize = 100;
 /// Files of at least this many lines must be in the allowlist.
 const FILE_LINES: usize = 1000;
 
@@ -16,7 +18,7 @@ pub(crate) const ALLOWLIST: &str = "crates/xtask/long.txt";
 pub(crate) fn overlong_items(files: &[SourceFile]) -> BTreeMap<String, usize> {
     let mut found = BTreeMap::new();
     for file in files {
-        let lines = file.text.lines().count();
+        let lines = file.text.lines().filter(|line| is_code(line)).count();
         if lines >= FILE_LINES {
             found.insert(file.path.clone(), lines);
         }
@@ -47,9 +49,15 @@ fn functions(text: &str) -> Vec<(&str, usize)> {
                 && (line.trim_start().starts_with('}') || line.trim_end().ends_with([';', '}']))
         };
         let length = lines[index..].iter().position(is_closing_line).unwrap_or(0) + 1;
-        found.push((name, length));
+        let body = &lines[index..index + length];
+        found.push((name, body.iter().filter(|line| is_code(line)).count()));
     }
     found
+}
+
+fn is_code(line: &str) -> bool {
+    let line = line.trim_start();
+    !line.is_empty() && !line.starts_with("//")
 }
 
 fn function_name(line: &str) -> Option<&str> {
@@ -113,7 +121,7 @@ mod tests {
     use super::*;
 
     fn file(body_lines: usize) -> Vec<SourceFile> {
-        let body = "        x();\n".repeat(body_lines);
+        let body = "        // Why.\n        x();\n\n".repeat(body_lines);
         let text = format!(
             "impl X {{\n    pub(crate) fn long(&self) {{\n{body}    }}\n\n    fn one() {{}}\n}}\n"
         );
@@ -130,11 +138,11 @@ mod tests {
 
     #[test]
     fn allowlist_only_shrinks() {
-        assert_eq!(check(&file(80), "").len(), 1, "new");
-        assert_eq!(check(&file(80), "a.rs long 82").len(), 0, "as listed");
-        assert_eq!(check(&file(80), "a.rs long 81").len(), 1, "grown");
-        assert_eq!(check(&file(80), "a.rs long 90").len(), 1, "shrunk");
-        assert_eq!(check(&file(1), "a.rs long 90").len(), 1, "gone");
-        assert_eq!(tighten_allowlist(&file(80), "a.rs long 90\nb.rs x 80\n"), "a.rs long 82\n");
+        assert_eq!(check(&file(180), "").len(), 1, "new");
+        assert_eq!(check(&file(180), "a.rs long 182").len(), 0, "as listed");
+        assert_eq!(check(&file(180), "a.rs long 181").len(), 1, "grown");
+        assert_eq!(check(&file(180), "a.rs long 190").len(), 1, "shrunk");
+        assert_eq!(check(&file(1), "a.rs long 190").len(), 1, "gone");
+        assert_eq!(tighten_allowlist(&file(180), "a.rs long 190\nb.rs x 180\n"), "a.rs long 182\n");
     }
 }

@@ -61,10 +61,10 @@ fn upward_imports(files: &[SourceFile]) -> BTreeSet<String> {
     for file in files {
         let is_test = file.path.ends_with("/tests.rs") || file.path.ends_with("/testing.rs");
         let Some(module) = module_of(&file.path).filter(|_| !is_test) else { continue };
-        let (layer, name) = layer_of_file(&file.path, module);
+        let layer = layer_of(module);
         let used = imports(&file.text, &modules);
         let upward = used.iter().filter(|used| layer_of(used) > layer);
-        found.extend(upward.map(|used| format!("{name} -> {used}")));
+        found.extend(upward.map(|used| format!("{module} -> {used}")));
     }
     found
 }
@@ -84,18 +84,6 @@ fn module_of(path: &str) -> Option<&str> {
 fn layer_of(module: &str) -> usize {
     let folder = module.split('/').next().unwrap_or_default();
     LAYERS.iter().position(|known| *known == folder).unwrap_or(LAYERS.len())
-}
-
-/// A file's layer index and display name. The highest layer named in its path wins, so that
-/// `services/acl/commands.rs` can sit next to the service it exposes.
-fn layer_of_file<'f>(path: &'f str, module: &'f str) -> (usize, &'f str) {
-    let path = path.trim_start_matches(SOURCES).trim_end_matches(".rs");
-    let path_layers = path.split('/').filter(|part| LAYERS.contains(part)).map(layer_of);
-    let (layer, module_layer) = (path_layers.max(), layer_of(module));
-    match layer {
-        Some(layer) if layer > module_layer => (layer, path),
-        _ => (module_layer, module),
-    }
 }
 
 /// The modules referenced through `crate::`, ignoring comments and tests.
@@ -199,12 +187,11 @@ mod tests {
     }
 
     #[test]
-    fn file_belongs_to_highest_layer_in_its_path() {
-        let code = "//! A.\nuse crate::connections::listen;\nuse crate::run::run;\n";
-        assert_eq!(check(&sources("services/acl/mod.rs", code), "").len(), 2);
-        let commands = check(&sources("services/acl/commands.rs", code), "");
-        assert_eq!(commands.len(), 1, "{commands:?}");
-        assert!(commands[0].contains("services/acl/commands -> run runs up"), "{commands:?}");
+    fn only_the_top_folder_decides_the_layer() {
+        let code = "//! A.\nuse crate::connections::listen;\n";
+        let errors = check(&sources("services/acl/commands.rs", code), "");
+        assert_eq!(errors.len(), 1, "{errors:?}");
+        assert!(errors[0].contains("services/acl -> connections/listen runs up"), "{errors:?}");
     }
 
     #[test]

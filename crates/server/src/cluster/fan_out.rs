@@ -176,7 +176,7 @@ pub(crate) fn query_nodes(
     query: (&str, Args<'_>),
     deadline: Instant,
 ) -> Vec<PendingReply> {
-    let (map, tls) = (node.slot_map.load(), node.live.load().settings.tls_cluster);
+    let (map, tls) = (node.cluster.slot_map.load(), node.live.load().settings.tls_cluster);
     let coordinator = Coordinator { node, worker: 0, db: DbIndex(0) };
     let mut nodes = map.topology().visible_to(map.me());
     nodes.retain(|other| map.me() != Some(other.id) && filter(other.id));
@@ -222,7 +222,7 @@ impl Plan {
     /// is required.
     fn new(call: &NodeCall<'_>, slots: &mut SlotRanges) -> Result<Plan, CmdError> {
         let settings = &call.live.settings;
-        let map = call.node.slot_map.load();
+        let map = call.node.cluster.slot_map.load();
         let topology = map.topology();
         let (mut plan, mut owned) =
             (Plan { local: SlotRanges::new(), remotes: Vec::new() }, SlotRanges::new());
@@ -296,7 +296,7 @@ impl RemoteNode {
         (out, count, bytes_max): (&[u8], usize, usize),
         deadline: Instant,
     ) -> io::Result<(SlotRanges, Vec<u8>)> {
-        let sockets = &node.cached_sockets;
+        let sockets = &node.network.cached_sockets;
         let mut cached = sockets.take(Purpose::FanOut, &self.host, self.port);
         loop {
             let was_cached = cached.is_some();
@@ -304,7 +304,7 @@ impl RemoteNode {
                 let stream = match cached.take() {
                     Some(stream) => stream,
                     None => {
-                        let tls = node.security.cluster_tls(&node.live.load().settings);
+                        let tls = node.network.security.cluster_tls(&node.live.load().settings);
                         let stream =
                             slotward_tls::connect(tls.as_deref(), &self.host, self.port).await?;
                         node.verify_member(stream, &self.host, self.port).await?
@@ -340,7 +340,7 @@ impl RemoteNode {
             if let Ok(outcome) = timeout(POLL_INTERVAL, &mut future).await {
                 return outcome;
             }
-            let map = node.slot_map.load();
+            let map = node.cluster.slot_map.load();
             let is_master = map.topology().shards.values().any(|shard| {
                 shard.master.node == self.id
                     && (self.is_importing || shard.slots.intersects(&self.slots))
@@ -395,7 +395,7 @@ pub(crate) async fn reply<Q: ShardQuery>(call: &mut NodeCall<'_>) -> CommandResu
 /// Whether this node replies for the slot. During a key-by-key migration, each side reports the
 /// keys that it has.
 pub(crate) fn is_served(node: &Node, slot: Slot) -> bool {
-    node.served_slots.contains(slot) || node.open_slots.is_open(slot)
+    node.cluster.served_slots.contains(slot) || node.cluster.open_slots.is_open(slot)
 }
 
 /// The subset of `slots` that this node replies for.

@@ -55,19 +55,19 @@ impl InFlightKey {
     /// The caller must hold the lock of the key's slot.
     pub(crate) fn new(node: &Arc<Node>, db: DbIndex, name: &[u8]) -> InFlightKey {
         let key = (db, name.to_vec());
-        node.open_slots.in_flight.lock().insert(key.clone());
+        node.cluster.open_slots.in_flight.lock().insert(key.clone());
         InFlightKey { node: Arc::clone(node), key }
     }
 
     /// False once another `MIGRATE` of the same key has ended.
     pub(crate) fn is_exclusive(&self) -> bool {
-        self.node.open_slots.in_flight.lock().contains(&self.key)
+        self.node.cluster.open_slots.in_flight.lock().contains(&self.key)
     }
 }
 
 impl Drop for InFlightKey {
     fn drop(&mut self) {
-        self.node.open_slots.in_flight.lock().remove(&self.key);
+        self.node.cluster.open_slots.in_flight.lock().remove(&self.key);
     }
 }
 
@@ -141,29 +141,31 @@ impl OpenSlots {
 
 /// Sets a slot's migration state, or clears it with `None`.
 pub(crate) fn set(node: &Node, slot: Slot, open: Option<OpenSlotState>) {
-    let mut slots = node.open_slots.open.lock();
+    let mut slots = node.cluster.open_slots.open.lock();
     match open {
         Some(open) if slots.get(&slot) == Some(&(open, Origin::Topology)) => None,
         Some(open) => slots.insert(slot, (open, Origin::ThisNode)),
         None => slots.remove(&slot),
     };
     // `redis-cli --cluster fix` follows its `DELSLOTS` at the other nodes with a `SETSLOT`.
-    node.open_slots.disowned.lock().remove(&SlotRanges::from_iter([slot]));
-    let map = node.slot_map.load();
+    node.cluster.open_slots.disowned.lock().remove(&SlotRanges::from_iter([slot]));
+    let map = node.cluster.slot_map.load();
     let is_migrating = matches!(open, Some(OpenSlotState::Migrating(_)));
     log_slots(node, &map, &slots);
-    node.served_slots.set_slot(slot, map.is_mine(slot) && !is_migrating && !is_down(node, &map));
+    node.cluster
+        .served_slots
+        .set_slot(slot, map.is_mine(slot) && !is_migrating && !is_down(node, &map));
 }
 
 /// Publishes a slot map, and which slots are served here.
 pub(crate) fn publish(node: &Node, map: &Arc<SlotMap>) {
-    let mut slots = node.open_slots.open.lock();
+    let mut slots = node.cluster.open_slots.open.lock();
     // Use shard ownership rather than the current role, so that a reconfirmed master continues its
     // migrations.
     let shard = map.me().and_then(|me| map.topology().shard_of(me));
     let is_ours = |slot: &Slot| shard.is_some_and(|shard| shard.slots.contains(*slot));
     if let Some(shard) = shard {
-        node.moves.replica_slots.on_topology(
+        node.cluster.moves.replica_slots.on_topology(
             clock::boot_now(),
             node.replication.staleness(),
             &shard.slots,
@@ -171,8 +173,8 @@ pub(crate) fn publish(node: &Node, map: &Arc<SlotMap>) {
     }
     slots.retain(|slot, (open, origin)| {
         if matches!(open, OpenSlotState::Migrating(_)) && !is_ours(slot) {
-            *node.open_slots.last_migrated.lock() = Some(*slot);
-            node.moves.record_removal(*slot);
+            *node.cluster.open_slots.last_migrated.lock() = Some(*slot);
+            node.cluster.moves.record_removal(*slot);
         }
         *origin == Origin::ThisNode && matches!(open, OpenSlotState::Migrating(_)) == is_ours(slot)
     });
@@ -186,14 +188,15 @@ pub(crate) fn publish(node: &Node, map: &Arc<SlotMap>) {
             Some((slot, (open, Origin::Topology)))
         }));
     }
-    let unservable = node.moves.unservable_slots(map.topology(), shard.map(|shard| shard.id));
+    let unservable =
+        node.cluster.moves.unservable_slots(map.topology(), shard.map(|shard| shard.id));
     let mut served = if is_down(node, map) { SlotRanges::default() } else { map.my_slots() };
     served.remove(&slots.keys().copied().collect());
     served.remove(&unservable);
     log_slots(node, map, &slots);
-    node.served_slots.rebuild(&served);
+    node.cluster.served_slots.rebuild(&served);
     // Under the lock: a command that finds a slot closed must also find its new owner.
-    node.slot_map.store(Arc::clone(map));
+    node.cluster.slot_map.store(Arc::clone(map));
     node.observe.slot_costs.reset(|slot| !is_ours(&slot));
 }
 
@@ -232,12 +235,16 @@ impl ExecutionContext<'_> {
         flags: Flags,
     ) -> Result<(), CmdError> {
         match *slots {
-            [slot] if flags.contains(Flags::WRITE) && self.node.open_slots.is_open(slot) => Ok(()),
+            [slot]
+                if flags.contains(Flags::WRITE) && self.node.cluster.open_slots.is_open(slot) =>
+            {
+                Ok(())
+            }
             // `WATCH` after an `ASK` redirect.
             [slot]
                 if self.conn.asking
                     && flags.contains(Flags::NOT_QUEUED)
-                    && self.node.open_slots.is_open(slot) =>
+                    && self.node.cluster.open_slots.is_open(slot) =>
             {
                 self.conn.asking = false;
                 Ok(())
@@ -255,7 +262,8 @@ impl ExecutionContext<'_> {
     ) -> Result<(), CmdError> {
         match *slots {
             [slot]
-                if !self.node.served_slots.contains(slot) && self.node.open_slots.is_open(slot) =>
+                if !self.node.cluster.served_slots.contains(slot)
+                    && self.node.cluster.open_slots.is_open(slot) =>
             {
                 let Some(guard) = self.node.keyspace.try_lock(slot) else { return Ok(()) };
                 let (keys, is_asking) = (self.keys_of(id, argv), self.conn.asking);
@@ -275,7 +283,7 @@ impl ExecutionContext<'_> {
     ) -> Result<(), CmdError> {
         let is_asking = std::mem::take(&mut self.conn.asking);
         match *slots {
-            [slot] if !self.node.served_slots.contains(slot) => {
+            [slot] if !self.node.cluster.served_slots.contains(slot) => {
                 let keys = queue.flat_map(|(id, argv)| self.keys_of(id, argv)).collect();
                 self.route_keys(keys, flags, is_asking, slot, locked)
             }
@@ -293,7 +301,9 @@ impl ExecutionContext<'_> {
         slot: Slot,
         locked: &mut Locked<'static>,
     ) -> Result<(), CmdError> {
-        let Some(open) = self.node.open_slots.get(slot) else { return self.route(slot, flags) };
+        let Some(open) = self.node.cluster.open_slots.get(slot) else {
+            return self.route(slot, flags);
+        };
         keys.sort_unstable();
         keys.dedup();
         let (node, admission) = (self.node, self.admission);
@@ -308,7 +318,7 @@ impl ExecutionContext<'_> {
         );
         let exists = |key: &&&[u8]| {
             db.expires_at(&node.keyspace.key(key)).is_some()
-                || node.open_slots.in_flight.lock().contains(&(self.conn.db, key.to_vec()))
+                || node.cluster.open_slots.in_flight.lock().contains(&(self.conn.db, key.to_vec()))
         };
         let found = keys.iter().filter(exists).count();
         let is_asking = is_asking || flags.contains(Flags::ASKING);
@@ -320,7 +330,7 @@ impl ExecutionContext<'_> {
         }
         match open {
             OpenSlotState::Migrating(to) if found == 0 && !keys.is_empty() => {
-                let map = node.slot_map.load();
+                let map = node.cluster.slot_map.load();
                 let target = map.topology().nodes.get(&to).ok_or(CmdError::text(TRY_AGAIN))?;
                 let client = self.conn.client.viewpoint(&admission.live.settings);
                 Err(CmdError::Other(Route::ask(slot, target, &client).into()))

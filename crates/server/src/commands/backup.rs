@@ -55,7 +55,7 @@ pub(super) fn record_backup_time(call: &mut NodeCall<'_>) -> CommandResult {
     let at = u64::try_from(call.int(2)?).map_err(|_| CmdError::NotAnInteger)?;
     // A time from a clock that is ahead would silence the alert for old backups.
     let at = at.min(clock::unix_now().0.unsigned_abs() / 1000);
-    if call.node.last_backup_s.fetch_max(at, Ordering::Relaxed) < at {
+    if call.node.persistence.last_backup_s.fetch_max(at, Ordering::Relaxed) < at {
         call.node.spawn_on(0, |worker| async move {
             let node = Arc::clone(&worker.node);
             drop(slotward_tasks::spawn_blocking(move || store_backup_time(&node)));
@@ -72,7 +72,7 @@ fn path(node: &Node) -> PathBuf {
 fn store_backup_time(node: &Node) {
     static WRITE_LOCK: Mutex<()> = Mutex::new(());
     let _guard = WRITE_LOCK.lock();
-    let text = format!("{}\n", node.last_backup_s.load(Ordering::Relaxed));
+    let text = format!("{}\n", node.persistence.last_backup_s.load(Ordering::Relaxed));
     if let Err(error) = slotward_system::replace(&path(node), text.as_bytes()) {
         tracing::debug!(%error, "cannot store the time of the last backup");
     }
@@ -81,5 +81,5 @@ fn store_backup_time(node: &Node) {
 /// Loads the persisted time of the last backup.
 pub(crate) fn load_backup_time(node: &Node) {
     let text = std::fs::read_to_string(path(node)).unwrap_or_default();
-    node.last_backup_s.store(text.trim().parse().unwrap_or(0), Ordering::Relaxed);
+    node.persistence.last_backup_s.store(text.trim().parse().unwrap_or(0), Ordering::Relaxed);
 }

@@ -5,6 +5,7 @@ use slotward_types::Millis;
 
 use super::client_filter::Filter;
 use super::{ADMIN, ANYTIME, NODE, container, row};
+use crate::commands::tracking;
 use crate::execution::blocking::{self, UnblockMode};
 use crate::execution::call::{CommandResult, Handler, NodeCall, NodeCommand};
 use crate::execution::conn::ReplyMode;
@@ -12,7 +13,6 @@ use crate::execution::in_sync::{NO_IN_SYNC_SET, WriteAcks};
 use crate::platform::clock;
 use crate::services::clients::{Client, mark};
 use crate::services::pause::Paused;
-use crate::services::tracking;
 
 const fn subcommand(
     name: &'static str,
@@ -434,7 +434,7 @@ fn maint_notifications(call: &mut NodeCall<'_>) -> CommandResult {
         on && !call.conn.is_proxy_client() && !client.has_flag(mark::READER),
     );
     client.set_flag(mark::MOVING_ENDPOINT, takes_endpoint && !client.has_flag(mark::MASTER_ONLY));
-    for notification in call.node.maintenance.running() {
+    for notification in call.node.cluster.maintenance.running() {
         call.conn
             .mailbox
             .put_notification(&notification, &call.live.settings.client_output_buffer_limit.pubsub);

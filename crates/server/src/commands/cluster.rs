@@ -471,7 +471,7 @@ fn view<R>(
     show: impl FnOnce(&TopologyView<'_>, &mut NodeCall<'_>, &SlotMap) -> R,
 ) -> Result<R, CmdError> {
     require_cluster_mode(call)?;
-    let map = call.node.slot_map.load_full();
+    let map = call.node.cluster.slot_map.load_full();
     let health = control::health(call.node);
     let client = call.conn.client.viewpoint(&call.live.settings);
     let (topology, now) = (map.topology(), call.now);
@@ -514,7 +514,7 @@ fn info(call: &mut NodeCall<'_>) -> CommandResult {
 fn nodes(call: &mut NodeCall<'_>) -> CommandResult {
     view(call, |view, call, _| {
         let mut text = slotward_topology::nodes(view);
-        let open_slots = call.node.open_slots.nodes_suffix();
+        let open_slots = call.node.cluster.open_slots.nodes_suffix();
         if let Some(line) = text.find("myself").filter(|_| !open_slots.is_empty()) {
             let end = text[line..].find('\n').map_or(text.len(), |end| line + end);
             text.insert_str(end, &open_slots);
@@ -725,8 +725,11 @@ fn change<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             call.reply.simple(&reply);
             return Ok(());
         }
-        let control =
-            node.control.get().ok_or(CmdError::text("ERR the control plane is not running"))?;
+        let control = node
+            .cluster
+            .control
+            .get()
+            .ok_or(CmdError::text("ERR the control plane is not running"))?;
         let reply = control.change_for(&call.conn.client, change).await;
         let reply = reply.map_err(|refusal| text_error(refusal.text))?;
         call.reply.simple(&reply);

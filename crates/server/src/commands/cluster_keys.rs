@@ -140,7 +140,7 @@ async fn scan_cluster(call: &mut NodeCall<'_>) -> CommandResult {
 
 /// The consecutive slots from `first` that have the same owner, and the slot after them.
 fn range_from(call: &NodeCall<'_>, first: Slot) -> (SlotRanges, Option<Slot>) {
-    let (map, first_number) = (call.node.slot_map.load(), first.get());
+    let (map, first_number) = (call.node.cluster.slot_map.load(), first.get());
     let ranges = map.topology().owner_of(first).map_or(&[][..], |shard| shard.slots.ranges());
     let last = ranges
         .iter()
@@ -181,7 +181,7 @@ impl KeysQuery {
         }
         // A slot that migrates key by key has no stable positions, so it is returned whole.
         let (fingerprint, is_open) =
-            (scan::table_order(call) as u16, node.open_slots.is_open(slot));
+            (scan::table_order(call) as u16, node.cluster.open_slots.is_open(slot));
         let resumes = slot == cursor.slot && fingerprint == cursor.fingerprint && !is_open;
         let mut position = if resumes { cursor.position } else { 0 };
         loop {
@@ -249,7 +249,7 @@ impl ShardQuery for KeysQuery {
         // A slot that looked empty may have moved away.
         if served_subset(node, &slots) != slots
             || !node.role.may_reply(role)
-            || node.loading.is_active()
+            || node.persistence.loading.is_active()
         {
             return retry();
         }

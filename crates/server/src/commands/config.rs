@@ -8,11 +8,13 @@ use slotward_commands::{Arg, CmdError, Command, Group, Secrets};
 use slotward_config::{bytes_of, text_of};
 
 use super::{ADMIN, ANYTIME, container, row};
+use crate::cluster::users;
+use crate::commands::settings;
 use crate::execution::admission::LOADING;
 use crate::execution::call::{CommandResult, Handler, NodeCall, NodeCommand};
 use crate::node::Node;
 use crate::platform::descriptors;
-use crate::{commands::settings, services::acl};
+use crate::services::acl;
 
 /// The command table rows of this module.
 pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
@@ -84,7 +86,7 @@ pub(super) fn is_secret(name: &[u8]) -> bool {
 
 fn get(call: &mut NodeCall<'_>) -> CommandResult {
     let patterns: Vec<&[u8]> = call.argv.from(2).iter().collect();
-    let found = call.node.config.lock().get(&patterns);
+    let found = call.node.config.current.lock().get(&patterns);
     call.reply.map(found.len());
     for (name, value) in found {
         call.reply.bulk(name.as_bytes());
@@ -106,11 +108,11 @@ async fn set(call: &mut NodeCall<'_>) -> CommandResult {
     let affects_loading = |(name, _): &(&str, &str)| {
         DENIED_WHILE_LOADING.iter().any(|denied| denied.eq_ignore_ascii_case(name))
     };
-    if call.node.loading.is_active() && pairs.iter().any(affects_loading) {
+    if call.node.persistence.loading.is_active() && pairs.iter().any(affects_loading) {
         return Err(CmdError::text(LOADING));
     }
     let allow_protected = call.is_allowed(call.live.settings.enable_protected_configs);
-    let (workers, had_aof) = (call.node.worker_count(), !call.node.aof.is_off());
+    let (workers, had_aof) = (call.node.worker_count(), !call.node.persistence.aof.is_off());
     settings::change(call.worker, |config| {
         let changed = config.set(&pairs, allow_protected).map_err(|error| error.to_string())?;
         if changed.iter().any(|row| row.name == "maxclients") {
@@ -133,7 +135,7 @@ async fn set(call: &mut NodeCall<'_>) -> CommandResult {
     // The new monitoring settings already apply to this command.
     call.log_thresholds.set(call.node.observe.thresholds(call.node.live.load().log_thresholds));
     // A transaction would hold its slots meanwhile.
-    if had_aof && call.node.aof.is_off() && call.conn.pending_effects.is_none() {
+    if had_aof && call.node.persistence.aof.is_off() && call.conn.pending_effects.is_none() {
         crate::persistence::aof::wait_until_closed(call.node).await;
     }
     call.reply.ok();
@@ -142,8 +144,8 @@ async fn set(call: &mut NodeCall<'_>) -> CommandResult {
 
 fn resetstat(call: &mut NodeCall<'_>) -> CommandResult {
     call.node.stats.reset();
-    call.node.proxy.reset_stats();
-    call.node.lazy_free.reset();
+    call.node.network.proxy.reset_stats();
+    call.node.housekeeping.lazy_free.reset();
     call.node.replication.counters().reset();
     call.node.observe.slot_costs.reset(|_| true);
     call.reply.ok();
@@ -167,7 +169,7 @@ pub(super) fn rewrite_all(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 fn check_rewritable(node: &Node) -> CommandResult {
-    let path = &node.config_file;
+    let path = &node.config.file;
     if path.is_empty() {
         return Err(CmdError::text("ERR The server is running without a config file"));
     }
@@ -179,7 +181,7 @@ fn check_rewritable(node: &Node) -> CommandResult {
 
 /// Replies with the result of [`write_file`].
 fn finish_rewrite(call: &mut NodeCall<'_>, result: io::Result<Vec<String>>) -> CommandResult {
-    let path = &call.node.config_file;
+    let path = &call.node.config.file;
     let rewrite_error = |error: &dyn std::fmt::Display| {
         CmdError::Other(format!("ERR Rewriting config file: {error}").into())
     };
@@ -195,7 +197,7 @@ fn finish_rewrite(call: &mut NodeCall<'_>, result: io::Result<Vec<String>>) -> C
     }
     settings::shared::remove_cached(call.node);
     if call.live.settings.aclfile.is_empty() {
-        acl::remove_cached_users(call.node);
+        users::remove_cached_users(call.node);
     }
     call.reply.ok();
     Ok(())
@@ -203,12 +205,12 @@ fn finish_rewrite(call: &mut NodeCall<'_>, result: io::Result<Vec<String>>) -> C
 
 /// Writes the file. Returns the users that were skipped because included files define them.
 fn write_file(node: &Node, render: Rewrite) -> io::Result<Vec<String>> {
-    let path = Path::new(&node.config_file);
+    let path = Path::new(&node.config.file);
     let text = match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
         read => text_of(&read?),
     };
-    let mut config = node.config.lock().clone();
+    let mut config = node.config.current.lock().clone();
     let included = slotward_config::included_users(&text, &config);
     let (users, skipped_users) =
         acl::lines(&node.acl, node.commands.registry(), config.settings(), &included);

@@ -6,11 +6,11 @@ use slotward_resp::Protocol;
 
 use super::module::reply_module_list;
 use super::{NODE, db_index, row};
+use crate::execution::acl;
 use crate::execution::admission::MISCONF;
 use crate::execution::call::{CommandResult, Handler, NodeCall, NodeCommand};
 use crate::execution::conn::ReplyMode;
 use crate::execution::in_sync::WriteAcks;
-use crate::services::acl;
 use crate::services::clients::mark;
 
 const ALWAYS_ALLOWED: Flags =
@@ -131,10 +131,10 @@ fn ping(call: &mut NodeCall<'_>) -> CommandResult {
         return Ok(());
     }
     // `PING` is used as a health check, so report failures.
-    if call.node.stalls.is_stuck() {
+    if call.node.process.stalls.is_stuck() {
         return Err(CmdError::text("ERR a worker of this node is stuck: see its log"));
     }
-    if call.role.is_master() && call.node.saves.refuses_writes(&call.live.settings) {
+    if call.role.is_master() && call.node.persistence.saves.refuses_writes(&call.live.settings) {
         return Err(CmdError::text(MISCONF));
     }
     match call.argv.len() {

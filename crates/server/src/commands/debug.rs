@@ -9,9 +9,9 @@ use slotward_resp::Protocol;
 use slotward_types::Slot;
 
 use super::{ADMIN, debug_benchmark, debug_data, row};
+use crate::commands::aof;
 use crate::execution::call::{CommandResult, Handler, HandlerFuture, NodeCall, NodeCommand};
 use crate::node::Node;
-use crate::persistence::aof;
 
 /// The command table rows of this module.
 pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::new(
@@ -60,10 +60,10 @@ fn debug<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             ("digest", 2) => digest(call).await,
             ("examples", 2) => examples(call),
             ("digest-value", _) => digest_values(call).await,
-            ("set-active-expire", 3) => set_flag(call, |node| &node.expiry.is_active),
+            ("set-active-expire", 3) => set_flag(call, |node| &node.housekeeping.expiry.is_active),
             ("set-disable-deny-scripts", 3) => set_flag(call, |node| &node.scripts.allows_noscript),
             ("pause-indexing", 3) => set_flag(call, |node| &node.search.is_scan_paused),
-            ("pause-cron", 3) => set_flag(call, |node| &node.timers_paused),
+            ("pause-cron", 3) => set_flag(call, |node| &node.process.timers_paused),
             // No-ops needed by Redis's test suite. They control internals that do not exist here:
             // plain quicklist nodes, dict rehashing, a fixed-size reply buffer and cluster gossip.
             ("quicklist-packed-threshold" | "dict-resizing" | "client-enforce-reply-list", 3)

@@ -144,7 +144,7 @@ async fn measure(worker: &Rc<Worker>, workload: &Workload) -> Option<Measurement
         Instant::now() < deadline
             && worker.stats.errors.get() == errors_before
             && !workload.caller.is_killed()
-            && !node.shutdown.is_requested()
+            && !node.process.shutdown.is_requested()
     };
     while goes_on() {
         for _ in (0..PIPELINES_PER_ROUND).take_while(|_| goes_on()) {
@@ -158,8 +158,8 @@ async fn measure(worker: &Rc<Worker>, workload: &Workload) -> Option<Measurement
             measured.commands += PREFETCH_GROUP as u64;
         }
         node.replication.wake();
-        if node.aof.holds_replies(node.replication.offset()) {
-            node.aof.wait_until_released(worker, conn.last_write).await.ok()?;
+        if node.persistence.aof.holds_replies(node.replication.offset()) {
+            node.persistence.aof.wait_until_released(worker, conn.last_write).await.ok()?;
         }
         if conn.throttle.is_due {
             backpressure::wait(worker, &mut conn).await;

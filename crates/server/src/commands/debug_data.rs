@@ -112,7 +112,7 @@ async fn load_snapshot(
             Some(old)
         })
         .await;
-    node.lazy_free.drop_later((old, staging));
+    node.housekeeping.lazy_free.drop_later((old, staging));
     Ok(functions)
 }
 

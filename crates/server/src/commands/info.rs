@@ -11,12 +11,12 @@ use slotward_topology::Viewpoint;
 
 use crate::commands::info_value::Value::{self, Decimal, HumanBytes};
 use crate::commands::module::BUILT_IN_MODULES;
+use crate::commands::search::write_summary;
 use crate::node::Node;
 use crate::node::live::LiveSettings;
 use crate::persistence::saves::ActiveSave;
 use crate::platform::clock::CpuSeconds;
 use crate::platform::memory;
-use crate::search::commands::write_summary;
 use crate::services::cached_sockets::Purpose;
 use crate::services::clients::ClientTotals;
 use crate::services::pause::Paused;
@@ -77,7 +77,7 @@ impl InfoSnapshot<'_> {
     /// Sampled TTL statistics, per database.
     fn ttl_samples(&self) -> &[TtlSample] {
         self.ttl_samples.get_or_init(|| {
-            self.node.expiry.samples.get(
+            self.node.housekeeping.expiry.samples.get(
                 self.node.keyspace,
                 clock::unix_now(),
                 &self.live.data.limits,
@@ -261,14 +261,14 @@ fn write_fields(fields: &[Field], info: &InfoSnapshot<'_>, out: &mut String) {
 /// Optional fields: the certificates' expiry time, the secrets from the environment, and the time
 /// left while a shutdown waits for replicas.
 fn optional_server_fields(info: &InfoSnapshot<'_>, out: &mut String) {
-    if let Some(expires) = info.node.security.cert_expires_at() {
+    if let Some(expires) = info.node.network.security.cert_expires_at() {
         let _infallible = write!(out, "slotward_tls_certificate_expires:{expires}\r\n");
     }
-    let external = &info.node.secret_record.external;
+    let external = &info.node.config.secret_record.external;
     if !external.is_empty() {
         let _infallible = write!(out, "slotward_external_secrets:{}\r\n", external.join(","));
     }
-    if let Some(left_ms) = info.node.shutdown.remaining_ms() {
+    if let Some(left_ms) = info.node.process.shutdown.remaining_ms() {
         let _infallible = write!(out, "shutdown_in_milliseconds:{left_ms}\r\n");
     }
 }
@@ -291,7 +291,7 @@ const SERVER: &[Field] = &[
     ("gcc_version", |_| "0.0.0".into()),
     ("process_id", |_| std::process::id().into()),
     ("process_supervised", |_| "no".into()),
-    ("run_id", |info| info.node.run_id.as_str().into()),
+    ("run_id", |info| info.node.process.run_id.as_str().into()),
     ("tcp_port", |info| info.live.settings.own_port().into()),
     ("server_time_usec", |_| clock::unix_micros().into()),
     ("uptime_in_seconds", |info| info.node.uptime_seconds().into()),
@@ -300,7 +300,7 @@ const SERVER: &[Field] = &[
     ("configured_hz", |info| info.live.settings.hz.into()),
     ("lru_clock", |_| ((clock::unix_now().0 / 1000) & 0xff_ffff).into()),
     ("executable", |info| info.live.machine.executable.as_str().into()),
-    ("config_file", |info| info.node.config_file.as_str().into()),
+    ("config_file", |info| info.node.config.file.as_str().into()),
     ("io_threads_active", |info| Value::from(info.node.worker_count() > 1)),
     ("io_threads", |info| info.node.worker_count().into()),
     ("availability_zone", |info| info.live.settings.zone.as_str().into()),
@@ -456,11 +456,14 @@ const MEMORY: &[Field] = &[
         if info.memory().active > 0 { "jemalloc-5.3.0" } else { "system" }.into()
     }),
     ("mem_overhead_db_hashtable_rehashing", |_| 0.into()),
-    ("active_defrag_running", |info| info.node.defrag.effort.load(Ordering::Relaxed).into()),
-    ("lazyfree_pending_objects", |info| {
-        (info.node.lazy_free.pending() + info.node.keyspace.lazy_free_len() as u64).into()
+    ("active_defrag_running", |info| {
+        info.node.housekeeping.defrag.effort.load(Ordering::Relaxed).into()
     }),
-    ("lazyfreed_objects", |info| info.node.lazy_free.freed().into()),
+    ("lazyfree_pending_objects", |info| {
+        (info.node.housekeeping.lazy_free.pending() + info.node.keyspace.lazy_free_len() as u64)
+            .into()
+    }),
+    ("lazyfreed_objects", |info| info.node.housekeeping.lazy_free.freed().into()),
 ];
 
 fn ratio(value: u64, base: u64) -> Value<'static> {
@@ -476,11 +479,11 @@ fn active_save_field(
     info: &InfoSnapshot<'_>,
     field: fn(&ActiveSave) -> Value<'static>,
 ) -> Option<Value<'static>> {
-    info.node.saves.state().running.as_ref().map(field)
+    info.node.persistence.saves.state().running.as_ref().map(field)
 }
 
 fn persistence(info: &InfoSnapshot<'_>, out: &mut String) {
-    let loading = if info.node.loading.is_active() { LOADING } else { &[] };
+    let loading = if info.node.persistence.loading.is_active() { LOADING } else { &[] };
     write_fields(PERSISTENCE, info, out);
     write_fields(loading, info, out);
     for (name, value) in crate::persistence::aof::fields(info.node) {
@@ -490,16 +493,20 @@ fn persistence(info: &InfoSnapshot<'_>, out: &mut String) {
 
 /// Fields shown only while loading.
 const LOADING: &[Field] = &[
-    ("loading_start_time", |info| (info.node.loading.current().started_at_ms / 1000).into()),
-    ("loading_total_bytes", |info| info.node.loading.current().bytes_total.into()),
+    ("loading_start_time", |info| {
+        (info.node.persistence.loading.current().started_at_ms / 1000).into()
+    }),
+    ("loading_total_bytes", |info| info.node.persistence.loading.current().bytes_total.into()),
     ("loading_rdb_used_mem", |_| 0.into()),
-    ("loading_loaded_bytes", |info| count(&info.node.loading.current().progress.bytes)),
-    ("loading_loaded_perc", |info| Decimal(info.node.loading.current().fraction_done() * 100.0)),
-    ("loading_eta_seconds", |info| info.node.loading.current().seconds_left().into()),
+    ("loading_loaded_bytes", |info| count(&info.node.persistence.loading.current().progress.bytes)),
+    ("loading_loaded_perc", |info| {
+        Decimal(info.node.persistence.loading.current().fraction_done() * 100.0)
+    }),
+    ("loading_eta_seconds", |info| info.node.persistence.loading.current().seconds_left().into()),
 ];
 
 const PERSISTENCE: &[Field] = &[
-    ("loading", |info| Value::from(info.node.loading.is_active())),
+    ("loading", |info| Value::from(info.node.persistence.loading.is_active())),
     ("async_loading", |info| Value::from(info.node.replication.is_syncing())),
     ("current_cow_peak", |info| {
         active_save_field(info, |save| count(&save.progress.cow_bytes)).unwrap_or(0.into())
@@ -519,36 +526,40 @@ const PERSISTENCE: &[Field] = &[
         active_save_field(info, |save| count(&save.progress.keys_total)).unwrap_or(0.into())
     }),
     ("rdb_changes_since_last_save", |info| {
-        info.node.saves.unsaved_changes(info.totals().changes).into()
+        info.node.persistence.saves.unsaved_changes(info.totals().changes).into()
     }),
     ("rdb_bgsave_in_progress", |info| {
         let for_replicas = info.node.replication.is_snapshotting();
-        Value::from(for_replicas || info.node.saves.state().running.is_some())
+        Value::from(for_replicas || info.node.persistence.saves.state().running.is_some())
     }),
-    ("rdb_last_save_time", |info| info.node.saves.state().last_save_s.into()),
-    ("slotward_last_backup_time", |info| info.node.last_backup_s.load(Ordering::Relaxed).into()),
+    ("rdb_last_save_time", |info| info.node.persistence.saves.state().last_save_s.into()),
+    ("slotward_last_backup_time", |info| {
+        info.node.persistence.last_backup_s.load(Ordering::Relaxed).into()
+    }),
     ("slotward_disk_free_bytes", |info| {
-        info.node.saves.state().disk_free_bytes.map_or((-1).into(), Value::from)
+        info.node.persistence.saves.state().disk_free_bytes.map_or((-1).into(), Value::from)
     }),
-    ("slotward_disk_status", |info| info.node.disk.status().name().into()),
-    ("slotward_disk_healthy", |info| info.node.disk.status().is_healthy().into()),
-    ("slotward_disk_error", |info| info.node.disk.cause().into()),
+    ("slotward_disk_status", |info| info.node.persistence.disk.status().name().into()),
+    ("slotward_disk_healthy", |info| info.node.persistence.disk.status().is_healthy().into()),
+    ("slotward_disk_error", |info| info.node.persistence.disk.cause().into()),
     ("rdb_last_bgsave_status", |info| {
-        if info.node.saves.has_failed() { "err" } else { "ok" }.into()
+        if info.node.persistence.saves.has_failed() { "err" } else { "ok" }.into()
     }),
-    ("rdb_last_bgsave_time_sec", |info| info.node.saves.state().last_duration_s.into()),
+    ("rdb_last_bgsave_time_sec", |info| info.node.persistence.saves.state().last_duration_s.into()),
     ("rdb_current_bgsave_time_sec", |info| {
         let elapsed_s =
             active_save_field(info, |save| (clock::unix_now().0 / 1000 - save.started_at_s).into());
         elapsed_s.unwrap_or((-1).into())
     }),
-    ("rdb_saves", |info| info.node.saves.state().count.into()),
-    ("rdb_saves_consecutive_failures", |info| count(&info.node.saves.failures)),
-    ("rdb_last_cow_size", |info| info.node.saves.state().last_cow_bytes.into()),
+    ("rdb_saves", |info| info.node.persistence.saves.state().count.into()),
+    ("rdb_saves_consecutive_failures", |info| count(&info.node.persistence.saves.failures)),
+    ("rdb_last_cow_size", |info| info.node.persistence.saves.state().last_cow_bytes.into()),
     ("rdb_last_load_keys_expired", |info| {
-        count(&info.node.loading.current().progress.expired_keys)
+        count(&info.node.persistence.loading.current().progress.expired_keys)
     }),
-    ("rdb_last_load_keys_loaded", |info| count(&info.node.loading.current().progress.keys)),
+    ("rdb_last_load_keys_loaded", |info| {
+        count(&info.node.persistence.loading.current().progress.keys)
+    }),
     ("module_fork_in_progress", |_| 0.into()),
     ("module_fork_last_cow_size", |_| 0.into()),
 ];
@@ -607,33 +618,36 @@ const STATS: &[Field] = &[
     ("latest_fork_usec", |_| 0.into()),
     ("total_forks", |_| 0.into()),
     ("migrate_cached_sockets", |info| {
-        let count = |purpose| info.node.cached_sockets.count(purpose);
+        let count = |purpose| info.node.network.cached_sockets.count(purpose);
         (count(Purpose::Migrate) + count(Purpose::RestrictedMigrate)).into()
     }),
-    ("slave_expires_tracked_keys", |info| info.node.expiry.on_replica.count().into()),
+    ("slave_expires_tracked_keys", |info| info.node.housekeeping.expiry.on_replica.count().into()),
     ("active_defrag_hits", |info| count(&info.node.stats.shared.defrag_hits)),
     ("active_defrag_misses", |info| count(&info.node.stats.shared.defrag_misses)),
     ("active_defrag_key_hits", |info| count(&info.node.stats.shared.defrag_key_hits)),
     ("active_defrag_key_misses", |info| count(&info.node.stats.shared.defrag_key_misses)),
     ("total_active_defrag_time", |info| {
-        (info.node.stats.shared.defrag_ms.load(Ordering::Relaxed) + info.node.defrag.running_ms())
-            .into()
+        (info.node.stats.shared.defrag_ms.load(Ordering::Relaxed)
+            + info.node.housekeeping.defrag.running_ms())
+        .into()
     }),
-    ("current_active_defrag_time", |info| info.node.defrag.running_ms().into()),
+    ("current_active_defrag_time", |info| info.node.housekeeping.defrag.running_ms().into()),
     ("tracking_total_keys", |info| info.node.tracking.keys().into()),
     ("tracking_total_items", |info| info.node.tracking.items().into()),
     ("tracking_total_prefixes", |info| info.node.tracking.prefixes().into()),
     ("unexpected_error_replies", |info| count(&info.node.stats.shared.master_command_errors)),
     ("total_error_replies", |info| info.totals().errors.into()),
     ("proxy_forwarded_commands", |info| {
-        info.node.proxy.forwarded_commands.load(Ordering::Relaxed).into()
+        info.node.network.proxy.forwarded_commands.load(Ordering::Relaxed).into()
     }),
-    ("proxy_retries", |info| info.node.proxy.retries.load(Ordering::Relaxed).into()),
+    ("proxy_retries", |info| info.node.network.proxy.retries.load(Ordering::Relaxed).into()),
     ("proxy_failed_requests", |info| {
-        info.node.proxy.failed_requests.load(Ordering::Relaxed).into()
+        info.node.network.proxy.failed_requests.load(Ordering::Relaxed).into()
     }),
-    ("proxy_relayed_bytes", |info| info.node.proxy.relayed_bytes.load(Ordering::Relaxed).into()),
-    ("proxy_links", |info| info.node.proxy.links.load(Ordering::Relaxed).into()),
+    ("proxy_relayed_bytes", |info| {
+        info.node.network.proxy.relayed_bytes.load(Ordering::Relaxed).into()
+    }),
+    ("proxy_links", |info| info.node.network.proxy.links.load(Ordering::Relaxed).into()),
     ("acl_access_denied_auth", |info| info.node.acl.denial_count("auth").into()),
     ("acl_access_denied_cmd", |info| info.node.acl.denial_count("command").into()),
     ("acl_access_denied_key", |info| info.node.acl.denial_count("key").into()),
@@ -697,7 +711,7 @@ fn cpu(info: &InfoSnapshot<'_>, out: &mut String) {
 const CLUSTER: &[Field] = &[
     ("cluster_enabled", |info| Value::from(info.is_cluster())),
     ("slotward_open_slots", |info| {
-        info.node.open_slots.nodes_suffix().split_whitespace().count().into()
+        info.node.cluster.open_slots.nodes_suffix().split_whitespace().count().into()
     }),
 ];
 
@@ -772,7 +786,7 @@ fn metrics_fields(info: &InfoSnapshot<'_>, out: &mut String) {
         line("slotward_lease_left_ms", &left_ms.0);
     }
     let now = clock::unix_now();
-    let moves = node.moves.reports.all();
+    let moves = node.cluster.moves.reports.all();
     let start_times =
         moves.iter().filter(|report| report.ended_at.is_none()).map(|report| report.started_at.0);
     let oldest = start_times.clone().min().unwrap_or(now.0);
@@ -787,7 +801,7 @@ fn metrics_fields(info: &InfoSnapshot<'_>, out: &mut String) {
     }
     node.observe.info(&live.settings, out);
     if node.is_cluster() {
-        let map = node.slot_map.load();
+        let map = node.cluster.slot_map.load();
         let (health, client) = (crate::cluster::control::health(node), Viewpoint::default());
         let view = slotward_topology::TopologyView {
             topology: map.topology(),

@@ -128,7 +128,7 @@ fn dbsize(call: &mut NodeCall<'_>) -> CommandResult {
 
 /// The first slot at or after `from` with visible keys in `db`.
 pub(super) fn next_visible_slot(node: &Node, db: DbIndex, from: Slot) -> Option<Slot> {
-    node.moves.next_visible_slot(node.keyspace, db, from)
+    node.cluster.moves.next_visible_slot(node.keyspace, db, from)
 }
 
 fn keys<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
@@ -266,9 +266,9 @@ fn flush(call: &mut NodeCall<'_>, dbs: DbSet) -> CommandResult {
     check_flush_args(call)?;
     let no_locks = Locked::new();
     let held_locks = call.locked.as_deref().unwrap_or(&no_locks);
-    call.node.moves.on_flush(call.node);
+    call.node.cluster.moves.on_flush(call.node);
     let detached = call.node.keyspace.flush_holding(dbs, held_locks);
-    call.node.lazy_free.drop_later(detached);
+    call.node.housekeeping.lazy_free.drop_later(detached);
     call.effects.add_changes(1);
     call.reply.ok();
     Ok(())

@@ -28,13 +28,13 @@ pub(super) fn forget<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 pub(super) fn discard<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
         check_context(call)?;
-        let map = call.node.slot_map.load_full();
+        let map = call.node.cluster.slot_map.load_full();
         if !call.node.is_cluster()
             || map.me().is_none_or(|me| map.topology().shard_of(me).is_some())
         {
             return Err(CmdError::text("ERR this node is in a shard"));
         }
-        if call.node.loading.is_active() || map.topology().slots_assigned() == 0 {
+        if call.node.persistence.loading.is_active() || map.topology().slots_assigned() == 0 {
             return Err(CmdError::text("TRYAGAIN this node is still starting"));
         }
         let saved = rollback::save_slots(call.node, &Slot::all().collect()).await;

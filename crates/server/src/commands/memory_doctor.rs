@@ -188,7 +188,8 @@ pub(super) fn doctor<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             backlog_bytes: node.replication.memory_bytes(),
             script_count: scripts,
             script_bytes: (source_bytes + function_bytes) as u64 + vm_bytes as u64,
-            lazyfree_pending: node.lazy_free.pending() + node.keyspace.lazy_free_len() as u64,
+            lazyfree_pending: node.housekeeping.lazy_free.pending()
+                + node.keyspace.lazy_free_len() as u64,
             largest_key: largest_key(call, report_threshold(&usage)).await,
         };
         call.reply.verbatim("txt", stats.report().as_bytes());

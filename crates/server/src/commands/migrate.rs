@@ -143,7 +143,7 @@ fn migrate<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         };
         let target =
             Target { host: call.text(1), port, db, timeout, blocking: call.locked.is_some() };
-        let open_slots = &call.node.open_slots;
+        let open_slots = &call.node.cluster.open_slots;
         let _turn = if open_slots.is_empty() {
             None
         } else {

@@ -1,5 +1,7 @@
 //! Node-level commands: table rows and handlers, one module per family.
 
+mod acl;
+mod aof;
 pub(crate) mod backup;
 mod client;
 mod client_filter;
@@ -20,10 +22,16 @@ mod memory;
 mod memory_doctor;
 mod migrate;
 mod module;
+mod observe;
 mod persistence;
+mod proxy;
+mod pubsub;
 mod recovery;
 mod regions;
+mod replication;
 mod scan;
+mod script;
+pub(crate) mod search;
 mod series;
 mod server;
 mod setslot;
@@ -31,6 +39,7 @@ pub(crate) mod settings;
 mod slot_moves;
 mod slot_stats;
 mod slotward;
+mod tracking;
 mod transaction;
 
 use slotward_commands::{Arity, CmdError, Command, Flags, Group, Run};
@@ -58,12 +67,12 @@ pub(crate) fn all() -> Vec<&'static [NodeCommand]> {
         cluster::COMMANDS,
         foreign_moves::COMMANDS,
         slotward::COMMANDS,
-        crate::services::acl::COMMANDS,
-        crate::services::observe::COMMANDS,
-        crate::services::pubsub::COMMANDS,
-        crate::search::commands::COMMANDS,
-        crate::replication::COMMANDS,
-        crate::execution::script::COMMANDS,
+        acl::COMMANDS,
+        observe::COMMANDS,
+        pubsub::COMMANDS,
+        search::COMMANDS,
+        replication::COMMANDS,
+        script::COMMANDS,
     ]
 }
 

@@ -75,7 +75,7 @@ fn bgsave<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         }
         if call.locked.is_some() {
             // A snapshot cannot start inside a transaction, so schedule it for right after.
-            if call.node.saves.state().running.is_some() {
+            if call.node.persistence.saves.state().running.is_some() {
                 return Err(CmdError::text("ERR Background save already in progress"));
             }
             let node = call.node.clone();
@@ -94,6 +94,6 @@ fn bgsave<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 }
 
 fn lastsave(call: &mut NodeCall<'_>) -> CommandResult {
-    call.reply.integer(call.node.saves.state().last_save_s);
+    call.reply.integer(call.node.persistence.saves.state().last_save_s);
     Ok(())
 }

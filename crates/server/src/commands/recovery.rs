@@ -69,7 +69,7 @@ pub(super) fn rollback<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             }
             ("DELETE", 4) => {
                 let name = call.text(3);
-                run_blocking(move || node.rollbacks.delete(&settings, &name)).await?;
+                run_blocking(move || node.persistence.rollbacks.delete(&settings, &name)).await?;
                 call.reply.ok();
             }
             _ => return Err(CmdError::Syntax),

@@ -279,8 +279,9 @@ fn slot_of_pattern(pattern: &[u8]) -> Option<Slot> {
 /// Whether this node serves reads of the slot.
 fn is_served(call: &NodeCall<'_>, slot: Slot) -> bool {
     let full_coverage = call.live.settings.cluster_require_full_coverage;
-    let map = call.node.slot_map.load();
-    let replica_reads = call.conn.readonly && !call.node.moves.replica_slots.has_left(&map, slot);
+    let map = call.node.cluster.slot_map.load();
+    let replica_reads =
+        call.conn.readonly && !call.node.cluster.moves.replica_slots.has_left(&map, slot);
     map.route(slot, replica_reads, full_coverage) == Route::Serve
 }
 

@@ -147,7 +147,7 @@ impl ShardQuery for SeriesSearch {
         keys.sort_unstable_by_key(|(slot, _)| *slot);
         let (mut parts, mut moved_slots) = (Vec::new(), SlotRanges::new());
         // Each master gets an equal share of the reply size limit.
-        let masters = node.slot_map.load().topology().shards.len().max(1);
+        let masters = node.cluster.slot_map.load().topology().shards.len().max(1);
         let mut bytes_left =
             call.live.data.string_bytes_max.min(call.live.data.memory_limit.bytes / SAMPLE_COPIES)
                 / masters;

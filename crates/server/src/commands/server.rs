@@ -7,10 +7,12 @@ use slotward_commands::{
 use slotward_types::Slot;
 
 use super::{ADMIN, ANYTIME, row};
+use crate::commands::{aof, info};
+use crate::execution::audit;
 use crate::execution::call::{CommandResult, Handler, HandlerFuture, NodeCall, NodeCommand};
 use crate::node::shutdown::ShutdownOptions;
+use crate::platform::clock;
 use crate::services::clients::mark;
-use crate::{commands::info, execution::audit, persistence::aof, platform::clock};
 
 const fn server(
     name: &'static str,
@@ -197,7 +199,7 @@ fn shutdown<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             return Err(CmdError::Syntax);
         }
         if abort {
-            if !call.node.shutdown.cancel() {
+            if !call.node.process.shutdown.cancel() {
                 return Err(CmdError::text("ERR No shutdown in progress."));
             }
             call.reply.simple("OK");
@@ -206,17 +208,17 @@ fn shutdown<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         if is_safe
             && !request.force
             && call.node.is_cluster()
-            && Slot::all().any(|slot| call.node.slot_map.load().is_mine(slot))
+            && Slot::all().any(|slot| call.node.cluster.slot_map.load().is_mine(slot))
         {
             return Err(CmdError::text("ERR Errors trying to SHUTDOWN: this master serves slots"));
         }
         tracing::warn!("User requested shutdown...");
         audit::audit_before_run(call);
         if let Some(connection) = call.conn.client.dup_socket() {
-            call.node.shutdown.keep_open(connection);
+            call.node.process.shutdown.keep_open(connection);
         }
-        call.node.shutdown.request(request);
-        call.node.shutdown.cancelled().await;
+        call.node.process.shutdown.request(request);
+        call.node.process.shutdown.cancelled().await;
         Err(CmdError::text("ERR Errors trying to SHUTDOWN. Check logs."))
     })
 }

@@ -36,14 +36,14 @@ pub(super) fn setslot<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             ("STABLE", 4) => None,
             ("MIGRATING", 5) => {
                 let to = master_id(call, 4)?;
-                if !node.slot_map.load().is_mine(slot) {
+                if !node.cluster.slot_map.load().is_mine(slot) {
                     return Err(text_error(format!("ERR I'm not the owner of hash slot {slot}")));
                 }
                 Some(OpenSlotState::Migrating(to))
             }
             ("IMPORTING", 5) => {
                 let from = master_id(call, 4)?;
-                if node.slot_map.load().is_mine(slot) {
+                if node.cluster.slot_map.load().is_mine(slot) {
                     let text = format!("ERR I'm already the owner of hash slot {slot}");
                     return Err(text_error(text));
                 }
@@ -75,7 +75,7 @@ async fn store_in_topology(
     slot: Slot,
     open: Option<OpenSlotState>,
 ) -> Result<(), CmdError> {
-    let map = node.slot_map.load_full();
+    let map = node.cluster.slot_map.load_full();
     let topology = map.topology();
     let shard_of = |id| topology.shard_of(id).map(|shard| shard.id);
     let my_shard =
@@ -94,7 +94,7 @@ async fn store_in_topology(
 fn master_id(call: &NodeCall<'_>, index: usize) -> Result<NodeId, CmdError> {
     let unknown = || text_error(format!("ERR I don't know about node {}", call.text(index)));
     let id: NodeId = call.text(index).parse().map_err(|_| unknown())?;
-    let map = call.node.slot_map.load();
+    let map = call.node.cluster.slot_map.load();
     let topology = map.topology();
     if !topology.nodes.contains_key(&id) {
         return Err(unknown());
@@ -109,8 +109,9 @@ fn master_id(call: &NodeCall<'_>, index: usize) -> Result<NodeId, CmdError> {
 
 /// Makes an unassigned node the master of a new shard, since only a master can import keys.
 async fn become_master(node: &Node, client: &Client) -> Result<(), CmdError> {
-    let me = node.slot_map.load().me().ok_or(CmdError::text("ERR this node has no id yet"))?;
-    if node.slot_map.load().topology().shard_of(me).is_none() {
+    let me =
+        node.cluster.slot_map.load().me().ok_or(CmdError::text("ERR this node has no id yet"))?;
+    if node.cluster.slot_map.load().topology().shard_of(me).is_none() {
         change_cluster(node, client, ClusterChange::AssignSlots { slots: Vec::new(), to: me })
             .await?;
     }
@@ -127,7 +128,7 @@ async fn become_master(node: &Node, client: &Client) -> Result<(), CmdError> {
 /// Waits until any keys left from an earlier move of the slot are deleted.
 async fn wait_until_cleared(node: &Arc<Node>, slot: Slot) -> Result<(), CmdError> {
     let deadline = Instant::now() + PROMOTION_TIMEOUT;
-    while node.moves.hides(slot) {
+    while node.cluster.moves.hides(slot) {
         if Instant::now() >= deadline {
             return Err(text_error(format!("ERR slot {slot} is being moved already")));
         }
@@ -143,7 +144,7 @@ async fn wait_until_cleared(node: &Arc<Node>, slot: Slot) -> Result<(), CmdError
 
 /// Assigns the slot to `to`, after its keys have been migrated.
 async fn assign_slot(node: &Node, client: &Client, slot: Slot, to: NodeId) -> Result<(), CmdError> {
-    let map = node.slot_map.load_full();
+    let map = node.cluster.slot_map.load_full();
     let owner = map.topology().shards.values().find(|shard| shard.slots.contains(slot));
     if owner.is_some_and(|shard| shard.master.node == to) {
         return Ok(());
@@ -163,7 +164,7 @@ pub(super) async fn change_cluster(
     client: &Client,
     change: ClusterChange,
 ) -> Result<(), CmdError> {
-    let control = node.control.get();
+    let control = node.cluster.control.get();
     let control = control.ok_or(CmdError::text("ERR the control plane is not running"))?;
     control.change_for(client, change).await.map(|_| ()).map_err(|refusal| text_error(refusal.text))
 }

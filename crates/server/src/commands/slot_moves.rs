@@ -47,7 +47,7 @@ async fn begin_move(
     slots: SlotRanges,
     to: NodeId,
 ) -> Result<(), CmdError> {
-    let is_in_shard = || node.slot_map.load().topology().shard_of(to).is_some();
+    let is_in_shard = || node.cluster.slot_map.load().topology().shard_of(to).is_some();
     if !is_in_shard() {
         change_cluster(node, client, ClusterChange::AssignSlots { slots: Vec::new(), to }).await?;
         let wait_for_shard = async {
@@ -77,7 +77,8 @@ pub(super) fn migrateslots<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> 
             let slots = parse_ranges(call, at + 1, node_arg)?;
             let name = call.text(node_arg + 1);
             let to: Option<NodeId> = name.parse().ok();
-            let to = to.filter(|to| call.node.slot_map.load().topology().nodes.contains_key(to));
+            let to =
+                to.filter(|to| call.node.cluster.slot_map.load().topology().nodes.contains_key(to));
             let to = to.ok_or_else(|| text_error(format!("ERR Unknown node: {name}")))?;
             moves.push((slots, to));
             at = node_arg + 2;
@@ -92,7 +93,7 @@ pub(super) fn migrateslots<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> 
 
 /// Cancels the matching moves and returns their count.
 async fn cancel(node: &Node, client: &Client, filter: impl Fn(&Report) -> bool) -> usize {
-    let running = node.moves.reports.all().into_iter();
+    let running = node.cluster.moves.reports.all().into_iter();
     let mut count = 0;
     for report in running.filter(|report| report.ended_at.is_none() && filter(report)) {
         // This fails if the move has already finished.
@@ -126,7 +127,7 @@ fn move_name(id: MoveId) -> String {
 /// `CLUSTER GETSLOTMIGRATIONS`
 pub(super) fn getslotmigrations(call: &mut NodeCall<'_>) -> CommandResult {
     require_cluster_mode(call)?;
-    let mut reports = call.node.moves.reports.all();
+    let mut reports = call.node.cluster.moves.reports.all();
     reports.reverse();
     call.reply.array(reports.len());
     for report in &reports {
@@ -195,7 +196,7 @@ pub(super) fn migration<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         } else if call.is_word(2, "STATUS") {
             call.effects.set_query_only();
             let reports: Vec<Report> =
-                call.node.moves.reports.all().into_iter().filter(is_selected).collect();
+                call.node.cluster.moves.reports.all().into_iter().filter(is_selected).collect();
             call.reply.array(reports.len());
             reports.iter().for_each(|report| reply_status(call, report));
         } else {
@@ -207,9 +208,15 @@ pub(super) fn migration<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 
 async fn import(call: &mut NodeCall<'_>) -> CommandResult {
     let slots = parse_ranges(call, 3, call.argv.len())?;
-    let me = call.node.slot_map.load().me().ok_or(CmdError::text("ERR this node has no id yet"))?;
+    let me = call
+        .node
+        .cluster
+        .slot_map
+        .load()
+        .me()
+        .ok_or(CmdError::text("ERR this node has no id yet"))?;
     begin_move(call.node, &call.conn.client, slots.clone(), me).await?;
-    let map = call.node.slot_map.load();
+    let map = call.node.cluster.slot_map.load();
     let running = &map.topology().moves.running;
     let slot_move = running.iter().rev().find(|(_, slot_move)| slot_move.slots == slots);
     // If the move has already finished, assume that it was the latest.

@@ -141,7 +141,7 @@ pub(super) fn slot_stats<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         let stats_enabled = call.live.settings.cluster_slot_stats_enabled.measures_commands();
         let Filter { slot_range, order, count } = parse(call, stats_enabled)?;
         let by_memory = matches!(order, Some((MEMORY, _)));
-        let map = call.node.slot_map.load_full();
+        let map = call.node.cluster.slot_map.load_full();
         let shard = map.me().and_then(|me| map.topology().shard_of(me));
         let is_ours = |slot: &Slot| shard.is_some_and(|shard| shard.slots.contains(*slot));
         let databases = call.node.keyspace.databases();

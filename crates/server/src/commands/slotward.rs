@@ -15,11 +15,12 @@ use super::{ADMIN, container, membership, recovery, regions, row};
 use crate::cluster::control::{self, HasVersion, SentinelGroup};
 use crate::cluster::fan_out::{self, ShardQuery as _};
 use crate::cluster::moves;
+use crate::commands::proxy;
+use crate::commands::pubsub::relay;
+use crate::commands::search::fan_out as search;
 use crate::commands::settings::shared;
 use crate::execution::call::{CommandResult, Handler, HandlerFuture, NodeCall, NodeCommand};
-use crate::proxy::commands as proxy;
-use crate::search::commands::fan_out as search;
-use crate::services::pubsub::{Scope, relay};
+use crate::services::pubsub::Scope;
 
 /// Builds the row of an internal subcommand, used only by nodes, sentinels and admin tools.
 pub(super) const fn subcommand(
@@ -397,7 +398,8 @@ fn takeslots(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 fn identify(call: &mut NodeCall<'_>) -> CommandResult {
-    let (me, keyring) = (call.node.slot_map.load().me(), &call.node.security.keyring);
+    let (me, keyring) =
+        (call.node.cluster.slot_map.load().me(), &call.node.network.security.keyring);
     let proof =
         me.and_then(|me| slotward_auth::answer_challenge(keyring, me.as_bytes(), call.arg(2)));
     call.reply.bulk(&proof.ok_or(CmdError::text("NOAUTH Authentication required."))?);
@@ -407,7 +409,7 @@ fn identify(call: &mut NodeCall<'_>) -> CommandResult {
 fn invite(call: &mut NodeCall<'_>) -> CommandResult {
     // A node that has joined already has the cluster key, and must not accept another.
     if !control::has_sentinels(call.node) {
-        call.node.security.keyring.invite(call.arg(2));
+        call.node.network.security.keyring.invite(call.arg(2));
     }
     call.reply.ok();
     Ok(())
@@ -419,7 +421,8 @@ fn bus(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 fn hello(call: &mut NodeCall<'_>) -> CommandResult {
-    let peer_hellos = call.node.sentinel_hellos.exchange(&call.text(2)).map_err(text_error)?;
+    let peer_hellos =
+        call.node.cluster.sentinel_hellos.exchange(&call.text(2)).map_err(text_error)?;
     call.reply.array(peer_hellos.len());
     peer_hellos.iter().for_each(|text| call.reply.bulk(text.as_bytes()));
     Ok(())
@@ -449,7 +452,7 @@ fn attend<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 
 fn group<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
-        let own_group = call.node.sentinel_group.lock().await;
+        let own_group = call.node.cluster.sentinel_group.lock().await;
         let line = own_group.as_ref().map(control::group_line);
         call.reply.simple(&line.unwrap_or_default());
         Ok(())
@@ -542,7 +545,7 @@ fn settings<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         } else {
             call.effects.set_query_only();
         }
-        let version = call.node.settings_version.load(Ordering::Acquire);
+        let version = call.node.config.shared_version.load(Ordering::Acquire);
         let (_, settings) = shared::current(call.node);
         call.reply.array(2);
         call.reply.integer(version as i64);

@@ -101,17 +101,17 @@ pub(crate) fn open_port(settings: &Settings, port: u16) -> anyhow::Result<Vec<Tc
 /// # Errors
 /// If the accept thread cannot be started.
 pub(crate) fn serve(node: &Arc<Node>, listeners: Vec<Listener>) -> anyhow::Result<()> {
-    let thread = match node.accept_runtime.get() {
+    let thread = match node.network.accept_runtime.get() {
         Some(thread) => thread,
         None => {
             let started = start_thread(node, "accept")?;
-            node.accept_runtime.get_or_init(|| started)
+            node.network.accept_runtime.get_or_init(|| started)
         }
     };
     for listener in listeners {
         match listener {
             Listener::Tcp(socket) => {
-                node.listen_sockets.register_tcp(&socket);
+                node.network.listen_sockets.register_tcp(&socket);
                 if node.worker_count() == 1 {
                     // There is no worker to choose, and a second thread would double the wakeups.
                     node.spawn_on(0, |worker| accept_tcp(worker.node.clone(), socket, None));
@@ -120,7 +120,7 @@ pub(crate) fn serve(node: &Arc<Node>, listeners: Vec<Listener>) -> anyhow::Resul
                 }
             }
             Listener::Unix(socket, path) => {
-                node.listen_sockets.register_unix(&path);
+                node.network.listen_sockets.register_unix(&path);
                 thread.spawn(accept_unix(node.clone(), socket, path));
             }
             Listener::Tls(socket) => tls::serve(node, vec![socket])?,
@@ -141,7 +141,7 @@ pub(crate) fn start_thread(node: &Arc<Node>, name: &str) -> anyhow::Result<Handl
     let node = node.clone();
     std::thread::Builder::new().name(name.to_owned()).spawn(move || {
         slotward_system::set_nice(ACCEPT_NICENESS);
-        runtime.block_on(node.shutdown.stopping());
+        runtime.block_on(node.process.shutdown.stopping());
     })?;
     Ok(handle)
 }

@@ -46,7 +46,7 @@ pub(super) fn serve(
             .spawn(listen::accept_tcp(node.clone(), Arc::new(socket), Some(endpoint)))
             .abort_handle(),
     };
-    node.proxy.accept_loops.lock().push(task);
+    node.network.proxy.accept_loops.lock().push(task);
     Ok(())
 }
 
@@ -68,6 +68,6 @@ pub(crate) fn differ(old: &Settings, new: &Settings) -> bool {
 /// # Errors
 /// If a port cannot be bound.
 pub(crate) fn rebind(node: &Arc<Node>, settings: &Settings) -> anyhow::Result<()> {
-    tls::abort_accept_loops(&std::mem::take(&mut *node.proxy.accept_loops.lock()));
+    tls::abort_accept_loops(&std::mem::take(&mut *node.network.proxy.accept_loops.lock()));
     listen::serve(node, open(settings)?)
 }

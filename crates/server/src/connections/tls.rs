@@ -44,12 +44,13 @@ pub(crate) fn on_settings(
     let Some(name) = changed.iter().find(affects_tls) else { return Ok(()) };
     let (old, new) = (before.settings(), after.settings());
     let setting_error = |reason: String| ((*name).to_owned(), reason);
-    node.security.tls.reload(new).map_err(|error| setting_error(error.to_string()))?;
+    node.network.security.tls.reload(new).map_err(|error| setting_error(error.to_string()))?;
     if old.tls_port == new.tls_port && old.bind == new.bind {
         return Ok(());
     }
     let take_loops = |node: &Node| {
-        node.security
+        node.network
+            .security
             .accept_runtime
             .lock()
             .as_mut()
@@ -66,7 +67,7 @@ pub(crate) fn on_settings(
         if let Err(error) = open(old) {
             tracing::error!("cannot reopen the previous TLS port: {error:#}");
         }
-        if let Err(error) = node.security.tls.reload(old) {
+        if let Err(error) = node.network.security.tls.reload(old) {
             tracing::error!("cannot reload the previous TLS files: {error}");
         }
         return Err(setting_error("Unable to listen on this port. Check server logs.".to_owned()));
@@ -100,7 +101,7 @@ pub(super) fn spawn_accept_loop(
     listener: TcpListener,
     endpoint: Option<Endpoint>,
 ) -> anyhow::Result<AbortHandle> {
-    let mut accept_runtime = node.security.accept_runtime.lock();
+    let mut accept_runtime = node.network.security.accept_runtime.lock();
     let accept_runtime = match &mut *accept_runtime {
         Some(accept_runtime) => accept_runtime,
         none => {
@@ -162,7 +163,7 @@ async fn accept(
         let handshake_task = thread.spawn(async move {
             match handshake(&node, stream, peer).await {
                 Ok(accepted) => listen::dispatch(&node, accepted, endpoint),
-                Err(error) => node.security.failures.record(peer, &error),
+                Err(error) => node.network.security.failures.record(peer, &error),
             }
         });
         handshakes.add(handshake_task.abort_handle());
@@ -174,7 +175,8 @@ async fn handshake(
     stream: std::net::TcpStream,
     peer: SocketAddr,
 ) -> io::Result<AcceptedSocket> {
-    let configs = node.security.tls.configs().ok_or_else(|| io::Error::other("TLS is off"))?;
+    let configs =
+        node.network.security.tls.configs().ok_or_else(|| io::Error::other("TLS is off"))?;
     let stream = tokio::net::TcpStream::from_std(stream)?;
     let mut session = Session::server(configs.server.clone()).map_err(io::Error::other)?;
     timeout(HANDSHAKE_TIMEOUT, session.handshake(&stream)).await??;

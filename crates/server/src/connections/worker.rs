@@ -13,10 +13,10 @@ use tokio::sync::mpsc;
 
 use crate::connections::connection_limit::ConnectionLimiter;
 use crate::connections::{connection, relocation};
+use crate::execution::pubsub;
 use crate::execution::worker::{Job, Worker};
 use crate::node::Node;
 use crate::platform::threads::{pin_to_cpus, prefer_low_latency};
-use crate::services::pubsub;
 
 /// Starts the worker threads and logs their I/O backend. The last one serves no connections: it
 /// applies the replication stream. They exit when the node shuts down.
@@ -107,7 +107,7 @@ async fn run(
     loop {
         let job = tokio::select! {
             job = inbox.recv() => job,
-            () = node.shutdown.stopping() => None,
+            () = node.process.shutdown.stopping() => None,
         };
         match job {
             Some(Job::Serve(accepted, endpoint)) => {

@@ -82,7 +82,7 @@ impl Admission {
         let is_stale = !role.is_master()
             && !settings.replica_serve_stale_data
             && !node.replication.is_link_up();
-        let is_loading = node.loading.is_active();
+        let is_loading = node.persistence.loading.is_active();
         let read_refusal = if is_loading {
             Some(LOADING)
         } else if !has_lease {
@@ -104,10 +104,10 @@ impl Admission {
             Some(NO_REPLICAS)
         } else if live.waits_in_sync && !role.is_managed() {
             Some(NO_IN_SYNC_SET)
-        } else if role.is_master() && node.saves.refuses_writes(settings) {
+        } else if role.is_master() && node.persistence.saves.refuses_writes(settings) {
             Some(MISCONF)
         } else if role.is_master() {
-            node.aof.write_error()
+            node.persistence.aof.write_error()
         } else {
             None
         };

@@ -42,7 +42,8 @@ impl ExecutionContext<'_> {
     pub(crate) fn make_room(&mut self, allocates: bool) -> bool {
         let (node, maxmemory) = (self.node, self.admission.live.maxmemory);
         if allocates
-            && (node.search.throttles_writers(maxmemory) || node.defrag.throttles_writers())
+            && (node.search.throttles_writers(maxmemory)
+                || node.housekeeping.defrag.throttles_writers())
         {
             self.conn.throttle.is_due = true;
         }
@@ -98,7 +99,8 @@ pub(crate) async fn wait(worker: &Worker, conn: &mut Conn) {
         let is_above = is_above_target(node, maxmemory);
         let is_behind = is_above && status == MemoryStatus::Waiting
             || node.search.throttles_writers(maxmemory)
-            || node.defrag.throttles_writers() && started_at.elapsed() < DEFRAG_WAIT_MAX;
+            || node.housekeeping.defrag.throttles_writers()
+                && started_at.elapsed() < DEFRAG_WAIT_MAX;
         if is_above && status == MemoryStatus::Evicting {
             worker.yield_slice().await;
         } else if is_behind && may_sleep {

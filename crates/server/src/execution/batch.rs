@@ -115,7 +115,7 @@ impl<'b> Batch<'b> {
                 Box::pin(self.worker.node.pubsub.wait_for_capacity()).await;
             }
             let node = &self.worker.node;
-            if node.pressure.is_over_limit()
+            if node.persistence.pressure.is_over_limit()
                 || node.search.pressure().is_over_limit()
                 || node.regions.is_far_ahead_of_counter(self.conn.last_write)
             {
@@ -210,8 +210,8 @@ impl<'b> Batch<'b> {
     /// Applies backpressure from snapshots, indexing and the counting of region positions.
     async fn wait_for_background_work(&self) {
         let node = &self.worker.node;
-        if node.pressure.is_over_limit() {
-            let waited = node.pressure.wait_for_capacity().await.as_millis() as u64;
+        if node.persistence.pressure.is_over_limit() {
+            let waited = node.persistence.pressure.wait_for_capacity().await.as_millis() as u64;
             node.observe.record_latency(&self.admission.live.settings, "snapshot-pressure", waited);
         }
         node.search.pressure().wait_for_capacity().await;

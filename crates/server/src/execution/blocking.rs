@@ -245,12 +245,13 @@ impl BlockedCommand {
 
     /// The redirect or error reply if one of the command's slots is no longer served here.
     fn redirect(&self, node: &Node) -> Option<String> {
-        let moved_slot = self.slots.iter().find(|slot| !node.served_slots.contains(**slot))?;
+        let moved_slot =
+            self.slots.iter().find(|slot| !node.cluster.served_slots.contains(**slot))?;
         let settings = &node.live.load().settings;
         if !settings.cluster_enabled {
             return None;
         }
-        let map = node.slot_map.load();
+        let map = node.cluster.slot_map.load();
         let route = map.route(*moved_slot, self.replica_ok, settings.cluster_require_full_coverage);
         route.error_reply(&self.client.viewpoint(settings))
     }

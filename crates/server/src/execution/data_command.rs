@@ -117,7 +117,7 @@ impl ExecutionContext<'_> {
         if data.flags.contains(Flags::ASKING) && self.is_fenced() {
             return self.reject(data.id, fencing::STALE_TOKEN_ERROR);
         }
-        if !self.node.served_slots.contains(slot)
+        if !self.node.cluster.served_slots.contains(slot)
             && let Err(error) = self.route_command((data.id, data.argv, data.flags), slot, locked)
         {
             return self.reject(data.id, &error.to_string());

@@ -58,12 +58,12 @@ fn run(node: &Node) {
             true => Some(if is_busy { BUSY_INTERVAL } else { IDLE_INTERVAL }),
             false => live.settings.activedefrag.then_some(MEASURE_INTERVAL),
         };
-        let has_new_settings = node.defrag.wakeup.wait(interval);
+        let has_new_settings = node.housekeeping.defrag.wakeup.wait(interval);
         let live = node.live.load_full();
         let is_due = live.settings.activedefrag
             && (has_new_settings || measured_at.elapsed() >= MEASURE_INTERVAL);
         let is_excessive = excess_after_purge(&live, Excess::High) >= Excess::High;
-        if !(is_due || is_excessive) || node.timers_paused.load(Ordering::Relaxed) {
+        if !(is_due || is_excessive) || node.process.timers_paused.load(Ordering::Relaxed) {
             continue;
         }
         let usage = memory::measure();
@@ -151,7 +151,7 @@ impl<'n> Pass<'n> {
 
     /// Returns whether the pass moved a significant share of the allocations.
     fn run(mut self) -> bool {
-        let (state, stats) = (&self.node.defrag, &self.node.stats.shared);
+        let (state, stats) = (&self.node.housekeeping.defrag, &self.node.stats.shared);
         state.started_at.store(clock::boot_now().0, Ordering::Relaxed);
         flush_worker_caches(self.node);
         let _cancelled = self.visit_all();
@@ -226,7 +226,11 @@ impl<'n> Pass<'n> {
         let (effort, cpu_time) = (self.update_effort()?, clock::thread_cpu_time());
         let period = (cpu_time - std::mem::replace(&mut self.cpu_time, cpu_time)) * 100 / effort;
         if effort < 100 {
-            self.node.defrag.wakeup.wait(Some(period.saturating_sub(self.slice_start.elapsed())));
+            self.node
+                .housekeeping
+                .defrag
+                .wakeup
+                .wait(Some(period.saturating_sub(self.slice_start.elapsed())));
         }
         self.slice_start = Instant::now();
         ControlFlow::Continue(())
@@ -234,7 +238,8 @@ impl<'n> Pass<'n> {
 
     fn update_effort(&mut self) -> ControlFlow<(), u32> {
         self.live = self.node.live.load_full();
-        let (state, excess) = (&self.node.defrag, excess_after_purge(&self.live, Excess::Critical));
+        let (state, excess) =
+            (&self.node.housekeeping.defrag, excess_after_purge(&self.live, Excess::Critical));
         self.is_urgent = limits_resident(&self.live) && (self.is_urgent || excess >= Excess::High);
         let configured =
             active_effort(&self.live.settings, fragmented(&self.usage), self.usage.allocated);

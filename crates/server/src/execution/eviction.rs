@@ -61,7 +61,7 @@ pub(crate) enum MemoryStatus {
 pub(super) fn is_enforced(node: &Node) -> bool {
     node.live.load().maxmemory > 0
         && node.expiry_policy() == ExpiryPolicy::Delete
-        && !node.loading.is_active()
+        && !node.persistence.loading.is_active()
 }
 
 /// Whether memory is so far above its target that eviction must not wait or yield.
@@ -121,7 +121,7 @@ pub(crate) fn enforce_maxmemory(worker: &Worker, live: &LiveSettings) -> MemoryS
 /// A write must not be refused for data that are already deleted, such as right after a flush.
 fn status_without_candidates(node: &Node, live: &LiveSettings) -> MemoryStatus {
     let data_fit = node.memory.at_start + node.keyspace.memory_used() <= live.maxmemory;
-    if data_fit && node.lazy_free.pending() > 0 {
+    if data_fit && node.housekeeping.lazy_free.pending() > 0 {
         MemoryStatus::Waiting
     } else {
         MemoryStatus::Full
@@ -191,7 +191,7 @@ impl Evictor<'_> {
             if is_indexing {
                 node.search.wake();
             }
-            if node.lazy_free.pending() > 0 && self.can_wait_for_lazy_free()
+            if node.housekeeping.lazy_free.pending() > 0 && self.can_wait_for_lazy_free()
                 || is_indexing && self.can_wait_for_indexes()
             {
                 return MemoryStatus::Waiting;
@@ -264,8 +264,8 @@ impl Evictor<'_> {
             return false;
         }
         // If the lazy-free thread has fallen behind, its queue would grow without a bound.
-        if node.lazy_free.pending() == 0 || !is_far_above_target(node, self.live) {
-            node.lazy_free.drop_all_later(values);
+        if node.housekeeping.lazy_free.pending() == 0 || !is_far_above_target(node, self.live) {
+            node.housekeeping.lazy_free.drop_all_later(values);
         }
         true
     }
@@ -299,7 +299,7 @@ impl Evictor<'_> {
             return false;
         };
         // The source of a slot move still changes these keys, and may have sent only a part of one.
-        let is_hidden = !node.served_slots.contains(slot) && node.moves.hides(slot);
+        let is_hidden = !node.cluster.served_slots.contains(slot) && node.cluster.moves.hides(slot);
         let is_evicted = !is_hidden && self.evict_locked(candidate, &mut locked);
         if !self.deletions.commands.is_empty() {
             self.deletions.keep_lock(slot, locked);

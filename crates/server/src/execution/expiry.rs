@@ -107,7 +107,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
     loop {
         match delay {
             PERIOD if is_lookout => clock::next_tick(PERIOD).await,
-            PERIOD => node.expiry.keys_due.notified().await,
+            PERIOD => node.housekeeping.expiry.keys_due.notified().await,
             _ => tokio::time::sleep(delay).await,
         }
         let is_due = || delay < PERIOD || node.keyspace.may_have_due_slots(clock::unix_now());
@@ -116,7 +116,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
             continue;
         }
         if is_lookout && last_call.elapsed() > PERIOD / 2 {
-            node.expiry.keys_due.notify_waiters();
+            node.housekeeping.expiry.keys_due.notify_waiters();
             last_call = Instant::now();
         }
         if last_cycle.elapsed() > 2 * PERIOD {
@@ -136,10 +136,10 @@ pub(crate) async fn run(worker: Rc<Worker>) {
 
 /// Only a master expires keys. Replicas get the deletions through the log.
 fn may_expire(node: &Node) -> bool {
-    node.expiry.is_active.load(Ordering::Relaxed)
-        && !node.timers_paused.load(Ordering::Relaxed)
+    node.housekeeping.expiry.is_active.load(Ordering::Relaxed)
+        && !node.process.timers_paused.load(Ordering::Relaxed)
         && node.expiry_policy() == ExpiryPolicy::Delete
-        && !node.loading.is_active()
+        && !node.persistence.loading.is_active()
         && !node.regions.defers_expiry()
 }
 
@@ -204,7 +204,8 @@ impl<'w> Cycle<'w> {
         let node = &self.worker.node;
         for _ in 0..usize::from(BLOCKS).div_ceil(node.worker_count().max(1)) {
             // Leave keys that expire from now on for the next cycle, so that this one terminates.
-            let (now, mut slots) = (clock::unix_now(), node.expiry.cursor.next_block());
+            let (now, mut slots) =
+                (clock::unix_now(), node.housekeeping.expiry.cursor.next_block());
             let mut due = SlotBatch::new();
             loop {
                 let spare = PREFETCH_SLOTS - due.len();
@@ -316,7 +317,7 @@ impl<'a> Reaper<'a> {
         let (node, slot) = (self.node, guard.slot());
         // Only the slot's owner expires keys: during a move, the owner may still extend the TTL.
         if node.expiry_policy() != ExpiryPolicy::Delete
-            || (!node.served_slots.contains(slot) && node.moves.hides(slot))
+            || (!node.cluster.served_slots.contains(slot) && node.cluster.moves.hides(slot))
         {
             return None;
         }
@@ -374,7 +375,7 @@ pub(crate) fn reclaim_expired(
     time_limit: Option<Duration>,
 ) -> ReclaimOutcome {
     let (node, now) = (&worker.node, clock::unix_now());
-    if !node.expiry.is_active.load(Ordering::Relaxed)
+    if !node.housekeeping.expiry.is_active.load(Ordering::Relaxed)
         || worker.nothing_due_at.get() == now
         || !node.keyspace.may_have_due_slots(now)
     {
@@ -382,7 +383,7 @@ pub(crate) fn reclaim_expired(
     }
     let (started_at, mut is_contended) = (Instant::now(), false);
     for _ in 0..BLOCKS {
-        let mut slots = node.expiry.cursor.next_block();
+        let mut slots = node.housekeeping.expiry.cursor.next_block();
         while let Some(slot) = node.keyspace.next_due_slot(now, slots.clone()) {
             let held = node.keyspace.try_lock(slot);
             is_contended |= held.is_none();

@@ -71,9 +71,12 @@ pub(super) fn find(
 
 /// Waits until the value is returned, or lets writers copy it. `must_stop` ends the wait early.
 pub(super) async fn wait(node: &Node, loan: Loan, must_stop: impl Fn() -> bool) {
-    let (started_at, _waiter) = (Instant::now(), node.pressure.add_waiter());
+    let (started_at, _waiter) = (Instant::now(), node.persistence.pressure.add_waiter());
     while loan.is_outstanding() {
-        if must_stop() || started_at.elapsed() > WAIT_MAX || node.pressure.idle_time() > STALL_MAX {
+        if must_stop()
+            || started_at.elapsed() > WAIT_MAX
+            || node.persistence.pressure.idle_time() > STALL_MAX
+        {
             loan.give_up();
             break;
         }
@@ -112,7 +115,7 @@ pub(super) async fn wait_for_all<'a>(
 /// Delays a writer that has made snapshots retain old data, until they have caught up. This also
 /// bounds the copies of scripts that do not declare their keys.
 pub(super) async fn throttle(node: &Node) {
-    let (started_at, _waiter) = (Instant::now(), node.pressure.add_waiter());
+    let (started_at, _waiter) = (Instant::now(), node.persistence.pressure.add_waiter());
     while must_throttle(node) && started_at.elapsed() < WAIT_MAX {
         tokio::time::sleep(WAIT_STEP).await;
     }
@@ -121,8 +124,8 @@ pub(super) async fn throttle(node: &Node) {
 
 /// Whether [`throttle`] would wait.
 pub(super) fn must_throttle(node: &Node) -> bool {
-    node.pressure.has_large_entries()
-        && node.pressure.idle_time() < STALL_MAX
+    node.persistence.pressure.has_large_entries()
+        && node.persistence.pressure.idle_time() < STALL_MAX
         && node.snapshots_hold_too_much()
 }
 

@@ -1,5 +1,6 @@
 //! Command execution, from admission to propagation.
 
+pub(crate) mod acl;
 pub(crate) mod admission;
 pub(crate) mod apply;
 pub(crate) mod audit;
@@ -19,12 +20,15 @@ mod loans;
 pub(crate) mod locking;
 pub(crate) mod memory_limits;
 mod node_command;
+mod observe;
 pub(crate) mod output_buffer;
 pub(crate) mod parked;
 pub(crate) mod pending_effects;
 pub(crate) mod pending_replies;
 pub(crate) mod prepare;
 mod propagation;
+pub(crate) mod pubsub;
+mod region_role;
 pub(crate) mod relocation;
 pub(crate) mod renamed;
 pub(crate) mod replica_expiry;
@@ -34,6 +38,7 @@ pub(crate) mod script;
 mod settle;
 mod slot_waiters;
 mod speculation;
+mod tracking;
 pub(crate) mod transaction;
 pub(crate) mod wait_acks;
 pub(crate) mod watched;
@@ -45,8 +50,8 @@ use crate::node::Node;
 
 /// Call after the served slots change. Notifies affected blocked, tracking and subscribed clients.
 pub(crate) fn on_slots_changed(node: &Node) {
-    node.maintenance.on_topology(&node.pubsub, &node.maintenance_context());
+    node.cluster.maintenance.on_topology(&node.pubsub, &node.maintenance_context());
     blocking::on_slots_changed(node);
     node.tracking.on_slots_changed(|slot| node.may_read(slot));
-    node.pubsub.on_slots_changed(&node.slot_map.load());
+    node.pubsub.on_slots_changed(&node.cluster.slot_map.load());
 }

@@ -19,6 +19,7 @@ use crate::execution::execute::{Flow, Wait};
 use crate::execution::loans;
 use crate::execution::locking::{self, ExclusiveGuard};
 use crate::execution::prepare::slots_of;
+use crate::execution::pubsub::deliver_pending;
 use crate::execution::script;
 use crate::execution::transaction;
 use crate::node::Node;
@@ -28,7 +29,6 @@ use crate::platform::stream::Stream;
 use crate::platform::working_memory;
 use crate::services::clients::mark;
 use crate::services::pause::Paused;
-use crate::services::pubsub::deliver_pending;
 
 /// Waits for the requirements of the command at `index`, then runs it. Returns `false` if it must
 /// be retried.
@@ -295,7 +295,7 @@ async fn try_exclusive(batch: &mut Batch<'_>, buffer: &[u8], index: usize, id: C
     batch.scratch.spans = spans;
     let is_done = is_done.unwrap_or(false);
     if is_done && writes {
-        node.saves.wait_for_flush_save().await;
+        node.persistence.saves.wait_for_flush_save().await;
     }
     is_done
 }
@@ -370,11 +370,12 @@ async fn run_exclusive(
         }
         let Some(change) = batch.conn.cluster_change.take() else {
             if writes {
-                node.saves.wait_for_flush_save().await;
+                node.persistence.saves.wait_for_flush_save().await;
             }
             return true;
         };
-        let control = node.control.get().expect("a cluster change requires the control plane");
+        let control =
+            node.cluster.control.get().expect("a cluster change requires the control plane");
         let Err(refusal) = control.change_for(&batch.conn.client, *change).await else {
             return true;
         };

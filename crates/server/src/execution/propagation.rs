@@ -55,7 +55,7 @@ impl ExecutionContext<'_> {
         }
         if !self.node.replication.is_propagating() {
             if !self.admission.role.is_master() {
-                self.node.expiry.on_replica.track(self.node, self.conn.db, argv);
+                self.node.housekeeping.expiry.on_replica.track(self.node, self.conn.db, argv);
             }
             return;
         }

@@ -58,13 +58,13 @@ pub(crate) async fn tick(worker: &Rc<Worker>) {
     let node = &worker.node;
     if node.role.load().is_master() {
         // On a master, active expiry covers all keys.
-        node.expiry.on_replica.keys.lock().clear();
+        node.housekeeping.expiry.on_replica.keys.lock().clear();
         return;
     }
     let mut slice_start = Instant::now();
-    for (_, db, key) in node.expiry.on_replica.take_due(clock::unix_now()) {
+    for (_, db, key) in node.housekeeping.expiry.on_replica.take_due(clock::unix_now()) {
         if let Some(at) = expire_if_due(worker, db, &key) {
-            node.expiry.on_replica.keys.lock().insert((at, db, key));
+            node.housekeeping.expiry.on_replica.keys.lock().insert((at, db, key));
         }
         if slice_start.elapsed() > TIME_SLICE {
             tokio::task::yield_now().await;

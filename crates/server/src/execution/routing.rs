@@ -20,7 +20,7 @@ impl ExecutionContext<'_> {
         if !settings.cluster_enabled {
             return Ok(());
         }
-        let map = self.node.slot_map.load();
+        let map = self.node.cluster.slot_map.load();
         let is_shard_channel = flags.contains(Flags::PUBSUB);
         let reads = flags.contains(Flags::READ) && !flags.contains(Flags::WRITE);
         let replica_reads =
@@ -42,7 +42,7 @@ impl ExecutionContext<'_> {
     /// Whether a slot move has deleted the slot's keys on this replica, or may hide some from a
     /// client that has limited the staleness of its reads.
     fn may_lack_keys(&self, map: &SlotMap, slot: Slot) -> bool {
-        let slots = &self.node.moves.replica_slots;
+        let slots = &self.node.cluster.moves.replica_slots;
         slots.has_left(map, slot)
             || self.conn.staleness_max.is_some_and(|limit| {
                 let age = self.node.replication.staleness();
@@ -55,7 +55,7 @@ impl ExecutionContext<'_> {
     pub(crate) fn is_fenced(&self) -> bool {
         let (node, token) = (self.node, self.conn.fence.as_deref());
         token.is_some_and(|token| {
-            !node.moves.fencing.accepts(node.slot_map.load().topology(), *token)
+            !node.cluster.moves.fencing.accepts(node.cluster.slot_map.load().topology(), *token)
         })
     }
 
@@ -63,7 +63,7 @@ impl ExecutionContext<'_> {
     pub(crate) fn route_all(&self, slots: &[Slot], flags: Flags) -> Result<(), CmdError> {
         match slots {
             [] => Ok(()),
-            [slot] if self.node.served_slots.contains(*slot) => Ok(()),
+            [slot] if self.node.cluster.served_slots.contains(*slot) => Ok(()),
             [slot] => self.route(*slot, flags),
             _ if self.admission.live.settings.cluster_enabled => {
                 Err(CmdError::text(slotward_topology::CROSS_SLOT))

@@ -7,10 +7,10 @@ use slotward_resp::Protocol;
 use crate::execution::call::CommandResult;
 use crate::execution::conn::ReplyMode;
 use crate::execution::execute::{ExecutionContext, Flow};
+use crate::execution::pubsub;
 use crate::execution::writing::REPLY_FLUSH_BYTES;
 use crate::platform::clock::Ticks;
 use crate::services::clients::mark;
-use crate::services::pubsub;
 
 impl ExecutionContext<'_> {
     #[cold]
@@ -60,7 +60,7 @@ impl ExecutionContext<'_> {
             && self.conn.protocol == Protocol::Resp3
             && self.conn.pending_effects.is_none()
             && !self.node.is_cluster()
-            && self.node.maintenance.redirect(
+            && self.node.cluster.maintenance.redirect(
                 &self.conn.client,
                 &self.admission.live.settings,
                 self.reply,

@@ -31,7 +31,11 @@ impl AckTarget {
         match self.local_fsyncs {
             None => (0, min_replicas.count_acked(self.offset)),
             Some(_) => {
-                let local = node.aof.durable_offset().is_some_and(|durable| durable >= self.offset);
+                let local = node
+                    .persistence
+                    .aof
+                    .durable_offset()
+                    .is_some_and(|durable| durable >= self.offset);
                 (usize::from(local), min_replicas.count_durable(self.offset))
             }
         }
@@ -45,7 +49,7 @@ impl AckTarget {
     /// The error reply if the target can never be met.
     fn refusal(&self, node: &Node) -> Option<&'static str> {
         let wants_local = self.local_fsyncs.is_some_and(|required| required > 0);
-        (wants_local && node.aof.is_off()).then_some(AOF_DISABLED)
+        (wants_local && node.persistence.aof.is_off()).then_some(AOF_DISABLED)
     }
 
     /// Writes the current counts as the reply.
@@ -65,7 +69,7 @@ impl AckTarget {
     pub(crate) async fn wait_until_met(&self, node: &Node) -> Result<(), &'static str> {
         loop {
             let mut acked = pin!(node.replication.replicas.ack_notify().notified());
-            let mut synced = pin!(node.aof.synced().notified());
+            let mut synced = pin!(node.persistence.aof.synced().notified());
             // Register before checking, to avoid a lost wakeup.
             acked.as_mut().enable();
             synced.as_mut().enable();

@@ -207,7 +207,7 @@ impl Worker {
     /// The worker's load. Only for a worker that serves connections.
     #[inline]
     pub(crate) fn load(&self) -> &WorkerLoad {
-        &self.node.worker_loads[usize::from(self.index)]
+        &self.node.workers.loads[usize::from(self.index)]
     }
 
     /// Takes a set of empty buffers from the pool.

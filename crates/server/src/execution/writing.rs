@@ -85,12 +85,12 @@ pub(crate) async fn write(
 ) -> Result<(), CloseReason> {
     let node = &worker.node;
     node.replication.wake();
-    let must_wait = node.aof.holds_replies(node.replication.offset())
-        && (conn.exposes_data() || node.aof.holds_replies(conn.last_write));
+    let must_wait = node.persistence.aof.holds_replies(node.replication.offset())
+        && (conn.exposes_data() || node.persistence.aof.holds_replies(conn.last_write));
     let awaited_offset = conn.awaited_offset(node);
     if must_wait && !replies.buffer.is_empty() {
         // Boxed to keep the connection's future small.
-        Box::pin(node.aof.wait_until_released(worker, conn.last_write)).await?;
+        Box::pin(node.persistence.aof.wait_until_released(worker, conn.last_write)).await?;
     }
     // Hold this guard until the replies are handed to the kernel.
     let pending = conn.pending_replies.take();

@@ -26,7 +26,7 @@ impl CheckResult {
 
     /// Fails the check if a worker is stuck.
     pub(super) fn fail_if_stuck(self, node: &Node) -> CheckResult {
-        if node.stalls.is_stuck() { CheckResult::fail("a worker is stuck") } else { self }
+        if node.process.stalls.is_stuck() { CheckResult::fail("a worker is stuck") } else { self }
     }
 
     /// A failing result.
@@ -58,16 +58,18 @@ pub(super) struct HealthState {
 
 /// Samples the node's current state.
 pub(super) fn sample(node: &Node) -> HealthState {
-    let (role, map) = (node.role.load(), node.slot_map.load());
+    let (role, map) = (node.role.load(), node.cluster.slot_map.load());
     let shard = map.me().and_then(|me| map.topology().shard_of(me));
     HealthState {
         loading_percent: node
+            .persistence
             .loading
             .is_active()
-            .then(|| node.loading.current().fraction_done() * 100.0),
+            .then(|| node.persistence.loading.current().fraction_done() * 100.0),
         unassigned: role.is_managed() && shard.is_none(),
         indexing: node.search.is_rebuilding() && node.is_indexing(),
-        draining: node.shutdown.is_requested() && !node.proxy.accept_loops.lock().is_empty(),
+        draining: node.process.shutdown.is_requested()
+            && !node.network.proxy.accept_loops.lock().is_empty(),
         master: role.is_master(),
         has_lease: node.role.holds_lease(role),
         link_up: node.replication.is_link_up(),

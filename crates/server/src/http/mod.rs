@@ -53,8 +53,10 @@ pub(crate) fn start(node: &Arc<Node>) -> anyhow::Result<()> {
         startup: Default::default(),
     });
     let state = Mutex::new(HttpThread::default());
-    node.http_port.set_bind_callback(move |settings| open(&site, &mut state.lock(), settings));
-    node.http_port.open(&node.live.load().settings)
+    node.network
+        .http_port
+        .set_bind_callback(move |settings| open(&site, &mut state.lock(), settings));
+    node.network.http_port.open(&node.live.load().settings)
 }
 
 /// Creates the console, which connects to this node as a normal client and uses it as the seed for
@@ -68,7 +70,7 @@ fn console(node: &Node) -> Console {
     let host = host.into_iter().next().unwrap_or_else(|| "127.0.0.1".to_owned());
     let (port, security) = match settings.port {
         0 => {
-            let tls = Arc::clone(&node.security.tls);
+            let tls = Arc::clone(&node.network.security.tls);
             (settings.tls_port, slotward_console::Security::Server(tls))
         }
         port => (port, slotward_console::Security::Plaintext),
@@ -119,7 +121,7 @@ impl Site for Http {
         let live = self.node.live.load();
         let has_tls = live.settings.tls_port != 0;
         Security {
-            tls: has_tls.then(|| Arc::clone(&self.node.security.tls)),
+            tls: has_tls.then(|| Arc::clone(&self.node.network.security.tls)),
             allows_plaintext: !has_tls || live.settings.port != 0,
         }
     }

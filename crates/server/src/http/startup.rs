@@ -20,7 +20,7 @@ pub(super) struct StartupChecks {
 impl StartupChecks {
     /// Returns the first unmet condition.
     pub(super) fn check(&self, node: &Node, needs_redundancy: bool) -> Result<(), String> {
-        if !self.was_reachable.load(Ordering::Relaxed) && node.directory.awaits_dns() {
+        if !self.was_reachable.load(Ordering::Relaxed) && node.cluster.directory.awaits_dns() {
             return Err("DNS does not return this node's address yet".to_owned());
         }
         self.was_reachable.store(true, Ordering::Relaxed);
@@ -47,7 +47,7 @@ fn check_redundancy(node: &Node) -> Result<(), String> {
     if !node.replication.is_link_up() {
         return Err("neither a serving master nor connected to one".to_owned());
     }
-    let (map, health) = (node.slot_map.load(), control::health(node));
+    let (map, health) = (node.cluster.slot_map.load(), control::health(node));
     let is_live = |member: &&Member| {
         map.topology().nodes.get(&member.node).is_some_and(|known| known.member() == **member)
             && health.of(member.node).liveness == Liveness::Online

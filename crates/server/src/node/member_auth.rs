@@ -16,25 +16,29 @@ impl Node {
     /// Records the secrets in effect. Call when the cluster's users or settings have changed.
     pub(crate) async fn record_secrets(&self) {
         let settings = self.live.load().settings.clone();
-        let text = self.secret_record.add(&settings, &self.acl.default_passwords());
+        let text = self.config.secret_record.add(&settings, &self.acl.default_passwords());
         // Only a node with sentinels has copies to compare with the environment.
         if let Some(text) = text.filter(|_| self.role.load().is_managed()) {
-            self.disk.write_cache(secret_record::path(&settings), text.into_bytes()).await;
+            self.persistence
+                .disk
+                .write_cache(secret_record::path(&settings), text.into_bytes())
+                .await;
         }
     }
 
     /// Loads the member authentication keys persisted by an earlier run.
     pub(crate) fn load_keys(&self) -> io::Result<()> {
         self.update_credentials();
-        self.security
+        self.network
+            .security
             .keyring
             .load(format!("slotward-keys-{}", self.live.load().settings.own_port()).into())
     }
 
     /// Applies the member authentication keys from the sentinels' Raft log.
     pub(crate) fn apply_auth_keys(&self, keys: &SharedState) {
-        self.security.keyring.adopt(&keys.payload);
-        self.security.keys_version.store(keys.version, Ordering::Release);
+        self.network.security.keyring.adopt(&keys.payload);
+        self.network.security.keys_version.store(keys.version, Ordering::Release);
     }
 
     /// Applies changed settings and users to the keyring.
@@ -47,7 +51,7 @@ impl Node {
         if !has_secret && self.acl.grants_everything(&settings.requirepass) {
             passwords.push(settings.requirepass.clone());
         }
-        self.security.keyring.configure(Credentials {
+        self.network.security.keyring.configure(Credentials {
             passwords,
             is_restricted: has_secret || !self.acl.grants_everything(b""),
             mode: Mode::from_name(settings.cluster_auth),
@@ -72,11 +76,12 @@ impl Node {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let keyring = &self.security.keyring;
+        let keyring = &self.network.security.keyring;
         if !keyring.is_enforced() {
             return Ok(stream);
         }
-        let (map, mut client) = (self.slot_map.load_full(), RespClient::new(stream, REPLY_TIMEOUT));
+        let (map, mut client) =
+            (self.cluster.slot_map.load_full(), RespClient::new(stream, REPLY_TIMEOUT));
         // A node that lost its data directory has the address under both its old and new IDs.
         let nodes = map.topology().nodes.values();
         for node in

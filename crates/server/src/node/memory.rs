@@ -84,7 +84,7 @@ impl Node {
     pub(crate) fn memory_not_counted(&self) -> u64 {
         let live = self.live.load();
         let working = WorkingMemory::total().min(working_memory_max(&live));
-        let buffers = self.replica_lag_bytes() + self.pressure.bytes() + working;
+        let buffers = self.replica_lag_bytes() + self.persistence.pressure.bytes() + working;
         (buffers + self.client_bytes_not_counted(&live)).max(self.snapshot_bytes())
     }
 
@@ -194,7 +194,7 @@ impl Node {
     pub(crate) fn free_removed_values(&self) {
         let values = self.keyspace.take_lazy_free();
         if !values.is_empty() {
-            self.lazy_free.drop_all_later(values);
+            self.housekeeping.lazy_free.drop_all_later(values);
         }
     }
 
@@ -205,7 +205,7 @@ impl Node {
         self.memory.reset_target();
         self.memory_target(maxmemory);
         self.search.set_maxmemory(maxmemory);
-        self.defrag.wakeup.notify();
+        self.housekeeping.defrag.wakeup.notify();
     }
 
     /// Rereads the machine's properties: a container can be resized while it runs. Blocks.
@@ -216,7 +216,7 @@ impl Node {
             return;
         }
         let (config, is_resized) =
-            (self.config.lock(), old.container_memory != new.container_memory);
+            (self.config.current.lock(), old.container_memory != new.container_memory);
         self.live.store(Arc::new(LiveSettings::new(config.settings().clone(), new)));
         self.on_memory_settings();
         if is_resized {

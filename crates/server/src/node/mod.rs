@@ -3,21 +3,22 @@
 pub(crate) mod cluster_change;
 pub(crate) mod directory;
 pub(crate) mod live;
+mod log_chunks;
 mod member_auth;
 pub(crate) mod memory;
+pub(crate) mod positions;
 pub(crate) mod role;
 pub(crate) mod shutdown;
+mod subsystems;
 
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use parking_lot::Mutex;
 use slotward_client::RespClient;
 use slotward_commands::Expiration;
 use slotward_config::{Config, Settings};
@@ -25,25 +26,18 @@ use slotward_keyspace::{Db, ExpiredFields, ExpiryPolicy, Keyspace};
 use slotward_replication::Sequence;
 use slotward_topology::SlotMap;
 use slotward_types::Slot;
-use tokio::runtime::Handle;
 
-use crate::cluster::control::{
-    self, ControlHandle, SentinelGroup, SentinelHellos, SentinelHost, SentinelLauncher,
-};
-use crate::cluster::moves::Moves;
-use crate::cluster::open_slots::OpenSlots;
+use crate::cluster::control::{SentinelGroup, SentinelLauncher};
 use crate::execution::call::CommandTable;
-use crate::execution::expiry::ExpiryState;
 use crate::execution::in_sync::InSync;
 use crate::execution::script::Scripts;
 use crate::execution::worker::{Inbox, Job, Worker};
 use crate::node::live::{LiveSettings, database_count};
 use crate::node::memory::MemoryState;
-use crate::node::role::{RoleView, RoleWord, ServedSlots};
-use crate::node::shutdown::Shutdown;
-use crate::persistence::aof::Aof;
-use crate::persistence::loading::Loading;
-use crate::persistence::saves::Saves;
+use crate::node::role::{RoleView, RoleWord};
+use crate::node::subsystems::{
+    ClusterState, Configuration, Housekeeping, Network, Persistence, Process, Workers,
+};
 use crate::platform::barrier::Barrier;
 use crate::platform::lazy_free::LazyFree;
 use crate::platform::machine::Machine;
@@ -51,27 +45,16 @@ use crate::platform::stream::Stream;
 use crate::replication::Replication;
 use crate::search::Search;
 use crate::services::acl::Acl;
-use crate::services::balance::WorkerLoad;
-use crate::services::cached_sockets::CachedSockets;
 use crate::services::clients::Clients;
-use crate::services::defrag::DefragState;
-use crate::services::disk_health::DiskHealth;
 use crate::services::eviction;
 use crate::services::held_replies::HeldReplies;
-use crate::services::http_port::HttpPort;
-use crate::services::listening::ListenSockets;
-use crate::services::maintenance::{Maintenance, MaintenanceContext};
+use crate::services::maintenance::MaintenanceContext;
 use crate::services::observe::Observe;
 use crate::services::pause::{Pause, Paused};
-use crate::services::pressure::Pressure;
-use crate::services::proxy::Proxy;
 use crate::services::pubsub::PubSub;
 use crate::services::regions::RegionState;
-use crate::services::rollback::Rollbacks;
-use crate::services::secret_record::SecretRecord;
-use crate::services::stalls::Stalls;
+use crate::services::release_marker::has_release_marker;
 use crate::services::stats::Stats;
-use crate::services::tls::Security;
 use crate::services::tracking::Tracking;
 
 /// Timeout for a reply from another node.
@@ -79,122 +62,62 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A data node. One per process, shared by all its threads.
 pub(crate) struct Node {
-    /// Process start time.
-    pub(crate) started_at: Instant,
-    /// Identifies this run of the process: 40 hexadecimal digits.
-    pub(crate) run_id: String,
-    /// The settings, as `CONFIG` reads and changes them.
-    pub(crate) config: Mutex<Config>,
-    /// The file that the settings came from; empty if there was none.
-    pub(crate) config_file: String,
+    /// The process's identity and lifecycle.
+    pub(crate) process: Process,
+    /// The settings and their sources.
+    pub(crate) config: Configuration,
     /// An immutable snapshot of the settings for all other readers.
     pub(crate) live: ArcSwap<LiveSettings>,
-    /// Sets the log level.
-    pub(crate) set_log_level: fn(&str),
+
     /// All commands.
     pub(crate) commands: CommandTable,
-    /// The applied version of the cluster-wide settings; 0 if there are none.
-    pub(crate) settings_version: AtomicU64,
-    /// Time of the last backup reported to this node, in Unix seconds; 0 if none.
-    pub(crate) last_backup_s: AtomicU64,
-    /// The users.
-    pub(crate) acl: Acl,
-    /// The secrets that this node has had.
-    pub(crate) secret_record: SecretRecord,
     /// The data.
     pub(crate) keyspace: &'static Keyspace,
-    /// Frees large values in the background.
-    pub(crate) lazy_free: LazyFree,
-    /// Role, epoch and lease.
-    pub(crate) role: RoleView,
-    /// Slots served without consulting the slot map.
-    pub(crate) served_slots: ServedSlots,
-    /// Slots in the `MIGRATING` or `IMPORTING` state.
-    pub(crate) open_slots: OpenSlots,
-    /// Slot moves in progress.
-    pub(crate) moves: Moves,
-    /// Slot ownership.
-    pub(crate) slot_map: ArcSwap<SlotMap>,
     /// The worker barrier.
     pub(crate) barrier: Arc<Barrier>,
+    /// The threads that execute commands.
+    pub(crate) workers: Workers,
+    /// Scripts and functions.
+    pub(crate) scripts: Scripts,
+    /// Indexes over documents.
+    pub(crate) search: Arc<Search>,
+    /// Memory accounting.
+    pub(crate) memory: MemoryState,
+    /// Background work that returns memory.
+    pub(crate) housekeeping: Housekeeping,
+
+    /// Listeners and outgoing connections.
+    pub(crate) network: Network,
     /// The connections.
     pub(crate) clients: Arc<Clients>,
-    /// The load of each worker that serves connections.
-    pub(crate) worker_loads: Box<[WorkerLoad]>,
-    /// TLS.
-    pub(crate) security: Security,
-    /// Statistics.
-    pub(crate) stats: Stats,
-    /// Cached connections to other servers.
-    pub(crate) cached_sockets: CachedSockets,
-    /// `MONITOR`, command logs and latency monitoring.
-    pub(crate) observe: Observe,
+    /// The users.
+    pub(crate) acl: Acl,
     /// `CLIENT PAUSE`.
     pub(crate) pause: Pause,
+    /// Wait queues for connections with held replies.
+    pub(crate) held_replies: Arc<HeldReplies>,
     /// Pub/sub subscriptions.
     pub(crate) pubsub: Arc<PubSub>,
     /// Key tracking for client-side caching.
     pub(crate) tracking: Arc<Tracking>,
-    /// Indexes over documents.
-    pub(crate) search: Arc<Search>,
-    /// Scripts and functions.
-    pub(crate) scripts: Scripts,
-    /// The state of active expiry.
-    pub(crate) expiry: ExpiryState,
+
+    /// Role, epoch and lease.
+    pub(crate) role: RoleView,
     /// Replication state: the log, the replicas and the master link.
     pub(crate) replication: Replication,
-    /// The control plane, once it runs.
-    pub(crate) control: OnceLock<ControlHandle>,
-    /// This node's sentinel group. The lock is held while the group changes.
-    pub(crate) sentinel_group: tokio::sync::Mutex<Option<SentinelGroup>>,
-    /// The embedded sentinel.
-    pub(crate) sentinel_host: SentinelHost,
-    /// Lets the sentinels monitoring this node discover each other.
-    pub(crate) sentinel_hellos: SentinelHellos,
-    /// Shutdown state.
-    pub(crate) shutdown: Shutdown,
-    /// How to reach the other members.
-    pub(crate) directory: Arc<directory::Directory>,
-    /// `DEBUG PAUSE-CRON`: pauses all periodic work, including shutdown.
-    pub(crate) timers_paused: AtomicBool,
-    /// Whether the watchdog has found a worker blocked.
-    pub(crate) stalls: Stalls,
-    /// The health of the disk.
-    pub(crate) disk: DiskHealth,
-    /// The snapshot file.
-    pub(crate) saves: Saves,
-    /// Memory held by snapshots.
-    pub(crate) pressure: Arc<Pressure>,
-    /// Files with data that the node had to discard.
-    pub(crate) rollbacks: Rollbacks,
-    /// Wait queues for connections with held replies.
-    pub(crate) held_replies: Arc<HeldReplies>,
-    /// The AOF.
-    pub(crate) aof: Aof,
     /// The in-sync set's acknowledgements of this master's writes.
     pub(crate) in_sync: InSync,
-    /// Progress of loading from disk at startup.
-    pub(crate) loading: Loading,
-    /// Memory accounting.
-    pub(crate) memory: MemoryState,
-    /// The state of the defragmentation thread.
-    pub(crate) defrag: DefragState,
-    /// The client listeners.
-    pub(crate) listen_sockets: ListenSockets,
-    /// The HTTP listener for metrics and health checks.
-    pub(crate) http_port: HttpPort,
-    /// The proxy ports.
-    pub(crate) proxy: Proxy,
+    /// The node's place in the topology, and its link to the sentinels.
+    pub(crate) cluster: ClusterState,
     /// Replication between regions.
     pub(crate) regions: RegionState,
-    /// Maintenance notifications.
-    pub(crate) maintenance: Maintenance,
-    /// The runtime that accepts connections, once started.
-    pub(crate) accept_runtime: OnceLock<Handle>,
-    workers: OnceLock<Vec<Inbox>>,
-    /// A worker without connections, for tasks that must not wait behind a client's slow command.
-    applier: OnceLock<Inbox>,
-    seed: u64,
+    /// The node's files, and the disk that holds them.
+    pub(crate) persistence: Persistence,
+
+    /// Statistics.
+    pub(crate) stats: Stats,
+    /// `MONITOR`, command logs and latency monitoring.
+    pub(crate) observe: Observe,
 }
 
 /// Hooks provided by the process that hosts the node.
@@ -235,7 +158,7 @@ pub(crate) struct NodeParams {
 
 /// A node released from sentinel control keeps the ACL users that the sentinels distributed.
 fn new_acl(commands: &CommandTable, config: &Config, is_managed: bool) -> anyhow::Result<Acl> {
-    let is_released = control::has_release_marker(config.settings());
+    let is_released = has_release_marker(config.settings());
     Acl::new(commands.registry(), config, is_managed || is_released)
 }
 
@@ -249,79 +172,56 @@ fn new_keyspace(settings: &Settings, seed: u64) -> anyhow::Result<&'static Keysp
 impl Node {
     /// Creates a node that does not serve clients yet.
     pub(crate) fn new(params: NodeParams) -> anyhow::Result<Arc<Node>> {
-        let settings = params.config.settings().clone();
-        let (managed, seed) = (params.sentinel_group.is_some(), params.seed);
-        let (commands, keyspace) = (params.commands, new_keyspace(&settings, seed[3])?);
-        let (clients, threads) = (Arc::<Clients>::default(), params.workers + 1);
+        let NodeParams { config, commands, seed, host, .. } = params;
+        let settings = config.settings().clone();
+        let is_managed = params.sentinel_group.is_some();
+        // The applier has its own share of all per-thread state.
+        let threads = params.workers + 1;
+
+        let keyspace = new_keyspace(&settings, seed[3])?;
         let lazy_free = LazyFree::start(settings.bio_cpulist.clone())?;
-        let (held, pubsub) = (Arc::new(HeldReplies::new(threads)), Arc::new(PubSub::new(threads)));
-        Ok(Node::into_shared(Node {
-            started_at: Instant::now(),
-            run_id: format!("{:016x}{:016x}{:08x}", seed[0], seed[1], seed[2] as u32),
+        let clients = Arc::<Clients>::default();
+        let held_replies = Arc::new(HeldReplies::new(threads));
+        let pubsub = Arc::new(PubSub::new(threads));
+        let acl = new_acl(&commands, &config, is_managed)?;
+        let run_id = format!("{:016x}{:016x}{:08x}", seed[0], seed[1], seed[2] as u32);
+
+        let node = Node {
+            process: Process::new(run_id, host.set_log_level),
+            config: Configuration::new(config, params.config_file),
             live: ArcSwap::from_pointee(LiveSettings::new(settings.clone(), Machine::read())),
-            acl: new_acl(&commands, &params.config, managed)?,
-            secret_record: SecretRecord::new(&params.config),
-            config: Mutex::new(params.config),
-            config_file: params.config_file,
             keyspace,
-            search: Search::new(keyspace, lazy_free.clone(), seed[3]),
-            lazy_free,
-            role: RoleView::new(managed),
-            served_slots: ServedSlots::new(!settings.cluster_enabled),
-            open_slots: OpenSlots::default(),
-            moves: Moves::default(),
-            slot_map: ArcSwap::from_pointee(params.slot_map),
             barrier: Arc::default(),
-            worker_loads: (0..params.workers).map(|_| WorkerLoad::default()).collect(),
-            security: Security::new(&settings)?,
-            stats: Stats::new(threads, commands.registry().len()),
-            settings_version: AtomicU64::new(0),
-            last_backup_s: AtomicU64::new(0),
-            commands,
-            cached_sockets: CachedSockets::default(),
-            observe: Observe::default(),
+            workers: Workers::new(params.workers, seed[2].rotate_left(17) ^ seed[3]),
+            scripts: Scripts::default(),
+            search: Search::new(keyspace, lazy_free.clone(), seed[3]),
+            memory: MemoryState::new(),
+            housekeeping: Housekeeping::new(lazy_free),
+            network: Network::new(&settings)?,
+            acl,
             pause: Pause::default(),
             tracking: Tracking::new(keyspace, clients.clone(), pubsub.clone()),
-            clients,
-            pubsub,
-            scripts: Scripts::default(),
-            expiry: ExpiryState::default(),
-            replication: Replication::new(&settings, managed),
-            control: OnceLock::new(),
-            sentinel_group: tokio::sync::Mutex::new(params.sentinel_group),
-            set_log_level: params.host.set_log_level,
-            sentinel_host: SentinelHost::new(params.host.sentinel),
-            sentinel_hellos: SentinelHellos::default(),
-            shutdown: Shutdown::default(),
-            directory: Arc::default(),
-            timers_paused: AtomicBool::new(false),
-            stalls: Stalls::default(),
-            disk: DiskHealth::default(),
-            saves: Saves::default(),
-            pressure: Arc::default(),
-            rollbacks: Rollbacks::default(),
-            aof: Aof::new(held.clone()),
-            in_sync: InSync::new(held.clone()),
-            held_replies: held,
-            loading: Loading::default(),
-            memory: MemoryState::new(),
-            defrag: DefragState::default(),
-            listen_sockets: ListenSockets::default(),
-            http_port: HttpPort::default(),
-            proxy: Proxy::default(),
+            role: RoleView::new(is_managed),
+            replication: Replication::new(&settings, is_managed),
+            in_sync: InSync::new(held_replies.clone()),
+            cluster: ClusterState::new(
+                &settings,
+                params.slot_map,
+                params.sentinel_group,
+                host.sentinel,
+            ),
             regions: RegionState::default(),
-            maintenance: Maintenance::default(),
-            accept_runtime: OnceLock::new(),
-            workers: OnceLock::new(),
-            applier: OnceLock::new(),
-            seed: seed[2].rotate_left(17) ^ seed[3],
-        }))
-    }
-
-    fn into_shared(self) -> Arc<Node> {
-        self.register_key_listeners();
-        self.on_memory_settings();
-        Arc::new(self)
+            persistence: Persistence::new(held_replies.clone()),
+            stats: Stats::new(threads, commands.registry().len()),
+            observe: Observe::default(),
+            commands,
+            clients,
+            held_replies,
+            pubsub,
+        };
+        node.register_key_listeners();
+        node.on_memory_settings();
+        Ok(Arc::new(node))
     }
 
     /// Subscribes client tracking and search indexing to key changes.
@@ -332,18 +232,18 @@ impl Node {
 
     /// Registers the workers' inboxes.
     pub(crate) fn set_workers(&self, inboxes: Vec<Inbox>, applier: Inbox) {
-        assert!(self.workers.set(inboxes).is_ok(), "workers are already registered");
-        assert!(self.applier.set(applier).is_ok(), "the applier is already registered");
+        assert!(self.workers.inboxes.set(inboxes).is_ok(), "workers are already registered");
+        assert!(self.workers.applier.set(applier).is_ok(), "the applier is already registered");
     }
 
     /// The number of workers.
     pub(crate) fn worker_count(&self) -> usize {
-        self.workers.get().map_or(0, Vec::len)
+        self.workers.inboxes.get().map_or(0, Vec::len)
     }
 
     /// Sends a job to worker `index`, modulo the number of workers.
     pub(crate) fn send(&self, index: usize, job: Job) {
-        let workers = self.workers.get().expect("the workers have started");
+        let workers = self.workers.inboxes.get().expect("the workers have started");
         // Inboxes close at shutdown; later jobs are dropped.
         let _closed = workers[index % workers.len()].send(job);
     }
@@ -396,14 +296,14 @@ impl Node {
         let boxed = move |worker: Rc<Worker>| -> Pin<Box<dyn Future<Output = ()>>> {
             Box::pin(task(worker))
         };
-        let applier = self.applier.get().expect("the workers have started");
+        let applier = self.workers.applier.get().expect("the workers have started");
         // The inbox closes at shutdown; later jobs are dropped.
         let _closed = applier.send(Job::Run(Box::new(boxed)));
     }
 
     /// Returns a worker's RNG seed.
     pub(crate) fn seed_for(&self, worker: usize) -> u64 {
-        self.seed.wrapping_add((worker as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15))
+        self.workers.seed.wrapping_add((worker as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15))
     }
 
     /// Returns the policy for expired keys: a master deletes them; a replica hides them until its
@@ -470,7 +370,7 @@ impl Node {
     pub(crate) fn take_expired(&self, db: &mut Db<'_>) -> Vec<Expiration> {
         let removed = self.notify_expired(db);
         // Keys that expire during loading are counted separately.
-        if !removed.is_empty() && !self.loading.is_active() {
+        if !removed.is_empty() && !self.persistence.loading.is_active() {
             self.stats.shared.on_expirations(&removed);
         }
         removed
@@ -488,7 +388,7 @@ impl Node {
     /// Counts expired keys and hashes with expired fields.
     fn count_expired(&self, keys: usize, hashes: &[ExpiredFields]) -> usize {
         // Keys that expire during loading are counted separately.
-        if keys + hashes.len() > 0 && !self.loading.is_active() {
+        if keys + hashes.len() > 0 && !self.persistence.loading.is_active() {
             let fields = hashes.iter().map(|hash| hash.fields.len()).sum();
             self.stats.shared.on_expired(keys, fields);
         }
@@ -497,21 +397,22 @@ impl Node {
 
     pub(crate) fn maintenance_context(&self) -> MaintenanceContext {
         MaintenanceContext {
-            map: self.slot_map.load_full(),
+            map: self.cluster.slot_map.load_full(),
             settings: self.live.load().settings.clone(),
         }
     }
 
     /// Resumes the clients after a change of master, or after an attempt at one.
     pub(crate) fn end_handover(&self, successor: Option<(String, u16)>) {
-        self.maintenance.end_handover(&self.pubsub, &self.maintenance_context(), successor);
+        self.cluster.maintenance.end_handover(&self.pubsub, &self.maintenance_context(), successor);
         self.pause.release_hold();
     }
 
     /// Whether this node, as master or replica, serves reads of the slot's keys and shard channels.
     pub(crate) fn may_read(&self, slot: Slot) -> bool {
-        self.served_slots.contains(slot)
-            || self.slot_map.load().route(slot, true, false) == slotward_topology::Route::Serve
+        self.cluster.served_slots.contains(slot)
+            || self.cluster.slot_map.load().route(slot, true, false)
+                == slotward_topology::Route::Serve
     }
 
     /// Connects to another server, over TLS if `use_tls`.
@@ -520,7 +421,7 @@ impl Node {
     /// If the connection or the TLS handshake fails.
     pub(crate) async fn connect(&self, use_tls: bool, host: &str, port: u16) -> io::Result<Stream> {
         let source = self.live.load().settings.bind_source_addr.clone();
-        self.security.connect(&source, use_tls, (host, port)).await
+        self.network.security.connect(&source, use_tls, (host, port)).await
     }
 
     /// Wraps a connection to another node in a client, and authenticates with the inter-node
@@ -557,6 +458,6 @@ impl Node {
 
     /// Seconds since startup.
     pub(crate) fn uptime_seconds(&self) -> u64 {
-        self.started_at.elapsed().as_secs()
+        self.process.started_at.elapsed().as_secs()
     }
 }

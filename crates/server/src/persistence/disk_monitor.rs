@@ -22,12 +22,14 @@ const KNOWN_HANG_WAIT: Millis = Millis(1000);
 /// Updates the disk's status. `elapsed` is the timer's interval rather than the real time, so that
 /// the disk of a suspended process does not look hung.
 pub(crate) fn tick(node: &Node, elapsed: Millis) {
-    let (disk, settings) = (&node.disk, node.live.load().settings.clone());
+    let (disk, settings) = (&node.persistence.disk, node.live.load().settings.clone());
     check_users(node, elapsed);
     let fault = find_hang(node, &settings).or_else(|| find_error(node, &settings));
     let status = fault.as_ref().map(|fault| fault.status).unwrap_or_default();
     let aof_wait_max = KNOWN_HANG_WAIT.min(Millis(settings.disk_timeout_ms));
-    node.aof.set_hung(status == DiskStatus::Hung && disk.aof.blocked_for() >= aof_wait_max);
+    node.persistence
+        .aof
+        .set_hung(status == DiskStatus::Hung && disk.aof.blocked_for() >= aof_wait_max);
     let has_changed = status != disk.status();
     disk.set_fault(fault);
     match status {
@@ -45,19 +47,21 @@ pub(crate) fn tick(node: &Node, elapsed: Millis) {
 }
 
 fn check_users(node: &Node, elapsed: Millis) {
-    for user in [&node.disk.aof, &node.disk.state, &node.disk.probe] {
+    for user in
+        [&node.persistence.disk.aof, &node.persistence.disk.state, &node.persistence.disk.probe]
+    {
         user.check(elapsed);
     }
 }
 
 fn find_blocked_user(node: &Node, settings: &Settings) -> Option<DiskFault> {
-    let (disk, timeout_ms) = (&node.disk, settings.disk_timeout_ms);
+    let (disk, timeout_ms) = (&node.persistence.disk, settings.disk_timeout_ms);
     let mut users = [&disk.aof, &disk.state, &disk.probe].into_iter();
     users.find(|user| timeout_ms > 0 && user.blocked_for().0 >= timeout_ms).map(|user| user.hung())
 }
 
 fn find_hang(node: &Node, settings: &Settings) -> Option<DiskFault> {
-    let (disk, timeout_ms) = (&node.disk, settings.disk_timeout_ms);
+    let (disk, timeout_ms) = (&node.persistence.disk, settings.disk_timeout_ms);
     if timeout_ms == 0 {
         return None;
     }
@@ -70,8 +74,9 @@ fn find_hang(node: &Node, settings: &Settings) -> Option<DiskFault> {
 }
 
 fn find_error(node: &Node, settings: &Settings) -> Option<DiskFault> {
-    let disk = &node.disk;
-    let snapshots = || disk.snapshots.fault().filter(|_| node.saves.refuses_writes(settings));
+    let disk = &node.persistence.disk;
+    let snapshots =
+        || disk.snapshots.fault().filter(|_| node.persistence.saves.refuses_writes(settings));
     disk.aof
         .fault()
         .or_else(snapshots)
@@ -81,7 +86,7 @@ fn find_error(node: &Node, settings: &Settings) -> Option<DiskFault> {
 
 /// Waits until the disk is known to hang.
 pub(crate) async fn hang(node: &Node) {
-    while node.disk.status() != DiskStatus::Hung {
+    while node.persistence.disk.status() != DiskStatus::Hung {
         tokio::time::sleep(PROBE_INTERVAL).await;
     }
 }
@@ -108,8 +113,8 @@ pub(crate) fn guard_exit(node: &Arc<Node>) {
 pub(crate) fn start_probe(node: &Arc<Node>, path: PathBuf) {
     let node = Arc::clone(node);
     let run = move || {
-        let disk = &node.disk;
-        while node.role.load().is_managed() && !node.shutdown.is_stopping() {
+        let disk = &node.persistence.disk;
+        while node.role.load().is_managed() && !node.process.shutdown.is_stopping() {
             let started = Instant::now();
             // The user keeps the error, and `tick` reports it.
             let _result = disk.probe.write(|| {

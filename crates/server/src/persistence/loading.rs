@@ -185,7 +185,7 @@ fn remove_temp_files(node: &Node) {
     let log = if settings.appendonly { aof::remove_temp_files(&settings) } else { Ok(()) };
     let rollbacks = rollback::remove_temp_files(&settings);
     // The config and ACL files are also written through temporary files.
-    let config_files = [&node.config_file, &settings.aclfile];
+    let config_files = [&node.config.file, &settings.aclfile];
     let config_files = config_files.into_iter().filter(|file| !file.is_empty());
     let config_files = config_files.map(|file| slotward_system::remove_temp_file(Path::new(file)));
     for error in [snapshots, log, rollbacks].into_iter().chain(config_files).filter_map(Result::err)
@@ -211,7 +211,7 @@ pub(crate) async fn load_snapshot(node: &Arc<Node>) -> anyhow::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         opened => opened.map_err(|error| fatal(&error))?,
     };
-    let current = node.loading.begin(file.len().map_err(|error| fatal(&error))?);
+    let current = node.persistence.loading.begin(file.len().map_err(|error| fatal(&error))?);
     // A master deletes expired keys; a replica waits for its master to do so.
     let managed = node.role.load().is_managed();
     let expired_policy = if managed || settings.replicaof.is_some() {
@@ -244,7 +244,7 @@ pub(crate) async fn load_snapshot(node: &Arc<Node>) -> anyhow::Result<()> {
         current.progress.expired_keys.load(Ordering::Relaxed)
     );
     tracing::info!("DB loaded from disk: {seconds:.3} seconds");
-    node.saves.mark_saved(node.stats.changes());
+    node.persistence.saves.mark_saved(node.stats.changes());
     Ok(())
 }
 

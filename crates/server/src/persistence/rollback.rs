@@ -57,8 +57,9 @@ impl MoveFilter {
     fn new(node: Arc<Node>) -> MoveFilter {
         let (mut owned_slots, mut outgoing_slots) = (SlotRanges::full(), SlotRanges::new());
         let shard_epoch = node.replication.shard_epoch().filter(|_| node.is_cluster());
-        let current = Arc::clone(node.slot_map.load().topology());
-        let topology = node.rollbacks.topology.load_full().unwrap_or_else(|| Arc::clone(&current));
+        let current = Arc::clone(node.cluster.slot_map.load().topology());
+        let topology =
+            node.persistence.rollbacks.topology.load_full().unwrap_or_else(|| Arc::clone(&current));
         if let Some(shard) = shard_epoch.and_then(|(id, _)| topology.shards.get(&id)) {
             owned_slots.clone_from(&shard.slots);
             // The stored topology may be from just before a move began.
@@ -202,8 +203,8 @@ fn report(node: &Node, name: &str, content: &str) {
         advice = "slotward cluster rollback lists and replays such files",
         "{text}"
     );
-    node.rollbacks.report(vec![(now, text)]);
-    if let Err(error) = node.rollbacks.prune(&node.live.load().settings, now) {
+    node.persistence.rollbacks.report(vec![(now, text)]);
+    if let Err(error) = node.persistence.rollbacks.prune(&node.live.load().settings, now) {
         tracing::warn!("cannot apply the retention of rollback files: {error}");
     }
 }

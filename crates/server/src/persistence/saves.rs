@@ -205,7 +205,7 @@ pub(crate) async fn begin(
 ) -> Result<oneshot::Receiver<Result<(), String>>, SaveRefused> {
     let settings = node.live.load().settings.clone();
     let (folder, name) = rdb_location(&settings).map_err(SaveError::Io)?;
-    let progress = node.saves.reserve()?;
+    let progress = node.persistence.saves.reserve()?;
     let target = SaveTarget { disk: Arc::new(folder), name, is_aof_base: false, progress };
     let result = snapshot::begin_save(node, target, || node.stats.changes()).await;
     let saving = result.inspect_err(|error| {
@@ -227,26 +227,26 @@ pub(crate) async fn begin(
 pub(crate) async fn begin_for_client(
     node: &Arc<Node>,
 ) -> Result<oneshot::Receiver<Result<(), String>>, SaveRefused> {
-    node.saves.wait_for_flush_save().await;
+    node.persistence.saves.wait_for_flush_save().await;
     begin(node).await
 }
 
 fn on_failed(node: &Node, error: &SaveError) {
     if let SaveError::Io(error) = error {
-        node.disk.snapshots.set_error(Some(error));
+        node.persistence.disk.snapshots.set_error(Some(error));
     }
-    node.saves.on_ended(Err(error));
+    node.persistence.saves.on_ended(Err(error));
 }
 
 async fn finish(node: &Node, saving: StartedSave<u64>) -> Result<(), String> {
     match saving.handle.finish().await {
         Ok(bytes) => {
-            node.saves.on_ended(Ok(saving.at_start));
+            node.persistence.saves.on_ended(Ok(saving.at_start));
             tracing::info!(bytes, "DB saved on disk");
             Ok(())
         }
         Err(error @ SaveError::Stopped) => {
-            node.saves.on_ended(Err(&error));
+            node.persistence.saves.on_ended(Err(&error));
             tracing::info!("the snapshot was cancelled");
             Err("ERR The snapshot was cancelled by another command".to_owned())
         }
@@ -274,10 +274,12 @@ pub(crate) async fn save(node: &Arc<Node>) -> Result<(), String> {
 /// Starts a save if a save point is due. Called periodically.
 pub(crate) fn tick(node: &Arc<Node>) {
     let live = node.live.load();
-    if live.settings.save.is_empty() || node.loading.is_active() {
+    if live.settings.save.is_empty() || node.persistence.loading.is_active() {
         return;
     }
-    if let Some(point) = node.saves.due_save_point(&live.settings.save, node.stats.changes()) {
+    if let Some(point) =
+        node.persistence.saves.due_save_point(&live.settings.save, node.stats.changes())
+    {
         tracing::info!("{} changes in {} seconds. Saving...", point.changes, point.seconds);
         let node = node.clone();
         node.clone().spawn_on_applier(move |_| async move {
@@ -294,7 +296,7 @@ pub(crate) async fn watch_disk(node: Arc<Node>) {
         let stat = slotward_tasks::spawn_blocking(move || rustix::fs::statvfs(dir).ok()).await;
         // Some file systems report no size at all.
         let disk = stat.ok().flatten().filter(|disk| disk.f_blocks > 0);
-        node.saves.state.lock().disk_free_bytes =
+        node.persistence.saves.state.lock().disk_free_bytes =
             disk.map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize));
         tokio::time::sleep(DISK_INTERVAL).await;
     }
@@ -303,20 +305,20 @@ pub(crate) async fn watch_disk(node: Arc<Node>) {
 /// Cancels any running save after `FLUSHALL`. If save points are configured, also writes an empty
 /// snapshot, as Redis does, so that a restart does not restore the data.
 pub(crate) fn on_flush_all(node: &Arc<Node>) {
-    node.saves.stop();
+    node.persistence.saves.stop();
     if node.live.load().settings.save.is_empty() {
         return;
     }
     // Add 1 for the flush itself, which is counted as a change after this call.
-    node.saves.mark_saved(node.stats.changes() + 1);
-    node.saves.saving_after_flush.store(true, Ordering::Release);
+    node.persistence.saves.mark_saved(node.stats.changes() + 1);
+    node.persistence.saves.saving_after_flush.store(true, Ordering::Release);
     let node = node.clone();
     node.clone().spawn_on_applier(move |_| async move {
         if save_when_idle(&node).await.is_err() {
             // Retry at the next save point.
-            node.saves.mark_saved(0);
+            node.persistence.saves.mark_saved(0);
         }
-        node.saves.saving_after_flush.store(false, Ordering::Release);
+        node.persistence.saves.saving_after_flush.store(false, Ordering::Release);
     });
 }
 
@@ -334,7 +336,7 @@ async fn save_when_idle(node: &Arc<Node>) -> Result<(), String> {
 /// Saves before shutdown, if required. Returns `false` if shutdown must be aborted. Command
 /// execution stays paused unless the save fails.
 pub(crate) async fn save_on_shutdown(node: &Arc<Node>, request: ShutdownOptions) -> bool {
-    node.saves.stop();
+    node.persistence.saves.stop();
     if !request.save.unwrap_or(!node.live.load().settings.save.is_empty()) {
         return true;
     }
@@ -342,10 +344,10 @@ pub(crate) async fn save_on_shutdown(node: &Arc<Node>, request: ShutdownOptions)
     node.barrier.run(|| node.pause.hold(Paused::Everything, Millis(u64::MAX))).await;
     node.flush_replies().await;
     tracing::info!("Saving the final RDB snapshot before exiting.");
-    let failures = node.saves.failures.load(Ordering::Relaxed);
+    let failures = node.persistence.saves.failures.load(Ordering::Relaxed);
     let result = tokio::select! {
         biased;
-        () = disk_monitor::hang(node) => Err(node.disk.cause()),
+        () = disk_monitor::hang(node) => Err(node.persistence.disk.cause()),
         result = save_when_idle(node) => result,
     };
     match result {
@@ -358,7 +360,7 @@ pub(crate) async fn save_on_shutdown(node: &Arc<Node>, request: ShutdownOptions)
         Err(_) => {
             tracing::warn!("Error trying to save the DB, can't exit.");
             // Only the client that requested the shutdown sees the error.
-            node.saves.failures.store(failures, Ordering::Relaxed);
+            node.persistence.saves.failures.store(failures, Ordering::Relaxed);
             node.pause.release_hold();
             false
         }

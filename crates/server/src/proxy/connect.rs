@@ -37,7 +37,7 @@ pub(super) async fn open_link(
     options: &LinkOptions,
 ) -> io::Result<Stream> {
     let node = &worker.node;
-    let stream = match node.slot_map.load().me() == Some(owner) {
+    let stream = match node.cluster.slot_map.load().me() == Some(owner) {
         true => connect_locally(worker)?,
         false => connect(node, &Upstream::Member(owner)).await?,
     };
@@ -127,7 +127,7 @@ fn address_of(node: &Node, upstream: &Upstream) -> Option<(String, u16)> {
         Upstream::Local => None,
         Upstream::Address(host, port) => Some((host.clone(), *port)),
         Upstream::Member(id) => {
-            let map = node.slot_map.load();
+            let map = node.cluster.slot_map.load();
             map.topology()
                 .nodes
                 .get(id)

@@ -92,7 +92,7 @@ impl ExecutionContext<'_> {
             _ => return has_earlier.then_some(Flow::Wait(Wait::Forward)),
         };
         let (info, policy) =
-            (node.commands.info(id), node.proxy.policy(node.commands.registry(), id));
+            (node.commands.info(id), node.network.proxy.policy(node.commands.registry(), id));
         let request = Request { id, info, policy, argv, slots };
         if has_earlier {
             return Some(if self.fits_window(&request) {
@@ -205,7 +205,7 @@ impl ExecutionContext<'_> {
         if !self.conn.is_proxy_client() || (!node.role.is_draining() && node.role.may_reply(role)) {
             return false;
         }
-        let map = node.slot_map.load();
+        let map = node.cluster.slot_map.load();
         let promotion = map.me().and_then(|me| map.topology().shard_of(me)?.last_promotion());
         match promotion.filter(|promotion| promotion.epoch > role.epoch()) {
             Some(promotion) => promotion.cut.exact && promotion.cut.lost_bytes() == 0,
@@ -233,9 +233,9 @@ impl ExecutionContext<'_> {
             return false;
         };
         let is_local = match session.endpoint {
-            Endpoint::Primary => node.served_slots.contains(*slot),
+            Endpoint::Primary => node.cluster.served_slots.contains(*slot),
             Endpoint::Reader => {
-                let map = node.slot_map.load();
+                let map = node.cluster.slot_map.load();
                 map.master_for(*slot).map(|master| peers::reader_for(node, &map, master, client_id))
                     == map.me()
             }
@@ -243,7 +243,7 @@ impl ExecutionContext<'_> {
         if is_local {
             session.local_attempt = LocalAttempt::Running;
             if may_write(request.info) {
-                let map = node.slot_map.load();
+                let map = node.cluster.slot_map.load();
                 map.me().into_iter().for_each(|me| session.written.record(map.topology(), me));
             }
         }
@@ -274,7 +274,7 @@ impl ExecutionContext<'_> {
     /// Commands without keys go to the owner of the lowest slot, whichever node is the entry.
     pub(super) fn target_for(&self, slot: Option<Slot>) -> Target {
         let lowest = || {
-            let map = self.node.slot_map.load();
+            let map = self.node.cluster.slot_map.load();
             Slot::all().find(|slot| map.master_for(*slot).is_some())
         };
         Target::Slot(slot.or_else(lowest).unwrap_or(Slot::ZERO))
@@ -295,7 +295,7 @@ impl ExecutionContext<'_> {
 
     /// Returns `None` unless another node has the cursor.
     fn forward_to_cursor(&mut self, argv: Args<'_>) -> Option<Flow> {
-        let (map, id) = (self.node.slot_map.load(), parse_integer(argv.get(3)?)? as u64);
+        let (map, id) = (self.node.cluster.slot_map.load(), parse_integer(argv.get(3)?)? as u64);
         let has_cursor = |node: &&NodeId| {
             (cursor_prefix(**node) ^ id) >> CURSOR_COUNTER_BITS == 0 && map.me() != Some(**node)
         };
@@ -308,7 +308,7 @@ impl ExecutionContext<'_> {
     }
 
     fn broadcast(&mut self, request: &Request<'_>, merge: Merge) -> Flow {
-        let (map, is_wait) = (self.node.slot_map.load(), request.policy == Policy::Wait);
+        let (map, is_wait) = (self.node.cluster.slot_map.load(), request.policy == Policy::Wait);
         let (topology, session) = (map.topology(), self.conn.session());
         let mut shards = peers::shards_with_data(&map);
         if is_wait && shards.iter().any(|shard| session.written.contains(topology, shard.id)) {

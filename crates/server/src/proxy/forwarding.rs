@@ -170,6 +170,7 @@ impl<'w> Forwarder<'w> {
         let (endpoint, kind) = (session.endpoint, session.window.kind);
         worker
             .node
+            .network
             .proxy
             .forwarded_commands
             .fetch_add(session.window.pipeline.len() as u64, Ordering::Relaxed);
@@ -200,7 +201,12 @@ impl<'w> Forwarder<'w> {
     fn finish(&self, session: &mut Session) {
         let failed = std::mem::take(&mut session.window).pipeline.failed_count();
         if failed > 0 {
-            self.worker.node.proxy.failed_requests.fetch_add(failed as u64, Ordering::Relaxed);
+            self.worker
+                .node
+                .network
+                .proxy
+                .failed_requests
+                .fetch_add(failed as u64, Ordering::Relaxed);
         }
     }
 
@@ -219,7 +225,7 @@ impl<'w> Forwarder<'w> {
         let mut reply = Reply::default();
         session.window.pipeline.take_replies(&mut reply);
         if session.window.kind == WindowKind::Wait && !reply.as_bytes().starts_with(b"-") {
-            if session.written.may_be_lost(self.worker.node.slot_map.load().topology()) {
+            if session.written.may_be_lost(self.worker.node.cluster.slot_map.load().topology()) {
                 reply.truncate(0);
                 reply.error(WRITES_UNCONFIRMED);
             }
@@ -238,7 +244,7 @@ impl<'w> Forwarder<'w> {
             return Box::pin(self.run_watched(session, watch)).await;
         }
         let (node, unanswered) = (&self.worker.node, session.window.pipeline.unanswered());
-        let map = node.slot_map.load_full();
+        let map = node.cluster.slot_map.load_full();
         let segments = session.window.pipeline.plan(self.locator(&map));
         let sent: SmallVec<[_; 4]> = segments
             .iter()
@@ -266,7 +272,7 @@ impl<'w> Forwarder<'w> {
         }
         let remaining = session.window.pipeline.unanswered();
         if remaining > 0 {
-            node.proxy.retries.fetch_add(1, Ordering::Relaxed);
+            node.network.proxy.retries.fetch_add(1, Ordering::Relaxed);
         }
         if remaining < unanswered {
             (self.idle_rounds, self.retry_deadline) = (0, None);
@@ -278,7 +284,7 @@ impl<'w> Forwarder<'w> {
     /// Sends `EXEC` or another `WATCH` over the link that holds the watch. There is no retry: a new
     /// link or owner would not know whether the keys have changed.
     async fn run_watched(&mut self, session: &mut Session, mut watch: RemoteWatch) {
-        let map = self.worker.node.slot_map.load_full();
+        let map = self.worker.node.cluster.slot_map.load_full();
         if let Some(link) = watch.link.take().filter(|link| link.options == self.options) {
             let segment = session.window.pipeline.plan(|_| Some(link.owner)).remove(0);
             let flags = flag::KEEP_WATCH | if watch.is_asking { flag::ASKING } else { 0 };

@@ -53,6 +53,6 @@ impl<'a> Header<'a> {
 }
 
 /// Accepts only text that cannot break a line of `CLIENT LIST` or of a log.
-pub(super) fn printable(bytes: &[u8]) -> Option<&str> {
+pub(crate) fn printable(bytes: &[u8]) -> Option<&str> {
     std::str::from_utf8(bytes).ok().filter(|_| bytes.iter().all(u8::is_ascii_graphic))
 }

@@ -107,14 +107,14 @@ impl Link {
     /// Connects, and transfers segments until the link fails or is unused.
     pub(super) async fn run(&self, worker: &Worker) {
         let node = &worker.node;
-        node.proxy.links.fetch_add(1, Ordering::Relaxed);
+        node.network.proxy.links.fetch_add(1, Ordering::Relaxed);
         let error = tokio::select! {
             biased;
             () = peers::failed(node, self.owner) => io::Error::other("the sentinels report that it has failed"),
             error = self.transfer(worker) => error,
             () = self.unused() => io::ErrorKind::TimedOut.into(),
         };
-        node.proxy.links.fetch_sub(1, Ordering::Relaxed);
+        node.network.proxy.links.fetch_sub(1, Ordering::Relaxed);
         let mut state = self.state.borrow_mut();
         state.error = Some(connect::describe_failure(node, &Upstream::Member(self.owner), &error));
         state.fail_if_closed();

@@ -4,11 +4,10 @@
 //! A non-clustered group only needs the [`relay`]. In a cluster, the [`entry`] queues a client's
 //! commands in its [`session`], and [`forwarding`] sends them over a [`link`] to the [`owner`].
 
-pub(crate) mod commands;
 mod connect;
 mod entry;
 pub(crate) mod forwarding;
-mod header;
+pub(crate) mod header;
 mod link;
 mod owner;
 pub(crate) mod peers;
@@ -28,7 +27,7 @@ use crate::execution::execute::{ExecutionContext, Flow};
 use crate::execution::prepare::{PreparedCommand, slots_of};
 use crate::services::clients::mark;
 use crate::services::proxy::Endpoint;
-use owner::SegmentState;
+pub(crate) use owner::SegmentState;
 pub(crate) use pool::LinkPool;
 use session::Session;
 

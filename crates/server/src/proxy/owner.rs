@@ -53,7 +53,7 @@ impl ExecutionContext<'_> {
         }
         let CommandLookup::Command(id) = lookup else { return None };
         let (info, policy) =
-            (node.commands.info(id), node.proxy.policy(node.commands.registry(), id));
+            (node.commands.info(id), node.network.proxy.policy(node.commands.registry(), id));
         if policy == Policy::Resume {
             self.append_staged();
             // The command has no reply that could carry an error.
@@ -68,7 +68,7 @@ impl ExecutionContext<'_> {
             && !self.conn.readonly
             && !matches!(policy, Policy::AllNodes | Policy::Cursor)
         {
-            let map = node.slot_map.load();
+            let map = node.cluster.slot_map.load();
             let shard = map.me().and_then(|me| map.topology().shard_of(me));
             let master =
                 shard.map(|shard| shard.master.node).filter(|master| map.me() != Some(*master));
@@ -126,7 +126,7 @@ impl ExecutionContext<'_> {
     /// The error for a forwarded script's command that would silently cover one shard.
     #[cold]
     pub(crate) fn proxy_error_in_script(&self, id: CommandId) -> Option<String> {
-        let policy = self.node.proxy.policy(self.node.commands.registry(), id);
+        let policy = self.node.network.proxy.policy(self.node.commands.registry(), id);
         policy.involves_all_shards().then(|| self.all_shards_error(id))
     }
 
@@ -171,8 +171,8 @@ impl ExecutionContext<'_> {
         let code = words.next()?;
         let slot = words.next().and_then(|slot| Slot::new(slot.parse().ok()?).ok());
         let redirect = match code {
-            "MOVED" => self.node.slot_map.load().master_for(slot?).map(Rejection::Moved),
-            "ASK" => self.node.open_slots.migration_target(slot?).map(Rejection::Ask),
+            "MOVED" => self.node.cluster.slot_map.load().master_for(slot?).map(Rejection::Moved),
+            "ASK" => self.node.cluster.open_slots.migration_target(slot?).map(Rejection::Ask),
             // No other node of this region would reply differently.
             "READONLY" if !self.node.regions.gate().is_writable() && error != READ_ONLY => {
                 return None;

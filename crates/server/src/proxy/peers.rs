@@ -13,7 +13,7 @@ use crate::services::proxy::{PeerStatus, Upstream};
 
 /// The master of a non-clustered group, if it is known.
 pub(super) fn group_master(node: &Node) -> Option<Upstream> {
-    let (role, map) = (node.role.load(), node.slot_map.load());
+    let (role, map) = (node.role.load(), node.cluster.slot_map.load());
     if role.is_master() {
         Some(Upstream::Local)
     } else if role.is_managed() {
@@ -25,7 +25,7 @@ pub(super) fn group_master(node: &Node) -> Option<Upstream> {
 
 /// The node of a non-clustered group that serves a client's reads.
 pub(super) fn group_reader(node: &Node, client_id: u64) -> Option<Upstream> {
-    let map = node.slot_map.load();
+    let map = node.cluster.slot_map.load();
     match map.me().and_then(|me| map.topology().shard_of(me)) {
         Some(shard) => {
             Some(upstream_for(&map, reader_for(node, &map, shard.master.node, client_id)))
@@ -76,7 +76,7 @@ pub(super) fn shards_with_data(map: &SlotMap) -> Vec<&Shard> {
 }
 
 fn has_routes(node: &Node) -> bool {
-    !shards_with_data(&node.slot_map.load()).is_empty()
+    !shards_with_data(&node.cluster.slot_map.load()).is_empty()
 }
 
 /// Gives a cluster node that has just started time to learn the topology.
@@ -90,7 +90,7 @@ pub(crate) async fn wait_for_routes(node: &Node) {
 /// Completes when the node has failed and is no master, or has not been replaced in time. A frozen
 /// node never closes its connections.
 pub(super) async fn failed(node: &Node, id: NodeId) {
-    let mut peers = node.proxy.peers.subscribe();
+    let mut peers = node.network.proxy.peers.subscribe();
     loop {
         let is_master = peers.borrow_and_update().failed.get(&id).copied();
         match is_master {
@@ -104,10 +104,13 @@ pub(super) async fn failed(node: &Node, id: NodeId) {
 /// Publishes the status of the other nodes. Call periodically.
 pub(crate) fn tick(node: &Node) {
     let settings = &node.live.load().settings;
-    if settings.proxy_port == 0 && settings.proxy_read_port == 0 && node.proxy.peers.is_closed() {
+    if settings.proxy_port == 0
+        && settings.proxy_read_port == 0
+        && node.network.proxy.peers.is_closed()
+    {
         return;
     }
-    let map = node.slot_map.load();
+    let map = node.cluster.slot_map.load();
     let failed = map.topology().nodes.keys().copied().filter(|id| {
         map.me() != Some(*id) && control::health_of(node, *id).liveness == Liveness::Failed
     });
@@ -117,9 +120,9 @@ pub(crate) fn tick(node: &Node) {
         has_routes: has_routes(node),
         failed: failed.map(|id| (id, is_master(id))).collect(),
     };
-    if *node.proxy.peers.borrow() != status {
+    if *node.network.proxy.peers.borrow() != status {
         let has_routes = status.has_routes;
-        if node.proxy.peers.send_replace(status).has_routes && !has_routes {
+        if node.network.proxy.peers.send_replace(status).has_routes && !has_routes {
             // The node has left its cluster, so its clients must reconnect to another.
             node.clients.kill_flagged(mark::PROXY_CLIENT);
         }

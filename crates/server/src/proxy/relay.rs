@@ -33,12 +33,12 @@ pub(crate) enum Outcome {
 }
 
 /// Binds a client to an endpoint, if this node can serve as that endpoint now.
-pub(super) fn try_serve(node: &Node, client: &Client, endpoint: Endpoint) -> bool {
+pub(crate) fn try_serve(node: &Node, client: &Client, endpoint: Endpoint) -> bool {
     client.set_flag(endpoint.flag(), true);
     // Either a demotion sees the flag, or this sees the demotion.
     fence(Ordering::SeqCst);
     let role = node.role.load();
-    let is_ready = !node.loading.is_active()
+    let is_ready = !node.persistence.loading.is_active()
         && match role.is_master() {
             true => node.role.holds_lease(role),
             false => endpoint == Endpoint::Reader && node.replication.data_age().is_some(),
@@ -70,7 +70,7 @@ pub(crate) async fn route(
             return Outcome::Local;
         }
         Ok(Some((upstream, link))) => {
-            node.proxy.links.fetch_add(1, Ordering::Relaxed);
+            node.network.proxy.links.fetch_add(1, Ordering::Relaxed);
             let requests = async {
                 let _ended = copy(node, client, (stream, &link), &client.bytes_in).await;
                 // The remaining replies are still relayed.
@@ -82,10 +82,10 @@ pub(crate) async fn route(
                 _ended = copy(node, client, (&link, stream), &client.bytes_out) => {}
                 () = replaced(node, endpoint, &upstream) => {}
             }
-            node.proxy.links.fetch_sub(1, Ordering::Relaxed);
+            node.network.proxy.links.fetch_sub(1, Ordering::Relaxed);
         }
         Err(_) => {
-            node.proxy.failed_requests.fetch_add(1, Ordering::Relaxed);
+            node.network.proxy.failed_requests.fetch_add(1, Ordering::Relaxed);
             node.observe.log_proxy_failure(clock::unix_now().0 / 1000, &error);
             refuse(stream, &error);
         }
@@ -155,7 +155,7 @@ async fn replaced(node: &Node, endpoint: Endpoint, upstream: &Upstream) {
     if let (Endpoint::Reader, Upstream::Member(id)) = (endpoint, upstream) {
         return peers::failed(node, *id).await;
     }
-    let mut status = node.proxy.peers.subscribe();
+    let mut status = node.network.proxy.peers.subscribe();
     while peers::group_master(node).is_none_or(|master| master == *upstream)
         && status.changed().await.is_ok()
     {}
@@ -179,7 +179,7 @@ async fn copy(
         to.write_all(&chunk).await?;
         counter.add(chunk.len() as u64);
         client.last_active.store(clock::unix_now().0, Ordering::Relaxed);
-        node.proxy.relayed_bytes.fetch_add(chunk.len() as u64, Ordering::Relaxed);
+        node.network.proxy.relayed_bytes.fetch_add(chunk.len() as u64, Ordering::Relaxed);
         tokio::task::consume_budget().await;
     }
 }

@@ -45,7 +45,7 @@ impl ExecutionContext<'_> {
             (self.node, self.conn.session().watch.as_ref().map(|watch| watch.slot));
         let has_owner = |id| {
             matches!(
-                node.proxy.policy(node.commands.registry(), id),
+                node.network.proxy.policy(node.commands.registry(), id),
                 Policy::Owner | Policy::Split(_)
             )
         };
@@ -83,7 +83,7 @@ impl ExecutionContext<'_> {
         mut slot: Option<Slot>,
     ) -> Result<Option<Slot>, String> {
         for (id, argv) in transaction.commands() {
-            if !self.node.proxy.policy(self.node.commands.registry(), id).runs_at_owner() {
+            if !self.node.network.proxy.policy(self.node.commands.registry(), id).runs_at_owner() {
                 let name = self.display_name(id);
                 return Err(execabort_error(&format!(
                     "ERR {name} cannot share a transaction with keys on a cluster's proxy port"

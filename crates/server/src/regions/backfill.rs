@@ -20,7 +20,7 @@ pub(super) async fn search(
     wanted: &mut Backfill,
     emit: &mut impl AsyncFnMut(Block) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let (me, mut progress_at) = (node.slot_map.load().me(), Instant::now());
+    let (me, mut progress_at) = (node.cluster.slot_map.load().me(), Instant::now());
     // A slot that has moved back and forth needs several passes.
     while !wanted.is_done() {
         let (before, mut has_asked_all) = (wanted.remaining(), true);

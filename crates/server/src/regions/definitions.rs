@@ -26,12 +26,12 @@ fn kinds(node: &Node, region: &Region) -> impl Iterator<Item = SharedStateKind> 
 
 /// The payload in the Raft log or, until the first change, the node's own definitions.
 pub(super) fn payload(node: &Node, kind: SharedStateKind) -> Vec<u8> {
-    let shared = node.slot_map.load().topology().shared_state(kind).clone();
+    let shared = node.cluster.slot_map.load().topology().shared_state(kind).clone();
     match kind {
         _ if shared.version > 0 => shared.payload,
         SharedStateKind::Functions => dump_functions(node.scripts.functions.load().sources(), true),
         SharedStateKind::Indexes => encode_payload(&node.search.stored()),
-        _ => crate::services::acl::users_payload(node),
+        _ => crate::cluster::users::users_payload(node),
     }
 }
 
@@ -98,7 +98,7 @@ pub(super) async fn adopt(
     payload: &[u8],
 ) -> Result<(), CmdError> {
     let edit = || {
-        let version = node.slot_map.load().topology().shared_state(kind).version;
+        let version = node.cluster.slot_map.load().topology().shared_state(kind).version;
         let follows = pairing::committed(node).is_some_and(|own| {
             source.serves(&own) && kinds(node, &own).any(|crossing| crossing == kind)
         });

@@ -43,7 +43,7 @@ pub(super) fn tls(node: &Node) -> anyhow::Result<Arc<Tls>> {
     };
     *cached = Some((Instant::now(), tls.clone()));
     let expires_at = tls.configs().map_or(0, |configs| configs.expires_at);
-    node.security.region_cert_expires_at.store(expires_at, Ordering::Relaxed);
+    node.network.security.region_cert_expires_at.store(expires_at, Ordering::Relaxed);
     Ok(tls)
 }
 
@@ -71,7 +71,7 @@ fn load_tls(settings: &Settings) -> anyhow::Result<Arc<Tls>> {
 
 /// This node's endpoint.
 pub(crate) fn own_endpoint(node: &Node) -> Endpoint {
-    let (map, settings) = (node.slot_map.load(), node.live.load().settings.clone());
+    let (map, settings) = (node.cluster.slot_map.load(), node.live.load().settings.clone());
     let announced = match map.me().and_then(|me| map.topology().nodes.get(&me)) {
         Some(me) if settings.region_announce.is_empty() => {
             format!("{}:{}", me.host, settings.region_port)
@@ -83,7 +83,7 @@ pub(crate) fn own_endpoint(node: &Node) -> Endpoint {
 
 /// Asks a node of this region for its endpoint, on its client port. Returns its host too.
 pub(super) async fn endpoint_of(node: &Node, id: NodeId) -> anyhow::Result<(String, Endpoint)> {
-    let (map, kind) = (node.slot_map.load_full(), node.kind());
+    let (map, kind) = (node.cluster.slot_map.load_full(), node.kind());
     let other = map
         .topology()
         .nodes

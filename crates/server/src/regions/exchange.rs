@@ -77,7 +77,8 @@ impl Exchanger {
             changed.mark_unchanged();
             let (region, is_coordinator) = (
                 own()?,
-                members::masters(node).first().map(|first| first.id) == node.slot_map.load().me(),
+                members::masters(node).first().map(|first| first.id)
+                    == node.cluster.slot_map.load().me(),
             );
             let definitions = if is_coordinator && region.role.is_follower() {
                 definitions::hashes(node, &region)

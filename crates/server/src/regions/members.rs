@@ -26,7 +26,7 @@ pub(super) struct Member {
 
 /// All nodes, in shard order.
 pub(super) fn all(node: &Node) -> Vec<Member> {
-    let (map, kind) = (node.slot_map.load_full(), node.kind());
+    let (map, kind) = (node.cluster.slot_map.load_full(), node.kind());
     let members = map
         .topology()
         .shards
@@ -55,7 +55,7 @@ pub(super) fn masters(node: &Node) -> Vec<Member> {
 
 /// The master of this node's shard.
 pub(super) fn own_master(node: &Node) -> Option<NodeId> {
-    let map = node.slot_map.load();
+    let map = node.cluster.slot_map.load();
     Some(map.topology().shard_of(map.me()?)?.master.node)
 }
 

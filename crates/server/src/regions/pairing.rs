@@ -16,11 +16,11 @@ use super::protocol::{Hello, NodeFacts, Request};
 use super::status::{self, PEER_TIMEOUT};
 use super::{dial, members};
 use crate::cluster::control::{self, update_shared_state};
+use crate::cluster::users::admits_members;
 use crate::node::Node;
 use crate::platform::clock;
 use crate::platform::memory::human_bytes;
 use crate::platform::random::random_bytes;
-use crate::services::acl::admits_members;
 
 pub(super) const NO_REGION: &str = "there is no second region: slotward cluster follow adds one";
 pub(super) const NO_SENTINELS: &str = "the node has no sentinels, which regions need: add a second node to the cluster, or set sentinels";
@@ -38,7 +38,7 @@ pub(crate) struct FollowOptions {
 
 /// The region's latest state, which the node may not have applied yet.
 pub(super) fn committed(node: &Node) -> Option<Region> {
-    let map = node.slot_map.load();
+    let map = node.cluster.slot_map.load();
     Regions::of_node(map.topology(), map.me()?)
 }
 
@@ -55,7 +55,7 @@ async fn update(
 ) -> anyhow::Result<()> {
     let kind = node.kind().filter(|_| control::has_sentinels(node)).context(NO_SENTINELS)?;
     let next = || {
-        let map = node.slot_map.load();
+        let map = node.cluster.slot_map.load();
         let mut regions = Regions::of(map.topology());
         let next = edit(regions.0.remove(&kind))
             .map_err(|error| CmdError::Other(error.to_string().into()))?;
@@ -110,7 +110,7 @@ pub(super) async fn unpair(node: &Node, follower: &Region) -> anyhow::Result<()>
 pub(super) fn node_facts(node: &Node) -> NodeFacts {
     let (live, databases) = (node.live.load(), node.keyspace.databases());
     NodeFacts {
-        id: node.slot_map.load().me(),
+        id: node.cluster.slot_map.load().me(),
         address: String::new(),
         announced: dial::own_endpoint(node).announced,
         region_name: live.settings.region_name.clone(),

@@ -44,7 +44,7 @@ pub(super) fn start(node: &Arc<Node>, listeners: Vec<std::net::TcpListener>) -> 
             tasks.spawn_local(accept(node.clone(), listener));
         }
         tasks.spawn_local(reload_certificates(node.clone()));
-        tasks.block_on(&runtime, node.shutdown.stopping());
+        tasks.block_on(&runtime, node.process.shutdown.stopping());
     })?;
     Ok(())
 }
@@ -76,7 +76,7 @@ async fn serve(node: Arc<Node>, socket: TcpStream, handshake: Rc<()>) -> anyhow:
     let peer = socket.peer_addr()?;
     let mut wire = slotward_tls::accept_member(&*dial::tls(&node)?, socket)
         .await
-        .inspect_err(|error| node.security.failures.record(peer, error))?;
+        .inspect_err(|error| node.network.security.failures.record(peer, error))?;
     drop(handshake);
     match timeout(IDLE_TIMEOUT, route(&node, &mut wire)).await? {
         Ok(Some(target)) => relay(wire, target).await,
@@ -109,7 +109,7 @@ async fn route(node: &Arc<Node>, wire: &mut Wire) -> anyhow::Result<Option<Wire>
     let Hello { target, from } = read_exact(wire).await?;
     ensure!(node.role.load().is_managed(), pairing::NO_SENTINELS);
     let id = target.or(members::own_master(node)).context("the node is in no shard")?;
-    if node.slot_map.load().me() != Some(id) {
+    if node.cluster.slot_map.load().me() != Some(id) {
         return dial::open_member(node, id, from)
             .await
             .map(Some)

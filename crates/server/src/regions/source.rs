@@ -14,7 +14,7 @@ use slotward_types::Slot;
 use super::backfill;
 use super::connection::Connection;
 use super::master::{Master, OwnershipWatch};
-use crate::services::regions::execution::positions::LogEnd;
+use crate::node::positions::LogEnd;
 use crate::services::regions::log::LoggedBlock;
 
 struct Link<'c> {
@@ -56,7 +56,7 @@ pub(super) async fn serve(
             block = node.regions.log.block(link.sender.next_block()) => link.on_block(block).await?,
         }
         // Another master may already be writing to a slot that is being handed off.
-        let has_all_writes = !node.moves.is_handing_off() && link.master.may_append();
+        let has_all_writes = !node.cluster.moves.is_handing_off() && link.master.may_append();
         link.release_moved_slots().await?;
         if has_all_writes && let Some(answer) = link.sender.answer() {
             link.send(answer).await?;

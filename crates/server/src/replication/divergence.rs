@@ -55,7 +55,8 @@ pub(super) async fn save(node: &Arc<Node>, master: Resume) -> anyhow::Result<()>
 
 /// Whether the node's last writes came from another region, which still has them.
 fn was_follower(node: &Node) -> bool {
-    let known = node.rollbacks.topology.load_full().zip(node.slot_map.load().me());
+    let known =
+        node.persistence.rollbacks.topology.load_full().zip(node.cluster.slot_map.load().me());
     let region = known.and_then(|(topology, me)| Regions::of_node(&topology, me));
     region.zip(node.regions.region()).is_some_and(|(then, now)| {
         then.role.is_follower() && then.resync == Resync::Never && then.term == now.term
@@ -66,7 +67,7 @@ fn divergence(node: &Node, local: Resume, master: Resume) -> Divergence {
     if local.id == master.id && local.next <= master.next {
         return Divergence::None;
     }
-    let map = node.slot_map.load();
+    let map = node.cluster.slot_map.load();
     let shard_epoch = node.replication.shard_epoch().filter(|(_, epoch)| *epoch > Epoch(0));
     let Some((id, epoch)) = shard_epoch else { return Divergence::Whole };
     let Some(shard) = map.topology().shards.get(&id) else { return Divergence::Whole };

@@ -49,19 +49,19 @@ pub(crate) async fn drain_for_shutdown(node: &Node, leave: impl Future<Output = 
 
 /// Whether this master has replicas, but each awaits its DNS record or its search indexes.
 fn has_no_usable_successor(node: &Node) -> bool {
-    let (map, replicas) = (node.slot_map.load(), awaited_replicas(node));
+    let (map, replicas) = (node.cluster.slot_map.load(), awaited_replicas(node));
     let host =
         |replica: &Replica| Some(&map.topology().nodes.get(&replica.peer.member?.node)?.host);
     !replicas.is_empty()
         && replicas.iter().all(|replica| {
             replica.is_indexing()
-                || host(replica).is_some_and(|host| node.directory.is_dns_stale(host))
+                || host(replica).is_some_and(|host| node.cluster.directory.is_dns_stale(host))
         })
 }
 
 /// Resumes the writes that [`drain_for_shutdown`] paused.
 pub(crate) fn cancel_drain(node: &Node) {
-    if node.shutdown.set_catch_up(None).is_some() {
+    if node.process.shutdown.set_catch_up(None).is_some() {
         node.pause.release_hold();
     }
 }
@@ -76,7 +76,9 @@ async fn wait(node: &Node, deadline: Millis, scope: DrainScope) {
         .run(|| {
             node.pause.hold(Paused::Writes, Millis(u64::MAX));
             let end = replication.offset();
-            node.shutdown.set_catch_up(Some(ReplicaCatchUp { target_offset: end, deadline }));
+            node.process
+                .shutdown
+                .set_catch_up(Some(ReplicaCatchUp { target_offset: end, deadline }));
             // Do not append without a lease: a new master may already be writing from this offset.
             if node.role.holds_lease(node.role.load()) {
                 replication.request_acks();
@@ -113,7 +115,7 @@ fn is_caught_up(node: &Node, end: ReplOffset, scope: DrainScope) -> bool {
     match scope {
         DrainScope::All => replicas.iter().all(|replica| replica.acked() >= end),
         DrainScope::Successor => {
-            let map = node.slot_map.load();
+            let map = node.cluster.slot_map.load();
             let identity = *node.replication.identity.lock();
             let shard = identity.and_then(|identity| map.topology().shard_of(identity.node));
             let is_promotable = |replica: &Replica| {
@@ -133,6 +135,7 @@ pub(crate) fn report_lag(node: &Node) {
     let replicas = awaited_replicas(node);
     // Later log entries are not client writes.
     let end = node
+        .process
         .shutdown
         .catch_up()
         .map_or(node.replication.offset(), |catch_up| catch_up.target_offset);

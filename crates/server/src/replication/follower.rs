@@ -297,7 +297,7 @@ impl Follower {
             // Sub-replicas must reconnect to learn the new ID before receiving data under it.
             replication.replicas.disconnect_all();
         }
-        self.node.aof.note_synced_with_master();
+        self.node.persistence.aof.note_synced_with_master();
         tracing::info!(offset = before.next.0, "Successful partial resynchronization with master.");
         self.parser(before.next, replication.log.db().unwrap_or(0))
     }
@@ -342,7 +342,7 @@ impl Follower {
         tracing::info!(%id, offset = offset.0, "MASTER <-> REPLICA sync: Loading DB in memory");
         self.link().set_phase(LinkPhase::Syncing);
         // The new master may belong to another cluster, whose topology versions are unrelated.
-        node.moves.replica_slots.on_marker(SlotMarker::default());
+        node.cluster.moves.replica_slots.on_marker(SlotMarker::default());
         self.link().received_bytes.store(0, Ordering::Relaxed);
         if let Some((identity, _)) = self.target.members {
             replication.emit_event(NodeEvent::LinkSyncing { epoch: identity.epoch });
@@ -369,6 +369,7 @@ impl Follower {
                 });
                 if let Some((identity, _)) = self.target.members {
                     let shard = node
+                        .cluster
                         .slot_map
                         .load()
                         .topology()
@@ -385,8 +386,8 @@ impl Follower {
         self.link().needs_full_sync.store(old.is_err(), Ordering::Relaxed);
         let old = old.map_err(|error| LoadError::Search(error.to_string()))?;
         replication.is_unverified.store(false, Ordering::Relaxed);
-        node.aof.note_synced_with_master();
-        node.lazy_free.drop_later((old, loaded));
+        node.persistence.aof.note_synced_with_master();
+        node.housekeeping.lazy_free.drop_later((old, loaded));
         replication.replicas.disconnect_all();
         tracing::info!(keys, "MASTER <-> REPLICA sync: Finished with success");
         Ok(self.parser(offset, db))

@@ -14,8 +14,8 @@ use tokio::sync::Notify;
 
 use crate::execution::call::{CommandResult, Handler, NodeCall, NodeCommand};
 use crate::node::Node;
-use crate::replication::commands::{become_master, replicate_from};
 use crate::replication::session::{Replica, ReplicaState};
+use crate::replication::unmanaged::{become_master, replicate_from};
 use crate::services::pause::Paused;
 
 /// The command definition.
@@ -215,7 +215,7 @@ async fn run(node: &Arc<Node>, attempt: &Attempt, request: FailoverRequest) {
             attempt.abort_notify.notify_one();
         }
     }
-    node.maintenance.begin_handover(&node.pubsub, &node.maintenance_context());
+    node.cluster.maintenance.begin_handover(&node.pubsub, &node.maintenance_context());
     node.barrier.run(|| node.pause.hold(Paused::Writes, Millis(u64::MAX))).await;
     let timeout = timeout.saturating_sub(started.elapsed());
     let ready = tokio::select! {
@@ -230,7 +230,7 @@ async fn run(node: &Arc<Node>, attempt: &Attempt, request: FailoverRequest) {
     };
     match ready.clone() {
         Some((host, port)) => {
-            node.maintenance.set_successor((host.clone(), port));
+            node.cluster.maintenance.set_successor((host.clone(), port));
             hand_over(node, attempt, host, port).await;
         }
         None => tracing::info!("FAILOVER aborted"),

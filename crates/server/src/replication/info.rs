@@ -53,7 +53,7 @@ pub(crate) fn info(node: &Node, out: &mut String) {
 
 /// Appends the details of the shard's last failover.
 fn write_last_failover(node: &Node, identity: NodeId, out: &mut String) {
-    let map = node.slot_map.load();
+    let map = node.cluster.slot_map.load();
     let shard = map.topology().shard_of(identity);
     let Some(takeover) = shard.and_then(|shard| shard.last_promotion()) else { return };
     line(out, "slotward_last_failover_epoch", takeover.epoch);

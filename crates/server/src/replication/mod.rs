@@ -9,18 +9,18 @@
 
 mod backoff;
 mod bulk;
-mod commands;
 mod divergence;
 mod drain;
 mod follower;
-mod handover;
+pub(crate) mod handover;
 mod info;
 mod link;
 mod load;
-mod session;
+pub(crate) mod session;
 mod snapshot;
 mod stream;
 mod times;
+pub(crate) mod unmanaged;
 mod wire;
 
 use std::cell::RefCell;
@@ -46,10 +46,9 @@ use crate::persistence::aof::Phase;
 use crate::platform::random::random_id;
 use crate::platform::serial_time::timed;
 
-pub(crate) use commands::COMMANDS;
 pub(crate) use drain::{cancel_drain, drain_for_shutdown, report_lag};
 use handover::Handover;
-pub(crate) use info::info;
+pub(crate) use info::{info, role};
 use link::{LinkPhase, MasterLink, ReplicationTarget};
 use session::Replicas;
 use snapshot::FullSyncs;
@@ -89,7 +88,7 @@ pub(crate) struct Replication {
     /// Held while `REPLICAOF` changes role and link, which takes several steps.
     role_change_lock: tokio::sync::Mutex<()>,
     /// This node's identity in a managed shard.
-    identity: Mutex<Option<Member>>,
+    pub(crate) identity: Mutex<Option<Member>>,
     /// In a managed shard, the shard that the data belongs to and its newest epoch.
     shard_epoch: Mutex<Option<(ShardId, Epoch)>>,
     /// The log offset of each slot's last change. Set once this node has been a managed master.
@@ -471,12 +470,12 @@ impl Replication {
         match master {
             Some((host, port)) => {
                 node.barrier.run(|| node.role.leave_managed_mode(false)).await;
-                commands::replicate_from(node, host, port).await;
+                unmanaged::replicate_from(node, host, port).await;
             }
             None => {
                 // Do this before allowing writes, so that they are logged.
                 self.end_following(node).await;
-                commands::record_master(node, "");
+                unmanaged::record_master(node, "");
                 node.barrier.run(|| node.role.leave_managed_mode(true)).await;
             }
         }
@@ -562,7 +561,7 @@ impl Replication {
             !self.is_following()
                 && self.log.is_active()
                 && self.replicas.all().is_empty()
-                && node.aof.phase() == Phase::Off
+                && node.persistence.aof.phase() == Phase::Off
                 && !node.is_cluster()
                 && !node.role.load().is_managed()
         };
@@ -583,7 +582,7 @@ impl Replication {
 
     /// Reports the node as a replica immediately when a transaction has deferred a
     /// `REPLICAOF host port`.
-    fn announce_replica(&self, is_replica: bool) {
+    pub(crate) fn announce_replica(&self, is_replica: bool) {
         if is_replica {
             self.following.store(true, Ordering::Release);
         }
@@ -619,7 +618,7 @@ impl Replication {
                     // written.
                     self.replicas.disconnect_all();
                 }
-                if node.aof.phase() != Phase::Off {
+                if node.persistence.aof.phase() != Phase::Off {
                     self.log.activate(new_id);
                 }
                 self.is_propagating.store(self.log.is_active(), Ordering::SeqCst);
@@ -636,7 +635,7 @@ pub(crate) fn start(node: &Arc<Node>) {
     if let Some(master) = settings.replicaof.clone().filter(|_| !node.role.load().is_managed()) {
         let task_node = node.clone();
         node.spawn_on_applier(move |_| async move {
-            commands::replicate_from(&task_node, master.host, master.port).await;
+            unmanaged::replicate_from(&task_node, master.host, master.port).await;
         });
     }
 }

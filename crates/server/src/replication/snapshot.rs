@@ -286,7 +286,7 @@ impl ReplicaSinks {
                 file.write_all(&chunk)?;
             }
             self.spools.retain(|spool| !spool.is_closed());
-            self.stream(chunk, &node.pressure, &dir)
+            self.stream(chunk, &node.persistence.pressure, &dir)
         })?;
         self.served_count = self.streams.len() + self.spools.len();
         if let Some(file) = file {

@@ -73,8 +73,8 @@ impl Streaming<'_> {
                         self.acknowledge(Some(sent)).await?;
                     }
                 }
-                () = self.follower.node.aof.synced().notified(), if self.pending_fsync_ack.is_some() => {
-                    if self.follower.node.aof.durable_offset() >= self.pending_fsync_ack {
+                () = self.follower.node.persistence.aof.synced().notified(), if self.pending_fsync_ack.is_some() => {
+                    if self.follower.node.persistence.aof.durable_offset() >= self.pending_fsync_ack {
                         self.pending_fsync_ack = None;
                         self.acknowledge(None).await?;
                     }
@@ -184,7 +184,7 @@ impl Streaming<'_> {
             let node = &self.follower.node;
             let end = node.replication.log.end();
             self.pending_fsync_ack =
-                node.aof.durable_offset().filter(|durable| *durable < end).map(|_| end);
+                node.persistence.aof.durable_offset().filter(|durable| *durable < end).map(|_| end);
         }
         self.follower.node.wait_for_counter().await;
         Ok(())
@@ -225,7 +225,7 @@ impl Streaming<'_> {
     pub(super) async fn acknowledge(&self, sent: Option<u64>) -> Result<(), LinkError> {
         let node = &self.follower.node;
         let offset = node.replication.log.end();
-        let durable = node.aof.durable_offset();
+        let durable = node.persistence.aof.durable_offset();
         let mut words = vec![b"REPLCONF".to_vec(), b"ACK".to_vec(), offset.to_string().into()];
         if let Some(durable) = durable {
             words.extend([b"FACK".to_vec(), durable.to_string().into()]);
@@ -298,7 +298,7 @@ fn append_unit(node: &Node, unit: &Unit<'_>, target: Target) {
                 .into_iter()
                 .for_each(|second| node.replication.on_master_timestamp(second));
             if let Some(marker) = SlotMarker::from_command(unit.bytes()) {
-                node.moves.replica_slots.on_marker(marker);
+                node.cluster.moves.replica_slots.on_marker(marker);
             }
             log.append_verbatim_control(unit.bytes(), unit.db)
         }

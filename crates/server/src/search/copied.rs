@@ -8,7 +8,7 @@ use slotward_search::{Content, Definition, Document, Item, KeyType};
 
 /// The document fields that an index reads.
 #[derive(Debug, Clone)]
-pub(super) struct Sources {
+pub(crate) struct Sources {
     key_type: KeyType,
     /// Hash field names or JSON paths, sorted.
     names: Vec<Box<[u8]>>,
@@ -17,7 +17,7 @@ pub(super) struct Sources {
 }
 
 impl Sources {
-    pub(super) fn of(definition: &Definition) -> Sources {
+    pub(crate) fn of(definition: &Definition) -> Sources {
         let fields = definition.fields.iter().map(|field| field.source.clone());
         let mut names: Vec<_> =
             fields.chain(definition.metadata_sources().map(Box::from)).collect();
@@ -28,7 +28,7 @@ impl Sources {
     }
 
     /// Copies the needed fields. `None` if the value has the wrong type for this index.
-    pub(super) fn copy(&self, key: &[u8], value: &ValueRef<'_>) -> Option<DocumentCopy> {
+    pub(crate) fn copy(&self, key: &[u8], value: &ValueRef<'_>) -> Option<DocumentCopy> {
         let fields = match (self.key_type, value) {
             (KeyType::Hash, ValueRef::Hash(hash)) if self.copy_all => {
                 let field = |text: Vec<u8>| Content::One(Item::Text(Cow::Owned(text)));
@@ -57,7 +57,7 @@ impl Sources {
 
 /// An owned copy of a document's indexed fields.
 #[derive(Debug)]
-pub(super) struct DocumentCopy {
+pub(crate) struct DocumentCopy {
     pub(super) key: Box<[u8]>,
     fields: Vec<(Box<[u8]>, Content<'static>)>,
 }
@@ -89,7 +89,7 @@ fn borrow_item<'a>(item: &'a Item<'static>) -> Item<'a> {
 }
 
 /// To `FT.*` the path `$name` means `$.name`, as in Redis. To `JSON.*` it is the member `$name`.
-pub(super) fn normalize_path(path: &str) -> Cow<'_, str> {
+pub(crate) fn normalize_path(path: &str) -> Cow<'_, str> {
     match path.strip_prefix('$') {
         Some(rest) if Path::is_legacy_text(path) => Cow::Owned(format!("$.{rest}")),
         _ => Cow::Borrowed(path),

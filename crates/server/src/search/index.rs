@@ -29,7 +29,7 @@ pub(crate) struct SearchIndex {
     /// The scan position at which all pre-existing keys are indexed.
     pub(super) complete_at: AtomicU64,
     /// The number of leading fields that do not depend on the running scan.
-    pub(super) complete_fields: AtomicUsize,
+    pub(crate) complete_fields: AtomicUsize,
     /// A query helped with the scan and ran out of time.
     pub(super) is_slow_to_build: AtomicBool,
     /// The number of commands that have used the index.
@@ -39,7 +39,7 @@ pub(crate) struct SearchIndex {
     /// Time of last use, on the monotonic clock.
     pub(crate) used_at: AtomicU64,
     /// Time spent indexing, in microseconds.
-    pub(super) indexing_micros: AtomicU64,
+    pub(crate) indexing_micros: AtomicU64,
     /// Whether the index has been dropped.
     pub(crate) dropped: AtomicBool,
     /// Held while the definition changes.
@@ -106,7 +106,7 @@ impl SearchIndex {
     }
 
     /// Records a query in this dialect.
-    pub(super) fn record_dialect(&self, dialect: Dialect) {
+    pub(crate) fn record_dialect(&self, dialect: Dialect) {
         // Load first to avoid contended writes: the bit is nearly always set.
         if !self.has_used_dialect(dialect) {
             self.dialects.fetch_or(1 << dialect as u8, Ordering::Relaxed);
@@ -114,7 +114,7 @@ impl SearchIndex {
     }
 
     /// Whether any query has used this dialect.
-    pub(super) fn has_used_dialect(&self, dialect: Dialect) -> bool {
+    pub(crate) fn has_used_dialect(&self, dialect: Dialect) -> bool {
         self.dialects.load(Ordering::Relaxed) >> dialect as u8 & 1 != 0
     }
 

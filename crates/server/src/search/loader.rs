@@ -10,10 +10,10 @@ use super::{Search, SearchIndex};
 use crate::platform::barrier::BarrierGuard;
 
 /// Documents loaded per time slice.
-pub(super) const LOADS_PER_SLICE: usize = 32;
+pub(crate) const LOADS_PER_SLICE: usize = 32;
 
 /// Fills in a batch's values from the documents, row by row.
-pub(super) struct Loader {
+pub(crate) struct Loader {
     /// The columns to load, with their source fields.
     sources: Vec<(usize, Box<[u8]>)>,
     width: usize,
@@ -22,7 +22,7 @@ pub(super) struct Loader {
     row_exists: Vec<bool>,
     /// The size of the batch's values. Loading stops beyond `bytes_max`.
     bytes: usize,
-    pub(super) bytes_max: usize,
+    pub(crate) bytes_max: usize,
     pending: std::vec::IntoIter<Option<Box<[u8]>>>,
     /// The renames that the pending keys reflect.
     keys_as_of: RenamePosition,
@@ -30,7 +30,7 @@ pub(super) struct Loader {
 
 impl Loader {
     /// Creates a loader for rows with the given columns and names.
-    pub(super) fn new(
+    pub(crate) fn new(
         definition: &Definition,
         columns: &[Column],
         names: &[Box<[u8]>],
@@ -53,24 +53,24 @@ impl Loader {
     }
 
     /// Whether any column needs loading.
-    pub(super) fn is_needed(&self) -> bool {
+    pub(crate) fn is_needed(&self) -> bool {
         !self.sources.is_empty()
     }
 
     /// Starts a batch whose rows have these keys. `None` marks a deleted document.
-    pub(super) fn begin(&mut self, keys: Vec<Option<Box<[u8]>>>, as_of: RenamePosition) {
+    pub(crate) fn begin(&mut self, keys: Vec<Option<Box<[u8]>>>, as_of: RenamePosition) {
         (self.pending, self.keys_as_of) = (keys.into_iter(), as_of);
         self.row_exists.clear();
         self.bytes = 0;
     }
 
     /// The keys of the rows that have not been loaded yet.
-    pub(super) fn pending(&self) -> &[Option<Box<[u8]>>] {
+    pub(crate) fn pending(&self) -> &[Option<Box<[u8]>>] {
         self.pending.as_slice()
     }
 
     /// Loads the next row, whose slot is locked, or else updates its key if it has been renamed.
-    pub(super) fn load_or_follow(
+    pub(crate) fn load_or_follow(
         &mut self,
         (search, index): (&Search, &SearchIndex),
         view: &mut Db<'_>,
@@ -87,7 +87,7 @@ impl Loader {
 
     /// Loads the next row from its document. After the last row, removes the rows whose document is
     /// missing.
-    pub(super) fn load_next(&mut self, view: Option<&mut Db<'_>>, batch: &mut Batch) {
+    pub(crate) fn load_next(&mut self, view: Option<&mut Db<'_>>, batch: &mut Batch) {
         let key = self.pending.next().flatten();
         let values = &mut batch.values[self.row_exists.len() * self.width..];
         let read = key.zip(view).and_then(|(key, view)| {
@@ -113,12 +113,12 @@ impl Loader {
     }
 
     /// The slot of the next row's document, unless it is known to be deleted.
-    pub(super) fn next_slot(&self) -> Option<Slot> {
+    pub(crate) fn next_slot(&self) -> Option<Slot> {
         self.pending().first()?.as_deref().map(slot_of)
     }
 
     /// Loads some rows without blocking. Returns false at a locked slot.
-    pub(super) fn try_load_slice(
+    pub(crate) fn try_load_slice(
         &mut self,
         (search, index): (&Search, &SearchIndex),
         barrier_guard: &BarrierGuard<'_>,
@@ -139,13 +139,13 @@ impl Loader {
     }
 
     /// Whether the batch is incomplete because its values are too large.
-    pub(super) fn is_over_limit(&self) -> bool {
+    pub(crate) fn is_over_limit(&self) -> bool {
         self.bytes > self.bytes_max
     }
 }
 
 /// Prefetches the next documents into the CPU cache.
-pub(super) fn prefetch(keyspace: &Keyspace, _: &BarrierGuard<'_>, keys: &[Option<Box<[u8]>>]) {
+pub(crate) fn prefetch(keyspace: &Keyspace, _: &BarrierGuard<'_>, keys: &[Option<Box<[u8]>>]) {
     let next = keys.iter().take(LOADS_PER_SLICE).flatten();
     let next: Vec<_> = next.map(|key| keyspace.key(key)).collect();
     for fetch in [Keyspace::prefetch_slot, Keyspace::prefetch_group, Keyspace::prefetch_entry] {

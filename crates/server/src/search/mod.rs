@@ -11,20 +11,19 @@
 
 mod aliases;
 mod catalog;
-pub(crate) mod commands;
-mod copied;
-mod execution;
+pub(crate) mod copied;
+pub(crate) mod cursors;
 pub(crate) mod feed;
 mod helpers;
 mod inbox;
 pub(crate) mod index;
 mod keys;
 mod linking;
-mod loader;
+pub(crate) mod loader;
 mod memory;
-mod projection;
+pub(crate) mod projection;
 mod query_threads;
-mod renames;
+pub(crate) mod renames;
 mod scan;
 pub(crate) mod shared;
 pub(crate) mod stored;
@@ -41,7 +40,7 @@ use crate::platform::lazy_free::LazyFree;
 use crate::platform::threads::Wakeup;
 use crate::services::pressure::Pressure;
 use catalog::Catalog;
-use commands::Cursors;
+use cursors::Cursors;
 pub(crate) use feed::start;
 use inbox::Inbox;
 pub(crate) use index::SearchIndex;
@@ -55,7 +54,7 @@ pub(crate) struct Search {
     lazy_free: LazyFree,
     catalog: RwLock<Catalog>,
     inbox: Inbox,
-    renames: Renames,
+    pub(crate) renames: Renames,
     memory: memory::IndexMemory,
     /// Held by the thread that is indexing.
     indexing: Mutex<Scan>,
@@ -71,7 +70,7 @@ pub(crate) struct Search {
     /// `DEBUG PAUSE-INDEXING`
     pub(crate) is_scan_paused: AtomicBool,
     wakeup: Wakeup,
-    query_threads: Arc<QueryThreads>,
+    pub(crate) query_threads: Arc<QueryThreads>,
     limits: EncodingLimits,
     seed: u64,
     /// Open aggregation cursors.

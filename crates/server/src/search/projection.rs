@@ -8,12 +8,12 @@ use slotward_search::{Definition, Dialect, Matches, Value};
 use super::copied::path_matches;
 
 /// Resolves a field name in a query to its hash field or JSON path.
-pub(super) fn source_of<'a>(definition: &'a Definition, name: &'a [u8]) -> &'a [u8] {
+pub(crate) fn source_of<'a>(definition: &'a Definition, name: &'a [u8]) -> &'a [u8] {
     definition.field(name).map_or(name, |field| &definition.fields[field].source)
 }
 
 /// A document's value as input to an aggregation.
-pub(super) fn value_at(
+pub(crate) fn value_at(
     key: &[u8],
     document: &ValueRef<'_>,
     source: &[u8],
@@ -68,7 +68,7 @@ fn first_of(value: JsonValue<'_>) -> Value {
 }
 
 /// `FORMAT EXPAND`: writes a JSON array of matches as native RESP3 types.
-pub(super) fn reply_expanded(reply: &mut Reply, matches: &[u8]) {
+pub(crate) fn reply_expanded(reply: &mut Reply, matches: &[u8]) {
     // Fall back to a string if `HIGHLIGHT` made it invalid JSON, or it is nested too deeply.
     match std::str::from_utf8(matches).ok().and_then(|text| Json::parse(text).ok()) {
         Some(json) => slotward_commands::reply_json(reply, json.root()),
@@ -77,10 +77,10 @@ pub(super) fn reply_expanded(reply: &mut Reply, matches: &[u8]) {
 }
 
 /// A reply field's name and value.
-pub(super) type ReplyField = (Box<[u8]>, Vec<u8>);
+pub(crate) type ReplyField = (Box<[u8]>, Vec<u8>);
 
 /// Returns the value of a document's field or JSON path.
-pub(super) fn field_at(
+pub(crate) fn field_at(
     key: &[u8],
     document: &ValueRef<'_>,
     source: &[u8],
@@ -110,7 +110,7 @@ fn all_fields(document: &ValueRef<'_>, dialect: Dialect) -> Vec<ReplyField> {
 }
 
 /// Like [`all_fields`], without index metadata fields such as the score.
-pub(super) fn visible_fields(
+pub(crate) fn visible_fields(
     document: &ValueRef<'_>,
     definition: &Definition,
     dialect: Dialect,

@@ -23,7 +23,7 @@ type Job = Box<dyn FnMut(&Participant) -> bool + Send>;
 
 /// A node's query thread pool.
 #[derive(Default)]
-pub(super) struct QueryThreads {
+pub(crate) struct QueryThreads {
     state: Mutex<State>,
     has_jobs: Condvar,
     /// One per CPU available to the workers; 0 on a single CPU, where offloading gains nothing.
@@ -42,7 +42,7 @@ struct State {
 impl QueryThreads {
     /// Runs `step` on a pool thread until it returns false, then returns `work`. Dropping the
     /// future cancels the job. If there is no thread, returns `work` untouched.
-    pub(super) async fn run<W: Send + 'static>(
+    pub(crate) async fn run<W: Send + 'static>(
         self: &Arc<Self>,
         barrier: &Arc<Barrier>,
         work: W,

@@ -24,7 +24,7 @@ use super::{Search, SearchIndex};
 const RENAMES_TO_WAKE: usize = 256;
 
 /// A position in the sequence of all renames.
-pub(super) type RenamePosition = u64;
+pub(crate) type RenamePosition = u64;
 
 type Indexes = Vec<Arc<SearchIndex>>;
 
@@ -37,7 +37,7 @@ pub(super) struct Rename {
 
 /// The renames of indexed keys that the indexer has not applied yet.
 #[derive(Default)]
-pub(super) struct Renames {
+pub(crate) struct Renames {
     log: Mutex<VecDeque<Rename>>,
     /// The position of the first rename in the log, and the one after the last.
     start: AtomicU64,
@@ -47,7 +47,7 @@ pub(super) struct Renames {
 }
 
 /// Where a matched document is now.
-pub(super) enum Location {
+pub(crate) enum Location {
     Unchanged,
     Renamed(Box<[u8]>),
     /// It has been renamed to a key that the index does not cover.
@@ -56,7 +56,7 @@ pub(super) enum Location {
 
 impl Renames {
     /// A position that every key read from an index after this call reflects.
-    pub(super) fn applied(&self) -> RenamePosition {
+    pub(crate) fn applied(&self) -> RenamePosition {
         self.start.load(Ordering::Acquire)
     }
 
@@ -130,7 +130,7 @@ impl Search {
 
     /// Finds a matched document that had `key`. `since` is the result of [`Renames::applied`] before
     /// `key` was read. The slot of `key` must be locked.
-    pub(super) fn locate(
+    pub(crate) fn locate(
         &self,
         index: &SearchIndex,
         (locator, key): (Locator, &[u8]),

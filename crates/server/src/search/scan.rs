@@ -44,7 +44,7 @@ type IndexBatch = (Arc<SearchIndex>, Vec<DocumentCopy>);
 impl Search {
     /// Indexes pre-existing keys for one time slice. The caller is inside the barrier and may hold
     /// slots.
-    pub(super) fn scan(
+    pub(crate) fn scan(
         &self,
         mut held: Option<&mut Locked<'static>>,
         threads: Option<&dyn Threads>,
@@ -86,7 +86,7 @@ impl Search {
     /// Whether a query that has run for `elapsed` should help with the scan. The first query helps,
     /// so a small index completes immediately. Later queries help only while the scan thread is
     /// starved of CPU.
-    pub(super) fn should_help_scan(&self, index: &SearchIndex, elapsed: Duration) -> bool {
+    pub(crate) fn should_help_scan(&self, index: &SearchIndex, elapsed: Duration) -> bool {
         if !self.is_scanning(index) {
             return false;
         }
@@ -99,7 +99,7 @@ impl Search {
     }
 
     /// Whether any initial scan is in progress.
-    pub(super) fn is_any_scanning(&self) -> bool {
+    pub(crate) fn is_any_scanning(&self) -> bool {
         self.scan_position.load(Ordering::Relaxed) < self.scan_target.load(Ordering::Relaxed)
     }
 

@@ -124,7 +124,7 @@ impl Search {
     }
 
     /// Whether a node with this version has missed a change, as opposed to being about to get it.
-    pub(super) fn is_stale_version(&self, version: u64) -> bool {
+    pub(crate) fn is_stale_version(&self, version: u64) -> bool {
         version < self.cluster_version()
             && clock::boot_now().0
                 > self.cluster_version_at.load(Ordering::Relaxed) + PROPAGATION_MS

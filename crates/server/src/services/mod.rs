@@ -20,6 +20,7 @@ pub(crate) mod pressure;
 pub(crate) mod proxy;
 pub(crate) mod pubsub;
 pub(crate) mod regions;
+pub(crate) mod release_marker;
 pub(crate) mod replica_slots;
 pub(crate) mod rollback;
 pub(crate) mod secret_record;

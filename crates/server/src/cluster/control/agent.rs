@@ -173,7 +173,7 @@ pub(super) async fn run(params: AgentParams) {
     let (persist_tx, state_rx) = mpsc::unbounded_channel();
     slotward_tasks::spawn_local(orders::run(Rc::clone(&data_plane), order_rx, inbox_tx.clone()));
     let file = Arc::new(file);
-    let writer = (Arc::clone(&file), Arc::clone(&node.disk.state));
+    let writer = (Arc::clone(&file), Arc::clone(&node.persistence.disk.state));
     slotward_tasks::spawn_local(write_states(writer, state_rx, inbox_tx.clone()));
     disk_monitor::start_probe(&node, file.lock_path());
     let (accepted_topology, topology_rx) =
@@ -215,7 +215,7 @@ async fn handle_inputs(mut agent: Agent, mut inbox: mpsc::UnboundedReceiver<Inpu
     let mut last_tick = Instant::now();
     loop {
         // Pause while a worker is stuck, so that sentinels and replicas see the node as hung.
-        while agent.node.stalls.is_stuck() {
+        while agent.node.process.stalls.is_stuck() {
             tokio::time::sleep(TICK).await;
         }
         tokio::select! {
@@ -227,7 +227,7 @@ async fn handle_inputs(mut agent: Agent, mut inbox: mpsc::UnboundedReceiver<Inpu
                 last_tick = Instant::now();
                 agent.on_tick();
             }
-            () = agent.node.shutdown.stopping() => return,
+            () = agent.node.process.shutdown.stopping() => return,
         }
     }
 }
@@ -284,7 +284,8 @@ impl Agent {
 
     /// Connects to the members that `sentinels` omits. Leases and failovers need a majority of all.
     fn discover_sentinels(&mut self) {
-        let all = self.node.directory.with_discovered(&self.node.live.load().settings.sentinels);
+        let all =
+            self.node.cluster.directory.with_discovered(&self.node.live.load().settings.sentinels);
         let Some(all) = all else { return };
         let names = all.iter().map(|address| format!("{}:{}", address.host, address.grpc_port));
         if names.ne(self.sentinels.iter().map(|sentinel| &**sentinel.name())) {
@@ -313,7 +314,7 @@ impl Agent {
         let (me, barrier) = (self.myself.member.node, settings.cluster_migration_barrier as usize);
         let view = (&**topology, &**self.health.load());
         let new_owner = || self.empty_shard.migration_target(now, me, topology);
-        let new_owner = || new_owner().filter(|_| self.node.open_slots.is_empty());
+        let new_owner = || new_owner().filter(|_| self.node.cluster.open_slots.is_empty());
         let orphan = self.orphans.migration_target(now, me, view, barrier);
         if let Some(master) = orphan.or_else(new_owner) {
             tracing::info!(%master, "migrating to a master that is orphaned or took this node's slots");
@@ -335,7 +336,8 @@ impl Agent {
                 self.step(NodeEvent::SentinelDown(id));
             }
             Input::Sentinels(addresses) => {
-                let connector = self.node.security.connector(&self.node.live.load().settings);
+                let connector =
+                    self.node.network.security.connector(&self.node.live.load().settings);
                 let sentinels = addresses.iter().filter_map(|address| {
                     Sentinel::new(address, connector.clone())
                         .inspect_err(|error| tracing::warn!("sentinel {address}: {error:#}"))
@@ -404,7 +406,7 @@ impl Agent {
     /// Passes an event to the state machine, after handling the parts that concern the agent.
     fn on_event(&mut self, event: NodeEvent) {
         if let NodeEvent::FromSentinel(..) = event {
-            self.node.moves.replica_slots.on_sentinel_contact(clock::boot_now());
+            self.node.cluster.moves.replica_slots.on_sentinel_contact(clock::boot_now());
         }
         if let NodeEvent::FromSentinel(_, ToNode::Health(health)) = &event {
             let before = self.health.swap(self.adjusted_health(health));
@@ -457,7 +459,7 @@ impl Agent {
         let me = self.machine.member();
         for sentinel in &sentinels {
             let (sentinel, inbox) = (sentinel.clone(), self.inbox_tx.clone());
-            let directory = Arc::clone(&self.node.directory);
+            let directory = Arc::clone(&self.node.cluster.directory);
             self.stream_tasks.entry(Arc::clone(sentinel.name())).or_insert_with(|| {
                 slotward_tasks::spawn_local(sentinel.maintain_stream(me, directory, inbox))
                     .abort_handle()
@@ -474,7 +476,7 @@ impl Agent {
         let in_sync = self.node.in_sync.is_used(&self.node);
         let last_write_offset = self.node.replication.last_write_offset();
         let stale_failover = self.node.live.load().settings.stale_replica_failover;
-        let rollback_files = self.node.rollbacks.count();
+        let rollback_files = self.node.persistence.rollbacks.count();
         let data = DataPlane {
             repl_id,
             offset,
@@ -483,9 +485,9 @@ impl Agent {
             stale_failover,
             rollback_files,
             indexing: self.node.is_indexing(),
-            disk: self.node.disk.status(),
-            cannot_persist: self.node.aof.write_error().is_some()
-                || self.node.saves.refuses_writes(&self.node.live.load().settings),
+            disk: self.node.persistence.disk.status(),
+            cannot_persist: self.node.persistence.aof.write_error().is_some()
+                || self.node.persistence.saves.refuses_writes(&self.node.live.load().settings),
         };
         let mut effects = std::mem::take(&mut self.effects);
         self.machine.step(clock::boot_now(), data, event, &mut effects);
@@ -608,7 +610,7 @@ impl Agent {
         self.empty_shard.on_topology(clock::boot_now(), self.myself.member.node, &topology);
         let local_view = orders::with_myself(topology.clone(), &self.myself);
         self.data_plane.publish(&local_view);
-        self.node.moves.notify(MoveEvent::Topology(topology));
+        self.node.cluster.moves.notify(MoveEvent::Topology(topology));
     }
 
     /// Adds this node's address, shard and epoch to the log context.
@@ -648,7 +650,7 @@ impl Agent {
     fn evicts_while_blocked(&self, entry: &Entry) -> bool {
         let Entry::SetInSync { shard, members, .. } = entry else { return false };
         let shard = self.machine.topology().and_then(|topology| topology.shards.get(shard));
-        self.node.stalls.is_blocked()
+        self.node.process.stalls.is_blocked()
             && shard.is_some_and(|shard| !shard.in_sync.members.is_subset(members))
     }
 

@@ -116,16 +116,16 @@ fn del_slots(ctx: &ChangeContext<'_>, slots: SlotRanges) -> Result<Plan, String>
         return propose(Entry::DelSlots { node: owner.master, slots });
     }
     let is_half_moved =
-        |slot| ctx.node.open_slots.is_or_was_open(slot) || has_keys_in(ctx.node, slot);
+        |slot| ctx.node.cluster.open_slots.is_or_was_open(slot) || has_keys_in(ctx.node, slot);
     if is_lost || (ctx.role != NodeRole::Replica && slots.slots().all(is_half_moved)) {
-        ctx.node.open_slots.disown(&slots);
+        ctx.node.cluster.open_slots.disown(&slots);
         return Ok(Plan::Done("OK".to_owned()));
     }
     propose(Entry::DelSlots { node: ctx.me, slots })
 }
 
 fn add_slots(ctx: &ChangeContext<'_>, slots: SlotRanges) -> Result<Plan, String> {
-    if ctx.node.open_slots.take_disowned(&slots) {
+    if ctx.node.cluster.open_slots.take_disowned(&slots) {
         return propose(Entry::GiveSlots { by: ctx.me, slots, to: ctx.me.node });
     }
     propose(Entry::AddSlots { node: ctx.me, slots })
@@ -239,12 +239,17 @@ fn failover(ctx: &ChangeContext<'_>, force: bool) -> Result<Plan, String> {
     if !force && !ctx.node.replication.is_link_up() {
         return Err("ERR Master is down or failed, please use CLUSTER FAILOVER FORCE".to_owned());
     }
-    let disk = ctx.node.disk.status();
+    let disk = ctx.node.persistence.disk.status();
     if !force && !disk.is_healthy() {
-        return Err(format!("ERR this node's disk is {}: {}", disk.name(), ctx.node.disk.cause()));
+        return Err(format!(
+            "ERR this node's disk is {}: {}",
+            disk.name(),
+            ctx.node.persistence.disk.cause()
+        ));
     }
     let myself = ctx.topology.and_then(|topology| topology.nodes.get(&ctx.me.node));
-    if !force && myself.is_some_and(|myself| ctx.node.directory.is_dns_stale(&myself.host)) {
+    if !force && myself.is_some_and(|myself| ctx.node.cluster.directory.is_dns_stale(&myself.host))
+    {
         return Err("TRYAGAIN DNS does not return this node's address yet".to_owned());
     }
     Ok(Plan::Failover(agent::failover_mode(force)))
@@ -260,10 +265,10 @@ pub(super) async fn flush_data(node: &Arc<Node>) {
         detached
     };
     let detached = node.barrier.run(flush).await;
-    node.lazy_free.drop_later(detached);
+    node.housekeeping.lazy_free.drop_later(detached);
     if had_keys {
         // The flush is not in the replication log. A restart must not bring the keys back.
-        node.aof.schedule_rewrite();
+        node.persistence.aof.schedule_rewrite();
         saves::on_flush_all(node);
     }
 }

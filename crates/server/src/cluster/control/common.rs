@@ -19,7 +19,7 @@ pub(crate) async fn update_shared_state<T>(
     kind: SharedStateKind,
     edit: impl Fn() -> Result<(u64, Vec<u8>, T), CmdError>,
 ) -> Result<T, CmdError> {
-    let control = node.control.get().expect("cluster-wide state requires a control plane");
+    let control = node.cluster.control.get().expect("cluster-wide state requires a control plane");
     let attempts = ConflictRetry::begin();
     loop {
         let (version, payload, result) = edit()?;

@@ -18,6 +18,7 @@ use tokio::time::timeout;
 use super::streams::Sentinel;
 use super::{SentinelGroup, changes, release};
 use crate::node::Node;
+use crate::services::release_marker;
 
 /// Timeout for querying all sentinels in parallel. The requester waits for two seconds.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(900);
@@ -66,9 +67,9 @@ fn replaces_wiped_member(node: &Node, sentinel_group: &SentinelGroup, topology: 
     let has_my_address = |id: &NodeId| {
         topology.nodes.get(id).is_some_and(|member| member.host == host && member.port == port)
     };
-    node.loading.current().bytes_total == 0
+    node.persistence.loading.current().bytes_total == 0
         && node.uptime_seconds() < REPLACEMENT_UPTIME_SECONDS_MAX
-        && !release::has_release_marker(settings)
+        && !release_marker::has_release_marker(settings)
         && shard.members.iter().any(has_my_address)
         && !has_my_address(&shard.master.node)
 }
@@ -79,7 +80,7 @@ async fn fetch_topology(
     node: &Arc<Node>,
     sentinel_group: &SentinelGroup,
 ) -> Result<Topology, String> {
-    let connector = node.security.connector(&node.live.load().settings);
+    let connector = node.network.security.connector(&node.live.load().settings);
     let mut requests = JoinSet::new();
     for at in &sentinel_group.sentinels {
         let sentinel =

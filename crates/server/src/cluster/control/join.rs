@@ -152,7 +152,7 @@ pub(crate) async fn meet(
     port: u16,
     cport: Option<u16>,
 ) -> Result<String, String> {
-    let control = node.control.get().ok_or(NODE_STOPPING)?;
+    let control = node.cluster.control.get().ok_or(NODE_STOPPING)?;
     let change = ClusterChange::Meet { host: host.clone(), port, cport };
     // This fails if the sentinels cannot reach each other. Fall back to the full handshake.
     if !control.is_local()
@@ -168,7 +168,7 @@ pub(crate) async fn meet(
             Ok(JoinOutcome::Myself | JoinOutcome::Rejoined) => return Ok("OK".to_owned()),
             Err(JoinError::Refused(text)) if text == BUSY && Instant::now() < deadline => {
                 // Jitter, so that two nodes waiting for each other do not retry simultaneously.
-                let jitter_ms = node.slot_map.load().me().map_or(0, |me| me.as_bytes()[0]);
+                let jitter_ms = node.cluster.slot_map.load().me().map_or(0, |me| me.as_bytes()[0]);
                 sleep(Duration::from_millis(20 + u64::from(jitter_ms))).await;
             }
             // The peer may still register with our sentinels, so propose the MEET anyway.
@@ -186,7 +186,7 @@ pub(crate) async fn meet(
 /// Whether the topology has the node that runs at this address. A node that has left the cluster
 /// stays registered for a while, and another with an empty directory may have taken its address.
 async fn is_registered(node: &Node, host: &str, port: u16) -> bool {
-    let topology = Arc::clone(node.slot_map.load().topology());
+    let topology = Arc::clone(node.cluster.slot_map.load().topology());
     let known_host = super::changes::known_host(&topology, host, port);
     let Some(known) = known_host.and_then(|host| topology.node_at(&host, port)) else {
         return false;
@@ -237,14 +237,14 @@ async fn join_with(
     node: &Arc<Node>,
     (host, port, cport): (&str, u16, Option<u16>),
 ) -> Result<JoinOutcome, JoinError> {
-    let mut own_group = node.sentinel_group.lock().await;
+    let mut own_group = node.cluster.sentinel_group.lock().await;
     let use_tls = node.live.load().settings.tls_cluster;
     let connecting = timeout(CONNECT_TIMEOUT, node.connect(use_tls, host, port));
     let stream = connecting.await.map_err(std::io::Error::from)??;
     let to_join_error = |error: std::io::Error| JoinError::Refused(error.to_string());
     let ip = stream.addresses()?.1.ip().to_string();
     let mut peer = node.log_in(stream).await.map_err(to_join_error)?;
-    let me = node.slot_map.load().me().ok_or_else(|| NODE_STOPPING.to_owned())?.to_string();
+    let me = node.cluster.slot_map.load().me().ok_or_else(|| NODE_STOPPING.to_owned())?.to_string();
     let mut argv = vec!["SLOTWARD".to_owned(), "MEET".to_owned(), me, ip];
     argv.extend(own_group.iter().flat_map(SentinelGroup::to_args));
     let reply = peer.request_text(&argv).await.map_err(to_join_error)?;
@@ -262,9 +262,9 @@ async fn join_with(
     if let Some(bus_port) =
         cport.or_else(|| bus_port.parse().ok()).or_else(|| port.checked_add(10_000))
     {
-        node.sentinel_host.add_peer_hint(host, bus_port);
+        node.cluster.sentinel_host.add_peer_hint(host, bus_port);
     }
-    let map = node.slot_map.load();
+    let map = node.cluster.slot_map.load();
     let known = id.parse().ok().and_then(|id: NodeId| map.topology().nodes.get(&id));
     // A node that has not reached its sentinels since startup has no topology. The peer reported
     // the same group, and joining requires the sentinels, so the peer must already be a member.
@@ -279,7 +279,7 @@ pub(crate) fn bus_info_reply(node: &Node) -> String {
         0 => settings.bus_port().unwrap_or_default(),
         announced => announced,
     };
-    let id = node.slot_map.load().me().map(|id| id.to_string()).unwrap_or_default();
+    let id = node.cluster.slot_map.load().me().map(|id| id.to_string()).unwrap_or_default();
     format!("{id} {port}")
 }
 
@@ -293,14 +293,15 @@ pub(crate) async fn on_meet(
     own_ip: &str,
     peer_group: Option<SentinelGroup>,
 ) -> Result<String, String> {
-    if node.slot_map.load().me() == Some(by) {
+    if node.cluster.slot_map.load().me() == Some(by) {
         return Ok(MYSELF.to_owned());
     }
     if !node.is_cluster() {
         return Err("ERR This instance has cluster support disabled".to_owned());
     }
-    let mut own_group =
-        timeout(LOCK_TIMEOUT, node.sentinel_group.lock()).await.map_err(|_| BUSY.to_owned())?;
+    let mut own_group = timeout(LOCK_TIMEOUT, node.cluster.sentinel_group.lock())
+        .await
+        .map_err(|_| BUSY.to_owned())?;
     match (&*own_group, peer_group) {
         (Some(local_group), Some(peer_group)) if local_group.group != peer_group.group => {
             return Err(
@@ -322,7 +323,7 @@ async fn bootstrap_group(
 ) -> Result<(), String> {
     let settings = node.live.load().settings.clone();
     let peer = SentinelAddress { host: own_ip.to_owned(), port: 1, grpc_port: 1 };
-    let mut voters = node.sentinel_host.voters.subscribe();
+    let mut voters = node.cluster.sentinel_host.voters.subscribe();
     spawn_sentinel(node, announced_host(&settings, "", &[peer]), Vec::new()).await?;
     let result = timeout(BOOTSTRAP_TIMEOUT, voters.wait_for(Option::is_some)).await;
     let (group, voters) = result
@@ -338,7 +339,7 @@ async fn join(
     own_group: &mut Option<SentinelGroup>,
     peer_group: SentinelGroup,
 ) -> Result<(), String> {
-    let connector = node.security.connector(&node.live.load().settings);
+    let connector = node.network.security.connector(&node.live.load().settings);
     let mut refusal = None;
     for sentinel in &peer_group.sentinels {
         refusal = connector.auth_error(&sentinel.host, sentinel.grpc_port).await;
@@ -384,14 +385,18 @@ fn start_sentinel(
     seeds: Vec<SentinelAddress>,
 ) -> anyhow::Result<()> {
     let settings = node.live.load().settings.clone();
-    let mut running = node.sentinel_host.running.lock();
+    let mut running = node.cluster.sentinel_host.running.lock();
     if running.is_some() {
         return Ok(());
     }
-    let start =
-        node.sentinel_host.launcher.as_ref().context("this build has no embedded sentinel")?;
+    let start = node
+        .cluster
+        .sentinel_host
+        .launcher
+        .as_ref()
+        .context("this build has no embedded sentinel")?;
     let port = settings.own_port();
-    let voters = node.sentinel_host.voters.clone();
+    let voters = node.cluster.sentinel_host.voters.clone();
     let config = EmbeddedSentinelConfig {
         dir: Path::new(DIR).join(format!("slotward-sentinel-{port}")),
         host,
@@ -400,12 +405,12 @@ fn start_sentinel(
             .bus_port()
             .context("the cluster bus would have a port above 65535: set cluster-port")?,
         seeds,
-        connector: node.security.connector(&settings),
+        connector: node.network.security.connector(&settings),
         on_group: Box::new(move |group, members| {
             voters.send_replace(Some((group.to_owned(), members.to_vec())));
         }),
     };
-    drop(node.sentinel_host.reserved_port.lock().take());
+    drop(node.cluster.sentinel_host.reserved_port.lock().take());
     *running = Some(start(&settings, config)?);
     let task_node = Arc::clone(node);
     node.spawn_on(0, move |_| follow_voters(task_node));
@@ -414,11 +419,11 @@ fn start_sentinel(
 
 /// Keeps the node connected to the current voters.
 async fn follow_voters(node: Arc<Node>) {
-    let mut voters = node.sentinel_host.voters.subscribe();
+    let mut voters = node.cluster.sentinel_host.voters.subscribe();
     voters.mark_changed();
     while voters.changed().await.is_ok() {
         let Some((group, members)) = voters.borrow_and_update().clone() else { continue };
-        let mut own_group = node.sentinel_group.lock().await;
+        let mut own_group = node.cluster.sentinel_group.lock().await;
         // Skip during bootstrap, which records the voters itself.
         let Some(known) = own_group.as_ref().filter(|known| known.group == group) else { continue };
         let Ok(next) = SentinelGroup::of_cluster(group, &members) else { continue };
@@ -440,7 +445,7 @@ async fn enter_group(
     own_group: &mut Option<SentinelGroup>,
     sentinel_group: SentinelGroup,
 ) -> Result<(), String> {
-    let control = node.control.get().ok_or(NODE_STOPPING)?;
+    let control = node.cluster.control.get().ok_or(NODE_STOPPING)?;
     let authority = control.authority.load_full();
     let Authority::Local(local) = &*authority else {
         return Err("ERR this node is already managed by sentinels".to_owned());
@@ -462,7 +467,7 @@ async fn transfer_authority(
 ) -> Result<(), String> {
     let settings = node.live.load().settings.clone();
     let registration = registration(&settings, local.member(), Some(sentinel_group));
-    let connector = node.security.connector(&settings);
+    let connector = node.network.security.connector(&settings);
     let sentinels = sentinel_group.sentinels.iter().map(|at| Sentinel::new(at, connector.clone()));
     let sentinels = sentinels.collect::<anyhow::Result<Vec<_>>>();
     let sentinels = sentinels.map_err(|error| format!("ERR {error:#}"))?;

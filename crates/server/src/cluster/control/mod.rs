@@ -48,6 +48,7 @@ pub(crate) use crate::node::cluster_change::{ClusterChange, ClusterChangeError};
 use crate::platform::clock;
 use crate::services::clients::Client;
 use crate::services::pause::Paused;
+use crate::services::release_marker::{has_release_marker, is_released};
 use agent::{AgentParams, Input};
 pub(crate) use changes::has_keys_in;
 pub(crate) use common::update_shared_state;
@@ -56,9 +57,7 @@ pub use join::{EmbeddedSentinel, EmbeddedSentinelConfig, GroupCallback, Sentinel
 pub(crate) use join::{SentinelHost, bus_info_reply, meet, on_meet};
 use local::LocalAuthority;
 use orders::DataPlaneControl;
-pub(crate) use release::{
-    has_release_marker, is_released, leave_sentinels, persist_master, restore_released,
-};
+pub(crate) use release::leave_sentinels;
 pub(crate) use sentinel_group::{SentinelGroup, SentinelHellos};
 use state_file::StateFile;
 use streams::Sentinel;
@@ -158,7 +157,7 @@ pub(crate) fn republish(node: &Node) {
 }
 
 fn send_to_agent(node: &Node, input: Input) {
-    if let Some(control) = node.control.get() {
+    if let Some(control) = node.cluster.control.get() {
         control.send_to_agent(input);
     }
 }
@@ -173,7 +172,7 @@ pub(crate) fn shares_functions(node: &Node) -> bool {
 pub(crate) fn has_sentinels(node: &Node) -> bool {
     let is_managed =
         |control: &ControlHandle| matches!(**control.authority.load(), Authority::Sentinels(_));
-    node.control.get().is_some_and(is_managed)
+    node.cluster.control.get().is_some_and(is_managed)
 }
 
 /// Returns the sentinels' view of all nodes, as JSON.
@@ -223,9 +222,13 @@ pub(crate) async fn rebuild(node: &Node) -> Result<(), String> {
 
 /// Returns the health of all nodes, using local state for whether this master is serving.
 pub(crate) fn health(node: &Node) -> Health {
-    let mut health =
-        node.control.get().map(|control| Health::clone(&control.health.load())).unwrap_or_default();
-    let (map, role) = (node.slot_map.load(), node.role.load());
+    let mut health = node
+        .cluster
+        .control
+        .get()
+        .map(|control| Health::clone(&control.health.load()))
+        .unwrap_or_default();
+    let (map, role) = (node.cluster.slot_map.load(), node.role.load());
     if let Some(me) = map.me().filter(|_| role.is_managed()) {
         let mastered = map.topology().shard_of(me).filter(|shard| shard.master.node == me);
         let serves =
@@ -238,7 +241,7 @@ pub(crate) fn health(node: &Node) -> Health {
 
 /// One node's health, as last reported by the sentinels.
 pub(crate) fn health_of(node: &Node, id: slotward_types::NodeId) -> slotward_topology::NodeHealth {
-    node.control.get().map(|control| control.health.load().of(id)).unwrap_or_default()
+    node.cluster.control.get().map(|control| control.health.load().of(id)).unwrap_or_default()
 }
 
 /// The data directory, which is the process's working directory.
@@ -257,7 +260,7 @@ pub(crate) fn sentinel_group(settings: &Settings) -> anyhow::Result<Option<Senti
 /// Starts the control plane if the node is in cluster mode or has sentinels.
 pub(crate) fn start(node: &Arc<Node>) -> anyhow::Result<()> {
     let settings = node.live.load().settings.clone();
-    let sentinel_group = node.sentinel_group.blocking_lock().clone();
+    let sentinel_group = node.cluster.sentinel_group.blocking_lock().clone();
     if sentinel_group.is_none() && !settings.cluster_enabled {
         return Ok(());
     }
@@ -273,14 +276,14 @@ fn start_authority(node: &Arc<Node>, sentinel_group: Option<&SentinelGroup>) -> 
     let file = StateFile::open(dir, port, random_node_id()?)?;
     let registration = registration(&settings, file.member(), sentinel_group);
     // A released node that is taken over again already has a handle.
-    let existing = node.control.get();
+    let existing = node.cluster.control.get();
     let health = existing.map_or_else(Arc::default, |control| control.health.clone());
     let authority = match sentinel_group {
         None => {
             let path = dir.join(format!("slotward-topology-{port}.bin"));
             let local = Box::new(LocalAuthority::start(node, file, path, registration)?);
             if let Some(port) = settings.bus_port().filter(|_| settings.cluster_enabled) {
-                node.sentinel_host.reserve_port(port);
+                node.cluster.sentinel_host.reserve_port(port);
             }
             Authority::Local(local)
         }
@@ -296,7 +299,7 @@ fn start_authority(node: &Arc<Node>, sentinel_group: Option<&SentinelGroup>) -> 
     }
     let authority = ArcSwap::from_pointee(authority);
     let handle = ControlHandle { authority, health, node: Arc::downgrade(node) };
-    assert!(node.control.set(handle).is_ok(), "the control plane starts once");
+    assert!(node.cluster.control.set(handle).is_ok(), "the control plane starts once");
     Ok(())
 }
 
@@ -320,10 +323,10 @@ pub(crate) async fn join_sentinels(
         return Err("ERR a cluster node joins others with CLUSTER MEET".to_owned());
     }
     // The control plane starts after loading, and would otherwise start twice.
-    if node.loading.is_active() {
+    if node.persistence.loading.is_active() {
         return Err("LOADING Redis is loading the dataset in memory".to_owned());
     }
-    let mut own_group = node.sentinel_group.lock().await;
+    let mut own_group = node.cluster.sentinel_group.lock().await;
     if let Some(known) = &*own_group {
         if (&known.group, &known.name) != (&sentinel_group.group, &sentinel_group.name) {
             return Err(format!(
@@ -373,11 +376,11 @@ pub(crate) async fn join_sentinels(
 pub(crate) fn on_settings(node: &Arc<Node>, affects_registration: bool) {
     /// Maximum wait for the change to become visible. Enough even for a busy agent.
     const PUBLISH_TIMEOUT: Duration = Duration::from_millis(50);
-    if node.control.get().is_none() {
+    if node.cluster.control.get().is_none() {
         return;
     }
     let (published, published_rx) = std::sync::mpsc::channel();
-    if let Ok(own_group) = node.sentinel_group.try_lock() {
+    if let Ok(own_group) = node.cluster.sentinel_group.try_lock() {
         announce(node, own_group.as_ref(), published);
         if affects_registration {
             // The sender is dropped once the change is published.
@@ -387,7 +390,7 @@ pub(crate) fn on_settings(node: &Arc<Node>, affects_registration: bool) {
     }
     let task_node = Arc::clone(node);
     node.spawn_on(0, async move |_| {
-        announce(&task_node, task_node.sentinel_group.lock().await.as_ref(), published);
+        announce(&task_node, task_node.cluster.sentinel_group.lock().await.as_ref(), published);
     });
 }
 
@@ -396,7 +399,7 @@ fn announce(
     sentinel_group: Option<&SentinelGroup>,
     published: std::sync::mpsc::Sender<()>,
 ) {
-    let (Some(control), live) = (node.control.get(), node.live.load()) else { return };
+    let (Some(control), live) = (node.cluster.control.get(), node.live.load()) else { return };
     match &**control.authority.load() {
         Authority::Sentinels(_) => {
             control.send_to_agent(Input::Announce(sentinel_group.cloned(), published))
@@ -440,7 +443,7 @@ fn connect(
     set_local_host(node, &myself);
     let initial_topology = orders::with_myself(Arc::new(Topology::default()), &myself);
     if node.is_cluster() {
-        node.moves.start(node, file.member());
+        node.cluster.moves.start(node, file.member());
     }
     // A master without a lease serves nothing, as required until the sentinels assign a role.
     node.role.set_role(true, Epoch(0));
@@ -452,7 +455,9 @@ fn connect(
     let has_same_shard = |topology: &Topology| {
         topology.shard_of(file.member().node).map(|shard| shard.id) == file.state().shard
     };
-    if let Err(error) = node.rollbacks.prune(&node.live.load().settings, clock::unix_now()) {
+    if let Err(error) =
+        node.persistence.rollbacks.prune(&node.live.load().settings, clock::unix_now())
+    {
         tracing::warn!("cannot read the rollback directory: {error}");
     }
     let config = NodeConfig {
@@ -465,7 +470,7 @@ fn connect(
         handover_timeout: Millis(HANDOVER_TIMEOUT.as_millis() as u64),
         replica_count: if node.is_cluster() { 0 } else { node.replication.replicas.all().len() },
     };
-    let connector = node.security.connector(&node.live.load().settings);
+    let connector = node.network.security.connector(&node.live.load().settings);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let sentinels = {
         let _guard = runtime.enter();
@@ -496,7 +501,7 @@ fn set_local_host(node: &Node, myself: &Registration) {
         settings.bind.iter().map(|word| word.trim_start_matches('-').parse()).collect();
     let is_direct = (myself.port, myself.tls_port) == (settings.own_port(), settings.tls_port);
     let local = is_direct.then(|| LocalHost::new(&myself.host, bound.unwrap_or_default()));
-    node.directory.set_local(local.flatten(), myself.port);
+    node.cluster.directory.set_local(local.flatten(), myself.port);
 }
 
 /// Builds this node's registration.

@@ -15,12 +15,12 @@ use super::agent::Input;
 use super::{ClusterChangeError, changes, demotion, release};
 use crate::cluster::control;
 use crate::cluster::open_slots;
+use crate::cluster::users;
 use crate::execution::{self, blocking};
 use crate::node::Node;
 use crate::persistence::rollback;
 use crate::platform::clock;
 use crate::replication::FollowOrder;
-use crate::services::acl;
 use crate::services::pause::Paused;
 use crate::{commands::settings, execution::script};
 
@@ -128,13 +128,13 @@ impl DataPlaneControl {
         if self.node.is_cluster() {
             open_slots::publish(&self.node, &Arc::new(map));
         } else {
-            self.node.slot_map.store(Arc::new(map));
+            self.node.cluster.slot_map.store(Arc::new(map));
         }
         execution::on_slots_changed(&self.node);
     }
 
     pub(super) fn republish(&self) {
-        let topology = Arc::clone(self.node.slot_map.load().topology());
+        let topology = Arc::clone(self.node.cluster.slot_map.load().topology());
         self.publish(&topology);
     }
 
@@ -164,10 +164,10 @@ impl DataPlaneControl {
                 // The sentinels' next acknowledgements grant the lease, which ends this pause.
                 node.pause.hold(Paused::Everything, clock::boot_now() + PAUSE_MAX);
                 self.set_role(true, epoch);
-                node.moves.notify(MoveEvent::BecameMaster(epoch));
+                node.cluster.moves.notify(MoveEvent::BecameMaster(epoch));
             }
             Order::Detach => {
-                node.moves.step_down().await;
+                node.cluster.moves.step_down().await;
                 replication.detach(node).await;
                 self.set_role(true, Epoch(0));
                 if node.is_cluster() {
@@ -217,9 +217,9 @@ impl DataPlaneControl {
         let node = &self.node;
         let before = node.role.load();
         let successor = (order.host.clone(), order.port);
-        node.maintenance.set_successor(successor.clone());
+        node.cluster.maintenance.set_successor(successor.clone());
         self.set_role(false, order.epoch);
-        node.moves.step_down().await;
+        node.cluster.moves.step_down().await;
         let end = node.replication.follow(node, order).await;
         node.end_handover(Some(successor));
         if !before.is_master() || before.epoch() == Epoch(0) {
@@ -236,7 +236,7 @@ impl DataPlaneControl {
         let node = &self.node;
         match kind {
             SharedStateKind::Functions => script::install_cluster_functions(node, common).await,
-            SharedStateKind::Users => acl::apply_cluster_users(node, common).await,
+            SharedStateKind::Users => users::apply_cluster_users(node, common).await,
             SharedStateKind::Settings => settings::shared::apply_from_cluster(node, common).await,
             SharedStateKind::Indexes => {
                 let SharedState { version, payload } = common;
@@ -272,12 +272,12 @@ impl DataPlaneControl {
     async fn drain_and_release_lease(&self) {
         let node = &self.node;
         if node.role.load().is_master() {
-            node.maintenance.begin_handover(&node.pubsub, &node.maintenance_context());
+            node.cluster.maintenance.begin_handover(&node.pubsub, &node.maintenance_context());
         }
         let until = clock::boot_now() + PAUSE_MAX;
         // Commands waiting on a paused slot must not execute when its move is abandoned.
         node.pause.hold(Paused::Everything, until);
-        node.moves.step_down().await;
+        node.cluster.moves.step_down().await;
         node.barrier.run(|| node.pause.hold(Paused::Everything, until)).await;
         // Replies still pending after this are dropped with the lease.
         node.role.set_draining(true);

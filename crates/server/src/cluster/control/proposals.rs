@@ -60,7 +60,7 @@ async fn resolve_lost_reply(
         return Err(UNKNOWN_OUTCOME.into());
     };
     loop {
-        let map = node.slot_map.load_full();
+        let map = node.cluster.slot_map.load_full();
         let current = map.topology().shared_state(*kind);
         if let Some(outcome) = swap_outcome(*kind, *version, payload, current) {
             return outcome.map(|()| map.topology().version);

@@ -12,7 +12,7 @@
 //! a standalone master.
 
 use std::fmt::Write;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
@@ -20,8 +20,8 @@ use parking_lot::Mutex;
 use slotward_config::{SentinelAddress, Settings};
 
 use super::DIR;
-use super::release;
 use crate::node::Node;
+use crate::services::release_marker::{is_release_marker, path};
 
 /// Maximum number of announced sentinels; more than any real group has.
 const SENTINELS_MAX: usize = 16;
@@ -129,7 +129,7 @@ impl SentinelGroup {
                 return Err(error).with_context(|| format!("cannot read {}", path.display()));
             }
         };
-        if release::is_release_marker(&text) {
+        if is_release_marker(&text) {
             return Ok(None);
         }
         let value = |name: &str| {
@@ -157,10 +157,6 @@ impl SentinelGroup {
         }
         slotward_system::replace(&path(dir, port), text.as_bytes())
     }
-}
-
-pub(super) fn path(dir: &Path, port: u16) -> PathBuf {
-    dir.join(format!("slotward-sentinels-{port}"))
 }
 
 /// The latest hello from each sentinel, used for peer discovery.

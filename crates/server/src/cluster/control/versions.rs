@@ -29,8 +29,8 @@ pub(super) fn applied_version(node: &Node, kind: SharedStateKind) -> u64 {
     match kind {
         SharedStateKind::Functions => node.scripts.cluster_version(),
         SharedStateKind::Users => node.acl.version(),
-        SharedStateKind::Settings => node.settings_version.load(Ordering::Acquire),
-        SharedStateKind::AuthKeys => node.security.keys_version.load(Ordering::Acquire),
+        SharedStateKind::Settings => node.config.shared_version.load(Ordering::Acquire),
+        SharedStateKind::AuthKeys => node.network.security.keys_version.load(Ordering::Acquire),
         SharedStateKind::Regions => node.regions.version.load(Ordering::Acquire),
         SharedStateKind::Indexes => node.search.cluster_version(),
     }

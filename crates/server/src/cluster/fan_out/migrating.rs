@@ -101,7 +101,7 @@ pub(super) async fn run_requested<Q: ShardQuery>(
     }
     // The import may not have begun, or may have been cancelled.
     let (node, role) = (call.node, call.role);
-    let is_current = !node.loading.is_active()
+    let is_current = !node.persistence.loading.is_active()
         && (node.role.holds_lease(role) && role.is_master() || is_unassigned(call));
     let served = served_subset(node, slots);
     let empty = slots
@@ -114,7 +114,7 @@ pub(super) async fn run_requested<Q: ShardQuery>(
 }
 
 fn is_unassigned(call: &NodeCall<'_>) -> bool {
-    let map = call.node.slot_map.load();
+    let map = call.node.cluster.slot_map.load();
     map.topology().slots_assigned() > 0
         && map.me().is_some_and(|me| map.topology().shard_of(me).is_none())
 }
@@ -127,19 +127,20 @@ pub(super) async fn run_as_owner<Q: ShardQuery>(
     slots: &SlotRanges,
 ) -> Result<ShardReply<Q::Part>, CmdError> {
     let retry = || Ok(ShardReply { slots: SlotRanges::new(), parts: Vec::new() });
-    let (node, gate) = (call.node, &call.node.open_slots.gate);
-    let _turn = if node.open_slots.is_empty() {
+    let (node, gate) = (call.node, &call.node.cluster.open_slots.gate);
+    let _turn = if node.cluster.open_slots.is_empty() {
         None
     } else {
         Some(gate.wait_for_turn(&gate.queries, &gate.transfers).await)
     };
     let Some(version) = gate.version() else { return retry() };
-    let (targets, importing) = node.open_slots.by_direction();
+    let (targets, importing) = node.cluster.open_slots.by_direction();
     let mut owned = slots.clone();
     owned.remove(&importing);
     let mut reply = query.run_local(call, &owned).await?;
     for (id, migrating) in targets {
-        let (slots, map) = (migrating.intersection(&reply.slots), node.slot_map.load_full());
+        let (slots, map) =
+            (migrating.intersection(&reply.slots), node.cluster.slot_map.load_full());
         let Some(target) = map.topology().nodes.get(&id).filter(|_| !slots.is_empty()) else {
             continue;
         };

@@ -26,7 +26,7 @@ const BATCHES_PER_YIELD: usize = 32;
 
 /// Background task that clears slots that moved away, one at a time, concurrently with other moves.
 pub(super) async fn run(worker: Rc<Worker>) {
-    let moves = &worker.node.moves;
+    let moves = &worker.node.cluster.moves;
     let mut removals = 0;
     loop {
         moves.clear_wakeup.notified().await;
@@ -70,7 +70,7 @@ pub(super) async fn run(worker: Rc<Worker>) {
 pub(super) fn slots_with_keys(node: &Node, slots: &SlotRanges) -> SlotRanges {
     let databases = (0..node.keyspace.databases()).map(DbIndex);
     let used = databases.flat_map(|db| node.keyspace.used_slots(db));
-    used.filter(|slot| slots.contains(*slot) && !node.open_slots.is_open(*slot)).collect()
+    used.filter(|slot| slots.contains(*slot) && !node.cluster.open_slots.is_open(*slot)).collect()
 }
 
 /// Deletes all keys in these slots, skipping any slot that is now served here.
@@ -97,7 +97,10 @@ async fn remove_batch(
         return false;
     }
     let (_barrier_guard, guard) = worker.lock(slot).await;
-    if node.served_slots.contains(slot) || node.open_slots.is_open(slot) || !may_remove() {
+    if node.cluster.served_slots.contains(slot)
+        || node.cluster.open_slots.is_open(slot)
+        || !may_remove()
+    {
         return false;
     }
     let (mut locked, live) = (Locked::from(guard), node.live.load());
@@ -120,7 +123,7 @@ async fn remove_batch(
     node.replication.append_timestamp(now);
     node.replication.mark_slot_removal();
     node.replication.append(Some(slot), &[(db, command.as_args())]);
-    node.moves.record_removal(slot);
+    node.cluster.moves.record_removal(slot);
     node.tracking.flush();
     true
 }
@@ -129,7 +132,7 @@ async fn remove_batch(
 pub(super) async fn may_append(node: &Node) -> bool {
     loop {
         let role = node.role.load();
-        if !role.is_master() || node.moves.stepping_down.load(Ordering::SeqCst) {
+        if !role.is_master() || node.cluster.moves.stepping_down.load(Ordering::SeqCst) {
             return false;
         }
         if node.role.holds_lease(role) {

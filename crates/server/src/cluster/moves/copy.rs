@@ -53,7 +53,7 @@ pub(crate) async fn begin<T>(
         out: Mutex::default(),
         large_entries: Mutex::default(),
         progress,
-        pressure: node.pressure.clone(),
+        pressure: node.persistence.pressure.clone(),
         needs_priority: AtomicBool::new(false),
     });
     let participant = node.barrier.participant();
@@ -67,7 +67,7 @@ pub(crate) async fn begin<T>(
         let (mut step, mut yielder) = (WalkStep::More, Yielder::new());
         // The receiver may have been dropped.
         let mut send_part = |part: Vec<u8>| {
-            scan_node.pressure.record_progress();
+            scan_node.persistence.pressure.record_progress();
             parts.blocking_send(part).is_ok()
         };
         let mut is_open = true;

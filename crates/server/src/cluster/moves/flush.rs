@@ -20,21 +20,21 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
 /// Whether the node recovers from snapshots and moves must wait for a snapshot.
 fn needs_snapshot(node: &Node) -> bool {
     let settings = &node.live.load().settings;
-    node.aof.is_off() && !settings.save.is_empty() && settings.slot_migration_save
+    node.persistence.aof.is_off() && !settings.save.is_empty() && settings.slot_migration_save
 }
 
 /// Returns `MoveOffsets::saved` and `MoveOffsets::fsynced` for a log that ends at `end`.
 pub(super) fn durable_offsets(node: &Node, end: ReplOffset) -> (ReplOffset, ReplOffset) {
-    let synced = node.aof.durable_offset().unwrap_or(end);
-    let saved =
-        needs_snapshot(node).then(|| ReplOffset(node.moves.saved_offset.load(Ordering::Acquire)));
+    let synced = node.persistence.aof.durable_offset().unwrap_or(end);
+    let saved = needs_snapshot(node)
+        .then(|| ReplOffset(node.cluster.moves.saved_offset.load(Ordering::Acquire)));
     (saved.unwrap_or(synced), synced)
 }
 
 /// Executes `MoveEffect::Flush`. Returns false on a disk error.
 pub(super) async fn flush(node: &Arc<Node>, wants_snapshot: bool) -> bool {
-    if !node.aof.is_off() {
-        return node.aof.phase() == aof::Phase::Starting || aof::flush(node).await;
+    if !node.persistence.aof.is_off() {
+        return node.persistence.aof.phase() == aof::Phase::Starting || aof::flush(node).await;
     }
     let (role, target) = (node.role.load(), node.replication.offset());
     // Concurrent moves share a snapshot.
@@ -43,7 +43,7 @@ pub(super) async fn flush(node: &Arc<Node>, wants_snapshot: bool) -> bool {
         && durable_offsets(node, target).0 < target
         && needs_snapshot(node)
     {
-        if node.saves.state().running.is_some() {
+        if node.persistence.saves.state().running.is_some() {
             tokio::time::sleep(SAVE_RETRY).await;
             continue;
         }
@@ -53,8 +53,8 @@ pub(super) async fn flush(node: &Arc<Node>, wants_snapshot: bool) -> bool {
             Err(_) => false,
         };
         if is_saved && node.role.load() == role {
-            node.moves.saved_offset.fetch_max(at.0, Ordering::AcqRel);
-        } else if node.saves.has_failed() {
+            node.cluster.moves.saved_offset.fetch_max(at.0, Ordering::AcqRel);
+        } else if node.persistence.saves.has_failed() {
             return false;
         } else {
             tokio::time::sleep(SAVE_RETRY).await;
@@ -67,7 +67,8 @@ pub(super) async fn flush(node: &Arc<Node>, wants_snapshot: bool) -> bool {
 /// imported key by key: the next master would mistake them for imported keys. Returns false if that
 /// cannot be confirmed.
 pub(crate) async fn confirm_removals(node: &Arc<Node>, slot: Slot) -> bool {
-    let (slots, end) = (node.moves.unconfirmed_removals.lock().clone(), node.replication.offset());
+    let (slots, end) =
+        (node.cluster.moves.unconfirmed_removals.lock().clone(), node.replication.offset());
     if !slots.contains(slot) {
         return true;
     }
@@ -81,6 +82,6 @@ pub(crate) async fn confirm_removals(node: &Arc<Node>, slot: Slot) -> bool {
         }
         tokio::time::sleep(SAVE_RETRY).await;
     }
-    node.moves.unconfirmed_removals.lock().remove(&slots);
+    node.cluster.moves.unconfirmed_removals.lock().remove(&slots);
     true
 }

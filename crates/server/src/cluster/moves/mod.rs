@@ -304,7 +304,7 @@ impl MoveDriver {
                 let _result = done.send(());
             }
         }
-        self.node.moves.has_paused_slots.store(!self.paused.is_empty(), Ordering::SeqCst);
+        self.node.cluster.moves.has_paused_slots.store(!self.paused.is_empty(), Ordering::SeqCst);
         let is_busy = !self.machine.is_idle();
         if is_busy != std::mem::replace(&mut self.was_busy, is_busy) {
             // The machine waits for acknowledgements.
@@ -315,7 +315,7 @@ impl MoveDriver {
     /// Invalidates staged copies after a flush. A flush after this check counts as following the
     /// slots' arrival: if the machine now proposes the commit, the source has already paused.
     fn check_flushes(&mut self) {
-        let flush_count = self.node.moves.flush_count.load(Ordering::SeqCst);
+        let flush_count = self.node.cluster.moves.flush_count.load(Ordering::SeqCst);
         if flush_count != std::mem::replace(&mut self.flush_count, flush_count) {
             self.invalidated.extend(self.staged.keys().map(|key| key.id));
             // This closes the sources' connections.
@@ -330,7 +330,7 @@ impl MoveDriver {
                 MoveEvent::Topology(topology) => self.on_topology(topology),
                 MoveEvent::BecameMaster(_) => {
                     self.reset_epoch_state();
-                    self.node.moves.stepping_down.store(false, Ordering::SeqCst);
+                    self.node.cluster.moves.stepping_down.store(false, Ordering::SeqCst);
                 }
                 MoveEvent::NotMaster => self.reset_epoch_state(),
                 _ => {}
@@ -352,9 +352,9 @@ impl MoveDriver {
     fn reset_epoch_state(&mut self) {
         self.staged.clear();
         self.invalidated.clear();
-        *self.node.moves.unconfirmed_removals.lock() = SlotRanges::full();
-        self.node.moves.saved_offset.store(0, Ordering::Release);
-        *self.node.moves.unserved.lock() = UnservedSlots::default();
+        *self.node.cluster.moves.unconfirmed_removals.lock() = SlotRanges::full();
+        self.node.cluster.moves.saved_offset.store(0, Ordering::Release);
+        *self.node.cluster.moves.unserved.lock() = UnservedSlots::default();
         control::republish(&self.node);
     }
 
@@ -362,7 +362,7 @@ impl MoveDriver {
         if topology.version > self.topology.version {
             let now = clock::unix_now();
             let reports_max = self.node.live.load().settings.cluster_slot_migration_log_max_len;
-            self.node.moves.reports.on_topology(
+            self.node.cluster.moves.reports.on_topology(
                 now,
                 reports_max,
                 self.me.node,
@@ -401,7 +401,7 @@ impl MoveDriver {
                     if !is_on_disk {
                         tracing::error!("slot move {id}: its copy cannot be written to disk");
                     }
-                    node.moves.notify(if is_on_disk {
+                    node.cluster.moves.notify(if is_on_disk {
                         MoveEvent::Tick
                     } else {
                         MoveEvent::StageFailed(id)
@@ -432,7 +432,7 @@ impl MoveDriver {
             tracing::warn!("slot move {id}: a command holds one of the slots for too long");
             return Some(MoveEvent::StreamDown { id, attempt });
         };
-        self.node.moves.has_paused_slots.store(true, Ordering::SeqCst);
+        self.node.cluster.moves.has_paused_slots.store(true, Ordering::SeqCst);
         // The sender runs on this thread, so reading the log's end and setting its limit is atomic.
         let end = self.node.replication.offset();
         if let Some(outgoing) = self.outgoing.get(&id) {
@@ -492,8 +492,8 @@ impl MoveDriver {
                 self.unstage(key);
             }
             MoveRecord::Leave { slots } => {
-                self.node.moves.unserved.lock().to_clear.extend(&slots);
-                self.node.moves.clear_wakeup.notify_one();
+                self.node.cluster.moves.unserved.lock().to_clear.extend(&slots);
+                self.node.cluster.moves.clear_wakeup.notify_one();
             }
         }
         None
@@ -502,8 +502,8 @@ impl MoveDriver {
     /// Schedules the keys of these slots to be saved to a rollback file and then deleted.
     fn discard(&self, slots: &SlotRanges) {
         let stranded = clear::slots_with_keys(&self.node, slots);
-        self.node.moves.unserved.lock().to_save.extend(&stranded);
-        self.node.moves.clear_wakeup.notify_one();
+        self.node.cluster.moves.unserved.lock().to_save.extend(&stranded);
+        self.node.cluster.moves.clear_wakeup.notify_one();
     }
 
     /// Whether an online master owns these slots. If not, a staged copy may be the only copy.
@@ -518,7 +518,7 @@ impl MoveDriver {
     /// file first.
     async fn begin_staging(&mut self, key: StageKey, slots: SlotRanges) -> Option<MoveEvent> {
         let mut stranded = clear::slots_with_keys(&self.node, &slots);
-        stranded.remove(&stranded.intersection(&self.node.moves.unserved.lock().to_clear));
+        stranded.remove(&stranded.intersection(&self.node.cluster.moves.unserved.lock().to_clear));
         if !stranded.is_empty()
             && !self.staged.contains_key(&key)
             && let Err(error) =
@@ -529,7 +529,7 @@ impl MoveDriver {
             return Some(MoveEvent::StageFailed(key.id));
         }
         {
-            let mut unserved = self.node.moves.unserved.lock();
+            let mut unserved = self.node.cluster.moves.unserved.lock();
             unserved.to_clear.remove(&slots);
             unserved.to_save.remove(&slots);
             unserved.staged.insert(key.id, slots.clone());
@@ -556,7 +556,7 @@ impl MoveDriver {
 
     fn unstage(&mut self, key: StageKey) {
         self.staged.remove(&key);
-        self.node.moves.unserved.lock().staged.remove(&key.id);
+        self.node.cluster.moves.unserved.lock().staged.remove(&key.id);
         control::republish(&self.node);
     }
 

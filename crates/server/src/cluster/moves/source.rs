@@ -66,7 +66,7 @@ impl OutgoingCopy {
             };
             let Err(error) = result;
             tracing::warn!("slot move {id}, attempt {attempt}: {error:#}");
-            worker.node.moves.notify(MoveEvent::StreamDown { id, attempt });
+            worker.node.cluster.moves.notify(MoveEvent::StreamDown { id, attempt });
         });
         OutgoingCopy { attempt, end, _alive: alive }
     }
@@ -102,13 +102,14 @@ async fn send_slots(
     let node = &worker.node;
     let link = TargetConnection::open(node, job).await?;
     let slots: Arc<[Slot]> = job.slots.slots().collect();
-    let progress = node.moves.reports.begin_copy(job.key.id, count_keys(worker, &slots).await);
+    let progress =
+        node.cluster.moves.reports.begin_copy(job.key.id, count_keys(worker, &slots).await);
     let histories = || node.with_ledger(|ledger, _| ledger.histories(&job.slots));
     let (mut copy, histories) = copy::begin(node, slots.clone(), progress, histories).await?;
     let mut positions = Record::Set(histories).for_move(&job.slots);
     let at = copy.changes.position();
     let (id, attempt) = (job.key.id, job.attempt);
-    let report_progress = || node.moves.notify(MoveEvent::CopyProgress { id, attempt });
+    let report_progress = || node.cluster.moves.notify(MoveEvent::CopyProgress { id, attempt });
     let mut throttle = Throttle { excess_bytes: 0.0, since: Instant::now() };
     for number in 0u32.. {
         let mut part = copy.parts.recv().await.context("the copy ended early")?;
@@ -273,7 +274,7 @@ struct TargetConnection {
 impl TargetConnection {
     async fn open(node: &Node, job: &Job) -> anyhow::Result<TargetConnection> {
         let use_tls = node.live.load().settings.tls_cluster;
-        let map = node.slot_map.load_full();
+        let map = node.cluster.slot_map.load_full();
         let to = map.topology().nodes.get(&job.to.node).context("the target is not known")?;
         let (host, port) = (&to.host, to.port_for(use_tls));
         let stream = timeout(IO_TIMEOUT, node.connect_member(use_tls, host, port)).await??;
@@ -317,7 +318,7 @@ impl TargetConnection {
             let (upto, held) = line.split_once(' ').context("invalid reply from the target")?;
             let (upto, held) = (ReplOffset(upto.parse()?), held == "1");
             let (id, attempt) = (job.key.id, job.attempt);
-            node.moves.notify(MoveEvent::Staged { id, attempt, upto, replicated: held });
+            node.cluster.moves.notify(MoveEvent::Staged { id, attempt, upto, replicated: held });
         }
         ensure!(self.replies.len() <= REPLY_BYTES_MAX, "the target's reply is too long");
         Ok(())

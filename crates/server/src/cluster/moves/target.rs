@@ -42,7 +42,7 @@ pub(crate) struct StageAck {
 pub(crate) async fn serve(detached: Rc<DetachedConnection>, source: Source) {
     let (acks, pending_acks) = mpsc::unbounded_channel();
     let Source { key, attempt, from } = source;
-    detached.worker.node.moves.send(Event::Opened { key, attempt, from, acks });
+    detached.worker.node.cluster.moves.send(Event::Opened { key, attempt, from, acks });
     if let Err(error) = receive_pieces(&detached, source, pending_acks).await {
         tracing::debug!("slot move {}, attempt {attempt}: {error:#}", key.id);
     }
@@ -59,7 +59,7 @@ async fn receive_pieces(
         while let Some((piece, commands, end)) = next_piece(&mut buffer)? {
             buffer.drain(..end);
             let (done, done_rx) = oneshot::channel();
-            node.moves.send(Event::Piece { key, attempt, piece, commands, done });
+            node.cluster.moves.send(Event::Piece { key, attempt, piece, commands, done });
             done_rx.await?;
         }
         tokio::select! {

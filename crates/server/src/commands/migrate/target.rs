@@ -73,7 +73,7 @@ impl Target {
         replies: usize,
     ) -> Result<Vec<Value>, CmdError> {
         // Cached sockets belong to the runtimes of the workers.
-        let cache = Some(&node.cached_sockets).filter(|_| !self.blocking);
+        let cache = Some(&node.network.cached_sockets).filter(|_| !self.blocking);
         let mut cached = cache.and_then(|cache| cache.take(purpose, &self.host, self.port));
         loop {
             let was_cached = cached.is_some();
@@ -97,7 +97,7 @@ impl Target {
                 // The cached connection may have been closed while idle. Retry on a new one.
                 Ok(Err(_)) if was_cached => {}
                 _ => {
-                    node.moves.fencing.on_timeout();
+                    node.cluster.moves.fencing.on_timeout();
                     return Err(NO_REPLY);
                 }
             }
@@ -105,7 +105,7 @@ impl Target {
     }
 
     async fn connect(&self, node: &Node) -> Result<RespClient<Wire>, CmdError> {
-        let tls = node.security.cluster_tls(&node.live.load().settings);
+        let tls = node.network.security.cluster_tls(&node.live.load().settings);
         let address = (self.host.as_str(), self.port);
         RespClient::connect(tls.as_deref(), address, self.timeout, self.timeout)
             .await
@@ -114,7 +114,7 @@ impl Target {
 
     /// The fencing token, if the target may be a node of this cluster.
     fn fencing_token(&self, call: &NodeCall<'_>) -> Option<Token> {
-        let map = call.node.slot_map.load();
+        let map = call.node.cluster.slot_map.load();
         let mut ports = map
             .topology()
             .nodes
@@ -122,7 +122,11 @@ impl Target {
             .flat_map(|node| [node.port_for(false), node.port_for(true)]);
         let source =
             map.me().filter(|_| call.node.is_cluster() && ports.any(|port| port == self.port))?;
-        Some(Token { source, epoch: call.role.epoch(), attempt: call.node.moves.fencing.attempt() })
+        Some(Token {
+            source,
+            epoch: call.role.epoch(),
+            attempt: call.node.cluster.moves.fencing.attempt(),
+        })
     }
 
     fn encode_request(

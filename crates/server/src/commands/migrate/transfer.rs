@@ -173,7 +173,7 @@ impl Transfer<'_> {
     ) -> Option<SerializedKey> {
         let (node, db) = (call.node, call.conn.db);
         let hashed_key = node.keyspace.key(&key.name);
-        let is_moving = !self.options.copy && node.open_slots.is_open(hashed_key.slot);
+        let is_moving = !self.options.copy && node.cluster.open_slots.is_open(hashed_key.slot);
         let (now, policy) = (clock::unix_now(), node.expiry_policy());
         let mut view = Db::new(node.keyspace, locked, db, now, policy, &call.live.data.limits);
         let watch = view.watch(&hashed_key);
@@ -194,7 +194,7 @@ impl Transfer<'_> {
         let deletes_copy = key.was_sent
             && key.in_flight.as_ref().is_some_and(InFlightKey::is_exclusive)
             && node.role.load() == call.role
-            && (is_moving || node.served_slots.contains(hashed_key.slot));
+            && (is_moving || node.cluster.served_slots.contains(hashed_key.slot));
         if !self.options.copy {
             key.in_flight.get_or_insert_with(|| InFlightKey::new(node, db, &key.name));
         }

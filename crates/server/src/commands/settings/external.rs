@@ -115,9 +115,9 @@ impl ExternalSecrets {
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
         for replacement in &self.replacements {
-            node.config.lock().set_superseded(replacement.name, None);
+            node.config.current.lock().set_superseded(replacement.name, None);
         }
-        node.secret_record.begin(&self.configured);
+        node.config.secret_record.begin(&self.configured);
         node.record_secrets().await;
     }
 

@@ -62,7 +62,8 @@ const EFFECTS: &[Effect] = &[
         "tcp-keepalive",
         |old, new| old.tcp_keepalive != new.tcp_keepalive,
         |node, new| {
-            node.listen_sockets
+            node.network
+                .listen_sockets
                 .set_keepalive(new)
                 .map_err(|_| "The operating system rejected the value.")
         },
@@ -89,7 +90,8 @@ const EFFECTS: &[Effect] = &[
         "http-port",
         |old, new| old.http_port != new.http_port || (new.http_port != 0 && old.bind != new.bind),
         |node, new| {
-            let result = node.http_port.open(new).inspect_err(|error| tracing::warn!("{error:#}"));
+            let result =
+                node.network.http_port.open(new).inspect_err(|error| tracing::warn!("{error:#}"));
             result.map_err(|_| "Unable to listen on this port. Check server logs.")
         },
     ),
@@ -102,7 +104,7 @@ fn rebind_proxy_ports(node: &Arc<Node>, new: &Settings) -> Result<(), &'static s
 
 /// Applies the log level and format.
 fn set_log(node: &Arc<Node>, new: &Settings) -> Result<(), &'static str> {
-    (node.set_log_level)(new.loglevel);
+    (node.process.set_log_level)(new.loglevel);
     slotward_system::set_log_format(new.log_format);
     Ok(())
 }
@@ -116,7 +118,7 @@ pub(crate) fn change(
     edit: impl FnOnce(&mut Config) -> Result<Vec<&'static Setting>, String>,
 ) -> Result<(), String> {
     let node = &worker.node;
-    let mut config = node.config.lock();
+    let mut config = node.config.current.lock();
     let mut new_config = config.clone();
     let rows = edit(&mut new_config)?;
     let names: Vec<&str> = rows.iter().map(|row| row.name).collect();
@@ -175,7 +177,7 @@ fn apply(node: &Arc<Node>, old: &Settings, new: &Settings) -> Result<(), Rejecte
 /// Rebinds to the configured addresses. The old listeners are closed first, because the addresses
 /// may overlap.
 fn rebind(node: &Arc<Node>, settings: &Settings) -> anyhow::Result<()> {
-    node.listen_sockets.close();
+    node.network.listen_sockets.close();
     let listeners = listen::open_tcp(settings).inspect_err(|error| tracing::warn!("{error:#}"))?;
     listen::serve(node, listeners)
 }

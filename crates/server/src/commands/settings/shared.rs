@@ -21,7 +21,7 @@ use crate::services::clients::Client;
 
 /// Returns the version and contents of the shared settings in this node's topology.
 pub(crate) fn current(node: &Node) -> (u64, SharedSettings) {
-    let map = node.slot_map.load();
+    let map = node.cluster.slot_map.load();
     let shared_state = map.topology().shared_state(SharedStateKind::Settings);
     (shared_state.version, SharedSettings::parse(&String::from_utf8_lossy(&shared_state.payload)))
 }
@@ -45,7 +45,7 @@ pub(crate) async fn change(
         let (version, mut shared) = current(node);
         edit(&mut shared)?;
         // Validate locally: a value that is invalid here is probably invalid everywhere.
-        let (_, problems) = node.config.lock().clone().apply_shared(&shared);
+        let (_, problems) = node.config.current.lock().clone().apply_shared(&shared);
         match problems.first() {
             Some(problem) => Err(CmdError::Other(problem.to_string().into())),
             None => Ok((version, shared.to_text().into_bytes(), ())),
@@ -81,12 +81,12 @@ pub(crate) async fn apply_from_cluster(node: &Arc<Node>, shared_state: SharedSta
     let (sender, receiver) = oneshot::channel();
     node.spawn_on_applier(move |worker| async move {
         let path = path(&worker.node.live.load().settings);
-        worker.node.disk.write_cache(path, shared_state.payload.clone()).await;
+        worker.node.persistence.disk.write_cache(path, shared_state.payload.clone()).await;
         apply_shared(
             &worker,
             &SharedSettings::parse(&String::from_utf8_lossy(&shared_state.payload)),
         );
-        worker.node.settings_version.store(shared_state.version, Ordering::Release);
+        worker.node.config.shared_version.store(shared_state.version, Ordering::Release);
         // The receiver is dropped at shutdown.
         let _ignored = sender.send(());
         worker.node.record_secrets().await;

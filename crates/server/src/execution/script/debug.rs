@@ -69,7 +69,7 @@ struct DebugRequest {
     account: Option<Arc<Account>>,
 }
 
-pub(super) fn script_debug(call: &mut NodeCall<'_>) -> CommandResult {
+pub(crate) fn script_debug(call: &mut NodeCall<'_>) -> CommandResult {
     if !call.reply.is_empty() {
         return Err(CmdError::text("ERR SCRIPT DEBUG must be called outside a pipeline"));
     }

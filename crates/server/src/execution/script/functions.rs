@@ -40,8 +40,8 @@ pub(crate) struct Functions {
     /// Cumulative number of libraries removed in earlier versions.
     removals: u64,
     /// The cluster's function version this set is based on; 0 if the cluster never had functions.
-    pub(super) cluster_version: u64,
-    pub(super) libraries: SharedMap<Arc<str>, Arc<Library>>,
+    pub(crate) cluster_version: u64,
+    pub(crate) libraries: SharedMap<Arc<str>, Arc<Library>>,
     /// Each function's library and index, keyed by lowercase name.
     by_name: SharedMap<Arc<[u8]>, (Arc<Library>, usize)>,
     /// Libraries deleted from the cluster.
@@ -51,19 +51,19 @@ pub(crate) struct Functions {
 /// A library.
 pub(crate) struct Library {
     id: u64,
-    pub(super) name: Arc<str>,
-    pub(super) text: Vec<u8>,
+    pub(crate) name: Arc<str>,
+    pub(crate) text: Vec<u8>,
     code_offset: usize,
-    pub(super) functions: Vec<Function>,
+    pub(crate) functions: Vec<Function>,
     /// Whether its functions provably access only their declared keys.
     is_proven: bool,
 }
 
 /// A function of a library.
-pub(super) struct Function {
-    pub(super) name: Vec<u8>,
-    pub(super) description: Option<Vec<u8>>,
-    pub(super) flags: ScriptFlags,
+pub(crate) struct Function {
+    pub(crate) name: Vec<u8>,
+    pub(crate) description: Option<Vec<u8>>,
+    pub(crate) flags: ScriptFlags,
 }
 
 /// Identifies a function loaded in an interpreter.
@@ -88,13 +88,13 @@ impl Functions {
     }
 
     /// A copy with all libraries removed.
-    pub(super) fn emptied(&self) -> Functions {
+    pub(crate) fn emptied(&self) -> Functions {
         let removals = self.removals + self.libraries.len() as u64;
         Functions { cluster_version: self.cluster_version, removals, ..Functions::empty() }
     }
 
     /// Whether this library was deleted from the cluster.
-    pub(super) fn was_deleted(&self, name: &str) -> bool {
+    pub(crate) fn was_deleted(&self, name: &str) -> bool {
         self.deleted_names.contains(name)
     }
 
@@ -138,7 +138,7 @@ impl Functions {
     }
 
     /// Returns a copy with the library added. `replace` allows overwriting one of the same name.
-    pub(super) fn with(&self, library: Library, replace: bool) -> Result<Functions, String> {
+    pub(crate) fn with(&self, library: Library, replace: bool) -> Result<Functions, String> {
         let mut new = self.clone();
         if new.libraries.get(&library.name).is_some() {
             if !replace {
@@ -159,7 +159,7 @@ impl Functions {
     }
 
     /// Adds the libraries of an RDB or dump payload.
-    pub(super) fn with_all(
+    pub(crate) fn with_all(
         mut self,
         (node, interpreter): (&Node, &mut Interpreter),
         sources: &[Vec<u8>],
@@ -177,7 +177,7 @@ impl Functions {
     }
 
     /// Returns a copy without the library, or `None` if it does not exist.
-    pub(super) fn without(&self, name: &str) -> Option<Functions> {
+    pub(crate) fn without(&self, name: &str) -> Option<Functions> {
         let mut new = self.clone();
         new.remove(name).then_some(new)
     }
@@ -261,7 +261,7 @@ fn load(
 
 impl Interpreter {
     /// Builds a library from source. `has_timeout` applies the load timeout.
-    pub(super) fn new_library(
+    pub(crate) fn new_library(
         &mut self,
         node: &Node,
         text: &[u8],

@@ -136,7 +136,7 @@ impl Session {
         self.is_killed()
             || context.is_abandoned()
             || context.node.role.load() != context.admission.role
-            || context.node.shutdown.is_stopping()
+            || context.node.process.shutdown.is_stopping()
     }
 
     pub(super) fn is_killed(&self) -> bool {
@@ -407,7 +407,9 @@ impl ScriptHost<'_, '_> {
         );
         for name in context.keys_of(id, argv) {
             let key = node.keyspace.key(name);
-            if node.served_slots.contains(key.slot) || known.iter().any(|known| known == name) {
+            if node.cluster.served_slots.contains(key.slot)
+                || known.iter().any(|known| known == name)
+            {
                 continue;
             }
             if !db.holds(key.slot) || db.expires_at(&key).is_none() {
@@ -431,8 +433,9 @@ impl ScriptHost<'_, '_> {
         }
         let is_cluster = context.admission.live.settings.cluster_enabled;
         if is_cluster
-            && !context.node.served_slots.contains(slot)
-            && (context.node.open_slots.is_open(slot) || context.route(slot, flags).is_err())
+            && !context.node.cluster.served_slots.contains(slot)
+            && (context.node.cluster.open_slots.is_open(slot)
+                || context.route(slot, flags).is_err())
         {
             return Err(NOT_LOCAL.into());
         }

@@ -29,7 +29,7 @@ pub(crate) struct InterpreterPool {
 }
 
 /// A Lua VM and its pool bookkeeping.
-pub(super) struct Interpreter {
+pub(crate) struct Interpreter {
     /// The memory limit in effect.
     memory_max: usize,
     pub(super) machine: Machine,
@@ -46,7 +46,7 @@ pub(super) struct Interpreter {
 impl InterpreterPool {
     /// Takes an interpreter. Returns `None` if too many are in use, unless the caller holds locks
     /// that the suspended scripts may be waiting for.
-    pub(super) fn take(&self, worker: &Worker, holds_locks: bool) -> Option<Box<Interpreter>> {
+    pub(crate) fn take(&self, worker: &Worker, holds_locks: bool) -> Option<Box<Interpreter>> {
         if self.in_use.get() >= INTERPRETERS_MAX && !holds_locks {
             return None;
         }
@@ -66,7 +66,7 @@ impl InterpreterPool {
     }
 
     /// Returns an interpreter to the pool. A debugging interpreter is not pooled and is dropped.
-    pub(super) fn release(&self, node: &Node, mut interpreter: Box<Interpreter>) {
+    pub(crate) fn release(&self, node: &Node, mut interpreter: Box<Interpreter>) {
         if interpreter.machine.is_debugged() {
             return;
         }

@@ -19,21 +19,19 @@
 //!
 //! [`Barrier::multi_slot_lock`]: crate::platform::barrier::Barrier::multi_slot_lock
 
-mod commands;
 mod copies;
-mod debug;
+pub(crate) mod debug;
 mod forwarded;
-mod functions;
+pub(crate) mod functions;
 mod history;
 mod host;
-mod machines;
-mod registry;
+pub(crate) mod machines;
+pub(crate) mod registry;
 mod replay;
 mod running;
-mod start;
+pub(crate) mod start;
 mod thread;
 
-pub(crate) use commands::COMMANDS;
 pub(crate) use debug::Debug;
 pub(crate) use forwarded::{cache_text, is_missing, prepare_forwarding};
 pub(crate) use functions::{
@@ -53,13 +51,13 @@ pub(crate) use start::{
 /// The kind of script invocation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ScriptInvocation {
-    source: ScriptSource,
+    pub(crate) source: ScriptSource,
     /// Writes are not allowed.
     pub(crate) read_only: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum ScriptSource {
+pub(crate) enum ScriptSource {
     /// Source passed as an argument.
     Text,
     /// A cached script, by SHA1.

@@ -237,10 +237,10 @@ impl Scripts {
 /// Shared state of a long-running script.
 pub(crate) struct ScriptHandle {
     /// The script's digest, or the function's name.
-    pub(super) name: String,
+    pub(crate) name: String,
     /// The command that invoked the script.
-    pub(super) command: OwnedArgs,
-    pub(super) is_function: bool,
+    pub(crate) command: OwnedArgs,
+    pub(crate) is_function: bool,
     pub(super) started_at: Instant,
     pub(super) locks: Mutex<HeldLocks>,
     busy: AtomicBool,
@@ -313,11 +313,11 @@ impl ScriptHandle {
     }
 
     /// Whether the script has exceeded `busy-reply-threshold`.
-    pub(super) fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         self.busy.load(Ordering::Relaxed)
     }
 
-    pub(super) fn running_for(&self) -> Duration {
+    pub(crate) fn running_for(&self) -> Duration {
         self.started_at.elapsed()
     }
 }

@@ -201,7 +201,7 @@ impl ExecutionContext<'_> {
         locks: &mut Option<ScriptLocks>,
     ) -> Result<(), CmdError> {
         match (slots, locks) {
-            ([slot], Some(locks)) if !self.node.served_slots.contains(*slot) => {
+            ([slot], Some(locks)) if !self.node.cluster.served_slots.contains(*slot) => {
                 self.route_command(command, *slot, &mut locks.locked)
             }
             _ => self.route_all(slots, command.2),
@@ -219,8 +219,10 @@ impl ExecutionContext<'_> {
         mut session: Session,
     ) -> (RunningScript, Step) {
         let (started, start) = (session.slice_start, self.reply.len());
-        let is_open =
-            |slot| !self.node.served_slots.contains(slot) && self.node.open_slots.is_open(slot);
+        let is_open = |slot| {
+            !self.node.cluster.served_slots.contains(slot)
+                && self.node.cluster.open_slots.is_open(slot)
+        };
         if session.locks.locked.slots().any(is_open) {
             session.local_keys = Some(keys.iter().map(<[u8]>::to_vec).collect());
         }
@@ -390,7 +392,7 @@ impl ExecutionContext<'_> {
 }
 
 /// Compiles a script and caches it, either permanently or subject to LRU eviction.
-pub(super) fn add_script(
+pub(crate) fn add_script(
     node: &Node,
     interpreter: &mut Interpreter,
     text: &[u8],

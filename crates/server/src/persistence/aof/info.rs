@@ -41,7 +41,8 @@ fn seconds(value: Option<u64>) -> String {
 /// Redis starts its initial AOF after a running snapshot completes; we write both concurrently.
 /// Clients wait for the AOF by polling until the in-progress and scheduled fields are both 0.
 fn is_starting_during_snapshot(node: &Node) -> bool {
-    node.aof.phase() == Phase::Starting && node.saves.state().running.is_some()
+    node.persistence.aof.phase() == Phase::Starting
+        && node.persistence.saves.state().running.is_some()
 }
 
 /// A field name and its getter.
@@ -49,36 +50,49 @@ type Field = (&'static str, fn(&Node) -> String);
 
 /// Fields that are always reported.
 const FIELDS: &[Field] = &[
-    ("aof_enabled", |node| flag(node.aof.phase() != Phase::Off)),
-    ("aof_rewrite_in_progress", |node| flag(node.aof.is_rewriting())),
+    ("aof_enabled", |node| flag(node.persistence.aof.phase() != Phase::Off)),
+    ("aof_rewrite_in_progress", |node| flag(node.persistence.aof.is_rewriting())),
     ("aof_rewrite_scheduled", |node| {
-        flag(node.aof.rewrites.lock().is_scheduled() || is_starting_during_snapshot(node))
+        flag(
+            node.persistence.aof.rewrites.lock().is_scheduled()
+                || is_starting_during_snapshot(node),
+        )
     }),
-    ("aof_last_rewrite_time_sec", |node| seconds(node.aof.rewrites.lock().last_duration_s)),
-    ("aof_current_rewrite_time_sec", |node| seconds(node.aof.rewrites.lock().running_seconds())),
-    ("aof_last_bgrewrite_status", |node| status(!node.aof.rewrites.lock().has_failed)),
-    ("aof_rewrites", |node| node.aof.rewrites.lock().count.to_string()),
-    ("aof_rewrites_consecutive_failures", |node| node.aof.rewrites.lock().failures().to_string()),
-    ("aof_last_write_status", |node| status(node.aof.write_error().is_none())),
+    ("aof_last_rewrite_time_sec", |node| {
+        seconds(node.persistence.aof.rewrites.lock().last_duration_s)
+    }),
+    ("aof_current_rewrite_time_sec", |node| {
+        seconds(node.persistence.aof.rewrites.lock().running_seconds())
+    }),
+    ("aof_last_bgrewrite_status", |node| status(!node.persistence.aof.rewrites.lock().has_failed)),
+    ("aof_rewrites", |node| node.persistence.aof.rewrites.lock().count.to_string()),
+    ("aof_rewrites_consecutive_failures", |node| {
+        node.persistence.aof.rewrites.lock().failures().to_string()
+    }),
+    ("aof_last_write_status", |node| status(node.persistence.aof.write_error().is_none())),
     // Rewrites do not fork, so there is no copy-on-write.
     ("aof_last_cow_size", |_| "0".to_owned()),
 ];
 
 /// Fields reported only while the AOF is enabled.
 const ENABLED_FIELDS: &[Field] = &[
-    ("aof_current_size", |node| node.aof.stats.sizes().0.to_string()),
-    ("aof_base_size", |node| node.aof.stats.sizes().1.to_string()),
-    ("aof_pending_rewrite", |node| flag(node.aof.rewrites.lock().is_scheduled())),
+    ("aof_current_size", |node| node.persistence.aof.stats.sizes().0.to_string()),
+    ("aof_base_size", |node| node.persistence.aof.stats.sizes().1.to_string()),
+    ("aof_pending_rewrite", |node| flag(node.persistence.aof.rewrites.lock().is_scheduled())),
     ("aof_buffer_length", |node| {
-        let written = node.aof.written_offset.load(Ordering::Relaxed);
+        let written = node.persistence.aof.written_offset.load(Ordering::Relaxed);
         node.replication.offset().0.saturating_sub(written).to_string()
     }),
-    ("aof_pending_bio_fsync", |node| flag(node.aof.unsynced_since.load(Ordering::Relaxed) > 0)),
-    ("aof_delayed_fsync", |node| node.aof.stats.delayed_syncs.load(Ordering::Relaxed).to_string()),
+    ("aof_pending_bio_fsync", |node| {
+        flag(node.persistence.aof.unsynced_since.load(Ordering::Relaxed) > 0)
+    }),
+    ("aof_delayed_fsync", |node| {
+        node.persistence.aof.stats.delayed_syncs.load(Ordering::Relaxed).to_string()
+    }),
 ];
 
 /// The current fields and values.
 pub(crate) fn fields(node: &Node) -> impl Iterator<Item = (&'static str, String)> {
-    let extra = if node.aof.phase() == Phase::Off { &[] } else { ENABLED_FIELDS };
+    let extra = if node.persistence.aof.phase() == Phase::Off { &[] } else { ENABLED_FIELDS };
     FIELDS.iter().chain(extra).map(move |(name, value)| (*name, value(node)))
 }

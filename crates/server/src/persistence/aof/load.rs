@@ -48,14 +48,14 @@ const BASE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub(crate) async fn start(node: &Arc<Node>) -> anyhow::Result<()> {
     let settings = node.live.load().settings.clone();
     // Reject writes until the AOF is open, even if there is nothing to load.
-    node.loading.begin(0);
+    node.persistence.loading.begin(0);
     let mut journal = open_journal(node, &settings)?;
     migrate_legacy_file(&settings, &mut journal)?;
     if journal.manifest().is_empty() || outdated::is_superseded_by_snapshot(node, &settings)? {
         // The AOF was just enabled: load the existing snapshot so that its data is not lost.
         loading::load_snapshot(node).await?;
         tracing::info!("Creating AOF base file on server start");
-        node.aof.set_phase(Phase::Starting);
+        node.persistence.aof.set_phase(Phase::Starting);
         let completion = rewrite::begin(node, rewrite::RewriteKind::Restart);
         let succeeded = completion.expect("no rewrite is running at startup").await?;
         ensure!(succeeded, "Fatal error: cannot create the AOF, see above");
@@ -68,8 +68,11 @@ pub(crate) async fn start(node: &Arc<Node>) -> anyhow::Result<()> {
     }
     let new_id = random_id();
     let reader = node.barrier.run(|| node.replication.attach_reader(new_id).0).await;
-    let result =
-        node.aof.call_writer(node, move |writer| writer.resume(journal, reader, end)).await?;
+    let result = node
+        .persistence
+        .aof
+        .call_writer(node, move |writer| writer.resume(journal, reader, end))
+        .await?;
     result.map_err(|error| anyhow!("Can't open the append-only file: {}", os_error_text(&error)))
 }
 
@@ -104,11 +107,11 @@ async fn wait_until_complete(node: &Arc<Node>) -> anyhow::Result<()> {
     let deadline = Instant::now() + BASE_WAIT_TIMEOUT;
     loop {
         let at = node.replication.offset();
-        let phase = node.aof.phase();
+        let phase = node.persistence.aof.phase();
         // The flush fails if the writer detects that the data set was replaced.
         if phase == Phase::Off
             || (phase == Phase::On
-                && node.aof.call_writer(node, move |writer| writer.flush(at)).await?)
+                && node.persistence.aof.call_writer(node, move |writer| writer.flush(at)).await?)
         {
             return Ok(());
         }
@@ -125,19 +128,20 @@ pub(crate) async fn reload_aof(node: &Arc<Node>) -> anyhow::Result<()> {
     let at = node
         .barrier
         .run(|| {
-            node.loading.begin(0);
+            node.persistence.loading.begin(0);
             node.replication.offset()
         })
         .await;
     let loaded = async {
         // A rewrite replaces files when it ends. None starts while the node is loading.
         let deadline = Instant::now() + BASE_WAIT_TIMEOUT;
-        while node.aof.is_rewriting() {
+        while node.persistence.aof.is_rewriting() {
             ensure!(Instant::now() < deadline, "a rewrite is in progress");
             tokio::time::sleep(BASE_POLL_INTERVAL).await;
         }
-        if node.aof.phase() == Phase::On {
-            let is_flushed = node.aof.call_writer(node, move |writer| writer.flush(at)).await?;
+        if node.persistence.aof.phase() == Phase::On {
+            let is_flushed =
+                node.persistence.aof.call_writer(node, move |writer| writer.flush(at)).await?;
             ensure!(is_flushed, "the AOF cannot be written");
         }
         let journal = open_journal(node, &settings)?;
@@ -150,11 +154,11 @@ pub(crate) async fn reload_aof(node: &Arc<Node>) -> anyhow::Result<()> {
             old
         };
         let old = node.barrier.run(replace).await;
-        node.lazy_free.drop_later((old, empty));
+        node.housekeeping.lazy_free.drop_later((old, empty));
         load(node, &journal, &settings).await.map(drop)
     };
     let outcome = loaded.await;
-    node.loading.end();
+    node.persistence.loading.end();
     outcome
 }
 
@@ -190,7 +194,7 @@ async fn load(
         node,
         settings,
         disk,
-        current_load: node.loading.begin(total),
+        current_load: node.persistence.loading.begin(total),
         bytes_before: 0,
         has_base: journal.manifest().base.is_some(),
     };
@@ -208,10 +212,10 @@ async fn load(
         loader.bytes_before += len;
     }
     let last = if files.len() > usize::from(loader.has_base) { files.last() } else { None };
-    let stats = &node.aof.stats;
+    let stats = &node.persistence.aof.stats;
     stats.base_bytes.store(base, Ordering::Relaxed);
     stats.closed_bytes.store(total - last.map_or(0, |(_, len)| *len), Ordering::Relaxed);
-    node.saves.mark_saved(node.stats.changes());
+    node.persistence.saves.mark_saved(node.stats.changes());
     tracing::info!(
         "DB loaded from append only file: {:.3} seconds",
         started.elapsed().as_secs_f64()
@@ -230,7 +234,7 @@ pub(crate) async fn load_read_only(
         aof_load_corrupt_tail_max_size: 0,
         ..Settings::clone(&node.live.load().settings)
     };
-    let (disk, current_load) = (Folder::new(folder), node.loading.begin(0));
+    let (disk, current_load) = (Folder::new(folder), node.persistence.loading.begin(0));
     let loader = Loader { node, settings, disk, current_load, bytes_before: 0, has_base: false };
     for name in names {
         loader.load(name, false, false).await?;

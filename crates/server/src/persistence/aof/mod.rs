@@ -8,16 +8,15 @@
 //! **Invariants:** under `always`, no reply exposes data that is not durable; after a disk error,
 //! writes are refused until the AOF is intact again.
 
-mod commands;
 mod commands_base;
 mod group_commit;
 mod info;
-mod load;
+pub(crate) mod load;
 mod outdated;
 mod pending;
 mod position;
 mod release;
-mod rewrite;
+pub(crate) mod rewrite;
 mod tail;
 mod writer;
 
@@ -41,7 +40,6 @@ use crate::platform::clock;
 use crate::services::disk_health::Watched;
 use crate::services::held_replies::HeldReplies;
 
-pub(crate) use commands::{bgrewriteaof, debug_flush_sleep, debug_load};
 pub(crate) use info::fields;
 pub(crate) use load::load_read_only;
 pub(crate) use load::start;
@@ -111,7 +109,7 @@ pub(crate) struct Aof {
     stats: info::AofStats,
     rewrites: Mutex<rewrite::Rewrites>,
     /// `DEBUG AOF-FLUSH-SLEEP`: microseconds before each write.
-    flush_sleep_us: AtomicU64,
+    pub(crate) flush_sleep_us: AtomicU64,
 }
 
 impl Aof {
@@ -193,7 +191,7 @@ impl Aof {
     /// Records a disk failure. Until [`Aof::recover`], writes are refused and no reply waits for
     /// the disk.
     fn fail(&self, node: &Node, error: &std::io::Error) {
-        node.disk.aof.set_error(Some(error));
+        node.persistence.disk.aof.set_error(Some(error));
         *self.write_error.lock() = write_error_text(error);
         self.has_failed.store(true, Ordering::SeqCst);
         self.held_replies.wake_all();
@@ -201,7 +199,7 @@ impl Aof {
 
     fn recover(&self, node: &Node) {
         if self.has_failed.swap(false, Ordering::SeqCst) {
-            node.disk.aof.set_error(None);
+            node.persistence.disk.aof.set_error(None);
             tracing::warn!("AOF write error looks solved. The AOF is being written again.");
         }
     }
@@ -220,7 +218,7 @@ impl Aof {
         }
         let now = clock::boot_now();
         if now.since(*lagging_since.get_or_insert(now)) < LAG_TIME_MAX
-            && node.disk.aof.blocked_for().0 < LAG_TIME_MAX.0 / 2
+            && node.persistence.disk.aof.blocked_for().0 < LAG_TIME_MAX.0 / 2
         {
             return;
         }
@@ -301,8 +299,13 @@ impl WriterHandle {
 /// fails.
 pub(crate) async fn flush(node: &Arc<Node>) -> bool {
     let at = node.replication.offset();
-    node.aof.phase() == Phase::On
-        && node.aof.call_writer(node, move |writer| writer.flush(at)).await.unwrap_or(false)
+    node.persistence.aof.phase() == Phase::On
+        && node
+            .persistence
+            .aof
+            .call_writer(node, move |writer| writer.flush(at))
+            .await
+            .unwrap_or(false)
 }
 
 /// Waits until an AOF that was just turned off is complete. The wait is bounded, because a stalled
@@ -310,7 +313,8 @@ pub(crate) async fn flush(node: &Arc<Node>) -> bool {
 pub(crate) async fn wait_until_closed(node: &Arc<Node>) {
     const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
     // The writer runs its tasks in order.
-    if tokio::time::timeout(TIMEOUT, node.aof.call_writer(node, |_| ())).await.is_err() {
+    if tokio::time::timeout(TIMEOUT, node.persistence.aof.call_writer(node, |_| ())).await.is_err()
+    {
         tracing::warn!("The AOF is off, but its last writes are still being flushed");
     }
 }
@@ -352,13 +356,13 @@ fn open_journal(node: &Node, settings: &Settings) -> anyhow::Result<Journal> {
     std::fs::create_dir_all(&path).map_err(|error| {
         anyhow::anyhow!("Can't open or create append-only dir {}: {error}", settings.appenddirname)
     })?;
-    let disk = Watched { inner: folder(settings), user: Arc::clone(&node.disk.aof) };
+    let disk = Watched { inner: folder(settings), user: Arc::clone(&node.persistence.disk.aof) };
     Ok(Journal::open(Arc::new(disk), names(settings))?)
 }
 
 /// Whether shutdown is allowed. It is refused while the data may exist only in memory.
 pub(crate) fn may_shut_down(node: &Node, request: ShutdownOptions) -> bool {
-    if node.aof.phase() != Phase::Starting || node.replication.is_following() {
+    if node.persistence.aof.phase() != Phase::Starting || node.replication.is_following() {
         return true;
     }
     if request.force {
@@ -371,9 +375,9 @@ pub(crate) fn may_shut_down(node: &Node, request: ShutdownOptions) -> bool {
 
 /// Flushes and closes the AOF, and joins the writer thread.
 pub(crate) fn finish(node: &Arc<Node>) {
-    let Some(writer_handle) = node.aof.writer_handle.get() else { return };
+    let Some(writer_handle) = node.persistence.aof.writer_handle.get() else { return };
     let at = node.replication.offset();
-    node.aof.submit(node, move |writer| writer.shut_down(at));
+    node.persistence.aof.submit(node, move |writer| writer.shut_down(at));
     if let Some(thread) = writer_handle.thread.lock().take()
         && thread.join().is_err()
     {
@@ -385,15 +389,20 @@ pub(crate) fn finish(node: &Arc<Node>) {
 pub(crate) fn on_settings(node: &Arc<Node>) {
     let settings = node.live.load().settings.clone();
     let is_sync_always = SyncPolicy::from_setting(settings.appendfsync) == SyncPolicy::Always;
-    if is_sync_always && node.aof.phase() == Phase::On && !node.aof.is_fsync_suspended(&settings) {
+    if is_sync_always
+        && node.persistence.aof.phase() == Phase::On
+        && !node.persistence.aof.is_fsync_suspended(&settings)
+    {
         // The new policy applies to every reply after this change.
-        node.aof.release_to(node.aof.durable_offset.load(Ordering::SeqCst));
+        node.persistence.aof.release_to(node.persistence.aof.durable_offset.load(Ordering::SeqCst));
     }
-    match (settings.appendonly, node.aof.phase()) {
+    match (settings.appendonly, node.persistence.aof.phase()) {
         (true, Phase::Off) => rewrite::enable(node),
         (false, Phase::Starting | Phase::On) => rewrite::disable(node),
         // The fsync policy or the retention of old files may have changed.
-        _ if node.aof.writer_handle.get().is_some() => rewrite::remove_obsolete_files(node),
+        _ if node.persistence.aof.writer_handle.get().is_some() => {
+            rewrite::remove_obsolete_files(node)
+        }
         _ => {}
     }
 }

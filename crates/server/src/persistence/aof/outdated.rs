@@ -111,8 +111,8 @@ fn snapshot_line(settings: &Settings) -> Option<String> {
 
 /// The annotation for the end of the AOF, if the snapshot has all writes. Commands have stopped.
 pub(super) fn saved_line(node: &Node) -> Option<String> {
-    let has_saved = node.saves.state().count > 0;
-    let is_current = has_saved && node.saves.unsaved_changes(node.stats.changes()) == 0;
+    let has_saved = node.persistence.saves.state().count > 0;
+    let is_current = has_saved && node.persistence.saves.unsaved_changes(node.stats.changes()) == 0;
     is_current.then(|| snapshot_line(&node.live.load().settings))?
 }
 
@@ -133,8 +133,8 @@ fn label_for(settings: &Settings, aof: &Fingerprint) -> Option<String> {
 pub(super) fn note_closed(node: &Node) {
     let settings = node.live.load().settings.clone();
     // An AOF that cannot be read here cannot be loaded either.
-    let Ok(Some(aof)) = node.disk.aof.watch(|| fingerprint(&settings)) else { return };
-    let mut outdated = node.aof.outdated.lock();
+    let Ok(Some(aof)) = node.persistence.disk.aof.watch(|| fingerprint(&settings)) else { return };
+    let mut outdated = node.persistence.aof.outdated.lock();
     // What was known of this AOF before an attempt to restart it still holds.
     if !outdated.as_ref().is_some_and(|known| known.label.starts_with(&aof.hash)) {
         *outdated = Some(OutdatedAof { label: aof.hash, changes_min: 0 });
@@ -147,7 +147,7 @@ pub(crate) fn note_unused(node: &Node) {
     let settings = node.live.load().settings.clone();
     let Ok(Some(aof)) = fingerprint(&settings) else { return };
     if let Some(label) = label_for(&settings, &aof) {
-        *node.aof.outdated.lock() = Some(OutdatedAof { label, changes_min: 0 });
+        *node.persistence.aof.outdated.lock() = Some(OutdatedAof { label, changes_min: 0 });
         return;
     }
     let is_saved = snapshot_line(&settings)
@@ -162,7 +162,7 @@ pub(crate) fn note_unused(node: &Node) {
     }
     // Without a write, a start with the wrong setting can still be undone.
     let changes_min = node.stats.changes() + 1;
-    *node.aof.outdated.lock() = Some(OutdatedAof { label, changes_min });
+    *node.persistence.aof.outdated.lock() = Some(OutdatedAof { label, changes_min });
 }
 
 /// Whether the snapshot is newer than the AOF, and must be loaded in its place.
@@ -186,7 +186,7 @@ pub(super) fn is_superseded_by_snapshot(node: &Node, settings: &Settings) -> any
         );
     }
     tracing::warn!("{dbfilename} is newer than the AOF in {appenddirname}, and replaces it");
-    *node.aof.outdated.lock() = Some(OutdatedAof { label, changes_min: 0 });
+    *node.persistence.aof.outdated.lock() = Some(OutdatedAof { label, changes_min: 0 });
     Ok(true)
 }
 
@@ -209,7 +209,8 @@ fn warn_about_later_snapshot(settings: &Settings, aof: &Fingerprint) {
 /// base is about to replace them.
 pub(super) fn back_up_if_diverged(node: &Node) {
     let settings = node.live.load().settings.clone();
-    let label = node.aof.outdated.lock().as_ref().map(|outdated| outdated.label.clone());
+    let label =
+        node.persistence.aof.outdated.lock().as_ref().map(|outdated| outdated.label.clone());
     let Some(hash) = label.as_ref().and_then(|label| label.strip_suffix(DIVERGED)) else { return };
     let name = format!("{}.replaced-{hash}", settings.appenddirname);
     let backup = Path::new(&settings.dir).join(&name);

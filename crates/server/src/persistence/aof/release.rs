@@ -80,7 +80,7 @@ impl Aof {
             return Some(Ok(()));
         }
         // The writer releases the replies when it closes the AOF, which a hung disk prevents.
-        if self.is_off() && !node.disk.status().is_healthy() {
+        if self.is_off() && !node.persistence.disk.status().is_healthy() {
             return Some(Ok(()));
         }
         if !self.has_failed.load(Ordering::SeqCst) && !self.is_hung.load(Ordering::SeqCst) {

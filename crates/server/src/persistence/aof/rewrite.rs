@@ -139,14 +139,14 @@ impl Aof {
 
 /// Updates backpressure and starts any due rewrite. Called a few times a second.
 pub(crate) fn tick(node: &Arc<Node>) {
-    let aof = &node.aof;
+    let aof = &node.persistence.aof;
     if aof.writer_handle.get().is_none() {
         return;
     }
     aof.apply_backpressure(node);
     aof.limit_lag(node);
     // The base would hold a partly loaded data set.
-    if node.loading.is_active() {
+    if node.persistence.loading.is_active() {
         return;
     }
     let settings = node.live.load().settings.clone();
@@ -157,26 +157,26 @@ pub(crate) fn tick(node: &Arc<Node>) {
 }
 
 /// Starts a rewrite for `BGREWRITEAOF`. Returns `false` if a rewrite is already running.
-pub(super) fn request(node: &Arc<Node>) -> bool {
-    let kind = kind_for_phase(node.aof.phase());
-    node.aof.rewrites.lock().backoff = RewriteBackoff::default();
+pub(crate) fn request(node: &Arc<Node>) -> bool {
+    let kind = kind_for_phase(node.persistence.aof.phase());
+    node.persistence.aof.rewrites.lock().backoff = RewriteBackoff::default();
     begin(node, kind).is_some()
 }
 
 /// Handles `appendonly` changing to `yes`.
 pub(super) fn enable(node: &Arc<Node>) {
-    node.aof.set_phase(Phase::Starting);
+    node.persistence.aof.set_phase(Phase::Starting);
     if begin(node, RewriteKind::Restart).is_none() {
         tracing::info!(
             "AOF was enabled but there is already a rewrite in the background: it begins after that"
         );
-        node.aof.schedule_restart();
+        node.persistence.aof.schedule_restart();
     }
 }
 
 /// Handles `appendonly` changing to `no`.
 pub(super) fn disable(node: &Arc<Node>) {
-    let mut rewrites = node.aof.rewrites.lock();
+    let mut rewrites = node.persistence.aof.rewrites.lock();
     rewrites.needs_restart = false;
     rewrites.is_scheduled = false;
     if let Some(running) = &rewrites.running {
@@ -184,9 +184,9 @@ pub(super) fn disable(node: &Arc<Node>) {
         running.progress.stop();
     }
     drop(rewrites);
-    node.aof.set_phase(Phase::Off);
+    node.persistence.aof.set_phase(Phase::Off);
     let at = node.replication.offset();
-    node.aof.submit(node, move |writer| writer.disable(at));
+    node.persistence.aof.submit(node, move |writer| writer.disable(at));
 }
 
 /// Starts a rewrite and returns a receiver for its result, or `None` if a rewrite is already
@@ -194,7 +194,7 @@ pub(super) fn disable(node: &Arc<Node>) {
 pub(super) fn begin(node: &Arc<Node>, kind: RewriteKind) -> Option<oneshot::Receiver<bool>> {
     let progress = Arc::<Progress>::default();
     {
-        let mut rewrites = node.aof.rewrites.lock();
+        let mut rewrites = node.persistence.aof.rewrites.lock();
         if rewrites.running.is_some() {
             return None;
         }
@@ -223,7 +223,7 @@ pub(super) fn begin(node: &Arc<Node>, kind: RewriteKind) -> Option<oneshot::Rece
 
 fn on_end(node: &Arc<Node>, kind: RewriteKind, succeeded: bool) {
     let is_enabled = node.live.load().settings.appendonly;
-    let mut rewrites = node.aof.rewrites.lock();
+    let mut rewrites = node.persistence.aof.rewrites.lock();
     let running = rewrites.running.take();
     rewrites.last_duration_s = running.map(|running| running.started_at.elapsed().as_secs());
     rewrites.has_failed = !succeeded;
@@ -246,7 +246,7 @@ async fn rewrite(
     kind: RewriteKind,
     progress: Arc<Progress>,
 ) -> anyhow::Result<()> {
-    let aof = &node.aof;
+    let aof = &node.persistence.aof;
     let outcome = write_and_install(node, kind, progress).await;
     if outcome.is_err() && kind == RewriteKind::Restart {
         aof.call_writer(node, |writer| writer.abandon()).await?;
@@ -260,7 +260,7 @@ async fn write_and_install(
     kind: RewriteKind,
     progress: Arc<Progress>,
 ) -> anyhow::Result<Vec<AofPart>> {
-    let aof = &node.aof;
+    let aof = &node.persistence.aof;
     let settings = node.live.load().settings.clone();
     let format = if settings.aof_use_rdb_preamble { BaseFormat::Rdb } else { BaseFormat::Commands };
     let base = aof
@@ -298,13 +298,13 @@ fn switch_file(
     match kind {
         RewriteKind::Continue => {
             let point = node.replication.mark_end();
-            node.aof.submit(node, move |writer| {
+            node.persistence.aof.submit(node, move |writer| {
                 let _ignored = result_tx.send(writer.begin_increment(&point, epoch).map(Some));
             });
         }
         RewriteKind::Restart => {
             let (reader, point) = node.replication.attach_reader(new_id);
-            node.aof.submit(node, move |writer| {
+            node.persistence.aof.submit(node, move |writer| {
                 let _ignored = result_tx.send(writer.restart(reader, &point, epoch).map(|()| None));
             });
         }
@@ -330,7 +330,8 @@ async fn remove_parts(node: &Arc<Node>, parts: Vec<AofPart>) -> anyhow::Result<(
         Ok(parts)
     })
     .await??;
-    node.aof
+    node.persistence
+        .aof
         .call_writer(node, move |w| w.journal()?.prune_history(&parts).map_err(Into::into))
         .await?
 }
@@ -340,6 +341,7 @@ pub(super) fn remove_obsolete_files(node: &Arc<Node>) {
     let task_node = node.clone();
     node.spawn_on_applier(move |_| async move {
         let parts = task_node
+            .persistence
             .aof
             .call_writer(&task_node, |w| w.journal().map(|j| j.removable_files().to_vec()))
             .await;

@@ -145,12 +145,12 @@ fn increment_header(point: &StreamPoint, epoch: Option<(ShardId, Epoch)>) -> Vec
 impl Writer {
     fn run(mut self) {
         loop {
-            self.group_commit.wait_for_clients(&self.node.aof);
+            self.group_commit.wait_for_clients(&self.node.persistence.aof);
             // Read the offset before taking the tasks, so that a task queued at some offset runs
             // before any later bytes are read.
             let now = clock::unix_now();
             let end = self.node.replication.offset();
-            let handle = self.node.aof.writer_handle.get();
+            let handle = self.node.persistence.aof.writer_handle.get();
             let tasks = handle.map(|handle| std::mem::take(&mut *handle.tasks.lock()));
             tasks.into_iter().flatten().for_each(|task| task(&mut self));
             if self.is_stopped {
@@ -176,7 +176,7 @@ impl Writer {
         if self.pending.is_empty() && !self.read_to(end, now, settings) {
             return false;
         }
-        let sleep_us = self.node.aof.flush_sleep_us.load(Ordering::Relaxed);
+        let sleep_us = self.node.persistence.aof.flush_sleep_us.load(Ordering::Relaxed);
         if sleep_us > 0 {
             std::thread::sleep(Duration::from_micros(sleep_us));
         }
@@ -192,7 +192,7 @@ impl Writer {
         self.reader.iter().for_each(LogReader::release);
         let ms = clock::boot_now().since(started).0;
         self.node.observe.record_latency(settings, "aof-write", ms);
-        let aof = &self.node.aof;
+        let aof = &self.node.persistence.aof;
         aof.written_offset.store(self.pending_end.0, Ordering::Release);
         if !std::mem::replace(&mut self.has_unsynced, true) {
             aof.unsynced_since.store(clock::boot_now().0.max(1), Ordering::Relaxed);
@@ -228,7 +228,7 @@ impl Writer {
         if self.read_commands(to, id).is_err() {
             tracing::info!("the data set was replaced, or the AOF fell behind: restarting it");
             self.detach();
-            self.node.aof.set_phase(Phase::Starting);
+            self.node.persistence.aof.set_phase(Phase::Starting);
             return false;
         }
         self.timestamps.caught_up_at = settings.aof_timestamp_enabled.then_some(now);
@@ -296,13 +296,13 @@ impl Writer {
 
     fn update_size_stats(&self) {
         let bytes = self.journal.as_ref().map_or(0, Journal::increment_bytes);
-        self.node.aof.stats.increment_bytes.store(bytes, Ordering::Relaxed);
+        self.node.persistence.aof.stats.increment_bytes.store(bytes, Ordering::Relaxed);
     }
 
     // --- syncing
 
     fn sync_if_due(&mut self, settings: &Settings) {
-        if !self.has_unsynced || self.node.aof.is_fsync_suspended(settings) {
+        if !self.has_unsynced || self.node.persistence.aof.is_fsync_suspended(settings) {
             return;
         }
         let elapsed_ms = clock::boot_now().since(self.last_sync).0;
@@ -319,10 +319,10 @@ impl Writer {
     /// Fsyncs the file. Returns whether it succeeded.
     fn sync(&mut self) -> bool {
         let Some(journal) = &mut self.journal else { return false };
-        self.group_commit.on_fsync_start(&self.node.aof);
+        self.group_commit.on_fsync_start(&self.node.persistence.aof);
         let started = clock::boot_now();
         let result = journal.sync();
-        self.group_commit.on_fsync_end(&self.node.aof);
+        self.group_commit.on_fsync_end(&self.node.persistence.aof);
         self.last_sync = clock::boot_now();
         let settings = &self.node.live.load().settings;
         let event = match Self::policy(settings) {
@@ -345,7 +345,7 @@ impl Writer {
 
     fn on_synced(&mut self) {
         self.has_unsynced = false;
-        let aof = &self.node.aof;
+        let aof = &self.node.persistence.aof;
         aof.unsynced_since.store(0, Ordering::Relaxed);
         if self.is_provisional() {
             return;
@@ -360,11 +360,11 @@ impl Writer {
 
     /// Publishes the offset up to which replies may be sent.
     fn release_replies(&self, settings: &Settings) {
-        let aof = &self.node.aof;
+        let aof = &self.node.persistence.aof;
         let is_sync_always = Self::policy(settings) == SyncPolicy::Always;
         // After a failure, replies to earlier writes are held until those are durable.
         let is_active = aof.phase() == Phase::On || aof.write_error().is_some();
-        if is_sync_always && is_active && !self.node.aof.is_fsync_suspended(settings) {
+        if is_sync_always && is_active && !self.node.persistence.aof.is_fsync_suspended(settings) {
             aof.release_to(aof.durable_offset.load(Ordering::Relaxed));
         } else if self.lag_bytes() <= LAG_BYTES_MAX {
             aof.release_to(RELEASE_ALL);
@@ -388,7 +388,7 @@ impl Writer {
                 os_error_text(error)
             );
         }
-        self.node.aof.fail(&self.node, error);
+        self.node.persistence.aof.fail(&self.node, error);
         let is_broken = self.journal.as_ref().is_some_and(Journal::is_broken);
         if is_broken {
             tracing::error!(
@@ -408,13 +408,13 @@ impl Writer {
         outdated::note_closed(&self.node);
         self.pending.clear();
         self.has_unsynced = false;
-        self.node.aof.unsynced_since.store(0, Ordering::Relaxed);
-        self.node.aof.schedule_restart();
+        self.node.persistence.aof.unsynced_since.store(0, Ordering::Relaxed);
+        self.node.persistence.aof.schedule_restart();
     }
 
     fn drop_reader(&mut self) {
         self.reader = None;
-        *self.node.aof.reader.lock() = None;
+        *self.node.persistence.aof.reader.lock() = None;
     }
 
     // --- idling
@@ -480,7 +480,7 @@ impl Writer {
 
     fn attach(&mut self, reader: LogReader) {
         reader.exempt_from_lag_limit();
-        let aof = &self.node.aof;
+        let aof = &self.node.persistence.aof;
         aof.written_offset.store(reader.position().0, Ordering::Release);
         *aof.reader.lock() = Some((reader.handle(), None));
         self.pending_end = reader.position();
@@ -493,11 +493,11 @@ impl Writer {
     /// Marks the AOF as complete.
     fn on_complete(&mut self) {
         self.on_synced();
-        self.node.aof.set_phase(Phase::On);
+        self.node.persistence.aof.set_phase(Phase::On);
         self.error_logged_at = None;
-        *self.node.aof.outdated.lock() = None;
+        *self.node.persistence.aof.outdated.lock() = None;
         if self.is_attached() {
-            self.node.aof.recover(&self.node);
+            self.node.persistence.aof.recover(&self.node);
         }
     }
 
@@ -517,7 +517,7 @@ impl Writer {
         }
         self.on_header(point, epoch);
         self.attach(reader);
-        self.node.aof.set_phase(Phase::Starting);
+        self.node.persistence.aof.set_phase(Phase::Starting);
         self.update_size_stats();
         Ok(())
     }
@@ -536,7 +536,12 @@ impl Writer {
         match journal.begin_increment(&increment_header(point, epoch)) {
             Ok(number) => {
                 self.on_header(point, epoch);
-                self.node.aof.stats.closed_bytes.fetch_add(bytes_before, Ordering::Relaxed);
+                self.node
+                    .persistence
+                    .aof
+                    .stats
+                    .closed_bytes
+                    .fetch_add(bytes_before, Ordering::Relaxed);
                 self.timestamps.last_second = 0;
                 self.on_synced();
                 self.update_size_stats();
@@ -564,7 +569,7 @@ impl Writer {
         journal.install_base(base, first_increment)?;
         let removable = journal.removable_files().to_vec();
         let total = bytes + journal.increment_bytes();
-        let stats = &self.node.aof.stats;
+        let stats = &self.node.persistence.aof.stats;
         stats.closed_bytes.store(bytes, Ordering::Relaxed);
         stats.base_bytes.store(total, Ordering::Relaxed);
         if was_provisional {
@@ -594,7 +599,7 @@ impl Writer {
         self.has_unsynced = false;
         self.close();
         outdated::note_closed(&self.node);
-        let aof = &self.node.aof;
+        let aof = &self.node.persistence.aof;
         aof.recover(&self.node);
         aof.release_to(RELEASE_ALL);
         aof.synced.notify_waiters();

@@ -157,7 +157,9 @@ impl PreparedSnapshot {
         let positions = self.slots.is_none().then(|| self.node.positions_aux()).flatten();
         self.preamble.extra_aux.extend(positions.map(|text| (POSITIONS_AUX, text)));
         if self.slots.is_none() && !self.preamble.is_aof_base {
-            self.preamble.extra_aux.extend(self.node.aof.snapshot_aux(self.node.stats.changes()));
+            self.preamble
+                .extra_aux
+                .extend(self.node.persistence.aof.snapshot_aux(self.node.stats.changes()));
         }
         self.options.field_ttls = keyspace.has_expiring_fields();
         let keys = keyspace.total_keys();
@@ -168,7 +170,7 @@ impl PreparedSnapshot {
         self.node.scripts.functions.load().sources().for_each(|text| writer.function(text));
         self.node.search.save(&mut writer);
         let sink = Arc::new(Sink {
-            pressure: self.node.pressure.clone(),
+            pressure: self.node.persistence.pressure.clone(),
             slots: self.slots,
             writer: Mutex::new(writer),
             scanned: Mutex::new(Section::new(self.options)),
@@ -178,7 +180,7 @@ impl PreparedSnapshot {
             progress: progress.clone(),
         });
         self.node.measure_overhead();
-        self.node.pressure.record_progress();
+        self.node.persistence.pressure.record_progress();
         let id = keyspace.begin_snapshot(sink.clone());
         Snapshot { node: self.node, participant: self.participant, sink, id, progress }
     }
@@ -316,7 +318,7 @@ impl Snapshot {
             self.sink.slots.clone().map_or_else(WalkCursor::default, WalkCursor::within);
         let mut yielder = Yielder::new();
         let mut bytes = 0;
-        let (pressure, progress) = (&self.node.pressure, &self.progress);
+        let (pressure, progress) = (&self.node.persistence.pressure, &self.progress);
         let mut emit = |chunk: Vec<u8>| {
             if progress.is_stopped() {
                 return Err(cancelled());
@@ -354,7 +356,7 @@ impl Snapshot {
                 let _barrier_guard = self.participant.enter();
                 self.node.keyspace.walk_snapshot(self.id, cursor, entries)
             };
-            self.node.pressure.record_progress();
+            self.node.persistence.pressure.record_progress();
             if should_stop() {
                 return Ok(());
             }
@@ -394,7 +396,7 @@ impl Snapshot {
     fn sleep_save_delay(&self, mut remaining: Duration) {
         let is_delayed = || {
             self.node.live.load().settings.rdb_key_save_delay > 0
-                && !self.node.shutdown.is_stopping()
+                && !self.node.process.shutdown.is_stopping()
         };
         while !remaining.is_zero() && !self.progress.is_stopped() && is_delayed() {
             let step = remaining.min(SLEEP_MAX);

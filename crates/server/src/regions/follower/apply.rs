@@ -70,12 +70,12 @@ impl Follower {
     pub(super) fn is_writable(&self) -> bool {
         // A slot that arrived after a switch must not be changed in the previous term.
         let has_applied_role = self.node.regions.version.load(Ordering::Acquire)
-            >= self.node.slot_map.load().topology().regions.version;
+            >= self.node.cluster.slot_map.load().topology().regions.version;
         has_applied_role
             && !self.node.pause.blocks(true)
             && self.master.may_append()
             && self.is_current()
-            && !self.node.loading.is_active()
+            && !self.node.persistence.loading.is_active()
     }
 
     /// Waits out `CLIENT PAUSE` and a lapsed lease.
@@ -107,7 +107,7 @@ impl Follower {
             Vec::from_iter(block.entries()),
         );
         // The AOF would otherwise retain the replication log without limit.
-        if let Some(error) = self.node.aof.write_error() {
+        if let Some(error) = self.node.persistence.aof.write_error() {
             self.stop(&entries.iter().map(|entry| entry.slot).collect(), error);
         }
         let mut batches = BatchApplier::new(&self.worker);

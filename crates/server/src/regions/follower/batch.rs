@@ -60,8 +60,8 @@ impl Follower {
         let (node, memory_max) = (&self.node, self.memory_max());
         self.is_writable()
             && !node.replication.has_frame_readers()
-            && !node.moves.is_handing_off()
-            && node.open_slots.is_empty()
+            && !node.cluster.moves.is_handing_off()
+            && node.cluster.open_slots.is_empty()
             && (memory_max == 0 || node.memory_counted() <= memory_max)
     }
 

@@ -147,7 +147,7 @@ impl Follower {
 
     async fn apply_part(&self, part: &[u8], covers: impl Fn(Slot) -> bool) -> anyhow::Result<()> {
         let (node, is_cluster) = (&self.node, self.node.is_cluster());
-        if let Some(error) = node.aof.write_error() {
+        if let Some(error) = node.persistence.aof.write_error() {
             bail!(error);
         }
         let (mut applier, mut parser) =

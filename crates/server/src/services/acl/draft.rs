@@ -14,21 +14,21 @@ pub(super) type Changes = BTreeMap<Box<[u8]>, Option<User>>;
 /// The node's users with staged changes overlaid.
 ///
 /// **Invariant:** there is a default user.
-pub(super) struct Draft<'a> {
+pub(crate) struct Draft<'a> {
     accounts: RwLockReadGuard<'a, BTreeMap<Box<[u8]>, Arc<Account>>>,
     changes: Changes,
 }
 
 impl Acl {
     /// Starts a draft. The caller must hold `change_lock`.
-    pub(super) fn draft(&self) -> Draft<'_> {
+    pub(crate) fn draft(&self) -> Draft<'_> {
         Draft { accounts: self.accounts.read(), changes: Changes::new() }
     }
 }
 
 impl Draft<'_> {
     /// The user of this name, if there is one.
-    pub(super) fn get(&self, name: &[u8]) -> Option<User> {
+    pub(crate) fn get(&self, name: &[u8]) -> Option<User> {
         match self.changes.get(name) {
             Some(changed) => changed.clone(),
             None => self.accounts.get(name).map(|account| User::clone(&account.user.load())),
@@ -36,12 +36,12 @@ impl Draft<'_> {
     }
 
     /// Inserts or replaces a user.
-    pub(super) fn insert(&mut self, name: &[u8], user: User) {
+    pub(crate) fn insert(&mut self, name: &[u8], user: User) {
         self.changes.insert(name.into(), Some(user));
     }
 
     /// Removes a user and returns whether it existed. The default user cannot be removed.
-    pub(super) fn remove(&mut self, name: &[u8]) -> bool {
+    pub(crate) fn remove(&mut self, name: &[u8]) -> bool {
         let exists = match self.changes.get(name) {
             Some(changed) => changed.is_some(),
             None => self.accounts.contains_key(name),
@@ -54,7 +54,7 @@ impl Draft<'_> {
     }
 
     /// Replaces all users.
-    pub(super) fn replace_all(&mut self, users: Users) {
+    pub(crate) fn replace_all(&mut self, users: Users) {
         assert!(users.get(DEFAULT_USER).is_some(), "there is always a default user");
         let removed = self.accounts.keys().filter(|name| users.get(name).is_none());
         self.changes = removed.map(|name| (name.clone(), None)).collect();
@@ -62,12 +62,12 @@ impl Draft<'_> {
     }
 
     /// Returns the staged changes.
-    pub(super) fn into_changes(self) -> Changes {
+    pub(crate) fn into_changes(self) -> Changes {
         self.changes
     }
 
     /// Serializes all users in ACL file format.
-    pub(super) fn text(&self) -> Vec<u8> {
+    pub(crate) fn text(&self) -> Vec<u8> {
         let mut lines: BTreeMap<&[u8], Vec<u8>> = BTreeMap::new();
         for (name, account) in
             self.accounts.iter().filter(|(name, _)| !self.changes.contains_key(*name))

@@ -62,7 +62,7 @@ pub(super) fn load_initial(registry: &Registry, settings: &Settings) -> anyhow::
 ///
 /// # Errors
 /// Returns all errors found in the file.
-pub(super) fn read(registry: &Registry, settings: &Settings) -> Result<Users, String> {
+pub(crate) fn read(registry: &Registry, settings: &Settings) -> Result<Users, String> {
     let file = &settings.aclfile;
     let bytes = fs::read(file)
         .map_err(|error| format!("Error loading ACLs, opening file '{file}': {error}"))?;
@@ -74,7 +74,7 @@ pub(super) fn read(registry: &Registry, settings: &Settings) -> Result<Users, St
 ///
 /// # Errors
 /// On an I/O error; the old file stays intact.
-pub(super) fn save(acl: &Acl, settings: &Settings) -> io::Result<()> {
+pub(crate) fn save(acl: &Acl, settings: &Settings) -> io::Result<()> {
     slotward_system::replace_private(Path::new(&settings.aclfile), &acl.users().to_acl_file())
 }
 
@@ -117,7 +117,7 @@ fn split_user_lines(
 }
 
 /// The path of the node's cached copy of the cluster's users.
-pub(super) fn cache_path(settings: &Settings) -> PathBuf {
+pub(crate) fn cache_path(settings: &Settings) -> PathBuf {
     format!("slotward-users-{}.acl", settings.own_port()).into()
 }
 
@@ -128,7 +128,7 @@ pub(super) fn load_cached(registry: &Registry, settings: &Settings) -> Option<Us
 }
 
 /// Parses the cluster's users, which another version may have written.
-pub(super) fn parse_cluster_users(registry: &Registry, settings: &Settings, text: &[u8]) -> Users {
+pub(crate) fn parse_cluster_users(registry: &Registry, settings: &Settings, text: &[u8]) -> Users {
     let default = base_default_user(registry, settings);
     let (users, unknown_rules) = Users::parse_lenient(registry, default, text);
     if unknown_rules > 0 {

@@ -6,13 +6,10 @@
 //!
 //! **Invariant:** a command that had to wait runs with the permissions in effect when it executes.
 
-mod cluster;
-mod commands;
-mod draft;
-mod execution;
-mod files;
+pub(crate) mod draft;
+pub(crate) mod files;
 mod http_login;
-mod requirepass;
+pub(crate) mod requirepass;
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -27,37 +24,31 @@ use slotward_config::{Config, Settings};
 
 use crate::services::clients::{Client, Clients};
 
-pub(crate) use cluster::{
-    admits_members, apply_cluster_users, apply_recovery_password, propagate_password,
-    remove_cached_users, users_payload,
-};
-pub(crate) use commands::COMMANDS;
 use draft::Changes;
-pub(crate) use execution::authenticate_user;
 pub(crate) use files::lines;
 pub(crate) use http_login::HttpLogin;
 
 /// Denial reasons, as named in `ACL LOG` and `INFO`.
-const REASONS: [&str; 5] = ["auth", "command", "key", "channel", "database"];
+pub(crate) const REASONS: [&str; 5] = ["auth", "command", "key", "channel", "database"];
 
 /// A user, shared by its connections.
 #[derive(Debug)]
 pub(crate) struct Account {
     /// The user's name.
     pub(crate) name: Box<[u8]>,
-    user: ArcSwap<Grants>,
+    pub(crate) user: ArcSwap<Grants>,
     /// Whether the user is unrestricted.
-    unlimited: AtomicBool,
+    pub(crate) unlimited: AtomicBool,
     /// Incremented when the permissions change.
-    version: AtomicU64,
+    pub(crate) version: AtomicU64,
 }
 
 /// A user and its precomputed argument-independent permissions. These grow with the number of
 /// commands, so they are computed on first use: typically few users are connected.
 #[derive(Debug)]
-struct Grants {
-    user: User,
-    fast_path: OnceLock<AclFastPath>,
+pub(crate) struct Grants {
+    pub(crate) user: User,
+    pub(crate) fast_path: OnceLock<AclFastPath>,
 }
 
 impl From<User> for Grants {
@@ -109,8 +100,8 @@ impl Account {
 /// command.
 #[derive(Debug, Default)]
 pub(crate) struct CachedPermissions {
-    version: u64,
-    grants: Option<Arc<Grants>>,
+    pub(crate) version: u64,
+    pub(crate) grants: Option<Arc<Grants>>,
 }
 
 /// A node's users and ACL log.
@@ -118,17 +109,17 @@ pub(crate) struct CachedPermissions {
 pub(crate) struct Acl {
     accounts: RwLock<BTreeMap<Box<[u8]>, Arc<Account>>>,
     /// Always also present in `accounts`.
-    default: Arc<Account>,
+    pub(crate) default: Arc<Account>,
     /// The internal superuser, used to apply the master's replication stream.
     superuser: Arc<Account>,
-    log: Mutex<Log>,
-    denial_count: [AtomicU64; REASONS.len()],
+    pub(crate) log: Mutex<Log>,
+    pub(crate) denial_count: [AtomicU64; REASONS.len()],
     /// Serializes user changes to prevent lost updates.
-    change_lock: Mutex<()>,
+    pub(crate) change_lock: Mutex<()>,
     /// See [`Acl::version`].
-    version: AtomicU64,
+    pub(crate) version: AtomicU64,
     /// ID of the client that requested the pending cluster-wide change.
-    requester: AtomicU64,
+    pub(crate) requester: AtomicU64,
     pending_password: Mutex<Option<requirepass::PendingPassword>>,
     /// Whether `requirepass` came from the environment. It then overrides the users' files.
     has_external_password: bool,
@@ -224,7 +215,7 @@ impl Acl {
         self.default.user.load().is_nopass()
     }
 
-    fn account(&self, name: &[u8]) -> Option<Arc<Account>> {
+    pub(crate) fn account(&self, name: &[u8]) -> Option<Arc<Account>> {
         self.accounts.read().get(name).cloned()
     }
 
@@ -234,7 +225,7 @@ impl Acl {
     }
 
     /// All users.
-    fn users(&self) -> Users {
+    pub(crate) fn users(&self) -> Users {
         let accounts = self.accounts.read();
         accounts
             .values()
@@ -243,7 +234,7 @@ impl Acl {
     }
 
     /// Whether the account still exists.
-    fn has_account(&self, account: &Arc<Account>) -> bool {
+    pub(crate) fn has_account(&self, account: &Arc<Account>) -> bool {
         self.account(&account.name).is_some_and(|known| Arc::ptr_eq(&known, account))
     }
 
@@ -255,7 +246,7 @@ impl Acl {
 }
 
 /// The default channel permissions of new users.
-fn defaults(settings: &Settings) -> Defaults {
+pub(crate) fn defaults(settings: &Settings) -> Defaults {
     Defaults { all_channels: settings.acl_pubsub_default == "allchannels" }
 }
 
@@ -273,7 +264,7 @@ impl Acl {
 
     /// Updates, creates and deletes users, and disconnects the clients of deleted ones. The caller
     /// holds `change_lock`.
-    fn apply_changes(
+    pub(crate) fn apply_changes(
         &self,
         registry: &Registry,
         clients: &Clients,

@@ -33,7 +33,7 @@ fn path(settings: &Settings) -> PathBuf {
 }
 
 /// Returns the ACL rules that reproduce exactly the passwords of `user`.
-pub(super) fn password_rules(user: &User) -> String {
+pub(crate) fn password_rules(user: &User) -> String {
     let description = String::from_utf8_lossy(&user.describe()).into_owned();
     let passwords =
         description.split(' ').filter(|rule| rule.starts_with('#') || *rule == "nopass");
@@ -90,7 +90,7 @@ impl Acl {
 
     /// Applies the pending password on top of the cluster's users, unless the cluster already has
     /// this password or a newer one.
-    pub(super) fn merge_pending(
+    pub(crate) fn merge_pending(
         &self,
         registry: &Registry,
         settings: &Settings,
@@ -108,7 +108,7 @@ impl Acl {
         self.drop_pending(settings);
     }
 
-    pub(super) fn drop_pending(&self, settings: &Settings) {
+    pub(crate) fn drop_pending(&self, settings: &Settings) {
         if self.pending_password.lock().take().is_some() {
             let _ignored = fs::remove_file(path(settings));
         }
@@ -120,7 +120,7 @@ impl Acl {
         pending.as_mut().map(|pending| pending.due_at = Instant::now()).is_some()
     }
 
-    pub(super) fn is_password_due(&self) -> bool {
+    pub(crate) fn is_password_due(&self) -> bool {
         self.pending_password
             .lock()
             .as_ref()

@@ -7,17 +7,15 @@
 //! **Invariant:** arguments that the command table marks as secret are never exposed.
 
 mod audit;
-mod commands;
-mod execution;
 mod histogram;
 mod history;
-mod hot_keys;
+pub(crate) mod hot_keys;
 mod info;
-mod latency;
-mod logs;
+pub(crate) mod latency;
+pub(crate) mod logs;
 mod monitor;
 mod notices;
-mod slot_costs;
+pub(crate) mod slot_costs;
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -30,12 +28,12 @@ use crate::platform::clock;
 use crate::services::clients::{Client, mark};
 
 use audit::Audit;
-pub(crate) use commands::COMMANDS;
 pub(crate) use histogram::{Durations, Histogram};
 use history::History;
 use hot_keys::Session;
 use latency::{Latency, Sample};
-use logs::{CommandLog, Cost};
+use logs::CommandLog;
+pub(crate) use logs::Cost;
 use monitor::Monitors;
 use notices::Notices;
 use slot_costs::SlotCosts;
@@ -44,17 +42,17 @@ use slot_costs::SlotCosts;
 #[derive(Debug, Default)]
 pub(crate) struct Observe {
     /// By [`Cost`].
-    logs: [CommandLog; 3],
-    latency: Latency,
+    pub(crate) logs: [CommandLog; 3],
+    pub(crate) latency: Latency,
     /// Microseconds spent in the current second, by [`BackgroundBurst`].
     burst_micros: [AtomicU64; 2],
     pub(crate) audit: Audit,
     pub(crate) history: Mutex<History>,
-    monitors: Monitors,
+    pub(crate) monitors: Monitors,
     notices: Notices,
-    hot_keys: Mutex<Option<Session>>,
+    pub(crate) hot_keys: Mutex<Option<Session>>,
     /// The number of monitors and running hot key sessions.
-    watchers: AtomicUsize,
+    pub(crate) watchers: AtomicUsize,
     pub(crate) slot_costs: SlotCosts,
 }
 
@@ -119,7 +117,7 @@ impl LogThresholds {
 }
 
 /// Whether per-slot statistics are enabled.
-fn slot_stats_enabled(settings: &Settings) -> bool {
+pub(crate) fn slot_stats_enabled(settings: &Settings) -> bool {
     settings.cluster_enabled && settings.cluster_slot_stats_enabled.measures_commands()
 }
 
@@ -168,7 +166,7 @@ impl Observe {
     }
 
     /// Puts a connection in `MONITOR` mode.
-    fn add_monitor(&self, client: &Client) {
+    pub(crate) fn add_monitor(&self, client: &Client) {
         if self.monitors.add(client) {
             self.watchers.fetch_add(1, Ordering::Relaxed);
         }
@@ -191,7 +189,7 @@ impl Observe {
         }
     }
 
-    fn stop_session(&self, session: &mut Session, now: UnixMillis) {
+    pub(crate) fn stop_session(&self, session: &mut Session, now: UnixMillis) {
         if session.stopped_at.is_none() {
             session.stop(now, process_cpu_time());
             self.watchers.fetch_sub(1, Ordering::Relaxed);
@@ -200,7 +198,7 @@ impl Observe {
 }
 
 /// User and system CPU time of the process, in seconds.
-fn process_cpu_time() -> [f64; 2] {
+pub(crate) fn process_cpu_time() -> [f64; 2] {
     let used = clock::cpu_seconds();
     [used.user, used.system]
 }

@@ -36,7 +36,7 @@ impl Monitors {
     }
 
     /// Sends a command to all monitors. Returns whether there are any.
-    pub(super) fn broadcast<'a>(
+    pub(crate) fn broadcast<'a>(
         &self,
         pubsub: &PubSub,
         origin: &str,

@@ -14,7 +14,7 @@ pub(crate) struct SlotCosts(OnceLock<Box<[[AtomicU64; 3]]>>);
 
 impl SlotCosts {
     /// Adds a command's costs to a slot.
-    pub(super) fn add(&self, slot: Slot, costs: Costs) {
+    pub(crate) fn add(&self, slot: Slot, costs: Costs) {
         let sums = self.0.get_or_init(|| Slot::all().map(|_| Default::default()).collect());
         for (sum, cost) in sums[slot.index()].iter().zip(costs) {
             sum.fetch_add(cost, Ordering::Relaxed);

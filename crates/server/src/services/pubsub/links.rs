@@ -11,22 +11,22 @@ use tokio::sync::Notify;
 
 /// The link to one node.
 #[derive(Debug, Default)]
-pub(super) struct Peer {
-    pub(super) send_buffer: Mutex<Vec<u8>>,
-    pub(super) notify: Notify,
+pub(crate) struct Peer {
+    pub(crate) send_buffer: Mutex<Vec<u8>>,
+    pub(crate) notify: Notify,
     /// Connection time in Unix milliseconds; 0 if disconnected.
-    pub(super) connected_at_ms: AtomicI64,
+    pub(crate) connected_at_ms: AtomicI64,
 }
 
 /// The connections of a node to all others.
 #[derive(Debug, Default)]
 pub(crate) struct Links {
-    pub(super) peers: Mutex<HashMap<NodeId, Arc<Peer>>>,
+    pub(crate) peers: Mutex<HashMap<NodeId, Arc<Peer>>>,
     dropped: AtomicU64,
     /// Messages rejected by the send buffer limit.
-    pub(super) limit_exceeded: AtomicU64,
+    pub(crate) limit_exceeded: AtomicU64,
     /// Messages and bytes sent.
-    pub(super) sent: [AtomicU64; 2],
+    pub(crate) sent: [AtomicU64; 2],
     /// Messages and bytes received.
     received: [AtomicU64; 2],
 }
@@ -74,7 +74,7 @@ impl Links {
     }
 
     /// Counts dropped messages, and warns the first time.
-    pub(super) fn count_dropped(&self, count: u64) {
+    pub(crate) fn count_dropped(&self, count: u64) {
         let before = self.dropped.fetch_add(count, Ordering::Relaxed);
         if before == 0 {
             tracing::warn!("messages for other nodes of the cluster are dropped: see INFO stats");
@@ -83,7 +83,7 @@ impl Links {
 }
 
 /// Counts a message.
-pub(super) fn count([messages, bytes]: &[AtomicU64; 2], len: usize) {
+pub(crate) fn count([messages, bytes]: &[AtomicU64; 2], len: usize) {
     messages.fetch_add(1, Ordering::Relaxed);
     bytes.fetch_add(len as u64, Ordering::Relaxed);
 }

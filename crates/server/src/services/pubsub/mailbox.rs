@@ -107,17 +107,17 @@ impl Mailbox {
     }
 
     /// Whether the connection is subscribed to `name`.
-    pub(super) fn has_subscribed(&self, scope: Scope, name: &[u8]) -> bool {
+    pub(crate) fn has_subscribed(&self, scope: Scope, name: &[u8]) -> bool {
         self.subscriptions.borrow().as_ref().is_some_and(|all| all[scope.index()].contains(name))
     }
 
     /// The number of subscriptions in this scope.
-    pub(super) fn subscription_count(&self, scope: Scope) -> usize {
+    pub(crate) fn subscription_count(&self, scope: Scope) -> usize {
         self.subscriptions.borrow().as_ref().map_or(0, |all| all[scope.index()].len())
     }
 
     /// The subscribed names in this scope.
-    pub(super) fn names(&self, scope: Scope) -> Vec<Arc<[u8]>> {
+    pub(crate) fn names(&self, scope: Scope) -> Vec<Arc<[u8]>> {
         let subscriptions = self.subscriptions.borrow();
         subscriptions.iter().flat_map(|all| all[scope.index()].iter().cloned()).collect()
     }
@@ -128,7 +128,7 @@ impl Mailbox {
     }
 
     /// Records a subscription.
-    pub(super) fn add_subscription(&self, scope: Scope, name: Arc<[u8]>) {
+    pub(crate) fn add_subscription(&self, scope: Scope, name: Arc<[u8]>) {
         let bytes = subscription_size(&name);
         if self.subscriptions.borrow_mut().get_or_insert_default()[scope.index()].insert(name) {
             self.subscription_bytes.update(|total| total + bytes);
@@ -137,7 +137,7 @@ impl Mailbox {
     }
 
     /// Removes a subscription.
-    pub(super) fn remove_subscription(&self, scope: Scope, name: &[u8]) {
+    pub(crate) fn remove_subscription(&self, scope: Scope, name: &[u8]) {
         if let Some(all) = self.subscriptions.borrow_mut().as_deref_mut()
             && all[scope.index()].remove(name)
         {

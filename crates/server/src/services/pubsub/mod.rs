@@ -11,14 +11,11 @@
 //! **Lock order:** slots, the channel's shard, patterns, push queues. A lock holder waits for
 //! nothing else.
 
-mod cluster;
-mod commands;
 mod events;
-mod execution;
-mod links;
+pub(crate) mod links;
 mod mailbox;
-mod message;
-mod push_queue;
+pub(crate) mod message;
+pub(crate) mod push_queue;
 
 use crate::services::maintenance::Notification;
 use std::collections::HashMap;
@@ -31,9 +28,7 @@ use slotward_topology::SlotMap;
 use slotward_types::{glob_match, slot_of};
 use smallvec::SmallVec;
 
-pub(crate) use commands::{COMMANDS, relay};
 pub(crate) use events::classes;
-pub(crate) use execution::{deliver_pending, run};
 pub(crate) use links::Links;
 pub(crate) use mailbox::Mailbox;
 pub(crate) use message::Scope;
@@ -48,7 +43,7 @@ const LOCK_SHARDS: usize = 64;
 
 /// Subscriber counts per worker for one channel or pattern.
 #[derive(Debug, Default)]
-struct WorkerCounts(SmallVec<[(u16, u32); 2]>);
+pub(crate) struct WorkerCounts(SmallVec<[(u16, u32); 2]>);
 
 impl WorkerCounts {
     fn add(&mut self, worker: u16) {
@@ -59,7 +54,7 @@ impl WorkerCounts {
     }
 
     /// Decrements a worker's count. Returns whether no subscribers remain.
-    fn remove(&mut self, worker: u16) -> bool {
+    pub(crate) fn remove(&mut self, worker: u16) -> bool {
         let at = self.0.iter().position(|(known, _)| *known == worker);
         let at = at.expect("the subscription exists");
         self.0[at].1 -= 1;
@@ -101,7 +96,7 @@ pub(crate) struct PubSub {
     shards: Box<[Mutex<LockShard>]>,
     patterns: RwLock<SubscriptionTable>,
     /// Total number of subscriptions. Usually 0, which lets publishers skip the lookup.
-    subscriptions: AtomicUsize,
+    pub(crate) subscriptions: AtomicUsize,
     /// The last topology version announced on [`TOPOLOGY_CHANNEL`].
     announced_topology: AtomicU64,
     /// Links to the cluster's other nodes.
@@ -199,7 +194,7 @@ impl PubSub {
 
     /// Changes the subscriptions to a name, after delivering all earlier messages to the worker's
     /// connections.
-    fn update_subscriptions(
+    pub(crate) fn update_subscriptions(
         &self,
         worker: &Receiver<'_>,
         scope: Scope,
@@ -219,7 +214,7 @@ impl PubSub {
         update(names, &mut local);
     }
 
-    fn subscribe(
+    pub(crate) fn subscribe(
         &self,
         worker: &Receiver<'_>,
         scope: Scope,
@@ -236,7 +231,13 @@ impl PubSub {
         });
     }
 
-    fn unsubscribe(&self, worker: &Receiver<'_>, scope: Scope, name: &[u8], client: u64) {
+    pub(crate) fn unsubscribe(
+        &self,
+        worker: &Receiver<'_>,
+        scope: Scope,
+        name: &[u8],
+        client: u64,
+    ) {
         self.update_subscriptions(worker, scope, name, |names, local| {
             let by_worker = names.get_mut(name).expect("the subscription exists");
             if by_worker.remove(worker.index) {
@@ -248,7 +249,7 @@ impl PubSub {
     }
 
     /// Visits each subscribed name in this scope, with its subscriber count.
-    fn for_each_name(&self, scope: Scope, mut visit: impl FnMut(&Arc<[u8]>, usize)) {
+    pub(crate) fn for_each_name(&self, scope: Scope, mut visit: impl FnMut(&Arc<[u8]>, usize)) {
         if scope == Scope::Pattern {
             let patterns = self.patterns.read();
             return patterns.iter().for_each(|(name, by_worker)| visit(name, by_worker.total()));
@@ -260,7 +261,7 @@ impl PubSub {
     }
 
     /// The number of subscribers of a channel.
-    fn subscribers(&self, scope: Scope, name: &[u8]) -> usize {
+    pub(crate) fn subscribers(&self, scope: Scope, name: &[u8]) -> usize {
         let mut shard = self.shard(name).lock();
         shard.names(scope).get(name).map_or(0, WorkerCounts::total)
     }

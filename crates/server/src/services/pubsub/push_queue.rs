@@ -194,12 +194,12 @@ impl LocalSubscribers {
     }
 
     /// The names that have subscribers.
-    pub(super) fn names(&self, scope: Scope) -> impl Iterator<Item = &Arc<[u8]>> {
+    pub(crate) fn names(&self, scope: Scope) -> impl Iterator<Item = &Arc<[u8]>> {
         self.subscribers[scope.index()].keys()
     }
 
     /// Removes and returns all subscribers of a name.
-    pub(super) fn take(&mut self, scope: Scope, name: &[u8]) -> Subscribers {
+    pub(crate) fn take(&mut self, scope: Scope, name: &[u8]) -> Subscribers {
         self.subscribers[scope.index()].remove(name).unwrap_or_default()
     }
 
@@ -284,19 +284,19 @@ pub(crate) struct Receiver<'w> {
 
 /// The result of a delivery pass.
 #[derive(Debug)]
-pub(super) struct DeliveryOutcome {
+pub(crate) struct DeliveryOutcome {
     /// The queue is empty.
-    pub(super) is_drained: bool,
+    pub(crate) is_drained: bool,
     /// Bytes added to mailboxes.
-    pub(super) mailbox_bytes: u64,
+    pub(crate) mailbox_bytes: u64,
     /// Shard channel subscriptions need rechecking.
-    pub(super) slots_changed: bool,
+    pub(crate) slots_changed: bool,
 }
 
 impl Receiver<'_> {
     /// Delivers queued items until at least `deliveries_max` mailbox deliveries are made or the
     /// queue is empty.
-    pub(super) fn deliver_some(&self, deliveries_max: usize) -> DeliveryOutcome {
+    pub(crate) fn deliver_some(&self, deliveries_max: usize) -> DeliveryOutcome {
         let mut local = self.local.borrow_mut();
         let mut pending = std::mem::take(&mut local.pending);
         self.push_queue.take(&mut pending);
@@ -344,7 +344,7 @@ impl Receiver<'_> {
 impl PushQueue {
     /// Whether any item awaits delivery.
     #[inline]
-    pub(super) fn has_undelivered(&self, local: &RefCell<LocalSubscribers>) -> bool {
+    pub(crate) fn has_undelivered(&self, local: &RefCell<LocalSubscribers>) -> bool {
         self.has_queued.load(Ordering::Acquire) || !local.borrow().pending.is_empty()
     }
 
@@ -355,7 +355,7 @@ impl PushQueue {
     }
 
     /// Waits until an item is enqueued.
-    pub(super) async fn enqueued(&self) {
+    pub(crate) async fn enqueued(&self) {
         self.enqueued.notified().await;
     }
 }

@@ -66,7 +66,7 @@ pub(crate) struct RegionLog {
 }
 
 impl RegionLog {
-    pub(super) fn append(&self, block: Block, end: ReplOffset) {
+    pub(crate) fn append(&self, block: Block, end: ReplOffset) {
         let mut tail = self.tail.lock();
         tail.weight += weight(&block);
         tail.blocks.push_back(Arc::new((block, end)));
@@ -99,7 +99,7 @@ impl RegionLog {
     }
 
     /// Empties the log. The next flush removes the files.
-    pub(super) fn discard(&self) {
+    pub(crate) fn discard(&self) {
         let mut tail = self.tail.lock();
         tail.written = tail.end();
         tail.trim(0);

@@ -1,6 +1,5 @@
 //! The node's state for replication between regions. The links are in `crate::regions`.
 
-pub(crate) mod execution;
 pub(crate) mod log;
 pub(crate) mod segments;
 
@@ -91,14 +90,14 @@ pub(crate) struct Endpoint {
 
 /// Counts the units of the replication log.
 #[derive(Default)]
-struct Counter {
-    ledger: Ledger,
+pub(crate) struct Counter {
+    pub(crate) ledger: Ledger,
     /// Units that are not in the region log yet.
-    block: Block,
+    pub(crate) block: Block,
     /// The offset after the last unit or record.
-    end: ReplOffset,
+    pub(crate) end: ReplOffset,
     /// The reader, and the database selected at its position. Absent while data is loaded at startup.
-    source: Option<(LogReader, u16)>,
+    pub(crate) source: Option<(LogReader, u16)>,
 }
 
 /// Statistics for `INFO regions`.
@@ -125,23 +124,23 @@ pub(crate) struct RegionStats {
 pub(crate) struct RegionState {
     gate: AtomicU32,
     /// The region's state in effect on this node, and its version in the Raft log.
-    region: ArcSwapOption<Region>,
+    pub(crate) region: ArcSwapOption<Region>,
     pub(crate) version: AtomicU64,
     /// Signals a change of the region's state, or the start of counting.
     pub(crate) changed: watch::Sender<()>,
     /// A follower's error reply for writes.
-    read_only_error: Mutex<&'static str>,
+    pub(crate) read_only_error: Mutex<&'static str>,
     /// Set once the other region has confirmed the term, or has not replied in time.
     pub(crate) has_asked_peer: AtomicBool,
     /// Set once the data is loaded.
-    started: OnceLock<()>,
-    counter: Mutex<Option<Counter>>,
+    pub(crate) started: OnceLock<()>,
+    pub(crate) counter: Mutex<Option<Counter>>,
     /// The replication offset beyond which writers wait for the counter; 0 without one.
     write_limit: AtomicU64,
     /// The slots that have a position.
-    positioned: ArcSwap<SlotRanges>,
+    pub(crate) positioned: ArcSwap<SlotRanges>,
     /// The number of times that each slot has left this node.
-    departures: OnceLock<Box<[AtomicU32]>>,
+    pub(crate) departures: OnceLock<Box<[AtomicU32]>>,
     pub(crate) log: log::RegionLog,
     pub(crate) freshness: ArcSwapOption<Freshness>,
     /// The offset for which the replicas were last asked to acknowledge.
@@ -162,13 +161,13 @@ impl RegionState {
         Gate(self.gate.load(Ordering::Acquire))
     }
 
-    fn set_mode(&self, mode: Mode) {
+    pub(crate) fn set_mode(&self, mode: Mode) {
         self.gate.update(Ordering::SeqCst, Ordering::SeqCst, |word| {
             (word >> MODE_BITS << MODE_BITS) | mode as u32
         });
     }
 
-    fn outdate_gate(&self) {
+    pub(crate) fn outdate_gate(&self) {
         self.gate.fetch_add(1 << MODE_BITS, Ordering::SeqCst);
     }
 
@@ -197,7 +196,7 @@ impl RegionState {
     }
 
     /// Publishes how far the replication log is counted, or that it no longer is.
-    fn set_counted(&self, offset: Option<ReplOffset>) {
+    pub(crate) fn set_counted(&self, offset: Option<ReplOffset>) {
         let limit = offset.map_or(0, |offset| offset.0 + UNCOUNTED_BYTES_MAX);
         self.write_limit.store(limit, Ordering::Relaxed);
     }
@@ -208,19 +207,19 @@ impl RegionState {
         (1..offset.0).contains(&self.write_limit.load(Ordering::Relaxed))
     }
 
-    fn set_positioned(&self, slots: &SlotRanges) {
+    pub(crate) fn set_positioned(&self, slots: &SlotRanges) {
         if **self.positioned.load() != *slots {
             self.positioned.store(Arc::new(slots.clone()));
             self.outdate_gate();
         }
     }
 
-    fn departures(&self, slot: Slot) -> &AtomicU32 {
+    pub(crate) fn departures(&self, slot: Slot) -> &AtomicU32 {
         &self.departures.get_or_init(|| Slot::all().map(|_| AtomicU32::new(0)).collect())
             [slot.index()]
     }
 
-    fn tenure(&self, slot: Slot) -> Tenure {
+    pub(crate) fn tenure(&self, slot: Slot) -> Tenure {
         Tenure(self.departures(slot).load(Ordering::SeqCst))
     }
 }

@@ -11,8 +11,6 @@
 //! client's replies and invalidations stay in order, since both use its connection; a key is in the
 //! table with its readers or not at all.
 
-mod commands;
-mod execution;
 mod table;
 
 use std::cell::RefCell;
@@ -27,28 +25,27 @@ use slotward_types::Slot;
 
 use crate::services::clients::{Client, Clients, mark};
 use crate::services::pubsub::{Delivery, Keys, PubSub};
-pub(crate) use commands::{caching, getredir, tracking, trackinginfo};
 use table::{Readers, Table};
 
 /// A connection's tracking state.
 #[derive(Debug, Default)]
 pub(crate) struct TrackingState {
     /// `OPTIN` or `OPTOUT`, if set.
-    opt_mode: Option<OptMode>,
+    pub(crate) opt_mode: Option<OptMode>,
     /// The state of the `CLIENT CACHING` override.
-    caching: Caching,
+    pub(crate) caching: Caching,
     /// The `BCAST` prefixes.
-    prefixes: BTreeSet<Box<[u8]>>,
+    pub(crate) prefixes: BTreeSet<Box<[u8]>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum OptMode {
+pub(crate) enum OptMode {
     In,
     Out,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-enum Caching {
+pub(crate) enum Caching {
     #[default]
     Unset,
     /// Set by the current command.
@@ -73,7 +70,7 @@ impl TrackingState {
         self.prefixes.iter().map(|prefix| 2 * (prefix.len() as u64 + 64)).sum()
     }
 
-    fn tracks_reads(&self) -> bool {
+    pub(crate) fn tracks_reads(&self) -> bool {
         match self.opt_mode {
             None => true,
             Some(OptMode::In) => self.caching != Caching::Unset,
@@ -108,8 +105,8 @@ pub(crate) struct Tracking {
     connections: Arc<Clients>,
     pubsub: Arc<PubSub>,
     /// The number of tracking clients.
-    clients: AtomicUsize,
-    table: Table,
+    pub(crate) clients: AtomicUsize,
+    pub(crate) table: Table,
     /// `BCAST` clients by prefix.
     prefixes: RwLock<BTreeMap<Box<[u8]>, BTreeSet<u64>>>,
 }
@@ -188,13 +185,13 @@ impl Tracking {
         self.prefixes.read().len()
     }
 
-    fn add_prefix(&self, client: u64, prefix: &[u8]) {
+    pub(crate) fn add_prefix(&self, client: u64, prefix: &[u8]) {
         let mut prefixes = self.prefixes.write();
         prefixes.entry(prefix.into()).or_default().insert(client);
         self.keyspace.listen_all_slots(true);
     }
 
-    fn remove_prefix(&self, client: u64, prefix: &[u8]) {
+    pub(crate) fn remove_prefix(&self, client: u64, prefix: &[u8]) {
         let mut prefixes = self.prefixes.write();
         if let Some(clients) = prefixes.get_mut(prefix) {
             clients.remove(&client);
@@ -210,7 +207,7 @@ impl Tracking {
 
 impl Tracking {
     /// Tracks a key that a client has read. The key's slot must be locked.
-    fn track_key(&self, slot: Slot, key: &[u8], client: &Client) {
+    pub(crate) fn track_key(&self, slot: Slot, key: &[u8], client: &Client) {
         self.table.add(
             slot,
             key,
@@ -335,7 +332,7 @@ impl Tracking {
         }
     }
 
-    fn invalidate_slot(&self, slot: Slot) {
+    pub(crate) fn invalidate_slot(&self, slot: Slot) {
         let keys = self.table.take_slot(slot);
         PENDING.with_borrow_mut(|pending| {
             pending.slots.insert(slot);

@@ -26,7 +26,7 @@ impl Agent {
     pub(super) fn keep_for_rollback(&self, previous: Arc<Topology>) {
         let Some((id, epoch)) = self.node.replication.shard_epoch() else { return };
         if previous.shards.get(&id).is_some_and(|shard| shard.epoch == epoch) {
-            self.node.rollbacks.topology.store(Some(previous));
+            self.node.persistence.rollbacks.topology.store(Some(previous));
         }
     }
 
@@ -89,14 +89,14 @@ impl Agent {
         let settings = self.node.live.load().settings.clone();
         let embedded = settings
             .bus_port()
-            .filter(|_| self.node.sentinel_host.is_running())
+            .filter(|_| self.node.cluster.sentinel_host.is_running())
             .and_then(|grpc_port| {
                 let address = SentinelAddress {
                     host: self.myself.host.clone(),
                     port: self.myself.port,
                     grpc_port,
                 };
-                Sentinel::new(&address, self.node.security.connector(&settings)).ok()
+                Sentinel::new(&address, self.node.network.security.connector(&settings)).ok()
             });
         let mut sentinels = Vec::from_iter(self.sentinels_connected_first());
         if let Some(embedded) = embedded {
@@ -171,13 +171,13 @@ impl Agent {
     /// Prunes old rollback files, and reports new ones to the cluster history.
     pub(super) fn maintain_rollbacks(&self) {
         let node = Arc::clone(&self.node);
-        if node.rollbacks.count() > 0 {
+        if node.persistence.rollbacks.count() > 0 {
             let node = Arc::clone(&node);
             drop(slotward_tasks::spawn_blocking(move || {
-                node.rollbacks.prune(&node.live.load().settings, clock::unix_now())
+                node.persistence.rollbacks.prune(&node.live.load().settings, clock::unix_now())
             }));
         }
-        let reports = node.rollbacks.take_reports();
+        let reports = node.persistence.rollbacks.take_reports();
         if reports.is_empty() {
             return;
         }
@@ -198,7 +198,7 @@ impl Agent {
         slotward_tasks::spawn_local(async move {
             if streams::propose(&sentinels, (&entry, ""), streams::REQUEST_TIMEOUT).await.is_none()
             {
-                node.rollbacks.report(reports);
+                node.persistence.rollbacks.report(reports);
             }
         });
     }

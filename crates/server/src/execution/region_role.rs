@@ -1,0 +1,150 @@
+//! Puts the region's role into effect: eras, paused or refused writes, and the age of reads.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use slotward_regions::{Record, Region, Regions, Role};
+use slotward_topology::{NodeKind, SharedState, SlotRanges};
+use slotward_types::{Epoch, Millis, Slot};
+
+use crate::execution::blocking;
+use crate::node::Node;
+use crate::node::positions::new_era;
+use crate::platform::clock;
+use crate::services::regions::Mode;
+
+const UNDECIDED: &str =
+    "READONLY This region has offered the primary role to the other one, which does not answer";
+const INCOMPLETE: &str = "TRYAGAIN This shard is copying slots from the primary region";
+
+impl Node {
+    /// The cluster or group that the node is registered in.
+    pub(crate) fn kind(&self) -> Option<NodeKind> {
+        let map = self.cluster.slot_map.load();
+        Some(map.topology().nodes.get(&map.me()?)?.kind.clone())
+    }
+
+    /// All slots that have positions in a region. A non-clustered group counts as slot 0, because
+    /// its commands may span slots.
+    pub(crate) fn region_slots(&self) -> SlotRanges {
+        if self.is_cluster() { SlotRanges::full() } else { SlotRanges::from_iter([Slot::ZERO]) }
+    }
+
+    /// Those of [`Node::region_slots`] that the node's shard owns.
+    pub(crate) fn shard_slots(&self) -> SlotRanges {
+        let map = self.cluster.slot_map.load();
+        match map.me().and_then(|me| map.topology().shard_of(me)) {
+            _ if !self.is_cluster() => self.region_slots(),
+            shard => shard.map(|shard| shard.slots.clone()).unwrap_or_default(),
+        }
+    }
+
+    /// The shard's slots without a position.
+    pub(crate) fn incomplete_slots(&self) -> SlotRanges {
+        let mut slots = self.shard_slots();
+        slots.remove(&self.regions.positioned.load());
+        slots
+    }
+
+    /// Applies the regions in the Raft log.
+    pub(crate) async fn apply_regions(&self, shared: &SharedState) {
+        let region = self.kind().and_then(|kind| Regions::decode(&shared.payload)?.0.remove(&kind));
+        self.barrier.run(|| self.set_region(region)).await;
+        self.regions.version.store(shared.version, Ordering::Release);
+        self.regions.changed.send_replace(());
+    }
+
+    fn set_region(&self, region: Option<Region>) {
+        let (state, summary) = (&self.regions, |region: &Region| {
+            (region.pair, region.term, region.role, region.attempt)
+        });
+        let before = state.region.swap(region.clone().map(Arc::new));
+        if before.as_deref().map(summary) == region.as_ref().map(summary) {
+            return;
+        }
+        if before.as_ref().map(|region| region.pair) != region.as_ref().map(|region| region.pair) {
+            state.freshness.store(None);
+        }
+        let mode = match &region {
+            None => Mode::Off,
+            Some(Region { role: Role::Primary, .. }) => Mode::Primary,
+            Some(Region { role: Role::Yielding, .. }) => Mode::Paused,
+            Some(Region { peer_name, .. }) => {
+                let (text, mut error) = (
+                    format!(
+                        "READONLY This region is a follower. Send writes to the primary region, {}",
+                        peer_name.escape_debug()
+                    ),
+                    state.read_only_error.lock(),
+                );
+                // Admission errors are static, and the name changes only with `follow`.
+                if *error != text {
+                    *error = text.leak();
+                }
+                Mode::Follower
+            }
+        };
+        tracing::info!(
+            "region role: {}",
+            region.as_ref().map_or("none", |region| region.role.name())
+        );
+        if mode == Mode::Follower && state.gate().mode() != mode {
+            blocking::interrupt_all(self);
+        }
+        self.set_region_mode(mode);
+        let role = self.role.load();
+        if role.is_master() && role.epoch() > Epoch(0) {
+            self.log_region_role();
+        }
+    }
+
+    /// Call inside a barrier action.
+    pub(crate) fn set_region_mode(&self, mode: Mode) {
+        self.regions.set_mode(mode);
+        self.pause.set_switching(mode == Mode::Paused);
+    }
+
+    /// Starts an era before a primary's master writes (rule 9), or ends counting if there is no
+    /// second region. Call inside a barrier action.
+    pub(crate) fn log_region_role(&self) {
+        match self.regions.gate().mode() {
+            Mode::Primary => self.start_histories(self.shard_slots()),
+            Mode::Off if self.regions.is_counting() => {
+                self.append_record(&Record::Stop);
+                self.replace_positions(None, || ());
+            }
+            _ => {}
+        }
+    }
+
+    /// Starts an era for these slots, with or without a position. Call inside a barrier action.
+    pub(crate) fn start_histories(&self, slots: SlotRanges) {
+        self.append_record(&Record::Start(slots, new_era()));
+    }
+
+    /// The error replies for reads and for writes.
+    #[inline]
+    pub(crate) fn region_refusals(
+        &self,
+        mode: Mode,
+    ) -> (Option<&'static str>, Option<&'static str>) {
+        match mode {
+            Mode::Off | Mode::Primary | Mode::Paused => (None, None),
+            Mode::Undecided => (None, Some(UNDECIDED)),
+            Mode::Follower => {
+                let is_complete = self.regions.positioned.load().includes(&self.shard_slots());
+                ((!is_complete).then_some(INCOMPLETE), Some(*self.regions.read_only_error.lock()))
+            }
+        }
+    }
+
+    /// In a follower: an upper bound on the age of the data in these slots, if known.
+    pub(crate) fn region_lag(&self, slots: &SlotRanges) -> Option<Millis> {
+        let (freshness, region) = (self.regions.freshness.load(), self.regions.region.load());
+        let (freshness, region) = (freshness.as_ref()?, region.as_ref()?);
+        let is_valid = (freshness.epoch, freshness.term) == (self.role.load().epoch(), region.term)
+            && freshness.slots.includes(slots);
+        // The clock's readings are rounded down.
+        is_valid.then(|| clock::boot_now().since(freshness.as_of) + Millis(1))
+    }
+}

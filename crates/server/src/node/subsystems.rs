@@ -1,0 +1,239 @@
+//! The parts of [`Node`](super::Node) that consist of several components.
+
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
+
+use arc_swap::ArcSwap;
+use parking_lot::Mutex;
+use slotward_config::{Config, Settings};
+use slotward_topology::SlotMap;
+use tokio::runtime::Handle;
+
+use crate::cluster::control::{
+    ControlHandle, SentinelGroup, SentinelHellos, SentinelHost, SentinelLauncher,
+};
+use crate::cluster::moves::Moves;
+use crate::cluster::open_slots::OpenSlots;
+use crate::execution::expiry::ExpiryState;
+use crate::execution::worker::Inbox;
+use crate::node::role::ServedSlots;
+use crate::node::shutdown::Shutdown;
+use crate::persistence::aof::Aof;
+use crate::persistence::loading::Loading;
+use crate::persistence::saves::Saves;
+use crate::platform::lazy_free::LazyFree;
+use crate::services::balance::WorkerLoad;
+use crate::services::cached_sockets::CachedSockets;
+use crate::services::defrag::DefragState;
+use crate::services::disk_health::DiskHealth;
+use crate::services::held_replies::HeldReplies;
+use crate::services::http_port::HttpPort;
+use crate::services::listening::ListenSockets;
+use crate::services::maintenance::Maintenance;
+use crate::services::pressure::Pressure;
+use crate::services::proxy::Proxy;
+use crate::services::rollback::Rollbacks;
+use crate::services::secret_record::SecretRecord;
+use crate::services::stalls::Stalls;
+use crate::services::tls::Security;
+
+use crate::node::directory::Directory;
+
+/// The process's identity and lifecycle.
+pub(crate) struct Process {
+    /// Process start time.
+    pub(crate) started_at: Instant,
+    /// Identifies this run of the process: 40 hexadecimal digits.
+    pub(crate) run_id: String,
+    /// Sets the log level.
+    pub(crate) set_log_level: fn(&str),
+    /// Shutdown state.
+    pub(crate) shutdown: Shutdown,
+    /// `DEBUG PAUSE-CRON`: pauses all periodic work, including shutdown.
+    pub(crate) timers_paused: AtomicBool,
+    /// Whether the watchdog has found a worker blocked.
+    pub(crate) stalls: Stalls,
+}
+
+impl Process {
+    pub(super) fn new(run_id: String, set_log_level: fn(&str)) -> Process {
+        Process {
+            started_at: Instant::now(),
+            run_id,
+            set_log_level,
+            shutdown: Shutdown::default(),
+            timers_paused: AtomicBool::new(false),
+            stalls: Stalls::default(),
+        }
+    }
+}
+
+/// The node's place in the topology, and its link to the sentinels.
+pub(crate) struct ClusterState {
+    /// Slot ownership.
+    pub(crate) slot_map: ArcSwap<SlotMap>,
+    /// Slots served without consulting the slot map.
+    pub(crate) served_slots: ServedSlots,
+    /// Slots in the `MIGRATING` or `IMPORTING` state.
+    pub(crate) open_slots: OpenSlots,
+    /// Slot moves in progress.
+    pub(crate) moves: Moves,
+    /// The control plane, once it runs.
+    pub(crate) control: OnceLock<ControlHandle>,
+    /// This node's sentinel group. The lock is held while the group changes.
+    pub(crate) sentinel_group: tokio::sync::Mutex<Option<SentinelGroup>>,
+    /// The embedded sentinel.
+    pub(crate) sentinel_host: SentinelHost,
+    /// Lets the sentinels monitoring this node discover each other.
+    pub(crate) sentinel_hellos: SentinelHellos,
+    /// How to reach the other members.
+    pub(crate) directory: Arc<Directory>,
+    /// Maintenance notifications.
+    pub(crate) maintenance: Maintenance,
+}
+
+impl ClusterState {
+    pub(super) fn new(
+        settings: &Settings,
+        slot_map: SlotMap,
+        sentinel_group: Option<SentinelGroup>,
+        launcher: Option<SentinelLauncher>,
+    ) -> ClusterState {
+        ClusterState {
+            slot_map: ArcSwap::from_pointee(slot_map),
+            served_slots: ServedSlots::new(!settings.cluster_enabled),
+            open_slots: OpenSlots::default(),
+            moves: Moves::default(),
+            control: OnceLock::new(),
+            sentinel_group: tokio::sync::Mutex::new(sentinel_group),
+            sentinel_host: SentinelHost::new(launcher),
+            sentinel_hellos: SentinelHellos::default(),
+            directory: Arc::default(),
+            maintenance: Maintenance::default(),
+        }
+    }
+}
+
+/// The node's files, and the disk that holds them.
+pub(crate) struct Persistence {
+    /// The AOF writer and its rewrites.
+    pub(crate) aof: Aof,
+    /// The snapshot file.
+    pub(crate) saves: Saves,
+    /// Progress of loading from disk at startup.
+    pub(crate) loading: Loading,
+    /// Files with data that the node had to discard.
+    pub(crate) rollbacks: Rollbacks,
+    /// The health of the disk.
+    pub(crate) disk: DiskHealth,
+    /// Memory held by snapshots.
+    pub(crate) pressure: Arc<Pressure>,
+    /// Time of the last backup reported to this node, in Unix seconds; 0 if none.
+    pub(crate) last_backup_s: AtomicU64,
+}
+
+impl Persistence {
+    pub(super) fn new(held_replies: Arc<HeldReplies>) -> Persistence {
+        Persistence {
+            aof: Aof::new(held_replies),
+            saves: Saves::default(),
+            loading: Loading::default(),
+            rollbacks: Rollbacks::default(),
+            disk: DiskHealth::default(),
+            pressure: Arc::default(),
+            last_backup_s: AtomicU64::new(0),
+        }
+    }
+}
+
+/// Listeners and outgoing connections.
+pub(crate) struct Network {
+    /// TLS configuration for all ports and outgoing connections.
+    pub(crate) security: Security,
+    /// The client listeners.
+    pub(crate) listen_sockets: ListenSockets,
+    /// The HTTP listener for metrics and health checks.
+    pub(crate) http_port: HttpPort,
+    /// The proxy ports.
+    pub(crate) proxy: Proxy,
+    /// Cached connections to other servers.
+    pub(crate) cached_sockets: CachedSockets,
+    /// The runtime that accepts connections, once started.
+    pub(crate) accept_runtime: OnceLock<Handle>,
+}
+
+impl Network {
+    pub(super) fn new(settings: &Settings) -> anyhow::Result<Network> {
+        Ok(Network {
+            security: Security::new(settings)?,
+            listen_sockets: ListenSockets::default(),
+            http_port: HttpPort::default(),
+            proxy: Proxy::default(),
+            cached_sockets: CachedSockets::default(),
+            accept_runtime: OnceLock::new(),
+        })
+    }
+}
+
+/// Background work that returns memory.
+pub(crate) struct Housekeeping {
+    /// The state of active expiry.
+    pub(crate) expiry: ExpiryState,
+    /// The state of the defragmentation thread.
+    pub(crate) defrag: DefragState,
+    /// Frees large values in the background.
+    pub(crate) lazy_free: LazyFree,
+}
+
+impl Housekeeping {
+    pub(super) fn new(lazy_free: LazyFree) -> Housekeeping {
+        Housekeeping { expiry: ExpiryState::default(), defrag: DefragState::default(), lazy_free }
+    }
+}
+
+/// The settings and their sources.
+pub(crate) struct Configuration {
+    /// The settings, as `CONFIG` reads and changes them.
+    pub(crate) current: Mutex<Config>,
+    /// The file that the settings came from; empty if there was none.
+    pub(crate) file: String,
+    /// The applied version of the cluster-wide settings; 0 if there are none.
+    pub(crate) shared_version: AtomicU64,
+    /// The secrets that this node has had.
+    pub(crate) secret_record: SecretRecord,
+}
+
+impl Configuration {
+    pub(super) fn new(config: Config, file: String) -> Configuration {
+        Configuration {
+            secret_record: SecretRecord::new(&config),
+            current: Mutex::new(config),
+            file,
+            shared_version: AtomicU64::new(0),
+        }
+    }
+}
+
+/// The threads that execute commands.
+pub(crate) struct Workers {
+    /// The inbox of each worker that serves connections, once they have started.
+    pub(super) inboxes: OnceLock<Vec<Inbox>>,
+    /// A worker without connections, for tasks that must not wait behind a client's slow command.
+    pub(super) applier: OnceLock<Inbox>,
+    /// The load of each worker that serves connections.
+    pub(crate) loads: Box<[WorkerLoad]>,
+    /// The source of the workers' random seeds.
+    pub(super) seed: u64,
+}
+
+impl Workers {
+    pub(super) fn new(count: usize, seed: u64) -> Workers {
+        Workers {
+            inboxes: OnceLock::new(),
+            applier: OnceLock::new(),
+            loads: (0..count).map(|_| WorkerLoad::default()).collect(),
+            seed,
+        }
+    }
+}
