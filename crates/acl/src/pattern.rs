@@ -32,7 +32,8 @@ impl Head {
     const BYTES: usize = size_of::<u64>();
 
     fn of(prefix: &[u8]) -> Head {
-        let (mut bytes, mut mask) = ([0; Head::BYTES], [0; Head::BYTES]);
+        let mut bytes = [0; Head::BYTES];
+        let mut mask = [0; Head::BYTES];
         for (at, byte) in prefix.iter().take(Head::BYTES).enumerate() {
             (bytes[at], mask[at]) = (*byte, u8::MAX);
         }

@@ -138,7 +138,8 @@ impl Users {
     where
         W: IntoIterator<Item = &'a [u8]>,
     {
-        let (mut remaining, mut changed) = (self.clone(), Vec::new());
+        let mut remaining = self.clone();
+        let mut changed = Vec::new();
         for (name, words) in included {
             let declared = User::new(registry, defaults).with_rules(registry, defaults, words);
             if declared.ok().as_ref() != self.0.get(name) {

@@ -80,7 +80,8 @@ pub(crate) fn persist_until(
     shards: &[Shard],
     deadline: Option<Instant>,
 ) -> anyhow::Result<PersistReport> {
-    let (mut report, mut saving_nodes) = (PersistReport::default(), Vec::new());
+    let mut report = PersistReport::default();
+    let mut saving_nodes = Vec::new();
     for shard in shards {
         let mut master = Node::connect(access, &shard.master)?;
         let offset = master.offset()?;

@@ -68,7 +68,8 @@ fn shorten(address: &str, labels: usize, width: usize) -> String {
 
 /// Breaks a line at spaces.
 pub(crate) fn wrap(line: &str, indent: &str, width: usize) -> String {
-    let (mut out, mut used) = (String::new(), 0);
+    let mut out = String::new();
+    let mut used = 0;
     for word in line.split_inclusive(' ') {
         if used > 0 && used + measure_text_width(word.trim_end()) > width {
             out.truncate(out.trim_end().len());

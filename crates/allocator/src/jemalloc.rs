@@ -80,7 +80,8 @@ fn run(name: &CStr) -> bool {
 
 /// The statistics report, without the long per-arena and per-size-class sections.
 pub fn report() -> String {
-    let (mut text, mut options) = (Vec::new(), stats_print::Options::default());
+    let mut text = Vec::new();
+    let mut options = stats_print::Options::default();
     options.skip_per_arena = true;
     options.skip_bin_size_classes = true;
     options.skip_large_size_classes = true;
@@ -125,7 +126,8 @@ fn control<const N: usize>(name: &[u8]) -> [usize; N] {
 /// # Safety
 /// The control must return a `T`, and `memory` must be a live jemalloc allocation.
 unsafe fn query<T: Default>(control: &[usize], mut memory: NonNull<u8>) -> Option<T> {
-    let (mut result, mut size) = (T::default(), size_of::<T>());
+    let mut result = T::default();
+    let mut size = size_of::<T>();
     // SAFETY: guaranteed by the caller; the pointers refer to locals of the given sizes.
     let status = unsafe {
         tikv_jemalloc_sys::mallctlbymib(

@@ -123,7 +123,8 @@ pub struct Challenge {
 impl Challenge {
     /// A challenge for the node with this id.
     pub async fn new(keyring: &Keyring, node_id: &[u8]) -> Challenge {
-        let (keys, nonce) = (keyring.keys().await, random());
+        let keys = keyring.keys().await;
+        let nonce = random();
         let transcript = [b"node", &nonce[..], node_id].concat();
         let request = [&nonce[..], &client_tags(&keys, &transcript)].concat();
         Challenge { keys, transcript, request }

@@ -130,7 +130,8 @@ impl Keyring {
                 let group =
                     GroupKeys::decode(&bytes).ok_or_else(|| read_error(&"it is damaged"))?;
                 let mut state = self.state.lock();
-                (state.stored_serial, state.group) = (group.serial, Arc::new(group));
+                state.stored_serial = group.serial;
+                state.group = Arc::new(group);
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(read_error(&error)),

@@ -92,7 +92,8 @@ impl Listener {
                     tokio::time::sleep(Duration::from_millis(50)).await;
                     continue;
                 };
-                let (this, sender) = (Arc::clone(&self), sender.clone());
+                let this = Arc::clone(&self);
+                let sender = sender.clone();
                 let task = tokio::spawn(async move {
                     match timeout(HANDSHAKE_TIMEOUT, this.admit(stream, from)).await {
                         Ok(Ok(connection)) => drop(sender.send(Ok(connection)).await),
@@ -133,9 +134,11 @@ impl Listener {
             };
         let head = handshake::receive(&mut wire).await?;
         let refusal = self.refusal_without_key(from.ip().to_canonical()).await;
-        let (mut key, mut buffered_preface) = (None, head.to_vec());
+        let mut key = None;
+        let mut buffered_preface = head.to_vec();
         if head == MAGIC {
-            let (keys, binding) = (self.security.keyring.keys().await, wire.channel_binding()?);
+            let keys = self.security.keyring.keys().await;
+            let binding = wire.channel_binding()?;
             key = handshake::as_server(&mut wire, &keys, &binding, refusal.is_none()).await?;
             buffered_preface.clear();
         }

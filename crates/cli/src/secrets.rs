@@ -84,7 +84,8 @@ fn redact(arguments: &[OsString]) -> Option<Vec<OsString>> {
     let mut has_secrets = false;
     // The number of following arguments that are secret, and whether the next one is a value even
     // if it looks like an option.
-    let (mut secrets_left, mut is_value) = (0, false);
+    let mut secrets_left = 0;
+    let mut is_value = false;
     for arg in redacted.iter_mut().skip(1) {
         let text = arg.to_string_lossy().into_owned();
         if !server_mode && secrets_left == 0 && text.contains("://") && text.contains('@') {

@@ -43,7 +43,8 @@ impl AuditLimit {
         let new = RateWindow { started_at: now, lines: 0, suppressed: 0 };
         let window = self.0.entry(id).or_insert(new);
         if window.is_expired(now) {
-            (window.started_at, window.lines) = (now, 0);
+            window.started_at = now;
+            window.lines = 0;
         }
         let within_limit = window.lines < LINES_PER_MINUTE;
         if within_limit {

@@ -169,7 +169,8 @@ impl FieldType {
 
     fn write(self, bytes: &mut [u8], at: usize, value: i64) {
         for bit in 0..self.bits {
-            let (index, mask) = ((at + bit) / 8, 0x80 >> ((at + bit) % 8));
+            let index = (at + bit) / 8;
+            let mask = 0x80 >> ((at + bit) % 8);
             let on = value as u64 >> (self.bits - 1 - bit) & 1 == 1;
             bytes[index] = if on { bytes[index] | mask } else { bytes[index] & !mask };
         }
@@ -227,7 +228,9 @@ fn parse(call: &Call<'_>) -> Result<Vec<Op>, CmdError> {
         "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported \
          but i64 is.",
     );
-    let (argc, mut index, mut mode) = (call.argv.len(), 2, Overflow::Wrap);
+    let argc = call.argv.len();
+    let mut index = 2;
+    let mut mode = Overflow::Wrap;
     let mut ops = Vec::new();
     while index < argc {
         let remaining = argc - index - 1;
@@ -236,7 +239,8 @@ fn parse(call: &Call<'_>) -> Result<Vec<Op>, CmdError> {
             index += 2;
             continue;
         }
-        let (is_set, is_add) = (call.is_keyword(index, "SET"), call.is_keyword(index, "INCRBY"));
+        let is_set = call.is_keyword(index, "SET");
+        let is_add = call.is_keyword(index, "INCRBY");
         let is_write = (is_set || is_add) && remaining >= 3;
         let is_get = call.is_keyword(index, "GET") && remaining >= 2;
         if !is_write && !is_get {

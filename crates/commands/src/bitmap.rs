@@ -133,7 +133,8 @@ fn setbit(call: &mut Call<'_>) -> Result<(), CmdError> {
         _ => return Err(CmdError::BitNotAnInteger),
     };
     let key = call.key(1);
-    let (byte, mask) = (offset / 8, 0x80 >> (offset % 8));
+    let byte = offset / 8;
+    let mask = 0x80 >> (offset % 8);
     let found = call.db.string(&key)?;
     let is_unchanged = found.is_some_and(|value| {
         value.with_bytes(|bytes| bytes.get(byte).is_some_and(|b| (b & mask != 0) == on))
@@ -232,7 +233,8 @@ fn masked_byte(bytes: &[u8], index: usize, first: usize, last: usize) -> u8 {
 }
 
 fn count_ones(bytes: &[u8], first: usize, last: usize) -> usize {
-    let (from, to) = (first / 8, last / 8);
+    let from = first / 8;
+    let to = last / 8;
     let edge = |index: usize| masked_byte(bytes, index, first, last).count_ones() as usize;
     if from == to { edge(from) } else { edge(from) + edge(to) + bits::count(&bytes[from + 1..to]) }
 }
@@ -273,7 +275,8 @@ fn bitpos(call: &mut Call<'_>) -> Result<(), CmdError> {
 fn first_bit(bytes: &[u8], target_bit: bool, first: usize, last: usize) -> Option<usize> {
     // Flip so that matching bits are 1, then mask off the bits outside the range.
     let flip = if target_bit { 0x00 } else { 0xff };
-    let (from, to) = (first / 8, last / 8);
+    let from = first / 8;
+    let to = last / 8;
     let mut edge = bytes[from] ^ flip;
     edge &= 0xff >> (first % 8);
     if from == to {

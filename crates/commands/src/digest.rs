@@ -132,7 +132,8 @@ fn stream_digest(stream: &Stream) -> Digest {
         }
     }
     let added = log.entries_added().to_le_bytes();
-    let (last, deleted) = (log.last_id().to_bytes(), log.max_deleted_id().to_bytes());
+    let last = log.last_id().to_bytes();
+    let deleted = log.max_deleted_id().to_bytes();
     let mut digest = Digest::of(&[&chain.0, &added, &last, &deleted]);
     for (name, group) in stream.groups() {
         digest.mix(Digest::of(&[name, &group_digest(group).0]));
@@ -160,7 +161,8 @@ fn vector_set_digest(set: &VectorSet) -> Digest {
         let norm = set.norm(element).to_le_bytes();
         let has_attributes = [u8::from(set.attributes(element).is_some())];
         let attributes = set.attributes(element).unwrap_or_default();
-        let (name, code) = (set.name(element), set.code(element));
+        let name = set.name(element);
+        let code = set.code(element);
         digest.mix(Digest::of(&[name, &code, &range, &norm, &has_attributes, attributes]));
     }
     digest
@@ -174,7 +176,8 @@ fn group_digest(group: &StreamGroup) -> Digest {
     }
     for (id, pending) in group.pending_from(StreamId::MIN) {
         let owner = group.owner(pending).map_or(&b""[..], |consumer| consumer.name());
-        let (at, count) = (pending.delivered_at.0.to_le_bytes(), pending.deliveries.to_le_bytes());
+        let at = pending.delivered_at.0.to_le_bytes();
+        let count = pending.deliveries.to_le_bytes();
         digest.mix(Digest::of(&[&id.to_bytes(), owner, &at, &count]));
     }
     digest

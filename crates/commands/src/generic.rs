@@ -287,7 +287,8 @@ fn renamenx(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn rename_to(call: &mut Call<'_>, replace: bool) -> Result<bool, CmdError> {
-    let (from, to) = (call.key(1), call.key(2));
+    let from = call.key(1);
+    let to = call.key(2);
     if !call.db.exists(&from) {
         return Err(CmdError::NoSuchKey);
     }
@@ -338,7 +339,8 @@ fn db_argument(call: &Call<'_>, index: usize) -> Result<DbIndex, CmdError> {
 
 fn copy(call: &mut Call<'_>) -> Result<(), CmdError> {
     let source_db = call.db.index();
-    let (mut target_db, mut replace) = (source_db, false);
+    let mut target_db = source_db;
+    let mut replace = false;
     let mut index = 3;
     while index < call.argv.len() {
         if call.is_keyword(index, "REPLACE") {
@@ -356,7 +358,8 @@ fn copy(call: &mut Call<'_>) -> Result<(), CmdError> {
             "ERR Copying to another database is not allowed in cluster mode",
         ));
     }
-    let (from, to) = (call.key(1), call.key(2));
+    let from = call.key(1);
+    let to = call.key(2);
     if source_db == target_db && from.bytes == to.bytes {
         return Err(CmdError::SameObject);
     }

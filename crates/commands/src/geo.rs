@@ -319,7 +319,10 @@ fn reply_point(reply: &mut Reply, point: GeoPoint) {
 }
 
 fn geoadd(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (mut first, mut nx, mut xx, mut count_changed) = (2, false, false, false);
+    let mut first = 2;
+    let mut nx = false;
+    let mut xx = false;
+    let mut count_changed = false;
     while let Some(word) = call.argv.get(first) {
         let option = match word.to_ascii_uppercase().as_slice() {
             b"NX" => &mut nx,
@@ -337,9 +340,12 @@ fn geoadd(call: &mut Call<'_>) -> Result<(), CmdError> {
     let indices = (first..call.argv.len()).step_by(3);
     let points: Result<Vec<GeoPoint>, CmdError> = indices.map(|index| point(call, index)).collect();
     let points = points?;
-    let (key, argv, limits) = (call.key(1), call.argv, &call.settings.limits);
+    let key = call.key(1);
+    let argv = call.argv;
+    let limits = &call.settings.limits;
     let found = if xx { call.db.zset_mut(&key)? } else { Some(call.db.zset_or_new(&key)?) };
-    let (mut added, mut updated) = (0, 0);
+    let mut added = 0;
+    let mut updated = 0;
     if let Some(set) = found {
         for (index, point) in points.iter().enumerate() {
             let new = point.score() as f64;

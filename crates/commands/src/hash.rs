@@ -245,7 +245,9 @@ fn set_fields(call: &mut Call<'_>, name: &'static str) -> Result<i64, CmdError> 
 }
 
 fn hsetnx(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, field, value) = (call.key_for_members(), call.arg(2), call.arg(3));
+    let key = call.key_for_members();
+    let field = call.arg(2);
+    let value = call.arg(3);
     if call.db.hash(&key)?.is_some_and(|hash| hash.contains(field)) {
         call.reply.integer(0);
         return Ok(());
@@ -267,7 +269,8 @@ fn reply_value(call: &mut Call<'_>, key: &Key<'_>, field: &[u8]) -> Result<(), C
 }
 
 fn hget(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, field) = (call.key(1), call.arg(2));
+    let key = call.key(1);
+    let field = call.arg(2);
     reply_value(call, &key, field)
 }
 
@@ -330,14 +333,16 @@ fn hlen(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn hexists(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, field) = (call.key(1), call.arg(2));
+    let key = call.key(1);
+    let field = call.arg(2);
     let exists = call.db.hash(&key)?.is_some_and(|hash| hash.contains(field));
     call.reply.integer(i64::from(exists));
     Ok(())
 }
 
 fn hstrlen(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, field) = (call.key(1), call.arg(2));
+    let key = call.key(1);
+    let field = call.arg(2);
     let value = call.db.hash(&key)?.and_then(|hash| hash.get(field));
     let len = value.map_or(0, Item::len);
     call.reply.integer(len as i64);
@@ -350,7 +355,8 @@ fn hdel(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.reply.integer(0);
         return Ok(());
     };
-    let (mut removed, mut reported) = (0usize, Vec::new());
+    let mut removed = 0usize;
+    let mut reported = Vec::new();
     for field in call.argv.from(2).iter().filter(|field| hash.remove(field)) {
         removed += 1;
         reported.extend(call.effects.reports_fields().then_some(field));
@@ -371,7 +377,9 @@ fn hdel(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn hincrby(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, field, increment) = (call.key_for_members(), call.arg(2), call.int(3)?);
+    let key = call.key_for_members();
+    let field = call.arg(2);
+    let increment = call.int(3)?;
     let old = match call.db.hash(&key)?.and_then(|hash| hash.get(field)) {
         Some(value) => value.as_int().ok_or(CmdError::HashNotAnInteger)?,
         None => 0,
@@ -387,7 +395,8 @@ fn hincrby(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn hincrbyfloat(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, field) = (call.key_for_members(), call.arg(2));
+    let key = call.key_for_members();
+    let field = call.arg(2);
     let increment = Decimal::parse(call.arg(3)).ok_or(CmdError::NotAFloat)?;
     if !increment.is_finite() {
         return Err(CmdError::ValueNanOrInfinity);

@@ -312,7 +312,8 @@ impl SetOptions {
         const CONFLICTING_TTL: CmdError = CmdError::text(
             "ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified",
         );
-        let (mut options, mut index) = (SetOptions::default(), 2);
+        let mut options = SetOptions::default();
+        let mut index = 2;
         while let Some(word) = call.argv.get(index) {
             if let Some(expiry_option) = expiry_option(call, index) {
                 if options.keeps_ttl || options.expires_at.is_some() {

@@ -121,7 +121,8 @@ impl Estimator {
 }
 
 fn pfadd(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, limit) = (call.key(1), call.settings.hll_sparse_bytes_max);
+    let key = call.key(1);
+    let limit = call.settings.hll_sparse_bytes_max;
     let updates: Vec<(usize, u8)> = call.argv.from(2).iter().map(sketch::register_for).collect();
     // Dense sketches are updated in place. Sparse ones are small and are copied first, because
     // corruption may be detected halfway.
@@ -193,7 +194,8 @@ fn pfcount(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 /// Returns the per-register maximum over all keys, and whether any sketch is dense.
 fn merge_sketches(call: &mut Call<'_>) -> Result<(Box<sketch::Registers>, bool), CmdError> {
-    let (mut registers, mut dense) = (Box::new([0; sketch::REGISTERS]), false);
+    let mut registers = Box::new([0; sketch::REGISTERS]);
+    let mut dense = false;
     for index in 1..call.argv.len() {
         let key = call.key(index);
         let merge = |bytes: &[u8]| {
@@ -207,7 +209,8 @@ fn merge_sketches(call: &mut Call<'_>) -> Result<(Box<sketch::Registers>, bool),
 
 fn pfmerge(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (registers, dense) = merge_sketches(call)?;
-    let (key, limit) = (call.key(1), call.settings.hll_sparse_bytes_max);
+    let key = call.key(1);
+    let limit = call.settings.hll_sparse_bytes_max;
     let mut new = with_sketch(call, &key, <[u8]>::to_vec)?.unwrap_or_else(sketch::empty);
     if dense {
         sketch::make_dense(&mut new)?;
@@ -304,7 +307,8 @@ fn self_test(random: &mut Random) -> Option<String> {
             return Some(format!("register {index} does not read back"));
         }
     }
-    let (mut sparse, mut dense) = (sketch::empty(), sketch::empty());
+    let mut sparse = sketch::empty();
+    let mut dense = sketch::empty();
     sketch::make_dense(&mut dense).expect("an empty sketch is valid");
     let seed = random.next_u64();
     // Four times the standard error, as in Redis.

@@ -56,7 +56,8 @@ const fn json_command(
     run: fn(&mut Call<'_>) -> Result<(), CmdError>,
 ) -> Command {
     let complexity = "O(N) with the size of the document.";
-    let (group, run) = (Group::Json, Run::Data(run));
+    let group = Group::Json;
+    let run = Run::Data(run);
     Command { name, arity, flags, group, complexity, since: "1.0.0", run, ..Command::BLANK }
 }
 
@@ -180,7 +181,8 @@ impl<'a> ResolvedPath<'a> {
 
     /// Resolves a path in the first key's document, which must exist.
     fn find(call: &mut Call<'a>, text: &'a str) -> Result<ResolvedPath<'a>, CmdError> {
-        let (key, is_replayed) = (call.key(1), is_replayed(call));
+        let key = call.key(1);
+        let is_replayed = is_replayed(call);
         let document = find(&mut call.db, &key)?.ok_or(NO_KEY)?;
         let path = Path::parse(text)?.replayed(is_replayed);
         let locations = path.find(document)?;

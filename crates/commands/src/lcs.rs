@@ -130,7 +130,8 @@ impl LcsTable {
 
     /// Returns the subsequence and its matching runs, last run first.
     fn backtrack(&self, a: &[u8], b: &[u8]) -> (Vec<u8>, Vec<Match>) {
-        let (mut i, mut j) = (a.len(), b.len());
+        let mut i = a.len();
+        let mut j = b.len();
         let mut common = Vec::new();
         let mut matches: Vec<Match> = Vec::new();
         while i > 0 && j > 0 {

@@ -390,7 +390,8 @@ pub(crate) fn resolve_range(start: i64, stop: i64, len: usize) -> (usize, usize)
     let end = len as i64;
     let from_end =
         |position: i64| if position < 0 { position.saturating_add(end) } else { position };
-    let (start, stop) = (from_end(start).max(0), from_end(stop));
+    let start = from_end(start).max(0);
+    let stop = from_end(stop);
     if start > stop || start >= end {
         return (0, 0);
     }
@@ -414,7 +415,8 @@ fn lindex(call: &mut Call<'_>) -> Result<(), CmdError> {
 fn lset(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
     let len = call.db.list(&key)?.ok_or(CmdError::NoSuchKey)?.len();
-    let (index, element) = (call.int(2)?, call.arg(3));
+    let index = call.int(2)?;
+    let element = call.arg(3);
     let index = resolve_index(index, len).ok_or(CmdError::IndexOutOfRange)?;
     let list = call.db.list_mut(&key)?.ok_or(CmdError::NoSuchKey)?;
     let replaced = list.set(index, element, &call.settings.limits);
@@ -432,7 +434,9 @@ fn linsert(call: &mut Call<'_>) -> Result<(), CmdError> {
         (_, true) => false,
         _ => return Err(CmdError::Syntax),
     };
-    let (key, pivot, element) = (call.key(1), call.arg(3), call.arg(4));
+    let key = call.key(1);
+    let pivot = call.arg(3);
+    let element = call.arg(4);
     let Some(list) = call.db.list(&key)? else {
         call.reply.integer(0);
         return Ok(());
@@ -451,7 +455,8 @@ fn linsert(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn lrange(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (start, stop) = (call.int(2)?, call.int(3)?);
+    let start = call.int(2)?;
+    let stop = call.int(3)?;
     let key = call.key(1);
     let Some(list) = call.db.list(&key)? else {
         call.reply.array(0);
@@ -466,7 +471,8 @@ fn lrange(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn lrem(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (count, element) = (call.int(2)?, call.arg(3));
+    let count = call.int(2)?;
+    let element = call.arg(3);
     let key = call.key(1);
     let Some(list) = call.db.list_mut(&key)? else {
         call.reply.integer(0);
@@ -488,7 +494,8 @@ fn lrem(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn ltrim(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (start, stop) = (call.int(2)?, call.int(3)?);
+    let start = call.int(2)?;
+    let stop = call.int(3)?;
     let key = call.key(1);
     let Some(list) = call.db.list_mut(&key)? else {
         call.reply.ok();
@@ -578,7 +585,8 @@ impl LposOptions {
 
 fn lpos(call: &mut Call<'_>) -> Result<(), CmdError> {
     let search = LposOptions::parse(call)?;
-    let (key, needle) = (call.key(1), Item::of(call.arg(2)));
+    let key = call.key(1);
+    let needle = Item::of(call.arg(2));
     let found = call.db.list(&key)?.map_or_else(Vec::new, |list| search.run(list, needle));
     if search.count.is_some() {
         call.reply.array(found.len());
@@ -603,7 +611,8 @@ fn parse_side(call: &Call<'_>, index: usize) -> Result<End, CmdError> {
 }
 
 fn lmove(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (from, to) = (parse_side(call, 3)?, parse_side(call, 4)?);
+    let from = parse_side(call, 3)?;
+    let to = parse_side(call, 4)?;
     move_one(call, from, to)
 }
 
@@ -612,7 +621,8 @@ fn rpoplpush(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn move_one(call: &mut Call<'_>, from: End, to: End) -> Result<(), CmdError> {
-    let (source, target) = (call.key(1), call.key(2));
+    let source = call.key(1);
+    let target = call.key(2);
     if call.db.list(&source)?.is_none() {
         call.reply.null();
         return Ok(());

@@ -94,7 +94,8 @@ impl Family {
         call: &Call<'a>,
         index: usize,
     ) -> Result<Vec<&'a [u8]>, CmdError> {
-        let (keyword, noun) = (self.keyword, || self.keyword.to_ascii_lowercase());
+        let keyword = self.keyword;
+        let noun = || self.keyword.to_ascii_lowercase();
         let error = match call.argv.get(index + 1).and_then(parse_integer) {
             _ if index >= call.argv.len()
                 || !(call.is_keyword(index, keyword) || is_replayed(call)) =>
@@ -166,8 +167,10 @@ impl Family {
             }
             _ => self.members_with_option(call, Conditions::from_keyword)?,
         };
-        let (conditions, is_expired) = (conditions.unwrap_or_default(), is_expired(call, at));
-        let (mut stored, mut changes) = (call.db.expiring_mut(&key), Changes::default());
+        let conditions = conditions.unwrap_or_default();
+        let is_expired = is_expired(call, at);
+        let mut stored = call.db.expiring_mut(&key);
+        let mut changes = Changes::default();
         call.reply.array(members.len());
         for member in members {
             call.reply.integer(
@@ -192,9 +195,11 @@ impl Family {
         unit: Unit,
         is_absolute: bool,
     ) -> Result<(), CmdError> {
-        let (key, members, base) =
-            (call.key(1), self.members(call, 2), if is_absolute { 0 } else { call.now().0 });
-        let (view, members) = (call.db.expiring(&key, self.kind)?, members?);
+        let key = call.key(1);
+        let members = self.members(call, 2);
+        let base = if is_absolute { 0 } else { call.now().0 };
+        let view = call.db.expiring(&key, self.kind)?;
+        let members = members?;
         call.reply.array(members.len());
         for member in members {
             let expiry =
@@ -214,7 +219,8 @@ impl Family {
         let key = call.key_for_members();
         call.db.expiring(&key, self.kind)?;
         let members = self.members(call, 2)?;
-        let (mut stored, mut changes) = (call.db.expiring_mut(&key), Changes::default());
+        let mut stored = call.db.expiring_mut(&key);
+        let mut changes = Changes::default();
         call.reply.array(members.len());
         for member in members {
             call.reply.integer(
@@ -244,7 +250,8 @@ impl Family {
         if members.is_empty() {
             return;
         }
-        let (mut time, mut count) = (itoa::Buffer::new(), itoa::Buffer::new());
+        let mut time = itoa::Buffer::new();
+        let mut count = itoa::Buffer::new();
         let name = if at.is_some() { self.expire_command } else { self.persist_command };
         let head = [name, key.bytes].into_iter().chain(at.map(|at| time.format(at.0).as_bytes()));
         let clause = [self.keyword, count.format(members.len())].map(str::as_bytes);

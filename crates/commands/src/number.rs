@@ -152,7 +152,8 @@ impl fmt::Display for Decimal {
             Decimal::Exact(scaled) => {
                 let sign = if scaled < 0 { "-" } else { "" };
                 let magnitude = scaled.unsigned_abs();
-                let (whole, fraction) = (magnitude / SCALE as u128, magnitude % SCALE as u128);
+                let whole = magnitude / SCALE as u128;
+                let fraction = magnitude % SCALE as u128;
                 let fraction = format!("{fraction:017}");
                 match fraction.trim_end_matches('0') {
                     "" => write!(f, "{sign}{whole}"),

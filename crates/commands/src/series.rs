@@ -44,7 +44,8 @@ const fn series_command(
     flags: Flags,
     run: fn(&mut Call<'_>) -> Result<(), CmdError>,
 ) -> Command {
-    let (group, run) = (Group::TimeSeries, Run::Data(run));
+    let group = Group::TimeSeries;
+    let run = Run::Data(run);
     Command { name, arity, flags, group, since: "1.0.0", run, ..Command::BLANK }
 }
 

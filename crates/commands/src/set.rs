@@ -254,7 +254,9 @@ fn delete_if_emptied(call: &mut Call<'_>, key: &Key<'_>, emptied: bool) {
 }
 
 fn smove(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (source, target, member) = (call.key(1), call.key(2), call.arg(3));
+    let source = call.key(1);
+    let target = call.key(2);
+    let member = call.arg(3);
     for key in [&source, &target] {
         call.db.limit_to_members(key, [member].into_iter());
     }
@@ -262,7 +264,8 @@ fn smove(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.reply.integer(0);
         return Ok(());
     };
-    let (is_member, expires_at) = (set.contains(member), set.member_expiry(member));
+    let is_member = set.contains(member);
+    let expires_at = set.member_expiry(member);
     call.db.set(&target)?;
     if source.bytes == target.bytes || !is_member {
         call.reply.integer(i64::from(is_member));
@@ -287,7 +290,8 @@ fn smove(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn sismember(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, member) = (call.key(1), call.arg(2));
+    let key = call.key(1);
+    let member = call.arg(2);
     let is_member = call.db.set(&key)?.is_some_and(|set| set.contains(member));
     call.reply.integer(i64::from(is_member));
     Ok(())
@@ -475,7 +479,8 @@ fn compute_set(call: &mut Call<'_>, first: usize, op: SetOp) -> Result<Set, CmdE
     let keys = parse_keys(call, call.argv.from(first));
     let limits = &call.settings.limits;
     let sets = sets_at(&mut call.db, &keys)?;
-    let (mut result, has_ttls) = (Set::new(), sets.iter().flatten().any(|set| set.has_ttls()));
+    let mut result = Set::new();
+    let has_ttls = sets.iter().flatten().any(|set| set.has_ttls());
     combine(&sets, op, &mut |member| {
         member.with_bytes(|member| {
             if result.insert(member, limits) && has_ttls {
@@ -494,7 +499,8 @@ fn compute_set(call: &mut Call<'_>, first: usize, op: SetOp) -> Result<Set, CmdE
 fn reply_combined(call: &mut Call<'_>, op: SetOp) -> Result<(), CmdError> {
     let keys = parse_keys(call, call.argv.from(1));
     let sets = sets_at(&mut call.db, &keys)?;
-    let (at, mut count) = (call.reply.deferred_array(), 0);
+    let at = call.reply.deferred_array();
+    let mut count = 0;
     combine(&sets, op, &mut |member| {
         reply_item(call.reply, member);
         count += 1;

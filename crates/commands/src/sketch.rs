@@ -63,7 +63,8 @@ impl Filter for Cuckoo {
 }
 
 fn has_item<F: Filter>(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, item) = (call.key(1), call.arg(2));
+    let key = call.key(1);
+    let item = call.arg(2);
     // RedisBloom treats a key of another type as empty.
     let filter = call.db.sketch::<F>(&key).ok().flatten();
     call.reply.boolean(filter.is_some_and(|filter| filter.may_contain(item)));
@@ -71,7 +72,8 @@ fn has_item<F: Filter>(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn has_items<F: Filter>(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, items) = (call.key(1), call.argv.from(2));
+    let key = call.key(1);
+    let items = call.argv.from(2);
     let filter = call.db.sketch::<F>(&key).ok().flatten();
     call.reply.array(items.len());
     for item in items.iter() {

@@ -282,7 +282,8 @@ fn sort_elements(
     options: &Options<'_>,
     elements: &mut Vec<Vec<u8>>,
 ) -> Result<(), CmdError> {
-    let (mut weighted, mut bytes) = (Vec::with_capacity(elements.len()), 0);
+    let mut weighted = Vec::with_capacity(elements.len());
+    let mut bytes = 0;
     for element in elements.drain(..) {
         let text = match options.by {
             Some(pattern) => lookup(call, key, pattern, &element, "BY")?,

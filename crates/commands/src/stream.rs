@@ -28,13 +28,15 @@ fn display_name(name: &[u8]) -> std::borrow::Cow<'_, str> {
 }
 
 fn no_such_key_or_group(key: &[u8], group: &[u8], suffix: &str) -> CmdError {
-    let (key, group) = (display_name(key), display_name(group));
+    let key = display_name(key);
+    let group = display_name(group);
     CmdError::Other(
         format!("NOGROUP No such key '{key}' or consumer group '{group}'{suffix}").into(),
     )
 }
 
 fn group_not_found(key: &[u8], group: &[u8]) -> CmdError {
-    let (key, group) = (display_name(key), display_name(group));
+    let key = display_name(key);
+    let group = display_name(group);
     CmdError::Other(format!("NOGROUP No such consumer group '{group}' for key name '{key}'").into())
 }

@@ -469,7 +469,8 @@ fn propagate_set(
 }
 
 fn getset(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, value) = (call.key(1), call.arg(2));
+    let key = call.key(1);
+    let value = call.arg(2);
     reply_value(call, &key)?;
     call.db.set_string(&key, value, SetExpiry::Clear);
     call.effects.add_changes(1);
@@ -544,7 +545,8 @@ fn psetex(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn set_with_ttl(call: &mut Call<'_>, unit: Unit, name: &'static str) -> Result<(), CmdError> {
-    let (key, value) = (call.key(1), call.arg(3));
+    let key = call.key(1);
+    let value = call.arg(3);
     let at = parse_expiry_time(call.arg(2), unit, call.now().0, true, name)?;
     call.db.set_string(&key, value, SetExpiry::At(at));
     call.effects.add_changes(1);
@@ -605,7 +607,8 @@ fn mget(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn append(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, suffix) = (call.key(1), call.arg(2));
+    let key = call.key(1);
+    let suffix = call.arg(2);
     let old = call.db.string(&key)?.map(|value| value.len());
     let old_len = old.unwrap_or(0);
     check_len(call, old_len, suffix.len())?;
@@ -714,7 +717,8 @@ fn incrbyfloat(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn setrange(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, value) = (call.key(1), call.arg(3));
+    let key = call.key(1);
+    let value = call.arg(3);
     let offset = usize::try_from(call.int(2)?).map_err(|_| CmdError::OffsetOutOfRange)?;
     let old_len = call.db.string(&key)?.map_or(0, |value| value.len());
     if value.is_empty() {
@@ -736,7 +740,8 @@ fn setrange(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn getrange(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (start, end) = (call.int(2)?, call.int(3)?);
+    let start = call.int(2)?;
+    let end = call.int(3)?;
     let key = call.key(1);
     let Some(value) = call.db.string(&key)? else {
         call.reply.bulk(b"");
@@ -760,7 +765,8 @@ pub(crate) fn byte_range(start: i64, end: i64, len: usize) -> Option<RangeInclus
 pub(crate) fn clamped_range(start: i64, end: i64, len: usize) -> Option<RangeInclusive<usize>> {
     let len = len as i64;
     let from_start = |at: i64| if at < 0 { at.saturating_add(len).max(0) } else { at };
-    let (start, end) = (from_start(start), from_start(end).min(len - 1));
+    let start = from_start(start);
+    let end = from_start(end).min(len - 1);
     (start <= end).then_some(start as usize..=end as usize)
 }
 

@@ -25,7 +25,9 @@ const fn suggest_command(
     flags: Flags,
     run: fn(&mut Call<'_>) -> Result<(), CmdError>,
 ) -> Command {
-    let (group, run, complexity) = (Group::Search, Run::Data(run), "O(log(N)) with N suggestions.");
+    let group = Group::Search;
+    let run = Run::Data(run);
+    let complexity = "O(log(N)) with N suggestions.";
     Command { name, arity, flags, group, since: "1.0.0", complexity, run, ..Command::BLANK }
 }
 
@@ -88,10 +90,14 @@ fn suggestion_error(error: SuggestionError) -> CmdError {
 }
 
 fn add(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, text, options) = (call.key(1), call.arg(2), call.argv.from(4));
+    let key = call.key(1);
+    let text = call.arg(2);
+    let options = call.argv.from(4);
     let score =
         parse_double(call.arg(3)).ok_or_else(|| suggestion_error(SuggestionError::Score))? as f32;
-    let (mut is_incr, mut payload, mut words) = (false, None, options.iter());
+    let mut is_incr = false;
+    let mut payload = None;
+    let mut words = options.iter();
     while let Some(word) = words.next() {
         if word.eq_ignore_ascii_case(b"INCR") {
             is_incr = true;
@@ -131,12 +137,16 @@ fn add(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn get(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, prefix, options) = (call.key(1), call.arg(2), call.argv.from(3));
+    let key = call.key(1);
+    let prefix = call.arg(2);
+    let options = call.argv.from(3);
     if prefix.len() > PREFIX_BYTES_MAX {
         return Err(CmdError::text("Invalid query length"));
     }
     let mut query = CompletionQuery { prefix, is_fuzzy: false, count: COUNT_DEFAULT };
-    let (mut with_scores, mut with_payloads, mut words) = (false, false, options.iter());
+    let mut with_scores = false;
+    let mut with_payloads = false;
+    let mut words = options.iter();
     while let Some(word) = words.next() {
         match word.to_ascii_uppercase().as_slice() {
             b"FUZZY" => query.is_fuzzy = true,
@@ -174,7 +184,8 @@ fn count(word: Option<&[u8]>) -> Result<usize, &'static str> {
 }
 
 fn remove(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, text) = (call.key(1), call.arg(2));
+    let key = call.key(1);
+    let text = call.arg(2);
     let is_removed = call.db.suggestions_mut(&key)?.map(|suggestions| suggestions.remove(text));
     match is_removed {
         Some(true) => {

@@ -176,7 +176,8 @@ const MASTER_ROWS: &[Row] = &[
         Ok(())
     }),
     Row("rename-command", 3..=3, |lines, words| {
-        let (command, alias) = (words[1].to_ascii_uppercase(), words[2].clone());
+        let command = words[1].to_ascii_uppercase();
+        let alias = words[2].clone();
         lines.monitor_mut(&words[0])?.renamed_commands.insert(command, alias);
         Ok(())
     }),
@@ -222,7 +223,8 @@ fn monitor(lines: &mut SentinelLines, words: &[String]) -> Result<(), BadValue> 
     if name.is_empty() || !name.bytes().all(name_byte) {
         return Err(BadValue::other("a master's name may contain only letters, digits and .-_"));
     }
-    let (name, host) = (name.clone(), host.clone());
+    let name = name.clone();
+    let host = host.clone();
     let deferred = lines.deferred.extract_if(.., |words| words[1] == name).collect::<Vec<_>>();
     lines.monitors.push(Monitor { name, host, port, quorum, adopt: true, ..Monitor::default() });
     deferred.iter().try_for_each(|words| lines.apply(words))

@@ -215,7 +215,8 @@ impl Config {
     ) -> (Vec<&'static Setting>, Vec<SetError>) {
         let before = self.settings.clone();
         let mut settings = Settings::clone(&self.local().settings);
-        let (mut overridden, mut problems) = (BTreeMap::new(), Vec::new());
+        let mut overridden = BTreeMap::new();
+        let mut problems = Vec::new();
         for (name, value) in shared.iter() {
             if self.superseded.get(name).is_some_and(|old| old == value) {
                 continue;
@@ -230,7 +231,8 @@ impl Config {
                 Err(error) => problems.push(error),
             }
         }
-        (self.settings, self.overridden) = (Arc::new(settings), overridden);
+        self.settings = Arc::new(settings);
+        self.overridden = overridden;
         let has_changed = |row: &&Setting| row.value(&before) != row.value(&self.settings);
         (SETTINGS.iter().filter(has_changed).collect(), problems)
     }

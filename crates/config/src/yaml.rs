@@ -148,7 +148,8 @@ impl<'a> Reader<'a> {
     }
 
     fn mapping(&mut self, depth: usize) -> Result<Value, String> {
-        let (mut entries, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut entries = Vec::new();
+        let mut seen = BTreeSet::new();
         loop {
             let (event, span) = self.next()?;
             if event == Event::MappingEnd {

@@ -23,7 +23,8 @@ impl BulkReader {
         let mut link = client.link_to_key(words[1]).await?;
         link.prepare().await?;
         link.link.send(words).await?;
-        let (mut input, mut header) = (BufReader::new(link.link.into_parts().0), Vec::new());
+        let mut input = BufReader::new(link.link.into_parts().0);
+        let mut header = Vec::new();
         let read =
             timeout(REPLY_TIMEOUT, (&mut input).take(CHUNK_BYTES).read_until(b'\n', &mut header))
                 .await;

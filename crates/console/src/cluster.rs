@@ -117,7 +117,8 @@ impl Cluster {
 
     /// Parses the `SLOTWARD STATUS` document. With `use_tls`, uses the nodes' TLS ports.
     pub(crate) fn from_status(document: &Json, use_tls: bool) -> Option<Cluster> {
-        let (mut nodes, mut shards) = (Vec::new(), Vec::new());
+        let mut nodes = Vec::new();
+        let mut shards = Vec::new();
         for shard in list(&document["shards"]) {
             let id = text(&shard["name"])?;
             let members = list(&shard["members"]);
@@ -139,7 +140,8 @@ impl Cluster {
         }
         shards.sort_by_key(|shard| shard.slots.first().copied().unwrap_or((Slot::COUNT, 0)));
         let moves = list(&document["moves"]).filter_map(|one| {
-            let (from, to) = (text(&one["from"])?, text(&one["to"])?);
+            let from = text(&one["from"])?;
+            let to = text(&one["to"])?;
             Some(Move { slots: ranges(&one["slots"]), from, to })
         });
         let sentinels = list(&document["sentinels"]).map(|one| {

@@ -127,7 +127,8 @@ async fn sample(client: UserClient) {
             async move { Sample::take(&client, &node, busiest.get(&node.id)).await }
         };
         let result = client.fan_out(cluster.nodes.clone(), query).await;
-        let (mut nodes, mut after) = (Map::new(), HashMap::new());
+        let mut nodes = Map::new();
+        let mut after = HashMap::new();
         for (node, sample) in result {
             let Ok(sample) = sample else { continue };
             if let Some(before) = before.get(&node.id) {
@@ -195,7 +196,8 @@ impl Sample {
         let seconds = (self.taken_at - before.taken_at).as_secs_f64().max(0.001);
         let rate = |growth: f64| (growth / seconds * 10.0).round() / 10.0;
         let growth = |name| {
-            let (now, prev) = (self.info.number(name)?, before.info.number(name)?);
+            let now = self.info.number(name)?;
+            let prev = before.info.number(name)?;
             Some(rate(now.saturating_sub(prev) as f64))
         };
         let mut metrics = Map::new();
@@ -211,7 +213,8 @@ impl Sample {
         };
         let busy = cpu(&self.info).zip(cpu(&before.info)).map(|(now, prev)| (now - prev).max(0.0));
         metrics.insert("cpu".to_owned(), busy.map(|busy| rate(busy * 100.0)).into());
-        let (now, prev) = (self.merged_latencies(before), before.merged_latencies(self));
+        let now = self.merged_latencies(before);
+        let prev = before.merged_latencies(self);
         for (name, quantile) in [("p50", 0.5), ("p99", 0.99)] {
             metrics.insert(name.to_owned(), percentile_between(&now, &prev, quantile).into());
         }

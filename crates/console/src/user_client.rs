@@ -293,10 +293,11 @@ impl UserClient {
         A: Future<Output = Result<T, ApiError>> + Send + 'static,
         F: Fn(UserClient, Node) -> A,
     {
-        let (semaphore, mut tasks) =
-            (Arc::new(Semaphore::new(FAN_OUT_CONCURRENCY)), JoinSet::new());
+        let semaphore = Arc::new(Semaphore::new(FAN_OUT_CONCURRENCY));
+        let mut tasks = JoinSet::new();
         for (index, node) in nodes.iter().enumerate() {
-            let (semaphore, request) = (Arc::clone(&semaphore), query(self.clone(), node.clone()));
+            let semaphore = Arc::clone(&semaphore);
+            let request = query(self.clone(), node.clone());
             tasks.spawn(async move {
                 let _permit = semaphore.acquire().await;
                 let timed_out = || ApiError::Node("timed out".to_owned());

@@ -510,7 +510,8 @@ fn promote(
         return Err(Rejected::NotInSync);
     }
     let shard = shard_mut(topology, id);
-    let (before, from) = (shard.clone(), shard.master);
+    let before = shard.clone();
+    let from = shard.master;
     shard.epoch = epoch.next();
     shard.master = to;
     shard.waived = basis.waives_promises();

@@ -165,7 +165,8 @@ impl<G: LinksMut, D: Fn(&G, u32, u32) -> f64> Layer<'_, G, D> {
         let mut has_new_link = vec![false; nodes.len()];
         for joins_components in [true, false] {
             for (near, b) in &pairs {
-                let (a, b) = (near.node as usize, *b);
+                let a = near.node as usize;
+                let b = *b;
                 let is_useful = if joins_components {
                     components[a] != components[b]
                 } else {
@@ -183,7 +184,8 @@ impl<G: LinksMut, D: Fn(&G, u32, u32) -> f64> Layer<'_, G, D> {
 }
 
 fn merge(components: &mut [usize], a: usize, b: usize) {
-    let (from, to) = (components[a], components[b]);
+    let from = components[a];
+    let to = components[b];
     if from != to {
         components.iter_mut().filter(|id| **id == from).for_each(|id| *id = to);
     }

@@ -94,8 +94,8 @@ struct Candidates {
 impl Candidates {
     fn new(limit: usize) -> Candidates {
         let capacity = limit.min(1024);
-        let (best, frontier) =
-            (BinaryHeap::with_capacity(capacity), BinaryHeap::with_capacity(4 * capacity));
+        let best = BinaryHeap::with_capacity(capacity);
+        let frontier = BinaryHeap::with_capacity(4 * capacity);
         Candidates { limit: limit.max(1), best, frontier, bound: Rank(u128::MAX) }
     }
 
@@ -167,7 +167,8 @@ impl Visited {
     /// Marks a node. Returns false if it was already marked.
     #[inline]
     fn insert(&mut self, node: u32) -> bool {
-        let (word, bit) = (&mut self.0[node as usize / 64], 1 << (node % 64));
+        let word = &mut self.0[node as usize / 64];
+        let bit = 1 << (node % 64);
         let is_new = *word & bit == 0;
         *word |= bit;
         is_new

@@ -53,7 +53,8 @@ pub struct Security {
 
 /// Accepts and serves connections until the task is cancelled.
 pub async fn serve<S: Site>(site: Arc<S>, listener: TcpListener) {
-    let (mut connections, mut spare_fd) = (Connections::default(), SpareDescriptor::default());
+    let mut connections = Connections::default();
+    let mut spare_fd = SpareDescriptor::default();
     loop {
         match listener.accept().await {
             Ok((stream, peer)) => {
@@ -127,7 +128,8 @@ async fn connection<S: Site>(
     let service = service_fn(|request: hyper::Request<Incoming>| {
         requested.notify_one();
         let request = Request::new(request, &peer_info);
-        let (site, is_streaming) = (Arc::clone(&site), Arc::clone(&is_streaming));
+        let site = Arc::clone(&site);
+        let is_streaming = Arc::clone(&is_streaming);
         async move {
             let response = dispatch(&*site, &request).await;
             is_streaming.store(response.stream.is_some(), Ordering::Relaxed);
@@ -161,7 +163,8 @@ async fn connection<S: Site>(
 /// Discards pending input. Closing with unread data would reset the connection and lose the
 /// in-flight response.
 async fn drain(wire: &mut Wire) {
-    let (mut buffer, mut drained) = ([0; 1024], 0);
+    let mut buffer = [0; 1024];
+    let mut drained = 0;
     while drained < DRAINED_BYTES_MAX {
         match wire.read(&mut buffer).await {
             Ok(0) | Err(_) => return,

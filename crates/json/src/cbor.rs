@@ -33,7 +33,8 @@ impl<'a> Reader<'a> {
     /// tag).
     fn read_header(&mut self) -> Option<(u8, u8, u64)> {
         let first = self.take(1)?[0];
-        let (kind, size) = (first >> 5, first & 31);
+        let kind = first >> 5;
+        let size = first & 31;
         let argument = match size {
             0..24 => u64::from(size),
             24..=27 => {
@@ -155,7 +156,8 @@ impl<'a> Reader<'a> {
 /// Decodes an IEEE 754 half-precision float.
 fn f16_to_f32(bits: u16) -> f32 {
     let sign = u32::from(bits >> 15) << 31;
-    let (exponent, fraction) = (u32::from(bits >> 10 & 31), u32::from(bits & 0x3ff));
+    let exponent = u32::from(bits >> 10 & 31);
+    let fraction = u32::from(bits & 0x3ff);
     match exponent {
         // Subnormal: the fraction is in units of 2^-24.
         0 => f32::from_bits(sign | (fraction as f32 * f32::from_bits(103 << 23)).to_bits()),

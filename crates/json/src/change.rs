@@ -227,7 +227,9 @@ impl Changes {
     /// Trims an array to the given range.
     pub fn trim(&mut self, document: &Document, array: Location, keep: Range<usize>) {
         let mut rest = members(document, array);
-        let (begin, end, count) = (rest.position(), rest.end(), rest.len());
+        let begin = rest.position();
+        let end = rest.end();
+        let count = rest.len();
         let mut remove_range = |from: usize, to: usize, count: usize| {
             if count > 0 {
                 self.patches.push(Patch {

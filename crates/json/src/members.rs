@@ -90,7 +90,8 @@ impl<'a> Members<'a> {
     /// Moves to the first member of a chunk.
     fn seek(&mut self, chunked: &Chunked, chunk: usize) {
         let (offset, index) = chunked.start_of(chunk);
-        (self.rest, self.next_chunk) = (&[], chunk as u32);
+        self.rest = &[];
+        self.next_chunk = chunk as u32;
         self.next = self.end - (chunked.size() - offset) as u32;
         self.count = (chunked.count() - index) as u32;
     }
@@ -129,8 +130,10 @@ impl<'a> Members<'a> {
     #[inline]
     fn scan_for(mut self, name: &[u8]) -> Option<Member<'a>> {
         // Compare tags first: they encode the length, which differs for most names.
-        let (tag, is_long) = (SHORT_STRING | name.len() as u8, name.len() > SHORT_STRING_MAX);
-        let (bytes, mut begin) = (self.rest, 0);
+        let tag = SHORT_STRING | name.len() as u8;
+        let is_long = name.len() > SHORT_STRING_MAX;
+        let bytes = self.rest;
+        let mut begin = 0;
         while begin < bytes.len() {
             if (bytes[begin] == tag || is_long) && string_at(bytes, begin) == name {
                 (self.rest, self.next) = (&bytes[begin..], self.next + begin as u32);

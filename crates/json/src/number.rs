@@ -59,7 +59,8 @@ impl Number {
             };
             return result.map(Number::Int).ok_or(NumberError::Overflow);
         }
-        let (a, b) = (self.as_f64(), operand.as_f64());
+        let a = self.as_f64();
+        let b = operand.as_f64();
         finite(match operation {
             Operation::Add => a + b,
             Operation::Multiply => a * b,

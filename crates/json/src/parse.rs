@@ -410,7 +410,8 @@ fn integer(text: &[u8], is_negative: bool) -> Option<Number> {
 
 /// A cheap hash in `0..64`.
 fn name_hash(name: &[u8]) -> u32 {
-    let (first, last) = (name.first().copied(), name.last().copied());
+    let first = name.first().copied();
+    let last = name.last().copied();
     let ends = u32::from(first.unwrap_or(0)) * 7 + u32::from(last.unwrap_or(0)) * 13;
     (ends + name.len() as u32) % 64
 }
@@ -461,7 +462,8 @@ fn drop_duplicates(out: &mut Vec<u8>, open: &OpenContainer) -> usize {
     let mut deduped = Vec::new();
     for (index, from) in values.iter().enumerate() {
         if let Some(from) = from {
-            let (name, value) = (members[index].0, members[*from].1);
+            let name = members[index].0;
+            let value = members[*from].1;
             deduped.extend_from_slice(&bytes[name..name + value::size_at(bytes, name)]);
             deduped.extend_from_slice(&bytes[value..value + value::size_at(bytes, value)]);
         }

@@ -77,7 +77,8 @@ fn ancestors_of(bytes: &[u8], container: usize) -> Vec<Ancestor> {
 
 /// Makes one change in place.
 fn splice(bytes: &mut Vec<u8>, patch: &Patch, insert: &[u8]) {
-    let (at, remove) = (patch.at as usize, patch.remove_len as usize);
+    let at = patch.at as usize;
+    let remove = patch.remove_len as usize;
     if insert.len() == remove && patch.count_delta == 0 {
         bytes[at..at + remove].copy_from_slice(insert);
         return;

@@ -187,7 +187,8 @@ impl<'a> Value<'a> {
     pub(crate) fn descendant(mut self, at: usize) -> (Value<'a>, usize) {
         let mut level = 0;
         while self.at != at {
-            (self, level) = (Members::of(self).enclosing(at).value, level + 1);
+            self = Members::of(self).enclosing(at).value;
+            level = level + 1;
         }
         (self, level)
     }

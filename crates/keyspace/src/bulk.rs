@@ -169,7 +169,8 @@ impl Keyspace {
         self.field_expiry.swap(a, b);
         self.series.swap(a, b);
         self.counters.swap(a, b);
-        let (content_a, content_b) = (self.slots.content_id(a), self.slots.content_id(b));
+        let content_a = self.slots.content_id(a);
+        let content_b = self.slots.content_id(b);
         self.slots.set_content_id(a, content_b);
         self.slots.set_content_id(b, content_a);
         drop(state);

@@ -74,7 +74,8 @@ impl Counters {
         if delta == 0 {
             return;
         }
-        let (row, shard) = (db.min(ALL_EXTRA).0, shard());
+        let row = db.min(ALL_EXTRA).0;
+        let shard = shard();
         if row >= self.databases.load(Ordering::Relaxed) {
             self.databases.fetch_max(row + 1, Ordering::Relaxed);
         }

@@ -503,7 +503,8 @@ impl Entry {
         expires_at: Option<UnixMillis>,
         access: u32,
     ) -> Entry {
-        let (shape, inline) = (payload.shape(key.len(), expires_at), payload.inline_len());
+        let shape = payload.shape(key.len(), expires_at);
+        let inline = payload.inline_len();
         let layout = shape::layout(shape, key.len(), inline);
         // SAFETY: the layout's size is at least the header's.
         let Some(at) = NonNull::new(unsafe { alloc(layout) }) else { handle_alloc_error(layout) };
@@ -721,7 +722,8 @@ impl Entry {
         access: u32,
     ) -> Entry {
         let view = self.view();
-        let (shape, inline) = (payload.shape(view.key_len(), expires_at), payload.inline_len());
+        let shape = payload.shape(view.key_len(), expires_at);
+        let inline = payload.inline_len();
         if !view.fits_in_place(shape, inline) {
             return Entry::new(view.key(), payload, expires_at, access);
         }
@@ -792,7 +794,9 @@ impl Entry {
     pub(crate) fn into_editable(self) -> Entry {
         let view = self.view();
         let Some(bytes) = view.shared().cloned() else { return self };
-        let (key, expires_at, access) = (view.key().to_vec(), view.expires_at(), view.access());
+        let key = view.key().to_vec();
+        let expires_at = view.expires_at();
+        let access = view.access();
         drop(self);
         Entry::new(&key, Payload::Edited(bytes.into()), expires_at, access)
     }

@@ -111,7 +111,8 @@ impl Sampler {
             Some(plan_reuses) => self.plan_reuses = plan_reuses,
             None => self.plan(keyspace, now),
         }
-        let (count, mut keys) = (count.min(self.planned_keys as usize), 0);
+        let count = count.min(self.planned_keys as usize);
+        let mut keys = 0;
         let clock = AccessClock::new(keyspace.access_rule.get(), now);
         for _ in 0..BATCHES_MAX.min(count * BATCHES_MAX / BATCH_SLOTS) {
             let visits = self.next_visits(keyspace);
@@ -180,7 +181,8 @@ impl Sampler {
     }
 
     fn next_visits(&mut self, keyspace: &Keyspace) -> SmallVec<[Visit; BATCH_SLOTS]> {
-        let (mut visits, mut has_wrapped) = (SmallVec::new(), false);
+        let mut visits = SmallVec::new();
+        let mut has_wrapped = false;
         while visits.len() < BATCH_SLOTS {
             let visit = if self.heavy_due >= 1.0 {
                 self.next_heavy_visit(keyspace)
@@ -221,7 +223,8 @@ impl Sampler {
         self.heavy_due -= 1.0;
         if u64::from(keyspace.slots.bucket_count(slot)) < buckets / 2 {
             keyspace.skew.clear();
-            (self.plan_reuses, self.heavy_due) = (0, 0.0);
+            self.plan_reuses = 0;
+            self.heavy_due = 0.0;
         } else if self.volatile_only && !keyspace.slots.has_volatile_keys(slot) {
             if !self.skew.heavy_slots().any(|slot| keyspace.slots.has_volatile_keys(slot)) {
                 self.heavy_due = 0.0;

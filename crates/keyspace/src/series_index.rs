@@ -60,7 +60,8 @@ impl SeriesIndex {
     /// Swaps the indexes of two databases.
     pub(crate) fn swap(&self, a: DbIndex, b: DbIndex) {
         let mut databases = self.databases.write();
-        let (index_a, index_b) = (databases.remove(&a.0), databases.remove(&b.0));
+        let index_a = databases.remove(&a.0);
+        let index_b = databases.remove(&b.0);
         index_a.into_iter().for_each(|index| drop(databases.insert(b.0, index)));
         index_b.into_iter().for_each(|index| drop(databases.insert(a.0, index)));
     }

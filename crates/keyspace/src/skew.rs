@@ -126,14 +126,17 @@ impl Keyspace {
             random = random.wrapping_add(0x9e37_79b9_7f4a_7c15);
             ((u128::from(mix(random)) * u128::from(bound)) >> 64) as u64
         };
-        let (skew, used) = (self.skew(now), self.slots.used_slots(db));
+        let skew = self.skew(now);
+        let used = self.slots.used_slots(db);
         // Each slot is drawn in proportion to an upper bound on its size, and then accepted in
         // proportion to how much of that it fills.
-        let (used_count, light_bound) = (used.len() as u64, skew.light_buckets_max.max(1));
+        let used_count = used.len() as u64;
+        let light_bound = skew.light_buckets_max.max(1);
         if used_count <= 1 {
             return used.next(0);
         }
-        let (mut fallback, mut total_fill) = (None, 0.0);
+        let mut fallback = None;
+        let mut total_fill = 0.0;
         for _ in 0..DRAWS_MAX {
             let position = draw(skew.heavy_buckets() + used_count * light_bound);
             let (slot, bound) = match position.checked_sub(skew.heavy_buckets()) {

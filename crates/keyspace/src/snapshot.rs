@@ -99,7 +99,8 @@ fn freeze(db: DbIndex, table: &mut Table<Entry>, key: &[u8]) -> LargeEntry {
             Frozen::Lent(occupied.view().lent_value().expect("lent above"))
         }
     };
-    let (expires_at, bytes) = (occupied.view().expires_at(), occupied.view().memory());
+    let expires_at = occupied.view().expires_at();
+    let bytes = occupied.view().memory();
     LargeEntry { db, key: key.to_vec(), value, expires_at, bytes }
 }
 
@@ -138,18 +139,22 @@ impl WalkCursor {
     }
 
     fn next_slot(&mut self, after: Slot) {
-        (self.slot, self.bucket) = (after.index() + 1, 0);
+        self.slot = after.index() + 1;
+        self.bucket = 0;
     }
 
     fn next_content(&mut self) {
-        (self.content_index, self.slot, self.bucket) = (self.content_index + 1, 0, 0);
+        self.content_index = self.content_index + 1;
+        self.slot = 0;
+        self.bucket = 0;
     }
 
     /// Moves to `slot`, the next non-empty one. If it is excluded, moves to the next included slot
     /// and returns `false`.
     fn enter(&mut self, slot: Slot) -> bool {
         if slot.index() > self.slot {
-            (self.slot, self.bucket) = (slot.index(), 0);
+            self.slot = slot.index();
+            self.bucket = 0;
         }
         let Some(slot_filter) = &self.slot_filter else { return true };
         let next = slot_filter.partition_point(|included| *included < slot);
@@ -349,7 +354,8 @@ impl Keyspace {
         }
         state.last_number += 1;
         state.last_id += 1;
-        let (id, number) = (SnapshotId(state.last_id), state.last_number);
+        let id = SnapshotId(state.last_id);
+        let number = state.last_number;
         let databases = (0..self.databases()).map(DbIndex).filter(|db| self.dbsize(*db) > 0);
         let contents: Vec<_> = databases.map(|db| (self.slots.content_id(db), db)).collect();
         let db_by_content = contents.iter().copied().collect();

@@ -203,7 +203,8 @@ impl Keyspace {
     /// Returns the number of keys with waiters, and how many of them have a waiter that also wakes
     /// on deletion.
     pub fn awaited_keys(&self) -> (usize, usize) {
-        let (mut total, mut on_delete) = (0, 0);
+        let mut total = 0;
+        let mut on_delete = 0;
         self.watches.inspect_all(|interests| {
             let counts = interests.blocking_keys.counts();
             total += counts.0;

@@ -131,7 +131,8 @@ fn databases(info: &Info<'_>, out: &mut Exposition) {
 fn commands(info: &Info<'_>, out: &mut Exposition) {
     for (command, counts) in info.with_prefix("cmdstat_") {
         let number = |name| subfield(counts, name).and_then(number).unwrap_or(0.0);
-        let (calls, micros) = (number("calls"), number("usec"));
+        let calls = number("calls");
+        let micros = number("usec");
         out.add(&metrics::COMMANDS, &[command], calls);
         out.add(&metrics::COMMANDS_DURATION, &[command], micros / 1e6);
         out.add(&metrics::COMMANDS_REJECTED, &[command], number("rejected_calls"));

@@ -100,7 +100,8 @@ impl Exposition {
             Kind::Histogram => ("_bucket", "le"),
             _ => ("", "quantile"),
         };
-        let (name, label) = (metric.name, metric.labels[0]);
+        let name = metric.name;
+        let label = metric.labels[0];
         let samples = self.family(metric);
         for (at, part) in parts {
             let _infallible = write!(samples, "{name}{suffix}");
@@ -119,7 +120,8 @@ impl Exposition {
         let bytes = self.0.iter().map(|(name, family)| 2 * name.len() + family.samples.len() + 96);
         let mut out = String::with_capacity(bytes.sum());
         for (name, family) in &self.0 {
-            let (kind, help) = (family.kind.as_str(), family.help);
+            let kind = family.kind.as_str();
+            let help = family.help;
             let _infallible = write!(out, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
             out.push_str(&family.samples);
         }

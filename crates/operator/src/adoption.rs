@@ -20,8 +20,8 @@ pub(crate) async fn check(
     if inventory.headless.as_ref().is_some_and(|service| cluster.owns(service)) {
         return Ok(());
     }
-    let (config, service) =
-        (api.get(CONFIG_MAP, &cluster.name).await?, api.get(SERVICE, &cluster.name).await?);
+    let config = api.get(CONFIG_MAP, &cluster.name).await?;
+    let service = api.get(SERVICE, &cluster.name).await?;
     let mut existing =
         inventory.sets.values().chain(&inventory.headless).chain(&config).chain(&service);
     let Some(foreign) = existing.find(|object| !cluster.owns(object)) else { return Ok(()) };

@@ -42,8 +42,8 @@ pub(crate) async fn check_schedule(
     if cluster.spec.backup.is_none() {
         return api.delete(CRON_JOB, &cron).await;
     }
-    let (scheduled, succeeded) =
-        (&cron["status"]["lastScheduleTime"], &cron["status"]["lastSuccessfulTime"]);
+    let scheduled = &cron["status"]["lastScheduleTime"];
+    let succeeded = &cron["status"]["lastSuccessfulTime"];
     if cron["status"]["active"].is_null() && scheduled.as_str() > succeeded.as_str() {
         status.problems.push("the last backup failed: see the logs of its Job".to_owned());
     }

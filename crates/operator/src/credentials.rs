@@ -100,7 +100,8 @@ impl Passwords {
         admin: &Admin,
         snapshot: &Snapshot,
     ) -> anyhow::Result<Option<&'static str>> {
-        let (now, snapshot) = (Timestamp::now().as_second(), snapshot.clone());
+        let now = Timestamp::now().as_second();
+        let snapshot = snapshot.clone();
         let Passwords { wanted, current, .. } = self.clone();
         let step = match self
             .previous
@@ -109,7 +110,8 @@ impl Passwords {
         {
             None if wanted == current => return Ok(None),
             None => {
-                (self.current, self.previous) = (wanted.clone(), Some((current.clone(), now)));
+                self.current = wanted.clone();
+                self.previous = Some((current.clone(), now));
                 admin
                     .run(move |admin| {
                         admin.set_sentinel_passwords(&snapshot, &[&current, &wanted])?;
@@ -160,7 +162,9 @@ pub(crate) async fn tls_client(
         anyhow::Ok(dir.join(key).display().to_string())
     };
     let load = || {
-        let (ca_file, certificate, key) = (&file("ca.crt")?, &file("tls.crt")?, &file("tls.key")?);
+        let ca_file = &file("ca.crt")?;
+        let certificate = &file("tls.crt")?;
+        let key = &file("tls.key")?;
         let client = TlsClient::new(&TlsClientOptions {
             ca_file,
             certificate,

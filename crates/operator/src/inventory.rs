@@ -72,8 +72,8 @@ impl Inventory {
             labels.remove(COMPONENT_LABEL);
             labels.into()
         });
-        let (pods, mut claims) =
-            (api.list(POD, &selector).await?, api.list(CLAIM, &selector).await?);
+        let pods = api.list(POD, &selector).await?;
+        let mut claims = api.list(CLAIM, &selector).await?;
         // Retained claims keep the labels that they were created with.
         for name in pods.iter().map(|pod| format!("data-{}", api::name(pod))) {
             if claims.iter().all(|claim| api::name(claim) != name) {

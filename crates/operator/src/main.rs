@@ -104,7 +104,8 @@ async fn main() -> anyhow::Result<()> {
 
 async fn control(clusters: Api<DynamicObject>, context: Context) {
     let controller = Controller::new_with(clusters, watcher::Config::default(), CLUSTER.resource());
-    let (store, context) = (controller.store(), Arc::new(context));
+    let store = controller.store();
+    let context = Arc::new(context);
     let retry = |_, _: &kube::Error, _| Action::requeue(IDLE_INTERVAL);
     let mut results = Box::pin(controller.run(on_change, retry, Arc::clone(&context)));
     while let Some(result) = results.next().await {

@@ -21,7 +21,8 @@ pub(crate) fn all(cluster: &Cluster, inventory: &Inventory) -> anyhow::Result<Ve
     let mut config = json!({});
     let mut objects = Vec::new();
     for component in Component::ALL {
-        let (name, file) = (cluster.child(component.name()), settings::file(cluster, component)?);
+        let name = cluster.child(component.name());
+        let file = settings::file(cluster, component)?;
         let budget =
             json!({"maxUnavailable": 1, "selector": {"matchLabels": inventory.labels(component)}});
         objects.push((DISRUPTION_BUDGET, name.clone(), json!({"spec": budget})));
@@ -61,8 +62,9 @@ fn stateful_set(
     component: Component,
     file: &str,
 ) -> Value {
-    let (pods, labels, existing) =
-        (cluster.pods(component), inventory.labels(component), inventory.set(component));
+    let pods = cluster.pods(component);
+    let labels = inventory.labels(component);
+    let existing = inventory.set(component);
     let spread = [(100, "kubernetes.io/hostname"), (50, "topology.kubernetes.io/zone")].map(
         |(weight, key)| {
             let term = json!({"topologyKey": key, "labelSelector": {"matchLabels": labels}});

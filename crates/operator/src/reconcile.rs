@@ -69,7 +69,8 @@ pub(crate) async fn run(
     platform: &Platform,
     cache: &mut Cache,
 ) -> Status {
-    let (mut status, mut domain) = (Status::default(), None);
+    let mut status = Status::default();
+    let mut domain = None;
     let progress = async {
         let cluster = &Cluster::parse(resource, platform)?;
         let inventory = &Inventory::load(api, cluster).await?;
@@ -201,8 +202,8 @@ impl Reconciler<'_> {
         let is_complete = inventory.sets.len() == Component::ALL.len() && foreign.is_none();
         let applied =
             self.cache.applied.as_ref().filter(|(applied, _)| is_complete && *applied == objects);
-        let (is_new, is_due) =
-            (applied.is_none(), applied.is_none_or(|(_, at)| at.elapsed() > RESYNC_INTERVAL));
+        let is_new = applied.is_none();
+        let is_due = applied.is_none_or(|(_, at)| at.elapsed() > RESYNC_INTERVAL);
         if is_new {
             self.validate(&objects, foreign.is_some()).await?;
         }
@@ -260,13 +261,15 @@ impl Reconciler<'_> {
             // Otherwise the last copy could end up on that volume.
             self.update_pods(snapshot).await?;
         }
-        let (snapshot, desired) = (snapshot.clone(), cluster.desired_state(surplus.is_some()));
+        let snapshot = snapshot.clone();
+        let desired = cluster.desired_state(surplus.is_some());
         match self.cache.admin.run(move |admin| admin.converge(&snapshot, &desired)).await? {
             Outcome::Changed(what) => Err(Pending::Changed(Phase::Scaling, what)),
             Outcome::Waiting(why) => Err(Pending::Waiting(Phase::Reconciling, why)),
             Outcome::Converged => {
                 let Some(component) = surplus else { return Ok(()) };
-                let (name, count) = (cluster.child(component.name()), cluster.count(component));
+                let name = cluster.child(component.name());
+                let count = cluster.count(component);
                 api.patch(STATEFUL_SET, &name, &json!({"spec": {"replicas": count}})).await?;
                 changed(Phase::Scaling, Some(format!("{name} is scaled in to {count} pods")))
             }
@@ -286,7 +289,8 @@ impl Reconciler<'_> {
             Some(Step::Wait(why)) => Err(Pending::Waiting(Phase::Updating, why)),
             Some(Step::Replace(pod)) => self.replace(pod).await,
             Some(Step::HandOver { from, to }) => {
-                let (snapshot, address) = (snapshot.clone(), to.address.clone());
+                let snapshot = snapshot.clone();
+                let address = to.address.clone();
                 match self.cache.admin.run(move |admin| admin.hand_over(&snapshot, &address)).await
                 {
                     // Older versions hand over only on shutdown.

@@ -83,7 +83,8 @@ pub(crate) fn file(cluster: &Cluster, component: Component) -> anyhow::Result<St
 }
 
 fn base_lines(cluster: &Cluster, component: Component) -> Vec<String> {
-    let (spec, port) = (&cluster.spec, component.port());
+    let spec = &cluster.spec;
+    let port = component.port();
     let mut lines = vec![format!("http-port {HTTP_PORT}")];
     match &spec.tls {
         None => lines.push(format!("port {port}")),

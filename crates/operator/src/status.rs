@@ -51,7 +51,8 @@ impl Status {
         events: &Recorder,
         resource: &Value,
     ) -> kube::Result<()> {
-        let (old, new) = (&resource["status"], self.to_json(resource));
+        let old = &resource["status"];
+        let new = self.to_json(resource);
         if new.as_object().into_iter().flatten().all(|(key, value)| old[key] == *value) {
             return Ok(());
         }
@@ -99,8 +100,8 @@ impl Status {
     }
 
     fn to_json(&self, resource: &Value) -> Value {
-        let (generation, message) =
-            (&resource["metadata"]["generation"], truncate(&self.message, MESSAGE_BYTES_MAX));
+        let generation = &resource["metadata"]["generation"];
+        let message = truncate(&self.message, MESSAGE_BYTES_MAX);
         let condition = |kind: &str, holds: Option<bool>, message: &str| {
             let state = holds.map_or("Unknown", |holds| if holds { "True" } else { "False" });
             let mut old = items(&resource["status"]["conditions"]).iter();

@@ -24,8 +24,8 @@ pub(crate) fn check(cluster: &Cluster, inventory: &Inventory) -> anyhow::Result<
         }
     }
     for (component, set) in &inventory.sets {
-        let (storage, template) =
-            (&cluster.pods(*component).storage, &set["spec"]["volumeClaimTemplates"][0]);
+        let storage = &cluster.pods(*component).storage;
+        let template = &set["spec"]["volumeClaimTemplates"][0];
         let invalid = |what: &str| Invalid(format!("the volumes of {} cannot {what}", name(set)));
         ensure!(bytes(&storage.size) >= requested(template), invalid("shrink"));
         ensure!(

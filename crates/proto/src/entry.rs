@@ -103,7 +103,8 @@ fn patch_common(
     (prefix, suffix): (u64, u64),
     middle: &[u8],
 ) -> wire::entry::Entry {
-    let (kind, middle) = (wire::CommonKind::from(kind).into(), middle.to_vec());
+    let kind = wire::CommonKind::from(kind).into();
+    let middle = middle.to_vec();
     wire::entry::Entry::PatchCommon(wire::PatchCommon { kind, version, prefix, suffix, middle })
 }
 
@@ -177,7 +178,8 @@ impl TryFrom<wire::Entry> for Entry {
             E::SetTiming(timing) => Entry::SetTiming(timing.into()),
             E::SetCommon(set) => {
                 let common = required(set.common, "the cluster-wide state")?;
-                let (version, payload) = (common.version, common.payload);
+                let version = common.version;
+                let payload = common.payload;
                 Entry::SetCommon { kind: common_kind(set.kind)?, version, payload }
             }
             E::BeginMove(begin) => begin.try_into()?,

@@ -194,7 +194,8 @@ impl From<ours::DivergencePoint> for wire::Cut {
 
 impl From<wire::Cut> for ours::DivergencePoint {
     fn from(cut: wire::Cut) -> Self {
-        let (taken, end) = (ReplOffset(cut.taken), ReplOffset(cut.end));
+        let taken = ReplOffset(cut.taken);
+        let end = ReplOffset(cut.end);
         ours::DivergencePoint { taken, end: end.max(taken), exact: cut.exact }
     }
 }
@@ -331,7 +332,8 @@ impl TryFrom<wire::Unmanaged> for ours::UnmanagedGroups {
                     tls_port: port(master.tls_port)?,
                 })
             });
-            let (epoch, master) = (Epoch(released.epoch), master.transpose()?);
+            let epoch = Epoch(released.epoch);
+            let master = master.transpose()?;
             Ok((released.group, ours::ReleasedGroup { epoch, master }))
         });
         Ok(ours::UnmanagedGroups {
@@ -493,7 +495,8 @@ impl TryFrom<wire::Health> for ours::Health {
                 }
             };
             let offset = ReplOffset(node.offset);
-            let (loading, waiting) = (node.loading, node.waiting);
+            let loading = node.loading;
+            let waiting = node.waiting;
             Ok((node_id(&node.node)?, ours::NodeHealth { liveness, offset, loading, waiting }))
         });
         Ok(ours::Health(nodes.collect::<Result<_, _>>()?))

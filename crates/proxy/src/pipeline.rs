@@ -256,8 +256,8 @@ impl Pipeline {
         exec: Args<'_>,
         may_write: bool,
     ) {
-        let (start, reply_count) =
-            (self.begin_command(Merge::AllSucceeded, Vec::new()), commands.len() + 2);
+        let start = self.begin_command(Merge::AllSucceeded, Vec::new());
+        let reply_count = commands.len() + 2;
         encode_command(&mut self.encoded, [BEGIN_TRANSACTION]);
         commands.for_each(|argv| encode_command(&mut self.encoded, argv.iter()));
         encode_command(&mut self.encoded, exec.iter());
@@ -310,7 +310,8 @@ impl Pipeline {
             return Vec::new();
         };
         let end = if self.held_bytes > HELD_BYTES_MAX { first.end } else { self.requests.len() };
-        let (mut segments, mut redirected) = (Vec::<Segment>::new(), Vec::new());
+        let mut segments = Vec::<Segment>::new();
+        let mut redirected = Vec::new();
         for index in first.start..end {
             let request = &mut self.requests[index];
             let is_asking = matches!(request.state, State::Asking(_));
@@ -412,7 +413,8 @@ impl Pipeline {
     }
 
     fn on_link_failure(&mut self, unanswered: &[usize], failure: &LinkFailure) {
-        let (message, mut written) = (&failure.message, Vec::new());
+        let message = &failure.message;
+        let mut written = Vec::new();
         for index in unanswered.iter().copied().rev() {
             let request = &mut self.requests[index];
             if failure.was_sent && request.may_write {

@@ -72,7 +72,8 @@ const BY_NAME: &[(Policy, &[&str])] = &[
 impl Policy {
     /// Returns a command's policy.
     pub fn of(registry: &Registry, id: CommandId) -> Policy {
-        let (name, row) = (registry.full_name(id), registry.command(id));
+        let name = registry.full_name(id);
+        let row = registry.command(id);
         let container = name.split('|').next().unwrap_or(name);
         let is_listed = |names: &[&str]| names.contains(&name) || names.contains(&container);
         if let Some((policy, _)) = BY_NAME.iter().find(|(_, names)| is_listed(names)) {

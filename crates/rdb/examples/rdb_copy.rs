@@ -19,7 +19,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         match reader.next_event()? {
             Event::Select(number) => db = DbIndex(u16::try_from(number)?),
             Event::Entry(entry) => {
-                let (key, expires_at) = (entry.key.as_slice(), entry.expires_at);
+                let key = entry.key.as_slice();
+                let expires_at = entry.expires_at;
                 writer.entry(db, &EntryRef { key, value: entry.value.as_ref(), expires_at });
             }
             Event::End => break,

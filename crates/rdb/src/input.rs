@@ -64,7 +64,9 @@ impl Input<std::io::Empty> {
     pub(crate) fn from_buffer(buffer: Vec<u8>, position: u64, limits: ReadLimits) -> Self {
         let end = buffer.len();
         let source = std::io::empty();
-        let (at, crc_offset, base_offset) = (0, end, position);
+        let at = 0;
+        let crc_offset = end;
+        let base_offset = position;
         let computes_crc = false;
         Input {
             source,
@@ -83,8 +85,13 @@ impl Input<std::io::Empty> {
 
 impl<R: Read> Input<R> {
     pub(crate) fn new(source: R, limits: ReadLimits) -> Self {
-        let (buffer, is_eof) = (Vec::new(), false);
-        let (at, end, crc_offset, crc, base_offset) = (0, 0, 0, 0, 0);
+        let buffer = Vec::new();
+        let is_eof = false;
+        let at = 0;
+        let end = 0;
+        let crc_offset = 0;
+        let crc = 0;
+        let base_offset = 0;
         Input {
             source,
             buffer,
@@ -123,7 +130,9 @@ impl<R: Read> Input<R> {
             self.crc();
             self.buffer.copy_within(self.at..self.end, 0);
             self.base_offset += self.at as u64;
-            (self.end, self.at, self.crc_offset) = (self.end - self.at, 0, 0);
+            self.end = self.end - self.at;
+            self.at = 0;
+            self.crc_offset = 0;
         }
         if self.buffer.len() < self.end + min_spare {
             self.buffer.resize(self.end + min_spare, 0);
@@ -149,7 +158,9 @@ impl<R: Read> Input<R> {
         let mut bytes = std::mem::take(&mut self.buffer);
         bytes.truncate(self.at);
         bytes.drain(..from);
-        (self.at, self.end, self.crc_offset) = (0, rest.len(), 0);
+        self.at = 0;
+        self.end = rest.len();
+        self.crc_offset = 0;
         self.buffer = rest;
         bytes
     }
@@ -175,7 +186,9 @@ impl<R: Read> Input<R> {
         debug_assert_eq!(self.at, self.end, "buffer must be empty before a refill");
         self.crc();
         self.base_offset += self.at as u64;
-        (self.at, self.end, self.crc_offset) = (0, 0, 0);
+        self.at = 0;
+        self.end = 0;
+        self.crc_offset = 0;
         self.buffer.resize(BUFFER_BYTES, 0);
         self.end = read(&mut self.source, &mut self.buffer)?;
         if self.end > 0 { Ok(()) } else { Err(RdbError::Truncated) }

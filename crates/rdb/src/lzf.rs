@@ -66,7 +66,10 @@ impl Compressor {
         // Use a local slice, so that the table's pointer and length stay in registers.
         let table = &mut self.table[..];
         let mask = table.len() - 1;
-        let (mut at, mut literals_from, mut to, mut last_len) = (0, 0, 0, 0);
+        let mut at = 0;
+        let mut literals_from = 0;
+        let mut to = 0;
+        let mut last_len = 0;
         // No match starts in the last few bytes, so every other position can be read as a word.
         while let Some(current) = word_at(input, at) {
             let hash =
@@ -115,8 +118,10 @@ fn repeat_match(
     const LOOKAHEAD: usize = 2 * WORD;
     let mut encoded = [0; 5];
     let encoded_len = put_copy(&mut encoded, 2, len, distance);
-    let (match_mask, next_byte_mask) = ((1u128 << (8 * len)) - 1, 0xff << (8 * len));
-    let (mut rest, mut earlier) = (&input[at..], &input[at - distance..]);
+    let match_mask = (1u128 << (8 * len)) - 1;
+    let next_byte_mask = 0xff << (8 * len);
+    let mut rest = &input[at..];
+    let mut earlier = &input[at - distance..];
     while let Some([literal, current @ ..]) = rest.first_chunk::<{ 1 + LOOKAHEAD }>()
         && let Some([_, candidate @ ..]) = earlier.first_chunk::<{ 1 + LOOKAHEAD }>()
     {
@@ -127,7 +132,9 @@ fn repeat_match(
         let dest = &mut out[to..to + encoded.len()];
         dest.copy_from_slice(&encoded);
         dest[1] = *literal;
-        (rest, earlier, to) = (&rest[1 + len..], &earlier[1 + len..], to + encoded_len);
+        rest = &rest[1 + len..];
+        earlier = &earlier[1 + len..];
+        to = to + encoded_len;
     }
     (input.len() - rest.len(), to)
 }
@@ -153,7 +160,8 @@ fn match_len(input: &[u8], at: usize, distance: usize) -> usize {
 fn long_match_len(input: &[u8], at: usize, distance: usize) -> usize {
     let current = &input[at..(at + COPY_MAX).min(input.len())];
     let candidate = &input[at - distance..][..current.len()];
-    let (words, candidate_words) = (current.as_chunks::<WORD>().0, candidate.as_chunks::<WORD>().0);
+    let words = current.as_chunks::<WORD>().0;
+    let candidate_words = candidate.as_chunks::<WORD>().0;
     for (index, (word, candidate)) in words.iter().zip(candidate_words).enumerate() {
         let diff = u64::from_le_bytes(*word) ^ u64::from_le_bytes(*candidate);
         if diff != 0 {
@@ -193,7 +201,8 @@ fn put_many_literals(out: &mut [u8], mut to: usize, literals: &[u8]) -> usize {
 /// Writes a back-reference and returns the new output position.
 #[inline]
 fn put_copy(out: &mut [u8], to: usize, len: usize, distance: usize) -> usize {
-    let (len, distance) = (len - 2, distance - 1);
+    let len = len - 2;
+    let distance = distance - 1;
     let high = (distance >> 8) as u8;
     let is_long = len >= 7;
     let second = if is_long { len - 7 } else { distance };
@@ -233,7 +242,8 @@ fn expand(mut input: &[u8], out: &mut [u8]) -> Option<usize> {
                 Some(run) if len <= WORD => *out.get_mut(to..)?.first_chunk_mut()? = *run,
                 _ => copy_literals(out, to, rest.get(..len)?)?,
             }
-            (input, to) = (rest.get(len..)?, to + len);
+            input = rest.get(len..)?;
+            to = to + len;
             continue;
         }
         let (len, low);

@@ -71,7 +71,8 @@ pub(crate) fn read<R: Read>(
     type_id: u64,
     limits: &EncodingLimits,
 ) -> Result<Value, RdbError> {
-    let (mut set, mut zset) = (Set::new(), SortedSet::new());
+    let mut set = Set::new();
+    let mut zset = SortedSet::new();
     for _ in 0..Some(parts.number()?).filter(|count| *count > 0).ok_or(CORRUPT)? {
         let member = parts.string()?;
         if type_id == SET_ID {
@@ -93,7 +94,8 @@ pub(crate) fn read_redis_set<R: Read>(
     value_kind: u8,
     limits: &EncodingLimits,
 ) -> Result<Set, RdbError> {
-    let (mut set, earliest) = (Set::new(), u64::from_le_bytes(input.array()?));
+    let mut set = Set::new();
+    let earliest = u64::from_le_bytes(input.array()?);
     if value_kind == kind::SET_EXPIRING {
         for _ in 0..input.length()? {
             let at = input.length()?.checked_sub(1).map(|offset| offset.saturating_add(earliest));

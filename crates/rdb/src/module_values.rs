@@ -70,7 +70,8 @@ pub(crate) fn read<R: Read>(
     limits: &EncodingLimits,
 ) -> Result<DecodedValue, RdbError> {
     let type_id = input.length()?;
-    let (name, version) = (modules::type_name(type_id), modules::type_version(type_id));
+    let name = modules::type_name(type_id);
+    let version = modules::type_version(type_id);
     let mut parts = PartReader(input);
     let found = if type_id == vector_values::TYPE_ID {
         let set = vector_values::read(&mut parts)?;

@@ -81,7 +81,8 @@ impl Output<'_> {
 
     /// Moves the contents to a streaming output with the same options.
     pub(crate) fn stream_to<'d>(&mut self, drain: Drain<'d>) -> Output<'d> {
-        let (bytes, compress) = (std::mem::take(&mut self.bytes), self.compress);
+        let bytes = std::mem::take(&mut self.bytes);
+        let compress = self.compress;
         Output { bytes, drain: Some(drain), compress, dialect: self.dialect, ..Output::default() }
     }
 
@@ -169,7 +170,8 @@ impl Output<'_> {
     /// separately form one valid LZF string.
     #[cold]
     fn stream_string(&mut self, pieces: Pieces<'_>) {
-        let (mut len, mut compressed_len) = (0, 0);
+        let mut len = 0;
+        let mut compressed_len = 0;
         for_each_chunk(pieces, self.compress == Compress::Immediately, &mut |chunk, encoded| {
             len += chunk.len();
             compressed_len += encoded.len();
@@ -252,7 +254,8 @@ impl Output<'_> {
 /// Cuts a string into chunks, and visits each with its encoding. The results depend only on the
 /// string's bytes.
 fn for_each_chunk(pieces: Pieces<'_>, compress: bool, visit: &mut dyn FnMut(&[u8], &[u8])) {
-    let (mut compressor, mut chunk) = (Compressor::default(), Vec::with_capacity(CHUNK_BYTES));
+    let mut compressor = Compressor::default();
+    let mut chunk = Vec::with_capacity(CHUNK_BYTES);
     let mut finish = |chunk: &[u8]| {
         if !compress {
             return visit(chunk, chunk);

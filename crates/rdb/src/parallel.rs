@@ -42,7 +42,8 @@ impl RawEntries {
         read_limits: ReadLimits,
     ) -> Reader<'_, std::io::Empty> {
         let input = Input::from_buffer(self.bytes, self.position, read_limits);
-        let (version, skips_modules) = (Some(self.version), self.skips_modules);
+        let version = Some(self.version);
+        let skips_modules = self.skips_modules;
         Reader { input, limits, version, is_batch: true, skips_modules }
     }
 }

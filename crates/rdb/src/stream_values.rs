@@ -134,7 +134,8 @@ pub(crate) fn read<R: Read>(input: &mut Input<R>, value_kind: u8) -> Result<Stre
 }
 
 fn read_idempotency<R: Read>(input: &mut Input<R>) -> Result<Idempotency, RdbError> {
-    let (duration_s, iids_max) = (input.length()?, input.length()?);
+    let duration_s = input.length()?;
+    let iids_max = input.length()?;
     if !(1..=Idempotency::DURATION_S_MAX.into()).contains(&duration_s)
         || !(1..=Idempotency::IIDS_MAX as u64).contains(&iids_max)
     {
@@ -174,7 +175,8 @@ fn read_group<R: Read>(
     let mut group = StreamGroup::new(last_id, entries_read);
     for _ in 0..input.length()? {
         let id = StreamId::from_bytes(input.array()?);
-        let (delivered_at, deliveries) = (read_timestamp(input)?, input.length()?);
+        let delivered_at = read_timestamp(input)?;
+        let deliveries = input.length()?;
         if group.pending(id).is_some() {
             return Err(CORRUPT);
         }

@@ -271,7 +271,8 @@ fn read_hash<R: Read>(
     match value_kind {
         kind::HASH => {
             for _ in 0..input.length()? {
-                let (field, value) = (input.string()?, input.string()?);
+                let field = input.string()?;
+                let value = input.string()?;
                 if !hash.insert(&field, &value, limits) {
                     return Err(CORRUPT);
                 }
@@ -285,7 +286,8 @@ fn read_hash<R: Read>(
         }
         kind::HASH_VALKEY => {
             for _ in 0..input.length()? {
-                let (field, value) = (input.string()?, input.string()?);
+                let field = input.string()?;
+                let value = input.string()?;
                 let at = i64::from_le_bytes(input.array()?);
                 add_field(&mut hash, &field, &value, (at != -1).then_some(at), limits)?;
             }
@@ -308,7 +310,8 @@ fn read_hash<R: Read>(
                             .ok_or(CORRUPT)?,
                     ),
                 };
-                let (field, value) = (input.string()?, input.string()?);
+                let field = input.string()?;
+                let value = input.string()?;
                 add_field(&mut hash, &field, &value, at, limits)?;
             }
         }
@@ -321,7 +324,8 @@ fn read_hash<R: Read>(
             let (triples, []) = items.as_chunks::<3>() else { return Err(CORRUPT) };
             for [field, value, at] in triples {
                 let at = at.as_int().ok_or(CORRUPT)?;
-                let (field, value) = (field.to_vec(), value.to_vec());
+                let field = field.to_vec();
+                let value = value.to_vec();
                 add_field(&mut hash, &field, &value, (at != 0).then_some(at), limits)?;
             }
         }

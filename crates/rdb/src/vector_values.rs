@@ -145,7 +145,8 @@ fn read_element<R: ReadParts<Error = RdbError>>(
         let _worst = next()?;
     }
     let packed = next()?;
-    let (range, norm) = (f32::from_bits((packed >> 32) as u32), f32::from_bits(packed as u32));
+    let range = f32::from_bits((packed >> 32) as u32);
+    let norm = f32::from_bits(packed as u32);
     if remaining != 0 {
         return Err(CORRUPT);
     }

@@ -223,7 +223,8 @@ impl Writer {
         mut sink: impl FnMut(Vec<u8>) -> Result<(), E> + Send,
     ) -> Result<(), E> {
         self.section.begin_entry(entry.db, entry.expires_at);
-        let (crc, mut result) = (&mut self.crc, Ok(()));
+        let crc = &mut self.crc;
+        let mut result = Ok(());
         let mut drain = |chunk: Vec<u8>| {
             *crc = crc.map(|crc| crc64(crc, &chunk));
             result = sink(chunk);

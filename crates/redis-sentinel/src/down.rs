@@ -42,7 +42,8 @@ impl Group {
     }
 
     fn is_subjectively_down(&self, shared: &MonitorShared, id: ServerId) -> bool {
-        let (now, server) = (shared.now, &self.servers[&id]);
+        let now = shared.now;
+        let server = &self.servers[&id];
         if server.commands.unresponsive_for(now) > self.settings.down_after {
             return true;
         }
@@ -96,7 +97,8 @@ impl Group {
             None => "*".to_owned(),
         };
         let epoch = self.failover.as_ref().map_or(shared.epoch, |failover| failover.epoch);
-        let (port, epoch) = (master.port.to_string(), epoch.to_string());
+        let port = master.port.to_string();
+        let epoch = epoch.to_string();
         let argv = ["SENTINEL", "is-master-down-by-addr", &master.host, &port, &epoch, &candidate];
         let mut peers = std::mem::take(&mut shared.peers);
         for (id, other) in &mut self.sentinels {

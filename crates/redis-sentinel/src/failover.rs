@@ -110,7 +110,8 @@ impl Group {
     /// Advances by one step if possible. Returns whether it did.
     pub(crate) fn advance_failover(&mut self, shared: &mut MonitorShared) -> bool {
         let Some(failover) = &self.failover else { return false };
-        let (since, selected) = (failover.since, failover.selected);
+        let since = failover.since;
+        let selected = failover.selected;
         let master_recovered = !failover.manual && self.servers[&self.master].down_since.is_none();
         match failover.step {
             // No server has been reconfigured yet.
@@ -139,7 +140,8 @@ impl Group {
         channel: &'static str,
     ) -> bool {
         if let Some(failover) = &mut self.failover {
-            (failover.step, failover.since) = (step, shared.now);
+            failover.step = step;
+            failover.since = shared.now;
         }
         self.emit(shared, channel, self.master, &[]);
         true
@@ -279,8 +281,8 @@ impl Group {
     fn on_promoted(&mut self, shared: &mut MonitorShared, id: ServerId) {
         let Some(failover) = &self.failover else { return };
         self.config_epoch = failover.epoch;
-        let (from, to) =
-            (self.announced_address(shared, self.master), self.announced_address(shared, id));
+        let from = self.announced_address(shared, self.master);
+        let to = self.announced_address(shared, id);
         self.emit(shared, "+promoted-slave", id, &[]);
         if shared.crashes.after_promotion {
             shared.effects.push(Effect::Crash);
@@ -301,13 +303,16 @@ impl Group {
         selected: Option<ServerId>,
     ) -> bool {
         let Some(promoted_replica) = selected else { return false };
-        let (now, to) = (shared.now, self.announced_address(shared, promoted_replica));
+        let now = shared.now;
+        let to = self.announced_address(shared, promoted_replica);
         let timed_out = self.has_timed_out(shared, since);
         let is_busy = |(_, server): &(ServerId, &Server)| {
             matches!(server.reconf, Reconf::Sent(_) | Reconf::InProgress)
         };
         let mut busy = self.replicas().filter(is_busy).count();
-        let (mut sent_ids, mut timed_out_ids, mut pending) = (Vec::new(), Vec::new(), 0);
+        let mut sent_ids = Vec::new();
+        let mut timed_out_ids = Vec::new();
+        let mut pending = 0;
         for (id, server) in self.servers.iter_mut().filter(|(id, _)| **id != promoted_replica) {
             if let Reconf::Sent(at) = server.reconf
                 && now.since(at) > shared.periods.replica_reconf

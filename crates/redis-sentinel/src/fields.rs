@@ -189,7 +189,8 @@ impl Group {
     }
 
     fn sentinel_fields(&self, shared: &MonitorShared, now: Millis, id: NodeId) -> Option<Fields> {
-        let (other, peer) = (self.sentinels.get(&id)?, shared.peers.get(&id)?);
+        let other = self.sentinels.get(&id)?;
+        let peer = shared.peers.get(&id)?;
         let flags = join_flags(&[
             ("s_down", other.down_since.is_some()),
             ("sentinel", true),

@@ -250,11 +250,9 @@ impl Group {
         server.is_switch_pending &= !follows_master;
         server.info_at = Some(now);
         let before = server.report.replace(report.clone());
-        let (role, restarted, master_changed) = (
-            server.role,
-            before.as_ref().is_some_and(|before| before.run_id != report.run_id),
-            before.is_none_or(|before| before.master != report.master),
-        );
+        let role = server.role;
+        let restarted = before.as_ref().is_some_and(|before| before.run_id != report.run_id);
+        let master_changed = before.is_none_or(|before| before.master != report.master);
         if master_changed {
             server.master_changed_at = now;
         }
@@ -262,7 +260,8 @@ impl Group {
             server.rebooted_at = Some(now);
         }
         if role != report.role {
-            (server.role, server.role_since) = (report.role, now);
+            server.role = report.role;
+            server.role_since = now;
         }
         let is_slotward_master = report.role == Role::Master && is_slotward(server);
         if std::mem::replace(&mut server.is_slotward_master, is_slotward_master)
@@ -333,19 +332,25 @@ impl Group {
     /// Switches to a new master. The old one becomes a replica.
     pub(crate) fn switch_master(&mut self, shared: &mut MonitorShared, to: &Address) {
         let now = shared.now;
-        let (from, old) = (self.announced_address(shared, self.master), self.master);
+        let from = self.announced_address(shared, self.master);
+        let old = self.master;
         let known =
             self.servers.iter().find(|(_, server)| server.has_address(to)).map(|(id, _)| *id);
         self.master = known.unwrap_or_else(|| self.add_server(now, to.clone()));
         for server in self.servers.values_mut() {
-            (server.reconf, server.role_since, server.rebooted_at) = (Reconf::None, now, None);
+            server.reconf = Reconf::None;
+            server.role_since = now;
+            server.rebooted_at = None;
             server.is_switch_pending = true;
         }
         for other in self.sentinels.values_mut() {
-            (other.reports_down, other.queried_at) = (false, None);
+            other.reports_down = false;
+            other.queried_at = None;
         }
-        (self.failover, self.odown_since) = (None, None);
-        (self.next_attempt_at, self.failed_selections) = (now, 0);
+        self.failover = None;
+        self.odown_since = None;
+        self.next_attempt_at = now;
+        self.failed_selections = 0;
         let message = format!("{} {} {} {} {}", self.name, from.host, from.port, to.host, to.port);
         let notify = Some(self.name.clone());
         shared.effects.push(Effect::Publish { channel: "+switch-master", message, notify });
@@ -372,8 +377,10 @@ impl Group {
             ..PersistedGroup::from_master(self.servers[&self.master].address.clone())
         };
         self.disconnect_servers(shared);
-        let (name, settings) = (std::mem::take(&mut self.name), self.settings.clone());
-        let (effect_count, suspended) = (shared.effects.len(), self.suspended);
+        let name = std::mem::take(&mut self.name);
+        let settings = self.settings.clone();
+        let effect_count = shared.effects.len();
+        let suspended = self.suspended;
         *self = Group { suspended, ..Group::new(shared, &name, settings, known) };
         // Suppress the `+monitor` event.
         shared.effects.truncate(effect_count);

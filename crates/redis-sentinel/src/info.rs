@@ -63,7 +63,8 @@ impl Report {
             is_managed: false,
         };
         let mut role = None;
-        let (mut host, mut port) = ("", 0);
+        let mut host = "";
+        let mut port = 0;
         for (name, value) in info::fields(text) {
             match name {
                 "run_id" => value.clone_into(&mut report.run_id),

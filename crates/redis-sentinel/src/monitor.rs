@@ -417,7 +417,8 @@ impl Monitor {
 
     fn on_tick(&mut self) {
         let shared = &mut self.shared;
-        let (now, since) = (shared.now, shared.now.since(self.last_tick));
+        let now = shared.now;
+        let since = shared.now.since(self.last_tick);
         self.last_tick = now;
         let tilt_event =
             |channel| Effect::Publish { channel, message: "#tilt mode".into(), notify: None };

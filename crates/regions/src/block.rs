@@ -89,8 +89,10 @@ impl Block {
     /// Copies the selected entries. Those of one transaction stay joined.
     pub(crate) fn filter(&self, mut select: impl FnMut(&Entry<'_>) -> bool) -> Block {
         // Runs of unchanged entries are copied at once.
-        let (mut selected, mut is_joined) = (Block::default(), false);
-        let (mut run, mut rest) = (&self.0[..], &self.0[..]);
+        let mut selected = Block::default();
+        let mut is_joined = false;
+        let mut run = &self.0[..];
+        let mut rest = &self.0[..];
         while let run_len = run.len() - rest.len()
             && let Some(entry) = Entry::take(&mut rest)
         {

@@ -39,7 +39,8 @@ fn damaged(why: impl std::fmt::Display) -> io::Error {
 /// Encodes a message as frames.
 pub fn encode(message: &impl Serialize, codec: Codec) -> Vec<u8> {
     let bytes = postcard::to_stdvec(message).expect("messages are serializable");
-    let (mut out, mut rest) = (Vec::new(), &bytes[..]);
+    let mut out = Vec::new();
+    let mut rest = &bytes[..];
     loop {
         let plain;
         (plain, rest) = rest.split_at(rest.len().min(PAYLOAD_BYTES_MAX));
@@ -117,7 +118,8 @@ impl Decoder {
 /// # Errors
 /// If a frame is damaged, or with `UnexpectedEof` if the source ends.
 pub fn read<T: DeserializeOwned>(source: &mut impl Read) -> io::Result<T> {
-    let (mut decoder, mut header) = (Decoder::default(), [0; HEADER_BYTES]);
+    let mut decoder = Decoder::default();
+    let mut header = [0; HEADER_BYTES];
     loop {
         source.read_exact(&mut header)?;
         let mut payload = vec![0; payload_len(&header)?];

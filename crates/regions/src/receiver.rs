@@ -202,7 +202,8 @@ impl Receiver {
             return Vec::new();
         }
         self.serial += 1;
-        let (serial, mut positions) = (self.serial, Vec::new());
+        let serial = self.serial;
+        let mut positions = Vec::new();
         for slot in slots.slots() {
             let Some(state) = self.get(slot) else { continue };
             if state.phase != Phase::Idle
@@ -214,8 +215,9 @@ impl Receiver {
             if let Some(history) =
                 ledger.get(slot).filter(|history| state.saved_at != Some(history.position()))
             {
-                (state.phase, state.count, state.next_era) =
-                    (Phase::Requested(link, serial), history.position().count, history.next_era);
+                state.phase = Phase::Requested(link, serial);
+                state.count = history.position().count;
+                state.next_era = history.next_era;
                 positions.push((slot, history.position()));
             }
         }
@@ -293,7 +295,8 @@ impl Receiver {
 
     /// Notes that an accepted unit was applied. Returns a record to log before it (rule 10).
     pub fn on_applied(&mut self, entry: &Entry<'_>) -> Option<Record> {
-        let (state, era) = (self.slots.get_mut(entry.slot.index())?.as_mut()?, entry.position.era);
+        let state = self.slots.get_mut(entry.slot.index())?.as_mut()?;
+        let era = entry.position.era;
         state.count = entry.position.count;
         let is_new =
             std::mem::replace(&mut state.next_era, era) != era && !planted(Plant::ForgetsEras);
@@ -326,7 +329,8 @@ impl Receiver {
         for state in self.slots.iter_mut().flatten() {
             // Rule 14.
             if state.phase == Phase::Streaming(link) || planted(Plant::AnswerCoversAllSlots) {
-                (state.fresh_as_of, state.problem) = (Some(sent), None);
+                state.fresh_as_of = Some(sent);
+                state.problem = None;
             }
         }
         self.steady = Steady::of(&self.slots);
@@ -349,8 +353,8 @@ impl Receiver {
         for slot in slots.slots() {
             self.unsubscribe(slot);
             if let Some(state) = self.get(slot) {
-                (state.phase, state.problem) =
-                    (Phase::StoppedUntil(now + RETRY_DELAY), Some(why.clone()));
+                state.phase = Phase::StoppedUntil(now + RETRY_DELAY);
+                state.problem = Some(why.clone());
             }
         }
     }

@@ -123,8 +123,9 @@ impl Sender {
         log_end: u64,
     ) -> (ToFollower, Backfill) {
         self.unsubscribe(&request.slots());
-        let (mut accepted, mut diverged, mut backfill) =
-            (SlotRanges::new(), Histories::new(), Backfill::default());
+        let mut accepted = SlotRanges::new();
+        let mut diverged = Histories::new();
+        let mut backfill = Backfill::default();
         for &(slot, position) in &request.positions {
             match histories.get(&slot) {
                 Some(history) if history.includes(position) => {

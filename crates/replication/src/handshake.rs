@@ -148,11 +148,9 @@ impl Handshake {
         send(ExpectedReply::Any, &capabilities[..if params.is_copy_only { 9 } else { 7 }]);
         send(ExpectedReply::Any, &[b"REPLCONF", b"version", VALKEY_VERSION]);
         if let Some((member, _)) = &params.identities {
-            let (node, incarnation, epoch) = (
-                member.node.to_string(),
-                member.incarnation.0.to_string(),
-                member.epoch.to_string(),
-            );
+            let node = member.node.to_string();
+            let incarnation = member.incarnation.0.to_string();
+            let epoch = member.epoch.to_string();
             let argv = ["REPLCONF", "slotward-node", &node, "slotward-incarnation", &incarnation];
             let argv = argv.into_iter().chain(["slotward-epoch", &epoch]).map(str::as_bytes);
             send(ExpectedReply::Membership, &argv.collect::<Vec<_>>());

@@ -226,7 +226,9 @@ impl Log {
                 continue;
             }
             for entry in entries {
-                let (db, target, bytes) = (entry.db, Target::Slot(entry.slot), entry.len as u64);
+                let db = entry.db;
+                let target = Target::Slot(entry.slot);
+                let bytes = entry.len as u64;
                 state.frames.push_back(Frame { start: ReplOffset(start), bytes, db, target });
                 start += bytes;
             }

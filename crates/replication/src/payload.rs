@@ -189,8 +189,8 @@ impl LinkDecoder {
                 }
                 [FRAME_STAMP, ref stamp @ ..] => {
                     if let ([sent_ms, lease_ms, end], []) = stamp.as_chunks::<8>() {
-                        let (sent_ms, lease_ms) =
-                            (u64::from_be_bytes(*sent_ms), u64::from_be_bytes(*lease_ms));
+                        let sent_ms = u64::from_be_bytes(*sent_ms);
+                        let lease_ms = u64::from_be_bytes(*lease_ms);
                         let log_end = ReplOffset(u64::from_be_bytes(*end));
                         visit(LinkEvent::Stamp { sent_ms, lease_ms, log_end });
                         self.header.clear();

@@ -104,7 +104,9 @@ impl Peer {
 
     fn options(&mut self, options: Args<'_>, local: Option<&Member>) -> Result<Replconf, String> {
         let mut claimed = PartialMember::default();
-        let (mut acked, mut stamp, mut durable) = (None, None, None);
+        let mut acked = None;
+        let mut stamp = None;
+        let mut durable = None;
         for index in (0..options.len()).step_by(2) {
             let name = String::from_utf8_lossy(&options[index]).to_ascii_lowercase();
             let value = String::from_utf8_lossy(&options[index + 1]);

@@ -127,7 +127,9 @@ impl<'p> Unit<'p> {
 
     /// The commands to be applied, with the database of each.
     pub fn commands(&self) -> impl ExactSizeIterator<Item = (u16, Args<'p>)> + use<'p> {
-        let (buffer, spans, commands) = (self.buffer, self.spans, self.commands);
+        let buffer = self.buffer;
+        let spans = self.spans;
+        let commands = self.commands;
         let first_span = self.first_span;
         (0..commands.len()).map(move |index| {
             let begin = if index == 0 { first_span } else { commands[index - 1].spans_end };

@@ -92,7 +92,8 @@ impl<'a> Args<'a> {
     /// canonical arrays, so fewer checks are needed.
     #[inline]
     pub fn as_decoded(&self, range: Range<usize>) -> Option<&'a [u8]> {
-        let (first, last) = (self.spans.first()?, self.spans.last()?);
+        let first = self.spans.first()?;
+        let last = self.spans.last()?;
         let bytes = self.buffer.get(range.clone())?;
         // An inline command may also start with `*`, but has no header before the first argument.
         let is_array = bytes.first() == Some(&b'*') && first.start as usize > range.start;
@@ -179,8 +180,8 @@ impl<'b> FromIterator<&'b [u8]> for OwnedArgs {
 
 impl From<Args<'_>> for OwnedArgs {
     fn from(args: Args<'_>) -> Self {
-        let (buffer, spans) =
-            (Vec::with_capacity(args.bytes_total()), Vec::with_capacity(args.len()));
+        let buffer = Vec::with_capacity(args.bytes_total());
+        let spans = Vec::with_capacity(args.len());
         let mut owned = OwnedArgs { buffer, spans };
         args.iter().for_each(|arg| owned.push(arg));
         owned

@@ -166,7 +166,9 @@ const CRLF: u64 = 0x0a0d;
 #[inline]
 fn short_length(line: u64, type_byte: u8) -> Option<(usize, usize)> {
     let digit = |index: u32| ((line >> (8 * index)) as u8).wrapping_sub(b'0');
-    let (first, second, type_byte) = (digit(1), digit(2), u64::from(type_byte));
+    let first = digit(1);
+    let second = digit(2);
+    let type_byte = u64::from(type_byte);
     if line & 0xffff_00ff == CRLF << 16 | type_byte && first <= 9 {
         return Some((usize::from(first), 4));
     }

@@ -202,7 +202,8 @@ impl Reply {
     /// Omits long strings once `bytes` more have been written, until [`Reply::end_limit`].
     #[inline]
     pub fn begin_limit(&mut self, bytes: usize) {
-        (self.len_max, self.is_over_limit) = (self.buffer.len().saturating_add(bytes), false);
+        self.len_max = self.buffer.len().saturating_add(bytes);
+        self.is_over_limit = false;
     }
 
     /// Lifts the limit. Returns whether it was exceeded; the caller must then truncate the reply.
@@ -272,7 +273,8 @@ impl Reply {
     /// A double; in RESP2 a bulk string.
     pub fn double(&mut self, number: f64) {
         // Most scores are whole numbers, which are much faster to format.
-        let (whole, mut digits) = (number as i64, itoa::Buffer::new());
+        let whole = number as i64;
+        let mut digits = itoa::Buffer::new();
         let text = if (whole as f64).to_bits() == number.to_bits()
             && whole.unsigned_abs() < 1 << f64::MANTISSA_DIGITS
         {
@@ -350,7 +352,8 @@ impl Reply {
     /// Writes a type byte and a number, with a fast path for the common values below 100.
     #[inline(always)]
     fn write_header(&mut self, kind: u8, number: i64) {
-        let (tens, ones) = (b'0' + number as u8 / 10, b'0' + number as u8 % 10);
+        let tens = b'0' + number as u8 / 10;
+        let ones = b'0' + number as u8 % 10;
         match number {
             0..10 => self.buffer.extend_from_slice(&[kind, ones, b'\r', b'\n']),
             10..100 => self.buffer.extend_from_slice(&[kind, tens, ones, b'\r', b'\n']),

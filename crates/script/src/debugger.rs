@@ -284,7 +284,8 @@ pub(crate) unsafe fn on_hook(state: *mut lua_State, shared: *mut Shared, is_new_
             debugger.line = frame.currentline as usize;
             let Some(stop_reason) = debugger.stop_reason(is_new_line) else { return };
             has_timed_out = std::mem::take(&mut debugger.has_timed_out);
-            (debugger.is_stepping, debugger.is_break_requested) = (false, false);
+            debugger.is_stepping = false;
+            debugger.is_break_requested = false;
             debugger.log(format!("* Stopped at {}, stop reason = {stop_reason}", debugger.line));
             debugger.log_source_line(debugger.line);
         }

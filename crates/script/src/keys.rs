@@ -48,7 +48,8 @@ pub(crate) fn uses_only_declared_keys(code: &[u8], keys_of: KeyPositionsFn<'_>) 
 }
 
 fn tokenize(code: &[u8]) -> Option<Vec<Token<'_>>> {
-    let (mut tokens, mut at) = (Vec::new(), 0);
+    let mut tokens = Vec::new();
+    let mut at = 0;
     while let Some(token) = next_token(code, &mut at)? {
         tokens.push(token);
     }
@@ -163,7 +164,8 @@ impl<'a> Code<'a> {
     }
 
     fn find_key_locals(&mut self) {
-        let (mut found, mut initializers) = (Vec::new(), Vec::new());
+        let mut found = Vec::new();
+        let mut initializers = Vec::new();
         for index in 0..self.tokens.len() {
             if self.is_word(index, b"local") {
                 self.scan_local_statement(index + 1, &mut found, &mut initializers);
@@ -319,7 +321,9 @@ impl<'a> Code<'a> {
             return None;
         }
         let end = self.skip_brackets(open)? - 1;
-        let (mut args, mut from, mut index) = (Vec::new(), open + 1, open + 1);
+        let mut args = Vec::new();
+        let mut from = open + 1;
+        let mut index = open + 1;
         while index < end {
             match self.tokens[index] {
                 Punct(b"(" | b"[" | b"{") => index = self.skip_brackets(index)?,

@@ -432,7 +432,8 @@ impl Machine {
     pub fn run(&mut self, sha: &Sha, keys: Args<'_>, args: Args<'_>, host: &mut dyn Host) -> Step {
         let (_, function) = self.scripts.get(sha).expect("the script is compiled");
         let function = *function;
-        let (keys, args) = (extend_lifetime(keys), extend_lifetime(args));
+        let keys = extend_lifetime(keys);
+        let args = extend_lifetime(args);
         let job = Job::Call { function, is_function: false, keys, args };
         self.begin(job, sha.as_bytes(), host)
     }
@@ -451,7 +452,8 @@ impl Machine {
     ) -> Step {
         let loaded = self.libraries.get(&library).expect("the library is loaded");
         let function = loaded.function(name).expect("the library has the function");
-        let (keys, args) = (extend_lifetime(keys), extend_lifetime(args));
+        let keys = extend_lifetime(keys);
+        let args = extend_lifetime(args);
         self.begin(Job::Call { function, is_function: true, keys, args }, name, host)
     }
 
@@ -675,7 +677,8 @@ impl Drop for Machine {
 unsafe fn execute(shared: *mut Shared) {
     // SAFETY: the caller's pointer is valid, and every call that may fail is protected.
     unsafe {
-        let (state, refs) = ((*shared).state, (*shared).refs);
+        let state = (*shared).state;
+        let refs = (*shared).refs;
         ffi::lua_settop(state, 0);
         ffi::lua_rawgeti_(state, ffi::LUA_REGISTRYINDEX, refs.handler);
         let entry = if matches!((*shared).job, Job::Load(_)) { refs.load } else { refs.entry };

@@ -199,7 +199,8 @@ pub(crate) unsafe fn write(state: *mut lua_State, shared: *mut Shared) {
             (*shared).outcome = ScriptOutcome::Failed { text, is_counted: counted };
             return ffi::lua_settop(state, 0);
         }
-        let (bytes_max, reply) = ((*shared).memory_bytes_max, Shared::host(shared).reply());
+        let bytes_max = (*shared).memory_bytes_max;
+        let reply = Shared::host(shared).reply();
         let options = Options { is_resp3, len_max: reply.len().saturating_add(bytes_max) };
         write_value(state, reply, options);
         if reply.len() > options.len_max {
@@ -281,7 +282,8 @@ unsafe fn write_table(state: *mut lua_State, reply: &mut Reply, options: Options
         }
         ffi::lua_pushvalue(state, DOUBLE);
         ffi::lua_rawget(state, -2);
-        let (kind, number) = (ffi::lua_type(state, -1), ffi::lua_tonumber(state, -1));
+        let kind = ffi::lua_type(state, -1);
+        let number = ffi::lua_tonumber(state, -1);
         ffi::lua_pop(state, 1);
         if kind == ffi::LUA_TNUMBER {
             return reply.double(number);

@@ -193,7 +193,8 @@ impl Script {
 /// Splits a shebang line with the quoting rules of inline commands. `None` if quotes are
 /// unbalanced.
 pub(crate) fn words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
-    let (mut buffer, mut spans) = ([line, b"\n"].concat(), Vec::new());
+    let mut buffer = [line, b"\n"].concat();
+    let mut spans = Vec::new();
     let decoded =
         CommandDecoder::default().decode(&mut buffer, 0, &mut spans, &Limits::default()).ok()?;
     let Decoded::Command { .. } = decoded else { return None };

@@ -49,7 +49,8 @@ impl Fusion {
                 return Err(SearchError::new(text));
             }
         };
-        let (method_name, mut score_alias) = (text(method), None);
+        let method_name = text(method);
+        let mut score_alias = None;
         let mut list = Arguments::new(rest.list(&method_name)?);
         while !list.is_empty() {
             if list.consume("YIELD_SCORE_AS") {

@@ -74,7 +74,8 @@ impl Hits {
             self.max_score = self.max_score.map(|max_score| max_score.max(score));
             row.values.clear();
             row.values.extend(values.by_ref().take(width));
-            (row.locator, row.score) = (Some(locator), score);
+            row.locator = Some(locator);
+            row.score = score;
             self.sorter.add(&mut row);
         }
         self.pruned_count += std::mem::take(&mut batch.pruned_count);

@@ -99,16 +99,19 @@ impl MatchReader<'_> {
         budget: &mut u32,
         sink: &mut MatchSink<'_>,
     ) -> Option<u32> {
-        let (documents, scoring) = (&self.index.documents, self.scoring);
+        let documents = &self.index.documents;
+        let scoring = self.scoring;
         while next < end {
             if *budget == 0 || sink.is_full() {
                 return Some(next);
             }
             let until = (next / WINDOW + 1).saturating_mul(WINDOW).min(end);
             let mut window = Window::new(next..until, documents, scoring.as_ref());
-            let (mut marks, base) = (window.read(&mut self.cursor), window.base());
+            let mut marks = window.read(&mut self.cursor);
+            let base = window.base();
             documents.retain_visible(self.pin, base, &mut marks);
-            (next, *budget) = (until, budget.saturating_sub(window.cost));
+            next = until;
+            *budget = budget.saturating_sub(window.cost);
             if let MatchSink::Rows { batch, .. } = sink
                 && let Threshold::Score(cutoff) = batch.threshold
                 && !window.has_no_scores()
@@ -219,7 +222,8 @@ impl MatchReader<'_> {
         matches.for_each(|doc| docs.push(doc));
         let row = |doc: &u32| (self.index.documents.locator(*doc), window.score(*doc));
         batch.rows.extend(docs.iter().map(row));
-        let (first, width) = (batch.values.len(), self.columns.len());
+        let first = batch.values.len();
+        let width = self.columns.len();
         batch.values.resize_with(first + docs.len() * width, || Value::Null);
         for (at, column) in self.columns.iter().enumerate() {
             let rows = batch.values[first..].chunks_exact_mut(width);

@@ -232,7 +232,8 @@ impl Run {
                 return true;
             }
             self.nearest = Some(found);
-            (self.stage, self.next_doc) = (Stage::Read, 0);
+            self.stage = Stage::Read;
+            self.next_doc = 0;
         }
         if let Stage::Read = self.stage {
             let rows_max = batch.rows.len() + BATCH_ROWS;
@@ -275,7 +276,8 @@ impl Run {
     /// follow.
     fn read(&mut self, index: &Index, budget: &mut u32, sink: &mut MatchSink<'_>) -> bool {
         let Some(root) = &self.query.root else { return false };
-        let (prepared, nearest) = (self.preparation.results(), self.nearest.as_deref());
+        let prepared = self.preparation.results();
+        let nearest = self.nearest.as_deref();
         let scorer = self.scorer.filter(|_| matches!(sink, MatchSink::Rows { .. }));
         let pin = self.pin.as_ref();
         let mut read = MatchReader {

@@ -56,7 +56,8 @@ impl AddressBook {
     /// The address that this sentinel reports.
     pub(crate) fn own(&self) -> Option<HostAddress> {
         let local = self.local.as_ref()?;
-        let (host, ip) = (local.name().to_owned(), local.ip()?.to_string());
+        let host = local.name().to_owned();
+        let ip = local.ip()?.to_string();
         Some(HostAddress { host, ip, port: self.grpc_port.into(), is_dns_stale: false })
     }
 
@@ -66,7 +67,8 @@ impl AddressBook {
             return false;
         }
         let Ok(port) = u16::try_from(reported.port) else { return false };
-        let (host, now) = (&reported.host, Instant::now());
+        let host = &reported.host;
+        let now = Instant::now();
         slotward_net::learn(host, source);
         let mut entries = self.entries.lock();
         if let Some(entry) = entries.get_mut(host).filter(|entry| entry.ip == source) {

@@ -31,7 +31,8 @@ impl Embedded {
         let dir = config.dir.clone();
         let on_voters = Arc::new(Mutex::new(on_voters));
         let start = move || {
-            let (sentinel, on_voters) = (Sentinel::start(config.clone())?, Arc::clone(&on_voters));
+            let sentinel = Sentinel::start(config.clone())?;
+            let on_voters = Arc::clone(&on_voters);
             sentinel.watch_voters(move |group, voters| lock(&on_voters)(group, voters));
             Ok::<Sentinel, SentinelError>(sentinel)
         };

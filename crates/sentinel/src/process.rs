@@ -124,7 +124,8 @@ pub fn run(config: SentinelConfig, ready: impl FnOnce()) -> Result<(), SentinelE
 
 async fn shutdown_signal() {
     use tokio::signal::unix::{SignalKind, signal};
-    let (term, int) = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()));
+    let term = signal(SignalKind::terminate());
+    let int = signal(SignalKind::interrupt());
     match (term, int) {
         (Ok(mut term), Ok(mut int)) => {
             tokio::select! {
@@ -167,7 +168,8 @@ impl Sentinel {
         let failure = Failure::new();
         let auth = Authenticator::open(&config)
             .map_err(|source| SentinelError::Dir { path: config.dir.clone(), source })?;
-        let (group_failure, group_auth) = (failure.clone(), Arc::clone(&auth));
+        let group_failure = failure.clone();
+        let group_auth = Arc::clone(&auth);
         let (group, topology) = raft.run(async move {
             let applied = Arc::new(move |topology| {
                 group_auth.on_topology(&topology);
@@ -257,7 +259,8 @@ impl Sentinel {
     pub fn stop(self) {
         drop(self.http);
         drop(self.resp);
-        let (group, peers) = (self.group.clone(), self.peers.clone());
+        let group = self.group.clone();
+        let peers = self.peers.clone();
         self.raft.run(async move {
             let shutdown = async {
                 group.transfer_leadership(|id| !peers.liveness_of(id).1).await;

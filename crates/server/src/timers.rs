@@ -35,8 +35,11 @@ const LEASE_LOST_TICKS: u64 = 10;
 
 /// Runs the node's timers, on one of its workers.
 pub(crate) async fn run(worker: Rc<Worker>) {
-    let (mut client_cursor, mut unauthenticated) = (0, Unauthenticated::default());
-    let (mut ticks, mut ticks_without_lease, mut balancer) = (0u64, 0, Balancer::default());
+    let mut client_cursor = 0;
+    let mut unauthenticated = Unauthenticated::default();
+    let mut ticks = 0u64;
+    let mut ticks_without_lease = 0;
+    let mut balancer = Balancer::default();
     worker.node.stats.register_main_thread();
     loop {
         if ticks > 0 {

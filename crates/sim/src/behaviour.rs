@@ -322,7 +322,8 @@ fn a_brief_or_shared_disk_fault_causes_no_failover() {
 fn a_master_is_confirmed_without_its_disk() {
     let (mut world, master) = start_shard(3, 2);
     world.nodes().for_each(|node| world.break_disk(node, DiskStatus::Failing, LASTING_MS));
-    let (epoch, sentinel) = (world.epoch(0), (world.leader() + 1) % 3);
+    let epoch = world.epoch(0);
+    let sentinel = (world.leader() + 1) % 3;
     world.cut_link(master, sentinel);
     world.run_for(3_000);
     world.restore_link(master, sentinel);

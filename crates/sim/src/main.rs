@@ -115,7 +115,9 @@ fn trace(seed: u64, bug: Option<Plant>) -> Result<String, String> {
 /// Runs the slot move simulation.
 fn moves(from: u64, count: u64, bug: Option<Plant>) -> Result<String, String> {
     plant(bug);
-    let (mut begun, mut committed, mut acknowledged) = (0, 0, 0);
+    let mut begun = 0;
+    let mut committed = 0;
+    let mut acknowledged = 0;
     for seed in from..from + count {
         let report = slotward_sim::moves::run(seed)?;
         begun += report.started;
@@ -208,7 +210,8 @@ fn find_detecting_seeds(out: &mut impl Write) {
 #[allow(clippy::disallowed_methods, reason = "used only for progress output")]
 fn run_many(options: &Options) -> Result<String, String> {
     let count = options.seeds.unwrap_or(1000);
-    let (next, failed) = (AtomicU64::new(0), AtomicBool::new(false));
+    let next = AtomicU64::new(0);
+    let failed = AtomicBool::new(false);
     let totals = Mutex::new((0, Report::default(), None));
     let workers = std::thread::available_parallelism().map_or(1, usize::from);
     let started = std::time::Instant::now();

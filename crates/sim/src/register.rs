@@ -49,7 +49,8 @@ pub(crate) fn check(calls: &[Call]) -> Result<(), String> {
         if call.ended_at < started_at {
             return Err(format!("value {} was read before it was written", call.value));
         }
-        let (first_end, last_begin) = (call.ended_at, call.started_at);
+        let first_end = call.ended_at;
+        let last_begin = call.started_at;
         let new = Zone { value: call.value, first_end, last_begin };
         let zone = zones.entry(call.value).or_insert(new);
         zone.first_end = zone.first_end.min(call.ended_at);

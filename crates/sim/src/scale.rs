@@ -41,7 +41,8 @@ pub fn scale(shards: usize, clock: RealClock) -> Result<String, String> {
     world.measure(clock);
     world.run_for(MEASURE_MS);
     let idle = world.measure(clock);
-    let (leader, nodes) = (world.leader(), 2 * shards);
+    let leader = world.leader();
+    let nodes = 2 * shards;
     let per_second = |bytes: u64| bytes as f64 / (MEASURE_MS as f64 / 1000.0);
     let cpu_percent = |busy: Duration| busy.as_secs_f64() * 1000.0 / MEASURE_MS as f64 * 100.0;
     let nodes_cpu_time = |world: &World| -> Duration {

@@ -286,7 +286,8 @@ fn sentinel_restarts(world: &mut World) -> ScenarioResult {
     world.start(a);
     world.run_for(5);
     world.delay_link(b, m, 1_000);
-    let (shard, epoch) = (shard(world), world.epoch(0));
+    let shard = shard(world);
+    let epoch = world.epoch(0);
     let request = FailoverRequest { shard, epoch, to: None, mode: FailoverMode::Force };
     world.send_to_sentinel(leader, SentinelEvent::FailoverRequested(request));
     world.run_for(1_500);
@@ -319,7 +320,8 @@ fn forced_too_early(world: &mut World) -> ScenarioResult {
     world.partition(m, leader);
     world.run_for(1_500);
     expect(world.master(0) == Some(m), "two sentinels still acknowledge")?;
-    let (shard, epoch) = (shard(world), world.epoch(0));
+    let shard = shard(world);
+    let epoch = world.epoch(0);
     let request = FailoverRequest { shard, epoch, to: None, mode: FailoverMode::Force };
     // Delay the master's notification.
     world.sentinels().for_each(|sentinel| world.delay_link(sentinel, m, 600));
@@ -421,7 +423,8 @@ fn confirmed_by_offset(world: &mut World) -> ScenarioResult {
 fn longest_is_not_newest(world: &mut World) -> ScenarioResult {
     let m = master(world);
     let nodes = replicas(world, m);
-    let (b, c) = (nodes[0], nodes[1]);
+    let b = nodes[0];
+    let c = nodes[1];
     world.clients_paused = true;
     world.run_for(200);
     for cut_off in [m, c] {
@@ -551,7 +554,8 @@ fn inherited_high_water(world: &mut World) -> ScenarioResult {
 fn flush_before_full_sync(world: &mut World) -> ScenarioResult {
     let m = master(world);
     let nodes = replicas(world, m);
-    let (b, c) = (nodes[0], nodes[1]);
+    let b = nodes[0];
+    let c = nodes[1];
     for cut_off in [m, c] {
         world.partition(cut_off, b);
         world.sentinels().for_each(|sentinel| world.partition(cut_off, sentinel));

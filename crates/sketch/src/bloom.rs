@@ -130,10 +130,12 @@ impl Layer {
     /// Sets the item's bits. Returns whether any was unset.
     fn add(&mut self, hash: ItemHash) -> bool {
         const BATCH: usize = 16;
-        let (mut is_new, mut bit_positions) = (false, self.bit_positions(hash));
+        let mut is_new = false;
+        let mut bit_positions = self.bit_positions(hash);
         for _ in (0..self.hashes).step_by(BATCH) {
             // Read all bytes without branching, so that the cache misses overlap.
-            let (mut missing, mut count) = ([(0, 0); BATCH], 0);
+            let mut missing = [(0, 0); BATCH];
+            let mut count = 0;
             for (byte, mask) in bit_positions.by_ref().take(BATCH) {
                 missing[count] = (byte, mask);
                 count += usize::from(self.data.get(byte) & mask == 0);
@@ -299,7 +301,8 @@ impl Bloom {
     #[inline]
     pub fn growth_bytes(&self, items: u64) -> usize {
         let last = self.layers.last().expect("a filter has a layer");
-        let (mut capacity, mut added) = (last.capacity.max(1), 0u64);
+        let mut capacity = last.capacity.max(1);
+        let mut added = 0u64;
         let missing = last.items.saturating_add(items).saturating_sub(capacity);
         while added < missing && self.options & option::NON_SCALING == 0 {
             capacity = capacity.saturating_mul(self.growth.max(1).into());
@@ -468,7 +471,8 @@ impl Bloom {
         for _ in 0..layers {
             let bytes = usize::try_from(fields.u64()?).ok()?;
             bytes_left = bytes_left.checked_sub(bytes)?;
-            let (bits, items) = (fields.u64()?, fields.u64()?);
+            let bits = fields.u64()?;
+            let items = fields.u64()?;
             let error = f64::from_le_bytes(fields.next()?);
             let bits_per_item = f64::from_le_bytes(fields.next()?);
             let hashes = u32::from_le_bytes(fields.next()?);

@@ -31,7 +31,8 @@ impl CountMin {
     /// larger than [`BYTES_MAX`].
     pub fn new(width: u64, depth: u64) -> Option<CountMin> {
         let len = CountMin::len(width, depth)?;
-        let (width, depth) = (width as usize, depth as usize);
+        let width = width as usize;
+        let depth = depth as usize;
         Some(CountMin { width, depth, total: 0, counters: vec![0; len] })
     }
 
@@ -129,7 +130,9 @@ impl CountMin {
     }
 
     pub(crate) fn load<R: ReadParts>(input: &mut R) -> Result<CountMin, R::Error> {
-        let (width, depth, total) = (input.number()?, input.number()?, input.number()?);
+        let width = input.number()?;
+        let depth = input.number()?;
+        let total = input.number()?;
         let bytes = input.string()?;
         let (counters, rest) = bytes.as_chunks::<4>();
         if !rest.is_empty() || CountMin::len(width, depth) != Some(counters.len()) {

@@ -419,8 +419,10 @@ impl Cuckoo {
     /// or the filter would exceed [`BYTES_MAX`].
     pub fn from_header(header: &[u8]) -> Option<Cuckoo> {
         let mut fields = HeaderReader(header);
-        let (items, buckets) = (fields.u64()?, fields.u64()?);
-        let (removals, layers) = (fields.u64()?, fields.u64()?);
+        let items = fields.u64()?;
+        let buckets = fields.u64()?;
+        let removals = fields.u64()?;
+        let layers = fields.u64()?;
         let mut read_u16 = || fields.next().map(u16::from_le_bytes);
         let mut filter = Cuckoo {
             layers: Vec::new(),

@@ -77,14 +77,16 @@ fn merge(centroids: &mut Vec<Centroid>, compression: u64) {
         return;
     }
     let normalizer = compression as f64 / (2.0 * PI * total * total.ln());
-    let (mut last, mut cumulative) = (0, 0.0);
+    let mut last = 0;
+    let mut cumulative = 0.0;
     for index in 1..centroids.len() {
         let next = centroids[index];
         let merged = &mut centroids[last];
         let weight = merged.weight as f64 + next.weight as f64;
         // The size bound depends on the quantiles at both edges of the merged centroid.
         let size_bound = |quantile: f64| quantile * (1.0 - quantile);
-        let (start, end) = (cumulative / total, (cumulative + weight) / total);
+        let start = cumulative / total;
+        let end = (cumulative + weight) / total;
         let proposed = weight * normalizer;
         if proposed <= size_bound(start) && proposed <= size_bound(end) {
             merged.weight += next.weight;
@@ -292,7 +294,8 @@ impl Summary {
         // Between two centroids.
         let [left, right] = [self.centroids[at - 1], self.centroids[at]];
         let cumulative = cumulative - left.weight as f64;
-        let (left_weight, right_weight) = (left.weight as f64, right.weight as f64);
+        let left_weight = left.weight as f64;
+        let right_weight = right.weight as f64;
         // A singleton lies exactly at its mean and is not interpolated.
         let (left_single, right_single) = match (left.weight, right.weight) {
             (1, 1) => return (cumulative + 1.0) / self.weight,
@@ -314,7 +317,8 @@ impl Summary {
             return first.mean;
         }
         let index = fraction * self.weight;
-        let (first_half, last_half) = (first.weight as f64 / 2.0, last.weight as f64 / 2.0);
+        let first_half = first.weight as f64 / 2.0;
+        let last_half = last.weight as f64 / 2.0;
         if index < 1.0 {
             return self.min;
         }
@@ -336,7 +340,8 @@ impl Summary {
                 cumulative += gap_weight;
                 continue;
             }
-            let (from_left, from_right) = (index - cumulative, cumulative + gap_weight - index);
+            let from_left = index - cumulative;
+            let from_right = cumulative + gap_weight - index;
             // A singleton covers half a rank on each side.
             if left.weight == 1 && from_left < 0.5 {
                 return left.mean;
@@ -361,8 +366,11 @@ impl Summary {
         if let [only] = self.centroids[..] {
             return only.mean;
         }
-        let (start, end) = ((self.weight * low).floor(), (self.weight * high).ceil());
-        let (mut cumulative, mut sum, mut count) = (0.0, 0.0, 0.0);
+        let start = (self.weight * low).floor();
+        let end = (self.weight * high).ceil();
+        let mut cumulative = 0.0;
+        let mut sum = 0.0;
+        let mut count = 0.0;
         for centroid in &self.centroids {
             let weight = centroid.weight as f64;
             let overlap = weight - (start - cumulative).max(0.0).min(weight);
@@ -397,7 +405,8 @@ impl TDigest {
         out.number(0);
         out.number(self.merges);
         out.double(self.weight as f64);
-        let (count, weight) = (self.centroid_counts().1 as u64, self.weights().1 as u64);
+        let count = self.centroid_counts().1 as u64;
+        let weight = self.weights().1 as u64;
         out.double(f64::from_bits(count << WEIGHT_BITS | weight.min(WEIGHT_MASK)));
         centroids.iter().for_each(|centroid| out.double(centroid.mean));
         centroids.iter().for_each(|centroid| out.double(centroid.weight as f64));
@@ -405,10 +414,12 @@ impl TDigest {
 
     pub(crate) fn load<R: ReadParts>(input: &mut R) -> Result<TDigest, R::Error> {
         let compression = input.double()?;
-        let (min, max) = (input.double()? + 0.0, input.double()? + 0.0);
+        let min = input.double()? + 0.0;
+        let max = input.double()? + 0.0;
         let mut digest = TDigest::new(compression as u64).ok_or(INVALID)?;
         let _capacity = input.number()?;
-        let (merged, unmerged) = (input.number()?, input.number()?);
+        let merged = input.number()?;
+        let unmerged = input.number()?;
         (digest.min, digest.max, digest.merges) = (min, max, input.number()?);
         let (_weight, pending) = (input.double()?, input.double()?.to_bits());
         let pending = if unmerged == 0 { pending } else { 0 };

@@ -100,7 +100,8 @@ impl TopK {
             return (self.draw() < 1.0 - (1.0 - probability)).then_some(0);
         }
         let p_any_success = |tries: u32| 1.0 - power(1.0 - probability, tries);
-        let (mut failed, mut span) = (0, 1);
+        let mut failed = 0;
+        let mut span = 1;
         while failed < tries {
             span = span.min(tries - failed);
             if self.draw() >= p_any_success(span) {
@@ -186,11 +187,13 @@ impl TopK {
     fn sift_down(&mut self, mut at: usize) {
         let start = at;
         loop {
-            let (left, right) = (2 * at + 1, 2 * at + 2);
+            let left = 2 * at + 1;
+            let right = 2 * at + 2;
             let Some(first) = self.heap.get(left) else { return };
             let is_right = self.heap.get(right).is_some_and(|second| first.count > second.count);
             let child = if is_right { right } else { left };
-            let (child_count, count) = (self.heap[child].count, self.heap[at].count);
+            let child_count = self.heap[child].count;
+            let count = self.heap[at].count;
             // An equal child moves up only in the first step. This matches Redis, and decides which
             // tied item is evicted.
             if child_count > count || child_count == count && at != start {
@@ -300,7 +303,9 @@ impl TopK {
     }
 
     pub(crate) fn load<R: ReadParts>(input: &mut R) -> Result<TopK, R::Error> {
-        let (k, width, depth) = (input.number()?, input.number()?, input.number()?);
+        let k = input.number()?;
+        let width = input.number()?;
+        let depth = input.number()?;
         let decay = input.double()?;
         let sizes = TopK::sizes(k, width, depth).filter(|_| decay > 0.0 && decay <= 1.0);
         let (k, len) = sizes.ok_or(INVALID)?;
@@ -327,12 +332,14 @@ impl TopK {
             if item.pop() != Some(0) {
                 return Err(INVALID.into());
             }
-            let (fingerprint, count) = (word(record, 0), word(record, 16));
+            let fingerprint = word(record, 0);
+            let count = word(record, 16);
             // The empty string is a valid item, recognized by its nonzero fingerprint.
             let is_item = fingerprint != 0 || !item.is_empty();
             heap.push(HeapEntry { fingerprint, count, item: is_item.then(|| item.into()) });
         }
-        let (width, depth) = (width as usize, depth as usize);
+        let width = width as usize;
+        let depth = depth as usize;
         let item_bytes = heap.iter().map(HeapEntry::item_len).sum();
         Ok(TopK { width, depth, decay, buckets, heap, item_bytes, draws })
     }

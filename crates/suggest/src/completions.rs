@@ -148,7 +148,8 @@ impl Suggestions {
     pub fn load<R: ReadParts>(parts: &mut R, version: u64) -> Result<Suggestions, R::Error> {
         let mut suggestions = Suggestions::default();
         for _ in 0..parts.number()? {
-            let (text, score) = (read_text(parts)?, parts.double()? as f32);
+            let text = read_text(parts)?;
+            let score = parts.double()? as f32;
             let payload = if version == 0 { None } else { Some(read_text(parts)?) };
             suggestions.put(&text, score, false, payload.as_deref()).map_err(|_| INVALID)?;
         }

@@ -24,7 +24,8 @@ fn memory_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
             .split(' ')
             .skip(3)
             .map(|path| path.replace(r"\040", " ").replace(r"\134", r"\"));
-        let (root, mount_point) = (paths.next()?, paths.next()?);
+        let root = paths.next()?;
+        let mount_point = paths.next()?;
         let (controller, file) = match source.split(' ').collect::<Vec<_>>()[..] {
             ["cgroup2", ..] => ("", "memory.max"),
             ["cgroup", _, options] if has(options, "memory") => ("memory", "memory.limit_in_bytes"),

@@ -219,7 +219,8 @@ impl Aggregation {
             let (total, abs_sum) = samples.iter().fold((*sum, sum.abs()), add);
             // No partial sum came close to overflowing, and no value is NaN.
             if abs_sum < f64::MAX / 2.0 {
-                (*sum, *count) = (total, *count + samples.len() as f64);
+                *sum = total;
+                *count = *count + samples.len() as f64;
                 return;
             }
         }

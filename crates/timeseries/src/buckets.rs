@@ -127,7 +127,8 @@ impl<'a, I: Source> Bucketed<'a, I> {
         let end = start.wrapping_add(self.buckets.duration);
         let start = clamp_to_zero(start);
         self.bucket = Some((start, end));
-        let (from, to) = (start.max(self.query.from), end.min(self.query.to));
+        let from = start.max(self.query.from);
+        let to = end.min(self.query.to);
         if let Some(weighted) = self.aggregation.weighted() {
             weighted.set_bucket(from, to);
         }
@@ -137,7 +138,8 @@ impl<'a, I: Source> Bucketed<'a, I> {
         self.is_started = true;
         let start = self.buckets.start(first.time);
         if self.fills_edges() {
-            let (query, duration) = (self.query, self.buckets.duration);
+            let query = self.query;
+            let duration = self.buckets.duration;
             self.gap = if query.reverse {
                 let begin = self.buckets.start(query.to);
                 let end = start.wrapping_add(duration);
@@ -249,7 +251,8 @@ impl<'a, I: Source> Bucketed<'a, I> {
             return None;
         }
         gap.remaining -= 1;
-        let (start, duration) = (gap.next, self.buckets.duration);
+        let start = gap.next;
+        let duration = self.buckets.duration;
         gap.next = if self.query.reverse {
             start.wrapping_sub(duration)
         } else {
@@ -288,8 +291,10 @@ impl<I: Source> Iterator for Bucketed<'_, I> {
                 }
                 if !self.is_started && self.fills_edges() {
                     self.is_started = true;
-                    let (from, to) = (self.query.from, self.query.to);
-                    let (from, to) = (self.buckets.start(from), self.buckets.start(to));
+                    let from = self.query.from;
+                    let to = self.query.to;
+                    let from = self.buckets.start(from);
+                    let to = self.buckets.start(to);
                     let (first, last) = if self.query.reverse { (to, from) } else { (from, to) };
                     self.gap = self.gap(first, last);
                     return self.next_empty_bucket();

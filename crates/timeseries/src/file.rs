@@ -92,7 +92,8 @@ impl Series {
             _ => return Err(INVALID_SERIES.into()),
         };
         let mut newest = Sample { time: 0, value: 0.0 };
-        let (mut policy, mut source) = (None, None);
+        let mut policy = None;
+        let mut source = None;
         if version >= WITH_CHUNKS {
             newest = Sample { time: input.number()?, value: input.double()? };
             let _count = input.number()?;

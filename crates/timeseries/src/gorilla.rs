@@ -98,7 +98,10 @@ impl Gorilla {
     /// Appends a sample newer than all others. Returns false if the chunk is full.
     pub(crate) fn append(&mut self, sample: Sample) -> bool {
         if self.count == 0 {
-            (self.first, self.last, self.last_delta, self.count) = (sample, sample, 0, 1);
+            self.first = sample;
+            self.last = sample;
+            self.last_delta = 0;
+            self.count = 1;
             return true;
         }
         let delta = sample.time.wrapping_sub(self.last.time) as i64;
@@ -115,9 +118,12 @@ impl Gorilla {
             self.push_time(ones, delta_of_delta);
             self.push(0, 1);
         } else {
-            let (leading, trailing) = (xor.leading_zeros().min(LEADING_MAX), xor.trailing_zeros());
-            let (window_leading, window_trailing) = (self.leading.into(), self.trailing.into());
-            let (length, window) = (64 - leading - trailing, 64 - window_leading - window_trailing);
+            let leading = xor.leading_zeros().min(LEADING_MAX);
+            let trailing = xor.trailing_zeros();
+            let window_leading = self.leading.into();
+            let window_trailing = self.trailing.into();
+            let length = 64 - leading - trailing;
+            let window = 64 - window_leading - window_trailing;
             let fits = leading >= window_leading && trailing >= window_trailing;
             // A new window costs 11 extra bits, but may still encode shorter.
             let (reuses_window, value_bits) = match fits && 11 + length > window {
@@ -135,10 +141,12 @@ impl Gorilla {
                 let head = 0b11 | u64::from(leading) << 2 | u64::from(length - 1) << 7;
                 self.push(head, 13);
                 self.push(xor >> trailing, length);
-                (self.leading, self.trailing) = (leading as u8, trailing as u8);
+                self.leading = leading as u8;
+                self.trailing = trailing as u8;
             }
         }
-        (self.last, self.last_delta) = (sample, delta);
+        self.last = sample;
+        self.last_delta = delta;
         self.count += 1;
         true
     }
@@ -158,7 +166,8 @@ impl Gorilla {
                 self.push(delta_of_delta as u64, 64);
             }
             _ => {
-                let (head, bit_len) = ((1 << ones) - 1, DELTA_BITS[ones as usize]);
+                let head = (1 << ones) - 1;
+                let bit_len = DELTA_BITS[ones as usize];
                 let delta_of_delta = delta_of_delta as u64 & ((1 << bit_len) - 1);
                 self.push(head | delta_of_delta << (ones + 1), ones + 1 + bit_len);
             }
@@ -168,7 +177,8 @@ impl Gorilla {
     /// Appends the lowest `len` bits (1 to 64). The higher bits must be zero.
     #[inline]
     fn push(&mut self, bit_len: u64, len: u32) {
-        let (at, shift) = ((self.bit_len / 64) as usize, self.bit_len % 64);
+        let at = (self.bit_len / 64) as usize;
+        let shift = self.bit_len % 64;
         let end = ((self.bit_len + len).div_ceil(64)) as usize;
         if self.words.len() < end {
             self.grow_words(end);
@@ -237,7 +247,8 @@ impl Gorilla {
 
     /// Splits off the newer half.
     pub(crate) fn split(&mut self) -> Gorilla {
-        let (mut older, mut newer) = (Gorilla::new(self.size_bytes), Gorilla::new(self.size_bytes));
+        let mut older = Gorilla::new(self.size_bytes);
+        let mut newer = Gorilla::new(self.size_bytes);
         let older_count = self.count - self.count / 2;
         for (sample, at) in self.reader().zip(0..) {
             if at < older_count { &mut older } else { &mut newer }.append_growing(sample);
@@ -424,7 +435,8 @@ impl Reader<'_> {
     /// The next 64 bits, zero-padded past the end.
     #[inline]
     fn peek(&self, bit_pos: usize) -> u64 {
-        let (word, shift) = (bit_pos / 64, bit_pos % 64);
+        let word = bit_pos / 64;
+        let shift = bit_pos % 64;
         match self.words.get(word..word + 2) {
             Some(&[low, high]) => ((u128::from(high) << 64 | u128::from(low)) >> shift) as u64,
             _ => self.words.get(word).map_or(0, |bits| bits >> shift),

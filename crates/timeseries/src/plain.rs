@@ -96,7 +96,8 @@ impl Plain {
 
     /// Validates and loads a serialized chunk.
     pub(crate) fn load(count: u64, size_bytes: u64, data: &[u8], size_max: usize) -> Option<Plain> {
-        let (count, size_bytes) = (usize::try_from(count).ok()?, usize::try_from(size_bytes).ok()?);
+        let count = usize::try_from(count).ok()?;
+        let size_bytes = usize::try_from(size_bytes).ok()?;
         // Ignore bytes after the last sample: Redis leaves them uninitialized.
         let used = data.get(..count.checked_mul(SAMPLE_BYTES)?)?;
         if size_bytes != data.len() || size_bytes > size_max {

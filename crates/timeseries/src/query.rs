@@ -51,7 +51,8 @@ impl Query {
         latest: Option<Sample>,
     ) -> Box<dyn Iterator<Item = Sample> + 'a> {
         let samples = series.samples(self.from, self.to, self.reverse);
-        let (from, to) = (series.retention_start().max(self.from), self.to);
+        let from = series.retention_start().max(self.from);
+        let to = self.to;
         // Avoid returning an already compacted bucket twice.
         let is_new = self.to > series.newest().time;
         let latest = latest.filter(|sample| is_new && (from..=to).contains(&sample.time));
@@ -135,7 +136,8 @@ impl<'a> Samples<'a> {
             let is_past_end = self.batch.last().is_some_and(|sample| sample.time > self.to);
             self.trim_batch();
             if is_past_end {
-                (self.reader, self.chunks) = (None, 0..0);
+                self.reader = None;
+                self.chunks = 0..0;
             }
             if !self.batch.is_empty() {
                 return true;

@@ -54,7 +54,8 @@ impl Rows<'_> {
         let time = if reverse { times.max() } else { times.min() }?;
         values.clear();
         for rows in results {
-            let (first, mut has_any) = (values.len(), false);
+            let first = values.len();
+            let mut has_any = false;
             for column in &mut rows.columns {
                 let sample = column.samples.next_if(|sample| sample.time == time);
                 has_any |= sample.is_some();

@@ -461,7 +461,8 @@ impl Series {
             return 0;
         }
         let chunks = self.chunks_between(from, to);
-        let (mut removed, mut dropped) = (0, chunks.end..chunks.start);
+        let mut removed = 0;
+        let mut dropped = chunks.end..chunks.start;
         for index in chunks {
             let chunk = self.chunk(index);
             let len = chunk.len() as u64;
@@ -530,7 +531,8 @@ impl Series {
         let end = start.wrapping_add(self.rules[rule].duration - 1);
         let (aggregation, is_empty) = self.rules[rule].aggregate(self, start, end);
         let rule = &mut self.rules[rule];
-        (rule.aggregation, rule.open_bucket) = (aggregation, (!is_empty).then_some(start));
+        rule.aggregation = aggregation;
+        rule.open_bucket = (!is_empty).then_some(start);
     }
 
     // --- serialization
@@ -546,7 +548,9 @@ impl Series {
             return Err(InvalidSeries);
         }
         let mut series = Series::new(settings, labels);
-        (series.newest, series.source, series.rules) = (newest, source, rules);
+        series.newest = newest;
+        series.source = source;
+        series.rules = rules;
         // A series' sole chunk keeps its size while empty, even after `TS.ALTER … CHUNK_SIZE`.
         if let [only] = &chunks[..]
             && u32::try_from(only.size_bytes()).is_ok_and(is_valid_chunk_size)

@@ -57,7 +57,8 @@ impl<'a> Certificate<'a> {
         let inner_algorithm = fields.next(SEQUENCE)?.content;
         let issuer = fields.next(SEQUENCE)?.der;
         let mut validity = Reader(fields.next(SEQUENCE)?.content);
-        let (not_before, not_after) = (validity.time()?, validity.time()?);
+        let not_before = validity.time()?;
+        let not_after = validity.time()?;
         let subject = fields.next(SEQUENCE)?.der;
         let public_key_info = fields.next(SEQUENCE)?.der;
         (inner_algorithm == signature_algorithm).then_some(Certificate {

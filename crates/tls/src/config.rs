@@ -245,8 +245,8 @@ fn server(
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(server_cert)));
     config.ignore_client_order = settings.tls_prefer_server_ciphers;
     if settings.tls_session_caching {
-        let (count, seconds) =
-            (settings.tls_session_cache_size, settings.tls_session_cache_timeout);
+        let count = settings.tls_session_cache_size;
+        let seconds = settings.tls_session_cache_timeout;
         config.session_storage = Arc::new(SessionCache::new(count as usize, seconds.into()));
     } else {
         config.session_storage = Arc::new(NoServerSessionStorage {});

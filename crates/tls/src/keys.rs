@@ -110,7 +110,8 @@ fn decrypt_cbc<C: KeyIvInit + BlockModeDecrypt>(
 ) -> Option<Vec<u8>> {
     // OpenSSL's `EVP_BytesToKey`: each digest also covers the previous one.
     let salt = iv.get(..8)?;
-    let (mut key, mut digest) = (Vec::new(), Vec::new());
+    let mut key = Vec::new();
+    let mut digest = Vec::new();
     while key.len() < C::key_size() {
         digest = Md5::digest([&digest[..], password, salt].concat()).to_vec();
         key.extend_from_slice(&digest);

@@ -301,8 +301,8 @@ impl Session {
                     Err(error) => return Err(error),
                 };
                 if sent < len {
-                    (self.buffers.outgoing, self.buffers.outgoing_pos) =
-                        (buf[sent..len].to_vec(), 0);
+                    self.buffers.outgoing = buf[sent..len].to_vec();
+                    self.buffers.outgoing_pos = 0;
                     self.already_encrypted = part.len();
                     break;
                 }
@@ -366,7 +366,8 @@ impl Session {
                 Err(error) => return Err(error),
             }
         }
-        (*outgoing, *outgoing_pos) = (Vec::new(), 0);
+        *outgoing = Vec::new();
+        *outgoing_pos = 0;
         Ok(())
     }
 
@@ -391,7 +392,8 @@ impl Buffers {
         into.put_slice(&rest[..count]);
         self.plain_pos += count;
         if self.plain_pos == self.plain.len() {
-            (self.plain, self.plain_pos) = (Vec::new(), 0);
+            self.plain = Vec::new();
+            self.plain_pos = 0;
         }
     }
 

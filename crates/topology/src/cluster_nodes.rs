@@ -71,7 +71,8 @@ fn parse_line(line: &str) -> Option<NodeLine> {
         let slot = |word: &str| word.strip_prefix('[')?.split_once(arrow)?.0.parse::<u16>().ok();
         words.clone().filter_map(slot).collect()
     };
-    let (migrating, importing) = (open_slots("->-"), open_slots("-<-"));
+    let migrating = open_slots("->-");
+    let importing = open_slots("-<-");
     let slots = words.filter_map(parse_range).collect();
     Some(NodeLine { id, address, hostname, flags, master, slots, epoch, migrating, importing })
 }

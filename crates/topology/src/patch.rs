@@ -34,7 +34,8 @@ impl Topology {
             ..Topology::default()
         };
         for kind in SharedStateKind::ALL {
-            let (old, new) = (base.shared_state(kind), self.shared_state(kind));
+            let old = base.shared_state(kind);
+            let new = self.shared_state(kind);
             let payload = if old.version == new.version { Vec::new() } else { new.payload.clone() };
             *changed.shared_state_mut(kind) = SharedState { version: new.version, payload };
         }

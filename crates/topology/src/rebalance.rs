@@ -163,7 +163,8 @@ impl Balancer<'_> {
             to_move.push(slots.remove(at));
         }
         // Then take slots from the end. Zero-load slots move too if that keeps a range contiguous.
-        let (mut too_heavy, mut zero_load_run) = (Vec::new(), 0);
+        let mut too_heavy = Vec::new();
+        let mut zero_load_run = 0;
         while amount > 0.0
             && let Some(slot) = slots.pop()
         {
@@ -196,7 +197,8 @@ impl Balancer<'_> {
         let transfers = moved.into_iter().map(|((source, target), mut slots)| {
             slots.sort_unstable();
             owners[target].slots.extend(&slots);
-            let (from, to) = (owners[source].address.clone(), owners[target].address.clone());
+            let from = owners[source].address.clone();
+            let to = owners[target].address.clone();
             Transfer { from, to, slots }
         });
         transfers.collect()

@@ -70,7 +70,8 @@ pub fn slots(view: &TopologyView<'_>, reply: &mut Reply) {
 
 /// Writes a node's preferred endpoint, with its other addresses as metadata.
 fn slots_entry(client: &Viewpoint, node: &Node, reply: &mut Reply) {
-    let (endpoint_type, hostname) = (client.endpoint_type, &node.for_clients.hostname);
+    let endpoint_type = client.endpoint_type;
+    let hostname = &node.for_clients.hostname;
     reply.array(4);
     match client.endpoint(node) {
         "" => reply.null(),
@@ -122,7 +123,8 @@ fn shard_entry(
     reply.array(members.len());
     for (index, node) in members.iter().enumerate() {
         let health = view.health.of(node.id);
-        let (client, hostname) = (view.client, &node.for_clients.hostname);
+        let client = view.client;
+        let hostname = &node.for_clients.hostname;
         let optional = [node.tls_port != 0, !hostname.is_empty(), !node.zone.is_empty()];
         reply.map(7 + optional.into_iter().filter(|is_set| *is_set).count());
         reply.bulk(b"id");
@@ -189,7 +191,8 @@ fn node_line(view: &TopologyView<'_>, node: &Node, line: &mut String) {
     let pong = if myself { 0 } else { view.now.0 / 1000 * 1000 };
     let link = if myself || liveness == Liveness::Online { "connected" } else { "disconnected" };
     let write = |line: &mut String| -> std::fmt::Result {
-        let (ip, port) = (view.client.ip(node), view.client.port(node));
+        let ip = view.client.ip(node);
+        let port = view.client.port(node);
         write!(line, "{} {ip}:{port}@{}", node.id, node.cport)?;
         if !node.for_clients.hostname.is_empty() {
             write!(line, ",{}", node.for_clients.hostname)?;
@@ -270,7 +273,8 @@ pub fn info(view: &TopologyView<'_>, full_coverage: bool, traffic: &BusTraffic) 
         let has_liveness = |shard: &&&Shard| view.health.of(shard.master.node).liveness == liveness;
         shards.iter().filter(has_liveness).map(|shard| shard.slots.count()).sum()
     };
-    let (suspected, failed) = (slots_with(Liveness::Suspected), slots_with(Liveness::Failed));
+    let suspected = slots_with(Liveness::Suspected);
+    let failed = slots_with(Liveness::Failed);
     let covered = assigned == usize::from(slotward_types::Slot::COUNT)
         && !view.topology.has_failed_master(view.health);
     let is_waiting = view.viewer.is_some_and(|me| view.health.of(me).waiting);

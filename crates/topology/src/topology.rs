@@ -456,8 +456,8 @@ impl Topology {
     /// Whether some slot-owning shard has no serving master.
     pub fn has_failed_master(&self, health: &Health) -> bool {
         let has_failed = |shard: &Shard| {
-            let (node_health, master_node) =
-                (health.of(shard.master.node), self.nodes.get(&shard.master.node));
+            let node_health = health.of(shard.master.node);
+            let master_node = self.nodes.get(&shard.master.node);
             node_health.liveness == Liveness::Failed
                 || node_health.waiting
                 || master_node.is_some_and(|master_node| master_node.member() != shard.master)

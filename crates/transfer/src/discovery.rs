@@ -95,7 +95,8 @@ pub async fn probe_masters(link: &mut Link, address: &str) -> io::Result<Option<
     }
     let mut commands = Vec::new();
     for slot in Slot::all() {
-        let (cursor, slot) = (format!("0-{{{}}}-0", tag_of(slot)), slot.to_string());
+        let cursor = format!("0-{{{}}}-0", tag_of(slot));
+        let slot = slot.to_string();
         let words = ["CLUSTERSCAN", &cursor, "SLOT", &slot, "COUNT", "1", "MATCH", "?"];
         encode_command(&mut commands, words.map(str::as_bytes));
     }

@@ -141,7 +141,9 @@ impl Exporter {
     }
 
     async fn read_values(&mut self) -> Result<Vec<Record>, Error> {
-        let (mut keys, mut requests, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut keys = Vec::new();
+        let mut requests = Vec::new();
+        let mut bytes = 0;
         while bytes < CHUNK_BYTES
             && let Some(queued) = self.queue.pop_front()
         {
@@ -151,7 +153,8 @@ impl Exporter {
             keys.push(queued);
         }
         let mut replies = self.router.read(&requests).await?.into_iter();
-        let (mut records, mut replaced) = (Vec::new(), Vec::new());
+        let mut records = Vec::new();
+        let mut replaced = Vec::new();
         for QueuedKey { key, type_name, .. } in keys {
             let (value, expiry) = replies.next().zip(replies.next()).expect("two replies per key");
             match value {

@@ -67,7 +67,8 @@ pub(crate) async fn add_field_expiries(
 ) -> Result<(), Error> {
     /// What `HPEXPIRETIME` returns for a missing field.
     const MISSING: UnixMillis = UnixMillis(-2);
-    let (mut requests, mut chunks) = (Vec::new(), Vec::<&mut [PlainField]>::new());
+    let mut requests = Vec::new();
+    let mut chunks = Vec::<&mut [PlainField]>::new();
     for Record { key, content, .. } in records.iter_mut() {
         let Content::Plain(PlainValue::Hash(fields)) = content else { continue };
         for chunk in fields.chunks_mut(FIELDS_PER_COMMAND) {
@@ -100,7 +101,8 @@ pub(crate) async fn dump_sets_with_ttls(
     router: &mut Router,
     records: &mut Vec<Record>,
 ) -> Result<(), Error> {
-    let (mut requests, mut owners) = (Vec::new(), Vec::new());
+    let mut requests = Vec::new();
+    let mut owners = Vec::new();
     for (index, Record { key, content, .. }) in records.iter().enumerate() {
         let (type_name, command, members): (_, _, Vec<&[u8]>) = match content {
             Content::Plain(PlainValue::Set(members)) => {

@@ -144,7 +144,8 @@ impl Router {
 
     /// Runs each command at most once. Redirects may change their order.
     pub(crate) async fn run(&mut self, requests: &[Request]) -> Result<Vec<Value>, Error> {
-        let (mut attempts, started) = (vec![Attempt::ToOwner; requests.len()], Instant::now());
+        let mut attempts = vec![Attempt::ToOwner; requests.len()];
+        let started = Instant::now();
         let mut delay = Duration::ZERO;
         while let Some(rejection) = self.attempt(requests, &mut attempts).await? {
             if started.elapsed() >= RETRY_TIMEOUT {

@@ -9,7 +9,8 @@ pub const EARTH_RADIUS: f64 = 6_372_797.560_856;
 
 /// Haversine distance in metres between two (longitude, latitude) points in degrees.
 pub fn distance(from: (f64, f64), to: (f64, f64)) -> f64 {
-    let (from_latitude, to_latitude) = (from.1.to_radians(), to.1.to_radians());
+    let from_latitude = from.1.to_radians();
+    let to_latitude = to.1.to_radians();
     let sin_longitude = ((to.0 - from.0).to_radians() / 2.0).sin();
     let sin_latitude = ((to_latitude - from_latitude) / 2.0).sin();
     let square = sin_latitude * sin_latitude

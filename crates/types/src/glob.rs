@@ -19,7 +19,8 @@ pub fn glob_match_nocase(pattern: &[u8], text: &[u8]) -> bool {
 }
 
 fn matches(pattern: &[u8], text: &[u8], fold: impl Fn(u8) -> u8 + Copy) -> bool {
-    let (mut p, mut t) = (0, 0);
+    let mut p = 0;
+    let mut t = 0;
     // Backtracking point: the pattern position after the last star, and the end of the text it has
     // consumed.
     let mut star: Option<(usize, usize)> = None;
@@ -41,7 +42,8 @@ fn matches(pattern: &[u8], text: &[u8], fold: impl Fn(u8) -> u8 + Copy) -> bool 
         }
         let Some((after_star, from)) = star else { return false };
         star = Some((after_star, from + 1));
-        (p, t) = (after_star, from + 1);
+        p = after_star;
+        t = from + 1;
     }
     false
 }
@@ -78,7 +80,8 @@ fn class_contains(class: &[u8], byte: u8, fold: impl Fn(u8) -> u8 + Copy) -> (bo
                 at += 2;
             }
             [from, b'-', to, ..] => {
-                let (low, high) = (fold(*from).min(fold(*to)), fold(*from).max(fold(*to)));
+                let low = fold(*from).min(fold(*to));
+                let high = fold(*from).max(fold(*to));
                 found |= (low..=high).contains(&fold(byte));
                 at += 3;
             }

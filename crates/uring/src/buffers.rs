@@ -47,8 +47,8 @@ impl Buffers {
     /// # Safety
     /// [`GROUP`] is unregistered from the ring before they are dropped.
     pub(crate) unsafe fn register(ring: &Submitter<'_>) -> io::Result<Buffers> {
-        let (access, kind) =
-            (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
+        let access = libc::PROT_READ | libc::PROT_WRITE;
+        let kind = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
         // SAFETY: a new anonymous mapping, at an address chosen by the kernel.
         let mapped =
             unsafe { libc::mmap(std::ptr::null_mut(), MAPPING_BYTES, access, kind, -1, 0) };

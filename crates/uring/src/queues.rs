@@ -276,7 +276,8 @@ impl Queues {
 
     fn on_completion(&mut self, completion: &cqueue::Entry) {
         let (index, request) = Request::from_tag(completion.user_data());
-        let (result, is_last) = (completion.result(), !cqueue::more(completion.flags()));
+        let result = completion.result();
+        let is_last = !cqueue::more(completion.flags());
         let state = self.sockets[index].as_mut().expect("socket outlives its requests");
         if let Some(id) = cqueue::buffer_select(completion.flags()) {
             // SAFETY: the buffer comes from this completion, which is processed only once.

@@ -28,7 +28,8 @@ const PAGE_HEADER: &str = "# Events and effects of the state machines\n\n\
 
 /// Returns the generated page, and an error for each variant that the product does not use.
 pub(crate) fn generate_page(sources: &[SourceFile]) -> (String, Vec<String>) {
-    let (mut page, mut missing) = (PAGE_HEADER.to_owned(), Vec::new());
+    let mut page = PAGE_HEADER.to_owned();
+    let mut missing = Vec::new();
     for (name, defined_in, shell) in ENUMS {
         let is_event = name.ends_with("Event");
         let verb = if is_event { "Sent" } else { "Carried out" };
@@ -69,7 +70,8 @@ fn uses(text: &str, path: &str, constructs: bool) -> bool {
     let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or(text);
     code.lines().filter(|line| !line.trim_start().starts_with("//")).any(|line| {
         line.match_indices(path).any(|(at, _)| {
-            let (before, after) = (&line[..at], &line[at + path.len()..]);
+            let before = &line[..at];
+            let after = &line[at + path.len()..];
             let is_pattern =
                 after.contains("=>") || before.ends_with("let ") || before.contains("matches!(");
             !after.starts_with(char::is_alphanumeric) && is_pattern != constructs

@@ -137,7 +137,8 @@ impl Archive<'_> {
         &self,
         file: &str,
     ) -> anyhow::Result<Option<(T, String)>> {
-        let (path, mut text) = (self.path(file), Vec::new());
+        let path = self.path(file);
+        let mut text = Vec::new();
         let Some(file) = self.store.open(&path, 0)? else { return Ok(None) };
         file.take(JSON_BYTES_MAX)
             .read_to_end(&mut text)

@@ -79,8 +79,8 @@ impl Chain {
             {
                 return Ok(());
             }
-            (previous, end_offsets) =
-                (checksum, increment.shards.iter().map(|shard| shard.to).collect());
+            previous = checksum;
+            end_offsets = increment.shards.iter().map(|shard| shard.to).collect();
             self.increments.push(increment);
         }
         head.map(drop)

@@ -53,7 +53,8 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<bool> {
     let keys = &Keys::for_reading(&options.identity)?;
     let store = &*store::open(&options.store, &options.store_options)?;
     let only = options.name.as_deref().map(|name| name.trim_end_matches('/'));
-    let (mut is_healthy, mut has_backup) = (true, false);
+    let mut is_healthy = true;
+    let mut has_backup = false;
     for (name, listing) in &catalog::list(store, only)? {
         let archive = Archive { store, name, keys };
         let manifest = listing.manifest(archive);

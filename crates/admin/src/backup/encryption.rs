@@ -105,7 +105,8 @@ fn read_identities(
 ) -> anyhow::Result<Vec<Box<dyn Identity + Send + Sync>>> {
     let mut bytes = Vec::new();
     std::fs::File::open(path)?.take(IDENTITY_BYTES_MAX).read_to_end(&mut bytes)?;
-    let (bytes, mut text) = (slotward_config::strip_bom(&bytes)?, String::new());
+    let bytes = slotward_config::strip_bom(&bytes)?;
+    let mut text = String::new();
     if let Ok(encrypted) = Decryptor::new(ArmoredReader::new(bytes.trim_ascii_start())) {
         let passphrase =
             passphrase.context("it is encrypted: specify its passphrase with --passphrase-file")?;

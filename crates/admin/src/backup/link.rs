@@ -67,7 +67,8 @@ impl NodeStream {
         let stream = access.tls().wrap(address, socket.try_clone()?)?;
         socket.set_read_timeout(Some(POLL_INTERVAL))?;
         let now = Instant::now();
-        let (received, read_buffer) = (Vec::new(), vec![0; READ_BUFFER_BYTES]);
+        let received = Vec::new();
+        let read_buffer = vec![0; READ_BUFFER_BYTES];
         let cancelled = cancelled.clone();
         let mut link = NodeStream {
             stream,

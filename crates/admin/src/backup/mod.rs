@@ -56,8 +56,9 @@ pub(crate) fn restore(access: &Access, options: &RestoreOptions) -> ExitCode {
 
 /// Returns the latest Unix second covered by any backup in this store.
 pub(crate) fn newest(store: &str, options: &StoreOptions) -> anyhow::Result<Option<i64>> {
-    let (store, keys, mut newest) =
-        (&*store::open(store, options)?, &encryption::Keys::default(), None);
+    let store = &*store::open(store, options)?;
+    let keys = &encryption::Keys::default();
+    let mut newest = None;
     for (name, listing) in &catalog::list(store, None)? {
         let archive = archive::Archive { store, name, keys };
         match listing.manifest(archive) {

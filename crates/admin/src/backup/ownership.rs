@@ -72,7 +72,8 @@ pub(super) fn slot_sources(claims: &[Vec<Claim>]) -> Vec<SlotSource> {
         }
     }
     candidates.sort_by_key(|(rank, _)| std::cmp::Reverse(*rank));
-    let (mut assigned, mut slot_sources) = (SlotRanges::new(), Vec::new());
+    let mut assigned = SlotRanges::new();
+    let mut slot_sources = Vec::new();
     for (_, mut source) in candidates {
         source.owned.remove(&assigned);
         source.importing.remove(&source.owned);

@@ -39,7 +39,8 @@ impl<'a> Pool<'a> {
 
     /// The topology, with masters that have no slots, from the first node that knows a master for every slot.
     pub(super) fn topology(&mut self) -> anyhow::Result<Topology> {
-        let (mut candidates, mut failures) = (self.access.candidates(), Vec::new());
+        let mut candidates = self.access.candidates();
+        let mut failures = Vec::new();
         ensure!(
             !candidates.is_empty(),
             "no cluster specified: pass one of its nodes with --cluster HOST:PORT"

@@ -69,8 +69,9 @@ impl Retention {
 
     /// Fallible version of `apply`. A dry run assumes a backup taken now, and removes nothing.
     pub(super) fn try_apply(self, newest: Archive<'_>, is_dry_run: bool) -> anyhow::Result<()> {
-        let (mut backups, mut needed, now) =
-            (Vec::new(), BTreeSet::from([newest.name.to_owned()]), Timestamp::now());
+        let mut backups = Vec::new();
+        let mut needed = BTreeSet::from([newest.name.to_owned()]);
+        let now = Timestamp::now();
         if is_dry_run {
             backups.push((now, newest.name.to_owned()));
         }

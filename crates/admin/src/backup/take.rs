@@ -92,15 +92,17 @@ pub(crate) fn run(access: &Access, options: &Options) -> anyhow::Result<()> {
         report("Nothing was changed (--dry-run).");
         return Ok(());
     }
-    let (mut attempts, mut has_followed, mut backoff) = (0, false, Duration::ZERO);
+    let mut attempts = 0;
+    let mut has_followed = false;
+    let mut backoff = Duration::ZERO;
     loop {
         // With count-based retention, a crash-looping master would displace all good backups within
         // minutes.
         let keep =
             options.keep.filter(|keep| !has_followed || matches!(keep, Retention::Window(_)));
         let archive = Archive { store, name: &name, keys };
-        let (mut attempt, started) =
-            (Attempt { access, options, archive, keep, phase: Phase::Preparing }, Instant::now());
+        let mut attempt = Attempt { access, options, archive, keep, phase: Phase::Preparing };
+        let started = Instant::now();
         let Err(error) = attempt.take_backup() else { return Ok(()) };
         attempts += 1;
         has_followed |= attempt.phase == Phase::Complete;
@@ -194,8 +196,9 @@ impl<'a> Attempt<'a> {
             for (index, shard) in topology.shards.iter().enumerate() {
                 let (cut_sender, cut_notices) = channel();
                 copiers.cut_notices.push(cut_sender);
-                let (reports, cancelled, bar) =
-                    (sender.clone(), Arc::clone(&copiers.cancelled), bars.add(bar(index)));
+                let reports = sender.clone();
+                let cancelled = Arc::clone(&copiers.cancelled);
+                let bar = bars.add(bar(index));
                 let copier = Copier {
                     access: self.access,
                     archive: self.archive,
@@ -248,8 +251,8 @@ impl<'a> Attempt<'a> {
         let queue =
             self.options.follow.then(|| Arc::new(Queue::new(&cut, topology, self.options.every)));
         if let Some(queue) = queue.clone() {
-            let (monitor, cancelled) =
-                (Monitor::new(self.access, &cut, state.clone()), Arc::clone(&copiers.cancelled));
+            let monitor = Monitor::new(self.access, &cut, state.clone());
+            let cancelled = Arc::clone(&copiers.cancelled);
             scope.spawn(move || monitor.run(&queue, &cancelled));
         }
         for (cut_sender, (point, claim)) in

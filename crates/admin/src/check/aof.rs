@@ -51,7 +51,8 @@ struct AofFiles {
 pub(super) fn run(options: &Options, replay_aof: ReplayAof) -> anyhow::Result<bool> {
     let log = find_files(&options.path)?;
     let mut out = io::stdout().lock();
-    let (mut is_intact, mut databases) = (true, DEFAULT_DATABASES);
+    let mut is_intact = true;
+    let mut databases = DEFAULT_DATABASES;
     for (index, name) in log.names.iter().enumerate() {
         let report = check(&log.disk, name, options.until)
             .with_context(|| format!("cannot read {}", log.folder.join(name).display()))?;

@@ -79,7 +79,8 @@ fn rdb(path: &Path) -> anyhow::Result<bool> {
     let limits = EncodingLimits::default();
     let read_limits = ReadLimits::NONE;
     let mut reader = Reader::new(file, &limits, read_limits).skipping_modules();
-    let (mut summary, mut db) = (RdbSummary::default(), 0);
+    let mut summary = RdbSummary::default();
+    let mut db = 0;
     let outcome = loop {
         let at = reader.position();
         bar.set_position(at);

@@ -294,7 +294,8 @@ impl FormationSpec<'_> {
         ids: &[String],
         lines: &'l [NodeLine],
     ) -> anyhow::Result<Vec<(usize, &'l NodeLine)>> {
-        let (mut indexes, mut idle) = (Vec::new(), Vec::new());
+        let mut indexes = Vec::new();
+        let mut idle = Vec::new();
         for (index, id) in ids.iter().enumerate() {
             let Some(line) = lines.iter().find(|line| line.id == *id) else {
                 bail!("{id} is missing in the topology");
@@ -323,7 +324,8 @@ impl FormationSpec<'_> {
                 client.and_then(|mut client| serves(&mut client)).unwrap_or(false)
             })
         })?;
-        let (mut pending, started) = (Vec::new(), Instant::now());
+        let mut pending = Vec::new();
+        let started = Instant::now();
         let settled = wait_until(self.deadline, || {
             pending = self.source.readiness_problems();
             if started.elapsed() > REPORT_DELAY {

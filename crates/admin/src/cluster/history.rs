@@ -122,7 +122,8 @@ pub(crate) fn history(access: &Access, options: &History) -> anyhow::Result<()> 
 impl Source {
     /// Fetches up to the last `count` events since `since_ms`.
     fn history(&self, since_ms: u64, count: u64, timeout: Duration) -> anyhow::Result<Vec<Value>> {
-        let (since, count) = (since_ms.to_string(), count.to_string());
+        let since = since_ms.to_string();
+        let count = count.to_string();
         let options = ["SINCE", since.as_str(), "COUNT", count.as_str()];
         let sentinel_command = [&["SENTINEL", "SLOTWARD-HISTORY"][..], &options].concat();
         let node_command = [&["SLOTWARD", "HISTORY"][..], &options].concat();
@@ -177,7 +178,8 @@ impl Printer {
 
     fn line(&mut self, event: &Event, text: &mut String) -> anyhow::Result<()> {
         let at = Timestamp::from_millisecond(event.at_ms).context("invalid event time")?;
-        let (date, time) = (at.to_string(), TimeOfDay(event.at_ms));
+        let date = at.to_string();
+        let time = TimeOfDay(event.at_ms);
         let date = date.split('T').next().unwrap_or_default().to_owned();
         if date != self.day {
             writeln!(text, "{}{date} (UTC)", if self.day.is_empty() { "" } else { "\n" })?;
@@ -203,7 +205,8 @@ struct TimeOfDay(i64);
 impl std::fmt::Display for TimeOfDay {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let ms = self.0.rem_euclid(86_400_000);
-        let (seconds, rest) = (ms / 1000, ms % 1000);
+        let seconds = ms / 1000;
+        let rest = ms % 1000;
         write!(f, "{:02}:{:02}:{:02}.{rest:03}", seconds / 3600, seconds / 60 % 60, seconds % 60)
     }
 }

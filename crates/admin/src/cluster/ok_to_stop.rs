@@ -89,9 +89,12 @@ fn confirmed_report(source: &Source, address: &str) -> anyhow::Result<Report> {
 
 /// Runs `cluster ok-to-stop`.
 pub(crate) fn run(access: &Access, options: &OkToStop) -> anyhow::Result<()> {
-    let (source, address) = (options.sentinels.source(access), &options.member);
+    let source = options.sentinels.source(access);
+    let address = &options.member;
     let started = Instant::now();
-    let (mut useful_at, mut replica_seen_at, mut was_degraded) = (started, started, None);
+    let mut useful_at = started;
+    let mut replica_seen_at = started;
+    let mut was_degraded = None;
     loop {
         let report = confirmed_report(&source, address)?;
         let Some(why) = obstacle(&report, address) else {

@@ -64,7 +64,8 @@ pub(crate) fn password(access: &Access, options: &Password) -> anyhow::Result<()
 
 /// Adds a password for the default user or, with `end_old`, revokes all others.
 pub(super) fn rotate_default(access: &Access, new: &str, end_old: bool) -> anyhow::Result<()> {
-    let (name, new_pass) = (DEFAULT_USER.to_owned(), Some(new.to_owned()));
+    let name = DEFAULT_USER.to_owned();
+    let new_pass = Some(new.to_owned());
     rotate(
         access,
         &Password {
@@ -243,7 +244,8 @@ impl Rotation<'_> {
     /// Waits for the sentinels' gRPC ports to require authentication, which follows shortly after
     /// the first password.
     fn wait_for_enforcement(&self) -> anyhow::Result<()> {
-        let (mut client, started) = (self.access.connect_any()?.0, Instant::now());
+        let mut client = self.access.connect_any()?.0;
+        let started = Instant::now();
         while self.name == DEFAULT_USER
             && let Ok(status) = client.text(&["SLOTWARD", "STATUS"])
         {

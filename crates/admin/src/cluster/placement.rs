@@ -88,8 +88,10 @@ fn try_swap(
     chosen: &mut [usize],
     (one, other): (usize, usize),
 ) -> bool {
-    let (a, b) = (&new_nodes[one], &new_nodes[other]);
-    let (group_a, group_b) = (chosen[one], chosen[other]);
+    let a = &new_nodes[one];
+    let b = &new_nodes[other];
+    let group_a = chosen[one];
+    let group_b = chosen[other];
     let cost_in = |domain: &FailureDomain, group: usize| domain.overlap(&groups[group]);
     let self_cost = |domain: &FailureDomain| domain.overlap(std::slice::from_ref(domain));
     // Each is in its group and counted there; after the exchange it would not be.
@@ -99,7 +101,8 @@ fn try_swap(
     let improves = group_a != group_b && cost_after < cost_before;
     if improves {
         let at = |group: usize, domain| groups[group].iter().rposition(|other| other == domain);
-        let (at_a, at_b) = (at(group_a, a), at(group_b, b));
+        let at_a = at(group_a, a);
+        let at_b = at(group_b, b);
         groups[group_a][at_a.expect("node is in its chosen group")] = b.clone();
         groups[group_b][at_b.expect("node is in its chosen group")] = a.clone();
         chosen.swap(one, other);

@@ -153,7 +153,8 @@ fn wait_until_up(
     children: &mut ChildrenByPort,
     deadline: Instant,
 ) -> anyhow::Result<()> {
-    let (mut exit_status, mut outcome) = (None, Ok(()));
+    let mut exit_status = None;
+    let mut outcome = Ok(());
     let responded = wait_until(deadline, || {
         // A process that was running a moment ago may have exited since.
         outcome = start_if_missing(instance, options, children);
@@ -187,7 +188,8 @@ fn print_result(layout: &Layout, source: &Source) -> anyhow::Result<()> {
         ["--http-port", "--proxy-port", "--proxy-read-port"]
             .map(|option| ports(&layout.node_instances(), option));
     let sentinel_ports = ports(&layout.sentinel_instances(), "--http-port");
-    let (host, port) = (&layout.host, layout.port);
+    let host = &layout.host;
+    let port = layout.port;
     let console = match layout.node_instances().iter().find_map(Instance::http_port) {
         Some(http) => format!("http://{host}:{http}{}", slotward_console::PATH),
         None => format!("slotward console --cluster {host}:{port}"),

@@ -285,7 +285,8 @@ fn read(mut route: Route, key: &str, stop: &AtomicBool, is_plain: bool) -> Vec<R
 fn read_back(route: &mut Route, key: &str, deadline: Instant) -> anyhow::Result<Vec<u64>> {
     let mut stored = Vec::new();
     for chunk in 0.. {
-        let (first, last) = (chunk * READ_BACK_CHUNK, (chunk + 1) * READ_BACK_CHUNK - 1);
+        let first = chunk * READ_BACK_CHUNK;
+        let last = (chunk + 1) * READ_BACK_CHUNK - 1;
         route
             .call_with_retry(&master_probe(key), deadline)
             .map_err(|error| anyhow::anyhow!("no master: {}", error.label()))?;

@@ -36,7 +36,8 @@ pub(super) fn round(outcome: &RoundReport, total: u32) -> String {
         line(&mut text, &format!("  {}", describe_writes(shard)));
     }
     if outcome.writes_to_the_frozen > 0 {
-        let (sent, executed) = (outcome.writes_to_the_frozen, outcome.executed_by_the_thawed);
+        let sent = outcome.writes_to_the_frozen;
+        let executed = outcome.executed_by_the_thawed;
         line(
             &mut text,
             &format!("  of {sent} writes that waited for the frozen node it executed {executed}"),

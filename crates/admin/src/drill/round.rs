@@ -131,7 +131,8 @@ impl Drill {
         let executed = probes.count_executed(healed_at);
         let losses = self.losses(&fault_plan);
         std::thread::sleep(WARM_UP);
-        let (fault, end) = (event_log.fault_at, Instant::now());
+        let fault = event_log.fault_at;
+        let end = Instant::now();
         let writers = load.finish(Instant::now() + self.round_timeout)?;
 
         let observed = Observations {
@@ -157,8 +158,8 @@ impl Drill {
         observed: Observations,
     ) -> RoundReport {
         let sum = |of: fn(&WriterOutcome) -> u64| observed.writers.iter().map(of).sum();
-        let (lost, backwards) =
-            (sum(|writer| writer.lost_writes), sum(|writer| writer.non_monotonic_reads));
+        let lost = sum(|writer| writer.lost_writes);
+        let backwards = sum(|writer| writer.non_monotonic_reads);
         let contradictions = sum(|writer| writer.violations);
         let shards: Vec<_> = self
             .shard_targets

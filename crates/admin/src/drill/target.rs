@@ -117,7 +117,8 @@ impl Target {
                     Box::new(move || signal(pid, Signal::CONT))
                 }
                 Controller::Hook(argv) => {
-                    let (argv, address) = (argv.clone(), self.address.clone());
+                    let argv = argv.clone();
+                    let address = self.address.clone();
                     Box::new(move || run_hook(&argv, inverse, &address).map(drop))
                 }
             };

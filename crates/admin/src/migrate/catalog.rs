@@ -41,8 +41,9 @@ impl Catalog {
 impl Migration<'_> {
     /// Reads the union of all masters' definitions. `dataset` saves fetching a snapshot for the indexes.
     pub(super) fn read_catalog(&mut self, dataset: Option<&Dataset>) -> anyhow::Result<Catalog> {
-        let (source, mut libraries, mut users) =
-            (&mut self.copier.source, BTreeMap::new(), BTreeMap::new());
+        let source = &mut self.copier.source;
+        let mut libraries = BTreeMap::new();
+        let mut users = BTreeMap::new();
         let mut conflicts = Vec::new();
         for address in source.addresses() {
             if source.is_at_least([7, 0]) {
@@ -82,10 +83,8 @@ impl Migration<'_> {
     }
 
     fn read_indexes(&mut self, dataset: Option<&Dataset>) -> anyhow::Result<Vec<Argv>> {
-        let (source, version) = (
-            &mut self.copier.source,
-            if dataset.is_some() { 0 } else { self.copier.changes.lock().index_changes },
-        );
+        let source = &mut self.copier.source;
+        let version = if dataset.is_some() { 0 } else { self.copier.changes.lock().index_changes };
         let master = source.masters[0].clone();
         if self.options.target.skip_indexes {
             return Ok(Vec::new());
@@ -135,7 +134,8 @@ impl Migration<'_> {
         self.poll()?;
         let access = self.target_access();
         let mut cluster = Cluster::connect(&access, true)?;
-        let (mut old, mut new) = (self.catalog.definitions(), catalog.definitions());
+        let mut old = self.catalog.definitions();
+        let mut new = catalog.definitions();
         preflight::adapt_definitions(&mut cluster, &mut old)?;
         preflight::adapt_definitions(&mut cluster, &mut new)?;
         self.omitted.clone_from(&new.omitted);

@@ -102,7 +102,8 @@ impl Changes {
         let CommandLookup::Command(id) = REGISTRY.find(argv) else {
             return self.record_keyless(&argv[0].to_ascii_uppercase());
         };
-        let (mut indexes, name) = (Vec::new(), REGISTRY.full_name(id));
+        let mut indexes = Vec::new();
+        let name = REGISTRY.full_name(id);
         if !REGISTRY.command(id).arity.accepts(argv.len())
             || REGISTRY.key_indexes(id, argv, &mut indexes).is_err()
         {

@@ -68,7 +68,8 @@ impl Comparison {
                 .collect(),
         };
         copier.copy(scan.db, different)?;
-        (self.key_count, scan.cursor) = (self.key_count + count, cursor);
+        self.key_count = self.key_count + count;
+        scan.cursor = cursor;
         self.scans.pop_if(|scan| scan.cursor == "0");
         Ok(())
     }
@@ -79,7 +80,8 @@ pub(super) fn sample_target(
     copier: &mut Copier,
     slots: &[(u16, u16)],
 ) -> anyhow::Result<(usize, usize)> {
-    let (mut missing, mut sampled) = (0, 0);
+    let mut missing = 0;
+    let mut sampled = 0;
     for mut scan in Comparison::new(copier).scans.into_iter().filter(|scan| !scan.is_source) {
         let limit = sampled + SAMPLE_KEYS;
         loop {

@@ -105,7 +105,8 @@ impl Copier {
         if !is_urgent && started < self.cooldown_until {
             (self.deferred, keys) = keys.into_iter().partition(is_tracked);
         }
-        let (has_large, keys) = (keys.iter().any(is_tracked), Vec::from_iter(keys));
+        let has_large = keys.iter().any(is_tracked);
+        let keys = Vec::from_iter(keys);
         let outcome = keys.chunk_by(|one, next| one.0 == next.0).try_for_each(|keys| {
             self.copy(keys[0].0, keys.iter().map(|key| key.1.clone()).collect())
         });
@@ -133,7 +134,8 @@ impl Copier {
 
     fn copy_chunk(&mut self, db: u16, keys: &[SizedKey]) -> anyhow::Result<()> {
         for key in keys {
-            let (id, tracked) = ((db, key.name.clone()), &mut self.changes.lock().tracked);
+            let id = (db, key.name.clone());
+            let tracked = &mut self.changes.lock().tracked;
             self.baselines.remove(&id);
             tracked.remove(&id);
             if key.is_large() {
@@ -207,7 +209,8 @@ impl Copier {
     ) -> anyhow::Result<Vec<Vec<u8>>> {
         let mut different = Vec::new();
         for keys in self.source.chunks(db, names)? {
-            let (values, copies) = (self.source.read(db, &keys)?, self.target.read(db, &keys)?);
+            let values = self.source.read(db, &keys)?;
+            let copies = self.target.read(db, &keys)?;
             let is_equal = self.equality();
             for ((key, stored), copy) in keys.into_iter().zip(values).zip(copies) {
                 stored

@@ -53,7 +53,8 @@ fn retry(reason: impl Into<String>) -> anyhow::Error {
 impl Migration<'_> {
     pub(super) fn cut_over(&mut self, options: &CutoverOptions) -> anyhow::Result<Committed> {
         self.report("Cutover: comparing all keys. Writers are not paused yet.");
-        (self.copier.verifies, self.comparison) = (true, None);
+        self.copier.verifies = true;
+        self.comparison = None;
         let mut attempt = 1;
         loop {
             self.wait_until_in_sync()?;
@@ -78,7 +79,8 @@ impl Migration<'_> {
 
     /// Returns the reachable members of the source and of the target.
     fn wait_until_in_sync(&mut self) -> anyhow::Result<[Vec<String>; 2]> {
-        let (mut least_work, mut progressed) = (u64::MAX, Instant::now());
+        let mut least_work = u64::MAX;
+        let mut progressed = Instant::now();
         let comparisons_max = self.comparison_count + COMPARISONS_MAX;
         loop {
             self.check_wanted()?;
@@ -105,7 +107,8 @@ impl Migration<'_> {
             let is_comparing = !self.is_in_sync() && fault.is_none();
             let backlog = self.copier.backlog() as u64;
             if is_comparing || backlog < least_work {
-                (least_work, progressed) = (backlog, Instant::now());
+                least_work = backlog;
+                progressed = Instant::now();
             }
             if progressed.elapsed() > STALL_TIMEOUT {
                 return Err(fault.unwrap_or_else(|| {
@@ -182,7 +185,8 @@ impl Migration<'_> {
         self.poll()?;
         loop {
             // In this order: a feed records its changes before it advances.
-            let (has_all, backlog) = (self.lag_bytes() == Some(0), self.copier.backlog());
+            let has_all = self.lag_bytes() == Some(0);
+            let backlog = self.copier.backlog();
             ensure!(self.is_in_sync(), retry("a topology has changed, or a link broke"));
             ensure!(Instant::now() < deadline, self.timeout_error(deadline));
             match backlog {
@@ -206,7 +210,8 @@ impl Migration<'_> {
 
     /// Compares replayed keys for up to a third of the remaining time. Returns how many are left.
     fn compare_replayed(&mut self, deadline: Instant) -> anyhow::Result<usize> {
-        let (keys, until) = (self.copier.replayed_keys(), Instant::now() + time_left(deadline) / 3);
+        let keys = self.copier.replayed_keys();
+        let until = Instant::now() + time_left(deadline) / 3;
         for (index, (bytes, (db, name))) in keys.iter().enumerate() {
             if *bytes as u128 > time_left(until).as_millis() * COMPARED_BYTES_PER_MS {
                 return Ok(keys.len() - index);
@@ -262,8 +267,8 @@ impl Migration<'_> {
     fn wait_for_replicas(&mut self, deadline: Instant) -> anyhow::Result<()> {
         let target = &mut self.copier.target;
         for master in target.masters.clone() {
-            let (count, timeout) =
-                (master.shard.replicas.len(), time_left(deadline).as_millis().clamp(1, 3000));
+            let count = master.shard.replicas.len();
+            let timeout = time_left(deadline).as_millis().clamp(1, 3000);
             let reply = target
                 .call(master.address(), &["WAIT", &count.to_string(), &timeout.to_string()])?;
             ensure!(

@@ -255,7 +255,8 @@ impl Deployment {
         requests: &[Request],
         value_bytes: usize,
     ) -> anyhow::Result<Vec<Value>> {
-        let (owners, mut by_master) = (&self.owners, vec![Vec::new(); self.masters.len()]);
+        let owners = &self.owners;
+        let mut by_master = vec![Vec::new(); self.masters.len()];
         for (index, request) in requests.iter().enumerate() {
             by_master[usize::from(owners[usize::from(request.slot)])].push((index, false));
         }
@@ -290,7 +291,8 @@ impl Deployment {
         timeout: Duration,
     ) -> anyhow::Result<()> {
         for (address, indexes) in round {
-            let (link, mut bytes) = (self.link_in(address, db)?, Vec::new());
+            let link = self.link_in(address, db)?;
+            let mut bytes = Vec::new();
             for &(index, is_asking) in indexes {
                 if is_asking {
                     encode_command(&mut bytes, [&b"ASKING"[..]]);

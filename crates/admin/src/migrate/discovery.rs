@@ -167,7 +167,8 @@ impl Deployment {
                 self.owners[first.into()..=last.into()].fill(index);
             }
         }
-        (self.is_cluster, self.masters) = (topology.is_cluster, masters);
+        self.is_cluster = topology.is_cluster;
+        self.masters = masters;
         Ok(())
     }
 

@@ -50,8 +50,8 @@ impl Feed {
         file: Option<File>,
         changes: &Arc<Mutex<Changes>>,
     ) -> Feed {
-        let (progress, cancelled) =
-            (Arc::new(Mutex::new(Progress { position, ..Progress::default() })), Arc::default());
+        let progress = Arc::new(Mutex::new(Progress { position, ..Progress::default() }));
+        let cancelled = Arc::default();
         let follower = Follower {
             access: access.clone(),
             address: address.to_owned(),
@@ -154,7 +154,8 @@ impl Follower {
                 *self.progress.lock() = Progress::default();
                 Unavailable(error.to_string())
             })? {
-                (resume.next, db) = (unit.end, unit.db);
+                resume.next = unit.end;
+                db = unit.db;
                 for (db, argv) in unit.commands() {
                     if !self.changes.lock().record(db, argv, resume) {
                         self.record_unknown(db, argv);
@@ -170,7 +171,8 @@ impl Follower {
 
     /// Returns the database in which the stream starts.
     fn receive_snapshot(&mut self, link: &mut NodeStream, framing: Framing) -> anyhow::Result<u16> {
-        let (mut head, mut file) = (Vec::new(), self.file.take());
+        let mut head = Vec::new();
+        let mut file = self.file.take();
         link.payload(framing, |bytes| {
             head.extend(bytes.iter().take(HEAD_BYTES - head.len()));
             self.progress.lock().snapshot_bytes += bytes.len() as u64;

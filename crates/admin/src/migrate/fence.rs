@@ -68,8 +68,8 @@ impl Deployment {
     }
 
     fn fence(&mut self, node: &str) -> anyhow::Result<()> {
-        let (value, is_disabled) =
-            (self.setting(node, SETTING)?, self.setting(node, MAX_LAG)? == 0);
+        let value = self.setting(node, SETTING)?;
+        let is_disabled = self.setting(node, MAX_LAG)? == 0;
         if value < FENCE {
             self.configure(node, SETTING, value + FENCE * (1 + u64::from(is_disabled)))?;
         }

@@ -90,7 +90,8 @@ impl Deployment {
         &mut self,
         mut members: Vec<String>,
     ) -> anyhow::Result<Vec<String>> {
-        let (master, mut second) = (self.masters[0].clone(), None);
+        let master = self.masters[0].clone();
+        let mut second = None;
         members.retain(|member| {
             !self.is_cluster
                 && self

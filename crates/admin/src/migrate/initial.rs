@@ -35,8 +35,8 @@ impl Migration<'_> {
         );
         let dataset = self
             .with_retries(|this| {
-                let (masters, changes) =
-                    (this.copier.source.masters.clone(), Arc::clone(&this.copier.changes));
+                let masters = this.copier.source.masters.clone();
+                let changes = Arc::clone(&this.copier.changes);
                 let (dataset, feeds) = this.fetch_snapshots(&masters, &changes)?;
                 this.feeds = feeds;
                 Ok(dataset)
@@ -96,7 +96,8 @@ impl Migration<'_> {
 
     /// Checks versions, clocks, and the permissions for all later steps.
     fn check_servers(&mut self) -> anyhow::Result<()> {
-        let (source, target) = (&mut self.copier.source, &mut self.copier.target);
+        let source = &mut self.copier.source;
+        let target = &mut self.copier.target;
         ensure!(
             source.is_at_least([6, 2]),
             "the source must run Redis 6.2 or later, which can pause writers"
@@ -155,11 +156,12 @@ impl Migration<'_> {
         masters: &[Master],
         changes: &Arc<Mutex<Changes>>,
     ) -> anyhow::Result<(Dataset, BTreeMap<String, Feed>)> {
-        let (mut feeds, mut snapshots) = (BTreeMap::new(), Vec::new());
+        let mut feeds = BTreeMap::new();
+        let mut snapshots = Vec::new();
         self.remove_snapshots();
         for (index, master) in masters.iter().enumerate() {
-            let (path, mut slots) =
-                (self.scratch.path().join(format!("shard-{index}.rdb")), SlotRanges::new());
+            let path = self.scratch.path().join(format!("shard-{index}.rdb"));
+            let mut slots = SlotRanges::new();
             master
                 .shard
                 .slots
@@ -215,7 +217,8 @@ impl Migration<'_> {
             Ok(())
         })?;
         self.catalog = self.read_catalog(Some(dataset))?;
-        let (mut definitions, access) = (self.catalog.definitions(), self.target_access());
+        let mut definitions = self.catalog.definitions();
+        let access = self.target_access();
         let mut cluster = Cluster::connect(&access, self.options.target.replace)?;
         preflight::adapt_definitions(&mut cluster, &mut definitions)?;
         definitions.verify(dataset, &self.scratch)?;
@@ -231,7 +234,8 @@ impl Migration<'_> {
     }
 
     fn load(&mut self, dataset: &Dataset, definitions: &mut Definitions) -> anyhow::Result<()> {
-        let (access, options) = (self.target_access(), &self.options.target);
+        let access = self.target_access();
+        let options = &self.options.target;
         let mut cluster = Cluster::connect(&access, options.replace)?;
         let reported = definitions.omitted.len();
         cluster.prepare(definitions, &mut self.scratch, options)?;

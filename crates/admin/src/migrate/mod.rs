@@ -112,10 +112,8 @@ impl Options {
 /// Runs `migrate`.
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     stop::listen_with_timeout(STOP_TIMEOUT)?;
-    let (from, to) = (
-        options.access(&options.from).context("--from")?,
-        options.access(&options.to).context("--to")?,
-    );
+    let from = options.access(&options.from).context("--from")?;
+    let to = options.access(&options.to).context("--to")?;
     let id = checksum(&serde_json::json!([
         from.seeds(),
         options.from_group,

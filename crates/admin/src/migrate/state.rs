@@ -210,7 +210,8 @@ pub(super) fn request_cutover(folder: &Path, options: &CutoverOptions) -> anyhow
     writeln!(stream, "{}", serde_json::json!(options))?;
     stream.set_read_timeout(Some(Duration::from_millis(100)))?;
     report("Asked the running migration to cut over.");
-    let (mut reader, mut line) = (BufReader::new(stream), Vec::new());
+    let mut reader = BufReader::new(stream);
+    let mut line = Vec::new();
     loop {
         stop::check().context("the running migration reports whether it has cut over")?;
         match reader.read_until(b'\n', &mut line) {

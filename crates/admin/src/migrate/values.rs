@@ -48,7 +48,8 @@ pub(super) struct Stored {
 impl Stored {
     /// The digest of what is still alive at this time.
     pub(super) fn digest_at(&self, time_ms: i64) -> Option<Digest> {
-        let (value, time) = (self.value.as_ref(), UnixMillis(time_ms));
+        let value = self.value.as_ref();
+        let time = UnixMillis(time_ms);
         if self.expires_at.is_some_and(|at| at < time_ms)
             || value.as_expiring().is_some_and(|members| members.is_fully_expired(time))
         {
@@ -124,7 +125,8 @@ impl Deployment {
     ) -> anyhow::Result<Vec<Vec<SizedKey>>> {
         let requests: Vec<_> =
             names.iter().map(|name| Request::new(name, &[b"MEMORY", b"USAGE", name])).collect();
-        let (mut chunks, mut used) = (Vec::<Vec<_>>::new(), 0);
+        let mut chunks = Vec::<Vec<_>>::new();
+        let mut used = 0;
         for (name, reply) in names.into_iter().zip(self.run(db, &requests, 0)?) {
             let reply = checked(reply)
                 .with_context(|| format!("cannot measure {}", describe(db, &name)))?;
@@ -169,8 +171,8 @@ impl Deployment {
                 false => requests.extend(reads),
             }
         }
-        let (mut replies, mut values) =
-            (self.run(db, &requests, total_bytes(keys))?.into_iter(), Vec::new());
+        let mut replies = self.run(db, &requests, total_bytes(keys))?.into_iter();
+        let mut values = Vec::new();
         for key in keys {
             let own = match replies.next().expect("one reply per request") {
                 Reply::Array(results) => results,
@@ -192,7 +194,8 @@ impl Deployment {
         keys: &[SizedKey],
         values: &mut [Option<Stored>],
     ) -> anyhow::Result<()> {
-        let (mut requests, mut all_series) = (Vec::new(), Vec::new());
+        let mut requests = Vec::new();
+        let mut all_series = Vec::new();
         for (key, stored) in keys.iter().zip(values) {
             if let Some(Stored { value: Value::Series(series), .. }) = stored {
                 requests.push(Request::new(&key.name, &[b"TS.INFO", &key.name]));
@@ -223,10 +226,8 @@ impl Deployment {
         let request = |(SizedKey { name, .. }, stored): (&SizedKey, &Option<Stored>)| match stored {
             None => Request::new(name, &[b"UNLINK", name]),
             Some(stored) => {
-                let (expiry, payload) = (
-                    stored.expires_at.map_or(0, |at| at.max(1)).to_string(),
-                    dump_for(dialect, &stored.value.as_ref()),
-                );
+                let expiry = stored.expires_at.map_or(0, |at| at.max(1)).to_string();
+                let payload = dump_for(dialect, &stored.value.as_ref());
                 Request::new(
                     name,
                     &[b"RESTORE", name, expiry.as_bytes(), &payload, b"REPLACE", b"ABSTTL"],
@@ -299,10 +300,8 @@ fn attach_rules(series: &mut Series, info: &[Reply]) -> Option<()> {
     series.set_source(lookup("sourceKey")?.as_bytes());
     for (index, rule) in lookup("rules")?.as_array()?.iter().enumerate() {
         let [destination, duration, aggregator, rest @ ..] = rule.as_array()? else { return None };
-        let (duration, align) = (
-            duration.as_integer().filter(|ms| *ms > 0)?,
-            rest.first().and_then(Reply::as_integer).unwrap_or(0),
-        );
+        let duration = duration.as_integer().filter(|ms| *ms > 0)?;
+        let align = rest.first().and_then(Reply::as_integer).unwrap_or(0);
         series.rules_mut().push(Rule::new(
             destination.as_bytes()?,
             Aggregator::from_name(aggregator.as_bytes()?)?,

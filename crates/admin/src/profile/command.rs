@@ -76,7 +76,8 @@ fn list(file: &ProfilesFile) -> anyhow::Result<()> {
         let advice = "Create one with: slotward profile set NAME --cluster HOST:PORT";
         return print_line(&format!("{} has no profiles.\n{advice}", file.path.display()));
     }
-    let (mut table, current) = (Table::new(), default_name()?);
+    let mut table = Table::new();
+    let current = default_name()?;
     table.load_style(presets::NOTHING);
     table.set_header(["current", "name", "cluster", "user", "tls"]);
     for name in file.contents.profiles.keys() {

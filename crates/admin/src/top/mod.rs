@@ -102,10 +102,12 @@ fn once(access: &Access, options: &Options) -> anyhow::Result<()> {
     let watch = NodePoller::start(access, ONCE_PERIOD)?;
     watch.await_status(Instant::now() + STATUS_TIMEOUT);
     watch.await_samples(Instant::now() + ONCE_PERIOD * 3);
-    let (rows, problems) = (watch.rows(), watch.problems());
+    let rows = watch.rows();
+    let problems = watch.problems();
     let found: Vec<Option<CostlyKeys>> = if options.keys {
         let find = |row: &Row| {
-            let (access, node) = (access.clone(), row.node.clone());
+            let access = access.clone();
+            let node = row.node.clone();
             row.silent.is_none().then(|| thread::spawn(move || keys::find(&access, &node)))
         };
         let threads: Vec<_> = rows.iter().map(find).collect();
@@ -217,7 +219,8 @@ impl TopView {
             // A search is already running.
             return;
         }
-        let (access, keys) = (self.access.clone(), Arc::clone(&self.keys));
+        let access = self.access.clone();
+        let keys = Arc::clone(&self.keys);
         let search = move || {
             let found = keys::find(&access, &node);
             keys.lock().insert(node, Some(found));

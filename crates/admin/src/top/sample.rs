@@ -145,7 +145,8 @@ impl Sample {
         let seconds = before.map_or(0.0, |before| (self.at - before.at).as_secs_f64());
         let delta = |name: &str| Some((self.number(name)? - before?.number(name)?).max(0.0));
         let rate = |name: &str| Some(delta(name)? / seconds);
-        let (hits, misses) = (delta("keyspace_hits"), delta("keyspace_misses"));
+        let hits = delta("keyspace_hits");
+        let misses = delta("keyspace_misses");
         let lookups = hits.zip(misses).filter(|(hits, misses)| hits + misses > 0.0);
         let busy = |name: &str| rate(name).unwrap_or(0.0);
         let keys = self.info.lines().filter_map(|line| {
@@ -186,7 +187,8 @@ impl Sample {
         before: Option<&Sample>,
         seconds: f64,
     ) -> (Vec<CommandRate>, BTreeMap<u64, u64>) {
-        let (mut rates, mut histogram) = (Vec::new(), BTreeMap::new());
+        let mut rates = Vec::new();
+        let mut histogram = BTreeMap::new();
         let Some(before) = before else { return (rates, histogram) };
         let none = CommandStats::default();
         for (name, now) in &self.commands {
@@ -216,7 +218,8 @@ impl Sample {
 impl CommandStats {
     /// Returns the non-cumulative latency histogram since `old`.
     fn histogram_since(&self, old: &CommandStats) -> BTreeMap<u64, u64> {
-        let (mut buckets, mut counted) = (BTreeMap::new(), 0);
+        let mut buckets = BTreeMap::new();
+        let mut counted = 0;
         for (&micros, &count) in &self.histogram {
             let old_count =
                 old.histogram.range(..=micros).next_back().map_or(0, |(_, count)| *count);

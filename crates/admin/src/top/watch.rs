@@ -71,8 +71,9 @@ impl NodePoller {
                 continue;
             }
             self.nodes.lock().insert(address.clone(), NodeSamples::default());
-            let (nodes, access, interval) =
-                (self.nodes.clone(), self.access.clone(), self.interval);
+            let nodes = self.nodes.clone();
+            let access = self.access.clone();
+            let interval = self.interval;
             let poll = move || poll_loop(&nodes, &access, &address, interval);
             let thread = thread::Builder::new().name("top".to_owned()).stack_size(STACK_BYTES);
             thread.spawn(poll).context("cannot spawn a polling thread")?;

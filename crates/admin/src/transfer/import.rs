@@ -79,7 +79,9 @@ fn open(path: &Path) -> io::Result<File> {
 
 /// Returns the number of keys.
 fn validate(file: &File) -> anyhow::Result<u64> {
-    let (mut lines, mut meter, mut count) = (Lines::new(file), Meter::new("Validating", None), 0);
+    let mut lines = Lines::new(file);
+    let mut meter = Meter::new("Validating", None);
+    let mut count = 0;
     while let Some(line) = lines.next()? {
         count += u64::from(line.is_key());
         meter.set(count);
@@ -88,7 +90,9 @@ fn validate(file: &File) -> anyhow::Result<u64> {
 }
 
 async fn write(file: &File, importer: &mut Importer, total: Option<u64>) -> anyhow::Result<()> {
-    let (mut lines, mut meter, mut count) = (Lines::new(file), Meter::new("Importing", total), 0);
+    let mut lines = Lines::new(file);
+    let mut meter = Meter::new("Importing", total);
+    let mut count = 0;
     let end = loop {
         match lines.next() {
             Ok(Some(line)) => {

@@ -51,7 +51,8 @@ pub(super) unsafe fn arena_if_sparse(block: NonNull<u8>, class: SizeClass) -> Op
 
 /// Allocates `count` blocks, or fewer if memory runs out.
 pub(super) fn take(arena: usize, class: SizeClass, count: usize) -> FreeList {
-    let (mut bin, mut blocks) = (lock(&BINS[arena][class.0]), FreeList::EMPTY);
+    let mut bin = lock(&BINS[arena][class.0]);
+    let mut blocks = FreeList::EMPTY;
     while blocks.len() < count
         && let Some(block) = bin.take(arena, class)
     {
@@ -156,7 +157,8 @@ impl Bin {
         // SAFETY: guaranteed by the caller; `last` is a different page.
         unsafe {
             let state = page.state();
-            (state.previous, state.next) = (self.last, None);
+            state.previous = self.last;
+            state.next = None;
             match self.last.replace(page) {
                 Some(last) => last.state().next = Some(page),
                 None => self.first = Some(page),
@@ -169,7 +171,8 @@ impl Bin {
     unsafe fn unlink(&mut self, page: Page) {
         // SAFETY: the caller guarantees that the page is in the list, so its neighbours are too.
         unsafe {
-            let (previous, next) = (page.state().previous, page.state().next);
+            let previous = page.state().previous;
+            let next = page.state().next;
             match previous {
                 Some(previous) => previous.state().next = next,
                 None => self.first = next,

@@ -41,7 +41,9 @@ const NAMES: &[(&str, Operation<'_>)] = &[
 ];
 
 pub(super) fn arop(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, from, to) = (call.key(1), call.index(2)?, call.index(3)?);
+    let key = call.key(1);
+    let from = call.index(2)?;
+    let to = call.index(3)?;
     let entry = NAMES.iter().find(|(name, _)| call.is_keyword(4, name));
     let mut operation: Operation<'_> = entry.ok_or(CmdError::text("ERR unknown operation"))?.1;
     if let Operation::Match(value) = &mut operation {
@@ -160,7 +162,8 @@ fn format_g17(number: Decimal) -> String {
         scientific.split_once('e').expect("scientific notation has an exponent");
     let exponent = exponent.parse::<i32>().expect("the exponent is an integer") - shift;
     let sign = if mantissa.starts_with('-') { "-" } else { "" };
-    let (digits, magnitude) = (mantissa.replace(['-', '.'], ""), exponent.unsigned_abs() as usize);
+    let digits = mantissa.replace(['-', '.'], "");
+    let magnitude = exponent.unsigned_abs() as usize;
     let (digits, point, suffix) = match exponent {
         -4..0 => ("0".repeat(magnitude) + &digits, 1, String::new()),
         0..17 => (format!("{digits:0<17}"), magnitude + 1, String::new()),

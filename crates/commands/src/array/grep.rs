@@ -184,12 +184,15 @@ fn parse_bound(text: &[u8]) -> Result<Option<u64>, CmdError> {
 }
 
 pub(super) fn argrep(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, from, to) = (call.key(1), parse_bound(call.arg(2))?, parse_bound(call.arg(3))?);
+    let key = call.key(1);
+    let from = parse_bound(call.arg(2))?;
+    let to = parse_bound(call.arg(3))?;
     let query = Query::parse(call, 4)?;
     let predicates = query.compile()?;
     let array = call.db.array(&key)?;
     let at = call.reply.deferred_array();
-    let (mut found, mut lower) = (0, Vec::new());
+    let mut found = 0;
+    let mut lower = Vec::new();
     if let Some(array) = array {
         let last = array.len().saturating_sub(1);
         let _ = array.visit(from.unwrap_or(last), to.unwrap_or(last), &mut |index, element| {

@@ -38,7 +38,9 @@ pub(super) fn armget(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 pub(super) fn argetrange(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, from, to) = (call.key(1), call.index(2)?, call.index(3)?);
+    let key = call.key(1);
+    let from = call.index(2)?;
+    let to = call.index(3)?;
     if from.abs_diff(to) >= RANGE_MAX {
         return Err(CmdError::text("ERR range exceeds maximum of 1000000 items"));
     }
@@ -62,7 +64,9 @@ pub(super) fn argetrange(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 pub(super) fn arscan(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, from, to) = (call.key(1), call.index(2)?, call.index(3)?);
+    let key = call.key(1);
+    let from = call.index(2)?;
+    let to = call.index(3)?;
     let limit = match call.argv.len() {
         4 => u64::MAX,
         6 if call.is_keyword(4, "LIMIT") => call.limit(5)?,

@@ -32,7 +32,8 @@ fn record_writes(call: &mut Call<'_>, key: &Key<'_>, event: &'static str, count:
 }
 
 pub(super) fn arset(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, first) = (call.key(1), call.index(2)?);
+    let key = call.key(1);
+    let first = call.index(2)?;
     let values = call.argv.from(3);
     last_index(first, values.len()).ok_or(INDEX_OVERFLOW)?;
     check_values(call, 3, 1)?;
@@ -61,7 +62,8 @@ pub(super) fn armset(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 pub(super) fn ardel(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, indexes) = (call.key(1), call.indexes(2)?);
+    let key = call.key(1);
+    let indexes = call.indexes(2)?;
     remove(call, &key, "ardel", |array| {
         indexes.iter().filter(|index| array.remove(**index)).count() as u64
     })
@@ -71,7 +73,8 @@ pub(super) fn ardelrange(call: &mut Call<'_>) -> Result<(), CmdError> {
     if call.argv.len() % 2 == 1 {
         return Err(CmdError::WrongArgCount("ardelrange"));
     }
-    let (key, bounds) = (call.key(1), call.indexes(2)?);
+    let key = call.key(1);
+    let bounds = call.indexes(2)?;
     remove(call, &key, "ardelrange", |array| {
         let (ranges, _) = bounds.as_chunks::<2>();
         ranges.iter().map(|[a, b]| array.remove_range(*a.min(b), *a.max(b))).sum()

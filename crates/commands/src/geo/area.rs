@@ -89,7 +89,8 @@ impl GeoPoint {
         if half_longitude == 0.0 {
             return latitude_distance(self.latitude, other.latitude);
         }
-        let (a, b) = (radians(self.latitude), radians(other.latitude));
+        let a = radians(self.latitude);
+        let b = radians(other.latitude);
         let half_latitude = ((b - a) / 2.0).sin();
         let chord =
             half_latitude * half_latitude + a.cos() * b.cos() * half_longitude * half_longitude;
@@ -207,9 +208,12 @@ struct Bounds {
 impl Area {
     /// Creates a polygon centered on the spherical centroid of its vertices.
     pub(super) fn polygon(vertices: Vec<GeoPoint>) -> Area {
-        let (mut x, mut y, mut z) = (0.0, 0.0, 0.0);
+        let mut x = 0.0;
+        let mut y = 0.0;
+        let mut z = 0.0;
         for vertex in &vertices {
-            let (east, north) = (radians(vertex.longitude), radians(vertex.latitude));
+            let east = radians(vertex.longitude);
+            let north = radians(vertex.latitude);
             x += north.cos() * east.cos();
             y += north.cos() * east.sin();
             z += north.sin();

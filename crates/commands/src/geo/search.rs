@@ -105,7 +105,8 @@ pub(super) fn member_store_key(argv: Args<'_>, found: &mut dyn FnMut(usize)) -> 
 
 /// Finds the key after the last `STORE` or `STOREDIST`. Must agree with [`Search::parse_option`].
 fn store_key(argv: Args<'_>, options: usize, found: &mut dyn FnMut(usize)) -> bool {
-    let (mut index, mut store) = (options, None);
+    let mut index = options;
+    let mut store = None;
     while let Some(word) = argv.get(index) {
         index += match word.to_ascii_uppercase().as_slice() {
             b"STORE" | b"STOREDIST" if index + 1 < argv.len() => {
@@ -309,7 +310,8 @@ impl Search {
             return Err(CmdError::text("ERR height or width cannot be negative"));
         }
         self.metres_per_unit = parse_unit(call, index + 2)?;
-        let (width, height) = (width * self.metres_per_unit, height * self.metres_per_unit);
+        let width = width * self.metres_per_unit;
+        let height = height * self.metres_per_unit;
         self.shape = Some(Shape::Rectangle { width, height });
         Ok(())
     }
@@ -407,7 +409,8 @@ impl Search {
     fn store(&self, call: &mut Call<'_>, index: usize, found: &[GeoMatch]) {
         let target = call.key(index);
         let source = call.key(self.syntax.source_index);
-        let (mut set, source) = (SortedSet::new(), call.db.zset(&source).ok().flatten());
+        let mut set = SortedSet::new();
+        let source = call.db.zset(&source).ok().flatten();
         for found in found {
             let distance = found.distance / self.metres_per_unit;
             let score = if self.store_distances { distance } else { found.score };

@@ -155,7 +155,8 @@ fn prepare(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn set(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, values) = (call.key(2), call.argv.from(4));
+    let key = call.key(2);
+    let values = call.argv.from(4);
     let fields = call.fieldsets.get(call.arg(3)).ok_or(CmdError::text("ERR no such fieldset"))?;
     if values.len() != fields.len() {
         return Err(CmdError::text("ERR value count does not match the number of fields"));
@@ -174,7 +175,9 @@ fn hsetc(call: &mut Call<'_>) -> Result<(), CmdError> {
     if !call.argv.len().is_multiple_of(2) {
         return Err(CmdError::WrongArgCount("hsetc"));
     }
-    let (key, fields, values) = (call.key(1), call.argv.from(2), call.argv.from(2 + count));
+    let key = call.key(1);
+    let fields = call.argv.from(2);
+    let values = call.argv.from(2 + count);
     let pairs: Vec<(&[u8], &[u8])> = fields.iter().take(count).zip(values.iter()).collect();
     replace_hash(&mut call.db, call.settings, call.effects, &key, &pairs)?;
     call.notify_fields("hset", key.bytes, fields.iter().take(count));

@@ -96,15 +96,18 @@ fn dense_registers(bytes: &[u8]) -> &[u8; dense::PACKED_BYTES] {
 }
 
 pub(super) fn dense_get(bytes: &[u8], index: usize) -> u8 {
-    let (byte, shift) = (HEADER_BYTES + index * 6 / 8, index * 6 % 8);
+    let byte = HEADER_BYTES + index * 6 / 8;
+    let shift = index * 6 % 8;
     let low = u16::from(bytes[byte]);
     let high = bytes.get(byte + 1).map_or(0, |byte| u16::from(*byte));
     ((high << 8 | low) >> shift) as u8 & 63
 }
 
 fn dense_write(bytes: &mut [u8], index: usize, value: u8) {
-    let (byte, shift) = (HEADER_BYTES + index * 6 / 8, index * 6 % 8);
-    let (mask, value) = (63u16 << shift, u16::from(value) << shift);
+    let byte = HEADER_BYTES + index * 6 / 8;
+    let shift = index * 6 % 8;
+    let mask = 63u16 << shift;
+    let value = u16::from(value) << shift;
     bytes[byte] = bytes[byte] & !(mask as u8) | value as u8;
     if let Some(next) = bytes.get_mut(byte + 1)
         && shift > 2
@@ -168,7 +171,9 @@ pub(super) fn raw_runs(bytes: &[u8]) -> impl Iterator<Item = Run> {
 
 /// Iterates over the runs of a sparse sketch with their register ranges.
 fn runs(bytes: &[u8]) -> impl Iterator<Item = Result<(Range<usize>, Run), Corrupt>> {
-    let (mut raw, mut index, mut failed) = (raw_runs(bytes), 0, false);
+    let mut raw = raw_runs(bytes);
+    let mut index = 0;
+    let mut failed = false;
     std::iter::from_fn(move || {
         let run = raw.next();
         let range = index..index + run.map_or(0, |run| run.len);
@@ -218,14 +223,17 @@ pub(super) fn raise(
     if value > VAL_MAX {
         return promote(bytes, index, value);
     }
-    let (mut at, mut first, mut previous) = (HEADER_BYTES, 0, None);
+    let mut at = HEADER_BYTES;
+    let mut first = 0;
+    let mut previous = None;
     let run = loop {
         let run = run_at(bytes, at).ok_or(Corrupt)?;
         if index < first + run.len {
             break run;
         }
         previous = Some(at);
-        (at, first) = (at + run.encoded_len(), first + run.len);
+        at = at + run.encoded_len();
+        first = first + run.len;
     };
     if run.value >= value {
         return Ok(false);
@@ -233,7 +241,8 @@ pub(super) fn raise(
     if at + run.encoded_len() > bytes.len() {
         return Err(Corrupt);
     }
-    let (left, right) = (index - first, first + run.len - 1 - index);
+    let left = index - first;
+    let right = first + run.len - 1 - index;
     let mut new = Vec::with_capacity(5);
     let push_run =
         if run.value == 0 { |out: &mut Vec<u8>, _, len| push_zeros(out, len) } else { push_val };
@@ -355,7 +364,8 @@ fn tau(mut x: f64) -> f64 {
     if x == 0.0 || x == 1.0 {
         return 0.0;
     }
-    let (mut y, mut z) = (1.0, 1.0 - x);
+    let mut y = 1.0;
+    let mut z = 1.0 - x;
     loop {
         x = x.sqrt();
         let previous = z;
@@ -371,7 +381,8 @@ fn sigma(mut x: f64) -> f64 {
     if x == 1.0 {
         return f64::INFINITY;
     }
-    let (mut y, mut z) = (1.0, x);
+    let mut y = 1.0;
+    let mut z = x;
     loop {
         x *= x;
         let previous = z;

@@ -153,7 +153,8 @@ fn pop(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     let mut occurrences = Occurrences::of(&target);
     let protocol = call.reply.protocol();
-    let (settings, mut bytes) = (call.settings, 0);
+    let settings = call.settings;
+    let mut bytes = 0;
     let (popped, changes) = target.map_matches(call, |document, location, value, changes| {
         let ValueRef::Array(mut elements) = value.get() else { return Ok(None) };
         if occurrences.count(location) > 1 {
@@ -181,7 +182,8 @@ fn pop(call: &mut Call<'_>) -> Result<(), CmdError> {
     target.propagation.record(call, first + 1);
     if first > 2 && target.path.is_portable() && call.effects.changes() > 0 {
         // Drop `FORMAT`, because the command may be replayed over RESP2.
-        let (argv, rest) = (call.argv, call.argv.from(first));
+        let argv = call.argv;
+        let rest = call.argv.from(first);
         call.effects.propagate(argv.iter().take(2).chain(rest.iter()));
     }
     target.reply(call, popped, array_not_found, |call, popped| match popped {
@@ -191,7 +193,8 @@ fn pop(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn trim(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (start, stop) = (integer(call, 3)?, integer(call, 4)?);
+    let start = integer(call, 3)?;
+    let stop = integer(call, 4)?;
     let target = ResolvedPath::at(call, 2)?;
     let (lengths, changes) = target.map_matches(call, |document, location, value, changes| {
         let ValueRef::Array(elements) = value.get() else { return Ok(None) };
@@ -205,6 +208,7 @@ fn trim(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 /// Returns the range that `JSON.ARRTRIM` keeps of `len` elements: `start` to `stop`, inclusive.
 fn retained_range(len: usize, start: i64, stop: i64) -> Range<usize> {
-    let (start, stop) = (resolve_index(start, len), resolve_index(stop, len));
+    let start = resolve_index(start, len);
+    let stop = resolve_index(stop, len);
     if start >= len || start > stop { 0..0 } else { start..stop.min(len - 1) + 1 }
 }

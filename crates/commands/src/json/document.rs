@@ -217,8 +217,10 @@ pub(super) fn is_root(path: &str) -> bool {
 
 fn set(call: &mut Call<'_>) -> Result<(), CmdError> {
     let options = Options::parse(call)?;
-    let (text, json) = (utf_8(call.arg(2))?, utf_8(call.arg(3))?);
-    let (key, is_replayed) = (call.key(1), is_replayed(call));
+    let text = utf_8(call.arg(2))?;
+    let json = utf_8(call.arg(3))?;
+    let key = call.key(1);
+    let is_replayed = is_replayed(call);
     let document = find(&mut call.db, &key)?;
     let mut packed = parse(json)?;
     if let Some(kind) = options.floats {
@@ -270,8 +272,10 @@ fn set(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn json_merge(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (text, json) = (utf_8(call.arg(2))?, utf_8(call.arg(3))?);
-    let (key, is_replayed) = (call.key(1), is_replayed(call));
+    let text = utf_8(call.arg(2))?;
+    let json = utf_8(call.arg(3))?;
+    let key = call.key(1);
+    let is_replayed = is_replayed(call);
     let document = find(&mut call.db, &key)?;
     let patch = Document::parse(json)?;
     let Some(document) = document else {
@@ -308,7 +312,8 @@ fn json_merge(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 fn del(call: &mut Call<'_>) -> Result<(), CmdError> {
     let text = path_text(call.argv, 2)?;
-    let (key, is_replayed) = (call.key(1), is_replayed(call));
+    let key = call.key(1);
+    let is_replayed = is_replayed(call);
     let Some(document) = find(&mut call.db, &key)? else {
         call.reply.integer(0);
         return Ok(());

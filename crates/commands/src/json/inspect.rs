@@ -258,7 +258,8 @@ fn arrindex(call: &mut Call<'_>) -> Result<(), CmdError> {
         Some(text) => parse_integer(text).ok_or(INVALID_INTEGER),
         None => Ok(0),
     };
-    let (start, stop) = (integer(4)?, integer(5)?);
+    let start = integer(4)?;
+    let stop = integer(5)?;
     let needle = Document::from_packed(parse_value_prefixed(call.arg(3))?);
     let text = path_text(call.argv, 2)?;
     let key = call.key(1);

@@ -62,10 +62,15 @@ fn singular_paths(updates: &[Update<'_>]) -> Option<Vec<String>> {
 
 /// Returns the updates, and whether none of them can fail.
 fn parse<'a>(call: &mut Call<'a>) -> Result<(Vec<Update<'a>>, bool), CmdError> {
-    let (mut updates, is_replayed) = (Vec::new(), is_replayed(call));
-    let (mut is_infallible, mut largest, mut inserted) = (true, 0, 0);
+    let mut updates = Vec::new();
+    let is_replayed = is_replayed(call);
+    let mut is_infallible = true;
+    let mut largest = 0;
+    let mut inserted = 0;
     for index in (1..call.argv.len()).step_by(3) {
-        let (key, text, json) = (call.key(index), utf_8(call.arg(index + 1))?, call.arg(index + 2));
+        let key = call.key(index);
+        let text = utf_8(call.arg(index + 1))?;
+        let json = call.arg(index + 2);
         let existing = find(&mut call.db, &key)?;
         if existing.is_none() && !is_root(text) {
             return Err(NOT_AT_ROOT);
@@ -112,7 +117,8 @@ fn apply_to_copies<'a>(
     updates: &mut [Update<'a>],
 ) -> Result<Vec<Key<'a>>, CmdError> {
     let mut copies: BTreeMap<&[u8], Document> = BTreeMap::new();
-    let (mut changed, mut growth) = (Vec::new(), 0);
+    let mut changed = Vec::new();
+    let mut growth = 0;
     for Update { key, path, value, was_valid } in updates {
         if path.is_root() {
             copies.insert(

@@ -35,7 +35,8 @@ impl Propagation {
             _ if call.effects.changes() == 0 => {}
             Propagation::Document => propagate_document(call, &call.key(1)),
             Propagation::Paths(paths) => {
-                let (argv, rest) = (call.argv, call.argv.from(rest));
+                let argv = call.argv;
+                let rest = call.argv.from(rest);
                 for path in paths {
                     call.effects
                         .propagate(argv.iter().take(2).chain([path.as_bytes()]).chain(rest.iter()));

@@ -93,7 +93,9 @@ struct GetRequest<'a> {
 impl<'a> GetRequest<'a> {
     /// Options may appear between paths. An option name is never a path; write `$.space` instead.
     fn parse(call: &Call<'a>) -> Result<GetRequest<'a>, CmdError> {
-        let (format, reply_format, paths) = (Format::default(), ReplyFormat::Text, Vec::new());
+        let format = Format::default();
+        let reply_format = ReplyFormat::Text;
+        let paths = Vec::new();
         let mut request = GetRequest { format, reply_format, paths };
         let mut words = call.argv.from(2).iter();
         while let Some(word) = words.next() {

@@ -139,7 +139,8 @@ fn propagate_result(call: &mut Call<'_>, target: &ResolvedPath<'_>, results: &[O
     let ([Some(number)], true) = (results, target.path.is_portable()) else {
         return propagate_document(call, &target.key);
     };
-    let (path, number) = (target.path.text().as_bytes(), number.to_string());
+    let path = target.path.text().as_bytes();
+    let number = number.to_string();
     call.effects.propagate([&b"JSON.SET"[..], target.key.bytes, path, number.as_bytes()]);
 }
 

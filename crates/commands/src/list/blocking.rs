@@ -125,7 +125,8 @@ fn pop_first(call: &mut Call<'_>, end: End) -> Result<(), CmdError> {
 }
 
 fn blmove(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (from, to) = (parse_side(call, 3)?, parse_side(call, 4)?);
+    let from = parse_side(call, 3)?;
+    let to = parse_side(call, 4)?;
     let deadline = call.timeout_seconds(5)?;
     let source = call.key(1);
     if call.db.list(&source)?.is_none() {

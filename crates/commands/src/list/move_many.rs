@@ -75,7 +75,8 @@ struct MoveOptions {
 impl MoveOptions {
     /// Parses the list ends and the optional count clause at `index`.
     fn parse(call: &Call<'_>, index: usize) -> Result<MoveOptions, CmdError> {
-        let (from, to) = (parse_side(call, 3)?, parse_side(call, 4)?);
+        let from = parse_side(call, 3)?;
+        let to = parse_side(call, 4)?;
         let defaults = MoveOptions { from, to, count: 1, exactly: false, one_by_one: true };
         match call.argv.len() - index {
             0 => return Ok(defaults),
@@ -98,7 +99,8 @@ impl MoveOptions {
 
     /// Moves the elements and replies. Returns false if there are too few.
     fn run(self, call: &mut Call<'_>) -> Result<bool, CmdError> {
-        let (source, target) = (call.key(1), call.key(2));
+        let source = call.key(1);
+        let target = call.key(2);
         let len = call.db.list(&source)?.map_or(0, |list| list.len());
         if len == 0 || self.exactly && len < self.count {
             return Ok(false);
@@ -150,7 +152,8 @@ fn blmovem(call: &mut Call<'_>) -> Result<(), CmdError> {
     let deadline = call.timeout_seconds(5)?;
     let options = MoveOptions::parse(call, 6)?;
     if options.run(call)? {
-        let (head, count_clause) = (call.argv, call.argv.from(6));
+        let head = call.argv;
+        let count_clause = call.argv.from(6);
         let head = [b"LMOVEM", &head[1], &head[2], &head[3], &head[4]];
         call.effects.propagate(head.into_iter().chain(count_clause.iter()));
     } else {

@@ -27,7 +27,8 @@ impl<'a> Request<'a> {
         has_scores: bool,
         name: &'static str,
     ) -> Result<Request<'a>, CmdError> {
-        let (mut request, mut index) = (Request::default(), 2);
+        let mut request = Request::default();
+        let mut index = 2;
         while index < call.argv.len() {
             let option = expiry_option(call, index);
             if option.is_some() || call.is_keyword(index, "KEEPTTL") {
@@ -104,7 +105,8 @@ impl<'a> Request<'a> {
 
     /// Propagates the command without its condition and with an absolute time.
     fn propagate(&self, call: &mut Call<'_>, name: &str) {
-        let (argv, mut digits) = (call.argv, itoa::Buffer::new());
+        let argv = call.argv;
+        let mut digits = itoa::Buffer::new();
         let options: &[&[u8]] = match self.expires_at {
             Some(at) => &[b"PXAT", digits.format(at.0).as_bytes()],
             None if self.keeps_ttl => &[b"KEEPTTL"],
@@ -122,8 +124,8 @@ impl Family {
         name: &'static str,
         event: &'static str,
     ) -> Result<(), CmdError> {
-        let (key, request) =
-            (call.key_for_members(), Request::parse(call, self.kind == Kind::ZSet, name)?);
+        let key = call.key_for_members();
+        let request = Request::parse(call, self.kind == Kind::ZSet, name)?;
         let view = call.db.expiring(&key, self.kind)?;
         let exists = |member: &[u8]| view.is_some_and(|view| view.contains(member));
         let is_allowed = request

@@ -44,7 +44,9 @@ impl Options {
             let count = parse_integer(call.arg(at)).and_then(|count| usize::try_from(count).ok());
             count.filter(|count| *count > 0).ok_or(CmdError::text(message))
         };
-        let (mut block, mut count_max, mut at) = (None, None, 3);
+        let mut block = None;
+        let mut count_max = None;
+        let mut at = 3;
         while at < call.argv.len() {
             let remaining = call.argv.len() - at;
             if remaining >= 3 && block.is_none() && call.is_keyword(at, "BLOCK") {
@@ -71,7 +73,8 @@ impl Options {
 
 fn read(call: &mut Call<'_>) -> Result<(), CmdError> {
     let Options { block, count_max } = Options::parse(call)?;
-    let (key, argv) = (call.key(1), call.argv);
+    let key = call.key(1);
+    let argv = call.argv;
     let series = call.db.series(&key).map_err(|_| WRONG_TYPE)?;
     let newest = series.filter(|series| !series.is_empty()).map(|series| series.newest().time);
     let from = match &argv[2] {
@@ -89,7 +92,8 @@ fn read(call: &mut Call<'_>) -> Result<(), CmdError> {
         let mut digits = itoa::Buffer::new();
         let from = digits.format(from.min(i64::MAX as u64)).as_bytes();
         let args = argv.iter().enumerate().map(|(at, arg)| if at == 2 { from } else { arg });
-        let (mask, args) = (WakeMask::ANY, Some(args.collect()));
+        let mask = WakeMask::ANY;
+        let args = Some(args.collect());
         call.effects.wait_for(WaitFor {
             retry_at: None,
             keys: 1..2,

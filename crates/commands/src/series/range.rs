@@ -176,7 +176,8 @@ fn buckets(
             _ => return Err(CmdError::text("ERR TSDB: unknown BUCKETTIMESTAMP parameter")),
         };
     }
-    let (aggregator, empty) = (aggregators[0], empty.is_some());
+    let aggregator = aggregators[0];
+    let empty = empty.is_some();
     Ok(Some((aggregators, Buckets { aggregator, duration, align: 0, stamp, include_empty: empty })))
 }
 

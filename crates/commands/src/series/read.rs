@@ -103,7 +103,8 @@ fn range(call: &mut Call<'_>, reverse: bool) -> Result<(), CmdError> {
     if aggregators.len() <= 1 {
         return reply::samples(call.reply, query.run(series, latest).take(count), limit).map(drop);
     }
-    let (mut rows, mut values) = ([query.rows(series, latest, &aggregators)], Vec::new());
+    let mut rows = [query.rows(series, latest, &aggregators)];
+    let mut values = Vec::new();
     reply::rows(call.reply, count, limit, |out| {
         let time = Rows::next_row(&mut rows, &mut values)?;
         reply::row(out, time, values.iter().copied());

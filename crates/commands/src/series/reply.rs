@@ -29,7 +29,9 @@ pub(super) fn rows(
     limit: SizeLimit,
     mut next: impl FnMut(&mut Reply) -> Option<()>,
 ) -> Result<usize, CmdError> {
-    let (at, start, mut len) = (reply.deferred_array(), reply.len(), 0);
+    let at = reply.deferred_array();
+    let start = reply.len();
+    let mut len = 0;
     while len < count && next(reply).is_some() {
         len += 1;
         limit.check(reply.len() - start)?;

@@ -67,7 +67,8 @@ fn create(call: &mut Call<'_>) -> Result<(), CmdError> {
             .and_then(|time| u64::try_from(time).ok())
             .ok_or(CmdError::text("ERR TSDB: Couldn't parse alignTimestamp"))?,
     };
-    let (source, dest) = (call.key(1), call.key(2));
+    let source = call.key(1);
+    let dest = call.key(2);
     if source.bytes == dest.bytes {
         return Err(CmdError::text(
             "ERR TSDB: the source key and destination key should be different",
@@ -107,7 +108,8 @@ fn fail_if(condition: bool, text: &'static str) -> Result<(), CmdError> {
 }
 
 fn delete(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (source, dest) = (call.key(1), call.key(2));
+    let source = call.key(1);
+    let dest = call.key(2);
     let series = call.db.series(&source).map_err(|_| WRONG_TYPE)?.ok_or(NO_SUCH_KEY)?;
     let has_rule = series.rules().iter().any(|rule| *rule.dest == *dest.bytes);
     if !has_rule || !rule_links::has_source(call, dest.bytes, source.bytes) {

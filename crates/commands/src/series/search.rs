@@ -370,7 +370,8 @@ fn collect_samples(
         return range.query.run(series, latest).take(count).collect();
     }
     let mut rows = [range.query.rows(series, latest, &range.aggregators)];
-    let (mut samples, mut values) = (Vec::new(), Vec::new());
+    let mut samples = Vec::new();
+    let mut values = Vec::new();
     for _ in 0..count {
         let Some(time) = Rows::next_row(&mut rows, &mut values) else { break };
         samples.extend(values.iter().map(|&value| Sample { time, value }));

@@ -302,8 +302,10 @@ fn add_and_compact(
 fn add(call: &mut Call<'_>) -> Result<(), CmdError> {
     let value = sample_value(call.arg(3)).ok_or(CmdError::text("ERR TSDB: invalid value"))?;
     let time = sample_time(call.arg(2), call.now())?;
-    let (key, sample) = (call.key(1), Sample { time, value });
-    let (mut on_duplicate, mut create_propagated) = (None, false);
+    let key = call.key(1);
+    let sample = Sample { time, value };
+    let mut on_duplicate = None;
+    let mut create_propagated = false;
     if call.argv.len() > 4 {
         match call.db.kind(&key) {
             // The other options are for a new series.
@@ -434,7 +436,8 @@ fn incr_by(call: &mut Call<'_>, sign: f64) -> Result<(), CmdError> {
                 // Insert before the options, because `LABELS` consumes all remaining arguments.
                 let mut digits = itoa::Buffer::new();
                 let time = [&b"TIMESTAMP"[..], digits.format(time).as_bytes()];
-                let (argv, rest) = (call.argv, call.argv.from(3));
+                let argv = call.argv;
+                let rest = call.argv.from(3);
                 call.effects.propagate(argv.iter().take(3).chain(time).chain(rest.iter()));
             }
         }
@@ -445,10 +448,12 @@ fn incr_by(call: &mut Call<'_>, sign: f64) -> Result<(), CmdError> {
 }
 
 fn del(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (from, to) = (range::parse_start(call.arg(2))?, range::parse_end(call.arg(3))?);
+    let from = range::parse_start(call.arg(2))?;
+    let to = range::parse_end(call.arg(3))?;
     let key = call.key(1);
     let series = call.db.series(&key).map_err(|_| WRONG_TYPE)?.ok_or(NO_SUCH_KEY)?;
-    let (oldest, newest) = (series.retention_start(), series.newest().time);
+    let oldest = series.retention_start();
+    let newest = series.newest().time;
     if series.rules().iter().any(|rule| rule.bucket_start(from) < oldest) {
         return Err(CmdError::text(
             "ERR TSDB: When a series has compactions, deleting samples or compaction buckets beyond \

@@ -72,7 +72,8 @@ impl<'a> CardRequest<'a> {
             return Err(CmdError::NumkeysTooLarge);
         }
         let keys_end = 2 + count as usize;
-        let (mut limit, mut approximate) = (0, false);
+        let mut limit = 0;
+        let mut approximate = false;
         let mut index = keys_end;
         while index < call.argv.len() {
             if may_approximate && call.is_keyword(index, "APPROX") {

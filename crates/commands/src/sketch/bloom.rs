@@ -323,10 +323,12 @@ fn madd(call: &mut Call<'_>) -> Result<(), CmdError> {
 fn insert(call: &mut Call<'_>) -> Result<(), CmdError> {
     const ARITY: CmdError = CmdError::WrongArgCount("bf.insert");
     let defaults = BloomParams::from_settings(call);
-    let (mut error, mut may_create, mut is_nonscaling) = (defaults.error_rate, true, false);
+    let mut error = defaults.error_rate;
+    let mut may_create = true;
+    let mut is_nonscaling = false;
     let mut has_expansion = defaults.expansion > 0;
-    let (mut capacity, mut expansion) =
-        (defaults.capacity as i64, i64::from(defaults.expansion.max(1)));
+    let mut capacity = defaults.capacity as i64;
+    let mut expansion = i64::from(defaults.expansion.max(1));
     let mut index = 2;
     let first = loop {
         // Redis matches options only by their distinguishing letters.
@@ -382,7 +384,8 @@ fn info(call: &mut Call<'_>) -> Result<(), CmdError> {
     if call.argv.len() > 3 {
         return Err(CmdError::WrongArgCount("bf.info"));
     }
-    let (key, requested) = (call.key(1), call.argv.get(2));
+    let key = call.key(1);
+    let requested = call.argv.get(2);
     let filter = call.db.sketch::<Bloom>(&key)?.ok_or(NOT_FOUND)?;
     let fields = [
         ("CAPACITY", "Capacity", Some(filter.capacity())),
@@ -441,7 +444,8 @@ fn scan_dump(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 fn load_chunk(call: &mut Call<'_>) -> Result<(), CmdError> {
     const BAD_DATA: CmdError = CmdError::text("ERR received bad data");
-    let (key, chunk) = (call.key(1), call.arg(3));
+    let key = call.key(1);
+    let chunk = call.arg(3);
     let end = parse_integer(call.arg(2));
     let end = end.ok_or(CmdError::text("ERR Second argument must be numeric"))?;
     match call.db.sketch::<Bloom>(&key)? {

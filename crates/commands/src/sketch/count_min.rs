@@ -112,7 +112,8 @@ fn init_by_dim(call: &mut Call<'_>) -> Result<(), CmdError> {
         let size = parse_integer(call.arg(at)).and_then(|size| u64::try_from(size).ok());
         size.filter(|size| *size > 0).ok_or(CmdError::text(error))
     };
-    let (width, depth) = (size(2, "CMS: invalid width")?, size(3, "CMS: invalid depth")?);
+    let width = size(2, "CMS: invalid width")?;
+    let depth = size(3, "CMS: invalid depth")?;
     create(call, width, depth)
 }
 
@@ -133,7 +134,8 @@ fn incr_by(call: &mut Call<'_>) -> Result<(), CmdError> {
     if !call.argv.len().is_multiple_of(2) {
         return Err(CmdError::WrongArgCount("cms.incrby"));
     }
-    let (key, argv) = (call.key(1), call.argv);
+    let key = call.key(1);
+    let argv = call.argv;
     let items = (2..argv.len()).step_by(2).map(|at| {
         let increment =
             parse_integer(&argv[at + 1]).ok_or(CmdError::text("CMS: Cannot parse number"))?;
@@ -157,7 +159,8 @@ fn incr_by(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn query(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, items) = (call.key(1), call.argv.from(2));
+    let key = call.key(1);
+    let items = call.argv.from(2);
     let sketch = call.db.sketch::<CountMin>(&key)?.ok_or(NO_SUCH_KEY)?;
     call.reply.array(items.len());
     items.iter().for_each(|item| call.reply.integer(sketch.count(item).into()));

@@ -177,8 +177,10 @@ fn create(call: &mut Call<'_>, filter: Cuckoo, params: CuckooParams) {
     let key = call.key(1);
     call.db.insert(&key, Value::Sketch(Box::new(filter.into())), None);
     call.effects.add_changes(1);
-    let (capacity, bucket_size) = (params.capacity.to_string(), params.bucket_size.to_string());
-    let (moves_max, growth) = (params.moves_max.to_string(), params.growth.to_string());
+    let capacity = params.capacity.to_string();
+    let bucket_size = params.bucket_size.to_string();
+    let moves_max = params.moves_max.to_string();
+    let growth = params.growth.to_string();
     call.effects.propagate([
         b"CF.RESERVE".as_slice(),
         key.bytes,
@@ -353,7 +355,8 @@ fn insert_items(
     only_new: bool,
 ) -> Result<Vec<AddResult>, CmdError> {
     let arity = || CmdError::WrongArgCount(name);
-    let (mut params, mut may_create) = (default_params(call), true);
+    let mut params = default_params(call);
+    let mut may_create = true;
     let mut index = 2;
     let first = loop {
         // Redis matches options only by their first letter.
@@ -381,14 +384,16 @@ fn insert_items(
 }
 
 fn count(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, item) = (call.key(1), call.arg(2));
+    let key = call.key(1);
+    let item = call.arg(2);
     let filter = call.db.sketch::<Cuckoo>(&key).ok().flatten();
     call.reply.integer(filter.map_or(0, |filter| filter.count(item)) as i64);
     Ok(())
 }
 
 fn del(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, item) = (call.key(1), call.arg(2));
+    let key = call.key(1);
+    let item = call.arg(2);
     let filter = call.db.sketch_mut::<Cuckoo>(&key).ok().flatten();
     let is_removed = filter.ok_or(CmdError::text("Not found"))?.remove(item);
     if !is_removed {
@@ -426,7 +431,8 @@ fn info(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn scan_dump(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, position) = (call.key(1), parse_integer(call.arg(2)));
+    let key = call.key(1);
+    let position = parse_integer(call.arg(2));
     let position = position.and_then(|position| u64::try_from(position).ok());
     let position = position.ok_or(CmdError::text("Invalid position"))?;
     let filter = call.db.sketch::<Cuckoo>(&key)?.ok_or(NOT_FOUND)?;
@@ -443,7 +449,8 @@ fn scan_dump(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn load_chunk(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, chunk) = (call.key(1), call.arg(3));
+    let key = call.key(1);
+    let chunk = call.arg(3);
     let end = parse_integer(call.arg(2)).filter(|end| *end != 0);
     let end = end.ok_or(CmdError::text("Invalid position"))?;
     let exists = call.db.sketch::<Cuckoo>(&key)?.is_some();

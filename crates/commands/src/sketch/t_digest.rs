@@ -348,7 +348,8 @@ fn reply_ranks(
     rank_in_range: impl Fn(f64, f64) -> f64,
 ) -> Result<(), CmdError> {
     let summary = summary(call)?;
-    let (range, count) = (summary.range(), summary.weight());
+    let range = summary.range();
+    let count = summary.weight();
     let values = numbers(call, parse_double, "ERR T-Digest: error parsing value", |_| None)?;
     call.reply.array(values.len());
     for value in values {
@@ -386,7 +387,8 @@ fn reverse_rank(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 fn reply_values_at_ranks(call: &mut Call<'_>, is_reverse: bool) -> Result<(), CmdError> {
     let summary = summary(call)?;
-    let (range, count) = (summary.range(), summary.weight());
+    let range = summary.range();
+    let count = summary.weight();
     let ranks = numbers(call, parse_integer, "ERR T-Digest: error parsing rank", |rank| {
         (rank < 0).then_some("ERR T-Digest: rank needs to be non negative")
     })?;

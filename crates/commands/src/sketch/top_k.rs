@@ -116,7 +116,8 @@ fn reserve(call: &mut Call<'_>) -> Result<(), CmdError> {
     };
     let k = size(2, "TopK: invalid k")?;
     let (width, depth, decay) = if argc == 6 {
-        let (width, depth) = (size(3, "TopK: invalid width")?, size(4, "TopK: invalid depth")?);
+        let width = size(3, "TopK: invalid width")?;
+        let depth = size(4, "TopK: invalid depth")?;
         let decay = parse_double(call.arg(5)).filter(|decay| *decay > 0.0 && *decay <= 1.0);
         let error = "TopK: invalid decay value. must be '<= 1' & '> 0'";
         (width, depth, decay.ok_or(CmdError::text(error))?)
@@ -175,7 +176,8 @@ fn incr_by(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn query(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, items) = (call.key(1), call.argv.from(2));
+    let key = call.key(1);
+    let items = call.argv.from(2);
     let sketch = call.db.sketch::<TopK>(&key)?.ok_or(NO_SUCH_KEY)?;
     call.reply.array(items.len());
     items.iter().for_each(|item| call.reply.boolean(sketch.contains(item)));
@@ -183,7 +185,8 @@ fn query(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn count(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, items) = (call.key(1), call.argv.from(2));
+    let key = call.key(1);
+    let items = call.argv.from(2);
     let sketch = call.db.sketch::<TopK>(&key)?.ok_or(NO_SUCH_KEY)?;
     call.reply.array(items.len());
     items.iter().for_each(|item| call.reply.integer(sketch.count(item).into()));

@@ -40,7 +40,9 @@ struct Options<'a> {
 
 impl<'a> Options<'a> {
     fn parse(call: &Call<'a>, is_xadd: bool) -> Result<Options<'a>, CmdError> {
-        let (mut options, mut limit, mut index) = (Options::default(), None, 2);
+        let mut options = Options::default();
+        let mut limit = None;
+        let mut index = 2;
         let argc = call.argv.len();
         while index < argc {
             let has_more = index + 1 < argc;
@@ -100,7 +102,8 @@ impl<'a> Options<'a> {
         };
         let approximate = approximate && at > index + 1;
         self.trim = Some(Trim { to, approximate, limit: 0 });
-        (self.strategy_index, self.threshold_index) = (index, at);
+        self.strategy_index = index;
+        self.threshold_index = at;
         Ok(at)
     }
 
@@ -217,7 +220,8 @@ pub(super) fn xadd(call: &mut Call<'_>) -> Result<(), CmdError> {
             _ => return Err(IDMP_NEEDS_AUTO_ID),
         }
     }
-    let (key, now_ms) = (call.key(1), call.now().0.max(0) as u64);
+    let key = call.key(1);
+    let now_ms = call.now().0.max(0) as u64;
     let last_id = match call.db.stream(&key)? {
         None if options.no_mkstream => {
             call.reply.null();
@@ -300,7 +304,8 @@ pub(super) fn xtrim(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 pub(super) fn xsetid(call: &mut Call<'_>) -> Result<(), CmdError> {
     let id = call.stream_id(2)?;
-    let (mut added, mut max_deleted) = (None, StreamId::MIN);
+    let mut added = None;
+    let mut max_deleted = StreamId::MIN;
     let mut index = 3;
     while index < call.argv.len() {
         let has_more = index + 1 < call.argv.len();

@@ -57,7 +57,8 @@ impl<'a> GroupChanges<'a> {
         pending: &PendingEntry,
         last_id: StreamId,
     ) {
-        let (id, last_id) = (id_text(id), id_text(last_id));
+        let id = id_text(id);
+        let last_id = id_text(last_id);
         let time = pending.delivered_at.0.to_string();
         let count = pending.deliveries.to_string();
         self.push(&[
@@ -135,7 +136,8 @@ struct ClaimOptions {
 
 impl ClaimOptions {
     fn parse(call: &Call<'_>) -> Result<ClaimOptions, CmdError> {
-        let (now, argc) = (call.now(), call.argv.len());
+        let now = call.now();
+        let argc = call.argv.len();
         let is_id = |index: &usize| ids::parse(call.arg(*index), 0).is_ok();
         let ids_end = (5..argc).find(|index| !is_id(index)).unwrap_or(argc);
         let mut claim = ClaimOptions {
@@ -148,7 +150,8 @@ impl ClaimOptions {
         };
         let number =
             |index: usize, text| parse_integer(call.arg(index)).ok_or(CmdError::text(text));
-        let (mut time, mut index) = (None, ids_end);
+        let mut time = None;
+        let mut index = ids_end;
         while index < argc {
             let has_more = index + 1 < argc;
             if call.is_keyword(index, "FORCE") {
@@ -238,7 +241,8 @@ fn check_reply_size(call: &mut Call<'_>, key: &Key<'_>, ids: &[StreamId]) -> Res
     let limit = call.settings.memory_limit;
     let may_exceed = |stream: &&Stream| stream.heap_bytes().saturating_mul(ids.len()) > limit.bytes;
     let Some(stream) = call.db.stream(key)?.filter(may_exceed) else { return Ok(()) };
-    let (mut scratch, mut bytes) = (Reply::default(), 0);
+    let mut scratch = Reply::default();
+    let mut bytes = 0;
     for entry in ids.iter().filter_map(|id| stream.log().get(*id)) {
         scratch.truncate(0);
         reply_entry(&mut scratch, &entry);
@@ -249,7 +253,10 @@ fn check_reply_size(call: &mut Call<'_>, key: &Key<'_>, ids: &[StreamId]) -> Res
 }
 
 pub(super) fn xclaim(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, name, consumer, now) = (call.key(1), call.arg(2), call.arg(3), call.now());
+    let key = call.key(1);
+    let name = call.arg(2);
+    let consumer = call.arg(3);
+    let now = call.now();
     if call.db.stream(&key)?.is_none_or(|stream| stream.group(name).is_none()) {
         return Err(no_such_key_or_group(key.bytes, name, ""));
     }
@@ -342,7 +349,9 @@ const COUNT_MAX: i64 = i64::MAX / 16;
 pub(super) fn xautoclaim(call: &mut Call<'_>) -> Result<(), CmdError> {
     let min_idle_ms = parse_min_idle(call, "ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
     let start = parse_start(call.arg(5))?;
-    let (mut max, mut just_id, mut index) = (COUNT_DEFAULT, false, 6);
+    let mut max = COUNT_DEFAULT;
+    let mut just_id = false;
+    let mut index = 6;
     while index < call.argv.len() {
         if call.is_keyword(index, "COUNT") && index + 1 < call.argv.len() {
             let count = parse_integer(call.arg(index + 1)).filter(|n| (1..=COUNT_MAX).contains(n));
@@ -355,7 +364,10 @@ pub(super) fn xautoclaim(call: &mut Call<'_>) -> Result<(), CmdError> {
         }
         index += 1;
     }
-    let (key, name, consumer, now) = (call.key(1), call.arg(2), call.arg(3), call.now());
+    let key = call.key(1);
+    let name = call.arg(2);
+    let consumer = call.arg(3);
+    let now = call.now();
     if call.db.stream(&key)?.is_none_or(|stream| stream.group(name).is_none()) {
         return Err(no_such_key_or_group(key.bytes, name, ""));
     }
@@ -402,7 +414,8 @@ fn claim_idle(
     max: usize,
     min_idle_ms: i64,
 ) -> (StreamId, Vec<StreamId>) {
-    let (mut deleted, mut from) = (Vec::new(), Some(start));
+    let mut deleted = Vec::new();
+    let mut from = Some(start);
     let mut attempts = max.saturating_mul(ATTEMPTS_FACTOR);
     while attempts > 0 && claimer.count + deleted.len() < max {
         attempts -= 1;

@@ -34,7 +34,8 @@ pub(super) fn xdel(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 pub(super) fn xack(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, group) = (call.key(1), call.arg(2));
+    let key = call.key(1);
+    let group = call.arg(2);
     if call.db.stream(&key)?.is_none_or(|stream| stream.group(group).is_none()) {
         call.reply.integer(0);
         return Ok(());
@@ -53,7 +54,8 @@ pub(super) fn xack(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 /// Parses `[KEEPREF|DELREF|ACKED] IDS numids id…`, in any order, starting at `index`.
 fn parse_ids(call: &Call<'_>, mut index: usize) -> Result<(RefPolicy, Range<usize>), CmdError> {
-    let (mut ref_policy, mut ids) = (None, None);
+    let mut ref_policy = None;
+    let mut ids = None;
     while index < call.argv.len() {
         if let (None, Some(references)) = (ref_policy, references(call, index)) {
             ref_policy = Some(references);
@@ -103,7 +105,8 @@ pub(super) fn xdelex(call: &mut Call<'_>) -> Result<(), CmdError> {
             return Err(error);
         }
     };
-    let (len_before, pending) = (stream.log().len(), pending_count(stream));
+    let len_before = stream.log().len();
+    let pending = pending_count(stream);
     let outcomes: Vec<i64> = ids.iter().map(|id| remove(stream, *id, references)).collect();
     let removed = len_before - stream.log().len();
     let pending_removed = pending - pending_count(stream);
@@ -123,7 +126,8 @@ fn pending_count(stream: &Stream) -> usize {
 }
 
 pub(super) fn xackdel(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, group) = (call.key(1), call.arg(2));
+    let key = call.key(1);
+    let group = call.arg(2);
     let has_group = call.db.stream(&key)?.is_some_and(|stream| stream.group(group).is_some());
     let (references, range) = parse_ids(call, 3)?;
     if !has_group {
@@ -132,7 +136,8 @@ pub(super) fn xackdel(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     let ids = call.stream_ids(range)?;
     let stream = call.db.stream_mut(&key)?.ok_or(CmdError::NoSuchKey)?;
-    let (len_before, mut acknowledged) = (stream.log().len(), 0);
+    let len_before = stream.log().len();
+    let mut acknowledged = 0;
     let mut outcomes = Vec::with_capacity(ids.len());
     for id in ids {
         if stream.with_group(group, |_, group| group.acknowledge(id)) != Some(true) {

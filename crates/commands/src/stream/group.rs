@@ -15,7 +15,9 @@ const NO_KEY: CmdError = CmdError::text(
 
 /// The options of `CREATE` and `SETID` from the fifth argument on: `MKSTREAM`, `ENTRIESREAD`.
 fn parse_options(call: &Call<'_>, is_create: bool) -> Result<(bool, Option<u64>), CmdError> {
-    let (mut mkstream, mut entries_read, mut index) = (false, None, 5);
+    let mut mkstream = false;
+    let mut entries_read = None;
+    let mut index = 5;
     while index < call.argv.len() {
         if is_create && call.is_keyword(index, "MKSTREAM") {
             mkstream = true;
@@ -55,7 +57,9 @@ fn stream<'c>(
 
 pub(super) fn xgroup_create(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (mkstream, entries_read) = parse_options(call, true)?;
-    let (key, name, id) = (call.key(2), call.arg(3), call.arg(4));
+    let key = call.key(2);
+    let name = call.arg(3);
+    let id = call.arg(4);
     let stream = call.db.stream(&key)?;
     if stream.is_none() && !mkstream {
         return Err(NO_KEY);
@@ -109,7 +113,9 @@ fn record_change(call: &mut Call<'_>, event: &'static str, key: &Key<'_>) {
 
 pub(super) fn xgroup_setid(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (_, entries_read) = parse_options(call, false)?;
-    let (key, name, text) = (call.key(2), call.arg(3), call.arg(4));
+    let key = call.key(2);
+    let name = call.arg(3);
+    let text = call.arg(4);
     let is_replayed = call.db.policy() == ExpiryPolicy::Ignore;
     let stream = stream(call, &key, true)?;
     let last_id = match text {
@@ -119,7 +125,8 @@ pub(super) fn xgroup_setid(call: &mut Call<'_>) -> Result<(), CmdError> {
     let clamped_entries_read = clamped_entries_read(entries_read, stream, is_replayed);
     let changed = last_id.map(|last_id| {
         stream.with_group(name, |_, group| {
-            (group.last_id, group.entries_read) = (last_id, clamped_entries_read);
+            group.last_id = last_id;
+            group.entries_read = clamped_entries_read;
         });
     });
     if changed.is_err() {
@@ -133,7 +140,8 @@ pub(super) fn xgroup_setid(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 pub(super) fn xgroup_destroy(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, name) = (call.key(2), call.arg(3));
+    let key = call.key(2);
+    let name = call.arg(3);
     let removed = stream(call, &key, false)?.remove_group(name);
     if removed {
         record_change(call, "xgroup-destroy", &key);
@@ -145,7 +153,10 @@ pub(super) fn xgroup_destroy(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 pub(super) fn xgroup_createconsumer(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, name, consumer, now) = (call.key(2), call.arg(3), call.arg(4), call.now());
+    let key = call.key(2);
+    let name = call.arg(3);
+    let consumer = call.arg(4);
+    let now = call.now();
     let stream = stream(call, &key, true)?;
     let created = stream.with_group(name, |_, group| group.add_consumer(consumer, now));
     let created = created == Some(true);
@@ -159,7 +170,9 @@ pub(super) fn xgroup_createconsumer(call: &mut Call<'_>) -> Result<(), CmdError>
 }
 
 pub(super) fn xgroup_delconsumer(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, name, consumer) = (call.key(2), call.arg(3), call.arg(4));
+    let key = call.key(2);
+    let name = call.arg(3);
+    let consumer = call.arg(4);
     let stream = stream(call, &key, true)?;
     let pending = stream.with_group(name, |_, group| group.remove_consumer(consumer)).flatten();
     if pending.is_some() {

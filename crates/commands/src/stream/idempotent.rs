@@ -30,7 +30,8 @@ impl<'a> IdmpOption<'a> {
     /// # Errors
     /// If the producer ID or idempotent ID is empty.
     pub(super) fn parse(call: &Call<'a>, index: usize) -> Result<Option<IdmpOption<'a>>, CmdError> {
-        let (producer, given) = (call.argv.get(index + 1), call.argv.get(index + 2));
+        let producer = call.argv.get(index + 1);
+        let given = call.argv.get(index + 2);
         let option = match (producer, given) {
             (Some(producer), _) if call.is_keyword(index, "IDMPAUTO") => {
                 IdmpOption { producer, iid: None, arg_range: index..index + 2 }
@@ -61,7 +62,8 @@ impl<'a> IdmpOption<'a> {
         iid: &[u8],
         fields: &[&[u8]],
     ) -> Result<bool, CmdError> {
-        let (key, now) = (call.key(1), call.now());
+        let key = call.key(1);
+        let now = call.now();
         let find_entry = |stream: &Stream| {
             let find = |iid: &[u8]| stream.idempotency()?.find(self.producer, iid, now);
             find(iid).or_else(|| self.iid.is_none().then(|| find(&legacy_content_iid(fields)))?)
@@ -82,7 +84,8 @@ impl<'a> IdmpOption<'a> {
         iid: &[u8],
         id: StreamId,
     ) -> Result<(), CmdError> {
-        let (key, added_at) = (call.key(1), added_at(call, id));
+        let key = call.key(1);
+        let added_at = added_at(call, id);
         apply_default_limits(call)?;
         let Some(stream) = call.db.stream_mut(&key)? else { return Ok(()) };
         stream.idempotency_mut().record(self.producer, iid, id, added_at);
@@ -111,7 +114,8 @@ fn added_at(call: &Call<'_>, id: StreamId) -> UnixMillis {
 /// The IID of `IDMPAUTO`, which ignores the order of the fields. It equals Redis's, so that a retry
 /// is recognized after a migration.
 fn content_iid(fields: &[&[u8]]) -> Vec<u8> {
-    let (mut sums, mut xors) = ([0u64; 2], [0u64; 2]);
+    let mut sums = [0u64; 2];
+    let mut xors = [0u64; 2];
     for [field, value] in fields.as_chunks().0 {
         let mut hash = Xxh3::new();
         [field, &(field.len() as u64).to_le_bytes()[..], value]
@@ -142,7 +146,9 @@ pub(super) fn limits_of(stream: &Stream, defaults: (u32, usize)) -> (u32, usize)
 }
 
 fn apply_default_limits(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, limits, built_in) = (call.key(1), call.settings.idmp_limits, Idempotency::default());
+    let key = call.key(1);
+    let limits = call.settings.idmp_limits;
+    let built_in = Idempotency::default();
     if limits != (built_in.duration_s(), built_in.iids_max())
         && call.db.stream(&key)?.is_some_and(|stream| stream.idempotency().is_none())
     {
@@ -156,7 +162,8 @@ fn configure(call: &mut Call<'_>, (duration_s, iids_max): (u32, usize)) -> Resul
     let key = call.key(1);
     let stream = call.db.stream_mut(&key)?.ok_or(CmdError::NoSuchKey)?;
     stream.idempotency_mut().configure(Some(duration_s), Some(iids_max));
-    let (duration, size) = (duration_s.to_string(), iids_max.to_string());
+    let duration = duration_s.to_string();
+    let size = iids_max.to_string();
     call.effects.propagate([
         b"XCFGSET",
         key.bytes,
@@ -173,7 +180,8 @@ pub(super) fn xcfgset(call: &mut Call<'_>) -> Result<(), CmdError> {
         ("IDMP-DURATION", Idempotency::DURATION_S_MAX as i64, "seconds"),
         ("IDMP-MAXSIZE", Idempotency::IIDS_MAX as i64, "entries"),
     ];
-    let (key, mut given) = (call.key(1), [None; 2]);
+    let key = call.key(1);
+    let mut given = [None; 2];
     let current =
         limits_of(call.db.stream(&key)?.ok_or(CmdError::NoSuchKey)?, call.settings.idmp_limits);
     for index in (2..call.argv.len()).step_by(2) {
@@ -205,7 +213,9 @@ pub(super) fn xcfgset(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 pub(super) fn xidmprecord(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, producer, iid) = (call.key(1), call.arg(2), call.arg(3));
+    let key = call.key(1);
+    let producer = call.arg(2);
+    let iid = call.arg(3);
     let id = call.stream_id(4)?;
     if producer.is_empty() {
         return Err(CmdError::text("ERR producer ID must be non-empty"));

@@ -22,7 +22,8 @@ fn syntax_error(call: &Call<'_>) -> CmdError {
 }
 
 pub(super) fn xinfo_stream(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, argc) = (call.key(2), call.argv.len());
+    let key = call.key(2);
+    let argc = call.argv.len();
     call.db.stream(&key)?.ok_or(CmdError::NoSuchKey)?;
     let mut count = FULL_COUNT;
     if argc > 3 {
@@ -173,7 +174,9 @@ pub(super) fn xinfo_groups(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 pub(super) fn xinfo_consumers(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, name, now) = (call.key(2), call.arg(3), call.now());
+    let key = call.key(2);
+    let name = call.arg(3);
+    let now = call.now();
     let stream = call.db.stream(&key)?.ok_or(CmdError::NoSuchKey)?;
     let group = stream.group(name).ok_or_else(|| group_not_found(key.bytes, name))?;
     let reply = &mut *call.reply;

@@ -36,8 +36,8 @@ impl Options {
             .into_iter()
             .find(|(word, _)| call.is_keyword(3, word));
         let (_, mode) = mode.ok_or(CmdError::text("ERR mode must be SILENT, FAIL, or FATAL"))?;
-        let (mut options, mut index) =
-            (Options { mode, ids: 0..0, deliveries: None, force: false }, 4);
+        let mut options = Options { mode, ids: 0..0, deliveries: None, force: false };
+        let mut index = 4;
         while let Some(word) = call.argv.get(index) {
             let has_more = index + 1 < call.argv.len();
             if call.is_keyword(index, "FORCE") {
@@ -81,7 +81,8 @@ impl Options {
 }
 
 pub(super) fn xnack(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, name) = (call.key(1), call.arg(2));
+    let key = call.key(1);
+    let name = call.arg(2);
     if call.db.stream(&key)?.is_none_or(|stream| stream.group(name).is_none()) {
         return Err(no_such_key_or_group(key.bytes, name, ""));
     }
@@ -107,7 +108,8 @@ pub(super) fn xnack(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.db.mark_unchanged();
     } else {
         // Replicas of version 0.2 accept options only after the IDs.
-        let (argv, ids) = (call.argv, options.ids.start - 2..options.ids.end);
+        let argv = call.argv;
+        let ids = options.ids.start - 2..options.ids.end;
         let order = (0..4).chain(ids.clone()).chain(4..ids.start).chain(ids.end..argv.len());
         call.effects.propagate(order.map(|index| &argv[index]));
     }

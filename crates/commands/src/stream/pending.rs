@@ -28,7 +28,8 @@ impl<'a> PendingFilter<'a> {
             6..=9 => {}
             _ => return Err(CmdError::Syntax),
         }
-        let (mut at, mut min_idle_ms) = (3, 0);
+        let mut at = 3;
+        let mut min_idle_ms = 0;
         if call.is_keyword(3, "IDLE") {
             min_idle_ms = call.int(4)?;
             if argc < 8 {
@@ -37,14 +38,17 @@ impl<'a> PendingFilter<'a> {
             at = 5;
         }
         let count = call.int(at + 2)?.max(0) as usize;
-        let (start, end) = (parse_start(call.arg(at))?, parse_end(call.arg(at + 1))?);
+        let start = parse_start(call.arg(at))?;
+        let end = parse_end(call.arg(at + 1))?;
         Ok(Some(PendingFilter { start, end, count, min_idle_ms, consumer: call.argv.get(at + 3) }))
     }
 }
 
 pub(super) fn xpending(call: &mut Call<'_>) -> Result<(), CmdError> {
     let filter = PendingFilter::parse(call)?;
-    let (key, name, now) = (call.key(1), call.arg(2), call.now());
+    let key = call.key(1);
+    let name = call.arg(2);
+    let now = call.now();
     let stream = call.db.stream(&key)?;
     let group = stream.and_then(|stream| stream.group(name));
     let group = group.ok_or_else(|| no_such_key_or_group(key.bytes, name, ""))?;
@@ -68,7 +72,8 @@ fn reply_summary(reply: &mut Reply, group: &StreamGroup) {
     let last = pending.next_back().map_or(first, |(id, _)| id);
     reply_id(reply, first);
     reply_id(reply, last);
-    let (head, mut count) = (reply.deferred_array(), 0);
+    let head = reply.deferred_array();
+    let mut count = 0;
     for consumer in group.consumers().filter(|consumer| consumer.pending_count() > 0) {
         reply.array(2);
         reply.bulk(consumer.name());
@@ -84,7 +89,8 @@ fn reply_details(
     filter: &PendingFilter<'_>,
     now: UnixMillis,
 ) {
-    let (head, mut count) = (reply.deferred_array(), 0);
+    let head = reply.deferred_array();
+    let mut count = 0;
     // Writes one entry and returns whether to continue.
     let mut visit = |id: StreamId| {
         if id > filter.end || count == filter.count {

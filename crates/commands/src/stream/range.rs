@@ -14,7 +14,8 @@ pub(super) fn reply_id(reply: &mut Reply, id: StreamId) {
 
 /// Formats an ID as `ms-seq`.
 pub(super) fn id_text(id: StreamId) -> String {
-    let (mut ms, mut seq) = (itoa::Buffer::new(), itoa::Buffer::new());
+    let mut ms = itoa::Buffer::new();
+    let mut seq = itoa::Buffer::new();
     [ms.format(id.ms), "-", seq.format(id.seq)].concat()
 }
 
@@ -40,7 +41,8 @@ pub(super) fn reply_entries<'a>(
     entries: impl Iterator<Item = StreamEntry<'a>>,
     max: usize,
 ) {
-    let (head, mut count) = (reply.deferred_array(), 0);
+    let head = reply.deferred_array();
+    let mut count = 0;
     for entry in entries.take(if max == 0 { usize::MAX } else { max }) {
         reply_entry(reply, &entry);
         count += 1;
@@ -64,7 +66,8 @@ pub(super) fn xrevrange(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn range(call: &mut Call<'_>, start: usize, end: usize, reverse: bool) -> Result<(), CmdError> {
-    let (start, end) = (parse_start(call.arg(start))?, parse_end(call.arg(end))?);
+    let start = parse_start(call.arg(start))?;
+    let end = parse_end(call.arg(end))?;
     let mut count = None;
     let mut index = 4;
     while index < call.argv.len() {

@@ -84,13 +84,15 @@ impl<'a> Options<'a> {
                 if !remaining.is_multiple_of(2) {
                     return Err(unbalanced_error(is_xreadgroup));
                 }
-                (options.first_key, options.key_count) = (index + 1, remaining / 2);
+                options.first_key = index + 1;
+                options.key_count = remaining / 2;
                 break;
             } else if remaining > 1 && call.is_keyword(index, "GROUP") {
                 if !is_xreadgroup {
                     return Err(group_only_error("GROUP"));
                 }
-                let (group, consumer) = (call.arg(index + 1), call.arg(index + 2));
+                let group = call.arg(index + 1);
+                let consumer = call.arg(index + 2);
                 options.reader = Some(Reader { group, consumer });
                 index += 2;
             } else if call.is_keyword(index, "NOACK") {
@@ -210,7 +212,8 @@ fn parse_ids<'a>(
 ) -> Result<Vec<(Key<'a>, StreamId)>, CmdError> {
     let mut after = Vec::with_capacity(options.key_count);
     for index in options.first_key..options.first_key + options.key_count {
-        let (key, text) = (call.key(index), call.arg(index + options.key_count));
+        let key = call.key(index);
+        let text = call.arg(index + options.key_count);
         if !call.is_locked(&key) {
             continue;
         }
@@ -256,7 +259,8 @@ pub(super) fn xread(call: &mut Call<'_>) -> Result<(), CmdError> {
     let options = Options::parse(call, false)?;
     let after = parse_ids(call, &options)?;
     let mut budget = Budget::new(&options, call.reply);
-    let (head, mut served) = (call.reply.deferred_array(), 0);
+    let head = call.reply.deferred_array();
+    let mut served = 0;
     let reply_start = call.reply.len();
     for (key, after) in &after {
         // A key may be repeated.
@@ -271,7 +275,8 @@ pub(super) fn xread(call: &mut Call<'_>) -> Result<(), CmdError> {
         let start = after.next().expect("a later entry exists");
         let begin = call.reply.len();
         begin_stream(call.reply, key.bytes);
-        let (entries, mut count) = (call.reply.deferred_array(), 0);
+        let entries = call.reply.deferred_array();
+        let mut count = 0;
         for entry in stream.log().range(start, StreamId::MAX).take(options.stream_limit()) {
             if !budget.write(call.reply, |reply| reply_entry(reply, &entry)) {
                 break;
@@ -334,7 +339,9 @@ fn next_claim_time(
 ) -> Option<UnixMillis> {
     /// Limits the polling of a client with a tiny `min-idle-time`.
     const DELAY_MS_MIN: i64 = 20;
-    let (idle_ms, reader, now) = (options.claim_idle_ms?, options.reader?, call.now());
+    let idle_ms = options.claim_idle_ms?;
+    let reader = options.reader?;
+    let now = call.now();
     let oldest = call.db.stream_mut(key).ok()??.with_group(reader.group, |_, group| {
         let id = group.claimable(now).next()?;
         Some(group.pending(id)?.delivered_at)
@@ -365,7 +372,8 @@ fn check_group_read(
     streams: &[(Key<'_>, StreamId)],
     count: usize,
 ) -> Result<(), CmdError> {
-    let (mut histories, mut repeated_bytes) = (BTreeSet::new(), 0);
+    let mut histories = BTreeSet::new();
+    let mut repeated_bytes = 0;
     for (key, after) in streams {
         check_name_copies(call, key, [reader.group, reader.consumer], count)?;
         if *after != UNDELIVERED && !histories.insert(key.bytes) {
@@ -380,7 +388,8 @@ pub(super) fn xreadgroup(call: &mut Call<'_>) -> Result<(), CmdError> {
     let after = parse_ids(call, &options)?;
     let reader = options.reader.expect("XREADGROUP requires GROUP");
     check_group_read(call, reader, &after, options.stream_limit())?;
-    let (head, mut served) = (call.reply.deferred_array(), 0);
+    let head = call.reply.deferred_array();
+    let mut served = 0;
     let mut budget = Budget::new(&options, call.reply);
     call.effects.propagate_nothing();
     for (key, after) in &after {
@@ -424,7 +433,8 @@ fn read_one(
         }
         let begin = reply.len();
         begin_stream(reply, key.bytes);
-        let (head, count) = (reply.deferred_array(), &mut 0);
+        let head = reply.deferred_array();
+        let count = &mut 0;
         if after == UNDELIVERED {
             delivery.claim(reply, log, group, count);
             delivery.deliver_new(reply, log, group, count);
@@ -472,7 +482,8 @@ impl Delivery<'_, '_> {
         count: &mut usize,
     ) {
         let Some(idle_ms) = self.claim_idle_ms else { return };
-        let (mut claimable, mut deleted) = (Vec::new(), Vec::new());
+        let mut claimable = Vec::new();
+        let mut deleted = Vec::new();
         for id in group.claimable(UnixMillis(self.now.0.saturating_sub(idle_ms))) {
             if claimable.len() == self.max.min(self.budget.count) {
                 break;
@@ -509,7 +520,8 @@ impl Delivery<'_, '_> {
         group: &mut StreamGroup,
         count: &mut usize,
     ) {
-        let (with_claim, old_count) = (self.claim_idle_ms.is_some(), *count);
+        let with_claim = self.claim_idle_ms.is_some();
+        let old_count = *count;
         let start = group.last_id.next().unwrap_or(StreamId::MAX);
         for entry in log.range(start, StreamId::MAX).take(self.max - old_count) {
             let written = self.budget.write(reply, |reply| {

@@ -135,7 +135,8 @@ fn delex(call: &mut Call<'_>) -> Result<(), CmdError> {
     let should_delete = match call.argv.len() {
         2 => true,
         4 => {
-            let (name, operand) = (call.arg(2), call.arg(3));
+            let name = call.arg(2);
+            let operand = call.arg(3);
             let value = call.db.string(&key).map_err(|_| {
                 CmdError::text("ERR Key should be of string type if conditions are specified")
             })?;

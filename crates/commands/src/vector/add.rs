@@ -77,7 +77,8 @@ impl<'a> AddRequest<'a> {
 
     /// Checks that the vector and options are compatible with the set.
     fn check(&self, set: &VectorSet) -> Result<(), CmdError> {
-        let (shape, input_dim) = (set.shape(), self.vector.len());
+        let shape = set.shape();
+        let input_dim = self.vector.len();
         if self.quantization != shape.quantization {
             return Err(CmdError::text("ERR asked quantization mismatch with existing vector set"));
         }

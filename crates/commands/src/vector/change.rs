@@ -4,7 +4,8 @@ use crate::call::Call;
 use crate::error::CmdError;
 
 pub(super) fn vrem(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, element) = (call.key(1), call.arg(2));
+    let key = call.key(1);
+    let element = call.arg(2);
     let exists = call.db.vector_set(&key)?.is_some_and(|set| set.find(element).is_some());
     if exists {
         let set = call.db.vector_set_mut(&key)?.expect("the set exists");
@@ -17,7 +18,9 @@ pub(super) fn vrem(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 pub(super) fn vsetattr(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, name, attributes) = (call.key(1), call.arg(2), call.arg(3));
+    let key = call.key(1);
+    let name = call.arg(2);
+    let attributes = call.arg(3);
     let found = call.db.vector_set(&key)?.and_then(|set| set.find(name));
     if let Some(element) = found {
         let set = call.db.vector_set_mut(&key)?.expect("the set exists");

@@ -124,7 +124,8 @@ fn bool_value(value: bool) -> Value<'static> {
 }
 
 fn apply(op: Op, left: &Value<'_>, right: &Value<'_>) -> Value<'static> {
-    let (a, b) = (left.number(), right.number());
+    let a = left.number();
+    let b = right.number();
     match op {
         Op::Or => bool_value(left.is_true() || right.is_true()),
         Op::And => bool_value(left.is_true() && right.is_true()),

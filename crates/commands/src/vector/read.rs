@@ -50,7 +50,8 @@ const fn quantization_name(quantization: Quantization) -> &'static str {
 }
 
 pub(super) fn vemb(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, argv) = (call.key(1), call.argv);
+    let key = call.key(1);
+    let argv = call.argv;
     if !argv.iter().skip(3).all(|word| word.eq_ignore_ascii_case(b"RAW")) {
         return Err(CmdError::text("ERR invalid option"));
     }
@@ -106,7 +107,8 @@ pub(super) fn vinfo(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 pub(super) fn vlinks(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, argv) = (call.key(1), call.argv);
+    let key = call.key(1);
+    let argv = call.argv;
     let with_scores = argv.get(3).is_some_and(|word| word.eq_ignore_ascii_case(b"WITHSCORES"));
     if argv.len() > 4 || argv.len() == 4 && !with_scores {
         return Err(CmdError::WrongArgCount("vlinks"));
@@ -138,7 +140,8 @@ pub(super) fn vlinks(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 pub(super) fn vrandmember(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, argv) = (call.key(1), call.argv);
+    let key = call.key(1);
+    let argv = call.argv;
     let sample = match argv.len() {
         2 => None,
         3 => {
@@ -154,7 +157,8 @@ pub(super) fn vrandmember(call: &mut Call<'_>) -> Result<(), CmdError> {
         _ => return Err(CmdError::WrongArgCount("vrandmember")),
     };
     let set = call.db.vector_set(&key)?;
-    let (reply, random) = (&mut *call.reply, &mut *call.random);
+    let reply = &mut *call.reply;
+    let random = &mut *call.random;
     let (Some(set), Some(sample)) = (set, sample) else {
         match (set, sample) {
             (Some(set), None) => reply.bulk(set.name(random.below(set.len() as u64) as u32)),
@@ -182,8 +186,10 @@ pub(super) fn vrandmember(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 pub(super) fn vrange(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, argv) = (call.key(1), call.argv);
-    let (from, to) = (lex_bound(&argv[2])?, lex_bound(&argv[3])?);
+    let key = call.key(1);
+    let argv = call.argv;
+    let from = lex_bound(&argv[2])?;
+    let to = lex_bound(&argv[3])?;
     let count = match argv.len() {
         4 => usize::MAX,
         // A negative count means no limit.

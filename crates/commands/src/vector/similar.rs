@@ -112,7 +112,9 @@ fn query(argv: Args<'_>, set: &VectorSet) -> Result<(VectorQuery, usize), CmdErr
         return Ok((set.query_of(element), 4));
     }
     let (vector, end) = parse_vector(argv, 2)?;
-    let (got, stored_dim, input) = (vector.len(), set.shape().dim, set.input_dim());
+    let got = vector.len();
+    let stored_dim = set.shape().dim;
+    let input = set.input_dim();
     if got == stored_dim || got == input {
         return Ok((set.query(&vector), end));
     }
@@ -126,7 +128,8 @@ fn query(argv: Args<'_>, set: &VectorSet) -> Result<(VectorQuery, usize), CmdErr
 }
 
 pub(super) fn vsim(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, argv) = (call.key(1), call.argv);
+    let key = call.key(1);
+    let argv = call.argv;
     let Some(set) = call.db.vector_set(&key)? else {
         call.reply.array(0);
         return Ok(());

@@ -105,7 +105,8 @@ struct AddOutcome {
 }
 
 fn add(call: &mut Call<'_>, options: Options) -> Result<(), CmdError> {
-    let (argv, limits) = (call.argv, &call.settings.limits);
+    let argv = call.argv;
+    let limits = &call.settings.limits;
     let first_score = call.double(options.score_index)?;
     // Validate all scores before changing anything.
     for index in (options.score_index + 2..argv.len()).step_by(2) {
@@ -168,7 +169,8 @@ fn reply(call: &mut Call<'_>, options: Options, outcome: &AddOutcome) {
 }
 
 pub(super) fn zrem(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (argv, key) = (call.argv, call.key_for_members());
+    let argv = call.argv;
+    let key = call.key_for_members();
     let Some(set) = call.db.zset_mut(&key)? else {
         call.reply.integer(0);
         return Ok(());

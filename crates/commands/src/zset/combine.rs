@@ -200,9 +200,11 @@ fn run(
     let numkeys_index = if output == OutputMode::Store { 2 } else { 1 };
     let end = inputs_end(call, numkeys_index, name)?;
     let keys: Vec<Key<'_>> = (numkeys_index + 1..end).map(|index| call.key(index)).collect();
-    let (settings, seed) = (call.settings, call.random.next_u64());
+    let settings = call.settings;
+    let seed = call.random.next_u64();
     let parsed = Options::parse(call, end, keys.len(), op, output);
-    let (hidden_before, values) = (call.db.hidden_before(), call.db.values(&keys));
+    let hidden_before = call.db.hidden_before();
+    let values = call.db.values(&keys);
     // Type errors take precedence over option errors, as in Redis.
     let inputs = values
         .iter()
@@ -248,7 +250,8 @@ fn combine(
     settings: &DataSettings,
     seed: u64,
 ) -> Result<SortedSet, CmdError> {
-    let (limits, len_max) = (&settings.limits, settings.memory_limit.bytes / MEMBER_BYTES_MIN);
+    let limits = &settings.limits;
+    let len_max = settings.memory_limit.bytes / MEMBER_BYTES_MIN;
     let mut result = SortedSet::new();
     let mut weighted: Vec<(Input<'_>, f64)> =
         inputs.iter().copied().zip(options.weights.iter().copied()).collect();

@@ -121,7 +121,8 @@ fn zmove(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn bzmove(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (selection, deadline) = (Selection::parse_end(call)?, call.timeout_seconds(4)?);
+    let selection = Selection::parse_end(call)?;
+    let deadline = call.timeout_seconds(4)?;
     if !move_selected(call, selection, 5)? {
         call.wait_for(1..2, Kind::ZSet, deadline);
     }
@@ -142,7 +143,8 @@ fn move_selected(
         }
         _ => return Err(CmdError::Syntax),
     };
-    let (source, target) = (call.key(1), call.key(2));
+    let source = call.key(1);
+    let target = call.key(2);
     let Some(set) = call.db.zset(&source)? else {
         call.reply.null_array();
         return Ok(false);
@@ -160,7 +162,8 @@ fn zmovemember(call: &mut Call<'_>) -> Result<(), CmdError> {
         _ => None,
     };
     let (mut members, must_exist) = ZSET.members_with_option(call, parse_condition)?;
-    let (source, target) = (call.key(1), call.key(2));
+    let source = call.key(1);
+    let target = call.key(2);
     if call.db.zset(&source)?.is_some() {
         let present = call.db.zset(&target)?;
         members.retain(|member| {
@@ -176,7 +179,10 @@ fn transfer<'m>(
     members: impl Iterator<Item = &'m [u8]>,
     event: &'static str,
 ) -> Result<(), CmdError> {
-    let (source, target, mut moved, mut emptied) = (call.key(1), call.key(2), Vec::new(), false);
+    let source = call.key(1);
+    let target = call.key(2);
+    let mut moved = Vec::new();
+    let mut emptied = false;
     if source.bytes != target.bytes
         && let Some(set) = call.db.zset_mut(&source)?
     {
@@ -194,7 +200,9 @@ fn transfer<'m>(
     }
     call.notify(EventClass::ZSET, event, source.bytes);
     delete_if_emptied(call, &source, emptied);
-    let (set, mut is_changed, mut new_ttls) = (call.db.zset_or_new(&target)?, false, Vec::new());
+    let set = call.db.zset_or_new(&target)?;
+    let mut is_changed = false;
+    let mut new_ttls = Vec::new();
     call.reply.array(moved.len());
     for &(member, expires_at, score) in &moved {
         is_changed |= set.insert(member, score, &call.settings.limits) != Some(score);

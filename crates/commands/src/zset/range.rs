@@ -52,8 +52,11 @@ impl<'a> Query<'a> {
         first: usize,
         implied: ImpliedOptions,
     ) -> Result<Query<'a>, CmdError> {
-        let (mut by, mut reverse) = (implied.by, implied.reverse);
-        let (mut offset, mut limit, mut with_scores) = (0, -1, false);
+        let mut by = implied.by;
+        let mut reverse = implied.reverse;
+        let mut offset = 0;
+        let mut limit = -1;
+        let mut with_scores = false;
         let mut index = first + 2;
         while index < call.argv.len() {
             let remaining = call.argv.len() - index - 1;
@@ -73,7 +76,8 @@ impl<'a> Query<'a> {
             }
             index += 1;
         }
-        let (by, reverse) = (by.unwrap_or(RangeKind::Rank), reverse.unwrap_or(false));
+        let by = by.unwrap_or(RangeKind::Rank);
+        let reverse = reverse.unwrap_or(false);
         if limit != -1 && by == RangeKind::Rank {
             return Err(CmdError::text(
                 "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or \
@@ -122,7 +126,8 @@ impl<'a> Endpoints<'a> {
         low: usize,
         high: usize,
     ) -> Result<Endpoints<'a>, CmdError> {
-        let (low_text, high_text) = (call.arg(low), call.arg(high));
+        let low_text = call.arg(low);
+        let high_text = call.arg(high);
         Ok(match by {
             RangeKind::Rank => Endpoints::Ranks(call.int(low)?, call.int(high)?),
             RangeKind::Score => Endpoints::Scores(score_bound(low_text)?, score_bound(high_text)?),
@@ -154,7 +159,8 @@ fn reply_range(
         return Ok(());
     };
     let ranks = query.ranks(set);
-    let (count, with_scores) = (ranks.len(), query.with_scores);
+    let count = ranks.len();
+    let with_scores = query.with_scores;
     members_header(call.reply, count, with_scores);
     let reply = &mut *call.reply;
     if query.reverse {
@@ -193,7 +199,8 @@ pub(super) fn zrevrangebylex(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 pub(super) fn zrangestore(call: &mut Call<'_>) -> Result<(), CmdError> {
     let query = Query::parse(call, 3, ImpliedOptions { by: None, reverse: None, is_store: true })?;
-    let (target, source) = (call.key(1), call.key(2));
+    let target = call.key(1);
+    let source = call.key(2);
     let limits = &call.settings.limits;
     let mut stored = SortedSet::new();
     if let Some(set) = call.db.zset(&source)? {

@@ -18,7 +18,8 @@ pub(super) fn zcard(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 pub(super) fn zscore(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, name) = (call.key(1), call.arg(2));
+    let key = call.key(1);
+    let name = call.arg(2);
     match call.db.zset_members(&key)?.and_then(|set| set.score(name)) {
         Some(score) => call.reply.double(score),
         None => call.reply.null(),
@@ -27,7 +28,8 @@ pub(super) fn zscore(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 pub(super) fn zmscore(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (argv, key) = (call.argv, call.key(1));
+    let argv = call.argv;
+    let key = call.key(1);
     let set = call.db.zset_members(&key)?;
     call.reply.array(argv.len() - 2);
     for name in argv.from(2).iter() {
@@ -53,7 +55,8 @@ fn rank(call: &mut Call<'_>, reverse: bool) -> Result<(), CmdError> {
         4 if call.is_keyword(3, "WITHSCORE") => true,
         _ => return Err(CmdError::Syntax),
     };
-    let (key, name) = (call.key(1), call.arg(2));
+    let key = call.key(1);
+    let name = call.arg(2);
     let found = call.db.zset(&key)?.and_then(|set| {
         let (rank, score) = set.rank(name)?;
         Some((if reverse { set.len() - 1 - rank } else { rank }, score))
@@ -76,7 +79,8 @@ fn rank(call: &mut Call<'_>, reverse: bool) -> Result<(), CmdError> {
 
 pub(super) fn zrandmember(call: &mut Call<'_>) -> Result<(), CmdError> {
     if call.argv.len() == 2 {
-        let (key, random) = (call.key(1), call.random.next_u64());
+        let key = call.key(1);
+        let random = call.random.next_u64();
         match call.db.zset(&key)?.and_then(|set| set.sampler()(random)) {
             Some((item, _)) => reply_item(call.reply, item),
             None => call.reply.null(),
@@ -127,7 +131,8 @@ pub(super) fn zscan(call: &mut Call<'_>) -> Result<(), CmdError> {
         return Ok(());
     }
     let options = ScanOptions::parse(call, ScanKind::ZSet)?;
-    let (mut found, mut scanned) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut scanned = 0;
     if let Some(set) = call.db.zset_members(&key)? {
         let mut visit = |item: Item<'_>, score: f64| {
             scanned += 1;

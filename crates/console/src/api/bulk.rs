@@ -68,7 +68,8 @@ struct DeleteScan {
 
 impl DeleteScan {
     async fn run(&mut self, events: &Events) -> Result<Json, ApiError> {
-        let (mut cursor, mut reported_at) = (Some(Cursor::start()), Instant::now());
+        let mut cursor = Some(Cursor::start());
+        let mut reported_at = Instant::now();
         while let Some(at) = cursor.take() {
             // Abort if a master is unreachable, or the deletion would appear complete.
             let batch =
@@ -134,12 +135,15 @@ impl PrefixGroup {
 
 /// Returns memory usage by key prefix for part of the keyspace, with a cursor to continue from.
 pub(super) async fn memory(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
-    let (client, request) = (&ctx.client, ctx.request);
+    let client = &ctx.client;
+    let request = ctx.request;
     let prefix = request.query_param("prefix").unwrap_or_default().as_bytes();
     let separator = request.query_param("separator").filter(|it| !it.is_empty()).unwrap_or(":");
     let filter = KeyFilter::with_prefix(prefix);
     let mut cursor = Some(requested_cursor(ctx)?);
-    let (started, mut scanned, mut unreadable) = (Instant::now(), 0, 0);
+    let started = Instant::now();
+    let mut scanned = 0;
+    let mut unreadable = 0;
     let mut groups: BTreeMap<Vec<u8>, PrefixGroup> = BTreeMap::new();
     while let Some(at) = cursor.take() {
         let batch = filter.scan_batch(client, &at, SCAN_COUNT).await.map_err(|it| it.0)?;
@@ -216,9 +220,13 @@ fn count_errors(replies: &[Value]) -> usize {
 
 /// Returns the largest keys of part of the keyspace, with a cursor to continue from.
 pub(super) async fn largest_keys(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
-    let (client, filter) = (&ctx.client, KeyFilter::with_prefix(b""));
-    let (mut cursor, started) = (Some(requested_cursor(ctx)?), Instant::now());
-    let (mut largest, mut scanned, mut unreadable) = (Vec::<(i64, Json)>::new(), 0, 0);
+    let client = &ctx.client;
+    let filter = KeyFilter::with_prefix(b"");
+    let mut cursor = Some(requested_cursor(ctx)?);
+    let started = Instant::now();
+    let mut largest = Vec::<(i64, Json)>::new();
+    let mut scanned = 0;
+    let mut unreadable = 0;
     while started.elapsed() < MEMORY_TIME_BUDGET
         && let Some(at) = cursor.take()
     {
@@ -243,7 +251,8 @@ pub(super) async fn largest_keys(ctx: &RequestContext<'_>) -> Result<Response, A
         cursor = batch.next;
     }
     let keys: Vec<Json> = largest.into_iter().map(|(_, key)| key).collect();
-    let (total, cursor) = (super::command::total_keys(client).await?, cursor.map(|it| it.encode()));
+    let total = super::command::total_keys(client).await?;
+    let cursor = cursor.map(|it| it.encode());
     Ok(json_response(
         &json!({"keys": keys, "scanned": scanned, "unreadable": unreadable, "total": total, "cursor": cursor}),
     ))

@@ -68,8 +68,8 @@ impl Command {
 
 /// Runs a command and returns its reply.
 pub(super) async fn run(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
-    let (client, command) =
-        (&ctx.client, Command::parse(&ctx.client, &ctx.body["arguments"]).await?);
+    let client = &ctx.client;
+    let command = Command::parse(&ctx.client, &ctx.body["arguments"]).await?;
     if command.classification.may_write && client.session.is_read_only() {
         let name = command.classification.name.to_uppercase().replace('|', " ");
         let mut why = format!("{name} may modify state, and this session is read-only");
@@ -173,7 +173,8 @@ async fn describe_effect(
     client: &UserClient,
     command: &Command,
 ) -> Result<(Vec<Vec<u8>>, String), ApiError> {
-    let (keys, classification) = (command.keys(client).await?, &command.classification);
+    let keys = command.keys(client).await?;
+    let classification = &command.classification;
     let name = classification.name.to_uppercase().replace('|', " ");
     let is_cluster = client.cluster().await?.mode == Mode::Cluster;
     if is_cluster && keys.iter().any(|key| slot_of(key) != slot_of(&keys[0])) {

@@ -14,7 +14,9 @@ use crate::live::pairs;
 /// Copies `key` to `to`, and deletes the original if `rename` is set.
 pub(super) async fn run(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
     ctx.require_writable()?;
-    let (from, to, is_rename) = (ctx.bytes("key")?, ctx.bytes("to")?, ctx.body["rename"] == true);
+    let from = ctx.bytes("key")?;
+    let to = ctx.bytes("to")?;
+    let is_rename = ctx.body["rename"] == true;
     let mut source = ctx.client.link_to_key(&from).await?;
     let kind = source.query(&[&b"TYPE"[..], &from]).await?;
     if kind.as_str() == Some("none") {

@@ -113,7 +113,8 @@ impl<'r> Edit<'r> {
     /// Accepts only ordinary data commands on the watched key.
     fn check_scope(&self, command: &Command) -> Result<(), ApiError> {
         let Command { arguments, classification } = command;
-        let (info, name) = (&classification.info, classification.name.to_uppercase());
+        let info = &classification.info;
+        let name = classification.name.to_uppercase();
         if !classification.is_known {
             return Err(ApiError::BadRequest(format!("the servers know no command {name}")));
         }

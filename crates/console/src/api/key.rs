@@ -75,7 +75,8 @@ struct ValuePage {
 
 /// Returns a key's metadata and a page of its value.
 pub(super) async fn show(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
-    let (client, key) = (&ctx.client, ctx.bytes("key")?);
+    let client = &ctx.client;
+    let key = ctx.bytes("key")?;
     let commands: [Vec<&[u8]>; 4] = [
         vec![b"TYPE", &key],
         vec![b"OBJECT", b"ENCODING", &key],
@@ -116,7 +117,8 @@ async fn add_value(
     key: Vec<u8>,
     document: &mut Json,
 ) -> Result<(), ApiError> {
-    let (client, name) = (&ctx.client, kind.name);
+    let client = &ctx.client;
+    let name = kind.name;
     let cursor = ctx.body["cursor"].as_str().unwrap_or_default();
     let mut reader = ValueReader {
         client,
@@ -189,7 +191,8 @@ impl ValueReader<'_> {
     }
 
     async fn page(&self, kind: &KeyType, at: &str) -> Result<ValuePage, ApiError> {
-        let (key, count) = (self.key, self.count.to_string());
+        let key = self.key;
+        let count = self.count.to_string();
         let start: usize = at.parse().unwrap_or(0);
         let last = |length: usize| start.saturating_add(length - 1).to_string();
         let begin = start.to_string();
@@ -271,7 +274,8 @@ impl ValueReader<'_> {
 
     /// Returns indexes and elements. The element after the page provides the cursor.
     async fn array_page(&self, start: &str) -> Result<ValuePage, ApiError> {
-        let (last, limit) = ((u64::MAX - 1).to_string(), (self.count + 1).to_string());
+        let last = (u64::MAX - 1).to_string();
+        let limit = (self.count + 1).to_string();
         let result = self
             .query(&[
                 b"ARSCAN",

@@ -57,7 +57,8 @@ impl Cursor {
 
     pub(super) fn parse(text: &str) -> Option<Cursor> {
         let mut words = text.splitn(3, ' ');
-        let (first_slot, scan) = (words.next()?.parse().ok()?, words.next()?);
+        let first_slot = words.next()?.parse().ok()?;
+        let scan = words.next()?;
         let is_number = !scan.is_empty() && scan.bytes().all(|byte| byte.is_ascii_digit());
         let node_id = words.next()?.to_owned();
         is_number.then(|| Cursor { first_slot, scan: scan.to_owned(), node_id })
@@ -155,9 +156,10 @@ impl KeyFilter {
 
 /// Returns the next page of keys.
 pub(super) async fn page(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
-    let (client, body) = (&ctx.client, &ctx.body);
-    let (key_filter, count) =
-        (KeyFilter::from_body(body)?, ctx.count("count", COUNT_DEFAULT, COUNT_MAX));
+    let client = &ctx.client;
+    let body = &ctx.body;
+    let key_filter = KeyFilter::from_body(body)?;
+    let count = ctx.count("count", COUNT_DEFAULT, COUNT_MAX);
     let mut cursor = match &body["cursor"] {
         Json::Null => Some(Cursor::start()),
         value => Some(value.as_str().and_then(Cursor::parse).ok_or_else(|| {
@@ -165,7 +167,9 @@ pub(super) async fn page(ctx: &RequestContext<'_>) -> Result<Response, ApiError>
         })?),
     };
     let with_sizes = body["sizes"] == true;
-    let (started, mut keys, mut missing) = (Instant::now(), Vec::new(), Vec::new());
+    let started = Instant::now();
+    let mut keys = Vec::new();
+    let mut missing = Vec::new();
     let mut scanned = 0;
     while let Some(at) = cursor.take() {
         // Without a filter, every scanned key is returned.
@@ -208,7 +212,8 @@ pub(super) async fn metadata(ctx: &RequestContext<'_>) -> Result<Response, ApiEr
     let names: Option<Vec<_>> = names.and_then(|names| names.iter().map(to_bytes).collect());
     let invalid =
         || ApiError::BadRequest(format!("'names' has to be a list of at most {COUNT_MAX} keys"));
-    let (names, cluster) = (names.ok_or_else(invalid)?, ctx.client.cluster().await?);
+    let names = names.ok_or_else(invalid)?;
+    let cluster = ctx.client.cluster().await?;
     let mut by_node: BTreeMap<&str, (&Node, Vec<Vec<u8>>)> = BTreeMap::new();
     for name in names {
         let Ok(owner) = cluster.owner(&name) else { continue };

@@ -14,7 +14,8 @@ use crate::user_client::UserClient;
 
 /// Starts a slot move, rebalance or failover. An unconfirmed request is a dry run.
 pub(super) async fn begin(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
-    let (client, body) = (&ctx.client, &ctx.body);
+    let client = &ctx.client;
+    let body = &ctx.body;
     let is_confirmed = body["confirm"] == true;
     if is_confirmed && client.session.is_read_only() {
         return Err(ApiError::ReadOnly("this session is read-only".to_owned()));
@@ -95,7 +96,8 @@ async fn fail_over(
         let why =
             "only the sentinels of a group can fail over without its master: SENTINEL FAILOVER";
         let master = master.ok_or_else(|| ApiError::BadRequest(why.to_owned()))?;
-        let (host, port) = (&node.address.host, node.address.port.to_string());
+        let host = &node.address.host;
+        let port = node.address.port.to_string();
         client.query(master, &["FAILOVER", "TO", host, &port]).await?;
     }
     Ok(json_response(&json!({"reply": format!("{} is taking over.", node.address)})))
@@ -111,7 +113,8 @@ async fn start_move(
         let node = shard.and_then(|shard| cluster.node(&shard.master));
         node.ok_or_else(|| ApiError::NotFound(format!("shard {id} has no master")))
     };
-    let (from, to) = (master(&step.from)?, master(&step.to)?);
+    let from = master(&step.from)?;
+    let to = master(&step.to)?;
     let ranges = to_ranges(step.slots.iter().copied());
     let numbers = ranges.iter().flat_map(|(first, last)| [first.to_string(), last.to_string()]);
     let numbers: Vec<String> = numbers.collect();
@@ -133,7 +136,8 @@ async fn start_move(
 fn slots(value: &Json) -> Result<Vec<u16>, ApiError> {
     let range = |text: &str| {
         let (first, last) = text.split_once('-').unwrap_or((text, text));
-        let (first, last) = (first.trim().parse().ok()?, last.trim().parse().ok()?);
+        let first = first.trim().parse().ok()?;
+        let last = last.trim().parse().ok()?;
         (first <= last && last < Slot::COUNT).then_some(first..=last)
     };
     let text = value.as_str().unwrap_or_default();

@@ -64,7 +64,8 @@ pub(super) fn permitted<T>(results: NodeResults<T>) -> Result<NodeResults<T>, Ap
 
 /// Returns the number of databases that the user can select.
 pub(super) async fn databases(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
-    let (node, is_cluster) = (ctx.node().await?, ctx.client.cluster().await?.mode == Mode::Cluster);
+    let node = ctx.node().await?;
+    let is_cluster = ctx.client.cluster().await?.mode == Mode::Cluster;
     let setting = if is_cluster { "cluster-databases" } else { "databases" };
     let mut link = ctx.client.link(&node.address).await?;
     let reply = link.request(&["CONFIG", "GET", setting]).await?;
@@ -95,7 +96,8 @@ pub(super) async fn hot_keys(ctx: &RequestContext<'_>) -> Result<Response, ApiEr
         user_client.query(&node, &["HOTKEYS", "GET"]).await
     };
     let result = permitted(ctx.client.fan_out(masters, query).await)?;
-    let (mut keys, mut is_tracking) = (Vec::new(), false);
+    let mut keys = Vec::new();
+    let mut is_tracking = false;
     for (node, result) in &result {
         let Ok(result) = result else { continue };
         // Some servers return a list with one map per node.

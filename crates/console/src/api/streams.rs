@@ -85,7 +85,9 @@ pub(super) async fn monitor(ctx: &RequestContext<'_>) -> Result<Response, ApiErr
 /// Forwards `MONITOR` output. Keeps reading even if the browser is slow, so that the node's output
 /// buffer does not grow.
 async fn forward_monitor(link: &mut NodeClient, events: &Events, filter: &str) {
-    let (mut window_start, mut sent, mut skipped) = (Instant::now(), 0, 0_u64);
+    let mut window_start = Instant::now();
+    let mut sent = 0;
+    let mut skipped = 0_u64;
     while let Ok(reply) = link.read().await {
         let Some(line) = reply.as_str() else { continue };
         if !filter.is_empty() && !line.to_lowercase().contains(filter) {
@@ -95,7 +97,9 @@ async fn forward_monitor(link: &mut NodeClient, events: &Events, filter: &str) {
             if skipped > 0 {
                 events.try_send(&json!({"skipped": skipped}).to_string());
             }
-            (window_start, sent, skipped) = (Instant::now(), 0, 0);
+            window_start = Instant::now();
+            sent = 0;
+            skipped = 0;
         }
         let event = (sent < EVENTS_PER_SECOND_MAX).then(|| parse_monitor_line(line)).flatten();
         match event {
@@ -119,7 +123,8 @@ fn parse_monitor_line(line: &str) -> Option<Json> {
 
 /// Parses quoted arguments with escapes such as `\"`, `\n` and `\xff`.
 fn arguments(text: &str) -> Vec<Vec<u8>> {
-    let (mut words, mut bytes) = (Vec::new(), text.bytes());
+    let mut words = Vec::new();
+    let mut bytes = text.bytes();
     while bytes.by_ref().any(|byte| byte == b'"') {
         let mut word = Vec::new();
         while let Some(byte) = bytes.next().filter(|byte| *byte != b'"') {

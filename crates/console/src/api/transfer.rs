@@ -40,7 +40,8 @@ async fn forward(mut exporter: Exporter, events: &Events) -> Result<(), ApiError
 
 /// Validates or imports a part of a file. After a failed write, the counts come with an `error`.
 pub(super) async fn import(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
-    let (client, request) = (&ctx.client, ctx.request);
+    let client = &ctx.client;
+    let request = ctx.request;
     let first = request.query_param("firstLine").and_then(|digits| digits.parse::<u32>().ok());
     let first = u64::from(first.unwrap_or(1));
     let mut body = Vec::new();

@@ -51,9 +51,10 @@ pub(super) struct Preview {
 
 impl Preview {
     pub(super) async fn read(client: &UserClient, words: &[&[u8]]) -> Result<Preview, ApiError> {
-        let (mut value, mut hasher) =
-            (BulkReader::open(client, words).await?, DefaultHasher::new());
-        let (bytes, start) = (value.remaining_bytes, value.next_chunk().await?);
+        let mut value = BulkReader::open(client, words).await?;
+        let mut hasher = DefaultHasher::new();
+        let bytes = value.remaining_bytes;
+        let start = value.next_chunk().await?;
         hasher.write(&start);
         while value.remaining_bytes > 0 {
             hasher.write(&value.next_chunk().await?);
@@ -81,7 +82,9 @@ pub(super) async fn upload(ctx: &RequestContext<'_>) -> Result<Response, ApiErro
 }
 
 async fn store(ctx: &RequestContext<'_>) -> Result<u64, ApiError> {
-    let (client, request, key) = (&ctx.client, ctx.request, &ctx.query_bytes("key")?[..]);
+    let client = &ctx.client;
+    let request = ctx.request;
+    let key = &ctx.query_bytes("key")?[..];
     let is_json = request.query_param("type") == Some("ReJSON-RL");
     let bytes = request.header("content-length").and_then(|digits| digits.parse().ok());
     let bytes =

@@ -94,7 +94,8 @@ fn diff_shard(
     let in_sync_nodes = |shard: &Shard| -> BTreeSet<NodeId> {
         shard.in_sync.members.iter().map(|member| member.node).collect()
     };
-    let (previous, current) = (in_sync_nodes(old), in_sync_nodes(shard));
+    let previous = in_sync_nodes(old);
+    let current = in_sync_nodes(shard);
     for &node in current.difference(&previous).filter(|node| **node != shard.master.node) {
         let text = format!("{} is in sync and promotable", address_of(after, node));
         emit(EventKind::Promotable, node, text);
@@ -111,7 +112,8 @@ fn diff_shard(
         let known = old.takeovers.iter().find(is_known);
         takeover.cut.exact && known.is_some_and(|known| !known.cut.exact)
     }) {
-        let (from, lost) = (address_of(after, takeover.from.node), takeover.cut.lost_bytes());
+        let from = address_of(after, takeover.from.node);
+        let lost = takeover.cut.lost_bytes();
         let text = match lost {
             0 => format!("no writes were lost in the failover from {from}"),
             _ => {
@@ -129,7 +131,8 @@ fn promotion_event(
     (after, shard): (&Topology, &Shard),
     is_down: &impl Fn(NodeId) -> bool,
 ) -> ClusterEvent {
-    let (to, from) = (address_of(after, shard.master.node), address_of(before, old.master.node));
+    let to = address_of(after, shard.master.node);
+    let from = address_of(before, old.master.node);
     let takeover = shard.last_promotion().filter(|takeover| takeover.epoch == shard.epoch);
     let cut = takeover.map(|takeover| takeover.cut);
     // Derive the reason from the log where possible, so that all sentinels report the same one.
@@ -192,7 +195,8 @@ fn diff_slots(before: &Topology, after: &Topology, events: &mut Vec<ClusterEvent
 }
 
 fn diff_moves(before: &Topology, after: &Topology, events: &mut Vec<ClusterEvent>) {
-    let (previous, current) = (&before.moves.running, &after.moves.running);
+    let previous = &before.moves.running;
+    let current = &after.moves.running;
     let name = |topology: &Topology, id| {
         topology.shards.get(&id).map_or_else(|| "?".to_owned(), |shard| shard.name.clone())
     };
@@ -204,7 +208,8 @@ fn diff_moves(before: &Topology, after: &Topology, events: &mut Vec<ClusterEvent
         });
     };
     for (id, slot_move) in current.iter().filter(|(id, _)| !previous.contains_key(id)) {
-        let (from, to) = (name(after, slot_move.source), name(after, slot_move.target));
+        let from = name(after, slot_move.source);
+        let to = name(after, slot_move.target);
         let text =
             format!("slots {} started moving from {from} to {to} (move {id})", slot_move.slots);
         emit(EventKind::SlotsMoving, after.shards.get(&slot_move.target), text);
@@ -228,7 +233,8 @@ fn diff_shared_state(
     after: &Topology,
     kind: SharedStateKind,
 ) -> Option<ClusterEvent> {
-    let (old, new) = (before.shared_state(kind), after.shared_state(kind));
+    let old = before.shared_state(kind);
+    let new = after.shared_state(kind);
     if old.version == new.version {
         return None;
     }
@@ -251,7 +257,8 @@ fn diff_shared_state(
         SharedStateKind::Settings => (EventKind::Settings, 0),
     };
     let lines = |payload| -> BTreeSet<&[u8]> { <[u8]>::split(payload, |b| *b == b'\n').collect() };
-    let (previous, current) = (lines(&old.payload), lines(&new.payload));
+    let previous = lines(&old.payload);
+    let current = lines(&new.payload);
     let word = |line: &&[u8]| {
         let word = line.split(|byte| *byte == b' ').nth(column)?;
         (!word.is_empty()).then(|| String::from_utf8_lossy(word).into_owned())

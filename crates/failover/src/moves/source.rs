@@ -71,7 +71,8 @@ impl Source {
                 self.last_progress = now;
                 self.staged_offset = None;
                 self.phase = Phase::Streaming;
-                let (key, attempt) = (self.key(), self.attempt);
+                let key = self.key();
+                let attempt = self.attempt;
                 let slots = self.slot_move.slots.clone();
                 effects.push(MoveEffect::OpenStream {
                     key,
@@ -172,7 +173,8 @@ impl Source {
     pub(super) fn on_paused(&mut self, end: ReplOffset, effects: &mut Vec<MoveEffect>) {
         if let Phase::Pausing { since } = self.phase {
             self.phase = Phase::Paused { since, end };
-            let (id, attempt) = (self.id, self.attempt);
+            let id = self.id;
+            let attempt = self.attempt;
             effects.push(MoveEffect::SendFinal { id, attempt, end });
         }
     }

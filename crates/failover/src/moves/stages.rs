@@ -162,7 +162,8 @@ impl Stages {
     pub fn apply(&mut self, record: &MoveRecord) {
         match record {
             MoveRecord::Begin { key, slots, attempt } => {
-                let (slots, attempt) = (slots.clone(), *attempt);
+                let slots = slots.clone();
+                let attempt = *attempt;
                 let stage =
                     Stage { slots, attempt, next_part: 0, staged_offset: None, sealed: false };
                 self.0.insert(*key, stage);

@@ -174,7 +174,9 @@ impl Target {
             && !is_reported(upto)
         {
             self.last_report = Some((upto, replicated, now));
-            let (id, attempt, to) = (self.id, self.attempt, self.source_master);
+            let id = self.id;
+            let attempt = self.attempt;
+            let to = self.source_master;
             effects.push(MoveEffect::ReportStaged { id, attempt, to, upto, replicated });
         }
         if !self.may_commit(offsets, config) {

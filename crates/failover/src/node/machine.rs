@@ -890,8 +890,8 @@ impl NodeMachine {
         if shard.epoch != master.epoch {
             return;
         }
-        let (epoch, mut members) =
-            (master.epoch, master.required_replicas(shard).collect::<Vec<_>>());
+        let epoch = master.epoch;
+        let mut members = master.required_replicas(shard).collect::<Vec<_>>();
         members.sort_unstable();
         members.dedup();
         let required = Some((epoch, members.clone()));
@@ -936,7 +936,8 @@ impl NodeMachine {
 
     /// On a deposed master, proposes its final offset until the log has recorded it.
     fn report_final_offset(&mut self, now: Millis, effects: &mut Vec<NodeEffect>) {
-        let (me, retry_interval) = (self.member(), self.timing.down_after);
+        let me = self.member();
+        let retry_interval = self.timing.down_after;
         let Some(final_offset) = &self.final_offset else { return };
         let shard = self.shard().filter(|shard| shard.id == final_offset.shard);
         let takeover = shard.and_then(|shard| {
@@ -953,7 +954,8 @@ impl NodeMachine {
         if waiting || self.sentinels.is_empty() {
             return;
         }
-        let (shard, end) = (final_offset.shard, final_offset.end);
+        let shard = final_offset.shard;
+        let end = final_offset.end;
         self.final_offset =
             Some(FinalOffset { proposed_at: Some(now), shard, epoch: final_offset.epoch, end });
         let id = ProposalId(self.next_id());

@@ -150,7 +150,8 @@ impl Mastership {
             return;
         }
         let lag_bytes = master_offset.0.saturating_sub(ack.offset.0);
-        let (sent, offset) = (ack.sent, ack.offset);
+        let sent = ack.sent;
+        let offset = ack.offset;
         let new = ReplicaProgress {
             sent_at: sent,
             received_at: now,

@@ -7,7 +7,8 @@ use super::SentinelEffect;
 /// `master <name> <host> <port>`, or for a replica
 /// `slave <host>:<port> <host> <port> @ <name> <master's host> <master's port>`.
 pub(super) fn instance(topology: &Topology, shard: &Shard, node: &Node) -> String {
-    let (host, port) = (&node.host, node.port);
+    let host = &node.host;
+    let port = node.port;
     match topology.nodes.get(&shard.master.node) {
         Some(master) if master.id != node.id => format!(
             "slave {host}:{port} {host} {port} @ {} {} {}",
@@ -46,7 +47,8 @@ pub(super) fn publish_new_epoch(
     before: (&Topology, &Shard),
     after: (&Topology, &Shard),
 ) {
-    let (old, new) = (before.1, after.1);
+    let old = before.1;
+    let new = after.1;
     publish(effects, "+new-epoch", new.epoch.to_string());
     if old.master.node == new.master.node {
         return;

@@ -649,7 +649,8 @@ impl Failover {
         shard: &Shard,
         candidate: &Prepared,
     ) -> bool {
-        let (in_sync, replies) = (&shard.in_sync.members, || self.valid_replies(view, shard));
+        let in_sync = &shard.in_sync.members;
+        let replies = || self.valid_replies(view, shard);
         let is_accounted_for = |member: &Member| {
             replies().any(|reply| reply.from.node == member.node)
                 || view.is_replaced(now, member.node)

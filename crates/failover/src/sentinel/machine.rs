@@ -335,7 +335,8 @@ impl SentinelMachine {
         if watched.on_closed(now, stream)
             && let Some(node) = self.topology.nodes.get(&id)
         {
-            let (host, port) = (node.host.clone(), node.port);
+            let host = node.host.clone();
+            let port = node.port;
             effects.push(SentinelEffect::Probe { node: id, host, port });
         }
     }
@@ -784,7 +785,8 @@ impl SentinelMachine {
             let quorum = format!(" #quorum {down}/{quorum}");
             publish_master(effects, "+odown", &self.topology, shard, &quorum);
             if let Some(node) = self.topology.nodes.get(&shard.master.node) {
-                let (name, total) = (address(node), self.voters.len());
+                let name = address(node);
+                let total = self.voters.len();
                 let text = format!("{name} is down: {down} of {total} sentinels cannot reach it");
                 let event =
                     ClusterEvent::new(EventKind::Down, text).with_node(node).with_shard(shard);
@@ -817,7 +819,8 @@ impl SentinelMachine {
             if let Some(node) = self.topology.nodes.get(id)
                 && watched.probe_due(now, &self.topology.timing)
             {
-                let (host, port) = (node.host.clone(), node.port);
+                let host = node.host.clone();
+                let port = node.port;
                 effects.push(SentinelEffect::Probe { node: *id, host, port });
             }
         }

@@ -128,7 +128,8 @@ pub(super) fn release(topology: &mut Topology, group: &str, epoch: Epoch) -> App
     if shard.epoch != epoch {
         return Err(Rejected::StaleEpoch(shard.epoch));
     }
-    let (id, members) = (shard.id, shard.members.clone());
+    let id = shard.id;
+    let members = shard.members.clone();
     let master = topology.nodes.get(&shard.master.node).map(|node| FormerMaster {
         member: shard.master,
         host: node.host.clone(),

@@ -98,7 +98,8 @@ impl Chunked {
 
     /// Replaces chunks whose contents have been taken.
     fn replace(&mut self, range: Range<usize>, chunks: Vec<Chunk>) {
-        let (mut end, old_end) = (self.extent_before(range.start), self.extent_before(range.end));
+        let mut end = self.extent_before(range.start);
+        let old_end = self.extent_before(range.end);
         let new = range.start..range.start + chunks.len();
         let ends = chunks.iter().map(|chunk| {
             let extent = chunk.content.extent();
@@ -109,8 +110,8 @@ impl Chunked {
         self.ends.splice(range.clone(), ends);
         self.chunks.splice(range.clone(), chunks);
         if end != old_end {
-            let (bytes, count) =
-                (end.bytes.wrapping_sub(old_end.bytes), end.count.wrapping_sub(old_end.count));
+            let bytes = end.bytes.wrapping_sub(old_end.bytes);
+            let count = end.count.wrapping_sub(old_end.count);
             for end in &mut self.ends[new.end..] {
                 *end = Extent {
                     bytes: end.bytes.wrapping_add(bytes),
@@ -159,13 +160,17 @@ impl Writer<'_> {
 
     /// Appends packed members that are not indexed yet.
     fn add_members(&mut self, bytes: &[u8]) {
-        let (mut start, mut end, mut count) = (0, 0, 0);
+        let mut start = 0;
+        let mut end = 0;
+        let mut count = 0;
         for member in split(bytes, self.names.is_some()) {
             if end - start + member.len() > CHUNK_BYTES || count == MEMBERS_MAX / 2 {
                 self.add_chunk(&bytes[start..end], count);
-                (start, count) = (end, 0);
+                start = end;
+                count = 0;
             }
-            (end, count) = (end + member.len(), count + 1);
+            end = end + member.len();
+            count = count + 1;
         }
         self.add_chunk(&bytes[start..], count);
     }
@@ -178,7 +183,8 @@ impl Writer<'_> {
         if self.can_absorb(members.len(), count)
             && let Some(Chunk { content: Content::Small(bytes), id }) = self.chunks.last_mut()
         {
-            let (id, count) = (*id, count + value::read_u32(bytes, 5));
+            let id = *id;
+            let count = count + value::read_u32(bytes, 5);
             bytes.reserve_exact(members.len());
             bytes.extend_from_slice(members);
             value::end_container(bytes, 0, bytes.len(), count);
@@ -221,7 +227,8 @@ impl Writer<'_> {
             self.index(&inserted[patch.insert.clone()], id);
         }
         patch::apply(&mut bytes, patches, inserted);
-        let (members, count) = (&bytes[WIDE_HEADER..], value::read_u32(&bytes, 5));
+        let members = &bytes[WIDE_HEADER..];
+        let count = value::read_u32(&bytes, 5);
         if members.len() <= CHUNK_BYTES_MAX
             && (1..=MEMBERS_MAX).contains(&count)
             && !self.can_absorb(members.len(), count)

@@ -121,7 +121,9 @@ fn follow_names<'d, 's, 'p>(
     let mut location = Location::ROOT;
     while let [Step { is_recursive: false, select: Select::Name(name) }, rest @ ..] = steps {
         let member = value.members()?.by_name(name.as_bytes())?;
-        (location, value, steps) = (Location::of(&member, location.at), member.value, rest);
+        location = Location::of(&member, location.at);
+        value = member.value;
+        steps = rest;
     }
     Some((location, value, steps))
 }
@@ -201,7 +203,8 @@ impl<'d> Evaluator<'d> {
                 (select, Some(members)) => return self.select(value, members, select, rest),
             };
             let Some(next) = next else { return Ok(()) };
-            (location, value) = (Location::of(&next, location.at), next.value);
+            location = Location::of(&next, location.at);
+            value = next.value;
         }
         self.found.push(location);
         self.spend(MATCH_COST)
@@ -478,7 +481,8 @@ impl<'d> Evaluator<'d> {
         while let [Step { is_recursive: false, select: Select::Name(name) }, rest @ ..] = steps {
             let Some(members) = value.members() else { return Ok((0, None)) };
             let Some(member) = self.name(members, name)? else { return Ok((0, None)) };
-            (value, steps) = (member.value, rest);
+            value = member.value;
+            steps = rest;
         }
         if steps.is_empty() {
             return Ok((1, Some(value)));
@@ -499,7 +503,8 @@ fn slice(len: usize, from: Option<i64>, to: Option<i64>, step: i64) -> Option<(u
         (if at < 0 { len + at } else { at }).saturating_add((step < 0).into()).clamp(0, len)
     };
     let (lower, upper) = if step < 0 { (to, from) } else { (from, to) };
-    let (lower, upper) = (lower.map_or(0, bound) as u64, upper.map_or(len, bound) as u64);
+    let lower = lower.map_or(0, bound) as u64;
+    let upper = upper.map_or(len, bound) as u64;
     let strides = upper.checked_sub(lower + 1)?.checked_div(step.unsigned_abs())?;
     let first = if step < 0 { upper - 1 - strides * step.unsigned_abs() } else { lower };
     Some((first as usize, strides as usize + 1))

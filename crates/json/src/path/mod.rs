@@ -122,8 +122,9 @@ impl<'a> Path<'a> {
             return Some(vec![text]);
         }
         let found = self.find(document).ok()?;
-        let (count, found, mut budget) =
-            (found.len(), document.outermost(found), document.root().size());
+        let count = found.len();
+        let found = document.outermost(found);
+        let mut budget = document.root().size();
         let paths = found.iter().rev().map(|location| {
             let path = path_to(document, *location);
             budget = budget.checked_sub(path.len() + overhead)?;
@@ -157,10 +158,13 @@ fn bracketed(name: &str) -> String {
 }
 
 fn path_to(document: &Document, location: Location) -> String {
-    let (mut path, mut value, at) = ("$".to_owned(), document.root(), location.at as usize);
+    let mut path = "$".to_owned();
+    let mut value = document.root();
+    let at = location.at as usize;
     while value.at != at {
         let mut members = Members::of(value);
-        let (len, member) = (members.len(), members.enclosing(at));
+        let len = members.len();
+        let member = members.enclosing(at);
         path += &match member.name {
             Some(name) => bracketed(&String::from_utf8_lossy(name)),
             None => format!("[{}]", len - members.len() - 1),

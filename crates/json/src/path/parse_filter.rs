@@ -132,7 +132,8 @@ impl<'a> Parser<'a> {
             if digits == 0 {
                 return None;
             }
-            (self.at, self.is_portable) = (self.text.len() - unsigned.len() + digits, false);
+            self.at = self.text.len() - unsigned.len() + digits;
+            self.is_portable = false;
         }
         let text = &self.text[begin..self.at];
         let integer = text.parse().map(Number::Int).or_else(|_| text.parse().map(Number::Uint));
@@ -183,7 +184,8 @@ impl<'a> Parser<'a> {
         if !self.consume_extension("!") {
             return self.primary();
         }
-        let (is_grouped, begin) = (self.peek() == Some(b'('), self.at);
+        let is_grouped = self.peek() == Some(b'(');
+        let begin = self.at;
         match self.primary()? {
             Condition::Compare(..) if !is_grouped => self.expected("'('", begin),
             condition => Ok(Condition::Not(condition.into())),

@@ -74,7 +74,8 @@ impl Blob {
     pub(crate) fn resize(&mut self, len: usize) {
         assert!(len <= BYTES_MAX, "packed collection too large: {len} bytes");
         let old = self.len();
-        let (from, to) = (size_class(old), size_class(len));
+        let from = size_class(old);
+        let to = size_class(len);
         if from != to {
             self.reallocate(from, to);
         }
@@ -226,7 +227,8 @@ impl std::fmt::Debug for Blob {
 
 impl Relocate for Blob {
     fn relocate(&mut self, defrag: &mut Defrag) {
-        let (tag, layout) = (self.tag(), layout(self.allocated_bytes()));
+        let tag = self.tag();
+        let layout = layout(self.allocated_bytes());
         // SAFETY: the blob owns an allocation with this layout, unless the size is zero.
         let moved = unsafe { NonNull::new_unchecked(defrag.relocate_raw(self.address(), layout)) };
         self.word = moved.map_addr(|address| address | tag);

@@ -77,7 +77,8 @@ impl Chunk {
         if width == 0 {
             buffer[..len].copy_from_slice(elements);
         } else {
-            let (stride, head) = (elements.len() / count, codec::text_header_len(width));
+            let stride = elements.len() / count;
+            let head = codec::text_header_len(width);
             for index in 0..count {
                 wild_copy(&mut buffer, index * width, elements, index * stride + head, width);
             }
@@ -117,7 +118,8 @@ impl Chunk {
         if self.width == 0 {
             return out.extend_from_slice(&self.buffer[self.start as usize..self.end as usize]);
         }
-        let (begin, width) = (out.len(), self.width as usize);
+        let begin = out.len();
+        let width = self.width as usize;
         out.resize(begin + self.packed_len(), 0);
         let out = &mut out[begin..];
         if width > codec::SHORT_TEXT_MAX {
@@ -257,8 +259,10 @@ impl Chunk {
     /// large enough; otherwise reallocates, putting all spare capacity at the requested end.
     #[cold]
     fn reserve(&mut self, size: usize, at_front: bool) {
-        let (used_bytes, required) = (self.used_bytes(), self.used_bytes() + size);
-        let (start, end) = (self.start as usize, self.end as usize);
+        let used_bytes = self.used_bytes();
+        let required = self.used_bytes() + size;
+        let start = self.start as usize;
+        let end = self.end as usize;
         if required <= self.buffer.len() {
             let to = if at_front { self.buffer.len() - used_bytes } else { 0 };
             self.buffer.copy_within(start..end, to);
@@ -275,7 +279,9 @@ impl Chunk {
         let to = if to_end { buffer.len() - used_bytes } else { 0 };
         buffer[to..to + used_bytes]
             .copy_from_slice(&self.buffer[self.start as usize..self.end as usize]);
-        (self.buffer, self.start, self.end) = (buffer.into(), to_u32(to), to_u32(to + used_bytes));
+        self.buffer = buffer.into();
+        self.start = to_u32(to);
+        self.end = to_u32(to + used_bytes);
     }
 
     /// Shrinks the buffer if that saves at least an eighth of it.
@@ -373,7 +379,8 @@ impl Chunk {
         if self.end as usize + new > self.buffer.len() + old {
             self.reserve(new - old, false);
         }
-        let (at, end) = (self.start as usize + offset, self.end as usize);
+        let at = self.start as usize + offset;
+        let end = self.end as usize;
         self.buffer.copy_within(at + old..end, at + new);
         self.end = to_u32(end + new - old);
         at
@@ -411,7 +418,9 @@ impl Chunk {
         skip: &mut usize,
         budget: &mut usize,
     ) -> usize {
-        let (mut from, mut to, end) = (self.start as usize, self.start as usize, self.end as usize);
+        let mut from = self.start as usize;
+        let mut to = self.start as usize;
+        let end = self.end as usize;
         let mut removed = 0;
         while from < end && *budget > 0 {
             let (item, next) = self.element(from);
@@ -454,7 +463,9 @@ fn uniform_short_strings(elements: &[u8]) -> Option<(usize, usize)> {
 /// Validates the elements and returns their count and width. The width is 0 unless all are strings
 /// of equal length.
 fn count_and_width(elements: &[u8]) -> Result<(usize, usize), InvalidPack> {
-    let (mut at, mut count, mut width) = (0, 0, None);
+    let mut at = 0;
+    let mut count = 0;
+    let mut width = None;
     while at < elements.len() {
         let end = codec::checked_end(elements, at).ok_or(InvalidPack)?;
         let len = match codec::read_bare(elements, at).0 {
@@ -463,7 +474,8 @@ fn count_and_width(elements: &[u8]) -> Result<(usize, usize), InvalidPack> {
             _ => 0,
         };
         width = Some(if width.is_none_or(|width| width == len) { len } else { 0 });
-        (at, count) = (end, count + 1);
+        at = end;
+        count = count + 1;
     }
     Ok((count, width.unwrap_or(0)))
 }
@@ -527,9 +539,11 @@ impl<'a> ChunkIter<'a> {
 
     #[cold]
     fn last_bare(&mut self) -> Item<'a> {
-        let (mut at, mut next) = (self.front, codec::skip_bare(self.bytes, self.front));
+        let mut at = self.front;
+        let mut next = codec::skip_bare(self.bytes, self.front);
         while next < self.back {
-            (at, next) = (next, codec::skip_bare(self.bytes, next));
+            at = next;
+            next = codec::skip_bare(self.bytes, next);
         }
         self.back = at;
         codec::read_bare(self.bytes, at).0

@@ -70,7 +70,8 @@ impl<R: Record> Readers<R> {
 
     /// Takes over the table of an owner that is being dropped.
     pub(super) fn adopt(&mut self, table: Table<R>) {
-        (self.table, self.owns_table) = (ManuallyDrop::new(table), true);
+        self.table = ManuallyDrop::new(table);
+        self.owns_table = true;
         note_retained();
     }
 
@@ -83,7 +84,8 @@ impl<R: Record> Readers<R> {
 
     /// Takes a record that has left the table.
     pub(super) fn on_remove(&mut self, hash: u64, record: R) {
-        let (raw, record) = (record.raw(), Arc::new(record));
+        let raw = record.raw();
+        let record = Arc::new(record);
         for reader in &mut self.readers {
             if !reader.is_unread(hash) {
                 reader.pinned.extend(reader.batch.contains(&raw).then(|| record.clone()));

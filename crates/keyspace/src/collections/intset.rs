@@ -158,7 +158,8 @@ impl IntSet {
 
     /// Returns the number's index, or `Err` with its insertion point.
     pub(super) fn search(&self, number: i64) -> Result<usize, usize> {
-        let (mut low, mut high) = (0, self.len());
+        let mut low = 0;
+        let mut high = self.len();
         while low < high {
             let middle = (low + high) / 2;
             match self.at(middle).cmp(&number) {

@@ -516,7 +516,9 @@ fn fits_in_pack(pack: &Pack, item: Item<'_>) -> bool {
 
 /// Removes up to `budget` elements matching `needle`, after skipping the first `skip` matches.
 fn remove_from_pack(pack: &mut Pack, needle: Needle<'_>, skip: usize, budget: usize) -> usize {
-    let (mut at, mut match_count, mut removed) = (pack.start(), 0, 0);
+    let mut at = pack.start();
+    let mut match_count = 0;
+    let mut removed = 0;
     while at < pack.end() && removed < budget {
         let (item, next) = pack.read(at);
         let is_match = needle.matches(item);

@@ -310,7 +310,8 @@ where
             form.relocate(defrag);
             form.into_word()
         }
-        let (word, tag) = (untagged(self.word), self.tag());
+        let word = untagged(self.word);
+        let tag = self.tag();
         // SAFETY: the tag identifies the word's type, and the word is replaced below.
         let moved = unsafe {
             match tag {

@@ -93,18 +93,22 @@ impl Pack {
     /// When the bytes are not exactly one well-formed listpack; every element is checked.
     pub fn from_untrusted(listpack: &[u8]) -> Result<Pack, InvalidPack> {
         let (elements, declared_count) = split_listpack(listpack)?;
-        let (mut at, mut count, mut pack_len) = (0, 0usize, HEADER);
+        let mut at = 0;
+        let mut count = 0usize;
+        let mut pack_len = HEADER;
         while at < elements.len() {
             let end = codec::checked_end(elements, at).ok_or(InvalidPack)?;
             pack_len += codec::skip_bare(elements, at) - at;
-            (at, count) = (end, count + 1);
+            at = end;
+            count = count + 1;
         }
         check_count(declared_count, count)?;
         let mut bytes = Blob::new();
         bytes.resize(pack_len);
         bytes[..HEADER]
             .copy_from_slice(&u16::try_from(count).unwrap_or(COUNT_UNKNOWN).to_le_bytes());
-        let (mut from, mut to) = (0, HEADER);
+        let mut from = 0;
+        let mut to = HEADER;
         while from < elements.len() {
             let end = codec::skip_bare(elements, from);
             bytes[to..to + end - from].copy_from_slice(&elements[from..end]);
@@ -253,7 +257,8 @@ impl Pack {
     /// first.
     #[inline]
     pub(crate) fn find(&self, text: &[u8], stride: usize) -> Option<usize> {
-        let (needle, bytes) = (Needle::new(text), self.raw_bytes());
+        let needle = Needle::new(text);
+        let bytes = self.raw_bytes();
         let mut at = HEADER;
         while at < bytes.len() {
             let (item, mut next) = codec::read_bare(bytes, at);
@@ -278,7 +283,9 @@ impl Pack {
         /// Small batches are encoded into a scratch buffer of this size, to avoid a second pass.
         const SCRATCH: usize = 128;
         let mut scratch = [0; SCRATCH];
-        let (mut added_bytes, mut count, mut listpack_bytes) = (0, 0, 0);
+        let mut added_bytes = 0;
+        let mut count = 0;
+        let mut listpack_bytes = 0;
         for item in items.clone() {
             let body = codec::body_len(item);
             if added_bytes + body <= SCRATCH {
@@ -288,7 +295,8 @@ impl Pack {
             listpack_bytes += body + codec::back_len(body);
             count += 1;
         }
-        let (end, header) = (self.end(), self.header_count());
+        let end = self.end();
+        let header = self.header_count();
         self.bytes.resize(end + added_bytes);
         let dest = &mut self.bytes[end..];
         if added_bytes <= SCRATCH {
@@ -323,7 +331,8 @@ impl Pack {
     /// Replaces the `removed` elements that occupy `old` bytes at `at` with `items`.
     fn splice(&mut self, at: usize, old: usize, removed: usize, items: &[Item<'_>]) {
         let new: usize = items.iter().map(|item| codec::body_len(*item)).sum();
-        let (end, count) = (self.end(), self.header_count());
+        let end = self.end();
+        let count = self.header_count();
         if new > old {
             self.bytes.resize(end + new - old);
         }

@@ -94,7 +94,8 @@ fn copy_with_expiry(record: &[u8], offset: usize, at: Option<UnixMillis>) -> Non
     let rest = if rest[0] == TTL_MARKER { &rest[TTL_BYTES..] } else { rest };
     let ttl = at.map(|at| (at.0.clamp(0, TIME_MAX) << 8 | i64::from(TTL_MARKER)).to_le_bytes());
     let parts = [head, ttl.as_ref().map_or(&[], |ttl| &ttl[..TTL_BYTES]), rest];
-    let (copy, mut written) = (allocate(parts.iter().map(|part| part.len()).sum()), 0);
+    let copy = allocate(parts.iter().map(|part| part.len()).sum());
+    let mut written = 0;
     for part in parts {
         // SAFETY: the new allocation has room for all parts.
         unsafe { copy.as_ptr().add(written).copy_from_nonoverlapping(part.as_ptr(), part.len()) };

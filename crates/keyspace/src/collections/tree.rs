@@ -158,7 +158,8 @@ impl<P: MemberPtr> Tree<P> {
 
     /// Returns the leaf containing `rank` and the index within it.
     fn leaf_of(&self, rank: usize) -> (&[TreeEntry<P>], usize) {
-        let (mut node, mut rank) = (&self.root, rank);
+        let mut node = &self.root;
+        let mut rank = rank;
         loop {
             match node {
                 Node::Leaf(entries) => return (entries, rank),

@@ -552,7 +552,8 @@ fn defragment_large(
         return index.defragment_buckets(step, defrag).or(Some(buckets));
     };
     let (ranks, _) = DefragStep { position, ..step }.range(tree.len(), 2);
-    let (mut rank, mut member) = (ranks.start, Vec::new());
+    let mut rank = ranks.start;
+    let mut member = Vec::new();
     while rank < ranks.end {
         rank += tree.defragment_leaf(rank, defrag, &mut |ptr, defrag| {
             ptr.member().clone_into(&mut member);
@@ -667,7 +668,8 @@ struct PackIterBack<'a> {
 impl<'a> PackIterBack<'a> {
     /// The members with ranks below `end`.
     fn new(pack: &'a Pack, end: usize) -> Self {
-        let (bytes, mut at) = (pack.raw_bytes(), pack.start());
+        let bytes = pack.raw_bytes();
+        let mut at = pack.start();
         let count = end.min(pack.len() / 2);
         let mut offsets = Vec::with_capacity(count);
         for _ in 0..count {

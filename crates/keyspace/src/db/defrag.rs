@@ -62,7 +62,8 @@ impl Db<'_> {
         let end = cursor.bucket + BUCKETS_PER_STEP;
         for bucket in cursor.bucket..end.min(table.buckets()) {
             table.defragment(bucket, defrag, |entry, defrag| {
-                let (hits, bytes) = (defrag.hits, entry.view().memory());
+                let hits = defrag.hits;
+                let bytes = entry.view().memory();
                 if let Some(position) = entry.defragment(FIRST_STEP, defrag) {
                     cursor.unfinished.push((entry.view().key().into(), position));
                 }
@@ -86,7 +87,8 @@ impl Db<'_> {
     ) -> Option<u128> {
         let key = self.key(key);
         let mut occupied = self.find_mut(&key)?;
-        let (bytes, mut next) = (occupied.view().memory(), None);
+        let bytes = occupied.view().memory();
+        let mut next = None;
         occupied.update(|mut entry| {
             next = entry.defragment(step, defrag);
             entry

@@ -82,7 +82,8 @@ impl<'a> Db<'a> {
         // A hash that still has fields with a TTL is re-indexed by `expire_fields`.
         for _ in 0..budget.max(1) {
             let Some(due) = self.keyspace.field_expiry.take_due(slot, self.now) else { break };
-            let (db, now) = (due.db(), self.now);
+            let db = due.db();
+            let now = self.now;
             let key = self.table_at(db, slot).and_then(|table| due.key(table));
             let Some(key) = key.map(<[u8]>::to_vec) else { continue };
             removed += self.expire_fields(db, &self.keyspace.key(&key), |members| {
@@ -92,7 +93,8 @@ impl<'a> Db<'a> {
                 break;
             }
         }
-        let (mut next, mut removed_keys) = (self.keyspace.field_expiry.first(slot), 0);
+        let mut next = self.keyspace.field_expiry.first(slot);
+        let mut removed_keys = 0;
         for db in self.keyspace.slots.databases_in(slot) {
             if self.expiry_index(db, slot).is_some() {
                 // The budget covers all databases. The hint keeps the rest due.
@@ -170,12 +172,14 @@ impl<'a> Db<'a> {
     /// Advances the table sweep, if one is due, over about `budget` keys with a TTL. Returns the
     /// number removed.
     fn expire_by_sweep(&mut self, db: DbIndex, slot: Slot, budget: usize) -> usize {
-        let (mut removed, mut remaining) = (0, budget);
+        let mut removed = 0;
+        let mut remaining = budget;
         while remaining > 0 {
             let Some(table) = self.table_at(db, slot).filter(|table| table.buckets() > 0) else {
                 break;
             };
-            let (len, buckets) = (table.len(), table.buckets());
+            let len = table.len();
+            let buckets = table.buckets();
             let cursor = self
                 .expiry_index(db, slot)
                 .and_then(|expiry_index| expiry_index.sweep_cursor(self.now, len));
@@ -199,7 +203,8 @@ impl<'a> Db<'a> {
     /// Indexes the expiry times in one bucket. Returns the number of keys with a TTL, and the
     /// expired keys.
     fn sweep_bucket(&mut self, db: DbIndex, slot: Slot, bucket: u32) -> (usize, Vec<Box<[u8]>>) {
-        let (mut scanned, mut due) = (0, Vec::new());
+        let mut scanned = 0;
+        let mut due = Vec::new();
         let now = self.now;
         let Some(expiry_index) = self.expiry_index(db, slot) else { return (0, due) };
         let Some(table) = self.table_at(db, slot) else { return (0, due) };
@@ -244,7 +249,8 @@ impl<'a> Db<'a> {
 
     /// Removes expired members for a lookup: all, or a few if the rest may be hidden.
     pub(super) fn expire_on_access(&mut self, key: &Key<'_>, may_hide: bool) {
-        let (db, now) = (self.index, self.now);
+        let db = self.index;
+        let now = self.now;
         let members = self.stored_entry(key).and_then(|entry| entry.value().as_expiring());
         let Some(members) = members else { return };
         let count = members.member_count();
@@ -254,7 +260,9 @@ impl<'a> Db<'a> {
             let max = if is_bounded { ACCESS_EXPIRY_BATCH } else { usize::MAX };
             self.expire_fields(db, key, |members| members.take_expired(now, max));
         } else if let Some(entry) = self.without_actor(|view| view.take_entry(db, key)) {
-            let (kind, key, fields) = (entry.view().value().kind(), key.bytes.into(), Vec::new());
+            let kind = entry.view().value().kind();
+            let key = key.bytes.into();
+            let fields = Vec::new();
             let expired = ExpiredFields { db, kind, key, fields, count, key_deleted: true };
             self.cold().expired_fields.push(expired);
             self.discard(entry);
@@ -298,7 +306,8 @@ impl<'a> Db<'a> {
         let mut removed = 0;
         let raw = self.find_mut(key).map(|cell| cell.raw());
         if let Some((kind, members)) = raw.and_then(|raw| self.expiring_mut_raw(key, raw)) {
-            let (fields, emptied) = (take(members), members.member_count() == 0);
+            let fields = take(members);
+            let emptied = members.member_count() == 0;
             if fields.is_empty() {
                 self.mark_unchanged();
             }

@@ -40,7 +40,8 @@ impl Db<'_> {
     fn live_entry_with(&mut self, key: &Key<'_>, may_hide_members: bool) -> Option<u64> {
         self.end_borrow();
         let occupied = self.find_mut(key)?;
-        let (view, raw) = (occupied.view(), occupied.raw());
+        let view = occupied.view();
+        let raw = occupied.raw();
         if view.is_expired(self.now) && !self.handle_expired(key) {
             return None;
         }

@@ -55,7 +55,8 @@ impl Db<'_> {
     pub fn measure_slot(&mut self, slot: Slot, mut cursor: u64, budget: usize) -> (usize, u64) {
         self.end_borrow();
         let Some(table) = self.table_at(self.index, slot) else { return (0, 0) };
-        let (mut bytes, mut scanned) = (if cursor == 0 { table.heap_bytes() } else { 0 }, 0);
+        let mut bytes = if cursor == 0 { table.heap_bytes() } else { 0 };
+        let mut scanned = 0;
         loop {
             cursor = table.scan(cursor, |entry| {
                 bytes += entry.memory();
@@ -78,7 +79,8 @@ impl Db<'_> {
     ) -> (Option<(Vec<u8>, usize)>, u64) {
         self.end_borrow();
         let Some(table) = self.table_at(self.index, slot) else { return (None, 0) };
-        let (mut largest, mut scanned) = (None, 0);
+        let mut largest = None;
+        let mut scanned = 0;
         loop {
             cursor = table.scan(cursor, |entry| {
                 scanned += 1;

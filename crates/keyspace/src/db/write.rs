@@ -212,7 +212,8 @@ impl<'a> Db<'a> {
             return false;
         }
         let mut occupied = self.entry_for_write(key).expect("the key is live");
-        let (before, old_expiry) = (occupied.view().memory(), occupied.view().expires_at());
+        let before = occupied.view().memory();
+        let old_expiry = occupied.view().expires_at();
         occupied.update(|entry| entry.with_expiry(at));
         self.expiry_changed(self.index, key, old_expiry, at);
         self.record_change(key, before, occupied.view());
@@ -346,7 +347,8 @@ impl<'a> Db<'a> {
         key: &Key<'_>,
         labels: Vec<Label>,
     ) -> Result<bool, WrongType> {
-        let (keyspace, index) = (self.keyspace, self.index);
+        let keyspace = self.keyspace;
+        let index = self.index;
         let Some(series) = self.series_mut(key)? else { return Ok(false) };
         keyspace.series.remove(index, key.bytes, series.labels());
         series.set_labels(labels);
@@ -597,8 +599,9 @@ impl<'a> Db<'a> {
         expiry: SetExpiry,
     ) {
         let old = occupied.view();
-        let (before, old_expiry, old_field_expiry) =
-            (old.memory(), old.expires_at(), old.field_expiry());
+        let before = old.memory();
+        let old_expiry = old.expires_at();
+        let old_field_expiry = old.field_expiry();
         let at = match expiry {
             SetExpiry::Clear => None,
             SetExpiry::Keep => old_expiry,
@@ -667,7 +670,8 @@ impl<'a> Db<'a> {
         }
         let is_new_table = table.buckets() == 0;
         let entry = Entry::new(key.bytes, payload, at, self.clock.initial());
-        let (bytes, field_expiry) = (entry.view().memory(), entry.view().field_expiry());
+        let bytes = entry.view().memory();
+        let field_expiry = entry.view().field_expiry();
         if let Some(series) = entry.view().series() {
             self.keyspace.series.insert(index, key.bytes, series);
         }

@@ -147,7 +147,9 @@ impl Entry {
     /// Wraps the entry, so that it can be lent.
     pub(crate) fn into_lent(self) -> Entry {
         let view = self.view();
-        let (key, expires_at, access) = (view.key().to_vec(), view.expires_at(), view.access());
+        let key = view.key().to_vec();
+        let expires_at = view.expires_at();
+        let access = view.access();
         Entry::new(&key, Payload::Lent(Lent::new(self)), expires_at, access)
     }
 
@@ -155,7 +157,8 @@ impl Entry {
     pub(crate) fn into_owned(self) -> Entry {
         let view = self.view();
         let Some(lent) = view.lent().cloned() else { return self };
-        let (expires_at, access) = (view.expires_at(), view.access());
+        let expires_at = view.expires_at();
+        let access = view.access();
         drop(self);
         let entry = lent.into_entry().with_expiry(expires_at);
         entry.write_access(access);

@@ -40,7 +40,8 @@ impl KeyDeadline {
 
     pub(crate) fn new(at: UnixMillis, hash: u64) -> KeyDeadline {
         let time = KeyDeadline::clamp_time(at).0 as u128;
-        let (tag, low) = (u128::from(hash >> (64 - TAG_BITS)), u128::from(hash) % (1 << LOW_BITS));
+        let tag = u128::from(hash >> (64 - TAG_BITS));
+        let low = u128::from(hash) % (1 << LOW_BITS);
         let bits = (time << TAG_BITS | tag) << LOW_BITS | low;
         KeyDeadline([(bits >> 64) as u32, (bits >> 32) as u32, bits as u32])
     }
@@ -58,7 +59,8 @@ impl KeyDeadline {
 
     /// Reconstructs a hash with the same bucket and tag as the key's hash.
     pub(crate) fn hash(self) -> u64 {
-        let (tag, low) = ((self.bits() >> LOW_BITS) as u64, self.bits() as u64 % (1 << LOW_BITS));
+        let tag = (self.bits() >> LOW_BITS) as u64;
+        let low = self.bits() as u64 % (1 << LOW_BITS);
         tag << (64 - TAG_BITS) | low
     }
 }

@@ -204,7 +204,8 @@ impl Group {
 
     /// Removes all entries and returns them with the overflow's length. Keeps the stamp.
     pub(super) fn drain(&mut self) -> (usize, impl Iterator<Item = TaggedPtr> + use<>) {
-        let (line, words) = (self.copy_line(), self.take_overflow());
+        let line = self.copy_line();
+        let words = self.take_overflow();
         self.tags = [0; WIDTH];
         let first = (0..line.line_len()).map(move |position| line.line_entry(position));
         (words.len(), first.chain(words.into_iter().map(TaggedPtr)))

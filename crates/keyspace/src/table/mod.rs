@@ -156,7 +156,8 @@ impl<E: Thin> Table<E> {
         hash: u64,
         is_match: impl Fn(u64) -> bool,
     ) -> Option<OccupiedEntry<'_, E>> {
-        let (bucket, tag) = (self.bucket(hash)?, tag_of(hash));
+        let bucket = self.bucket(hash)?;
+        let tag = tag_of(hash);
         let (position, raw) = self.group(bucket).find(tag, is_match)?;
         Some(OccupiedEntry { table: self, bucket, position, tag, raw })
     }
@@ -308,7 +309,8 @@ impl<E: Thin> Table<E> {
     #[inline]
     pub(crate) fn prefetch_entry(&self, hash: u64) {
         let Some(bucket) = self.bucket(hash) else { return };
-        let (group, mut found) = (self.group(bucket), false);
+        let group = self.group(bucket);
+        let mut found = false;
         for position in group.candidates(tag_of(hash)) {
             Self::prefetch_raw(group.line_raw(position));
             found = true;

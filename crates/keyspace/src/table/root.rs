@@ -102,12 +102,14 @@ impl Root {
             if buckets == 0 {
                 self.0 = allocate(groups_layout(1));
             } else if buckets < SEGMENT_BUCKETS {
-                let (old, new) = (array_capacity(buckets), array_capacity(buckets + 1));
+                let old = array_capacity(buckets);
+                let new = array_capacity(buckets + 1);
                 self.0 = resize(self.0, groups_layout(old), groups_layout(new));
             } else if buckets.is_multiple_of(SEGMENT_BUCKETS) {
                 let segment = allocate(groups_layout(SEGMENT_BUCKETS)).cast::<Group>();
                 let count = segments(buckets);
-                let (old, new) = (directory_layout(count), directory_layout(count + 1));
+                let old = directory_layout(count);
+                let new = directory_layout(count + 1);
                 if count == 1 {
                     let first = self.0.cast::<Group>();
                     self.0 = allocate(new);
@@ -134,14 +136,16 @@ impl Root {
                 dealloc(self.0, groups_layout(array_capacity(1)));
                 self.0 = std::ptr::null_mut();
             } else if remaining < SEGMENT_BUCKETS {
-                let (old, new) = (array_capacity(buckets), array_capacity(remaining));
+                let old = array_capacity(buckets);
+                let new = array_capacity(remaining);
                 self.0 = resize(self.0, groups_layout(old), groups_layout(new));
             } else if remaining.is_multiple_of(SEGMENT_BUCKETS) {
                 let count = segments(buckets);
                 let directory = self.0.cast::<*mut Group>();
                 let last = *directory.add(count as usize - 1);
                 dealloc(last.cast(), groups_layout(SEGMENT_BUCKETS));
-                let (old, new) = (directory_layout(count), directory_layout(count - 1));
+                let old = directory_layout(count);
+                let new = directory_layout(count - 1);
                 if remaining == SEGMENT_BUCKETS {
                     let first = *directory;
                     dealloc(self.0, old);

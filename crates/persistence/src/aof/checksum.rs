@@ -123,7 +123,8 @@ impl Verifier {
 
     fn on_seal(&mut self, line: &[u8], end: u64) -> Result<(), BadChecksum> {
         let actual = self.unsealed();
-        (self.segment, self.has_unsealed_data) = (actual.next(line), false);
+        self.segment = actual.next(line);
+        self.has_unsealed_data = false;
         let at = end - actual.bytes;
         match Segment::parse(line) {
             Some(stored) if stored == actual => {}

@@ -46,7 +46,8 @@ fn fold(stack: Stack<'_>, operation: fn(u32, u32) -> u32) -> c_int {
 }
 
 fn shift(stack: Stack<'_>, operation: fn(u32, u32) -> u32) -> c_int {
-    let (value, by) = (bits(stack, 1), bits(stack, 2) & 31);
+    let value = bits(stack, 1);
+    let by = bits(stack, 2) & 31;
     push_result(stack, operation(value, by))
 }
 

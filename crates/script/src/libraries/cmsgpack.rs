@@ -139,7 +139,8 @@ impl Writer<'_> {
 
 /// Returns the length of the top table if its keys are exactly `1..=n`.
 fn list_len(stack: Stack<'_>) -> Option<usize> {
-    let (mut count, mut highest) = (0, 0.0);
+    let mut count = 0;
+    let mut highest = 0.0;
     stack.push_nil();
     while stack.next(-2) {
         stack.pop(1);

@@ -74,7 +74,8 @@ impl<'a> Format<'a> {
             if next.is_none() {
                 self.stack.raise(format_args!("integral size overflow"));
             }
-            (number, self.text) = (next, rest);
+            number = next;
+            self.text = rest;
         }
         number.map(|number| number.unsigned_abs() as usize)
     }

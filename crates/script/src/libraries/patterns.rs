@@ -77,14 +77,16 @@ impl<'a> Matcher<'a> {
     /// Treats a leading `^` as an anchor. Not used for `gmatch`.
     fn anchored(mut self) -> Self {
         if let Some(rest) = self.pattern.strip_prefix(b"^") {
-            (self.pattern, self.is_anchored) = (rest, true);
+            self.pattern = rest;
+            self.is_anchored = true;
         }
         self
     }
 
     /// The end of the match that begins at `start`, if there is one.
     fn match_at(&mut self, start: usize) -> Option<usize> {
-        (self.capture_count, self.depth) = (0, 0);
+        self.capture_count = 0;
+        self.depth = 0;
         self.rest(start, 0)
     }
 
@@ -232,7 +234,8 @@ impl<'a> Matcher<'a> {
 
     /// `%b()`: matches up to the delimiter that balances the one at `at`.
     fn balanced(&mut self, at: usize, item: usize) -> Option<usize> {
-        let (open, close) = (self.byte(item), self.byte(item + 1));
+        let open = self.byte(item);
+        let close = self.byte(item + 1);
         if open == 0 || close == 0 {
             self.stack.raise(format_args!("unbalanced pattern"));
         }
@@ -395,7 +398,8 @@ fn in_class(byte: u8, class: u8) -> bool {
 }
 
 fn find(stack: Stack<'_>, returns_position: bool) -> c_int {
-    let (text, needle) = (stack.check_bytes(1), stack.check_bytes(2));
+    let text = stack.check_bytes(1);
+    let needle = stack.check_bytes(2);
     let start = match stack.optional_integer(3, 1) {
         start @ ..0 => start.saturating_add(text.len() as i64),
         start => start - 1,
@@ -449,7 +453,8 @@ fn next(stack: Stack<'_>) -> c_int {
 
 /// `gsub`: returns the substituted string and the number of matches.
 fn gsub(stack: Stack<'_>) -> c_int {
-    let (text, pattern) = (stack.check_bytes(1), stack.check_text(2));
+    let text = stack.check_bytes(1);
+    let pattern = stack.check_text(2);
     let count_max = stack.optional_integer(4, text.len() as i64 + 1) as c_int;
     if !matches!(stack.kind(3), Kind::Number | Kind::String | Kind::Table | Kind::Function) {
         stack.raise_argument(3, format_args!("string/function/table expected"));
@@ -457,7 +462,8 @@ fn gsub(stack: Stack<'_>) -> c_int {
     let mut matcher = Matcher::new(stack, text, pattern).anchored();
     let mut storage = InlineStorage::<u8, 512>::new();
     let mut result = Buffer::new(stack, &mut storage);
-    let (mut start, mut count) = (0, 0);
+    let mut start = 0;
+    let mut count = 0;
     while count < count_max {
         let Some((first, end)) = matcher.search(start) else { break };
         result.extend(&text[start..first]);

@@ -625,7 +625,8 @@ pub(super) fn format_number(
 ) -> usize {
     // SAFETY: writes at most the length given, the zero byte included.
     let len = unsafe {
-        let (start, capacity) = (text.as_mut_ptr().cast::<c_char>(), text.len());
+        let start = text.as_mut_ptr().cast::<c_char>();
+        let capacity = text.len();
         libc::snprintf(start, capacity, c"%.*g".as_ptr(), precision, number)
     };
     usize::try_from(len).unwrap_or(0).min(NUMBER_BYTES_MAX - 1)

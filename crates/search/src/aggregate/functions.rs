@@ -134,7 +134,8 @@ impl Function {
                 formatted.map_or(Value::Null, Value::text)
             }
             Function::ParseTime => {
-                let (text, format) = (self.text(arguments, 0)?, self.text(arguments, 1)?);
+                let text = self.text(arguments, 0)?;
+                let format = self.text(arguments, 1)?;
                 let seconds = calendar::parse(&show(text), &show(format));
                 seconds.map_or(Value::Null, |seconds| Value::Number(seconds as f64))
             }
@@ -169,7 +170,8 @@ impl Function {
             Some(value) => Ok(value as i64),
             None => Err(SearchError::new("Invalid arguments for function 'substr'")),
         };
-        let (start, len) = (int_arg(1)?, int_arg(2)?);
+        let start = int_arg(1)?;
+        let len = int_arg(2)?;
         let text_len = text.len() as i64;
         let start = if start < 0 { (text_len + start).max(0) } else { start.min(text_len) };
         let end = if len < 0 { text_len + len } else { start.saturating_add(len).min(text_len) };
@@ -189,7 +191,9 @@ impl Function {
         }
         let [separators, strip] =
             [separators, strip].map(|set| BTreeSet::from_iter(characters(set)));
-        let (mut parts, mut content, mut at) = (Vec::new(), None, 0);
+        let mut parts = Vec::new();
+        let mut content = None;
+        let mut at = 0;
         // The empty slice ends the last part.
         for ch in characters(text).chain([&[][..]]) {
             if ch.is_empty() || separators.contains(ch) {
@@ -207,7 +211,8 @@ impl Function {
 
     /// `%s` expands to the next argument, `%%` to a percent sign.
     fn format(self, arguments: &[Value]) -> Result<Value, SearchError> {
-        let (mut out, mut values) = (Vec::new(), arguments[1..].iter());
+        let mut out = Vec::new();
+        let mut values = arguments[1..].iter();
         let mut format = self.text(arguments, 0)?.iter();
         while let Some(&byte) = format.next() {
             if byte != b'%' {

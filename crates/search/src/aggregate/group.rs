@@ -143,7 +143,8 @@ impl Grouping {
         let key_values = || (0..count).map(&key);
         let hasher = &self.hasher;
         let hash = hash_all(hasher, key_values());
-        let (groups, table) = (&mut self.groups, &mut self.table);
+        let groups = &mut self.groups;
+        let table = &mut self.table;
         let is_same = |index: &u32| {
             groups[*index as usize].keys.iter().zip(key_values()).all(|(a, b)| is_same_key(a, b))
         };

@@ -169,7 +169,8 @@ impl Reducer {
             State::Variance { count, mean, squares } => {
                 let [other_count, other_mean, other_squares] =
                     [number(values.first())?, number(values.get(1))?, number(values.get(2))?];
-                let (old_count, total) = (*count as f64, *count as f64 + other_count);
+                let old_count = *count as f64;
+                let total = *count as f64 + other_count;
                 if other_count > 0.0 {
                     let delta = other_mean - *mean;
                     *mean += delta * other_count / total;
@@ -208,7 +209,8 @@ fn merge_samples(
     (mut others_seen, others): (u64, &[Value]),
     random: &mut u64,
 ) {
-    let (mut local, mut others) = (VecDeque::from(std::mem::take(sample)), others.iter().cloned());
+    let mut local = VecDeque::from(std::mem::take(sample));
+    let mut others = others.iter().cloned();
     while sample.len() < size {
         *random ^= *random << 13;
         *random ^= *random >> 7;

@@ -229,7 +229,8 @@ impl Aggregation {
             for (source, value) in self.sources.iter().zip(values.by_ref()) {
                 row.values[source.column] = value;
             }
-            (row.locator, row.score) = (Some(locator), score);
+            row.locator = Some(locator);
+            row.score = score;
             let result = self.run_steps(0, &mut row);
             self.row = row;
             result?;

@@ -31,7 +31,8 @@ impl Order {
         let by = |key: &SortKey| match *key {
             SortKey::Score => b.score.total_cmp(&a.score),
             SortKey::Value(column, descending) => {
-                let (a, b) = (&a.values[column], &b.values[column]);
+                let a = &a.values[column];
+                let b = &b.values[column];
                 match (a.is_null(), b.is_null()) {
                     _ if self.null_is_smallest && descending => b.order(a),
                     _ if self.null_is_smallest => a.order(b),

@@ -282,7 +282,8 @@ impl<'d> Steps<'d> {
 
     /// `GROUPBY count @name … [REDUCE name count argument … [AS name]] …`
     fn group(&mut self, arguments: &mut Arguments<'_>) -> Result<(), SearchError> {
-        let (mut keys, mut names) = (Vec::new(), Vec::<Box<[u8]>>::new());
+        let mut keys = Vec::new();
+        let mut names = Vec::<Box<[u8]>>::new();
         for raw in properties(arguments, "GROUPBY")? {
             let Some(name) = raw.strip_prefix(b"@") else {
                 let name = text(raw);

@@ -38,7 +38,8 @@ impl Synonyms {
     /// If the group would exceed the size limit.
     pub fn update(&mut self, group: &[u8], words: &[&[u8]]) -> Result<Vec<Arc<str>>, SearchError> {
         let mut merged = self.groups.get(group).cloned().unwrap_or_default();
-        let (mut lower, mut new) = (String::new(), Vec::<Arc<str>>::new());
+        let mut lower = String::new();
+        let mut new = Vec::<Arc<str>>::new();
         for word in words {
             normalize(&String::from_utf8_lossy(word), &mut lower);
             let word = Arc::from(lower.as_str());

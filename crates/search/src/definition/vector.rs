@@ -201,7 +201,8 @@ impl Parameters {
     /// Parses the value of parameter `name`.
     fn parameter(&mut self, name: &[u8], arguments: &mut Arguments<'_>) -> Result<(), SearchError> {
         let algorithm = self.algorithm;
-        let (hnsw, vamana) = (algorithm == "HNSW", algorithm == VAMANA);
+        let hnsw = algorithm == "HNSW";
+        let vamana = algorithm == VAMANA;
         let label = |what: &str| format!("vector similarity {algorithm} index {what}");
         let graph = &mut self.graph;
         match name.to_ascii_uppercase().as_slice() {

@@ -68,7 +68,8 @@ fn write(
     // Adjacent matches, such as Chinese characters, share one pair of tags.
     let runs = marks.chunk_by(|mark, next| mark.end == next.start);
     for (run, tags) in runs.filter_map(|run| Some((run, tags?))) {
-        let (start, end) = (run[0].start, run[run.len() - 1].end);
+        let start = run[0].start;
+        let end = run[run.len() - 1].end;
         copy(&text[at..start], out);
         out.extend_from_slice(&tags.open);
         copy(&text[start..end], out);
@@ -122,7 +123,8 @@ fn top_fragments(mut fragments: Vec<Fragment>, count: usize) -> Vec<Fragment> {
 
 /// The byte range of a fragment with about `words` words of context.
 fn context_range(text: &str, marks: &[Mark], words: usize) -> std::ops::Range<usize> {
-    let (first, last) = (&marks[0], &marks[marks.len() - 1]);
+    let first = &marks[0];
+    let last = &marks[marks.len() - 1];
     let between = last.position - first.position + 1 - marks.len();
     let context_words = words.saturating_sub(between);
     if context_words == 0 {

@@ -138,7 +138,8 @@ impl Highlighter {
     }
 
     fn marks(&self, text: &str, field: &TextOptions) -> Vec<Mark> {
-        let (mut marks, mut position) = (Vec::new(), 0);
+        let mut marks = Vec::new();
+        let mut position = 0;
         let mut words = Tokenizer::for_language(text, self.language);
         while let Some(word) = words.next() {
             if self.stop_words.contains(word) {

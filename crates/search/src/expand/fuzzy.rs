@@ -18,7 +18,8 @@ pub(super) struct Automaton {
 
 impl Automaton {
     pub(super) fn new(word: &str, distance: u8) -> Automaton {
-        let (chars, mut ascii) = (Vec::from_iter(word.chars().take(128)), [0; 128]);
+        let chars = Vec::from_iter(word.chars().take(128));
+        let mut ascii = [0; 128];
         for (at, ch) in chars.iter().enumerate().filter(|(_, ch)| ch.is_ascii()) {
             // Custom dictionaries preserve case.
             for ch in [*ch, ch.to_ascii_uppercase()] {
@@ -43,12 +44,14 @@ impl Automaton {
         let mut states: [u128; LEVELS] = std::array::from_fn(|level| (1 << level) - 1);
         for (count, (at, ch)) in text.char_indices().enumerate() {
             let positions = self.positions(ch);
-            let (mut edited, mut expected) = (0, 0);
+            let mut edited = 0;
+            let mut expected = 0;
             for (level, state) in states[..=self.distance].iter_mut().enumerate() {
                 expected = (*state << 1 | u128::from(count <= level)) & all;
                 let next = (expected & positions | edited) & all;
                 // An insertion, a substitution or a deletion leads to the next level.
-                (edited, *state) = (*state | expected | next << 1, next);
+                edited = *state | expected | next << 1;
+                *state = next;
             }
             if states[self.distance] == 0 && count >= self.distance {
                 let prefix_len = at + ch.len_utf8() - 1;

@@ -117,7 +117,8 @@ impl Pattern {
 ///
 /// Backtracks only to the last `*`, so the time is bounded by the product of the two lengths.
 fn matches_wildcard(pattern: &[u8], text: &[u8]) -> bool {
-    let (mut p, mut t) = (0, 0);
+    let mut p = 0;
+    let mut t = 0;
     let mut star = None;
     loop {
         let is_match = match (pattern.get(p), text.get(t)) {
@@ -133,11 +134,13 @@ fn matches_wildcard(pattern: &[u8], text: &[u8]) -> bool {
                 true
             }
             (Some(b'\\'), Some(byte)) if pattern.get(p + 1) == Some(byte) => {
-                (p, t) = (p + 2, t + 1);
+                p = p + 2;
+                t = t + 1;
                 true
             }
             (Some(want), Some(byte)) if want == byte => {
-                (p, t) = (p + 1, t + 1);
+                p = p + 1;
+                t = t + 1;
                 true
             }
             _ => false,
@@ -145,7 +148,8 @@ fn matches_wildcard(pattern: &[u8], text: &[u8]) -> bool {
         if !is_match {
             match star {
                 Some((after, at)) if at < text.len() => {
-                    (p, t) = (after, next_character(text, at));
+                    p = after;
+                    t = next_character(text, at);
                     star = Some((p, t));
                 }
                 _ => return false,

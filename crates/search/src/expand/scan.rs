@@ -75,8 +75,10 @@ impl Scan {
         accepts: impl Fn(u32) -> bool,
         budget: &mut u32,
     ) {
-        let (mut texts, mut next) = (dictionary.iter_from(from), Vec::new());
-        let (prefix, check_match) = (self.pattern.prefix(), self.pattern.matcher());
+        let mut texts = dictionary.iter_from(from);
+        let mut next = Vec::new();
+        let prefix = self.pattern.prefix();
+        let check_match = self.pattern.matcher();
         while let Some((text, term_id)) = texts.next() {
             if !text.iter().take(prefix.len()).eq(prefix) || self.matches.len() == self.limit {
                 return;

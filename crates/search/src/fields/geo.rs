@@ -174,8 +174,8 @@ impl Circle {
     /// The cell ranges that cover the circle.
     fn cover(&self) -> Vec<Range> {
         let angle = (self.radius * self.unit.metres() / EARTH_RADIUS).min(std::f64::consts::PI);
-        let (south, north) =
-            (self.latitude - angle.to_degrees(), self.latitude + angle.to_degrees());
+        let south = self.latitude - angle.to_degrees();
+        let north = self.latitude + angle.to_degrees();
         // A circle that contains a pole spans all longitudes.
         let half_width = if south <= -90.0 || north >= 90.0 {
             180.0

@@ -162,7 +162,8 @@ fn bits_between(values: &[f64], min: f64, max: f64) -> u64 {
 }
 
 fn is_before(point: Point, value: f64, doc: u32) -> bool {
-    let (other, other_doc) = (point.value, point.doc);
+    let other = point.value;
+    let other_doc = point.doc;
     other < value || (other == value && other_doc < doc)
 }
 

@@ -34,7 +34,8 @@ impl Index {
         let raws: Vec<_> = documents.iter().map(|(_, document)| self.raw(*document)).collect();
         let mut analysed: Vec<Option<(ValidatedDocument<'_>, Analysis)>> =
             raws.iter().map(|_| None).collect();
-        let (index, chunk_len) = (&*self, documents.len().div_ceil(job_count).max(1));
+        let index = &*self;
+        let chunk_len = documents.len().div_ceil(job_count).max(1);
         let chunks = analysed
             .chunks_mut(chunk_len)
             .zip(raws.chunks(chunk_len).zip(documents.chunks(chunk_len)));
@@ -52,7 +53,9 @@ impl Index {
         });
         threads.run(jobs.collect());
 
-        let (mut ids, mut texts, mut values) = (Vec::new(), Vec::new(), Vec::new());
+        let mut ids = Vec::new();
+        let mut texts = Vec::new();
+        let mut values = Vec::new();
         for ((analysed, raw), (locator, document)) in analysed.into_iter().zip(&raws).zip(documents)
         {
             ids.push(analysed.map(|(validated, mut analysis)| {
@@ -64,7 +67,8 @@ impl Index {
             }));
         }
 
-        let (values, options) = (&values, self.definition.options);
+        let values = &values;
+        let options = self.definition.options;
         let fields = self.fields.iter_mut().enumerate().map(|(at, field)| {
             let write = move || {
                 values

@@ -77,7 +77,8 @@ impl Index {
     /// a sweep.
     pub fn start_sweep(&mut self) {
         if self.sweep.is_none() && self.documents.tombstones() > 0 {
-            let (bytes_left, position) = (self.garbage_bytes(), SweepCursor::default());
+            let bytes_left = self.garbage_bytes();
+            let position = SweepCursor::default();
             self.sweep =
                 Some(Sweep { tombstones: self.documents.take_tombstones(), position, bytes_left });
         }

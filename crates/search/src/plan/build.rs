@@ -27,7 +27,8 @@ impl<'i> Builder<'i> {
         query: &Query,
         prepared: &'i [PreparedNode],
     ) -> Builder<'i> {
-        let (slop, in_order) = (query.slop, query.in_order);
+        let slop = query.slop;
+        let in_order = query.in_order;
         Builder { index, prepared: prepared.iter(), slop, in_order }
     }
 

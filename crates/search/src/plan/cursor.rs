@@ -398,7 +398,8 @@ fn seek_union(
     end: u32,
     budget: &mut u32,
 ) -> Step {
-    let (mut first, mut resume_at) = (u32::MAX, u32::MAX);
+    let mut first = u32::MAX;
+    let mut resume_at = u32::MAX;
     for (cursor, head) in cursors.iter_mut().zip(heads) {
         // 0 marks a child that needs another seek; `u32::MAX` marks an exhausted one.
         if *head < target || *head == 0 {

@@ -41,7 +41,8 @@ fn ordered_match(positions: &[Positions], slop: u32) -> bool {
     let Some((first, others)) = positions.split_first() else { return false };
     let mut next = SmallVec::<[usize; 4]>::from_elem(0, others.len());
     'start: for &start in first {
-        let (mut last, mut gap) = (start, 0);
+        let mut last = start;
+        let mut gap = 0;
         for (positions, next) in others.iter().zip(&mut next) {
             // Later starts cannot use earlier positions.
             while positions.get(*next).is_some_and(|position| *position <= last) {
@@ -108,7 +109,8 @@ pub(super) fn distance<'c>(cursors: impl Iterator<Item = &'c Cursor<'c>> + Clone
 
 /// The minimum distance between elements of two sorted lists.
 fn min_gap(a: &[u32], b: &[u32]) -> u32 {
-    let (mut a, mut b) = (a.iter().peekable(), b.iter().peekable());
+    let mut a = a.iter().peekable();
+    let mut b = b.iter().peekable();
     let mut min = u32::MAX;
     while let (Some(&&x), Some(&&y)) = (a.peek(), b.peek()) {
         min = min.min(x.abs_diff(y));

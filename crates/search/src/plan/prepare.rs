@@ -86,7 +86,8 @@ impl Preparation {
                 self.tasks.push_back(Task::Within(field.clone(), search));
             }
             Kind::Tag(name, values) => {
-                let (mut tags, mut patterns) = (Vec::new(), Vec::new());
+                let mut tags = Vec::new();
+                let mut patterns = Vec::new();
                 for value in values {
                     match value {
                         TagValue::Tag(tag) => tags.push(tag.clone()),

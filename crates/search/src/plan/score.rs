@@ -67,7 +67,8 @@ pub(super) struct Idf {
 
 impl Idf {
     pub(super) fn new(documents: usize, doc_frequency: u64) -> Idf {
-        let (total, doc_frequency) = (documents as f64, doc_frequency.max(1) as f64);
+        let total = documents as f64;
+        let doc_frequency = doc_frequency.max(1) as f64;
         let bm25 = (1.0 + (total - doc_frequency + 0.5).max(0.0) / (doc_frequency + 0.5)).ln();
         // Redis counts one document more here.
         Idf { tfidf: (1.0 + (total + 1.0) / doc_frequency).log2().floor(), bm25 }
@@ -168,7 +169,8 @@ impl Scoring {
 
     /// Explains a score, one line per node. Children are indented by one more space.
     pub(crate) fn explain(&self, cursor: &Cursor<'_>, doc: u32, weights: &Weights) -> String {
-        let (doc_score, slop) = (weights.score, slop(cursor, doc));
+        let doc_score = weights.score;
+        let slop = slop(cursor, doc);
         let divisors = match self.scorer {
             Scorer::DocScore => return format!("Document's score is {doc_score:.2}"),
             Scorer::Hamming => return "1 / (1 + Hamming distance of the payloads)".to_owned(),
@@ -183,7 +185,8 @@ impl Scoring {
             _ if self.applies_tanh => Some(format!(" / {TANH_FACTOR}, then tanh")),
             _ => Some(String::new()),
         };
-        let (name, base) = (self.family(), self.node_score(cursor, doc, weights));
+        let name = self.family();
+        let base = self.node_score(cursor, doc, weights);
         let mut lines: Vec<String> = Vec::from_iter(divisors.map(|divisors| {
             format!(
                 "Final {name} : words {name} {base:.2} * document score {doc_score:.2}{divisors}"
@@ -208,8 +211,9 @@ impl Scoring {
         depth: usize,
         lines: &mut Vec<String>,
     ) {
-        let (name, weight, value) =
-            (self.family(), cursor.weight, self.node_score(cursor, doc, weights));
+        let name = self.family();
+        let weight = cursor.weight;
+        let value = self.node_score(cursor, doc, weights);
         let term = |frequency: u32, idf: &Idf| {
             let (Idf { tfidf: idf_value, bm25: bm25_idf }, average) = (idf, self.length_average);
             match self.scorer {

@@ -107,7 +107,8 @@ impl<'w> Window<'w> {
 
     /// Filters `marks` to documents that score above `score`. The window must have scores.
     pub(crate) fn above(&self, marks: Marks, score: f64) -> Marks {
-        let (mut above, doc_score_max) = ([0; WORDS], self.documents.score_max());
+        let mut above = [0; WORDS];
+        let doc_score_max = self.documents.score_max();
         let words = marks.into_iter().zip(self.sums.as_chunks::<64>().0).zip(&mut above);
         for (first, ((mut word, sums), out)) in (self.base()..).step_by(64).zip(words) {
             // This product is an upper bound on the score, and the check compiles to SIMD.
@@ -126,7 +127,9 @@ impl<'w> Window<'w> {
     /// Marks and scores the matches of a cursor that [supports windows](Cursor::supports_windows).
     /// Windows must be read in ascending order.
     pub(crate) fn read(&mut self, cursor: &mut Cursor<'_>) -> Marks {
-        let (docs, weight, mut marks) = (self.docs.clone(), cursor.weight, [0; WORDS]);
+        let docs = self.docs.clone();
+        let weight = cursor.weight;
+        let mut marks = [0; WORDS];
         self.cost += if matches!(cursor.kind, Kind::Term(..)) { TERM_COST } else { NODE_COST };
         match &mut cursor.kind {
             Kind::Empty => {}
@@ -180,20 +183,24 @@ impl<'w> Window<'w> {
         if reader.seek(self.docs.start).is_none_or(|doc| doc >= self.docs.end) {
             return [0; WORDS];
         }
-        let (mut found, mut count, mut cost) = ([(0, 0); WINDOW as usize], 0, 0);
+        let mut found = [(0, 0); WINDOW as usize];
+        let mut count = 0;
+        let mut cost = 0;
         reader.for_each_in(self.docs.clone(), fields, |posting| {
             found[count % WINDOW as usize] = (posting.doc, posting.frequency);
             count += usize::from(posting.matches_fields);
             cost += 1;
         });
         self.cost += cost;
-        let (found, mut marks) = (&found[..count], [0; WORDS]);
+        let found = &found[..count];
+        let mut marks = [0; WORDS];
         let Some(scoring) = self.scoring.filter(|_| count > 0).copied() else {
             found.iter().for_each(|(doc, _)| mark(&mut marks, *doc));
             return marks;
         };
         self.sums.resize(WINDOW as usize, 0.0);
-        let (sums, weights) = (&mut self.sums[..WINDOW as usize], &*self.weights);
+        let sums = &mut self.sums[..WINDOW as usize];
+        let weights = &*self.weights;
         for &(doc, frequency) in found {
             mark(&mut marks, doc);
             sums[window_offset(doc)] +=

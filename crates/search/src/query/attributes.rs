@@ -131,12 +131,14 @@ impl<'q> Parser<'q> {
     fn pairs(&mut self) -> Result<Vec<Pair<'q>>, SearchError> {
         self.take();
         self.expect(b'{')?;
-        let (start, query) = (self.lexer.at, self.lexer.query);
+        let start = self.lexer.at;
+        let query = self.lexer.query;
         let Some(len) = query[start..].iter().position(|&byte| byte == b'}') else {
             return Err(self.error_at(query.len() - 1));
         };
         self.lexer.at = start + len + 1;
-        let (mut at, mut pairs) = (start, Vec::new());
+        let mut at = start;
+        let mut pairs = Vec::new();
         for pair in query[start..start + len].split(|&byte| byte == b';') {
             let colon = pair.iter().position(|&byte| byte == b':');
             let name = pair[..colon.unwrap_or(pair.len())].trim_ascii();

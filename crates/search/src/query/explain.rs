@@ -108,7 +108,8 @@ impl Writer<'_> {
                 circle.unit.name()
             )),
             Kind::Shape(filter) => {
-                let (relation, shape) = (filter.relation as u8 + 1, text(&filter.wkt));
+                let relation = filter.relation as u8 + 1;
+                let shape = text(&filter.wkt);
                 self.line(&format!("GEOSHAPE{{{relation} {shape}}}{attributes}"));
             }
             Kind::Tag(name, values) => self.tags(&text(name), values, &close),

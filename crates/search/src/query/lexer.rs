@@ -219,7 +219,8 @@ impl<'q> Lexer<'q> {
 
     /// Reads up to the closing quote.
     pub(super) fn quoted(&mut self, quote: u8) -> Option<&'q [u8]> {
-        let (start, mut end) = (self.at, self.at);
+        let start = self.at;
+        let mut end = self.at;
         while *self.query.get(end)? != quote {
             end += if self.query[end] == b'\\' { 2 } else { 1 };
         }

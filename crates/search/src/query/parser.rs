@@ -137,7 +137,8 @@ impl<'q> Parser<'q> {
 
     /// Sets the error context for text read without the lexer.
     pub(super) fn set_error_context(&mut self, offset: usize, near: &'q [u8]) {
-        (self.last_offset, self.near) = (offset, near);
+        self.last_offset = offset;
+        self.near = near;
     }
 
     /// Counts a node against the limit.
@@ -342,7 +343,8 @@ impl<'q> Parser<'q> {
                     self.is_in_field = true;
                     self.operand_with_patterns()?
                 };
-                (self.depth, self.is_in_field) = (self.depth - 1, false);
+                self.depth = self.depth - 1;
+                self.is_in_field = false;
                 if fields != 0 && !is_param && node.as_ref().is_some_and(Node::is_empty_text) {
                     self.check_empty(&names)?;
                 }
@@ -435,8 +437,8 @@ impl<'q> Parser<'q> {
 
     pub(super) fn phrase(&mut self, quoted: &[u8]) -> Result<Option<Node>, SearchError> {
         let quoted = text(quoted);
-        let (mut words, mut nodes) =
-            (Tokenizer::for_language(&quoted, self.options.language), Vec::new());
+        let mut words = Tokenizer::for_language(&quoted, self.options.language);
+        let mut nodes = Vec::new();
         while let Some(word) = words.next() {
             self.count_node()?;
             // Stop words have no positions, so their neighbours are adjacent.

@@ -107,7 +107,8 @@ impl<'q> Parser<'q> {
         let value = &value[..value.iter().position(is_end).unwrap_or(value.len())];
         self.lexer.at = start + value.len();
         let value = self.number((value, start))?;
-        let (min, max) = (f64::NEG_INFINITY, f64::INFINITY);
+        let min = f64::NEG_INFINITY;
+        let max = f64::INFINITY;
         let range = match operator {
             b"<" => Range { min, max: value, min_inclusive: true, max_inclusive: false },
             b"<=" => Range::closed(min, value),
@@ -121,13 +122,15 @@ impl<'q> Parser<'q> {
 
     /// Splits the text up to the closing bracket into items.
     pub(super) fn items(&mut self) -> Result<Vec<Item<'q>>, SearchError> {
-        let (start, query) = (self.lexer.at, self.lexer.query);
+        let start = self.lexer.at;
+        let query = self.lexer.query;
         let Some(len) = query[start..].iter().position(|&byte| byte == b']') else {
             return Err(self.error_at(query.len().saturating_sub(1)));
         };
         self.lexer.at = start + len + 1;
         let is_gap = |byte: &u8| byte.is_ascii_whitespace() || *byte == b',';
-        let (mut at, mut items) = (start, Vec::new());
+        let mut at = start;
+        let mut items = Vec::new();
         for item in query[start..start + len].split(is_gap) {
             // Ignore a lone plus sign.
             if !matches!(item, b"" | b"+") {
@@ -285,7 +288,8 @@ impl<'q> Parser<'q> {
     /// Reads an unquoted tag, collapsing whitespace. Also returns whether a star follows. Each word
     /// can be a parameter.
     fn plain_tag(&mut self, has_params: bool) -> Result<(Vec<u8>, bool), SearchError> {
-        let (mut tag, mut word_begins_at) = (Vec::new(), self.lexer.at);
+        let mut tag = Vec::new();
+        let mut word_begins_at = self.lexer.at;
         while let Some(byte) = self.lexer.peek_byte(0) {
             let can_be_param = has_params && self.lexer.at == word_begins_at;
             match byte {
@@ -341,7 +345,8 @@ fn can_be_escaped(byte: u8) -> bool {
 }
 
 fn unescape_tag(tag: &[u8]) -> Vec<u8> {
-    let (mut out, mut bytes) = (Vec::with_capacity(tag.len()), tag.iter().copied().peekable());
+    let mut out = Vec::with_capacity(tag.len());
+    let mut bytes = tag.iter().copied().peekable();
     while let Some(byte) = bytes.next() {
         out.push(bytes.next_if(|next| byte == b'\\' && can_be_escaped(*next)).unwrap_or(byte));
     }

@@ -42,7 +42,9 @@ impl<'a> AddRequest<'a> {
         if !(0.0..=1.0).contains(&score) {
             return Err(SearchError::new("Score must be between 0 and 1"));
         }
-        let (mut request, mut language, mut payload) = (AddRequest::default(), None, None);
+        let mut request = AddRequest::default();
+        let mut language = None;
+        let mut payload = None;
         while !rest.consume("FIELDS") {
             let word = rest.next().ok_or(SearchError::new("No field list found"))?;
             match word.to_ascii_uppercase().as_slice() {

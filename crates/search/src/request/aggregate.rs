@@ -49,8 +49,10 @@ impl AggregateRequest {
         let mut rest = Arguments::new(arguments);
         let query_text = query(&mut rest)?;
         let mut reader = OptionsParser::new(definition, settings);
-        let (mut cursor, mut adds_scores) = (None, false);
-        let (mut steps, mut is_past_options) = (Vec::new(), false);
+        let mut cursor = None;
+        let mut adds_scores = false;
+        let mut steps = Vec::new();
+        let mut is_past_options = false;
         while let Some(word) = rest.peek() {
             if let Some(step) = next_step(&mut rest) {
                 // Redis accepts query options only before the first step other than `LIMIT` or

@@ -108,7 +108,8 @@ impl HybridRequest {
         let rows_max =
             if tail.has_limit || aggregation.is_grouped() { usize::MAX } else { DEFAULT_COUNT };
         let text = search(query, options.clone(), window);
-        let (query, cursor) = (text.query.clone(), tail.cursor);
+        let query = text.query.clone();
+        let cursor = tail.cursor;
         Ok(HybridRequest {
             text,
             vector,
@@ -145,7 +146,8 @@ impl HybridRequest {
             }
         };
         let [text_as, vector_as, fused_as] = self.score_names.each_ref().map(Option::as_deref);
-        let (mut fused, mut positions) = (Vec::<Candidate>::new(), BTreeMap::new());
+        let mut fused = Vec::<Candidate>::new();
+        let mut positions = BTreeMap::new();
         for (ranking, (is_text, name)) in
             found.into_iter().zip([(true, text_as), (false, vector_as)])
         {
@@ -181,7 +183,8 @@ fn read_search<'a>(
     if !rest.consume("SEARCH") {
         return Err(SearchError::new("SEARCH keyword is required"));
     }
-    let (query_text, mut score_as) = (rest.value("SEARCH")?, None);
+    let query_text = rest.value("SEARCH")?;
+    let mut score_as = None;
     while !rest.consume("VSIM") {
         let word = rest.peek().ok_or(SearchError::new("VSIM argument is required"))?;
         if rest.consume("YIELD_SCORE_AS") {
@@ -302,12 +305,16 @@ impl<'a> VsimClause<'a> {
                 text(self.field)
             )));
         };
-        let (vector, metric) = (self.vector(reader, field)?.into(), field.metric);
+        let vector = self.vector(reader, field)?.into();
+        let metric = field.metric;
         let (mut query, options) = plain_query(reader, self.filter.unwrap_or(b"*"))?;
-        let (field, param, distance_as) = (self.field.into(), Box::default(), DISTANCE.into());
+        let field = self.field.into();
+        let param = Box::default();
+        let distance_as = DISTANCE.into();
         let mut count = window;
         if let Some(radius) = self.radius {
-            let (epsilon, distance_as) = (self.epsilon, Some(distance_as));
+            let epsilon = self.epsilon;
+            let distance_as = Some(distance_as);
             query.add_filter(Kind::VectorRange(VectorRange {
                 field,
                 radius,

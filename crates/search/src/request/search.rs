@@ -247,7 +247,8 @@ fn returned(
     definition: &Definition,
 ) -> Result<Vec<ReturnField>, SearchError> {
     let mut fields = Arguments::new(arguments.list("RETURN")?);
-    let (mut returned, mut names) = (Vec::new(), BTreeSet::new());
+    let mut returned = Vec::new();
+    let mut names = BTreeSet::new();
     while let Some(field) = fields.next() {
         let name = if fields.consume("AS") {
             let text = "RETURN path AS name - must be accompanied with NAME";

@@ -128,7 +128,8 @@ impl Shape {
 
     /// Checks that no edges cross and no ring touches itself.
     fn check(&self) -> Result<(), &'static str> {
-        let (surface, mut overlaps) = (self.surface, 0);
+        let surface = self.surface;
+        let mut overlaps = 0;
         for at in self.edges() {
             let edge = self.edge(at);
             for other_at in self.edges_near(edge).into_iter().filter(|other| *other != at) {
@@ -216,7 +217,8 @@ impl Shape {
 
     /// Classifies this polygon's boundary relative to another polygon.
     fn classify_boundary(&self, other: &Shape, may_touch: bool) -> Regions {
-        let (surface, mut regions) = (self.surface, Regions::default());
+        let surface = self.surface;
+        let mut regions = Regions::default();
         for at in self.edges().filter(|(_, vertex)| may_touch || *vertex == 0) {
             let edge = self.edge(at);
             // A ring stays on one side until it touches the other border.
@@ -230,7 +232,8 @@ impl Shape {
                 let is_cut = surface.is_on_edge(edge, near.0);
                 cuts.extend(is_cut.then_some(near.0));
                 if is_cut || surface.is_on_edge(near, edge.0) {
-                    (regions.border, may_change) = (true, true);
+                    regions.border = true;
+                    may_change = true;
                 }
             }
             if !may_change {

@@ -77,7 +77,8 @@ impl Surface {
             // Products of larger values would overflow.
             Surface::Flat => (x.abs() <= 1e50 && y.abs() <= 1e50).then_some([x, y, 0.0]),
             Surface::Spherical => (x.abs() <= 360.0 && y.abs() <= 90.0).then(|| {
-                let (longitude, latitude) = (x.to_radians(), y.to_radians());
+                let longitude = x.to_radians();
+                let latitude = y.to_radians();
                 let across = latitude.cos();
                 [across * longitude.cos(), across * longitude.sin(), latitude.sin()]
             }),
@@ -117,8 +118,8 @@ impl Surface {
 
     /// Returns 1 if the point is left of the edge's line, -1 if right, and 0 if collinear.
     fn side(self, edge: Edge, point: Point) -> i8 {
-        let (left, tolerance) =
-            (self.signed_distance(edge, point), tolerance(&[edge.0, edge.1, point]));
+        let left = self.signed_distance(edge, point);
+        let tolerance = tolerance(&[edge.0, edge.1, point]);
         i8::from(left > tolerance) - i8::from(left < -tolerance)
     }
 
@@ -157,9 +158,11 @@ impl Surface {
     /// Whether a ring encloses the north pole. A ring that separates the poles encloses the nearer
     /// one.
     pub(super) fn encloses_north(self, ring: &[Point]) -> bool {
-        let (mut winding, mut height) = (0.0, 0.0);
+        let mut winding = 0.0;
+        let mut height = 0.0;
         for pair in ring.windows(2).filter(|_| self == Surface::Spherical) {
-            let (from, to) = (pair[0], pair[1]);
+            let from = pair[0];
+            let to = pair[1];
             let turn = cross(from, to)[2].atan2(from[0] * to[0] + from[1] * to[1]);
             winding += turn;
             height += turn * (from[2] + to[2]);

@@ -51,14 +51,16 @@ impl<T: Copy> Sorted<T> {
     /// nearby results.
     pub(crate) fn find_from(&self, from: Position, is_before: impl Fn(&T) -> bool) -> Position {
         let items = self.chunks.get(from.chunk).map_or(&[][..], |chunk| &chunk[from.index..]);
-        let (mut start, mut step) = (0, 1);
+        let mut start = 0;
+        let mut step = 1;
         while start < items.len() {
             let end = (start + step).min(items.len());
             if !is_before(&items[end - 1]) {
                 let index = from.index + start + items[start..end - 1].partition_point(is_before);
                 return Position { index, ..from };
             }
-            (start, step) = (end, step * 4);
+            start = end;
+            step = step * 4;
         }
         self.find(is_before)
     }
@@ -170,7 +172,8 @@ impl<T: Copy> Sorted<T> {
     /// Defragments the data of these IDs. Returns whether there are higher IDs.
     pub(crate) fn defragment(&mut self, ids: &IdRange, defrag: &mut Defrag) -> bool {
         // Chunks have no IDs, so spread them over the steps.
-        let (start, end) = (ids.start as usize / 16, ids.end as usize / 16);
+        let start = ids.start as usize / 16;
+        let end = ids.end as usize / 16;
         self.chunks.iter_mut().take(end).skip(start).for_each(|chunk| chunk.relocate(defrag));
         end < self.chunks.len()
     }

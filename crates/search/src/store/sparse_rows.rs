@@ -34,7 +34,8 @@ impl<T: Copy> SparseRows<T> {
     /// A row's chunk, its bit, and its place among the chunk's items.
     #[inline]
     fn locate(&self, row: u32) -> (usize, u64, Range<usize>) {
-        let (number, offset) = ((row >> self.shift) as usize, row & ((1 << self.shift) - 1));
+        let number = (row >> self.shift) as usize;
+        let offset = row & ((1 << self.shift) - 1);
         let gaps = !self.chunks[number].present & ((1 << offset) - 1);
         // Baseline x86-64 has no instruction that counts bits.
         let start =
@@ -76,7 +77,8 @@ impl<T: Copy> SparseRows<T> {
         let (number, bit, range) = self.locate(row);
         let chunk = &mut self.chunks[number];
         assert!(chunk.present & bit != 0, "no row {row}");
-        let (before, after) = (&chunk.items[..range.start], &chunk.items[range.end..]);
+        let before = &chunk.items[..range.start];
+        let after = &chunk.items[range.end..];
         *chunk = Chunk { present: chunk.present & !bit, items: [before, after].concat().into() };
         self.len -= 1;
     }

@@ -105,7 +105,8 @@ fn position(bitmap: &[Word], offset: usize) -> Option<usize> {
     if bitmap.is_empty() {
         return Some(offset);
     }
-    let (word, bit) = (bitmap.get(offset / 64)?, 1 << (offset % 64));
+    let word = bitmap.get(offset / 64)?;
+    let bit = 1 << (offset % 64);
     (word.bits & bit != 0).then(|| word.rank + (word.bits & (bit - 1)).count_ones() as usize)
 }
 
@@ -116,7 +117,8 @@ impl<T: Vacant> Chunk<T> {
 
     /// Empties the chunk, and returns the offsets and values of the items in use.
     fn drain(&mut self) -> impl Iterator<Item = (usize, T)> + use<T> {
-        let (items, bitmap) = (std::mem::take(&mut self.items), std::mem::take(&mut self.bitmap));
+        let items = std::mem::take(&mut self.items);
+        let bitmap = std::mem::take(&mut self.bitmap);
         let mut offsets = (0..).filter(move |offset| position(&bitmap, *offset).is_some());
         let with_offset = move |item| Some((offsets.next()?, item));
         items.into_iter().map_while(with_offset).filter(|(_, item)| !item.is_vacant())
@@ -128,13 +130,15 @@ impl<T: Vacant> Chunk<T> {
         if used * 4 > self.items.len() * 3 || is_tiny {
             return;
         }
-        let (mut items, mut bitmap) = (Vec::with_capacity(used), Vec::new());
+        let mut items = Vec::with_capacity(used);
+        let mut bitmap = Vec::new();
         for (offset, item) in self.drain() {
             bitmap.resize(offset / 64 + 1, Word { bits: 0, rank: items.len() });
             bitmap[offset / 64].bits |= 1 << (offset % 64);
             items.push(item);
         }
-        (self.items, self.bitmap) = (items, bitmap.into());
+        self.items = items;
+        self.bitmap = bitmap.into();
     }
 
     /// Stores all items up to `offset`, unpacked.

@@ -21,7 +21,8 @@ pub fn write_index(
     write_text(out, name);
     out.number(index_flags(definition));
     out.number(definition.fields.len() as u64);
-    let (mut text_fields, mut sortable_fields) = (0, 0);
+    let mut text_fields = 0;
+    let mut sortable_fields = 0;
     for field in &definition.fields {
         write_field(out, field, &mut text_fields, &mut sortable_fields);
     }

@@ -349,7 +349,8 @@ fn insert_postings<'a>(
     documents: impl IntoIterator<Item = (u32, &'a Analysis)>,
     options: IndexOptions,
 ) -> Growth {
-    let (mut growth, mut positions) = (Growth::default(), Vec::new());
+    let mut growth = Growth::default();
+    let mut positions = Vec::new();
     for (doc, analysis) in documents {
         for prefetch in Postings::PREFETCHES {
             let next = analysis.terms(kind, &terms).take(PREFETCHED_TERMS);

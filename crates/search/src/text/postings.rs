@@ -189,7 +189,8 @@ impl Postings {
     /// bytes. A block that loses its first posting may grow, since the others are encoded relative
     /// to it.
     pub(crate) fn sweep(&mut self, deleted: &RoaringBitmap) -> (u32, isize) {
-        let (len, bytes) = (self.len, self.heap_bytes());
+        let len = self.len;
+        let bytes = self.heap_bytes();
         self.blocks.retain_mut(|block| {
             let is_affected = match block.count {
                 1 => deleted.contains(block.first),
@@ -247,7 +248,8 @@ impl Postings {
 impl Block {
     /// Builds a block from at least one entry.
     fn from_entries(entries: &[Entry<'_>]) -> Block {
-        let (first, mut last) = (entries[0].posting, entries[0].posting.doc);
+        let first = entries[0].posting;
+        let mut last = entries[0].posting.doc;
         let mut bytes = Vec::with_capacity(entries.len() * TYPICAL_ENTRY_BYTES);
         for (at, entry) in entries.iter().enumerate() {
             write_entry(&mut bytes, last, (at > 0).then_some(first), *entry);
@@ -275,8 +277,10 @@ impl Block {
     /// Inserts an entry between two others, without encoding the rest again. Returns the change in
     /// heap bytes.
     fn splice(&mut self, entry: Entry<'_>) -> isize {
-        let (before, mut rest) = (vec_bytes(&self.bytes), &self.bytes[..]);
-        let (first, mut last) = (Some(read_entry(&mut rest, self.first, None).posting), self.first);
+        let before = vec_bytes(&self.bytes);
+        let mut rest = &self.bytes[..];
+        let first = Some(read_entry(&mut rest, self.first, None).posting);
+        let mut last = self.first;
         let (start, next) = loop {
             let start = self.bytes.len() - rest.len();
             match read_entry(&mut rest, last, first) {
@@ -300,7 +304,9 @@ impl Block {
     }
 
     fn entries(&self) -> impl Iterator<Item = Entry<'_>> {
-        let (mut rest, mut doc, mut first) = (&self.bytes[..], self.first, None);
+        let mut rest = &self.bytes[..];
+        let mut doc = self.first;
+        let mut first = None;
         std::iter::from_fn(move || {
             if rest.is_empty() {
                 return None;
@@ -362,8 +368,9 @@ impl<'i> Reader<'i> {
                 return;
             }
             visit(entry.posting.compact(field_mask));
-            let (mut rest, mut last, template) =
-                (self.rest, entry.posting.doc, first.compact(field_mask));
+            let mut rest = self.rest;
+            let mut last = entry.posting.doc;
+            let template = first.compact(field_mask);
             while !rest.is_empty() {
                 let mut before = rest;
                 let compact = read_short(&mut rest, last, template, field_mask as u8)
@@ -477,7 +484,8 @@ fn read_varint(input: &mut &[u8]) -> u64 {
 
 #[inline]
 fn read_long_varint(input: &mut &[u8]) -> u64 {
-    let (mut number, mut shift) = (0, 0);
+    let mut number = 0;
+    let mut shift = 0;
     while let Some((&byte, rest)) = input.split_first() {
         *input = rest;
         number |= u64::from(byte & 0x7f) << shift;

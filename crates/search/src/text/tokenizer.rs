@@ -67,7 +67,8 @@ impl<'t> Tokenizer<'t> {
                 word_end(self.rest, self.is_chinese)
             };
             let (word, rest) = self.rest.split_at(end);
-            (self.rest, self.source_len) = (rest, end);
+            self.rest = rest;
+            self.source_len = end;
             normalize(word, &mut self.word);
             // A lone backslash unescapes to an empty word.
             if !self.word.is_empty() {
@@ -79,7 +80,8 @@ impl<'t> Tokenizer<'t> {
 
 /// End offset of the text's first word.
 fn word_end(input: &str, is_chinese: bool) -> usize {
-    let (bytes, mut at) = (input.as_bytes(), 0);
+    let bytes = input.as_bytes();
+    let mut at = 0;
     let ends_word = |ch: char| is_han(ch) || is_non_ascii_punctuation(ch);
     while let Some(&byte) = bytes.get(at) {
         match byte {

@@ -132,7 +132,8 @@ impl Graph {
     /// Inserts and links a new or reused row. The placement must be current, and its rows must be
     /// in the graph.
     pub(super) fn insert(&mut self, placement: &Placement, space: &(impl Space + ?Sized)) {
-        let (row, level) = (placement.row, self.new_level(placement.row));
+        let row = placement.row;
+        let level = self.new_level(placement.row);
         let lists: Box<[Vec<u32>]> = vec![Vec::new(); level].into();
         self.upper_bytes += size_of_val(&*lists);
         self.base.insert(row, &vec![0; 2 * self.links_max + 1]);

@@ -97,7 +97,8 @@ impl Float for Half {
     /// Branchless, so that it compiles to SIMD: computes all three cases and selects one.
     #[inline(always)]
     fn get(self) -> f32 {
-        let (magnitude, sign) = (u32::from(self.0 & 0x7fff), u32::from(self.0 & 0x8000) << 16);
+        let magnitude = u32::from(self.0 & 0x7fff);
+        let sign = u32::from(self.0 & 0x8000) << 16;
         let normal = (magnitude << 13) + (112 << 23);
         let infinite = normal | 0xff << 23;
         // Subnormal: units of 2^-24.
@@ -137,7 +138,8 @@ impl Half {
             // Subnormal: units of 2^-24.
             (magnitude * f32::from(1u16 << 14) * 1024.0).round_ties_even() as u16
         } else {
-            let (bits, half) = (magnitude.to_bits(), 0xfff);
+            let bits = magnitude.to_bits();
+            let half = 0xfff;
             ((bits + half + (bits >> 13 & 1) - (112 << 23)) >> 13) as u16
         };
         Half(sign | bits)

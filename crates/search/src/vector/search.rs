@@ -88,7 +88,8 @@ impl VectorSearch {
     /// `vector` must have the field's dimensions.
     pub(crate) fn new(vector: &[u8], goal: SearchGoal, filter: DocFilter) -> VectorSearch {
         let vector = vector.into();
-        let (found, seen) = (BinaryHeap::new(), RoaringBitmap::new());
+        let found = BinaryHeap::new();
+        let seen = RoaringBitmap::new();
         VectorSearch { vector, goal, filter, found, seen, next: ResumeAt::Begin }
     }
 

@@ -112,7 +112,8 @@ struct QueryVector<'v, N: Number, const IS_ROW: bool> {
 impl<N: Number, const IS_ROW: bool> Target for QueryVector<'_, N, IS_ROW> {
     #[inline]
     fn distance(&self, row: u32) -> f64 {
-        let (a, b) = ((&*self.numbers, self.norm), self.storage.at(row));
+        let a = (&*self.numbers, self.norm);
+        let b = self.storage.at(row);
         if IS_ROW { self.storage.link_distance(a, b) } else { self.storage.distance(a, b) }
     }
 
@@ -151,7 +152,8 @@ impl<N: Number> Vectors for TypedVectors<N> {
         if self.metric == Metric::Cosine {
             return self.row_distance(a, b) < 1e-6;
         }
-        let (a, b) = (self.rows.row(a), self.rows.row(b));
+        let a = self.rows.row(a);
+        let b = self.rows.row(b);
         N::square(a, b) < 1e-10 * N::dot(a, a)
     }
 

@@ -71,7 +71,8 @@ fn sum<N: Float>(
     let (a_whole, a_rest) = a.as_chunks::<LANES>();
     let (b_whole, b_rest) = b.as_chunks::<LANES>();
     for (a, b) in a_whole.iter().zip(b_whole) {
-        let (a, b) = (read(a), read(b));
+        let a = read(a);
+        let b = read(b);
         for lane in 0..LANES {
             sums[lane] = sums[lane] + step(a[lane], b[lane]);
         }

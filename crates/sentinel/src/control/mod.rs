@@ -369,7 +369,8 @@ impl Task {
                 | SentinelEvent::FromNode(_, ToSentinel::Failover(request)) = &mut event
                 {
                     // A stopping master has already waited for as long as it can.
-                    let (view, is_stopping) = (self.view(), is_from_node && request.to.is_none());
+                    let view = self.view();
+                    let is_stopping = is_from_node && request.to.is_none();
                     if !is_stopping && self.handovers.defer(&view, *request) {
                         return;
                     }
@@ -400,7 +401,8 @@ impl Task {
             Message::SetRetired(is_retired) => self.context.group.set_retired(is_retired),
             Message::Timing(timing) => self.context.timing = Some(timing),
             Message::Propose(entry, reply) => {
-                let (group, peers) = (self.context.group.clone(), self.context.peers.clone());
+                let group = self.context.group.clone();
+                let peers = self.context.peers.clone();
                 slotward_tasks::spawn(async move {
                     let limit = PROPOSE_TIMEOUT;
                     let result = propose::submit(&group, &peers, (entry, ""), limit, false).await;
@@ -437,7 +439,8 @@ impl Task {
     }
 
     fn remove_unreachable(&self) {
-        let (group, peers) = (self.context.group.clone(), &self.context.peers);
+        let group = self.context.group.clone();
+        let peers = &self.context.peers;
         let status = group.status();
         let unreachable: BTreeSet<RaftId> =
             status.members.keys().copied().filter(|id| peers.liveness_of(*id).1).collect();
@@ -510,7 +513,8 @@ impl Task {
             Some(_) => Leader::Another,
             None => Leader::Unknown,
         };
-        let (group, control) = (self.context.group.clone(), self.context.control.clone());
+        let group = self.context.group.clone();
+        let control = self.context.control.clone();
         let Some(events) = self.pending_events.next_batch(clock::now(), leader, || group.history())
         else {
             return;
@@ -570,7 +574,8 @@ impl Task {
     }
 
     fn propose(&self, id: ProposalId, entry: Entry) {
-        let (group, control) = (self.context.group.clone(), self.context.control.clone());
+        let group = self.context.group.clone();
+        let control = self.context.control.clone();
         slotward_tasks::spawn(async move {
             let outcome = propose::outcome(group.propose(entry, PROPOSE_TIMEOUT).await);
             control.send_event(SentinelEvent::Proposed(id, outcome)).await;

@@ -94,7 +94,8 @@ impl PendingEvents {
     /// Handles the outcome of the last proposal. Events that may not be committed are retried.
     pub(super) fn on_proposed(&mut self, is_committed: bool) {
         let proposed = std::mem::take(&mut self.proposed);
-        (self.is_syncing, self.is_caught_up) = (false, is_committed);
+        self.is_syncing = false;
+        self.is_caught_up = is_committed;
         if !is_committed {
             self.needs_dedup = true;
             proposed.into_iter().rev().for_each(|event| self.pending.push_front(event));

@@ -67,7 +67,8 @@ impl ControlService {
     /// topology is not behind the node's. A responsive leader is not enough: it may have a restored
     /// log.
     async fn is_healthy(&self, node_topology: &Topology) -> bool {
-        let (no_events, applied) = ((history_entry(&[]), ""), self.group.applied_index());
+        let no_events = (history_entry(&[]), "");
+        let applied = self.group.applied_index();
         let reply =
             propose::submit(&self.group, &self.peers, no_events, PROPOSE_TIMEOUT, false).await;
         let Ok(ProposeReply { outcome: Some(Outcome::Applied(leader_version)) }) = reply else {
@@ -143,7 +144,8 @@ impl Service for ControlService {
             limit => Duration::from_millis(limit.into()).min(PROPOSE_TIMEOUT_MAX),
         };
         let by: String = request.by.chars().take(REQUESTER_CHARS_MAX).collect();
-        let (group, peers) = (&self.group, &self.peers);
+        let group = &self.group;
+        let peers = &self.peers;
         let reply = propose::submit(group, peers, (entry, &by), limit, request.forwarded).await?;
         if let Some(Outcome::Applied(version)) = reply.outcome
             && !by.is_empty()

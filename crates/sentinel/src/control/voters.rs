@@ -30,7 +30,8 @@ pub(crate) async fn assign(group: Group, control: Control) {
             control.remove_unreachable().await;
             continue;
         }
-        let (me, selected) = (group.raft_id(), voters(&view, group.raft_id()));
+        let me = group.raft_id();
+        let selected = voters(&view, group.raft_id());
         // A leader gives up its vote only after it has transferred leadership.
         let voters: BTreeSet<RaftId> = selected.iter().copied().chain([me]).collect();
         if !selected.contains(&me) && voters == view.group.voters {

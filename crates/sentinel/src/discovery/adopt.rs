@@ -60,7 +60,9 @@ impl Discovery {
         // Concurrently, so that an unresponsive node does not delay the others.
         let mut tasks = JoinSet::new();
         for (address, subcommand) in addresses.into_iter().filter(|(address, _)| is_due(address)) {
-            let (this, monitor, sentinels) = (self.clone(), monitor.clone(), sentinels.clone());
+            let this = self.clone();
+            let monitor = monitor.clone();
+            let sentinels = sentinels.clone();
             tasks.spawn(async move {
                 let outcome =
                     this.invite(&monitor, (subcommand, group), &address, &sentinels).await;

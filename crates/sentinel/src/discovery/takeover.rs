@@ -123,14 +123,16 @@ impl Discovery {
         ownership: Ownership<'_>,
         state: &mut TakeoverState,
     ) -> io::Result<()> {
-        let (name, is_leader) = (&monitor.name, view.group.is_leader);
+        let name = &monitor.name;
+        let is_leader = view.group.is_leader;
         state.leader_since = view
             .group
             .leader
             .and(state.leader_since)
             .or_else(|| view.group.leader.map(|_| Instant::now()));
         if !matches!(ownership, Ownership::Claimed) {
-            (state.claimed_at, state.accepted_at) = (None, None);
+            state.claimed_at = None;
+            state.accepted_at = None;
         }
         if !is_leader || !matches!(ownership, Ownership::Shard(_)) {
             state.invitations = Invitations::default();

@@ -45,7 +45,8 @@ fn add_master_metrics(http: &Http, view: &SentinelView, out: &mut Exposition) {
             Value::Error(text) => Err(text.as_str()),
             value => Ok(value.as_str().unwrap_or_default()),
         };
-        let (ok_replicas, ok_sentinels) = (count_healthy("REPLICAS"), count_healthy("SENTINELS"));
+        let ok_replicas = count_healthy("REPLICAS");
+        let ok_sentinels = count_healthy("SENTINELS");
         Master { fields: &fields, ok_replicas, ok_sentinels, quorum }.add_to(out);
     }
 }

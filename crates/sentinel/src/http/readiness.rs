@@ -29,7 +29,8 @@ fn check(http: &Http, view: &SentinelView, needs_redundancy: bool) -> Result<(),
     if !view.has_quorum() {
         return Err("the sentinels have no leader");
     }
-    let (me, voters) = (raft_id(&http.server.me), &view.group.voters);
+    let me = raft_id(&http.server.me);
+    let voters = &view.group.voters;
     let is_down = |id: &RaftId| view.liveness.get(id).is_some_and(|(_, down)| *down);
     if !http.startup.was_reachable.load(Ordering::Relaxed) {
         if !voters.contains(&me) {

@@ -57,7 +57,8 @@ impl Target {
     /// The target's URL, in exporter format.
     fn address(&self) -> String {
         let scheme = if self.tls.is_some() { "rediss" } else { "redis" };
-        let (host, port) = (&self.host, self.port);
+        let host = &self.host;
+        let port = self.port;
         if host.contains(':') {
             return format!("{scheme}://[{host}]:{port}");
         }
@@ -123,7 +124,8 @@ fn parse(target: &str) -> Option<(&str, u16)> {
 /// Returns all allowed targets: the nodes of the topology, and the servers monitored with the Redis
 /// Sentinel protocol.
 fn targets(http: &Http, view: &SentinelView) -> Vec<Target> {
-    let (access, topology) = (&http.access, &view.topology);
+    let access = &http.access;
+    let topology = &view.topology;
     let mut targets: Vec<Target> = topology.nodes.values().map(|node| access.node(node)).collect();
     let query = |subcommand: &str, name: &str| {
         entries(&resp::run_command(&http.server, view, &["SENTINEL", subcommand, name]))
@@ -135,7 +137,8 @@ fn targets(http: &Http, view: &SentinelView) -> Vec<Target> {
         }
         let login = http.server.watched.with(|state| {
             let monitor = state.config.settings().sentinel.monitor(&name)?;
-            let (user, password) = (monitor.user.clone(), monitor.password.clone());
+            let user = monitor.user.clone();
+            let password = monitor.password.clone();
             Some(Credentials { user, password })
         });
         let login = login.unwrap_or_else(|| access.login.clone());

@@ -104,7 +104,8 @@ impl Group {
 
     /// Returns the features that all members support.
     pub(crate) fn features(&self) -> Features {
-        let (status, announced) = (self.inner.status.borrow(), self.announced());
+        let status = self.inner.status.borrow();
+        let announced = self.announced();
         if status.members.is_empty() {
             return Features::NONE;
         }
@@ -117,9 +118,11 @@ impl Group {
     /// # Errors
     /// If a member could not decode the entry.
     pub(super) fn negotiate(&self, entry: Entry) -> Result<Entry, Rejected> {
-        let (features, required) = (self.features(), entry.required_features());
+        let features = self.features();
+        let required = entry.required_features();
         if !features.includes(required) {
-            let (members, announced) = (self.status().members, self.announced());
+            let members = self.status().members;
+            let announced = self.announced();
             let lacks =
                 |id: RaftId| id != self.raft_id() && !announced.for_member(id).includes(required);
             let outdated = members.into_iter().filter(|(id, _)| lacks(*id));
@@ -135,7 +138,8 @@ impl Group {
 
     /// Persists the group's features and drops the state of non-members.
     pub(super) async fn store_features(&self) {
-        let (features, members) = (self.features(), self.status().members);
+        let features = self.features();
+        let members = self.status().members;
         {
             let known: Vec<RaftId> = self.known_peers().iter().map(raft_id).collect();
             let mut announced = self.announced();

@@ -120,7 +120,8 @@ impl LogStore {
             .name("sentinel-log".into())
             .spawn(move || run_writer(wal, &queue, &writer_progress))
             .map_err(|source| WalError::Io { path: dir.to_owned(), source })?;
-        let (inner, writer) = (Mutex::new(inner), Mutex::new(Some(thread)));
+        let inner = Mutex::new(inner);
+        let writer = Mutex::new(Some(thread));
         Ok(LogStore {
             shared: Arc::new(Shared { inner, writer, progress, pacing: OnceLock::new() }),
         })
@@ -242,7 +243,8 @@ impl Inner {
     fn replay(&mut self, record: &Record) -> io::Result<()> {
         match record.kind {
             Kind::Entry => {
-                let (entry, bytes) = (decode(&record.payload)?, record.payload.len());
+                let entry = decode(&record.payload)?;
+                let bytes = record.payload.len();
                 self.entries.insert(record.index, CachedEntry { entry, bytes });
             }
             Kind::Vote => self.vote = Some(decode(&record.payload)?),

@@ -142,7 +142,8 @@ impl StateMachine {
         {
             return Ok(current);
         }
-        let (dir, bytes) = (self.dir.clone(), stored.encode()?);
+        let dir = self.dir.clone();
+        let bytes = stored.encode()?;
         slotward_tasks::spawn_blocking(move || disk::replace(&dir, FILE, &bytes))
             .await
             .map_err(io::Error::other)??;

@@ -175,7 +175,8 @@ impl Group {
         let mut next = formation.clone();
         let outcome = change(&mut next);
         if next.ledger() != formation.ledger() {
-            let (dir, ledger) = (self.inner.dir.clone(), next.ledger().clone());
+            let dir = self.inner.dir.clone();
+            let ledger = next.ledger().clone();
             let written =
                 slotward_tasks::spawn_blocking(move || ledger::write(&dir, &ledger)).await;
             if let Err(error) = written.map_err(io::Error::other).flatten() {
@@ -557,7 +558,8 @@ impl Group {
         members: BTreeMap<RaftId, Member>,
         rank: u32,
     ) {
-        let (started, count) = (Instant::now(), members.len() as u32);
+        let started = Instant::now();
+        let count = members.len() as u32;
         let limit = round.form_timeout;
         round.form_timeout = (limit * 2).min(FORM_TIMEOUT_MAX);
         if let Err(error) = self.run_paxos(quorum, members, limit).await {

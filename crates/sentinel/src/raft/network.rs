@@ -195,7 +195,8 @@ impl Peer {
         let usual = rpc_timeout(bytes, self.network.rtts.get(self.target));
         // openraft creates a client per vote request, so patience does not help those.
         let factor = if action == RPCTypes::Vote { scaled_clock::backoff() } else { 1 };
-        let (limit, started) = (usual * factor + extra + self.patience, Instant::now());
+        let limit = usual * factor + extra + self.patience;
+        let started = Instant::now();
         let reply = tokio::time::timeout(limit, call).await;
         self.patience = match reply {
             Ok(_) => started.elapsed().max(self.patience * 3 / 4),

@@ -105,7 +105,8 @@ impl Group {
         let time_scale = TimeScale::for_rtts(majority, all, self.inner.election_timeout);
         let before = time_scale.set();
         if (before.percent > 100) != (time_scale.percent > 100) {
-            let (rtt, percent) = (majority.as_millis(), time_scale.percent);
+            let rtt = majority.as_millis();
+            let percent = time_scale.percent;
             tracing::info!(
                 "a majority of the sentinels is {rtt} ms away: election timeouts are scaled to {percent} %"
             );

@@ -111,7 +111,8 @@ pub(super) fn name(name: &[u8]) -> Result<String, String> {
 }
 
 fn setinfo(call: &mut Call<'_>) -> HandlerResult {
-    let (attribute, value) = (&call.args[2], &call.args[3]);
+    let attribute = &call.args[2];
+    let value = &call.args[3];
     let field = if attribute.eq_ignore_ascii_case(b"lib-name") {
         &mut call.session.library
     } else if attribute.eq_ignore_ascii_case(b"lib-ver") {

@@ -104,7 +104,8 @@ const FAILOVER_TIMEOUT_MS: u64 = 180_000;
 
 /// `[SINCE ms] [COUNT n]`.
 fn history(call: &mut Call<'_>) -> HandlerResult {
-    let (mut since, mut count) = (0, u64::MAX);
+    let mut since = 0;
+    let mut count = u64::MAX;
     let mut index = 2;
     while index < call.args.len() {
         let word = text(&call.args[index]).map(str::to_ascii_lowercase);

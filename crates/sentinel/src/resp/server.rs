@@ -171,7 +171,8 @@ pub(crate) async fn serve(server: Arc<Server>, tls: Option<Arc<Tls>>, listener: 
     // A TLS client cannot be sent an error without a handshake.
     let reply: &[u8] = if tls.is_some() { b"" } else { MAX_CLIENTS_ERROR };
     let mut audit_timer = tokio::time::interval(Duration::from_secs(60));
-    let (mut grace_timer, mut last_id) = (tokio::time::interval(AUTH_GRACE), 0);
+    let mut grace_timer = tokio::time::interval(AUTH_GRACE);
+    let mut last_id = 0;
     let mut handshakes = Handshakes::default();
     loop {
         handshakes.wait_for_capacity().await;
@@ -189,7 +190,8 @@ pub(crate) async fn serve(server: Arc<Server>, tls: Option<Arc<Tls>>, listener: 
         };
         match accepted {
             Ok((stream, peer)) => {
-                let (server, tls) = (Arc::clone(&server), tls.clone());
+                let server = Arc::clone(&server);
+                let tls = tls.clone();
                 // A disconnect during the handshake is not logged.
                 let handshake = tokio::spawn(async move {
                     stream.set_nodelay(true)?;

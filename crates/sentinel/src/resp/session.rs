@@ -43,7 +43,8 @@ impl Session {
 
     /// Restores the initial state.
     pub(crate) fn reset(&mut self, user: Option<Box<[u8]>>) {
-        let (id, address) = (self.id, std::mem::take(&mut self.address));
+        let id = self.id;
+        let address = std::mem::take(&mut self.address);
         let viewpoint = std::mem::take(&mut self.viewpoint);
         *self = Session { id, address, viewpoint, user, ..Session::default() };
     }

@@ -35,7 +35,8 @@ pub(super) static ACL: &[Row] = &[
 
 /// Builds the users from the settings. `requirepass` is the default user's password.
 pub(super) fn from_config(config: &Config) -> Result<Users, String> {
-    let (registry, settings) = (&TABLE.registry, config.settings());
+    let registry = &TABLE.registry;
+    let settings = config.settings();
     let mut default = User::unlimited(registry);
     if !settings.requirepass.is_empty() {
         let rule = [b">", settings.requirepass.as_slice()].concat();
@@ -80,7 +81,8 @@ pub(super) fn check(call: &Call<'_>, id: CommandId) -> HandlerResult {
     user.check(&request).map_err(|denied| match denied {
         Denied::Channel(_) => "NOPERM No permissions to access a channel".to_owned(),
         _ => {
-            let (name, command) = (printable(name, 128), TABLE.registry.full_name(id));
+            let name = printable(name, 128);
+            let command = TABLE.registry.full_name(id);
             format!("NOPERM User {name} has no permissions to run the '{command}' command")
         }
     })
@@ -138,7 +140,8 @@ fn setuser(call: &mut Call<'_>) -> HandlerResult {
     if !is_valid_name(name) {
         return Err("ERR Usernames can't contain spaces or null characters".into());
     }
-    let (registry, defaults) = (&TABLE.registry, Defaults::default());
+    let registry = &TABLE.registry;
+    let defaults = Defaults::default();
     call.server.change_users(|users| {
         let user = users.get(name).cloned().unwrap_or_else(|| User::new(registry, defaults));
         let changed = user.with_rules(registry, defaults, call.args.from(3).iter());

@@ -252,7 +252,8 @@ impl MonitoredGroups {
                 let (requests, inbox) = mpsc::unbounded_channel();
                 state.links.insert(id, requests);
                 let login = Login::of(&state.config, &to);
-                let (watched, tls) = (self.clone(), self.0.tls.clone());
+                let watched = self.clone();
+                let tls = self.0.tls.clone();
                 self.0.handle.spawn(async move {
                     let (address, subscribes) = match &to {
                         Destination::Server { address, subscribes, .. } => (address, *subscribes),
@@ -288,7 +289,8 @@ impl MonitoredGroups {
                 let lines = &state.config.settings().sentinel;
                 let Some(monitor) = lines.monitor(&group) else { return };
                 let role = if leads { "leader" } else { "observer" };
-                let (old, new) = (from.port.to_string(), to.port.to_string());
+                let old = from.port.to_string();
+                let new = to.port.to_string();
                 let words = [&group, role, "start", &from.host, &old, &to.host, &new];
                 let words = words.into_iter().map(str::to_owned).collect();
                 self.0.scripts.run(&monitor.reconfig_script, words);

@@ -102,7 +102,8 @@ pub(crate) async fn query_slots<Q: ShardQuery>(
             "ERR A cluster-wide command cannot run inside a transaction or a script",
         ));
     }
-    let (mut uncovered, mut complete) = (slots, Vec::new());
+    let mut uncovered = slots;
+    let mut complete = Vec::new();
     let mut last_error = String::new();
     let deadline = Instant::now() + QUERY_TIMEOUT;
     loop {
@@ -176,7 +177,8 @@ pub(crate) fn query_nodes(
     query: (&str, Args<'_>),
     deadline: Instant,
 ) -> Vec<PendingReply> {
-    let (map, tls) = (node.cluster.slot_map.load(), node.live.load().settings.tls_cluster);
+    let map = node.cluster.slot_map.load();
+    let tls = node.live.load().settings.tls_cluster;
     let coordinator = Coordinator { node, worker: 0, db: DbIndex(0) };
     let mut nodes = map.topology().visible_to(map.me());
     nodes.retain(|other| map.me() != Some(other.id) && filter(other.id));
@@ -224,8 +226,8 @@ impl Plan {
         let settings = &call.live.settings;
         let map = call.node.cluster.slot_map.load();
         let topology = map.topology();
-        let (mut plan, mut owned) =
-            (Plan { local: SlotRanges::new(), remotes: Vec::new() }, SlotRanges::new());
+        let mut plan = Plan { local: SlotRanges::new(), remotes: Vec::new() };
+        let mut owned = SlotRanges::new();
         for shard in topology.shards.values() {
             let shard_slots = shard.slots.intersection(slots);
             owned.extend(&shard_slots);
@@ -236,7 +238,8 @@ impl Plan {
             if map.me() == Some(id) {
                 plan.local = shard_slots;
             } else if let Some(node) = topology.nodes.get(&id) {
-                let (host, port) = (node.host.clone(), node.port_for(settings.tls_cluster));
+                let host = node.host.clone();
+                let port = node.port_for(settings.tls_cluster);
                 plan.remotes.push(RemoteNode {
                     id,
                     host,
@@ -270,7 +273,8 @@ impl RemoteNode {
         if !password.is_empty() {
             encode_command(&mut out, [&b"AUTH"[..], user, password]);
         }
-        let (db, slots) = (coordinator.db.0.to_string(), self.slots.to_string());
+        let db = coordinator.db.0.to_string();
+        let slots = self.slots.to_string();
         let mut args: Vec<&[u8]> =
             vec![b"SLOTWARD", b"ASK", kind.as_bytes(), db.as_bytes(), slots.as_bytes()];
         args.extend(query.iter());

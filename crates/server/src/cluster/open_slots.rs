@@ -266,7 +266,8 @@ impl ExecutionContext<'_> {
                     && self.node.cluster.open_slots.is_open(slot) =>
             {
                 let Some(guard) = self.node.keyspace.try_lock(slot) else { return Ok(()) };
-                let (keys, is_asking) = (self.keys_of(id, argv), self.conn.asking);
+                let keys = self.keys_of(id, argv);
+                let is_asking = self.conn.asking;
                 self.route_keys(keys, flags, is_asking, slot, &mut Locked::from(guard))
             }
             _ => self.route_all(slots, flags),
@@ -306,7 +307,8 @@ impl ExecutionContext<'_> {
         };
         keys.sort_unstable();
         keys.dedup();
-        let (node, admission) = (self.node, self.admission);
+        let node = self.node;
+        let admission = self.admission;
         let limits = &admission.live.data.limits;
         let mut db = Db::new(
             node.keyspace,

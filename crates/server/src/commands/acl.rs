@@ -186,7 +186,8 @@ fn edit_user(call: &NodeCall<'_>, users: &mut Draft<'_>) -> CommandResult {
     if !is_valid_name(name) {
         return Err(error_reply("ERR Usernames can't contain spaces or null characters"));
     }
-    let (registry, defaults) = (call.node.commands.registry(), defaults(&call.live.settings));
+    let registry = call.node.commands.registry();
+    let defaults = defaults(&call.live.settings);
     let user = users.get(name).unwrap_or_else(|| User::new(registry, defaults));
     let rules = call.argv.from(3);
     let user = user

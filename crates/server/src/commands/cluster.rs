@@ -474,7 +474,8 @@ fn view<R>(
     let map = call.node.cluster.slot_map.load_full();
     let health = control::health(call.node);
     let client = call.conn.client.viewpoint(&call.live.settings);
-    let (topology, now) = (map.topology(), call.now);
+    let topology = map.topology();
+    let now = call.now;
     let view = TopologyView { topology, viewer: map.me(), health: &health, now, client: &client };
     Ok(show(&view, call, &map))
 }
@@ -656,7 +657,8 @@ fn parse_slot_ranges(call: &NodeCall<'_>) -> Result<Vec<Slot>, CmdError> {
     }
     let mut slots = Vec::new();
     for index in (2..call.argv.len()).step_by(2) {
-        let (start, end) = (slot(call, index)?, slot(call, index + 1)?);
+        let start = slot(call, index)?;
+        let end = slot(call, index + 1)?;
         if start > end {
             return Err(text_error(format!(
                 "ERR start slot number {start} is greater than end slot number {end}"

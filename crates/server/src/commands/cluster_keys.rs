@@ -63,7 +63,8 @@ pub(super) struct KeysPart {
 impl NodeCall<'_> {
     /// Runs a command with [`slotward_proxy::Policy::Keyspace`].
     pub(crate) async fn query_cluster_keys(&mut self, id: CommandId) -> CommandResult {
-        let (argv, all) = (self.argv, SlotRanges::full());
+        let argv = self.argv;
+        let all = SlotRanges::full();
         match self.node.commands.registry().command(id).name {
             "dbsize" => {
                 let parts = query(self, [&b"COUNT"[..]], all).await?;
@@ -118,10 +119,12 @@ fn keys_of(parts: Vec<KeysPart>) -> Vec<Vec<u8>> {
 async fn scan_cluster(call: &mut NodeCall<'_>) -> CommandResult {
     let argv = call.argv;
     let mut next = Some(Cursor::decode(scan::parse_cursor(&argv[1])?));
-    let (count, mut found) = (ScanOptions::parse(argv, false)?.count, ScanResults::default());
+    let count = ScanOptions::parse(argv, false)?.count;
+    let mut found = ScanResults::default();
     while let Some(cursor) = next.filter(|_| found.keys_visited < count) {
         let (slots, after) = range_from(call, cursor.slot);
-        let (text, left) = (cursor.encode().to_string(), (count - found.keys_visited).to_string());
+        let text = cursor.encode().to_string();
+        let left = (count - found.keys_visited).to_string();
         let args = [b"SCAN", text.as_bytes()]
             .into_iter()
             .chain(argv.from(2).iter())
@@ -140,7 +143,8 @@ async fn scan_cluster(call: &mut NodeCall<'_>) -> CommandResult {
 
 /// The consecutive slots from `first` that have the same owner, and the slot after them.
 fn range_from(call: &NodeCall<'_>, first: Slot) -> (SlotRanges, Option<Slot>) {
-    let (map, first_number) = (call.node.cluster.slot_map.load(), first.get());
+    let map = call.node.cluster.slot_map.load();
+    let first_number = first.get();
     let ranges = map.topology().owner_of(first).map_or(&[][..], |shard| shard.slots.ranges());
     let last = ranges
         .iter()
@@ -160,7 +164,9 @@ impl KeysQuery {
         slot: Slot,
         part: &mut KeysPart,
     ) -> Option<bool> {
-        let (node, db, found) = (call.node, call.conn.db, &mut part.found);
+        let node = call.node;
+        let db = call.conn.db;
+        let found = &mut part.found;
         let Operation::Scan(cursor, options) = &self.0 else {
             let random = call.worker.random.borrow_mut().next_u64();
             let visit = call.in_slot(slot, db, |view, _| {
@@ -180,8 +186,8 @@ impl KeysQuery {
             return Some(false);
         }
         // A slot that migrates key by key has no stable positions, so it is returned whole.
-        let (fingerprint, is_open) =
-            (scan::table_order(call) as u16, node.cluster.open_slots.is_open(slot));
+        let fingerprint = scan::table_order(call) as u16;
+        let is_open = node.cluster.open_slots.is_open(slot);
         let resumes = slot == cursor.slot && fingerprint == cursor.fingerprint && !is_open;
         let mut position = if resumes { cursor.position } else { 0 };
         loop {
@@ -218,15 +224,19 @@ impl ShardQuery for KeysQuery {
         slots: &SlotRanges,
     ) -> Result<ShardReply<KeysPart>, CmdError> {
         let retry = || Ok(ShardReply { slots: SlotRanges::new(), parts: Vec::new() });
-        let (node, db, mut part) = (call.node, call.conn.db, KeysPart::default());
-        let (slots, role) = (served_subset(node, slots), node.role.load());
+        let node = call.node;
+        let db = call.conn.db;
+        let mut part = KeysPart::default();
+        let slots = served_subset(node, slots);
+        let role = node.role.load();
         let start = match self.0 {
             Operation::Random => random_slot_async(call)
                 .and_then(|(random, _)| slots.slots().position(|slot| slot == random))
                 .unwrap_or(0),
             _ => 0,
         };
-        let (mut next_used, wraps_at) = (Some(Slot::ZERO), slots.count() - start);
+        let mut next_used = Some(Slot::ZERO);
+        let wraps_at = slots.count() - start;
         for (index, slot) in slots.slots().skip(start).chain(slots.slots().take(start)).enumerate()
         {
             if next_used.is_some_and(|used| used <= slot) || index == wraps_at {

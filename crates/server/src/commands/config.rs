@@ -112,7 +112,8 @@ async fn set(call: &mut NodeCall<'_>) -> CommandResult {
         return Err(CmdError::text(LOADING));
     }
     let allow_protected = call.is_allowed(call.live.settings.enable_protected_configs);
-    let (workers, had_aof) = (call.node.worker_count(), !call.node.persistence.aof.is_off());
+    let workers = call.node.worker_count();
+    let had_aof = !call.node.persistence.aof.is_off();
     settings::change(call.worker, |config| {
         let changed = config.set(&pairs, allow_protected).map_err(|error| error.to_string())?;
         if changed.iter().any(|row| row.name == "maxclients") {
@@ -123,7 +124,8 @@ async fn set(call: &mut NodeCall<'_>) -> CommandResult {
     .map_err(|text| CmdError::Other(text.into()))?;
     // Apply even if the value is unchanged: the default user's passwords may have changed since.
     if pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case("requirepass")) {
-        let (node, has_sentinels) = (call.node, crate::cluster::control::has_sentinels(call.node));
+        let node = call.node;
+        let has_sentinels = crate::cluster::control::has_sentinels(call.node);
         node.acl.on_requirepass(
             node.commands.registry(),
             &node.live.load().settings,

@@ -228,7 +228,8 @@ fn hello(call: &mut NodeCall<'_>) -> CommandResult {
             }
         };
     }
-    let (mut name, mut credentials) = (None, None);
+    let mut name = None;
+    let mut credentials = None;
     let mut at = 2;
     while at < call.argv.len() {
         let args_left = call.argv.len() - at - 1;

@@ -56,7 +56,9 @@ struct Measurement {
 
 /// `DEBUG BENCHMARK workers milliseconds keys command [arg ...]`. Replies with one map per worker.
 pub(super) async fn benchmark(call: &mut NodeCall<'_>) -> CommandResult {
-    let (workers, milliseconds, keys) = (call.int(2)?, call.int(3)?, call.int(4)?);
+    let workers = call.int(2)?;
+    let milliseconds = call.int(3)?;
+    let keys = call.int(4)?;
     if !(1..=call.node.worker_count() as i64).contains(&workers) {
         return Err(CmdError::text("ERR workers must be between 1 and io-threads"));
     }
@@ -133,11 +135,15 @@ async fn measure(worker: &Rc<Worker>, workload: &Workload) -> Option<Measurement
     let node = &worker.node;
     // Replies are built and then discarded, so nothing is written to this socket.
     let (socket, _peer) = tokio::net::UnixStream::pair().ok()?;
-    let (mut stream, mut pipeline) = (Stream::Unix(socket), workload.pipeline.clone());
+    let mut stream = Stream::Unix(socket);
+    let mut pipeline = workload.pipeline.clone();
     let mut conn = Conn::new(Client::unlisted(), workload.account.clone(), Waker::noop().clone());
-    (conn.db, conn.reply_mode) = (workload.db, ReplyMode::Off);
-    let (mut measured, errors_before) = (Measurement::default(), worker.stats.errors.get());
-    let (deadline, cpu_before) = (Instant::now() + workload.duration, clock::thread_cpu_time());
+    conn.db = workload.db;
+    conn.reply_mode = ReplyMode::Off;
+    let mut measured = Measurement::default();
+    let errors_before = worker.stats.errors.get();
+    let deadline = Instant::now() + workload.duration;
+    let cpu_before = clock::thread_cpu_time();
     serial_time::start();
     // Errors would distort the result, and may mean that a script was killed.
     let goes_on = || {

@@ -23,7 +23,9 @@ const KEYS_PER_TURN: i64 = 256;
 
 /// Saves and reloads the data, pausing data commands meanwhile.
 pub(super) async fn reload(call: &mut NodeCall<'_>) -> CommandResult {
-    let (mut save, mut flush, mut merge) = (true, true, false);
+    let mut save = true;
+    let mut flush = true;
+    let mut merge = false;
     for index in 2..call.argv.len() {
         match call.text(index).to_ascii_uppercase().as_str() {
             // Only affects function libraries: duplicate keys are always accepted.

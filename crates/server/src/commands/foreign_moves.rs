@@ -70,7 +70,8 @@ pub(super) fn require_replay(call: &mut NodeCall<'_>) -> CommandResult {
 
 fn delete_slots(call: &mut NodeCall<'_>) -> CommandResult {
     require_replay(call)?;
-    let (keyspace, slots) = (call.node.keyspace, deleted_slots(call.argv)?);
+    let keyspace = call.node.keyspace;
+    let slots = deleted_slots(call.argv)?;
     for db in (0..keyspace.databases()).map(DbIndex) {
         let used: Vec<Slot> =
             keyspace.used_slots(db).filter(|slot| slots.contains(*slot)).collect();
@@ -87,7 +88,8 @@ pub(super) fn delete_slot(call: &mut NodeCall<'_>, db: DbIndex, slot: Slot) -> C
     let locked = locked.ok_or(CmdError::text("ERR internal error: the slot is not locked"))?;
     let mut view =
         Db::new(keyspace, locked, db, call.now, ExpiryPolicy::Ignore, &call.live.data.limits);
-    let (mut names, mut cursor) = (Vec::new(), 0);
+    let mut names = Vec::new();
+    let mut cursor = 0;
     loop {
         cursor = view.scan_slot(slot, cursor, &mut |entry| names.push(entry.key.to_vec()));
         call.effects.add_changes(

@@ -315,7 +315,8 @@ fn threads(info: &InfoSnapshot<'_>, out: &mut String) {
     for worker in 0..info.node.worker_count() {
         let count = info.clients().by_worker.get(worker).copied().unwrap_or(0);
         let stats = info.node.stats.worker(worker);
-        let (reads, writes) = (stats.reads.get(), stats.writes.get());
+        let reads = stats.reads.get();
+        let writes = stats.writes.get();
         let _infallible =
             write!(out, "io_thread_{worker}:clients={count},reads={reads},writes={writes}\r\n");
     }
@@ -775,7 +776,8 @@ fn error_stats(info: &InfoSnapshot<'_>, out: &mut String) {
 
 /// Fields that `/metrics` needs and no other section has. Some mirror other commands' replies.
 fn metrics_fields(info: &InfoSnapshot<'_>, out: &mut String) {
-    let (node, live) = (info.node, info.node.live.load());
+    let node = info.node;
+    let live = info.node.live.load();
     let mut line = |name: &str, value: &dyn std::fmt::Display| {
         let _infallible = write!(out, "{name}:{value}\r\n");
     };
@@ -802,7 +804,8 @@ fn metrics_fields(info: &InfoSnapshot<'_>, out: &mut String) {
     node.observe.info(&live.settings, out);
     if node.is_cluster() {
         let map = node.cluster.slot_map.load();
-        let (health, client) = (crate::cluster::control::health(node), Viewpoint::default());
+        let health = crate::cluster::control::health(node);
+        let client = Viewpoint::default();
         let view = slotward_topology::TopologyView {
             topology: map.topology(),
             viewer: map.me(),

@@ -188,12 +188,14 @@ fn try_randomkey(call: &mut NodeCall<'_>) -> Option<CommandResult> {
         call.reply.null();
         return Some(Ok(()));
     };
-    let (keyspace, db) = (call.node.keyspace, call.conn.db);
+    let keyspace = call.node.keyspace;
+    let db = call.conn.db;
     if keyspace.is_due(slot, call.now) {
         return None;
     }
     let mut locked = Locked::from(keyspace.try_lock(slot)?);
-    let (policy, limits) = (call.node.expiry_policy(), &call.live.data.limits);
+    let policy = call.node.expiry_policy();
+    let limits = &call.live.data.limits;
     let mut view = Db::new(keyspace, &mut locked, db, call.now, policy, limits);
     call.reply.bulk(view.random_in_slot(slot, random)?.key);
     Some(Ok(()))
@@ -227,7 +229,8 @@ async fn first_live_key(call: &mut NodeCall<'_>) -> Option<Vec<u8>> {
     const BUCKETS_PER_LOCK: usize = 128;
     let (keyspace, db, (first, _)) = (call.node.keyspace, call.conn.db, random_slot_async(call)?);
     for slot in Slot::all().skip(first.index()).chain(Slot::all().take(first.index())) {
-        let (mut cursor, mut found) = (0, None);
+        let mut cursor = 0;
+        let mut found = None;
         while keyspace.is_slot_used(db, slot) {
             call.in_slot(slot, db, |view, _| {
                 for _ in 0..BUCKETS_PER_LOCK {

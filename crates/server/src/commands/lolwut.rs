@@ -39,7 +39,8 @@ fn lolwut(call: &mut NodeCall<'_>) -> CommandResult {
             .map(|size| usize::try_from(size).unwrap_or(0).clamp(1, max))
             .ok_or(CmdError::NotAnInteger),
     };
-    let (width, height) = (size(0, WIDTH, 256)?, size(1, HEIGHT, 64)?);
+    let width = size(0, WIDTH, 256)?;
+    let height = size(1, HEIGHT, 64)?;
     let seed = call.worker.random.borrow_mut().next_u64();
     let text = format!(
         "{}\nSlots, some of them taken. Redis ver. {REDIS_VERSION}\n",
@@ -53,12 +54,15 @@ fn lolwut(call: &mut NodeCall<'_>) -> CommandResult {
 fn draw_picture(width: usize, height: usize, seed: u64) -> String {
     const SHADES: [char; 5] = ['·', '░', '▒', '▓', '█'];
     let seed_fraction = |shift: u32| f64::from((seed >> shift) as u16) / f64::from(u16::MAX);
-    let (slow, fast) = (0.05 + seed_fraction(0) * 0.1, 0.2 + seed_fraction(16) * 0.3);
-    let (phase, skew) = (seed_fraction(32) * 6.3, seed_fraction(48) * 0.6);
+    let slow = 0.05 + seed_fraction(0) * 0.1;
+    let fast = 0.2 + seed_fraction(16) * 0.3;
+    let phase = seed_fraction(32) * 6.3;
+    let skew = seed_fraction(48) * 0.6;
     let mut out = String::new();
     for y in 0..height {
         for x in 0..width {
-            let (x, y) = (x as f64, y as f64 * 2.0);
+            let x = x as f64;
+            let y = y as f64 * 2.0;
             let wave =
                 (x * slow + y * fast * skew + phase).sin() + (y * slow * 2.0 - x * fast).cos();
             let shade = ((wave + 2.0) / 4.0 * SHADES.len() as f64) as usize;

@@ -151,13 +151,15 @@ const SAMPLED_SLOTS: usize = 1024;
 fn table_bytes(call: &NodeCall<'_>, db: DbIndex) -> u64 {
     let keyspace = call.node.keyspace;
     let slots: Vec<_> = keyspace.used_slots(db).collect();
-    let (mut bytes, mut slots_sampled) = (0, 0);
+    let mut bytes = 0;
+    let mut slots_sampled = 0;
     for slot in slots.iter().step_by(slots.len().div_ceil(SAMPLED_SLOTS).max(1)) {
         let Some(guard) = keyspace.try_lock(*slot) else { continue };
         let mut locked = Locked::from(guard);
         let limits = &call.live.data.limits;
         let view = Db::new(keyspace, &mut locked, db, call.now, ExpiryPolicy::Ignore, limits);
-        (bytes, slots_sampled) = (bytes + view.table_bytes(*slot), slots_sampled + 1);
+        bytes = bytes + view.table_bytes(*slot);
+        slots_sampled = slots_sampled + 1;
     }
     (bytes * slots.len()).checked_div(slots_sampled).unwrap_or(0) as u64
 }

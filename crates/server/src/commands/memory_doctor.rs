@@ -65,7 +65,8 @@ const FINDINGS: &[Finding] = &[
     ("Big key", |stats| {
         stats.largest_key.as_ref().map(|key| {
             let name = key.name[..key.name.len().min(100)].escape_ascii();
-            let (bytes, db) = (human_bytes(key.bytes as u64), key.db.0);
+            let bytes = human_bytes(key.bytes as u64);
+            let db = key.db.0;
             format!(
                 "\"{name}\" in database {db} holds {bytes}. Split it into smaller keys to spread it over shards."
             )
@@ -203,9 +204,12 @@ async fn largest_key(call: &mut NodeCall<'_>, min_bytes: u64) -> Option<LargeKey
     if keyspace.memory_used() < min_bytes {
         return None;
     }
-    let (mut largest, mut min_bytes, mut batches) = (None, min_bytes as usize, 0);
+    let mut largest = None;
+    let mut min_bytes = min_bytes as usize;
+    let mut batches = 0;
     for db in (0..keyspace.databases()).map(DbIndex) {
-        let (mut next, mut cursor) = (Some(Slot::ZERO), 0);
+        let mut next = Some(Slot::ZERO);
+        let mut cursor = 0;
         while let Some(slot) = next.and_then(|from| next_visible_slot(call.node, db, from)) {
             let (found, next_cursor) = call
                 .in_slot_with_policy(ExpiryPolicy::Ignore, slot, db, |view, _| {

@@ -306,8 +306,11 @@ fn sunsubscribe(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 fn send(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult {
-    let (node, argv, db) = (call.node, call.argv, call.conn.db);
-    let (channel, text) = (&argv[1], &argv[2]);
+    let node = call.node;
+    let argv = call.argv;
+    let db = call.conn.db;
+    let channel = &argv[1];
+    let text = &argv[2];
     let is_cluster = call.live.settings.cluster_enabled;
     let conn = &mut *call.conn;
     conn.has_published = true;
@@ -351,7 +354,8 @@ fn spublish(call: &mut NodeCall<'_>) -> CommandResult {
 
 /// Delivers a message forwarded by another node to local subscribers only.
 pub(crate) fn relay(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult {
-    let (channel, text) = (&call.argv[2], &call.argv[3]);
+    let channel = &call.argv[2];
+    let text = &call.argv[3];
     call.node.pubsub.links.on_received(encoded_len(call.argv));
     let receivers = call.node.pubsub.publish(scope, channel, text, || ());
     call.conn.has_published = true;

@@ -49,7 +49,8 @@ pub(super) fn takeover<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 /// `SLOTWARD ROLLBACK LIST | READ name offset | MARK name | DELETE name`
 pub(super) fn rollback<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
-        let (node, settings) = (call.node.clone(), call.live.settings.clone());
+        let node = call.node.clone();
+        let settings = call.live.settings.clone();
         match (call.text(2).to_ascii_uppercase().as_str(), call.argv.len()) {
             ("LIST", 3) => {
                 let files = run_blocking(move || rollback::list(&settings)).await?;

@@ -154,7 +154,8 @@ fn region_port(call: &mut NodeCall<'_>) -> CommandResult {
 
 fn empty(call: &mut NodeCall<'_>) -> CommandResult {
     require_replay(call)?;
-    let (keyspace, slot) = (call.node.keyspace, slot_of(call.arg(2)));
+    let keyspace = call.node.keyspace;
+    let slot = slot_of(call.arg(2));
     let only = (!call.is_word(3, "ALL")).then(|| db_index(call, 3)).transpose()?;
     for db in
         (0..keyspace.databases()).map(DbIndex).filter(|db| only.is_none_or(|only| only == *db))

@@ -462,7 +462,8 @@ fn function_load(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 fn function_list(call: &mut NodeCall<'_>) -> CommandResult {
-    let (mut pattern, mut with_code) = (None, false);
+    let mut pattern = None;
+    let mut with_code = false;
     let mut index = 2;
     while index < call.argv.len() {
         if !with_code && call.is_word(index, "WITHCODE") {
@@ -522,7 +523,8 @@ fn write_library(call: &mut NodeCall<'_>, library: &Library, with_code: bool) {
 }
 
 fn function_delete(call: &mut NodeCall<'_>) -> CommandResult {
-    let (name, current) = (call.text(2), call.node.scripts.functions.load_full());
+    let name = call.text(2);
+    let current = call.node.scripts.functions.load_full();
     match current.without(&name) {
         Some(functions) => install_functions(call, functions)?,
         // Clients written for Redis delete a library on every master. The first delete already

@@ -145,7 +145,8 @@ impl ShardQuery for SeriesSearch {
         let mut keys: Vec<(Slot, Arc<[u8]>)> =
             keys.into_iter().map(|key| (slot_of(&key), key)).collect();
         keys.sort_unstable_by_key(|(slot, _)| *slot);
-        let (mut parts, mut moved_slots) = (Vec::new(), SlotRanges::new());
+        let mut parts = Vec::new();
+        let mut moved_slots = SlotRanges::new();
         // Each master gets an equal share of the reply size limit.
         let masters = node.cluster.slot_map.load().topology().shards.len().max(1);
         let mut bytes_left =
@@ -189,7 +190,8 @@ async fn read_slot(
     keys: &[(Slot, Arc<[u8]>)],
     bytes_left: &mut usize,
 ) -> Option<Vec<SeriesMatch>> {
-    let (slot, db) = (keys[0].0, call.conn.db);
+    let slot = keys[0].0;
+    let db = call.conn.db;
     let mut latest = BTreeMap::new();
     if search.needs_latest() {
         let sources: Vec<(&[u8], Box<[u8]>)> = call

@@ -181,7 +181,9 @@ fn time(call: &mut NodeCall<'_>) -> CommandResult {
 /// On success the connection just closes. A reply is sent only if the shutdown is aborted.
 fn shutdown<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
-        let (mut request, mut abort, mut is_safe) = (ShutdownOptions::default(), false, false);
+        let mut request = ShutdownOptions::default();
+        let mut abort = false;
+        let mut is_safe = false;
         for index in 1..call.argv.len() {
             match call.text(index).to_ascii_uppercase().as_str() {
                 "NOSAVE" if request.save != Some(true) => request.save = Some(false),

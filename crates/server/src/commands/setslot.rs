@@ -25,7 +25,8 @@ pub(super) fn setslot<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
         super::cluster::check_no_slot_locks(call)?;
         require_cluster_mode(call)?;
-        let (node, slot) = (call.node.clone(), slot(call, 2)?);
+        let node = call.node.clone();
+        let slot = slot(call, 2)?;
         let client = Arc::clone(&call.conn.client);
         let action = call.text(3).to_ascii_uppercase();
         // Valkey's timeout is for its replicas. Here the sentinels store the change.

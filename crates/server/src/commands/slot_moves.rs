@@ -30,7 +30,8 @@ fn parse_ranges(call: &NodeCall<'_>, from: usize, to: usize) -> Result<SlotRange
             let number = call.int(index).ok().and_then(|number| u64::try_from(number).ok());
             number.and_then(|number| Slot::new(number).ok()).ok_or_else(invalid_range)
         };
-        let (first, last) = (number(index)?, number(index + 1)?);
+        let first = number(index)?;
+        let last = number(index + 1)?;
         slots.insert_range(first.get(), last.get()).map_err(|_| {
             text_error(format!(
                 "ERR start slot number {first} is greater than end slot number {last}"
@@ -68,7 +69,8 @@ pub(super) fn migrateslots<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> 
         super::cluster::check_no_slot_locks(call)?;
         require_cluster_mode(call)?;
         let mut moves = Vec::new();
-        let (mut at, end) = (2, call.argv.len());
+        let mut at = 2;
+        let end = call.argv.len();
         while at < end {
             let node_arg = (at..end).find(|index| call.is_word(*index, "NODE"));
             let node_arg =

@@ -54,7 +54,8 @@ struct Filter {
 
 fn parse(call: &NodeCall<'_>, stats_enabled: bool) -> Result<Filter, CmdError> {
     if call.is_word(2, "SLOTSRANGE") && call.argv.len() == 5 {
-        let (first, last) = (slot(call, 3)?, slot(call, 4)?);
+        let first = slot(call, 3)?;
+        let last = slot(call, 4)?;
         if first > last {
             let text =
                 format!("ERR Start slot number {first} is greater than end slot number {last}");
@@ -71,7 +72,8 @@ fn parse(call: &NodeCall<'_>, stats_enabled: bool) -> Result<Filter, CmdError> {
     let metric = METRICS.iter().position(|metric| call.is_word(3, metric));
     let metric = metric.filter(|metric| stats_enabled || [KEYS, MEMORY].contains(metric));
     let metric = metric.ok_or(CmdError::text("ERR Unrecognized sort metric for ORDERBY."))?;
-    let (mut ascending, mut count) = (None, None);
+    let mut ascending = None;
+    let mut count = None;
     let mut at = 4;
     while at < call.argv.len() {
         let is_repeated = if call.is_word(at, "LIMIT") && at + 1 < call.argv.len() {

@@ -398,8 +398,8 @@ fn takeslots(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 fn identify(call: &mut NodeCall<'_>) -> CommandResult {
-    let (me, keyring) =
-        (call.node.cluster.slot_map.load().me(), &call.node.network.security.keyring);
+    let me = call.node.cluster.slot_map.load().me();
+    let keyring = &call.node.network.security.keyring;
     let proof =
         me.and_then(|me| slotward_auth::answer_challenge(keyring, me.as_bytes(), call.arg(2)));
     call.reply.bulk(&proof.ok_or(CmdError::text("NOAUTH Authentication required."))?);
@@ -469,7 +469,8 @@ fn status<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 
 fn history<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
-        let (mut since, mut count) = (0, u64::MAX);
+        let mut since = 0;
+        let mut count = u64::MAX;
         let mut index = 2;
         while index < call.argv.len() {
             let option = match call.arg(index) {

@@ -110,7 +110,8 @@ impl Options {
     fn check_prefixes(&self, existing: Option<&BTreeSet<Box<[u8]>>>) -> CommandResult {
         let overlap = |a: &[u8], b: &[u8]| a.starts_with(b) || b.starts_with(a);
         let collision = |new: &[u8], which: &str, other: &[u8]| {
-            let (new, other) = (String::from_utf8_lossy(new), String::from_utf8_lossy(other));
+            let new = String::from_utf8_lossy(new);
+            let other = String::from_utf8_lossy(other);
             Err(CmdError::Other(
                 format!(
                     "ERR Prefix '{new}' overlaps with {which} '{other}'. Prefixes for a single \

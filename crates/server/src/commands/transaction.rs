@@ -100,7 +100,8 @@ fn try_watch(call: &mut NodeCall<'_>) -> Option<CommandResult> {
     if call.conn.transaction.is_some() {
         return Some(Err(WATCH_INSIDE_MULTI));
     }
-    let (keyspace, argv) = (call.node.keyspace, call.argv);
+    let keyspace = call.node.keyspace;
+    let argv = call.argv;
     for key in argv.from(1).iter().map(|bytes| keyspace.key(bytes)) {
         watch_key(call, &key, keyspace.try_lock(key.slot)?);
     }
@@ -110,7 +111,8 @@ fn try_watch(call: &mut NodeCall<'_>) -> Option<CommandResult> {
 
 fn watch<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
-        let (worker, argv) = (call.worker, call.argv);
+        let worker = call.worker;
+        let argv = call.argv;
         for key in argv.from(1).iter().map(|bytes| worker.node.keyspace.key(bytes)) {
             let (_barrier_guard, guard) = worker.lock(key.slot).await;
             watch_key(call, &key, guard);
@@ -121,7 +123,9 @@ fn watch<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 }
 
 fn watch_key(call: &mut NodeCall<'_>, key: &Key<'_>, guard: SlotGuard<'static>) {
-    let (node, db, mut locked) = (call.node, call.conn.db, Locked::from(guard));
+    let node = call.node;
+    let db = call.conn.db;
+    let mut locked = Locked::from(guard);
     let mut view = Db::new(
         node.keyspace,
         &mut locked,

@@ -114,7 +114,8 @@ async fn open(
     ring: Option<Ring>,
 ) -> Option<Connection> {
     limiter.acquire(&worker).await;
-    let (node, peer) = (&worker.node, accepted.peer());
+    let node = &worker.node;
+    let peer = accepted.peer();
     node.clients.pending_count.fetch_sub(1, Ordering::Relaxed);
     let stream = accepted.into_stream(ring.as_ref());
     let stream = stream
@@ -193,14 +194,16 @@ impl Connection {
         if end == CloseReason::Closed {
             limiter.acquire(&worker).await;
         }
-        let (node, client) = (&worker.node, conn.client.clone());
+        let node = &worker.node;
+        let client = conn.client.clone();
         conn.end_transaction();
         conn.unsubscribe_all(&worker);
         conn.disable_tracking(node);
         conn.set_write_acks(node, WriteAcks::Default);
         node.observe.remove_monitor(&client);
         worker.subscribers.borrow_mut().unregister(client.id);
-        let (takeover, handshake) = (conn.takeover.take(), conn.replconf.take());
+        let takeover = conn.takeover.take();
+        let handshake = conn.replconf.take();
         drop(conn);
         client.buffers.clear();
         let detached =
@@ -242,7 +245,8 @@ fn certificate_account(node: &Node, stream: &Stream) -> Option<Arc<Account>> {
 /// Hands the connection over for use as an inter-node link, such as replication. Links do not use
 /// `io_uring`.
 async fn hand_over(mut detached: DetachedConnection, takeover: TakeoverFn) {
-    let (node, client) = (detached.worker.node.clone(), detached.client.clone());
+    let node = detached.worker.node.clone();
+    let client = detached.client.clone();
     // The socket is closed if it cannot be registered with the runtime.
     client.detach_socket();
     match detached.stream.leave_ring(&mut detached.unread).await {

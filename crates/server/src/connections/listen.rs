@@ -318,7 +318,8 @@ async fn accept_from<L: AsFd + AsRawFd>(
 ) -> io::Result<()> {
     // SAFETY: the `AsyncFd` owns the listener, and unregisters its descriptor before dropping it.
     let listener = unsafe { AsyncFd::register(listener)? };
-    let (mut spare, mut in_a_row) = (SpareDescriptor::default(), 0);
+    let mut spare = SpareDescriptor::default();
+    let mut in_a_row = 0;
     loop {
         let mut ready = listener.readable().await?;
         let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;

@@ -20,7 +20,8 @@ pub(crate) struct ProxyListener {
 }
 
 pub(super) fn open(settings: &Settings) -> anyhow::Result<Vec<Listener>> {
-    let (mut listeners, uses_tls) = (Vec::new(), settings.tls_port != 0);
+    let mut listeners = Vec::new();
+    let uses_tls = settings.tls_port != 0;
     for (port, endpoint) in
         [(settings.proxy_port, Endpoint::Primary), (settings.proxy_read_port, Endpoint::Reader)]
     {

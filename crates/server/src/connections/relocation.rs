@@ -50,7 +50,8 @@ pub(super) async fn depart(
     conn: Conn,
     destination: Destination,
 ) {
-    let (client, options) = (conn.client.clone(), conn.into_options());
+    let client = conn.client.clone();
+    let options = conn.into_options();
     worker.subscribers.borrow_mut().unregister(client.id);
     // Any failure closes the socket, whose descriptor may be reused at once.
     client.detach_socket();

@@ -42,7 +42,8 @@ pub(crate) fn on_settings(
 ) -> Result<(), (String, String)> {
     let affects_tls = |name: &&&str| is_tls_setting(name) || **name == "bind";
     let Some(name) = changed.iter().find(affects_tls) else { return Ok(()) };
-    let (old, new) = (before.settings(), after.settings());
+    let old = before.settings();
+    let new = after.settings();
     let setting_error = |reason: String| ((*name).to_owned(), reason);
     node.network.security.tls.reload(new).map_err(|error| setting_error(error.to_string()))?;
     if old.tls_port == new.tls_port && old.bind == new.bind {
@@ -128,7 +129,8 @@ async fn accept(
     endpoint: Option<Endpoint>,
     threads: Vec<Handle>,
 ) {
-    let (mut handshakes, mut spare) = (Handshakes::default(), SpareDescriptor::default());
+    let mut handshakes = Handshakes::default();
+    let mut spare = SpareDescriptor::default();
     for thread in threads.iter().cycle() {
         handshakes.wait_for_capacity().await;
         let accepted = match listener.accept().await {

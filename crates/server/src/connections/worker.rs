@@ -25,7 +25,9 @@ pub(crate) fn start_all(
     inboxes: Vec<mpsc::UnboundedReceiver<Job>>,
 ) -> anyhow::Result<Vec<JoinHandle<()>>> {
     let uring_mode = node.live.load().settings.io_uring;
-    let (mut threads, mut rings, mut ring_error) = (Vec::new(), 0, None);
+    let mut threads = Vec::new();
+    let mut rings = 0;
+    let mut ring_error = None;
     for (index, inbox) in inboxes.into_iter().enumerate() {
         let wants_ring = uring_mode != "no" && index < node.worker_count();
         let (thread, ring) = start(node, index, inbox, wants_ring)

@@ -236,7 +236,8 @@ impl<'w> Applier<'w> {
         units: impl Iterator<Item = usize> + Clone,
         failures: &mut Vec<Failure>,
     ) {
-        let (worker, mut prefetched) = (self.worker, 0);
+        let worker = self.worker;
+        let mut prefetched = 0;
         let mut upcoming = units.clone();
         for unit in units {
             if prefetched == 0 {
@@ -257,7 +258,8 @@ impl<'w> Applier<'w> {
                 }
             };
             for command in batch.commands(unit) {
-                let (key, argv) = (Some(command.first_key), command.argv);
+                let key = Some(command.first_key);
+                let argv = command.argv;
                 // Only a client of a writable replica can have added such a rule meanwhile.
                 if !self.run_by_id(command.id, command.db, argv, key, &mut locked) {
                     let why = "a local compaction rule leads to another slot";
@@ -287,7 +289,8 @@ impl<'w> Applier<'w> {
 
     /// Prefetches the keys of the next few units, and returns the number of those units.
     fn prefetch_units(&self, batch: &UnitBatch, units: &mut impl Iterator<Item = usize>) -> usize {
-        let (mut keys, mut count) = (SmallVec::<[_; 2 * PREFETCH_GROUP]>::new(), 0);
+        let mut keys = SmallVec::<[_; 2 * PREFETCH_GROUP]>::new();
+        let mut count = 0;
         while keys.len() < PREFETCH_GROUP
             && let Some(unit) = units.next()
         {

@@ -40,7 +40,8 @@ impl ExecutionContext<'_> {
     /// allocate may run.
     #[inline]
     pub(crate) fn make_room(&mut self, allocates: bool) -> bool {
-        let (node, maxmemory) = (self.node, self.admission.live.maxmemory);
+        let node = self.node;
+        let maxmemory = self.admission.live.maxmemory;
         if allocates
             && (node.search.throttles_writers(maxmemory)
                 || node.housekeeping.defrag.throttles_writers())
@@ -52,14 +53,16 @@ impl ExecutionContext<'_> {
 
     /// Whether memory is above the limit, but there are keys to evict.
     pub(crate) fn could_evict(&self) -> bool {
-        let (node, live) = (self.node, &self.admission.live);
+        let node = self.node;
+        let live = &self.admission.live;
         node.memory_counted() > live.maxmemory
             && live.eviction_policy.is_some_and(|policy| policy.has_candidates(node.keyspace))
     }
 
     #[cold]
     fn evict(&mut self, allocates: bool) -> bool {
-        let (node, live) = (self.node, &self.admission.live);
+        let node = self.node;
+        let live = &self.admission.live;
         // The background task takes turns with clients, but a pipeline would run a slice per command.
         if !allocates
             && (node.memory.is_evicting.load(Ordering::Relaxed)
@@ -90,12 +93,15 @@ impl ExecutionContext<'_> {
 
 /// Evicts, or waits for background threads, until the connection may write again.
 pub(crate) async fn wait(worker: &Worker, conn: &mut Conn) {
-    let (node, started_at, bytes_in) = (&worker.node, Instant::now(), conn.client.bytes_in.get());
+    let node = &worker.node;
+    let started_at = Instant::now();
+    let bytes_in = conn.client.bytes_in.get();
     let may_sleep = bytes_in - conn.throttle.bytes_in >= BYTES_PER_WAIT;
     let mut has_waited = false;
     conn.throttle.is_due = false;
     while eviction::is_enforced(node) && started_at.elapsed() < WAIT_MAX {
-        let (status, maxmemory) = (eviction::evict_slice(worker), node.live.load().maxmemory);
+        let status = eviction::evict_slice(worker);
+        let maxmemory = node.live.load().maxmemory;
         let is_above = is_above_target(node, maxmemory);
         let is_behind = is_above && status == MemoryStatus::Waiting
             || node.search.throttles_writers(maxmemory)

@@ -194,7 +194,8 @@ impl<'b> Batch<'b> {
         buffer: &mut Vec<u8>,
         end: usize,
     ) -> Result<Option<usize>, CloseReason> {
-        let (capacity, rest) = (buffer.capacity(), buffer[end..].to_vec());
+        let capacity = buffer.capacity();
+        let rest = buffer[end..].to_vec();
         let request = Bytes::from(std::mem::replace(buffer, rest));
         if self.admission.limits_memory {
             // The request is about to become data, so it counts towards `maxmemory` from here on.
@@ -313,7 +314,8 @@ impl<'b> Batch<'b> {
     /// cause that too, so readers are exempt. So is a link, which other clients share.
     #[cold]
     fn must_throttle(&self) -> bool {
-        let (node, id) = (&self.worker.node, self.conn.last_command);
+        let node = &self.worker.node;
+        let id = self.conn.last_command;
         let may_write = |flags: Flags| {
             [Flags::WRITE, Flags::MAY_REPLICATE, Flags::RUNS_QUEUE]
                 .into_iter()
@@ -481,7 +483,8 @@ impl<'b> Batch<'b> {
     /// Flushes before a query, unless the buffer holds only replies to quick queries: a write per
     /// query would add a fifth to their cost. Replies to writes are never delayed.
     pub(crate) async fn flush_before_query(&mut self, stream: &Stream) -> Result<(), CloseReason> {
-        let (bytes, now) = (self.scratch.reply.len(), Ticks::now());
+        let bytes = self.scratch.reply.len();
+        let now = Ticks::now();
         let may_coalesce = |query_replies: QueryReplies| {
             let is_recent = (now.since(query_replies.since) as f64)
                 < QUERY_COALESCE_MICROS * clock::ticks_per_micro();

@@ -141,7 +141,8 @@ impl BlockedCommand {
         if !self.client.has_flag(mark::PROXY_LINK) {
             return self.fail(text, closes);
         }
-        let (mut command, mut bytes) = (Vec::new(), Vec::new());
+        let mut command = Vec::new();
+        let mut bytes = Vec::new();
         encode_command(&mut command, self.args.as_args().iter());
         let remaining = self.deadline.map(|at| Millis((at.0 - clock::unix_now().0).max(0) as u64));
         match self.ack_target {
@@ -366,7 +367,8 @@ impl ExecutionContext<'_> {
         let mut last_waiter = 0;
         loop {
             let kind = {
-                let (now, limits) = (self.admission.now, &self.admission.live.data.limits);
+                let now = self.admission.now;
+                let limits = &self.admission.live.data.limits;
                 // Only peek: leave an expired key for others to delete.
                 let policy = ExpiryPolicy::Hide;
                 let mut db = Db::new(node.keyspace, locked, key.db, now, policy, limits);
@@ -610,7 +612,8 @@ pub(crate) async fn sleep(
         }
     };
     let mut acked = std::pin::pin!(acked);
-    let (mailbox, mut is_disconnected) = (conn.mailbox.clone(), false);
+    let mailbox = conn.mailbox.clone();
+    let mut is_disconnected = false;
     loop {
         tokio::select! {
             biased;
@@ -664,7 +667,8 @@ async fn sleep_until(deadline: Option<UnixMillis>) {
 
 /// Runs the commands that are blocked on a key, although it has not changed.
 async fn retry(worker: &Rc<Worker>, db: DbIndex, key: &[u8]) {
-    let (node, key) = (&worker.node, worker.node.keyspace.key(key));
+    let node = &worker.node;
+    let key = worker.node.keyspace.key(key);
     let (_barrier_guard, guard) = worker.lock(key.slot).await;
     if !node.pause.blocks(true) && node.may_read(key.slot) {
         node.keyspace.mark_ready(db, &key);

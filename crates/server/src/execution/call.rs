@@ -159,7 +159,9 @@ impl NodeCall<'_> {
         db: DbIndex,
         work: impl FnOnce(&mut Db<'_>, &mut Self) -> R,
     ) -> R {
-        let (node, now, live) = (self.node.clone(), self.now, self.live);
+        let node = self.node.clone();
+        let now = self.now;
+        let live = self.live;
         let limits = &live.data.limits;
         // A transaction already holds its slot locks and a barrier guard.
         if let Some(locked) = self.locked.take() {
@@ -271,8 +273,9 @@ impl CommandInfo {
             "copy",
         ];
         const FAST_ARGC_MAX: usize = 32;
-        let (row, flags, shape) =
-            (registry.command(id), registry.flags(id), registry.key_shape(id));
+        let row = registry.command(id);
+        let flags = registry.flags(id);
+        let shape = registry.key_shape(id);
         let has_keys = matches!(exec, Exec::Data(_)) && !matches!(shape, KeyShape::None);
         let is_fast = flags.contains(Flags::FAST) || flags.contains(Flags::USUALLY_FAST);
         CommandInfo {

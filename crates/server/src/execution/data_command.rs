@@ -184,8 +184,8 @@ impl ExecutionContext<'_> {
         }
         if data.flags.contains(Flags::WRITE) && self.node.keyspace.has_snapshots() {
             let is_only_key = matches!(self.node.commands.info(data.id).shape, KeyShape::One(_));
-            let (command, key) =
-                ((data.id, self.conn.db, data.argv), data.key.filter(|_| is_only_key));
+            let command = (data.id, self.conn.db, data.argv);
+            let key = data.key.filter(|_| is_only_key);
             if let Some(loan) = loans::find(self.node, locked, command, key) {
                 return Flow::Wait(Wait::Snapshot(loan));
             }
@@ -230,7 +230,9 @@ impl ExecutionContext<'_> {
         let event_classes = admission.live.data.notify;
         let (outcome, expired, db_events, (hits, misses)) = {
             let mut random = self.worker.random.borrow_mut();
-            let (node, account, db) = (self.node, &self.conn.account, self.conn.db);
+            let node = self.node;
+            let account = &self.conn.account;
+            let db = self.conn.db;
             let allows = |access: slotward_commands::IndirectAccess<'_>| {
                 account.as_ref().is_none_or(|account| account.allows(node, db, data.argv, access))
             };

@@ -48,7 +48,8 @@ fn run(node: &Node) {
     pin_to_cpus(&node.live.load().settings.bio_cpulist);
     slotward_allocator::disable_thread_caches();
     let participant = node.barrier.participant();
-    let (mut changes, mut measured_at) = (0, Instant::now());
+    let mut changes = 0;
+    let mut measured_at = Instant::now();
     // The end of a pass that achieved little, and the fragmented bytes that it left.
     let mut futile: Option<(Instant, u64)> = None;
     loop {
@@ -134,7 +135,8 @@ struct Pass<'n> {
 
 impl<'n> Pass<'n> {
     fn new(node: &'n Node, participant: &'n Participant, usage: Usage) -> Pass<'n> {
-        let (live, defrag) = (node.live.load_full(), Defrag::new(slotward_allocator::prepare_move));
+        let live = node.live.load_full();
+        let defrag = Defrag::new(slotward_allocator::prepare_move);
         Pass {
             node,
             participant,
@@ -151,7 +153,8 @@ impl<'n> Pass<'n> {
 
     /// Returns whether the pass moved a significant share of the allocations.
     fn run(mut self) -> bool {
-        let (state, stats) = (&self.node.housekeeping.defrag, &self.node.stats.shared);
+        let state = &self.node.housekeeping.defrag;
+        let stats = &self.node.stats.shared;
         state.started_at.store(clock::boot_now().0, Ordering::Relaxed);
         flush_worker_caches(self.node);
         let _cancelled = self.visit_all();
@@ -181,7 +184,9 @@ impl<'n> Pass<'n> {
     }
 
     fn visit_slot(&mut self, db: DbIndex, slot: Slot) -> ControlFlow<()> {
-        let (mut cursor, mut attempts, mut has_more) = (DefragCursor::default(), 0, true);
+        let mut cursor = DefragCursor::default();
+        let mut attempts = 0;
+        let mut has_more = true;
         while has_more && attempts < LOCK_ATTEMPTS {
             match self.step(db, slot, &mut cursor) {
                 Some(more) => (has_more, attempts) = (more, 0),
@@ -223,7 +228,8 @@ impl<'n> Pass<'n> {
             return ControlFlow::Continue(());
         }
         self.publish_counts();
-        let (effort, cpu_time) = (self.update_effort()?, clock::thread_cpu_time());
+        let effort = self.update_effort()?;
+        let cpu_time = clock::thread_cpu_time();
         let period = (cpu_time - std::mem::replace(&mut self.cpu_time, cpu_time)) * 100 / effort;
         if effort < 100 {
             self.node
@@ -238,8 +244,8 @@ impl<'n> Pass<'n> {
 
     fn update_effort(&mut self) -> ControlFlow<(), u32> {
         self.live = self.node.live.load_full();
-        let (state, excess) =
-            (&self.node.housekeeping.defrag, excess_after_purge(&self.live, Excess::Critical));
+        let state = &self.node.housekeeping.defrag;
+        let excess = excess_after_purge(&self.live, Excess::Critical);
         self.is_urgent = limits_resident(&self.live) && (self.is_urgent || excess >= Excess::High);
         let configured =
             active_effort(&self.live.settings, fragmented(&self.usage), self.usage.allocated);

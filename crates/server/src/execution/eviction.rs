@@ -81,7 +81,8 @@ pub(super) fn may_be_spike(node: &Node, maxmemory: u64) -> bool {
 
 /// Evicts keys for at most one time slice. The caller holds a barrier guard.
 pub(crate) fn enforce_maxmemory(worker: &Worker, live: &LiveSettings) -> MemoryStatus {
-    let (node, settings) = (&worker.node, &live.settings);
+    let node = &worker.node;
+    let settings = &live.settings;
     node.limit_client_buffers(live);
     if live.maxmemory == 0 || node.measure_memory() <= live.maxmemory {
         return MemoryStatus::Available;
@@ -90,8 +91,8 @@ pub(crate) fn enforce_maxmemory(worker: &Worker, live: &LiveSettings) -> MemoryS
         // While deletions are not allowed, neither are writes.
         return live.eviction_policy.map_or(MemoryStatus::Full, |_| MemoryStatus::Waiting);
     }
-    let (started_at, time_limit) =
-        (Instant::now(), time_limit(settings.maxmemory_eviction_tenacity));
+    let started_at = Instant::now();
+    let time_limit = time_limit(settings.maxmemory_eviction_tenacity);
     match expiry::reclaim_expired(worker, live, time_limit) {
         _ if node.memory_counted() <= live.maxmemory => return MemoryStatus::Available,
         ReclaimOutcome::Reclaimed => return MemoryStatus::Evicting,
@@ -110,7 +111,8 @@ pub(crate) fn enforce_maxmemory(worker: &Worker, live: &LiveSettings) -> MemoryS
     let Some(policy) = live.eviction_policy.filter(has_candidates) else {
         return status_without_candidates(node, live);
     };
-    let (is_urgent, deletions) = (is_far_above_target(node, live), HeldWrites::default());
+    let is_urgent = is_far_above_target(node, live);
+    let deletions = HeldWrites::default();
     let mut evictor = Evictor { worker, live, policy, now, is_urgent, deletions };
     let status = evictor.run(time_limit.map(|time_limit| started_at + time_limit));
     evictor.deletions.append(node);
@@ -133,7 +135,8 @@ pub(crate) fn tick(worker: &Rc<Worker>) {
     let node = &worker.node;
     node.replication.trim_log();
     node.measure_overhead();
-    let (used, maxmemory) = (node.measure_memory(), node.live.load().maxmemory);
+    let used = node.measure_memory();
+    let maxmemory = node.live.load().maxmemory;
     node.stats.set_memory_exceeded(maxmemory > 0 && used > maxmemory);
     if !is_enforced(node) {
         node.memory.reset_target();
@@ -184,7 +187,8 @@ struct Evictor<'a> {
 
 impl Evictor<'_> {
     fn run(&mut self, deadline: Option<Instant>) -> MemoryStatus {
-        let (node, limit) = (&self.worker.node, self.live.maxmemory);
+        let node = &self.worker.node;
+        let limit = self.live.maxmemory;
         let goal = limit - (limit / HEADROOM_DIVISOR).min(HEADROOM_BYTES_MAX);
         loop {
             let is_indexing = node.search.delays_eviction(node.memory_counted());
@@ -288,7 +292,8 @@ impl Evictor<'_> {
 
     /// Evicts a candidate. Returns `false` if it is locked or no longer qualifies.
     fn evict(&mut self, candidate: Candidate) -> bool {
-        let (node, slot) = (&self.worker.node, candidate.key.slot);
+        let node = &self.worker.node;
+        let slot = candidate.key.slot;
         let held = self.deletions.take_lock(slot);
         let Some(mut locked) = held.or_else(|| node.keyspace.try_lock(slot).map(Locked::from))
         else {
@@ -312,7 +317,8 @@ impl Evictor<'_> {
         Candidate { score, key: handle }: Candidate,
         locked: &mut Locked<'static>,
     ) -> bool {
-        let (node, data) = (&self.worker.node, &self.live.data);
+        let node = &self.worker.node;
+        let data = &self.live.data;
         let mut db =
             Db::new(node.keyspace, locked, handle.db, self.now, ExpiryPolicy::Delete, &data.limits);
         let Some(sampled) = db.find_sampled(handle) else { return false };

@@ -101,8 +101,11 @@ impl ExpiryCursor {
 
 /// Runs active expiry on this worker until shutdown.
 pub(crate) async fn run(worker: Rc<Worker>) {
-    let (mut delay, mut last_cycle, mut debt) = (PERIOD, Instant::now(), ExpiryDebt::default());
-    let (node, is_lookout) = (&worker.node, worker.index < LOOKOUTS);
+    let mut delay = PERIOD;
+    let mut last_cycle = Instant::now();
+    let mut debt = ExpiryDebt::default();
+    let node = &worker.node;
+    let is_lookout = worker.index < LOOKOUTS;
     let mut last_call = Instant::now();
     loop {
         match delay {
@@ -122,7 +125,8 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         if last_cycle.elapsed() > 2 * PERIOD {
             // Keys that were written during a quiet time are no reason to hurry now.
             debt.grow(node);
-            (debt.keys, last_cycle) = (0, Instant::now() - PERIOD);
+            debt.keys = 0;
+            last_cycle = Instant::now() - PERIOD;
         }
         debt.grow(&worker.node);
         let removed = Cycle::new(&worker, &mut debt).run().await;
@@ -204,8 +208,8 @@ impl<'w> Cycle<'w> {
         let node = &self.worker.node;
         for _ in 0..usize::from(BLOCKS).div_ceil(node.worker_count().max(1)) {
             // Leave keys that expire from now on for the next cycle, so that this one terminates.
-            let (now, mut slots) =
-                (clock::unix_now(), node.housekeeping.expiry.cursor.next_block());
+            let now = clock::unix_now();
+            let mut slots = node.housekeeping.expiry.cursor.next_block();
             let mut due = SlotBatch::new();
             loop {
                 let spare = PREFETCH_SLOTS - due.len();
@@ -230,8 +234,8 @@ impl<'w> Cycle<'w> {
     fn expire_batch(&mut self, slots: &mut SlotBatch, now: UnixMillis) -> SlotBatch {
         let _barrier = self.worker.participant.enter();
         let keyspace = self.worker.node.keyspace;
-        let (mut guards, mut contended) =
-            (SmallVec::<[SlotGuard<'_>; PREFETCH_SLOTS]>::new(), SlotBatch::new());
+        let mut guards = SmallVec::<[SlotGuard<'_>; PREFETCH_SLOTS]>::new();
+        let mut contended = SlotBatch::new();
         for slot in slots.drain(..) {
             match keyspace.try_lock(slot) {
                 Some(guard) => guards.push(guard),
@@ -239,7 +243,8 @@ impl<'w> Cycle<'w> {
             }
         }
         keyspace.prefetch_due(&guards);
-        let (mut reaper, mut removed) = (Reaper::new(&self.worker.node, &self.live, now), 0);
+        let mut reaper = Reaper::new(&self.worker.node, &self.live, now);
+        let mut removed = 0;
         for guard in guards {
             let slot = guard.slot();
             if let Some(count) = reaper.expire(guard, KEYS_PER_LOCK) {
@@ -289,7 +294,8 @@ impl<'w> Cycle<'w> {
     }
 
     fn end_slice(&self) {
-        let (elapsed, settings) = (self.slice_start.elapsed(), &self.live.settings);
+        let elapsed = self.slice_start.elapsed();
+        let settings = &self.live.settings;
         self.worker.stats.expiry_micros.add(elapsed.as_micros() as u64);
         self.worker.node.observe.record_cycle(settings, BackgroundBurst::Expiry, elapsed);
     }
@@ -314,20 +320,24 @@ impl<'a> Reaper<'a> {
     /// Examines about `budget` keys of a slot. Returns the number of keys that it has removed or
     /// shortened, or `None` if deletion is currently not allowed.
     fn expire(&mut self, guard: SlotGuard<'static>, budget: usize) -> Option<usize> {
-        let (node, slot) = (self.node, guard.slot());
+        let node = self.node;
+        let slot = guard.slot();
         // Only the slot's owner expires keys: during a move, the owner may still extend the TTL.
         if node.expiry_policy() != ExpiryPolicy::Delete
             || (!node.cluster.served_slots.contains(slot) && node.cluster.moves.hides(slot))
         {
             return None;
         }
-        let (mut locked, must_propagate) = (Locked::from(guard), node.has_expiry_listeners());
-        let (policy, limits) = (ExpiryPolicy::Delete, &self.live.data.limits);
+        let mut locked = Locked::from(guard);
+        let must_propagate = node.has_expiry_listeners();
+        let policy = ExpiryPolicy::Delete;
+        let limits = &self.live.data.limits;
         let mut db = Db::new(node.keyspace, &mut locked, DbIndex(0), self.now, policy, limits);
         if !must_propagate {
             db.stop_recording_expired();
         }
-        let (removed, fields) = (db.expire_due(slot, budget), db.expired_field_count());
+        let removed = db.expire_due(slot, budget);
+        let fields = db.expired_field_count();
         self.keys += removed - fields;
         self.fields += fields;
         if !must_propagate {
@@ -374,14 +384,16 @@ pub(crate) fn reclaim_expired(
     live: &LiveSettings,
     time_limit: Option<Duration>,
 ) -> ReclaimOutcome {
-    let (node, now) = (&worker.node, clock::unix_now());
+    let node = &worker.node;
+    let now = clock::unix_now();
     if !node.housekeeping.expiry.is_active.load(Ordering::Relaxed)
         || worker.nothing_due_at.get() == now
         || !node.keyspace.may_have_due_slots(now)
     {
         return ReclaimOutcome::Exhausted;
     }
-    let (started_at, mut is_contended) = (Instant::now(), false);
+    let started_at = Instant::now();
+    let mut is_contended = false;
     for _ in 0..BLOCKS {
         let mut slots = node.housekeeping.expiry.cursor.next_block();
         while let Some(slot) = node.keyspace.next_due_slot(now, slots.clone()) {

@@ -72,12 +72,15 @@ impl ExecutionContext<'_> {
         locked: &mut Locked<'static>,
         mut visit: impl FnMut(&mut Db<'_>, &Key<'_>),
     ) {
-        let (node, admission, mut indexes) = (self.node, self.admission, Vec::new());
+        let node = self.node;
+        let admission = self.admission;
+        let mut indexes = Vec::new();
         // The handler reports invalid key arguments.
         if node.commands.registry().key_indexes(data.id, data.argv, &mut indexes).is_err() {
             return;
         }
-        let (policy, limits) = (ExpiryPolicy::Ignore, &admission.live.data.limits);
+        let policy = ExpiryPolicy::Ignore;
+        let limits = &admission.live.data.limits;
         let mut db = Db::new(node.keyspace, locked, self.conn.db, admission.now, policy, limits);
         for key in indexes.into_iter().map(|index| node.keyspace.key(&data.argv[index])) {
             if db.holds(key.slot) {

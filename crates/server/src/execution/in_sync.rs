@@ -253,7 +253,8 @@ pub(crate) async fn wait_confirmed<'r>(
     reply_role: Option<RoleWord>,
     replies: &'r [u8],
 ) -> Result<Cow<'r, [u8]>, CloseReason> {
-    let (node, started_at) = (&worker.node, clock::boot_now());
+    let node = &worker.node;
+    let started_at = clock::boot_now();
     node.in_sync.waiters.fetch_add(1, Ordering::SeqCst);
     let ticks = node.in_sync.ticks.load(Ordering::SeqCst);
     let verdict = || {

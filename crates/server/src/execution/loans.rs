@@ -29,7 +29,8 @@ fn loan_of_key(
     db: DbIndex,
     key: &Key<'_>,
 ) -> Option<Loan> {
-    let (live, now) = (node.live.load(), clock::unix_now());
+    let live = node.live.load();
+    let now = clock::unix_now();
     let mut db = Db::new(node.keyspace, locked, db, now, ExpiryPolicy::Ignore, &live.data.limits);
     let loan = db.holds(key.slot).then(|| db.loan_of(key))??;
     let is_costly =
@@ -39,7 +40,8 @@ fn loan_of_key(
 
 /// The keys whose values a command may edit.
 fn edited_keys<'a>(node: &Node, id: CommandId, argv: Args<'a>) -> Vec<Key<'a>> {
-    let (info, mut indexes) = (node.commands.info(id), Vec::new());
+    let info = node.commands.info(id);
+    let mut indexes = Vec::new();
     let may_edit = match info.exec {
         Exec::Script(invocation) => !invocation.read_only,
         _ => info.edits_values,

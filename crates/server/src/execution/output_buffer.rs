@@ -180,7 +180,8 @@ impl Conn {
             output.is_stalled = false;
         }
         output.publish_usage(&self.client);
-        let (remaining, since) = (output.pending_bytes, output.started_at);
+        let remaining = output.pending_bytes;
+        let since = output.started_at;
         if remaining == 0 {
             self.output_buffer = None;
             record_output_latency(worker, since);

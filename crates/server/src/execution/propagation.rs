@@ -18,10 +18,12 @@ impl ExecutionContext<'_> {
         expired: &[Expiration],
         db_events: DbEvents,
     ) {
-        let (events, is_read) = (self.effects.events(), data.flags.contains(Flags::READ));
+        let events = self.effects.events();
+        let is_read = data.flags.contains(Flags::READ);
         match &mut self.conn.speculation {
             Some(speculation) => {
-                let (expired, events) = (expired.to_vec(), events.to_vec());
+                let expired = expired.to_vec();
+                let events = events.to_vec();
                 speculation.defer(Notifications { expired, db_events, events, is_read });
             }
             None => self.publish_notifications(expired, (db_events, events), is_read),
@@ -35,7 +37,8 @@ impl ExecutionContext<'_> {
         events: (DbEvents, &[Event]),
         is_read: bool,
     ) {
-        let (pubsub, event_classes) = (&self.node.pubsub, self.admission.live.data.notify);
+        let pubsub = &self.node.pubsub;
+        let event_classes = self.admission.live.data.notify;
         expired.iter().for_each(|expiration| pubsub.notify_expiration(event_classes, expiration));
         pubsub.notify_command(event_classes, events, is_read);
     }

@@ -55,9 +55,8 @@ impl Node {
     }
 
     fn set_region(&self, region: Option<Region>) {
-        let (state, summary) = (&self.regions, |region: &Region| {
-            (region.pair, region.term, region.role, region.attempt)
-        });
+        let state = &self.regions;
+        let summary = |region: &Region| (region.pair, region.term, region.role, region.attempt);
         let before = state.region.swap(region.clone().map(Arc::new));
         if before.as_deref().map(summary) == region.as_ref().map(summary) {
             return;
@@ -70,13 +69,11 @@ impl Node {
             Some(Region { role: Role::Primary, .. }) => Mode::Primary,
             Some(Region { role: Role::Yielding, .. }) => Mode::Paused,
             Some(Region { peer_name, .. }) => {
-                let (text, mut error) = (
-                    format!(
-                        "READONLY This region is a follower. Send writes to the primary region, {}",
-                        peer_name.escape_debug()
-                    ),
-                    state.read_only_error.lock(),
+                let text = format!(
+                    "READONLY This region is a follower. Send writes to the primary region, {}",
+                    peer_name.escape_debug()
                 );
+                let mut error = state.read_only_error.lock();
                 // Admission errors are static, and the name changes only with `follow`.
                 if *error != text {
                     *error = text.leak();
@@ -140,8 +137,10 @@ impl Node {
 
     /// In a follower: an upper bound on the age of the data in these slots, if known.
     pub(crate) fn region_lag(&self, slots: &SlotRanges) -> Option<Millis> {
-        let (freshness, region) = (self.regions.freshness.load(), self.regions.region.load());
-        let (freshness, region) = (freshness.as_ref()?, region.as_ref()?);
+        let freshness = self.regions.freshness.load();
+        let region = self.regions.region.load();
+        let freshness = freshness.as_ref()?;
+        let region = region.as_ref()?;
         let is_valid = (freshness.epoch, freshness.term) == (self.role.load().epoch(), region.term)
             && freshness.slots.includes(slots);
         // The clock's readings are rounded down.

@@ -23,7 +23,8 @@ impl CommandRenames {
             let [from, to] = &line[..] else {
                 anyhow::bail!("rename-command takes a name and a new name, which may be \"\"");
             };
-            let (from, to) = (from.to_ascii_lowercase(), to.to_ascii_lowercase());
+            let from = from.to_ascii_lowercase();
+            let to = to.to_ascii_lowercase();
             let new = bytes_of(&to);
             let id = renamed.top_level(registry, from.as_bytes());
             let id =

@@ -79,8 +79,11 @@ fn expire_if_due(worker: &Worker, db: DbIndex, key: &[u8]) -> Option<UnixMillis>
     let key = node.keyspace.key(key);
     let _barrier_guard = worker.participant.enter();
     let Some(guard) = node.keyspace.try_lock(key.slot) else { return Some(CHECK_NOW) };
-    let (mut locked, now, live) = (Locked::from(guard), clock::unix_now(), node.live.load());
-    let (policy, limits) = (ExpiryPolicy::Delete, &live.data.limits);
+    let mut locked = Locked::from(guard);
+    let now = clock::unix_now();
+    let live = node.live.load();
+    let policy = ExpiryPolicy::Delete;
+    let limits = &live.data.limits;
     let mut view = Db::new(node.keyspace, &mut locked, db, now, policy, limits);
     let member_expires_at = view.peek(&key).and_then(ValueRef::next_member_expiry);
     let expires_at = view.expires_at(&key).flatten().into_iter().chain(member_expires_at).min();

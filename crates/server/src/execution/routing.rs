@@ -53,7 +53,8 @@ impl ExecutionContext<'_> {
     /// Whether the connection belongs to a `MIGRATE` with a stale fencing token.
     #[cold]
     pub(crate) fn is_fenced(&self) -> bool {
-        let (node, token) = (self.node, self.conn.fence.as_deref());
+        let node = self.node;
+        let token = self.conn.fence.as_deref();
         token.is_some_and(|token| {
             !node.cluster.moves.fencing.accepts(node.cluster.slot_map.load().topology(), *token)
         })

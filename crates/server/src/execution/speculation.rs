@@ -105,7 +105,8 @@ impl ExecutionContext<'_> {
         locked: &mut Locked<'static>,
     ) -> bool {
         let Some(speculation) = self.conn.speculation.as_deref_mut() else { return true };
-        let (registry, admission) = (self.node.commands.registry(), self.admission);
+        let registry = self.node.commands.registry();
+        let admission = self.admission;
         if !matches!(info.exec, Exec::Data(_)) {
             return matches!(registry.full_name(id), "time" | "ping" | "echo" | "select");
         }
@@ -117,7 +118,8 @@ impl ExecutionContext<'_> {
         {
             return false;
         }
-        let (policy, limits) = (ExpiryPolicy::Ignore, &admission.live.data.limits);
+        let policy = ExpiryPolicy::Ignore;
+        let limits = &admission.live.data.limits;
         let db = Db::new(self.node.keyspace, locked, self.conn.db, admission.now, policy, limits);
         if let KeyShape::One(index) = info.shape {
             return argv.get(index.into()).is_none_or(|name| speculation.save(&db, name, writes));
@@ -153,8 +155,10 @@ impl ExecutionContext<'_> {
     #[cold]
     pub(super) fn roll_back(&mut self, locked: &mut Locked<'static>) {
         let speculation = self.conn.speculation.take().expect("a speculation was abandoned");
-        let (node, now) = (self.node, self.admission.now);
-        let (policy, limits) = (ExpiryPolicy::Ignore, &self.admission.live.data.limits);
+        let node = self.node;
+        let now = self.admission.now;
+        let policy = ExpiryPolicy::Ignore;
+        let limits = &self.admission.live.data.limits;
         let mut db = Db::new(node.keyspace, locked, speculation.db, now, policy, limits);
         db.set_actor(self.conn.client.id);
         for (index, name, saved) in speculation.saved {

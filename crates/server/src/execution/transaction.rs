@@ -102,7 +102,8 @@ struct LockRequirements {
 /// Runs the queued commands and counts the `EXEC`.
 pub(crate) async fn exec(batch: &mut Batch<'_>) -> Result<(), CloseReason> {
     let id = CommandId(batch.conn.last_command);
-    let (started_at, start) = (Ticks::now(), batch.scratch.reply.len());
+    let started_at = Ticks::now();
+    let start = batch.scratch.reply.len();
     exec_queued(batch).await?;
     if let Some(target) = batch.conn.deferred_replicaof.take() {
         let node = &batch.worker.node;

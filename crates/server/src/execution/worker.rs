@@ -263,7 +263,8 @@ impl Worker {
         mut wait: LockWait<'static, G>,
     ) -> (BarrierGuard<'_>, G) {
         self.stats.parked.add(1);
-        let (started_at, place) = (Instant::now(), self.slot_waiters.join(lock));
+        let started_at = Instant::now();
+        let place = self.slot_waiters.join(lock);
         let mut is_woken = false;
         let guards = std::future::poll_fn(|context| {
             let barrier_guard = self.participant.enter();

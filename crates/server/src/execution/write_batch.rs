@@ -112,7 +112,8 @@ impl ExecutionContext<'_> {
         let Some(range) = staged.input_range.clone().filter(|_| staged.is_open) else {
             return false;
         };
-        let (commands, db) = (&mut staged.held.commands, self.conn.db.0);
+        let commands = &mut staged.held.commands;
+        let db = self.conn.db.0;
         match self.effects.rewritten() {
             None if range.len() <= COMMAND_BYTES_MAX => {
                 let Some(bytes) = argv.as_decoded(range) else { return false };

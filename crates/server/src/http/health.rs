@@ -58,7 +58,8 @@ pub(super) struct HealthState {
 
 /// Samples the node's current state.
 pub(super) fn sample(node: &Node) -> HealthState {
-    let (role, map) = (node.role.load(), node.cluster.slot_map.load());
+    let role = node.role.load();
+    let map = node.cluster.slot_map.load();
     let shard = map.me().and_then(|me| map.topology().shard_of(me));
     HealthState {
         loading_percent: node

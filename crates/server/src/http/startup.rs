@@ -47,7 +47,8 @@ fn check_redundancy(node: &Node) -> Result<(), String> {
     if !node.replication.is_link_up() {
         return Err("neither a serving master nor connected to one".to_owned());
     }
-    let (map, health) = (node.cluster.slot_map.load(), control::health(node));
+    let map = node.cluster.slot_map.load();
+    let health = control::health(node);
     let is_live = |member: &&Member| {
         map.topology().nodes.get(&member.node).is_some_and(|known| known.member() == **member)
             && health.of(member.node).liveness == Liveness::Online

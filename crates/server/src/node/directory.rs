@@ -46,7 +46,8 @@ impl Directory {
     pub(crate) fn own_address(&self) -> Option<HostAddress> {
         let state = self.0.lock();
         let (local, port, _) = state.local.as_ref()?;
-        let (host, ip) = (local.name().to_owned(), local.ip()?.to_string());
+        let host = local.name().to_owned();
+        let ip = local.ip()?.to_string();
         Some(HostAddress { host, ip, port: (*port).into(), is_dns_stale: false })
     }
 

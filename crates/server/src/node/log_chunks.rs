@@ -64,7 +64,8 @@ pub(super) fn parse_next(
     }
     let mut chunks = Vec::new();
     for end in ends {
-        let (start, mut slices) = (Boundary { offset: reader.position(), db: *db }, Vec::new());
+        let start = Boundary { offset: reader.position(), db: *db };
+        let mut slices = Vec::new();
         let len = end.offset.0.saturating_sub(start.offset.0) as usize;
         reader.read_slices(len, |slice| slices.push(slice)).ok()?;
         chunks.push(Chunk { start, end: end.offset, slices });

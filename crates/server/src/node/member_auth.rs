@@ -80,8 +80,8 @@ impl Node {
         if !keyring.is_enforced() {
             return Ok(stream);
         }
-        let (map, mut client) =
-            (self.cluster.slot_map.load_full(), RespClient::new(stream, REPLY_TIMEOUT));
+        let map = self.cluster.slot_map.load_full();
+        let mut client = RespClient::new(stream, REPLY_TIMEOUT);
         // A node that lost its data directory has the address under both its old and new IDs.
         let nodes = map.topology().nodes.values();
         for node in

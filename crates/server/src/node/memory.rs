@@ -210,13 +210,14 @@ impl Node {
 
     /// Rereads the machine's properties: a container can be resized while it runs. Blocks.
     pub(crate) fn refresh_machine(&self) {
-        let (old, new) = (self.live.load().machine.clone(), Machine::read());
+        let old = self.live.load().machine.clone();
+        let new = Machine::read();
         // Reading fails while the process is out of file descriptors.
         if old == new || new.system_memory == 0 {
             return;
         }
-        let (config, is_resized) =
-            (self.config.current.lock(), old.container_memory != new.container_memory);
+        let config = self.config.current.lock();
+        let is_resized = old.container_memory != new.container_memory;
         self.live.store(Arc::new(LiveSettings::new(config.settings().clone(), new)));
         self.on_memory_settings();
         if is_resized {

@@ -345,7 +345,8 @@ impl Node {
             let keys = db.take_expired().len();
             return self.count_expired(keys, &db.take_expired_fields());
         }
-        let (removed, mut commands) = (self.take_expired(db), Sequence::default());
+        let removed = self.take_expired(db);
+        let mut commands = Sequence::default();
         let count = removed.len();
         self.encode_expired(removed, &mut commands);
         if !commands.is_empty() {

@@ -141,7 +141,8 @@ impl Node {
 
     /// Calls `read` with the positions at the end of the replication log.
     pub(crate) fn with_ledger<R>(&self, read: impl FnOnce(&Ledger, LogEnd) -> R) -> R {
-        let (state, empty) = (&self.regions, Counter::default());
+        let state = &self.regions;
+        let empty = Counter::default();
         let mut counter = state.counter.lock();
         if counter.take_if(|counter| counter.catch_up(self).is_none()).is_some() {
             state.log.discard();
@@ -156,7 +157,8 @@ impl Node {
 
     /// Delays a writer while counting is far behind, because the log retains what is not counted.
     pub(crate) async fn wait_for_counter(&self) {
-        let (end, mut deadline) = (self.replication.offset(), None);
+        let end = self.replication.offset();
+        let mut deadline = None;
         while self.regions.is_far_ahead_of_counter(end)
             && Instant::now() < *deadline.get_or_insert_with(|| Instant::now() + COUNTER_WAIT_MAX)
         {

@@ -171,7 +171,8 @@ impl ServedSlots {
 
     /// Sets whether one slot is served.
     pub(crate) fn set_slot(&self, slot: Slot, served: bool) {
-        let (word, bit) = (&self.bits[slot.index() / 64], 1 << (slot.index() % 64));
+        let word = &self.bits[slot.index() / 64];
+        let bit = 1 << (slot.index() % 64);
         if served {
             word.fetch_or(bit, Ordering::SeqCst);
         } else {
@@ -184,7 +185,8 @@ impl ServedSlots {
         let mut words = vec![0u64; self.bits.len()];
         for &(first, last) in served.ranges() {
             for index in first / 64..=last / 64 {
-                let (low, high) = (first.saturating_sub(index * 64), (last - index * 64).min(63));
+                let low = first.saturating_sub(index * 64);
+                let high = (last - index * 64).min(63);
                 words[usize::from(index)] |= (u64::MAX << low) & (u64::MAX >> (63 - high));
             }
         }

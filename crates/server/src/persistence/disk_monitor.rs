@@ -22,7 +22,8 @@ const KNOWN_HANG_WAIT: Millis = Millis(1000);
 /// Updates the disk's status. `elapsed` is the timer's interval rather than the real time, so that
 /// the disk of a suspended process does not look hung.
 pub(crate) fn tick(node: &Node, elapsed: Millis) {
-    let (disk, settings) = (&node.persistence.disk, node.live.load().settings.clone());
+    let disk = &node.persistence.disk;
+    let settings = node.live.load().settings.clone();
     check_users(node, elapsed);
     let fault = find_hang(node, &settings).or_else(|| find_error(node, &settings));
     let status = fault.as_ref().map(|fault| fault.status).unwrap_or_default();
@@ -55,13 +56,15 @@ fn check_users(node: &Node, elapsed: Millis) {
 }
 
 fn find_blocked_user(node: &Node, settings: &Settings) -> Option<DiskFault> {
-    let (disk, timeout_ms) = (&node.persistence.disk, settings.disk_timeout_ms);
+    let disk = &node.persistence.disk;
+    let timeout_ms = settings.disk_timeout_ms;
     let mut users = [&disk.aof, &disk.state, &disk.probe].into_iter();
     users.find(|user| timeout_ms > 0 && user.blocked_for().0 >= timeout_ms).map(|user| user.hung())
 }
 
 fn find_hang(node: &Node, settings: &Settings) -> Option<DiskFault> {
-    let (disk, timeout_ms) = (&node.persistence.disk, settings.disk_timeout_ms);
+    let disk = &node.persistence.disk;
+    let timeout_ms = settings.disk_timeout_ms;
     if timeout_ms == 0 {
         return None;
     }

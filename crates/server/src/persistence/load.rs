@@ -198,7 +198,9 @@ impl<'l> Loader<'l> {
         metadata: &mut RdbMetadata,
         helpers: &[HelperQueue],
     ) -> Result<(), LoadError> {
-        let (mut db, mut last_helper, mut yielder) = (DbIndex(0), 0, Yielder::new());
+        let mut db = DbIndex(0);
+        let mut last_helper = 0;
+        let mut yielder = Yielder::new();
         loop {
             yielder.maybe_yield();
             let next = reader.next_item();
@@ -282,7 +284,8 @@ impl<'l> Loader<'l> {
 
     fn load_chunk(&self, db: DbIndex, entries: RawEntries) -> Result<(), LoadError> {
         let mut reader = entries.into_reader(&self.live.data.limits, self.limits);
-        let (mut batch, mut yielder) = (Vec::with_capacity(INSERT_BATCH), Yielder::new());
+        let mut batch = Vec::with_capacity(INSERT_BATCH);
+        let mut yielder = Yielder::new();
         loop {
             let next = reader.next_event();
             let next =
@@ -318,7 +321,8 @@ impl<'l> Loader<'l> {
         if delay > 0 {
             std::thread::sleep(Duration::from_micros(delay as u64 * entries.len() as u64));
         }
-        let (mut held, mut entries) = (None, entries.drain(..));
+        let mut held = None;
+        let mut entries = entries.drain(..);
         while entries.len() > 0 {
             self.insert_batch(db, entries.by_ref().take(PREFETCH_BATCH).collect(), &mut held);
         }
@@ -350,7 +354,8 @@ impl<'l> Loader<'l> {
             }
             let (_, locked) =
                 held.get_or_insert_with(|| (slot, Locked::from(keyspace.lock_blocking(slot))));
-            let (policy, limits) = (ExpiryPolicy::Ignore, &self.live.data.limits);
+            let policy = ExpiryPolicy::Ignore;
+            let limits = &self.live.data.limits;
             let mut view = Db::new(keyspace, locked, db, self.now, policy, limits);
             view.insert(&key, value, expires_at);
         }

@@ -125,7 +125,8 @@ pub(crate) async fn load_rdb(
     current: &Arc<CurrentLoad>,
 ) -> Result<LoadedRdb, LoadError> {
     let (sender, receiver) = oneshot::channel();
-    let (thread_node, thread_load) = (node.clone(), current.clone());
+    let thread_node = node.clone();
+    let thread_load = current.clone();
     let spawned = std::thread::Builder::new().name("load".into()).spawn(move || {
         let live = thread_node.live.load_full();
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
@@ -289,11 +290,13 @@ const EXPIRE_BATCH: usize = 4096;
 
 /// Deletes expired keys and returns their count. Runs before clients are served.
 fn remove_expired(node: &Node) -> u64 {
-    let (live, now) = (node.live.load(), clock::unix_now());
+    let live = node.live.load();
+    let now = clock::unix_now();
     let mut removed = 0;
     while let Some(slot) = node.keyspace.next_due_slot(now, 0..Slot::COUNT) {
         let mut locked = Locked::from(node.keyspace.lock_blocking(slot));
-        let (policy, limits) = (ExpiryPolicy::Delete, &live.data.limits);
+        let policy = ExpiryPolicy::Delete;
+        let limits = &live.data.limits;
         let mut db = Db::new(node.keyspace, &mut locked, DbIndex(0), now, policy, limits);
         while node.keyspace.is_due(slot, now) {
             db.expire_due(slot, EXPIRE_BATCH);

@@ -55,7 +55,8 @@ struct MoveFilter {
 
 impl MoveFilter {
     fn new(node: Arc<Node>) -> MoveFilter {
-        let (mut owned_slots, mut outgoing_slots) = (SlotRanges::full(), SlotRanges::new());
+        let mut owned_slots = SlotRanges::full();
+        let mut outgoing_slots = SlotRanges::new();
         let shard_epoch = node.replication.shard_epoch().filter(|_| node.is_cluster());
         let current = Arc::clone(node.cluster.slot_map.load().topology());
         let topology =
@@ -144,7 +145,8 @@ impl RollbackWriter {
         if commands().next().is_none() {
             return Ok(());
         }
-        let (mut bytes, is_transaction) = (Vec::from(annotation), commands().count() > 1);
+        let mut bytes = Vec::from(annotation);
+        let is_transaction = commands().count() > 1;
         if self.move_filter.as_ref().is_some_and(|filter| filter.matches(unit)) {
             bytes.extend_from_slice(SLOT_MOVE_MARK);
         }
@@ -197,7 +199,8 @@ pub(super) fn remove_temp_files(settings: &Settings) -> io::Result<()> {
 }
 
 fn report(node: &Node, name: &str, content: &str) {
-    let (text, now) = (format!("{content} are in the rollback file {name}"), clock::unix_now());
+    let text = format!("{content} are in the rollback file {name}");
+    let now = clock::unix_now();
     tracing::warn!(
         event = "rollback",
         advice = "slotward cluster rollback lists and replays such files",
@@ -216,7 +219,8 @@ pub(crate) async fn save_commands(
     (cause, label): (Cause, &str),
     source: impl FnOnce(&Node, &mut RollbackWriter) -> anyhow::Result<bool> + Send + 'static,
 ) -> anyhow::Result<bool> {
-    let (node, label) = (Arc::clone(node), format!("{label}.aof"));
+    let node = Arc::clone(node);
+    let label = format!("{label}.aof");
     let (reason, successor) = match cause {
         Cause::Failover => ("tail", "new master"),
         Cause::Region => ("region", "primary region"),

@@ -165,7 +165,8 @@ impl Barrier {
     /// Like [`Barrier::run`], but the action may return `None` to be retried later.
     pub(crate) async fn run_when<R>(&self, mut action: impl FnMut() -> Option<R>) -> R {
         let _pending = PendingAction::new(&self.pending_actions);
-        let (mut window, mut next_holds) = (ATTEMPT_WINDOW, Hold::ALL.into_iter());
+        let mut window = ATTEMPT_WINDOW;
+        let mut next_holds = Hold::ALL.into_iter();
         let mut holds = Vec::new();
         loop {
             let attempt = {

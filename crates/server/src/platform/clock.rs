@@ -170,7 +170,8 @@ pub(crate) fn thread_cpu_seconds(thread: i32) -> CpuSeconds {
     let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11);
     let mut seconds =
         fields.map(|ticks| ticks.parse::<u64>().unwrap_or(0) as f64 / ticks_per_second);
-    let (user, system) = (seconds.next().unwrap_or(0.0), seconds.next().unwrap_or(0.0));
+    let user = seconds.next().unwrap_or(0.0);
+    let system = seconds.next().unwrap_or(0.0);
     CpuSeconds { user, system }
 }
 

@@ -48,7 +48,8 @@ pub(crate) fn tolerate_loss(socket: impl AsFd) {
 fn retransmissions(socket: &OwnedFd) -> u32 {
     // SAFETY: plain numbers, for which zeroes are valid.
     let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
-    let (fd, mut len) = (socket.as_raw_fd(), size_of_val(&info) as libc::socklen_t);
+    let fd = socket.as_raw_fd();
+    let mut len = size_of_val(&info) as libc::socklen_t;
     // SAFETY: the kernel writes at most `len` bytes to `info`, which lives in this frame.
     unsafe {
         libc::getsockopt(fd, libc::SOL_TCP, libc::TCP_INFO, (&raw mut info).cast(), &raw mut len)

@@ -32,7 +32,8 @@ pub(crate) struct Usage {
 
 /// Returns the memory usage. `allocated` is current; the rest may be slightly out of date.
 pub(crate) fn usage() -> Usage {
-    let (allocated, cached) = (allocated(), *CACHE.lock());
+    let allocated = allocated();
+    let cached = *CACHE.lock();
     match cached {
         Some((at, usage))
             if at.elapsed() < CACHE_TTL
@@ -83,7 +84,8 @@ pub(crate) fn resident() -> Resident {
     let len = STATM.as_ref().and_then(|file| file.read_at(&mut text, 0).ok()).unwrap_or(0);
     let fields = str::from_utf8(&text[..len]).unwrap_or_default().split(' ').skip(1);
     let mut sizes = fields.map(|pages| pages.parse().unwrap_or(0) * slotward_system::page_bytes());
-    let (total, files) = (sizes.next().unwrap_or(0), sizes.next().unwrap_or(0));
+    let total = sizes.next().unwrap_or(0);
+    let files = sizes.next().unwrap_or(0);
     Resident { total, anonymous: total.saturating_sub(files) }
 }
 

@@ -49,7 +49,8 @@ impl WorkingMemory {
 
     /// Adds what `work` allocates on this thread, minus what it frees.
     pub(crate) fn measure<T>(&mut self, work: impl FnOnce() -> T) -> T {
-        let (before, result) = (allocated(), work());
+        let before = allocated();
+        let result = work();
         self.add(allocated() - before);
         result
     }

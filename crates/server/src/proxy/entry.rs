@@ -85,14 +85,15 @@ impl ExecutionContext<'_> {
         argv: Args<'_>,
         slots: &[Slot],
     ) -> Option<Flow> {
-        let (node, has_earlier) = (self.node, self.conn.must_forward());
+        let node = self.node;
+        let has_earlier = self.conn.must_forward();
         let attempt = std::mem::take(&mut self.conn.session().local_attempt);
         let id = match lookup {
             CommandLookup::Command(id) if node.commands.info(id).arity.accepts(argv.len()) => id,
             _ => return has_earlier.then_some(Flow::Wait(Wait::Forward)),
         };
-        let (info, policy) =
-            (node.commands.info(id), node.network.proxy.policy(node.commands.registry(), id));
+        let info = node.commands.info(id);
+        let policy = node.network.proxy.policy(node.commands.registry(), id);
         let request = Request { id, info, policy, argv, slots };
         if has_earlier {
             return Some(if self.fits_window(&request) {
@@ -152,7 +153,8 @@ impl ExecutionContext<'_> {
 
     /// Applies the entry's `CLIENT PAUSE` to a command that may be forwarded.
     fn client_pause_wait(&self, request: &Request<'_>) -> Option<Wait> {
-        let (mode, commands) = (self.node.pause.client_mode(), &self.node.commands);
+        let mode = self.node.pause.client_mode();
+        let commands = &self.node.commands;
         let writes = match &self.conn.transaction {
             _ if mode == Paused::Nothing => return None,
             Some(queue) if request.policy == Policy::Exec => {
@@ -171,7 +173,8 @@ impl ExecutionContext<'_> {
 
     /// The error for a command that cannot work through this port.
     fn proxy_error(&mut self, request: &Request<'_>) -> Option<String> {
-        let (registry, argv) = (self.node.commands.registry(), request.argv);
+        let registry = self.node.commands.registry();
+        let argv = request.argv;
         let turns_off =
             || ["off", "no"].iter().any(|word| argv[2].eq_ignore_ascii_case(word.as_bytes()));
         Some(match request.policy {
@@ -199,7 +202,8 @@ impl ExecutionContext<'_> {
     /// Whether the entry has given up its role without losing writes since the command began. A
     /// proxy client's reply then stays valid.
     pub(crate) fn has_entry_handed_over(&self) -> bool {
-        let (node, role) = (self.node, self.admission.role);
+        let node = self.node;
+        let role = self.admission.role;
         // The flag is read before the lease. If it is clear and the lease holds, the drain has yet
         // to begin, and will wait for this reply.
         if !self.conn.is_proxy_client() || (!node.role.is_draining() && node.role.may_reply(role)) {
@@ -226,7 +230,9 @@ impl ExecutionContext<'_> {
 
     /// Prepares to run a simple command in place, if the entry has its slot.
     fn try_local(&mut self, request: &Request<'_>) -> bool {
-        let (node, client_id, session) = (self.node, self.conn.client.id, self.conn.session());
+        let node = self.node;
+        let client_id = self.conn.client.id;
+        let session = self.conn.session();
         let ([slot], Exec::Data(_), true) =
             (request.slots, request.info.exec, request.is_pipelined())
         else {
@@ -295,7 +301,8 @@ impl ExecutionContext<'_> {
 
     /// Returns `None` unless another node has the cursor.
     fn forward_to_cursor(&mut self, argv: Args<'_>) -> Option<Flow> {
-        let (map, id) = (self.node.cluster.slot_map.load(), parse_integer(argv.get(3)?)? as u64);
+        let map = self.node.cluster.slot_map.load();
+        let id = parse_integer(argv.get(3)?)? as u64;
         let has_cursor = |node: &&NodeId| {
             (cursor_prefix(**node) ^ id) >> CURSOR_COUNTER_BITS == 0 && map.me() != Some(**node)
         };
@@ -303,13 +310,16 @@ impl ExecutionContext<'_> {
         let window = &mut self.conn.session().window;
         // Like a write, since a second attempt would skip a page.
         window.pipeline.push(target, argv, true);
-        (window.kind, window.needs_own_link) = (WindowKind::Single, true);
+        window.kind = WindowKind::Single;
+        window.needs_own_link = true;
         Some(self.finish_queueing(false))
     }
 
     fn broadcast(&mut self, request: &Request<'_>, merge: Merge) -> Flow {
-        let (map, is_wait) = (self.node.cluster.slot_map.load(), request.policy == Policy::Wait);
-        let (topology, session) = (map.topology(), self.conn.session());
+        let map = self.node.cluster.slot_map.load();
+        let is_wait = request.policy == Policy::Wait;
+        let topology = map.topology();
+        let session = self.conn.session();
         let mut shards = peers::shards_with_data(&map);
         if is_wait && shards.iter().any(|shard| session.written.contains(topology, shard.id)) {
             shards.retain(|shard| session.written.contains(topology, shard.id));

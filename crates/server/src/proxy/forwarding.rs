@@ -129,8 +129,8 @@ pub(crate) async fn block(
     conn: &mut Conn,
     input: &mut Vec<u8>,
 ) -> Result<UnblockReply, CloseReason> {
-    let (unblocked, wait) =
-        (Notify::new(), conn.blocked.as_ref().expect("the client is blocked").command());
+    let unblocked = Notify::new();
+    let wait = conn.blocked.as_ref().expect("the client is blocked").command();
     let mut forwarder = Forwarder::new(worker, conn);
     forwarder.block = Some(Block { unblocked: &unblocked, deadline: None, is_cancelled: false });
     let mut session = std::mem::take(conn.session());
@@ -154,7 +154,8 @@ pub(crate) async fn block(
 /// Disconnects a client whose collected replies exceed the limits for its output.
 fn check_reply_size(worker: &Worker, client: &Client, bytes: usize) -> Result<(), CloseReason> {
     if bytes > writing::REPLY_FLUSH_BYTES {
-        let (node, live) = (&worker.node, worker.node.live.load());
+        let node = &worker.node;
+        let live = worker.node.live.load();
         if (1..bytes as u64).contains(&live.output_limit.hard_bytes)
             || bytes > memory_limits::output_limit(node, &live).bytes
         {
@@ -167,7 +168,8 @@ fn check_reply_size(worker: &Worker, client: &Client, bytes: usize) -> Result<()
 impl<'w> Forwarder<'w> {
     fn new(worker: &'w Rc<Worker>, conn: &mut Conn) -> Forwarder<'w> {
         let session = conn.session();
-        let (endpoint, kind) = (session.endpoint, session.window.kind);
+        let endpoint = session.endpoint;
+        let kind = session.window.kind;
         worker
             .node
             .network
@@ -243,7 +245,8 @@ impl<'w> Forwarder<'w> {
         {
             return Box::pin(self.run_watched(session, watch)).await;
         }
-        let (node, unanswered) = (&self.worker.node, session.window.pipeline.unanswered());
+        let node = &self.worker.node;
+        let unanswered = session.window.pipeline.unanswered();
         let map = node.cluster.slot_map.load_full();
         let segments = session.window.pipeline.plan(self.locator(&map));
         let sent: SmallVec<[_; 4]> = segments
@@ -275,7 +278,8 @@ impl<'w> Forwarder<'w> {
             node.network.proxy.retries.fetch_add(1, Ordering::Relaxed);
         }
         if remaining < unanswered {
-            (self.idle_rounds, self.retry_deadline) = (0, None);
+            self.idle_rounds = 0;
+            self.retry_deadline = None;
         } else {
             Box::pin(self.back_off(session)).await;
         }
@@ -410,7 +414,9 @@ impl<'w> Forwarder<'w> {
             return;
         }
         if (is_late || session.has_timed_out) && session.window.pipeline.time_out() {
-            (session.has_timed_out, self.idle_rounds, self.retry_deadline) = (true, 0, None);
+            session.has_timed_out = true;
+            self.idle_rounds = 0;
+            self.retry_deadline = None;
         } else {
             let delay =
                 Duration::from_millis(self.idle_rounds.saturating_sub(IMMEDIATE_ROUNDS).into());

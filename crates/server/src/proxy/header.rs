@@ -28,7 +28,8 @@ pub(super) struct Header<'a> {
 
 impl<'a> Header<'a> {
     pub(super) fn encode<'s>(&self, scripts: impl Iterator<Item = &'s [u8]>, out: &mut Vec<u8>) {
-        let (mut db, mut flags) = (itoa::Buffer::new(), itoa::Buffer::new());
+        let mut db = itoa::Buffer::new();
+        let mut flags = itoa::Buffer::new();
         let words = [
             "SLOTWARD",
             "RESUME",
@@ -47,7 +48,8 @@ impl<'a> Header<'a> {
     /// Returns the header and the scripts.
     pub(super) fn parse(argv: Args<'a>) -> Option<(Header<'a>, Args<'a>)> {
         let word = |index| printable(argv.get(index)?);
-        let (db, flags) = (DbIndex(word(4)?.parse().ok()?), word(5)?.parse().ok()?);
+        let db = DbIndex(word(4)?.parse().ok()?);
+        let flags = word(5)?.parse().ok()?;
         Some((Header { address: word(2)?, name: word(3)?, db, flags }, argv.from(6)))
     }
 }

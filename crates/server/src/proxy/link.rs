@@ -218,7 +218,8 @@ impl State {
                 self.output.clear();
                 self.output.shrink_to(RETAINED_BYTES_MAX);
                 std::mem::swap(&mut self.output, &mut self.queued);
-                (self.written, self.queued_count) = (0, 0);
+                self.written = 0;
+                self.queued_count = 0;
             }
             if self.output.is_empty() {
                 if self.is_half_closed {

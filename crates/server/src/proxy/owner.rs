@@ -46,14 +46,15 @@ impl ExecutionContext<'_> {
         argv: Args<'_>,
         slots: &[Slot],
     ) -> Option<Flow> {
-        let (node, segment) = (self.node, *self.segment());
+        let node = self.node;
+        let segment = *self.segment();
         // The entry has admitted the client's `MULTI`. A refusal here would run the commands singly.
         if argv.len() == 1 && &argv[0] == BEGIN_TRANSACTION {
             return Some(self.begin_link_transaction());
         }
         let CommandLookup::Command(id) = lookup else { return None };
-        let (info, policy) =
-            (node.commands.info(id), node.network.proxy.policy(node.commands.registry(), id));
+        let info = node.commands.info(id);
+        let policy = node.network.proxy.policy(node.commands.registry(), id);
         if policy == Policy::Resume {
             self.append_staged();
             // The command has no reply that could carry an error.

@@ -13,7 +13,8 @@ use crate::services::proxy::{PeerStatus, Upstream};
 
 /// The master of a non-clustered group, if it is known.
 pub(super) fn group_master(node: &Node) -> Option<Upstream> {
-    let (role, map) = (node.role.load(), node.cluster.slot_map.load());
+    let role = node.role.load();
+    let map = node.cluster.slot_map.load();
     if role.is_master() {
         Some(Upstream::Local)
     } else if role.is_managed() {
@@ -41,7 +42,8 @@ fn upstream_for(map: &SlotMap, id: NodeId) -> Upstream {
 /// Chooses an in-sync replica of `master`: this node, one in its zone, or any. Falls back to
 /// `master`. A client keeps its replica, so that its reads do not go back in time.
 pub(super) fn reader_for(node: &Node, map: &SlotMap, master: NodeId, client_id: u64) -> NodeId {
-    let (topology, live) = (map.topology(), node.live.load());
+    let topology = map.topology();
+    let live = node.live.load();
     // Only a master redirects reads of keys that have migrated.
     let Some(shard) = topology
         .shard_of(master)

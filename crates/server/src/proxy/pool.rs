@@ -51,7 +51,9 @@ impl LinkLease {
         let links = pool.entry(key()).or_default();
         let link = links.pop().unwrap_or_else(|| {
             let link = Rc::new(Link::new(owner, options.clone(), is_shared));
-            let (worker, task_link, key) = (worker.clone(), link.clone(), key());
+            let worker = worker.clone();
+            let task_link = link.clone();
+            let key = key();
             slotward_tasks::spawn_local(async move {
                 task_link.run(&worker).await;
                 worker.proxy_links.remove_closed(&key);

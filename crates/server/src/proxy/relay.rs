@@ -109,7 +109,8 @@ async fn find_upstream(
     user: &[u8],
     last_error: &mut String,
 ) -> Option<(Upstream, Stream)> {
-    let (address, mut tries_replica) = (client.address(), endpoint == Endpoint::Reader);
+    let address = client.address();
+    let mut tries_replica = endpoint == Endpoint::Reader;
     loop {
         let mut delay = RETRY_DELAY_MAX;
         match if tries_replica {

@@ -11,7 +11,8 @@ use crate::execution::transaction::{Transaction, WATCH_INSIDE_MULTI, execabort_e
 
 impl ExecutionContext<'_> {
     pub(super) fn forward_watch(&mut self, request: &Request<'_>) -> Flow {
-        let (slot, session) = (request.slots[0], self.conn.session());
+        let slot = request.slots[0];
+        let session = self.conn.session();
         if session.watch.as_ref().is_some_and(|watch| watch.slot != slot) {
             return self.reject(request.id, CROSS_SLOT);
         }
@@ -41,8 +42,8 @@ impl ExecutionContext<'_> {
 
     /// Returns `None` if the transaction is aborted or needs no other node.
     fn forward_exec(&mut self, exec: &Request<'_>) -> Option<Flow> {
-        let (node, watched_slot) =
-            (self.node, self.conn.session().watch.as_ref().map(|watch| watch.slot));
+        let node = self.node;
+        let watched_slot = self.conn.session().watch.as_ref().map(|watch| watch.slot);
         let has_owner = |id| {
             matches!(
                 node.network.proxy.policy(node.commands.registry(), id),

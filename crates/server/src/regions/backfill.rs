@@ -20,10 +20,12 @@ pub(super) async fn search(
     wanted: &mut Backfill,
     emit: &mut impl AsyncFnMut(Block) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let (me, mut progress_at) = (node.cluster.slot_map.load().me(), Instant::now());
+    let me = node.cluster.slot_map.load().me();
+    let mut progress_at = Instant::now();
     // A slot that has moved back and forth needs several passes.
     while !wanted.is_done() {
-        let (before, mut has_asked_all) = (wanted.remaining(), true);
+        let before = wanted.remaining();
+        let mut has_asked_all = true;
         search_own_log(node, wanted, emit).await?;
         let mut others = members::all(node);
         others.sort_by_key(|other| !other.is_master);
@@ -60,8 +62,9 @@ pub(super) async fn search_own_log(
     emit: &mut impl AsyncFnMut(Block) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     node.count_units();
-    let (recent, settings, mut remaining) =
-        (node.regions.log.recent(), node.live.load().settings.clone(), wanted.clone());
+    let recent = node.regions.log.recent();
+    let settings = node.live.load().settings.clone();
+    let mut remaining = wanted.clone();
     let (sender, mut blocks) = mpsc::channel(2);
     let reading = slotward_tasks::spawn_blocking(move || {
         let send = |block: Block| {

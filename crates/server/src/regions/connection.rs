@@ -101,7 +101,8 @@ impl Connection {
             while let Some((header, rest)) = self.received.split_first_chunk()
                 && let Some(payload) = rest.get(..frame::payload_len(header)?)
             {
-                let (message, len) = (self.decoder.push(header, payload)?, payload.len());
+                let message = self.decoder.push(header, payload)?;
+                let len = payload.len();
                 self.received.advance(HEADER_BYTES + len);
                 if let Some(message) = message {
                     return Ok(message);
@@ -160,7 +161,8 @@ async fn write_all(
     {
         let mut rest = &bytes[..];
         while !rest.is_empty() && !queue.is_closed() {
-            let (chunk, len) = (rest, rest.len().min(CHUNK_BYTES));
+            let chunk = rest;
+            let len = rest.len().min(CHUNK_BYTES);
             let len = if is_data { throttle(&node, len).await } else { len };
             congestion.iter_mut().for_each(Congestion::adapt);
             timeout(WRITE_TIMEOUT, writer.write_all(&chunk[..len])).await??;
@@ -177,8 +179,8 @@ async fn throttle(node: &Node, mut len: usize) -> usize {
     if rate > 0 {
         len = len.min(rate.div_ceil(CHUNKS_PER_SECOND) as usize);
         let start = {
-            let (mut busy_until, earliest) =
-                (node.regions.busy_until.lock(), Instant::now() - BURST);
+            let mut busy_until = node.regions.busy_until.lock();
+            let earliest = Instant::now() - BURST;
             let start = busy_until.map_or(earliest, |until| until.max(earliest));
             *busy_until = Some(start + Duration::from_secs_f64(len as f64 / rate as f64));
             start

@@ -24,7 +24,8 @@ pub(super) async fn send(
     slots: &SlotRanges,
 ) -> anyhow::Result<()> {
     master.ensure_serves(follower)?;
-    let (node, mut spool) = (&master.node, Spool::new(&master.node)?);
+    let node = &master.node;
+    let mut spool = Spool::new(&master.node)?;
     let capture = || {
         let owned = slots.slots().filter(|slot| node.tenure(*slot).is_some()).collect();
         let prelude =

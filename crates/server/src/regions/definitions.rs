@@ -70,8 +70,8 @@ fn commands_of(kind: SharedStateKind, payload: &[u8]) -> Vec<Vec<Vec<u8>>> {
 
 /// The commands for this region's definitions that the primary's payload lacks.
 pub(super) fn surplus(node: &Node, kind: SharedStateKind, theirs: &[u8]) -> Vec<Vec<Vec<u8>>> {
-    let (mut ours, kept) =
-        (commands_of(kind, &payload(node, kind)), BTreeSet::from_iter(commands_of(kind, theirs)));
+    let mut ours = commands_of(kind, &payload(node, kind));
+    let kept = BTreeSet::from_iter(commands_of(kind, theirs));
     ours.retain(|command| !kept.contains(command));
     ours
 }
@@ -123,7 +123,8 @@ pub(super) fn create_commands(node: &Node) -> Vec<u8> {
 
 /// The commands that remove a non-clustered group's functions and indexes.
 pub(super) fn drop_commands(node: &Node) -> Vec<u8> {
-    let (mut out, search) = (Vec::new(), node.search.stored());
+    let mut out = Vec::new();
+    let search = node.search.stored();
     encode_command(&mut out, ["FUNCTION", "FLUSH"].map(str::as_bytes));
     for index in &search.indexes {
         encode_command(&mut out, [b"FT._DROPINDEXIFX", &index.name[..]]);

@@ -71,7 +71,8 @@ fn load_tls(settings: &Settings) -> anyhow::Result<Arc<Tls>> {
 
 /// This node's endpoint.
 pub(crate) fn own_endpoint(node: &Node) -> Endpoint {
-    let (map, settings) = (node.cluster.slot_map.load(), node.live.load().settings.clone());
+    let map = node.cluster.slot_map.load();
+    let settings = node.live.load().settings.clone();
     let announced = match map.me().and_then(|me| map.topology().nodes.get(&me)) {
         Some(me) if settings.region_announce.is_empty() => {
             format!("{}:{}", me.host, settings.region_port)
@@ -83,7 +84,8 @@ pub(crate) fn own_endpoint(node: &Node) -> Endpoint {
 
 /// Asks a node of this region for its endpoint, on its client port. Returns its host too.
 pub(super) async fn endpoint_of(node: &Node, id: NodeId) -> anyhow::Result<(String, Endpoint)> {
-    let (map, kind) = (node.cluster.slot_map.load_full(), node.kind());
+    let map = node.cluster.slot_map.load_full();
+    let kind = node.kind();
     let other = map
         .topology()
         .nodes
@@ -175,12 +177,14 @@ pub(super) async fn any(
     addresses: &[String],
     hello: Hello,
 ) -> anyhow::Result<Connection> {
-    let (mut attempts, mut seen, mut failure) =
-        (JoinSet::new(), BTreeSet::new(), None::<anyhow::Error>);
+    let mut attempts = JoinSet::new();
+    let mut seen = BTreeSet::new();
+    let mut failure = None::<anyhow::Error>;
     let mut untried = addresses.iter().filter(|address| seen.insert(*address)).cloned();
     loop {
         if let Some(address) = untried.next() {
-            let (node, hello) = (node.clone(), hello.clone());
+            let node = node.clone();
+            let hello = hello.clone();
             attempts.spawn_local(async move {
                 let connecting = async {
                     confirm(

@@ -41,8 +41,8 @@ struct Exchanger {
 
 /// Runs until the master's epoch or the pairing ends.
 pub(super) async fn run(worker: Rc<Worker>, master: Master, pair: u64) {
-    let (node, mut exchanger) =
-        (&master.node, Exchanger { worker, master: master.clone(), follower: None });
+    let node = &master.node;
+    let mut exchanger = Exchanger { worker, master: master.clone(), follower: None };
     let exchanging = async {
         // The other region commits a new pairing a moment later.
         let Err(_first) = exchanger.exchange().await;
@@ -71,15 +71,13 @@ impl Exchanger {
     async fn exchange(&mut self) -> anyhow::Result<Infallible> {
         let node = &self.master.node.clone();
         let own = || pairing::committed(node).context("there is no second region");
-        let (mut connection, mut changed) =
-            (dial::peer(node, &own()?, None, None).await?, node.regions.changed.subscribe());
+        let mut connection = dial::peer(node, &own()?, None, None).await?;
+        let mut changed = node.regions.changed.subscribe();
         loop {
             changed.mark_unchanged();
-            let (region, is_coordinator) = (
-                own()?,
-                members::masters(node).first().map(|first| first.id)
-                    == node.cluster.slot_map.load().me(),
-            );
+            let region = own()?;
+            let is_coordinator = members::masters(node).first().map(|first| first.id)
+                == node.cluster.slot_map.load().me();
             let definitions = if is_coordinator && region.role.is_follower() {
                 definitions::hashes(node, &region)
             } else {
@@ -101,7 +99,8 @@ impl Exchanger {
     }
 
     async fn on_summary(&mut self, summary: Summary, is_coordinator: bool) -> anyhow::Result<()> {
-        let (node, peer) = (&self.master.node, &summary.region);
+        let node = &self.master.node;
+        let peer = &summary.region;
         transition(node, |own| own.on_peer(peer)).await?;
         if node.regions.region().is_some_and(|own| own.term >= peer.term) {
             node.regions.has_asked_peer.store(true, Ordering::Relaxed);

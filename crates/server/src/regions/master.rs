@@ -91,7 +91,8 @@ pub(super) struct OwnershipWatch(Option<(Arc<SlotMap>, Gate)>);
 
 impl OwnershipWatch {
     pub(super) fn has_changed(&mut self, node: &Node) -> bool {
-        let (map, gate) = (node.cluster.slot_map.load_full(), node.regions.gate());
+        let map = node.cluster.slot_map.load_full();
+        let gate = node.regions.gate();
         self.0
             .replace((map.clone(), gate))
             .is_none_or(|(old_map, old_gate)| !Arc::ptr_eq(&old_map, &map) || old_gate != gate)

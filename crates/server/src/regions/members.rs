@@ -26,7 +26,8 @@ pub(super) struct Member {
 
 /// All nodes, in shard order.
 pub(super) fn all(node: &Node) -> Vec<Member> {
-    let (map, kind) = (node.cluster.slot_map.load_full(), node.kind());
+    let map = node.cluster.slot_map.load_full();
+    let kind = node.kind();
     let members = map
         .topology()
         .shards
@@ -69,7 +70,8 @@ pub(super) async fn call_each<T: DeserializeOwned + 'static>(
     let limit = if matches!(request, Request::NodeFacts) { IDLE_TIMEOUT } else { MEMBER_TIMEOUT };
     let mut calls = JoinSet::new();
     for (index, &Member { id, .. }) in members.iter().enumerate() {
-        let (node, request) = (node.clone(), request.clone());
+        let node = node.clone();
+        let request = request.clone();
         calls.spawn_local(async move {
             let call = async { dial::member(&node, id).await?.call(&request).await };
             (index, timeout(limit, call).await.ok().context("the request timed out").flatten())

@@ -100,9 +100,13 @@ fn keep_running(
 
 /// Starts the tasks of the current role. Each ends by itself when its role does.
 async fn supervise(worker: Rc<Worker>) {
-    let (node, mut changed) = (&worker.node, worker.node.regions.changed.subscribe());
-    let (mut counting, mut writing) = (None, None);
-    let (mut task, mut state, mut since) = (None::<JoinHandle<()>>, None, Instant::now());
+    let node = &worker.node;
+    let mut changed = worker.node.regions.changed.subscribe();
+    let mut counting = None;
+    let mut writing = None;
+    let mut task = None::<JoinHandle<()>>;
+    let mut state = None;
+    let mut since = Instant::now();
     loop {
         keep_running(node, &mut counting, "region-count", |node| _ = node.count_units());
         keep_running(node, &mut writing, "region-log", write_log);
@@ -131,7 +135,8 @@ async fn supervise(worker: Rc<Worker>) {
 
 /// Handles timeouts of a state that has lasted for `age`, and slots or data from elsewhere.
 async fn maintain(node: &Arc<Node>, region: Option<Arc<Region>>, age: Duration) {
-    let (mode, master) = (|| node.regions.gate().mode(), Master::new(node).ok());
+    let mode = || node.regions.gate().mode();
+    let master = Master::new(node).ok();
     if region.is_some() && age > PAUSE_MAX {
         node.regions.has_asked_peer.store(true, Ordering::Relaxed);
     }

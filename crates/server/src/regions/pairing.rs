@@ -108,7 +108,8 @@ pub(super) async fn unpair(node: &Node, follower: &Region) -> anyhow::Result<()>
 }
 
 pub(super) fn node_facts(node: &Node) -> NodeFacts {
-    let (live, databases) = (node.live.load(), node.keyspace.databases());
+    let live = node.live.load();
+    let databases = node.keyspace.databases();
     NodeFacts {
         id: node.cluster.slot_map.load().me(),
         address: String::new(),
@@ -133,7 +134,9 @@ pub(super) async fn region_facts(node: &Arc<Node>) -> anyhow::Result<Vec<NodeFac
     dial::tls(node)?;
     let owned: usize = members::masters(node).iter().map(|master| master.slots.count()).sum();
     ensure!(owned == node.region_slots().count(), "not all slots have a master");
-    let (members, mut facts, mut problems) = (members::all(node), Vec::new(), Vec::new());
+    let members = members::all(node);
+    let mut facts = Vec::new();
+    let mut problems = Vec::new();
     for (reply, member) in
         members::call_each(node, &members, Request::NodeFacts).await.into_iter().zip(members)
     {
@@ -148,7 +151,8 @@ pub(super) async fn region_facts(node: &Arc<Node>) -> anyhow::Result<Vec<NodeFac
 
 /// Checks that a node can hold its part of the source's data.
 fn check_follower(own: &NodeFacts, sources: &[NodeFacts], replace: bool) -> anyhow::Result<()> {
-    let (address, mut bytes) = (&own.address, 0);
+    let address = &own.address;
+    let mut bytes = 0;
     for source in sources {
         ensure!(own.id != source.id, "a region cannot follow itself");
         ensure!(

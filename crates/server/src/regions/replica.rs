@@ -18,7 +18,8 @@ use crate::services::regions::{Freshness, Mode};
 const PENDING_MAX: usize = 64;
 
 pub(super) fn master_lag(node: &Node) -> MasterLag {
-    let (slots, term) = (node.shard_slots(), node.regions.region().map_or(0, |region| region.term));
+    let slots = node.shard_slots();
+    let term = node.regions.region().map_or(0, |region| region.term);
     let lag = node.region_lag(&slots);
     MasterLag { lag, slots, term, position: node.replication.id_and_offset() }
 }
@@ -31,7 +32,8 @@ pub(super) async fn track_freshness(node: Arc<Node>) {
 }
 
 async fn poll_master(node: &Arc<Node>) -> anyhow::Result<()> {
-    let (role, mut pending) = (node.role.load(), VecDeque::<(Millis, MasterLag)>::new());
+    let role = node.role.load();
+    let mut pending = VecDeque::<(Millis, MasterLag)>::new();
     let is_current = || {
         node.role.load() == role
             && !role.is_master()

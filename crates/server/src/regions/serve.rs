@@ -32,8 +32,8 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) fn start(node: &Arc<Node>, listeners: Vec<std::net::TcpListener>) -> anyhow::Result<()> {
     dial::tls(node)?;
-    let (node, runtime) =
-        (node.clone(), tokio::runtime::Builder::new_current_thread().enable_all().build()?);
+    let node = node.clone();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let listeners = {
         let _guard = runtime.enter();
         listeners.into_iter().map(TcpListener::from_std).collect::<Result<Vec<_>, _>>()?

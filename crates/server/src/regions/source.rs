@@ -34,7 +34,8 @@ pub(super) async fn serve(
     connection: &mut Connection,
     follower: Region,
 ) -> anyhow::Result<Infallible> {
-    let (node, end) = (master.node.clone(), master.node.count_units());
+    let node = master.node.clone();
+    let end = master.node.count_units();
     let offset = Arc::new(AtomicU64::new(end.offset.0));
     {
         let mut offsets = node.regions.stats.link_offsets.lock();
@@ -77,10 +78,8 @@ impl Link<'_> {
             ToSource::Subscribe(request) => self.subscribe(&request).await?,
             ToSource::Unsubscribe(slots) => drop(self.sender.unsubscribe(&slots)),
             ToSource::Probe(sent) => {
-                let (offset, end) = (
-                    self.master.node.replication.last_write_offset(),
-                    self.master.node.count_units(),
-                );
+                let offset = self.master.node.replication.last_write_offset();
+                let end = self.master.node.count_units();
                 if end.block == self.sender.next_block() {
                     self.offset.store(offset.0, Ordering::Relaxed);
                 }

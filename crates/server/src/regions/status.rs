@@ -98,7 +98,8 @@ pub(crate) async fn peer_status(node: &Arc<Node>) -> anyhow::Result<RegionStatus
 /// Writes the `regions` section of `INFO`.
 pub(crate) fn info(node: &Node, out: &mut String) {
     let Some(region) = node.regions.region() else { return out.push_str("region_role:none\r\n") };
-    let (status, stats) = (node_status(node), &node.regions.stats);
+    let status = node_status(node);
+    let stats = &node.regions.stats;
     let mut field = |name: &str, value: &dyn ToString| {
         write!(out, "region_{name}:{}\r\n", value.to_string().replace(['\r', '\n'], " "))
             .expect("writing to a string cannot fail");

@@ -72,7 +72,8 @@ fn write_all(
     let mut yielder = Yielder::new();
     while let Some(chunk) = chunks.blocking_recv() {
         // A large chunk on a slow link can take long, so time out only on lack of progress.
-        let (mut remaining, mut progressed_at) = (&chunk[..], Instant::now());
+        let mut remaining = &chunk[..];
+        let mut progressed_at = Instant::now();
         while !remaining.is_empty() && !result_tx.is_closed() {
             match send(socket, &remaining[..remaining.len().min(IO_BYTES)], SendFlags::NOSIGNAL) {
                 Ok(written) => (remaining, progressed_at) = (&remaining[written..], Instant::now()),

@@ -90,7 +90,8 @@ fn divergence(node: &Node, local: Resume, master: Resume) -> Divergence {
 /// database is unknown.
 fn copy_backlog(node: &Node, from: ReplOffset, out: &mut RollbackWriter) -> anyhow::Result<bool> {
     let log = &node.replication.log;
-    let (local, mut bytes) = (log.resume_position(), Vec::new());
+    let local = log.resume_position();
+    let mut bytes = Vec::new();
     let reader = log
         .attach(Resume { id: local.id, next: from })
         .filter(|_| local.next.0 - from.0 <= TAIL_BYTES_MAX);

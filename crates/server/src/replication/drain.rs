@@ -49,7 +49,8 @@ pub(crate) async fn drain_for_shutdown(node: &Node, leave: impl Future<Output = 
 
 /// Whether this master has replicas, but each awaits its DNS record or its search indexes.
 fn has_no_usable_successor(node: &Node) -> bool {
-    let (map, replicas) = (node.cluster.slot_map.load(), awaited_replicas(node));
+    let map = node.cluster.slot_map.load();
+    let replicas = awaited_replicas(node);
     let host =
         |replica: &Replica| Some(&map.topology().nodes.get(&replica.peer.member?.node)?.host);
     !replicas.is_empty()

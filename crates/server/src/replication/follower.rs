@@ -133,7 +133,8 @@ impl Follower {
             let started_at = Instant::now();
             let error = self.attempt(targets).await;
             let phase = self.link().phase();
-            let (was_up, uptime) = (phase == LinkPhase::Up, self.link().uptime());
+            let was_up = phase == LinkPhase::Up;
+            let uptime = self.link().uptime();
             self.link().set_phase(LinkPhase::Connect);
             if matches!(error, LinkError::Replaced) {
                 return;
@@ -311,7 +312,8 @@ impl Follower {
     /// Handles a command that cannot be applied by forcing a full sync, which will include its
     /// result.
     pub(super) async fn on_apply_error(&self, error: &ApplyError) {
-        let (node, replication) = (&self.node, &self.node.replication);
+        let node = &self.node;
+        let replication = &self.node.replication;
         self.link().needs_full_sync.store(true, Ordering::Relaxed);
         if !error.is_partial {
             // The data matches the master's state before that command, so a newer version could
@@ -322,7 +324,8 @@ impl Follower {
         // partial resync from this state, even by this node after a restart.
         let id = random_id();
         let assign_new_id = || {
-            let (end, db) = (replication.log.end(), replication.log.db());
+            let end = replication.log.end();
+            let db = replication.log.db();
             replication.log.restart(id, end, db);
         };
         node.barrier.run(assign_new_id).await;
@@ -338,7 +341,8 @@ impl Follower {
         offset: ReplOffset,
         framing: Framing,
     ) -> Result<StreamParser, LinkError> {
-        let (node, replication) = (&self.node, &self.node.replication);
+        let node = &self.node;
+        let replication = &self.node.replication;
         tracing::info!(%id, offset = offset.0, "MASTER <-> REPLICA sync: Loading DB in memory");
         self.link().set_phase(LinkPhase::Syncing);
         // The new master may belong to another cluster, whose topology versions are unrelated.
@@ -451,7 +455,8 @@ impl Follower {
 
 /// Awaits a slow operation while sending keepalives to the master.
 async fn with_keepalive<T>(wire: &Wire, future: impl Future<Output = T>) -> Result<T, LinkError> {
-    let (mut future, mut ticks) = (std::pin::pin!(future), interval(TICK));
+    let mut future = std::pin::pin!(future);
+    let mut ticks = interval(TICK);
     loop {
         tokio::select! {
             result = &mut future => return Ok(result),

@@ -172,7 +172,8 @@ fn failover(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 fn parse(call: &NodeCall<'_>) -> Result<FailoverRequest, CmdError> {
-    let (mut request, mut index) = (FailoverRequest::default(), 1);
+    let mut request = FailoverRequest::default();
+    let mut index = 1;
     while index < call.argv.len() {
         let remaining = call.argv.len() - index - 1;
         if call.is_word(index, "timeout") && remaining >= 1 && request.timeout.is_none() {
@@ -204,7 +205,8 @@ fn parse(call: &NodeCall<'_>) -> Result<FailoverRequest, CmdError> {
 
 /// Runs the handover.
 async fn run(node: &Arc<Node>, attempt: &Attempt, request: FailoverRequest) {
-    let (timeout, started) = (request.timeout.unwrap_or(Duration::MAX), Instant::now());
+    let timeout = request.timeout.unwrap_or(Duration::MAX);
+    let started = Instant::now();
     // Keep serving writes while the replica builds its indexes.
     while targets_are_indexing(node, &request)
         && !attempt.is_aborted()

@@ -69,7 +69,8 @@ fn line(out: &mut String, name: &str, value: impl std::fmt::Display) {
 }
 
 fn write_master_link(node: &Node, out: &mut String) {
-    let (link, settings) = (&node.replication.link, node.live.load().settings.clone());
+    let link = &node.replication.link;
+    let settings = node.live.load().settings.clone();
     let target = link.target();
     let (host, port) =
         target.map_or((String::new(), 0), |target| (target.host.clone(), target.port));

@@ -232,7 +232,8 @@ impl MasterLink {
 
     /// Sets the phase and updates the uptime and downtime.
     pub(super) fn set_phase(&self, phase: LinkPhase) {
-        let (was_up, is_up) = (self.phase() == LinkPhase::Up, phase == LinkPhase::Up);
+        let was_up = self.phase() == LinkPhase::Up;
+        let is_up = phase == LinkPhase::Up;
         if was_up && !is_up {
             self.down_since.store(clock::boot_now().0, Ordering::Relaxed);
             self.attempts[0].store(0, Ordering::Relaxed);

@@ -558,7 +558,8 @@ impl Session {
 
     async fn send_file(&mut self, file: &std::fs::File, len: u64) -> Result<(), SessionError> {
         use std::os::unix::fs::FileExt;
-        let (mut rdb_sender, mut at) = (self.rdb_sender()?, 0);
+        let mut rdb_sender = self.rdb_sender()?;
+        let mut at = 0;
         while at < len {
             let chunk_len = usize::try_from(len - at).unwrap_or(usize::MAX).min(CHUNK_BYTES);
             let mut chunk = vec![0; chunk_len];
@@ -958,7 +959,8 @@ fn try_write(stream: &Stream, bytes: &[u8]) -> io::Result<usize> {
 pub(crate) async fn keep_alive(worker: Rc<Worker>) {
     let node = worker.node.clone();
     let mut ticks = ticks();
-    let (mut last_ping, mut no_replicas_since) = (Instant::now(), Instant::now());
+    let mut last_ping = Instant::now();
+    let mut no_replicas_since = Instant::now();
     loop {
         ticks.tick().await;
         let (period, ttl) = {

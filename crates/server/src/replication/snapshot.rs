@@ -134,8 +134,8 @@ impl FullSyncs {
 fn should_delay(node: &Node, keys: u64, waited: Duration) -> bool {
     let live = node.live.load();
     let settings = &live.settings;
-    let (delay, replicas_max) =
-        (settings.repl_diskless_sync_delay, settings.repl_diskless_sync_max_replicas as usize);
+    let delay = settings.repl_diskless_sync_delay;
+    let replicas_max = settings.repl_diskless_sync_max_replicas as usize;
     let waiting = node.replication.full_syncs.waiting_count();
     let is_full = replicas_max > 0 && waiting >= replicas_max;
     // A second snapshot is cheap, so by default only a large data set is worth the delay.
@@ -261,7 +261,8 @@ fn run(running: &RunningSnapshot, snapshot: Snapshot, mut sinks: ReplicaSinks) {
     let took = clock::boot_now().since(started_at).0;
     match outcome {
         Ok(bytes) => {
-            let (replicas, took_ms) = (sinks.served_count, took);
+            let replicas = sinks.served_count;
+            let took_ms = took;
             tracing::info!(bytes, replicas, took_ms, "a snapshot for replicas is complete");
         }
         Err(error) => {

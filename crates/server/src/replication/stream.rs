@@ -198,7 +198,8 @@ impl Streaming<'_> {
                 node.replication.log.append_verbatim(batch.bytes(), batch.db, Target::Barrier);
             assert_eq!(end, batch.end, "a replica's log offset must match its master's");
         };
-        let (batches, mut ack_wanted) = (&mut self.batches, false);
+        let batches = &mut self.batches;
+        let mut ack_wanted = false;
         loop {
             let units = match self.parser.next_units(UNITS_PER_PARSE) {
                 Ok(units) if !units.is_empty() => units,
@@ -274,7 +275,8 @@ async fn run_scripts(
     commands: &[(DbIndex, Args<'_>)],
     after: impl FnOnce(),
 ) -> Result<(), ApplyError> {
-    let (worker, mut after) = (applier.worker(), Some(after));
+    let worker = applier.worker();
+    let mut after = Some(after);
     for (index, command @ (db, argv)) in commands.iter().enumerate() {
         let is_last = index + 1 == commands.len();
         let then = after.take_if(|_| is_last);

@@ -104,7 +104,8 @@ impl Replication {
     /// Call this before new slots are served, and before the keys of former ones are removed.
     pub(crate) fn on_slots(&self, marker: &SlotMarker) {
         let mut marks = self.timestamps.marks.lock();
-        (marks.slots, marks.is_removal_marked) = (marker.to_string(), false);
+        marks.slots = marker.to_string();
+        marks.is_removal_marked = false;
         if self.timestamps.next_due_ms.load(Ordering::Acquire) != NEVER {
             self.timestamps.next_due_ms.store(0, Ordering::Release);
         }

@@ -34,7 +34,8 @@ impl ClientEntry {
     fn register(worker: &Worker, stream: &Stream) -> io::Result<ClientEntry> {
         let node = worker.node.clone();
         let (peer, _) = stream.addresses()?;
-        let (socket, now) = (stream.as_raw_fd(), clock::unix_now());
+        let socket = stream.as_raw_fd();
+        let now = clock::unix_now();
         let client = node.clients.register(socket, Peer::Tcp(peer), now, worker.index);
         client.set_flag(mark::MASTER, true);
         Ok(ClientEntry { node, client })

@@ -117,7 +117,8 @@ impl Search {
 
     /// A view for reading documents in the locked slots.
     pub(super) fn view<'v>(&'v self, locked: &'v mut Locked<'static>) -> Db<'v> {
-        let (db, policy) = (DbIndex(0), ExpiryPolicy::Hide);
+        let db = DbIndex(0);
+        let policy = ExpiryPolicy::Hide;
         Db::new(self.keyspace, locked, db, clock::unix_now(), policy, &self.limits)
     }
 
@@ -175,7 +176,8 @@ impl Search {
 pub(crate) fn start(search: Arc<Search>, participant: Participant) -> std::io::Result<()> {
     let run = move || {
         lower_priority();
-        let (mut period, mut yielder) = (POLL_INTERVAL, Yielder::new());
+        let mut period = POLL_INTERVAL;
+        let mut yielder = Yielder::new();
         let mut maintenance_at = Instant::now();
         let pool = LazyCell::new(IndexingPool::start);
         loop {

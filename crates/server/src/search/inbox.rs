@@ -85,7 +85,8 @@ impl Inbox {
     pub(super) fn rename(&self, from: &[u8], to: &[u8]) {
         let mut queue = self.queue.lock();
         let Some(number) = queue.queued.remove(from) else { return };
-        let (index, key) = ((number - queue.start) as usize, Arc::<[u8]>::from(to));
+        let index = (number - queue.start) as usize;
+        let key = Arc::<[u8]>::from(to);
         queue.keys[index] = key.clone();
         let first = queue.queued.entry(key).or_insert(number);
         *first = number.min(*first);

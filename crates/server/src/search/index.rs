@@ -173,7 +173,8 @@ impl Content {
             }
             return true;
         };
-        let (old_id, locator) = (self.keys.doc_id(key), self.keys.add(key));
+        let old_id = self.keys.doc_id(key);
+        let locator = self.keys.add(key);
         let Ok(doc_id) = self.index.put(old_id, locator, document) else {
             // The index has recorded the error.
             self.keys.remove(key);

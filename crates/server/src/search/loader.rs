@@ -39,7 +39,8 @@ impl Loader {
         let sources = (columns.iter().zip(names).enumerate())
             .filter(|(_, (column, _))| **column == Column::Load)
             .map(|(at, (_, name))| (at, source_of(definition, name).into()));
-        let (sources, width) = (sources.collect(), columns.len());
+        let sources = sources.collect();
+        let width = columns.len();
         Loader {
             sources,
             width,
@@ -59,7 +60,8 @@ impl Loader {
 
     /// Starts a batch whose rows have these keys. `None` marks a deleted document.
     pub(crate) fn begin(&mut self, keys: Vec<Option<Box<[u8]>>>, as_of: RenamePosition) {
-        (self.pending, self.keys_as_of) = (keys.into_iter(), as_of);
+        self.pending = keys.into_iter();
+        self.keys_as_of = as_of;
         self.row_exists.clear();
         self.bytes = 0;
     }

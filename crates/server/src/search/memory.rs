@@ -60,7 +60,9 @@ impl IndexMemory {
 
     /// Updates the garbage estimates, and returns the total.
     fn measure_garbage(&self, indexes: &[Arc<SearchIndex>]) -> u64 {
-        let (mut garbage, mut sweepable, mut documents) = (0, 0, 0);
+        let mut garbage = 0;
+        let mut sweepable = 0;
+        let mut documents = 0;
         for index in indexes {
             index.read(|content| {
                 garbage += content.index.garbage_bytes() as u64;
@@ -127,11 +129,13 @@ impl Search {
 
     /// Frees deleted documents for one time slice. Returns whether more remain.
     pub(super) fn reclaim(&self) -> bool {
-        let (indexes, started_at) = (self.all(), Instant::now());
+        let indexes = self.all();
+        let started_at = Instant::now();
         let garbage =
             |index: &SearchIndex| index.read(|content| content.index.garbage_bytes() as u64);
         let total = self.memory.measure_garbage(&indexes);
-        let (used, limit) = (memory::allocated(), self.memory.maxmemory.load(Ordering::Relaxed));
+        let used = memory::allocated();
+        let limit = self.memory.maxmemory.load(Ordering::Relaxed);
         let is_full = limit > 0 && used > limit - limit / GARBAGE_PAUSE_DIVISOR;
         let is_urgent = is_full && total > limit / GARBAGE_SWEEP_DIVISOR;
         let mut has_more = false;

@@ -71,7 +71,8 @@ impl QueryThreads {
         let limit =
             *self.threads_max.get_or_init(|| Some(cpus()).filter(|count| *count > 1).unwrap_or(0));
         if state.threads < limit.min(state.running_jobs + state.jobs.len() + 1) {
-            let (threads, barrier) = (self.clone(), barrier.clone());
+            let threads = self.clone();
+            let barrier = barrier.clone();
             let spawned = thread::Builder::new()
                 .name("query".into())
                 .spawn(move || threads.serve(&barrier.participant()));
@@ -84,7 +85,8 @@ impl QueryThreads {
         // Keep normal priority: on a busy machine, queries would otherwise run 100 times slower and
         // time out.
         prefer_low_latency();
-        let (mut state, mut yielder) = (self.state.lock(), Yielder::low_latency());
+        let mut state = self.state.lock();
+        let mut yielder = Yielder::low_latency();
         loop {
             let Some(mut job) = state.jobs.pop_front() else {
                 if self.has_jobs.wait_for(&mut state, IDLE_TIMEOUT).timed_out()

@@ -140,7 +140,8 @@ impl Search {
             return Location::Unchanged;
         }
         let follow = |content: &Content| {
-            let (mut current, log) = (content.key(locator)?, self.renames.log.lock());
+            let mut current = content.key(locator)?;
+            let log = self.renames.log.lock();
             for rename in log.iter().filter(|rename| rename.position >= content.renames_applied) {
                 if *rename.from == *current {
                     current = &rename.to;

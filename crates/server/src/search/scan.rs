@@ -56,8 +56,8 @@ impl Search {
         let started = Instant::now();
         loop {
             let batch_size = if threads.is_some() { scan.batch_size.max(1) } else { 1 };
-            let (mut copies, mut position) =
-                (DocumentsByIndex::default(), self.scan_position.load(Ordering::Relaxed));
+            let mut copies = DocumentsByIndex::default();
+            let mut position = self.scan_position.load(Ordering::Relaxed);
             let mut progress = IndexProgress::More;
             while progress == IndexProgress::More && copies.len < batch_size {
                 progress =
@@ -66,7 +66,8 @@ impl Search {
                     break;
                 }
             }
-            let (count, copied_at) = (copies.len, Instant::now());
+            let count = copies.len;
+            let copied_at = Instant::now();
             for (index, documents) in copies.by_index.into_values() {
                 index.change(|content| content.put_scanned(&documents, threads));
             }
@@ -119,7 +120,8 @@ impl Search {
         let next = self.keyspace.next_used_slot(DbIndex(0), slot);
         let skipped = next.map_or(usize::from(Slot::COUNT), Slot::index) - slot.index();
         if skipped > 0 {
-            (*position, scan.cursor) = (*position + skipped as u64, 0);
+            *position = *position + skipped as u64;
+            scan.cursor = 0;
             return IndexProgress::More;
         }
         let from = (slot, *position, scan.cursor);
@@ -142,7 +144,9 @@ impl Search {
         locked: &mut Locked<'static>,
         copies: &mut DocumentsByIndex,
     ) -> u64 {
-        let (db, now, policy) = (DbIndex(0), clock::unix_now(), ExpiryPolicy::Hide);
+        let db = DbIndex(0);
+        let now = clock::unix_now();
+        let policy = ExpiryPolicy::Hide;
         let mut view = Db::new(self.keyspace, locked, db, now, policy, &self.limits);
         let catalog = self.catalog.read();
         view.scan_slot(slot, cursor, &mut |entry| {

@@ -42,7 +42,8 @@ impl WorkerLoad {
     /// Records a batch that has used the worker for `micros`, at this Unix time in seconds.
     #[inline]
     pub(crate) fn record(&self, connection: &mut ConnectionLoad, second: i64, micros: u64) {
-        let (second, micros) = (second as u16, micros + BATCH_OVERHEAD_MICROS);
+        let second = second as u16;
+        let micros = micros + BATCH_OVERHEAD_MICROS;
         if connection.second != second {
             let is_next = connection.second.wrapping_add(1) == second;
             let last = if is_next { connection.current } else { 0 };

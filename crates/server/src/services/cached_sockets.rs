@@ -93,7 +93,8 @@ impl CachedSockets {
         let Some(stream) = stream else { return };
         let mut idle = self.idle.lock();
         if idle.len() < CACHED_MAX {
-            let (host, idle_since) = (host.to_owned(), Instant::now());
+            let host = host.to_owned();
+            let idle_since = Instant::now();
             idle.push(CachedSocket { purpose, host, port, stream, idle_since });
         }
         self.remove_expired(&mut idle);

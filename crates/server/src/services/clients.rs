@@ -664,7 +664,8 @@ impl Clients {
 
     /// Aggregates statistics over all clients.
     pub(crate) fn totals(&self) -> ClientTotals {
-        let (mut totals, now) = (ClientTotals::default(), clock::unix_now());
+        let mut totals = ClientTotals::default();
+        let now = clock::unix_now();
         // A single pass: there may be many clients, and the lock blocks writers.
         self.registered.read().values().for_each(|client| totals.add(client, now));
         totals

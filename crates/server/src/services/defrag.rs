@@ -71,7 +71,8 @@ pub(crate) fn active_effort(settings: &Settings, fragmented: u64, allocated: u64
         return None;
     }
     let range = u64::from(settings.active_defrag_threshold_upper).saturating_sub(lower).max(1);
-    let (min, max) = (settings.active_defrag_cycle_min, settings.active_defrag_cycle_max);
+    let min = settings.active_defrag_cycle_min;
+    let max = settings.active_defrag_cycle_max;
     Some(min + (u64::from(max.saturating_sub(min)) * (percent - lower).min(range) / range) as u32)
 }
 

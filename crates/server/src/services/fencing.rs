@@ -45,8 +45,8 @@ impl Fencing {
     pub(crate) fn accepts(&self, topology: &Topology, token: Token) -> bool {
         let Some(shard) = topology.shard_of(token.source) else { return true };
         let mut by_shard = self.latest_tokens.lock();
-        let (latest_tokens, offered) =
-            (by_shard.entry(shard.id).or_default(), (token.epoch, token.attempt));
+        let latest_tokens = by_shard.entry(shard.id).or_default();
+        let offered = (token.epoch, token.attempt);
         *latest_tokens = offered.max(*latest_tokens).max((shard.epoch, 0));
         *latest_tokens == offered
     }

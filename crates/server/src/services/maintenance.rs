@@ -41,7 +41,8 @@ impl Notification {
         if protocol != Protocol::Resp3 || !client.has_flag(mark::MAINTENANCE) {
             return None;
         }
-        let (mut reply, settings) = (Reply::default(), &self.context.settings);
+        let mut reply = Reply::default();
+        let settings = &self.context.settings;
         let mut begin = |name: &[u8], arguments: usize| {
             reply.push(2 + arguments);
             reply.bulk(name);
@@ -71,7 +72,8 @@ impl Notification {
 
     /// Writes `[source, destination, slots]` per owner. After a cancelled move, both are this node.
     fn write_owners(&self, reply: &mut Reply, client: &Viewpoint) {
-        let (map, topology) = (&self.context.map, self.context.map.topology());
+        let map = &self.context.map;
+        let topology = self.context.map.topology();
         let address = |id: NodeId| {
             let node = topology.nodes.get(&id)?;
             let host = Some(client.endpoint(node)).filter(|host| !matches!(*host, "" | "?"));
@@ -192,11 +194,10 @@ impl Maintenance {
 
     /// Announces the moves out of this node's shard that have started or ended.
     pub(crate) fn on_topology(&self, pubsub: &PubSub, context: &MaintenanceContext) {
-        let (mut state, topology) = (self.0.lock(), context.map.topology());
-        let (moves, shard) = (
-            &topology.moves.running,
-            context.map.me().and_then(|me| Some(topology.shard_of(me)?.id)),
-        );
+        let mut state = self.0.lock();
+        let topology = context.map.topology();
+        let moves = &topology.moves.running;
+        let shard = context.map.me().and_then(|me| Some(topology.shard_of(me)?.id));
         for operation in Vec::from_iter(state.running.keys().copied()) {
             if matches!(operation, Operation::Move(id) if !moves.contains_key(&id)) {
                 state.end(pubsub, context, operation);

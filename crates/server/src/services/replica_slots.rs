@@ -41,7 +41,8 @@ impl ReplicaSlots {
             if age > now.since(slots.gained_at) {
                 gained.extend(&slots.gained);
             }
-            (slots.gained, slots.gained_at) = (gained, now);
+            slots.gained = gained;
+            slots.gained_at = now;
         }
     }
 

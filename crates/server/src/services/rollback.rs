@@ -71,8 +71,8 @@ pub(crate) fn list(settings: &Settings) -> io::Result<Vec<RollbackFile>> {
         let name = entry.file_name().into_string().ok()?;
         let (created, rest) =
             name.strip_suffix(".aof").or(name.strip_suffix(".rdb"))?.split_once('-')?;
-        let (created, reason) =
-            (UnixMillis(created.parse().ok()?), rest.split_once('-')?.0.to_owned());
+        let created = UnixMillis(created.parse().ok()?);
+        let reason = rest.split_once('-')?.0.to_owned();
         let replayed = replay_time(&marker_path(settings, &name));
         Some(RollbackFile { bytes: entry.metadata().ok()?.len(), created, reason, name, replayed })
     };
@@ -114,7 +114,8 @@ fn path_of(settings: &Settings, name: &str) -> io::Result<PathBuf> {
 
 /// Reads a chunk of a file at `offset`; empty at EOF.
 pub(crate) fn read(settings: &Settings, name: &str, offset: u64) -> io::Result<Vec<u8>> {
-    let (mut file, mut bytes) = (std::fs::File::open(path_of(settings, name)?)?, Vec::new());
+    let mut file = std::fs::File::open(path_of(settings, name)?)?;
+    let mut bytes = Vec::new();
     file.seek(SeekFrom::Start(offset))?;
     file.take(READ_BYTES_MAX).read_to_end(&mut bytes)?;
     Ok(bytes)
@@ -176,7 +177,8 @@ impl Rollbacks {
     }
 
     fn count_expired(&self, files: &[RollbackFile], now: UnixMillis, seconds_max: u64) -> usize {
-        let (mut first_seen, uptime) = (self.first_seen.lock(), clock::boot_now());
+        let mut first_seen = self.first_seen.lock();
+        let uptime = clock::boot_now();
         let seen =
             |file: &RollbackFile| first_seen.get(&file.name).copied().unwrap_or((now, uptime));
         *first_seen = files.iter().map(|file| (file.name.clone(), seen(file))).collect();

@@ -488,7 +488,8 @@ impl Stats {
 
     /// Counts an entry of the slow log.
     pub(crate) fn on_slow_command(&self, id: CommandId, micros: u64) {
-        let (mut by_command, ms) = (self.slow_commands.lock(), micros as f64 / 1000.0);
+        let mut by_command = self.slow_commands.lock();
+        let ms = micros as f64 / 1000.0;
         let totals = by_command.entry(id).or_default();
         *totals = totals.merge(&SlowTotals { count: 1, sum_ms: ms, max_ms: ms });
     }

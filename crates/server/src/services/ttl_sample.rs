@@ -32,7 +32,8 @@ impl TtlSample {
         (now, limits): (UnixMillis, &EncodingLimits),
         random: &mut Random,
     ) -> TtlSample {
-        let (started_at, keys) = (Instant::now(), keyspace.volatile_keys(db));
+        let started_at = Instant::now();
+        let keys = keyspace.volatile_keys(db);
         if keys == 0 {
             return TtlSample::default();
         }
@@ -40,7 +41,8 @@ impl TtlSample {
         // Returns the size of the sample, and adds it with the weight of the slot's keys.
         let mut sample_slot = |slot: Slot, sum: &mut TtlSample| {
             let Some(guard) = keyspace.try_lock(slot) else { return 0 };
-            let (mut locked, mut sample) = (Locked::from(guard), TtlSample::default());
+            let mut locked = Locked::from(guard);
+            let mut sample = TtlSample::default();
             let mut view = Db::new(keyspace, &mut locked, db, now, ExpiryPolicy::Ignore, limits);
             let slot_keys = view.slot_volatile_len(slot) as u64;
             let limit = (SAMPLE_KEYS * slot_keys).div_ceil(keys) as usize;
@@ -51,7 +53,8 @@ impl TtlSample {
             count as u64
         };
         // No heavy slot may be left out, whereas some of the others can stand for the rest.
-        let (mut sum, mut rest) = (TtlSample::default(), TtlSample::default());
+        let mut sum = TtlSample::default();
+        let mut rest = TtlSample::default();
         let mut heavy = keyspace.heavy_slots(now);
         heavy.retain(|slot| keyspace.is_slot_used(db, *slot));
         let mut sampled: u64 = heavy.iter().map(|slot| sample_slot(*slot, &mut sum)).sum();
@@ -136,8 +139,8 @@ impl TtlSampleCache {
         let sample = |((keys, sample), db): (&mut (u64, TtlSample), u16)| {
             let current = keyspace.volatile_keys(DbIndex(db));
             if (current <= SAMPLE_KEYS && is_small) || current.abs_diff(*keys) > current / 100 {
-                (*keys, *sample) =
-                    (current, TtlSample::sample(keyspace, DbIndex(db), (now, limits), &mut random));
+                *keys = current;
+                *sample = TtlSample::sample(keyspace, DbIndex(db), (now, limits), &mut random);
             }
             *sample
         };

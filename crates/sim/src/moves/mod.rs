@@ -136,7 +136,8 @@ fn random_step(world: &mut World, random: &mut Random, fault_skip_rate: u64) {
     match roll {
         0..550 => deliver_random(world, random),
         550..680 => {
-            let (node, upper_bound) = (any_node(world, random), 1 + random.below(4) as usize);
+            let node = any_node(world, random);
+            let upper_bound = 1 + random.below(4) as usize;
             world.pull(node, upper_bound);
         }
         680..790 => {
@@ -204,7 +205,8 @@ fn in_sync(world: &World, shard: ShardId) -> Vec<usize> {
 }
 
 fn begin_random_move(world: &mut World, random: &mut Random) {
-    let (source, target) = (any_shard(world, random), any_shard(world, random));
+    let source = any_shard(world, random);
+    let target = any_shard(world, random);
     let owned: Vec<u16> = (0..SLOTS).filter(|&slot| world.owner_of(slot) == source).collect();
     let slots: Vec<u16> = owned.into_iter().filter(|_| random.chance(500)).collect();
     if source != target && !slots.is_empty() {

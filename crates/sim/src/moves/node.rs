@@ -218,7 +218,9 @@ impl Node {
         let (low, high) = slot_data.into_iter().partition(|&(slot, _)| slot < middle);
         let at = self.log.len();
         let parts = vec![Arc::new(low), Arc::new(high)];
-        let (next_part, end, done) = (0, None, false);
+        let next_part = 0;
+        let end = None;
+        let done = false;
         let outgoing = OutgoingStream {
             key,
             attempt,

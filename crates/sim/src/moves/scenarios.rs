@@ -172,7 +172,8 @@ fn a_progressing_copy_may_exceed_the_stall_timeout() {
         while world.nodes[0].streams.is_empty() {
             world.run_rounds(1, &|_| false);
         }
-        let (key, started_at) = (StageKey { id, source_epoch: Epoch(1) }, world.now);
+        let key = StageKey { id, source_epoch: Epoch(1) };
+        let started_at = world.now;
         while world.nodes[2]
             .machine
             .stages()

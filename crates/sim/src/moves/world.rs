@@ -169,7 +169,8 @@ impl World {
             let config = world.config(member);
             world.nodes.push(Node::start(config, shard, 1, Vec::new()));
             world.register(index);
-            let (by, host) = (node_id(0), "h".to_owned());
+            let by = node_id(0);
+            let host = "h".to_owned();
             let port = 7000 + index as u16;
             world.commit(&Entry::Meet { by, host, port }).expect("the node is registered");
         }
@@ -242,7 +243,8 @@ impl World {
     }
 
     fn send_topology(&mut self, to: usize) {
-        let (run, topology) = (self.nodes[to].run, Arc::clone(&self.topology));
+        let run = self.nodes[to].run;
+        let topology = Arc::clone(&self.topology);
         self.in_flight.push(InFlight::Topology { to, run, topology });
     }
 
@@ -313,7 +315,8 @@ impl World {
         peer: (usize, u64),
     ) {
         let node = &mut self.nodes[index];
-        let (run, me) = (node.run, (index, node.run));
+        let run = node.run;
+        let me = (index, node.run);
         match effect {
             MoveEffect::Propose(entry) => {
                 if let Entry::CommitMove { id, .. } = entry
@@ -363,8 +366,8 @@ impl World {
             }
             MoveEffect::ReportStaged { id, attempt, to, upto, replicated: held } => {
                 let to = index_of(to.node);
-                let (run, event) =
-                    (self.nodes[to].run, MoveEvent::Staged { id, attempt, upto, replicated: held });
+                let run = self.nodes[to].run;
+                let event = MoveEvent::Staged { id, attempt, upto, replicated: held };
                 self.in_flight.push(InFlight::Notify { to, run, event });
             }
         }
@@ -431,7 +434,8 @@ impl World {
         node.role_epoch = epoch;
         node.streams.clear();
         let event = if master == node.member {
-            (node.master_epoch, node.following) = (Some(epoch), None);
+            node.master_epoch = Some(epoch);
+            node.following = None;
             node.in_sync_replicas = set.into_iter().filter(|&other| other != index).collect();
             node.acked.clear();
             node.high_water = 0;
@@ -459,7 +463,8 @@ impl World {
         let routed = self.nodes[to].machine.admit(to_slot(slot));
         if let Admission::Execute(_) = routed {
             self.writes += 1;
-            let (run, write) = (self.nodes[to].run, self.writes);
+            let run = self.nodes[to].run;
+            let write = self.writes;
             self.in_flight.push(InFlight::Execute { to, run, slot, write, routed });
         }
     }
@@ -528,10 +533,12 @@ impl World {
         if !self.nodes[index].is_prefix_of(&self.nodes[master].log) {
             // A full sync, which replaces the old copy atomically.
             let log = self.nodes[master].log.clone();
-            let (live, staged) =
-                (self.nodes[master].live.clone(), self.nodes[master].staged.clone());
+            let live = self.nodes[master].live.clone();
+            let staged = self.nodes[master].staged.clone();
             let node = &mut self.nodes[index];
-            (node.log, node.live, node.staged) = (log, live, staged);
+            node.log = log;
+            node.live = live;
+            node.staged = staged;
             node.saved = 0;
             return;
         }
@@ -553,7 +560,9 @@ impl World {
         let from = (index, node.run);
         if let Some((piece, data)) = node.next_piece(id, records_max) {
             let out = &node.streams[&id];
-            let (to, key, attempt) = (out.to, out.key, out.attempt);
+            let to = out.to;
+            let key = out.key;
+            let attempt = out.attempt;
             let is_copy = matches!(piece, Piece::Part(..));
             self.in_flight.push(InFlight::Piece { from, to, key, attempt, piece, data });
             if is_copy {
@@ -578,7 +587,8 @@ impl World {
     ) -> Option<MoveId> {
         let slots: SlotRanges = slots.iter().map(|&slot| to_slot(slot)).collect();
         let epoch = |shard| self.topology.shards[&shard].epoch;
-        let (source_epoch, target_epoch) = (epoch(source), epoch(target));
+        let source_epoch = epoch(source);
+        let target_epoch = epoch(target);
         let entry = Entry::BeginMove { slots, source, source_epoch, target, target_epoch };
         self.commit(&entry).ok()?;
         self.report.started += 1;
@@ -638,7 +648,8 @@ impl World {
         if members == current.in_sync.members {
             return;
         }
-        let (version, by) = (current.in_sync.version, current.master);
+        let version = current.in_sync.version;
+        let by = current.master;
         let set = members.iter().map(|member| index_of(member.node));
         let set: BTreeSet<usize> = set.filter(|&index| index != master).collect();
         // Rule 3 is tested elsewhere. Here the master and the log change atomically.
@@ -658,7 +669,8 @@ impl World {
         let incarnation = Incarnation(old.member.incarnation.0 + 1);
         let member = Member { incarnation, ..old.member };
         let log = old.log[..keep.min(old.log.len())].to_vec();
-        let (shard, run) = (old.shard, old.run + 1);
+        let shard = old.shard;
+        let run = old.run + 1;
         self.trace_line(|_| format!("n{index} starts again with {} records", log.len()));
         self.nodes[index] = Node::start(self.config(member), shard, run, log);
         self.register(index);

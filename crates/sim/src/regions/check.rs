@@ -128,10 +128,8 @@ impl World<'_> {
             return Ok(());
         }
         all_slots().slots().try_for_each(|slot| {
-            let (new, old) = (
-                self.sites[site].owner(slot),
-                self.oracle.writes(slot, &self.sites[1 - site].owner(slot).nodes[0]),
-            );
+            let new = self.sites[site].owner(slot);
+            let old = self.oracle.writes(slot, &self.sites[1 - site].owner(slot).nodes[0]);
             require(
                 new.in_sync.iter().all(|node| self.oracle.writes(slot, &new.nodes[*node]) == old),
                 slot,
@@ -144,7 +142,8 @@ impl World<'_> {
         for (site, slot) in
             (0..2).flat_map(|site| Slot::all().take(super::SLOTS).map(move |slot| (site, slot)))
         {
-            let (own, other) = (self.sites[site].owner(slot), self.sites[1 - site].owner(slot));
+            let own = self.sites[site].owner(slot);
+            let other = self.sites[1 - site].owner(slot);
             let master = &own.nodes[0];
             if master.ledger.get(slot).is_none() {
                 continue;
@@ -159,8 +158,8 @@ impl World<'_> {
             if !other.applied.serves(&own.applied) {
                 continue;
             }
-            let (ours, theirs) =
-                (self.oracle.writes(slot, master), self.oracle.writes(slot, &other.nodes[0]));
+            let ours = self.oracle.writes(slot, master);
+            let theirs = self.oracle.writes(slot, &other.nodes[0]);
             if let Some(missing) = theirs.strip_prefix(ours) {
                 let is_fresh = |as_of| missing.first().is_none_or(|(_, at)| *at >= as_of);
                 let tenure =

@@ -53,7 +53,8 @@ enum TransferPhase {
 impl Site {
     /// Searches the logs of all nodes, starting with this shard's master.
     fn search(&self, shard: usize, wanted: &mut Backfill) -> Vec<Block> {
-        let (mut found, mut before) = (Vec::new(), u64::MAX);
+        let mut found = Vec::new();
+        let mut before = u64::MAX;
         while wanted.remaining() < std::mem::replace(&mut before, wanted.remaining()) {
             let others = self
                 .shards
@@ -86,7 +87,9 @@ impl World<'_> {
 
     /// Closes a link, or stops a slot as a full follower does.
     pub(super) fn disturb_links(&mut self, at: ShardRef) {
-        let (slot, now, follower) = (self.any_slot(), self.now, self.end(at));
+        let slot = self.any_slot();
+        let now = self.now;
+        let follower = self.end(at);
         let receiver = &mut self.sites[at.0].shards[at.1].receiver;
         match self.links.iter_mut().find(|link| link.follower == follower && !link.is_closed) {
             Some(link) if self.random.chance(500) => {
@@ -134,7 +137,8 @@ impl World<'_> {
             if !self.lasts(link.follower) {
                 continue;
             }
-            let (at, is_open) = (link.follower.0, !link.is_closed && self.lasts(link.source));
+            let at = link.follower.0;
+            let is_open = !link.is_closed && self.lasts(link.source);
             if is_open && self.is_due(500) {
                 self.send_requests(&mut link);
             }
@@ -166,7 +170,8 @@ impl World<'_> {
     fn send_requests(&mut self, link: &mut Link) {
         let (End((site, index), _), now) = (link.source, self.now);
         self.update_ownership(link.follower.0);
-        let (slots, shard) = (self.sites[site].slots_of(index), self.shard(link.follower.0));
+        let slots = self.sites[site].slots_of(index);
+        let shard = self.shard(link.follower.0);
         link.to_source.extend(shard.receiver.requests(
             now,
             link.id,
@@ -176,11 +181,9 @@ impl World<'_> {
         link.to_source.push_back(ToSource::Probe(now));
         if let Some(job) = shard.receiver.next_copy(&slots, 2) {
             let master = &self.sites[site].shards[index].nodes[0];
-            let (histories, lists, phase) = (
-                master.ledger.histories(&slots),
-                master.lists.clone(),
-                TransferPhase::Unreplicated(master.offset()),
-            );
+            let histories = master.ledger.histories(&slots);
+            let lists = master.lists.clone();
+            let phase = TransferPhase::Unreplicated(master.offset());
             self.transfers.push(Transfer {
                 source: link.source,
                 follower: link.follower,
@@ -194,10 +197,14 @@ impl World<'_> {
 
     /// One turn of the source's end of a link.
     fn serve(&self, link: &mut Link) {
-        let (site, index) = (&self.sites[link.source.0.0], link.source.0.1);
-        let (shard, tenures, sender, out) =
-            (&site.shards[index], site.tenures(index), &mut link.sender, &mut link.to_follower);
-        let (master, log_end) = (&shard.nodes[0], shard.nodes[0].blocks.len() as u64);
+        let site = &self.sites[link.source.0.0];
+        let index = link.source.0.1;
+        let shard = &site.shards[index];
+        let tenures = site.tenures(index);
+        let sender = &mut link.sender;
+        let out = &mut link.to_follower;
+        let master = &shard.nodes[0];
+        let log_end = shard.nodes[0].blocks.len() as u64;
         if let Some((_, reply, mut wanted)) =
             link.pending.take_if(|(end, ..)| is_replicated(*end, shard.replicated()))
         {
@@ -246,8 +253,11 @@ impl World<'_> {
         if !matches!(message, ToFollower::Units(_)) {
             self.update_ownership(at);
         }
-        let (now, tenures, shard) = (self.now, self.sites[at.0].tenures(at.1), self.shard(at));
-        let (receiver, master) = (&mut shard.receiver, &mut shard.nodes[0]);
+        let now = self.now;
+        let tenures = self.sites[at.0].tenures(at.1);
+        let shard = self.shard(at);
+        let receiver = &mut shard.receiver;
+        let master = &mut shard.nodes[0];
         match message {
             ToFollower::Units(block) => {
                 for unit in Vec::from_iter(block.entries()).chunk_by(|_, next| next.is_joined) {
@@ -293,8 +303,8 @@ impl World<'_> {
         mut divergence: Divergence,
         theirs: &Histories,
     ) -> Verdict {
-        let (mut listed, blocks) =
-            (divergence.surplus.slots(), self.sites[site].search(index, &mut divergence.surplus));
+        let mut listed = divergence.surplus.slots();
+        let blocks = self.sites[site].search(index, &mut divergence.surplus);
         listed.remove(&divergence.surplus.slots());
         let shard = &mut self.sites[site].shards[index];
         for slot in listed.slots() {
@@ -337,10 +347,10 @@ impl World<'_> {
             self.lasts(transfer.source),
             self.shard(transfer.source.0).replicated(),
         );
-        let (tenures, shard) =
-            (self.sites[site].tenures(index), &mut self.sites[site].shards[index]);
-        let (covered, master) =
-            (transfer.job.slots(|slot: Slot| tenures[slot.index()]), &mut shard.nodes[0]);
+        let tenures = self.sites[site].tenures(index);
+        let shard = &mut self.sites[site].shards[index];
+        let covered = transfer.job.slots(|slot: Slot| tenures[slot.index()]);
+        let master = &mut shard.nodes[0];
         match &transfer.phase {
             TransferPhase::Unreplicated(_) if !is_served => return Ok(false),
             TransferPhase::Unreplicated(end) if is_replicated(*end, replicated) => {

@@ -77,7 +77,8 @@ struct World<'r> {
 pub fn run(seed: u64, report: &mut Report) -> Verdict {
     let mut random = Random::new(seed);
     let sites = Region::pair(1, ["east", "west"], false).map(|state| {
-        let (shards, nodes) = (1 + random.below(3), 1 + random.below(3) as usize);
+        let shards = 1 + random.below(3);
+        let nodes = 1 + random.below(3) as usize;
         Site {
             owners: std::array::from_fn(|_| random.below(shards) as usize),
             shards: (0..shards)
@@ -122,8 +123,10 @@ impl World<'_> {
         (0..self.sites[0].shards.len()).for_each(|shard| self.start_era((0, shard)));
         (0..5).try_for_each(|_| self.write(0))?;
         self.settle()?;
-        (self.is_settling, self.oracle.forbids_copies) = (false, true);
-        let (faults, steps) = (self.random.one_of(&[15, 40, 90]), 100 + self.random.below(100));
+        self.is_settling = false;
+        self.oracle.forbids_copies = true;
+        let faults = self.random.one_of(&[15, 40, 90]);
+        let steps = 100 + self.random.below(100);
         let [trims, restarts, switches, forces] = [(250, 10), (200, 8), (600, 60), (300, 8)]
             .map(|(share, rate)| if self.random.chance(share) { rate } else { 0 });
         let outage_start = self.random.below(2 * steps);
@@ -191,7 +194,8 @@ impl World<'_> {
                 self.transition(site, Region::on_timeout);
                 let state = &mut self.sites[site].state;
                 if step > 20 && self.oracle.may_diverge && state.role == Role::Following {
-                    (state.resync, self.oracle.may_discard) = (Resync::Replace, true);
+                    state.resync = Resync::Replace;
+                    self.oracle.may_discard = true;
                 }
             }
             self.step(true)?;

@@ -71,7 +71,8 @@ impl Node {
 
     /// Executes, logs and counts a unit.
     pub(super) fn append(&mut self, bytes: impl Into<Rc<[u8]>>) {
-        let (bytes, mut block) = (bytes.into(), Block::default());
+        let bytes = bytes.into();
+        let mut block = Block::default();
         self.log.push(bytes.clone());
         if let Some(record) = Record::from_unit(&bytes) {
             return self.ledger.apply(record);
@@ -108,7 +109,8 @@ impl Node {
 
     /// Replaces everything but the region log, as a full sync or a restart does.
     pub(super) fn load(&mut self, other: &Node) {
-        (self.lists, self.log, self.ledger) =
-            (other.lists.clone(), other.log.clone(), other.ledger.clone());
+        self.lists = other.lists.clone();
+        self.log = other.log.clone();
+        self.ledger = other.ledger.clone();
     }
 }

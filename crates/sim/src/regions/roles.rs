@@ -37,7 +37,9 @@ impl World<'_> {
         let now = UnixMillis(self.random.below(1000) as i64);
         if is_complete && self.transition(site, |own| own.force(now, Resync::Rewind)) {
             let oracle = &mut self.oracle;
-            (oracle.may_diverge, oracle.may_discard, oracle.forbids_copies) = (true, true, false);
+            oracle.may_diverge = true;
+            oracle.may_discard = true;
+            oracle.forbids_copies = false;
             self.report.forced_switches += 1;
         }
     }
@@ -45,11 +47,12 @@ impl World<'_> {
     /// Lets masters apply the region's state, and report their checkpoints.
     pub(super) fn apply_roles(&mut self, site: usize) {
         for index in 0..self.sites[site].shards.len() {
-            let (applies, reports) =
-                (self.is_due(self.sites[site].shards[index].apply_rate), self.is_due(400));
+            let applies = self.is_due(self.sites[site].shards[index].apply_rate);
+            let reports = self.is_due(400);
             let own = &mut self.sites[site];
-            let (slots, may_apply, shard) =
-                (own.slots_of(index), !own.is_handing_off(index), &mut own.shards[index]);
+            let slots = own.slots_of(index);
+            let may_apply = !own.is_handing_off(index);
+            let shard = &mut own.shards[index];
             let is_replicated =
                 shard.replicated() == shard.nodes[0].offset() || planted(Plant::TakesUnreplicated);
             if shard.applied == own.state {

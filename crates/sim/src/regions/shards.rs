@@ -48,7 +48,8 @@ impl Shard {
     }
 
     pub(super) fn end_links(&mut self) {
-        (self.generation, self.receiver) = (self.generation + 1, Receiver::default());
+        self.generation = self.generation + 1;
+        self.receiver = Receiver::default();
     }
 
     fn forget(&mut self, slot: Slot) {
@@ -102,14 +103,17 @@ impl World<'_> {
     }
 
     pub(super) fn write(&mut self, site: usize) -> Verdict {
-        let (slot, other, id) = (self.any_slot(), self.any_slot(), self.next_serial());
+        let slot = self.any_slot();
+        let other = self.any_slot();
+        let id = self.next_serial();
         let shard = self.sites[site].owners[slot.index()];
         if self.shard((site, shard)).applied.role != Role::Primary
             || self.sites[site].is_handing_off(shard)
         {
             return Ok(());
         }
-        let (owned, mut units) = (self.sites[site].slots_of(shard), node::push(slot, id));
+        let owned = self.sites[site].slots_of(shard);
+        let mut units = node::push(slot, id);
         if self.random.chance(40) {
             self.sites[site].cancel_moves(|running| running.to == shard);
             units = [node::command(&["FLUSHALL"]), units].concat();
@@ -151,7 +155,8 @@ impl World<'_> {
     }
 
     pub(super) fn fail_over(&mut self, at: ShardRef) {
-        let (successor, is_replaced) = (self.random.one_of(&[1, 2]), self.random.chance(500));
+        let successor = self.random.one_of(&[1, 2]);
+        let is_replaced = self.random.chance(500);
         let shard = self.shard(at);
         if !shard.in_sync.contains(&successor) {
             return;
@@ -175,7 +180,8 @@ impl World<'_> {
         if self.sites[at.0].state.role != Role::Primary {
             return;
         }
-        let (lost, mut older) = (self.random.below(12) as usize, Node::default());
+        let lost = self.random.below(12) as usize;
+        let mut older = Node::default();
         let shard = self.shard(at);
         let log = &shard.nodes[0].log;
         // A slot move commits only once it is on disk.
@@ -187,7 +193,8 @@ impl World<'_> {
             .iter()
             .for_each(|unit| older.append(unit.clone()));
         shard.nodes.iter_mut().for_each(|node| node.load(&older));
-        (self.oracle.may_diverge, self.oracle.forbids_copies) = (true, false);
+        self.oracle.may_diverge = true;
+        self.oracle.forbids_copies = false;
         self.report.restarts += 1;
         self.on_promoted(at);
     }
@@ -225,8 +232,10 @@ impl World<'_> {
     }
 
     pub(super) fn begin_move(&mut self, (site, to): ShardRef) {
-        let (slot, own) = (self.any_slot(), &mut self.sites[site]);
-        let (from, slots) = (own.owners[slot.index()], SlotRanges::from_iter([slot]));
+        let slot = self.any_slot();
+        let own = &mut self.sites[site];
+        let from = own.owners[slot.index()];
+        let slots = SlotRanges::from_iter([slot]);
         // The masters learn of a move after the state that precedes it.
         let knows_term =
             [from, to].iter().all(|shard| own.shards[*shard].applied.term == own.state.term);
@@ -268,7 +277,9 @@ impl World<'_> {
 
     /// Returns whether the move continues.
     fn advance_move(&mut self, site: usize, running: &mut Move) -> Result<bool, String> {
-        let (serial, own, slot) = (self.next_serial(), &mut self.sites[site], running.slot);
+        let serial = self.next_serial();
+        let own = &mut self.sites[site];
+        let slot = running.slot;
         let ([source, target], slots) = (
             own.shards.get_disjoint_mut([running.from, running.to]).expect("the shards differ"),
             SlotRanges::from_iter([slot]),

@@ -62,7 +62,8 @@ impl World {
                 continue;
             }
             let id = self.ops.len() as u64 + 1;
-            let (is_write, in_sync) = (self.random.chance(600), self.random.chance(600));
+            let is_write = self.random.chance(600);
+            let in_sync = self.random.chance(600);
             let key = self.random.below(KEYS as u64) as usize;
             self.ops.push(Op {
                 shard,
@@ -136,7 +137,8 @@ impl World {
             self.execute_write(proc, Write { epoch: role.epoch, op: id, key });
         }
         let history = &self.procs[proc].plane.history;
-        let (value, mark) = (history.value(key), history.mark());
+        let value = history.value(key);
+        let mark = history.mark();
         let op = self.op(id);
         op.value = value;
         op.mark = mark;
@@ -172,7 +174,10 @@ impl World {
         let op = self.op(id);
         op.ended_at = now;
         op.stage = Stage::Done;
-        let (shard, mark, in_sync, lease_held) = (op.shard, op.mark, op.in_sync, op.lease_held);
+        let shard = op.shard;
+        let mark = op.mark;
+        let in_sync = op.in_sync;
+        let lease_held = op.lease_held;
         self.clients[shard].target = Some(proc);
         self.checker.replies += 1;
         if !lease_held {

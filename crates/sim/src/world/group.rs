@@ -171,7 +171,8 @@ impl World {
 
     /// Applies the next committed entry, or all of them, on a sentinel.
     pub(super) fn catch_up_log(&mut self, sentinel: Proc) {
-        let (applied_before, committed) = (self.group.applied[sentinel], self.group.versions.len());
+        let applied_before = self.group.applied[sentinel];
+        let committed = self.group.versions.len();
         let leader = self.group.leader;
         let reachable = sentinel == leader || self.net.is_connected(sentinel, leader);
         if applied_before == committed

@@ -163,7 +163,8 @@ impl NodeDataPlane {
     ) -> NodeDataPlane {
         let mut plane = NodeDataPlane::new(proc, random);
         if len > 0 {
-            let (id, mut history) = (before.log.resume_position().id, before.history.clone());
+            let id = before.log.resume_position().id;
+            let mut history = before.history.clone();
             history.truncate(len);
             plane.log.restart(id, history.offset(), Some(0));
             plane.history = history;
@@ -461,7 +462,8 @@ impl World {
             let mut out = Vec::new();
             let Some(link) = &mut self.procs[proc].plane.link else { return };
             let LinkState::Handshaking(handshake) = &mut link.state else { return };
-            let (epoch, to) = (link.epoch, link.proc);
+            let epoch = link.epoch;
+            let to = link.proc;
             match handshake.on_line(line.as_bytes(), &mut out) {
                 Ok(None) => {}
                 Ok(Some(SyncGrant::Continue { id })) => self.resume_partial_sync(proc, epoch, id),
@@ -505,7 +507,9 @@ impl World {
         if part < SNAPSHOT_CHUNKS {
             return;
         }
-        let (id, offset, epoch) = (*id, *offset, *epoch);
+        let id = *id;
+        let offset = *offset;
+        let epoch = *epoch;
         assert_eq!(snapshot.offset(), offset, "the snapshot matches the announced offset");
         plane.history = WriteLog::clone(snapshot);
         plane.log.restart(id, offset, Some(0));
@@ -566,7 +570,8 @@ impl World {
     // --- the master's end
 
     fn close_idle_sessions(&mut self, proc: Proc) {
-        let (now, timeout) = (self.now, self.plan.repl_timeout_us);
+        let now = self.now;
+        let timeout = self.plan.repl_timeout_us;
         let reset = self.random.chance(self.faults.reset * 3);
         let sessions = &mut self.procs[proc].plane.sessions;
         let mut ended: Vec<(ConnId, Proc)> = sessions
@@ -596,9 +601,11 @@ impl World {
     }
 
     fn handle_handshake(&mut self, proc: Proc, conn: ConnId, mut bytes: Vec<u8>) {
-        let (mut at, mut lines) = (0, Vec::new());
+        let mut at = 0;
+        let mut lines = Vec::new();
         while at < bytes.len() {
-            let (mut spans, mut decoder) = (Vec::new(), CommandDecoder::default());
+            let mut spans = Vec::new();
+            let mut decoder = CommandDecoder::default();
             let decoded = decoder.decode(&mut bytes, at, &mut spans, &Limits::default());
             let Ok(Decoded::Command { end }) = decoded else { panic!("our own command is valid") };
             at = end;
@@ -690,7 +697,8 @@ impl World {
     }
 
     fn check_prefix(&mut self, master: Proc, replica: Proc, from: Resume) {
-        let (source, target) = (&self.procs[master].plane, &self.procs[replica].plane);
+        let source = &self.procs[master].plane;
+        let target = &self.procs[replica].plane;
         let len = (from.next.0 / WRITE_BYTES) as usize;
         if target.history.len() == len && !target.history.is_prefix_of(&source.history) {
             let text = format!(
@@ -755,8 +763,8 @@ impl World {
     fn on_ack(&mut self, proc: Proc, conn: ConnId, offset: ReplOffset, stamp: Option<Millis>) {
         let end = self.procs[proc].plane.log.end();
         let Some(member) = self.session(proc, conn).peer.member else { return };
-        let (from, offset) =
-            (Member { node: member.node, incarnation: member.incarnation }, offset.min(end));
+        let from = Member { node: member.node, incarnation: member.incarnation };
+        let offset = offset.min(end);
         self.procs[proc].plane.high_water.on_ack(member.epoch, from, offset);
         if let Some(sent) = stamp {
             let ack = LeaseAck { from, epoch: member.epoch, sent, offset };

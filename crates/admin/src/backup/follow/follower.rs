@@ -80,7 +80,8 @@ impl<'a> Follower<'a> {
     }
 
     fn follow(&mut self, mut bytes: Vec<u8>) -> anyhow::Result<()> {
-        let (queue, mut last_received) = (self.segmenter.queue, Instant::now());
+        let queue = self.segmenter.queue;
+        let mut last_received = Instant::now();
         loop {
             self.received.next.0 += bytes.len() as u64;
             self.segmenter.copier.bar.inc(bytes.len() as u64);
@@ -110,7 +111,8 @@ impl<'a> Follower<'a> {
     /// Continues at the received offset, with whichever node has the history.
     fn reconnect(&mut self) -> anyhow::Result<NodeStream> {
         let (Segmenter { copier, queue, .. }, started) = (&self.segmenter, Instant::now());
-        let (shard, mut failed_at) = (copier.index + 1, started);
+        let shard = copier.index + 1;
+        let mut failed_at = started;
         loop {
             let must_give_up = started.elapsed() > RECONNECT_TIMEOUT
                 || queue.is_ending()

@@ -44,7 +44,8 @@ impl<'a> Monitor<'a> {
     }
 
     pub(in crate::backup) fn run(mut self, queue: &Queue, cancelled: &AtomicBool) {
-        let (mut last_success, mut warned) = (Instant::now(), None);
+        let mut last_success = Instant::now();
+        let mut warned = None;
         let wait_until = |ms: i64| {
             thread::sleep(Duration::from_millis((ms - queue.now_ms()).clamp(0, 1000) as u64))
         };
@@ -94,7 +95,9 @@ impl<'a> Monitor<'a> {
     fn verify(&mut self, queue: &Queue) -> anyhow::Result<i64> {
         let topology = self.pool.topology()?;
         queue.state.lock().topology = topology.clone();
-        let (mut second, mut followed, mut failure) = (i64::MAX, 0, Ok(()));
+        let mut second = i64::MAX;
+        let mut followed = 0;
+        let mut failure = Ok(());
         for shard in &topology.shards {
             match self.verify_master(queue, &shard.master, !shard.slots.is_empty()) {
                 Ok(Some(at)) => (second, followed) = (second.min(at), followed + 1),

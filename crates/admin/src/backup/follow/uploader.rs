@@ -83,7 +83,8 @@ impl<'a> Uploader<'a> {
     }
 
     fn upload(&mut self, until: i64, mut segments: Vec<PendingSegment>) -> anyhow::Result<()> {
-        let (archive, number) = (self.archive, self.head.number + 1);
+        let archive = self.archive;
+        let number = self.head.number + 1;
         Self::retry(|| upload_logs(archive, number, &mut segments))?;
         let increment = Increment {
             format: FORMAT,
@@ -95,7 +96,8 @@ impl<'a> Uploader<'a> {
         };
         self.head.checksum =
             Self::retry(|| archive.write_json(&increment_name(number), &increment))?;
-        (self.head.number, self.until) = (number, until);
+        self.head.number = number;
+        self.until = until;
         self.write_head(Some(until + self.queue.period));
         ensure!(
             !matches!(archive.store.open(&archive.path(MANIFEST), 0), Ok(None)),
@@ -114,7 +116,8 @@ impl<'a> Uploader<'a> {
     }
 
     fn upload_changes(&self, number: u32, until: i64) -> anyhow::Result<Vec<Change>> {
-        let (archive, mut changes) = (self.archive, Vec::new());
+        let archive = self.archive;
+        let mut changes = Vec::new();
         let due: Vec<_> = {
             let mut state = self.queue.state.lock();
             let count = state.changes.iter().take_while(|(second, ..)| *second < until).count();

@@ -49,7 +49,8 @@ pub(super) struct Master {
 impl<'a> Cluster<'a> {
     pub(crate) fn connect(access: &'a Access, may_hold_keys: bool) -> anyhow::Result<Cluster<'a>> {
         let topology = access.topology()?;
-        let (mut masters, mut owners) = (Vec::new(), vec![0; usize::from(Slot::COUNT)]);
+        let mut masters = Vec::new();
+        let mut owners = vec![0; usize::from(Slot::COUNT)];
         for (index, shard) in topology.shards.iter().enumerate() {
             for (first, last) in &shard.slots {
                 owners[usize::from(*first)..=usize::from(*last)].fill(index);
@@ -349,7 +350,9 @@ impl Master {
         let is_valkey =
             field(&info, "valkey_version").is_some() && field(&info, "slotward_version").is_none();
         let dialect = if is_valkey { Dialect::Valkey } else { Dialect::Redis };
-        let (address, outgoing, in_flight) = (address.to_owned(), Vec::new(), VecDeque::new());
+        let address = address.to_owned();
+        let outgoing = Vec::new();
+        let in_flight = VecDeque::new();
         Ok(Master {
             client,
             address,

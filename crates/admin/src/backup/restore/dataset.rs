@@ -70,7 +70,8 @@ impl Dataset {
         label: &str,
         mut visit: impl FnMut(u16, &Entry) -> anyhow::Result<()>,
     ) -> anyhow::Result<u64> {
-        let (now, mut count) = (jiff::Timestamp::now().as_millisecond(), 0);
+        let now = jiff::Timestamp::now().as_millisecond();
+        let mut count = 0;
         let mut visit = |db, entry: &Entry| {
             if entry.expires_at.is_some_and(|at| at.0 <= now) {
                 return Ok(());
@@ -119,10 +120,11 @@ pub(super) fn read_snapshot(
     mut visit: impl FnMut(u16, Entry) -> anyhow::Result<()>,
 ) -> anyhow::Result<Vec<ModuleData>> {
     let file = File::open(path).with_context(|| format!("cannot read {}", path.display()))?;
-    let (bar, limits) =
-        (progress_bar(label.to_owned(), file.metadata()?.len()), EncodingLimits::default());
+    let bar = progress_bar(label.to_owned(), file.metadata()?.len());
+    let limits = EncodingLimits::default();
     let mut reader = Reader::new(bar.wrap_read(file), &limits, ReadLimits::NONE);
-    let (mut db, mut modules) = (0, Vec::new());
+    let mut db = 0;
+    let mut modules = Vec::new();
     loop {
         stop::check()?;
         // No wildcard arm: everything a snapshot can contain must be either restored or rejected
@@ -147,8 +149,9 @@ pub(super) fn read_snapshot(
 /// Builds a slot source's snapshot in `folder`. Backup files have the AOF format, so a node can
 /// load them.
 fn replay(plan: &Plan<'_>, part: &SlotSource, folder: &Path) -> anyhow::Result<PathBuf> {
-    let (shard, logs, log_folder) =
-        (&plan.manifest.shards[part.shard], plan.logs(part), folder.join("appendonlydir"));
+    let shard = &plan.manifest.shards[part.shard];
+    let logs = plan.logs(part);
+    let log_folder = folder.join("appendonlydir");
     fs::create_dir(&log_folder)?;
     let bytes = logs.iter().fold(shard.base.bytes, |sum, (log, _)| sum.saturating_add(log.bytes));
     let bar = progress_bar(format!("fetching shard {}", part.shard + 1), bytes);
@@ -162,7 +165,8 @@ fn replay(plan: &Plan<'_>, part: &SlotSource, folder: &Path) -> anyhow::Result<P
     if logs.is_empty() {
         return Ok(log_folder.join(BASE_FILE));
     }
-    let (mut out, mut select) = (create(INCR_FILE)?, Vec::new());
+    let mut out = create(INCR_FILE)?;
+    let mut select = Vec::new();
     encode_command(
         &mut select,
         [&b"SELECT"[..], shard.database.unwrap_or(0).to_string().as_bytes()],
@@ -208,8 +212,8 @@ fn copy_log(source: &mut impl Read, extent: Extent, out: &mut impl Write) -> any
         Extent::Bytes(bytes) => return Ok(io::copy(&mut source.take(bytes), out).map(drop)?),
         Extent::UntilSecond(second) => second,
     };
-    let (mut parser, mut buffer) =
-        (StreamParser::new(ReplOffset(0), 0, STREAM_LIMITS), vec![0; BUFFER_BYTES]);
+    let mut parser = StreamParser::new(ReplOffset(0), 0, STREAM_LIMITS);
+    let mut buffer = vec![0; BUFFER_BYTES];
     loop {
         let read = source.read(&mut buffer)?;
         ensure!(read > 0, "the log has no time mark for that second");

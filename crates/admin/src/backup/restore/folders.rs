@@ -62,7 +62,8 @@ pub(super) fn write_snapshots(
 ) -> anyhow::Result<String> {
     let cannot_write =
         |index: usize| move || format!("cannot write to {}", folders[index].display());
-    let (mut snapshots, mut owners) = (Vec::new(), vec![0; usize::from(Slot::COUNT)]);
+    let mut snapshots = Vec::new();
+    let mut owners = vec![0; usize::from(Slot::COUNT)];
     for (index, folder) in folders.iter().enumerate() {
         slot_share(index, folders.len()).for_each(|slot| owners[usize::from(slot)] = index);
         let begin = |()| {

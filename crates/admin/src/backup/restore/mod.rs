@@ -181,7 +181,8 @@ pub(crate) fn run(access: &Access, options: &Options) -> anyhow::Result<()> {
         let restore = || cluster.restore(&dataset, &mut definitions, &mut scratch, &options.target);
         (!options.dry_run).then(restore).transpose().with_context(|| {
             let time = plan.second.and_then(|_| plan.restore_point().ok()).map(|time| format!(" --to-time {time}"));
-            let (time, files) = (time.unwrap_or_default(), scratch.path().display());
+            let time = time.unwrap_or_default();
+            let files = scratch.path().display();
             format!("the restore is incomplete; continue with --resume --name {name}{time}, or remove {files}")
         })?
     } else if options.dry_run {

@@ -29,7 +29,8 @@ pub(super) fn choose(store: &dyn Store, options: &Options) -> anyhow::Result<(St
             Manifest::read(Archive { store, name, keys })?.with_context(not_found)?,
         ));
     }
-    let (mut backups, mut orphans) = (Vec::new(), Vec::new());
+    let mut backups = Vec::new();
+    let mut orphans = Vec::new();
     for (name, listing) in catalog::list(store, None)? {
         let archive = Archive { store, name: &name, keys };
         let age = listing.0.values().filter_map(|file| file.age).min();

@@ -92,7 +92,8 @@ pub(crate) fn check(
             "{address} is migrating a slot: finish that first (redis-cli --cluster fix)"
         );
     }
-    let (mut per_master, mut may_write_any_key) = (Vec::new(), true);
+    let mut per_master = Vec::new();
+    let mut may_write_any_key = true;
     for index in 0..cluster.masters.len() {
         check_commands(&mut cluster.masters[index], definitions, options)?;
         let key = unused_key(cluster, index, b"");
@@ -187,7 +188,8 @@ fn check_commands(
     definitions: &Definitions,
     options: &TargetOptions,
 ) -> anyhow::Result<()> {
-    let (holds_keys, client) = (master.holds_keys(), &mut master.client);
+    let holds_keys = master.holds_keys();
+    let client = &mut master.client;
     let needed = [
         (holds_keys && options.replace, "FLUSHALL invalid"),
         (
@@ -253,7 +255,8 @@ fn check_types(cluster: &mut Cluster<'_>, index: usize, stats: &MasterStats) -> 
         let unused = unused_key(cluster, index, key);
         let master = &mut cluster.masters[index];
         let is_slotward = field(&master.info, "slotward_version").is_some();
-        let (limit, used) = (master.info_number("maxmemory"), master.info_number("used_memory"));
+        let limit = master.info_number("maxmemory");
+        let used = master.info_number("used_memory");
         ensure!(
             is_slotward
                 || limit == 0

@@ -107,7 +107,8 @@ impl Driver {
                     (from, self.connect(from)?),
                     (to, self.connect(to)?),
                 )?;
-                let (first, last) = (first.to_string(), last.to_string());
+                let first = first.to_string();
+                let last = last.to_string();
                 self.call(
                     from,
                     &["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", &first, &last, "NODE", &to.id],
@@ -186,7 +187,8 @@ impl Driver {
         }
         let nodes: Result<Vec<NodeAddress>, String> =
             desired.nodes.iter().map(|node| node.parse()).collect();
-        let (nodes, access) = (&nodes.map_err(anyhow::Error::msg)?, &self.access);
+        let nodes = &nodes.map_err(anyhow::Error::msg)?;
+        let access = &self.access;
         let source = &self.sentinels.source_or(access, desired.nodes.clone());
         let deadline = Instant::now() + ACTION_TIMEOUT;
         FormationSpec { access, nodes, source, masters, deadline }

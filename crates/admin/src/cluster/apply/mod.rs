@@ -124,12 +124,14 @@ impl Apply {
     fn desired_state(&self) -> anyhow::Result<DesiredState> {
         let addresses =
             |list: &[NodeAddress]| Vec::from_iter(list.iter().map(NodeAddress::address));
-        let (nodes, sentinels) = (addresses(&self.nodes), addresses(&self.sentinels));
+        let nodes = addresses(&self.nodes);
+        let sentinels = addresses(&self.sentinels);
         let mut seen = BTreeSet::new();
         for address in nodes.iter().chain(&sentinels) {
             ensure!(seen.insert(address), "{address} is listed twice");
         }
-        let (masters, count) = (usize::from(self.masters.unwrap_or(1)), nodes.len());
+        let masters = usize::from(self.masters.unwrap_or(1));
+        let count = nodes.len();
         ensure!(masters <= count, "{masters} masters cannot be chosen among {count} nodes");
         if let Some(replicas) = self.replicas {
             let needed = masters * (1 + usize::from(replicas));
@@ -170,7 +172,8 @@ pub(crate) fn apply(access: &Access, options: &Apply) -> anyhow::Result<()> {
     }
     let mut fence = Fence::new(options.run_id.clone(), &desired)?;
     let deadline = Instant::now() + Duration::from_secs(options.timeout_s.into());
-    let (mut printed, mut changed_at) = (String::new(), Instant::now());
+    let mut printed = String::new();
+    let mut changed_at = Instant::now();
     loop {
         stop::check()?;
         let outcome = driver.observe().and_then(|report| {

@@ -288,7 +288,8 @@ impl Planner<'_> {
         let owner = self.shards().find(|shard| {
             shard.slots.iter().any(|(first, last)| (*first..=*last).contains(&slot))
         })?;
-        let (from, to) = (owner.members[0].clone(), target.members[0].clone());
+        let from = owner.members[0].clone();
+        let to = target.members[0].clone();
         Some(match to.is_online() {
             true => Action::Migrate { from, to, slot },
             false => {
@@ -321,7 +322,8 @@ impl Planner<'_> {
             idle.map(|node| ShardReport { members: vec![node.clone()], ..ShardReport::default() });
         let mut shards = Vec::from_iter(self.shards().cloned().chain(idle));
         shards.sort_by_cached_key(|shard| {
-            let (slots, listed) = (shard.slot_count(), self.listed(shard).len());
+            let slots = shard.slot_count();
+            let listed = self.listed(shard).len();
             let rank = (slots > 0, self.is_usable(shard), listed > 0, slots, listed);
             (Reverse(rank), self.position(&shard.members[0]))
         });
@@ -343,7 +345,8 @@ impl Planner<'_> {
 
     fn spread_replicas(&self, kept: &[ShardReport]) -> Option<Action> {
         let size = |shard: &&ShardReport| self.listed(shard).len();
-        let (smallest, largest) = (kept.iter().min_by_key(size)?, kept.iter().max_by_key(size)?);
+        let smallest = kept.iter().min_by_key(size)?;
+        let largest = kept.iter().max_by_key(size)?;
         if size(&largest) <= size(&smallest) + 1 {
             return None;
         }

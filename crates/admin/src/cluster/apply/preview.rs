@@ -115,7 +115,8 @@ pub(super) fn shard_of<'r>(report: &'r mut Report, node: &NodeReport) -> &'r mut
         .position(|shard| shard.members.iter().any(|other| other.id == node.id));
     let index = found.unwrap_or_else(|| {
         remove(report, node);
-        let (name, members) = (node.address.clone(), vec![synced(node.clone(), "master")]);
+        let name = node.address.clone();
+        let members = vec![synced(node.clone(), "master")];
         report.shards.push(ShardReport {
             name,
             members,

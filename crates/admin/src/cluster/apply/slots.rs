@@ -28,7 +28,8 @@ pub(super) fn next_transfer(owners: &[&[Range]], kept: usize) -> Option<Transfer
     let counts =
         Vec::from_iter(owners.iter().map(|ranges| ranges.iter().copied().map(len).sum::<usize>()));
     let total = usize::from(Slot::COUNT);
-    let (low, high) = (total / kept, total.div_ceil(kept));
+    let low = total / kept;
+    let high = total.div_ceil(kept);
     // Exact shares would leave ranges of single slots.
     let tolerance = low / 100;
     let is_draining = counts[kept..].iter().any(|count| *count > 0);

@@ -25,7 +25,8 @@ pub(super) fn check_memory(
     if owners().count() <= masters {
         return Ok(());
     }
-    let (source, target) = (source.text(&["INFO", "memory"])?, target.text(&["INFO", "memory"])?);
+    let source = source.text(&["INFO", "memory"])?;
+    let target = target.text(&["INFO", "memory"])?;
     let number = |info: &str, name| {
         field(info, name).and_then(|text| text.parse::<usize>().ok()).unwrap_or(0)
     };

@@ -122,8 +122,10 @@ impl Executor<'_> {
         let mut requested_at: Option<Instant> = None;
         let mut failing_since: Option<Instant> = None;
         let mut last_error = None;
-        let (started, what) = (Instant::now(), &wait.what);
-        let (mut stall, mut seen) = (StallDetector::new(), Vec::new());
+        let started = Instant::now();
+        let what = &wait.what;
+        let mut stall = StallDetector::new();
+        let mut seen = Vec::new();
         loop {
             stop::check()?;
             if started.elapsed() > REPORT_DELAY {
@@ -288,7 +290,8 @@ impl Executor<'_> {
             ensure!(status == "ok", "{node} cannot take over: its disk is {status}");
         }
         let is_done = |lines: &[NodeLine]| {
-            let (node, from) = (self.find(lines, node)?, self.find(lines, from)?);
+            let node = self.find(lines, node)?;
+            let from = self.find(lines, from)?;
             Ok(node.has_flag("master") && from.master.as_ref() == Some(&node.id))
         };
         let request = |lines: &[NodeLine]| {

@@ -64,7 +64,8 @@ fn wait_for_takeover(
     to: &NodeReport,
     deadline: Instant,
 ) -> anyhow::Result<()> {
-    let (mut next_request, mut last_error) = (Instant::now(), None);
+    let mut next_request = Instant::now();
+    let mut last_error = None;
     while Instant::now() < deadline {
         stop::check()?;
         let report = driver.observe().unwrap_or_default();

@@ -347,9 +347,11 @@ pub(crate) fn add(access: &Access, options: &Add) -> anyhow::Result<()> {
     stop::listen()?;
     let Add { common, sharing, node, master, replica_of } = options;
     guard::refuse_lost_shard(access)?;
-    let (mut lines, node) = (access.nodes()?, node.address());
+    let mut lines = access.nodes()?;
+    let node = node.address();
     require_region_port(access, access.connect_any()?.0, &node)?;
-    let (mut first_steps, mut old_master) = (Vec::new(), None);
+    let mut first_steps = Vec::new();
+    let mut old_master = None;
     if let Some(old) = previous_node_id(access, &lines, &node)? {
         old_master = find_node(&lines, &old)?.master.clone();
         lines.retain(|line| line.id != old);
@@ -480,7 +482,8 @@ pub(crate) fn failover(access: &Access, options: &Failover) -> anyhow::Result<()
         None => {
             let replicas = node.replicas(&lines).filter(|line| !line.has_flag("fail"));
             let replicas = replicas.map(|line| line.address.clone());
-            let (slots, master) = (node.slots.clone(), node.address.clone());
+            let slots = node.slots.clone();
+            let master = node.address.clone();
             let shard = Shard { slots, master, replicas: replicas.collect() };
             let best = access.best_source(&shard);
             ensure!(best != shard.master, "{best} has no replica that could take over");

@@ -74,7 +74,8 @@ pub(super) fn balance(
 pub(super) fn move_count(from: &[Owner], to: &str, count: usize) -> anyhow::Result<Vec<Step>> {
     let all: usize = from.iter().map(|owner| owner.slots.len()).sum();
     ensure!(count <= all, "{count} slots were requested, but there are only {all}");
-    let (mut seen, mut taken) = (0, 0);
+    let mut seen = 0;
+    let mut taken = 0;
     let mut steps = Vec::new();
     for owner in from {
         seen += owner.slots.len();
@@ -101,7 +102,8 @@ pub(super) fn move_slots(owners: &[Owner], to: &str, slots: &[u16]) -> anyhow::R
             owner.slots.iter().copied().filter(|slot| slots.contains(slot)).collect();
         left -= owned.len();
         if owner.address != to && !owned.is_empty() {
-            let (from, slots) = (owner.address.clone(), to_ranges(owned.into_iter()));
+            let from = owner.address.clone();
+            let slots = to_ranges(owned.into_iter());
             steps.push(Step::Move { from, to: to.to_owned(), slots });
         }
     }

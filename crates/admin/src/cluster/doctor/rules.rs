@@ -132,7 +132,8 @@ fn format_bytes(bytes: u64) -> String {
     let mut value = bytes as f64;
     let mut unit = 0;
     while value >= 1024.0 && unit + 1 < units.len() {
-        (value, unit) = (value / 1024.0, unit + 1);
+        value = value / 1024.0;
+        unit = unit + 1;
     }
     if unit == 0 { format!("{bytes} B") } else { format!("{value:.1} {}", units[unit]) }
 }
@@ -329,8 +330,8 @@ fn memory_full(facts: &Facts) -> Vec<RuleHit> {
 /// Detects nodes that may exceed the memory limit of their container.
 fn container_memory(facts: &Facts) -> Vec<RuleHit> {
     let check = |reply: &Diagnostics| {
-        let (container, limit) =
-            (reply.number("slotward_container_memory"), reply.number("maxmemory"));
+        let container = reply.number("slotward_container_memory");
+        let limit = reply.number("maxmemory");
         let is_half_full = reply.number("used_memory_rss") > container / 2;
         let (level, cause) = match limit {
             _ if container == 0 => return None,
@@ -367,7 +368,8 @@ fn memory_overcommitted(facts: &Facts) -> Vec<RuleHit> {
     let mut hosts: BTreeMap<&str, (u64, u64, bool, Vec<String>)> = BTreeMap::new();
     for (node, reply) in facts.reachable() {
         let host = hosts.entry(node.host()).or_default();
-        let (limit, used) = (reply.number("maxmemory"), reply.number("used_memory"));
+        let limit = reply.number("maxmemory");
+        let used = reply.number("used_memory");
         host.0 += limit.max(used);
         host.1 = reply.number("total_system_memory");
         host.2 |= limit == 0;
@@ -375,7 +377,8 @@ fn memory_overcommitted(facts: &Facts) -> Vec<RuleHit> {
     }
     let mut all = Vec::new();
     for (host, (wanted, total, is_unlimited, nodes)) in hosts {
-        let (wanted_text, total_text) = (format_bytes(wanted), format_bytes(total));
+        let wanted_text = format_bytes(wanted);
+        let total_text = format_bytes(total);
         if total > 0 && wanted > total {
             let what =
                 format!("nodes on {host} may take {wanted_text}, and the machine has {total_text}");
@@ -747,7 +750,9 @@ fn slow_commands(facts: &Facts) -> Vec<RuleHit> {
     for (node, reply) in facts.reachable() {
         for slow in reply.slowlog.iter().filter(|slow| facts.now_s - slow.at_s < HOUR_S) {
             let (count, sum, longest, nodes) = by_command.entry(&slow.command).or_default();
-            (*count, *sum, *longest) = (*count + 1, *sum + slow.micros, slow.micros.max(*longest));
+            *count = *count + 1;
+            *sum = *sum + slow.micros;
+            *longest = slow.micros.max(*longest);
             nodes.insert(node.address.clone());
         }
     }
@@ -891,7 +896,8 @@ fn idle_master(facts: &Facts) -> Vec<RuleHit> {
 fn system(facts: &Facts) -> Vec<RuleHit> {
     // Huge pages matter only where much memory was used and then freed.
     let is_fragmented = |it: &Diagnostics| {
-        let (used, rss) = (it.number("used_memory"), it.number("used_memory_rss"));
+        let used = it.number("used_memory");
+        let rss = it.number("used_memory_rss");
         rss > 2 * used && rss - used > 512 * MIB
     };
     let pages = nodes_matching(facts, |it| {

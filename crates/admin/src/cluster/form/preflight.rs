@@ -63,10 +63,12 @@ impl FormationSpec<'_> {
         if with_keys.is_empty() {
             return Ok(());
         }
-        let (lines, assigned) = (self.merged_view()?, self.missing_slots()?);
+        let lines = self.merged_view()?;
+        let assigned = self.missing_slots()?;
         let mut problems = Vec::new();
         for (index, node, mut client) in with_keys {
-            let (id, address) = (self.id(node)?, node.address());
+            let id = self.id(node)?;
+            let address = node.address();
             let in_shard = lines.iter().filter(|line| line.id == id).any(|line| {
                 !line.slots.is_empty()
                     || line.master.is_some()

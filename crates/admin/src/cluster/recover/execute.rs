@@ -73,7 +73,8 @@ impl Executor<'_> {
         request: impl Fn(&Status) -> anyhow::Result<()>,
     ) -> anyhow::Result<Status> {
         let started = Instant::now();
-        let (mut next_request, mut last_error) = (started, None);
+        let mut next_request = started;
+        let mut last_error = None;
         while started.elapsed() < TIMEOUT {
             stop::check()?;
             match self.status() {

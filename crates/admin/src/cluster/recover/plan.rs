@@ -175,7 +175,8 @@ fn report_disk_faults(plan: &mut Plan, status: &Status) {
         } else {
             "repair it, or add a replica with a healthy disk, which then takes over"
         };
-        let (name, address) = (&shard.name, &master.address);
+        let name = &shard.name;
+        let address = &master.address;
         plan.blocked.push(format!("{name}: the disk of its master {address} is {fault}: {advice}"));
     }
 }
@@ -373,7 +374,8 @@ fn recreation(
 
 /// Slots that were leaving key by key go to their targets, which have some of the keys. Also returns the other slots.
 fn split_imported(status: &Status, slots: &[(u16, u16)]) -> (Vec<SlotAssignment>, Ranges) {
-    let (mut importers, mut rest) = (Vec::new(), expand_ranges(slots).collect::<Vec<_>>());
+    let mut importers = Vec::new();
+    let mut rest = expand_ranges(slots).collect::<Vec<_>>();
     for shard in status.shards.iter().filter(|shard| shard.serves()) {
         let slots = to_ranges(rest.extract_if(.., |slot| shard.importing.contains(slot)));
         let master = shard.members.first().filter(|_| !slots.is_empty());

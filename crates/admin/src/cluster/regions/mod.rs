@@ -96,7 +96,8 @@ pub(crate) fn follow(access: &Access, options: &Follow) -> anyhow::Result<()> {
     if options.no_wait {
         return print_line("The region follows. slotward cluster regions shows its progress.");
     }
-    let (mut reported_at, mut healthy_at) = (Instant::now(), Instant::now());
+    let mut reported_at = Instant::now();
+    let mut healthy_at = Instant::now();
     loop {
         let status =
             own_status(access).context("the region follows, but its state cannot be read")?;
@@ -171,8 +172,8 @@ pub(crate) fn switch(access: &Access, options: &Switch) -> anyhow::Result<()> {
     let (status, term) = loop {
         let status =
             own_status(access).context("the outcome is unknown: see slotward cluster regions")?;
-        let (region, is_late) =
-            (status.region.clone().context(NO_REGION)?, started_at.elapsed() > PROBLEM_TIMEOUT);
+        let region = status.region.clone().context(NO_REGION)?;
+        let is_late = started_at.elapsed() > PROBLEM_TIMEOUT;
         match region.role {
             Role::Primary
                 if is_late || status.masters.iter().all(|master| master.term == region.term) =>

@@ -56,7 +56,8 @@ pub(super) fn region(status: &RegionStatus) -> String {
     let Some(region) = &status.region else {
         return "There is no second region. slotward cluster follow adds one.".to_owned();
     };
-    let (mut table, is_follower) = (Table::new(), region.role.is_follower());
+    let mut table = Table::new();
+    let is_follower = region.role.is_follower();
     let columns =
         if is_follower { ["FOLLOWING", "COPYING", "LAG"] } else { ["LINKS", "UNSENT", "LOG"] };
     table.load_style(presets::NOTHING).set_header(["SHARD", "MASTER"].into_iter().chain(columns));

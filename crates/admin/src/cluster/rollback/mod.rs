@@ -114,7 +114,8 @@ impl Listing {
     fn fetch(access: &Access) -> anyhow::Result<Listing> {
         let addresses = survey::addresses(access);
         let replies = survey::in_parallel(&addresses, |address| list(access, address));
-        let (mut listing, mut run_ids) = (Listing::default(), BTreeSet::new());
+        let mut listing = Listing::default();
+        let mut run_ids = BTreeSet::new();
         for (address, reply) in addresses.into_iter().zip(replies) {
             match reply {
                 // Deduplicate by run ID: a seed address may differ from the announced one.
@@ -161,8 +162,8 @@ impl Listing {
             .load_style(presets::NOTHING)
             .set_header(["NODE", "NAME", "BYTES", "CREATED", "REASON", "REPLAYED"]);
         for RollbackFile { node, name, bytes, created_ms, reason, replayed_ms } in &self.files {
-            let (created, replayed) =
-                (time(*created_ms), replayed_ms.map(time).unwrap_or_default());
+            let created = time(*created_ms);
+            let replayed = replayed_ms.map(time).unwrap_or_default();
             table.add_row([node, name, &bytes.to_string(), &created, reason, &replayed]);
         }
         table.trim_fmt()
@@ -205,7 +206,8 @@ impl<'a> Source<'a> {
         let source: Box<dyn Read> = match &self.remote {
             None => Box::new(File::open(name).with_context(|| format!("cannot open {name}"))?),
             Some(RollbackFile { node, name, .. }) => {
-                let (client, name) = (access.connect(node)?, name.clone());
+                let client = access.connect(node)?;
+                let name = name.clone();
                 Box::new(Download { client, name, offset: 0, chunk: Cursor::default() })
             }
         };
@@ -255,7 +257,8 @@ fn verified_sources<'a>(
     // A file that is named twice is used once.
     let mut locations = BTreeSet::new();
     sources.retain(|source| locations.insert(source.location()));
-    let (format, mut summary) = (Format::from_name(sources[0].name)?, Summary::default());
+    let format = Format::from_name(sources[0].name)?;
+    let mut summary = Summary::default();
     ensure!(format == Format::Aof || !filter.has_commands(), "an .rdb file has no commands");
     for source @ Source { name, .. } in &sources {
         ensure!(Format::from_name(name)? == format, "replay .aof and .rdb files separately");

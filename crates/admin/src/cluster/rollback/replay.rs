@@ -229,8 +229,11 @@ fn read_commands(
     mut send: impl FnMut(&mut Summary, Vec<Command<'_>>) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let mut parser = StreamParser::new(ReplOffset(0), 0, LIMITS);
-    let (mut chunk, mut bytes, mut valid_bytes) = (vec![0; CHUNK_BYTES], 0, 0);
-    let (mut marks, mut verifier) = (Marks::default(), Verifier::default());
+    let mut chunk = vec![0; CHUNK_BYTES];
+    let mut bytes = 0;
+    let mut valid_bytes = 0;
+    let mut marks = Marks::default();
+    let mut verifier = Verifier::default();
     loop {
         let read = source.read(&mut chunk)?;
         if read == 0 {
@@ -354,11 +357,14 @@ fn restore_keys(
         }
         anyhow::Ok(())
     };
-    let (mut batch, mut batch_db, mut bytes) = (Vec::new(), 0, 0);
+    let mut batch = Vec::new();
+    let mut batch_db = 0;
+    let mut bytes = 0;
     read_keys(input, summary, |summary, db, entry| {
         if db != batch_db || batch.len() >= BATCH_KEYS || bytes >= BATCH_BYTES {
             flush(summary, &mut batch)?;
-            (batch_db, bytes) = (db, 0);
+            batch_db = db;
+            bytes = 0;
         }
         let expiry = entry.expires_at.map_or(0, |at| at.0).to_string();
         let value = dump(&entry.value.as_ref(), false);

@@ -40,7 +40,8 @@ impl Request {
     pub(super) fn new(commands: &[Command<'_>]) -> Request {
         let (db, first) = &commands[0];
         let key = first.get(1).copied().unwrap_or_default();
-        let (name, key_prefix) = (first[0].escape_ascii(), key[..key.len().min(80)].escape_ascii());
+        let name = first[0].escape_ascii();
+        let key_prefix = key[..key.len().min(80)].escape_ascii();
         let mut request = Request {
             db: *db,
             last_db: *db,
@@ -172,7 +173,8 @@ impl Router {
     /// Sends one request and waits for its outcome. Retries only if it definitely did not run.
     pub(super) fn call(&mut self, request: &Request) -> anyhow::Result<Outcome> {
         let deadline = Instant::now() + RETRY_TIMEOUT;
-        let (mut address, mut asking) = (self.owners[request.slot].clone(), false);
+        let mut address = self.owners[request.slot].clone();
+        let mut asking = false;
         let mut redirects = 0;
         loop {
             let result = self.connection(&address).and_then(|it| it.send(request, asking));
@@ -188,7 +190,9 @@ impl Router {
             ensure!(Instant::now() < deadline, "timed out sending {}: {text}", request.label);
             match text.split(' ').collect::<Vec<_>>()[..] {
                 [kind @ ("MOVED" | "ASK"), slot, to] if redirects < 5 => {
-                    (address, asking, redirects) = (to.to_owned(), kind == "ASK", redirects + 1);
+                    address = to.to_owned();
+                    asking = kind == "ASK";
+                    redirects = redirects + 1;
                     let owner = slot.parse().ok().and_then(|slot: usize| self.owners.get_mut(slot));
                     if let Some(owner) = owner.filter(|_| !asking) {
                         owner.clone_from(&address);
@@ -198,7 +202,9 @@ impl Router {
                     thread::sleep(RETRY_DELAY);
                     // Keep the old slot map if the refresh fails.
                     let _ = self.refresh();
-                    (address, asking, redirects) = (self.owners[request.slot].clone(), false, 0);
+                    address = self.owners[request.slot].clone();
+                    asking = false;
+                    redirects = 0;
                 }
             }
         }

@@ -52,7 +52,8 @@ struct Add<'a> {
 impl<'a> Add<'a> {
     fn parse(words: &[&'a [u8]]) -> Option<Add<'a>> {
         let (head, mut rest) = words.split_at_checked(2).filter(|_| is(words[0], "XADD"))?;
-        let (mut head, mut idempotency) = (head.to_vec(), Vec::new());
+        let mut head = head.to_vec();
+        let mut idempotency = Vec::new();
         loop {
             let has_operator = matches!(rest.get(1), Some(&b"=" | &b"~"));
             let (count, is_kept) = match &rest.first()?.to_ascii_uppercase()[..] {

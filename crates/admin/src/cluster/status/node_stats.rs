@@ -96,7 +96,8 @@ pub(super) fn add(document: &mut Value, access: &Access, timeout: Duration) {
         }
     };
     for_each_node(document, |node| nodes.push(address(node)));
-    let (next, reported) = (AtomicUsize::new(0), Mutex::new(BTreeMap::new()));
+    let next = AtomicUsize::new(0);
+    let reported = Mutex::new(BTreeMap::new());
     thread::scope(|scope| {
         for _ in 0..nodes.len().min(CONCURRENCY) {
             scope.spawn(|| {

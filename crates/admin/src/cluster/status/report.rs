@@ -247,7 +247,8 @@ impl Report {
             return self.sentinels_empty.then(|| "the sentinels have no leader".to_owned());
         }
         let voters = || self.sentinels.iter().filter(|sentinel| sentinel.voter);
-        let (all, up) = (voters().count(), voters().filter(|sentinel| !sentinel.down).count());
+        let all = voters().count();
+        let up = voters().filter(|sentinel| !sentinel.down).count();
         if up <= all / 2 {
             return Some(format!("the sentinels have lost their majority, {up} of {all} are up"));
         }

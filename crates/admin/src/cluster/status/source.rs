@@ -186,7 +186,8 @@ impl Source {
     fn newest(&self, timeout: Duration) -> anyhow::Result<StatusReply> {
         let (sender, receiver) = mpsc::channel();
         for (index, address) in self.addresses.iter().cloned().enumerate() {
-            let (source, sender) = (self.with_addresses(&[]), sender.clone());
+            let source = self.with_addresses(&[]);
+            let sender = sender.clone();
             let query = move || {
                 let reply = source.query(&address, timeout).and_then(|document| {
                     let report = Report::deserialize(&document);
@@ -201,7 +202,8 @@ impl Source {
                 .context("cannot spawn a thread to query the status")?;
         }
         drop(sender);
-        let (mut results, mut deadline) = (Vec::new(), None::<Instant>);
+        let mut results = Vec::new();
+        let mut deadline = None::<Instant>;
         // Every query has a timeout, so this loop terminates.
         while let Some((index, reply)) = match deadline {
             Some(with_addresses) => {

@@ -52,7 +52,8 @@ pub(super) fn render(report: &Report, wide: bool, width: usize, now: u64) -> Str
         let index = |title: &&str| COLUMNS.iter().position(|column| column.0 == *title);
         terminal::hide_columns(&mut table, OPTIONAL_COLUMNS.iter().filter_map(index), width);
     }
-    let (shards, slots) = (report.shards.len(), report.slots_assigned);
+    let shards = report.shards.len();
+    let slots = report.slots_assigned;
     let plural = if shards == 1 { "shard" } else { "shards" };
     let mut lines = notes(report, now);
     lines.push(format!("{shards} {plural}, {slots} slots; {}", sentinel_summary(report)));
@@ -142,7 +143,8 @@ fn last_failover(shard: &ShardReport) -> Option<String> {
             "{name}: restarted as a whole, epoch {epoch}, from {node}'s disk: {lost}"
         ));
     }
-    let (from, to) = (short_id(from), short_id(to));
+    let from = short_id(from);
+    let to = short_id(to);
     Some(format!("{name}: last failover, epoch {epoch}, {from} to {to}: {lost}"))
 }
 

@@ -32,7 +32,9 @@ impl NodeMachine {
         let was_up = *link == LinkState::Up;
         *link = LinkState::Down;
         if closed && was_up {
-            let (epoch, host, port) = (*epoch, host.clone(), *port);
+            let epoch = *epoch;
+            let host = host.clone();
+            let port = *port;
             effects.push(NodeEffect::ProbeMaster { epoch, host: host.clone(), port });
             let lost_link = LostLink {
                 epoch,
@@ -57,7 +59,9 @@ impl NodeMachine {
         };
         if lost_link.probe_connected && now.since(lost_link.probed_at) >= Millis(wait.0 / 2) {
             lost_link.probed_at = now;
-            let (epoch, host, port) = (lost_link.epoch, lost_link.host.clone(), lost_link.port);
+            let epoch = lost_link.epoch;
+            let host = lost_link.host.clone();
+            let port = lost_link.port;
             effects.push(NodeEffect::ProbeMaster { epoch, host, port });
         } else if !lost_link.probe_connected
             && now.since(lost_link.closed_at) >= wait

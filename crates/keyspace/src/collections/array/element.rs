@@ -85,7 +85,8 @@ impl Decimal {
             return None;
         }
         let point = digits.iter().position(|byte| *byte == b'.')?;
-        let (whole, fraction) = (&digits[..point], &digits[point + 1..]);
+        let whole = &digits[..point];
+        let fraction = &digits[point + 1..];
         let well_formed = match whole {
             [] => false,
             [b'0'] => true,
@@ -120,8 +121,8 @@ impl std::fmt::Display for Decimal {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let sign = if self.digits < 0 { "-" } else { "" };
         let unit = 10u64.pow(u32::from(self.places));
-        let (whole, fraction) =
-            (self.digits.unsigned_abs() / unit, self.digits.unsigned_abs() % unit);
+        let whole = self.digits.unsigned_abs() / unit;
+        let fraction = self.digits.unsigned_abs() % unit;
         write!(f, "{sign}{whole}.{fraction:0width$}", width = usize::from(self.places))
     }
 }

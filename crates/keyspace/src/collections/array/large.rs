@@ -103,7 +103,8 @@ impl LargeArray {
     pub(super) fn remove_range(&mut self, low: u64, high: u64) -> u64 {
         let ((first, low_offset), (last_index, high_offset)) =
             (split_index(low), split_index(high));
-        let (mut removed, mut text_bytes) = (0, 0);
+        let mut removed = 0;
+        let mut text_bytes = 0;
         let mut next = first;
         while let Some((&number, _)) = self.slices.range(next..=last_index).next() {
             let slice = self.slices.remove(&number).expect("found above");

@@ -177,7 +177,9 @@ impl Array {
         to: u64,
         visit: &mut dyn FnMut(u64, ArrayElement<'s>) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
-        let (low, high, descending) = (from.min(to), from.max(to), from > to);
+        let low = from.min(to);
+        let high = from.max(to);
+        let descending = from > to;
         match &self.repr {
             Repr::Small(pack) => {
                 let begin = PackedPairs(pack).find(low).unwrap_or_else(|at| at);
@@ -277,7 +279,9 @@ impl Array {
     /// Computes layout statistics by scanning every slice.
     pub fn layout(&self) -> ArrayLayout {
         let mut layout = ArrayLayout { slice_size: SLICE_SIZE, ..ArrayLayout::default() };
-        let (mut cells, mut dense, mut sparse) = (0, 0, 0);
+        let mut cells = 0;
+        let mut dense = 0;
+        let mut sparse = 0;
         match &self.repr {
             // Report a small array as the equivalent sparse slices.
             Repr::Small(pack) => {
@@ -342,7 +346,8 @@ struct PackedPairs<'a>(&'a Pack);
 impl<'a> PackedPairs<'a> {
     /// Returns the offset of `index`, or `Err` with its insertion point.
     fn find(&self, index: u64) -> Result<usize, usize> {
-        let (pack, end) = (self.0, self.0.end());
+        let pack = self.0;
+        let end = self.0.end();
         let mut at = pack.start();
         while at < end {
             let (found, next) = self.index_at(at);
@@ -356,7 +361,8 @@ impl<'a> PackedPairs<'a> {
 
     /// Iterates over the pairs starting at offset `at`.
     fn starting_at(&self, at: usize) -> impl Iterator<Item = (u64, Item<'a>)> + use<'a> {
-        let (pack, mut at) = (self.0, at);
+        let pack = self.0;
+        let mut at = at;
         std::iter::from_fn(move || {
             if at >= pack.end() {
                 return None;

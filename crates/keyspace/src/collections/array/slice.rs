@@ -339,7 +339,8 @@ impl Slice {
     /// Converts to the dense encoding.
     fn make_dense(&mut self) {
         let (offsets, words) = self.take();
-        let (first, last) = (offsets[0], offsets[offsets.len() - 1]);
+        let first = offsets[0];
+        let last = offsets[offsets.len() - 1];
         let mut cells = Vec::new();
         cells.resize_with(usize::from(last - first) + 1, || None);
         for (offset, word) in offsets.iter().zip(words) {

@@ -90,7 +90,8 @@ pub(super) fn append(
             at = next;
             Needle::new(field).matches(common)
         });
-    let (live, new_live) = (Item::Int(header.live as i64), Item::Int(header.live as i64 + 1));
+    let live = Item::Int(header.live as i64);
+    let new_live = Item::Int(header.live as i64 + 1);
     pack.replace(pack.start(), new_live);
     let offset = pack.end();
     let entry_bytes = push(pack, if same_fields { SAME_FIELDS } else { 0 }, first_id, id, fields);
@@ -98,7 +99,8 @@ pub(super) fn append(
 }
 
 fn push(pack: &mut Pack, flags: i64, first_id: StreamId, id: StreamId, fields: &[&[u8]]) -> usize {
-    let (ms, seq) = (id.ms.wrapping_sub(first_id.ms), id.seq.wrapping_sub(first_id.seq));
+    let ms = id.ms.wrapping_sub(first_id.ms);
+    let seq = id.seq.wrapping_sub(first_id.seq);
     let count = fields.len() / 2;
     let header = [Item::Int(flags), Item::Int(ms as i64), Item::Int(seq as i64)].into_iter();
     if flags & SAME_FIELDS != 0 {
@@ -136,13 +138,16 @@ impl<'a> StreamEntry<'a> {
 
     /// Iterates over fields and values.
     pub fn iter(&self) -> impl Iterator<Item = (Item<'a>, Item<'a>)> + use<'a> {
-        let (bytes, same_fields) = (self.bytes, self.flags & SAME_FIELDS != 0);
-        let (mut field_at, mut value_at) = (self.fields_at, self.data_at);
+        let bytes = self.bytes;
+        let same_fields = self.flags & SAME_FIELDS != 0;
+        let mut field_at = self.fields_at;
+        let mut value_at = self.data_at;
         (0..self.pairs).map(move |_| {
             let (field, after) =
                 codec::read_bare(bytes, if same_fields { field_at } else { value_at });
             let (value, next) = codec::read_bare(bytes, if same_fields { value_at } else { after });
-            (field_at, value_at) = (after, next);
+            field_at = after;
+            value_at = next;
             (field, value)
         })
     }
@@ -329,7 +334,9 @@ pub(super) fn validate(first_id: StreamId, pack: &Pack) -> Result<StreamId, Inva
     if zero != 0 {
         return Err(InvalidPack);
     }
-    let (mut live_found, mut deleted_found, mut last) = (0, 0, None);
+    let mut live_found = 0;
+    let mut deleted_found = 0;
+    let mut last = None;
     while at < end {
         let (flags, next) = number(at)?;
         // `remove` rewrites the flags in place.
@@ -353,7 +360,8 @@ pub(super) fn validate(first_id: StreamId, pack: &Pack) -> Result<StreamId, Inva
             return Err(InvalidPack);
         }
         *(if flags & DELETED != 0 { &mut deleted_found } else { &mut live_found }) += 1;
-        (last, at) = (Some(id), next);
+        last = Some(id);
+        at = next;
     }
     if (live_found, deleted_found) == (live, deleted) {
         last.ok_or(InvalidPack)

@@ -98,7 +98,8 @@ impl Idempotency {
 
     /// Restores the counters from a snapshot.
     pub fn set_counters(&mut self, iids_added: u64, duplicates: u64) {
-        (self.iids_added, self.duplicates) = (iids_added, duplicates);
+        self.iids_added = iids_added;
+        self.duplicates = duplicates;
     }
 
     /// Total number of IIDs ever recorded.

@@ -129,7 +129,8 @@ impl StreamLog {
 
     /// Sets the counters (`XSETID`, loading). `last_id` must not be below any entry's ID.
     pub fn set_counters(&mut self, last_id: StreamId, added: u64, max_deleted_id: StreamId) {
-        (self.last_id, self.entries_added) = (last_id, added);
+        self.last_id = last_id;
+        self.entries_added = added;
         self.max_deleted_id = max_deleted_id;
     }
 
@@ -164,7 +165,8 @@ impl StreamLog {
             max => max.min(PACK_BYTES_MAX),
         };
         if let Some(mut tail) = self.blocks.last_entry() {
-            let (first, pack) = (*tail.key(), tail.get_mut());
+            let first = *tail.key();
+            let pack = tail.get_mut();
             let block_len = self.tail.map_or_else(|| pack.listpack_len(), |tail| tail.listpack_len);
             let entries_max = limits.stream_node_max_entries;
             let is_full = block_len + payload_bytes >= bytes_max

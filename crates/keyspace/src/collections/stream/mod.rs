@@ -196,7 +196,8 @@ impl Stream {
 
     /// Returns a copy that shares the entries until either stream changes them.
     pub(crate) fn share(&self) -> Stream {
-        let (groups, idempotency) = (self.groups.clone(), self.idempotency.clone());
+        let groups = self.groups.clone();
+        let idempotency = self.idempotency.clone();
         Stream { log: self.log.share(), groups, idempotency, group_bytes: self.group_bytes }
     }
 

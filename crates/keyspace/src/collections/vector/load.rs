@@ -106,11 +106,13 @@ impl VectorSetLoader {
             return Err(InvalidVectors);
         }
         let set = &mut self.set;
-        let (mut links, mut link_counts) = (self.links.iter(), self.link_counts.iter());
+        let mut links = self.links.iter();
+        let mut link_counts = self.link_counts.iter();
         let mut neighbours = Vec::new();
         // The hashes of a link's two directions cancel out. The seed is secret, so a client cannot
         // craft one-way links that sum to zero.
-        let (seed, mut checksum) = (collection_seed(), 0u128);
+        let seed = collection_seed();
+        let mut checksum = 0u128;
         for node in 0..set.len() as u32 {
             for layer in 0..=set.level_at(node) {
                 neighbours.clear();

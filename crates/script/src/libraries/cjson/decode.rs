@@ -200,7 +200,8 @@ impl Reader<'_> {
     }
 
     fn unexpected(&self, found: Token, expected: &str) -> ! {
-        let (found, at) = (found.name(), self.token_start + 1);
+        let found = found.name();
+        let at = self.token_start + 1;
         self.stack.raise(format_args!("Expected {expected} but found {found} at character {at}"))
     }
 
@@ -349,7 +350,9 @@ fn parse_short_decimal(text: &[u8]) -> Option<(f64, usize)> {
     /// Up to this many digits, both the mantissa and the power of ten are exact.
     const DIGITS_MAX: usize = 15;
     let digits = text.strip_prefix(b"-").unwrap_or(text);
-    let (mut value, mut count, mut point) = (0_u64, 0, None);
+    let mut value = 0_u64;
+    let mut count = 0;
+    let mut point = None;
     let mut len = digits.len();
     for (at, byte) in digits.iter().enumerate() {
         match byte {

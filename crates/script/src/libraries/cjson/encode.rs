@@ -223,7 +223,8 @@ fn write_short_decimal(number: f64, text: &mut Buffer<'_, u8>) -> bool {
         }
         // The double nearest to a decimal of at most 14 digits rounds back to that decimal.
         if scaled / power == number {
-            let (digits, power) = (scaled.abs() as u64, power as u64);
+            let digits = scaled.abs() as u64;
+            let power = power as u64;
             if number < 0.0 {
                 text.push(b'-');
             }

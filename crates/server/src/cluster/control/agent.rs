@@ -244,7 +244,9 @@ async fn write_states(
             while let Ok(newer) = states.try_recv() {
                 newest = newer;
             }
-            let (file, disk, state) = (Arc::clone(&file), Arc::clone(&disk), newest.1);
+            let file = Arc::clone(&file);
+            let disk = Arc::clone(&disk);
+            let state = newest.1;
             // The disk monitor reports an error.
             let write = move || disk.write(|| file.write(state));
             if let Ok(Ok(())) = slotward_tasks::spawn_blocking(write).await {
@@ -311,7 +313,8 @@ impl Agent {
         if !settings.cluster_enabled || !settings.cluster_allow_replica_migration {
             return;
         }
-        let (me, barrier) = (self.myself.member.node, settings.cluster_migration_barrier as usize);
+        let me = self.myself.member.node;
+        let barrier = settings.cluster_migration_barrier as usize;
         let view = (&**topology, &**self.health.load());
         let new_owner = || self.empty_shard.migration_target(now, me, topology);
         let new_owner = || new_owner().filter(|_| self.node.cluster.open_slots.is_empty());
@@ -458,7 +461,8 @@ impl Agent {
         }
         let me = self.machine.member();
         for sentinel in &sentinels {
-            let (sentinel, inbox) = (sentinel.clone(), self.inbox_tx.clone());
+            let sentinel = sentinel.clone();
+            let inbox = self.inbox_tx.clone();
             let directory = Arc::clone(&self.node.cluster.directory);
             self.stream_tasks.entry(Arc::clone(sentinel.name())).or_insert_with(|| {
                 slotward_tasks::spawn_local(sentinel.maintain_stream(me, directory, inbox))
@@ -577,7 +581,8 @@ impl Agent {
             |takeover: &&PromotionRecord| takeover.from == me && takeover.epoch > epoch;
         let takeover = shard.and_then(|shard| shard.takeovers.iter().find(deposed_this_node));
         let Some(PromotionRecord { to, cut, .. }) = takeover else { return };
-        let (taken, lost) = (cut.taken, end.0.saturating_sub(cut.taken.0));
+        let taken = cut.taken;
+        let lost = end.0.saturating_sub(cut.taken.0);
         if lost == 0 {
             tracing::info!(%epoch, %end, to = %to.node, "deposed: the new master has all writes");
         } else {
@@ -655,7 +660,8 @@ impl Agent {
     }
 
     fn propose(&self, id: ProposalId, entry: Entry) {
-        let (sentinels, inbox) = (self.sentinels_connected_first(), self.inbox_tx.clone());
+        let sentinels = self.sentinels_connected_first();
+        let inbox = self.inbox_tx.clone();
         slotward_tasks::spawn_local(async move {
             let outcome =
                 match streams::propose(&sentinels, (&entry, ""), streams::REQUEST_TIMEOUT).await {
@@ -728,8 +734,10 @@ impl Agent {
             }
             Ok(changes::Plan::Done(reply)) => drop(reply_tx.send(Ok(reply))),
             Ok(changes::Plan::Propose { entry, reply, then_flush }) => {
-                let (sentinels, inbox) = (self.sentinels_connected_first(), self.inbox_tx.clone());
-                let (node, me) = (Arc::clone(&self.node), self.myself.member.node);
+                let sentinels = self.sentinels_connected_first();
+                let inbox = self.inbox_tx.clone();
+                let node = Arc::clone(&self.node);
+                let me = self.myself.member.node;
                 slotward_tasks::spawn_local(async move {
                     let result = propose_with_retry(&node, &sentinels, me, (&entry, &by)).await;
                     let version = *result.as_ref().unwrap_or(&0);

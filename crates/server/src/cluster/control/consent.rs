@@ -88,7 +88,8 @@ async fn fetch_topology(
         requests.spawn(async move { sentinel.topology(QUERY_TIMEOUT).await });
     }
     let replies: Vec<Topology> = requests.join_all().await.into_iter().flatten().collect();
-    let (reply_count, total) = (replies.len(), sentinel_group.sentinels.len());
+    let reply_count = replies.len();
+    let total = sentinel_group.sentinels.len();
     if reply_count <= total / 2 {
         return Err(format!(
             "ERR only {reply_count} of {total} sentinels are reachable from this node on their gRPC ports"

@@ -471,7 +471,8 @@ async fn transfer_authority(
     let sentinels = sentinel_group.sentinels.iter().map(|at| Sentinel::new(at, connector.clone()));
     let sentinels = sentinels.collect::<anyhow::Result<Vec<_>>>();
     let sentinels = sentinels.map_err(|error| format!("ERR {error:#}"))?;
-    let (me, id) = (registration.member, registration.member.node);
+    let me = registration.member;
+    let id = registration.member.node;
     let propose = async |entry| propose_with_retry(node, &sentinels, id, (&entry, "")).await;
     propose(Entry::Register(registration.clone())).await.map_err(|refusal| refusal.text)?;
     let (epoch, slots) = local.epoch_and_slots();

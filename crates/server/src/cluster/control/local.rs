@@ -112,7 +112,8 @@ impl LocalAuthority {
     /// Returns the shard's epoch and slots. Without a shard, the epoch is the configured one, or
     /// zero.
     pub(super) fn epoch_and_slots(&self) -> (Epoch, SlotRanges) {
-        let (topology, me) = (self.topology.lock(), self.me.node);
+        let topology = self.topology.lock();
+        let me = self.me.node;
         match topology.shard_of(me) {
             Some(shard) => (shard.epoch, shard.slots.clone()),
             None => (

@@ -228,7 +228,8 @@ pub(crate) fn health(node: &Node) -> Health {
         .get()
         .map(|control| Health::clone(&control.health.load()))
         .unwrap_or_default();
-    let (map, role) = (node.cluster.slot_map.load(), node.role.load());
+    let map = node.cluster.slot_map.load();
+    let role = node.role.load();
     if let Some(me) = map.me().filter(|_| role.is_managed()) {
         let mastered = map.topology().shard_of(me).filter(|shard| shard.master.node == me);
         let serves =
@@ -272,7 +273,8 @@ pub(crate) fn start(node: &Arc<Node>) -> anyhow::Result<()> {
 
 fn start_authority(node: &Arc<Node>, sentinel_group: Option<&SentinelGroup>) -> anyhow::Result<()> {
     let settings = node.live.load().settings.clone();
-    let (dir, port) = (Path::new(DIR), settings.own_port());
+    let dir = Path::new(DIR);
+    let port = settings.own_port();
     let file = StateFile::open(dir, port, random_node_id()?)?;
     let registration = registration(&settings, file.member(), sentinel_group);
     // A released node that is taken over again already has a handle.
@@ -358,7 +360,8 @@ pub(crate) async fn join_sentinels(
         node.replication.enter_managed_mode(node).await;
         // Keep the replicated data unchanged until a master is assigned.
         node.replication.halt(node).await;
-        let (task_node, task_group) = (Arc::clone(node), sentinel_group.clone());
+        let task_node = Arc::clone(node);
+        let task_group = sentinel_group.clone();
         let begun =
             slotward_tasks::spawn_blocking(move || start_authority(&task_node, Some(&task_group)))
                 .await;

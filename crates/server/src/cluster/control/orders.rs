@@ -150,7 +150,8 @@ impl DataPlaneControl {
     }
 
     async fn execute(&self, order: Order) -> Option<NodeEvent> {
-        let (node, replication) = (&self.node, &self.node.replication);
+        let node = &self.node;
+        let replication = &self.node.replication;
         match order {
             Order::Follow { epoch, master, host, port } => {
                 let order = FollowOrder { epoch, master, identity: self.me, host, port };

@@ -51,7 +51,8 @@ impl Orphans {
         }
         let donors = topology.shards.values().filter(|shard| replicas(shard) == most_replicas);
         let zone = |node: &NodeId| topology.nodes.get(node).map_or("", |node| &node.zone);
-        let (orphan_zone, replicas) = (zone(&orphan.master.node), donors.flat_map(Shard::replicas));
+        let orphan_zone = zone(&orphan.master.node);
+        let replicas = donors.flat_map(Shard::replicas);
         let is_same_zone = |node: &NodeId| !orphan_zone.is_empty() && zone(node) == orphan_zone;
         let selected = replicas.filter(is_online).min_by_key(|node| (is_same_zone(node), *node))?;
         (selected == me).then_some(orphan.master.node)

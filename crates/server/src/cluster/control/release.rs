@@ -34,10 +34,8 @@ pub(super) async fn become_unmanaged(node: &Arc<Node>, me: NodeId, released: Rel
         Some(master) => tracing::warn!("released by its sentinels: a plain replica of {master}"),
         None => tracing::warn!("released by its sentinels: a plain master"),
     }
-    let (port, marker) = (
-        settings.own_port(),
-        ReleaseMarker { replicaof, sentinels: configured_sentinels(&settings) },
-    );
+    let port = settings.own_port();
+    let marker = ReleaseMarker { replicaof, sentinels: configured_sentinels(&settings) };
     // Persist first: a restarted replica must not come up as a second master.
     let result = slotward_tasks::spawn_blocking(move || marker.write(Path::new(DIR), port)).await;
     if let Err(error) = result.map_err(std::io::Error::other).flatten() {

@@ -145,7 +145,8 @@ impl SentinelGroup {
 
     /// Persists this as the group of `node`.
     pub(super) async fn persist(&self, node: &Node) -> std::io::Result<()> {
-        let (group, port) = (self.clone(), node.live.load().settings.own_port());
+        let group = self.clone();
+        let port = node.live.load().settings.own_port();
         let task = slotward_tasks::spawn_blocking(move || group.write(Path::new(DIR), port));
         task.await.map_err(std::io::Error::other).flatten()
     }

@@ -285,7 +285,8 @@ fn announcer(
     keyring: Arc<Keyring>,
     directory: Arc<Directory>,
 ) -> impl FnMut(NodeMessage) -> NodeMessage {
-    let (mut is_open, mut sent) = (false, None);
+    let mut is_open = false;
+    let mut sent = None;
     move |mut message| {
         if !std::mem::replace(&mut is_open, true) {
             message.address = directory.own_address();

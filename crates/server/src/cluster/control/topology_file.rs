@@ -46,7 +46,8 @@ fn write(path: &Path, topology: &Topology) -> io::Result<()> {
 /// Writes each new topology, and retries failed writes.
 pub(super) async fn run_writer(path: PathBuf, mut topologies: watch::Receiver<Arc<Topology>>) {
     while topologies.changed().await.is_ok() {
-        let (path, topology) = (path.clone(), Arc::clone(&topologies.borrow_and_update()));
+        let path = path.clone();
+        let topology = Arc::clone(&topologies.borrow_and_update());
         if let Ok(Err(error)) =
             slotward_tasks::spawn_blocking(move || write(&path, &topology)).await
         {

@@ -100,7 +100,8 @@ pub(super) async fn run_requested<Q: ShardQuery>(
         return run_as_owner(call, query, call.argv.from(5), slots).await;
     }
     // The import may not have begun, or may have been cancelled.
-    let (node, role) = (call.node, call.role);
+    let node = call.node;
+    let role = call.role;
     let is_current = !node.persistence.loading.is_active()
         && (node.role.holds_lease(role) && role.is_master() || is_unassigned(call));
     let served = served_subset(node, slots);
@@ -127,7 +128,8 @@ pub(super) async fn run_as_owner<Q: ShardQuery>(
     slots: &SlotRanges,
 ) -> Result<ShardReply<Q::Part>, CmdError> {
     let retry = || Ok(ShardReply { slots: SlotRanges::new(), parts: Vec::new() });
-    let (node, gate) = (call.node, &call.node.cluster.open_slots.gate);
+    let node = call.node;
+    let gate = &call.node.cluster.open_slots.gate;
     let _turn = if node.cluster.open_slots.is_empty() {
         None
     } else {
@@ -139,12 +141,13 @@ pub(super) async fn run_as_owner<Q: ShardQuery>(
     owned.remove(&importing);
     let mut reply = query.run_local(call, &owned).await?;
     for (id, migrating) in targets {
-        let (slots, map) =
-            (migrating.intersection(&reply.slots), node.cluster.slot_map.load_full());
+        let slots = migrating.intersection(&reply.slots);
+        let map = node.cluster.slot_map.load_full();
         let Some(target) = map.topology().nodes.get(&id).filter(|_| !slots.is_empty()) else {
             continue;
         };
-        let (host, port) = (target.host.clone(), target.port_for(call.live.settings.tls_cluster));
+        let host = target.host.clone();
+        let port = target.port_for(call.live.settings.tls_cluster);
         let remote = RemoteNode { id, host, port, slots: slots.clone(), is_importing: true };
         let coordinator = Coordinator { node, worker: call.worker.index.into(), db: call.conn.db };
         let kind = format!("{IMPORTED}{}", Q::KIND);

@@ -103,8 +103,10 @@ async fn remove_batch(
     {
         return false;
     }
-    let (mut locked, live) = (Locked::from(guard), node.live.load());
-    let (now, limits) = (clock::unix_now(), &live.data.limits);
+    let mut locked = Locked::from(guard);
+    let live = node.live.load();
+    let now = clock::unix_now();
+    let limits = &live.data.limits;
     let mut view = Db::new(node.keyspace, &mut locked, db, now, ExpiryPolicy::Ignore, limits);
     let (mut names, mut cursor): (Vec<Vec<u8>>, u64) = (vec![b"UNLINK".to_vec()], 0);
     loop {

@@ -63,8 +63,10 @@ pub(crate) async fn begin<T>(
     let (parts, receiver) = mpsc::channel(QUEUED_PARTS_MAX);
     let scan_node = node.clone();
     let scan = move || {
-        let (keyspace, mut cursor) = (scan_node.keyspace, WalkCursor::within(slots));
-        let (mut step, mut yielder) = (WalkStep::More, Yielder::new());
+        let keyspace = scan_node.keyspace;
+        let mut cursor = WalkCursor::within(slots);
+        let mut step = WalkStep::More;
+        let mut yielder = Yielder::new();
         // The receiver may have been dropped.
         let mut send_part = |part: Vec<u8>| {
             scan_node.persistence.pressure.record_progress();
@@ -228,7 +230,8 @@ impl Commands {
         entry: LargeEntry,
         send_part: &mut impl FnMut(Vec<u8>) -> bool,
     ) -> bool {
-        let (db, key) = (entry.db, entry.key.as_slice());
+        let db = entry.db;
+        let key = entry.key.as_slice();
         let mut writer = LargeValueWriter { commands: self, send_part, db, key, is_open: true };
         match entry.value {
             Frozen::Table(table) => writer.write_table(table),

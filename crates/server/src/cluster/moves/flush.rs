@@ -36,7 +36,8 @@ pub(super) async fn flush(node: &Arc<Node>, wants_snapshot: bool) -> bool {
     if !node.persistence.aof.is_off() {
         return node.persistence.aof.phase() == aof::Phase::Starting || aof::flush(node).await;
     }
-    let (role, target) = (node.role.load(), node.replication.offset());
+    let role = node.role.load();
+    let target = node.replication.offset();
     // Concurrent moves share a snapshot.
     while wants_snapshot
         && node.role.load() == role

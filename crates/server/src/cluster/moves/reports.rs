@@ -90,13 +90,17 @@ impl Reports {
         let new = |id: &MoveId| !before.moves.running.contains_key(id);
         for (&id, slot_move) in running.iter().filter(|(id, _)| new(id)) {
             let master_of = |shard| topology.shards.get(&shard).map(|shard| shard.master.node);
-            let (source, target) = (master_of(slot_move.source), master_of(slot_move.target));
+            let source = master_of(slot_move.source);
+            let target = master_of(slot_move.target);
             if let (Some(source), Some(target)) = (source, target)
                 && (slot_move.source == my_shard || slot_move.target == my_shard)
             {
-                let (slots, is_outgoing) = (slot_move.slots.clone(), slot_move.source == my_shard);
-                let (started_at, ended, is_committed, progress) =
-                    (now, None, false, Arc::default());
+                let slots = slot_move.slots.clone();
+                let is_outgoing = slot_move.source == my_shard;
+                let started_at = now;
+                let ended = None;
+                let is_committed = false;
+                let progress = Arc::default();
                 let report = Report {
                     id,
                     slots,

@@ -57,7 +57,8 @@ impl OutgoingCopy {
         let (end, end_rx) = watch::channel(None);
         let (alive, stopped) = oneshot::channel();
         let worker = worker.clone();
-        let (id, attempt) = (job.key.id, job.attempt);
+        let id = job.key.id;
+        let attempt = job.attempt;
         slotward_tasks::spawn_local(async move {
             let result = tokio::select! {
                 biased;
@@ -80,13 +81,15 @@ impl OutgoingCopy {
 
 /// Counts the keys in these slots, across all databases.
 async fn count_keys(worker: &Worker, slots: &[Slot]) -> u64 {
-    let (keyspace, now) = (worker.node.keyspace, clock::unix_now());
+    let keyspace = worker.node.keyspace;
+    let now = clock::unix_now();
     let live = worker.node.live.load_full();
     let mut keys = 0;
     for db in (0..keyspace.databases()).map(DbIndex).filter(|db| keyspace.dbsize(*db) > 0) {
         for &slot in slots {
             let (_barrier_guard, guard) = worker.lock(slot).await;
-            let (mut locked, policy) = (Locked::from(guard), worker.node.expiry_policy());
+            let mut locked = Locked::from(guard);
+            let policy = worker.node.expiry_policy();
             keys += Db::new(keyspace, &mut locked, db, now, policy, &live.data.limits)
                 .slot_len(slot) as u64;
         }
@@ -108,7 +111,8 @@ async fn send_slots(
     let (mut copy, histories) = copy::begin(node, slots.clone(), progress, histories).await?;
     let mut positions = Record::Set(histories).for_move(&job.slots);
     let at = copy.changes.position();
-    let (id, attempt) = (job.key.id, job.attempt);
+    let id = job.key.id;
+    let attempt = job.attempt;
     let report_progress = || node.cluster.moves.notify(MoveEvent::CopyProgress { id, attempt });
     let mut throttle = Throttle { excess_bytes: 0.0, since: Instant::now() };
     for number in 0u32.. {
@@ -163,7 +167,8 @@ async fn send_changes(
             bail!("{command} also affects other slots: restarting the copy");
         }
         if upto > sent_offset {
-            let (from, to) = (sent_offset.to_string(), upto.to_string());
+            let from = sent_offset.to_string();
+            let to = upto.to_string();
             sent_offset = upto;
             let commands = filter.commands.take();
             link.send(&[b"ENTRIES", from.as_bytes(), to.as_bytes(), &commands]).await?;
@@ -239,7 +244,9 @@ impl SlotFilter<'_> {
         let mut parser = self.node.log_parser(frame.start, frame.db);
         parser.feed(bytes);
         let table = &self.node.commands;
-        let (mut moving, mut others, mut indexes) = (0, 0, Vec::new());
+        let mut moving = 0;
+        let mut others = 0;
+        let mut indexes = Vec::new();
         while let Ok(Some(unit)) = parser.next_unit() {
             for (_, argv) in unit.commands() {
                 let CommandLookup::Command(id) = table.find_logged(argv) else { continue };
@@ -252,8 +259,8 @@ impl SlotFilter<'_> {
                 let _ = table.registry().key_indexes(id, argv, &mut indexes);
                 for index in &indexes {
                     let is_moving = self.contains(slot_of(&argv[*index]));
-                    (moving, others) =
-                        (moving + usize::from(is_moving), others + usize::from(!is_moving));
+                    moving = moving + usize::from(is_moving);
+                    others = others + usize::from(!is_moving);
                 }
             }
         }
@@ -276,7 +283,8 @@ impl TargetConnection {
         let use_tls = node.live.load().settings.tls_cluster;
         let map = node.cluster.slot_map.load_full();
         let to = map.topology().nodes.get(&job.to.node).context("the target is not known")?;
-        let (host, port) = (&to.host, to.port_for(use_tls));
+        let host = &to.host;
+        let port = to.port_for(use_tls);
         let stream = timeout(IO_TIMEOUT, node.connect_member(use_tls, host, port)).await??;
         let mut target = node.log_in(stream).await?;
         let argv = [
@@ -316,8 +324,10 @@ impl TargetConnection {
             let line: Vec<u8> = self.replies.drain(..=end).collect();
             let line = std::str::from_utf8(&line)?.trim();
             let (upto, held) = line.split_once(' ').context("invalid reply from the target")?;
-            let (upto, held) = (ReplOffset(upto.parse()?), held == "1");
-            let (id, attempt) = (job.key.id, job.attempt);
+            let upto = ReplOffset(upto.parse()?);
+            let held = held == "1";
+            let id = job.key.id;
+            let attempt = job.attempt;
             node.cluster.moves.notify(MoveEvent::Staged { id, attempt, upto, replicated: held });
         }
         ensure!(self.replies.len() <= REPLY_BYTES_MAX, "the target's reply is too long");

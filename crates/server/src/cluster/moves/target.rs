@@ -53,7 +53,8 @@ async fn receive_pieces(
     Source { key, attempt, .. }: Source,
     mut pending_acks: mpsc::UnboundedReceiver<StageAck>,
 ) -> anyhow::Result<()> {
-    let (node, stream) = (&detached.worker.node, &detached.stream);
+    let node = &detached.worker.node;
+    let stream = &detached.stream;
     let mut buffer = detached.unread.clone();
     loop {
         while let Some((piece, commands, end)) = next_piece(&mut buffer)? {

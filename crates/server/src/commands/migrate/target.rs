@@ -41,7 +41,8 @@ impl Target {
         options: &Options,
         keys: &[SerializedKey],
     ) -> Result<Vec<Value>, CmdError> {
-        let (node, fencing_token) = (&**call.node, self.fencing_token(call));
+        let node = &**call.node;
+        let fencing_token = self.fencing_token(call);
         let request = self.encode_request(node, options, fencing_token, keys);
         let preamble_len = usize::from(options.credentials.is_some()) + 1;
         // Ignore the reply to the fencing token: older nodes do not support it.

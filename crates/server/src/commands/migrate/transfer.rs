@@ -97,7 +97,9 @@ impl Transfer<'_> {
         keys: Vec<PendingKey>,
         linked: &mut Vec<PendingKey>,
     ) -> Result<Vec<PendingKey>, CmdError> {
-        let (worker, mut batch, mut changed) = (call.worker, Vec::new(), Vec::new());
+        let worker = call.worker;
+        let mut batch = Vec::new();
+        let mut changed = Vec::new();
         for key in keys {
             let (_barrier_guard, guard) = worker.lock(slot_of(&key.name)).await;
             match self.dump(call, &mut Locked::from(guard), key) {
@@ -151,8 +153,8 @@ impl Transfer<'_> {
         if batch.is_empty() {
             return Ok(batch);
         }
-        let (replies, mut moved) =
-            (self.target.send(call, self.options, &batch).await?, Vec::new());
+        let replies = self.target.send(call, self.options, &batch).await?;
+        let mut moved = Vec::new();
         self.sent_any = true;
         for (dumped, reply) in batch.into_iter().zip(replies) {
             match reply {
@@ -171,16 +173,19 @@ impl Transfer<'_> {
         locked: &mut Locked<'static>,
         mut key: PendingKey,
     ) -> Option<SerializedKey> {
-        let (node, db) = (call.node, call.conn.db);
+        let node = call.node;
+        let db = call.conn.db;
         let hashed_key = node.keyspace.key(&key.name);
         let is_moving = !self.options.copy && node.cluster.open_slots.is_open(hashed_key.slot);
-        let (now, policy) = (clock::unix_now(), node.expiry_policy());
+        let now = clock::unix_now();
+        let policy = node.expiry_policy();
         let mut view = Db::new(node.keyspace, locked, db, now, policy, &call.live.data.limits);
         let watch = view.watch(&hashed_key);
         let ttl_ms =
             view.expires_at(&hashed_key).map(|at| at.map_or(0, |at| (at.0 - now.0).max(1)));
         let value = view.peek(&hashed_key).unwrap_or(ValueRef::String(Str::Int(0)));
-        let (payload, mut linked) = (slotward_rdb::dump(&value, true), Vec::new());
+        let payload = slotward_rdb::dump(&value, true);
+        let mut linked = Vec::new();
         if let (ValueRef::Series(series), true) = (value, is_moving) {
             let linked_names = series.rules().iter().map(|rule| &*rule.dest).chain(series.source());
             linked.extend(
@@ -214,13 +219,15 @@ fn remove(
     locked: &mut Locked<'static>,
     moved: PendingKey,
 ) -> CommandResult {
-    let (node, db) = (call.node, call.conn.db);
+    let node = call.node;
+    let db = call.conn.db;
     if node.role.load() != call.role {
         return Err(CmdError::text("UNBLOCKED this node's role changed while the keys were sent"));
     }
     node.regions.gate().check_writable()?;
     let key = node.keyspace.key(&moved.name);
-    let (now, policy) = (clock::unix_now(), node.expiry_policy());
+    let now = clock::unix_now();
+    let policy = node.expiry_policy();
     let mut view = Db::new(node.keyspace, locked, db, now, policy, &call.live.data.limits);
     if view.remove(&key) {
         call.worker.stats.changes.add(1);

@@ -97,9 +97,11 @@ impl Pipeline {
             (query, steps) = collect(call, query, steps).await?;
             self.reply_rows.add(call, steps.drain_ready().collect()).await?;
         }
-        (self.warnings, self.timings) = (query.warnings(), query.timings);
+        self.warnings = query.warnings();
+        self.timings = query.timings;
         let has_more = query.timed_out || query.can_continue() && steps.wants_more();
-        (self.query, self.steps) = (has_more.then_some(query), Some(steps));
+        self.query = has_more.then_some(query);
+        self.steps = Some(steps);
         Ok(())
     }
 }
@@ -127,7 +129,8 @@ fn parse(
     settings: &Settings,
 ) -> Result<AggregateRequest, CmdError> {
     let args: Vec<&[u8]> = args.iter().collect();
-    let (search, definition) = (&call.node.search, index.definition());
+    let search = &call.node.search;
+    let definition = index.definition();
     let mut request = AggregateRequest::parse(&args, &definition, settings, search.seed())
         .map_err(command_error)?;
     request.aggregation.limit_bytes(call.live.data.memory_limit.bytes);
@@ -151,7 +154,8 @@ fn start_query(
     let names: Vec<_> =
         request.aggregation.sources().iter().map(|source| source.field.clone()).collect();
     // A shard computes a cursor's whole result at once, and could not resume it after a timeout.
-    let (settings, timeout) = (&call.live.settings, request.options.timeout_ms);
+    let settings = &call.live.settings;
+    let timeout = request.options.timeout_ms;
     let timeout = if slots.is_some() && request.cursor.is_some() {
         timeout.filter(|_| settings.search_on_timeout == "fail").unwrap_or(0)
     } else {
@@ -185,15 +189,18 @@ async fn aggregate_locally(
     call: &mut NodeCall<'_>,
     IndexRequest { index, args, slots, is_profiled }: IndexRequest<'_>,
 ) -> Result<PartialAggregate, CmdError> {
-    let (mut partial, started) = (PartialAggregate::default(), Instant::now());
+    let mut partial = PartialAggregate::default();
+    let started = Instant::now();
     let request = parse(call, index, args, &defaults(call))?;
     let profiler = is_profiled.then(|| Profiler::new(started, &request.query, &request.options));
     let mut query = start_query(call, index, &request, slots);
-    let (loads_all, dialect) = (loads_all(&request), request.options.dialect);
+    let loads_all = loads_all(&request);
+    let dialect = request.options.dialect;
     let mut steps = request.aggregation.into_shard();
     // Split the reply size limit evenly among the masters.
     let masters = call.node.cluster.slot_map.load().topology().shards.len().max(1);
-    let (bytes_max, mut field_bytes) = (call.live.data.reply_limit().bytes / masters, 0);
+    let bytes_max = call.live.data.reply_limit().bytes / masters;
+    let mut field_bytes = 0;
     let mut has_rows = true;
     while has_rows {
         let mut rows = Vec::new();
@@ -248,13 +255,15 @@ pub(super) async fn run(
     let started = Instant::now();
     let index = super::index_for_query(call, index, args).await?;
     let request = parse(call, &index, args, &client_defaults(call))?;
-    let (cursor, timeout_ms) = (request.cursor, request.options.timeout_ms);
+    let cursor = request.cursor;
+    let timeout_ms = request.options.timeout_ms;
     if cursor.is_some() && is_profiled {
         return Err(CmdError::text("FT.PROFILE does not support cursor"));
     }
     index.record_dialect(request.options.dialect);
     let reply_rows = ReplyRows::new(&request, &index, call.live.data.reply_limit());
-    let (mut profiles, mut profiler) = (Vec::new(), None);
+    let mut profiles = Vec::new();
+    let mut profiler = None;
     let mut pipeline = if call.live.settings.cluster_enabled {
         let mut partials =
             fan_out::query_shards::<PartialAggregate>(call, &index, args, is_profiled).await?;
@@ -292,7 +301,9 @@ async fn merge(
     partials: Vec<PartialAggregate>,
 ) -> Result<Pipeline, CmdError> {
     const UNKNOWN_FORMAT: &str = "ERR Another node replied in an unknown format";
-    let (loads_all, mut warnings, mut total) = (loads_all(&request), Warnings::default(), 0);
+    let loads_all = loads_all(&request);
+    let mut warnings = Warnings::default();
+    let mut total = 0;
     let mut steps = request.aggregation.into_coordinator();
     for partial in partials {
         if let Some(text) = partial.error {
@@ -300,7 +311,8 @@ async fn merge(
         }
         warnings.add(partial.warnings);
         total += partial.total;
-        let (mut input, mut fields) = (&partial.rows[..], partial.fields.into_iter());
+        let mut input = &partial.rows[..];
+        let mut fields = partial.fields.into_iter();
         for number in 1u32.. {
             if input.is_empty() {
                 break;

@@ -118,7 +118,8 @@ pub(super) async fn collect<C: Collector>(
     collector: C,
 ) -> Result<(RunningQuery, C), CmdError> {
     query.loader.bytes_max = call.live.data.memory_limit.bytes;
-    let (search, batch) = (call.node.search.clone(), Batch::default());
+    let search = call.node.search.clone();
+    let batch = Batch::default();
     let mut collection = Collection {
         search,
         query,
@@ -138,7 +139,8 @@ pub(super) async fn collect<C: Collector>(
             && call.locked.is_none()
             && detector.is_long(Instant::now(), collection.query.progress())
         {
-            let (threads, barrier) = (&call.node.search.query_threads, &call.node.barrier);
+            let threads = &call.node.search.query_threads;
+            let barrier = &call.node.barrier;
             collection = threads.run(barrier, collection, Collection::run_slice).await;
             collection.working.transfer();
         }

@@ -35,7 +35,9 @@ pub(super) async fn complete_index(
     mut index: Arc<SearchIndex>,
     args: Args<'_>,
 ) -> Result<Arc<SearchIndex>, CmdError> {
-    let (search, settings, started) = (&call.node.search, &call.live.settings, Instant::now());
+    let search = &call.node.search;
+    let settings = &call.live.settings;
+    let started = Instant::now();
     let timeout = Duration::from_millis(settings.search_indexing_timeout).min(match call.locked {
         Some(_) => LOCKED_BUILD_MAX,
         None if settings.cluster_enabled => SHARD_WAIT_MAX,
@@ -76,8 +78,8 @@ fn not_ready(progress: f64) -> CmdError {
 
 /// Whether a query may depend on the running scan. After `FT.ALTER`, the older fields are complete.
 fn needs_scan(index: &SearchIndex, args: Args<'_>) -> bool {
-    let (definition, complete) =
-        (index.definition(), index.complete_fields.load(Ordering::Relaxed));
+    let definition = index.definition();
+    let complete = index.complete_fields.load(Ordering::Relaxed);
     if complete == 0 || definition.filter.is_some() {
         return true;
     }
@@ -94,7 +96,8 @@ fn needs_scan(index: &SearchIndex, args: Args<'_>) -> bool {
 /// Indexes all earlier writes before a query on this index.
 pub(super) async fn catch_up(call: &mut NodeCall<'_>, index: &SearchIndex) {
     let search = call.node.search.clone();
-    let (watermark, started) = (search.watermark(), Instant::now());
+    let watermark = search.watermark();
+    let started = Instant::now();
     loop {
         let helps_scan = search.should_help_scan(index, started.elapsed());
         if let Some(locked) = &mut call.locked {

@@ -62,7 +62,8 @@ fn words<'a>(args: &Args<'a>) -> Vec<&'a [u8]> {
 pub(super) fn create(call: &mut NodeCall<'_>, if_absent: bool) -> CommandResult {
     check_database(call)?;
     let argv = call.argv;
-    let (name, words) = (&argv[1], words(&argv.from(2)));
+    let name = &argv[1];
+    let words = words(&argv.from(2));
     if call.node.search.has(name) {
         if if_absent {
             call.reply.ok();
@@ -173,7 +174,8 @@ async fn remove_index(call: &mut NodeCall<'_>, with_documents: bool) -> CommandR
         }
         fan_out::query_shards::<Deleted>(call, &index, call.argv.from(2), false).await?;
     }
-    let (node, removal) = (call.node.clone(), Change::Remove(&index.name));
+    let node = call.node.clone();
+    let removal = Change::Remove(&index.name);
     let not_found = index_not_found(call, &name);
     // The name may now belong to an index with different prefixes.
     let check_prefixes = || match node.search.find(&index.name) {
@@ -251,7 +253,8 @@ pub(super) enum OnConflict {
 /// `FT.ALIASADD alias name`
 pub(super) fn add_alias(call: &mut NodeCall<'_>, on_conflict: OnConflict) -> CommandResult {
     let argv = call.argv;
-    let (alias, name) = (&argv[1], &argv[2]);
+    let alias = &argv[1];
+    let name = &argv[2];
     let search = &call.node.search;
     if on_conflict == OnConflict::Ignore && search.find(alias).is_some() {
         call.reply.ok();

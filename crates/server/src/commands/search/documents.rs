@@ -25,11 +25,13 @@ const DB: DbIndex = DbIndex(0);
 
 /// `FT.ADD name key score [REPLACE [PARTIAL] [NOCREATE]] [IF condition] … FIELDS field value …`
 pub(super) async fn add(call: &mut NodeCall<'_>) -> CommandResult {
-    let (argv, definition) = (call.argv, find_index(call, call.arg(1))?.definition());
+    let argv = call.argv;
+    let definition = find_index(call, call.arg(1))?.definition();
     if definition.key_type != KeyType::Hash {
         return Err(CmdError::text("FT.ADD writes hashes, but this index covers JSON documents"));
     }
-    let (key, args) = (&argv[2], argv.from(3).iter().collect::<Vec<_>>());
+    let key = &argv[2];
+    let args = argv.from(3).iter().collect::<Vec<_>>();
     let request = AddRequest::parse(&args, &definition).map_err(command_error)?;
     if request.has_condition() && !call.check_access(DB, IndirectAccess::Read(key)) {
         return Err(CmdError::text("NOPERM No permissions to access a key"));

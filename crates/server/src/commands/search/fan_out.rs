@@ -61,7 +61,9 @@ pub(super) async fn query_shards<P: PartialResult>(
     args: Args<'_>,
     is_profiled: bool,
 ) -> Result<Vec<P>, CmdError> {
-    let (search, settings, started) = (&call.node.search, &call.live.settings, Instant::now());
+    let search = &call.node.search;
+    let settings = &call.live.settings;
+    let started = Instant::now();
     loop {
         let error = match query_once::<P>(call, index, args, is_profiled).await {
             Ok(parts) if !settings.search_partial_results && parts.iter().any(P::is_incomplete) => {
@@ -148,7 +150,8 @@ impl<P: PartialResult> ShardQuery for IndexQuery<P> {
         slots: &SlotRanges,
     ) -> Result<ShardReply<P>, CmdError> {
         let empty_reply = || ShardReply { slots: SlotRanges::new(), parts: Vec::new() };
-        let (args, node) = (self.0.as_args(), call.node.clone());
+        let args = self.0.as_args();
+        let node = call.node.clone();
         let version = slotward_commands::parse_integer(&args[0]).ok_or(CmdError::Syntax)?;
         if node.search.is_stale_version(version as u64) {
             return Err(CmdError::text(STALE_DEFINITIONS));

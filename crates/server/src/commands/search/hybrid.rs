@@ -49,8 +49,9 @@ fn parse(
 
 /// `FT.HYBRID name SEARCH query VSIM @field $vector …`
 pub(super) async fn hybrid(call: &mut NodeCall<'_>) -> CommandResult {
-    let (started, index, args) =
-        (Instant::now(), find_index(call, call.arg(1))?, call.argv.from(2));
+    let started = Instant::now();
+    let index = find_index(call, call.arg(1))?;
+    let args = call.argv.from(2);
     let index = super::index_for_query(call, index, args).await?;
     let mut request = parse(call, &index.definition(), args)?;
     let mut results = HybridHits::default();
@@ -74,7 +75,8 @@ pub(super) async fn hybrid(call: &mut NodeCall<'_>) -> CommandResult {
         return reply_cursors(call, (&index, &request), results.found, options, &warnings);
     }
     let fused = request.fuse(results.found);
-    let (total, width) = (fused.len(), request.steps.aggregation.sources().len());
+    let total = fused.len();
+    let width = request.steps.aggregation.sources().len();
     let mut rows = ReplyRows::new(&request.steps, &index, call.live.data.reply_limit());
     let mut batch = Batch::default();
     for (position, candidate) in fused.into_iter().enumerate() {
@@ -119,7 +121,8 @@ async fn hybrid_search_local(
     request: &HybridRequest,
     slots: Option<&SlotRanges>,
 ) -> Result<HybridHits, CmdError> {
-    let (definition, mut results) = (index.definition(), HybridHits::default());
+    let definition = index.definition();
+    let mut results = HybridHits::default();
     let mut bytes_left = call.live.data.reply_limit().bytes;
     for (at, search) in [&request.text, &request.vector].into_iter().enumerate() {
         let found = search::search_local(call, index, (&definition, search), slots, None).await?;
@@ -195,7 +198,8 @@ fn reply_cursors(
     for found in found {
         let mut rows = ReplyRows::new(&request.steps, index, call.live.data.reply_limit());
         found.into_iter().try_for_each(|candidate| rows.push(row(candidate)))?;
-        let (cursors, pipeline) = (&call.node.search.cursors, Pipeline::new(None, rows));
+        let cursors = &call.node.search.cursors;
+        let pipeline = Pipeline::new(None, rows);
         cursor_ids.push(if pipeline.is_exhausted() {
             0
         } else {

@@ -84,7 +84,8 @@ pub(super) async fn info(call: &mut NodeCall<'_>) -> CommandResult {
         IndexStats::of(call.node, &index)
     };
     let IndexStats { documents, records, share, .. } = stats;
-    let (cursors, definition) = (call.node.search.cursors.count(&index.name), &*index.definition());
+    let cursors = call.node.search.cursors.count(&index.name);
+    let definition = &*index.definition();
     let mut reply = MapWriter::new(call.reply);
     reply.text("index_name", &index.name);
     reply.put("index_options", |reply| list(reply, &option_names(definition)));

@@ -20,7 +20,8 @@ use crate::search::projection::visible_fields;
 pub(super) fn explain(call: &mut NodeCall<'_>, by_line: bool) -> CommandResult {
     let index = find_index(call, call.arg(1))?;
     let words: Vec<&[u8]> = call.argv.from(2).iter().collect();
-    let (settings, definition) = (defaults(call), index.definition());
+    let settings = defaults(call);
+    let definition = index.definition();
     let request = SearchRequest::parse(&words, &definition, &settings).map_err(command_error)?;
     let text = request.query.explain(&definition);
     if by_line {
@@ -54,7 +55,8 @@ pub(super) async fn documents(call: &mut NodeCall<'_>) -> CommandResult {
 
 /// `FT.GET name key`
 pub(super) async fn document(call: &mut NodeCall<'_>) -> CommandResult {
-    let (index, argv) = (find_index(call, call.arg(1))?, call.argv);
+    let index = find_index(call, call.arg(1))?;
+    let argv = call.argv;
     let index = complete_index(call, index, call.argv.from(2)).await?;
     reply_document(call, &index, &argv[2]).await;
     Ok(())

@@ -479,7 +479,8 @@ async fn index_for_query(
 /// By default, combines the messages of all Redis versions, since applications search for one of
 /// them. Some compare the whole message, which in Redis Stack depends on the command.
 pub(super) fn index_not_found(call: &NodeCall<'_>, name: &[u8]) -> CmdError {
-    let (name, command) = (String::from_utf8_lossy(name), call.text(0).to_ascii_lowercase());
+    let name = String::from_utf8_lossy(name);
+    let command = call.text(0).to_ascii_lowercase();
     let command = command.trim_start_matches("ft.");
     if call.live.settings.search_error_style == "combined" {
         let hint = if command == "dropindex" {

@@ -68,7 +68,8 @@ impl Profiler {
         slots: Option<&SlotRanges>,
         (timings, warnings): (QueryTimings, Warnings),
     ) -> Result<Profile, CmdError> {
-        let (total, parse_time) = (self.started.elapsed(), self.parse_time);
+        let total = self.started.elapsed();
+        let parse_time = self.parse_time;
         let mut profile =
             Profile { total, parsing: parse_time, spent: timings, warnings, parts: Vec::new() };
         let timeout = self.options.timeout_ms.unwrap_or(call.live.settings.search_timeout);
@@ -77,8 +78,9 @@ impl Profiler {
             let run = index.read(|content| Run::new(&content.index, subquery.query(), &[], None));
             let query = RunningQuery::new(index.clone(), run, &[], query_options, slots);
             let (query, hits) = collect(call, query, Hits::by_score(0, 0)).await?;
-            let (kind, time, documents) =
-                (subquery.kind.to_owned(), query.timings.index, hits.total());
+            let kind = subquery.kind.to_owned();
+            let time = query.timings.index;
+            let documents = hits.total();
             profile.parts.push(SubqueryProfile {
                 depth: subquery.depth,
                 kind,

@@ -74,7 +74,8 @@ impl RunningQuery {
         }
         let loader = Loader::new(&index.definition(), run.columns(), names, dialect);
         let timeout = (timeout_ms > 0).then(|| Duration::from_millis(timeout_ms));
-        let (started, timings) = (Instant::now(), QueryTimings::default());
+        let started = Instant::now();
+        let timings = QueryTimings::default();
         RunningQuery {
             index,
             run,
@@ -96,7 +97,8 @@ impl RunningQuery {
 
     /// Restarts the timeout.
     pub(super) fn restart_timeout(&mut self) {
-        (self.started, self.timed_out) = (Instant::now(), false);
+        self.started = Instant::now();
+        self.timed_out = false;
     }
 
     /// Whether more documents may match and the query has not timed out.
@@ -153,7 +155,8 @@ impl RunningQuery {
 
     /// Searches the index for one time slice, filling an empty batch.
     fn search_slice(&mut self, search: &Search, batch: &mut Batch) {
-        let (started, as_of) = (Instant::now(), search.renames.applied());
+        let started = Instant::now();
+        let as_of = search.renames.applied();
         self.index.read(|content| {
             self.has_more = self.run.step(&content.index, STEPS_PER_SLICE, batch);
             if self.loader.is_needed() {

@@ -114,7 +114,8 @@ impl PartialResult for SearchHits {
     ) -> Result<SearchHits, CmdError> {
         let profile_start = is_profiled.then(Instant::now);
         let args: Vec<&[u8]> = args.iter().collect();
-        let (settings, definition) = (defaults(call), index.definition());
+        let settings = defaults(call);
+        let definition = index.definition();
         let mut request =
             SearchRequest::parse(&args, &definition, &settings).map_err(command_error)?;
         if request.options.scorer == Scorer::Bm25StdNorm {
@@ -151,7 +152,8 @@ fn merge(request: &SearchRequest, partials: Vec<SearchHits>) -> SearchHits {
     }
     let mut all: Vec<Option<Hit>> = all.into_iter().map(Some).collect();
     // Sort again by the values that the masters sorted by.
-    let (mut hits, mut batch) = (request.hits().into_coordinator(), Batch::default());
+    let mut hits = request.hits().into_coordinator();
+    let mut batch = Batch::default();
     for (position, hit) in all.iter().flatten().enumerate() {
         batch.rows.push((Locator(position as u64), hit.score));
         batch.values.extend(hit.sort.clone());
@@ -214,7 +216,8 @@ async fn load(
     highlighter: Option<Highlighter>,
     total: &mut u64,
 ) -> Result<Vec<Hit>, CmdError> {
-    let (mut hits, mut bytes) = (Vec::new(), 0);
+    let mut hits = Vec::new();
+    let mut bytes = 0;
     let as_of = call.node.search.renames.applied();
     let mut keys = keys_of(index, &rows);
     for (number, row) in rows.into_iter().enumerate() {
@@ -258,7 +261,8 @@ async fn explain(
     let timeout = request.options.timeout_ms.unwrap_or(call.live.settings.search_timeout);
     let mut query =
         RunningQuery::new(index.clone(), run, &[], (request.options.dialect, timeout), None);
-    let (mut explanations, mut bytes_left) = (BTreeMap::new(), call.live.data.reply_limit().bytes);
+    let mut explanations = BTreeMap::new();
+    let mut bytes_left = call.live.data.reply_limit().bytes;
     while query.can_continue() {
         let mut batch = Batch::default();
         query.step(call, &mut batch).await;
@@ -305,7 +309,8 @@ async fn load_hit(
         .await?;
     let is_knn = request.query.nearest_count().is_some();
     let distance = row.values.last().filter(|_| is_knn).and_then(Value::number);
-    let (key, locator) = (found.key, row.locator);
+    let key = found.key;
+    let locator = row.locator;
     Some(Hit { key, locator, score: row.score, sort, payload, distance, explanation: None, fields })
 }
 

@@ -39,7 +39,8 @@ fn parse(
 
 /// `FT.SPELLCHECK name query [DISTANCE n] [TERMS INCLUDE|EXCLUDE dictionary]`
 pub(super) async fn check_spelling(call: &mut NodeCall<'_>) -> CommandResult {
-    let (index, words) = (find_index(call, call.arg(1))?, call.argv.from(2));
+    let index = find_index(call, call.arg(1))?;
+    let words = call.argv.from(2);
     let check = parse(call, &index, words)?;
     index.record_dialect(check.dialect);
     let partials = fan_out::query_shards::<SpellCheckResult>(call, &index, words, false).await?;
@@ -60,7 +61,8 @@ impl PartialResult for SpellCheckResult {
         call: &mut NodeCall<'_>,
         IndexRequest { index, args: words, .. }: IndexRequest<'_>,
     ) -> Result<SpellCheckResult, CmdError> {
-        let (mut check, search) = (parse(call, index, words)?, call.node.search.clone());
+        let mut check = parse(call, index, words)?;
+        let search = call.node.search.clone();
         while search.with_dictionaries(|dicts| {
             index.read(|content| check.step(&content.index, dicts, TERMS_PER_SLICE))
         }) {
@@ -75,7 +77,8 @@ impl PartialResult for SpellCheckResult {
 
 /// If `documents` is given, scores are document counts instead of fractions.
 fn reply(reply: &mut Reply, found: Vec<Misspelled>, documents: Option<u64>) {
-    let (is_map, extra) = (reply.protocol() != Protocol::Resp2, usize::from(documents.is_some()));
+    let is_map = reply.protocol() != Protocol::Resp2;
+    let extra = usize::from(documents.is_some());
     if is_map {
         reply.map(1 + extra);
         if let Some(documents) = documents {

@@ -52,7 +52,8 @@ pub(crate) async fn drop_idle_indexes(node: &Arc<Node>) {
 }
 
 fn is_responsible(node: &Node) -> bool {
-    let (role, map) = (node.role.load(), node.cluster.slot_map.load());
+    let role = node.role.load();
+    let map = node.cluster.slot_map.load();
     let first = map.topology().shards.values().find(|shard| !shard.slots.is_empty());
     role.is_master()
         && node.role.holds_lease(role)

@@ -62,7 +62,8 @@ pub(crate) fn update_secrets(node: &Node, client: &Arc<Client>, pairs: &[(&str, 
         if !current(node).1.iter().any(|(shared, old)| shared == row.name && old != *value) {
             continue;
         }
-        let (client, value) = (Arc::clone(client), (*value).to_owned());
+        let client = Arc::clone(client);
+        let value = (*value).to_owned();
         node.spawn_on(0, move |worker| async move {
             let edit = |shared: &mut SharedSettings| {
                 shared

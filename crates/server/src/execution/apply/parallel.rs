@@ -73,7 +73,8 @@ impl BatchApplier {
     /// is pending, which would otherwise never find a gap.
     #[inline]
     pub(crate) fn try_queue(&mut self, unit: &Unit<'_>) -> bool {
-        let (node, bytes) = (&self.worker.node, unit.bytes().len());
+        let node = &self.worker.node;
+        let bytes = unit.bytes().len();
         if bytes > BYTES_PER_ARGUMENT_MAX {
             let arguments: usize = unit.commands().map(|(_, argv)| argv.len()).sum();
             if bytes > UNIT_BYTES_MAX.min(arguments * BYTES_PER_ARGUMENT_MAX) {
@@ -101,7 +102,8 @@ impl BatchApplier {
         if self.filling.bytes().is_empty() {
             return Ok(());
         }
-        let (worker, batch) = (&self.worker, &mut self.filling);
+        let worker = &self.worker;
+        let batch = &mut self.filling;
         let long_guard = worker.long_guard();
         let threads = if self.is_behind { threads_for(&worker.node, batch.weight()) } else { 1 };
         if threads == 1 {
@@ -236,7 +238,8 @@ impl SharedBatch {
     }
 
     fn claim(&self) -> Option<&Lane> {
-        let (mut progress, lanes) = (self.progress.lock(), &self.schedule.lanes);
+        let mut progress = self.progress.lock();
+        let lanes = &self.schedule.lanes;
         let lane = lanes.get(progress.claimed)?;
         let is_idle = progress.completed == progress.claimed;
         if !is_idle && lanes[progress.claimed - 1].wave != lane.wave {

@@ -128,8 +128,8 @@ impl UnitBatch {
         unit: &Unit<'_>,
         rules: &mut MayAddRules,
     ) -> bool {
-        let (spans_before, before) =
-            (self.spans.len(), self.units.last().copied().unwrap_or_default());
+        let spans_before = self.spans.len();
+        let before = self.units.last().copied().unwrap_or_default();
         if !unit.commands().all(|command| self.try_push_command(node, unit, command, rules)) {
             self.spans.truncate(spans_before);
             self.commands.truncate(before.commands as usize);
@@ -153,7 +153,8 @@ impl UnitBatch {
             self.units.push(Ends { commands, keys, slots });
         }
         self.bytes.extend_from_slice(unit.bytes());
-        (self.db, self.end) = (unit.db, unit.end);
+        self.db = unit.db;
+        self.end = unit.end;
         true
     }
 
@@ -167,7 +168,8 @@ impl UnitBatch {
         MayAddRules(may_add_rules): &mut MayAddRules,
     ) -> bool {
         let CommandLookup::Command(id) = node.commands.find_logged(argv) else { return false };
-        let (info, registry) = (node.commands.info(id), node.commands.registry());
+        let info = node.commands.info(id);
+        let registry = node.commands.registry();
         if !info.is_self_contained || !info.arity.accepts(argv.len()) {
             return false;
         }
@@ -175,15 +177,18 @@ impl UnitBatch {
         if follows_rules && (*may_add_rules || follows_cross_slot_rules(node, info.flags)) {
             return false;
         }
-        let (first_span, first_key) = (self.spans.len(), self.keys.len());
+        let first_span = self.spans.len();
+        let first_key = self.keys.len();
         // The arguments are parts of the unit's bytes.
-        let (unit_address, unit_start) = (unit.bytes().as_ptr().addr(), self.bytes.len());
+        let unit_address = unit.bytes().as_ptr().addr();
+        let unit_start = self.bytes.len();
         self.spans.extend(argv.iter().map(|arg| Span {
             start: (unit_start + (arg.as_ptr().addr() - unit_address)) as u32,
             len: arg.len() as u32,
         }));
         let mut push_key = |index: usize| {
-            let (key, span) = (node.keyspace.key(&argv[index]), self.spans[first_span + index]);
+            let key = node.keyspace.key(&argv[index]);
+            let span = self.spans[first_span + index];
             self.keys.push(StoredKey { db: DbIndex(db), slot: key.slot, span, hash: key.hash });
         };
         match info.shape {

@@ -56,7 +56,8 @@ impl DebugSandbox {
         reply: &mut Reply,
     ) -> Result<CommandResult, SlotLocked> {
         let data = &context.admission.live.data;
-        let (db, start) = (context.conn.db, reply.len());
+        let db = context.conn.db;
+        let start = reply.len();
         let mut indexes = Vec::new();
         // Invalid key arguments: the handler reports the error.
         let _ = context.node.commands.registry().key_indexes(id, argv, &mut indexes);
@@ -69,7 +70,8 @@ impl DebugSandbox {
             let mut effects = Effects::new(EventClass::NONE);
             effects.set_scripted(true);
             let mut locked = lock(&self.keyspace, &mut slots);
-            let (now, policy) = (context.admission.now, ExpiryPolicy::Delete);
+            let now = context.admission.now;
+            let policy = ExpiryPolicy::Delete;
             let allows = |access: slotward_commands::IndirectAccess<'_>| {
                 context
                     .conn
@@ -148,7 +150,9 @@ impl DebugSandbox {
             .expect("a fresh dump can be restored");
         let key = self.keyspace.key(&dumped.key);
         let mut locked = Locked::from(self.keyspace.lock_blocking(key.slot));
-        let (db, now, policy) = (context.conn.db, context.admission.now, ExpiryPolicy::Ignore);
+        let db = context.conn.db;
+        let now = context.admission.now;
+        let policy = ExpiryPolicy::Ignore;
         let mut data = Db::new(&self.keyspace, &mut locked, db, now, policy, limits);
         data.insert(&key, value, dumped.expires_at);
     }
@@ -163,7 +167,8 @@ fn read_slot<R>(
     let keyspace = context.node.keyspace;
     let _barrier_guard = context.worker.participant.enter();
     let mut locked = Locked::from(keyspace.try_lock(slot).ok_or(SlotLocked)?);
-    let (now, policy) = (context.admission.now, ExpiryPolicy::Hide);
+    let now = context.admission.now;
+    let policy = ExpiryPolicy::Hide;
     let limits = &context.admission.live.data.limits;
     Ok(read_slot(&mut Db::new(keyspace, &mut locked, context.conn.db, now, policy, limits)))
 }

@@ -180,7 +180,8 @@ async fn run(batch: &mut Batch<'_>, request: &DebugRequest) {
         if batch.refresh_admission().is_err() {
             return;
         }
-        let (barrier_guard, mut locks) = (locks.0, Some(locks.1));
+        let barrier_guard = locks.0;
+        let mut locks = Some(locks.1);
         if let Some(Debug::Active(session)) = &mut batch.conn.debug {
             let Ok(debuggee) = debugged(worker, request) else {
                 batch.scratch.reply.error("ERR not enough memory to debug a script");

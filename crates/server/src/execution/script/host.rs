@@ -394,9 +394,11 @@ impl ScriptHost<'_, '_> {
     #[cold]
     fn check_open_slot(&mut self, id: CommandId, argv: Args<'_>) -> Result<(), CallError> {
         let ScriptHost { context, session } = self;
-        let (node, admission, known) =
-            (context.node, context.admission, session.local_keys.get_or_insert_default());
-        let (locked, limits) = (&mut session.locks.locked, &admission.live.data.limits);
+        let node = context.node;
+        let admission = context.admission;
+        let known = session.local_keys.get_or_insert_default();
+        let locked = &mut session.locks.locked;
+        let limits = &admission.live.data.limits;
         let mut db = Db::new(
             node.keyspace,
             locked,

@@ -60,13 +60,15 @@ pub(crate) async fn replay(
     let Exec::Script(invocation) = node.commands.info(id).exec else { return Ok(()) };
     let account = Some(node.acl.superuser());
     let mut conn = Conn::new(Client::for_master(), account, Waker::noop().clone());
-    (conn.db, conn.pending_effects) = (db, Some(PendingEffects::default()));
+    conn.db = db;
+    conn.pending_effects = Some(PendingEffects::default());
     // The script's source may be in a part of the log that this node does not have.
     let is_missing = is_missing(&node, invocation, argv);
     let mut scratch = worker.take_scratch();
     let mut batch = Batch::new(worker, &mut conn, &mut scratch, Admission::for_replay(&node));
     let (barrier_guard, locks) = acquire_locks(worker, &[], true).await;
-    let (mut barrier_guard, mut locks) = (Some(barrier_guard), Some(locks));
+    let mut barrier_guard = Some(barrier_guard);
+    let mut locks = Some(locks);
     run_queued(&mut batch, id, invocation, argv, &mut locks, &mut barrier_guard).await;
     on_done();
     drop((locks, barrier_guard));

@@ -115,7 +115,8 @@ impl ExecutionContext<'_> {
         self.conn.script_micros = None;
         // A killed script has written nothing, and must not run again.
         if let Some(speculation) = self.conn.speculation.as_mut().filter(|_| session.is_killed()) {
-            (speculation.is_abandoned, speculation.is_script_killed) = (false, true);
+            speculation.is_abandoned = false;
+            speculation.is_script_killed = true;
         }
         self.record_run(&session, argv);
         if self.is_abandoned() {
@@ -212,7 +213,8 @@ pub(crate) async fn run_to_completion(
     mut running: Box<RunningScript>,
     argv: Args<'_>,
 ) -> ScriptLocks {
-    let (mut step, mut thread) = (Step::Blocked, None::<ScriptThread>);
+    let mut step = Step::Blocked;
+    let mut thread = None::<ScriptThread>;
     loop {
         wait(batch, &mut running.session).await;
         step = match &mut thread {

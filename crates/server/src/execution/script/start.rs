@@ -68,7 +68,8 @@ impl ExecutionContext<'_> {
         argv: Args<'_>,
         locks: &mut Option<ScriptLocks>,
     ) -> Flow {
-        let (worker, in_transaction) = (self.worker, self.conn.pending_effects.is_some());
+        let worker = self.worker;
+        let in_transaction = self.conn.pending_effects.is_some();
         if !in_transaction && let Some(flow) = self.start_debugging(id, invocation, argv) {
             return flow;
         }
@@ -218,7 +219,8 @@ impl ExecutionContext<'_> {
         (keys, args): (Args<'_>, Args<'_>),
         mut session: Session,
     ) -> (RunningScript, Step) {
-        let (started, start) = (session.slice_start, self.reply.len());
+        let started = session.slice_start;
+        let start = self.reply.len();
         let is_open = |slot| {
             !self.node.cluster.served_slots.contains(slot)
                 && self.node.cluster.open_slots.is_open(slot)
@@ -349,7 +351,8 @@ impl ExecutionContext<'_> {
         match invocation.source {
             ScriptSource::Function => {
                 let function = self.find_function(interpreter, &argv[1])?;
-                let (flags, uses_declared_keys) = (Some(function.flags), function.is_proven);
+                let flags = Some(function.flags);
+                let uses_declared_keys = function.is_proven;
                 Ok(Callee { target: CalleeId::Function(function), flags, uses_declared_keys })
             }
             ScriptSource::Digest => {
@@ -485,7 +488,8 @@ pub(super) fn is_missing(node: &Node, invocation: ScriptInvocation, argv: Args<'
 
 /// Whether the command's script is known to access only its declared keys.
 pub(crate) fn is_proven(worker: &Worker, invocation: ScriptInvocation, argv: Args<'_>) -> bool {
-    let (scripts, name) = (&worker.node.scripts, &argv[1]);
+    let scripts = &worker.node.scripts;
+    let name = &argv[1];
     let of_script = |script: &Arc<Script>| script.uses_only_declared_keys();
     match invocation.source {
         ScriptSource::Function => scripts.functions.load().is_proven(name),

@@ -55,8 +55,8 @@ impl ScriptThread {
 
 fn run_slice(interpreter: &mut Interpreter, handle: &ScriptHandle) -> Step {
     let deadline = Instant::now() + OFFLOAD_SLICE;
-    let (working, reported) =
-        (RefCell::new(&mut interpreter.working), Cell::new(thread_allocated_bytes()));
+    let working = RefCell::new(&mut interpreter.working);
+    let reported = Cell::new(thread_allocated_bytes());
     let step = interpreter.machine.resume_detached(&|| {
         let allocated = thread_allocated_bytes();
         working.borrow_mut().add(allocated - reported.replace(allocated));

@@ -30,7 +30,8 @@ pub(super) async fn try_exec(
     needs: &LockRequirements,
     writes: bool,
 ) -> Result<bool, CloseReason> {
-    let (worker, node) = (batch.worker, &batch.worker.node);
+    let worker = batch.worker;
+    let node = &batch.worker.node;
     let all: Vec<Slot> = if needs.whole_keyspace { Slot::all().collect() } else { Vec::new() };
     let slots = if needs.whole_keyspace { &all } else { &needs.slots };
     let is_cluster = batch.admission.live.settings.cluster_enabled;
@@ -104,7 +105,8 @@ async fn run<'w>(
         }
         let info = *context.node.commands.info(id);
         if let Exec::Script(invocation) = info.exec {
-            let (mut lent, start) = (Some(locks), context.reply.len());
+            let mut lent = Some(locks);
+            let start = context.reply.len();
             script::run_queued(batch, id, invocation, argv, &mut lent, &mut barrier_guard).await;
             locks = lent.expect("a script returns its locks");
             if let Some(speculation) = &mut batch.conn.speculation

@@ -39,7 +39,8 @@ fn rdb_to_commands(
         Replacement::begin(disk.clone(), &format!("temp-{base}"))?,
     );
     let mut segment = Segment::default();
-    let (mut commands, mut positions) = (Vec::new(), None);
+    let mut commands = Vec::new();
+    let mut positions = None;
     if live.settings.aof_timestamp_enabled {
         commands.extend_from_slice(format!("#TS:{}\r\n", clock::unix_now().0 / 1000).as_bytes());
     }
@@ -72,7 +73,8 @@ fn rdb_to_commands(
     // Last, so that the commands above are not counted.
     commands.extend(positions.iter().flat_map(Record::to_unit));
     segment.update(&commands);
-    let (bytes, seal) = (segment.bytes(), segment.seal());
+    let bytes = segment.bytes();
+    let seal = segment.seal();
     file.write_all(&commands)?;
     file.write_all(seal.as_bytes())?;
     file.into_inner().map_err(std::io::IntoInnerError::into_error)?.commit(base)?;

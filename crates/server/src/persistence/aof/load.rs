@@ -88,7 +88,8 @@ fn migrate_legacy_file(settings: &Settings, journal: &mut Journal) -> anyhow::Re
     }
     journal.adopt_legacy_file()?;
     fs::rename(&old_path, &new_path).with_context(|| {
-        let (file, dir) = (names.legacy_file(), &settings.appenddirname);
+        let file = names.legacy_file();
+        let dir = &settings.appenddirname;
         format!("Error trying to move the old AOF file {file} into dir {dir}")
     })?;
     folder(settings).sync_dir()?;
@@ -183,7 +184,8 @@ async fn load(
     let mut files = Vec::new();
     for part in journal.manifest().parts() {
         let len = disk.open(&part.name).and_then(|file| file.len()).map_err(|error| {
-            let (name, text) = (&part.name, os_error_text(&error));
+            let name = &part.name;
+            let text = os_error_text(&error);
             anyhow!("Unable to obtain the AOF file {name} length. stat: {text}")
         })?;
         ensure!(!is_emptied_base(&part.name, len), "The AOF base file {} is empty", part.name);
@@ -234,7 +236,8 @@ pub(crate) async fn load_read_only(
         aof_load_corrupt_tail_max_size: 0,
         ..Settings::clone(&node.live.load().settings)
     };
-    let (disk, current_load) = (Folder::new(folder), node.persistence.loading.begin(0));
+    let disk = Folder::new(folder);
+    let current_load = node.persistence.loading.begin(0);
     let loader = Loader { node, settings, disk, current_load, bytes_before: 0, has_base: false };
     for name in names {
         loader.load(name, false, false).await?;
@@ -259,7 +262,8 @@ impl Loader<'_> {
             self.discard_corrupt_tail(name)?;
         }
         let mut source = self.disk.open(name)?;
-        let (mut from, mut is_rdb_verified) = (0, true);
+        let mut from = 0;
+        let mut is_rdb_verified = true;
         if has_rdb_magic(&mut *source)? {
             tracing::info!("Reading RDB base file on AOF loading...");
             // Keep expired keys: later commands may refer to them.
@@ -284,8 +288,9 @@ impl Loader<'_> {
         let file_bytes = source.len()?;
         let file = CommandFile::new(source, from, self.node.keyspace.databases())?;
         let (sender, receiver) = oneshot::channel();
-        let (current_load, bytes_before, file_name) =
-            (self.current_load.clone(), self.bytes_before, name.to_owned());
+        let current_load = self.current_load.clone();
+        let bytes_before = self.bytes_before;
+        let file_name = name.to_owned();
         self.node.spawn_on_applier(move |worker| async move {
             // The receiver is gone if the process is shutting down.
             let _ignored = sender.send(
@@ -420,7 +425,8 @@ async fn replay(
     current_load: &CurrentLoad,
     bytes_before: u64,
 ) -> anyhow::Result<ReplayOutcome> {
-    let (mut position, mut shard_epoch) = (PositionTracker::default(), None);
+    let mut position = PositionTracker::default();
+    let mut shard_epoch = None;
     let mut verifier = Verifier::default();
     let (mut batches, ignore) =
         (BatchApplier::new(&worker), &mut |_: &UnitBatch, _: &[Failure]| ());

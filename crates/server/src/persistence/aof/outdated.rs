@@ -74,7 +74,8 @@ impl Fingerprint {
 
 /// Returns the length and the last bytes of a file.
 fn read_tail(path: &Path) -> io::Result<(u64, Vec<u8>)> {
-    let (mut file, mut tail) = (File::open(path)?, Vec::new());
+    let mut file = File::open(path)?;
+    let mut tail = Vec::new();
     let len = file.metadata()?.len();
     file.seek(SeekFrom::Start(len.saturating_sub(TAIL_BYTES)))?;
     file.read_to_end(&mut tail)?;
@@ -88,7 +89,9 @@ fn aof_path(settings: &Settings) -> PathBuf {
 /// Returns `None` if there is no AOF.
 fn fingerprint(settings: &Settings) -> anyhow::Result<Option<Fingerprint>> {
     let journal = Journal::open(Arc::new(folder(settings)), names(settings))?;
-    let (mut crc, mut paths, mut tail) = (0, Vec::new(), Vec::new());
+    let mut crc = 0;
+    let mut paths = Vec::new();
+    let mut tail = Vec::new();
     for part in journal.manifest().parts() {
         let path = aof_path(settings).join(&part.name);
         let (len, bytes) = read_tail(&path)?;

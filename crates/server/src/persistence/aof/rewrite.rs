@@ -279,7 +279,8 @@ async fn write_and_install(
     tracing::info!("Background append only file rewriting started");
     let mut bytes = saving.handle.finish().await?;
     if format == BaseFormat::Commands {
-        let (base, live) = (base.name.clone(), node.live.load_full());
+        let base = base.name.clone();
+        let live = node.live.load_full();
         let convert = move || commands_base::write(&disk, &name, &base, &live);
         bytes = slotward_tasks::spawn_blocking(convert).await??;
     }

@@ -20,7 +20,8 @@ pub(crate) fn read_tail(
     mut visit: impl FnMut(&Unit<'_>) -> io::Result<()>,
 ) -> anyhow::Result<bool> {
     let settings = node.live.load().settings.clone();
-    let (disk, mut found_start) = (folder(&settings), false);
+    let disk = folder(&settings);
+    let mut found_start = false;
     for part in &open_journal(node, &settings)?.manifest().increments {
         // A rewrite may have removed the file.
         let Ok(source) = disk.open(&part.name) else { return Ok(false) };

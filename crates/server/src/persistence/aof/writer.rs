@@ -261,7 +261,8 @@ impl Writer {
     ) {
         let is_new_epoch = epoch != self.epoch;
         if is_new_epoch {
-            (self.epoch, self.file_position) = (epoch, None);
+            self.epoch = epoch;
+            self.file_position = None;
             self.pending.annotate(epoch.map(epoch_line).unwrap_or_default());
         }
         let Some(id) = id else {
@@ -281,7 +282,8 @@ impl Writer {
 
     /// Records that a new file starts with the [`increment_header`] for these arguments.
     fn on_header(&mut self, point: &StreamPoint, epoch: Option<(ShardId, Epoch)>) {
-        (self.epoch, self.tracks_position) = (epoch, epoch.is_some());
+        self.epoch = epoch;
+        self.tracks_position = epoch.is_some();
         self.file_position = epoch.map(|_| (point.id, point.offset));
     }
 

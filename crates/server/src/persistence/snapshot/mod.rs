@@ -261,8 +261,8 @@ impl SnapshotSink for Sink {
 
 impl Drop for Sink {
     fn drop(&mut self) {
-        let (buffers, full_buffers) =
-            (self.side_buffers.iter_mut().map(Mutex::get_mut), self.full_buffers.get_mut());
+        let buffers = self.side_buffers.iter_mut().map(Mutex::get_mut);
+        let full_buffers = self.full_buffers.get_mut();
         self.pressure.sub(buffers.chain(full_buffers).map(|section| section.len() as u64).sum());
     }
 }
@@ -318,7 +318,8 @@ impl Snapshot {
             self.sink.slots.clone().map_or_else(WalkCursor::default, WalkCursor::within);
         let mut yielder = Yielder::new();
         let mut bytes = 0;
-        let (pressure, progress) = (&self.node.persistence.pressure, &self.progress);
+        let pressure = &self.node.persistence.pressure;
+        let progress = &self.progress;
         let mut emit = |chunk: Vec<u8>| {
             if progress.is_stopped() {
                 return Err(cancelled());

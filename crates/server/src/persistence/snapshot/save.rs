@@ -172,7 +172,9 @@ fn write_chunks(
     chunks: mpsc::Receiver<Vec<u8>>,
     progress: &Progress,
 ) -> io::Result<Replacement> {
-    let (mut chunks, mut unsynced_bytes, mut yielder) = (chunks.into_iter(), 0, Yielder::new());
+    let mut chunks = chunks.into_iter();
+    let mut unsynced_bytes = 0;
+    let mut yielder = Yielder::new();
     let mut write = |is_low_priority: bool| -> io::Result<()> {
         for chunk in &mut chunks {
             for piece in chunk.chunks(WRITE_BYTES) {

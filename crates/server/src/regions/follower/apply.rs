@@ -101,25 +101,25 @@ impl Follower {
 
     /// Applies the accepted units of a block. A unit that cannot be applied stops its slots.
     pub(super) async fn apply_block(&self, link: LinkId, block: &Block) -> anyhow::Result<()> {
-        let (mut applier, mut parser, entries) = (
-            Applier::new(&self.worker),
-            EntryParser::new(&self.node),
-            Vec::from_iter(block.entries()),
-        );
+        let mut applier = Applier::new(&self.worker);
+        let mut parser = EntryParser::new(&self.node);
+        let entries = Vec::from_iter(block.entries());
         // The AOF would otherwise retain the replication log without limit.
         if let Some(error) = self.node.persistence.aof.write_error() {
             self.stop(&entries.iter().map(|entry| entry.slot).collect(), error);
         }
         let mut batches = BatchApplier::new(&self.worker);
         batches.is_behind = block.len() >= BEHIND_BYTES;
-        let (mut rest, mut since_yield) = (&entries[..], 0);
+        let mut rest = &entries[..];
+        let mut since_yield = 0;
         while let Some(unit) = rest.chunk_by(|_, next| next.is_joined).next() {
             let mut count = self.apply_batch((&mut batches, &mut parser), link, rest).await;
             if count == 0 {
                 self.apply_alone((&mut applier, &mut parser), link, unit).await?;
                 count = unit.len();
             }
-            (rest, since_yield) = (&rest[count..], since_yield + count);
+            rest = &rest[count..];
+            since_yield = since_yield + count;
             if since_yield >= UNITS_PER_YIELD {
                 since_yield = 0;
                 self.yield_now().await;
@@ -175,7 +175,8 @@ impl Follower {
         link: LinkId,
         entries: &[Entry<'_>],
     ) -> anyhow::Result<bool> {
-        let (node, units) = (&self.node, parser.parse(entries)?);
+        let node = &self.node;
+        let units = parser.parse(entries)?;
         let commands: Commands<'_> = units
             .iter()
             .flat_map(|unit| unit.commands())
@@ -215,7 +216,8 @@ impl Follower {
     }
 
     fn lacks_memory(&self, commands: &[(DbIndex, Args<'_>)]) -> bool {
-        let (node, maxmemory) = (&self.node, self.memory_max());
+        let node = &self.node;
+        let maxmemory = self.memory_max();
         let allocates = |(_, argv): &(DbIndex, Args<'_>)| matches!(node.commands.find_logged(*argv), CommandLookup::Command(id) if node.commands.info(id).flags.contains(Flags::DENYOOM));
         maxmemory > 0
             && node.memory_counted() > maxmemory

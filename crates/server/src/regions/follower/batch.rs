@@ -37,7 +37,8 @@ impl Follower {
             return 0;
         }
         self.update_ownership();
-        let (mut queued, mut count) = (Vec::new(), 0);
+        let mut queued = Vec::new();
+        let mut count = 0;
         while let [entry, rest @ ..] = &entries[count..]
             && rest.first().is_none_or(|next| !next.is_joined)
             && !batches.is_full()
@@ -57,7 +58,8 @@ impl Follower {
     /// Whether units may be logged after their slots are unlocked. A move starts in a barrier
     /// action, so this holds for as long as the caller's guard.
     fn may_apply_batch(&self) -> bool {
-        let (node, memory_max) = (&self.node, self.memory_max());
+        let node = &self.node;
+        let memory_max = self.memory_max();
         self.is_writable()
             && !node.replication.has_frame_readers()
             && !node.cluster.moves.is_handing_off()
@@ -100,7 +102,8 @@ impl Follower {
     fn may_allocate_much(&self, argv: Args<'_>) -> bool {
         let CommandLookup::Command(id) = self.node.commands.find_logged(argv) else { return true };
         let commands = &self.node.commands;
-        let (info, group) = (commands.info(id), commands.registry().command(id).group);
+        let info = commands.info(id);
+        let group = commands.registry().command(id).group;
         let is_basic = matches!(
             group,
             Group::String

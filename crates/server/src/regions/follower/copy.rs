@@ -55,7 +55,8 @@ impl Follower {
 
     /// Whether a copy of this size is expected to fit in place of the slots' data.
     fn has_room(&self, slots: &SlotRanges, bytes: u64) -> bool {
-        let (maxmemory, used) = (self.memory_max(), self.used_slots());
+        let maxmemory = self.memory_max();
+        let used = self.used_slots();
         let freed = self.node.keyspace.memory_used() / used.count().max(1) as u64
             * used.intersection(slots).count() as u64;
         maxmemory == 0
@@ -76,7 +77,8 @@ impl Follower {
         {
             return Ok(None);
         }
-        let (mut parts, mut connection) = (Spool::new(&self.node)?, self.connect(source).await?);
+        let mut parts = Spool::new(&self.node)?;
+        let mut connection = self.connect(source).await?;
         connection.send(&Request::Copy(self.region.clone(), slots.clone())).await?;
         let header: CopyHeader = connection.receive_reply().await?;
         if !self.has_room(slots, header.bytes) {
@@ -146,12 +148,13 @@ impl Follower {
     }
 
     async fn apply_part(&self, part: &[u8], covers: impl Fn(Slot) -> bool) -> anyhow::Result<()> {
-        let (node, is_cluster) = (&self.node, self.node.is_cluster());
+        let node = &self.node;
+        let is_cluster = self.node.is_cluster();
         if let Some(error) = node.persistence.aof.write_error() {
             bail!(error);
         }
-        let (mut applier, mut parser) =
-            (Applier::new(&self.worker), node.log_parser(ReplOffset(0), 0));
+        let mut applier = Applier::new(&self.worker);
+        let mut parser = node.log_parser(ReplOffset(0), 0);
         parser.feed(part);
         while let units = parser.next_units(UNITS_PER_YIELD)?
             && !units.is_empty()

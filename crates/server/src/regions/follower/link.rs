@@ -61,10 +61,9 @@ impl Follower {
         match message {
             ToFollower::Units(block) => self.apply_block(link, &block).await?,
             ToFollower::Subscribed { serial, accepted, diverged } => {
-                let (reply, resync) = (
-                    (serial, &accepted, &diverged),
-                    self.node.regions.region().map_or(Resync::Never, |region| region.resync),
-                );
+                let reply = (serial, &accepted, &diverged);
+                let resync =
+                    self.node.regions.region().map_or(Resync::Never, |region| region.resync);
                 if let Some(divergence) = self.node.with_ledger(|ledger, _| {
                     self.receiver.borrow_mut().on_subscribed(
                         clock::boot_now(),

@@ -92,7 +92,8 @@ impl Follower {
     async fn run(self: Rc<Self>) {
         let (mut links, mut copies) =
             (BTreeMap::<NodeId, JoinHandle<()>>::new(), Vec::<JoinHandle<()>>::new());
-        let (stats, mut link_ids) = (&self.node.regions.stats, (0..).map(LinkId));
+        let stats = &self.node.regions.stats;
+        let mut link_ids = (0..).map(LinkId);
         while self.is_current() {
             self.update_ownership();
             links.retain(|_, task| !task.is_finished());
@@ -131,10 +132,8 @@ impl Follower {
     }
 
     fn publish(&self, progress: Progress) {
-        let (stats, logged) = (
-            &self.node.regions.stats,
-            self.last_stop.replace(progress.stopped.keys().cloned().collect()),
-        );
+        let stats = &self.node.regions.stats;
+        let logged = self.last_stop.replace(progress.stopped.keys().cloned().collect());
         for (why, slots) in progress.stopped.iter().filter(|(why, _)| !logged.contains(why)) {
             tracing::error!("{} slots have stopped following: {why}", slots.count());
         }
@@ -146,7 +145,8 @@ impl Follower {
 
     fn update_ownership(&self) {
         if self.running_batches.get() == 0 && self.ownership.borrow_mut().has_changed(&self.node) {
-            let (all, mut owned) = (self.node.region_slots(), SlotRanges::new());
+            let all = self.node.region_slots();
+            let mut owned = SlotRanges::new();
             self.receiver
                 .borrow_mut()
                 .on_ownership(&all, |slot| self.node.tenure(slot).inspect(|_| owned.insert(slot)));

@@ -29,7 +29,8 @@ impl Follower {
         &self,
         Divergence { job, surplus, unrelated }: &mut Divergence,
     ) -> anyhow::Result<()> {
-        let (node, mut blocks) = (&self.node, Spool::<Block>::new(&self.node)?);
+        let node = &self.node;
+        let mut blocks = Spool::<Block>::new(&self.node)?;
         // The same positions give the same name, so that a retry writes no second file.
         let slots = job.slots(|slot| node.tenure(slot));
         let label = format!(
@@ -40,7 +41,8 @@ impl Follower {
         backfill::search(node, surplus, &mut async |block| blocks.write(block).await).await?;
         blocks.rewind()?;
         let add_units = |node: &Node, out: &mut RollbackWriter| {
-            let (mut parser, mut last_flush) = (EntryParser::new(node), None);
+            let mut parser = EntryParser::new(node);
+            let mut last_flush = None;
             for block in blocks.into_blocking_iter() {
                 for entry in block?.entries() {
                     for unit in parser.parse(&[entry])?.iter().filter(|unit| !unit.is_empty()) {

@@ -132,8 +132,8 @@ impl Acl {
         config: &Config,
         has_sentinels: bool,
     ) -> anyhow::Result<Acl> {
-        let (settings, external_password) =
-            (config.settings(), config.external_secret("requirepass"));
+        let settings = config.settings();
+        let external_password = config.external_secret("requirepass");
         let cached = has_sentinels.then(|| files::load_cached(registry, settings)).flatten();
         let pending_password =
             cached.as_ref().and_then(|_| requirepass::PendingPassword::read(settings));

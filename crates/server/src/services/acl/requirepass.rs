@@ -74,7 +74,8 @@ impl Acl {
             && new != old
             && (self.version() > 0 || files::cache_path(settings).exists())
         {
-            let (mut pending, rules) = (self.pending_password.lock(), password_rules(&new));
+            let mut pending = self.pending_password.lock();
+            let rules = password_rules(&new);
             let mut old_rules = pending.take().map(|before| before.old_rules).unwrap_or_default();
             old_rules.push(password_rules(&old));
             old_rules.retain(|before| *before != rules);

@@ -97,7 +97,9 @@ impl History {
 
 impl Counters {
     fn read(at_ms: i64, stats: &Stats) -> Counters {
-        let (sums, cpu, durations) = (stats.totals(), clock::cpu_seconds(), stats.durations());
+        let sums = stats.totals();
+        let cpu = clock::cpu_seconds();
+        let durations = stats.durations();
         let cpu_usec = ((cpu.user + cpu.system) * 1e6) as u64;
         let used = (0..).map(CommandId).zip(stats.command_totals()).filter(|(_, it)| it[0] > 0);
         let commands = used.map(|(id, [calls, ticks, ..])| {

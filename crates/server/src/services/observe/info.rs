@@ -28,7 +28,8 @@ impl Observe {
         }
         for (event, series) in self.latency.all() {
             if let Some(last) = series.samples.back() {
-                let (at, ms) = (last.at_s, last.ms);
+                let at = last.at_s;
+                let ms = last.ms;
                 let _infallible = write!(out, "latency_spike_{event}:at={at},ms={ms}\r\n");
             }
         }

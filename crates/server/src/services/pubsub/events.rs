@@ -72,7 +72,8 @@ impl PubSub {
             return;
         }
         let with_length = |bytes: &[u8]| [format!("{}:", bytes.len()).as_bytes(), bytes].concat();
-        let (name, fields) = (name.as_bytes(), Vec::from_iter(fields));
+        let name = name.as_bytes();
+        let fields = Vec::from_iter(fields);
         let list = Vec::from_iter(fields.iter().copied().map(with_length)).join(&b',');
         if enabled.intersects(EventClass::SUBKEYSPACE) {
             self.publish_event("subkeyspace", db, &[key], &[name, &list].join(&b'|'));

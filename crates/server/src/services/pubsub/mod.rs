@@ -172,7 +172,8 @@ impl PubSub {
     ) -> usize {
         let body = message::message(pattern, scope, channel, text);
         for (worker, _) in &by_worker.0 {
-            let (name, body) = (Arc::clone(name), Arc::clone(&body));
+            let name = Arc::clone(name);
+            let body = Arc::clone(&body);
             self.push_queues[usize::from(*worker)].put(Delivery::Message { scope, name, body });
         }
         by_worker.total()

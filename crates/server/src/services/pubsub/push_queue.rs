@@ -302,7 +302,8 @@ impl Receiver<'_> {
         self.push_queue.take(&mut pending);
         let mut delivered =
             DeliveryOutcome { is_drained: true, mailbox_bytes: 0, slots_changed: false };
-        let (mut deliveries, mut bytes) = (0, 0);
+        let mut deliveries = 0;
+        let mut bytes = 0;
         while deliveries < deliveries_max
             && let Some(delivery) = pending.pop_front()
         {
@@ -326,7 +327,8 @@ impl Receiver<'_> {
     pub(super) fn deliver_all(&self, local: &mut LocalSubscribers) {
         let mut pending = std::mem::take(&mut local.pending);
         self.push_queue.take(&mut pending);
-        let (mut bytes, mut slots_changed) = (0, false);
+        let mut bytes = 0;
+        let mut slots_changed = false;
         for delivery in &pending {
             local.deliver(delivery, &self.limit);
             bytes += delivery.bytes();

@@ -160,7 +160,8 @@ impl SegmentWriter {
         for entry in block.entries() {
             let ((low, high), count) =
                 (&mut segment.counts[entry.slot.index()], entry.position.count);
-            (*low, *high) = (count.min(*low), count.max(*high));
+            *low = count.min(*low);
+            *high = count.max(*high);
         }
         segment.bytes += bytes.len() as u64;
         self.usage.bytes += bytes.len() as u64;

@@ -55,14 +55,16 @@ impl CredentialCache {
 
     /// The current credentials; `None` if requests are not signed.
     pub(super) fn get(&self, agent: &Agent) -> anyhow::Result<Option<Keys>> {
-        let (mut cached, now) = (self.cached.lock(), Timestamp::now().as_second());
+        let mut cached = self.cached.lock();
+        let now = Timestamp::now().as_second();
         if now >= cached.renew_at {
             match self.load(agent, cached.keys.is_some()) {
                 Ok((keys, expires_at)) => {
                     if cached.is_loaded && cached.keys != keys {
                         cached.changed_at = now;
                     }
-                    (cached.keys, cached.is_loaded) = (keys, true);
+                    cached.keys = keys;
+                    cached.is_loaded = true;
                     cached.renew_at =
                         now + expires_at.map_or(REREAD_S, |at| ((at - now) / 2).max(1));
                 }

@@ -64,8 +64,8 @@ impl BucketLocation {
         let port =
             authority.port_u16().filter(|port| *port != if scheme == "http" { 80 } else { 443 });
         let port = port.map(|port| format!(":{port}")).unwrap_or_default();
-        let (path, name) =
-            (parsed.path().trim_end_matches('/'), utf8_percent_encode(name, IN_QUERY));
+        let path = parsed.path().trim_end_matches('/');
+        let name = utf8_percent_encode(name, IN_QUERY);
         let url = match style {
             UrlStyle::Path => format!("{scheme}://{host}{port}{path}/{name}"),
             UrlStyle::VirtualHost => format!("{scheme}://{name}.{host}{port}{path}"),

@@ -94,12 +94,14 @@ fn list(session: &Session, prefix: &str) -> anyhow::Result<Vec<ListedObject>> {
 
 impl Store for S3Store {
     fn create(&self, name: &str, bytes_expected: u64) -> anyhow::Result<Box<dyn Upload>> {
-        let (session, headers) = (self.session.clone(), self.headers.for_file(name));
+        let session = self.session.clone();
+        let headers = self.headers.for_file(name);
         Ok(Box::new(S3Upload::new(session, self.key(name), headers, bytes_expected)))
     }
 
     fn create_new(&self, name: &str, content: &[u8]) -> anyhow::Result<bool> {
-        let (key, what) = (self.key(name), format!("cannot write {name}"));
+        let key = self.key(name);
+        let what = format!("cannot write {name}");
         let put = |headers: &[_]| {
             let request = Request::new(&what, Method::PUT, Some(&key));
             self.session.call(&Request { headers, body: content, ..request })

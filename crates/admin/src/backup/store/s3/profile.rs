@@ -117,7 +117,8 @@ impl Profile {
 /// `s3.region`.
 fn sections(text: &str) -> Sections {
     let mut resolved = Sections::new();
-    let (mut section, mut parent) = (String::new(), String::new());
+    let mut section = String::new();
+    let mut parent = String::new();
     for line in text.trim_start_matches('\u{feff}').lines() {
         let is_indented = line.starts_with([' ', '\t']);
         let line = line.trim();

@@ -86,7 +86,8 @@ impl Session {
         )?;
         let agent = agent(&access)?;
         credentials.get(&agent)?;
-        let (bucket_name, location) = (bucket_name.to_owned(), Mutex::new(location));
+        let bucket_name = bucket_name.to_owned();
+        let location = Mutex::new(location);
         Ok(Session {
             access,
             credentials,
@@ -133,7 +134,9 @@ impl Session {
         handle: impl Fn(Response<Body>) -> Result<T, S3Error>,
     ) -> Result<T, RequestError> {
         let checksums = signing::checksums(request);
-        let (mut pause, mut tries, mut redirects) = (BACKOFF_MIN, 0, 0);
+        let mut pause = BACKOFF_MIN;
+        let mut tries = 0;
+        let mut redirects = 0;
         loop {
             let outcome = self.send(request, &checksums).and_then(&handle);
             let mut refusal = match outcome {
@@ -257,7 +260,8 @@ pub(super) struct RequestError {
 pub(super) fn sleep_with_jitter(pause: Duration) {
     // Jitter keeps clients that failed together from retrying together.
     let jitter = pause.mul_f64(f64::from(Timestamp::now().subsec_nanosecond()) / 4e9);
-    let (end, was_stopping) = (Instant::now() + pause + jitter, stop::is_requested());
+    let end = Instant::now() + pause + jitter;
+    let was_stopping = stop::is_requested();
     while Instant::now() < end && stop::is_requested() == was_stopping {
         thread::sleep(Duration::from_millis(50).min(end.saturating_duration_since(Instant::now())));
     }

@@ -31,7 +31,8 @@ pub(super) fn checksums(request: &Request<'_>) -> Vec<Header> {
 
 /// Adds the `Authorization` header. The signature covers every header that is present.
 pub(super) fn sign(head: &mut Parts, keys: &Keys, region: &str) -> anyhow::Result<()> {
-    let (signer, context) = (RequestSigner::new("s3", region), Context::new().with_crypto(AwsLc));
+    let signer = RequestSigner::new("s3", region);
+    let context = Context::new().with_crypto(AwsLc);
     let credential = keys.to_credential();
     let signing = pin!(signer.sign_request(&context, head, Some(&credential), None));
     match signing.poll(&mut task::Context::from_waker(Waker::noop())) {

@@ -95,7 +95,8 @@ impl S3Upload {
         bytes_expected: u64,
     ) -> S3Upload {
         let context = format!("cannot write {key}");
-        let (part, etags) = (Vec::new(), Vec::new());
+        let part = Vec::new();
+        let etags = Vec::new();
         S3Upload { session, key, headers, context, bytes_expected, bytes: 0, part, id: None, etags }
     }
 

@@ -33,8 +33,8 @@ impl Agent {
     /// Handles `SLOTWARD TOPOLOGY`.
     pub(super) fn describe_topology(&self, reply_tx: oneshot::Sender<Option<String>>) {
         let Some(topology) = self.last_topology() else { return drop(reply_tx.send(None)) };
-        let (sentinels, is_ahead) =
-            (self.sentinels_connected_first(), self.machine.is_ahead(clock::boot_now()));
+        let sentinels = self.sentinels_connected_first();
+        let is_ahead = self.machine.is_ahead(clock::boot_now());
         slotward_tasks::spawn_local(async move {
             let status = streams::status(&sentinels).await;
             let quorum = status.is_some_and(|status| status.has_quorum);
@@ -51,8 +51,8 @@ impl Agent {
     /// Handles `SLOTWARD STATUS`. Sentinels that lost their log cannot report the loss, so the node
     /// adds that flag.
     pub(super) fn describe_status(&self, reply_tx: oneshot::Sender<Option<String>>) {
-        let (sentinels, is_ahead) =
-            (self.sentinels_connected_first(), self.machine.is_ahead(clock::boot_now()));
+        let sentinels = self.sentinels_connected_first();
+        let is_ahead = self.machine.is_ahead(clock::boot_now());
         slotward_tasks::spawn_local(async move {
             let document = streams::status(&sentinels).await.map(|status| {
                 let mut document = status.document;
