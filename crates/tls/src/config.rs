@@ -146,7 +146,7 @@ impl TlsConfigs {
 
 /// The time until which a chain and its CA are valid.
 fn expiry(chain: &[CertificateDer<'_>], anchors: Option<&Anchors>) -> Option<u64> {
-    let links = chain.iter().filter_map(|link| Some(Certificate::parse(link)?.not_after));
+    let links = chain.iter().filter_map(|link| Some(Certificate::parse(link)?.not_after()));
     links.chain(anchors.and_then(|anchors| anchors.issuer_expiry(chain))).min()
 }
 
@@ -179,7 +179,7 @@ pub(crate) fn load_identity(
             ))
 })?;
     let matches_key = |certificate: &Certificate<'_>| {
-        signer.public_key().is_none_or(|public| *public == *certificate.public_key_info)
+        signer.public_key().is_none_or(|public| *public == *certificate.public_key_info())
     };
     let certificates = order_chain(certificates, matches_key).ok_or_else(|| {
         TlsError(format!("the key in {key} does not match the certificate in {chain}"))

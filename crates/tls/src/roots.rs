@@ -20,7 +20,7 @@ pub(crate) fn is_public(trusted: &[CertificateDer<'static>]) -> bool {
         let Some(root) = Certificate::parse(root) else { return false };
         // The list has the keys without their DER header.
         let mut listed = webpki_roots::TLS_SERVER_ROOTS.iter();
-        listed.any(|known| root.public_key_info.ends_with(&known.subject_public_key_info))
+        listed.any(|known| root.public_key_info().ends_with(&known.subject_public_key_info))
     };
     if trusted.iter().any(is_listed) {
         return true;

@@ -107,7 +107,7 @@ impl TlsClient {
         session
             .peer_certificates()?
             .iter()
-            .filter_map(|cert| Some(Certificate::parse(cert)?.not_after))
+            .filter_map(|cert| Some(Certificate::parse(cert)?.not_after()))
             .min()
     }
 

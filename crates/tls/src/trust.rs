@@ -60,8 +60,8 @@ impl Anchors {
         let mut expiries = Vec::new();
         while let Some(link) = links.pop() {
             let issuers = known.extract_if(.., |known| link.has_issuer_name(known));
-            if let Some(issuer) = issuers.max_by_key(|issuer| issuer.not_after) {
-                expiries.push(issuer.not_after);
+            if let Some(issuer) = issuers.max_by_key(|issuer| issuer.not_after()) {
+                expiries.push(issuer.not_after());
                 links.push(issuer);
             }
         }
@@ -76,7 +76,7 @@ impl Anchors {
     ) -> Option<Result<(), Error>> {
         let certificate = Certificate::parse(presented)?;
         let is_trusted = self.certificates.iter().any(|known| known == presented);
-        if !certificate.is_version_1 && !is_trusted {
+        if !certificate.is_version_1() && !is_trusted {
             return None;
         }
         let is_signed = || {
@@ -104,7 +104,7 @@ impl Anchors {
         first_only: bool,
     ) -> Option<Result<HandshakeSignatureValid, Error>> {
         let certificate =
-            Certificate::parse(presented).filter(|presented| presented.is_version_1)?;
+            Certificate::parse(presented).filter(|presented| presented.is_version_1())?;
         let known = self.algorithms.mapping.iter().find(|(scheme, _)| *scheme == signed.scheme);
         let Some((_, algorithms)) = known else {
             return Some(Err(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme.into()));
