@@ -46,6 +46,7 @@ def test_version_and_help():
         assert status == 0 and "v=8.2.3" in out
         status, out, _ = run_binary(name, "--help")
         assert status == 0 and "--OPTION" in out
+        assert "--dir" in out and "--requirepass" in out
 
 
 def test_it_answers_to_the_name_redis_server(folder):

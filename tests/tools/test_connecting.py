@@ -117,3 +117,13 @@ def test_tables_fit_80_columns(shared_cluster):
     for command in (["status"], ["top", "--once"]):
         out = on_terminal(*command, "--cluster", shared_cluster.nodes[0].address)
         assert max(map(len, out.splitlines())) <= 80 and all(node.address in out for node in shared_cluster.nodes)
+
+
+def test_an_address_without_a_port_is_explained(profiles):
+    for command in (["status"], ["doctor"], ["top", "--once"], ["cluster", "history"], ["export"]):
+        assert "expected HOST:PORT" in fails(*command, "--cluster", HOST), command
+
+
+def test_doctor_finds_the_nodes_as_status_does(plain_group):
+    _, out, error = run_binary("doctor", "--sentinels", plain_group.sentinels[0].address)
+    assert f"{len(plain_group.nodes)} nodes checked" in out, out + error

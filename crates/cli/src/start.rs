@@ -108,7 +108,50 @@ fn version(role: Role) -> String {
     )
 }
 
+/// The options that `--help` describes.
+fn common_options(role: Role) -> &'static [&'static str] {
+    match role {
+        Role::Server => &[
+            "port",
+            "bind",
+            "dir",
+            "requirepass",
+            "maxmemory",
+            "maxmemory-policy",
+            "save",
+            "appendonly",
+            "replicaof",
+            "cluster-enabled",
+            "sentinels",
+            "io-threads",
+            "http-port",
+            "loglevel",
+            "logfile",
+        ],
+        Role::Sentinel => &[
+            "bind",
+            "dir",
+            "peers",
+            "requirepass",
+            "down-after-ms",
+            "http-port",
+            "loglevel",
+            "logfile",
+        ],
+    }
+}
+
+fn describe_option(name: &str) -> String {
+    let setting = slotward_config::find(name).expect("common options are settings");
+    let default = match setting.default {
+        "" => String::new(),
+        value => format!(" [default: {value}]"),
+    };
+    format!("  --{name}{default}\n      {}\n", setting.doc)
+}
+
 fn help(role: Role) -> String {
+    let options: String = common_options(role).iter().copied().map(describe_option).collect();
     let name = role.name();
     let (about, examples) = match role {
         Role::Server => (
@@ -132,7 +175,10 @@ fn help(role: Role) -> String {
          \x20      slotward {name} -h | --help\n\n\
          FILE has the syntax of redis.conf, or is YAML if its name ends in .yaml or .yml; - reads\n\
          more of it from the standard input. Environment variables SLOTWARD_OPTION come after the\n\
-         file, options after both. docs/reference/configuration.md lists the options.\n\n\
+         file, options after both.\n\n\
+         Common options:\n{options}\n\
+         Every setting is an option. The manual lists them in docs/reference/configuration.md, which\n\
+         the packages install under /usr/share/doc/slotward. `CONFIG GET *` shows a node's values.\n\n\
          Examples:\n{examples}"
     )
 }

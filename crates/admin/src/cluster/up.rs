@@ -190,16 +190,22 @@ fn print_result(layout: &Layout, source: &Source) -> anyhow::Result<()> {
     let sentinel_ports = ports(&layout.sentinel_instances(), "--http-port");
     let host = &layout.host;
     let port = layout.port;
+    // The program may not be on the search path, as in a source tree.
+    let program = std::env::args_os().next().unwrap_or_else(|| "slotward".into());
+    let program = program.to_string_lossy();
     let console = match layout.node_instances().iter().find_map(Instance::http_port) {
         Some(http) => format!("http://{host}:{http}{}", slotward_console::PATH),
-        None => format!("slotward console --cluster {host}:{port}"),
+        None => format!("{program} console --cluster {host}:{port}"),
     };
-    let stop = if layout.dir.as_os_str() == "data" { "make down" } else { "slotward cluster down" };
+    let mut stop = format!("{program} cluster down");
+    if layout.dir.as_os_str() != "data" {
+        stop += &format!(" --dir {}", slotward_config::quote_word(&layout.dir.to_string_lossy()));
+    }
     print_line(&format!(
         "Connect:  redis-cli -c -h {host} -p {port}\n\
          Proxy:    ports {proxy_ports}; read-only {read_ports}\n\
          Check:    redis-cli --cluster check {host}:{port}\n\
-         Watch:    slotward cluster status --watch\n\
+         Watch:    {program} status --cluster {host}:{port} --watch\n\
          Console:  {console}\n\
          Metrics:  http://{host}:PORT/metrics; nodes {node_ports}; sentinels {sentinel_ports}\n\
          Stop:     {stop}\n\

@@ -65,6 +65,7 @@ pub(crate) fn run(access: &Access, options: &Doctor) -> ExitCode {
 }
 
 fn gather_facts(access: &Access, options: &Doctor) -> anyhow::Result<Facts> {
+    let access = &with_nodes(access, options)?;
     let mut facts = collect::facts(access, &options.sentinels)?;
     if facts.nodes.is_empty() {
         access.reject_sentinel_of_group()?;
@@ -74,6 +75,16 @@ fn gather_facts(access: &Access, options: &Doctor) -> anyhow::Result<Facts> {
         facts.backup_age_s = Some(newest.map(|at_s| facts.now_s - at_s));
     }
     Ok(facts)
+}
+
+/// Without `--cluster`, finds the nodes as `status` does.
+fn with_nodes(access: &Access, options: &Doctor) -> anyhow::Result<Access> {
+    if access.has_seeds() {
+        return Ok(access.clone());
+    }
+    let report = options.sentinels.source(access).report(super::CALL_TIMEOUT)?;
+    let nodes = report.nodes().map(|node| node.endpoint(access.uses_tls()));
+    Ok(access.with_seeds(nodes.collect()))
 }
 
 /// Prints the findings and returns the number of serious ones.

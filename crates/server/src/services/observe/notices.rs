@@ -120,8 +120,7 @@ impl Observe {
         }
         for (replica, behind_bytes) in lagging.filter(|(_, bytes)| *bytes > LAG_BYTES_MAX) {
             if state.is_due(&format!("replica-lags {replica}"), now_s) {
-                let advice =
-                    "it cannot be promoted until it catches up: check its disk, CPU and network";
+                let advice = "a failover would lose what it lacks: check its disk, CPU and network";
                 let event = "replica-lags";
                 tracing::warn!(event, replica, behind_bytes, advice, "a replica lags behind");
             }
