@@ -13,11 +13,12 @@ use clap::Args;
 use parking_lot::Mutex;
 use slotward_config::{bytes_of, text_of};
 use slotward_resp::info::{field, subfield};
+use slotward_resp::{ErrorCode, KnownError};
 use slotward_topology::cluster_nodes::{self, NodeLine};
 use slotward_types::Slot;
 use slotward_types::host_port;
 
-use crate::client::{Client, ClientError, PROXY_PORT_ERROR, TlsOptions, any_bytes, connect_tcp};
+use crate::client::{AllFailed, Client, ClientError, TlsOptions, any_bytes, connect_tcp};
 use crate::profile::{self, Profile, Target};
 
 /// Default timeout for one reply.
@@ -194,9 +195,7 @@ impl Access {
     pub(crate) fn refuse_proxy_port(&self, address: &str) -> Result<(), ClientError> {
         let client = self.connect_with_timeout(address, PROBE_TIMEOUT);
         match client.and_then(|mut client| client.call(&["CLUSTER", "MYID"])) {
-            Err(ClientError::ErrorReply(address, text)) if text.starts_with(PROXY_PORT_ERROR) => {
-                Err(ClientError::ErrorReply(address, text))
-            }
+            Err(error) if error.is(KnownError::ProxyPort) => Err(error),
             _ => Ok(()),
         }
     }
@@ -283,7 +282,9 @@ impl Access {
         let outcome = self.refreshed().send_password(client);
         let Some(fallback) = &self.fallback else { return outcome };
         match outcome.and_then(|()| client.call(&["PING"])) {
-            Err(ClientError::ErrorReply(_, text)) if text.starts_with("NOPERM") => Ok(()),
+            Err(ClientError::ErrorReply(_, text)) if ErrorCode::of(&text) == ErrorCode::NoPerm => {
+                Ok(())
+            }
             Err(refusal @ ClientError::ErrorReply(..)) => {
                 self.with_password(Some(fallback)).send_password(client).or(Err(refusal))
             }
@@ -292,17 +293,11 @@ impl Access {
     }
 
     fn send_password(&self, client: &mut Client) -> Result<(), ClientError> {
-        let reply = match self.credentials() {
-            (Some(user), password) => client.call(&["AUTH", user, password.unwrap_or_default()]),
-            (None, Some(password)) => client.call(&["AUTH", password]),
-            (None, None) => return Ok(()),
-        };
-        match reply {
-            // The environment variable may hold a password meant for other servers.
-            Err(ClientError::ErrorReply(_, text)) if text.contains("without any password") => {
-                Ok(())
+        match self.credentials() {
+            (None, None) => Ok(()),
+            (user, password) => {
+                client.log_in_if_required(user.unwrap_or_default(), password.unwrap_or_default())
             }
-            reply => reply.map(drop),
         }
     }
 
@@ -313,14 +308,16 @@ impl Access {
         for address in self.cluster.iter().chain(&known) {
             match self.connect(address) {
                 Ok(client) => return Ok((client, address.clone())),
-                Err(error) => failures.push(error.to_string()),
+                Err(error) => failures.push(error),
             }
         }
         ensure!(
             !failures.is_empty(),
             "no cluster specified: pass one of its nodes with --cluster HOST:PORT"
         );
-        bail!("cannot connect to the cluster: {}", failures.join("; "))
+        let texts: Vec<String> = failures.iter().map(ToString::to_string).collect();
+        let summary = format!("cannot connect to the cluster: {}", texts.join("; "));
+        Err(AllFailed { summary, causes: failures.into_iter().map(Into::into).collect() }.into())
     }
 
     /// Fails if the only seed is a sentinel that reports no cluster nodes.
@@ -406,7 +403,7 @@ impl Access {
                 }));
                 Ok(cluster)
             }
-            Err(ClientError::ErrorReply(_, text)) if text.contains("cluster support disabled") => {
+            Err(ClientError::ErrorReply(_, text)) if KnownError::ClusterDisabled.matches(&text) => {
                 let info = client.text(&["INFO", "replication"])?;
                 if field(&info, "slotward_proxied").is_some() {
                     report_relay(&address);

@@ -6,14 +6,40 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use clap::builder::{BoolishValueParser, OsStringValueParser, TypedValueParser};
-pub(crate) use slotward_client::blocking::{
-    Client, ClientError, PROXY_PORT_ERROR, Stream, connect_tcp,
-};
+pub(crate) use slotward_client::blocking::{Client, ClientError, Stream, connect_tcp};
 use slotward_config::text_of;
+use slotward_resp::{ErrorCode, KnownError};
 use slotward_tls::TlsClient;
 use slotward_types::host_port;
 
 use crate::profile::Profile;
+
+/// The failure of an operation at every address that was tried.
+#[derive(Debug, thiserror::Error)]
+#[error("{summary}")]
+pub(crate) struct AllFailed {
+    /// Lists the causes.
+    pub(crate) summary: String,
+    pub(crate) causes: Vec<anyhow::Error>,
+}
+
+/// Whether an error goes back to an error reply for which `predicate` holds.
+pub(crate) fn has_reply(error: &anyhow::Error, predicate: &dyn Fn(&str) -> bool) -> bool {
+    error.chain().any(|cause| match cause.downcast_ref::<AllFailed>() {
+        Some(all) => all.causes.iter().any(|cause| has_reply(cause, predicate)),
+        None => cause.downcast_ref().and_then(ClientError::reply).is_some_and(predicate),
+    })
+}
+
+/// Whether an error goes back to an error reply with this code.
+pub(crate) fn has_code(error: &anyhow::Error, code: ErrorCode) -> bool {
+    has_reply(error, &|reply| ErrorCode::of(reply) == code)
+}
+
+/// Whether an error goes back to an error reply that reports this condition.
+pub(crate) fn is_known(error: &anyhow::Error, known: KnownError) -> bool {
+    has_reply(error, &|reply| known.matches(reply))
+}
 
 /// Parses an option that may contain arbitrary bytes, such as a password, using [`text_of`].
 pub(crate) fn any_bytes() -> impl TypedValueParser<Value = String> {

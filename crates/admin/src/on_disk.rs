@@ -9,8 +9,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
-use slotward_resp::Value;
 use slotward_resp::info::field;
+use slotward_resp::{KnownError, Value};
 
 use crate::access::{Access, Shard};
 use crate::client::{Client, ClientError};
@@ -174,7 +174,7 @@ impl Node {
         loop {
             match self.client.call(&[command]) {
                 Ok(_) => return Ok(()),
-                Err(ClientError::ErrorReply(_, text)) if is_busy(&text) => {
+                Err(ClientError::ErrorReply(_, text)) if KnownError::InProgress.matches(&text) => {
                     thread::sleep(POLL_INTERVAL)
                 }
                 Err(error) => return Err(error.into()),
@@ -214,11 +214,6 @@ fn check_deadline(deadline: Option<Instant>) -> anyhow::Result<()> {
         "gave up waiting for its file to be written; INFO persistence shows when it is"
     );
     Ok(())
-}
-
-/// Whether the error means that another save is in progress.
-fn is_busy(text: &str) -> bool {
-    text.contains("in progress") || text.contains("child process is active")
 }
 
 fn persistence(client: &mut Client) -> anyhow::Result<Persistence> {

@@ -10,7 +10,7 @@ use anyhow::{Context, bail};
 use slotward_client::RespClient;
 use slotward_config::Role;
 use slotward_config::{CommandLine, Settings, parse_command_line, text_of};
-use slotward_resp::Value;
+use slotward_resp::{ErrorCode, Value};
 use slotward_tls::Tls;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
@@ -24,7 +24,13 @@ const HOST_ENV_VAR: &str = "HEALTHCHECK_HOST";
 
 /// Error codes that count as healthy. An authentication error shows that the request was processed.
 /// A server that is loading, has lost its master or is running a long script is still alive.
-const HEALTHY_ERRORS: &[&str] = &["NOAUTH", "NOPERM", "LOADING", "MASTERDOWN", "BUSY"];
+const HEALTHY_ERRORS: &[ErrorCode] = &[
+    ErrorCode::NoAuth,
+    ErrorCode::NoPerm,
+    ErrorCode::Loading,
+    ErrorCode::MasterDown,
+    ErrorCode::Busy,
+];
 
 /// The options of `health`.
 #[derive(Debug, clap::Args)]
@@ -151,7 +157,7 @@ fn host_of(bind: &[String]) -> String {
 
 async fn ping(stream: impl AsyncRead + AsyncWrite + Unpin) -> anyhow::Result<()> {
     match RespClient::new(stream, CHECK_TIMEOUT).request(&["PING"]).await? {
-        Value::Error(text) if !HEALTHY_ERRORS.iter().any(|code| text.starts_with(code)) => {
+        Value::Error(text) if !HEALTHY_ERRORS.contains(&ErrorCode::of(&text)) => {
             bail!("unexpected reply: {text}")
         }
         _ => Ok(()),

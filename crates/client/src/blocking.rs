@@ -6,7 +6,11 @@ use std::time::Duration;
 
 use slotward_config::bytes_of;
 use slotward_resp::info::field;
-use slotward_resp::{ReplyDecoder, Value, encode_command};
+use slotward_resp::known_error::PROXY_PORT;
+use slotward_resp::{ErrorCode, KnownError, ReplyDecoder, Value, encode_command};
+use slotward_types::host_port;
+
+use crate::login::{self, auth_command};
 
 /// Why a call failed.
 #[derive(Debug, thiserror::Error)]
@@ -25,17 +29,31 @@ pub enum ClientError {
     ErrorReply(String, String),
 }
 
-/// Returns a sentence to append to an authentication error.
-pub fn login_advice(error: &str) -> &'static str {
-    match error.split(' ').next() {
-        Some("NOAUTH") => " Give the password with --pass or --pass-file",
-        Some("WRONGPASS") => " Check the user name and the password",
-        _ => "",
+impl ClientError {
+    /// The text, if this is an error reply.
+    pub fn reply(&self) -> Option<&str> {
+        if let ClientError::ErrorReply(_, text) = self { Some(text) } else { None }
+    }
+
+    /// Whether this is an error reply with that code.
+    pub fn has_code(&self, code: ErrorCode) -> bool {
+        self.reply().is_some_and(|text| ErrorCode::of(text) == code)
+    }
+
+    /// Whether this is an error reply that reports that condition.
+    pub fn is(&self, known: KnownError) -> bool {
+        self.reply().is_some_and(|text| known.matches(text))
     }
 }
 
-/// The start of the error for a `CLUSTER` command on a cluster's proxy port.
-pub const PROXY_PORT_ERROR: &str = "ERR This is a proxy port";
+/// Returns a sentence to append to an authentication error.
+pub fn login_advice(error: &str) -> &'static str {
+    match ErrorCode::of(error) {
+        ErrorCode::NoAuth => " Give the password with --pass or --pass-file",
+        ErrorCode::WrongPass => " Check the user name and the password",
+        _ => "",
+    }
+}
 
 /// Maximum size of a reply.
 const REPLY_BYTES_MAX: usize = 64 << 20;
@@ -47,6 +65,10 @@ impl<S: Read + Write + Send> Stream for S {}
 
 /// Connects to the first learned or resolved address that accepts within `timeout`.
 pub fn connect_tcp(address: &str, timeout: Duration) -> std::io::Result<TcpStream> {
+    if host_port::split(address).is_none() {
+        let why = format!("the port is missing: expected HOST:PORT, such as {address}:6379");
+        return Err(std::io::Error::new(ErrorKind::InvalidInput, why));
+    }
     let learned = || {
         let (host, port) = address.rsplit_once(':')?;
         TcpStream::connect_timeout(
@@ -87,6 +109,19 @@ impl Client {
         self.decoder = ReplyDecoder::new(bytes);
     }
 
+    /// Sends `AUTH`. An empty name means the default user.
+    pub fn log_in(&mut self, user: &str, password: &str) -> Result<(), ClientError> {
+        self.call_bytes(&auth_command(&bytes_of(user), &bytes_of(password))).map(drop)
+    }
+
+    /// Like `log_in`, but a server that needs no password is not a failure.
+    pub fn log_in_if_required(&mut self, user: &str, password: &str) -> Result<(), ClientError> {
+        match self.log_in(user, password) {
+            Err(error) if error.reply().is_some_and(login::is_harmless) => Ok(()),
+            outcome => outcome,
+        }
+    }
+
     /// Sends a command and returns its reply; an error reply becomes `Err`. Arguments pass through
     /// [`bytes_of`], so a password can hold any bytes.
     pub fn call(&mut self, arguments: &[&str]) -> Result<Value, ClientError> {
@@ -100,7 +135,7 @@ impl Client {
         self.send(&request)?;
         match self.receive() {
             Err(ClientError::ErrorReply(address, text))
-                if text.contains("cluster support disabled") =>
+                if KnownError::ClusterDisabled.matches(&text) =>
             {
                 Err(ClientError::ErrorReply(address, self.describe_proxy_port().unwrap_or(text)))
             }
@@ -118,7 +153,7 @@ impl Client {
         let server = self.text(&["INFO", "server"]).ok()?;
         field(&server, "slotward_version")?;
         let port = field(&server, "tcp_port")?;
-        Some(format!("{PROXY_PORT_ERROR}: use the node's client port, {port}"))
+        Some(format!("{PROXY_PORT}: use the node's client port, {port}"))
     }
 
     /// Sends encoded commands. The caller must [receive](Client::receive) each reply.
@@ -138,6 +173,14 @@ impl Client {
                 Ok(None) => self.read_more()?,
                 Err(_) => return Err(ClientError::NotRedis(self.address.clone())),
             }
+        }
+    }
+
+    /// Reads the next reply; an error reply is returned as a value.
+    pub fn receive_value(&mut self) -> Result<Value, ClientError> {
+        match self.receive() {
+            Err(ClientError::ErrorReply(_, text)) => Ok(Value::Error(text)),
+            reply => reply,
         }
     }
 

@@ -1,21 +1,24 @@
 //! RESP clients: an async one for nodes and sentinels, and a [`blocking`] one for tools.
 //!
 //! Both work over any stream. The async client can hand its stream back, for example for a slot
-//! move.
+//! move. [`cluster`] routes the requests of either one to the nodes of a cluster.
 //!
 //! **Invariant:** an unresponsive server or an oversized reply results in an error.
 
 pub mod blocking;
+pub mod cluster;
+mod login;
 mod security;
 
 use std::io;
 use std::time::Duration;
 
-use slotward_resp::{ReplyDecoder, Value, encode_command};
+use slotward_resp::{ErrorCode, ReplyDecoder, Value, encode_command};
 use slotward_tls::{Tls, Wire};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
+pub use login::auth_command;
 pub use security::Security;
 
 /// Default maximum reply size. Most requests sent through this client have short replies.
@@ -78,12 +81,28 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespClient<S> {
         if password.is_empty() {
             return Ok(None);
         }
-        let argv = [b"AUTH".as_slice(), user, password];
-        let reply = match user.is_empty() {
-            true => self.request(&[argv[0], password]).await?,
-            false => self.request(&argv).await?,
-        };
-        Ok(if let Value::Error(text) = reply { Some(text) } else { None })
+        self.send_auth(user, password).await
+    }
+
+    /// Logs in as a tool does: a server that needs no password is not a failure. Returns any other
+    /// error reply.
+    ///
+    /// # Errors
+    /// When the connection breaks.
+    pub async fn log_in_if_required(
+        &mut self,
+        user: &[u8],
+        password: &[u8],
+    ) -> io::Result<Option<String>> {
+        let refusal = self.send_auth(user, password).await?;
+        Ok(refusal.filter(|text| !login::is_harmless(text)))
+    }
+
+    async fn send_auth(&mut self, user: &[u8], password: &[u8]) -> io::Result<Option<String>> {
+        match self.request(&auth_command(user, password)).await? {
+            Value::Error(text) => Ok(Some(text)),
+            _ => Ok(None),
+        }
     }
 
     /// Gives up the user that a client certificate has logged in. Call before acting for a client.
@@ -97,11 +116,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespClient<S> {
         // `RESET` has been renamed, or the server is too old for it and for certificate logins.
         let setting = ["CONFIG", "GET", "tls-auth-clients-user"];
         let is_anonymous = match self.request(&setting).await? {
-            Value::Error(text) => text.starts_with("NOAUTH"),
+            Value::Error(text) => ErrorCode::of(&text) == ErrorCode::NoAuth,
             Value::Array(pair) => pair.get(1).is_none_or(|mode| mode.as_str() == Some("off")),
             _ => false,
         };
-        if is_anonymous || self.request(&["AUTH", "default", ""]).await?.as_str() == Some("OK") {
+        if is_anonymous || self.send_auth(b"default", b"").await?.is_none() {
             return Ok(());
         }
         let why = "the server refuses RESET, so the client certificate may still be logged in";

@@ -4,7 +4,7 @@ use std::io;
 
 use serde_json::{Value as Json, json};
 use slotward_http::{Response, Status};
-use slotward_resp::Value;
+use slotward_resp::{ErrorCode, Value};
 
 /// An API error.
 #[derive(Debug)]
@@ -27,6 +27,8 @@ pub(crate) enum ApiError {
     RateLimited(u64),
     /// A node is unreachable or returned an error.
     Node(String),
+    /// A node's reply exceeds the limit.
+    ReplyTooLarge(String),
     /// An error response from the HTTP layer.
     Http(Box<Response>),
 }
@@ -34,9 +36,9 @@ pub(crate) enum ApiError {
 impl ApiError {
     /// Converts a node's error reply.
     pub(crate) fn from_reply(text: String) -> ApiError {
-        match text.split(' ').next() {
-            Some("NOAUTH" | "WRONGPASS") => ApiError::Unauthorized(text),
-            Some("NOPERM") => ApiError::Forbidden(text),
+        match ErrorCode::of(&text) {
+            ErrorCode::NoAuth | ErrorCode::WrongPass => ApiError::Unauthorized(text),
+            ErrorCode::NoPerm => ApiError::Forbidden(text),
             _ => ApiError::Node(text),
         }
     }
@@ -50,6 +52,7 @@ impl ApiError {
             | ApiError::BadRequest(text)
             | ApiError::NotFound(text)
             | ApiError::Conflict(text)
+            | ApiError::ReplyTooLarge(text)
             | ApiError::Node(text) => text.clone(),
             ApiError::Unconfirmed(effect) => format!("confirm this first: {effect}"),
             ApiError::RateLimited(seconds) => {
@@ -77,7 +80,7 @@ impl ApiError {
             }
             ApiError::Conflict(_) => Status::CONFLICT,
             ApiError::RateLimited(_) => Status::TOO_MANY_REQUESTS,
-            ApiError::Node(_) => Status::BAD_GATEWAY,
+            ApiError::Node(_) | ApiError::ReplyTooLarge(_) => Status::BAD_GATEWAY,
             ApiError::Http(response) => response.status,
         };
         let response = json_response(&body).with_status(status);

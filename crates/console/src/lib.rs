@@ -21,6 +21,7 @@ mod json;
 mod link;
 mod live;
 mod login_throttle;
+mod routing;
 mod session;
 mod user_client;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use slotward_client::RespClient;
 use slotward_http::Credentials;
-use slotward_resp::Value;
+use slotward_resp::{ErrorCode, Value};
 use slotward_tls::Wire;
 use slotward_types::host_port;
 use tokio::time::timeout;
@@ -113,7 +113,7 @@ impl Shared {
         }
         words.extend([&b"SETNAME"[..], b"slotward-console"]);
         match link.request(&words).await.map_err(node_error)? {
-            Value::Error(text) if text.starts_with("WRONGPASS") || text.starts_with("NOAUTH") => {
+            Value::Error(text) if ErrorCode::of(&text).is_login_failure() => {
                 return Err(ApiError::Unauthorized(text));
             }
             // The server is too old for `HELLO`, or the user lacks permission.
@@ -121,24 +121,15 @@ impl Shared {
             _ => return Ok(link),
         }
         let Some(Credentials { user, password }) = user else { return Ok(link) };
-        match link.request(&[b"AUTH", user_or_default(user), password]).await.map_err(node_error)? {
-            Value::Error(text) if text.contains("without any password") => Ok(link),
-            Value::Error(text) => Err(ApiError::Unauthorized(text)),
-            _ => Ok(link),
+        match link.log_in_if_required(user_or_default(user), password).await.map_err(node_error)? {
+            Some(refusal) => Err(ApiError::Unauthorized(refusal)),
+            None => Ok(link),
         }
     }
 }
 
 fn user_or_default(user: &[u8]) -> &[u8] {
     if user.is_empty() { b"default" } else { user }
-}
-
-/// Parses `MOVED 5 HOST:PORT` or `ASK 5 HOST:PORT`.
-pub(crate) fn parse_redirect(reply: &Value) -> Option<(&str, Address)> {
-    let Value::Error(text) = reply else { return None };
-    let mut words = text.split(' ');
-    let word = words.next().filter(|word| ["MOVED", "ASK"].contains(word))?;
-    Some((word, Address::parse(words.nth(1)?)?))
 }
 
 #[cfg(test)]

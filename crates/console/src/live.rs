@@ -7,8 +7,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde_json::{Map, Value as Json, json};
 use slotward_metrics::percentile_between;
-use slotward_resp::Value;
 use slotward_resp::info::subfield;
+use slotward_resp::{KnownError, Value};
 use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 
@@ -162,7 +162,7 @@ impl Sample {
         }
         let mut result = client.pipeline(&node.address, &commands).await?.into_iter();
         let info = match result.next() {
-            Some(Value::Error(text)) if text.contains("syntax") => {
+            Some(Value::Error(text)) if KnownError::Syntax.matches(&text) => {
                 // Before Redis 7, `INFO` accepts only one section.
                 client.info(node, "all").await?
             }

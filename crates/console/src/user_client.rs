@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde_json::Value as Json;
-use slotward_resp::{Value, encode_command};
+use slotward_resp::{ErrorCode, KnownError, Value, encode_command};
 use slotward_transfer::probe_masters;
 use slotward_types::slot_of;
 use tokio::sync::Semaphore;
@@ -16,7 +16,7 @@ use crate::commands::Commands;
 use crate::console::Shared;
 use crate::fault::{ApiError, checked};
 use crate::info::Info;
-use crate::link::{Address, KeyLink, NodeClient, REPLY_TIMEOUT, parse_redirect};
+use crate::link::{Address, NodeClient, REPLY_TIMEOUT};
 use crate::session::Session;
 
 /// TTL of the cached topology.
@@ -107,8 +107,8 @@ impl UserClient {
         }
         // Non-Slotward servers, standalone nodes, and nodes whose sentinels are down.
         match self.reply(address, &["CLUSTER", "NODES"]).await? {
-            Value::Error(text) if text.contains("cluster support disabled") => {}
-            Value::Error(text) if text.starts_with("NOPERM") => {
+            Value::Error(text) if KnownError::ClusterDisabled.matches(&text) => {}
+            Value::Error(text) if ErrorCode::of(&text) == ErrorCode::NoPerm => {
                 if !self.is_standalone(address).await? {
                     let why = format!("{text}. The console needs +cluster|nodes to locate keys");
                     let mut link = self.open_link(address).await?;
@@ -193,21 +193,6 @@ impl UserClient {
         self.session.return_link(address, self.db, link);
     }
 
-    /// Returns a connection to the node that holds `key`.
-    pub(crate) async fn link_to_key(&self, key: &[u8]) -> Result<KeyLink, ApiError> {
-        let mut address = self.cluster().await?.owner(key)?.address.clone();
-        let reply = self.reply(&address, &[b"TYPE", key]).await?;
-        let mut needs_asking = false;
-        if let Some((kind, target)) = parse_redirect(&reply) {
-            let cluster = self.refresh_cluster().await?;
-            needs_asking = kind == "ASK";
-            address =
-                cluster.node_at(&target).map_or_else(|| cluster.owner(key), Ok)?.address.clone();
-        }
-        let link = self.link(&address).await?.with_max_reply_bytes(self.console.value_bytes_max);
-        Ok(KeyLink { link, needs_asking })
-    }
-
     /// Sends a command. An error reply is returned as a value.
     pub(crate) async fn reply<T: AsRef<[u8]>>(
         &self,
@@ -239,38 +224,26 @@ impl UserClient {
         for words in commands {
             encode_command(&mut bytes, words.iter().copied());
         }
-        let mut link = self.link(address).await?;
-        let exchange = timeout(REPLY_TIMEOUT, link.pipeline(&bytes, commands.len())).await;
-        let replies = exchange.map_err(std::io::Error::from).flatten();
-        let replies = replies.map_err(|error| node_error(address, error))?;
-        self.return_link(address, link);
-        Ok(replies)
+        self.exchange(address, &bytes, commands.len(), true).await
     }
 
-    /// Pipelines reads to the master that holds `key`.
-    pub(crate) async fn pipeline_to_owner(
+    /// Sends encoded commands and reads `count` replies. Unless `reuses_link`, the connection is
+    /// closed afterwards.
+    pub(crate) async fn exchange(
         &self,
-        key: &[u8],
-        commands: &[Vec<&[u8]>],
+        address: &Address,
+        bytes: &[u8],
+        count: usize,
+        reuses_link: bool,
     ) -> Result<Vec<Value>, ApiError> {
-        let mut cluster = self.cluster().await?;
-        for _ in 0..2 {
-            let replies = self.pipeline(&cluster.owner(key)?.address, commands).await?;
-            let asked = replies.iter().find_map(parse_redirect).filter(|(kind, _)| *kind == "ASK");
-            if let Some(target) = asked.and_then(|(_, address)| cluster.node_at(&address)) {
-                let asking =
-                    commands.iter().flat_map(|words| [vec![&b"ASKING"[..]], words.clone()]);
-                let replies = self.pipeline(&target.address, &asking.collect::<Vec<_>>()).await?;
-                return Ok(replies.into_iter().skip(1).step_by(2).collect());
-            }
-            let has_moved =
-                |reply: &Value| matches!(reply, Value::Error(text) if text.starts_with("MOVED "));
-            if !replies.iter().any(has_moved) {
-                return Ok(replies);
-            }
-            cluster = self.refresh_cluster().await?;
+        let mut link = self.link(address).await?;
+        let exchange = timeout(REPLY_TIMEOUT, link.pipeline(bytes, count)).await;
+        let replies = exchange.map_err(std::io::Error::from).flatten();
+        let replies = replies.map_err(|error| node_error(address, error))?;
+        if reuses_link {
+            self.return_link(address, link);
         }
-        Err(ApiError::Node("the key's slot is being moved: try again".to_owned()))
+        Ok(replies)
     }
 
     /// Fetches a section of a node's `INFO`.
@@ -324,6 +297,8 @@ impl Cluster {
     }
 }
 
-fn node_error(address: &Address, error: std::io::Error) -> ApiError {
-    ApiError::Node(format!("{address}: {}", ApiError::from(error).text()))
+pub(crate) fn node_error(address: &Address, error: std::io::Error) -> ApiError {
+    let is_too_large = error.kind() == std::io::ErrorKind::FileTooLarge;
+    let text = format!("{address}: {}", ApiError::from(error).text());
+    if is_too_large { ApiError::ReplyTooLarge(text) } else { ApiError::Node(text) }
 }

@@ -294,7 +294,7 @@ impl Reconciler<'_> {
                 match self.cache.admin.run(move |admin| admin.hand_over(&snapshot, &address)).await
                 {
                     // Older versions hand over only on shutdown.
-                    Err(error) if error.to_string().contains("ERR unknown") => {
+                    Err(error) if slotward_admin::ManagedCluster::is_unsupported(&error) => {
                         return self.replace(from).await;
                     }
                     result => result?,

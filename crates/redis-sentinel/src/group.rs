@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use slotward_resp::Value;
+use slotward_resp::{ErrorCode, Value};
 use slotward_types::{Millis, NodeId};
 
 use crate::failover::{Failover, Step};
@@ -221,7 +221,8 @@ impl Group {
                     server.rebooted_at = None;
                     server.script_kill_sent = false;
                 }
-                let busy = matches!(reply, Value::Error(text) if text.starts_with("BUSY"));
+                let busy =
+                    matches!(reply, Value::Error(text) if ErrorCode::of(&text) == ErrorCode::Busy);
                 if busy && server.down_since.is_some() && !server.script_kill_sent {
                     server.script_kill_sent = true;
                     let script = self.settings.command("SCRIPT");

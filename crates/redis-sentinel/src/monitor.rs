@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use slotward_resp::Value;
+use slotward_resp::{ErrorCode, Value};
 use slotward_types::{Millis, NodeId, glob_match};
 
 use crate::group::{Group, Settings};
@@ -549,7 +549,10 @@ fn server<'a>(
 pub(crate) fn is_alive(reply: &Value) -> bool {
     match reply {
         Value::Simple(text) => text == "PONG",
-        Value::Error(text) => text.starts_with("LOADING") || text.starts_with("MASTERDOWN"),
+        Value::Error(text) => {
+            ErrorCode::of(&text) == ErrorCode::Loading
+                || ErrorCode::of(&text) == ErrorCode::MasterDown
+        }
         _ => false,
     }
 }

@@ -54,6 +54,11 @@ impl Value {
         self.as_bytes().and_then(|bytes| std::str::from_utf8(bytes).ok())
     }
 
+    /// The code, if this is an error reply.
+    pub fn error_code(&self) -> Option<crate::ErrorCode> {
+        if let Value::Error(text) = self { Some(crate::ErrorCode::of(text)) } else { None }
+    }
+
     /// The number, if this is an integer.
     pub fn as_integer(&self) -> Option<i64> {
         if let Value::Integer(number) = self { Some(*number) } else { None }

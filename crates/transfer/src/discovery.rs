@@ -2,10 +2,11 @@
 
 use std::io;
 
+use slotward_client::cluster::{Redirect, with_host};
 use slotward_resp::info::field;
-use slotward_resp::{Value, encode_command};
+use slotward_resp::{ErrorCode, Value, encode_command};
 use slotward_topology::cluster_nodes;
-use slotward_types::{Slot, host_port, tag_of};
+use slotward_types::{Slot, tag_of};
 
 use crate::Error;
 use crate::router::{Link, checked, lookup};
@@ -74,14 +75,6 @@ async fn cluster_layout(link: &mut Link, address: &str) -> Result<Layout, Error>
     Ok(Layout { is_cluster: true, masters })
 }
 
-/// Fills in an empty host, which stands for the host of the queried node.
-pub(crate) fn with_host(address: &str, queried: &str) -> String {
-    match host_port::host(address) {
-        "" => format!("{}{address}", host_port::host(queried)),
-        _ => address.to_owned(),
-    }
-}
-
 /// Derives the slot owners from redirects, for a user who may read keys but not the topology. Returns
 /// `None` if the node does not support or allow `CLUSTERSCAN`.
 ///
@@ -89,7 +82,7 @@ pub(crate) fn with_host(address: &str, queried: &str) -> String {
 /// If the connection breaks.
 pub async fn probe_masters(link: &mut Link, address: &str) -> io::Result<Option<Vec<Master>>> {
     if let Value::Error(text) = link.request(&["CLUSTERSCAN", "0"]).await?
-        && (text.starts_with("NOPERM") || text.starts_with("ERR"))
+        && matches!(ErrorCode::of(&text), ErrorCode::NoPerm | ErrorCode::Generic)
     {
         return Ok(None);
     }
@@ -102,12 +95,10 @@ pub async fn probe_masters(link: &mut Link, address: &str) -> io::Result<Option<
     }
     let mut masters: Vec<Master> = Vec::new();
     for (slot, reply) in (0..).zip(link.pipeline(&commands, Slot::COUNT.into()).await?) {
-        let owner = match &reply {
-            Value::Error(text) => match text.split(' ').collect::<Vec<_>>()[..] {
-                ["MOVED", _, owner] => with_host(owner, address),
-                ["ASK", ..] => address.to_owned(),
-                _ => return Err(io::Error::other(text.clone())),
-            },
+        let owner = match (Redirect::parse(&reply, address), reply) {
+            (Some(redirect), _) if !redirect.is_ask => redirect.address,
+            (None, Value::Error(text)) => return Err(io::Error::other(text)),
+            // Only a slot's owner sends `ASK`.
             _ => address.to_owned(),
         };
         match masters.iter_mut().find(|master| master.address == owner) {

@@ -3,13 +3,13 @@
 use std::collections::VecDeque;
 
 use serde::Serialize;
-use slotward_resp::Value;
 use slotward_resp::info::fields;
+use slotward_resp::{ErrorCode, KnownError, Value};
 
 use crate::encode::encode;
 use crate::import::evicted_keys;
 use crate::record::{Content, Expiry, Record};
-use crate::router::{Request, Router, checked};
+use crate::router::{Router, checked, key_command};
 use crate::scan::{Scan, Selection};
 use crate::{Error, read};
 
@@ -120,7 +120,7 @@ impl Exporter {
 
     async fn enqueue(&mut self, keys: Vec<Vec<u8>>) -> Result<(), Error> {
         let describe =
-            |key: &Vec<u8>| ["TYPE", "MEMORY USAGE"].map(|name| Request::new(name, key, &[]));
+            |key: &Vec<u8>| ["TYPE", "MEMORY USAGE"].map(|name| key_command(name, key, &[]));
         let requests: Vec<_> = keys.iter().flat_map(describe).collect();
         let replies = self.router.read(&requests).await?;
         for (key, replies) in keys.into_iter().zip(replies.chunks(2)) {
@@ -148,7 +148,7 @@ impl Exporter {
             && let Some(queued) = self.queue.pop_front()
         {
             requests.push(read::request(&queued.type_name, &queued.key));
-            requests.push(Request::new("PEXPIRETIME", &queued.key, &[]));
+            requests.push(key_command("PEXPIRETIME", &queued.key, &[]));
             bytes += queued.bytes;
             keys.push(queued);
         }
@@ -160,7 +160,8 @@ impl Exporter {
             match value {
                 value if is_key_denied(&value) => self.counts.denied += 1,
                 Value::Error(text)
-                    if text.starts_with("WRONGTYPE") || text.contains("wrong Redis type") =>
+                    if ErrorCode::of(&text) == ErrorCode::WrongType
+                        || KnownError::WrongModuleType.matches(&text) =>
                 {
                     replaced.push(key)
                 }
@@ -187,5 +188,5 @@ impl Exporter {
 
 /// Whether a key pattern, rather than a command rule, denied the request.
 fn is_key_denied(reply: &Value) -> bool {
-    matches!(reply, Value::Error(text) if text.starts_with("NOPERM") && text.contains("to access"))
+    matches!(reply, Value::Error(text) if KnownError::KeyDenied.matches(&text))
 }

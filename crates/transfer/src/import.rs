@@ -5,15 +5,16 @@ use std::collections::HashSet;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde::Serialize;
+use slotward_client::cluster::Request;
 use slotward_rdb::{Dialect, PlainValue, is_dump_expired};
-use slotward_resp::Value;
 use slotward_resp::info::field;
+use slotward_resp::{ErrorCode, KnownError, Value};
 use slotward_types::UnixMillis;
 
 use crate::Error;
 use crate::decode::decode;
 use crate::record::{Content, Expiry, Record, Rule};
-use crate::router::{Request, Router, lookup};
+use crate::router::{Router, key_command, lookup};
 
 const BATCH_BYTES: usize = 1 << 20;
 const BATCH_LINES: usize = 1000;
@@ -153,7 +154,7 @@ impl Importer {
         }
         let request = if is_string { set } else { restore }(&key, &value, expiry, self.replace);
         drop(value);
-        self.batch.bytes += request.bytes.len();
+        self.batch.bytes += request.size();
         self.batch.requests.push(request);
         self.batch.line_numbers.push(number);
         self.batch.keys.insert(key);
@@ -185,10 +186,13 @@ impl Importer {
             self.counts.unconfirmed -= 1;
             match reply {
                 Value::Null => self.counts.existing += 1,
-                Value::Error(text) if text.starts_with("BUSYKEY") => self.counts.existing += 1,
+                Value::Error(text) if ErrorCode::of(&text) == ErrorCode::BusyKey => {
+                    self.counts.existing += 1
+                }
                 Value::Error(text) => {
-                    self.counts.unconfirmed += u64::from(text.starts_with("UNCONFIRMED"));
-                    let advice = match text.contains("Bad data format") {
+                    self.counts.unconfirmed +=
+                        u64::from(ErrorCode::of(&text) == ErrorCode::Unconfirmed);
+                    let advice = match KnownError::BadPayload.matches(&text) {
                         true => ": the server does not support this type or value",
                         false => "",
                     };
@@ -205,9 +209,12 @@ impl Importer {
         let [bucket, align] = [rule.bucket_ms, rule.align_ms].map(|ms| ms.to_string().into_bytes());
         let arguments: [&[u8]; _] =
             [&rule.destination, b"AGGREGATION", rule.aggregation.as_bytes(), &bucket, &align];
-        match self.router.run(&[Request::new("TS.CREATERULE", key, &arguments)]).await?.remove(0) {
-            Value::Error(text) if text.contains("already has a src rule") => {}
-            Value::Error(text) if text.contains("not exist") || text.starts_with("CROSSSLOT") => {
+        match self.router.run(&[key_command("TS.CREATERULE", key, &arguments)]).await?.remove(0) {
+            Value::Error(text) if KnownError::RuleExists.matches(&text) => {}
+            Value::Error(text)
+                if KnownError::NoSuchSeries.matches(&text)
+                    || ErrorCode::of(&text) == ErrorCode::CrossSlot =>
+            {
                 self.counts.unlinked += 1
             }
             Value::Error(text) => {
@@ -230,7 +237,7 @@ fn set(key: &[u8], value: &[u8], expiry: Option<Expiry>, replace: bool) -> Reque
     let mut arguments = vec![value];
     arguments.extend(expiry.iter().flat_map(|(option, ms)| [option.as_bytes(), ms.as_bytes()]));
     arguments.extend((!replace).then_some(&b"NX"[..]));
-    Request::new("SET", key, &arguments)
+    key_command("SET", key, &arguments)
 }
 
 fn restore(key: &[u8], payload: &[u8], expiry: Option<Expiry>, replace: bool) -> Request {
@@ -238,7 +245,7 @@ fn restore(key: &[u8], payload: &[u8], expiry: Option<Expiry>, replace: bool) ->
     let mut arguments = vec![ms.as_bytes(), payload];
     arguments.extend(matches!(expiry, Some(Expiry::AtMs(_))).then_some(&b"ABSTTL"[..]));
     arguments.extend(replace.then_some(&b"REPLACE"[..]));
-    Request::new("RESTORE", key, &arguments)
+    key_command("RESTORE", key, &arguments)
 }
 
 pub(crate) async fn evicted_keys(router: &mut Router) -> Result<Vec<u64>, Error> {

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use slotward_client::cluster::Request;
 use slotward_rdb::{PlainField, PlainValue};
-use slotward_resp::Value;
+use slotward_resp::{ErrorCode, KnownError, Value};
 use slotward_types::UnixMillis;
 
 use crate::Error;
 use crate::record::{Content, Record, Rule};
-use crate::router::{Request, Router, checked, lookup};
+use crate::router::{Router, checked, key_command, lookup};
 
 /// Maximum number of fields in one `HPEXPIRETIME`.
 const FIELDS_PER_COMMAND: usize = 1000;
@@ -24,7 +25,7 @@ pub(crate) fn request(type_name: &str, key: &[u8]) -> Request {
         "ReJSON-RL" => ("JSON.GET", &[]),
         _ => ("DUMP", &[]),
     };
-    Request::new(command, key, arguments)
+    key_command(command, key, arguments)
 }
 
 /// Converts the reply to [`request`]. Returns `None` if the key no longer exists.
@@ -75,7 +76,7 @@ pub(crate) async fn add_field_expiries(
             let count = chunk.len().to_string();
             let mut arguments = vec![b"FIELDS", count.as_bytes()];
             arguments.extend(chunk.iter().map(|field| &field.0[..]));
-            requests.push(Request::new("HPEXPIRETIME", key, &arguments));
+            requests.push(key_command("HPEXPIRETIME", key, &arguments));
             chunks.push(chunk);
         }
     }
@@ -114,7 +115,7 @@ pub(crate) async fn dump_sets_with_ttls(
             _ => continue,
         };
         for chunk in members.chunks(FIELDS_PER_COMMAND) {
-            requests.push(Request::new(
+            requests.push(key_command(
                 command,
                 key,
                 &[&[b"MEMBERS", chunk.len().to_string().as_bytes()], chunk].concat(),
@@ -145,7 +146,7 @@ async fn reread_with_dump(
     selected: BTreeSet<(usize, &str)>,
 ) -> Result<(), Error> {
     let requests: Vec<_> =
-        selected.iter().map(|(index, _)| Request::new("DUMP", &records[*index].key, &[])).collect();
+        selected.iter().map(|(index, _)| key_command("DUMP", &records[*index].key, &[])).collect();
     for ((index, type_name), reply) in selected.into_iter().zip(router.read(&requests).await?).rev()
     {
         let hash = reply.as_bytes().filter(|_| type_name == "hash");
@@ -162,7 +163,7 @@ async fn reread_with_dump(
 
 /// Whether the server has no such TTLs, or the key has been replaced since it was read.
 fn lacks_ttls(reply: &Value) -> bool {
-    matches!(reply, Value::Error(text) if text.starts_with("ERR unknown") || text.starts_with("WRONGTYPE"))
+    matches!(reply, Value::Error(text) if KnownError::Unsupported.matches(&text) || ErrorCode::of(&text) == ErrorCode::WrongType)
 }
 
 /// Returns the compaction rules of the time series among `records`, with their source keys.
@@ -176,11 +177,13 @@ pub(crate) async fn rules(
             keys.push(key);
         }
     }
-    let requests: Vec<_> = keys.iter().map(|key| Request::new("TS.INFO", key, &[])).collect();
+    let requests: Vec<_> = keys.iter().map(|key| key_command("TS.INFO", key, &[])).collect();
     let mut rules = Vec::new();
     for (key, reply) in keys.into_iter().zip(router.read(&requests).await?) {
         let info = match reply {
-            Value::Error(text) if text.starts_with("NOPERM") => return Err(Error::Reply(text)),
+            Value::Error(text) if ErrorCode::of(&text) == ErrorCode::NoPerm => {
+                return Err(Error::Reply(text));
+            }
             reply => reply,
         };
         let listed = lookup(&info, "rules").and_then(Value::as_array).unwrap_or_default();

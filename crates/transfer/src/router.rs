@@ -1,17 +1,19 @@
-//! Pipelines single-key commands to their masters, and follows redirects.
+//! The connections to the masters of a deployment.
 
-use std::collections::{BTreeMap, HashMap};
+use std::borrow::Cow;
+use std::collections::HashMap;
 use std::io;
 use std::time::{Duration, Instant};
 
+use slotward_client::cluster::{Pipeline, Redirect, Request, Transport, route};
 use slotward_client::{RespClient, Security};
-use slotward_resp::{Value, encode_command};
+use slotward_resp::{ErrorCode, Value, encode_command};
 use slotward_tls::Wire;
-use slotward_types::{Slot, host_port, slot_of};
+use slotward_types::host_port;
 use tokio::time::{sleep, timeout};
 
 use crate::Error;
-use crate::discovery::{Layout, discover, with_host};
+use crate::discovery::{Layout, discover};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for one pipeline, which may carry the largest value.
@@ -40,21 +42,11 @@ pub struct Endpoint {
     pub value_bytes_max: usize,
 }
 
-/// An encoded command whose first argument is its key.
-#[derive(Debug)]
-pub(crate) struct Request {
-    slot: Slot,
-    pub(crate) bytes: Vec<u8>,
-}
-
-impl Request {
-    pub(crate) fn new(command: &str, key: &[u8], arguments: &[&[u8]]) -> Request {
-        let name = command.split(' ').map(str::as_bytes);
-        let words: Vec<_> = name.chain([key]).chain(arguments.iter().copied()).collect();
-        let mut bytes = Vec::new();
-        encode_command(&mut bytes, words);
-        Request { slot: slot_of(key), bytes }
-    }
+/// A command whose first argument is its key. `name` may include a subcommand.
+pub(crate) fn key_command(name: &str, key: &[u8], arguments: &[&[u8]]) -> Request {
+    let name = name.split(' ').map(str::as_bytes);
+    let words: Vec<_> = name.chain([key]).chain(arguments.iter().copied()).collect();
+    Request::new(key, &words)
 }
 
 /// Connections to the masters of a deployment.
@@ -65,14 +57,6 @@ pub struct Router {
     links: HashMap<String, (Link, Instant)>,
     /// The number of connections that have broken.
     pub(crate) disconnects: u64,
-}
-
-/// The progress of a request.
-#[derive(Clone)]
-enum Attempt {
-    ToOwner,
-    Asking(String),
-    Done(Value),
 }
 
 impl Router {
@@ -144,63 +128,15 @@ impl Router {
 
     /// Runs each command at most once. Redirects may change their order.
     pub(crate) async fn run(&mut self, requests: &[Request]) -> Result<Vec<Value>, Error> {
-        let mut attempts = vec![Attempt::ToOwner; requests.len()];
-        let started = Instant::now();
-        let mut delay = Duration::ZERO;
-        while let Some(rejection) = self.attempt(requests, &mut attempts).await? {
-            if started.elapsed() >= RETRY_TIMEOUT {
-                return Err(Error::Reply(rejection));
-            }
-            sleep(std::mem::replace(&mut delay, RETRY_INTERVAL)).await;
-            self.refresh().await?;
-        }
-        let replies = attempts.into_iter().map(|attempt| match attempt {
-            Attempt::Done(reply) => reply,
-            _ => unreachable!("no request was rejected"),
-        });
-        Ok(replies.collect())
-    }
-
-    /// Sends the unfinished requests. Returns an error reply if any must be retried.
-    async fn attempt(
-        &mut self,
-        requests: &[Request],
-        attempts: &mut [Attempt],
-    ) -> Result<Option<String>, Error> {
-        self.ping_idle_links().await?;
-        let mut pipelines: BTreeMap<String, (Vec<u8>, Vec<Option<usize>>)> = BTreeMap::new();
-        for (index, (request, attempt)) in requests.iter().zip(&*attempts).enumerate() {
-            let address = match attempt {
-                Attempt::Done(_) => continue,
-                Attempt::Asking(address) => address,
-                Attempt::ToOwner => self.owner(request.slot.get())?,
-            };
-            let (bytes, indexes) = pipelines.entry(address.clone()).or_default();
-            if let Attempt::Asking(_) = attempt {
-                encode_command(bytes, [&b"ASKING"[..]]);
-                indexes.push(None);
-            }
-            bytes.extend_from_slice(&request.bytes);
-            indexes.push(Some(index));
-        }
-        let mut rejection = None;
-        for (address, (bytes, indexes)) in pipelines {
-            let replies = self.exchange(&address, &bytes, indexes.len()).await?;
-            for (index, reply) in indexes.into_iter().zip(replies) {
-                let Some(index) = index else { continue };
-                attempts[index] = match reply {
-                    Value::Error(text) if is_transient(&text) => {
-                        let target =
-                            text.strip_prefix("ASK ").and_then(|rest| rest.split(' ').nth(1));
-                        let target = target.map(|target| with_host(target, &address));
-                        rejection = Some(text);
-                        target.map_or(Attempt::ToOwner, Attempt::Asking)
-                    }
-                    reply => Attempt::Done(reply),
-                };
+        let replies = route(self, requests).await?;
+        for reply in &replies {
+            if let Value::Error(text) = reply
+                && ErrorCode::of(text).is_retryable()
+            {
+                return Err(Error::Reply(text.clone()));
             }
         }
-        Ok(rejection)
+        Ok(replies)
     }
 
     /// Reconnecting later instead would hide that a master has restarted.
@@ -214,7 +150,7 @@ impl Router {
         Ok(())
     }
 
-    pub(crate) fn owner(&self, slot: u16) -> Result<&String, Error> {
+    pub(crate) fn master_of(&self, slot: u16) -> Result<&String, Error> {
         let has_slot = |&(first, last): &(u16, u16)| (first..=last).contains(&slot);
         let owner = self.layout.masters.iter().find(|master| master.slots.iter().any(has_slot));
         owner
@@ -240,11 +176,46 @@ impl Router {
                 if is_closed { io::Error::other("the connection was closed") } else { error };
             Error::Connection(address.to_owned(), error)
         })?;
-        if matches!(replies.first(), Some(Value::Error(text)) if text.starts_with("NOAUTH")) {
+        if replies.first().and_then(Value::error_code) == Some(ErrorCode::NoAuth) {
             return Err(Error::Reply(format!("NOAUTH {address} requires a password")));
         }
         self.links.insert(address.to_owned(), (link, Instant::now()));
         Ok(replies)
+    }
+}
+
+impl Transport for Router {
+    type Request = Request;
+    type Error = Error;
+
+    fn owner(&self, request: &Request) -> Result<Cow<'_, str>, Error> {
+        self.master_of(request.slot().get()).map(Cow::from)
+    }
+
+    async fn send(&mut self, pipelines: &[Pipeline<'_, Request>]) -> Result<Vec<Value>, Error> {
+        self.ping_idle_links().await?;
+        let mut outcomes = Vec::new();
+        for pipeline in pipelines {
+            let bytes = pipeline.encode();
+            let replies = self.exchange(&pipeline.address, &bytes, pipeline.reply_count()).await?;
+            outcomes.extend(pipeline.outcomes(replies));
+        }
+        Ok(outcomes)
+    }
+
+    /// `MOVED` leads to a refresh instead. Commands for all masters, such as `WAIT`, must use the
+    /// same connections as the writes, so the layout has to name the new owner.
+    async fn follow(&mut self, redirect: Redirect) -> Result<Option<String>, Error> {
+        Ok(redirect.is_ask.then_some(redirect.address))
+    }
+
+    fn retry_timeout(&self) -> Duration {
+        RETRY_TIMEOUT
+    }
+
+    async fn prepare_retry(&mut self, delay: Duration) -> Result<(), Error> {
+        sleep(delay).await;
+        self.refresh().await
     }
 }
 
@@ -257,16 +228,10 @@ impl Endpoint {
         let wire = wire.map_err(io::Error::from).flatten().map_err(broken)?;
         let mut link =
             RespClient::new(wire, CONNECT_TIMEOUT).with_max_reply_bytes(self.value_bytes_max);
-        let words: Vec<&[u8]> = match &self.login {
-            None => return Ok(link),
-            Some((user, password)) if user.is_empty() => vec![b"AUTH", password],
-            Some((user, password)) => vec![b"AUTH", user, password],
-        };
-        match link.request(&words).await.map_err(broken)? {
-            Value::Error(text) if !text.contains("without any password") => {
-                Err(Error::Reply(format!("{text} (node {address}).")))
-            }
-            _ => Ok(link),
+        let Some((user, password)) = &self.login else { return Ok(link) };
+        match link.log_in_if_required(user, password).await.map_err(broken)? {
+            Some(refusal) => Err(Error::Reply(format!("{refusal} (node {address})."))),
+            None => Ok(link),
         }
     }
 
@@ -278,13 +243,6 @@ impl Endpoint {
         }
         Ok(link)
     }
-}
-
-/// Whether the command did not run, and may succeed later or on another node.
-fn is_transient(error: &str) -> bool {
-    let code = error.split(' ').next().unwrap_or_default();
-    ["MOVED", "ASK", "TRYAGAIN", "CLUSTERDOWN", "MASTERDOWN", "LOADING", "READONLY", "BUSY"]
-        .contains(&code)
 }
 
 pub(crate) fn checked(reply: Value) -> Result<Value, Error> {

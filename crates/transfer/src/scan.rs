@@ -6,7 +6,7 @@ use slotward_types::{Slot, glob_match};
 
 use crate::Error;
 use crate::discovery::Master;
-use crate::router::{Request, Router, checked};
+use crate::router::{Router, checked, key_command};
 
 /// The keys to export.
 #[derive(Debug, Clone)]
@@ -41,7 +41,7 @@ impl Scan {
         let mut method = Method::ByNode { masters: router.layout.masters.clone(), index: 0 };
         if router.layout.is_cluster && matches!(selection, Selection::Matching { .. }) {
             check_slots(router).await?;
-            let reply = router.read(&[Request::new("CLUSTERSCAN", b"0", &[])]).await?;
+            let reply = router.read(&[key_command("CLUSTERSCAN", b"0", &[])]).await?;
             if reply[0].as_array().is_some() {
                 method = Method::BySlot;
             }
@@ -76,7 +76,7 @@ impl Scan {
         }
         let reply = checked(match &self.method {
             Method::BySlot => {
-                router.read(&[Request::new("CLUSTERSCAN", &self.cursor, &options)]).await?.remove(0)
+                router.read(&[key_command("CLUSTERSCAN", &self.cursor, &options)]).await?.remove(0)
             }
             Method::ByNode { masters, index } => {
                 let words = [&[&b"SCAN"[..], &self.cursor], &options[..]].concat();
@@ -115,7 +115,7 @@ impl Scan {
 
 /// Checks that each slot's keys are on exactly one master.
 async fn check_slots(router: &mut Router) -> Result<(), Error> {
-    (0..Slot::COUNT).try_for_each(|slot| router.owner(slot).map(drop))?;
+    (0..Slot::COUNT).try_for_each(|slot| router.master_of(slot).map(drop))?;
     let replies = router.broadcast(&[b"CLUSTER", b"NODES"]).await?;
     let mut lines = replies.iter().filter_map(Value::as_str).flat_map(cluster_nodes::parse);
     match lines.find_map(|line| line.migrating.first().copied()) {

@@ -5,6 +5,7 @@
 //!
 //! **Invariant:** every value is in range, and numbers that could be confused have distinct types.
 
+mod backoff;
 mod defrag;
 pub mod geo;
 mod glob;
@@ -18,6 +19,7 @@ mod simd;
 mod slot;
 mod time;
 
+pub use backoff::Backoff;
 pub use defrag::{Defrag, Relocate};
 pub use glob::{glob_match, glob_match_nocase};
 pub use id::{Epoch, Incarnation, InvalidHexId, NodeId, ReplId, ReplOffset};

@@ -57,7 +57,7 @@ pub(crate) const CRATES: &[Crate] = &[
     impure("tls", &["config", "net"]),
     impure("auth", &["net", "system", "tls"]),
     impure("http", &["types", "system", "tls"]),
-    impure("client", &["net", "resp", "config", "tls"]),
+    impure("client", &["types", "net", "resp", "config", "tls"]),
     impure("transfer", &["client", "rdb", "resp", "tls", "topology", "types"]),
     impure(
         "console",

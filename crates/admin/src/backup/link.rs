@@ -10,7 +10,7 @@ use slotward_replication::{
     Framing, Handshake, HandshakeError, HandshakeParams, Payload, PayloadProgress, Resume,
     SyncGrant,
 };
-use slotward_resp::encode_command;
+use slotward_resp::{KnownError, encode_command};
 
 use crate::access::Access;
 use crate::client::{self, Stream};
@@ -95,7 +95,7 @@ impl NodeStream {
             out.clear();
             let mut line = link.line()?;
             // The password may be meant for other servers.
-            if String::from_utf8_lossy(&line).contains("without any password") {
+            if KnownError::NoPasswordSet.matches(&String::from_utf8_lossy(&line)) {
                 line = b"+OK".to_vec();
             }
             if let Some(granted) = handshake.on_line(&line, &mut out)? {

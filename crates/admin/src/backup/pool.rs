@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::ensure;
+use slotward_resp::ErrorCode;
 
 use crate::access::{Access, Topology};
 use crate::client::{Client, ClientError};
@@ -87,7 +88,7 @@ impl<'a> Pool<'a> {
             let reply =
                 self.with(node, |client| client.call(&["SLOTWARD", "BACKUP", &second.to_string()]));
             if let Err(ClientError::ErrorReply(_, text)) = reply
-                && text.starts_with("NOPERM")
+                && ErrorCode::of(&text) == ErrorCode::NoPerm
             {
                 refusal = Some(text);
             }

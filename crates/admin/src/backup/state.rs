@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context, ensure};
 use serde::{Deserialize, Serialize};
 use slotward_replication::StreamParser;
-use slotward_resp::{Value, encode_command};
+use slotward_resp::{ErrorCode, KnownError, Value, encode_command};
 use slotward_topology::SharedStateKind;
 use slotward_types::ReplOffset;
 
@@ -157,7 +157,8 @@ pub(super) fn fetch_all(
         match kind.fetch(client) {
             Err(ClientError::ErrorReply(_, why))
                 if kind != Kind::Functions
-                    && (why.starts_with("NOPERM") || why.contains("unknown")) =>
+                    && (ErrorCode::of(&why) == ErrorCode::NoPerm
+                        || KnownError::Unsupported.matches(&why)) =>
             {
                 let what =
                     if kind == Kind::Indexes { "later changes of indexes" } else { kind.name() };

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use serde::Serialize;
+use slotward_resp::{ErrorCode, KnownError};
 use slotward_topology::cluster_nodes::{self, NodeLine};
 use slotward_topology::to_ranges;
 use slotward_types::Slot;
@@ -165,7 +166,8 @@ impl FormationSpec<'_> {
                 Some(ClientError::ErrorReply(_, text)) => {
                     // Only unowned slots are requested, so "busy" means that the view was stale:
                     // a request whose reply was lost has taken effect since.
-                    !is_uncertain(text) && !text.ends_with("is already busy")
+                    !KnownError::UnknownOutcome.matches(text)
+                        && !KnownError::SlotAssigned.matches(text)
                 }
                 _ => true,
             }
@@ -400,20 +402,14 @@ fn lost_master<'l>(running: &BTreeMap<String, String>, lines: &'l [NodeLine]) ->
     lost.map(|line| line.address.as_str())
 }
 
-/// Whether an error reply leaves the outcome of a change unknown, so that the state must be read
-/// again.
-pub(super) fn is_uncertain(text: &str) -> bool {
-    text.ends_with("the change may still come")
-}
-
 /// Whether an error reply is retryable.
 pub(super) fn is_temporary(text: &str) -> bool {
-    let code = text.split(' ').next().unwrap_or_default();
-    matches!(code, "TRYAGAIN" | "CLUSTERDOWN" | "LOADING" | "NOQUORUM" | "BUSY")
+    use ErrorCode::{Busy, ClusterDown, Loading, NoQuorum, TryAgain};
+    matches!(ErrorCode::of(text), TryAgain | ClusterDown | Loading | NoQuorum | Busy)
         // A node that has just started replies before its sentinels know it.
-        || text.starts_with("ERR Unknown node ")
+        || KnownError::UnknownNode.matches(text)
         // Slow disks delay a node's start and the first election.
-        || matches!(text, "ERR this node has no id yet" | "ERR timed out forming the sentinel group")
+        || KnownError::Starting.matches(text)
 }
 
 /// Whether the node reports `cluster_state:ok` and, if it is a replica, its link is up.
@@ -480,9 +476,6 @@ mod tests {
 
     #[test]
     fn only_transient_errors_are_retried() {
-        assert!(is_uncertain(
-            "ERR the sentinels did not answer in time; the change may still come"
-        ));
         assert!(is_temporary("CLUSTERDOWN no leader"));
         assert!(is_temporary("ERR Unknown node bedc9bbd0665f46e93047878574b1285b3d3596a"));
         assert!(!is_temporary("ERR Slot 0 is already busy"));

@@ -135,10 +135,10 @@ impl Source {
                     return events
                         .with_context(|| format!("{address} returned an invalid history"));
                 }
-                Err(error) => failures.push(error.to_string()),
+                Err(error) => failures.push(error.into()),
             }
         }
-        Err(self.error("history", &failures))
+        Err(self.error("history", failures))
     }
 }
 

@@ -2,6 +2,7 @@
 
 use anyhow::Context;
 use serde::Serialize;
+use slotward_resp::KnownError;
 use slotward_tls::TlsClient;
 
 use super::apply::{DesiredState, Driver, Outcome};
@@ -79,6 +80,11 @@ impl ManagedCluster {
     pub fn hand_over(&self, snapshot: &Snapshot, to: &str) -> anyhow::Result<()> {
         let node = snapshot.0.nodes().find(|node| node.address == to && node.can_take_over());
         self.0.hand_over(node.with_context(|| format!("{to} cannot take over"))?)
+    }
+
+    /// Whether an error of this type's methods means that a node's version lacks the command.
+    pub fn is_unsupported(error: &anyhow::Error) -> bool {
+        crate::client::is_known(error, KnownError::Unsupported)
     }
 
     /// Adds a password for the nodes' default user or, with `revoke_others`, makes it the only one.

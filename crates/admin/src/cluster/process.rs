@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use rustix::process::{Pid, Signal, kill_process};
 use slotward_config::Role;
+use slotward_resp::ErrorCode;
 
 use crate::client::{self, ClientError};
 
@@ -116,7 +117,7 @@ impl Instance {
             .and_then(|mut client| client.text(&["PING"]));
         match reply {
             Ok(text) => text == "PONG",
-            Err(ClientError::ErrorReply(_, text)) => text.starts_with("NOAUTH"),
+            Err(ClientError::ErrorReply(_, text)) => ErrorCode::of(&text) == ErrorCode::NoAuth,
             Err(_) => false,
         }
     }

@@ -1,10 +1,12 @@
 //! Routes a client to one shard's master. It follows redirects and looks for the new master as soon
 //! as the old one fails, so the measured outage is the server's and not the client's.
 
+use std::borrow::Cow;
 use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
-use slotward_resp::Value;
+use slotward_client::cluster::{Pipeline, Redirect, Transport, route_blocking};
+use slotward_resp::{ErrorCode, Value};
 
 use crate::access::Access;
 use crate::client::{Client, ClientError};
@@ -18,8 +20,6 @@ const PROBATION_PERIOD: Duration = Duration::from_secs(5);
 const PROBATION_TIMEOUT: Duration = Duration::from_millis(30);
 /// Delay between attempts while no node serves.
 const RETRY_DELAY: Duration = Duration::from_millis(3);
-/// Maximum number of redirects per call.
-const REDIRECTS_MAX: usize = 5;
 
 /// The reason a call failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -90,32 +90,22 @@ impl Route {
     /// Sends a command once to the presumed master. After an error, the next call tries another
     /// node.
     pub(super) fn call(&mut self, argv: &[&str]) -> CallResult {
-        let mut redirects = 0;
-        loop {
-            let outcome = match self.attempt(argv) {
-                Ok(value) => Ok((value, self.target.clone())),
-                Err(ClientError::ErrorReply(_, text)) => match moved_to(&text) {
-                    Some(address)
-                        if redirects < REDIRECTS_MAX as u64 && !self.is_suspect(&address) =>
-                    {
-                        redirects += 1;
-                        self.switch_to(address);
-                        continue;
-                    }
-                    Some(_) => Err(CallError::Refused("MOVED".to_owned())),
-                    None => Err(CallError::Refused(first_word(&text))),
-                },
-                Err(ClientError::Unreachable(..)) => Err(CallError::Unreachable),
-                Err(ClientError::Io(_, error)) if is_timeout(&error) => Err(CallError::TimedOut),
-                Err(ClientError::Io(..) | ClientError::NotRedis(_)) => {
-                    Err(CallError::ConnectionLost)
-                }
-            };
-            if let Err(failure) = &outcome {
-                self.try_next_node(failure);
+        let mut call = Call { route: self, argv, redirects: 0 };
+        let replies = route_blocking(&mut call, &[()]);
+        let redirects = call.redirects;
+        let outcome = match replies.map(|mut replies| replies.remove(0)) {
+            Ok(Value::Error(text)) | Err(ClientError::ErrorReply(_, text)) => {
+                Err(CallError::Refused(ErrorCode::word(&text).to_owned()))
             }
-            return CallResult { outcome, redirects };
+            Ok(value) => Ok((value, self.target.clone())),
+            Err(ClientError::Unreachable(..)) => Err(CallError::Unreachable),
+            Err(ClientError::Io(_, error)) if is_timeout(&error) => Err(CallError::TimedOut),
+            Err(ClientError::Io(..) | ClientError::NotRedis(_)) => Err(CallError::ConnectionLost),
+        };
+        if let Err(failure) = &outcome {
+            self.try_next_node(failure);
         }
+        CallResult { outcome, redirects }
     }
 
     /// Retries until the call succeeds. Returns the last error at the deadline.
@@ -175,7 +165,7 @@ impl Route {
 
     /// Switches to the shard's next node, trying recently failed ones last.
     fn try_next_node(&mut self, failure: &CallError) {
-        if *failure != CallError::Refused("MOVED".to_owned()) {
+        if ErrorCode::of(failure.label()) != ErrorCode::Moved {
             self.suspects
                 .retain(|(known, at)| *known != self.target && at.elapsed() < PROBATION_PERIOD);
             if !matches!(failure, CallError::Refused(_)) {
@@ -191,30 +181,46 @@ impl Route {
     }
 }
 
+/// The transport for one command. It never retries: a drill counts every error that a client sees.
+struct Call<'c> {
+    route: &'c mut Route,
+    argv: &'c [&'c str],
+    redirects: u64,
+}
+
+impl Transport for Call<'_> {
+    type Request = ();
+    type Error = ClientError;
+
+    fn owner(&self, (): &()) -> Result<Cow<'_, str>, ClientError> {
+        Ok(self.route.target.as_str().into())
+    }
+
+    async fn send(&mut self, _: &[Pipeline<'_, ()>]) -> Result<Vec<Value>, ClientError> {
+        match self.route.attempt(self.argv) {
+            Err(ClientError::ErrorReply(_, text)) => Ok(vec![Value::Error(text)]),
+            reply => Ok(vec![reply?]),
+        }
+    }
+
+    /// Replicas redirect to a dead master until the failover, and it may be frozen.
+    async fn follow(&mut self, redirect: Redirect) -> Result<Option<String>, ClientError> {
+        if redirect.is_ask || self.route.is_suspect(&redirect.address) {
+            return Ok(None);
+        }
+        self.redirects += 1;
+        self.route.switch_to(redirect.address.clone());
+        Ok(Some(redirect.address))
+    }
+}
+
 fn is_timeout(error: &std::io::Error) -> bool {
     matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut)
-}
-
-fn first_word(text: &str) -> String {
-    text.split(' ').next().unwrap_or_default().to_owned()
-}
-
-/// Parses the address from `MOVED <slot> <address>`.
-fn moved_to(text: &str) -> Option<String> {
-    let mut fields = text.split(' ');
-    (fields.next() == Some("MOVED")).then(|| fields.nth(1).map(str::to_owned))?
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn redirects_are_parsed() {
-        assert_eq!(moved_to("MOVED 12 h:7000").as_deref(), Some("h:7000"));
-        assert_eq!(moved_to("MOVED"), None);
-        assert_eq!(moved_to("ERR MOVED 12 h:7000"), None);
-    }
 
     #[test]
     fn failed_node_is_tried_last() {

@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context, ensure};
 use serde::{Deserialize, Serialize};
 use slotward_rdb::{ReadLimits, restore_functions};
+use slotward_resp::KnownError;
 
-use super::deployment::is_transient;
 use super::discovery::Product;
 use super::follow::Migration;
 use crate::backup::restore::{Cluster, Dataset, Definitions, preflight};
 use crate::backup::state::{Argv, Kind, strings};
+use crate::client::is_known;
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Catalog {
@@ -101,8 +102,7 @@ impl Migration<'_> {
         }
         let mut indexes = Vec::new();
         match source.call(master.address(), &["FT._LIST"]) {
-            Err(error)
-                if !is_transient(&error) && error.to_string().contains("unknown command") => {}
+            Err(error) if is_known(&error, KnownError::UnknownCommand) => {}
             names => {
                 let count = strings(&names?).len();
                 // Only a snapshot has the complete definitions.

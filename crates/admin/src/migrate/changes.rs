@@ -4,11 +4,10 @@ use std::collections::{HashSet, VecDeque};
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
+use slotward_client::cluster::Request;
 use slotward_commands::{CommandLookup, Databases, Registry, parse_integer};
 use slotward_replication::Resume;
 use slotward_resp::Args;
-
-use super::deployment::Request;
 
 /// Beyond this size, the changes are dropped and found by a comparison instead.
 const BYTES_MAX: usize = 256 << 20;

@@ -10,13 +10,14 @@ use std::time::Instant;
 
 use anyhow::bail;
 use parking_lot::Mutex;
+use slotward_client::cluster::Request;
 use slotward_keyspace::{Value, ValueRef};
 use slotward_replication::Resume;
 use slotward_resp::Value as Reply;
 use slotward_types::slot_of;
 
 use super::changes::{Changes, Key, NewExpiry};
-use super::deployment::{Deployment, Request, is_transient};
+use super::deployment::{Deployment, is_transient};
 use super::discovery::Product;
 use super::values::{SizedKey, Stored, describe};
 use crate::backup::warn;

@@ -1,13 +1,16 @@
 //! The connections to one side of a migration.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::borrow::Cow;
+use std::collections::{BTreeSet, HashMap};
 use std::io::ErrorKind;
 use std::net::TcpStream;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
-use slotward_resp::{Value, encode_command};
-use slotward_types::{Slot, host_port, slot_of};
+use slotward_client::cluster::{Pipeline, Request, Transport, route_blocking};
+use slotward_resp::known_error::abort_cause;
+use slotward_resp::{ErrorCode, KnownError, Value};
+use slotward_types::Slot;
 
 use super::discovery::{Master, is_sentinel};
 use crate::access::Access;
@@ -17,21 +20,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The slowest expected rate of `DUMP` and `RESTORE`, which extends the timeout.
 const BYTES_PER_SECOND: usize = 2 << 20;
-const REDIRECTS_MAX: usize = 5;
-const TRANSIENT_CODES: [&str; 12] = [
-    "ASK",
-    "BUSY",
-    "CLUSTERDOWN",
-    "LOADING",
-    "MASTERDOWN",
-    "MOVED",
-    "NOQUORUM",
-    "NOREPLICAS",
-    "READONLY",
-    "TRYAGAIN",
-    "UNBLOCKED",
-    "UNCONFIRMED",
-];
 
 /// A failure that may go away without the operator's help.
 #[derive(Debug, thiserror::Error)]
@@ -47,37 +35,8 @@ pub(super) fn is_transient(error: &anyhow::Error) -> bool {
 }
 
 fn is_transient_reply(text: &str) -> bool {
-    let text = text.strip_prefix("EXECABORT Transaction discarded because of: ").unwrap_or(text);
-    TRANSIENT_CODES.contains(&text.split(' ').next().unwrap_or_default())
-        || text.starts_with("ERR WAIT cannot be used with replica")
-}
-
-/// A command or a transaction on one key.
-pub(super) struct Request {
-    slot: u16,
-    bytes: Vec<u8>,
-    reply_count: usize,
-}
-
-impl Request {
-    pub(super) fn new(key: &[u8], words: &[&[u8]]) -> Request {
-        let mut bytes = Vec::new();
-        encode_command(&mut bytes, words.iter().copied());
-        Request { slot: slot_of(key).get(), bytes, reply_count: 1 }
-    }
-
-    pub(super) fn transaction(key: &[u8], commands: impl IntoIterator<Item = Request>) -> Request {
-        let mut all = Request::new(key, &[b"MULTI"]);
-        for command in commands.into_iter().chain([Request::new(key, &[b"EXEC"])]) {
-            all.bytes.extend(command.bytes);
-            all.reply_count += 1;
-        }
-        all
-    }
-
-    pub(super) fn size(&self) -> usize {
-        self.bytes.len()
-    }
+    let cause = abort_cause(text);
+    ErrorCode::of(cause).is_transient() || KnownError::WaitOnReplica.matches(cause)
 }
 
 struct Link {
@@ -91,25 +50,7 @@ impl Link {
         self.socket.set_read_timeout(Some(timeout))?;
         self.socket.set_write_timeout(Some(timeout))
     }
-
-    /// Reads `count` replies. Returns the first error among them, or else the last.
-    fn receive(&mut self, count: usize) -> Result<Value, ClientError> {
-        let mut result = Value::Null;
-        for _ in 0..count {
-            let reply = match self.client.receive() {
-                Err(ClientError::ErrorReply(_, text)) => Value::Error(text),
-                reply => reply?,
-            };
-            if !matches!(result, Value::Error(_)) {
-                result = reply;
-            }
-        }
-        Ok(result)
-    }
 }
-
-/// By node, the indexes of requests and whether each follows an `ASK`.
-type Round = BTreeMap<String, Vec<(usize, bool)>>;
 
 pub(super) struct Deployment {
     pub(super) access: Access,
@@ -154,9 +95,13 @@ impl Deployment {
             links: HashMap::new(),
         };
         new.refresh().map_err(|error| match error.downcast_ref() {
-            Some(ClientError::ErrorReply(node, text)) if text.starts_with("NOAUTH") => anyhow!(
-                "{node} requires a password: use redis://USER:PASSWORD@{node}, or a profile"
-            ),
+            Some(ClientError::ErrorReply(node, text))
+                if ErrorCode::of(&text) == ErrorCode::NoAuth =>
+            {
+                anyhow!(
+                    "{node} requires a password: use redis://USER:PASSWORD@{node}, or a profile"
+                )
+            }
             _ => error,
         })?;
         Ok(new)
@@ -190,7 +135,7 @@ impl Deployment {
     }
 
     fn log_in_to_sentinel(&self, client: &mut Client) -> bool {
-        self.sentinel_password.iter().all(|password| client.call(&["AUTH", password]).is_ok())
+        self.sentinel_password.iter().all(|password| client.log_in("", password).is_ok())
             && client.text(&["INFO", "server"]).is_ok_and(|info| is_sentinel(&info))
     }
 
@@ -255,81 +200,79 @@ impl Deployment {
         requests: &[Request],
         value_bytes: usize,
     ) -> anyhow::Result<Vec<Value>> {
-        let owners = &self.owners;
-        let mut by_master = vec![Vec::new(); self.masters.len()];
-        for (index, request) in requests.iter().enumerate() {
-            by_master[usize::from(owners[usize::from(request.slot)])].push((index, false));
-        }
-        let mut round: Round = self
-            .addresses()
-            .into_iter()
-            .zip(by_master)
-            .filter(|(_, indexes)| !indexes.is_empty())
-            .collect();
-        let mut replies = vec![Value::Null; requests.len()];
         let timeout = REPLY_TIMEOUT + Duration::from_secs((value_bytes / BYTES_PER_SECOND) as u64);
-        for _ in 0..REDIRECTS_MAX {
-            if let Err(error) = self.exchange(db, &round, requests, &mut replies, timeout) {
-                self.links.clear();
-                self.broken_pipelines += 1;
-                return Err(error);
-            }
-            round = redirects(round, &replies)?;
-            if round.is_empty() {
-                return Ok(replies);
-            }
+        let mut batch = Batch { deployment: self, db, timeout };
+        let replies = route_blocking(&mut batch, requests)?;
+        if replies.iter().filter_map(Value::error_code).any(ErrorCode::is_redirect) {
+            return Err(
+                Unavailable("the nodes disagree about the owner of a slot".to_owned()).into()
+            );
         }
-        Err(Unavailable("the nodes disagree about the owner of a slot".to_owned()).into())
+        Ok(replies)
     }
 
+    /// Sends all pipelines before it reads any reply, so that the masters work concurrently.
     fn exchange(
         &mut self,
         db: u16,
-        round: &Round,
-        requests: &[Request],
-        replies: &mut [Value],
+        pipelines: &[Pipeline<'_, Request>],
         timeout: Duration,
-    ) -> anyhow::Result<()> {
-        for (address, indexes) in round {
-            let link = self.link_in(address, db)?;
-            let mut bytes = Vec::new();
-            for &(index, is_asking) in indexes {
-                if is_asking {
-                    encode_command(&mut bytes, [&b"ASKING"[..]]);
-                }
-                bytes.extend_from_slice(&requests[index].bytes);
-            }
+    ) -> anyhow::Result<Vec<Vec<Value>>> {
+        for pipeline in pipelines {
+            let link = self.link_in(&pipeline.address, db)?;
             link.set_timeout(timeout)?;
-            link.client.send(&bytes)?;
+            link.client.send(&pipeline.encode())?;
         }
-        for (address, indexes) in round {
-            let link = self.link(address)?;
-            for &(index, is_asking) in indexes {
-                replies[index] =
-                    link.receive(requests[index].reply_count + usize::from(is_asking))?;
-            }
+        let mut outcomes = Vec::new();
+        for pipeline in pipelines {
+            let link = self.link(&pipeline.address)?;
+            let replies = (0..pipeline.reply_count()).map(|_| link.client.receive_value());
+            outcomes.push(pipeline.outcomes(replies.collect::<Result<_, _>>()?));
             link.set_timeout(REPLY_TIMEOUT)?;
         }
-        Ok(())
+        Ok(outcomes)
     }
 }
 
-/// The requests of a round that must go to other nodes.
-fn redirects(round: Round, replies: &[Value]) -> Result<Round, ClientError> {
-    let mut next = Round::new();
-    for (address, indexes) in round {
-        for (index, _) in indexes {
-            let Value::Error(text) = &replies[index] else { continue };
-            if let [code @ ("MOVED" | "ASK"), _, node] = text.split(' ').collect::<Vec<_>>()[..] {
-                let host =
-                    if host_port::host(node).is_empty() { host_port::host(&address) } else { "" };
-                next.entry(format!("{host}{node}")).or_default().push((index, code == "ASK"));
-            } else if is_transient_reply(text) {
-                return Err(ClientError::ErrorReply(address, text.clone()));
+/// The transport for one call of [`Deployment::run`].
+struct Batch<'d> {
+    deployment: &'d mut Deployment,
+    db: u16,
+    timeout: Duration,
+}
+
+impl Transport for Batch<'_> {
+    type Request = Request;
+    type Error = anyhow::Error;
+
+    fn owner(&self, request: &Request) -> anyhow::Result<Cow<'_, str>> {
+        let master = self.deployment.owners[request.slot().index()];
+        Ok(self.deployment.masters[usize::from(master)].address().into())
+    }
+
+    /// A transient error other than a redirect ends the call. The migration retries it after it has
+    /// checked both sides for a failover.
+    async fn send(&mut self, pipelines: &[Pipeline<'_, Request>]) -> anyhow::Result<Vec<Value>> {
+        let outcomes =
+            self.deployment.exchange(self.db, pipelines, self.timeout).inspect_err(|_| {
+                // Unread replies would be taken for those of later requests.
+                self.deployment.links.clear();
+                self.deployment.broken_pipelines += 1;
+            })?;
+        for (pipeline, replies) in pipelines.iter().zip(&outcomes) {
+            for reply in replies {
+                if let Value::Error(text) = reply
+                    && is_transient_reply(text)
+                    && !ErrorCode::of(text).is_redirect()
+                {
+                    return Err(
+                        ClientError::ErrorReply(pipeline.address.clone(), text.clone()).into()
+                    );
+                }
             }
         }
+        Ok(outcomes.into_iter().flatten().collect())
     }
-    Ok(next)
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use slotward_keyspace::EncodingLimits;
 use slotward_rdb::{Event, ReadLimits, Reader};
 use slotward_replication::{Framing, HandshakeError, Resume, StreamParser, SyncGrant};
-use slotward_resp::Args;
+use slotward_resp::{Args, ErrorCode, KnownError};
 
 use super::changes::Changes;
 use super::deployment::Unavailable;
@@ -107,7 +107,8 @@ fn classify(error: anyhow::Error) -> anyhow::Error {
     match error.downcast_ref() {
         None | Some(LinkError::Refused(HandshakeError::Authentication(_))) => error,
         Some(LinkError::Refused(HandshakeError::Refused(text)))
-            if ["-NOPERM", "-NOAUTH", "-ERR unknown"].iter().any(|code| text.starts_with(code)) =>
+            if matches!(ErrorCode::of(text), ErrorCode::NoPerm | ErrorCode::NoAuth)
+                || KnownError::Unsupported.matches(text) =>
         {
             error
         }

@@ -4,17 +4,19 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, anyhow, bail};
 use serde_json::Value as Json;
+use slotward_client::cluster::Request;
 use slotward_commands::{Digest, digest_value};
 use slotward_keyspace::{EncodingLimits, Value, ValueRef};
 use slotward_rdb::{Dialect, ReadLimits, dump_for};
 use slotward_replication::Resume;
+use slotward_resp::ErrorCode;
 use slotward_resp::Value as Reply;
 use slotward_resp::info::field;
 use slotward_sketch::Sketch;
 use slotward_timeseries::{Aggregator, Rule, Series};
 use slotward_types::{ReplOffset, UnixMillis};
 
-use super::deployment::{Deployment, Request};
+use super::deployment::Deployment;
 use super::discovery::Product;
 
 /// Memory usage from which a key's commands are replayed, rather than its value copied each time.
@@ -207,7 +209,7 @@ impl Deployment {
                 Reply::Array(info) => {
                     attach_rules(series, &info).context("unsupported compaction rule")?
                 }
-                Reply::Error(text) if text.starts_with("NOPERM") => bail!(text),
+                Reply::Error(text) if ErrorCode::of(&text) == ErrorCode::NoPerm => bail!(text),
                 // The key has changed again.
                 _ => {}
             }

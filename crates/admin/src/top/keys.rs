@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use serde::Serialize;
-use slotward_resp::{Value, encode_command};
+use slotward_resp::{KnownError, Value, encode_command};
 
 use super::sample::printable;
 use crate::access::Access;
@@ -96,7 +96,7 @@ fn hottest(node: &mut Client) -> Result<Vec<(String, u64)>, ClientError> {
             node.call(&["HOTKEYS", "STOP"])?;
         }
         // Another client's sampling is running. Use its results so far and leave it running.
-        Err(ClientError::ErrorReply(_, text)) if text.contains("already in progress") => {}
+        Err(ClientError::ErrorReply(_, text)) if KnownError::InProgress.matches(&text) => {}
         Err(error) => return Err(error),
     }
     let reply = node.call(&["HOTKEYS", "GET"])?;

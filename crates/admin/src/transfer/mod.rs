@@ -11,6 +11,7 @@ use anyhow::{anyhow, ensure};
 use indicatif::{HumanCount, ProgressBar, ProgressFinish, ProgressStyle};
 use slotward_client::blocking::login_advice;
 use slotward_config::bytes_of;
+use slotward_resp::ErrorCode;
 use slotward_transfer::{Endpoint, Error, Router};
 
 use crate::access::Access;
@@ -55,7 +56,7 @@ async fn connect(access: &Access, db: Option<u32>) -> anyhow::Result<Router> {
         value_bytes_max: usize::MAX,
     };
     Router::connect(endpoint).await.map_err(|error| match error {
-        Error::Reply(text) if text.starts_with("NOAUTH") => {
+        Error::Reply(text) if ErrorCode::of(&text) == ErrorCode::NoAuth => {
             anyhow!("NOAUTH Authentication required.{}", login_advice(&text))
         }
         Error::Reply(text) => anyhow!("{text}{}", login_advice(&text)),

@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value as Json, json};
+use slotward_client::cluster::Redirect;
 use slotward_http::{Events, Response};
-use slotward_resp::Value;
+use slotward_resp::{KnownError, Value};
 
 use super::RequestContext;
 use super::keys::{Cursor, KeyFilter, SCAN_COUNT, ScanBatch};
 use crate::fault::{ApiError, json_response};
 use crate::json::bytes;
-use crate::link::parse_redirect;
+use crate::link::Address;
 use crate::user_client::UserClient;
 
 /// Interval between progress events.
@@ -278,14 +279,16 @@ async fn for_each_key(
     let mut replies = client.pipeline(&batch.node.address, &commands).await?.split_off(1);
     // The user may lack the permission for `READONLY`.
     let cluster = client.cluster().await?;
-    if let Some((_, owner)) = replies.iter().find_map(parse_redirect)
+    let sender = batch.node.address.to_string();
+    let redirect = replies.iter().find_map(|reply| Redirect::parse(reply, &sender));
+    if let Some(owner) = redirect.and_then(|redirect| Address::parse(&redirect.address))
         && !batch.node.is_master
         && cluster.node_at(&owner).is_some()
     {
         replies = client.pipeline(&owner, &commands[1..]).await?;
     }
     match replies.first() {
-        Some(Value::Error(text)) if text.starts_with("NOPERM") && text.contains("to run") => {
+        Some(Value::Error(text)) if KnownError::CommandDenied.matches(&text) => {
             Err(ApiError::Forbidden(text.clone()))
         }
         _ => Ok(replies),

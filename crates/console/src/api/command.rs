@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use serde_json::{Value as Json, json};
+use slotward_client::cluster::Request;
 use slotward_http::Response;
 use slotward_resp::Value;
 use slotward_types::slot_of;
@@ -12,11 +13,8 @@ use crate::cluster::{Cluster, Mode, Node};
 use crate::commands::{Classification, rejection_reason};
 use crate::fault::{ApiError, json_response};
 use crate::json::{bytes, reply, to_bytes};
-use crate::link::parse_redirect;
-use crate::user_client::UserClient;
-
-/// Maximum number of redirects per command.
-const REDIRECTIONS_MAX: usize = 5;
+use crate::routing::Route;
+use crate::user_client::{UserClient, node_error};
 
 /// TTL of the cached key count.
 const KEY_COUNT_TTL: Duration = Duration::from_secs(2);
@@ -91,7 +89,16 @@ pub(super) async fn run(ctx: &RequestContext<'_>) -> Result<Response, ApiError> 
         None => route(&cluster, command.keys(client).await?.first())?,
     };
     let started = Instant::now();
-    let (node, result) = send(client, &command, node.clone(), node_id.is_some()).await?;
+    let (node, result) = if node_id.is_some() {
+        (node.clone(), send_to(client, &command, node).await?)
+    } else {
+        let words: Vec<&[u8]> = command.arguments.iter().map(Vec::as_slice).collect();
+        let mut route = Route::new(client, cluster.clone(), node.clone());
+        route.reuses_links = command.classification.keeps_connection_clean;
+        // The route starts at `node`, so the request needs no key.
+        let mut replies = route.run(&[Request::new(b"", &words)]).await?;
+        (route.node, replies.remove(0))
+    };
     let ms = (started.elapsed().as_secs_f64() * 1e5).round() / 100.0;
     Ok(json_response(&json!({"reply": reply(&result), "node": node.id, "ms": ms})))
 }
@@ -106,43 +113,19 @@ fn route<'c>(cluster: &'c Cluster, key: Option<&Vec<u8>>) -> Result<&'c Node, Ap
     node.ok_or_else(|| ApiError::Node("no node is online".to_owned()))
 }
 
-/// Sends the command, following redirects unless the node was chosen explicitly.
-async fn send(
-    client: &UserClient,
-    command: &Command,
-    mut node: Node,
-    is_pinned: bool,
-) -> Result<(Node, Value), ApiError> {
-    let mut asking = false;
-    for _ in 0..REDIRECTIONS_MAX {
-        let node_error =
-            |error| ApiError::Node(format!("{}: {}", node.address, ApiError::from(error).text()));
-        let mut link = client.link(&node.address).await?;
-        if asking {
-            link.request(&["ASKING"]).await.map_err(node_error)?;
-        } else if is_pinned && !node.is_master {
-            // Otherwise a cluster replica redirects reads to its master.
-            link.request(&["READONLY"]).await.map_err(node_error)?;
-        }
-        let result = link.request(&command.arguments).await.map_err(node_error)?;
-        if command.classification.keeps_connection_clean {
-            client.return_link(&node.address, link);
-        }
-        let Some((word, address)) = parse_redirect(&result).filter(|_| !is_pinned) else {
-            return Ok((node, result));
-        };
-        asking = word == "ASK";
-        if !asking {
-            // The cached topology is stale.
-            client.refresh_cluster().await?;
-        } else {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-        let cluster = client.cluster().await?;
-        let Some(next) = cluster.node_at(&address) else { return Ok((node, result)) };
-        node = next.clone();
+/// Sends the command to a node that the user has chosen. A redirect is a reply like any other.
+async fn send_to(client: &UserClient, command: &Command, node: &Node) -> Result<Value, ApiError> {
+    let broken = |error| node_error(&node.address, error);
+    let mut link = client.link(&node.address).await?;
+    if !node.is_master {
+        // Otherwise a cluster replica redirects reads to its master.
+        link.request(&["READONLY"]).await.map_err(broken)?;
     }
-    Err(ApiError::Node("the key's slot is being moved: try again".to_owned()))
+    let result = link.request(&command.arguments).await.map_err(broken)?;
+    if command.classification.keeps_connection_clean {
+        client.return_link(&node.address, link);
+    }
+    Ok(result)
 }
 
 /// Describes what a command would do, without running it.
@@ -227,23 +210,4 @@ pub(super) async fn total_keys(client: &UserClient) -> Result<u64, ApiError> {
     let size = sizes.sum::<i64>().unsigned_abs();
     *cached = Some((Instant::now(), client.db, size));
     Ok(size)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::link::Address;
-
-    #[test]
-    fn redirects_are_parsed() {
-        let result = |text: &str| Value::Error(text.to_owned());
-        let address = Address::parse("h:7").expect("an address");
-        assert_eq!(parse_redirect(&result("MOVED 5 h:7")), Some(("MOVED", address.clone())));
-        assert_eq!(parse_redirect(&result("ASK 5 h:7")), Some(("ASK", address)));
-        for other in
-            [result("ERR MOVED 5 h:7"), result("MOVED"), Value::Simple("MOVED 5 h:7".to_owned())]
-        {
-            assert_eq!(parse_redirect(&other), None);
-        }
-    }
 }

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 use slotward_http::Response;
-use slotward_resp::Value;
+use slotward_resp::{ErrorCode, Value};
 use slotward_types::slot_of;
 
 use super::RequestContext;
@@ -75,7 +75,9 @@ async fn across_slots(
     }
     let expires_at = expires_at.max(0).to_string();
     match target.query(&[b"RESTORE", to, expires_at.as_bytes(), &payload, b"ABSTTL"]).await {
-        Err(ApiError::Node(text)) if text.starts_with("BUSYKEY") => return Err(unchanged(EXISTS)),
+        Err(ApiError::Node(text)) if ErrorCode::of(&text) == ErrorCode::BusyKey => {
+            return Err(unchanged(EXISTS));
+        }
         outcome => outcome?,
     };
     // A node enforces `maxmemory` before its next command.

@@ -4,7 +4,7 @@
 
 use serde_json::{Value as Json, json};
 use slotward_http::{Response, Status};
-use slotward_resp::Value;
+use slotward_resp::{ErrorCode, Value};
 
 use super::RequestContext;
 use super::command::Command;
@@ -59,7 +59,7 @@ pub(super) async fn apply(ctx: &RequestContext<'_>) -> Result<Response, ApiError
                 let body = json!({"error": error, "condition": index, "actual": reply(&actual)});
                 return Ok(json_response(&body).with_status(Status::CONFLICT));
             }
-            Err(ApiError::Node(text)) if is_redirect(&text) => {
+            Err(ApiError::Node(text)) if has_key_left(&text) => {
                 if std::mem::replace(&mut was_redirected, true) {
                     return Err(ApiError::Node(format!(
                         "the key is being moved, try again: {text}"
@@ -74,8 +74,10 @@ pub(super) async fn apply(ctx: &RequestContext<'_>) -> Result<Response, ApiError
     Err(ApiError::Node("nothing was changed: other clients write this key continuously".to_owned()))
 }
 
-fn is_redirect(error: &str) -> bool {
-    matches!(error.split(' ').next(), Some("MOVED" | "ASK" | "READONLY"))
+/// Whether the key has left the node since the edit found it there.
+fn has_key_left(error: &str) -> bool {
+    let code = ErrorCode::of(error);
+    code.is_redirect() || code == ErrorCode::ReadOnly
 }
 
 impl<'r> Edit<'r> {

@@ -182,7 +182,7 @@ impl ValueReader<'_> {
     async fn fitting_page(&mut self, kind: &KeyType, at: &str) -> Result<ValuePage, ApiError> {
         loop {
             match self.page(kind, at).await {
-                Err(ApiError::Node(text)) if text.ends_with("too large") && self.count > 1 => {
+                Err(ApiError::ReplyTooLarge(_)) if self.count > 1 => {
                     self.count = self.count.div_ceil(8)
                 }
                 outcome => return outcome,

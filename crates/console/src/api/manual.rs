@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde_json::{Value as Json, json};
 use slotward_http::Response;
-use slotward_resp::Value;
+use slotward_resp::{ErrorCode, Value};
 
 use super::{RequestContext, without_nulls};
 use crate::commands::Commands;
@@ -24,7 +24,7 @@ pub(super) async fn show(ctx: &RequestContext<'_>) -> Result<Response, ApiError>
         let address = ctx.client.connect_any().await?;
         match ctx.client.reply(&address, &["COMMAND", "DOCS"]).await? {
             // `COMMAND DOCS` needs Redis 7. Older servers get no help texts.
-            Value::Error(text) if !text.starts_with("NOPERM") => {
+            Value::Error(text) if ErrorCode::of(&text) != ErrorCode::NoPerm => {
                 return Ok(crate::fault::json_response(&json!({})));
             }
             Value::Error(text) => return Err(ApiError::from_reply(text)),

@@ -2,7 +2,7 @@
 
 use serde_json::{Value as Json, json};
 use slotward_http::Response;
-use slotward_resp::Value;
+use slotward_resp::{KnownError, Value};
 use slotward_topology::rebalance::{self, Owner, Transfer};
 use slotward_topology::to_ranges;
 use slotward_types::Slot;
@@ -123,7 +123,7 @@ async fn start_move(
     let words: Vec<&str> = words.chain(["NODE", &to.id]).collect();
     let value = client.reply(&from.address, &words).await?;
     let Value::Error(text) = value else { return Ok(()) };
-    if !text.to_lowercase().contains("unknown subcommand") {
+    if !KnownError::UnknownSubcommand.matches(&text) {
         return Err(ApiError::from_reply(text));
     }
     // Redis 8.4 and later use a different command.

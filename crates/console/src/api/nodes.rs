@@ -4,7 +4,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::{Map, Value as Json, json};
 use slotward_http::Response;
-use slotward_resp::Value;
+use slotward_resp::{ErrorCode, Value};
 
 use super::{RequestContext, without_nulls};
 use crate::cluster::{Mode, Node};
@@ -171,7 +171,9 @@ pub(super) async fn history(ctx: &RequestContext<'_>) -> Result<Response, ApiErr
     let words = ["SLOTWARD", "HISTORY", "SINCE", since.unwrap_or("0"), "COUNT", "1000"];
     let address = ctx.client.connect_any().await?;
     let events = match ctx.client.reply(&address, &words).await? {
-        Value::Error(text) if text.starts_with("NOPERM") => return Err(ApiError::Forbidden(text)),
+        Value::Error(text) if ErrorCode::of(&text) == ErrorCode::NoPerm => {
+            return Err(ApiError::Forbidden(text));
+        }
         result => result.as_bytes().and_then(|text| serde_json::from_slice::<Json>(text).ok()),
     };
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();

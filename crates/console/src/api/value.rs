@@ -6,7 +6,7 @@ use std::io;
 use serde_json::json;
 use slotward_client::RespClient;
 use slotward_http::{Request, Response};
-use slotward_resp::{Protocol, Reply};
+use slotward_resp::{ErrorCode, Protocol, Reply};
 use slotward_tls::Wire;
 use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
@@ -122,7 +122,7 @@ async fn store(ctx: &RequestContext<'_>) -> Result<u64, ApiError> {
     let mut link = RespClient::new(wire, REPLY_TIMEOUT);
     let queued = timeout(REPLY_TIMEOUT, link.read()).await.map_err(io::Error::from).flatten();
     queued.map_err(ApiError::from).and_then(checked).and(sent).map_err(|error| match error {
-        ApiError::Node(text) if !text.starts_with("OOM") => {
+        ApiError::Node(text) if ErrorCode::of(&text) != ErrorCode::Oom => {
             ApiError::Node(format!("{text}. Check that proto-max-bulk-len allows {bytes} bytes"))
         }
         error => error,

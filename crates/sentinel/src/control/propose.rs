@@ -7,6 +7,7 @@ use slotward_failover::{Entry, Outcome};
 use slotward_proto::control as wire;
 use slotward_proto::control::control_client::ControlClient;
 use slotward_proto::control::propose_reply::Outcome as Reply;
+use slotward_resp::known_error;
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
@@ -31,9 +32,7 @@ pub(super) fn for_client(reply: Result<wire::ProposeReply, Status>) -> Result<()
     match Outcome::try_from(reply) {
         Ok(Outcome::Applied) => Ok(()),
         Ok(Outcome::Rejected(rejected)) => Err(rejected.to_string()),
-        Ok(Outcome::Unknown) | Err(_) => {
-            Err("ERR the sentinels did not answer in time; the change may still come".to_owned())
-        }
+        Ok(Outcome::Unknown) | Err(_) => Err(known_error::UNKNOWN_OUTCOME.to_owned()),
     }
 }
 
@@ -122,4 +121,23 @@ async fn forward(
 /// Whether the status came from the peer rather than from a transport failure.
 fn from_peer(status: &Status) -> bool {
     std::error::Error::source(status).is_none()
+}
+
+#[cfg(test)]
+mod tests {
+    use slotward_failover::Rejected;
+    use slotward_resp::KnownError;
+
+    /// `failover` does not depend on `resp`, so its texts cannot be the shared constants.
+    #[test]
+    fn tools_recognize_the_rejections_that_they_retry() {
+        let node = "a".repeat(40).parse().unwrap();
+        for (rejected, known) in [
+            (Rejected::UnknownNode(node), KnownError::UnknownNode),
+            (Rejected::SlotBusy(1), KnownError::SlotAssigned),
+            (Rejected::SlotMoving(1), KnownError::SlotMoving),
+        ] {
+            assert!(known.matches(&rejected.to_string()), "{rejected}");
+        }
+    }
 }

@@ -19,7 +19,7 @@ use std::io;
 use std::time::Duration;
 
 use slotward_redis_sentinel::Address;
-use slotward_resp::Value;
+use slotward_resp::{KnownError, Value};
 use tokio::task::JoinHandle;
 
 use crate::config::Monitor;
@@ -135,7 +135,7 @@ impl Discovery {
         {
             let hello = self.hello(monitor).await.to_string();
             match link.request(&["SLOTWARD", "HELLO", &hello]).await? {
-                Value::Error(text) if text.starts_with("ERR unknown command") => {
+                Value::Error(text) if KnownError::UnknownCommand.matches(&text) => {
                     return Ok(UNSUPPORTED_RETRY_DELAY);
                 }
                 Value::Error(text) => return Err(io::Error::other(text)),

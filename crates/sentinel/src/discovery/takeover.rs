@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use slotward_failover::Entry;
 use slotward_redis_sentinel::{Composition, Role, Survey};
 use slotward_topology::{Phase, Shard, Topology};
-use slotward_types::NodeId;
+use slotward_types::{Backoff, NodeId};
 use tokio::task::JoinSet;
 
 use super::Discovery;
@@ -36,8 +36,8 @@ const CATCH_UP_TIME: Duration = Duration::from_secs(1);
 const SETTLE_TIME: Duration = Duration::from_millis(300);
 /// Base timeout for the master to register after accepting, excluding network latency.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(4);
-/// Initial and maximum backoff after a failed claim. Doubles each time.
-const CLAIM_BACKOFF: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(60));
+/// The delay after a failed claim.
+const CLAIM_BACKOFF: Backoff = Backoff::new(Duration::from_secs(3), Duration::from_secs(60));
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A group's management state, according to the topology.
@@ -78,7 +78,7 @@ struct TakeoverState {
     accepted_at: Option<Instant>,
     /// Earliest time of the next claim, and the next backoff.
     next_claim_at: Instant,
-    backoff: Duration,
+    backoff: Backoff,
 }
 
 impl Discovery {
@@ -92,7 +92,7 @@ impl Discovery {
             claimed_at: None,
             accepted_at: None,
             next_claim_at: Instant::now(),
-            backoff: CLAIM_BACKOFF.0,
+            backoff: CLAIM_BACKOFF,
         };
         while let Some(current) =
             self.watched.adoptable().into_iter().find(|other| other.name == monitor.name)
@@ -261,8 +261,7 @@ impl Discovery {
         match outcome {
             Ok(()) => state.accepted_at = Some(Instant::now()),
             Err(error) => {
-                state.next_claim_at = Instant::now() + state.backoff;
-                state.backoff = (state.backoff * 2).min(CLAIM_BACKOFF.1);
+                state.next_claim_at = Instant::now() + state.backoff.next_delay();
                 let epoch = Default::default();
                 self.propose(Entry::Release { group: monitor.name.clone(), epoch }).await?;
                 return Err(error);

@@ -42,8 +42,9 @@ const SMALL_BYTES: usize = 16 << 10;
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time added to the timeouts for a peer that has been late.
 const PATIENCE_MAX: Duration = Duration::from_secs(10);
-const BACKOFF: Duration = Duration::from_millis(50);
-const BACKOFF_MAX: Duration = Duration::from_millis(500);
+/// The delay before contacting an unreachable member again.
+const BACKOFF: slotward_types::Backoff =
+    slotward_types::Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
 
 /// Opens channels to the other members, one per address.
 #[derive(Clone, Default)]
@@ -274,10 +275,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     }
 
     fn backoff(&self) -> Option<Backoff> {
-        let doubling = std::iter::successors(Some(BACKOFF), |wait| {
-            Some(wait.saturating_mul(2).min(BACKOFF_MAX))
-        });
-        Some(Backoff::new(doubling))
+        let mut backoff = BACKOFF;
+        Some(Backoff::new(std::iter::repeat_with(move || backoff.next_delay())))
     }
 }
 

@@ -10,7 +10,7 @@ use slotward_config::Config;
 use slotward_redis_sentinel::{
     Address, CHANNEL, Destination, Event, LinkAddresses, LinkId, RequestKind,
 };
-use slotward_resp::Value;
+use slotward_resp::{ErrorCode, Value};
 use slotward_tls::{Tls, Wire};
 use tokio::sync::mpsc::UnboundedReceiver;
 
@@ -99,7 +99,10 @@ async fn handshake(
     let name = if is_pubsub { "sentinel-pubsub" } else { "sentinel-cmd" };
     link.request(&["CLIENT", "SETNAME", name]).await?;
     match link.request(&["PING"]).await? {
-        Value::Error(text) if text.starts_with("NOAUTH") || text.starts_with("NOPERM") => {
+        Value::Error(text)
+            if ErrorCode::of(&text) == ErrorCode::NoAuth
+                || ErrorCode::of(&text) == ErrorCode::NoPerm =>
+        {
             Err(io::Error::other(text))
         }
         _ => Ok(()),

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use slotward_client::RespClient;
 use slotward_commands::CmdError;
 use slotward_keyspace::DbIndex;
-use slotward_resp::{Args, Value, encode_command};
+use slotward_resp::{Args, KnownError, Value, encode_command};
 use slotward_topology::SlotRanges;
 use slotward_types::{NodeId, Slot};
 use tokio::sync::oneshot;
@@ -30,14 +30,6 @@ pub(crate) use migrating::{MigrationGate, requested_kind};
 const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum time that a shard may wait before it runs a query.
 pub(crate) const SHARD_WAIT_MAX: Duration = Duration::from_secs(12);
-/// The start of a shard's error after that wait.
-pub(crate) const INDEX_NOT_READY: &str = "LOADING The index is being built";
-/// A shard's error for a coordinator that has missed a change of the indexes.
-pub(crate) const STALE_DEFINITIONS: &str =
-    "TRYAGAIN This node does not have the latest index definitions";
-/// The errors of other nodes that are not retried.
-const FINAL_ERRORS: [&str; 4] =
-    [STALE_DEFINITIONS, INDEX_NOT_READY, "SEARCH_INDEX_NOT_FOUND", "Unknown index name"];
 /// The interval at which a pending request checks whether its slots have a new master.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The delay before retrying slots that no reply covered.
@@ -160,7 +152,7 @@ async fn receive<Q: ShardQuery>(
                 parts: Q::decode(&bytes).ok_or(CmdError::text(text))?,
             }));
         }
-        Ok(Err(error)) if FINAL_ERRORS.iter().any(|start| error.to_string().starts_with(start)) => {
+        Ok(Err(error)) if KnownError::IndexUnavailable.matches(&error.to_string()) => {
             return Err(CmdError::Other(error.to_string().into()));
         }
         Ok(Err(error)) => *last_error = format!(" (last error: {error})"),
@@ -271,7 +263,7 @@ impl RemoteNode {
         let live = coordinator.node.live.load();
         let (user, password) = live.settings.peer_credentials();
         if !password.is_empty() {
-            encode_command(&mut out, [&b"AUTH"[..], user, password]);
+            encode_command(&mut out, slotward_client::auth_command(user, password));
         }
         let db = coordinator.db.0.to_string();
         let slots = self.slots.to_string();

@@ -2,6 +2,7 @@
 //! sentinels, or are applied locally in a single-node cluster.
 
 use slotward_commands::{Arg, CmdError, Command, Flags, Group};
+use slotward_resp::known_error;
 use slotward_topology::{SlotMap, TopologyView};
 use slotward_types::{NodeId, Slot, slot_of};
 
@@ -544,7 +545,7 @@ fn myid(call: &mut NodeCall<'_>) -> CommandResult {
             call.reply.bulk(id.to_string().as_bytes());
             Ok(())
         }
-        None => Err(CmdError::text("ERR this node has no id yet")),
+        None => Err(CmdError::text(known_error::NO_ID_YET)),
     })?
 }
 

@@ -2,6 +2,7 @@
 
 use slotward_commands::CmdError;
 use slotward_failover::{ClusterEvent, Entry, EventKind};
+use slotward_resp::known_error;
 use slotward_types::Slot;
 
 use super::cluster::text_error;
@@ -64,7 +65,7 @@ fn check_context(call: &NodeCall<'_>) -> CommandResult {
         return Err(CmdError::text("ERR Cluster changes are not allowed in transactions"));
     }
     if !control::has_sentinels(call.node) {
-        return Err(CmdError::text("ERR this node has no sentinels"));
+        return Err(CmdError::text(known_error::NO_SENTINELS));
     }
     Ok(())
 }

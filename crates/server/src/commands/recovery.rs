@@ -2,6 +2,7 @@
 
 use serde_json::json;
 use slotward_commands::CmdError;
+use slotward_resp::known_error;
 
 use super::cluster::text_error;
 use super::setslot::change_cluster;
@@ -36,7 +37,7 @@ pub(super) fn rebuild<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 pub(super) fn takeover<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
         if !control::has_sentinels(call.node) {
-            return Err(CmdError::text("ERR this node has no sentinels"));
+            return Err(CmdError::text(known_error::NO_SENTINELS));
         }
         let client = call.conn.client.clone();
         change_cluster(call.node, &client, ClusterChange::Failover { force: true, takeover: true })

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use slotward_commands::CmdError;
+use slotward_resp::known_error;
 use slotward_topology::OpenSlot;
 
 use slotward_types::{NodeId, Slot};
@@ -110,8 +111,7 @@ fn master_id(call: &NodeCall<'_>, index: usize) -> Result<NodeId, CmdError> {
 
 /// Makes an unassigned node the master of a new shard, since only a master can import keys.
 async fn become_master(node: &Node, client: &Client) -> Result<(), CmdError> {
-    let me =
-        node.cluster.slot_map.load().me().ok_or(CmdError::text("ERR this node has no id yet"))?;
+    let me = node.cluster.slot_map.load().me().ok_or(CmdError::text(known_error::NO_ID_YET))?;
     if node.cluster.slot_map.load().topology().shard_of(me).is_none() {
         change_cluster(node, client, ClusterChange::AssignSlots { slots: Vec::new(), to: me })
             .await?;

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use slotward_commands::CmdError;
+use slotward_resp::known_error;
 use slotward_topology::{MoveId, SlotRanges};
 use slotward_types::{NodeId, Slot};
 
@@ -210,13 +211,8 @@ pub(super) fn migration<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 
 async fn import(call: &mut NodeCall<'_>) -> CommandResult {
     let slots = parse_ranges(call, 3, call.argv.len())?;
-    let me = call
-        .node
-        .cluster
-        .slot_map
-        .load()
-        .me()
-        .ok_or(CmdError::text("ERR this node has no id yet"))?;
+    let me =
+        call.node.cluster.slot_map.load().me().ok_or(CmdError::text(known_error::NO_ID_YET))?;
     begin_move(call.node, &call.conn.client, slots.clone(), me).await?;
     let map = call.node.cluster.slot_map.load();
     let running = &map.topology().moves.running;

@@ -51,7 +51,7 @@ pub(crate) struct Admission {
     pub(crate) log_thresholds: Cell<LogThresholds>,
 }
 
-pub(crate) const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
+pub(crate) const READ_ONLY: &str = slotward_resp::known_error::READ_ONLY_REPLICA;
 const NO_LEASE_CLUSTER: &str = "CLUSTERDOWN The cluster is down";
 const NO_LEASE: &str = "MASTERDOWN This master has no lease from its sentinels at the moment";
 const NO_REPLICAS: &str = "NOREPLICAS Not enough good replicas to write.";

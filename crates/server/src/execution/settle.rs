@@ -1,8 +1,8 @@
 //! Command completion: error replies, statistics and reply suppression.
 
 use slotward_commands::{CmdError, CommandId, CommandLookup};
-use slotward_resp::Args;
 use slotward_resp::Protocol;
+use slotward_resp::{Args, ErrorCode};
 
 use crate::execution::call::CommandResult;
 use crate::execution::conn::ReplyMode;
@@ -34,12 +34,12 @@ impl ExecutionContext<'_> {
             return flow;
         }
         self.worker.stats.command(id.index()).rejected.add(1);
-        if text.starts_with("READONLY")
+        if ErrorCode::of(&text) == ErrorCode::ReadOnly
             && let Some((host, port)) = self.master_for_redirect()
         {
             return self.reply_error(&format!("REDIRECT {host}:{port}"));
         }
-        if text.starts_with("READONLY") && self.redirect_writer() {
+        if ErrorCode::of(&text) == ErrorCode::ReadOnly && self.redirect_writer() {
             return Flow::Next;
         }
         self.reply_error(text)

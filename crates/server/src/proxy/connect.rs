@@ -5,7 +5,7 @@ use std::os::unix::net::UnixStream;
 use std::sync::atomic::Ordering;
 
 use slotward_client::RespClient;
-use slotward_resp::Value;
+use slotward_resp::{KnownError, Value};
 use slotward_types::{Millis, NodeId};
 use socket2::SockRef;
 use tokio::time::timeout;
@@ -83,7 +83,7 @@ async fn act_as(client: &mut RespClient<Stream>, user: &[u8], rest: &[&str]) -> 
     let mut argv = vec![&b"SLOTWARD"[..], b"AS", user];
     argv.extend(rest.iter().map(|word| word.as_bytes()));
     match client.request(&argv).await? {
-        Value::Error(text) if text.starts_with("ERR unknown") => Err(io::Error::new(
+        Value::Error(text) if KnownError::Unsupported.matches(&text) => Err(io::Error::new(
             io::ErrorKind::Unsupported,
             "its version does not support proxy ports",
         )),

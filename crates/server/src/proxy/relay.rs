@@ -5,7 +5,7 @@ use std::io;
 use std::sync::atomic::{Ordering, fence};
 use std::time::Duration;
 
-use slotward_resp::Reply;
+use slotward_resp::{ErrorCode, Reply};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{RETRY_DELAY_MAX, RETRY_TIMEOUT, connect, peers};
@@ -144,11 +144,12 @@ async fn find_upstream(
 
 /// Whether the other node is running, and has refused the connection because of its settings.
 fn is_refusal(error: &io::Error) -> bool {
-    let text = error.to_string();
+    use ErrorCode::{Denied, Generic, NoAuth, NoPerm, WrongPass};
     error.kind() == io::ErrorKind::Unsupported
-        || ["WRONGPASS", "NOAUTH", "NOPERM", "DENIED", "ERR "]
-            .iter()
-            .any(|code| text.starts_with(code))
+        || matches!(
+            ErrorCode::of(&error.to_string()),
+            WrongPass | NoAuth | NoPerm | Denied | Generic
+        )
 }
 
 /// Completes when `upstream` should no longer serve the endpoint.

@@ -2,22 +2,25 @@
 
 use std::time::Duration;
 
-/// Initial and maximum delay after a link failure.
-const DISCONNECT_DELAY: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
-/// Initial and maximum delay after rejecting the master's data. Each retry costs the master a full
-/// sync and may fail the same way.
-const REFUSAL_DELAY: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(3600));
+use slotward_types::Backoff;
+
+/// The longest delay after a link failure.
+const DISCONNECT_DELAY_MAX: Duration = Duration::from_secs(1);
+const AFTER_DISCONNECT: Backoff = Backoff::new(Duration::from_millis(20), DISCONNECT_DELAY_MAX);
+/// The delay after rejecting the master's data. Each retry costs the master a full sync and may
+/// fail the same way.
+const AFTER_REFUSAL: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(3600));
 
 /// The next delay for each kind of failure.
 #[derive(Debug)]
 pub(super) struct ReconnectBackoff {
-    after_disconnect: Duration,
-    after_refusal: Duration,
+    after_disconnect: Backoff,
+    after_refusal: Backoff,
 }
 
 impl Default for ReconnectBackoff {
     fn default() -> Self {
-        ReconnectBackoff { after_disconnect: DISCONNECT_DELAY.0, after_refusal: REFUSAL_DELAY.0 }
+        ReconnectBackoff { after_disconnect: AFTER_DISCONNECT, after_refusal: AFTER_REFUSAL }
     }
 }
 
@@ -25,26 +28,19 @@ impl ReconnectBackoff {
     /// The delay after a link failure. `was_up` is whether the link reached the streaming state;
     /// `elapsed` is the attempt's duration.
     pub(super) fn after_disconnect(&mut self, was_up: bool, elapsed: Duration) -> Duration {
-        if was_up || elapsed > DISCONNECT_DELAY.1 {
-            self.after_disconnect = DISCONNECT_DELAY.0;
+        if was_up || elapsed > DISCONNECT_DELAY_MAX {
+            self.after_disconnect.reset();
         }
-        next_delay(&mut self.after_disconnect, DISCONNECT_DELAY.1)
+        self.after_disconnect.next_delay()
     }
 
     /// The delay after rejecting the master's data, given the link's uptime.
     pub(super) fn after_refusal(&mut self, uptime: Duration) -> Duration {
-        if uptime > self.after_refusal {
-            self.after_refusal = REFUSAL_DELAY.0;
+        if uptime > self.after_refusal.peek() {
+            self.after_refusal.reset();
         }
-        next_delay(&mut self.after_refusal, REFUSAL_DELAY.1)
+        self.after_refusal.next_delay()
     }
-}
-
-/// Returns the current delay and doubles it, up to `delay_max`.
-fn next_delay(delay: &mut Duration, delay_max: Duration) -> Duration {
-    let current = *delay;
-    *delay = (current * 2).min(delay_max);
-    current
 }
 
 #[cfg(test)]
@@ -60,7 +56,7 @@ mod tests {
         assert_eq!(delays, [5, 10, 20, 40, 80, 160, 320, 640, 1280, 2560, 3600, 3600]);
         assert_eq!(
             backoff.after_refusal(4000 * SECOND),
-            REFUSAL_DELAY.0,
+            AFTER_REFUSAL.peek(),
             "a long uptime resets the delay"
         );
     }
@@ -72,6 +68,6 @@ mod tests {
             assert!(backoff.after_disconnect(false, Duration::ZERO) <= SECOND);
         }
         assert_eq!(backoff.after_disconnect(false, Duration::ZERO), SECOND);
-        assert_eq!(backoff.after_disconnect(true, Duration::ZERO), DISCONNECT_DELAY.0);
+        assert_eq!(backoff.after_disconnect(true, Duration::ZERO), AFTER_DISCONNECT.peek());
     }
 }

@@ -5,15 +5,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use slotward_rdb::{Dialect, Entry, dump_for};
-use slotward_resp::encode_command;
 use slotward_resp::info::field;
+use slotward_resp::{ErrorCode, KnownError, encode_command};
 use slotward_types::{Slot, slot_of};
 
 use super::{Dataset, Definitions, Scratch, TargetOptions};
 use crate::access::{Access, Topology};
 use crate::backup::state::{Argv, Kind, strings};
 use crate::backup::{report, warn};
-use crate::client::{Client, ClientError};
+use crate::client::{Client, ClientError, has_code};
 use crate::{on_disk, stop};
 
 /// Maximum number of pipelined bytes per node before waiting for replies.
@@ -112,7 +112,7 @@ impl<'a> Cluster<'a> {
         {
             // A node at `maxmemory` rejects the functions; they are retried after the flush.
             set_functions(client, definitions).or_else(|error| {
-                if error.to_string().contains("OOM") { Ok(()) } else { Err(error) }
+                if has_code(&error, ErrorCode::Oom) { Ok(()) } else { Err(error) }
             })?;
         }
         if !scratch.has_begun() {
@@ -193,10 +193,7 @@ impl<'a> Cluster<'a> {
             };
             match call_with_quorum(client, &[&[Vec::from(name)], arguments].concat()) {
                 // It is gone already.
-                Err(ClientError::ErrorReply(_, text))
-                    if ["unknown", "no such", "not exist", "not found"]
-                        .iter()
-                        .any(|part| text.to_lowercase().contains(part)) => {}
+                Err(error) if error.is(KnownError::NoSuchDefinition) => {}
                 outcome => outcome?,
             }
         }
@@ -222,9 +219,7 @@ impl<'a> Cluster<'a> {
             // If the target refuses a definition, it still has its keys. A flush may drop the indexes again.
             let tried = set_indexes(&mut self.masters[0].client, definitions, true);
             tried
-                .or_else(
-                    |error| if error.to_string().contains("OOM") { Ok(()) } else { Err(error) },
-                )
+                .or_else(|error| if has_code(&error, ErrorCode::Oom) { Ok(()) } else { Err(error) })
                 .context("the indexes cannot be restored (--skip-indexes)")?;
         }
         for master in self.masters.iter_mut().filter(|master| master.holds_keys()) {
@@ -243,8 +238,8 @@ impl<'a> Cluster<'a> {
         }
         match call_with_quorum(&mut self.masters[0].client, &build_command("SLOTWARD SETTINGS SET"))
         {
-            Err(ClientError::ErrorReply(_, text))
-                if text.contains("has no sentinels") || text.contains("unknown command") =>
+            Err(error)
+                if error.is(KnownError::NoSentinels) || error.is(KnownError::UnknownCommand) =>
             {
                 for node in self.access.live_nodes()? {
                     self.access.connect(&node)?.call_bytes(&build_command("CONFIG SET"))?;
@@ -273,7 +268,10 @@ impl<'a> Cluster<'a> {
 fn call_with_quorum(client: &mut Client, words: &[impl AsRef<[u8]>]) -> Result<(), ClientError> {
     let deadline = Instant::now() + QUORUM_TIMEOUT;
     let is_transient = |text: &str| {
-        ["NOQUORUM", "TRYAGAIN", "CLUSTERDOWN"].iter().any(|code| text.starts_with(code))
+        matches!(
+            ErrorCode::of(text),
+            ErrorCode::NoQuorum | ErrorCode::TryAgain | ErrorCode::ClusterDown
+        )
     };
     loop {
         match client.call_bytes(words) {

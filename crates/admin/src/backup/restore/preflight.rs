@@ -7,6 +7,7 @@ use anyhow::{Context, bail, ensure};
 use slotward_keyspace::ValueRef;
 use slotward_rdb::{Entry, dump_for};
 use slotward_resp::info::field;
+use slotward_resp::{ErrorCode, KnownError};
 use slotward_topology::cluster_nodes;
 use slotward_types::slot_of;
 
@@ -23,8 +24,13 @@ const MODULE_TYPE: u8 = 7;
 /// A probe of this size fits in a connection's usual buffer.
 const PROBE_BYTES: usize = 16 << 10;
 /// Errors that do not depend on a command's arguments.
-const FATAL_ERRORS: [&str; 6] =
-    ["NOPERM", "ERR unknown", "READONLY", "NOREPLICAS", "MISCONF", "CLUSTERDOWN"];
+const FATAL_CODES: [ErrorCode; 5] = [
+    ErrorCode::NoPerm,
+    ErrorCode::ReadOnly,
+    ErrorCode::NoReplicas,
+    ErrorCode::MisConf,
+    ErrorCode::ClusterDown,
+];
 
 /// A key and its payload.
 type Sample = (Vec<u8>, Vec<u8>);
@@ -174,7 +180,8 @@ pub(crate) fn adapt_definitions(
 pub(crate) fn probe(client: &mut Client, words: &[impl AsRef<[u8]>]) -> Result<(), ClientError> {
     match client.call_bytes(words) {
         Err(ClientError::ErrorReply(_, text))
-            if !FATAL_ERRORS.iter().any(|code| text.starts_with(code)) =>
+            if !FATAL_CODES.contains(&ErrorCode::of(&text))
+                && !KnownError::Unsupported.matches(&text) =>
         {
             Ok(())
         }
@@ -267,7 +274,8 @@ fn check_types(cluster: &mut Cluster<'_>, index: usize, stats: &MasterStats) -> 
         );
         match master.client.call_bytes(&[&b"RESTORE"[..], &unused, b"1", payload, b"ABSTTL"]) {
             Err(ClientError::ErrorReply(_, text))
-                if is_slotward && (text.starts_with("OOM") || text.starts_with("NOPERM")) => {}
+                if is_slotward
+                    && matches!(ErrorCode::of(&text), ErrorCode::Oom | ErrorCode::NoPerm) => {}
             outcome => drop(outcome.with_context(|| {
                 let has_ttls = payload[0] == MODULE_TYPE && matches!(*name, "set" | "zset");
                 let hint = if has_ttls { " (remove its member TTLs)" } else { "" };

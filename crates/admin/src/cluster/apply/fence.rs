@@ -3,6 +3,7 @@
 
 use anyhow::{bail, ensure};
 use serde::Deserialize;
+use slotward_resp::KnownError;
 
 use super::{DesiredState, Driver, Refused, Sharding};
 use crate::cluster::status::Report;
@@ -58,7 +59,7 @@ impl Fence {
         }
         match client.call(&["SLOTWARD", "APPLYING", &self.text]) {
             // Older versions cannot record runs.
-            Err(error) if error.to_string().contains("ERR unknown") => Ok(()),
+            Err(error) if error.is(KnownError::Unsupported) => Ok(()),
             Err(error) => Err(error.into()),
             Ok(_) => bail!("the run is not in the cluster history yet"),
         }

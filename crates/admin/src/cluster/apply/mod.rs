@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
 use clap::Args;
+use slotward_resp::{ErrorCode, KnownError};
 use slotward_types::host_port;
 
 use super::form::NodeAddress;
@@ -32,15 +33,6 @@ use fence::Fence;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Waits shorter than this are not printed, and are polled more often.
 const REPORT_DELAY: Duration = Duration::from_secs(2);
-/// Errors that a retry cannot resolve.
-const FATAL_ERRORS: [&str; 6] = [
-    "ERR unknown",
-    "WRONGPASS",
-    "NOAUTH",
-    "NOPERM",
-    "cluster support disabled",
-    crate::client::PROXY_PORT_ERROR,
-];
 
 /// How the keys are distributed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -207,7 +199,14 @@ pub(crate) fn apply(access: &Access, options: &Apply) -> anyhow::Result<()> {
 #[error("{0}")]
 struct Refused(String);
 
+/// Whether a retry cannot resolve the error.
 fn is_fatal(error: &anyhow::Error) -> bool {
-    let text = format!("{error:#}");
-    error.is::<Refused>() || FATAL_ERRORS.iter().any(|code| text.contains(code))
+    let is_final = |reply: &str| {
+        let code = ErrorCode::of(reply);
+        let known = [KnownError::Unsupported, KnownError::ClusterDisabled, KnownError::ProxyPort];
+        code.is_login_failure()
+            || code == ErrorCode::NoPerm
+            || known.iter().any(|known| known.matches(reply))
+    };
+    error.is::<Refused>() || crate::client::has_reply(error, &is_final)
 }

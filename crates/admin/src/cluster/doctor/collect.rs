@@ -5,13 +5,13 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
-use slotward_resp::{Value, encode_command};
+use slotward_resp::{ErrorCode, KnownError, Value, encode_command};
 use slotward_topology::cluster_nodes;
 
-use super::facts::{Diagnostics, Facts, LatencyEvent, Node, Sentinel, SlowlogEntry};
+use super::facts::{Diagnostics, Facts, LatencyEvent, NoStatus, Node, Sentinel, SlowlogEntry};
 use super::{ports, rules};
 use crate::access::Access;
-use crate::client::{Client, ClientError};
+use crate::client::{Client, ClientError, has_reply, is_known};
 use crate::cluster::status::{Report, SentinelOptions, sentinel_addresses};
 
 /// Timeout for one reply.
@@ -65,7 +65,11 @@ pub(super) fn facts(access: &Access, options: &SentinelOptions) -> anyhow::Resul
     let source = options.source(access);
     let sentinels = parallel_map(&sentinels, |address| {
         let reply = source.with_addresses(std::slice::from_ref(address)).report(REPLY_TIMEOUT);
-        Sentinel { address: address.clone(), reply: reply.map_err(|error| format!("{error:#}")) }
+        let reply = reply.map_err(|error| {
+            let is_refused = has_reply(&error, &|reply| ErrorCode::of(reply).is_login_failure());
+            if is_refused { NoStatus::LoginRefused } else { NoStatus::Down }
+        });
+        Sentinel { address: address.clone(), reply }
     });
     // Sentinels may be embedded in the nodes, or reachable only from them.
     let relays = nodes.iter().filter(|node| node.diagnostics().is_some()).take(RELAYS);
@@ -113,11 +117,8 @@ fn unqueried(address: &str, master: Option<&str>) -> Node {
 fn nodes(access: &Access) -> anyhow::Result<(bool, Vec<Node>)> {
     match access.nodes() {
         Ok(lines) => return Ok((true, Facts::cluster_nodes(&lines))),
-        Err(error) => match error.downcast_ref() {
-            Some(ClientError::ErrorReply(_, text)) if text.contains("cluster support disabled") => {
-            }
-            _ => return Err(error),
-        },
+        Err(error) if is_known(&error, KnownError::ClusterDisabled) => {}
+        Err(error) => return Err(error),
     }
     let seed_view = access.topology()?;
     let masters = seed_view.shards.iter().map(|shard| shard.master.clone()).collect();
@@ -145,7 +146,7 @@ fn pipeline(
     let reply = |_| match client.receive() {
         Err(ClientError::ErrorReply(_, text)) => {
             // Older or other servers do not know all of these commands.
-            if text.starts_with("NOPERM") && !refused.contains(&text) {
+            if ErrorCode::of(&text) == ErrorCode::NoPerm && !refused.contains(&text) {
                 refused.push(text);
             }
             Ok(Value::Null)

@@ -94,8 +94,15 @@ pub(super) struct LatencyEvent {
 pub(super) struct Sentinel {
     /// The queried address.
     pub(super) address: String,
-    /// The sentinel's status, or the query error.
-    pub(super) reply: Result<Report, String>,
+    /// The sentinel's status.
+    pub(super) reply: Result<Report, NoStatus>,
+}
+
+/// Why a sentinel returned no status.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum NoStatus {
+    LoginRefused,
+    Down,
 }
 
 impl Diagnostics {

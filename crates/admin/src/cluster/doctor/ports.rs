@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use slotward_resp::ErrorCode;
 use slotward_resp::info::field;
 use slotward_types::host_port;
 
@@ -78,10 +79,10 @@ pub(super) fn probe(facts: &Facts, access: &Access, options: &SentinelOptions) -
 fn refused_replica(node: &Node, tls: &TlsOptions) -> Option<String> {
     let diagnostics = node.diagnostics()?;
     let setting = |name| diagnostics.setting(name).filter(|value| !value.is_empty());
-    let login = ["AUTH", setting("masteruser").unwrap_or("default"), setting("masterauth")?];
-    let reply = tls.connect(node.master.as_ref()?, TIMEOUT).ok()?.call(&login);
-    matches!(reply, Err(ClientError::ErrorReply(_, text)) if text.starts_with("WRONGPASS"))
-        .then(|| node.address.clone())
+    let user = setting("masteruser").unwrap_or("default");
+    let password = setting("masterauth")?;
+    let login = tls.connect(node.master.as_ref()?, TIMEOUT).ok()?.log_in(user, password);
+    login.is_err_and(|error| error.has_code(ErrorCode::WrongPass)).then(|| node.address.clone())
 }
 
 fn tls_addresses(facts: &Facts, uses_tls: bool) -> BTreeSet<String> {

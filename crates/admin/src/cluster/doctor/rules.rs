@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 use slotward_types::host_port;
 
-use super::facts::{Diagnostics, Facts, Node};
+use super::facts::{Diagnostics, Facts, NoStatus, Node};
 use crate::cluster::status::Report;
 
 /// The severity of a finding.
@@ -238,13 +238,12 @@ fn sentinels(facts: &Facts) -> Vec<RuleHit> {
     let members = facts.status.as_ref().map_or(&[][..], |status| &status.sentinels);
     let count = members.len();
     let is_empty = |report: &Report| report.sentinels.is_empty();
-    let sentinels_matching = |predicate: &dyn Fn(&Result<Report, String>) -> bool| {
+    let sentinels_matching = |predicate: &dyn Fn(&Result<Report, NoStatus>) -> bool| {
         let matching = facts.sentinels.iter().filter(|sentinel| predicate(&sentinel.reply));
         matching.map(|sentinel| sentinel.address.clone()).collect::<BTreeSet<String>>()
     };
     let empty = sentinels_matching(&|reply| reply.as_ref().is_ok_and(is_empty));
-    let is_refusal = |why: &String| why.contains("WRONGPASS") || why.contains("NOAUTH");
-    let refusing = sentinels_matching(&|reply| reply.as_ref().is_err_and(is_refusal));
+    let refusing = sentinels_matching(&|reply| matches!(reply, Err(NoStatus::LoginRefused)));
     let mut down = &sentinels_matching(&Result::is_err) - &refusing;
     let what = "a sentinel refuses the password, and was not checked";
     all.extend(hit_if_any(

@@ -1,6 +1,6 @@
 //! Each rule detects its own fault and no other; a healthy cluster has no findings.
 
-use super::facts::{Diagnostics, Facts, LatencyEvent, Node, Sentinel, SlowlogEntry};
+use super::facts::{Diagnostics, Facts, LatencyEvent, NoStatus, Node, Sentinel, SlowlogEntry};
 use super::render_findings;
 use super::rules::{Level, evaluate};
 use crate::cluster::status::{NodeReport, Report, SentinelReport, ShardReport};
@@ -123,8 +123,8 @@ const FAULTS: &[(&str, Level, Plant)] = &[
     ("sentinels", Level::Warning, |it| status(it).sentinels.truncate(1)),
     ("sentinels", Level::Serious, |it| status(it).leader = None),
     ("sentinels", Level::Warning, |it| it.sentinels[1].reply = Ok(Report::default())),
-    ("sentinels", Level::Warning, |it| it.sentinels[1].reply = Err("no answer".to_owned())),
-    ("sentinels", Level::Hint, |it| it.sentinels[1].reply = Err("WRONGPASS".to_owned())),
+    ("sentinels", Level::Warning, |it| it.sentinels[1].reply = Err(NoStatus::Down)),
+    ("sentinels", Level::Hint, |it| it.sentinels[1].reply = Err(NoStatus::LoginRefused)),
     ("masterauth", Level::Serious, |it| it.ports.refused_replicas.push("c:1".to_owned())),
     ("disk-unhealthy", Level::Serious, |it| set(it, 1, "slotward_disk_status", "hung")),
     ("disk-full", Level::Serious, |it| set(it, 1, "slotward_disk_free_bytes", 0)),

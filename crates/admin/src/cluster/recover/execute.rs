@@ -6,12 +6,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, ensure};
+use slotward_resp::KnownError;
 
 use super::plan::{Action, Recreation, SlotAssignment, Target, expand_ranges};
 use super::survey::{self, Status, Survey, call};
 use crate::access::Access;
 use crate::client::ClientError;
-use crate::cluster::form::{NodeAddress, is_temporary, is_uncertain};
+use crate::cluster::form::{NodeAddress, is_temporary};
 use crate::cluster::process::wait_until;
 use crate::stop;
 
@@ -235,7 +236,9 @@ fn live_member(status: &Status, except: &str) -> Option<Target> {
 fn is_retryable(error: &anyhow::Error) -> bool {
     match error.downcast_ref() {
         Some(ClientError::ErrorReply(_, text)) => {
-            is_temporary(text) || is_uncertain(text) || text.contains("being moved")
+            is_temporary(text)
+                || KnownError::UnknownOutcome.matches(text)
+                || KnownError::SlotMoving.matches(text)
         }
         other => other.is_some(),
     }

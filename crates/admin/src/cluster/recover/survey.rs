@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use serde::{Deserialize, Serialize};
-use slotward_resp::Value;
 use slotward_resp::info::field;
+use slotward_resp::{ErrorCode, KnownError, Value};
 use slotward_topology::cluster_nodes;
 use slotward_types::host_port;
 
@@ -272,9 +272,7 @@ pub(crate) fn connect(access: &Access, address: &str) -> Result<Client, ClientEr
 /// Sends a command that older versions do not have.
 pub(crate) fn call(client: &mut Client, words: &[&str]) -> anyhow::Result<Value> {
     client.call(words).map_err(|error| match error {
-        ClientError::ErrorReply(address, text)
-            if text.to_lowercase().starts_with("err unknown") =>
-        {
+        ClientError::ErrorReply(address, text) if KnownError::Unsupported.matches(&text) => {
             let command = words[..2].join(" ");
             anyhow!("{address} does not support {command}: upgrade it to this version of Slotward")
         }
@@ -292,7 +290,7 @@ pub(super) fn stored(access: &Access, address: &str) -> anyhow::Result<StoredTop
     if !stored.quorum
         && stored.nodes.len() <= 1
         && let Err(ClientError::ErrorReply(_, text)) = client.call(&["SLOTWARD", "STATUS"])
-        && text.contains("has no sentinels")
+        && KnownError::NoSentinels.matches(&text)
     {
         bail!("{address} has no sentinels");
     }
@@ -333,7 +331,7 @@ pub(super) fn probes(access: &Access, status: &Status) -> BTreeMap<String, Probe
     let replies = in_parallel(&endpoints, |endpoint| match probe(access, endpoint) {
         Ok(probe) => Some(probe),
         Err(ClientError::ErrorReply(_, text)) => {
-            Some(Probe { loading: text.starts_with("LOADING"), ..Probe::default() })
+            Some(Probe { loading: ErrorCode::of(&text) == ErrorCode::Loading, ..Probe::default() })
         }
         Err(_) => None,
     });

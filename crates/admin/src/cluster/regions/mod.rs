@@ -11,6 +11,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use clap::Args;
 use slotward_regions::status::RegionStatus;
 use slotward_regions::{Region, Resync, Role};
+use slotward_resp::{ErrorCode, KnownError};
 
 use super::print_line;
 use crate::access::Access;
@@ -67,10 +68,10 @@ pub(crate) struct Switch {
 fn call(access: &Access, arguments: &[&str]) -> anyhow::Result<String> {
     access.connect_any()?.0.text(&[&["SLOTWARD"], arguments].concat()).map_err(
         |error| match error {
-            ClientError::ErrorReply(address, text) if text.starts_with("ERR unknown") => anyhow!(
+            ClientError::ErrorReply(address, text) if KnownError::Unsupported.matches(&text) => anyhow!(
                 "{address} is not a data node with the feature regions: name a node, or upgrade it"
             ),
-            ClientError::ErrorReply(_, text) if text.starts_with("ERR ") => {
+            ClientError::ErrorReply(_, text) if ErrorCode::of(&text) == ErrorCode::Generic => {
                 anyhow!("{}", &text[4..])
             }
             error => error.into(),

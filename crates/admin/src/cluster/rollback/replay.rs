@@ -10,6 +10,7 @@ use slotward_persistence::aof::Verifier;
 use slotward_rdb::{Entry, Event, ReadLimits, Reader, dump};
 use slotward_regions::{SeenWrites, WriteId};
 use slotward_replication::{SLOT_MOVE_MARK, StreamLimits, StreamParser, Unit};
+use slotward_resp::ErrorCode;
 use slotward_types::ReplOffset;
 
 use super::filter::Filter;
@@ -92,7 +93,7 @@ impl Summary {
     fn record(&mut self, format: Format, request: &Request, error: ErrorReply) {
         match error {
             None => self.applied += 1,
-            Some(text) if format == Format::Rdb && text.starts_with("BUSYKEY") => {
+            Some(text) if format == Format::Rdb && ErrorCode::of(&text) == ErrorCode::BusyKey => {
                 self.existing += 1
             }
             Some(text) => {

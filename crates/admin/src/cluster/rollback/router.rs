@@ -1,11 +1,13 @@
-//! Sends commands and transactions to the masters of their slots, and follows redirects.
+//! The connections over which a replay sends its commands and transactions.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{bail, ensure};
-use slotward_resp::{Value, encode_command};
+use anyhow::bail;
+use slotward_client::cluster::{Pipeline, Queued, Redirect, Transport, route_blocking};
+use slotward_resp::{ErrorCode, Value, encode_command};
 use slotward_types::{Slot, slot_of};
 
 use crate::access::Access;
@@ -15,7 +17,6 @@ use crate::client::{Client, ClientError};
 const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
 /// Maximum time for redirects and retries of one request, for example during a failover.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
-const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A command's database and arguments.
 pub(super) type Command<'a> = (u16, Vec<&'a [u8]>);
@@ -94,9 +95,24 @@ impl Connection {
         Ok(())
     }
 
-    fn send(&mut self, request: &Request, asking: bool) -> Result<Outcome, ClientError> {
+    /// Sends requests of one database. Single commands are pipelined.
+    fn send_all(&mut self, requests: &[Queued<'_, Request>]) -> Result<Vec<Value>, ClientError> {
+        if requests.iter().any(|queued| queued.is_asking || queued.request.command_count > 1) {
+            // A refusal applies to one request: the earlier ones have run.
+            let send = |queued| self.send(queued).or_else(as_reply);
+            return requests.iter().map(send).collect();
+        }
+        self.select(requests[0].request.db)?;
+        let encoded: Vec<&[u8]> = requests.iter().map(|it| &it.request.encoded[..]).collect();
+        self.client.send(&encoded.concat())?;
+        requests.iter().map(|_| self.receive()).collect()
+    }
+
+    /// Returns the request's first error, or else its last reply.
+    fn send(&mut self, queued: &Queued<'_, Request>) -> Result<Value, ClientError> {
+        let request = queued.request;
         self.select(request.db)?;
-        if asking {
+        if queued.is_asking {
             self.client.call(&["ASKING"])?;
         }
         if request.command_count > 1 {
@@ -108,27 +124,35 @@ impl Connection {
             self.db = None;
         }
         self.client.send(&request.encoded)?;
-        let mut outcome = Ok(Value::Array(Vec::new()));
+        let mut outcome = Value::Null;
         for _ in 0..request.command_count {
-            outcome = outcome.and(self.receive()?);
+            let reply = self.receive()?;
+            if !matches!(outcome, Value::Error(_)) {
+                outcome = reply;
+            }
         }
         Ok(outcome)
     }
 
-    fn receive(&mut self) -> Result<Outcome, ClientError> {
-        match self.client.receive() {
-            Ok(reply) => {
-                let mut inner = reply.as_array().unwrap_or_default().iter();
-                let error = inner.find_map(|reply| match reply {
-                    // The prefix prevents a retry, since the rest of the transaction has run.
-                    Value::Error(text) => Some(format!("applied in part: {text}")),
-                    _ => None,
-                });
-                Ok(error.map_or(Ok(reply), Err))
+    fn receive(&mut self) -> Result<Value, ClientError> {
+        let reply = self.client.receive_value()?;
+        for inner in reply.as_array().unwrap_or_default() {
+            if let Value::Error(text) = inner {
+                // The prefix hides the code, and so prevents a retry: the rest of the transaction
+                // has run.
+                return Ok(Value::Error(format!("applied in part: {text}")));
             }
-            Err(ClientError::ErrorReply(_, text)) => Ok(Err(text)),
-            Err(error) => Err(error),
         }
+        Ok(reply)
+    }
+}
+
+/// Turns a failure from before a request was sent into a reply to it.
+fn as_reply(error: ClientError) -> Result<Value, ClientError> {
+    match error {
+        ClientError::ErrorReply(_, text) => Ok(Value::Error(text)),
+        ClientError::Unreachable(..) => Ok(Value::Error(format!("TRYAGAIN {error}"))),
+        ClientError::Io(..) | ClientError::NotRedis(_) => Err(error),
     }
 }
 
@@ -172,76 +196,68 @@ impl Router {
 
     /// Sends one request and waits for its outcome. Retries only if it definitely did not run.
     pub(super) fn call(&mut self, request: &Request) -> anyhow::Result<Outcome> {
-        let deadline = Instant::now() + RETRY_TIMEOUT;
-        let mut address = self.owners[request.slot].clone();
-        let mut asking = false;
-        let mut redirects = 0;
-        loop {
-            let result = self.connection(&address).and_then(|it| it.send(request, asking));
-            let text = match result {
-                Ok(Ok(reply)) => return Ok(Ok(reply)),
-                Ok(Err(text)) | Err(ClientError::ErrorReply(_, text)) => text,
-                Err(error @ ClientError::Unreachable(..)) => format!("TRYAGAIN {error}"),
-                Err(error) => bail!("{} may or may not have run: {error}", request.label),
-            };
-            if !is_retryable(&text) {
-                return Ok(Err(text));
-            }
-            ensure!(Instant::now() < deadline, "timed out sending {}: {text}", request.label);
-            match text.split(' ').collect::<Vec<_>>()[..] {
-                [kind @ ("MOVED" | "ASK"), slot, to] if redirects < 5 => {
-                    address = to.to_owned();
-                    asking = kind == "ASK";
-                    redirects = redirects + 1;
-                    let owner = slot.parse().ok().and_then(|slot: usize| self.owners.get_mut(slot));
-                    if let Some(owner) = owner.filter(|_| !asking) {
-                        owner.clone_from(&address);
-                    }
-                }
-                _ => {
-                    thread::sleep(RETRY_DELAY);
-                    // Keep the old slot map if the refresh fails.
-                    let _ = self.refresh();
-                    address = self.owners[request.slot].clone();
-                    asking = false;
-                    redirects = 0;
-                }
-            }
-        }
+        Ok(self.call_all(std::slice::from_ref(request))?.remove(0))
     }
 
     /// Pipelines single commands of one database whose order does not matter.
     pub(super) fn send_all(&mut self, requests: &[Request]) -> anyhow::Result<Vec<ErrorReply>> {
-        let mut by_master: BTreeMap<String, Vec<usize>> = BTreeMap::new();
-        for (index, request) in requests.iter().enumerate() {
-            by_master.entry(self.owners[request.slot].clone()).or_default().push(index);
+        Ok(self.call_all(requests)?.into_iter().map(Result::err).collect())
+    }
+
+    fn call_all(&mut self, requests: &[Request]) -> anyhow::Result<Vec<Outcome>> {
+        let replies = route_blocking(self, requests)?;
+        let mut outcomes = Vec::new();
+        for (request, reply) in requests.iter().zip(replies) {
+            outcomes.push(match reply {
+                Value::Error(text) if ErrorCode::of(&text).is_retryable() => {
+                    bail!("timed out sending {}: {text}", request.label)
+                }
+                Value::Error(text) => Err(text),
+                reply => Ok(reply),
+            });
         }
-        let mut errors = vec![Some("TRYAGAIN".to_owned()); requests.len()];
-        for (address, indexes) in by_master {
-            let Ok(connection) = self.connection(&address) else { continue };
-            if connection.select(requests[0].db).is_err() {
-                continue;
-            }
-            let encoded: Vec<&[u8]> = indexes.iter().map(|at| &requests[*at].encoded[..]).collect();
-            connection.client.send(&encoded.concat())?;
-            for index in indexes {
-                errors[index] = connection.receive()?.err();
-            }
-        }
-        for (request, error_reply) in requests.iter().zip(&mut errors) {
-            if error_reply.as_deref().is_some_and(is_retryable) {
-                *error_reply = self.send(request)?;
-            }
-        }
-        Ok(errors)
+        Ok(outcomes)
     }
 }
 
-/// Whether an error reply means that the request did not run, and may run elsewhere or later.
-fn is_retryable(text: &str) -> bool {
-    let code = text.split(' ').next().unwrap_or_default();
-    matches!(
-        code,
-        "MOVED" | "ASK" | "TRYAGAIN" | "CLUSTERDOWN" | "LOADING" | "READONLY" | "MASTERDOWN"
-    )
+impl Transport for Router {
+    type Request = Request;
+    type Error = anyhow::Error;
+
+    fn owner(&self, request: &Request) -> anyhow::Result<Cow<'_, str>> {
+        Ok(self.owners[request.slot].as_str().into())
+    }
+
+    async fn send(&mut self, pipelines: &[Pipeline<'_, Request>]) -> anyhow::Result<Vec<Value>> {
+        let mut replies = Vec::new();
+        for Pipeline { address, requests } in pipelines {
+            let sent = self.connection(address).and_then(|it| it.send_all(requests));
+            match sent.or_else(|error| Ok::<_, ClientError>(vec![as_reply(error)?; requests.len()]))
+            {
+                Ok(received) => replies.extend(received),
+                Err(error) => {
+                    bail!("{} may or may not have run: {error}", requests[0].request.label)
+                }
+            }
+        }
+        Ok(replies)
+    }
+
+    async fn follow(&mut self, redirect: Redirect) -> anyhow::Result<Option<String>> {
+        if !redirect.is_ask {
+            self.owners[redirect.slot.index()].clone_from(&redirect.address);
+        }
+        Ok(Some(redirect.address))
+    }
+
+    fn retry_timeout(&self) -> Duration {
+        RETRY_TIMEOUT
+    }
+
+    async fn prepare_retry(&mut self, delay: Duration) -> anyhow::Result<()> {
+        thread::sleep(delay);
+        // Keep the old slot map if the refresh fails.
+        let _ = self.refresh();
+        Ok(())
+    }
 }

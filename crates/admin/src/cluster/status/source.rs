@@ -5,15 +5,16 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, anyhow};
+use anyhow::Context;
 use clap::Args;
 use serde::Deserialize;
 use serde_json::Value;
+use slotward_resp::{ErrorCode, KnownError};
 
 use super::report::Report;
 use super::{bare, node_stats};
 use crate::access::{Access, HEADING};
-use crate::client::{Client, ClientError, any_bytes};
+use crate::client::{AllFailed, Client, ClientError, any_bytes};
 use crate::cluster::CALL_TIMEOUT;
 
 /// Timeout for node statistics, so that a hung node delays the output only briefly.
@@ -68,7 +69,7 @@ impl SentinelOptions {
     /// Connects to a sentinel.
     pub(crate) fn connect(&self, access: &Access, address: &str) -> anyhow::Result<Client> {
         let mut client = access.tls().connect(address, CALL_TIMEOUT)?;
-        if matches!(client.call(&["PING"]), Err(error) if is_error_reply(&error, &["NOAUTH"])) {
+        if matches!(client.call(&["PING"]), Err(error) if error.has_code(ErrorCode::NoAuth)) {
             self.source(access).log_in(&mut client)?;
         }
         Ok(client)
@@ -217,12 +218,16 @@ impl Source {
             results.push((index, reply));
         }
         results.sort_by_key(|(index, _)| *index);
-        let errors = results.iter().filter_map(|(_, reply)| reply.as_ref().err());
-        let failures: Vec<String> = errors.map(|error| format!("{error:#}")).collect();
-        let replies = results.into_iter().rev().filter_map(|(_, reply)| reply.ok());
-        replies
-            .max_by_key(|reply| reply.report.recency())
-            .ok_or_else(|| self.error("state", &failures))
+        let mut replies = Vec::new();
+        let mut failures = Vec::new();
+        for (_, result) in results {
+            match result {
+                Ok(reply) => replies.push(reply),
+                Err(error) => failures.push(error),
+            }
+        }
+        let newest = replies.into_iter().rev().max_by_key(|reply| reply.report.recency());
+        newest.ok_or_else(|| self.error("state", failures))
     }
 
     /// Returns the raw status document from the first address that replies.
@@ -231,18 +236,22 @@ impl Source {
         for address in &self.addresses {
             match self.query(address, timeout) {
                 Ok(document) => return Ok(document),
-                Err(error) => failures.push(format!("{error:#}")),
+                Err(error) => failures.push(error),
             }
         }
-        Err(self.error("state", &failures))
+        Err(self.error("state", failures))
     }
 
     /// Combines the errors of all addresses.
-    pub(crate) fn error(&self, subject: &str, failures: &[String]) -> anyhow::Error {
-        let is_absent = self.addresses == DEFAULT_ADDRESSES
-            && failures.iter().all(|it| it.contains("cannot be reached"));
+    pub(crate) fn error(&self, subject: &str, causes: Vec<anyhow::Error>) -> anyhow::Error {
+        let is_unreachable = |error: &anyhow::Error| {
+            matches!(error.downcast_ref(), Some(ClientError::Unreachable(..)))
+        };
+        let is_absent = self.addresses == DEFAULT_ADDRESSES && causes.iter().all(is_unreachable);
         let advice = if is_absent { ". Specify a node with --cluster HOST:PORT" } else { "" };
-        anyhow!("cannot read the cluster's {subject}: {}{advice}", failures.join("; "))
+        let texts: Vec<String> = causes.iter().map(|error| format!("{error:#}")).collect();
+        let summary = format!("cannot read the cluster's {subject}: {}{advice}", texts.join("; "));
+        AllFailed { summary, causes }.into()
     }
 
     /// The addresses to query, in order.
@@ -260,11 +269,11 @@ impl Source {
     ) -> Result<String, ClientError> {
         let mut client = self.access.tls().connect(address, timeout)?;
         let mut reply = client.text(sentinel_command);
-        if matches!(&reply, Err(error) if is_error_reply(error, &["NOAUTH"])) {
+        if matches!(&reply, Err(error) if error.has_code(ErrorCode::NoAuth)) {
             self.log_in(&mut client)?;
             reply = client.text(sentinel_command);
         }
-        if matches!(&reply, Err(error) if is_error_reply(error, &["ERR unknown command"])) {
+        if matches!(&reply, Err(error) if error.is(KnownError::UnknownCommand)) {
             self.access.log_in(&mut client)?;
             reply = client.text(node_command);
         }
@@ -273,15 +282,17 @@ impl Source {
 
     /// Fetches the status from a sentinel or a node.
     fn query(&self, address: &str, timeout: Duration) -> anyhow::Result<Value> {
-        let commands = (["SENTINEL", "SLOTWARD-STATUS"], ["SLOTWARD", "STATUS"]);
-        let reply = self.call_sentinel_or_node(address, timeout, &commands.0, &commands.1);
+        let sentinel_command = ["SENTINEL", "SLOTWARD-STATUS"];
+        let node_command = ["SLOTWARD", "STATUS"];
+        let reply = self.call_sentinel_or_node(address, timeout, &sentinel_command, &node_command);
         // Non-Slotward servers, standalone nodes, and nodes whose sentinels are down.
-        let no_sentinel_errors = ["ERR unknown", "ERR this node has no sentinels", "NOQUORUM"];
         if let Err(error) = &reply
-            && is_error_reply(error, &no_sentinel_errors)
+            && (error.is(KnownError::Unsupported)
+                || error.is(KnownError::NoSentinels)
+                || error.has_code(ErrorCode::NoQuorum))
         {
             let mut document = bare::document(&self.access.with_seeds(vec![address.to_owned()]))?;
-            document["sentinels_silent"] = is_error_reply(error, &["NOQUORUM"]).into();
+            document["sentinels_silent"] = error.has_code(ErrorCode::NoQuorum).into();
             return Ok(document);
         }
         serde_json::from_str(&reply?)
@@ -291,10 +302,10 @@ impl Source {
     /// Authenticates to a sentinel, which may have a password but no users.
     fn log_in(&self, client: &mut Client) -> Result<(), ClientError> {
         if let Some(password) = &self.sentinel_password {
-            return client.call(&["AUTH", password]).map(drop);
+            return client.log_in("", password);
         }
         match (self.access.log_in(client), self.access.credentials()) {
-            (Err(_), (Some(_), Some(password))) => client.call(&["AUTH", password]).map(drop),
+            (Err(_), (Some(_), Some(password))) => client.log_in("", password),
             (outcome, _) => outcome,
         }
     }
@@ -305,10 +316,4 @@ impl Source {
 pub(crate) fn sentinel_addresses(setting: &str) -> impl Iterator<Item = String> {
     let address = |entry: &str| entry.split_once('@').map_or(entry, |(it, _)| it).to_owned();
     setting.split_whitespace().map(address)
-}
-
-/// Whether this is an error reply with one of these prefixes.
-fn is_error_reply(error: &ClientError, prefixes: &[&str]) -> bool {
-    let ClientError::ErrorReply(_, text) = error else { return false };
-    prefixes.iter().any(|prefix| text.starts_with(prefix))
 }

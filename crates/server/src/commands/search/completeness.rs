@@ -7,11 +7,12 @@ use std::time::{Duration, Instant};
 use slotward_commands::CmdError;
 use slotward_keyspace::Locked;
 use slotward_resp::Args;
+use slotward_resp::known_error::INDEX_NOT_READY;
 use slotward_search::{Field, FieldKind};
 
 use super::index_not_found;
 use super::query::yield_to_clients;
-use crate::cluster::fan_out::{INDEX_NOT_READY, SHARD_WAIT_MAX};
+use crate::cluster::fan_out::SHARD_WAIT_MAX;
 use crate::execution::call::NodeCall;
 use crate::node::Node;
 use crate::search::feed::IndexProgress;

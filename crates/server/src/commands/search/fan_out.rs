@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use slotward_commands::CmdError;
+use slotward_resp::known_error::{INDEX_NOT_READY, STALE_DEFINITIONS};
 use slotward_resp::{Args, OwnedArgs};
 use slotward_topology::SlotRanges;
 
@@ -20,9 +21,7 @@ use super::index_stats::IndexStats;
 use super::inspect::Tags;
 use super::search::SearchHits;
 use super::spelling::SpellCheckResult;
-use crate::cluster::fan_out::{
-    self, INDEX_NOT_READY, STALE_DEFINITIONS, ShardQuery, ShardReply, query_all, served_subset,
-};
+use crate::cluster::fan_out::{self, ShardQuery, ShardReply, query_all, served_subset};
 use crate::execution::call::{CommandResult, NodeCall};
 use crate::platform::clock;
 use crate::search::SearchIndex;

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use jiff::Timestamp;
 use parking_lot::Mutex;
+use slotward_types::Backoff;
 use ureq::http::{self, Method, Response};
 use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem};
 use ureq::{Agent, Body};
@@ -25,9 +26,8 @@ use crate::stop;
 const FAIL_FAST_ATTEMPTS: u32 = 5;
 /// Maximum number of attempts once the store has responded: it may be busy for a minute.
 const ATTEMPTS_MAX: u32 = 10;
-/// Initial retry delay. It doubles up to `BACKOFF_MAX`.
-const BACKOFF_MIN: Duration = Duration::from_millis(200);
-const BACKOFF_MAX: Duration = Duration::from_secs(10);
+/// The delay between attempts.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
 /// Read and write timeout, after which the connection counts as broken.
 const IO_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of redirects and credential renewals per request.
@@ -134,7 +134,7 @@ impl Session {
         handle: impl Fn(Response<Body>) -> Result<T, S3Error>,
     ) -> Result<T, RequestError> {
         let checksums = signing::checksums(request);
-        let mut pause = BACKOFF_MIN;
+        let mut backoff = BACKOFF;
         let mut tries = 0;
         let mut redirects = 0;
         loop {
@@ -160,8 +160,7 @@ impl Session {
                     refusal: Box::new(refusal),
                 });
             }
-            sleep_with_jitter(refusal.retry_after.unwrap_or(pause));
-            pause = (pause * 2).min(BACKOFF_MAX);
+            sleep_with_jitter(refusal.retry_after.unwrap_or(backoff.next_delay()));
         }
     }
 
