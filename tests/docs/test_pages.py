@@ -3,7 +3,7 @@
 A block fenced as `sh` is run from top to bottom, on machines in network namespaces; one fenced as `conf` is written to
 the file that its first line names. Comments say what a reader has to know as well:
 
-    slotward server /etc/slotward.conf     # on 10.0.0.1 to 10.0.0.6: runs there; without it, on the operator's machine
+    systemctl enable --now slotward        # on 10.0.0.1 to 10.0.0.6: runs there; without it, on the operator's machine
     redis-cli INFO replication             # wait for master_link_status:up: repeated until it says so
     redis-cli DEBUG DIGEST                 # the same …: it prints what the command before it has printed
     slotward backup … --follow             # runs until Ctrl-C: which comes at the end of the block
@@ -132,7 +132,7 @@ OLD_CLUSTER = [("sh", ["redis-server --protected-mode no --cluster-enabled yes -
                        "redis-cli --cluster check 10.0.0.1:6379  # wait for [OK]",
                        "redis-cli -c -h 10.0.0.1 SET old data  # wait for OK"])]
 OLD_GROUP = [("conf", ["# /etc/redis/redis.conf", "protected-mode no", "dir /var/lib/redis"]),
-             ("conf", ["# /etc/slotward.conf", "protected-mode no"]),
+             ("conf", ["# /etc/slotward/slotward.conf", "protected-mode no"]),
              ("conf", ["# /etc/redis/sentinel.conf", "protected-mode no", "port 26379", "dir /var/lib/redis",
                        "sentinel monitor mymaster 10.0.0.1 6379 2"]),
              ("sh", ["redis-server /etc/redis/redis.conf  # on 10.0.0.1",

@@ -1,12 +1,18 @@
-"""`systemctl restart slotward`, on a machine of `machines.py`: its server ends, and begins again with its arguments."""
+"""`systemctl enable --now slotward` and `systemctl restart slotward`, on a machine of `machines.py`. The server gets
+the arguments of the packaged unit, so a page that names another configuration file fails."""
 
 import contextlib
 import os
 import pathlib
+import re
 import select
 import signal
+import socket
 import subprocess
 import sys
+
+UNIT = pathlib.Path(__file__).parents[2] / "deploy/systemd/slotward.service"
+LOG = pathlib.Path("/var/lib/slotward.log")
 
 
 def servers() -> list[int]:
@@ -20,18 +26,30 @@ def servers() -> list[int]:
     return found
 
 
-def restart(pid: int) -> None:
-    """Ends it as systemd does, and starts it again."""
-    command = pathlib.Path(f"/proc/{pid}/cmdline").read_bytes().rstrip(b"\0").split(b"\0")
-    folder = os.readlink(f"/proc/{pid}/cwd")
+def start() -> None:
+    """Starts the unit's command, and waits until it is ready, as systemd does with `Type=notify`."""
+    (arguments,) = re.findall(r"^ExecStart=\S+ (.*)", UNIT.read_text(), re.M)
+    name = f"slotward-{os.getpid()}"
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as ready, LOG.open("ab") as log:
+        ready.bind(f"\0{name}")
+        server = subprocess.Popen(["slotward", *arguments.split()], env=os.environ | {"NOTIFY_SOCKET": f"@{name}"},
+                                  stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True)
+        readable, _, _ = select.select([ready, os.pidfd_open(server.pid)], [], [])
+        if ready not in readable:
+            sys.exit(LOG.read_text())
+
+
+def stop(pid: int) -> None:
+    """Ends a server as systemd does."""
     ended = os.pidfd_open(pid)
     os.kill(pid, signal.SIGTERM)
     select.select([ended], [], [])
-    with open(os.path.join(folder, "restarted.log"), "ab") as log:
-        subprocess.Popen(command, cwd=folder, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True)
 
 
 if __name__ == "__main__":
-    assert sys.argv[1:] == ["restart", "slotward"], sys.argv
-    (server,) = servers()
-    restart(server)
+    if sys.argv[1:] == ["restart", "slotward"]:
+        (running,) = servers()
+        stop(running)
+    else:
+        assert sys.argv[1:] == ["enable", "--now", "slotward"], sys.argv
+    start()
