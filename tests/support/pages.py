@@ -8,7 +8,9 @@ from support.harness import ROOT
 def blocks(page):
     """Each fenced block of a page: the heading above it, its language, its lines."""
     section, language, lines = "", None, []
-    for line in next(ROOT.glob(f"docs/*/{page}.md")).read_text().splitlines():
+    # Some pages have a namesake among the internals.
+    (path,) = (path for path in ROOT.glob(f"docs/*/{page}.md") if path.parent.name != "internals")
+    for line in path.read_text().splitlines():
         if line.strip().startswith("```"):
             if language is None:
                 language, indent, lines = line.strip()[3:], len(line) - len(line.lstrip()), []
