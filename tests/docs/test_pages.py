@@ -9,6 +9,8 @@ the file that its first line names. Comments say what a reader has to know as we
     slotward backup … --follow             # runs until Ctrl-C: which comes at the end of the block
     slotward restore … --to-time …         # that second: the last one that a command has printed
     # on 10.0.0.1, then on 10.0.0.2        the first line of a block that is run whole on one machine after the other
+
+A block without comments that starts no server and exports nothing is pasted whole into one shell.
 """
 
 import contextlib
@@ -45,6 +47,12 @@ def places(comment, here):
     return [f"{found[1]}{number}" for number in range(first, last + 1)]
 
 
+def is_pasted(lines):
+    """Whether one shell runs the whole block, so that each line meets the directory and variables of those before."""
+    return not lines[0].startswith("#") and not any(
+        comment or SERVER.match(command) or command.startswith("export ") for command, comment in commands(lines))
+
+
 class Reader:
     """Who does what the page says."""
 
@@ -78,6 +86,8 @@ class Reader:
             path = lines[0].removeprefix("# ")
             assert path.startswith("/"), f"no file is named: {lines[0]}"
             self.files[path] = "\n".join(lines[1:])
+        elif language == "sh" and is_pasted(lines):
+            self.do("\n".join(["set -e -o pipefail", *lines]), "", OPERATOR)
         elif language == "sh":
             for here in turns(lines[0]):
                 for command, comment in commands(lines):
@@ -159,7 +169,8 @@ class Story(NamedTuple):
 STORIES = {
     **{page: Story(page) for page in PAGES if page != "migration"},
     "monitoring": Story("monitoring", before=NEW_CLUSTER),
-    "regions": Story("regions", before=[("sh", [f"true  # on 10.0.{net}.1 to 10.0.{net}.3" for net in (1, 2)])]),
+    "regions": Story(
+        "regions", before=[("sh", ["true  # on 10.0.1.1 to 10.0.1.4", "true  # on 10.0.2.1 to 10.0.2.3"])]),
     "migration by a dump file": Story(
         "migration", ("Before you begin", "A dump file"), old_server(),
         "redis-cli -h 10.0.0.1 GET old  # wait for data"),
