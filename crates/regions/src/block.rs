@@ -8,14 +8,14 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use slotward_types::Slot;
 
-use crate::history::{Era, Position};
+use crate::lineage::{Era, Position};
 
 /// One slot's part of a unit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Entry<'b> {
     /// The slot.
     pub slot: Slot,
-    /// The unit's position in the slot's history.
+    /// The unit's position in the slot's lineage.
     pub position: Position,
     /// The database of the first command.
     pub db: u16,

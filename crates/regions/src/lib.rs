@@ -7,10 +7,10 @@
 
 mod block;
 pub mod frame;
-mod history;
-mod ledger;
+mod lineage;
 mod message;
 mod plant;
+mod positions;
 mod receiver;
 mod record;
 mod region;
@@ -20,11 +20,11 @@ pub mod status;
 mod write_id;
 
 pub use block::{Block, Entry};
-pub use history::{Era, History, Position};
-pub use ledger::{Checkpoint, Ledger, Scope, encode_empty, is_empty_command};
-pub use message::{Histories, Subscription, ToFollower, ToSource};
+pub use lineage::{Era, Lineage, Position};
+pub use message::{Lineages, Subscription, ToFollower, ToSource};
 #[cfg(feature = "plants")]
 pub use plant::{Plant, plant, planted};
+pub use positions::{Checkpoint, Scope, SlotPositions, encode_empty, is_empty_command};
 pub use receiver::{CopyJob, Divergence, LinkId, Receiver, Tenure, UNSAVED, UnexpectedUnit};
 pub use record::Record;
 pub use region::{Region, Regions, Resync, Role};

@@ -7,10 +7,10 @@ use slotward_topology::SlotRanges;
 use slotward_types::{Millis, Slot};
 
 use crate::block::Block;
-use crate::history::{History, Position};
+use crate::lineage::{Lineage, Position};
 
-/// Histories by slot.
-pub type Histories = BTreeMap<Slot, History>;
+/// Lineages by slot.
+pub type Lineages = BTreeMap<Slot, Lineage>;
 
 /// A request for the units after some positions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,8 +46,8 @@ pub enum ToFollower {
         serial: u64,
         /// The slots whose units follow.
         accepted: SlotRanges,
-        /// The source's histories that do not include the follower's position.
-        diverged: Histories,
+        /// The source's lineages that do not include the follower's position.
+        diverged: Lineages,
     },
     /// The next units.
     Units(Block),

@@ -7,10 +7,10 @@ use slotward_topology::SlotRanges;
 use slotward_types::{Millis, Slot};
 
 use crate::block::Entry;
-use crate::history::{Era, Position};
-use crate::ledger::Ledger;
-use crate::message::{Histories, Subscription, ToSource};
+use crate::lineage::{Era, Position};
+use crate::message::{Lineages, Subscription, ToSource};
 use crate::plant::{Plant, planted};
+use crate::positions::SlotPositions;
 use crate::record::Record;
 use crate::region::Resync;
 use crate::sender::Backfill;
@@ -190,20 +190,20 @@ impl Receiver {
         }
     }
 
-    /// Returns the requests to send on a link whose source owns `slots`. The ledger must be current.
+    /// Returns the requests to send on a link whose source owns `slots`. `positions` must be current.
     pub fn requests(
         &mut self,
         now: Millis,
         link: LinkId,
         slots: &SlotRanges,
-        ledger: &Ledger,
+        positions: &SlotPositions,
     ) -> Vec<ToSource> {
         if self.steady.is_some() && !self.unsubscriptions.contains_key(&link) {
             return Vec::new();
         }
         self.serial += 1;
         let serial = self.serial;
-        let mut positions = Vec::new();
+        let mut requested = Vec::new();
         for slot in slots.slots() {
             let Some(state) = self.get(slot) else { continue };
             if state.phase != Phase::Idle
@@ -212,17 +212,17 @@ impl Receiver {
                 continue;
             }
             state.phase = Phase::NeedsCopy;
-            if let Some(history) =
-                ledger.get(slot).filter(|history| state.saved_at != Some(history.position()))
+            if let Some(lineage) =
+                positions.get(slot).filter(|lineage| state.saved_at != Some(lineage.position()))
             {
                 state.phase = Phase::Requested(link, serial);
-                state.count = history.position().count;
-                state.next_era = history.next_era;
-                positions.push((slot, history.position()));
+                state.count = lineage.position().count;
+                state.next_era = lineage.next_era;
+                requested.push((slot, lineage.position()));
             }
         }
-        let subscription = (!positions.is_empty())
-            .then_some(ToSource::Subscribe(Subscription { serial, positions }));
+        let subscription = (!requested.is_empty())
+            .then_some(ToSource::Subscribe(Subscription { serial, positions: requested }));
         self.unsubscriptions
             .remove(&link)
             .map(ToSource::Unsubscribe)
@@ -237,9 +237,9 @@ impl Receiver {
         &mut self,
         now: Millis,
         link: LinkId,
-        (serial, accepted, diverged): (u64, &SlotRanges, &Histories),
+        (serial, accepted, diverged): (u64, &SlotRanges, &Lineages),
         resync: Resync,
-        ledger: &Ledger,
+        positions: &SlotPositions,
     ) -> Option<Divergence> {
         let mut found = Divergence {
             job: CopyJob(BTreeMap::new()),
@@ -251,7 +251,9 @@ impl Receiver {
         for (slot, state) in self.each().filter(|(_, state)| is_reply(state.phase)) {
             state.phase =
                 if accepted.contains(slot) { Phase::Streaming(link) } else { Phase::Idle };
-            let Some((theirs, ours)) = diverged.get(&slot).zip(ledger.get(slot)) else { continue };
+            let Some((theirs, ours)) = diverged.get(&slot).zip(positions.get(slot)) else {
+                continue;
+            };
             match (
                 ours.common_count(theirs),
                 if planted(Plant::ReplacesDiverged) { Resync::Replace } else { resync },
@@ -385,26 +387,31 @@ impl Receiver {
     }
 
     /// Schedules the copy of diverged slots whose data is saved.
-    pub fn on_saved(&mut self, job: &CopyJob, ledger: &Ledger) {
+    pub fn on_saved(&mut self, job: &CopyJob, positions: &SlotPositions) {
         for (slot, state) in
             self.each().filter(|(slot, state)| job.covers(*slot, Some(state.tenure)))
         {
-            state.saved_at = ledger.get(slot).map(|history| history.position());
+            state.saved_at = positions.get(slot).map(|lineage| lineage.position());
             state.problem = None;
         }
         self.end_job(job, Phase::NeedsCopy);
     }
 
-    /// The slots that a copy with these histories may replace. The primary may have lost data since
+    /// The slots that a copy with these lineages may replace. The primary may have lost data since
     /// the copy was scheduled (rule 11).
-    pub fn replaceable(&self, job: &CopyJob, copied: &Histories, ledger: &Ledger) -> SlotRanges {
+    pub fn replaceable(
+        &self,
+        job: &CopyJob,
+        copied: &Lineages,
+        positions: &SlotPositions,
+    ) -> SlotRanges {
         let may_replace = |slot: &Slot| {
             let (Some(Some(state)), Some(theirs)) =
                 (self.slots.get(slot.index()), copied.get(slot))
             else {
                 return false;
             };
-            ledger.get(*slot).is_none_or(|ours| {
+            positions.get(*slot).is_none_or(|ours| {
                 state.saved_at == Some(ours.position()) || theirs.includes(ours.position())
             })
         };

@@ -10,8 +10,8 @@ use slotward_resp::encode_command;
 use slotward_topology::SlotRanges;
 
 use crate::frame::{self, Codec};
-use crate::history::Era;
-use crate::message::Histories;
+use crate::lineage::Era;
+use crate::message::Lineages;
 use crate::plant::{Plant, planted};
 
 const UNIT_PREFIX: &[u8] = b"*1\r\n$5\r\nMULTI\r\n*2\r\n$4\r\nPING\r\n";
@@ -20,12 +20,12 @@ const TEXT_PREFIX: &str = "region-1:";
 /// A change of positions other than by a unit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Record {
-    /// Like `Era`, but also starts a history for slots that have none.
+    /// Like `Era`, but also starts a lineage for slots that have none.
     Start(SlotRanges, Era),
     /// The next units of these slots belong to this era.
     Era(SlotRanges, Era),
     /// A copy of these slots is complete.
-    Set(Histories),
+    Set(Lineages),
     /// These slots have no position: they are being replaced or have moved away.
     Clear(SlotRanges),
     /// The shard no longer belongs to a region.
@@ -67,9 +67,9 @@ impl Record {
                 *slots = slots.intersection(moving);
                 slots.is_empty()
             }
-            Record::Set(histories) => {
-                histories.retain(|slot, _| moving.contains(*slot));
-                histories.is_empty()
+            Record::Set(lineages) => {
+                lineages.retain(|slot, _| moving.contains(*slot));
+                lineages.is_empty()
             }
             Record::Stop => true,
         };

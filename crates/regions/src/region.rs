@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 use slotward_topology::{NodeKind, Topology};
 use slotward_types::{NodeId, UnixMillis};
 
-use crate::ledger::Checkpoint;
 use crate::plant::{Plant, planted};
+use crate::positions::Checkpoint;
 
 const FORMAT_VERSION: u8 = 1;
 
@@ -55,7 +55,7 @@ impl Role {
 pub enum Resync {
     /// They stop.
     Never,
-    /// They are replaced if the histories are related, as after a forced switch.
+    /// They are replaced if the lineages are related, as after a forced switch.
     Rewind,
     /// They are replaced.
     Replace,

@@ -7,8 +7,8 @@ use slotward_topology::SlotRanges;
 use slotward_types::{Millis, ReplOffset, Slot};
 
 use crate::block::Block;
-use crate::history::History;
-use crate::message::{Histories, Subscription, ToFollower};
+use crate::lineage::Lineage;
+use crate::message::{Lineages, Subscription, ToFollower};
 use crate::plant::{Plant, planted};
 
 /// Maximum number of unanswered probes. Further ones are dropped.
@@ -20,15 +20,15 @@ pub fn is_replicated(end: ReplOffset, in_sync: ReplOffset) -> bool {
 }
 
 /// A search for past units. Any node's log may be searched, in any order: units outside a slot's
-/// history are recognized by their era (rule 6).
+/// lineage are recognized by their era (rule 6).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Backfill(BTreeMap<Slot, (u64, History)>);
+pub struct Backfill(BTreeMap<Slot, (u64, Lineage)>);
 
 impl Backfill {
-    /// Requests the units of `history` after `count`.
-    pub(crate) fn add(&mut self, slot: Slot, count: u64, history: &History) {
-        if count < history.position().count {
-            self.0.insert(slot, (count, history.clone()));
+    /// Requests the units of `lineage` after `count`.
+    pub(crate) fn add(&mut self, slot: Slot, count: u64, lineage: &Lineage) {
+        if count < lineage.position().count {
+            self.0.insert(slot, (count, lineage.clone()));
         }
     }
 
@@ -51,20 +51,20 @@ impl Backfill {
     pub fn remaining(&self) -> u64 {
         self.0
             .values()
-            .map(|(count, history)| history.position().count.saturating_sub(*count))
+            .map(|(count, lineage)| lineage.position().count.saturating_sub(*count))
             .fold(0, u64::saturating_add)
     }
 
     /// Returns the units of a block that come next.
     pub fn select(&mut self, block: &Block) -> Block {
         block.filter(|entry| {
-            let Some((count, history)) = self.0.get_mut(&entry.slot) else { return false };
+            let Some((count, lineage)) = self.0.get_mut(&entry.slot) else { return false };
             let is_next = entry.position.follows(*count)
                 && !entry.commands.is_empty()
-                && (history.includes(entry.position) || planted(Plant::ServesAnyEra));
+                && (lineage.includes(entry.position) || planted(Plant::ServesAnyEra));
             if is_next {
                 *count = entry.position.count;
-                if *count >= history.position().count {
+                if *count >= lineage.position().count {
                     self.0.remove(&entry.slot);
                 }
             }
@@ -77,7 +77,7 @@ impl Backfill {
 struct Stream {
     /// The count of the last unit sent or left to a backfill.
     count: u64,
-    /// The first block after the subscription. Earlier ones may have units outside the history.
+    /// The first block after the subscription. Earlier ones may have units outside the lineage.
     first_block: u64,
 }
 
@@ -113,29 +113,29 @@ impl Sender {
         self.next_block
     }
 
-    /// Handles a subscription, given the histories of the owned slots at `log_end`. Once the
+    /// Handles a subscription, given the lineages of the owned slots at `log_end`. Once the
     /// in-sync set holds that end, send the reply and the backfill's units, then call
     /// [`Sender::end_backfill`].
     pub fn subscribe(
         &mut self,
         request: &Subscription,
-        histories: &Histories,
+        lineages: &Lineages,
         log_end: u64,
     ) -> (ToFollower, Backfill) {
         self.unsubscribe(&request.slots());
         let mut accepted = SlotRanges::new();
-        let mut diverged = Histories::new();
+        let mut diverged = Lineages::new();
         let mut backfill = Backfill::default();
         for &(slot, position) in &request.positions {
-            match histories.get(&slot) {
-                Some(history) if history.includes(position) => {
+            match lineages.get(&slot) {
+                Some(lineage) if lineage.includes(position) => {
                     accepted.insert(slot);
-                    backfill.add(slot, position.count, history);
+                    backfill.add(slot, position.count, lineage);
                     self.streams.resize(self.streams.len().max(slot.index() + 1), None);
                     self.streams[slot.index()] =
-                        Some(Stream { count: history.position().count, first_block: log_end });
+                        Some(Stream { count: lineage.position().count, first_block: log_end });
                 }
-                Some(history) => drop(diverged.insert(slot, history.clone())),
+                Some(lineage) => drop(diverged.insert(slot, lineage.clone())),
                 None => {}
             }
         }
@@ -145,14 +145,14 @@ impl Sender {
 
     /// Skips to `log_end` because the next block is no longer in memory. Continue as after
     /// [`Sender::subscribe`].
-    pub fn skip_to(&mut self, histories: &Histories, log_end: u64) -> Backfill {
+    pub fn skip_to(&mut self, lineages: &Lineages, log_end: u64) -> Backfill {
         let mut backfill = Backfill::default();
-        for (slot, history) in histories {
+        for (slot, lineage) in lineages {
             if let Some(Some(stream)) = self.streams.get_mut(slot.index()) {
                 backfill.add(
                     *slot,
-                    std::mem::replace(&mut stream.count, history.position().count),
-                    history,
+                    std::mem::replace(&mut stream.count, lineage.position().count),
+                    lineage,
                 );
             }
         }

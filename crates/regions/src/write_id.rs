@@ -9,7 +9,7 @@ use crate::Entry;
 
 const PREFIX: &str = "#REGION-WRITE ";
 
-/// A write's position in its slot's history.
+/// A write's position in its slot's lineage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WriteId {
     slot: u16,

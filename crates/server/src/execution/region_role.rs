@@ -105,7 +105,7 @@ impl Node {
     /// second region. Call inside a barrier action.
     pub(crate) fn log_region_role(&self) {
         match self.regions.gate().mode() {
-            Mode::Primary => self.start_histories(self.shard_slots()),
+            Mode::Primary => self.start_lineages(self.shard_slots()),
             Mode::Off if self.regions.is_counting() => {
                 self.append_record(&Record::Stop);
                 self.replace_positions(None, || ());
@@ -115,7 +115,7 @@ impl Node {
     }
 
     /// Starts an era for these slots, with or without a position. Call inside a barrier action.
-    pub(crate) fn start_histories(&self, slots: SlotRanges) {
+    pub(crate) fn start_lineages(&self, slots: SlotRanges) {
         self.append_record(&Record::Start(slots, new_era()));
     }
 

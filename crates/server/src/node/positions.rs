@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use slotward_commands::{CommandLookup, Flags, KeyShape};
-use slotward_regions::{Era, Ledger, Record, Scope, Tenure};
+use slotward_regions::{Era, Record, Scope, SlotPositions, Tenure};
 use slotward_replication::{StreamLimits, StreamParser, Unit};
 use slotward_resp::Args;
 use slotward_topology::SlotRanges;
@@ -24,7 +24,7 @@ const BLOCK_BYTES: usize = 240 << 10;
 const COUNTER_WAIT_MAX: Duration = Duration::from_millis(100);
 const COUNTER_WAIT_STEP: Duration = Duration::from_millis(1);
 
-/// The point in the logs that a ledger describes.
+/// The point in the logs that the positions describe.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LogEnd {
     /// The number of the region log's next block.
@@ -46,14 +46,14 @@ impl Counter {
                 Some(slot) => Scope::Slot(slot),
                 None => node.scope_of(node.is_cluster(), db, argv),
             };
-            self.ledger.count(unit.bytes(), || unit.commands(), scope, &mut self.block);
+            self.positions.count(unit.bytes(), || unit.commands(), scope, &mut self.block);
             self.end = unit.end;
             if self.block.len() >= BLOCK_BYTES {
                 self.end_block(node);
             }
         } else if let Some(record) = Record::from_unit(unit.bytes()) {
             let stops = record == Record::Stop;
-            self.ledger.apply(record);
+            self.positions.apply(record);
             self.end = unit.end;
             return !stops;
         }
@@ -140,7 +140,7 @@ impl Node {
     }
 
     /// Calls `read` with the positions at the end of the replication log.
-    pub(crate) fn with_ledger<R>(&self, read: impl FnOnce(&Ledger, LogEnd) -> R) -> R {
+    pub(crate) fn with_positions<R>(&self, read: impl FnOnce(&SlotPositions, LogEnd) -> R) -> R {
         let state = &self.regions;
         let empty = Counter::default();
         let mut counter = state.counter.lock();
@@ -151,8 +151,8 @@ impl Node {
             state.set_counted(None);
         }
         let counter = counter.as_ref().unwrap_or(&empty);
-        state.set_positioned(counter.ledger.slots());
-        read(&counter.ledger, LogEnd { block: state.log.end(), offset: counter.end })
+        state.set_positioned(counter.positions.slots());
+        read(&counter.positions, LogEnd { block: state.log.end(), offset: counter.end })
     }
 
     /// Delays a writer while counting is far behind, because the log retains what is not counted.
@@ -168,13 +168,13 @@ impl Node {
 
     /// Counts the rest of the replication log.
     pub(crate) fn count_units(&self) -> LogEnd {
-        self.with_ledger(|_, end| end)
+        self.with_positions(|_, end| end)
     }
 
     /// The value of [`crate::services::regions::POSITIONS_AUX`]. Call inside a barrier action.
     pub(crate) fn positions_aux(&self) -> Option<String> {
-        let histories = self.with_ledger(|ledger, _| ledger.histories(ledger.slots()));
-        self.regions.is_counting().then(|| Record::Set(histories).to_text())
+        let lineages = self.with_positions(|positions, _| positions.lineages(positions.slots()));
+        self.regions.is_counting().then(|| Record::Set(lineages).to_text())
     }
 
     /// Adopts a snapshot's positions. `reset_log` resets the replication log to that snapshot.
@@ -184,7 +184,7 @@ impl Node {
         reset_log();
         let next = aux.and_then(|text| Record::from_text(text.as_bytes())).map(|record| {
             let mut next = self.new_counter();
-            next.ledger.apply(record);
+            next.positions.apply(record);
             next
         });
         if std::mem::replace(&mut *counter, next).is_some() && counter.is_none() {

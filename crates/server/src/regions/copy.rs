@@ -30,13 +30,13 @@ pub(super) async fn send(
         let owned = slots.slots().filter(|slot| node.tenure(*slot).is_some()).collect();
         let prelude =
             if node.is_cluster() { Vec::new() } else { definitions::create_commands(node) };
-        node.with_ledger(|ledger, end| (ledger.histories(&owned), end, prelude))
+        node.with_positions(|positions, end| (positions.lineages(&owned), end, prelude))
     };
     let scanned = if node.is_cluster() { slots.slots().collect() } else { Slot::all().collect() };
     let started = copy::begin(node, scanned, Arc::default(), capture).await;
-    let (mut parts, (histories, end, prelude)) =
+    let (mut parts, (lineages, end, prelude)) =
         started.map(|(copy, captured)| (copy.parts, captured))?;
-    let mut header = CopyHeader { histories, bytes: 0 };
+    let mut header = CopyHeader { lineages, bytes: 0 };
     spool.write(ByteBuf::from(prelude)).await?;
     while let part = parts.recv().await.context("the copy ended early")?
         && !part.is_empty()

@@ -115,7 +115,7 @@ impl Exchanger {
             let surplus = definitions::surplus(node, *kind, payload);
             if own.resync != Resync::Never {
                 definitions::save(node, own.term, surplus).await?;
-            } else if !surplus.is_empty() && !shares_history(node).await {
+            } else if !surplus.is_empty() && !shares_lineage(node).await {
                 // Rule 11: the primary may have lost the definitions, rather than dropped them.
                 is_complete = false;
                 continue;
@@ -152,7 +152,7 @@ impl Exchanger {
 }
 
 /// Whether the primary has answered for all slots, and none has diverged.
-async fn shares_history(node: &Arc<Node>) -> bool {
+async fn shares_lineage(node: &Arc<Node>) -> bool {
     status::region_status(node).await.masters.iter().all(
         |NodeStatus { progress, slots, .. }| {
             !progress.has_diverged()
@@ -224,7 +224,7 @@ pub(super) async fn checkpoint(node: &Arc<Node>, state: &Region) -> anyhow::Resu
         .await??;
     let master = Master::new(node)?;
     let (checkpoint, end) =
-        node.with_ledger(|ledger, end| (ledger.checkpoint(&node.shard_slots()), end));
+        node.with_positions(|positions, end| (positions.checkpoint(&node.shard_slots()), end));
     timeout(MEMBER_TIMEOUT, master.wait_replicated(end.offset)).await??;
     ensure!(has_entered(), "the region's role has changed");
     Ok(checkpoint)

@@ -149,7 +149,7 @@ async fn maintain(node: &Arc<Node>, region: Option<Arc<Region>>, age: Duration) 
             && master.as_ref().is_some_and(Master::may_append)
             && !node.incomplete_slots().is_empty()
     };
-    run_if(node, has_new_slots, || node.start_histories(node.incomplete_slots())).await;
+    run_if(node, has_new_slots, || node.start_lineages(node.incomplete_slots())).await;
     // A server without sentinels that has loaded or replicated a region's data.
     let is_standalone = || {
         let role = node.role.load();

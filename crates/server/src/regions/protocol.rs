@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
-use slotward_regions::{Backfill, Checkpoint, Histories, Region};
+use slotward_regions::{Backfill, Checkpoint, Lineages, Region};
 use slotward_topology::{SharedStateKind, SlotRanges};
 use slotward_types::{Millis, NodeId, ReplId, ReplOffset};
 
@@ -110,7 +110,7 @@ pub(super) struct SourceMaster {
 /// The start of a copy.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct CopyHeader {
-    pub(super) histories: Histories,
+    pub(super) lineages: Lineages,
     /// The total size of the parts.
     pub(super) bytes: u64,
 }

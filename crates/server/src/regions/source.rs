@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use slotward_regions::{
-    Backfill, Histories, Region, Sender, Subscription, Tenure, ToFollower, ToSource,
+    Backfill, Lineages, Region, Sender, Subscription, Tenure, ToFollower, ToSource,
 };
 use slotward_topology::SlotRanges;
 use slotward_types::Slot;
@@ -93,21 +93,21 @@ impl Link<'_> {
         self.master.node.tenure(slot).is_some_and(|tenure| self.tenures.get(&slot) == Some(&tenure))
     }
 
-    /// The replicated histories of those of the slots that have stayed here.
-    async fn histories(&self, slots: &SlotRanges) -> anyhow::Result<(Histories, LogEnd)> {
-        let (mut histories, end) =
-            self.master.node.with_ledger(|ledger, end| (ledger.histories(slots), end));
-        histories.retain(|slot, _| self.is_owned(*slot));
+    /// The replicated lineages of those of the slots that have stayed here.
+    async fn lineages(&self, slots: &SlotRanges) -> anyhow::Result<(Lineages, LogEnd)> {
+        let (mut lineages, end) =
+            self.master.node.with_positions(|positions, end| (positions.lineages(slots), end));
+        lineages.retain(|slot, _| self.is_owned(*slot));
         self.master.wait_replicated(end.offset).await?;
-        Ok((histories, end))
+        Ok((lineages, end))
     }
 
     async fn subscribe(&mut self, request: &Subscription) -> anyhow::Result<()> {
         let slots = request.slots();
         self.tenures
             .extend(slots.slots().filter_map(|slot| Some((slot, self.master.node.tenure(slot)?))));
-        let (histories, end) = self.histories(&slots).await?;
-        let (reply, wanted) = self.sender.subscribe(request, &histories, end.block);
+        let (lineages, end) = self.lineages(&slots).await?;
+        let (reply, wanted) = self.sender.subscribe(request, &lineages, end.block);
         self.send(reply).await?;
         self.backfill(wanted).await
     }
@@ -135,8 +135,8 @@ impl Link<'_> {
             }
             *end
         } else {
-            let (histories, end) = self.histories(self.sender.slots()).await?;
-            let wanted = self.sender.skip_to(&histories, end.block);
+            let (lineages, end) = self.lineages(self.sender.slots()).await?;
+            let wanted = self.sender.skip_to(&lineages, end.block);
             self.backfill(wanted).await?;
             end.offset
         };

@@ -1,5 +1,5 @@
 //! The invariants. The oracle records each write's result and predecessors as it executes, and
-//! does not rely on the histories that it checks.
+//! does not rely on the lineages that it checks.
 
 use std::collections::BTreeMap;
 
@@ -38,7 +38,7 @@ fn require(holds: bool, slot: Slot, violation: &str) -> Verdict {
 
 impl Oracle {
     fn version(&self, slot: Slot, node: &Node) -> Option<&Version> {
-        self.versions.get(&key(slot, node.ledger.get(slot)?.position()))
+        self.versions.get(&key(slot, node.positions.get(slot)?.position()))
     }
 
     fn writes(&self, slot: Slot, node: &Node) -> &[(Position, Millis)] {
@@ -49,15 +49,15 @@ impl Oracle {
         self.versions.get(&key(slot, position)).map_or(&[], |version| &version.writes)
     }
 
-    /// Records the data of histories that have just started.
+    /// Records the data of lineages that have just started.
     pub(super) fn on_started(&mut self, master: &Node) {
-        for (slot, history) in master
-            .ledger
-            .histories(&all_slots())
+        for (slot, lineage) in master
+            .positions
+            .lineages(&all_slots())
             .iter()
-            .filter(|(_, history)| history.position().count == 0)
+            .filter(|(_, lineage)| lineage.position().count == 0)
         {
-            self.versions.entry(key(*slot, history.position())).or_insert_with(|| Version {
+            self.versions.entry(key(*slot, lineage.position())).or_insert_with(|| Version {
                 list: master.lists[slot.index()].clone(),
                 writes: Vec::new(),
             });
@@ -66,11 +66,11 @@ impl Oracle {
 
     /// Executes a write on a primary's master.
     pub(super) fn write(&mut self, now: Millis, master: &mut Node, unit: Vec<u8>) -> Verdict {
-        let before = master.ledger.histories(&all_slots());
+        let before = master.positions.lineages(&all_slots());
         master.append(unit);
         for ((slot, old), new) in before
             .into_iter()
-            .zip(master.ledger.histories(&all_slots()).values())
+            .zip(master.positions.lineages(&all_slots()).values())
             .filter(|((_, old), new)| old != *new)
         {
             let version = Version {
@@ -145,7 +145,7 @@ impl World<'_> {
             let own = self.sites[site].owner(slot);
             let other = self.sites[1 - site].owner(slot);
             let master = &own.nodes[0];
-            if master.ledger.get(slot).is_none() {
+            if master.positions.get(slot).is_none() {
                 continue;
             }
             require(
@@ -183,7 +183,7 @@ impl World<'_> {
                 self.sites.iter().flat_map(|site| &site.owner(slot).nodes).map(|node| {
                     (
                         &node.lists[slot.index()],
-                        node.ledger.get(slot).map(|history| history.position()),
+                        node.positions.get(slot).map(|lineage| lineage.position()),
                     )
                 });
             copies

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use slotward_regions::{
-    Backfill, Block, CopyJob, Divergence, Histories, LinkId, Plant, Record, Sender, Tenure,
+    Backfill, Block, CopyJob, Divergence, Lineages, LinkId, Plant, Record, Sender, Tenure,
     ToFollower, ToSource, is_replicated, planted,
 };
 use slotward_topology::SlotRanges;
@@ -38,7 +38,7 @@ pub(super) struct Transfer {
     source: End,
     follower: End,
     job: CopyJob,
-    histories: Histories,
+    lineages: Lineages,
     lists: [Vec<u64>; SLOTS],
     phase: TransferPhase,
 }
@@ -176,19 +176,19 @@ impl World<'_> {
             now,
             link.id,
             &slots,
-            &shard.nodes[0].ledger,
+            &shard.nodes[0].positions,
         ));
         link.to_source.push_back(ToSource::Probe(now));
         if let Some(job) = shard.receiver.next_copy(&slots, 2) {
             let master = &self.sites[site].shards[index].nodes[0];
-            let histories = master.ledger.histories(&slots);
+            let lineages = master.positions.lineages(&slots);
             let lists = master.lists.clone();
             let phase = TransferPhase::Unreplicated(master.offset());
             self.transfers.push(Transfer {
                 source: link.source,
                 follower: link.follower,
                 job,
-                histories,
+                lineages,
                 lists,
                 phase,
             });
@@ -224,9 +224,9 @@ impl World<'_> {
             .collect();
         out.extend(sender.unsubscribe(&moved).map(ToFollower::Moved));
         link.tenures = tenures;
-        let histories = || master.ledger.histories(&site.slots_of(index));
+        let lineages = || master.positions.lineages(&site.slots_of(index));
         if sender.next_block() + TAIL_BLOCKS < log_end {
-            link.pending = Some((master.offset(), None, sender.skip_to(&histories(), log_end)));
+            link.pending = Some((master.offset(), None, sender.skip_to(&lineages(), log_end)));
             return;
         }
         if let Some(logged) = master
@@ -239,7 +239,7 @@ impl World<'_> {
         out.extend(sender.answer());
         match link.to_source.pop_front() {
             Some(ToSource::Subscribe(request)) => {
-                let (reply, wanted) = sender.subscribe(&request, &histories(), log_end);
+                let (reply, wanted) = sender.subscribe(&request, &lineages(), log_end);
                 link.pending = Some((master.offset(), Some(reply), wanted));
             }
             Some(ToSource::Unsubscribe(slots)) => drop(sender.unsubscribe(&slots)),
@@ -285,7 +285,7 @@ impl World<'_> {
                     link,
                     (serial, &accepted, &diverged),
                     shard.applied.resync,
-                    &master.ledger,
+                    &master.positions,
                 ) {
                     self.save(at, divergence, &diverged)?;
                 }
@@ -301,7 +301,7 @@ impl World<'_> {
         &mut self,
         (site, index): ShardRef,
         mut divergence: Divergence,
-        theirs: &Histories,
+        theirs: &Lineages,
     ) -> Verdict {
         let mut listed = divergence.surplus.slots();
         let blocks = self.sites[site].search(index, &mut divergence.surplus);
@@ -318,7 +318,7 @@ impl World<'_> {
             self.oracle.check_report(slot, &shard.nodes[0], theirs[&slot].position(), &report)?;
             self.report.reported_losses += report.len() as u64;
         }
-        shard.receiver.on_saved(&divergence.job, &shard.nodes[0].ledger);
+        shard.receiver.on_saved(&divergence.job, &shard.nodes[0].positions);
         Ok(())
     }
 
@@ -360,23 +360,23 @@ impl World<'_> {
             TransferPhase::Sent => {
                 let slots = shard
                     .receiver
-                    .replaceable(&transfer.job, &transfer.histories, &master.ledger)
+                    .replaceable(&transfer.job, &transfer.lineages, &master.positions)
                     .intersection(&covered);
                 for slot in slots.slots() {
-                    self.oracle.check_copy(slot, master, transfer.histories[&slot].position())?;
+                    self.oracle.check_copy(slot, master, transfer.lineages[&slot].position())?;
                     master.clear(slot);
                 }
                 transfer.phase = TransferPhase::Installing(slots);
             }
             TransferPhase::Installing(slots) => {
                 transfer
-                    .histories
+                    .lineages
                     .retain(|slot, _| slots.contains(*slot) && covered.contains(*slot));
                 transfer
-                    .histories
+                    .lineages
                     .keys()
                     .for_each(|slot| master.fill(*slot, &transfer.lists[slot.index()]));
-                master.record(&Record::Set(std::mem::take(&mut transfer.histories)));
+                master.record(&Record::Set(std::mem::take(&mut transfer.lineages)));
                 return Ok(false);
             }
         }

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use slotward_regions::{Block, Ledger, Record, Scope};
+use slotward_regions::{Block, Record, Scope, SlotPositions};
 use slotward_replication::{StreamLimits, StreamParser, Unit};
 use slotward_resp::{Args, encode_command};
 use slotward_types::{ReplOffset, Slot, slot_of, tag_of};
@@ -14,7 +14,7 @@ use super::SLOTS;
 pub(super) struct Node {
     pub(super) lists: [Vec<u64>; SLOTS],
     pub(super) log: Vec<Rc<[u8]>>,
-    pub(super) ledger: Ledger,
+    pub(super) positions: SlotPositions,
     pub(super) blocks: Vec<Rc<(Block, ReplOffset)>>,
     /// The number of blocks that have been removed.
     pub(super) trimmed: usize,
@@ -75,7 +75,7 @@ impl Node {
         let mut block = Block::default();
         self.log.push(bytes.clone());
         if let Some(record) = Record::from_unit(&bytes) {
-            return self.ledger.apply(record);
+            return self.positions.apply(record);
         }
         parse(&bytes, |unit| {
             for (db, argv) in unit.commands() {
@@ -86,7 +86,7 @@ impl Node {
                     _ => self.lists = Default::default(),
                 }
             }
-            self.ledger.count(unit.bytes(), || unit.commands(), scope, &mut block);
+            self.positions.count(unit.bytes(), || unit.commands(), scope, &mut block);
         });
         if !block.is_empty() {
             self.blocks.push(Rc::new((block, self.offset())));
@@ -95,7 +95,7 @@ impl Node {
 
     /// Removes a slot's position and data.
     pub(super) fn clear(&mut self, slot: Slot) {
-        if self.ledger.get(slot).is_some() {
+        if self.positions.get(slot).is_some() {
             self.record(&Record::Clear([slot].into_iter().collect()));
         }
         if !self.lists[slot.index()].is_empty() {
@@ -111,6 +111,6 @@ impl Node {
     pub(super) fn load(&mut self, other: &Node) {
         self.lists = other.lists.clone();
         self.log = other.log.clone();
-        self.ledger = other.ledger.clone();
+        self.positions = other.positions.clone();
     }
 }

@@ -32,7 +32,7 @@ impl World<'_> {
     pub(super) fn force(&mut self, site: usize) {
         let is_complete = all_slots()
             .slots()
-            .all(|slot| self.sites[site].owner(slot).nodes[0].ledger.get(slot).is_some());
+            .all(|slot| self.sites[site].owner(slot).nodes[0].positions.get(slot).is_some());
         // Clocks may disagree by any amount.
         let now = UnixMillis(self.random.below(1000) as i64);
         if is_complete && self.transition(site, |own| own.force(now, Resync::Rewind)) {
@@ -60,7 +60,7 @@ impl World<'_> {
                     && is_replicated
                     && (own.checkpoints[index].is_none() || own.state.role == Role::Claiming)
                 {
-                    own.checkpoints[index] = Some(shard.nodes[0].ledger.checkpoint(&slots));
+                    own.checkpoints[index] = Some(shard.nodes[0].positions.checkpoint(&slots));
                 }
             } else if applies && may_apply {
                 self.apply_role((site, index));

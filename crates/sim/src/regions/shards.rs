@@ -252,7 +252,7 @@ impl World<'_> {
             .expect("the shards differ")
             .map(|shard| &mut shard.nodes[0]);
         target.fill(slot, &source.lists[slot.index()]);
-        Record::Set(source.ledger.histories(&slots))
+        Record::Set(source.positions.lineages(&slots))
             .for_move(&slots)
             .iter()
             .for_each(|record| target.record(record));

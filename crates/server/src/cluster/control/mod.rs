@@ -12,8 +12,8 @@ mod changes;
 mod common;
 mod consent;
 mod demotion;
+mod directory;
 mod emptied;
-mod folder;
 mod join;
 mod local;
 mod orders;
@@ -251,7 +251,8 @@ const DIR: &str = ".";
 /// Returns the node's sentinel group at startup: the configured one, or the one saved by an earlier
 /// incarnation.
 pub(crate) fn sentinel_group(settings: &Settings) -> anyhow::Result<Option<SentinelGroup>> {
-    folder::rename_for_port(Path::new(DIR), settings).context("cannot scan the data directory")?;
+    directory::rename_for_port(Path::new(DIR), settings)
+        .context("cannot scan the data directory")?;
     match SentinelGroup::from_settings(settings) {
         None => SentinelGroup::read(Path::new(DIR), settings.own_port()),
         configured => Ok(configured.filter(|_| !is_released(settings))),

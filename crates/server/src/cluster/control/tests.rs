@@ -41,13 +41,13 @@ fn me() -> Member {
     Member { node: NodeId::from_bytes([1; 20]), incarnation: Incarnation(1) }
 }
 
-struct Folder(PathBuf);
+struct Directory(PathBuf);
 
-impl Folder {
+impl Directory {
     fn new(name: &str) -> Self {
         let path = std::env::temp_dir().join(format!("slotward-{name}-{}", std::process::id()));
         std::fs::create_dir_all(&path).unwrap();
-        Folder(path)
+        Directory(path)
     }
 
     fn authority(&self, node: &Node) -> LocalAuthority {
@@ -57,7 +57,7 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for Directory {
     fn drop(&mut self) {
         std::fs::remove_dir_all(&self.0).unwrap();
     }
@@ -74,10 +74,10 @@ fn change(
 
 #[test]
 fn single_node_cluster_serves_before_and_after_restart() {
-    let folder = Folder::new("one");
+    let directory = Directory::new("one");
     let slot = Slot::new(5).unwrap();
     let first = node();
-    let authority = folder.authority(&first);
+    let authority = directory.authority(&first);
     assert!(!first.served_slots.contains(slot), "it owns nothing yet");
     let add = || ClusterChange::AddSlots(Slot::all().collect());
     assert_eq!(change(&first, &authority, add()), Ok("OK".to_owned()));
@@ -90,7 +90,7 @@ fn single_node_cluster_serves_before_and_after_restart() {
     drop(authority);
 
     let second = node();
-    let authority = folder.authority(&second);
+    let authority = directory.authority(&second);
     assert!(second.served_slots.contains(slot), "what was decided is on its disk");
     let map = second.slot_map.load_full();
     let shard = map.topology().shard_of(me().node).unwrap();

@@ -107,9 +107,9 @@ async fn send_slots(
     let slots: Arc<[Slot]> = job.slots.slots().collect();
     let progress =
         node.cluster.moves.reports.begin_copy(job.key.id, count_keys(worker, &slots).await);
-    let histories = || node.with_ledger(|ledger, _| ledger.histories(&job.slots));
-    let (mut copy, histories) = copy::begin(node, slots.clone(), progress, histories).await?;
-    let mut positions = Record::Set(histories).for_move(&job.slots);
+    let lineages = || node.with_positions(|positions, _| positions.lineages(&job.slots));
+    let (mut copy, lineages) = copy::begin(node, slots.clone(), progress, lineages).await?;
+    let mut positions = Record::Set(lineages).for_move(&job.slots);
     let at = copy.changes.position();
     let id = job.key.id;
     let attempt = job.attempt;

@@ -99,8 +99,8 @@ impl Follower {
         mut parts: Spool<ByteBuf>,
     ) -> anyhow::Result<()> {
         let (node, _turn) = (&self.node, self.installing.lock().await);
-        let slots = node.with_ledger(|ledger, _| {
-            self.receiver.borrow().replaceable(job, &header.histories, ledger)
+        let slots = node.with_positions(|positions, _| {
+            self.receiver.borrow().replaceable(job, &header.lineages, positions)
         });
         let covers = |slot| slots.contains(slot) && job.covers(slot, node.tenure(slot));
         if slots.is_empty() {
@@ -123,7 +123,7 @@ impl Follower {
         }
         self.log_record(|| {
             Record::Set(
-                header.histories.clone().into_iter().filter(|(slot, _)| covers(*slot)).collect(),
+                header.lineages.clone().into_iter().filter(|(slot, _)| covers(*slot)).collect(),
             )
         })
         .await?;

@@ -45,8 +45,8 @@ impl Follower {
             // The source does not read during a backfill, so waiting to send could deadlock.
             if connection.is_drained() {
                 let now = clock::boot_now();
-                let requests = self.node.with_ledger(|ledger, _| {
-                    self.receiver.borrow_mut().requests(now, link, &slots, ledger)
+                let requests = self.node.with_positions(|positions, _| {
+                    self.receiver.borrow_mut().requests(now, link, &slots, positions)
                 });
                 for request in requests.iter().chain([&ToSource::Probe(now)]) {
                     connection.send(request).await?;
@@ -64,13 +64,13 @@ impl Follower {
                 let reply = (serial, &accepted, &diverged);
                 let resync =
                     self.node.regions.region().map_or(Resync::Never, |region| region.resync);
-                if let Some(divergence) = self.node.with_ledger(|ledger, _| {
+                if let Some(divergence) = self.node.with_positions(|positions, _| {
                     self.receiver.borrow_mut().on_subscribed(
                         clock::boot_now(),
                         link,
                         reply,
                         resync,
-                        ledger,
+                        positions,
                     )
                 }) {
                     spawn_local(self.clone().save_surplus(divergence));

@@ -15,8 +15,8 @@ use crate::regions::spool::Spool;
 impl Follower {
     pub(super) async fn save_surplus(self: Rc<Self>, mut divergence: Divergence) {
         match self.write_rollback_files(&mut divergence).await {
-            Ok(()) => self.node.with_ledger(|ledger, _| {
-                self.receiver.borrow_mut().on_saved(&divergence.job, ledger)
+            Ok(()) => self.node.with_positions(|positions, _| {
+                self.receiver.borrow_mut().on_saved(&divergence.job, positions)
             }),
             Err(error) => {
                 let slots = divergence.job.slots(|slot| self.node.tenure(slot));
@@ -36,7 +36,7 @@ impl Follower {
         let label = format!(
             "term-{}-{:08x}",
             self.region.term,
-            node.with_ledger(|ledger, _| ledger.checkpoint(&slots).hash()) >> 32
+            node.with_positions(|positions, _| positions.checkpoint(&slots).hash()) >> 32
         );
         backfill::search(node, surplus, &mut async |block| blocks.write(block).await).await?;
         blocks.rewind()?;

@@ -12,7 +12,7 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::Mutex;
 use slotward_commands::CmdError;
 use slotward_regions::status::Progress;
-use slotward_regions::{Block, Ledger, Region, Tenure};
+use slotward_regions::{Block, Region, SlotPositions, Tenure};
 use slotward_replication::LogReader;
 use slotward_resp::OwnedArgs;
 use slotward_tls::Tls;
@@ -91,7 +91,7 @@ pub(crate) struct Endpoint {
 /// Counts the units of the replication log.
 #[derive(Default)]
 pub(crate) struct Counter {
-    pub(crate) ledger: Ledger,
+    pub(crate) positions: SlotPositions,
     /// Units that are not in the region log yet.
     pub(crate) block: Block,
     /// The offset after the last unit or record.

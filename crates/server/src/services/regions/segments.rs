@@ -46,12 +46,12 @@ impl Usage {
     }
 }
 
-fn folder(settings: &Settings) -> PathBuf {
+fn directory(settings: &Settings) -> PathBuf {
     Path::new(&settings.dir).join(format!("region-log-{}", settings.own_port()))
 }
 
 fn path(settings: &Settings, created: i64, extension: &str) -> PathBuf {
-    folder(settings).join(format!("{created}.{extension}"))
+    directory(settings).join(format!("{created}.{extension}"))
 }
 
 /// The segments' creation times and sizes, oldest first.
@@ -63,7 +63,7 @@ fn list(settings: &Settings) -> VecDeque<(i64, u64)> {
         ))
     };
     BTreeMap::from_iter(
-        fs::read_dir(folder(settings)).into_iter().flatten().flatten().filter_map(segment),
+        fs::read_dir(directory(settings)).into_iter().flatten().flatten().filter_map(segment),
     )
     .into_iter()
     .collect()
@@ -175,7 +175,7 @@ impl SegmentWriter {
     }
 
     fn create(&mut self, settings: &Settings) -> io::Result<OpenSegment> {
-        fs::create_dir_all(folder(settings))?;
+        fs::create_dir_all(directory(settings))?;
         self.trim(settings);
         let created = clock::unix_now().0.max(self.newest.saturating_add(1));
         let file = File::create_new(path(settings, created, "log"))?;
@@ -209,7 +209,7 @@ impl SegmentWriter {
 
     pub(super) fn remove_all(&mut self, settings: &Settings) {
         *self = SegmentWriter::default();
-        if let Err(error) = fs::remove_dir_all(folder(settings))
+        if let Err(error) = fs::remove_dir_all(directory(settings))
             && error.kind() != io::ErrorKind::NotFound
         {
             tracing::warn!("cannot remove the region log: {error}");

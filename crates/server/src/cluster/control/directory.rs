@@ -138,14 +138,14 @@ mod tests {
 
     use super::*;
 
-    struct Folder(PathBuf);
+    struct Directory(PathBuf);
 
-    impl Folder {
+    impl Directory {
         fn new(name: &str, files: &[&str]) -> Self {
             let path = std::env::temp_dir().join(format!("slotward-{name}-{}", std::process::id()));
             fs::create_dir_all(&path).unwrap();
             files.iter().for_each(|file| fs::write(path.join(file), GROUP_FILE).unwrap());
-            Folder(path)
+            Directory(path)
         }
 
         fn start(&self, port: u16) -> Vec<String> {
@@ -165,7 +165,7 @@ mod tests {
         }
     }
 
-    impl Drop for Folder {
+    impl Drop for Directory {
         fn drop(&mut self) {
             fs::remove_dir_all(&self.0).unwrap();
         }
@@ -184,7 +184,7 @@ mod tests {
 
     #[test]
     fn port_change_keeps_all_files() {
-        let folder = Folder::new("moved", &ALL_FILES);
+        let directory = Directory::new("moved", &ALL_FILES);
         let moved = [
             "dump.rdb",
             "slotward-node-7005.state",
@@ -193,15 +193,16 @@ mod tests {
             "slotward-settings-7005.conf",
             "slotward-users-7005.acl",
         ];
-        assert_eq!(folder.start(7005), moved);
-        assert_eq!(folder.start(7005), moved, "nothing is left to do");
-        assert_eq!(folder.start(7000).len(), moved.len(), "and back");
+        assert_eq!(directory.start(7005), moved);
+        assert_eq!(directory.start(7005), moved, "nothing is left to do");
+        assert_eq!(directory.start(7000).len(), moved.len(), "and back");
     }
 
     #[test]
     fn interrupted_rename_is_completed() {
-        let folder = Folder::new("cut", &["slotward-node-7005.state", "slotward-sentinels-7000"]);
-        assert_eq!(folder.start(7005), ["slotward-node-7005.state", "slotward-sentinels-7005"]);
+        let directory =
+            Directory::new("cut", &["slotward-node-7005.state", "slotward-sentinels-7000"]);
+        assert_eq!(directory.start(7005), ["slotward-node-7005.state", "slotward-sentinels-7005"]);
     }
 
     #[test]
@@ -210,23 +211,23 @@ mod tests {
             ("two nodes could be meant", "slotward-node-7001.state", 7005),
             ("it has a state of its own", "slotward-node-7005.state", 7005),
         ] {
-            let folder = Folder::new("several", &ALL_FILES);
-            fs::write(folder.0.join(more), "").unwrap();
-            let names = folder.start(port);
+            let directory = Directory::new("several", &ALL_FILES);
+            fs::write(directory.0.join(more), "").unwrap();
+            let names = directory.start(port);
             assert!(names.iter().any(|name| name == "slotward-sentinels-7000"), "{why}: {names:?}");
         }
-        let folder = Folder::new("running", &ALL_FILES);
-        let lock = File::create(folder.0.join(ALL_FILES[1])).unwrap();
+        let directory = Directory::new("running", &ALL_FILES);
+        let lock = File::create(directory.0.join(ALL_FILES[1])).unwrap();
         lock.try_lock().unwrap();
-        assert_eq!(folder.start(7005), ALL_FILES, "the node runs");
+        assert_eq!(directory.start(7005), ALL_FILES, "the node runs");
         drop(lock);
         assert_eq!(
-            folder.start_as("no", 7005),
+            directory.start_as("no", 7005),
             ALL_FILES,
             "a non-cluster server inspects the data"
         );
-        fs::rename(folder.0.join("dump.rdb"), folder.0.join("dump-7000.rdb")).unwrap();
-        let names = folder.start(7005);
+        fs::rename(directory.0.join("dump.rdb"), directory.0.join("dump-7000.rdb")).unwrap();
+        let names = directory.start(7005);
         assert!(
             names.contains(&"slotward-node-7000.state".to_owned()),
             "its data has a name: {names:?}"

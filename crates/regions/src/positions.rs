@@ -10,8 +10,8 @@ use slotward_types::{Slot, tag_of};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::block::{Block, Entry};
-use crate::history::{History, Position};
-use crate::message::Histories;
+use crate::lineage::{Lineage, Position};
+use crate::message::Lineages;
 use crate::plant::{Plant, planted};
 use crate::record::Record;
 
@@ -72,16 +72,16 @@ impl Checkpoint {
     }
 }
 
-/// The history of each slot that has a position.
+/// The lineage of each slot that has a position.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Ledger {
-    by_slot: Vec<Option<History>>,
+pub struct SlotPositions {
+    by_slot: Vec<Option<Lineage>>,
     slots: SlotRanges,
 }
 
-impl Ledger {
-    /// The slot's history.
-    pub fn get(&self, slot: Slot) -> Option<&History> {
+impl SlotPositions {
+    /// The slot's lineage.
+    pub fn get(&self, slot: Slot) -> Option<&Lineage> {
         self.by_slot.get(slot.index())?.as_ref()
     }
 
@@ -90,8 +90,8 @@ impl Ledger {
         &self.slots
     }
 
-    /// The histories of those of the slots that have one.
-    pub fn histories(&self, slots: &SlotRanges) -> Histories {
+    /// The lineages of those of the slots that have one.
+    pub fn lineages(&self, slots: &SlotRanges) -> Lineages {
         slots.slots().filter_map(|slot| Some((slot, self.get(slot)?.clone()))).collect()
     }
 
@@ -107,11 +107,11 @@ impl Ledger {
         }
     }
 
-    fn insert(&mut self, slot: Slot, history: History) {
+    fn insert(&mut self, slot: Slot, lineage: Lineage) {
         if self.by_slot.len() <= slot.index() {
             self.by_slot.resize((slot.index() + 1).next_power_of_two(), None);
         }
-        self.by_slot[slot.index()] = Some(history);
+        self.by_slot[slot.index()] = Some(lineage);
         self.slots.insert(slot);
     }
 
@@ -123,14 +123,14 @@ impl Ledger {
                 for slot in slots.slots() {
                     match self.by_slot.get_mut(slot.index()) {
                         Some(Some(_)) if starts && planted(Plant::ReusesEra) => {}
-                        Some(Some(history)) => history.next_era = era,
-                        _ if starts => self.insert(slot, History::new(era)),
+                        Some(Some(lineage)) => lineage.next_era = era,
+                        _ if starts => self.insert(slot, Lineage::new(era)),
                         _ => {}
                     }
                 }
             }
-            Record::Set(histories) => {
-                histories.into_iter().for_each(|(slot, history)| self.insert(slot, history))
+            Record::Set(lineages) => {
+                lineages.into_iter().for_each(|(slot, lineage)| self.insert(slot, lineage))
             }
             Record::Clear(slots) => {
                 slots
@@ -139,7 +139,7 @@ impl Ledger {
                     .for_each(|slot| self.by_slot[slot.index()] = None);
                 self.slots.remove(&slots);
             }
-            Record::Stop => *self = Ledger::default(),
+            Record::Stop => *self = SlotPositions::default(),
         }
     }
 
@@ -174,9 +174,9 @@ impl Ledger {
         is_joined: bool,
         block: &mut Block,
     ) -> bool {
-        let Some(Some(history)) = self.by_slot.get_mut(slot.index()) else { return false };
+        let Some(Some(lineage)) = self.by_slot.get_mut(slot.index()) else { return false };
         let commands = if commands.len() > UNIT_BYTES_MAX { &[] } else { commands };
-        block.push(Entry { slot, position: history.advance(), db, is_joined, commands });
+        block.push(Entry { slot, position: lineage.advance(), db, is_joined, commands });
         true
     }
 

@@ -32,7 +32,7 @@ impl Position {
 /// The positions that a slot has passed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[repr(align(64))] // Counting a unit touches one cache line.
-pub struct History {
+pub struct Lineage {
     position: Position,
     /// The era of the next unit.
     pub(crate) next_era: Era,
@@ -42,10 +42,10 @@ pub struct History {
     first_count: u64,
 }
 
-impl History {
-    /// Starts a history. Count 0 stands for the data that the slot already has.
-    pub(crate) fn new(era: Era) -> History {
-        History {
+impl Lineage {
+    /// Starts a lineage. Count 0 stands for the data that the slot already has.
+    pub(crate) fn new(era: Era) -> Lineage {
+        Lineage {
             position: Position { era, count: 0 },
             next_era: era,
             past: Vec::new(),
@@ -86,8 +86,8 @@ impl History {
                 .is_some_and(|end| end.era == position.era)
     }
 
-    /// The count of the last unit that both histories have, if they are related.
-    pub fn common_count(&self, other: &History) -> Option<u64> {
+    /// The count of the last unit that both lineages have, if they are related.
+    pub fn common_count(&self, other: &Lineage) -> Option<u64> {
         let shared_end = |ours: &Position| {
             Some(other.era_ends().find(|end| end.era == ours.era)?.count.min(ours.count))
         };
@@ -99,13 +99,13 @@ impl History {
 mod tests {
     use super::*;
 
-    fn written(eras: impl IntoIterator<Item = u64>) -> History {
-        let mut history = History::new(Era(1));
+    fn written(eras: impl IntoIterator<Item = u64>) -> Lineage {
+        let mut lineage = Lineage::new(Era(1));
         for era in eras {
-            history.next_era = Era(era);
-            history.advance();
+            lineage.next_era = Era(era);
+            lineage.advance();
         }
-        history
+        lineage
     }
 
     #[test]
@@ -114,13 +114,13 @@ mod tests {
         assert!(!new.includes(old.position()) && !new.includes(written([1, 1, 1]).position()));
         assert!(new.includes(written([1, 1]).position()) && new.includes(written([]).position()));
         assert_eq!(old.common_count(&new), Some(2));
-        assert_eq!(old.common_count(&History::new(Era(9))), None);
+        assert_eq!(old.common_count(&Lineage::new(Era(9))), None);
     }
 
     #[test]
     fn only_recent_eras_are_kept() {
-        let history = written(1..=100);
-        assert!(history.includes(written(1..=68).position()));
-        assert!(!history.includes(written(1..=67).position()));
+        let lineage = written(1..=100);
+        assert!(lineage.includes(written(1..=68).position()));
+        assert!(!lineage.includes(written(1..=67).position()));
     }
 }
