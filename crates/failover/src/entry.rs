@@ -85,29 +85,29 @@ pub enum Entry {
     },
     /// The master of a new shard is about to accept the shard's first write.
     Serve {
-        /// The shard.
+        /// The shard that leaves its initial phase.
         shard: ShardId,
         /// The shard's expected epoch.
         epoch: Epoch,
-        /// The master.
+        /// The proposer, which must still be the shard's master.
         by: Member,
     },
     /// The master updates the in-sync set.
     SetInSync {
-        /// The shard.
+        /// The shard whose set is replaced.
         shard: ShardId,
         /// The shard's expected epoch.
         epoch: Epoch,
         /// The expected version of the in-sync set.
         version: u64,
-        /// The master.
+        /// The proposer, which must still be the shard's master.
         by: Member,
         /// The new in-sync set, including the master.
         members: BTreeSet<Member>,
     },
     /// Starts the shard's next epoch under the given master.
     Promote {
-        /// The shard.
+        /// The shard whose epoch ends.
         shard: ShardId,
         /// The shard's expected current epoch.
         epoch: Epoch,
@@ -125,13 +125,13 @@ pub enum Entry {
     /// needed for the master's lease. The master still requires the replica's promises until it
     /// learns of this entry (rule 3).
     StepBack {
-        /// The replica.
+        /// The incarnation that leaves the set.
         node: Member,
     },
     /// A deposed master, still in the same incarnation, reports its final offset. It executed
     /// nothing after that and is about to follow its successor.
     ReportEnd {
-        /// The shard.
+        /// The shard that the proposer was master of.
         shard: ShardId,
         /// The epoch in which the master was replaced.
         epoch: Epoch,
@@ -339,6 +339,9 @@ impl PromotionBasis {
     }
     /// Whether the candidate may ignore its promises to the outgoing epoch's master (never older
     /// promises: rule 6).
+    ///
+    /// A promise only protects that master's lease. In these cases the master has exited, or gave
+    /// up its lease before it consented.
     pub fn waives_promises(self) -> bool {
         matches!(self, PromotionBasis::Gone | PromotionBasis::Consent)
     }
@@ -363,7 +366,7 @@ pub enum Change {
     InSync(ShardId),
     /// A shard has a new epoch, and possibly a new master.
     Epoch {
-        /// The shard.
+        /// The shard whose epoch was raised.
         shard: ShardId,
         /// The old master.
         from: Member,
@@ -374,7 +377,7 @@ pub enum Change {
     },
     /// A failover's data loss record was updated.
     Takeover {
-        /// The shard.
+        /// The shard that failed over.
         shard: ShardId,
         /// The failover's epoch.
         epoch: Epoch,

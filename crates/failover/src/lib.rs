@@ -15,6 +15,27 @@
 //! `sentinel/leader.rs` (4, 5). The data plane enforces rules 9 and 10, using the epoch of every
 //! role change and the expiry time of every lease.
 //!
+//! # Why a promotion is safe
+//!
+//! A master serves only under a lease, which has two sources: a majority of sentinels, or all other
+//! members of the in-sync set. Before its successor serves, both must have ended:
+//!
+//! - **The sentinels' lease.** The leader waits until a majority have durably revoked the epoch and
+//!   their last acknowledgements have expired. Any majority that could grant a lease includes one
+//!   of them (rules 1 and 2).
+//! - **The replicas' lease.** The candidate is in the in-sync set, so that lease needs its
+//!   acknowledgement (rule 3). It stops acknowledging when it promises the next epoch, and serves
+//!   only once its last promise has expired (rule 6).
+//!
+//! The waits are skipped only if the old master can hold no lease: it never served, it consented
+//! (rule 7), or its streams closed and it is taken to have exited (rule 10). The log accepts one
+//! promotion per epoch, so competing leaders cannot appoint two successors (rule 3).
+//!
+//! The candidate has every write that the whole in-sync set acknowledged, because membership ends
+//! with a restart (rule 4). Later writes may be lost. docs/internals/failover.md lists the
+//! exceptions: forced promotions, shards whose members have all restarted, and proxies that refuse
+//! connections to a live node.
+//!
 //! # Message flow
 //!
 //! A shard is in epoch *e*. M is its master, R a replica, L the sentinel leader, S any sentinel. In
@@ -90,8 +111,8 @@ pub use moves::{
     Stage, StageKey, Stages,
 };
 pub use node::{
-    DataPlane, HaltId, HighWater, NodeConfig, NodeEffect, NodeEvent, NodeMachine, NodeState,
-    Outcome, PersistId, ProposalId,
+    DataPlane, FOREVER, HaltId, HighWater, NodeConfig, NodeEffect, NodeEvent, NodeMachine,
+    NodeState, Outcome, PersistId, ProposalId,
 };
 #[cfg(feature = "plants")]
 pub use plant::plant;

@@ -87,7 +87,7 @@ pub struct ReplPosition {
 /// The status that a node sends to every sentinel once per heartbeat interval.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heartbeat {
-    /// The sender.
+    /// The node and its incarnation. A restarted master gets no lease (rule 4).
     pub from: Member,
     /// Sequence number within this incarnation.
     pub seq: u64,
@@ -154,7 +154,7 @@ pub enum ToNode {
 /// The reply to a heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ack {
-    /// The sender.
+    /// The acknowledging sentinel. Each counts once towards a majority.
     pub sentinel: SentinelId,
     /// The number of voters known to the sender.
     pub voters: u32,
@@ -174,7 +174,7 @@ pub struct Ack {
 /// Requests that a node promise an epoch, stop acting in older ones and report its position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Prepare {
-    /// The shard.
+    /// The shard in failover. A node of another shard ignores the request.
     pub shard: ShardId,
     /// The epoch to promise.
     pub epoch: Epoch,
@@ -186,9 +186,9 @@ pub struct Prepare {
 /// The reply to a prepare, sent once the node may act on its promise (rule 1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Prepared {
-    /// The sender.
+    /// The incarnation that promised. The reply is void once the node restarts (rule 4).
     pub from: Member,
-    /// The shard.
+    /// The shard in failover.
     pub shard: ShardId,
     /// The epoch promised.
     pub epoch: Epoch,
@@ -216,7 +216,7 @@ pub enum FailoverMode {
 /// A manual failover request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailoverRequest {
-    /// The shard.
+    /// The shard whose master is to be replaced.
     pub shard: ShardId,
     /// The epoch at the time of the request. The request is ignored in any other epoch, so
     /// duplicates are harmless.
@@ -236,7 +236,7 @@ pub enum PeerMessage {
     Failover(FailoverRequest),
     /// From the leader: revoke this epoch and vote (a forced failover).
     Revoke {
-        /// The shard.
+        /// The shard whose master is to lose its lease.
         shard: ShardId,
         /// The epoch to revoke.
         epoch: Epoch,
@@ -246,7 +246,7 @@ pub enum PeerMessage {
 /// Announces that the sender no longer grants leases in an epoch. Resent until the epoch ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vote {
-    /// The shard.
+    /// The shard whose master gets no more leases from the sender.
     pub shard: ShardId,
     /// The epoch revoked.
     pub epoch: Epoch,
@@ -261,7 +261,7 @@ pub struct Vote {
 /// Sent by a master on each replication stream once per heartbeat interval.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeasePing {
-    /// The master.
+    /// The sender. A replica replies only to the incarnation that it follows.
     pub from: Member,
     /// The master's epoch.
     pub epoch: Epoch,
@@ -275,7 +275,7 @@ pub struct LeasePing {
 /// expires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseAck {
-    /// The replica.
+    /// The incarnation that promises. It speaks for no other replica (rule 8).
     pub from: Member,
     /// The ping's epoch.
     pub epoch: Epoch,

@@ -73,7 +73,7 @@ pub fn apply(topology: &mut Topology, index: u64, entry: &Entry) -> ApplyResult 
         Entry::Claim { group } => groups::claim(topology, group),
         Entry::Release { group, epoch } => groups::release(topology, group, *epoch),
         Entry::PatchCommon { kind, version, prefix, suffix, middle } => {
-            common::patch(topology, *kind, *version, (*prefix, *suffix), middle)
+            common::patch(topology, *kind, *version, *prefix, *suffix, middle)
         }
         Entry::SetOpenSlot { by, slot, open } => slots::set_open(topology, *by, *slot, *open),
     }?;
@@ -450,6 +450,8 @@ fn set_in_sync(
     if !members.contains(&by) {
         return refused("the master is always in sync");
     }
+    // Rule 4: a new member must be the running incarnation. A restarted node may have lost what its
+    // predecessor acknowledged.
     for member in members {
         let known = shard.members.contains(&member.node) && registered.contains(member);
         if !known && !shard.in_sync.members.contains(member) {
@@ -460,7 +462,8 @@ fn set_in_sync(
     Ok(vec![Change::InSync(id)])
 }
 
-/// Rule 3: an in-sync set change must name the current version.
+/// Rule 3: an in-sync set change must name the current version. A delayed proposal could otherwise
+/// restore a member whose acknowledgements the master has stopped waiting for.
 fn version_matches(set: &InSyncSet, version: u64) -> bool {
     set.version == version || planted(Plant::NoVersionCheck)
 }
@@ -489,18 +492,25 @@ fn promote(
     basis: PromotionBasis,
     cut: Option<DivergencePoint>,
 ) -> ApplyResult {
+    // Rule 3: the leader decided on a view that may be outdated, or it may no longer be the leader.
+    // The epoch admits only the first of competing promotions, and the incarnation excludes a
+    // candidate that has restarted since it replied (rule 4).
     shard_at_epoch(topology, id, epoch)?;
     registered_node(topology, to)?;
     let shard = &topology.shards[&id];
     let allowed = match basis {
+        // The master may have removed the candidate since the decision. It would then hold a lease,
+        // and acknowledge writes, without that node.
         PromotionBasis::RanOut | PromotionBasis::Gone | PromotionBasis::Consent => {
             is_promotable(shard, to)
         }
         PromotionBasis::Confirmed => is_master(shard, to),
+        // Every incarnation in the set has ended, so none of them can still serve or renew a lease.
         PromotionBasis::AllRestarted => {
             shard.members.contains(&to.node)
                 && shard.in_sync.members.iter().all(|member| has_restarted(topology, *member))
         }
+        // A master serves only after its `Serve` entry. If that came first, this one fails.
         PromotionBasis::NeverServed => {
             shard.phase == Phase::New && shard.members.contains(&to.node)
         }
@@ -521,6 +531,8 @@ fn promote(
         let surplus = shard.takeovers.len().saturating_sub(PROMOTIONS_MAX);
         shard.takeovers.drain(..surplus);
     }
+    // The new master was not chosen as a member of the old set, which therefore says nothing about
+    // who has its data.
     if basis.resets_in_sync_set() {
         shard.in_sync.version += 1;
         shard.in_sync.members = BTreeSet::from([to]);

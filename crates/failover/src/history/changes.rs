@@ -22,7 +22,7 @@ pub(crate) fn changes(
     for shard in after.shards.values() {
         match before.shards.get(&shard.id) {
             Some(old) if old == shard => {}
-            Some(old) => diff_shard((before, old), (after, shard), &is_down, &mut events),
+            Some(old) => diff_shard(before, old, after, shard, &is_down, &mut events),
             None => {
                 let master = address_of(after, shard.master.node);
                 let text = format!("{master} is the master of the new shard {}", shard.name);
@@ -69,8 +69,10 @@ fn diff_nodes(before: &Topology, after: &Topology, events: &mut Vec<ClusterEvent
 }
 
 fn diff_shard(
-    (before, old): (&Topology, &Shard),
-    (after, shard): (&Topology, &Shard),
+    before: &Topology,
+    old: &Shard,
+    after: &Topology,
+    shard: &Shard,
     is_down: &impl Fn(NodeId) -> bool,
     events: &mut Vec<ClusterEvent>,
 ) {
@@ -105,7 +107,7 @@ fn diff_shard(
         emit(EventKind::NotPromotable, node, text);
     }
     if old.master.node != shard.master.node {
-        events.push(promotion_event((before, old), (after, shard), is_down));
+        events.push(promotion_event(before, old, after, shard, is_down));
     }
     for takeover in shard.takeovers.iter().filter(|takeover| {
         let is_known = |old: &&slotward_topology::PromotionRecord| old.epoch == takeover.epoch;
@@ -127,8 +129,10 @@ fn diff_shard(
 }
 
 fn promotion_event(
-    (before, old): (&Topology, &Shard),
-    (after, shard): (&Topology, &Shard),
+    before: &Topology,
+    old: &Shard,
+    after: &Topology,
+    shard: &Shard,
     is_down: &impl Fn(NodeId) -> bool,
 ) -> ClusterEvent {
     let to = address_of(after, shard.master.node);

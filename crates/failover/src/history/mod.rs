@@ -120,7 +120,7 @@ pub struct ClusterEvent {
     /// The time the condition had already lasted when it was detected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub for_ms: Option<u64>,
-    /// The requester.
+    /// Who asked for the change, if that is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
     /// The topology version that produced the event; 0 for observations.

@@ -7,6 +7,9 @@ use slotward_types::{Epoch, ReplOffset};
 
 use crate::plant::{Plant, planted};
 
+/// The mark of a master without a possible successor. No write waits for it.
+const UNLIMITED: ReplOffset = ReplOffset(u64::MAX);
+
 /// The high-water mark: any promoted replica has the log up to this offset.
 ///
 /// Maintained by the data plane, which receives acknowledgements first. The state machine decides
@@ -44,17 +47,18 @@ impl HighWater {
         &self.required_replicas
     }
 
-    /// The lowest offset acknowledged by the required replicas; `u64::MAX` if there are none.
-    /// Decreases when a lagging replica starts to join.
+    /// The lowest offset acknowledged by the required replicas, or the highest possible offset if
+    /// there are none. Decreases when a lagging replica starts to join.
     pub fn mark(&self) -> ReplOffset {
         let acked = |member| self.acked_offsets.get(member).copied().unwrap_or(unacked_offset());
-        self.required_replicas.iter().map(acked).min().unwrap_or(ReplOffset(u64::MAX))
+        self.required_replicas.iter().map(acked).min().unwrap_or(UNLIMITED)
     }
 }
 
-/// The offset assumed for a replica that has not acknowledged in this epoch.
+/// The offset assumed for a replica that has not acknowledged in this epoch. What it told an
+/// earlier master may refer to writes that this one lacks (rule 8).
 fn unacked_offset() -> ReplOffset {
-    if planted(Plant::InheritedHighWater) { ReplOffset(u64::MAX) } else { ReplOffset(0) }
+    if planted(Plant::InheritedHighWater) { UNLIMITED } else { ReplOffset(0) }
 }
 
 #[cfg(test)]
@@ -69,7 +73,7 @@ mod tests {
         let (a, b) = (member(1), member(2));
         let mut water = HighWater::default();
         water.set_required(Epoch(3), vec![]);
-        assert_eq!(water.mark(), ReplOffset(u64::MAX), "no replica may be promoted");
+        assert_eq!(water.mark(), UNLIMITED, "no replica may be promoted");
         water.on_ack(Epoch(3), a, ReplOffset(10));
         water.set_required(Epoch(3), vec![a, b]);
         assert_eq!(water.mark(), ReplOffset(0), "b has not reported");

@@ -18,8 +18,10 @@ use slotward_topology::{
 };
 use slotward_types::{Epoch, Millis, NodeId, ReplOffset};
 
-use super::master::{FOREVER, Mastership};
-use super::{DataPlane, HaltId, NodeConfig, NodeEffect, NodeEvent, NodeState, Outcome, ProposalId};
+use super::master::Mastership;
+use super::{
+    DataPlane, FOREVER, HaltId, NodeConfig, NodeEffect, NodeEvent, NodeState, Outcome, ProposalId,
+};
 use crate::entry::Entry;
 use crate::message::{
     Ack, FailoverMode, FailoverRequest, LeaseAck, LeasePing, LinkState, NodeRole, Prepare,
@@ -114,9 +116,9 @@ pub struct NodeMachine {
     pending_prepares: BTreeSet<SentinelId>,
     reported_exit: bool,
     /// A promise deferred until this node has caught up.
-    deferred_prepare: Option<(SentinelId, Prepare, ReplOffset)>,
+    deferred_prepare: Option<DeferredPrepare>,
     seq: u64,
-    sent_heartbeats: VecDeque<(u64, Epoch, Millis)>,
+    sent_heartbeats: VecDeque<SentHeartbeat>,
     next_heartbeat_at: Millis,
     heartbeat_due: bool,
     /// Set while waiting for a new master's first write, which sentinels record in the cluster
@@ -133,6 +135,23 @@ pub struct NodeMachine {
     /// This node's final offset as a deposed master, kept until it is committed to the Raft log.
     final_offset: Option<FinalOffset>,
     last_id: u64,
+}
+
+/// A recent heartbeat. The lease that its acknowledgement grants starts at `at` (rule 2).
+#[derive(Debug)]
+struct SentHeartbeat {
+    seq: u64,
+    epoch: Epoch,
+    at: Millis,
+}
+
+/// The prepare of a handover, received before the old master's last writes.
+#[derive(Debug)]
+struct DeferredPrepare {
+    from: SentinelId,
+    prepare: Prepare,
+    /// The old master's final offset.
+    offset: ReplOffset,
 }
 
 /// State for detecting a new master's first write.
@@ -440,6 +459,8 @@ impl NodeMachine {
         if ack.incarnation != self.member().incarnation {
             return;
         }
+        // The count never falls, so a sentinel with an outdated or empty membership cannot shrink
+        // the majority that a lease needs.
         self.voter_count = self.voter_count.max(ack.voters);
         if let Some((leader_version, topology)) = ack.leader_topology.zip(self.topology.as_ref()) {
             let since = self.leader_behind_since.or(Some(now));
@@ -455,11 +476,11 @@ impl NodeMachine {
         let sent = self
             .sent_heartbeats
             .iter()
-            .find(|(seq, epoch, _)| *seq == ack.seq && *epoch == master.epoch);
-        if let (Some(epoch), Some(&(_, _, sent))) = (ack.lease, sent)
-            && epoch == master.epoch
+            .find(|sent| sent.seq == ack.seq && sent.epoch == master.epoch);
+        if let Some(sent) = sent
+            && ack.lease == Some(master.epoch)
         {
-            master.on_sentinel_ack(now, ack.sentinel, sent);
+            master.on_sentinel_ack(now, ack.sentinel, sent.at);
         }
     }
 
@@ -561,7 +582,8 @@ impl NodeMachine {
             && epoch.next() == prepare.epoch
             && data.offset < offset
         {
-            self.deferred_prepare = Some((from, prepare, offset));
+            // A promise stops replication, so promising now would lose the master's last writes.
+            self.deferred_prepare = Some(DeferredPrepare { from, prepare, offset });
             return;
         }
         self.promise(from, prepare, effects);
@@ -593,8 +615,8 @@ impl NodeMachine {
     }
 
     fn on_caught_up(&mut self, data: DataPlane, effects: &mut Vec<NodeEffect>) {
-        if let Some((from, prepare, _)) =
-            self.deferred_prepare.take_if(|(_, _, offset)| data.offset >= *offset)
+        if let Some(DeferredPrepare { from, prepare, .. }) =
+            self.deferred_prepare.take_if(|deferred| data.offset >= deferred.offset)
         {
             self.promise(from, prepare, effects);
         }
@@ -663,6 +685,8 @@ impl NodeMachine {
             None => return DesiredRole::Unassigned,
         }
         let Some(shard) = topology.shard_of(member.node) else { return DesiredRole::Unassigned };
+        // Rule 7: the leader may already have used this node's promise. Resuming in the old epoch
+        // could put a second master beside the one that it is about to commit.
         if self.awaits_newer_epoch(shard) {
             return DesiredRole::Wait;
         }
@@ -677,6 +701,8 @@ impl NodeMachine {
                 host: master.host.clone(),
                 port: master.port,
             },
+            // Rule 4: the master is this node's previous incarnation, whose last writes it may
+            // lack.
             _ => DesiredRole::Wait,
         }
     }
@@ -688,7 +714,8 @@ impl NodeMachine {
             (&self.role_state, &desired_role),
             (RoleState::Master(_), DesiredRole::Master { .. })
         );
-        // A master whose group is released keeps serving: see `release`.
+        // Writes stop at once, without waiting for the disk: stopping early is always safe. A
+        // master whose group is released keeps serving: see `release`.
         if !still_master && desired_role != DesiredRole::Released {
             self.refuse_writes(effects);
         }
@@ -704,6 +731,8 @@ impl NodeMachine {
         self.stop_waiting_for_disk(now, data.disk);
         let has_epoch =
             matches!(desired_role, DesiredRole::Replica { .. } | DesiredRole::Master { .. });
+        // Rule 1: a node that acted in an epoch and forgot it in a crash could act in an older one
+        // again. `stop_waiting_for_disk` makes the one exception.
         if self.may_act() || !has_epoch {
             self.enter_role(now, desired_role, effects);
         }
@@ -757,6 +786,7 @@ impl NodeMachine {
             return;
         }
         self.refuse_writes(effects);
+        // Rule 6: an earlier master may still hold a lease that rests on this node's promise.
         let serve_from = self.promise_expiry(epoch);
         self.lost_link = None;
         self.history_epoch = epoch;
@@ -771,8 +801,13 @@ impl NodeMachine {
         if self.pending_prepares.is_empty() && (self.reported_exit || self.lost_link.is_none()) {
             return;
         }
+        // The leader compares the reported offsets, and takes a master's reply as its consent. The
+        // offset is final, and the lease given up, only once the halt is complete.
         let RoleState::Halted { pending_halt: None } = self.role_state else { return };
-        let (Some(shard), true) = (self.desired.shard, self.may_act()) else { return };
+        if !self.may_act() {
+            return;
+        }
+        let Some(shard) = self.desired.shard else { return };
         let epoch = self.desired.epoch;
         if self.shard().is_none_or(|known| known.id != shard || known.epoch >= epoch) {
             return;
@@ -901,6 +936,8 @@ impl NodeMachine {
         }
     }
 
+    /// Whether the master may use a lease: it has promised no newer epoch (rule 7), the log knows
+    /// that the shard serves, and its own promises have expired (rule 6).
     fn may_serve(&self, now: Millis, master: &Mastership, shard: &Shard) -> bool {
         let state = NodeState { shard: Some(shard.id), epoch: master.epoch };
         self.is_current(state)

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use slotward_topology::{Member, PromotionRecord, Shard, Timing, Topology};
 use slotward_types::{Epoch, Millis, ReplOffset};
 
-use super::{DataPlane, Outcome, ProposalId};
+use super::{DataPlane, FOREVER, Outcome, ProposalId};
 use crate::entry::{Entry, Rejected};
 use crate::message::{LeaseAck, SentinelId};
 use crate::plant::{Plant, enforced, planted};
@@ -13,8 +13,8 @@ use crate::plant::{Plant, enforced, planted};
 /// Maximum time that a new shard's master waits for its previous replicas. Clients are blocked
 /// meanwhile.
 const REPLICAS_WAIT: Millis = Millis(800);
-/// A lease that never expires.
-pub(super) const FOREVER: Millis = Millis(u64::MAX);
+/// The expiry time of a lease that was never granted. It is always in the past.
+const NO_LEASE: Millis = Millis(0);
 
 /// A replica's last acknowledgement.
 #[derive(Debug, Clone, Copy)]
@@ -56,13 +56,13 @@ fn is_required_when_proposed() -> bool {
     !planted(Plant::IgnoresProposedMembers)
 }
 
-/// Rule 3: the time until which all replicas have promised not to serve.
-fn common_lease(mut leases: impl Iterator<Item = Millis>) -> Millis {
+/// Rule 3: the time until which all replicas have promised not to serve. The log may promote any
+/// one of them, so the earliest expiry counts.
+fn common_lease(leases: impl Iterator<Item = Millis>) -> Millis {
     if planted(Plant::LeaseFromAnyReplica) {
         return leases.max().unwrap_or(FOREVER);
     }
-    let least = |least: Millis, lease| (lease > Millis(0)).then(|| least.min(lease));
-    leases.try_fold(FOREVER, least).unwrap_or(Millis(0))
+    leases.min().unwrap_or(FOREVER)
 }
 
 /// The time within which a healthy replica is expected to acknowledge.
@@ -199,6 +199,9 @@ impl Mastership {
         if stale_failover && shard.in_sync.members.len() < shard.members.len() {
             return from_sentinels;
         }
+        // Either lease suffices, because a successor outwaits both: the leader waits for the
+        // sentinels' (rule 2), and the candidate for its own promise (rule 6). A shard therefore
+        // keeps serving without its sentinels, or without a replica.
         from_sentinels.max(self.replica_lease(shard, timing))
     }
 
@@ -206,9 +209,11 @@ impl Mastership {
     fn sentinel_lease(&self, timing: &Timing, majority: usize) -> Millis {
         let mut sent: Vec<Millis> = self.sentinel_acks.values().copied().collect();
         sent.sort_unstable_by(|a, b| b.cmp(a));
+        // The lease lasts while a whole majority is bound, so the oldest of its acknowledgements
+        // counts.
         match sent.get(majority.wrapping_sub(1)) {
             Some(&sent) => sent + timing.lease,
-            None => Millis(0),
+            None => NO_LEASE,
         }
     }
 
@@ -217,7 +222,7 @@ impl Mastership {
     fn replica_lease(&self, shard: &Shard, timing: &Timing) -> Millis {
         let lease_of = |member: Member| match self.replicas.get(&member) {
             Some(progress) => progress.sent_at + timing.lease,
-            None => Millis(0),
+            None => NO_LEASE,
         };
         common_lease(self.required_replicas(shard).map(lease_of))
     }
@@ -260,6 +265,9 @@ impl Mastership {
         match outcome {
             // The next topology resolves the proposal.
             Outcome::Applied | Outcome::Rejected(Rejected::StaleVersion(_)) => {}
+            // Rule 3: the proposed members stay required while any proposal for this version may
+            // still be applied. The log could otherwise promote a node that the lease does not
+            // cover.
             Outcome::Rejected(_) if !pending.outcome_unknown => self.pending = None,
             Outcome::Rejected(_) | Outcome::Unknown => pending.outcome_unknown = true,
         }
@@ -382,6 +390,8 @@ impl Mastership {
         };
         let mut set: BTreeSet<Member> =
             shard.in_sync.members.iter().filter(|member| should_keep(member)).copied().collect();
+        // A member may be promoted at once, so it must first have the writes that were acknowledged
+        // without waiting for it.
         let joined = self.joining.iter().filter(|(member, from)| {
             let progress = self.replicas.get(member).map(|progress| progress.offset);
             from.is_some_and(|from| progress >= Some(from))

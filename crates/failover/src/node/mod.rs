@@ -18,6 +18,9 @@ use crate::message::{
     DiskStatus, FailoverMode, LeaseAck, LeasePing, SentinelId, ToNode, ToSentinel,
 };
 
+/// The expiry time of a lease that never expires, because no other node could take over.
+pub const FOREVER: Millis = Millis(u64::MAX);
+
 /// Identifies a disk write, to match its completion event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct PersistId(pub u64);
@@ -45,9 +48,9 @@ pub enum Outcome {
 /// promised, and that epoch's shard (shard ids are never reused).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct NodeState {
-    /// The shard.
+    /// The shard that `epoch` belongs to. Epochs of different shards are not comparable.
     pub shard: Option<ShardId>,
-    /// The epoch.
+    /// The node acts in no older epoch of this shard (rule 1).
     pub epoch: Epoch,
 }
 
@@ -93,7 +96,7 @@ pub enum NodeEvent {
     /// The data plane was demoted from master of this epoch. It executed nothing after this offset,
     /// and now discards any writes that the new master lacks.
     HistoryEnded {
-        /// The epoch.
+        /// The epoch in which this node was master.
         epoch: Epoch,
         /// The final log offset.
         end: ReplOffset,
@@ -128,7 +131,7 @@ pub enum NodeEvent {
     /// As a master: this node closed a replica's link, so the replica may conclude that we have
     /// exited.
     ReplicaGone {
-        /// The replica.
+        /// The replica whose acknowledgement no longer counts (rule 10).
         member: Member,
         /// The epoch of the link.
         epoch: Epoch,
@@ -160,7 +163,7 @@ pub enum NodeEffect {
     Follow {
         /// The epoch that the handshake carries.
         epoch: Epoch,
-        /// The master.
+        /// The incarnation to replicate from.
         master: Member,
         /// The master's host.
         host: String,
@@ -170,7 +173,7 @@ pub enum NodeEffect {
     /// Apply all received data and start a new replication ID in this epoch. Writes are still
     /// refused until [`NodeEffect::AcceptWrites`].
     BecomeMaster {
-        /// The epoch.
+        /// The epoch in which the log has made this node master.
         epoch: Epoch,
     },
     /// Become an unassigned master, outside any shard.
@@ -184,14 +187,14 @@ pub enum NodeEffect {
     Halt(HaltId),
     /// Writes may be executed and acknowledged in this epoch until the lease expires.
     AcceptWrites {
-        /// The epoch.
+        /// The only epoch in which the lease is valid.
         epoch: Epoch,
-        /// The lease's expiry time; `Millis(u64::MAX)` if it never expires.
+        /// The lease's expiry time; [`FOREVER`] if it never expires.
         until: Millis,
     },
     /// The lease's expiry time changed.
     Lease {
-        /// The epoch.
+        /// The epoch of the last [`NodeEffect::AcceptWrites`].
         epoch: Epoch,
         /// The new expiry time.
         until: Millis,

@@ -44,24 +44,24 @@ pub(super) fn publish_master(
 /// each replica.
 pub(super) fn publish_new_epoch(
     effects: &mut Vec<SentinelEffect>,
-    before: (&Topology, &Shard),
-    after: (&Topology, &Shard),
+    before: &Topology,
+    old: &Shard,
+    after: &Topology,
+    new: &Shard,
 ) {
-    let old = before.1;
-    let new = after.1;
     publish(effects, "+new-epoch", new.epoch.to_string());
     if old.master.node == new.master.node {
         return;
     }
     let (Some(from), Some(to)) =
-        (before.0.nodes.get(&old.master.node), after.0.nodes.get(&new.master.node))
+        (before.nodes.get(&old.master.node), after.nodes.get(&new.master.node))
     else {
         return;
     };
     let switch = format!("{} {} {} {} {}", new.name, from.host, from.port, to.host, to.port);
     publish(effects, "+switch-master", switch);
-    for node in new.replicas().filter_map(|id| after.0.nodes.get(&id)) {
-        publish(effects, "+slave", instance(after.0, new, node));
+    for node in new.replicas().filter_map(|id| after.nodes.get(&id)) {
+        publish(effects, "+slave", instance(after, new, node));
     }
 }
 
@@ -70,7 +70,8 @@ pub(super) fn publish_new_epoch(
 pub(super) fn publish_data_loss(
     effects: &mut Vec<SentinelEffect>,
     old: &Shard,
-    (topology, shard): (&Topology, &Shard),
+    topology: &Topology,
+    shard: &Shard,
 ) {
     for takeover in shard.takeovers.iter().filter(|takeover| !old.takeovers.contains(takeover)) {
         let address = topology.nodes.get(&takeover.from.node);

@@ -32,6 +32,9 @@ const PROPOSAL_TIMEOUT: Millis = Millis(2_000);
 const STUCK_MOVE_TIMEOUT: Millis = Millis(5_000);
 /// Maximum number of queued failover requests.
 const REQUESTS_MAX: usize = 64;
+/// The offset of a node that has data in its epoch, but does not know how much. An AOF written by
+/// version 0.2 has no offset after a crash.
+const UNKNOWN_OFFSET: ReplOffset = ReplOffset(0);
 
 /// The inputs to the leader's decisions.
 pub(super) struct LeaderView<'a> {
@@ -170,6 +173,14 @@ pub(super) struct LeaderState {
     disk_handovers: DiskHandovers,
 }
 
+/// The nodes that a failover may promote without force.
+#[derive(Default)]
+struct Candidates {
+    replies: Vec<Prepared>,
+    /// Whether they qualify only because the whole in-sync set has restarted.
+    all_restarted: bool,
+}
+
 /// A failover's next action.
 enum Decision {
     Wait,
@@ -263,7 +274,9 @@ impl LeaderState {
                 }
                 Decision::Commit(to, basis) => {
                     *last_id += 1;
-                    failover.commit(now, ProposalId(*last_id), view, shard, (to, basis), effects);
+                    let id = ProposalId(*last_id);
+                    failover.stage = Stage::Proposed { id, at: now };
+                    failover.commit(id, view, shard, to, basis, effects);
                 }
             }
         }
@@ -383,6 +396,9 @@ fn forced_takeover_target(
 
 /// Whether the epoch must end even if its master is alive: a sentinel that can reach the master has
 /// revoked the epoch, or a reachable member has promised a newer epoch.
+///
+/// Neither can be taken back (rules 1 and 7). Without a new epoch, that sentinel would never grant
+/// a lease again, and that member would stay halted.
 fn must_end_epoch(now: Millis, view: &LeaderView<'_>, shard: &Shard) -> bool {
     if planted(Plant::PrepareNeverResolved) {
         return false;
@@ -521,11 +537,14 @@ impl Failover {
         to: NodeId,
         effects: &mut Vec<SentinelEffect>,
     ) -> Decision {
+        // Rule 4: only replies from the current incarnations count.
         let consent =
             self.replies.get(&shard.master.node).filter(|p| p.from == shard.master).copied();
         let successor =
             self.replies.get(&to).copied().filter(|p| view.member_of(to) == Some(p.from));
         if let (Some(consent), Some(successor)) = (consent, successor) {
+            // The master halted and gave up its lease before it replied. Its offset is thus final,
+            // and a successor that has reached it loses nothing and need not wait.
             let caught_up = successor.history >= consent.history;
             let is_in_sync = shard.in_sync.members.contains(&successor.from);
             return if caught_up && is_in_sync {
@@ -580,30 +599,41 @@ impl Failover {
     /// Selects the new master and the basis for its promotion, or waits until that is safe.
     fn choose(&mut self, now: Millis, view: &LeaderView<'_>, shard: &Shard) -> Decision {
         let lease_expired = acks_expired(view, shard);
-        let (candidates, restarted) = self.candidates(view, shard);
+        let Candidates { replies: candidates, all_restarted } = self.candidates(view, shard);
         if candidates.is_empty() || matches!(self.reason, Reason::Takeover { .. }) {
             return self.choose_forced(now, view, shard);
         }
         let since = *self.candidate_since.get_or_insert(now);
+        // Any candidate is safe. Waiting for the others only loses fewer unreplicated writes.
         if !self.all_replied(now, view, shard) && now.since(since) < REPLIES_TIMEOUT {
             return Decision::Wait;
         }
         let best = self.best_candidate(view, shard, &candidates);
+        // The same incarnation continues, so there is no other master's lease to wait for.
         if best.from == shard.master || plant_confirms_by_offset(view, shard, &best) {
             return Decision::Commit(best.from, PromotionBasis::Confirmed);
         }
+        // No master serves in this phase, and the log rejects the entry if the phase has ended.
         if shard.phase == Phase::New {
             return Decision::Commit(best.from, PromotionBasis::NeverServed);
         }
+        // The fast path needs a witness for each source of the lease: a majority of sentinels, and
+        // the candidate. Even a live master gives up the acknowledgements of a stream that it
+        // closes (rule 10). A proxy may close one without its knowledge, hence `fencing strict`.
         let master_exited = view.count_votes(shard, |vote| vote.gone) >= view.majority()
             && !view.topology.timing.fencing_strict
             && saw_master_exit(view, &best, self.epoch);
-        match (restarted, master_exited, lease_expired) {
-            (true, _, true) => Decision::Commit(best.from, PromotionBasis::AllRestarted),
-            (false, true, _) => Decision::Commit(best.from, PromotionBasis::Gone),
-            (false, false, true) => Decision::Commit(best.from, PromotionBasis::RanOut),
-            _ => Decision::Wait,
+        if master_exited && !all_restarted {
+            return Decision::Commit(best.from, PromotionBasis::Gone);
         }
+        // Rule 2: a silent master may still be serving. This outwaits its lease from the sentinels.
+        // The candidate outwaits the one from the replicas itself (rule 6).
+        if !lease_expired {
+            return Decision::Wait;
+        }
+        let basis =
+            if all_restarted { PromotionBasis::AllRestarted } else { PromotionBasis::RanOut };
+        Decision::Commit(best.from, basis)
     }
 
     /// Selects a member outside the in-sync set: the operator's choice or, after a delay, a member
@@ -627,6 +657,9 @@ impl Failover {
         };
         let candidates: Vec<Prepared> =
             self.valid_replies(view, shard).filter(is_eligible).copied().collect();
+        // The candidate cannot outwait the replicas' lease, so the leader does, unless the master
+        // has replied that it halted. This fences only a master that has an in-sync replica which
+        // the prepare reaches, or that depends on the sentinels' lease (`stale-replica-failover`).
         let has_halted =
             self.replies.get(&shard.master.node).is_some_and(|old| old.from == shard.master);
         let is_fenced =
@@ -683,16 +716,14 @@ impl Failover {
     }
 
     /// Returns the in-sync members that have not restarted (rule 4). If all have restarted and
-    /// replied, returns every node that replied, and `true`: a replica that was not yet in sync may
-    /// have more data than the in-sync members recovered from disk.
-    fn candidates(&self, view: &LeaderView<'_>, shard: &Shard) -> (Vec<Prepared>, bool) {
+    /// replied, returns every node that replied: a replica that was not yet in sync may have more
+    /// data than the in-sync members recovered from disk.
+    fn candidates(&self, view: &LeaderView<'_>, shard: &Shard) -> Candidates {
         let is_electable =
             |reply: &&Prepared| view.priority(reply.from.node) > 0 || reply.from == shard.master;
         if shard.phase == Phase::New {
-            return (
-                self.valid_replies(view, shard).filter(is_electable).copied().collect(),
-                false,
-            );
+            let replies = self.valid_replies(view, shard).filter(is_electable).copied().collect();
+            return Candidates { replies, all_restarted: false };
         }
         let in_sync = &shard.in_sync.members;
         let mut unrestarted: Vec<Prepared> = self
@@ -708,7 +739,7 @@ impl Failover {
             unrestarted.retain(|reply| reply.from != shard.master);
         }
         if !unrestarted.is_empty() {
-            return (unrestarted, false);
+            return Candidates { replies: unrestarted, all_restarted: false };
         }
         let replies: Vec<Prepared> = self
             .valid_replies(view, shard)
@@ -722,22 +753,22 @@ impl Failover {
                 .iter()
                 .any(|a| a.from.node == member.node && a.from.incarnation > member.incarnation)
         });
+        // A member that has not replied may be the only one with the last writes.
         if !all_restarted {
-            return (Vec::new(), false);
+            return Candidates::default();
         }
-        // An AOF written by version 0.2 has no offset after a crash. Such an in-sync member still
-        // has more data than an out-of-sync replica.
+        // An in-sync member with an unknown offset still has more data than an out-of-sync replica.
         let is_member =
             |reply: &Prepared| in_sync.iter().any(|member| member.node == reply.from.node);
         let unknown = replies
             .iter()
-            .filter(|reply| is_member(reply) && reply.history.offset == ReplOffset(0));
+            .filter(|reply| is_member(reply) && reply.history.offset == UNKNOWN_OFFSET);
         let newest =
             unknown.map(|reply| reply.history.epoch).max().filter(|epoch| *epoch > Epoch(0));
         let may_win = |reply: &Prepared| {
             is_member(reply) || newest.is_none_or(|epoch| reply.history.epoch > epoch)
         };
-        (replies.into_iter().filter(may_win).collect(), true)
+        Candidates { replies: replies.into_iter().filter(may_win).collect(), all_restarted: true }
     }
 
     /// Ranks candidates by last epoch and offset (rule 5). Ties go to a healthy disk, then to the
@@ -773,15 +804,14 @@ impl Failover {
     }
 
     fn commit(
-        &mut self,
-        now: Millis,
+        &self,
         id: ProposalId,
         view: &LeaderView<'_>,
         shard: &Shard,
-        (to, basis): (Member, PromotionBasis),
+        to: Member,
+        basis: PromotionBasis,
         effects: &mut Vec<SentinelEffect>,
     ) {
-        self.stage = Stage::Proposed { id, at: now };
         if let Some(node) = view.topology.nodes.get(&to.node).filter(|_| to != shard.master) {
             publish(effects, "+promoted-slave", instance(view.topology, shard, node));
         }
@@ -814,8 +844,7 @@ impl Failover {
                 exact: true,
             });
         }
-        // An AOF written by version 0.2 has no replication offset after a crash.
-        if new.history.epoch > Epoch(0) && new.history.offset == ReplOffset(0) {
+        if new.history.epoch > Epoch(0) && new.history.offset == UNKNOWN_OFFSET {
             return Some(DivergencePoint { taken, end: taken, exact: false });
         }
         let last_reported =
@@ -830,12 +859,16 @@ impl Failover {
 }
 
 /// Rule 2: whether a majority's acknowledgements to the master have expired.
+///
+/// Those sentinels have revoked the epoch for good, and every majority includes one of them. The
+/// master can therefore neither hold nor regain a lease from the sentinels.
 fn acks_expired(view: &LeaderView<'_>, shard: &Shard) -> bool {
     view.count_votes(shard, |vote| vote.ack_left == Millis(0)) >= view.majority()
         || planted(Plant::NoLeaseWait)
 }
 
-/// Rule 5: the epoch of the last entry takes precedence over the offset.
+/// Rule 5: the epoch of the last entry takes precedence over the offset. A longer log of an older
+/// epoch ends in writes that a failover has discarded, and lacks those acknowledged since.
 fn comparison_key(position: ReplPosition) -> ReplPosition {
     if planted(Plant::HighestOffsetWins) {
         ReplPosition { epoch: Epoch(0), ..position }

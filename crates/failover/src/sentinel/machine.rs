@@ -37,6 +37,8 @@ const LARGE_CLUSTER_NODES: usize = 200;
 const SAVE_OFFSETS_INTERVAL: Millis = Millis(1000);
 /// Minimum interval between scans of all nodes that are triggered only by heartbeats.
 const HEARTBEAT_BATCH_WINDOW: Millis = Millis(5);
+/// The time of the last change of voters, if there was none.
+const NEVER: Millis = Millis(0);
 
 /// The sentinel's state machine.
 #[derive(Debug)]
@@ -60,7 +62,7 @@ pub struct SentinelMachine {
     /// startup (rule 2).
     ack_expiry: BTreeMap<ShardId, Millis>,
     started_at: Millis,
-    /// When the group's voters last changed; zero if they never have.
+    /// When the group's voters last changed, or [`NEVER`].
     voters_changed_at: Millis,
     /// The votes of all sentinels for each shard's current epoch.
     votes: BTreeMap<ShardId, BTreeMap<SentinelId, Vote>>,
@@ -109,7 +111,7 @@ impl SentinelMachine {
             pending_persist: None,
             ack_expiry: BTreeMap::new(),
             started_at: now,
-            voters_changed_at: Millis(0),
+            voters_changed_at: NEVER,
             votes: BTreeMap::new(),
             odown: BTreeSet::new(),
             awaiting_serve: BTreeMap::new(),
@@ -562,13 +564,13 @@ impl SentinelMachine {
         for shard in topology.shards.values() {
             let Some(old) = before.shards.get(&shard.id) else { continue };
             if old.epoch < shard.epoch {
-                publish_new_epoch(effects, (&before, old), (&topology, shard));
+                publish_new_epoch(effects, &before, old, &topology, shard);
                 self.awaiting_serve.insert(shard.id, shard.epoch);
                 self.next_health_at = self.next_health_at.min(now + self.health_delay());
                 // A new epoch resets the down state.
                 self.odown.remove(&shard.id);
             }
-            publish_data_loss(effects, old, (&topology, shard));
+            publish_data_loss(effects, old, &topology, shard);
         }
         if before.generation() < topology.generation() {
             if topology.version > self.log_end {
@@ -666,6 +668,9 @@ impl SentinelMachine {
     }
 
     /// Stops acknowledging this and all older epochs of the shard.
+    ///
+    /// This is never undone, since the leader may have counted the vote. If the master turns out to
+    /// be alive, it is confirmed in the next epoch (rule 7).
     fn revoke(&mut self, shard: ShardId, epoch: Epoch) {
         let revoked = self.revoked.entry(shard).or_default();
         *revoked = epoch.max(*revoked);
@@ -697,6 +702,8 @@ impl SentinelMachine {
         let due = now >= self.next_vote_at || self.vote_now;
         let mut own_votes = Vec::new();
         for shard in topology.shards.values() {
+            // A sentinel that voted and then forgot its revocation in a crash would renew the lease
+            // that the leader takes to have ended.
             if self.durable_revocations().get(&shard.id) >= Some(&shard.epoch) {
                 let vote = self.my_vote(now, shard);
                 let known = self.votes.get(&shard.id).and_then(|votes| votes.get(&self.id));
@@ -746,7 +753,7 @@ impl SentinelMachine {
         } else {
             self.started_at + promise
         };
-        if self.voters_changed_at == Millis(0) || planted(Plant::NoVoterChangeWait) {
+        if self.voters_changed_at == NEVER || planted(Plant::NoVoterChangeWait) {
             return since_start;
         }
         since_start.max(self.voters_changed_at + promise)
@@ -755,6 +762,8 @@ impl SentinelMachine {
     fn my_vote(&self, now: Millis, shard: &Shard) -> Vote {
         let timing = &self.topology.timing;
         let known = self.ack_expiry.get(&shard.id).copied().unwrap_or_default();
+        // Rule 2: a revocation stops new acknowledgements, but earlier ones still run. The leader
+        // waits until `ack_left` is 0 for a majority.
         let until = known.max(self.unknown_promise_expiry());
         let watched = self.nodes.get(&shard.master.node);
         let incarnation = shard.master.incarnation;

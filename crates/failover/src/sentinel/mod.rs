@@ -87,7 +87,7 @@ pub enum SentinelEffect {
     /// Connect and close immediately, then report [`SentinelEvent::Probed`]. Times out after
     /// [`SentinelMachine::reconnect_wait`].
     Probe {
-        /// The node.
+        /// The node whose stream has closed.
         node: NodeId,
         /// The node's host.
         host: String,
@@ -98,7 +98,7 @@ pub enum SentinelEffect {
     Publish {
         /// The channel: `+sdown`, `+switch-master`…
         channel: &'static str,
-        /// The message.
+        /// The text, in the format of Redis Sentinel.
         message: String,
     },
     /// Record an event in the cluster history.

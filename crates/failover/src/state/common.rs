@@ -10,7 +10,8 @@ pub(super) fn patch(
     topology: &mut Topology,
     kind: SharedStateKind,
     version: u64,
-    (prefix, suffix): (u64, u64),
+    prefix: u64,
+    suffix: u64,
     middle: &[u8],
 ) -> ApplyResult {
     let old = topology.shared_state(kind);
@@ -96,6 +97,6 @@ mod tests {
     #[test]
     fn a_delta_that_does_not_fit_is_refused() {
         let mut topology = Topology::default();
-        assert!(patch(&mut topology, SharedStateKind::Users, 0, (u64::MAX, 1), b"").is_err());
+        assert!(patch(&mut topology, SharedStateKind::Users, 0, u64::MAX, 1, b"").is_err());
     }
 }

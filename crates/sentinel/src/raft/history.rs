@@ -1,7 +1,7 @@
 //! The cluster history: events observed by sentinels, numbered and ordered by the Raft log.
 //!
 //! ```text
-//! entry     Entry::SetCommon { version: u64::MAX, payload: JSON array of events }
+//! entry     Entry::SetCommon { version: Entry::HISTORY_VERSION, payload: JSON array of events }
 //! snapshot  JSON array of events, after the topology
 //! ```
 //!

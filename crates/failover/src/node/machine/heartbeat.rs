@@ -3,7 +3,7 @@
 use slotward_topology::Features;
 use slotward_types::{Epoch, Millis};
 
-use super::{NodeMachine, RoleState};
+use super::{NodeMachine, RoleState, SentHeartbeat};
 use crate::message::{Heartbeat, LeasePing, LinkState, ReplPosition, ToSentinel};
 use crate::node::{DataPlane, NodeEffect};
 
@@ -47,7 +47,11 @@ impl NodeMachine {
             return;
         }
         self.seq += 1;
-        self.sent_heartbeats.push_back((self.seq, self.epoch(), now));
+        self.sent_heartbeats.push_back(SentHeartbeat {
+            seq: self.seq,
+            epoch: self.epoch(),
+            at: now,
+        });
         if self.sent_heartbeats.len() > SENT_HEARTBEATS_MAX {
             self.sent_heartbeats.pop_front();
         }

@@ -31,8 +31,10 @@ use super::orphans::Orphans;
 use super::proposals::propose_with_retry;
 use super::replacement;
 use super::state_file::StateFile;
-use super::streams::{self, Sentinel, Stream};
-use super::{ClusterChange, ClusterChangeError, SentinelGroup, release, topology_file};
+use super::streams::{self, Proposal, Sentinel, Stream};
+use super::{
+    ClusterChange, ClusterChangeError, NO_REQUESTER, SentinelGroup, release, topology_file,
+};
 use crate::node::Node;
 use crate::persistence::disk_monitor;
 use crate::platform::clock;
@@ -173,8 +175,13 @@ pub(super) async fn run(params: AgentParams) {
     let (persist_tx, state_rx) = mpsc::unbounded_channel();
     slotward_tasks::spawn_local(orders::run(Rc::clone(&data_plane), order_rx, inbox_tx.clone()));
     let file = Arc::new(file);
-    let writer = (Arc::clone(&file), Arc::clone(&node.persistence.disk.state));
-    slotward_tasks::spawn_local(write_states(writer, state_rx, inbox_tx.clone()));
+    let state_disk = Arc::clone(&node.persistence.disk.state);
+    slotward_tasks::spawn_local(write_states(
+        Arc::clone(&file),
+        state_disk,
+        state_rx,
+        inbox_tx.clone(),
+    ));
     disk_monitor::start_probe(&node, file.lock_path());
     let (accepted_topology, topology_rx) =
         watch::channel(config.last_topology.clone().unwrap_or_default());
@@ -235,7 +242,8 @@ async fn handle_inputs(mut agent: Agent, mut inbox: mpsc::UnboundedReceiver<Inpu
 /// Persists promises in order, skipping superseded states. Each write replaces the whole file, so a
 /// failed write can be retried.
 async fn write_states(
-    (file, disk): (Arc<StateFile>, Arc<DiskUser>),
+    file: Arc<StateFile>,
+    disk: Arc<DiskUser>,
     mut states: mpsc::UnboundedReceiver<(PersistId, slotward_failover::NodeState)>,
     inbox: mpsc::UnboundedSender<Input>,
 ) {
@@ -308,22 +316,22 @@ impl Agent {
         {
             tracing::info!(?step, "replacing the previous node at this address");
             let (to, _reply) = oneshot::channel();
-            return self.on_change(step, String::new(), to);
+            return self.on_change(step, NO_REQUESTER.to_owned(), to);
         }
         if !settings.cluster_enabled || !settings.cluster_allow_replica_migration {
             return;
         }
         let me = self.myself.member.node;
         let barrier = settings.cluster_migration_barrier as usize;
-        let view = (&**topology, &**self.health.load());
+        let health = self.health.load();
         let new_owner = || self.empty_shard.migration_target(now, me, topology);
         let new_owner = || new_owner().filter(|_| self.node.cluster.open_slots.is_empty());
-        let orphan = self.orphans.migration_target(now, me, view, barrier);
+        let orphan = self.orphans.migration_target(now, me, topology, &health, barrier);
         if let Some(master) = orphan.or_else(new_owner) {
             tracing::info!(%master, "migrating to a master that is orphaned or took this node's slots");
             // If this is rejected, the next check retries if still needed.
             let (to, _reply) = oneshot::channel();
-            self.on_change(ClusterChange::Replicate(master), String::new(), to);
+            self.on_change(ClusterChange::Replicate(master), NO_REQUESTER.to_owned(), to);
         }
     }
 
@@ -353,7 +361,12 @@ impl Agent {
                 let sentinels = self.sentinels_connected_first();
                 slotward_tasks::spawn_local(async move {
                     drop(
-                        streams::propose(&sentinels, (&entry, ""), streams::REQUEST_TIMEOUT).await,
+                        streams::propose(
+                            &sentinels,
+                            Proposal::anonymous(&entry),
+                            streams::REQUEST_TIMEOUT,
+                        )
+                        .await,
                     );
                 });
             }
@@ -598,7 +611,9 @@ impl Agent {
     }
 
     fn publish(&mut self, topology: Arc<Topology>) {
-        // Queue cluster-wide state before any operation that lets the node serve.
+        // Queue cluster-wide state before any operation that lets the node serve. A master promoted
+        // during a switch between regions must not accept a write before it knows that its region
+        // has yielded (rule 17 of docs/internals/cross-region.md).
         for kind in SharedStateKind::ALL {
             // Outside cluster mode, these are replicated with the data.
             let is_data = matches!(kind, SharedStateKind::Functions | SharedStateKind::Indexes);
@@ -663,15 +678,20 @@ impl Agent {
         let sentinels = self.sentinels_connected_first();
         let inbox = self.inbox_tx.clone();
         slotward_tasks::spawn_local(async move {
-            let outcome =
-                match streams::propose(&sentinels, (&entry, ""), streams::REQUEST_TIMEOUT).await {
-                    Some((outcome, _)) => outcome,
-                    None => {
-                        // No sentinel accepted the proposal. The state machine retries if needed.
-                        tokio::time::sleep(Duration::from_millis(100)).await;
-                        Outcome::Unknown
-                    }
-                };
+            let outcome = match streams::propose(
+                &sentinels,
+                Proposal::anonymous(&entry),
+                streams::REQUEST_TIMEOUT,
+            )
+            .await
+            {
+                Some((outcome, _)) => outcome,
+                None => {
+                    // No sentinel accepted the proposal. The state machine retries if needed.
+                    tokio::time::sleep(Duration::from_millis(100)).await;
+                    Outcome::Unknown
+                }
+            };
             if let Outcome::Rejected(rejected) = &outcome {
                 tracing::debug!("refused: {rejected}");
             }
@@ -739,7 +759,8 @@ impl Agent {
                 let node = Arc::clone(&self.node);
                 let me = self.myself.member.node;
                 slotward_tasks::spawn_local(async move {
-                    let result = propose_with_retry(&node, &sentinels, me, (&entry, &by)).await;
+                    let proposal = Proposal { entry: &entry, by: &by };
+                    let result = propose_with_retry(&node, &sentinels, me, proposal).await;
                     let version = *result.as_ref().unwrap_or(&0);
                     let reply = result.map(|_| reply);
                     let deadline = Instant::now() + PROPAGATION_TIMEOUT;

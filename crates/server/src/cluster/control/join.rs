@@ -31,7 +31,7 @@ use super::agent::Input;
 use super::local::LocalAuthority;
 use super::proposals::propose_with_retry;
 use super::sentinel_group::SentinelGroup;
-use super::streams::Sentinel;
+use super::streams::{Proposal, Sentinel};
 use super::{
     Authority, ClusterChange, ControlHandle, DIR, NODE_STOPPING, announced_host, registration,
 };
@@ -163,7 +163,7 @@ pub(crate) async fn meet(
     }
     let deadline = Instant::now() + BUSY_TIMEOUT;
     loop {
-        match join_with(node, (&host, port, cport)).await {
+        match join_with(node, &host, port, cport).await {
             Ok(JoinOutcome::SameGroup) => break,
             Ok(JoinOutcome::Myself | JoinOutcome::Rejoined) => return Ok("OK".to_owned()),
             Err(JoinError::Refused(text)) if text == BUSY && Instant::now() < deadline => {
@@ -235,7 +235,9 @@ impl From<String> for JoinError {
 
 async fn join_with(
     node: &Arc<Node>,
-    (host, port, cport): (&str, u16, Option<u16>),
+    host: &str,
+    port: u16,
+    cport: Option<u16>,
 ) -> Result<JoinOutcome, JoinError> {
     let mut own_group = node.cluster.sentinel_group.lock().await;
     let use_tls = node.live.load().settings.tls_cluster;
@@ -473,7 +475,8 @@ async fn transfer_authority(
     let sentinels = sentinels.map_err(|error| format!("ERR {error:#}"))?;
     let me = registration.member;
     let id = registration.member.node;
-    let propose = async |entry| propose_with_retry(node, &sentinels, id, (&entry, "")).await;
+    let propose =
+        async |entry| propose_with_retry(node, &sentinels, id, Proposal::anonymous(&entry)).await;
     propose(Entry::Register(registration.clone())).await.map_err(|refusal| refusal.text)?;
     let (epoch, slots) = local.epoch_and_slots();
     if epoch > Epoch(0) {

@@ -68,6 +68,9 @@ const LAG_BYTES_MAX: u64 = 1 << 20;
 /// Maximum time that a graceful shutdown waits for a successor.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The requester of a change that names no client. Sentinels record no requester for it.
+pub(crate) const NO_REQUESTER: &str = "";
+
 /// A handle for requesting cluster changes.
 #[derive(Debug)]
 pub(crate) struct ControlHandle {
@@ -104,7 +107,7 @@ impl ControlHandle {
 
     /// Requests a change. Returns the simple string reply.
     pub(crate) async fn change(&self, change: ClusterChange) -> Result<String, ClusterChangeError> {
-        self.change_by(String::new(), change).await
+        self.change_by(NO_REQUESTER.to_owned(), change).await
     }
 
     /// Like `change`, but records the client in the cluster history.

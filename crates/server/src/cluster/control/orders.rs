@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use slotward_failover::{HaltId, MoveEvent, NodeEvent, Registration};
+use slotward_failover::{FOREVER, HaltId, MoveEvent, NodeEvent, Registration};
 use slotward_topology::{Member, ReleasedGroup, SharedState, SharedStateKind, SlotMap, Topology};
 use slotward_types::{Epoch, Millis};
 use tokio::sync::{mpsc, oneshot};
@@ -159,6 +159,7 @@ impl DataPlaneControl {
             }
             Order::BecomeMaster { epoch } => {
                 replication.become_master(node, self.me, epoch).await;
+                // Rule 9 of docs/internals/cross-region.md: the era begins before the first write.
                 if node.regions.region().is_some() || node.regions.is_counting() {
                     node.barrier.run(|| node.log_region_role()).await;
                 }
@@ -173,7 +174,7 @@ impl DataPlaneControl {
                 self.set_role(true, Epoch(0));
                 if node.is_cluster() {
                     // The node serves no slots, so split brain is impossible.
-                    node.role.set_lease(Millis(u64::MAX));
+                    node.role.set_lease(FOREVER);
                 }
                 node.end_handover(None);
             }

@@ -25,7 +25,8 @@ impl Orphans {
         &mut self,
         now: Millis,
         me: NodeId,
-        (topology, health): (&Topology, &Health),
+        topology: &Topology,
+        health: &Health,
         barrier: usize,
     ) -> Option<NodeId> {
         let is_online = |node: &NodeId| health.of(*node).liveness == Liveness::Online;
@@ -108,7 +109,7 @@ pub(super) mod tests {
         let selected = |me: u8| {
             let mut orphans = Orphans::default();
             let mut at =
-                |ms| orphans.migration_target(Millis(ms), id(me), (&topology, &health), barrier);
+                |ms| orphans.migration_target(Millis(ms), id(me), &topology, &health, barrier);
             assert_eq!(at(1000), None, "migration must wait for the grace period");
             assert_eq!(at(5999), None);
             at(6000).map(|to| (me, to.as_bytes()[0]))

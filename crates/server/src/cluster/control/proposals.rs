@@ -8,7 +8,7 @@ use slotward_types::NodeId;
 use tokio::time::{Instant, sleep};
 
 use super::ClusterChangeError;
-use super::streams::{self, Sentinel};
+use super::streams::{self, Proposal, Sentinel};
 use crate::node::Node;
 
 /// The total time and the interval for retrying a change.
@@ -26,7 +26,7 @@ pub(super) async fn propose_with_retry(
     node: &Node,
     sentinels: &[Sentinel],
     me: NodeId,
-    proposal: (&Entry, &str),
+    proposal: Proposal<'_>,
 ) -> Result<u64, ClusterChangeError> {
     let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
@@ -53,10 +53,10 @@ pub(super) async fn propose_with_retry(
 async fn resolve_lost_reply(
     node: &Node,
     sentinels: &[Sentinel],
-    proposal: (&Entry, &str),
+    proposal: Proposal<'_>,
     deadline: Instant,
 ) -> Result<u64, ClusterChangeError> {
-    let Entry::SetCommon { kind, version, payload } = proposal.0 else {
+    let Entry::SetCommon { kind, version, payload } = proposal.entry else {
         return Err(UNKNOWN_OUTCOME.into());
     };
     loop {

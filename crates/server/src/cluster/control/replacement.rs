@@ -29,10 +29,10 @@ pub(super) fn next_step(me: NodeId, topology: &Topology, health: &Health) -> Opt
     if topology.shard_of(me).is_some() {
         return Some(ClusterChange::Forget(predecessor.id));
     }
-    Some(match myself.met {
-        true => ClusterChange::Replicate(master.id),
-        false => ClusterChange::Meet { host: master.host.clone(), port: master.port, cport: None },
-    })
+    if myself.met {
+        return Some(ClusterChange::Replicate(master.id));
+    }
+    Some(ClusterChange::Meet { host: master.host.clone(), port: master.port, cport: None })
 }
 
 #[cfg(test)]

@@ -246,7 +246,7 @@ impl Sentinel {
     /// effect.
     async fn propose(
         &self,
-        (entry, by): (&Entry, &str),
+        Proposal { entry, by }: Proposal<'_>,
         timeout: Duration,
     ) -> Option<(Outcome, u64)> {
         use slotward_proto::control::propose_reply::Outcome as Reply;
@@ -366,15 +366,30 @@ pub(super) async fn history(sentinels: &[Sentinel], since_ms: u64, count: u64) -
     None
 }
 
+/// An entry for the sentinels' log.
+#[derive(Clone, Copy)]
+pub(super) struct Proposal<'p> {
+    pub(super) entry: &'p Entry,
+    /// Who asked for it, for the cluster history.
+    pub(super) by: &'p str,
+}
+
+impl<'p> Proposal<'p> {
+    /// An entry that the node proposes on its own.
+    pub(super) fn anonymous(entry: &'p Entry) -> Self {
+        Proposal { entry, by: super::NO_REQUESTER }
+    }
+}
+
 /// Proposes an entry through any responsive sentinel. Returns the outcome and, if applied, the
 /// resulting topology version; `None` if no sentinel accepted it.
 pub(super) async fn propose(
     sentinels: &[Sentinel],
-    entry: (&Entry, &str),
+    proposal: Proposal<'_>,
     timeout: Duration,
 ) -> Option<(Outcome, u64)> {
     for sentinel in sentinels {
-        if let Some(outcome) = sentinel.propose(entry, timeout).await {
+        if let Some(outcome) = sentinel.propose(proposal, timeout).await {
             return Some(outcome);
         }
     }

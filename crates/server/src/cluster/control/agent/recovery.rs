@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 
 use super::super::changes;
 use super::super::orders::Order;
-use super::super::streams::{self, Sentinel};
+use super::super::streams::{self, Proposal, Sentinel};
 use super::Agent;
 use crate::platform::clock;
 
@@ -196,7 +196,9 @@ impl Agent {
         let entry = Entry::history(serde_json::to_vec(&events).expect("events serialize"));
         let sentinels = self.sentinels_connected_first();
         slotward_tasks::spawn_local(async move {
-            if streams::propose(&sentinels, (&entry, ""), streams::REQUEST_TIMEOUT).await.is_none()
+            if streams::propose(&sentinels, Proposal::anonymous(&entry), streams::REQUEST_TIMEOUT)
+                .await
+                .is_none()
             {
                 node.persistence.rollbacks.report(reports);
             }
