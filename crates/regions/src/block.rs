@@ -10,10 +10,12 @@ use slotward_types::Slot;
 
 use crate::lineage::{Era, Position};
 
+const ENTRY_HEADER_BYTES: usize = 25;
+
 /// One slot's part of a unit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Entry<'b> {
-    /// The slot.
+    /// The only slot that `commands` change.
     pub slot: Slot,
     /// The unit's position in the slot's lineage.
     pub position: Position,
@@ -21,12 +23,20 @@ pub struct Entry<'b> {
     pub db: u16,
     /// Whether this entry and the preceding one are parts of one transaction.
     pub is_joined: bool,
-    /// A command or transaction in RESP. Empty if the unit cannot cross, so that the slot must be
-    /// copied.
+    /// A command or transaction in RESP, or none if the unit [cannot cross](Entry::can_cross).
     pub commands: &'b [u8],
 }
 
 impl<'b> Entry<'b> {
+    /// The `commands` of a unit that is too large, or cannot be split by slot. It still takes a
+    /// count, so that the follower cannot pass it unnoticed (rule 3).
+    pub(crate) const CANNOT_CROSS: &'static [u8] = &[];
+
+    /// Whether the unit can be sent. Otherwise, the follower must copy the slot.
+    pub fn can_cross(&self) -> bool {
+        self.commands != Entry::CANNOT_CROSS
+    }
+
     #[inline]
     fn take(bytes: &mut &'b [u8]) -> Option<Entry<'b>> {
         let (slot, rest) = bytes.split_first_chunk()?;
@@ -69,7 +79,7 @@ impl Block {
     /// Appends an entry.
     #[inline]
     pub(crate) fn push(&mut self, entry: Entry<'_>) {
-        let mut header = [0; 25];
+        let mut header = [0; ENTRY_HEADER_BYTES];
         header[..2].copy_from_slice(&entry.slot.get().to_le_bytes());
         header[2..10].copy_from_slice(&entry.position.count.to_le_bytes());
         header[10..18].copy_from_slice(&entry.position.era.0.to_le_bytes());

@@ -1,4 +1,8 @@
 //! A slot's position, and the eras that led to it.
+//!
+//! A count alone does not identify a write: after a failover or a forced switch, two masters may
+//! each continue from count 10. They do so in different eras (rule 9), so era and count together
+//! do. As with a Raft term and index, two nodes at the same position have the same writes up to it.
 
 use serde::{Deserialize, Serialize};
 
@@ -61,6 +65,8 @@ impl Lineage {
     /// Counts a unit, and returns its position.
     #[inline]
     pub(crate) fn advance(&mut self) -> Position {
+        // An era is recorded only at its first unit, so that failovers and restarts without a write
+        // to this slot do not displace the eras that a follower may still be in.
         if self.position.era != self.next_era {
             if self.past.len() >= PAST_ERAS_MAX {
                 self.first_count = self.past.remove(0).count.saturating_add(1);
@@ -78,18 +84,24 @@ impl Lineage {
     }
 
     /// Whether the slot has passed this position.
+    ///
+    /// If so, a follower at that position has a prefix of this slot's writes, and can continue from
+    /// it. A position whose era is forgotten is not included, since that can no longer be shown.
     pub fn includes(&self, position: Position) -> bool {
-        position.count >= self.first_count
-            && self
-                .era_ends()
-                .find(|end| position.count <= end.count)
-                .is_some_and(|end| end.era == position.era)
+        if position.count < self.first_count {
+            return false;
+        }
+        // The unit with this count was written in the first era that reaches it.
+        let era_end = self.era_ends().find(|end| position.count <= end.count);
+        era_end.is_some_and(|end| end.era == position.era)
     }
 
     /// The count of the last unit that both lineages have, if they are related.
     pub fn common_count(&self, other: &Lineage) -> Option<u64> {
+        // An era has one writer, so both sides agree on it as far as the shorter one goes.
         let shared_end = |ours: &Position| {
-            Some(other.era_ends().find(|end| end.era == ours.era)?.count.min(ours.count))
+            let theirs = other.era_ends().find(|end| end.era == ours.era)?;
+            Some(theirs.count.min(ours.count))
         };
         self.era_ends().filter_map(shared_end).max()
     }

@@ -42,7 +42,7 @@ pub enum ToSource {
 pub enum ToFollower {
     /// The reply to a subscription. Later messages about its slots refer to it.
     Subscribed {
-        /// The subscription.
+        /// The serial number of the subscription that this answers (rule 4).
         serial: u64,
         /// The slots whose units follow.
         accepted: SlotRanges,

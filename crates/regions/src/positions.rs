@@ -31,7 +31,13 @@ pub enum Scope {
     Flush(Option<u16>),
 }
 
+/// The index of the database in the command of [`encode_empty`]: a number, or `ALL`.
+pub const EMPTY_DB_ARG: usize = 3;
+
 /// Encodes the command that deletes a slot's keys in one database or in all (rule 12).
+///
+/// A flush cannot cross as it is. The regions' layouts may differ, so a follower's master may also
+/// hold slots of shards that were not flushed.
 pub fn encode_empty(out: &mut Vec<u8>, slot: Slot, db: Option<u16>) {
     let db = db.map_or("ALL".to_owned(), |db| db.to_string());
     encode_command(out, ["SLOTWARD", "EMPTY", tag_of(slot), &db].map(str::as_bytes));
@@ -43,6 +49,9 @@ pub fn is_empty_command(argv: Args<'_>) -> bool {
 }
 
 /// A hash of the positions of some slots. Hashes add up, so any two layouts can be compared.
+///
+/// A position identifies all writes up to it, so regions with equal checkpoints have the same
+/// writes. A planned switch waits for this.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Checkpoint {
     slots: SlotRanges,
@@ -56,6 +65,9 @@ impl Checkpoint {
     }
 
     /// Combines the checkpoints of all masters, if they cover each slot of `all` exactly once.
+    ///
+    /// A gap means that a master did not reply or that a slot has no position. An overlap means
+    /// that two masters reported the same slot. Either way the sum would not describe the region.
     pub fn total(
         parts: impl IntoIterator<Item = Checkpoint>,
         all: &SlotRanges,
@@ -125,6 +137,8 @@ impl SlotPositions {
                         Some(Some(_)) if starts && planted(Plant::ReusesEra) => {}
                         Some(Some(lineage)) => lineage.next_era = era,
                         _ if starts => self.insert(slot, Lineage::new(era)),
+                        // A slot without a position may be half copied. `Era` must not make it look
+                        // complete.
                         _ => {}
                     }
                 }
@@ -158,7 +172,7 @@ impl SlotPositions {
             Some((db, Scope::Slot(slot)))
                 if scopes.all(|(_, other)| other == Scope::Slot(slot)) =>
             {
-                self.advance(slot, (db, unit), false, block);
+                self.advance(slot, db, unit, false, block);
             }
             Some(_) => self.split(commands().map(|(db, argv)| (db, argv, scope(db, argv))), block),
             None => {}
@@ -170,25 +184,29 @@ impl SlotPositions {
     fn advance(
         &mut self,
         slot: Slot,
-        (db, commands): (u16, &[u8]),
+        db: u16,
+        commands: &[u8],
         is_joined: bool,
         block: &mut Block,
     ) -> bool {
         let Some(Some(lineage)) = self.by_slot.get_mut(slot.index()) else { return false };
-        let commands = if commands.len() > UNIT_BYTES_MAX { &[] } else { commands };
+        let commands = if commands.len() > UNIT_BYTES_MAX { Entry::CANNOT_CROSS } else { commands };
         block.push(Entry { slot, position: lineage.advance(), db, is_joined, commands });
         true
     }
 
     /// Splits a unit into one transaction per slot.
+    ///
+    /// Positions are per slot, and in the other region the slots may have different masters.
     #[cold]
     fn split<'u>(
         &mut self,
         commands: impl Iterator<Item = (u16, Args<'u>, Scope)>,
         block: &mut Block,
     ) {
-        let (mut parts, mut unsplittable, mut has_flush) =
-            (BTreeMap::<Slot, Vec<u8>>::new(), BTreeSet::new(), false);
+        let mut parts = BTreeMap::<Slot, Vec<u8>>::new();
+        let mut unsplittable = BTreeSet::new();
+        let mut has_flush = false;
         for (db, argv, scope) in commands {
             match scope {
                 Scope::Nothing => {}
@@ -201,11 +219,11 @@ impl SlotPositions {
                 Scope::Flush(db) => {
                     for slot in self.slots.slots() {
                         has_flush = true;
-                        match parts.entry(slot).or_default() {
-                            part if planted(Plant::FlushesWholeNode) => {
-                                encode_command(part, argv.iter())
-                            }
-                            part => encode_empty(part, slot, db),
+                        let part = parts.entry(slot).or_default();
+                        if planted(Plant::FlushesWholeNode) {
+                            encode_command(part, argv.iter());
+                        } else {
+                            encode_empty(part, slot, db);
                         }
                     }
                 }
@@ -215,10 +233,10 @@ impl SlotPositions {
         for (slot, part) in parts.iter().filter(|(slot, _)| !unsplittable.contains(*slot)) {
             let unit = [b"*1\r\n$5\r\nMULTI\r\n", &part[..], b"*1\r\n$4\r\nEXEC\r\n"].concat();
             // Joining a flush would lock all of a follower's slots while it deletes their keys.
-            is_joined |= self.advance(*slot, (0, &unit), is_joined && !has_flush, block);
+            is_joined |= self.advance(*slot, 0, &unit, is_joined && !has_flush, block);
         }
         for slot in unsplittable {
-            self.advance(slot, (0, &[]), false, block);
+            self.advance(slot, 0, Entry::CANNOT_CROSS, false, block);
         }
     }
 }

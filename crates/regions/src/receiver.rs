@@ -1,4 +1,7 @@
 //! A follower's master: decides for each slot whether to subscribe, apply, copy or stop.
+//!
+//! **Invariant:** data that the primary lacks is replaced only after it was saved to a rollback
+//! file (rule 11). Slots without a position are exempt: they are new to the pair, or half written.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,6 +30,9 @@ pub const UNSAVED: &str = "cannot save the writes that the primary lacks";
 pub struct LinkId(pub u64);
 
 /// Identifies one uninterrupted ownership of a slot by this master.
+///
+/// A slot that leaves and returns has advanced on another master meanwhile. Units that were
+/// requested before it left would be checked against an outdated count (rule 4).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Tenure(pub u32);
 
@@ -48,7 +54,7 @@ pub struct UnexpectedUnit {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
     Idle,
-    Requested(LinkId, u64),
+    Requested { link: LinkId, serial: u64 },
     Streaming(LinkId),
     NeedsCopy,
     Copying,
@@ -68,6 +74,17 @@ struct SlotState {
     saved_at: Option<Position>,
     /// The reason for the last stop, until the slot has caught up again.
     problem: Option<Arc<str>>,
+}
+
+/// The fields of [`crate::ToFollower::Subscribed`].
+#[derive(Debug, Clone, Copy)]
+pub struct SubscriptionReply<'r> {
+    /// The serial number of the subscription that this answers.
+    pub serial: u64,
+    /// The slots whose units follow.
+    pub accepted: &'r SlotRanges,
+    /// The source's lineages that do not include the follower's position.
+    pub diverged: &'r Lineages,
 }
 
 /// Slots to replace with a copy.
@@ -157,7 +174,7 @@ impl Receiver {
     }
 
     fn unsubscribe(&mut self, slot: Slot) {
-        if let Some(Phase::Requested(link, _) | Phase::Streaming(link)) =
+        if let Some(Phase::Requested { link, .. } | Phase::Streaming(link)) =
             self.get(slot).map(|state| state.phase)
         {
             self.unsubscriptions.entry(link).or_default().insert(slot);
@@ -181,6 +198,7 @@ impl Receiver {
             self.slots[slot.index()] = current.map(|tenure| SlotState {
                 tenure,
                 phase: Phase::Idle,
+                // Both are set from the lineage when the slot is requested.
                 count: 0,
                 next_era: Era(0),
                 fresh_as_of: None,
@@ -206,29 +224,35 @@ impl Receiver {
         let mut requested = Vec::new();
         for slot in slots.slots() {
             let Some(state) = self.get(slot) else { continue };
-            if state.phase != Phase::Idle
-                && !matches!(state.phase, Phase::StoppedUntil(at) if at <= now)
-            {
+            let is_due = match state.phase {
+                Phase::Idle => true,
+                Phase::StoppedUntil(retry_at) => retry_at <= now,
+                _ => false,
+            };
+            if !is_due {
                 continue;
             }
-            state.phase = Phase::NeedsCopy;
-            if let Some(lineage) =
-                positions.get(slot).filter(|lineage| state.saved_at != Some(lineage.position()))
-            {
-                state.phase = Phase::Requested(link, serial);
-                state.count = lineage.position().count;
-                state.next_era = lineage.next_era;
-                requested.push((slot, lineage.position()));
+            match positions.get(slot) {
+                Some(lineage) if state.saved_at != Some(lineage.position()) => {
+                    state.phase = Phase::Requested { link, serial };
+                    state.count = lineage.position().count;
+                    state.next_era = lineage.next_era;
+                    requested.push((slot, lineage.position()));
+                }
+                // There is no position to continue from, or it is known to have diverged.
+                _ => state.phase = Phase::NeedsCopy,
             }
         }
-        let subscription = (!requested.is_empty())
-            .then_some(ToSource::Subscribe(Subscription { serial, positions: requested }));
-        self.unsubscriptions
-            .remove(&link)
-            .map(ToSource::Unsubscribe)
-            .into_iter()
-            .chain(subscription)
-            .collect()
+        let mut requests = Vec::new();
+        // A slot may be in both requests. In the other order, its new subscription would end at
+        // once.
+        if let Some(slots) = self.unsubscriptions.remove(&link) {
+            requests.push(ToSource::Unsubscribe(slots));
+        }
+        if !requested.is_empty() {
+            requests.push(ToSource::Subscribe(Subscription { serial, positions: requested }));
+        }
+        requests
     }
 
     /// Handles [`crate::ToFollower::Subscribed`]. Diverged slots stop unless `resync` allows
@@ -237,36 +261,45 @@ impl Receiver {
         &mut self,
         now: Millis,
         link: LinkId,
-        (serial, accepted, diverged): (u64, &SlotRanges, &Lineages),
+        reply: SubscriptionReply<'_>,
         resync: Resync,
         positions: &SlotPositions,
     ) -> Option<Divergence> {
+        let SubscriptionReply { serial, accepted, diverged } = reply;
+        let resync = if planted(Plant::ReplacesDiverged) { Resync::Replace } else { resync };
         let mut found = Divergence {
             job: CopyJob(BTreeMap::new()),
             surplus: Backfill::default(),
             unrelated: SlotRanges::new(),
         };
         let mut stopped = SlotRanges::new();
-        let is_reply = |phase| matches!(phase, Phase::Requested(asked, number) if asked == link && (number == serial || planted(Plant::AcceptsOldSubscription)));
+        // Rule 4: the units after an older reply continue from an older position.
+        let is_reply = |phase: Phase| match phase {
+            Phase::Requested { link: asked, serial: newest } => {
+                asked == link && (newest == serial || planted(Plant::AcceptsOldSubscription))
+            }
+            _ => false,
+        };
         for (slot, state) in self.each().filter(|(_, state)| is_reply(state.phase)) {
             state.phase =
                 if accepted.contains(slot) { Phase::Streaming(link) } else { Phase::Idle };
             let Some((theirs, ours)) = diverged.get(&slot).zip(positions.get(slot)) else {
                 continue;
             };
-            match (
-                ours.common_count(theirs),
-                if planted(Plant::ReplacesDiverged) { Resync::Replace } else { resync },
-            ) {
+            match (ours.common_count(theirs), resync) {
+                // The units after the last common one are the lost writes.
                 (Some(count), Resync::Rewind | Resync::Replace) => {
                     found.surplus.add(slot, count, ours)
                 }
                 (None, Resync::Replace) => found.unrelated.insert(slot),
+                // Nobody has chosen the primary's data over this region's. The primary may have
+                // restarted empty, and then this is the only copy.
                 _ => {
                     stopped.insert(slot);
                     continue;
                 }
             }
+            // No copy starts in this phase. `on_saved` schedules it once the data is safe.
             state.phase = Phase::Copying;
             found.job.0.insert(slot, state.tenure);
         }
@@ -285,24 +318,31 @@ impl Receiver {
         tenure: Option<Tenure>,
     ) -> Result<bool, UnexpectedUnit> {
         let Some(Some(state)) = self.slots.get(entry.slot.index()) else { return Ok(false) };
+        // Rule 4: units may still be in flight for a subscription that has ended. Dropping them is
+        // safe, because the next subscription starts from the slot's position.
         if state.phase != Phase::Streaming(link) || !state.tenure.lasts(tenure) {
             return Ok(false);
         }
-        entry
-            .position
-            .follows(state.count)
-            .then_some(true)
-            .ok_or(UnexpectedUnit { slot: entry.slot, count: entry.position.count })
+        // Rules 2 and 3: commands such as `INCR` can be neither repeated nor skipped.
+        if !entry.position.follows(state.count) {
+            return Err(UnexpectedUnit { slot: entry.slot, count: entry.position.count });
+        }
+        Ok(true)
     }
 
     /// Notes that an accepted unit was applied. Returns a record to log before it (rule 10).
+    ///
+    /// This region derives positions from its own log. Without the record it would count the unit
+    /// in the previous era, and its position would be in no lineage of the primary.
     pub fn on_applied(&mut self, entry: &Entry<'_>) -> Option<Record> {
         let state = self.slots.get_mut(entry.slot.index())?.as_mut()?;
         let era = entry.position.era;
         state.count = entry.position.count;
-        let is_new =
-            std::mem::replace(&mut state.next_era, era) != era && !planted(Plant::ForgetsEras);
-        is_new.then(|| Record::Era(SlotRanges::from_iter([entry.slot]), era))
+        let previous_era = std::mem::replace(&mut state.next_era, era);
+        if previous_era == era || planted(Plant::ForgetsEras) {
+            return None;
+        }
+        Some(Record::Era(SlotRanges::from_iter([entry.slot]), era))
     }
 
     fn end_streams(&mut self, link: LinkId, slots: &SlotRanges, next: Phase) {
@@ -329,7 +369,7 @@ impl Receiver {
             return;
         }
         for state in self.slots.iter_mut().flatten() {
-            // Rule 14.
+            // Rule 14: the answer says nothing about slots on other links, or in a copy.
             if state.phase == Phase::Streaming(link) || planted(Plant::AnswerCoversAllSlots) {
                 state.fresh_as_of = Some(sent);
                 state.problem = None;
@@ -342,7 +382,7 @@ impl Receiver {
     pub fn on_link_closed(&mut self, link: LinkId) {
         self.unsubscriptions.remove(&link);
         for (_, state) in self.each() {
-            if matches!(state.phase, Phase::Requested(own, _) | Phase::Streaming(own) if own == link)
+            if matches!(state.phase, Phase::Requested { link: own, .. } | Phase::Streaming(own) if own == link)
             {
                 state.phase = Phase::Idle;
             }
@@ -411,9 +451,10 @@ impl Receiver {
             else {
                 return false;
             };
-            positions.get(*slot).is_none_or(|ours| {
-                state.saved_at == Some(ours.position()) || theirs.includes(ours.position())
-            })
+            let Some(ours) = positions.get(*slot) else { return true };
+            // Every write that the slot has now must survive, in a rollback file or in the copy.
+            let is_saved = state.saved_at == Some(ours.position());
+            is_saved || theirs.includes(ours.position())
         };
         job.0.keys().copied().filter(may_replace).collect()
     }
@@ -435,6 +476,7 @@ impl Receiver {
         if let Some(steady) = &self.steady {
             return Some(steady.answers.values().copied().fold(now, Millis::min));
         }
+        // `None` is the least value, so one slot without a bound leaves the whole without one.
         self.slots.iter().flatten().map(|state| state.fresh_as_of).fold(Some(now), Option::min)
     }
 
@@ -443,8 +485,8 @@ impl Receiver {
         if let Some(steady) = &self.steady {
             return Progress { streaming: steady.slots, ..Progress::default() };
         }
-        let (mut progress, mut stopped) =
-            (Progress::default(), BTreeMap::<&str, SlotRanges>::new());
+        let mut progress = Progress::default();
+        let mut stopped = BTreeMap::<&str, SlotRanges>::new();
         for (slot, state) in Slot::all().zip(&self.slots) {
             match state {
                 Some(SlotState { problem: Some(why), .. }) => {

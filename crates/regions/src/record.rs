@@ -61,6 +61,8 @@ impl Record {
     }
 
     /// The part of the record that a move of these slots must carry (rule 5).
+    ///
+    /// The target then continues the slots' lineages, and a follower resumes there without a copy.
     pub fn for_move(mut self, moving: &SlotRanges) -> Option<Record> {
         let is_empty = match &mut self {
             Record::Start(slots, _) | Record::Era(slots, _) | Record::Clear(slots) => {

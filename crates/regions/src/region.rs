@@ -5,7 +5,40 @@
 //! follower:  Following -> Claiming ---------------> Primary        (or back to Following)
 //! primary:   Primary ---------------> Yielding -------------> Following   (or back to Primary)
 //! ```
+//!
+//! The regions share no log, so each acts on a state of the other that may be outdated or arrive
+//! out of order. Every step must be safe even then.
+//!
+//! # A planned switch
+//!
+//! 1. The follower commits `Claiming` with a new attempt number ([`Region::claim`]).
+//! 2. The primary commits `Yielding` for that attempt ([`Region::on_peer`]). Each of its masters
+//!    pauses writes, then reports a [`Checkpoint`] of its slots.
+//! 3. Once its own checkpoint is equal, the follower commits `Primary` in a higher term
+//!    ([`Region::take_over`]).
+//! 4. The old primary sees the higher term, and follows.
+//!
+//! At most one region accepts writes. The follower's log decides each attempt once: `Claiming` is
+//! replaced either by `Primary` or by `Following`. The primary stops before that decision, and
+//! resumes only when it sees that the attempt was abandoned (rule 15). If the link fails in
+//! between, the primary stays stopped, whatever the outcome was.
+//!
+//! No write is lost. The primary's checkpoint is final, because all masters have paused, including
+//! newly promoted ones (rule 17), and no slot can move to a master that has not (rule 18). Equal
+//! checkpoints mean equal data, and both are held by the in-sync sets (rules 1 and 16).
+//!
+//! # A forced switch
+//!
+//! [`Region::force`] takes a higher term without consent. It cannot stop the old primary: both
+//! regions accept writes until that one hears of the term. What holds instead:
+//!
+//! - Their writes do not mix, because data crosses only within a term ([`Region::serves`]).
+//! - One primary remains once they are in contact. The regions never take the same term, and the
+//!   lower term follows the higher ([`Region::on_peer`]).
+//! - The loser's extra writes are found by their eras (rule 9), and are saved to rollback files
+//!   before their slots are replaced ([`Resync`], rule 11).
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
@@ -50,6 +83,9 @@ impl Role {
 }
 
 /// The handling of slots with writes that the primary lacks. Reset once no such slot is left.
+///
+/// A follower that is ahead of its primary may hold the only copy of those writes, so they are
+/// discarded only after a forced switch or `follow --replace` (rule 11).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Resync {
@@ -67,13 +103,14 @@ pub enum Resync {
 pub struct Region {
     /// A random ID that both regions share.
     pub pair: u64,
-    /// The role.
+    /// Whether this region accepts writes, and its part in a planned switch.
     pub role: Role,
     /// Increases with each switch. The primary with the higher term wins.
     pub term: u64,
     /// Whether this region takes odd terms. The other takes even ones, so there are no ties.
     has_odd_terms: bool,
-    /// The number of the latest switch request in this term.
+    /// The number of the latest switch request in this term. It ties a consent or an abandonment to
+    /// one request, so that a delayed one cannot decide a later request.
     pub attempt: u64,
     /// Whether this term began with a forced switch.
     pub is_forced: bool,
@@ -81,7 +118,8 @@ pub struct Region {
     pub resync: Resync,
     /// The value of `resync` for the region that this one took over from.
     peer_resync: Resync,
-    /// The Unix time of the last known forced switch, in milliseconds. Never decreases.
+    /// The Unix time of the last known forced switch, in milliseconds. Never decreases. It only
+    /// chooses between two primaries, so a wrong clock can change the winner but cannot leave two.
     forced_at: i64,
     /// Whether users cross too.
     pub with_users: bool,
@@ -95,52 +133,90 @@ pub struct Region {
     pub peer_addresses: Vec<String>,
 }
 
+/// The initial states of two regions.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Pair {
+    /// The region whose data is kept. It takes the odd terms.
+    pub primary: Region,
+    /// The region that copies the other. It takes the even terms.
+    pub follower: Region,
+}
+
 impl Region {
-    /// The states of a new primary and its follower, given their names.
-    pub fn pair(id: u64, names: [&str; 2], with_users: bool) -> [Region; 2] {
-        [0, 1].map(|side| Region {
+    /// The states of a new primary and its follower.
+    pub fn pair(id: u64, primary_name: &str, follower_name: &str, with_users: bool) -> Pair {
+        let primary = Region {
             pair: id,
-            role: [Role::Primary, Role::Following][side],
+            role: Role::Primary,
             term: 1,
-            has_odd_terms: side == 0,
+            has_odd_terms: true,
             attempt: 0,
             is_forced: false,
             resync: Resync::Never,
             with_users,
             peer_resync: Resync::Never,
             forced_at: 0,
-            name: names[side].to_owned(),
-            peer_name: names[1 - side].to_owned(),
+            name: primary_name.to_owned(),
+            peer_name: follower_name.to_owned(),
             seeds: Vec::new(),
             peer_addresses: Vec::new(),
-        })
+        };
+        let follower = Region {
+            role: Role::Following,
+            has_odd_terms: false,
+            name: follower_name.to_owned(),
+            peer_name: primary_name.to_owned(),
+            ..primary.clone()
+        };
+        Pair { primary, follower }
+    }
+
+    /// Whether both are the same step of a switch, whatever their addresses and [`Resync`].
+    pub fn is_same_step(&self, other: &Region) -> bool {
+        self.pair == other.pair
+            && self.term == other.term
+            && self.role == other.role
+            && self.attempt == other.attempt
     }
 
     /// Whether `other` is a state of the other region of this pair.
+    ///
+    /// The parity tells the two apart, so a region that reaches its own nodes through a wrong
+    /// address does not take itself for the other.
     pub fn is_peer(&self, other: &Region) -> bool {
         self.pair == other.pair && self.has_odd_terms != other.has_odd_terms
     }
 
     /// Whether this region may send data to a region in the state `peer`.
+    ///
+    /// The terms must be equal. A primary of an older term has been replaced without knowing it,
+    /// and a region in an older term has yet to learn its role and its [`Resync`]. A yielding
+    /// primary still serves, because the follower needs its last units.
     pub fn serves(&self, peer: &Region) -> bool {
         self.is_peer(peer) && self.term == peer.term && !self.role.is_follower()
     }
 
     /// Rule 18: whether slots may move, and functions, indexes and users may change.
+    ///
+    /// Masters pause one by one. A slot that moved from a paused master to one that has not paused
+    /// yet could be written after its checkpoint was taken. Definitions are in no checkpoint at
+    /// all, so a late change would be lost.
     pub fn allows_changes(&self) -> bool {
         self.role != Role::Yielding || planted(Plant::MovesDuringSwitch)
     }
 
     /// Requests a planned switch.
     pub fn claim(&self) -> Option<Region> {
-        (self.role == Role::Following).then(|| Region {
-            role: Role::Claiming,
-            attempt: self.attempt + 1,
-            ..self.clone()
-        })
+        if self.role != Role::Following {
+            return None;
+        }
+        Some(Region { role: Role::Claiming, attempt: self.attempt + 1, ..self.clone() })
     }
 
-    /// Abandons a switch. Rule 15: only the follower can, because it may already have taken over.
+    /// Abandons a switch. Only the follower may (rule 15).
+    ///
+    /// A yielding primary cannot tell a follower that gave up from one that took over and then lost
+    /// the link. If it resumed on a timeout, both could accept writes.
     pub fn on_timeout(&self) -> Option<Region> {
         match self.role {
             Role::Claiming => Some(Region { role: Role::Following, ..self.clone() }),
@@ -151,30 +227,45 @@ impl Region {
         }
     }
 
-    /// Completes a planned switch if this region has all writes. `last` was taken after all of the
-    /// primary's masters entered the state `peer`. The in-sync sets hold both checkpoints (rule 16).
-    pub fn take_over(
-        &self,
-        own: &Checkpoint,
-        (peer, last): (&Region, &Checkpoint),
-    ) -> Option<Region> {
-        let has_consent = self.role == Role::Claiming
-            && peer.role == Role::Yielding
-            && peer.serves(self)
-            && peer.attempt == self.attempt;
-        (has_consent && own == last).then(|| self.promoted(Resync::Never))
+    /// Completes a planned switch if this region has all writes. `last` is the primary's
+    /// checkpoint, taken after all of its masters entered the state `peer`. The in-sync sets must
+    /// hold both checkpoints (rules 1 and 16).
+    pub fn take_over(&self, own: &Checkpoint, peer: &Region, last: &Checkpoint) -> Option<Region> {
+        // Once this region has abandoned the attempt, the primary may have resumed writes.
+        if self.role != Role::Claiming {
+            return None;
+        }
+        // The same goes for a consent to an earlier attempt. A consent to this one still holds,
+        // however late it arrives: unless it is forced, the primary resumes only after this region
+        // has left `Claiming`.
+        let has_consent =
+            peer.role == Role::Yielding && peer.serves(self) && peer.attempt == self.attempt;
+        if !has_consent || own != last {
+            return None;
+        }
+        // The old primary has no write that this region lacks, so it has nothing to discard.
+        Some(self.promoted(Resync::Never))
     }
 
-    /// Takes over without consent. `peer_resync` applies to the old primary.
+    /// Takes over without consent. `peer_resync` tells the old primary what to do with the writes
+    /// that this region lacks.
+    ///
+    /// A yielding primary may be forced too, so that it can resume if the follower is lost during a
+    /// switch.
     pub fn force(&self, now: UnixMillis, peer_resync: Resync) -> Option<Region> {
-        (self.role != Role::Primary).then(|| Region {
-            forced_at: now.0.max(self.forced_at + 1),
-            ..self.promoted(peer_resync)
-        })
+        if self.role == Role::Primary {
+            return None;
+        }
+        // This command is later than every forced switch known here, whatever the clocks say.
+        let forced_at = now.0.max(self.forced_at + 1);
+        Some(Region { forced_at, ..self.promoted(peer_resync) })
     }
 
+    /// The primary of this region's next term. The other region may be choosing a term at the same
+    /// time, but its parity differs.
     fn promoted(&self, peer_resync: Resync) -> Region {
-        let step = if (self.term % 2 == 1) == self.has_odd_terms { 2 } else { 1 };
+        let is_own_term = (self.term % 2 == 1) == self.has_odd_terms;
+        let step = if is_own_term { 2 } else { 1 };
         Region {
             role: Role::Primary,
             term: self.term + step,
@@ -188,32 +279,52 @@ impl Region {
 
     /// The next state after hearing of the other region's, which may be outdated.
     pub fn on_peer(&self, peer: &Region) -> Option<Region> {
-        if !self.is_peer(peer) || peer.term < self.term {
+        if !self.is_peer(peer) {
             return None;
         }
-        if peer.term > self.term {
-            // Both were forced without knowing of each other. The later command wins.
-            if self.role == Role::Primary
-                && !peer.role.is_follower()
-                && self.forced_at > peer.forced_at
-            {
-                return Some(Region { term: peer.term, ..self.clone() }.promoted(self.peer_resync));
-            }
-            let next = Region {
-                role: Role::Following,
-                term: peer.term,
-                attempt: 0,
-                is_forced: peer.is_forced,
-                resync: peer.peer_resync,
-                forced_at: peer.forced_at.max(self.forced_at),
-                ..self.clone()
-            };
-            return (!peer.role.is_follower()).then_some(next);
+        match peer.term.cmp(&self.term) {
+            // The state is outdated, or the other region has yet to hear of this term.
+            Ordering::Less => None,
+            Ordering::Equal => self.on_same_term(peer),
+            Ordering::Greater => self.on_higher_term(peer),
         }
+    }
+
+    fn on_higher_term(&self, peer: &Region) -> Option<Region> {
+        // The other region follows a term that this one has forgotten, as after a restore from
+        // older files. Following it in turn would leave no primary.
+        if peer.role.is_follower() {
+            return None;
+        }
+        // Both became primary without knowing of each other, and this one was forced later. Parity
+        // alone gave the other the higher term, so this one outbids it and the later command wins.
+        // The other cannot outbid it again: `forced_at` stays the same, and is later on one side at
+        // most.
+        if self.role == Role::Primary && self.forced_at > peer.forced_at {
+            let caught_up = Region { term: peer.term, ..self.clone() };
+            return Some(caught_up.promoted(self.peer_resync));
+        }
+        Some(Region {
+            role: Role::Following,
+            term: peer.term,
+            attempt: 0,
+            is_forced: peer.is_forced,
+            resync: peer.peer_resync,
+            forced_at: peer.forced_at.max(self.forced_at),
+            ..self.clone()
+        })
+    }
+
+    /// The primary's half of a planned switch. A follower has nothing to learn from its own term.
+    fn on_same_term(&self, peer: &Region) -> Option<Region> {
         let role = match (self.role, peer.role) {
+            // Only a new attempt pauses writes, not a delayed claim that was already abandoned.
             (Role::Primary | Role::Yielding, Role::Claiming) if peer.attempt > self.attempt => {
                 Role::Yielding
             }
+            // Rule 15: the follower has committed the end of this attempt, so it can no longer take
+            // over with this consent. A state with a lower attempt predates the claim, and proves
+            // nothing.
             (Role::Yielding, Role::Following) if peer.attempt >= self.attempt => Role::Primary,
             _ => return None,
         };
@@ -253,7 +364,7 @@ mod tests {
 
     #[test]
     fn the_later_of_two_forced_switches_wins() {
-        let [primary, follower] = Region::pair(1, ["east", "west"], false);
+        let Pair { primary, follower } = Region::pair(1, "east", "west", false);
         let claiming = follower.claim().unwrap();
         let yielding = primary.on_peer(&claiming).unwrap();
         for (first, second) in [(&yielding, &claiming), (&claiming, &yielding)] {

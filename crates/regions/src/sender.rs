@@ -15,6 +15,9 @@ use crate::plant::{Plant, planted};
 const PROBES_MAX: usize = 1024;
 
 /// Rule 1: whether data up to `end` may leave the region, given the in-sync set's offset.
+///
+/// Any member of that set may be the next master. If a unit left earlier, a failover could lose it
+/// here while the follower keeps it, and the slot would diverge.
 pub fn is_replicated(end: ReplOffset, in_sync: ReplOffset) -> bool {
     end <= in_sync || planted(Plant::SendsUnreplicated)
 }
@@ -22,13 +25,20 @@ pub fn is_replicated(end: ReplOffset, in_sync: ReplOffset) -> bool {
 /// A search for past units. Any node's log may be searched, in any order: units outside a slot's
 /// lineage are recognized by their era (rule 6).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Backfill(BTreeMap<Slot, (u64, Lineage)>);
+pub struct Backfill(BTreeMap<Slot, Wanted>);
+
+/// The units of `lineage` after `count`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Wanted {
+    count: u64,
+    lineage: Lineage,
+}
 
 impl Backfill {
     /// Requests the units of `lineage` after `count`.
     pub(crate) fn add(&mut self, slot: Slot, count: u64, lineage: &Lineage) {
         if count < lineage.position().count {
-            self.0.insert(slot, (count, lineage.clone()));
+            self.0.insert(slot, Wanted { count, lineage: lineage.clone() });
         }
     }
 
@@ -39,7 +49,7 @@ impl Backfill {
 
     /// Each incomplete slot, with the count of the last unit found.
     pub fn counts(&self) -> impl Iterator<Item = (Slot, u64)> {
-        self.0.iter().map(|(slot, (count, _))| (*slot, *count))
+        self.0.iter().map(|(slot, wanted)| (*slot, wanted.count))
     }
 
     /// The incomplete slots.
@@ -51,16 +61,18 @@ impl Backfill {
     pub fn remaining(&self) -> u64 {
         self.0
             .values()
-            .map(|(count, lineage)| lineage.position().count.saturating_sub(*count))
+            .map(|wanted| wanted.lineage.position().count.saturating_sub(wanted.count))
             .fold(0, u64::saturating_add)
     }
 
     /// Returns the units of a block that come next.
     pub fn select(&mut self, block: &Block) -> Block {
         block.filter(|entry| {
-            let Some((count, lineage)) = self.0.get_mut(&entry.slot) else { return false };
+            let Some(Wanted { count, lineage }) = self.0.get_mut(&entry.slot) else { return false };
+            // Rule 6: the log of a deposed master may have a unit with the right count that the
+            // failover lost. Only its era tells it from the unit that replaced it.
             let is_next = entry.position.follows(*count)
-                && !entry.commands.is_empty()
+                && entry.can_cross()
                 && (lineage.includes(entry.position) || planted(Plant::ServesAnyEra));
             if is_next {
                 *count = entry.position.count;
@@ -88,8 +100,16 @@ pub struct Sender {
     streams: Vec<Option<Stream>>,
     slots: SlotRanges,
     next_block: u64,
-    /// Unanswered probes, each with the end of the log at its arrival.
-    probes: VecDeque<(Millis, u64)>,
+    /// Unanswered probes, oldest first.
+    probes: VecDeque<Probe>,
+}
+
+#[derive(Debug)]
+struct Probe {
+    /// The follower's time.
+    sent: Millis,
+    /// The end of the region log when the probe arrived.
+    log_end: u64,
 }
 
 impl Sender {
@@ -128,6 +148,8 @@ impl Sender {
         let mut backfill = Backfill::default();
         for &(slot, position) in &request.positions {
             match lineages.get(&slot) {
+                // The follower has a prefix of the slot's writes. The backfill covers the units up
+                // to `log_end` and the stream those after it, so none is sent twice (rule 2).
                 Some(lineage) if lineage.includes(position) => {
                     accepted.insert(slot);
                     backfill.add(slot, position.count, lineage);
@@ -135,7 +157,10 @@ impl Sender {
                     self.streams[slot.index()] =
                         Some(Stream { count: lineage.position().count, first_block: log_end });
                 }
+                // Rule 11: units applied on top of other data would give a state that neither
+                // region ever had. The follower decides what to do.
                 Some(lineage) => drop(diverged.insert(slot, lineage.clone())),
+                // The slot is not here, or has no position yet. The follower asks again.
                 None => {}
             }
         }
@@ -149,11 +174,8 @@ impl Sender {
         let mut backfill = Backfill::default();
         for (slot, lineage) in lineages {
             if let Some(Some(stream)) = self.streams.get_mut(slot.index()) {
-                backfill.add(
-                    *slot,
-                    std::mem::replace(&mut stream.count, lineage.position().count),
-                    lineage,
-                );
+                backfill.add(*slot, stream.count, lineage);
+                stream.count = lineage.position().count;
             }
         }
         self.next_block = log_end;
@@ -185,11 +207,12 @@ impl Sender {
             if self.next_block < stream.first_block {
                 return false;
             }
-            let is_next = entry.position.follows(stream.count) && !entry.commands.is_empty();
+            let is_next = entry.position.follows(stream.count) && entry.can_cross();
             if is_next {
-                stream.count = entry.position.count
+                stream.count = entry.position.count;
             } else {
-                missing.insert(entry.slot)
+                // Rule 3: the stream cannot continue past a gap, so the slot is copied.
+                missing.insert(entry.slot);
             }
             is_next
         });
@@ -201,17 +224,16 @@ impl Sender {
     /// Queues a probe. `log_end` includes unreplicated writes, which clients may have seen (rule 13).
     pub fn on_probe(&mut self, sent: Millis, log_end: u64) {
         if self.probes.len() < PROBES_MAX {
-            self.probes.push_back((sent, log_end));
+            self.probes.push_back(Probe { sent, log_end });
         }
     }
 
-    /// Answers the newest probe whose units are all sent. The master must hold its lease.
+    /// Answers the newest probe whose units are all sent (rule 13). The master must hold its lease:
+    /// otherwise a successor may have acknowledged writes that this log lacks.
     pub fn answer(&mut self) -> Option<ToFollower> {
-        let is_due = |(_, log_end): &mut (Millis, u64)| {
-            *log_end <= self.next_block || planted(Plant::AnswersEarly)
-        };
-        std::iter::from_fn(|| self.probes.pop_front_if(is_due))
-            .last()
-            .map(|(sent, _)| ToFollower::Answer(sent))
+        let is_due =
+            |probe: &mut Probe| probe.log_end <= self.next_block || planted(Plant::AnswersEarly);
+        let newest = std::iter::from_fn(|| self.probes.pop_front_if(is_due)).last()?;
+        Some(ToFollower::Answer(newest.sent))
     }
 }

@@ -43,7 +43,8 @@ pub struct NodeStatus {
     pub slots: usize,
     /// The number of those slots without a complete copy.
     pub incomplete: usize,
-    /// The term that the node has applied, or 0 if it did not reply.
+    /// The term that the node has applied. Terms start at 1, so 0 is free to mean that it [did not
+    /// reply](NodeStatus::has_replied).
     pub term: u64,
     /// In a follower: an upper bound on the age of the data, if known.
     pub lag_ms: Option<u64>,

@@ -1,4 +1,6 @@
 //! The restrictions that replication between regions puts on other entries.
+//!
+//! Rule numbers in this module refer to docs/internals/cross-region.md.
 
 use slotward_regions::{Region, Regions};
 use slotward_topology::{NodeKind, SharedStateKind, Topology};
@@ -9,6 +11,9 @@ use crate::entry::{Change, Entry, Rejected};
 const SWITCHING: &str = "a switch between regions is in progress: try again";
 
 /// Rejects entries that a region's role rules out.
+///
+/// Rule 18 is enforced here, in the log, because masters apply the role at different times. The log
+/// orders every move and definition either before `Yielding` or after it.
 pub(super) fn check(topology: &Topology, entry: &Entry) -> Result<(), Rejected> {
     let Regions(regions) = Regions::of(topology);
     let is_switching =
@@ -42,9 +47,15 @@ pub(super) fn check(topology: &Topology, entry: &Entry) -> Result<(), Rejected> 
 }
 
 /// Cancels the running moves when a cluster gains or loses its second region, or yields.
+///
+/// Refusing new moves is not enough for rule 18: one that began earlier could still commit during
+/// the switch.
 pub(super) fn prepare_change(topology: &mut Topology, payload: &[u8]) -> ApplyResult {
-    let [old, new] = [Regions::of(topology), Regions::decode(payload).unwrap_or_default()]
-        .map(|regions| regions.0.get(&NodeKind::Cluster).map(Region::allows_changes));
+    // `None` is a cluster without a second region.
+    let allows_changes =
+        |regions: Regions| regions.0.get(&NodeKind::Cluster).map(Region::allows_changes);
+    let old = allows_changes(Regions::of(topology));
+    let new = allows_changes(Regions::decode(payload).unwrap_or_default());
     if old == new {
         return Ok(Vec::new());
     }

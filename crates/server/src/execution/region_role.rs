@@ -1,4 +1,6 @@
 //! Puts the region's role into effect: eras, paused or refused writes, and the age of reads.
+//!
+//! Rule numbers refer to docs/internals/cross-region.md.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -47,6 +49,9 @@ impl Node {
     }
 
     /// Applies the regions in the Raft log.
+    ///
+    /// No command runs during the barrier action. Once it has applied `Yielding`, every earlier
+    /// write is therefore in the log, and a checkpoint is final.
     pub(crate) async fn apply_regions(&self, shared: &SharedState) {
         let region = self.kind().and_then(|kind| Regions::decode(&shared.payload)?.0.remove(&kind));
         self.barrier.run(|| self.set_region(region)).await;
@@ -56,9 +61,15 @@ impl Node {
 
     fn set_region(&self, region: Option<Region>) {
         let state = &self.regions;
-        let summary = |region: &Region| (region.pair, region.term, region.role, region.attempt);
+
         let before = state.region.swap(region.clone().map(Arc::new));
-        if before.as_deref().map(summary) == region.as_ref().map(summary) {
+        let is_same_step = match (&before, &region) {
+            (Some(before), Some(region)) => before.is_same_step(region),
+            (None, None) => true,
+            _ => false,
+        };
+        // A new address must neither begin an era nor turn `Undecided` back into a pause.
+        if is_same_step {
             return;
         }
         if before.as_ref().map(|region| region.pair) != region.as_ref().map(|region| region.pair) {
@@ -86,10 +97,13 @@ impl Node {
             region.as_ref().map_or("none", |region| region.role.name())
         );
         if mode == Mode::Follower && state.gate().mode() != mode {
+            // A blocked command such as `BLPOP` would write when it wakes, which a follower must
+            // not do.
             blocking::interrupt_all(self);
         }
         self.set_region_mode(mode);
         let role = self.role.load();
+        // A replica gets the record from its master, and a node in epoch 0 is in no shard.
         if role.is_master() && role.epoch() > Epoch(0) {
             self.log_region_role();
         }
@@ -103,6 +117,10 @@ impl Node {
 
     /// Starts an era before a primary's master writes (rule 9), or ends counting if there is no
     /// second region. Call inside a barrier action.
+    ///
+    /// An earlier master, in this region or the other, may have written units that this one lacks.
+    /// In the same era, the next writes would take their positions, and the divergence would go
+    /// unnoticed.
     pub(crate) fn log_region_role(&self) {
         match self.regions.gate().mode() {
             Mode::Primary => self.start_lineages(self.shard_slots()),
@@ -119,7 +137,8 @@ impl Node {
         self.append_record(&Record::Start(slots, new_era()));
     }
 
-    /// The error replies for reads and for writes.
+    /// The error replies for reads and for writes. A follower refuses reads while a slot has no
+    /// position, because its keys may be missing.
     #[inline]
     pub(crate) fn region_refusals(
         &self,

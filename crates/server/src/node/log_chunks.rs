@@ -45,6 +45,7 @@ impl Chunk {
             scopes.all(|scope| scope == Scope::Slot(slot)).then_some(slot)
         };
         let slots = parser.next_units(usize::MAX).ok()?.iter().map(only_slot).collect();
+        // A chunk that does not end at its boundary would leave units uncounted.
         (parser.offset() == self.end).then_some(ParsedChunk { parser, slots })
     }
 }

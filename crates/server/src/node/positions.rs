@@ -1,5 +1,7 @@
 //! Keeps the slots' positions by reading the replication log, so that workers do nothing for it.
 //! A background thread reads periodically, and any user of the positions reads the rest.
+//!
+//! Rule numbers refer to docs/internals/cross-region.md.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -83,7 +85,11 @@ impl Counter {
         let end = node.replication.offset();
         while reader.position() < end || reader.is_lost() {
             for chunk in log_chunks::parse_next(node, &mut reader, &mut db)? {
-                chunk.units().all(|(unit, slot)| self.count(node, &unit, slot)).then_some(())?;
+                for (unit, slot) in chunk.units() {
+                    if !self.count(node, &unit, slot) {
+                        return None;
+                    }
+                }
             }
             reader.release();
             node.regions.set_counted(Some(reader.position()));
@@ -140,10 +146,14 @@ impl Node {
     }
 
     /// Calls `read` with the positions at the end of the replication log.
+    ///
+    /// It counts the rest of the log first. Positions that lagged behind the data would make a
+    /// follower request units twice, and a checkpoint omit writes.
     pub(crate) fn with_positions<R>(&self, read: impl FnOnce(&SlotPositions, LogEnd) -> R) -> R {
         let state = &self.regions;
         let empty = Counter::default();
         let mut counter = state.counter.lock();
+        // Counting has ended or has missed part of the log, so no position can be trusted.
         if counter.take_if(|counter| counter.catch_up(self).is_none()).is_some() {
             state.log.discard();
         }
@@ -259,13 +269,15 @@ impl Node {
         }
     }
 
-    /// Stops counting slots that the shard does not own, before their keys are deleted. Call
-    /// inside the barrier.
+    /// Stops counting slots that the shard does not own, before their keys are deleted. That
+    /// deletion is local: it is no write to the slots, and must take no position. Call inside the
+    /// barrier.
     pub(crate) fn forget_positions(&self, slots: &SlotRanges) {
         if self.regions.departures.get().is_some() {
-            slots
-                .slots()
-                .for_each(|slot| _ = self.regions.departures(slot).fetch_add(1, Ordering::SeqCst));
+            // Rule 4: a new tenure ends the slots' subscriptions and copies, even if they return.
+            for slot in slots.slots() {
+                self.regions.departures(slot).fetch_add(1, Ordering::SeqCst);
+            }
             let narrowed = self.regions.freshness.load_full().map(|old| {
                 let mut new = Freshness::clone(&old);
                 new.slots.remove(slots);

@@ -15,6 +15,9 @@ use crate::services::regions::segments;
 const UNREACHABLE_GRACE: Duration = Duration::from_secs(10);
 
 /// Passes the wanted units to `emit`, as far as any node has them (rule 8).
+///
+/// Units stay in the logs of the shard that executed them, also when their slot moves. Any node may
+/// be asked, even a deposed master, because [`Backfill::select`] checks each unit's era (rule 6).
 pub(super) async fn search(
     node: &Arc<Node>,
     wanted: &mut Backfill,
@@ -70,12 +73,14 @@ pub(super) async fn search_own_log(
         let send = |block: Block| {
             if block.is_empty() { !sender.is_closed() } else { sender.blocking_send(block).is_ok() }
         };
+        // Units must be sent in order, so the files come first. A trial on a copy shows whether
+        // they are needed at all.
         let mut trial = remaining.clone();
-        recent.iter().for_each(|logged| drop(trial.select(&logged.0)));
+        recent.iter().for_each(|logged| drop(trial.select(&logged.block)));
         if !trial.is_done() {
             segments::search(&settings, &mut remaining, send);
         }
-        recent.iter().all(|logged| send(remaining.select(&logged.0))).then_some(remaining)
+        recent.iter().all(|logged| send(remaining.select(&logged.block))).then_some(remaining)
     });
     while let Some(block) = blocks.recv().await {
         emit(block).await?;

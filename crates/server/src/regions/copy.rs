@@ -26,6 +26,7 @@ pub(super) async fn send(
     master.ensure_serves(follower)?;
     let node = &master.node;
     let mut spool = Spool::new(&master.node)?;
+    // Runs at the snapshot's point in time, so that the positions describe exactly its data.
     let capture = || {
         let owned = slots.slots().filter(|slot| node.tenure(*slot).is_some()).collect();
         let prelude =
@@ -38,12 +39,14 @@ pub(super) async fn send(
         started.map(|(copy, captured)| (copy.parts, captured))?;
     let mut header = CopyHeader { lineages, bytes: 0 };
     spool.write(ByteBuf::from(prelude)).await?;
+    // An empty part marks the end. A closed channel means that the snapshot failed.
     while let part = parts.recv().await.context("the copy ended early")?
         && !part.is_empty()
     {
         header.bytes += part.len() as u64;
         spool.write(ByteBuf::from(part)).await?;
     }
+    // Rule 1 holds for copies too: the snapshot may contain writes that no replica has yet.
     master.wait_replicated(end.offset).await?;
     master.ensure_serves(follower)?;
     connection.reply(&header).await?;

@@ -99,12 +99,15 @@ pub(super) async fn adopt(
 ) -> Result<(), CmdError> {
     let edit = || {
         let version = node.cluster.slot_map.load().topology().shared_state(kind).version;
+        // A delayed payload must not overwrite the definitions of a region that has since taken
+        // over.
         let follows = pairing::committed(node).is_some_and(|own| {
             source.serves(&own) && kinds(node, &own).any(|crossing| crossing == kind)
         });
-        follows
-            .then(|| (version, payload.to_vec(), ()))
-            .ok_or(CmdError::text("ERR the region's role has changed"))
+        if !follows {
+            return Err(CmdError::text("ERR the region's role has changed"));
+        }
+        Ok((version, payload.to_vec(), ()))
     };
     update_shared_state(node, format!("region {}", source.name), kind, edit).await
 }

@@ -122,7 +122,7 @@ pub(super) async fn endpoint_of(node: &Node, id: NodeId) -> anyhow::Result<(Stri
     Ok((other.host.clone(), endpoint))
 }
 
-async fn open(node: &Node, (host, port): (&str, u16), hello: &Hello) -> anyhow::Result<Wire> {
+async fn open(node: &Node, host: &str, port: u16, hello: &Hello) -> anyhow::Result<Wire> {
     let mut wire = slotward_tls::connect(Some(&*tls(node)?), host, port).await?;
 
     wire.write_all(
@@ -141,7 +141,7 @@ pub(super) async fn open_member(
 ) -> anyhow::Result<Wire> {
     let opening = async {
         let (host, endpoint) = endpoint_of(node, id).await?;
-        open(node, (&host, endpoint.port), &Hello { target: Some(id), from }).await
+        open(node, &host, endpoint.port, &Hello { target: Some(id), from }).await
     };
     timeout(IDLE_TIMEOUT, opening).await.ok().context("the connection timed out")?
 }
@@ -187,16 +187,9 @@ pub(super) async fn any(
             let hello = hello.clone();
             attempts.spawn_local(async move {
                 let connecting = async {
-                    confirm(
-                        &node,
-                        open(
-                            &node,
-                            host_port::parse(&address).context("expected HOST:PORT")?,
-                            &hello,
-                        )
-                        .await?,
-                    )
-                    .await
+                    let (host, port) = host_port::parse(&address).context("expected HOST:PORT")?;
+                    let wire = open(&node, host, port, &hello).await?;
+                    confirm(&node, wire).await
                 };
                 let connection =
                     connecting.await.map_err(explain).with_context(|| address.clone())?;

@@ -105,6 +105,8 @@ impl Exchanger {
         if node.regions.region().is_some_and(|own| own.term >= peer.term) {
             node.regions.has_asked_peer.store(true, Ordering::Relaxed);
         }
+        // The rest is for a follower of this peer in its term. It tests the applied state, so that
+        // no unit is applied while this master still accepts its clients' writes.
         let Some(own) = node.regions.region().filter(|own| peer.serves(own)) else { return Ok(()) };
         self.follower.take_if(|follower| !follower.is_current());
         self.follower
@@ -113,6 +115,8 @@ impl Exchanger {
         let mut is_complete = true;
         for (kind, payload) in &summary.definitions {
             let surplus = definitions::surplus(node, *kind, payload);
+            // The operator has chosen the primary's data. What it lacks is saved first, as for
+            // slots.
             if own.resync != Resync::Never {
                 definitions::save(node, own.term, surplus).await?;
             } else if !surplus.is_empty() && !shares_lineage(node).await {
@@ -124,11 +128,15 @@ impl Exchanger {
                 .await
                 .with_context(|| format!("cannot adopt the primary's {kind}"))?;
         }
+        // Checkpoints do not cover definitions, so the takeover also waits until all of the
+        // primary's are adopted.
         if let Some(last) = summary.last.as_ref().filter(|_| is_complete) {
             let deadline = Instant::now() + CHECKPOINT_TIMEOUT;
             while own.role == Role::Claiming && Instant::now() < deadline {
+                // `take_over` runs on the committed state. If a timeout has abandoned the attempt
+                // meanwhile, it does nothing (rule 15).
                 if let Some(reached) = total_checkpoint(node, &own).await
-                    && transition(node, |own| own.take_over(&reached, (peer, last))).await?
+                    && transition(node, |own| own.take_over(&reached, peer, last)).await?
                 {
                     break;
                 }
@@ -138,14 +146,17 @@ impl Exchanger {
             && own.resync != Resync::Never
             && status::region_status(node).await.has_resynced()
         {
-            transition(node, |current| {
-                (*current == *own).then(|| {
-                    let mut next = current.clone();
-                    next.resync = Resync::Never;
-                    next
-                })
-            })
-            .await?;
+            // Rule 11: the permission to discard data was for one divergence. Left in place, it
+            // would let a primary that later loses its data overwrite this region.
+            let end_resync = |current: &Region| {
+                if *current != *own {
+                    return None;
+                }
+                let mut next = current.clone();
+                next.resync = Resync::Never;
+                Some(next)
+            };
+            transition(node, end_resync).await?;
         }
         Ok(())
     }
@@ -179,6 +190,9 @@ pub(super) async fn reply(node: &Arc<Node>, request: &Exchange) -> anyhow::Resul
     let region = pairing::ensure_paired(node, &request.region)?;
     let mut summary = Summary { masters: Vec::new(), definitions: Vec::new(), last: None, region };
     if summary.region.serves(&request.region) {
+        // Only the follower's coordinator gets the final checkpoint, because only it adopts
+        // definitions. They are read afterwards, and cannot change while this region yields
+        // (rule 18).
         if summary.region.role == Role::Yielding && request.coordinator.is_some() {
             summary.last = total_checkpoint(node, &summary.region).await;
         }
@@ -211,21 +225,28 @@ async fn source_masters(node: &Arc<Node>) -> Vec<SourceMaster> {
 
 /// The checkpoint of all slots, if every master has entered `state`.
 async fn total_checkpoint(node: &Arc<Node>, state: &Region) -> Option<Checkpoint> {
+    // A master that fails to reply leaves a gap in the slots, so there is no total.
     let parts =
         members::call_each(node, &members::masters(node), Request::Checkpoint(state.clone())).await;
     Checkpoint::total(parts.into_iter().flatten(), &node.region_slots())
 }
 
 /// This master's checkpoint, once it has entered `state` and its in-sync set has caught up.
+///
+/// In a yielding primary the result is final: the state takes effect in the same barrier action
+/// that pauses writes.
 pub(super) async fn checkpoint(node: &Arc<Node>, state: &Region) -> anyhow::Result<Checkpoint> {
-    let step = |region: &Region| (region.pair, region.term, region.role, region.attempt);
-    let has_entered = || node.regions.region().is_some_and(|own| step(&own) == step(state));
+    let has_entered = || node.regions.region().is_some_and(|own| own.is_same_step(state));
     timeout(MEMBER_TIMEOUT, node.regions.changed.subscribe().wait_for(|()| has_entered()))
         .await??;
+    // Without a lease, this node may have a successor with later writes.
     let master = Master::new(node)?;
     let (checkpoint, end) =
         node.with_positions(|positions, end| (positions.checkpoint(&node.shard_slots()), end));
+    // Rules 1 and 16: a failover must not take back a unit that the checkpoint counts. In the
+    // follower, that would lose a write after the old primary had been told that all had arrived.
     timeout(MEMBER_TIMEOUT, master.wait_replicated(end.offset)).await??;
+    // If the attempt was abandoned during the wait, writes may have resumed.
     ensure!(has_entered(), "the region's role has changed");
     Ok(checkpoint)
 }

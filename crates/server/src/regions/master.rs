@@ -26,6 +26,7 @@ pub(super) struct Master {
 impl Master {
     pub(super) fn new(node: &Arc<Node>) -> anyhow::Result<Master> {
         let role = node.role.load();
+        // A managed node outside any shard is a master in epoch 0.
         ensure!(
             role.is_master()
                 && role.is_managed()
@@ -47,6 +48,8 @@ impl Master {
     }
 
     /// Fails unless the master may send data to this follower.
+    ///
+    /// Callers check again after a wait, since a failover or a switch may have happened during it.
     pub(super) fn ensure_serves(&self, follower: &Region) -> anyhow::Result<()> {
         ensure!(self.is_current(), "the shard has a new master");
         ensure!(
@@ -60,7 +63,10 @@ impl Master {
     pub(super) async fn wait_replicated(&self, end: ReplOffset) -> anyhow::Result<()> {
         let node = &self.node;
         loop {
-            let is_held = is_replicated(end, node.in_sync.status(end).0);
+            let (in_sync_offset, _) = node.in_sync.status(end);
+            let is_held = is_replicated(end, in_sync_offset);
+            // Checked after reading the offset: in another epoch, it would describe another
+            // master's log.
             ensure!(self.is_current(), "the shard has a new master");
             if is_held && node.role.may_reply(self.role) {
                 return Ok(());
@@ -93,8 +99,9 @@ impl OwnershipWatch {
     pub(super) fn has_changed(&mut self, node: &Node) -> bool {
         let map = node.cluster.slot_map.load_full();
         let gate = node.regions.gate();
-        self.0
-            .replace((map.clone(), gate))
-            .is_none_or(|(old_map, old_gate)| !Arc::ptr_eq(&old_map, &map) || old_gate != gate)
+        match self.0.replace((map.clone(), gate)) {
+            Some((old_map, old_gate)) => !Arc::ptr_eq(&old_map, &map) || old_gate != gate,
+            None => true,
+        }
     }
 }

@@ -3,6 +3,8 @@
 //!
 //! `region-port` is served on its own thread. A follower's master applies units on the applier
 //! thread, which it shares with slot moves.
+//!
+//! Rule numbers refer to docs/internals/cross-region.md.
 
 mod backfill;
 mod connection;
@@ -137,11 +139,14 @@ async fn supervise(worker: Rc<Worker>) {
 async fn maintain(node: &Arc<Node>, region: Option<Arc<Region>>, age: Duration) {
     let mode = || node.regions.gate().mode();
     let master = Master::new(node).ok();
+    // Expiry does not wait forever for a region that cannot be reached.
     if region.is_some() && age > PAUSE_MAX {
         node.regions.has_asked_peer.store(true, Ordering::Relaxed);
     }
     let is_overdue =
         || age > PAUSE_MAX && mode() == Mode::Paused && node.regions.region() == region;
+    // Rule 15: an overdue switch never resumes writes, because the follower may have taken over.
+    // Clients get an error instead of waiting further.
     run_if(node, is_overdue, || node.set_region_mode(Mode::Undecided)).await;
     // Slots that were assigned without a move.
     let has_new_slots = || {
@@ -160,8 +165,13 @@ async fn maintain(node: &Arc<Node>, region: Option<Arc<Region>>, age: Duration) 
     };
     run_if(node, is_standalone, || node.log_region_role()).await;
     if age > SWITCH_TIMEOUT && master.is_some() {
-        let abandon =
-            |current: &Region| current.on_timeout().filter(|_| Some(current) == region.as_deref());
+        let abandon = |current: &Region| {
+            // `age` is that of `region`. A newer attempt gets its own time.
+            if Some(current) != region.as_deref() {
+                return None;
+            }
+            current.on_timeout()
+        };
         if let Err(error) = pairing::transition(node, abandon).await {
             tracing::debug!("cannot abandon the switch: {error:#}");
         }

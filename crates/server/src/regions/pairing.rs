@@ -1,12 +1,20 @@
 //! Changes of the region's state in the Raft log: `follow`, `unfollow` and `switch`.
+//!
+//! [`Region`] decides each step of a switch, and explains why it is safe. This module commits the
+//! steps, and checks an operator's command before its first one.
+//!
+//! **Invariant:** a state is committed only if the state that it was computed from is still
+//! current. Any master may propose a step, and a takeover may race with a timeout. Only one of two
+//! such steps commits, and the other is computed again from the result. Rule 15 depends on this.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use anyhow::{Context, bail, ensure};
 use slotward_commands::CmdError;
 use slotward_keyspace::DbIndex;
 use slotward_regions::status::NodeStatus;
-use slotward_regions::{Region, Regions, Resync, Role};
+use slotward_regions::{Pair, Region, Regions, Resync, Role};
 use slotward_topology::SharedStateKind;
 use slotward_types::host_port;
 use tokio::time::timeout;
@@ -15,7 +23,7 @@ use super::exchange::ADDRESSES_MAX;
 use super::protocol::{Hello, NodeFacts, Request};
 use super::status::{self, PEER_TIMEOUT};
 use super::{dial, members};
-use crate::cluster::control::{self, update_shared_state};
+use crate::cluster::control::{self, NO_REQUESTER, update_shared_state};
 use crate::cluster::users::admits_members;
 use crate::node::Node;
 use crate::platform::clock;
@@ -26,6 +34,8 @@ pub(super) const NO_REGION: &str = "there is no second region: slotward cluster 
 pub(super) const NO_SENTINELS: &str = "the node has no sentinels, which regions need: add a second node to the cluster, or set sentinels";
 /// Maximum lag at which a planned switch starts, since writes pause for at least as long.
 const SWITCH_LAG_MS_MAX: u64 = 2000;
+/// The size of a pair's random ID. JSON readers keep 53 bits of a number.
+const PAIR_ID_BITS: u32 = 53;
 
 /// The arguments of `SLOTWARD FOLLOW`.
 #[derive(Debug, Default)]
@@ -37,6 +47,9 @@ pub(crate) struct FollowOptions {
 }
 
 /// The region's latest state, which the node may not have applied yet.
+///
+/// Steps are computed from this state. What clients see, and what a checkpoint vouches for, is the
+/// applied one in `node.regions`.
 pub(super) fn committed(node: &Node) -> Option<Region> {
     let map = node.cluster.slot_map.load();
     Regions::of_node(map.topology(), map.me()?)
@@ -44,10 +57,17 @@ pub(super) fn committed(node: &Node) -> Option<Region> {
 
 /// Returns this region's state, if `peer` is the other region of its pair.
 pub(super) fn ensure_paired(node: &Node, peer: &Region) -> anyhow::Result<Region> {
-    committed(node).filter(|own| own.is_peer(peer)).with_context(|| format!("the node is not paired with region {}: it was unfollowed, or belongs to another cluster", peer.name))
+    match committed(node) {
+        Some(own) if own.is_peer(peer) => Ok(own),
+        _ => bail!(
+            "the node is not paired with region {}: it was unfollowed, or belongs to another cluster",
+            peer.name
+        ),
+    }
 }
 
-/// Replaces the region's state. `edit` is called again after a conflict.
+/// Replaces the region's state, where `None` is an independent region. `edit` is called again after
+/// a conflict.
 async fn update(
     node: &Node,
     by: String,
@@ -55,6 +75,8 @@ async fn update(
 ) -> anyhow::Result<()> {
     let kind = node.kind().filter(|_| control::has_sentinels(node)).context(NO_SENTINELS)?;
     let next = || {
+        // The state and its version must come from one topology. If this node's is outdated, the
+        // log then rejects the entry.
         let map = node.cluster.slot_map.load();
         let mut regions = Regions::of(map.topology());
         let next = edit(regions.0.remove(&kind))
@@ -70,7 +92,7 @@ pub(super) async fn transition(
     node: &Node,
     step: impl Fn(&Region) -> Option<Region>,
 ) -> anyhow::Result<bool> {
-    transition_by(node, String::new(), step).await
+    transition_by(node, NO_REQUESTER.to_owned(), step).await
 }
 
 async fn transition_by(
@@ -78,28 +100,40 @@ async fn transition_by(
     by: String,
     step: impl Fn(&Region) -> Option<Region>,
 ) -> anyhow::Result<bool> {
+    // Every exchange comes through here, and almost none changes the state. Those propose nothing.
     let is_due = || committed(node).as_ref().and_then(&step).is_some();
     if !is_due() {
         return Ok(false);
     }
-    match update(node, by, |own| {
-        own.as_ref().and_then(&step).map(Some).context("the region's state has changed")
-    })
-    .await
-    {
-        // Another node has taken the step.
+    // A step that no longer applies must fail. To `update`, `None` would mean ending the pairing.
+    let edit = |own: Option<Region>| -> anyhow::Result<Option<Region>> {
+        let next = own.as_ref().and_then(&step).context("the region's state has changed")?;
+        Ok(Some(next))
+    };
+    match update(node, by, edit).await {
+        Ok(()) => Ok(true),
+        // Another node has taken this step, or one that rules it out.
         Err(_) if !is_due() => Ok(false),
-        result => result.map(|()| true),
+        Err(error) => Err(error),
     }
 }
 
+/// Gives an independent region its first state. A paired one refuses: terms and consent work
+/// between two regions only.
 pub(super) async fn pair(node: &Node, by: String, state: &Region) -> anyhow::Result<()> {
-    update(node, by, |own| match own {
-        None => Ok(Some(state.clone())),
-        Some(Region { name, peer_name, .. }) => bail!("region {name} is already paired with {peer_name}: run slotward cluster unfollow on it first"),
-    }).await
+    let edit = |own: Option<Region>| {
+        if let Some(Region { name, peer_name, .. }) = own {
+            bail!(
+                "region {name} is already paired with {peer_name}: run slotward cluster unfollow on it first"
+            );
+        }
+        Ok(Some(state.clone()))
+    };
+    update(node, by, edit).await
 }
 
+/// Makes this region independent at its follower's request. A request from an earlier pair changes
+/// nothing, so it cannot end a pairing that was made since.
 pub(super) async fn unpair(node: &Node, follower: &Region) -> anyhow::Result<()> {
     update(node, format!("region {}", follower.name), |own| {
         Ok(own.filter(|own| !own.is_peer(follower)))
@@ -112,6 +146,7 @@ pub(super) fn node_facts(node: &Node) -> NodeFacts {
     let databases = node.keyspace.databases();
     NodeFacts {
         id: node.cluster.slot_map.load().me(),
+        // `region_facts` fills this in from the topology.
         address: String::new(),
         announced: dial::own_endpoint(node).announced,
         region_name: live.settings.region_name.clone(),
@@ -129,17 +164,20 @@ pub(super) fn node_facts(node: &Node) -> NodeFacts {
 }
 
 /// The facts of all nodes. Fails with the name of each node that cannot take part.
+///
+/// Replicas count too, since a failover may make any of them an end of a link.
 pub(super) async fn region_facts(node: &Arc<Node>) -> anyhow::Result<Vec<NodeFacts>> {
     ensure!(control::has_sentinels(node), NO_SENTINELS);
     dial::tls(node)?;
+    // A slot without a master has no position, so it could not cross and no checkpoint would be
+    // complete.
     let owned: usize = members::masters(node).iter().map(|master| master.slots.count()).sum();
     ensure!(owned == node.region_slots().count(), "not all slots have a master");
     let members = members::all(node);
     let mut facts = Vec::new();
     let mut problems = Vec::new();
-    for (reply, member) in
-        members::call_each(node, &members, Request::NodeFacts).await.into_iter().zip(members)
-    {
+    let replies = members::call_each(node, &members, Request::NodeFacts).await;
+    for (reply, member) in replies.into_iter().zip(members) {
         match reply {
             Ok(reply) => facts.push(NodeFacts { address: member.address, ..reply }),
             Err(error) => problems.push(format!("{}: {error:#}", member.address)),
@@ -150,6 +188,9 @@ pub(super) async fn region_facts(node: &Arc<Node>) -> anyhow::Result<Vec<NodeFac
 }
 
 /// Checks that a node can hold its part of the source's data.
+///
+/// The primary accepts writes without asking the follower, so one that the follower cannot apply
+/// would stop its slot later.
 fn check_follower(own: &NodeFacts, sources: &[NodeFacts], replace: bool) -> anyhow::Result<()> {
     let address = &own.address;
     let mut bytes = 0;
@@ -171,8 +212,8 @@ fn check_follower(own: &NodeFacts, sources: &[NodeFacts], replace: bool) -> anyh
             source.bulk_bytes_max
         );
         if source.is_master {
-            bytes += source.data_bytes / source.slots.count().max(1) as u64
-                * source.slots.intersection(&own.slots).count() as u64;
+            let bytes_per_slot = source.data_bytes / source.slots.count().max(1) as u64;
+            bytes += bytes_per_slot * source.slots.intersection(&own.slots).count() as u64;
         }
     }
     ensure!(
@@ -181,6 +222,8 @@ fn check_follower(own: &NodeFacts, sources: &[NodeFacts], replace: bool) -> anyh
         human_bytes(bytes),
         human_bytes(own.maxmemory)
     );
+    // Rule 11 does not protect this data. It has no position, so the first copy replaces it without
+    // a rollback file.
     ensure!(
         replace || !own.has_data,
         "{address} has keys, functions or indexes: --replace discards them"
@@ -220,32 +263,39 @@ pub(crate) async fn follow(
             "the source's users do not accept this region's masteruser and masterauth, so its replicas could not log in"
         );
     }
-    let names = [&sources, &own].map(|nodes| {
-        let names = nodes
-            .iter()
-            .map(|node| &*node.region_name)
-            .chain(nodes.iter().map(|node| &*node.address));
-        names.into_iter().find(|name| !name.is_empty()).unwrap_or_default()
-    });
-    ensure!(names[0] != names[1], "both regions are named {}: set region-name", names[0]);
-    // JSON readers keep 53 bits of a number.
-    let [mut primary, mut follower] =
-        Region::pair(u64::from_le_bytes(random_bytes()) >> 11, names, options.with_users);
-    [primary.peer_addresses, follower.peer_addresses] = [&own, &sources].map(|nodes| {
-        std::collections::BTreeSet::from_iter(nodes.iter().map(|node| node.announced.clone()))
-            .into_iter()
-            .take(ADDRESSES_MAX)
-            .collect()
-    });
+    let source_name = region_name(&sources);
+    let own_name = region_name(&own);
+    ensure!(source_name != own_name, "both regions are named {source_name}: set region-name");
+    let id = u64::from_le_bytes(random_bytes()) >> (u64::BITS - PAIR_ID_BITS);
+    let Pair { mut primary, mut follower } =
+        Region::pair(id, source_name, own_name, options.with_users);
+    primary.peer_addresses = announced_addresses(&own);
+    follower.peer_addresses = announced_addresses(&sources);
     follower.seeds = options.sources;
-    // Older sentinels refuse the entry. Find that out before the source changes.
+    // Older sentinels refuse the entry. Find that out with an entry that changes nothing, before
+    // the source is paired.
     update(node, by.clone(), Ok).await?;
+    // No transaction spans the two logs. The source goes first, because a primary without a
+    // follower still accepts writes, whereas a follower without a primary would be left read-only.
     connection.call::<()>(&Request::Pair(primary)).await.context("the source refuses")?;
     pair(node, by, &follower)
         .await
         .context("run slotward cluster unfollow on the source, then try again")
 }
 
+/// The first `region-name` of these nodes or, if none has one, the first address.
+fn region_name(nodes: &[NodeFacts]) -> &str {
+    let names = nodes.iter().map(|node| node.region_name.as_str());
+    let addresses = nodes.iter().map(|node| node.address.as_str());
+    names.chain(addresses).find(|name| !name.is_empty()).unwrap_or_default()
+}
+
+fn announced_addresses(nodes: &[NodeFacts]) -> Vec<String> {
+    let distinct: BTreeSet<String> = nodes.iter().map(|node| node.announced.clone()).collect();
+    distinct.into_iter().take(ADDRESSES_MAX).collect()
+}
+
+/// Changes the addresses of an existing follower's primary, or lets it replace diverged slots.
 async fn follow_again(
     node: &Arc<Node>,
     by: String,
@@ -263,6 +313,8 @@ async fn follow_again(
         "users cannot be added later: unfollow, then follow again"
     );
     if !options.sources.is_empty() {
+        // Only the other region of this pair accepts this hello, so new addresses cannot lead to a
+        // different primary.
         let hello = Hello { target: None, from: Some(region.clone()) };
         dial::any(node, &options.sources, hello).await.with_context(|| {
             format!(
@@ -272,6 +324,11 @@ async fn follow_again(
         })?;
     }
     let step = |own: &Region| {
+        // Rule 11: the operator agreed to discard data in favor of this term's primary. After a
+        // switch, that consent no longer applies.
+        if own.term != region.term {
+            return None;
+        }
         let mut next = own.clone();
         if options.replace {
             next.resync = Resync::Replace;
@@ -279,60 +336,87 @@ async fn follow_again(
         if !options.sources.is_empty() {
             next.seeds.clone_from(&options.sources);
         }
-        (own.term == region.term && next != *own).then_some(next)
+        (next != *own).then_some(next)
     };
     transition_by(node, by, step).await.map(drop)
 }
 
 /// Makes this region independent. A follower also releases its primary, and returns whether that
 /// succeeded. A primary's follower stays read-only.
+///
+/// This needs no consent, because it must work when the other region is lost. The two are separate
+/// data sets afterwards.
 pub(crate) async fn unfollow(node: &Arc<Node>, by: String) -> anyhow::Result<bool> {
     let region = committed(node).context(NO_REGION)?;
     update(node, by, |_| Ok(None)).await?;
+    if !region.role.is_follower() {
+        return Ok(false);
+    }
     let release = async {
-        dial::peer(node, &region, None, None)
-            .await?
-            .call::<()>(&Request::Unpair(region.clone()))
-            .await
+        let mut connection = dial::peer(node, &region, None, None).await?;
+        connection.call::<()>(&Request::Unpair(region.clone())).await
     };
-    Ok(region.role.is_follower() && matches!(timeout(PEER_TIMEOUT, release).await, Ok(Ok(()))))
+    Ok(matches!(timeout(PEER_TIMEOUT, release).await, Ok(Ok(()))))
 }
 
 /// Starts a planned switch, or performs a forced one.
+///
+/// A planned switch only commits the claim here, and [`super::exchange`] drives the rest. A forced
+/// one is complete with this commit, and the old primary accepts writes until it hears of the term.
 pub(crate) async fn switch(node: &Arc<Node>, by: String, force: bool) -> anyhow::Result<()> {
     let status = status::region_status(node).await;
     let region = status.region.context(NO_REGION)?;
     ensure!(region.role != Role::Primary, "region {} is already the primary", region.name);
     ensure!(force || region.role == Role::Following, "a switch is already in progress");
     for master in &status.masters {
-        let NodeStatus { shard, incomplete, lag_ms, progress, error, slots, .. } = master;
-        ensure!(
-            master.has_replied() || !region.role.is_follower(),
-            "{shard} does not reply, so its copy may be incomplete: retry after its failover, or accept its data as it is with slotward cluster unfollow"
-        );
-        ensure!(
-            *incomplete == 0 || !region.role.is_follower(),
-            "{shard} has not copied {incomplete} slots yet: wait, or accept incomplete data with slotward cluster unfollow"
-        );
-        let why = progress
-            .stopped
-            .keys()
-            .next()
-            .or(error.as_ref())
-            .map_or("it lags, or slots are moving; try again later", String::as_str);
-        ensure!(
-            force
-                || (progress.streaming == *slots
-                    && lag_ms.is_some_and(|lag| lag <= SWITCH_LAG_MS_MAX)),
-            "{shard} has not caught up with the primary ({why})"
-        );
+        // A yielding primary that is forced back has all of its data.
+        if region.role.is_follower() {
+            ensure_complete(master)?;
+        }
+        if !force {
+            ensure_caught_up(master)?;
+        }
     }
-    // With diverged slots, the operator has chosen this region's data over the primary's.
+    // After a forced switch, the old primary normally just rewinds to the last common unit. If
+    // slots have already diverged, there may be none, and the operator has chosen this region's
+    // data.
     let has_diverged = status.masters.iter().any(|master| master.progress.has_diverged());
-    let resync = if has_diverged { Resync::Replace } else { Resync::Rewind };
+    let peer_resync = if has_diverged { Resync::Replace } else { Resync::Rewind };
     let step = |own: &Region| {
-        if force { own.force(clock::unix_now(), resync) } else { own.claim() }
-            .filter(|_| own.term == region.term)
+        // The checks above were made in this term, and say nothing about the data of a later one.
+        if own.term != region.term {
+            return None;
+        }
+        if force { own.force(clock::unix_now(), peer_resync) } else { own.claim() }
     };
     transition_by(node, by, step).await.map(drop)
+}
+
+/// Fails unless each of the master's slots has a position. Even a forced switch requires this: a
+/// slot with a position holds the primary's data as of some write, whereas one without may be empty
+/// or half copied.
+fn ensure_complete(master: &NodeStatus) -> anyhow::Result<()> {
+    let NodeStatus { shard, incomplete, .. } = master;
+    ensure!(
+        master.has_replied(),
+        "{shard} does not reply, so its copy may be incomplete: retry after its failover, or accept its data as it is with slotward cluster unfollow"
+    );
+    ensure!(
+        *incomplete == 0,
+        "{shard} has not copied {incomplete} slots yet: wait, or accept incomplete data with slotward cluster unfollow"
+    );
+    Ok(())
+}
+
+/// Fails if a planned switch would pause writes for long, or in vain. Safety does not depend on
+/// this check: the takeover compares checkpoints.
+fn ensure_caught_up(master: &NodeStatus) -> anyhow::Result<()> {
+    let NodeStatus { shard, lag_ms, progress, error, slots, .. } = master;
+    let is_close = lag_ms.is_some_and(|lag| lag <= SWITCH_LAG_MS_MAX);
+    if progress.streaming == *slots && is_close {
+        return Ok(());
+    }
+    let problem = progress.stopped.keys().next().or(error.as_ref());
+    let why = problem.map_or("it lags, or slots are moving; try again later", String::as_str);
+    bail!("{shard} has not caught up with the primary ({why})")
 }

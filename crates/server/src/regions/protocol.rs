@@ -67,13 +67,15 @@ pub(super) struct NodeFacts {
     pub(super) maxmemory: u64,
 }
 
-/// The age of a follower master's data in `slots`, which a replica has once it reaches `position`.
+/// The age of a follower master's data in `slots`, which a replica has once it reaches `offset` of
+/// the history `repl_id`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct MasterLag {
     pub(super) lag: Option<Millis>,
     pub(super) slots: SlotRanges,
     pub(super) term: u64,
-    pub(super) position: (ReplId, ReplOffset),
+    pub(super) repl_id: ReplId,
+    pub(super) offset: ReplOffset,
 }
 
 /// Tells the other region this one's state.

@@ -21,7 +21,9 @@ pub(super) fn master_lag(node: &Node) -> MasterLag {
     let slots = node.shard_slots();
     let term = node.regions.region().map_or(0, |region| region.term);
     let lag = node.region_lag(&slots);
-    MasterLag { lag, slots, term, position: node.replication.id_and_offset() }
+    // Read after the lag, so that the offset includes every unit that the lag vouches for.
+    let (repl_id, offset) = node.replication.id_and_offset();
+    MasterLag { lag, slots, term, repl_id, offset }
 }
 
 /// Runs until the node's role changes or the connection fails.
@@ -52,10 +54,11 @@ async fn poll_master(node: &Arc<Node>) -> anyhow::Result<()> {
             ));
         }
         let (id, offset) = node.replication.id_and_offset();
-        pending.retain(|(_, master)| master.position.0 == id);
+        pending.retain(|(_, master)| master.repl_id == id);
         while let Some((asked_at, MasterLag { lag, slots, term, .. })) =
-            pending.pop_front_if(|(_, master)| master.position.1 <= offset)
+            pending.pop_front_if(|(_, master)| master.offset <= offset)
         {
+            // Counted from the request, not the reply, so that a delay can only overstate the age.
             let as_of = lag.and_then(|lag| asked_at.0.checked_sub(lag.0)).map(Millis);
             node.regions.freshness.store(
                 as_of.map(|as_of| Arc::new(Freshness { as_of, slots, epoch: role.epoch(), term })),

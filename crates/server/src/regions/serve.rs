@@ -23,6 +23,7 @@ use super::{
     RETRY_DELAY, backfill, copy, definitions, dial, exchange, members, pairing, replica, source,
     status,
 };
+use crate::cluster::control::NO_REQUESTER;
 use crate::node::Node;
 use crate::platform::congestion;
 
@@ -115,6 +116,8 @@ async fn route(node: &Arc<Node>, wire: &mut Wire) -> anyhow::Result<Option<Wire>
             .map(Some)
             .with_context(|| format!("cannot relay to node {id}"));
     }
+    // The client expects a serving master of its own pair. Failing here lets it try another
+    // address.
     if let Some(from) = from {
         Master::new(node)?;
         pairing::ensure_paired(node, &from)?;
@@ -159,7 +162,7 @@ async fn handle_requests(
                 connection.reply(&None::<Block>).await
             }
             Request::Pair(state) => {
-                connection.reply(&pairing::pair(node, String::new(), &state).await?).await
+                connection.reply(&pairing::pair(node, NO_REQUESTER.to_owned(), &state).await?).await
             }
             Request::Unpair(follower) => {
                 connection.reply(&pairing::unpair(node, &follower).await?).await

@@ -79,6 +79,7 @@ impl Link<'_> {
             ToSource::Unsubscribe(slots) => drop(self.sender.unsubscribe(&slots)),
             ToSource::Probe(sent) => {
                 let offset = self.master.node.replication.last_write_offset();
+                // Rule 13: writes that are not counted yet may already have been acknowledged.
                 let end = self.master.node.count_units();
                 if end.block == self.sender.next_block() {
                     self.offset.store(offset.0, Ordering::Relaxed);
@@ -89,6 +90,7 @@ impl Link<'_> {
         Ok(())
     }
 
+    /// Whether the slot has stayed here since it was subscribed (rule 4).
     fn is_owned(&self, slot: Slot) -> bool {
         self.master.node.tenure(slot).is_some_and(|tenure| self.tenures.get(&slot) == Some(&tenure))
     }
@@ -98,6 +100,7 @@ impl Link<'_> {
         let (mut lineages, end) =
             self.master.node.with_positions(|positions, end| (positions.lineages(slots), end));
         lineages.retain(|slot, _| self.is_owned(*slot));
+        // Rule 1: the backfill sends units up to these positions.
         self.master.wait_replicated(end.offset).await?;
         Ok((lineages, end))
     }
@@ -126,8 +129,9 @@ impl Link<'_> {
         self.send(missing).await
     }
 
-    async fn on_block(&mut self, block: Option<LoggedBlock>) -> anyhow::Result<()> {
-        let end = if let Some((block, end)) = block.as_deref() {
+    async fn on_block(&mut self, block: Option<Arc<LoggedBlock>>) -> anyhow::Result<()> {
+        let end = if let Some(LoggedBlock { block, end }) = block.as_deref() {
+            // Rule 1. Slots may leave during the wait, so ownership is checked after it (rule 4).
             self.master.wait_replicated(*end).await?;
             self.release_moved_slots().await?;
             for message in self.sender.on_block(block) {
@@ -135,6 +139,8 @@ impl Link<'_> {
             }
             *end
         } else {
+            // The follower is too slow for the blocks in memory. The files may still have its
+            // units.
             let (lineages, end) = self.lineages(self.sender.slots()).await?;
             let wanted = self.sender.skip_to(&lineages, end.block);
             self.backfill(wanted).await?;

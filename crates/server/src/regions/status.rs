@@ -22,6 +22,9 @@ pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(4);
 /// The time for which a problem of the follower is shown after its last report.
 const PROBLEM_TTL: Duration = Duration::from_secs(2);
 
+/// The value of `region_lag_ms` while the age of the data has no bound.
+const UNKNOWN_LAG: i64 = -1;
+
 /// Stores a problem, and logs it unless it is a repetition.
 pub(super) fn report(problem: &Mutex<Option<String>>, text: String) {
     if problem.lock().replace(text.clone()).as_ref() != Some(&text) {
@@ -30,8 +33,9 @@ pub(super) fn report(problem: &Mutex<Option<String>>, text: String) {
 }
 
 pub(super) fn node_status(node: &Node) -> NodeStatus {
-    let (stats, usage, slots) =
-        (&node.regions.stats, node.regions.log.usage.lock().clone(), node.shard_slots());
+    let stats = &node.regions.stats;
+    let usage = node.regions.log.usage.lock().clone();
+    let slots = node.shard_slots();
     let offsets = Vec::from_iter(
         stats
             .link_offsets
@@ -110,7 +114,7 @@ pub(crate) fn info(node: &Node, out: &mut String) {
     field("port", &node.live.load().settings.region_port);
     field("term", &region.term);
     if region.role.is_follower() && status.slots > 0 {
-        field("lag_ms", &status.lag_ms.map_or(-1, |lag| lag as i64));
+        field("lag_ms", &status.lag_ms.map_or(UNKNOWN_LAG, |lag| lag as i64));
     }
     if !region.role.is_follower() && node.role.load().is_master() && status.slots > 0 {
         field("links", &status.links);

@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 
 use slotward_regions::{
-    Backfill, Block, CopyJob, Divergence, Lineages, LinkId, Plant, Record, Sender, Tenure,
-    ToFollower, ToSource, is_replicated, planted,
+    Backfill, Block, CopyJob, Divergence, Lineages, LinkId, Plant, Record, Sender,
+    SubscriptionReply, Tenure, ToFollower, ToSource, is_replicated, planted,
 };
 use slotward_topology::SlotRanges;
 use slotward_types::{ReplOffset, Slot};
@@ -283,7 +283,7 @@ impl World<'_> {
                 if let Some(divergence) = receiver.on_subscribed(
                     now,
                     link,
-                    (serial, &accepted, &diverged),
+                    SubscriptionReply { serial, accepted: &accepted, diverged: &diverged },
                     shard.applied.resync,
                     &master.positions,
                 ) {

@@ -76,7 +76,8 @@ struct World<'r> {
 /// The first violation.
 pub fn run(seed: u64, report: &mut Report) -> Verdict {
     let mut random = Random::new(seed);
-    let sites = Region::pair(1, ["east", "west"], false).map(|state| {
+    let pair = Region::pair(1, "east", "west", false);
+    let sites = [pair.primary, pair.follower].map(|state| {
         let shards = 1 + random.below(3);
         let nodes = 1 + random.below(3) as usize;
         Site {

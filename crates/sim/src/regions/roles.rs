@@ -88,8 +88,7 @@ impl World<'_> {
             let (peer, last) =
                 own.inbox.swap_remove(self.random.below(own.inbox.len() as u64) as usize);
             let reached = own.total_checkpoint();
-            if self
-                .transition(site, |own| own.take_over(reached.as_ref()?, (&peer, last.as_ref()?)))
+            if self.transition(site, |own| own.take_over(reached.as_ref()?, &peer, last.as_ref()?))
             {
                 self.report.planned_switches += 1;
                 self.check_switch(site)?;

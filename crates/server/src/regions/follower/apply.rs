@@ -113,9 +113,9 @@ impl Follower {
         let mut rest = &entries[..];
         let mut since_yield = 0;
         while let Some(unit) = rest.chunk_by(|_, next| next.is_joined).next() {
-            let mut count = self.apply_batch((&mut batches, &mut parser), link, rest).await;
+            let mut count = self.apply_batch(&mut batches, &mut parser, link, rest).await;
             if count == 0 {
-                self.apply_alone((&mut applier, &mut parser), link, unit).await?;
+                self.apply_alone(&mut applier, &mut parser, link, unit).await?;
                 count = unit.len();
             }
             rest = &rest[count..];
@@ -133,7 +133,8 @@ impl Follower {
     /// Applies the accepted entries of one unit, once the log may grow.
     async fn apply_alone(
         &self,
-        (applier, parser): (&mut Applier<'_>, &mut EntryParser),
+        applier: &mut Applier<'_>,
+        parser: &mut EntryParser,
         link: LinkId,
         unit: &[Entry<'_>],
     ) -> anyhow::Result<()> {
@@ -147,7 +148,7 @@ impl Follower {
             if accepted.is_empty() {
                 return Ok(());
             }
-            match self.apply_unit((applier, parser), link, &accepted).await {
+            match self.apply_unit(applier, parser, link, &accepted).await {
                 Ok(true) => return Ok(()),
                 Ok(false) => self.wait_writable().await?,
                 Err(error) => {
@@ -162,6 +163,9 @@ impl Follower {
     }
 
     /// Whether this node would count the unit exactly as the primary did.
+    ///
+    /// Positions are derived from this node's own log, so any other unit would make them disagree
+    /// with the primary's.
     pub(super) fn writes_only_its_slot(&self, unit: &Unit<'_>, entry: &Entry<'_>) -> bool {
         let is_cluster = self.node.is_cluster();
         unit.commands()
@@ -171,7 +175,8 @@ impl Follower {
     /// Returns `false`, with nothing applied, if a condition changed while waiting for the locks.
     async fn apply_unit(
         &self,
-        (applier, parser): (&mut Applier<'_>, &mut EntryParser),
+        applier: &mut Applier<'_>,
+        parser: &mut EntryParser,
         link: LinkId,
         entries: &[Entry<'_>],
     ) -> anyhow::Result<bool> {
@@ -190,6 +195,8 @@ impl Follower {
             );
         }
         ensure!(!self.lacks_memory(&commands), OUT_OF_MEMORY);
+        // Checked again under the slot locks: the role may have changed, or a slot may have moved,
+        // while this task waited for them (rule 4).
         let admit = || {
             self.is_writable()
                 && entries.iter().all(|entry| {
@@ -198,10 +205,13 @@ impl Follower {
         };
         let log = |has_succeeded| {
             if has_succeeded {
-                entries
-                    .iter()
-                    .filter_map(|entry| self.receiver.borrow_mut().on_applied(entry))
-                    .for_each(|record| node.append_record(&record));
+                // Rule 10: a new era must be in the log before its first unit.
+                for entry in entries {
+                    let record = self.receiver.borrow_mut().on_applied(entry);
+                    if let Some(record) = record {
+                        node.append_record(&record);
+                    }
+                }
                 self.append(&commands);
             } else if commands.len() > 1 {
                 // Half a transaction matches no position, so the slots must be copied.

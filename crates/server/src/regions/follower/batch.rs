@@ -18,14 +18,19 @@ use crate::platform::clock;
 /// Fewer entries are applied one by one.
 const ENTRIES_MIN: usize = 64;
 
-/// A queued unit: its slot, and the record that must precede it in the log.
-type Queued = (Slot, Option<Record>);
+/// A unit in a batch.
+struct Queued {
+    slot: Slot,
+    /// The start of an era, which must precede the unit in the log (rule 10).
+    record: Option<Record>,
+}
 
 impl Follower {
     /// Applies or skips some leading entries, and returns their number.
     pub(super) async fn apply_batch(
         &self,
-        (batches, parser): (&mut BatchApplier, &mut EntryParser),
+        batches: &mut BatchApplier,
+        parser: &mut EntryParser,
         link: LinkId,
         entries: &[Entry<'_>],
     ) -> usize {
@@ -42,7 +47,7 @@ impl Follower {
         while let [entry, rest @ ..] = &entries[count..]
             && rest.first().is_none_or(|next| !next.is_joined)
             && !batches.is_full()
-            && self.try_queue((batches, parser), link, entry, &mut queued)
+            && self.try_queue(batches, parser, link, entry, &mut queued)
         {
             count += 1;
         }
@@ -71,7 +76,8 @@ impl Follower {
     /// whatever is wrong with it.
     fn try_queue(
         &self,
-        (batches, parser): (&mut BatchApplier, &mut EntryParser),
+        batches: &mut BatchApplier,
+        parser: &mut EntryParser,
         link: LinkId,
         entry: &Entry<'_>,
         queued: &mut Vec<Queued>,
@@ -92,7 +98,8 @@ impl Follower {
                 && self.memory_max() > 0)
             && batches.try_queue(&unit);
         if is_queued {
-            queued.push((entry.slot, self.receiver.borrow_mut().on_applied(entry)));
+            let record = self.receiver.borrow_mut().on_applied(entry);
+            queued.push(Queued { slot: entry.slot, record });
         }
         is_queued
     }
@@ -120,14 +127,14 @@ impl Follower {
     fn log(&self, batch: &UnitBatch, queued: &[Queued], failures: &[Failure]) {
         let node = &self.node;
         let failed_slots: SlotRanges =
-            failures.iter().map(|failure| queued[failure.unit].0).collect();
+            failures.iter().map(|failure| queued[failure.unit].slot).collect();
         if let Some(Failure { error, .. }) = failures.first() {
             // Later units have run too. The data match no position, so the slots must be copied.
             node.append_record(&Record::Clear(failed_slots.clone()));
             self.stop(&failed_slots, &error.to_string());
         }
         node.replication.append_timestamp(clock::unix_now());
-        for (unit, (_, record)) in queued.iter().enumerate() {
+        for (unit, Queued { record, .. }) in queued.iter().enumerate() {
             // It would fail on this node's replicas too.
             if failures.binary_search_by_key(&unit, |failure| failure.unit).is_ok() {
                 continue;

@@ -98,7 +98,8 @@ impl Follower {
         header: CopyHeader,
         mut parts: Spool<ByteBuf>,
     ) -> anyhow::Result<()> {
-        let (node, _turn) = (&self.node, self.installing.lock().await);
+        let node = &self.node;
+        let _turn = self.installing.lock().await;
         let slots = node.with_positions(|positions, _| {
             self.receiver.borrow().replaceable(job, &header.lineages, positions)
         });
@@ -107,6 +108,9 @@ impl Follower {
             return Ok(());
         }
         anyhow::ensure!(self.has_room(&slots, header.bytes), OUT_OF_MEMORY);
+        // The positions are cleared before the data changes, and set only after all of it is
+        // logged. A crash or failover in between thus leaves slots without a position, which are
+        // copied again and keep the region from switching.
         self.log_record(|| Record::Clear(slots.slots().filter(|slot| covers(*slot)).collect()))
             .await?;
         let mut deletions = Vec::new();
@@ -135,13 +139,14 @@ impl Follower {
 
     /// Logs a record in a barrier action, which excludes the handoff of a slot move.
     async fn log_record(&self, record: impl Fn() -> Record) -> anyhow::Result<()> {
-        while self
-            .node
-            .barrier
-            .run(|| self.is_writable().then(|| self.node.append_record(&record())))
-            .await
-            .is_none()
-        {
+        let try_append = || {
+            let is_writable = self.is_writable();
+            if is_writable {
+                self.node.append_record(&record());
+            }
+            is_writable
+        };
+        while !self.node.barrier.run(try_append).await {
             self.wait_writable().await?;
         }
         Ok(())

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use slotward_regions::{LinkId, Resync, ToFollower, ToSource};
+use slotward_regions::{LinkId, Resync, SubscriptionReply, ToFollower, ToSource};
 use slotward_tasks::spawn_local;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
@@ -61,18 +61,14 @@ impl Follower {
         match message {
             ToFollower::Units(block) => self.apply_block(link, &block).await?,
             ToFollower::Subscribed { serial, accepted, diverged } => {
-                let reply = (serial, &accepted, &diverged);
+                let reply = SubscriptionReply { serial, accepted: &accepted, diverged: &diverged };
                 let resync =
                     self.node.regions.region().map_or(Resync::Never, |region| region.resync);
-                if let Some(divergence) = self.node.with_positions(|positions, _| {
-                    self.receiver.borrow_mut().on_subscribed(
-                        clock::boot_now(),
-                        link,
-                        reply,
-                        resync,
-                        positions,
-                    )
-                }) {
+                let divergence = self.node.with_positions(|positions, _| {
+                    let mut receiver = self.receiver.borrow_mut();
+                    receiver.on_subscribed(clock::boot_now(), link, reply, resync, positions)
+                });
+                if let Some(divergence) = divergence {
                     spawn_local(self.clone().save_surplus(divergence));
                 }
             }

@@ -76,13 +76,15 @@ impl Follower {
         follower
     }
 
+    /// Whether the epoch and the term last. A takeover raises the term, which is what keeps the old
+    /// primary's units out of the new one.
     pub(super) fn is_current(&self) -> bool {
         self.master.is_current()
             && self
                 .node
                 .regions
                 .region()
-                .is_some_and(|own| (own.pair, own.term) == (self.region.pair, self.region.term))
+                .is_some_and(|own| own.pair == self.region.pair && own.term == self.region.term)
     }
 
     pub(super) fn set_sources(&self, sources: Vec<SourceMaster>) {
@@ -90,8 +92,8 @@ impl Follower {
     }
 
     async fn run(self: Rc<Self>) {
-        let (mut links, mut copies) =
-            (BTreeMap::<NodeId, JoinHandle<()>>::new(), Vec::<JoinHandle<()>>::new());
+        let mut links = BTreeMap::<NodeId, JoinHandle<()>>::new();
+        let mut copies = Vec::<JoinHandle<()>>::new();
         let stats = &self.node.regions.stats;
         let mut link_ids = (0..).map(LinkId);
         while self.is_current() {
@@ -111,12 +113,8 @@ impl Follower {
                 .filter(|source| source.slots.intersects(&self.owned.borrow()))
             {
                 links.entry(source.id).or_insert_with(|| {
-                    spawn_local(
-                        self.clone().run_link(
-                            link_ids.next().expect("the range is endless"),
-                            source.clone(),
-                        ),
-                    )
+                    let link = link_ids.next().expect("the range is endless");
+                    spawn_local(self.clone().run_link(link, source.clone()))
                 });
                 while copies.len() < copies_max
                     && let Some(job) =
@@ -128,7 +126,8 @@ impl Follower {
             self.publish(progress);
             sleep(TICK).await;
         }
-        (*stats.progress.lock(), *stats.link_error.lock()) = Default::default();
+        *stats.progress.lock() = Progress::default();
+        *stats.link_error.lock() = None;
     }
 
     fn publish(&self, progress: Progress) {

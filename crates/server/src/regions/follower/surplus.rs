@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use slotward_regions::{Block, Divergence, UNSAVED, WriteId, is_empty_command};
+use slotward_regions::{Block, Divergence, EMPTY_DB_ARG, UNSAVED, WriteId, is_empty_command};
 use slotward_replication::Unit;
 
 use super::Follower;
@@ -13,6 +13,8 @@ use crate::regions::backfill;
 use crate::regions::spool::Spool;
 
 impl Follower {
+    /// Rule 11: the slots are copied only once their writes are saved. If that fails, they stop and
+    /// keep their data.
     pub(super) async fn save_surplus(self: Rc<Self>, mut divergence: Divergence) {
         match self.write_rollback_files(&mut divergence).await {
             Ok(()) => self.node.with_positions(|positions, _| {
@@ -53,6 +55,8 @@ impl Follower {
             Ok(true)
         };
         rollback::save_commands(node, (Cause::Region, &label), add_units).await?;
+        // Slots whose lost units were not all found in the logs are saved whole, like unrelated
+        // ones.
         unrelated.extend(&surplus.slots());
         if unrelated.is_empty() {
             Ok(())
@@ -73,7 +77,7 @@ fn add_unit(
         *last_flush = None;
         return out.add_annotated(unit, &id.to_annotation());
     }
-    for target in unit.commands().filter_map(|(_, argv)| argv.get(3)) {
+    for target in unit.commands().filter_map(|(_, argv)| argv.get(EMPTY_DB_ARG)) {
         if last_flush.replace(target.to_vec()).as_deref() != Some(target) {
             match String::from_utf8_lossy(target).parse() {
                 Ok(db) => out.add_command(db, &[b"FLUSHDB"])?,

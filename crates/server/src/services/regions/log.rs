@@ -21,12 +21,17 @@ const TAIL_BYTES: usize = 4 << 20;
 const UNWRITTEN_BYTES_MAX: usize = 32 << 20;
 const BLOCK_OVERHEAD_BYTES: usize = 128;
 
-/// A block, and the replication offset after its last unit.
-pub(crate) type LoggedBlock = Arc<(Block, ReplOffset)>;
+/// A block of the region log.
+pub(crate) struct LoggedBlock {
+    pub(crate) block: Block,
+    /// The replication offset after the last unit. The block may leave the region once the in-sync
+    /// set holds it (rule 1).
+    pub(crate) end: ReplOffset,
+}
 
 #[derive(Default)]
 struct Tail {
-    blocks: VecDeque<LoggedBlock>,
+    blocks: VecDeque<Arc<LoggedBlock>>,
     /// The numbers of the first block, and of the first unwritten one.
     first: u64,
     written: u64,
@@ -44,7 +49,7 @@ impl Tail {
             > if self.first < self.written { written_max } else { UNWRITTEN_BYTES_MAX }
             && let Some(oldest) = self.blocks.pop_front()
         {
-            self.weight -= weight(&oldest.0);
+            self.weight -= weight(&oldest.block);
             self.first += 1;
         }
         self.written = self.written.max(self.first);
@@ -69,7 +74,7 @@ impl RegionLog {
     pub(crate) fn append(&self, block: Block, end: ReplOffset) {
         let mut tail = self.tail.lock();
         tail.weight += weight(&block);
-        tail.blocks.push_back(Arc::new((block, end)));
+        tail.blocks.push_back(Arc::new(LoggedBlock { block, end }));
         tail.trim(TAIL_BYTES);
         self.appended.notify_waiters();
     }
@@ -80,7 +85,7 @@ impl RegionLog {
     }
 
     /// Waits for a block. Returns `None` if it is no longer in memory.
-    pub(crate) async fn block(&self, number: u64) -> Option<LoggedBlock> {
+    pub(crate) async fn block(&self, number: u64) -> Option<Arc<LoggedBlock>> {
         loop {
             let appended = self.appended.notified();
             {
@@ -94,7 +99,7 @@ impl RegionLog {
     }
 
     /// The blocks in memory.
-    pub(crate) fn recent(&self) -> Vec<LoggedBlock> {
+    pub(crate) fn recent(&self) -> Vec<Arc<LoggedBlock>> {
         self.tail.lock().blocks.iter().cloned().collect()
     }
 
@@ -119,7 +124,7 @@ impl RegionLog {
                 tail.end(),
             )
         };
-        let usage = writer.write(settings, blocks.iter().map(|logged| &logged.0));
+        let usage = writer.write(settings, blocks.iter().map(|logged| &logged.block));
         *self.usage.lock() = usage;
         let mut tail = self.tail.lock();
         tail.written = tail.written.max(end);

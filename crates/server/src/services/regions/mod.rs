@@ -1,4 +1,6 @@
 //! The node's state for replication between regions. The links are in `crate::regions`.
+//!
+//! Rule numbers refer to docs/internals/cross-region.md.
 
 pub(crate) mod log;
 pub(crate) mod segments;
@@ -26,6 +28,8 @@ pub(crate) const POSITIONS_AUX: &str = "slotward-positions";
 const MODE_BITS: u32 = 3;
 /// Writers wait while more of the replication log is not counted.
 const UNCOUNTED_BYTES_MAX: u64 = 64 << 20;
+/// The write limit of a node that does not count. It is 0 so that it is also the default.
+const NO_WRITE_LIMIT: u64 = 0;
 
 /// The effect of the region's role on clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,12 +39,15 @@ pub(crate) enum Mode {
     Primary,
     /// Writes wait for the outcome of a switch.
     Paused,
-    /// The outcome of a switch is overdue, so writes are refused.
+    /// The outcome of a switch is overdue, so writes are refused. They cannot resume, because the
+    /// follower may have taken over (rule 15).
     Undecided,
     Follower,
 }
 
 /// The mode, and a counter of the other changes that outdate a batch's admission.
+///
+/// They share one word, so that a single load tells a worker whether to admit its batch again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Gate(u32);
 
@@ -64,10 +71,10 @@ impl Gate {
 
     /// For a write that has waited since its admission, possibly through a switch.
     pub(crate) fn check_writable(self) -> Result<(), CmdError> {
-        match self.is_writable() {
-            true => Ok(()),
-            false => Err(CmdError::text("UNBLOCKED this region is not the primary any more")),
+        if !self.is_writable() {
+            return Err(CmdError::text("UNBLOCKED this region is not the primary any more"));
         }
+        Ok(())
     }
 }
 
@@ -135,7 +142,7 @@ pub(crate) struct RegionState {
     /// Set once the data is loaded.
     pub(crate) started: OnceLock<()>,
     pub(crate) counter: Mutex<Option<Counter>>,
-    /// The replication offset beyond which writers wait for the counter; 0 without one.
+    /// The replication offset beyond which writers wait for the counter, or [`NO_WRITE_LIMIT`].
     write_limit: AtomicU64,
     /// The slots that have a position.
     pub(crate) positioned: ArcSwap<SlotRanges>,
@@ -197,14 +204,15 @@ impl RegionState {
 
     /// Publishes how far the replication log is counted, or that it no longer is.
     pub(crate) fn set_counted(&self, offset: Option<ReplOffset>) {
-        let limit = offset.map_or(0, |offset| offset.0 + UNCOUNTED_BYTES_MAX);
+        let limit = offset.map_or(NO_WRITE_LIMIT, |offset| offset.0 + UNCOUNTED_BYTES_MAX);
         self.write_limit.store(limit, Ordering::Relaxed);
     }
 
     /// Whether a client that has written up to this offset should wait for the counter.
     #[inline]
     pub(crate) fn is_far_ahead_of_counter(&self, offset: ReplOffset) -> bool {
-        (1..offset.0).contains(&self.write_limit.load(Ordering::Relaxed))
+        let limit = self.write_limit.load(Ordering::Relaxed);
+        limit != NO_WRITE_LIMIT && limit < offset.0
     }
 
     pub(crate) fn set_positioned(&self, slots: &SlotRanges) {

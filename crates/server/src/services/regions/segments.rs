@@ -13,6 +13,7 @@ use std::io::{self, BufReader, Write};
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use slotward_config::Settings;
 use slotward_regions::frame::{self, Codec};
 use slotward_regions::{Backfill, Block};
@@ -24,7 +25,33 @@ const SEGMENT_BYTES_MAX: u64 = 16 << 20;
 /// Segments shrink so that a small log has at least this many.
 const SEGMENTS_MIN: u64 = 8;
 
-type Index = BTreeMap<Slot, (u64, u64)>;
+type Index = BTreeMap<Slot, CountRange>;
+
+/// The lowest and highest count of a slot's units in a segment.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+struct CountRange {
+    low: u64,
+    high: u64,
+}
+
+impl CountRange {
+    /// No unit yet. The first count replaces both bounds.
+    const EMPTY: CountRange = CountRange { low: u64::MAX, high: 0 };
+
+    fn add(&mut self, count: u64) {
+        self.low = count.min(self.low);
+        self.high = count.max(self.high);
+    }
+
+    fn is_empty(self) -> bool {
+        self.low > self.high
+    }
+
+    /// Whether the segment may have the unit that follows `count`.
+    fn may_continue(self, count: u64) -> bool {
+        (self.low.saturating_sub(1)..self.high).contains(&count)
+    }
+}
 
 /// The state of the files.
 #[derive(Debug, Clone, Default)]
@@ -81,11 +108,10 @@ pub(crate) fn search(
         let open = |extension| File::open(path(settings, created, extension)).map(BufReader::new);
         let has_next = |index: Index| {
             backfill.counts().any(|(slot, count)| {
-                index
-                    .get(&slot)
-                    .is_some_and(|(low, high)| (low.saturating_sub(1)..*high).contains(&count))
+                index.get(&slot).is_some_and(|range| range.may_continue(count))
             })
         };
+        // A segment without a readable index must be searched.
         if !open("idx").and_then(|mut file| frame::read(&mut file)).map_or(true, has_next) {
             continue;
         }
@@ -111,8 +137,8 @@ struct OpenSegment {
     file: File,
     created: i64,
     bytes: u64,
-    /// The lowest and highest count, by slot.
-    counts: Vec<(u64, u64)>,
+    /// Indexed by slot.
+    counts: Vec<CountRange>,
 }
 
 /// Appends to the newest segment, and removes the oldest.
@@ -158,10 +184,7 @@ impl SegmentWriter {
             return Err(error);
         }
         for entry in block.entries() {
-            let ((low, high), count) =
-                (&mut segment.counts[entry.slot.index()], entry.position.count);
-            *low = count.min(*low);
-            *high = count.max(*high);
+            segment.counts[entry.slot.index()].add(entry.position.count);
         }
         segment.bytes += bytes.len() as u64;
         self.usage.bytes += bytes.len() as u64;
@@ -170,7 +193,7 @@ impl SegmentWriter {
             return Ok(());
         }
         let index: Index =
-            Slot::all().zip(segment.counts).filter(|(_, (low, high))| low <= high).collect();
+            Slot::all().zip(segment.counts).filter(|(_, range)| !range.is_empty()).collect();
         fs::write(path(settings, segment.created, "idx"), frame::encode(&index, Codec::Lz4))
     }
 
@@ -180,7 +203,12 @@ impl SegmentWriter {
         let created = clock::unix_now().0.max(self.newest.saturating_add(1));
         let file = File::create_new(path(settings, created, "log"))?;
         self.usage.oldest.get_or_insert(UnixMillis(created));
-        Ok(OpenSegment { file, created, bytes: 0, counts: vec![(u64::MAX, 0); Slot::COUNT.into()] })
+        Ok(OpenSegment {
+            file,
+            created,
+            bytes: 0,
+            counts: vec![CountRange::EMPTY; Slot::COUNT.into()],
+        })
     }
 
     /// Applies `region-log-size`. The log also leaves as much disk space free as it uses, so that
@@ -189,6 +217,7 @@ impl SegmentWriter {
         let mut segments = list(settings);
         self.newest = segments.back().map_or(0, |(created, _)| *created);
         let mut bytes: u64 = segments.iter().map(|(_, bytes)| bytes).sum();
+        // If the free space is unknown, only `region-log-size` applies.
         let free = rustix::fs::statvfs(&*settings.dir)
             .map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
         let bytes_max = settings.region_log_size.min(bytes.midpoint(free));
