@@ -63,8 +63,7 @@ pub fn apply(topology: &mut Topology, index: u64, entry: &Entry) -> ApplyResult 
             common::set(topology, *kind, *version, payload)
         }
         Entry::BeginMove { slots, source, source_epoch, target, target_epoch } => {
-            let source = (*source, *source_epoch);
-            moves::begin(topology, slots, source, (*target, *target_epoch))
+            moves::begin(topology, slots, *source, *source_epoch, *target, *target_epoch)
         }
         Entry::CommitMove { id, source_epoch, target_epoch, by } => {
             moves::commit(topology, *id, *source_epoch, *target_epoch, *by)

@@ -18,10 +18,11 @@
 //! The outcome is never sent by the peer or inferred from a timeout: a source that times out
 //! proposes a cancel and keeps waiting.
 //!
-//! A copy is staged in place: its keys enter the data set and the log as ordinary writes, in slots that the shard does
-//! not serve. So replicas, snapshots and the append-only log have them without knowing of moves, and the topology
-//! alone determines what is visible. Which copies are staged is known only to the master, for one epoch. A new master
-//! serves the slots that the topology gives its shard, and removes the keys of all others.
+//! A copy is staged in place: its keys enter the data set and the log as ordinary writes, in slots
+//! that the shard does not serve. So replicas, snapshots and the append-only log have them without
+//! knowing of moves, and the topology alone determines what is visible. Which copies are staged is
+//! known only to the master, for one epoch. A new master serves the slots that the topology gives
+//! its shard, and removes the keys of all others.
 //!
 //! **Invariants:** a paused source serves the slots again only after a cancel; a staged copy
 //! becomes visible only after its own move commits; a node that may execute commands on a slot
@@ -41,7 +42,7 @@ use slotward_types::{Epoch, Millis, ReplOffset, Slot};
 
 use crate::entry::Entry;
 use crate::plant::{Plant, planted};
-use source::Source;
+use source::{Source, StagedReport};
 use target::Target;
 
 /// Grace period for keys left in a reassigned slot, so that `redis-cli --cluster fix` can still
@@ -51,7 +52,7 @@ const REASSIGNED_GRACE: Millis = Millis(5000);
 /// A node's slot move configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MoveConfig {
-    /// This node.
+    /// This node, in its current incarnation.
     pub me: Member,
     /// Whether writes are acknowledged only when the whole in-sync set holds them.
     pub in_sync: bool,
@@ -61,7 +62,7 @@ pub struct MoveConfig {
     pub pause_max: Millis,
     /// Maximum time without progress before the source reconnects.
     pub stall_max: Millis,
-    /// The retry interval.
+    /// The wait before a reconnection, and before a proposal or a progress report is repeated.
     pub retry_interval: Millis,
     /// Maximum number of connection attempts by a source.
     pub attempts_max: u32,
@@ -259,8 +260,15 @@ pub struct MoveMachine {
     /// Slots that this incarnation has seen in a move from or to this shard. Any local keys left in
     /// these slots also exist on another shard.
     moved_slots: SlotRanges,
-    /// Slots reassigned without a move, and when this master learned of the reassignment.
-    reassigned_slots: VecDeque<(Millis, SlotRanges)>,
+    /// Oldest first. Their keys are discarded after [`REASSIGNED_GRACE`].
+    reassigned_slots: VecDeque<Reassignment>,
+}
+
+/// Slots that the shard lost without a move, so that their owner may lack the local keys.
+#[derive(Debug)]
+struct Reassignment {
+    learned_at: Millis,
+    slots: SlotRanges,
 }
 
 /// Applies a record to the stages and appends it to the log.
@@ -292,6 +300,8 @@ impl MoveMachine {
         event: MoveEvent,
         effects: &mut Vec<MoveEffect>,
     ) {
+        // The effects of the previous step have been executed, so its records are in the log now.
+        // This must precede the event, which may add a record that is not.
         self.targets.values_mut().for_each(|target| target.resolve_offset(offsets));
         self.on_event(now, offsets, event, effects);
         self.discard_reassigned(now, effects);
@@ -326,9 +336,12 @@ impl MoveMachine {
             let owner = self.topology.owner_of(slot);
             return owner.map_or(Admission::Unassigned, |owner| Admission::Elsewhere(owner.id));
         }
-        let has_slot = |source: &&Source| source.slot_move.slots.contains(slot);
-        if let Some(source) = self.sources.values().filter(has_slot).find(|s| s.is_paused()) {
-            return Admission::Wait(source.id);
+        // The topology still names this shard, but the commit may already be in the Raft log. A
+        // write would then miss the copy, and a read could miss the new owner's writes.
+        for source in self.sources.values() {
+            if source.slot_move.slots.contains(slot) && source.is_paused() {
+                return Admission::Wait(source.id);
+            }
         }
         assert!(
             !self.stages.0.iter().any(|(key, stage)| {
@@ -343,6 +356,9 @@ impl MoveMachine {
 
     /// Returns the shard and epoch if this node is the master both in the topology and in its local
     /// role.
+    ///
+    /// The two change at different times. Either alone would let a deposed master go on, or a new
+    /// one begin before it has taken over.
     fn mastered_shard(&self) -> Option<(&Shard, Epoch)> {
         let shard = self.topology.shard_of(self.config.me.node)?;
         let epoch = self.master_epoch?;
@@ -387,18 +403,22 @@ impl MoveMachine {
             }
             MoveEvent::Staged { id, attempt, upto, replicated } => {
                 if let Some(source) = self.sources.get_mut(&id) {
-                    source.on_staged(now, config, offsets, (attempt, upto, replicated), effects);
+                    let report = StagedReport { attempt, staged_offset: upto, replicated };
+                    source.on_staged(now, config, offsets, report, effects);
                 }
             }
             MoveEvent::StreamOpened { key, attempt, from } => {
-                let stages = &mut self.stages;
-                let target = self.targets.get_mut(&key.id);
-                if !target.is_some_and(|t| t.on_open(key, attempt, from, stages, effects)) {
+                // The source may have learned of the move before this node. It will try again.
+                let is_accepted = match self.targets.get_mut(&key.id) {
+                    Some(target) => target.on_open(key, attempt, from, &mut self.stages, effects),
+                    None => false,
+                };
+                if !is_accepted {
                     effects.push(MoveEffect::RefuseStream { id: key.id, attempt });
                 }
             }
             MoveEvent::Piece { key, attempt, piece, empty } => {
-                self.on_piece(key, attempt, (piece, empty), effects);
+                self.on_piece(key, attempt, piece, empty, effects);
             }
             MoveEvent::StageFailed(id) => {
                 if self.targets.contains_key(&id) {
@@ -410,6 +430,9 @@ impl MoveMachine {
 
     /// Rule 11: a piece is accepted only if its move, source epoch and connection attempt all match
     /// the staged copy.
+    ///
+    /// Pieces of a closed connection can still arrive. They belong to another snapshot, so mixing
+    /// them into this copy would corrupt it.
     fn matching_move(&self, key: StageKey, attempt: u32) -> Option<MoveId> {
         if planted(Plant::MoveStreamUnchecked) {
             return self.targets.keys().next().copied();
@@ -421,11 +444,16 @@ impl MoveMachine {
         &mut self,
         key: StageKey,
         attempt: u32,
-        (piece, empty): (Piece, bool),
+        piece: Piece,
+        empty: bool,
         effects: &mut Vec<MoveEffect>,
     ) {
         let target = self.matching_move(key, attempt).and_then(|id| self.targets.get_mut(&id));
-        if !target.is_some_and(|target| target.on_piece(piece, empty, &mut self.stages, effects)) {
+        let is_accepted = match target {
+            Some(target) => target.on_piece(piece, empty, &mut self.stages, effects),
+            None => false,
+        };
+        if !is_accepted {
             effects.push(MoveEffect::RefuseStream { id: key.id, attempt });
         }
     }
@@ -436,7 +464,9 @@ impl MoveMachine {
         if self.mastered_shard().is_none() {
             return;
         }
-        // The previous master may have failed before dropping the data of slots that moved away.
+        // The previous master may have failed before it deleted a cancelled copy, or the keys of
+        // slots that moved away. If this node saw the slots move, their owner has the keys.
+        // Otherwise these may be the only copy, so they go to a rollback file first.
         let mut foreign_slots = self.foreign_slots();
         let moved_away = foreign_slots.intersection(&self.moved_slots);
         foreign_slots.remove(&moved_away);
@@ -463,10 +493,10 @@ impl MoveMachine {
 
     /// Discards the keys left in reassigned slots. They would reappear if the slot came back.
     fn discard_reassigned(&mut self, now: Millis, effects: &mut Vec<MoveEffect>) {
-        while let Some((_, slots)) =
-            self.reassigned_slots.pop_front_if(|(at, _)| now.since(*at) >= REASSIGNED_GRACE)
-        {
-            let mut slots = slots.intersection(&self.foreign_slots());
+        let is_due = |oldest: &mut Reassignment| now.since(oldest.learned_at) >= REASSIGNED_GRACE;
+        while let Some(reassignment) = self.reassigned_slots.pop_front_if(is_due) {
+            // During the grace period, a slot may have returned or begun to receive a copy.
+            let mut slots = reassignment.slots.intersection(&self.foreign_slots());
             slots.remove(&self.moved_slots);
             if !slots.is_empty() {
                 record(&mut self.stages, effects, MoveRecord::Discard { slots });
@@ -483,6 +513,8 @@ impl MoveMachine {
         self.sources.clear();
         self.targets.clear();
         self.reassigned_slots.clear();
+        // Another master may import the same slots before this node is promoted again. A stage kept
+        // from now would then be dropped, and would delete keys that the shard owns.
         if !planted(Plant::MoveStagesOutliveEpoch) {
             self.stages = Stages::default();
         }
@@ -492,21 +524,23 @@ impl MoveMachine {
         let mut lost_slots =
             self.mastered_shard().map(|(shard, _)| shard.slots.clone()).unwrap_or_default();
         // Keys imported from a removed shard would otherwise remain here, inaccessible.
-        let open = self
-            .mastered_shard()
-            .into_iter()
-            .flat_map(|(shard, _)| self.topology.moves.open_slots_of(shard.id));
-        for (slot, open) in open {
-            if matches!(open, OpenSlot::Importing(from) if !topology.shards.contains_key(&from)) {
-                lost_slots.insert(slot);
+        if let Some((shard, _)) = self.mastered_shard() {
+            for (slot, open) in self.topology.moves.open_slots_of(shard.id) {
+                if let OpenSlot::Importing(from) = open
+                    && !topology.shards.contains_key(&from)
+                {
+                    lost_slots.insert(slot);
+                }
             }
         }
         self.topology = topology;
         self.track_moved_slots();
         lost_slots.remove(&self.moved_slots);
-        self.mastered_shard().into_iter().for_each(|(shard, _)| lost_slots.remove(&shard.slots));
+        if let Some((shard, _)) = self.mastered_shard() {
+            lost_slots.remove(&shard.slots);
+        }
         if !lost_slots.is_empty() {
-            self.reassigned_slots.push_back((now, lost_slots));
+            self.reassigned_slots.push_back(Reassignment { learned_at: now, slots: lost_slots });
         }
         // If deposed, neither resume nor finish any move: `admit` rejects the slots, and the node
         // is about to step down.
@@ -520,11 +554,10 @@ impl MoveMachine {
     fn track_moved_slots(&mut self) {
         let Some(shard) = self.topology.shard_of(self.config.me.node) else { return };
         self.moved_slots.remove(&self.moved_slots.intersection(&shard.slots));
-        let running = self.topology.moves.running.values();
-        for slot_move in
-            running.filter(|slot_move| [slot_move.source, slot_move.target].contains(&shard.id))
-        {
-            self.moved_slots.extend(&slot_move.slots);
+        for slot_move in self.topology.moves.running.values() {
+            if slot_move.source == shard.id || slot_move.target == shard.id {
+                self.moved_slots.extend(&slot_move.slots);
+            }
         }
     }
 
@@ -532,6 +565,8 @@ impl MoveMachine {
     fn apply_decisions(&mut self, now: Millis, effects: &mut Vec<MoveEffect>) {
         let topology = Arc::clone(&self.topology);
         let me = topology.shard_of(self.config.me.node).expect("this node is a shard's master");
+        // One topology can show both the end of a move and the start of another of the same slots.
+        // The old move is finished first, so that its cleanup is ordered before the new copy.
         self.finish_outgoing(me, effects);
         self.finish_incoming(me, effects);
         for (&id, slot_move) in &topology.moves.running {
@@ -548,6 +583,9 @@ impl MoveMachine {
     }
 
     /// Applies the outcomes of outgoing moves.
+    ///
+    /// The topology keeps no record of a cancel, so the outcome is read from ownership: a shard
+    /// that still owns all the slots of a finished move goes on serving them.
     fn finish_outgoing(&mut self, me: &Shard, effects: &mut Vec<MoveEffect>) {
         let running = &Arc::clone(&self.topology).moves.running;
         let finished_ids: Vec<MoveId> =

@@ -8,7 +8,7 @@ use super::{MoveConfig, MoveEffect, MoveOffsets};
 use crate::entry::Entry;
 use crate::plant::{Plant, planted};
 
-/// The source's phase.
+/// How far the source has come. No phase leads back from a pause.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
     /// No connection to the target's master.
@@ -20,6 +20,16 @@ pub(super) enum Phase {
     /// Nothing touches the slots after `end`. Only a decision in the sentinels' log ends this
     /// phase.
     Paused { since: Millis, end: ReplOffset },
+}
+
+/// What the target reports about the copy of one connection attempt.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct StagedReport {
+    pub(super) attempt: u32,
+    /// The offset in the source's log up to which the target has the slots' changes.
+    pub(super) staged_offset: ReplOffset,
+    /// Whether the snapshot is on the target's disk and on its whole in-sync set.
+    pub(super) replicated: bool,
 }
 
 /// The state of one move on the source's master.
@@ -67,6 +77,8 @@ impl Source {
                 if self.attempt == config.attempts_max {
                     return self.propose_cancel(now, config, effects);
                 }
+                // Each attempt takes a new snapshot. Its number lets both sides tell its messages
+                // from those of a connection that was given up.
                 self.attempt += 1;
                 self.last_progress = now;
                 self.staged_offset = None;
@@ -87,6 +99,8 @@ impl Source {
             }
             Phase::Streaming => {}
             Phase::Pausing { since } | Phase::Paused { since, .. } => {
+                // The timeout does not end the pause. The target may have committed already, and
+                // resuming would give the slots two owners (rule 11).
                 if now.since(since) >= config.pause_max {
                     self.propose_cancel(now, config, effects);
                 }
@@ -144,16 +158,17 @@ impl Source {
         }
     }
 
-    /// Handles a progress report. `replicated` means that the target's whole in-sync set has the
-    /// snapshot, so a failover after the commit loses no more than any other failover.
+    /// Handles a progress report, and pauses the slots once little is left to do.
     pub(super) fn on_staged(
         &mut self,
         now: Millis,
         config: &MoveConfig,
         offsets: MoveOffsets,
-        (attempt, staged_offset, replicated): (u32, ReplOffset, bool),
+        report: StagedReport,
         effects: &mut Vec<MoveEffect>,
     ) {
+        let StagedReport { attempt, staged_offset, replicated } = report;
+        // A report of an earlier attempt describes a copy that the current one replaces.
         if attempt != self.attempt || self.phase != Phase::Streaming {
             return;
         }
@@ -163,6 +178,9 @@ impl Source {
             self.staged_offset = Some(staged_offset);
             self.last_progress = now;
         }
+        // Clients wait from the pause until the outcome, so the slow work must be done by now. With
+        // the snapshot on the whole in-sync set, a failover of the target after the commit loses no
+        // more than any other failover (rule 11).
         if replicated && is_caught_up {
             self.phase = Phase::Pausing { since: now };
             effects.push(MoveEffect::Pause { id: self.id, slots: self.slot_move.slots.clone() });

@@ -10,9 +10,9 @@ use slotward_types::{Epoch, ReplOffset};
 /// a diverged replication log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct StageKey {
-    /// The slot move's ID.
+    /// Never reused, so a cancelled move is not mistaken for a later one of the same slots.
     pub id: MoveId,
-    /// The source's epoch.
+    /// The epoch of the master that sends the copy.
     pub source_epoch: Epoch,
 }
 
@@ -94,9 +94,9 @@ pub struct Stage {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PieceOrder {
     Next,
-    /// A duplicate.
+    /// Already received. It is ignored, because commands such as `INCR` must not run twice.
     Duplicate,
-    /// An earlier piece is missing.
+    /// An earlier piece is missing, so the copy cannot be completed on this connection.
     Gap,
 }
 

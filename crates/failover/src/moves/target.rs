@@ -37,6 +37,14 @@ impl RecordPosition {
     }
 }
 
+/// A progress report that was sent to the source.
+#[derive(Debug, Clone, Copy)]
+struct SentReport {
+    upto: ReplOffset,
+    replicated: bool,
+    sent_at: Millis,
+}
+
 /// The state of one move on the target's master.
 #[derive(Debug)]
 pub(super) struct Target {
@@ -46,10 +54,11 @@ pub(super) struct Target {
     attempt: u32,
     /// The last offset received from the source. Set once the whole snapshot has arrived.
     received_offset: Option<ReplOffset>,
+    /// The snapshot's last part. The source pauses only once this is replicated and saved.
     snapshot_record: RecordPosition,
+    /// The final piece, which the commit waits for.
     final_record: RecordPosition,
-    /// The last progress report sent to the source.
-    last_report: Option<(ReplOffset, bool, Millis)>,
+    last_report: Option<SentReport>,
     commit_proposed_at: Option<Millis>,
 }
 
@@ -81,6 +90,7 @@ impl Target {
         stages: &mut Stages,
         effects: &mut Vec<MoveEffect>,
     ) -> bool {
+        // Attempts only increase, so a delayed connection cannot wipe the copy of a later one.
         if key != self.key() || from != self.source_master || attempt <= self.attempt {
             return false;
         }
@@ -134,11 +144,12 @@ impl Target {
             }
         };
         record(stages, effects, MoveRecord::Piece { key, piece: staged });
-        if let Piece::Part(_, Some(_)) | Piece::Final(_) = piece {
-            effects.push(MoveEffect::Flush {
-                id: self.id,
-                needs_snapshot: !matches!(piece, Piece::Final(_)),
-            });
+        let id = self.id;
+        match piece {
+            Piece::Part(_, Some(_)) => effects.push(MoveEffect::Flush { id, needs_snapshot: true }),
+            // The source is paused now, and its clients cannot wait for a snapshot to be saved.
+            Piece::Final(_) => effects.push(MoveEffect::Flush { id, needs_snapshot: false }),
+            Piece::Part(_, None) | Piece::Entries(..) => {}
         }
         true
     }
@@ -164,16 +175,19 @@ impl Target {
         // The copy must be durable here, because the source deletes the keys after the commit.
         let replicated = self.snapshot_record.is_before(offsets.replicated)
             && self.snapshot_record.is_on_disk(offsets.saved);
+        // An unchanged report is repeated, or the source would take a target that waits for its
+        // replicas or its disk for a stalled one.
         let is_reported = |upto| {
-            self.last_report.is_some_and(|(before, was_replicated, at)| {
-                (before, was_replicated) == (upto, replicated)
-                    && now.since(at) < config.retry_interval
+            self.last_report.is_some_and(|last| {
+                last.upto == upto
+                    && last.replicated == replicated
+                    && now.since(last.sent_at) < config.retry_interval
             })
         };
         if let Some(upto) = upto
             && !is_reported(upto)
         {
-            self.last_report = Some((upto, replicated, now));
+            self.last_report = Some(SentReport { upto, replicated, sent_at: now });
             let id = self.id;
             let attempt = self.attempt;
             let to = self.source_master;
@@ -182,6 +196,8 @@ impl Target {
         if !self.may_commit(offsets, config) {
             return;
         }
+        // A proposal can be lost. Repeating it is safe: the commit names the move, and is rejected
+        // once that move has ended.
         if self.commit_proposed_at.is_none_or(|last| now.since(last) >= config.retry_interval) {
             self.commit_proposed_at = Some(now);
             assert!(
@@ -200,8 +216,12 @@ impl Target {
 
     /// Rule 11: in in-sync mode, every promotable replica must hold the whole copy. Otherwise the
     /// snapshot suffices, and later writes can be lost like any other unreplicated tail.
+    ///
+    /// The source deletes its keys after the commit. From then on, only the nodes that the target
+    /// shard may promote, and its disk, can bring them back.
     fn may_commit(&self, offsets: MoveOffsets, config: &MoveConfig) -> bool {
         match self.final_record {
+            // Without the final piece, the source may still be accepting writes.
             RecordPosition::Absent => false,
             _ if planted(Plant::MoveSkipsReplicaWait) => true,
             RecordPosition::Appended => !config.in_sync,

@@ -1,8 +1,12 @@
 //! Slot moves in the Raft log (rule 11): a move records both shards' epochs, and is cancelled if
 //! either changes.
+//!
+//! Every sentinel applies these entries in the same order. Of a commit, a cancel and a failover
+//! that race, the first in the log therefore decides the move, and a later commit or cancel finds
+//! no move with its ID.
 
 use slotward_topology::{
-    CommittedMove, MOVES_MAX, Member, Move, MoveId, Phase, SlotRanges, Topology,
+    CommittedMove, MOVES_MAX, Member, Move, MoveId, Phase, ShardId, SlotRanges, Topology,
 };
 use slotward_types::Epoch;
 
@@ -10,13 +14,14 @@ use super::{ApplyResult, refused, registered_node, shard_at_epoch, shard_mut};
 use crate::entry::{Change, Rejected};
 use crate::plant::{Plant, planted};
 
-type ShardEpoch = (slotward_topology::ShardId, Epoch);
-
+/// Starts a move. Ownership does not change until [`commit`].
 pub(super) fn begin(
     topology: &mut Topology,
     slots: &SlotRanges,
-    (source, source_epoch): ShardEpoch,
-    (target, target_epoch): ShardEpoch,
+    source: ShardId,
+    source_epoch: Epoch,
+    target: ShardId,
+    target_epoch: Epoch,
 ) -> ApplyResult {
     let to = shard_at_epoch(topology, target, target_epoch)?.master.node;
     let owned = &shard_at_epoch(topology, source, source_epoch)?.slots;
@@ -32,7 +37,10 @@ pub(super) fn begin(
     if !topology.nodes[&to].is_cluster() {
         return refused("a plain group owns no slots");
     }
+    // Two moves of one slot could both commit, which would give it two owners.
     ensure_not_moving(topology, slots)?;
+    // The keys of an open slot are split between two shards, so a copy of the source would lack
+    // some.
     let open = |shard| topology.moves.open_slots_of(shard).find(|(slot, _)| slots.contains(*slot));
     if let Some((slot, _)) = open(source).or_else(|| open(target)) {
         return refused(&format!(
@@ -42,6 +50,7 @@ pub(super) fn begin(
     if topology.moves.running.len() >= MOVES_MAX {
         return refused("too many slot moves are running");
     }
+    // IDs are never reused, so a delayed commit or cancel cannot affect a later move.
     topology.moves.ever += 1;
     let id = MoveId(topology.moves.ever);
     let slot_move = Move { slots: slots.clone(), source, source_epoch, target, target_epoch };
@@ -67,8 +76,9 @@ pub(super) fn commit(
     registered_node(topology, by)?;
     let id = move_to_commit(topology, id, by);
     let slot_move = topology.moves.running.get(&id).ok_or(Rejected::UnknownMove(id))?.clone();
-    check_epochs(topology, &slot_move, (source_epoch, target_epoch))?;
+    check_epochs(topology, &slot_move, source_epoch, target_epoch)?;
     let target = shard_mut(topology, slot_move.target);
+    // Only the incarnation that staged the copy knows that it is complete.
     if target.master != by {
         return Err(Rejected::NotMaster);
     }
@@ -78,6 +88,8 @@ pub(super) fn commit(
     target.slots.extend(&slot_move.slots);
     shard_mut(topology, slot_move.source).slots.remove(&slot_move.slots);
     topology.moves.running.remove(&id);
+    // A node can skip topology versions, and a move disappears from `running` whether it is
+    // committed or cancelled. This record tells the target which it was.
     let arrival = CommittedMove { shard: slot_move.target, slots: slot_move.slots };
     topology.moves.arrived.insert(id, arrival);
     Ok(vec![
@@ -93,20 +105,23 @@ fn ends_with_epoch() -> bool {
 }
 
 /// Checks that the commit names the move's starting epochs, and that both are still current.
+///
+/// A new master of the source knows nothing of the pause, and accepts writes that the copy lacks. A
+/// new master of the target may lack the copy, and deletes whatever it has of it.
 fn check_epochs(
     topology: &mut Topology,
     slot_move: &Move,
-    (source_epoch, target_epoch): (Epoch, Epoch),
+    source_epoch: Epoch,
+    target_epoch: Epoch,
 ) -> Result<(), Rejected> {
     if !ends_with_epoch() {
         return Ok(());
     }
-    for (expected, actual) in
-        [(slot_move.source_epoch, source_epoch), (slot_move.target_epoch, target_epoch)]
-    {
-        if expected != actual {
-            return Err(Rejected::StaleEpoch(expected));
-        }
+    if source_epoch != slot_move.source_epoch {
+        return Err(Rejected::StaleEpoch(slot_move.source_epoch));
+    }
+    if target_epoch != slot_move.target_epoch {
+        return Err(Rejected::StaleEpoch(slot_move.target_epoch));
     }
     shard_at_epoch(topology, slot_move.source, source_epoch)?;
     shard_at_epoch(topology, slot_move.target, target_epoch)?;
@@ -126,21 +141,29 @@ fn move_to_commit(topology: &Topology, id: MoveId, by: Member) -> MoveId {
     id
 }
 
+/// Ends a move that has not been committed. Anyone may propose this at any time, because the source
+/// keeps the slots and all their keys until a commit.
 pub(super) fn cancel(topology: &mut Topology, id: MoveId) -> ApplyResult {
-    let cancelled = topology.moves.running.remove(&id);
-    cancelled.map_or(Err(Rejected::UnknownMove(id)), |_| Ok(vec![Change::MoveCancelled(id)]))
+    match topology.moves.running.remove(&id) {
+        Some(_) => Ok(vec![Change::MoveCancelled(id)]),
+        None => Err(Rejected::UnknownMove(id)),
+    }
 }
 
 /// Runs after every entry. Cancels moves whose source or target epoch changed, and prunes slots
 /// that have left their shard from the records of committed moves.
+///
+/// The entry that changes an epoch thus ends the move too, and no topology shows a new master with
+/// a move of its predecessor.
 pub(super) fn prune_stale(topology: &mut Topology) -> Vec<Change> {
     let mut cancelled = Vec::new();
     if ends_with_epoch() {
         let shards = &topology.shards;
-        let in_epoch = |(id, epoch)| shards.get(&id).is_some_and(|shard| shard.epoch == epoch);
+        let in_epoch =
+            |id: ShardId, epoch: Epoch| shards.get(&id).is_some_and(|shard| shard.epoch == epoch);
         topology.moves.running.retain(|&id, slot_move| {
-            let is_current = in_epoch((slot_move.source, slot_move.source_epoch))
-                && in_epoch((slot_move.target, slot_move.target_epoch));
+            let is_current = in_epoch(slot_move.source, slot_move.source_epoch)
+                && in_epoch(slot_move.target, slot_move.target_epoch);
             if !is_current {
                 cancelled.push(Change::MoveCancelled(id));
             }

@@ -45,7 +45,8 @@ pub(crate) struct OpenSlots {
     pub(crate) gate: MigrationGate,
 }
 
-/// A key that `MIGRATE` is sending. It counts as present even if a client deletes it: `ASK` would lead to the old copy.
+/// A key that `MIGRATE` is sending. It counts as present even if a client deletes it: `ASK` would
+/// lead to the old copy.
 pub(crate) struct InFlightKey {
     node: Arc<Node>,
     key: (DbIndex, Vec<u8>),
@@ -115,7 +116,8 @@ impl OpenSlots {
 
     /// The migrating slots by target, and the importing slots.
     pub(crate) fn by_direction(&self) -> (BTreeMap<NodeId, SlotRanges>, SlotRanges) {
-        let (mut migrating, mut importing) = (BTreeMap::<_, SlotRanges>::new(), SlotRanges::new());
+        let mut migrating = BTreeMap::<_, SlotRanges>::new();
+        let mut importing = SlotRanges::new();
         for (slot, (open, _)) in self.open.lock().iter() {
             match open {
                 OpenSlotState::Migrating(to) => migrating.entry(*to).or_default().insert(*slot),
@@ -172,11 +174,14 @@ pub(crate) fn publish(node: &Node, map: &Arc<SlotMap>) {
         );
     }
     slots.retain(|slot, (open, origin)| {
-        if matches!(open, OpenSlotState::Migrating(_)) && !is_ours(slot) {
+        let is_migrating = matches!(open, OpenSlotState::Migrating(_));
+        if is_migrating && !is_ours(slot) {
             *node.cluster.open_slots.last_migrated.lock() = Some(*slot);
             node.cluster.moves.record_removal(*slot);
         }
-        *origin == Origin::ThisNode && matches!(open, OpenSlotState::Migrating(_)) == is_ours(slot)
+        // States from the topology are read anew below. A local one ends with the change of owner.
+        let is_unfinished = if is_migrating { is_ours(slot) } else { !is_ours(slot) };
+        *origin == Origin::ThisNode && is_unfinished
     });
     if let Some(shard) = shard.filter(|shard| Some(shard.master.node) == map.me()) {
         let master = |id| map.topology().shards.get(&id).map(|other| other.master.node);
@@ -191,6 +196,7 @@ pub(crate) fn publish(node: &Node, map: &Arc<SlotMap>) {
     let unservable =
         node.cluster.moves.unservable_slots(map.topology(), shard.map(|shard| shard.id));
     let mut served = if is_down(node, map) { SlotRanges::default() } else { map.my_slots() };
+    // An open slot leaves the fast path, so that each command is routed by where its keys are.
     served.remove(&slots.keys().copied().collect());
     served.remove(&unservable);
     log_slots(node, map, &slots);
@@ -219,7 +225,9 @@ impl ExecutionContext<'_> {
     #[cold]
     pub(crate) fn route_command(
         &mut self,
-        (id, argv, flags): (CommandId, Args<'_>, Flags),
+        id: CommandId,
+        argv: Args<'_>,
+        flags: Flags,
         slot: Slot,
         locked: &mut Locked<'static>,
     ) -> Result<(), CmdError> {
@@ -257,7 +265,9 @@ impl ExecutionContext<'_> {
     /// `EXEC` rechecks all keys.
     pub(crate) fn route_queued(
         &mut self,
-        (id, argv, flags): (CommandId, Args<'_>, Flags),
+        id: CommandId,
+        argv: Args<'_>,
+        flags: Flags,
         slots: &[Slot],
     ) -> Result<(), CmdError> {
         match *slots {
@@ -331,13 +341,18 @@ impl ExecutionContext<'_> {
             self.conn.depend_on_log(Some(node.replication.slot_offset(slot)));
         }
         match open {
+            // Missing keys have either migrated or do not exist. New keys are created on the target
+            // too, so that the source only ever runs out of them.
             OpenSlotState::Migrating(to) if found == 0 && !keys.is_empty() => {
                 let map = node.cluster.slot_map.load();
                 let target = map.topology().nodes.get(&to).ok_or(CmdError::text(TRY_AGAIN))?;
                 let client = self.conn.client.viewpoint(&admission.live.settings);
                 Err(CmdError::Other(Route::ask(slot, target, &client).into()))
             }
+            // Without `ASKING`, the client has not been to the owner, which may still have the
+            // keys.
             OpenSlotState::Importing(_) if !is_asking => self.route(slot, flags),
+            // The missing keys may be on the other node, so neither can run the command.
             _ if found < keys.len() && keys.len() > 1 => Err(CmdError::text(TRY_AGAIN)),
             _ => Ok(()),
         }

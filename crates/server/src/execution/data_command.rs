@@ -118,7 +118,7 @@ impl ExecutionContext<'_> {
             return self.reject(data.id, fencing::STALE_TOKEN_ERROR);
         }
         if !self.node.cluster.served_slots.contains(slot)
-            && let Err(error) = self.route_command((data.id, data.argv, data.flags), slot, locked)
+            && let Err(error) = self.route_command(data.id, data.argv, data.flags, slot, locked)
         {
             return self.reject(data.id, &error.to_string());
         }

@@ -442,7 +442,7 @@ impl ExecutionContext<'_> {
             return self.reject(id, text);
         }
         let is_data = matches!(info.exec, Exec::Data(_));
-        if let Err(error) = self.route_queued((id, argv, info.flags), slots_of(prepared, slots)) {
+        if let Err(error) = self.route_queued(id, argv, info.flags, slots_of(prepared, slots)) {
             return self.reject(id, &error.to_string());
         }
         let flags = match info.exec {

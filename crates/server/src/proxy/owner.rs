@@ -82,7 +82,7 @@ impl ExecutionContext<'_> {
             (Policy::Wait, _) => self.conn.last_write = node.replication.last_write_offset(),
             // Keys that have migrated must be watched at the target.
             (Policy::Watch, _) => {
-                let error = self.route_queued((id, argv, info.flags), slots).err()?;
+                let error = self.route_queued(id, argv, info.flags, slots).err()?;
                 return Some(self.reject(id, &error.to_string()));
             }
             (_, Exec::Script(invocation))

@@ -39,6 +39,7 @@ pub(super) async fn run(worker: Rc<Worker>) {
                     unserved.to_save.remove(&saved);
                     unserved.to_clear.extend(&saved);
                 }
+                // The keys stay, hidden, because this may be their only copy.
                 Err(error) => {
                     tracing::error!("cannot remove keys of slots owned by other shards: {error:#}");
                     tokio::time::sleep(ROLLBACK_RETRY).await;
@@ -97,6 +98,8 @@ async fn remove_batch(
         return false;
     }
     let (_barrier_guard, guard) = worker.lock(slot).await;
+    // Checked under the lock, for every batch: the slot may have returned during the waits above,
+    // and its keys would then be live data.
     if node.cluster.served_slots.contains(slot)
         || node.cluster.open_slots.is_open(slot)
         || !may_remove()
@@ -108,20 +111,23 @@ async fn remove_batch(
     let now = clock::unix_now();
     let limits = &live.data.limits;
     let mut view = Db::new(node.keyspace, &mut locked, db, now, ExpiryPolicy::Ignore, limits);
-    let (mut names, mut cursor): (Vec<Vec<u8>>, u64) = (vec![b"UNLINK".to_vec()], 0);
+    let mut names: Vec<Vec<u8>> = Vec::new();
+    let mut cursor = 0;
     loop {
         cursor = view.scan_slot(slot, cursor, &mut |entry| names.push(entry.key.to_vec()));
-        if cursor == 0 || names.len() > KEYS_PER_LOCK {
+        if cursor == 0 || names.len() >= KEYS_PER_LOCK {
             break;
         }
     }
-    if names.len() == 1 {
+    if names.is_empty() {
         return false;
     }
-    for name in &names[1..] {
+    for name in &names {
         view.remove(&node.keyspace.key(name));
     }
-    let command: OwnedArgs = names.iter().map(Vec::as_slice).collect();
+    // Replicas and the AOF know nothing of moves, so they get the deletion as an ordinary command.
+    let keys = names.iter().map(Vec::as_slice);
+    let command: OwnedArgs = [b"UNLINK".as_slice()].into_iter().chain(keys).collect();
     node.replication.append_timestamp(now);
     node.replication.mark_slot_removal();
     node.replication.append(Some(slot), &[(db, command.as_args())]);
@@ -131,6 +137,8 @@ async fn remove_batch(
 }
 
 /// Whether this node may still append to its log; waits while it has no lease.
+///
+/// Without a lease, a new master may already be writing from this offset.
 pub(super) async fn may_append(node: &Node) -> bool {
     loop {
         let role = node.role.load();

@@ -33,9 +33,13 @@ const MULTI_PREFIX: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
 const ELEMENTS_MAX: usize = 512;
 const ELEMENT_BYTES_MAX: usize = 64 << 10;
 
+/// The part that follows the last one. It tells a complete snapshot from a scan that died, which
+/// only closes the channel.
+pub(super) const END_OF_PARTS: Vec<u8> = Vec::new();
+
 /// A copy in progress.
 pub(crate) struct SlotCopy {
-    /// The snapshot's parts. An empty part marks the end.
+    /// The snapshot's parts. [`END_OF_PARTS`], which is empty, follows them.
     pub(crate) parts: mpsc::Receiver<Vec<u8>>,
     /// The writes after the snapshot.
     pub(super) changes: FrameReader,
@@ -57,6 +61,8 @@ pub(crate) async fn begin<T>(
         needs_priority: AtomicBool::new(false),
     });
     let participant = node.barrier.participant();
+    // The snapshot and the log reader start in one barrier action, so each write is in exactly one
+    // of them.
     let begin =
         || (node.keyspace.begin_snapshot(sink.clone()), node.replication.read_frames(), capture());
     let (id, changes, captured) = node.barrier.run(begin).await;
@@ -94,7 +100,7 @@ pub(crate) async fn begin<T>(
         scan(false);
         keyspace.end_snapshot(id);
         if is_open {
-            send_part(Vec::new());
+            send_part(END_OF_PARTS);
         }
     };
     let thread = std::thread::Builder::new().name("slots".to_owned()).spawn(scan);

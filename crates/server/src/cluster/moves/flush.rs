@@ -23,17 +23,31 @@ fn needs_snapshot(node: &Node) -> bool {
     node.persistence.aof.is_off() && !settings.save.is_empty() && settings.slot_migration_save
 }
 
-/// Returns `MoveOffsets::saved` and `MoveOffsets::fsynced` for a log that ends at `end`.
-pub(super) fn durable_offsets(node: &Node, end: ReplOffset) -> (ReplOffset, ReplOffset) {
-    let synced = node.persistence.aof.durable_offset().unwrap_or(end);
-    let saved = needs_snapshot(node)
-        .then(|| ReplOffset(node.cluster.moves.saved_offset.load(Ordering::Acquire)));
-    (saved.unwrap_or(synced), synced)
+/// The fields of `MoveOffsets` that depend on the disk.
+pub(super) struct DurableOffsets {
+    /// Recoverable from a snapshot or the AOF.
+    pub(super) saved: ReplOffset,
+    /// Recoverable from the AOF.
+    pub(super) fsynced: ReplOffset,
+}
+
+/// How much of a log that ends at `end` is on disk. Where the node has no file to wait for, all of
+/// it counts, or no move could ever commit.
+pub(super) fn durable_offsets(node: &Node, end: ReplOffset) -> DurableOffsets {
+    let fsynced = node.persistence.aof.durable_offset().unwrap_or(end);
+    let saved = if needs_snapshot(node) {
+        ReplOffset(node.cluster.moves.saved_offset.load(Ordering::Acquire))
+    } else {
+        fsynced
+    };
+    DurableOffsets { saved, fsynced }
 }
 
 /// Executes `MoveEffect::Flush`. Returns false on a disk error.
 pub(super) async fn flush(node: &Arc<Node>, wants_snapshot: bool) -> bool {
     if !node.persistence.aof.is_off() {
+        // An AOF without its base cannot be flushed yet, which is no error. Its durable offset
+        // stays 0 until it is complete, so the move waits.
         return node.persistence.aof.phase() == aof::Phase::Starting || aof::flush(node).await;
     }
     let role = node.role.load();
@@ -41,18 +55,20 @@ pub(super) async fn flush(node: &Arc<Node>, wants_snapshot: bool) -> bool {
     // Concurrent moves share a snapshot.
     while wants_snapshot
         && node.role.load() == role
-        && durable_offsets(node, target).0 < target
+        && durable_offsets(node, target).saved < target
         && needs_snapshot(node)
     {
         if node.persistence.saves.state().running.is_some() {
             tokio::time::sleep(SAVE_RETRY).await;
             continue;
         }
+        // Read before the snapshot begins, so that the snapshot has at least this much.
         let at = node.replication.offset();
         let is_saved = match saves::begin_for_client(node).await {
             Ok(result_rx) => matches!(result_rx.await, Ok(Ok(()))),
             Err(_) => false,
         };
+        // After a role change, the offset may belong to a log that a full sync has replaced.
         if is_saved && node.role.load() == role {
             node.cluster.moves.saved_offset.fetch_max(at.0, Ordering::AcqRel);
         } else if node.persistence.saves.has_failed() {
@@ -68,8 +84,9 @@ pub(super) async fn flush(node: &Arc<Node>, wants_snapshot: bool) -> bool {
 /// imported key by key: the next master would mistake them for imported keys. Returns false if that
 /// cannot be confirmed.
 pub(crate) async fn confirm_removals(node: &Arc<Node>, slot: Slot) -> bool {
-    let (slots, end) =
-        (node.cluster.moves.unconfirmed_removals.lock().clone(), node.replication.offset());
+    // A deletion is logged before its slot is recorded, so in this order `end` covers all of them.
+    let slots = node.cluster.moves.unconfirmed_removals.lock().clone();
+    let end = node.replication.offset();
     if !slots.contains(slot) {
         return true;
     }

@@ -14,6 +14,7 @@ pub(crate) mod flush;
 mod reports;
 mod source;
 mod target;
+mod wire;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
@@ -47,6 +48,7 @@ use crate::persistence::rollback;
 use crate::platform::clock;
 use crate::services::fencing::Fencing;
 use crate::services::replica_slots::ReplicaSlots;
+use flush::DurableOffsets;
 pub(crate) use reports::{Report, Reports};
 use source::{Job, OutgoingCopy};
 pub(crate) use target::{Source, StageAck, serve};
@@ -137,6 +139,9 @@ impl Moves {
 
     /// Aborts all moves because the node is stepping down. Returns once no slots are paused and
     /// nothing is being sent.
+    ///
+    /// A role change must wait for this. Paused slots hold the multi-slot lock, which the barrier
+    /// action that changes the role needs.
     pub(crate) async fn step_down(&self) {
         self.stepping_down.store(true, Ordering::SeqCst);
         let (done, done_rx) = oneshot::channel();
@@ -159,6 +164,9 @@ impl Moves {
     }
 
     /// The slots that this shard must not serve, regardless of ownership.
+    ///
+    /// A slot can return while its old keys are still being deleted, and a staged copy may be
+    /// incomplete unless its own move was committed.
     pub(crate) fn unservable_slots(
         &self,
         topology: &Topology,
@@ -224,7 +232,8 @@ struct MoveDriver {
     staged: BTreeMap<StageKey, SlotRanges>,
     /// The last observed flush count.
     flush_count: u64,
-    /// Copies that a flush or an error has left incomplete. They are not committed unless they restart.
+    /// Copies that a flush or an error has left incomplete. They are not committed unless they
+    /// restart.
     invalidated: BTreeSet<MoveId>,
     /// The payload of the piece being processed.
     commands: Vec<u8>,
@@ -235,6 +244,7 @@ async fn run(worker: Rc<Worker>, me: Member, mut events: mpsc::UnboundedReceiver
     let node = worker.node.clone();
     let config = MoveConfig {
         me,
+        // Whatever `write-acks` says, the commit waits until the in-sync set has the whole copy.
         in_sync: true,
         lag_bytes_max: node.live.load().settings.cluster_slot_migration_handoff_max_lag_bytes,
         pause_max: Millis(1000),
@@ -317,6 +327,8 @@ impl MoveDriver {
     fn check_flushes(&mut self) {
         let flush_count = self.node.cluster.moves.flush_count.load(Ordering::SeqCst);
         if flush_count != std::mem::replace(&mut self.flush_count, flush_count) {
+            // The state machine still takes these copies for complete, so their commits are
+            // withheld in `perform`.
             self.invalidated.extend(self.staged.keys().map(|key| key.id));
             // This closes the sources' connections.
             self.acks.clear();
@@ -336,11 +348,13 @@ impl MoveDriver {
                 _ => {}
             }
             let end = self.node.replication.offset();
-            let (saved, fsynced) = flush::durable_offsets(&self.node, end);
-            let data =
-                MoveOffsets { end, replicated: self.node.in_sync.status(end).0, saved, fsynced };
+            let DurableOffsets { saved, fsynced } = flush::durable_offsets(&self.node, end);
+            let (replicated, _) = self.node.in_sync.status(end);
+            let offsets = MoveOffsets { end, replicated, saved, fsynced };
             let mut effects = Vec::new();
-            self.machine.step(clock::boot_now(), data, event, &mut effects);
+            self.machine.step(clock::boot_now(), offsets, event, &mut effects);
+            // All effects complete before the next event. The machine takes the end of the log at
+            // its next step for the position of the records that it has just appended.
             for effect in effects {
                 events.extend(self.perform(effect).await);
             }
@@ -352,6 +366,7 @@ impl MoveDriver {
     fn reset_epoch_state(&mut self) {
         self.staged.clear();
         self.invalidated.clear();
+        // Nothing is known about what an earlier master deleted, or how far that has spread.
         *self.node.cluster.moves.unconfirmed_removals.lock() = SlotRanges::full();
         self.node.cluster.moves.saved_offset.store(0, Ordering::Release);
         *self.node.cluster.moves.unserved.lock() = UnservedSlots::default();
@@ -384,6 +399,8 @@ impl MoveDriver {
                 let job = Job { key, attempt, from: self.me, to, slots };
                 self.outgoing.insert(key.id, OutgoingCopy::start(&self.worker, job));
             }
+            // Unlocking is safe even after a commit: the node publishes the slots of a topology
+            // before this task receives it, so the waiting commands find the new owner.
             MoveEffect::CloseStream { id } => {
                 self.outgoing.remove(&id);
                 self.paused.remove(&id);
@@ -394,10 +411,10 @@ impl MoveDriver {
             }
             // `pause` already gave the sender the final offset.
             MoveEffect::SendFinal { .. } => {}
-            MoveEffect::Flush { id, needs_snapshot: whole } => {
+            MoveEffect::Flush { id, needs_snapshot } => {
                 let node = Arc::clone(&self.node);
                 slotward_tasks::spawn_local(async move {
-                    let is_on_disk = flush::flush(&node, whole).await;
+                    let is_on_disk = flush::flush(&node, needs_snapshot).await;
                     if !is_on_disk {
                         tracing::error!("slot move {id}: its copy cannot be written to disk");
                     }
@@ -414,10 +431,10 @@ impl MoveDriver {
             MoveEffect::RefuseStream { id, attempt } => {
                 self.acks.remove(&(id, attempt));
             }
-            MoveEffect::ReportStaged { id, attempt, to: _, upto, replicated: held } => {
+            MoveEffect::ReportStaged { id, attempt, to: _, upto, replicated } => {
                 if let Some(acks) = self.acks.get(&(id, attempt)) {
                     // The source may have disconnected.
-                    let _result = acks.send(StageAck { upto, replicated: held });
+                    let _result = acks.send(StageAck { upto, replicated });
                 }
             }
         }
@@ -425,6 +442,10 @@ impl MoveDriver {
     }
 
     /// Locks the slots. On timeout, no locks are held and no final offset was sent.
+    ///
+    /// A write is appended under its slot lock. With all the locks held, the log therefore has
+    /// every write to the slots, and its end is the final offset. Commands that wait for a lock
+    /// check ownership once they have it (rule 11).
     async fn pause(&mut self, id: MoveId, slots: &SlotRanges) -> Option<MoveEvent> {
         let lock_future = locking::lock_outside_barrier(&self.node, slots.slots());
         let Ok((multi_slot, locked)) = timeout(LOCK_TIMEOUT, lock_future).await else {
@@ -444,16 +465,21 @@ impl MoveDriver {
 
     /// Keeps the positions of a cluster with regions consistent with a step of a move.
     fn update_positions(&self, record: &MoveRecord) {
-        let (node, _barrier) = (&self.node, self.worker.participant.enter());
+        let node = &self.node;
+        let _barrier = self.worker.participant.enter();
         match record {
             MoveRecord::Begin { slots, .. }
             | MoveRecord::Discard { slots }
             | MoveRecord::Leave { slots } => node.forget_positions(slots),
             MoveRecord::Drop { key } => {
-                self.staged.get(key).into_iter().for_each(|slots| node.forget_positions(slots))
+                if let Some(slots) = self.staged.get(key) {
+                    node.forget_positions(slots);
+                }
             }
             MoveRecord::Piece { key, piece: Piece::Final(_) } => {
-                self.staged.get(key).into_iter().for_each(|slots| node.begin_era(slots))
+                if let Some(slots) = self.staged.get(key) {
+                    node.begin_era(slots);
+                }
             }
             MoveRecord::Piece { .. } | MoveRecord::Install { .. } => {}
         }
@@ -472,6 +498,8 @@ impl MoveDriver {
                     return Some(MoveEvent::StageFailed(key.id));
                 }
                 if let Err(error) = self.limit_wait(self.execute(&commands)).await.flatten() {
+                    // The machine has counted the piece as staged, and the cancel that follows is
+                    // only a proposal. No commit may overtake it.
                     self.invalidated.insert(key.id);
                     tracing::error!("slot move {}: its copy cannot be stored: {error:#}", key.id);
                     return Some(MoveEvent::StageFailed(key.id));
@@ -516,6 +544,9 @@ impl MoveDriver {
 
     /// Clears the slots for a new copy. Keys that are not left over from a move go to a rollback
     /// file first.
+    ///
+    /// The copy only adds keys. An old key that the source has since deleted would reappear, and
+    /// commands such as `RPUSH` would extend an old value.
     async fn begin_staging(&mut self, key: StageKey, slots: SlotRanges) -> Option<MoveEvent> {
         let mut stranded = clear::slots_with_keys(&self.node, &slots);
         stranded.remove(&stranded.intersection(&self.node.cluster.moves.unserved.lock().to_clear));
@@ -530,6 +561,8 @@ impl MoveDriver {
         }
         {
             let mut unserved = self.node.cluster.moves.unserved.lock();
+            // One lock covers the change of lists: the slots stay hidden throughout, and the
+            // background task does not go on to delete the new copy.
             unserved.to_clear.remove(&slots);
             unserved.to_save.remove(&slots);
             unserved.staged.insert(key.id, slots.clone());
@@ -577,7 +610,8 @@ impl MoveDriver {
                         1
                     }
                     ref batch => {
-                        let ((slot, db), range) = (batch[0].slot_and_db(), at..at + batch.len());
+                        let (slot, db) = batch[0].slot_and_db();
+                        let range = at..at + batch.len();
                         let append = || {
                             node.replication.append_timestamp(clock::unix_now());
                             node.replication.append_encoded(Some(slot), db, units.bytes(range));

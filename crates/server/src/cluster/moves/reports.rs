@@ -11,7 +11,6 @@ use slotward_types::{NodeId, UnixMillis};
 /// A current or past move involving this node's shard.
 #[derive(Debug, Clone)]
 pub(crate) struct Report {
-    /// The move's id.
     pub(crate) id: MoveId,
     /// The slots being moved.
     pub(crate) slots: SlotRanges,
@@ -97,20 +96,16 @@ impl Reports {
             {
                 let slots = slot_move.slots.clone();
                 let is_outgoing = slot_move.source == my_shard;
-                let started_at = now;
-                let ended = None;
-                let is_committed = false;
-                let progress = Arc::default();
                 let report = Report {
                     id,
                     slots,
                     source,
                     target,
                     is_outgoing,
-                    started_at,
-                    ended_at: ended,
-                    is_committed,
-                    progress,
+                    started_at: now,
+                    ended_at: None,
+                    is_committed: false,
+                    progress: Arc::default(),
                 };
                 reports.push_back(report);
             }

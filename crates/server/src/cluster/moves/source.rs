@@ -19,7 +19,8 @@ use slotward_types::{ReplOffset, Slot, slot_of};
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
-use super::copy::{self, Commands};
+use super::copy::{self, Commands, END_OF_PARTS};
+use super::wire;
 use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::platform::clock;
@@ -117,17 +118,18 @@ async fn send_slots(
     let mut throttle = Throttle { excess_bytes: 0.0, since: Instant::now() };
     for number in 0u32.. {
         let mut part = copy.parts.recv().await.context("the copy ended early")?;
-        let is_last = part.is_empty();
+        let is_last = part == END_OF_PARTS;
         if let Some(record) = positions.take_if(|_| is_last) {
             part = record.to_unit();
-            // A follower region may still need the units before the copy, which only this shard has.
+            // A follower region may still need the units before the copy, which only this shard
+            // has.
             while node.in_sync.status(at).0 < at {
                 report_progress();
                 tokio::time::sleep(super::TICK).await;
             }
         }
-        let at = if is_last { at.to_string() } else { String::new() };
-        link.send(&[b"PART", number.to_string().as_bytes(), at.as_bytes(), &part]).await?;
+        let at = if is_last { at.to_string() } else { wire::MORE_PARTS.to_owned() };
+        link.send(&[wire::PART, number.to_string().as_bytes(), at.as_bytes(), &part]).await?;
         if is_last {
             break;
         }
@@ -164,19 +166,24 @@ async fn send_changes(
         let upto =
             copy.changes.read(CHUNK_BYTES, limit, |frame, bytes| filter.on_frame(frame, bytes))?;
         if let Some(command) = filter.cross_slot_command.take() {
+            // The target can neither run the command, which would change its other slots, nor skip
+            // it. A new snapshot includes its result.
             bail!("{command} also affects other slots: restarting the copy");
         }
+        // A range is sent even if it has no commands for the slots. The target's reports would
+        // otherwise fall behind the log, and the source would never pause.
         if upto > sent_offset {
             let from = sent_offset.to_string();
             let to = upto.to_string();
             sent_offset = upto;
             let commands = filter.commands.take();
-            link.send(&[b"ENTRIES", from.as_bytes(), to.as_bytes(), &commands]).await?;
+            link.send(&[wire::ENTRIES, from.as_bytes(), to.as_bytes(), &commands]).await?;
             continue;
         }
+        // `FINAL` lets the target commit, so it follows everything up to the pause.
         if limit == Some(sent_offset) && !final_sent {
             final_sent = true;
-            link.send(&[b"FINAL", sent_offset.to_string().as_bytes()]).await?;
+            link.send(&[wire::FINAL, sent_offset.to_string().as_bytes()]).await?;
         }
         let log_ready = std::future::poll_fn(|context| copy.changes.poll_ready(context));
         tokio::select! {
@@ -259,8 +266,8 @@ impl SlotFilter<'_> {
                 let _ = table.registry().key_indexes(id, argv, &mut indexes);
                 for index in &indexes {
                     let is_moving = self.contains(slot_of(&argv[*index]));
-                    moving = moving + usize::from(is_moving);
-                    others = others + usize::from(!is_moving);
+                    moving += usize::from(is_moving);
+                    others += usize::from(!is_moving);
                 }
             }
         }
@@ -323,12 +330,13 @@ impl TargetConnection {
         while let Some(end) = memchr::memchr(b'\n', &self.replies) {
             let line: Vec<u8> = self.replies.drain(..=end).collect();
             let line = std::str::from_utf8(&line)?.trim();
-            let (upto, held) = line.split_once(' ').context("invalid reply from the target")?;
+            let (upto, replicated) =
+                line.split_once(' ').context("invalid reply from the target")?;
             let upto = ReplOffset(upto.parse()?);
-            let held = held == "1";
+            let replicated = replicated == "1";
             let id = job.key.id;
             let attempt = job.attempt;
-            node.cluster.moves.notify(MoveEvent::Staged { id, attempt, upto, replicated: held });
+            node.cluster.moves.notify(MoveEvent::Staged { id, attempt, upto, replicated });
         }
         ensure!(self.replies.len() <= REPLY_BYTES_MAX, "the target's reply is too long");
         Ok(())

@@ -10,7 +10,7 @@ use slotward_topology::Member;
 use slotward_types::ReplOffset;
 use tokio::sync::{mpsc, oneshot};
 
-use super::Event;
+use super::{Event, wire};
 use crate::execution::conn::DetachedConnection;
 
 /// Bytes per socket read.
@@ -61,6 +61,8 @@ async fn receive_pieces(
             buffer.drain(..end);
             let (done, done_rx) = oneshot::channel();
             node.cluster.moves.send(Event::Piece { key, attempt, piece, commands, done });
+            // The driver's inbox is unbounded. Waiting for each piece lets TCP slow down the
+            // source.
             done_rx.await?;
         }
         tokio::select! {
@@ -98,14 +100,15 @@ fn next_piece(buffer: &mut [u8]) -> anyhow::Result<Option<(Piece, Vec<u8>, usize
         Ok(std::str::from_utf8(text)?.parse()?)
     };
     let (piece, commands) = match (argv.get(0), argv.len()) {
-        (Some(b"PART"), 4) => {
-            let at = if argv[2].is_empty() { None } else { Some(ReplOffset(number(2)?)) };
+        (Some(wire::PART), 4) => {
+            let is_last = &argv[2] != wire::MORE_PARTS.as_bytes();
+            let at = if is_last { Some(ReplOffset(number(2)?)) } else { None };
             (Piece::Part(u32::try_from(number(1)?)?, at), argv[3].to_vec())
         }
-        (Some(b"ENTRIES"), 4) => {
+        (Some(wire::ENTRIES), 4) => {
             (Piece::Entries(ReplOffset(number(1)?), ReplOffset(number(2)?)), argv[3].to_vec())
         }
-        (Some(b"FINAL"), 2) => (Piece::Final(ReplOffset(number(1)?)), Vec::new()),
+        (Some(wire::FINAL), 2) => (Piece::Final(ReplOffset(number(1)?)), Vec::new()),
         _ => bail!("unexpected message in a slot move stream"),
     };
     Ok(Some((piece, commands, end)))

@@ -203,7 +203,8 @@ impl ExecutionContext<'_> {
     ) -> Result<(), CmdError> {
         match (slots, locks) {
             ([slot], Some(locks)) if !self.node.cluster.served_slots.contains(*slot) => {
-                self.route_command(command, *slot, &mut locks.locked)
+                let (id, argv, flags) = command;
+                self.route_command(id, argv, flags, *slot, &mut locks.locked)
             }
             _ => self.route_all(slots, command.2),
         }
